@@ -46,6 +46,7 @@ mod grpc_proxy;
 mod guards;
 mod h2spec;
 mod handover;
+mod histories;
 mod http;
 mod http1;
 mod hung_disk;

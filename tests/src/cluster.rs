@@ -223,6 +223,11 @@ impl Cluster {
         (0..self.members.len()).try_for_each(|position| self.wait_ready(position, START_TIMEOUT))
     }
 
+    /// Selects the program that a member runs from its next start.
+    pub fn set_program(&mut self, position: usize, program: &Path) {
+        program.clone_into(&mut self.programs[position]);
+    }
+
     /// Starts one member without waiting for it to be ready.
     pub fn spawn(&mut self, position: usize) {
         let launch = self.members[position].launch(&self.programs[position], self.dir.path());

@@ -1,0 +1,107 @@
+//! Members whose state passes through etcd, which maintains neither the history nor the v2 store.
+
+use std::path::Path;
+
+use quoin_tests::checker::check;
+use quoin_tests::cluster::make_leader;
+use quoin_tests::http::{Connection, Request};
+use quoin_tests::load::{Load, read_everywhere};
+use quoin_tests::programs::{reference_etcd, reference_etcdutl};
+use quoin_tests::rng::Rng;
+
+use super::*;
+
+/// Restarts a member with `program`, on the same directory.
+fn switch(cluster: &mut Cluster, position: usize, program: &Path) {
+    let log = cluster.server(position).log_text();
+    assert!(!log.contains("history mismatch") && !log.contains(OTHER_HISTORY), "{log}");
+    cluster.stop(position);
+    cluster.set_program(position, program);
+    cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
+}
+
+fn wait_for_one_history(cluster: &Cluster) {
+    let all = || Vec::from_iter(cluster.members.iter().map(history));
+    wait::until_value("all share a history", all, |ids| {
+        ids.iter().all(|id| id.is_shared_with(ids[0]))
+    });
+}
+
+#[test]
+fn rolling_move_from_etcd_and_back_has_no_conflict() {
+    let mut cluster = Cluster::start(&reference_etcd(), 3, "rolling");
+    let urls = cluster.endpoints();
+    let load = Load::start(&urls, &mut Rng::new(Rng::seed_of_run("rolling")));
+
+    (0..3).for_each(|position| switch(&mut cluster, position, &subject_etcd()));
+    wait_for_one_history(&cluster);
+    wait_until_healthy(&cluster);
+    (0..3).for_each(|position| switch(&mut cluster, position, &reference_etcd()));
+
+    let operations = load.stop();
+    let final_state = runtime().block_on(read_everywhere(&urls)).unwrap();
+    assert!(check(&operations, &final_state).unwrap().answered > 0);
+}
+
+#[test]
+fn member_restored_after_a_move_from_etcd_is_not_overwritten() {
+    let mut cluster = Cluster::start(&reference_etcd(), 3, "adopted");
+    (0..3).for_each(|position| switch(&mut cluster, position, &subject_etcd()));
+    wait_for_one_history(&cluster);
+    let snapshot = cluster.dir().join("saved.db").display().to_string();
+    until_ok(&cluster.members[0], &["put", "k", "precious"]);
+    until_ok(&cluster.members[0], &["snapshot", "save", &snapshot]);
+    until_ok(&cluster.members[0], &["del", "k"]);
+
+    restore(&mut cluster, 0, &snapshot);
+    cluster.spawn(0);
+    cluster.wait_log(0, OTHER_HISTORY);
+    assert_eq!(try_histories(&cluster.members[0]).unwrap().local.unwrap().keys, 1);
+}
+
+#[test]
+fn both_restore_tools_start_the_same_history_with_a_bumped_revision() {
+    let (mut cluster, snapshot) = start(2, "both-tools");
+    let args = [&snapshot, "--bump-revision=1000", "--mark-compacted"];
+    restore_with(&utl(), &mut cluster, 0, &args);
+    restore_with(&Etcdctl::bare(&reference_etcdutl()), &mut cluster, 1, &args);
+
+    cluster.start_all().unwrap();
+    wait_for_one_history(&cluster);
+}
+
+#[test]
+fn v2_lock_survives_a_snapshot_from_etcd() {
+    let settings = [("snapshot-count", "20"), ("snapshot-catchup-entries", "5")];
+    let mut cluster = Cluster::start_with(&subject_etcd(), 3, "v2-snapshot", &settings);
+    let urls = cluster.endpoints();
+    let first = history(&cluster.members[0]);
+    let lock = |position: usize, name: &str| {
+        let request =
+            Request::new("PUT", &format!("/v2/keys/{name}?prevExist=false")).form("value=1");
+        wait::until_ok("the lock is decided", || {
+            let response = Connection::new(&urls[position]).send(&request)?;
+            if response.head.status < 500 { Ok(response.head.status) } else { Err(response.text()) }
+        })
+    };
+
+    // The third member misses one lock, and then catches up from etcd.
+    assert_eq!(lock(2, "seen"), 201);
+    cluster.stop(2);
+    assert_eq!(lock(0, "missed"), 201);
+    cluster.stop(0);
+    cluster.set_program(0, &reference_etcd());
+    cluster.spawn(0);
+    runtime().block_on(make_leader(&urls[..2], 0));
+    (0..40).for_each(|_| drop(until_ok(&cluster.members[0], &["put", "k", "v"])));
+    cluster.start_all().unwrap();
+    assert_eq!(history(&cluster.members[2]), HistoryId::UNKNOWN);
+    assert_eq!(rpc::http_get(&urls[2], "/v2/keys/seen").0, 200);
+
+    switch(&mut cluster, 0, &subject_etcd());
+    for position in [2, 1, 0] {
+        assert_eq!([lock(position, "missed"), lock(position, "seen")], [412; 2]);
+    }
+    wait_for_one_history(&cluster);
+    assert_eq!(history(&cluster.members[2]), first);
+}

@@ -1,0 +1,146 @@
+//! A random operator wipes, restores, forces and copies any members while the others run.
+//!
+//! `HISTORY_SEQUENCES` sets the number of sequences.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quoin_api::quoinpb::NodeHistory;
+use quoin_tests::programs::repetitions;
+use quoin_tests::rng::Rng;
+
+use super::*;
+
+const MEMBERS: usize = 3;
+const ACTIONS: usize = 3;
+/// How long the members get to elect their leaders. No check depends on it.
+const ELECTION_WAIT: Duration = Duration::from_secs(3);
+
+struct ForkSequence {
+    rng: Rng,
+    cluster: Cluster,
+    snapshots: Vec<String>,
+    /// The last report of each member that has served since the operator replaced its data.
+    served: [Option<NodeHistory>; MEMBERS],
+}
+
+#[test]
+fn random_wipes_restores_and_forks_mix_and_lose_nothing() {
+    let mut rng = Rng::new(Rng::seed_of_run("histories"));
+    for _ in 0..repetitions("HISTORY_SEQUENCES", 1, 10) {
+        let (cluster, snapshot) = start(MEMBERS, "forks");
+        let served = Default::default();
+        let mut sequence =
+            ForkSequence { rng: rng.fork(), cluster, snapshots: vec![snapshot], served };
+        sequence.check();
+        for _ in 0..ACTIONS {
+            let _copy = sequence.act();
+            std::thread::sleep(ELECTION_WAIT);
+            sequence.check();
+        }
+    }
+}
+
+impl ForkSequence {
+    /// Changes any subset of the members. Returns the process of a copy, if it starts one.
+    fn act(&mut self) -> Option<Server> {
+        let favorite = self.rng.pick(&self.snapshots).clone();
+        let mut copy = None;
+        for position in 0..MEMBERS {
+            let actions =
+                ["run", "restart", "wipe", "wipe", "restore", "restore", "mix", "force", "copy"];
+            let action = *self.rng.pick(&actions);
+            println!("{action} {position}");
+            let member = self.cluster.members[position].clone();
+            let has_served = self.served[position].is_some();
+            if action != "run" {
+                self.cluster.kill(position);
+            }
+
+            match action {
+                "wipe" => wipe(&mut self.cluster, position),
+                "restore" => restore(&mut self.cluster, position, &favorite),
+                "mix" => {
+                    restore(&mut self.cluster, position, self.rng.pick::<String>(&self.snapshots))
+                }
+                "force" if has_served => {
+                    drop(utl().ok(&["recover", "--yes", &data_dir_flag(&member)]))
+                }
+                "copy" if has_served => {
+                    let twin =
+                        Member::single_member(self.cluster.dir(), &format!("c{}", self.rng.any()));
+                    member_files::copy(&member.data_dir, &twin.data_dir);
+                    copy = Some(twin);
+                    continue;
+                }
+                _ => continue,
+            }
+            self.served[position] = None;
+        }
+
+        // Survivors start last, so that they cannot prevent a second founding.
+        for has_served in [false, true] {
+            for position in 0..MEMBERS {
+                if !self.cluster.is_up(position) && self.served[position].is_some() == has_served {
+                    self.cluster.spawn(position);
+                }
+            }
+            std::thread::sleep(ELECTION_WAIT / 2);
+        }
+        for (member, served) in self.cluster.members.iter().zip(&self.served) {
+            if served.is_some() {
+                wait::until_ok("the survivor responds", || try_histories(member));
+            }
+        }
+        copy.map(|copy| Server::spawn(&copy.launch(&subject_etcd(), self.cluster.dir())))
+    }
+
+    fn check(&mut self) {
+        let members = self.cluster.members.clone();
+        for (member, before) in members.iter().zip(&self.served) {
+            let Some(before) = before else { continue };
+            let now = try_histories(member)
+                .expect("no other history stops a member")
+                .local
+                .unwrap_or_default();
+            assert!(now.history == before.history && now.keys >= before.keys, "{before:?} {now:?}");
+            assert!(!has_kept_files(member), "{} was rebuilt", member.name);
+        }
+
+        let reads = self.write_and_read();
+        for (one, other) in reads.iter().flat_map(|one| reads.iter().map(move |other| (one, other)))
+        {
+            assert_eq!(one.0.is_shared_with(other.0), one.1 == other.1, "{one:?} {other:?}");
+        }
+
+        let nodes: Vec<NodeHistory> =
+            members.iter().filter_map(|it| try_histories(it).ok()?.local).collect();
+        let has_conflict =
+            nodes.iter().any(|one| nodes.iter().any(|other| one.conflicts_with(other)));
+        let status = Etcdctl::new(&subject_etcdctl(), &self.cluster.endpoints()).run(&["status"]);
+        assert!(!has_conflict || status.code != 0, "{nodes:?} {status:?}");
+        assert!(!status.stdout.contains("CORRUPT"), "{status:?}");
+    }
+
+    /// Writes a key through each member that serves. Returns the history and the keys of those.
+    fn write_and_read(&mut self) -> Vec<(HistoryId, BTreeSet<String>)> {
+        let mut serving = Vec::new();
+        for (position, member) in self.cluster.members.iter().enumerate() {
+            if ctl(member).run(&["--command-timeout=1s", "get", "old"]).code == 0 {
+                until_ok(member, &["put", &format!("k{}", self.rng.any()), "v"]);
+                serving.push((position, member));
+            }
+        }
+
+        let mut reads = Vec::new();
+        for (position, member) in serving {
+            reads.push((history(member), keys(member).split(' ').map(str::to_owned).collect()));
+            self.served[position] = try_histories(member).expect("the member serves").local;
+            let snapshot = self.cluster.dir().join(format!("{}.db", self.snapshots.len()));
+            let snapshot = snapshot.display().to_string();
+            ctl(member).ok(&["snapshot", "save", &snapshot]);
+            self.snapshots.push(snapshot);
+        }
+        reads
+    }
+}
