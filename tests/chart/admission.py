@@ -129,7 +129,7 @@ def check_upgrades(plane: ControlPlane, package: Path) -> None:
         return [plane.get(f"{CORE}/secrets/quoin-{name}")["data"] for name in names]
 
     def state_after_upgrade() -> str:
-        plane.helm("upgrade", "quoin", package, values={})
+        plane.helm("upgrade", "quoin", package, "--no-hooks", values={})
         return plane.get(f"{CORE}/configmaps/quoin")["data"]["clusterState"]
 
     before = secrets()
@@ -207,11 +207,13 @@ def main(directory: Path) -> None:
         define_custom_kinds(plane)
         for values in [{}, EVERYTHING]:
             plane.helm("lint", "--strict", CHART, values=values)
+        assert "helm.sh/hook" not in plane.helm("template", CHART, values={})
         for reason, values in INVALID:
             plane.helm_rejects(reason, "template", CHART, values=values)
         plane.helm("package", CHART, "--destination", directory)
         [package] = directory.glob("quoin-*.tgz")
-        plane.helm("install", "quoin", package, values={})
+        # Without a node, the hook that waits for the founding never completes.
+        plane.helm("install", "quoin", package, "--no-hooks", values={})
         check_pods(plane, package)
         check_monitoring(plane)
         check_disruption_budgets(plane)

@@ -79,7 +79,8 @@ class Kubelet:
         names = {it["metadata"]["name"] for it in claims
                  if "deletionTimestamp" not in it["metadata"]}
         return all(volume["persistentVolumeClaim"]["claimName"] in names
-                   for volume in pod["spec"]["volumes"] if "persistentVolumeClaim" in volume)
+                   for volume in pod["spec"].get("volumes", [])
+                   if "persistentVolumeClaim" in volume)
 
     def behind(self, name: str) -> list[Object]:
         """Returns the pods to which a Service routes."""
@@ -175,8 +176,10 @@ class PodWorker:
         for variable in self.spec.get("env", []):
             source = variable.get("valueFrom", {})
             if reference := source.get("configMapKeyRef"):
-                data = self.plane.get(f"{CORE}/configmaps/{reference['name']}")["data"]
-                value = data[reference["key"]]
+                path = f"{CORE}/configmaps/{reference['name']}"
+                if reference.get("optional") and self.plane.request("GET", path)[0] == 404:
+                    continue
+                value = self.plane.get(path)["data"][reference["key"]]
             elif source:
                 value = {"metadata.name": self.name}[source["fieldRef"]["fieldPath"]]
             else:
@@ -184,9 +187,9 @@ class PodWorker:
             environment[variable["name"]] = value
         security = self.pod["spec"]["securityContext"]
         volumes = {volume["name"]: self.prepare(volume, security["fsGroup"])
-                   for volume in self.pod["spec"]["volumes"]}
+                   for volume in self.pod["spec"].get("volumes", [])}
         mounts = [(str(volumes[it["name"]]), it["mountPath"], it.get("readOnly", False))
-                  for it in self.spec["volumeMounts"]]
+                  for it in self.spec.get("volumeMounts", [])]
         command = [expand(word) for word in self.spec["command"] + self.spec["args"]]
         groups = [security["runAsGroup"], security["fsGroup"]]
         return Container(command, environment, mounts, security["runAsUser"], groups)

@@ -88,9 +88,22 @@ def lose_everything(release: Release) -> None:
     assert not release.hosts()
 
 
+def found_once(release: Release) -> None:
+    """No manual step forbids a second founding, and a new install allows one again."""
+    release.install()
+    lose_everything(release)
+    release.upgrade()
+    release.plane.helm("rollback", "quoin", "1")
+    lose_everything(release)
+    release.uninstall()
+    release.delete_claims()
+
+
 def main(directory: Path) -> None:
     with contextlib.ExitStack() as stack:
-        release = Release(directory, stack, VALUES)
+        release = Release(directory, stack, {})
+        found_once(release)
+        release.values |= VALUES
         writer = install(release)
         grow(release, writer, "3 to 5")
         shrink(release, writer)

@@ -20,7 +20,7 @@ replicaCount: 3
 # The number of voters, or 0 for replicaCount. To scale, change this first and replicaCount second.
 voters: 0
 # Whether pods with empty volumes may found a cluster: new allows it, and existing forbids it.
-# auto allows it from an install on new volumes until the first upgrade of a running cluster.
+# auto allows it once, for an install on new volumes, which waits until the cluster responds.
 clusterState: auto
 # The Helm revision that may upgrade although some pods are not ready. The error names the number.
 repairRevision: 0

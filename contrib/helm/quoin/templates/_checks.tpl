@@ -53,7 +53,7 @@
   {{- $flags = append $flags (.name | lower | replace "_" "-" | replace "etcd-" "--") -}}
 {{- end -}}
 {{- $reserved := print "^--(name|data-dir|wal-dir|config-file|force-new-cluster|read-replica|"
-  "initial-cluster.*|autopilot-(size|peers))(=|$)" -}}
+  "found-once|initial-cluster.*|autopilot-(size|peers))(=|$)" -}}
 {{- range $flags -}}
   {{- if regexMatch $reserved . -}}
     {{- fail (print "extraArgs and extraEnv must not set " .) -}}

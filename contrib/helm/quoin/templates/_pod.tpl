@@ -1,4 +1,4 @@
-{{/* The parts that the members, read replicas, witness and restore job share. */}}
+{{/* The parts that the members, read replicas, witness and jobs share. */}}
 
 {{- define "quoin.pod" -}}
 automountServiceAccountToken: false
@@ -43,7 +43,7 @@ resources:
     storage: {{ last . | quote }}
 {{- end -}}
 
-{{/* Takes a list of the root context and "peer" or "server". */}}
+{{/* Takes a list of the root context and "peer", "server" or "client". */}}
 {{- define "quoin.tlsVolume" -}}
 {{- $root := first . -}}
 {{- $tls := ternary $root.Values.tls.peer $root.Values.tls.client (eq (last .) "peer") -}}

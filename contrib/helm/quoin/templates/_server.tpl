@@ -56,6 +56,9 @@ spec:
             {{- /* A reference, so that a change of the state restarts no pod. */}}
             - name: ETCD_INITIAL_CLUSTER_STATE
               valueFrom: {configMapKeyRef: {name: {{ $name }}, key: clusterState}}
+            - name: ETCD_FOUND_ONCE
+              valueFrom:
+                configMapKeyRef: {name: {{ $name }}-founded, key: isFounded, optional: true}
             {{- /*
             These override extraEnvFrom, whose content the chart cannot check. An empty variable
             counts as unset. The other reserved settings are flags, which reject their variables.
