@@ -125,6 +125,11 @@ fn day_two_with_quoin() {
 }
 
 #[test]
+fn disaster_recovery() {
+    check_ours("docs/guides/disaster-recovery.md");
+}
+
+#[test]
 fn undo_with_quoin() {
     check_ours("docs/guides/undo.md");
 }
