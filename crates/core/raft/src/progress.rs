@@ -283,14 +283,14 @@ impl Progress {
     /// Handles the rejection of an append whose `prev_index` was `rejected`. `hint` is the highest
     /// index at which the logs might match. Returns false if the rejection is stale.
     pub(crate) fn reject(&mut self, rejected: Index, hint: Index) -> bool {
+        // Matched entries stay matched, so the rejection is stale, or the follower has lost its
+        // log. Another probe would be the same one, and be rejected without end.
+        if rejected <= self.match_index {
+            return false;
+        }
+
         match self.flow {
-            Flow::Replicate { .. } => {
-                // Matched entries stay matched, so this rejection is stale.
-                if rejected <= self.match_index {
-                    return false;
-                }
-                self.become_probe();
-            }
+            Flow::Replicate { .. } => self.become_probe(),
             Flow::Probe => {
                 // Only one probe is current. Any other rejection is for an older probe.
                 if self.next_index.prev() != rejected {
@@ -373,6 +373,15 @@ mod tests {
         progress.match_index = Index(3);
         assert!(progress.reject(Index(4), Index(0)));
         assert_eq!(progress.next_index, Index(4));
+    }
+
+    #[test]
+    fn rejected_probe_at_match_index_is_not_repeated() {
+        let mut progress = replicating(5, 4);
+        progress.become_probe();
+        progress.sent_append(2, Index(5));
+        assert!(!progress.reject(Index(5), Index(2)));
+        assert!(progress.is_paused());
     }
 
     #[test]

@@ -30,3 +30,9 @@ fn planted_bugs_are_found_by_their_symptoms() {
         assert!(violations.any(|violation| violation.message.contains(symptom)), "{bug:?}");
     }
 }
+
+/// A follower is restored again under a leader that has its acknowledgments.
+#[test]
+fn follower_that_lost_entries_causes_no_message_storm() {
+    run(2814, None).unwrap_or_else(|error| panic!("{error}"));
+}
