@@ -96,7 +96,7 @@ impl<C: ClientWaiters> Node<C> {
             self.send(message, turn);
         }
         turn.events.extend(ready.witness.into_iter().map(NodeEvent::Witness));
-        // A confirmation that matches no round arrived after that round was retried or timed out.
+        // A confirmation that matches no round arrived after that of a retry, or after a timeout.
         for read in ready.read_states {
             let known = self.reads.confirm(&read.context, read.index);
             self.counts.slow_reads += u64::from(!known);

@@ -1,8 +1,9 @@
 //! Batches linearizable reads into read index rounds.
 //!
-//! All reads that are waiting share one round. Each round has a unique context, and a retry is a
-//! new round with a new context, so a late confirmation can never satisfy a read that arrived after
-//! its round started. Once confirmed, a read waits until the store has applied the confirmed index.
+//! All reads that are waiting share one round. Rounds are numbered, and a confirmation counts for
+//! its own round and all earlier ones. A retry is a new round without reads, so a confirmation that
+//! takes longer than the retry interval still counts. Once confirmed, a read waits until the store
+//! has applied the confirmed index.
 //!
 //! Invariants:
 //! - A read joins only rounds that start after it arrived.
@@ -27,7 +28,9 @@ pub(crate) struct PendingReads<W> {
     rounds: VecDeque<ReadIndexRound<W>>,
     /// Confirmed reads, each waiting for its index to be applied.
     confirmed: Vec<(Index, WaitingRead<W>)>,
-    next_context: u64,
+    first_context: u64,
+    /// The number of rounds that have started.
+    started: u64,
 }
 
 #[derive(Debug)]
@@ -38,7 +41,7 @@ pub(crate) struct WaitingRead<W> {
 
 #[derive(Debug)]
 struct ReadIndexRound<W> {
-    context: u64,
+    number: u64,
     retry_at: u64,
     reads: Vec<WaitingRead<W>>,
 }
@@ -51,7 +54,8 @@ impl<W> PendingReads<W> {
             arrived: Vec::new(),
             rounds: VecDeque::new(),
             confirmed: Vec::new(),
-            next_context: first_context,
+            first_context,
+            started: 0,
         }
     }
 
@@ -72,43 +76,42 @@ impl<W> PendingReads<W> {
             return None;
         }
         let reads = std::mem::take(&mut self.arrived);
-        Some(self.push_round(reads, retry_at))
+        self.rounds.push_back(ReadIndexRound { number: self.started, retry_at, reads });
+        Some(self.next_context())
     }
 
-    /// Merges the rounds whose retry time has passed into one new round, and returns its context.
+    /// Starts a round for all unconfirmed reads if the retry time of one has passed, and returns
+    /// its context.
     pub(crate) fn retry_rounds(&mut self, now: u64, retry_at: u64) -> Option<Bytes> {
-        let mut reads = Vec::new();
-        self.rounds.retain_mut(|round| {
-            let late = round.retry_at <= now;
-            if late {
-                reads.append(&mut round.reads);
-            }
-            !late
-        });
-        // Retry as a single round, because many small rounds would add load to a slow network.
-        if reads.is_empty() { None } else { Some(self.push_round(reads, retry_at)) }
+        if self.rounds.front()?.retry_at > now {
+            return None;
+        }
+        for round in &mut self.rounds {
+            round.retry_at = retry_at;
+        }
+        Some(self.next_context())
     }
 
-    fn push_round(&mut self, reads: Vec<WaitingRead<W>>, retry_at: u64) -> Bytes {
-        let context = self.next_context;
-        self.next_context = self.next_context.wrapping_add(1);
-        self.rounds.push_back(ReadIndexRound { context, retry_at, reads });
+    fn next_context(&mut self) -> Bytes {
+        let context = self.first_context.wrapping_add(self.started);
+        self.started += 1;
         Bytes::copy_from_slice(&context.to_be_bytes())
     }
 
-    /// Records that the round with `context` was confirmed at `index`. Returns false, with no
-    /// effect, if there is no such round, for example because it was retried or timed out.
+    /// Records that the round with `context` was confirmed at `index`. Returns false if no read was
+    /// waiting for that.
     pub(crate) fn confirm(&mut self, context: &[u8], index: Index) -> bool {
         let Ok(context) = <[u8; 8]>::try_from(context) else { return false };
-        let context = u64::from_be_bytes(context);
-        let Some(at) = self.rounds.iter().position(|round| round.context == context) else {
+        let number = u64::from_be_bytes(context).wrapping_sub(self.first_context);
+        // The context is from another member or an earlier run.
+        if number >= self.started {
             return false;
-        };
-        // Keep earlier rounds: their confirmations may still arrive and remain valid for their
-        // reads.
-        let round = self.rounds.remove(at).expect("the position was just found");
-        self.confirmed.extend(round.reads.into_iter().map(|read| (index, read)));
-        true
+        }
+
+        let count = self.rounds.partition_point(|round| round.number <= number);
+        let reads = self.rounds.drain(..count).flat_map(|round| round.reads);
+        self.confirmed.extend(reads.map(|read| (index, read)));
+        count > 0
     }
 
     /// Removes and returns the reads whose confirmed index has been applied.
@@ -140,10 +143,33 @@ impl<W> PendingReads<W> {
         for round in &mut self.rounds {
             taken.extend(round.reads.extract_if(.., expired));
         }
-        // Drop empty rounds, which would count against the limit until their retry time.
+        // Drop empty rounds, which would count against the limit.
         self.rounds.retain(|round| !round.reads.is_empty());
         let confirmed = self.confirmed.extract_if(.., |(_, read)| read.deadline <= now);
         taken.extend(confirmed.map(|(_, read)| read));
         taken.into_iter().map(|read| read.waiter).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slow_confirmation_counts_for_earlier_reads_only() {
+        let mut reads = PendingReads::new(u64::MAX);
+        reads.push(99, "first");
+        let first = reads.start_round(5).unwrap();
+        reads.push(99, "second");
+        reads.start_round(6).unwrap();
+        let retry = reads.retry_rounds(5, 10).unwrap();
+        reads.push(99, "third");
+        reads.start_round(11).unwrap();
+
+        assert!(!reads.confirm(&(u64::MAX - 1).to_be_bytes(), Index(1)));
+        assert!(reads.confirm(&first, Index(1)));
+        assert_eq!(reads.take_ready(Index(1)), ["first"]);
+        assert!(reads.confirm(&retry, Index(1)));
+        assert_eq!(reads.take_ready(Index(1)), ["second"]);
     }
 }
