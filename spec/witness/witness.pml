@@ -25,6 +25,8 @@ hidden byte DELAY;    /* 1: a request may time out and reach the witness later. 
 hidden byte RESTART;  /* 1: members may restart. */
 hidden byte DELETE;   /* 1: records may be deleted. */
 hidden byte ROLLBACK; /* The first record may be rolled back once. Requires CHANGES=0. */
+hidden byte WIPE;     /* 1: one member may restart with an empty log. Requires CHANGES=0. */
+hidden byte RECOVER;  /* 1: one member may be forced. A change then only replaces a lost record. */
 hidden byte WEAKEN;   /* The rule to weaken. */
 hidden byte GOAL;     /* The event to report as a violation, to show that it is reachable. */
 
@@ -47,6 +49,12 @@ hidden byte GOAL;     /* The event to report as a violation, to show that it is 
 #define MISSING_IS_EMPTY 11
 #define NO_SEEN_CHECK 12
 #define NO_PROVEN_COMMIT 13
+#define CONFIRM_IGNORES_TERM 14
+#define HALF_REMOVES_OWN 15
+#define BLANK_VOTES 16
+#define EARLY_REFILL 17
+#define HALF_RENEWS 18
+#define RECOVERY_KEEPS_RECORD 19
 
 /* Values of GOAL. */
 #define HALF_COMMITS 1
@@ -57,6 +65,8 @@ hidden byte GOAL;     /* The event to report as a violation, to show that it is 
 #define LATE_SUCCESS 6        /* A request succeeds after its sender has given up. */
 #define NEW_RECORD_COMMITS 7  /* A half commits under a record that a change introduced. */
 #define RECORD_REWRITTEN 8    /* A leader overwrites a rolled-back record. */
+#define WITNESS_READS 9       /* A half without a grant confirms a read. */
+#define BLANK_REFILLED 10
 
 c_code {
     static int parameter(const char *name) {
@@ -108,6 +118,7 @@ Record record[NAMES]; /* By name. Name 0 means that there is no witness. */
 Request delayed;
 byte voters_of[4], name_of[4]; /* The configuration after each change. 0 is the initial one. */
 byte writes, changes, names;
+bit wiped, recovered;
 
 /* Rollback: the backup, the position that was lost, and the record as if nothing was lost. */
 Record backup, intact;
@@ -128,6 +139,9 @@ hidden byte j, k, x, set, ok, holds;
 #define TERM_AT(n, index) (m[n].log[index] / 4)
 #define CHANGE_AT(n, index) (m[n].log[index] % 4)
 #define LAST_TERM(n) TERM_AT(n, m[n].last)
+#define IS_BLANK(n) (m[n].last == 0)
+/* A member stops when the leader shows it that it has lost acknowledged entries. */
+#define FOLLOWS(n, head) (m[n].term <= m[head].term && m[head].match[n] <= m[n].last)
 #define LOG_RANK(n) (LAST_TERM(n) * LOG + m[n].last)
 
 /* A position is a term and a serial, in lexicographic order. */
@@ -160,7 +174,7 @@ hidden byte j, k, x, set, ok, holds;
 
 /* The verifier prints the asserted expression, so each property has a named variable. */
 hidden byte election_safety, log_matching, committed_entries_kept, linearizable_reads;
-hidden byte lease_safety, goal_unreached;
+hidden byte lease_safety, remaining_hold_log, recovery_fences, goal_unreached;
 #define CHECK(property, condition) property = (condition); assert(property)
 #define REACHED(goal, condition) CHECK(goal_unreached, !(GOAL == goal && (condition)))
 
@@ -255,6 +269,7 @@ inline replicate(n) {
             CHECK(committed_entries_kept, m[n].log[k] != chosen[k] || chosen_in[k] > m[i].term);
             m[n].log[k] = 0
         }
+        REACHED(BLANK_REFILLED, x == 1);
         m[n].log[x] = m[i].log[x];
         m[n].last = x;
         WHEN(TERM_AT(i, x) == m[i].term, m[i].match[n] = x)
@@ -266,18 +281,25 @@ inline replicate(n) {
 inline commit_to(index) {
     COLLECT(set, m[i].match[j] >= index);
     ok = (TERM_AT(i, index) == m[i].term && (IS_MAJORITY(set) || COVERS_GRANT(set)));
+    find_unapplied(i);
+    holds = (x == 0 -> MY_VOTERS : voters_of[CHANGE_AT(i, x)]);
     if
     :: ok && !IS_MAJORITY(set) ->
         REACHED(HALF_COMMITS, true);
         REACHED(NEW_RECORD_COMMITS, m[i].applied != 0);
         /* Rule 5. The change may be from an earlier term. */
-        find_unapplied(i);
-        WHEN(x != 0 && x < index && WEAKEN != NO_RULE_5_COMMIT, index = x)
+        WHEN(x != 0 && x < index && WEAKEN != NO_RULE_5_COMMIT, index = x);
+        /* Rule 7. */
+        WHEN(x != 0 && x <= index && (m[i].half & ~holds) != 0 && WEAKEN != HALF_REMOVES_OWN,
+            index = x - 1)
     :: else -> skip
     fi;
     if
     :: ok && index > m[i].commit ->
         printf("%d commits entry %d with %d\n", i, index, set);
+        /* After a removal, every majority of the remaining voters has the log. */
+        CHECK(remaining_hold_log, x <= m[i].commit || x > index || (MY_VOTERS & ~holds) == 0
+            || 2 * SIZE(set & holds) >= SIZE(holds));
         m[i].commit = index;
         for (k : 1 .. index) {
             CHECK(committed_entries_kept, k > chosen_last || chosen[k] == m[i].log[k]);
@@ -323,20 +345,28 @@ inline apply_change() {
  * collect its acknowledgments at once and complete much later, with another grant or
  * configuration. Terms only grow, so `deposed` holds every acknowledgment that it can get.
  */
+#define RECORD_OF(n) record[name_of[m[n].applied]]
+/* A leader cannot detect that a later vote was rolled back, so that case is excluded. */
+#define WITNESS_CONFIRMS(n, s) (RECORD_OF(n).exists \
+    && 2 * SIZE((s) & voters_of[m[n].applied]) == SIZE(voters_of[m[n].applied]) \
+    && (TERM_OF(RECORD_OF(n).position) <= m[n].term && TERM_OF(intact.position) <= m[n].term \
+        || WEAKEN == CONFIRM_IGNORES_TERM))
 #define CONFIRMS(n, s) (2 * SIZE((s) & voters_of[m[n].applied]) > SIZE(voters_of[m[n].applied]) \
-    || m[n].half != 0 && ((s) & m[n].half) == m[n].half && (x == 0 || WEAKEN == NO_RULE_5_READ))
+    || (m[n].half != 0 && ((s) & m[n].half) == m[n].half || WITNESS_CONFIRMS(n, s)) \
+        && (x == 0 || WEAKEN == NO_RULE_5_READ))
 
 inline check_rounds(n) {
     for (n : 0 .. MEMBERS - 1) {
         if
         :: m[n].role == leader ->
-            COLLECT(set, m[j].term <= m[n].term);
+            COLLECT(set, FOLLOWS(j, n));
             WHEN(m[n].deposed == 0 && elected >= BIT(m[n].term + 1), m[n].deposed = 16 + set);
             find_unapplied(n);
             if
             :: TERM_AT(n, m[n].commit) == m[n].term ->
                 CHECK(linearizable_reads, m[n].commit == chosen_last || !CONFIRMS(n, set));
                 CHECK(lease_safety, !CONFIRMS(n, m[n].deposed));
+                REACHED(WITNESS_READS, m[n].half == 0 && WITNESS_CONFIRMS(n, set));
                 REACHED(HALF_READS, set == m[n].half && CONFIRMS(n, set))
             :: else -> skip
             fi
@@ -406,6 +436,7 @@ inline evaluate() {
     :: ok ->
         printf("record %d accepts from %d: term %d, serial %d (0 is a vote), half %d\n",
             request.name, i, TERM_OF(request.position), request.position % 8, request.half);
+        CHECK(recovery_fences, !recovered);
         REACHED(LATE_SUCCESS, !request.awaited);
         REACHED(RECORD_REWRITTEN, request.kind == grant && TARGET.position < lost
             && request.position > lost);
@@ -456,7 +487,11 @@ inline request_grant() {
 
 #define IS_LEADER (m[i].role == leader)
 #define CAN_PROPOSE (IS_LEADER && HAS(MY_VOTERS, i))
-#define CAN_SEND_TO(n) (n < MEMBERS && n != i && m[n].term <= m[i].term \
+/* Rule 8. */
+#define HOLDS_BACK(n) (IS_BLANK(n) && TERM_AT(i, m[i].commit) != m[i].term \
+    && WEAKEN != EARLY_REFILL)
+#define VOTE_COUNTS(n) (!IS_BLANK(n) || n != i && WEAKEN == BLANK_VOTES)
+#define CAN_SEND_TO(n) (n < MEMBERS && n != i && FOLLOWS(n, i) && !HOLDS_BACK(n) \
     && m[i].match[n] < m[i].last)
 #define HALF_WITH(n) (BIT(i) | BIT(n))
 #define WANTS(n) (IS_LEADER && HAS(MY_VOTERS, i) && HAS(MY_VOTERS, n) && IS_HALF(HALF_WITH(n)))
@@ -474,7 +509,8 @@ end:
             d_step { applied_range(b, c); skip }
             if :: b = c :: b != c fi;
             d_step {
-                COLLECT(c, HAS(voters_of[b], j) && m[j].term < a && LOG_RANK(j) <= LOG_RANK(i));
+                COLLECT(c, HAS(voters_of[b], j) && m[j].term < a && LOG_RANK(j) <= LOG_RANK(i)
+                    && VOTE_COUNTS(j));
                 skip
             }
             if
@@ -511,10 +547,13 @@ end:
             :: b == 0 && HAS(MOVABLE, a) && MY_VOTERS != BIT(a) ->
                 c = (WEAKEN == RECORD_KEPT -> 1 : 0); q = MY_VOTERS ^ BIT(a)
             /* Add or replace the witness. */
-            :: b == 0 && a == 0 && SIZE(MY_VOTERS) % 2 == 0 && names < NAMES - 1 ->
+            :: b == 0 && a == 0 && SIZE(MY_VOTERS) % 2 == 0 && names < NAMES - 1 &&
+                !(RECOVER && record[MY_RECORD].exists) ->
+                /* Rule 9: the leader wants a majority, so it has dropped its grant. */
+                WHEN(RECOVER && WEAKEN != HALF_RENEWS, m[i].half = 0);
                 names++; record[names].exists = true; c = names; q = MY_VOTERS
             /* Remove the witness. */
-            :: b == 0 && a == 0 && MY_RECORD != 0 -> q = MY_VOTERS
+            :: b == 0 && a == 0 && MY_RECORD != 0 && !RECOVER -> q = MY_VOTERS
             :: else
             fi;
             d_step { WHEN(q != 0, propose_change(q, c)) }
@@ -565,6 +604,28 @@ end:
             step_down(i, m[i].term);
             m[i].seen = 0
         }
+
+        :: d_step {
+            WIPE && !wiped ->
+            printf("%d restarts with an empty log\n", i);
+            wiped = true;
+            step_down(i, 1);
+            for (k : 1 .. m[i].last) { m[i].log[k] = 0 }
+            m[i].last = 0
+        }
+
+        /* Rule 9. The member leaves for good, and the records that it knows accept nothing. */
+        :: d_step {
+            RECOVER && !recovered ->
+            printf("%d is forced into a new cluster\n", i);
+            recovered = true;
+            step_down(i, TERMS + 1);
+            for (k : 1 .. m[i].last) {
+                x = name_of[CHANGE_AT(i, k)];
+                WHEN(WEAKEN != RECOVERY_KEEPS_RECORD, clear_record(record[x]))
+            }
+            skip
+        }
         fi;
         d_step { check_rounds(a); q = 0; a = 0; b = 0; c = 0 }
     }
@@ -609,12 +670,13 @@ init {
             MOVABLE = parameter("MOVABLE"); DELAY = parameter("DELAY");
             RESTART = parameter("RESTART"); DELETE = parameter("DELETE");
             ROLLBACK = parameter("ROLLBACK"); WEAKEN = parameter("WEAKEN");
+            WIPE = parameter("WIPE"); RECOVER = parameter("RECOVER");
             GOAL = parameter("GOAL");
         };
         d_step {
             WHEN(MEMBERS == 0, MEMBERS = VOTERS);
             assert(VOTERS >= 1 && MEMBERS <= N && TERMS + WRITES + CHANGES < LOG);
-            assert(SERIALS < 8 && CHANGES < 4 && !(ROLLBACK && CHANGES));
+            assert(SERIALS < 8 && CHANGES < 4 && !((ROLLBACK || WIPE) && CHANGES));
             voters_of[0] = BIT(VOTERS) - 1;
             names = (VOTERS % 2 == 0 || WEAKEN == RECORD_KEPT);
             name_of[0] = names;

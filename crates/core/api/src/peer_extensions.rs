@@ -12,6 +12,10 @@ pub const SUBSCRIBE: i32 = 101;
 /// Committed entries for a read replica, with the fields of a `MsgApp`.
 pub const FEED: i32 = 102;
 
+/// The context of a vote response whose sender has no entry from an elected leader. Any peer may
+/// get it, because etcd does not read that field.
+pub const BLANK_VOTER: &[u8] = b"Blank";
+
 /// Returns the name of `kind` if it is one of these types.
 #[must_use]
 pub fn name(kind: i32) -> Option<&'static str> {

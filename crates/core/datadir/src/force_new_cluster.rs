@@ -20,6 +20,9 @@ use quoin_raft::{Entry, EntryKind, Index, NodeId, SnapshotMeta, Term};
 use quoin_store::{HistoryChange, Member, MemberChange, Store};
 use quoin_wal::{Replay, Wal, WalError};
 
+/// The request ID of a forced membership change. No proposal has it.
+pub const FORCED_REQUEST_ID: u64 = 0;
+
 /// Whether recovery keeps or removes the other members of an existing cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OtherMembers {
@@ -68,7 +71,7 @@ pub(crate) fn remove_others(
         kind: EntryKind::ConfChange,
         term,
         index,
-        data: change.encode(0),
+        data: change.encode(FORCED_REQUEST_ID),
     };
     let indexes = (1..).map(|offset| last.index + offset);
     let entries: Vec<Entry> = indexes.zip(changes).map(entry).collect();

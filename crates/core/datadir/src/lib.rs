@@ -51,7 +51,7 @@ pub use convert::data_of;
 pub use data_dir::DataDir;
 pub use error::{MismatchError, RecoverError};
 pub use files::kept_directories;
-pub use force_new_cluster::OtherMembers;
+pub use force_new_cluster::{FORCED_REQUEST_ID, OtherMembers};
 pub use import::{Imported, TakeoverError};
 pub use lineage::{scrub_checkpoint, write_checkpoint};
 pub use marker::Marker;

@@ -2,12 +2,13 @@
 //! requests.
 
 use quoin_api::raftpb::{ConfChange, ConfChangeType};
+use quoin_datadir::FORCED_REQUEST_ID;
 use quoin_raft::{ConfChangeKind, Entry, EntryKind, Term};
 use quoin_store::{EntryData, HistoryChange, V2Changes};
 
 use crate::leases::ReadIndexWaiter;
 use crate::node::Node;
-use crate::{ClientWaiters, Completion, NodeEvent, NodeFatal, Turn, wire};
+use crate::{ClientWaiters, Completion, NodeEvent, NodeFatal, RetiredRecord, Turn, wire};
 
 impl<C: ClientWaiters> Node<C> {
     /// Applies committed entries in order, then completes the writes and reads that waited for
@@ -112,9 +113,11 @@ impl<C: ClientWaiters> Node<C> {
                 }
             }
             let record = self.store.membership().witness_record();
-            self.raft.set_witness(record);
-            let retired = witness.filter(|it| it.record.is_some() && it.record != record);
-            turn.events.extend(retired.map(NodeEvent::WitnessRetired));
+            self.raft.set_witness(record, wire::decode_conf_change);
+            if let Some(witness) = witness.filter(|it| it.record.is_some() && it.record != record) {
+                let is_forced = change.id == FORCED_REQUEST_ID;
+                turn.events.push(NodeEvent::WitnessRetired(RetiredRecord { witness, is_forced }));
+            }
         }
         self.applied_to_leases(entry, previous, &applied);
         if entry.term > previous {

@@ -10,7 +10,7 @@ use quoin_store::{Checkpoint, StoredConfState};
 use crate::leases::ReadIndexWaiter;
 use crate::node::Node;
 use crate::received_snapshots::received_id;
-use crate::{ClientWaiters, Completion, NodeEvent, RequestFailure, SnapshotToSend, Turn};
+use crate::{ClientWaiters, Completion, NodeEvent, RequestFailure, SnapshotToSend, Turn, wire};
 
 impl<C: ClientWaiters> Node<C> {
     /// Passes pending proposals and reads to Raft.
@@ -176,7 +176,7 @@ impl<C: ClientWaiters> Node<C> {
         self.senders.clear();
         self.writes.forget_attempts();
         self.store = store;
-        self.raft.set_witness(self.store.membership().witness_record());
+        self.raft.set_witness(self.store.membership().witness_record(), wire::decode_conf_change);
         self.store.set_memory_budget(self.options.memory_budget);
         self.retention.clear();
         self.checkpoints.installed(meta.index);

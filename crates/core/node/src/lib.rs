@@ -73,7 +73,8 @@ pub use request_id::RequestIds;
 pub use retention::RETAINED_BYTES_MAX;
 pub use snapshot_to_send::SnapshotToSend;
 pub use turn::{
-    ClientWaiters, Completion, NodeEvent, NodeFatal, NodeStatus, RequestFailure, Turn, TurnCounts,
+    ClientWaiters, Completion, NodeEvent, NodeFatal, NodeStatus, RequestFailure, RetiredRecord,
+    Turn, TurnCounts,
 };
 pub use writes::{PROPOSALS_BYTES_MAX, Urgency};
 

@@ -33,7 +33,7 @@ use crate::senders::ConfirmedSenders;
 use crate::writes::{ExpiredWrite, PendingWrites, Urgency};
 use crate::{
     ClientWaiters, Completion, LogWork, NodeEvent, NodeOptions, NodeStatus, RequestFailure,
-    RequestIds, Turn, TurnCounts,
+    RequestIds, Turn, TurnCounts, wire,
 };
 
 use crate::backfill::Backfill;
@@ -92,7 +92,7 @@ impl<C: ClientWaiters> Node<C> {
     /// Creates a node from a restored `raft` instance and the `store` that its log continues.
     #[must_use]
     pub fn new(options: NodeOptions, mut raft: Raft, mut store: Store) -> Self {
-        raft.set_witness(store.membership().witness_record());
+        raft.set_witness(store.membership().witness_record(), wire::decode_conf_change);
         store.set_memory_budget(options.memory_budget);
         let clock = LeaseClock::new(
             options.tick_ms,

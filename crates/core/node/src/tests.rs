@@ -83,15 +83,19 @@ fn read_joins_only_rounds_started_after_it() {
 /// etcd served stale reads after a pause (etcd issue 20418): a retried read index request reused
 /// its ID, so the acknowledgment of an old heartbeat satisfied the retry.
 #[test]
-fn late_confirmation_does_not_satisfy_retry() {
+fn retry_has_a_new_context() {
     let mut reads = PendingReads::new(100);
     reads.push(50, "read");
     let first = reads.start_round(5).expect("a read waits");
     let retry = reads.retry_rounds(5, 10).expect("the round is late");
-    reads.confirm(&first, Index(1));
-    assert_eq!(reads.take_ready(Index(9)), Vec::<&str>::new());
+    assert_ne!(first, retry);
     reads.confirm(&retry, Index(2));
     assert_eq!(reads.take_ready(Index(9)), ["read"]);
+
+    reads.push(50, "later");
+    reads.start_round(15).expect("a read waits");
+    reads.confirm(&first, Index(1));
+    assert_eq!(reads.take_ready(Index(9)), Vec::<&str>::new());
 }
 
 #[test]
@@ -147,9 +151,9 @@ fn bodies() -> Vec<Body> {
         Body::HeartbeatResponse { context: context.clone() },
         Body::Vote { last_index: Index(8), last_term: Term(2), transfer: true },
         Body::Vote { last_index: Index(8), last_term: Term(2), transfer: false },
-        Body::VoteResponse { reject: true },
+        Body::VoteResponse { reject: true, is_blank: false },
         Body::PreVote { last_index: Index(8), last_term: Term(2) },
-        Body::PreVoteResponse { reject: false },
+        Body::PreVoteResponse { reject: false, is_blank: false },
         Body::Snapshot(RaftSnapshot { meta, data: context.clone() }),
         Body::Propose {
             entries: vec![Proposal { kind: EntryKind::Normal, data: context.clone() }],

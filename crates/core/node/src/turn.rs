@@ -38,9 +38,8 @@ pub enum NodeEvent {
     /// A request for the witness. Report the outcome, if there is one, with
     /// [`NodeInput::Witness`](crate::NodeInput::Witness).
     Witness(WitnessRequest),
-    /// A membership change made this witness's record obsolete. Delete it, so that members that
-    /// `--force-new-cluster` removed cannot use it.
-    WitnessRetired(Witness),
+    /// A membership change made a witness's record obsolete.
+    WitnessRetired(RetiredRecord),
     /// A compaction was applied. Compute its hash, which members compare to detect corruption.
     Compacted(CompactionHash),
     /// The state hash at a log index where members compare their states.
@@ -132,6 +131,16 @@ pub struct NodeStatus {
     /// status is published. This holds for the only member of a cluster: no client can observe a
     /// write before this member publishes it.
     pub is_sole_and_current: bool,
+}
+
+/// An obsolete record. Members that have missed the change must not use it.
+#[derive(Debug)]
+pub struct RetiredRecord {
+    /// The witness before the change.
+    pub witness: Witness,
+    /// Whether the other voters were removed without their consent. The record is then replaced by
+    /// a tombstone, and otherwise deleted.
+    pub is_forced: bool,
 }
 
 /// The waiter types that an environment uses to match results to client requests.

@@ -4,7 +4,8 @@
 //! Encoding always succeeds. Decoding rejects any message that no peer sends.
 
 use bytes::Bytes;
-use quoin_api::peer_extensions::{FEED, FENCED_PROPOSAL, SUBSCRIBE};
+use prost::Message as _;
+use quoin_api::peer_extensions::{BLANK_VOTER, FEED, FENCED_PROPOSAL, SUBSCRIBE};
 use quoin_api::raftpb;
 use quoin_raft::{
     Body, ConfChange, ConfChangeKind, ConfState, Entry, EntryKind, HardState, Index, Message,
@@ -57,8 +58,7 @@ fn encode_body(body: Body, wire: &mut raftpb::Message) -> i32 {
         }
         Body::AppendResponse { index, reject } => {
             wire.index = index.0;
-            // A rejection carries its hint term in `log_term`. An acknowledgment leaves that field
-            // empty.
+            // A rejection carries its hint term in `log_term`.
             if let Some(Rejection { hint_index, hint_term }) = reject {
                 wire.reject = true;
                 (wire.reject_hint, wire.log_term) = (hint_index.0, hint_term.0);
@@ -81,23 +81,21 @@ fn encode_body(body: Body, wire: &mut raftpb::Message) -> i32 {
             }
             Type::MsgVote
         }
-        Body::VoteResponse { reject } => vote_response(Type::MsgVoteResp, reject, wire),
+        Body::VoteResponse { reject, is_blank } => {
+            vote_response(Type::MsgVoteResp, reject, is_blank, wire)
+        }
         Body::PreVote { last_index, last_term } => {
             (wire.index, wire.log_term) = (last_index.0, last_term.0);
             Type::MsgPreVote
         }
-        Body::PreVoteResponse { reject } => vote_response(Type::MsgPreVoteResp, reject, wire),
+        Body::PreVoteResponse { reject, is_blank } => {
+            vote_response(Type::MsgPreVoteResp, reject, is_blank, wire)
+        }
         Body::Snapshot(snapshot) => {
             wire.snapshot = Some(encode_snapshot(snapshot));
             Type::MsgSnap
         }
-        Body::Propose { entries } => {
-            wire.entries = entries.into_iter().map(encode_proposal).collect();
-            if wire.term != 0 {
-                return FENCED_PROPOSAL;
-            }
-            Type::MsgProp
-        }
+        Body::Propose { entries } => return encode_proposals(entries, wire),
         Body::TransferLeader { transferee } => {
             // raftpb has no field for the transferee, so etcd reads it from `from`.
             wire.from = transferee.0;
@@ -125,8 +123,16 @@ fn encode_body(body: Body, wire: &mut raftpb::Message) -> i32 {
     kind.into()
 }
 
-fn vote_response(kind: Type, reject: bool, wire: &mut raftpb::Message) -> Type {
+fn encode_proposals(entries: Vec<Proposal>, wire: &mut raftpb::Message) -> i32 {
+    wire.entries = entries.into_iter().map(encode_proposal).collect();
+    if wire.term == 0 { Type::MsgProp.into() } else { FENCED_PROPOSAL }
+}
+
+fn vote_response(kind: Type, reject: bool, is_blank: bool, wire: &mut raftpb::Message) -> Type {
     wire.reject = reject;
+    if is_blank {
+        wire.context = Bytes::from_static(BLANK_VOTER);
+    }
     kind
 }
 
@@ -156,6 +162,7 @@ pub fn decode(wire: raftpb::Message) -> Result<Message, WireError> {
 
 fn decode_body(kind: Type, wire: raftpb::Message) -> Result<Body, WireError> {
     let (index, log_term) = (Index(wire.index), Term(wire.log_term));
+    let is_blank = wire.context == BLANK_VOTER;
     Ok(match kind {
         Type::MsgApp => Body::Append {
             prev_index: index,
@@ -173,9 +180,9 @@ fn decode_body(kind: Type, wire: raftpb::Message) -> Result<Body, WireError> {
             let transfer = wire.context == CAMPAIGN_TRANSFER;
             Body::Vote { last_index: index, last_term: log_term, transfer }
         }
-        Type::MsgVoteResp => Body::VoteResponse { reject: wire.reject },
+        Type::MsgVoteResp => Body::VoteResponse { reject: wire.reject, is_blank },
         Type::MsgPreVote => Body::PreVote { last_index: index, last_term: log_term },
-        Type::MsgPreVoteResp => Body::PreVoteResponse { reject: wire.reject },
+        Type::MsgPreVoteResp => Body::PreVoteResponse { reject: wire.reject, is_blank },
         Type::MsgSnap => {
             Body::Snapshot(decode_snapshot(wire.snapshot.ok_or(WireError::NoSnapshot)?)?)
         }
@@ -297,6 +304,11 @@ pub fn conf_change(wire: &raftpb::ConfChange) -> ConfChange {
         Err(_) => return ConfChange { kind: ConfChangeKind::Update, node: NodeId::NONE },
     };
     ConfChange { kind, node }
+}
+
+/// Decodes the payload of a membership change.
+pub(crate) fn decode_conf_change(data: &[u8]) -> Option<ConfChange> {
+    raftpb::ConfChange::decode(data).ok().as_ref().map(conf_change)
 }
 
 /// Returns the initial hard state of every member of a new cluster. It commits the first entries,

@@ -125,9 +125,10 @@ impl Raft {
             // Give the candidate time to win. A rejection does not restart the timer, because this
             // node may have the longer log and be the only electable one.
             self.timer.restart();
+            self.wait_for_witness();
             self.ballot.vote_for(from);
         }
-        let body = Body::VoteResponse { reject: !grant };
+        let body = Body::VoteResponse { reject: !grant, is_blank: self.is_blank() };
         self.outbox.send_after_sync(from, self.ballot.term(), body);
     }
 
@@ -150,26 +151,35 @@ impl Raft {
         // A grant echoes the requested term. A rejection carries this node's term, so that a
         // lagging candidate catches up.
         let term = if grant { term } else { own_term };
-        self.outbox.send_after_sync(from, term, Body::PreVoteResponse { reject: !grant });
+        let body = Body::PreVoteResponse { reject: !grant, is_blank: self.is_blank() };
+        self.outbox.send_after_sync(from, term, body);
         if outranks {
             self.challenge(from);
         }
     }
 
     /// Handles a vote response in the current term.
-    pub(crate) fn handle_vote_response(&mut self, from: NodeId, granted: bool) {
+    pub(crate) fn handle_vote_response(&mut self, from: NodeId, reject: bool, is_blank: bool) {
         if self.role() == Role::Candidate {
+            let granted = self.is_valid_vote(from, reject, is_blank);
             self.count_vote(from, granted);
         }
     }
 
     /// Handles the response to a pre-vote request.
-    pub(crate) fn handle_pre_vote_response(&mut self, from: NodeId, term: Term, granted: bool) {
+    pub(crate) fn handle_pre_vote_response(
+        &mut self,
+        from: NodeId,
+        term: Term,
+        reject: bool,
+        is_blank: bool,
+    ) {
         self.stop_failover_if_alive(from);
         // Ignore responses to an earlier pre-vote.
         let own_term = self.ballot.term();
-        let asked = if granted { own_term.next() } else { own_term };
+        let asked = if reject { own_term } else { own_term.next() };
         if self.role() == Role::PreCandidate && term == asked {
+            let granted = self.is_valid_vote(from, reject, is_blank);
             self.count_vote(from, granted);
         }
     }
@@ -233,6 +243,10 @@ impl Raft {
         (vote.is_none() && self.leader().is_none()) || vote == node
     }
 
+    pub(crate) fn is_blank(&self) -> bool {
+        self.log.last().term.is_blank()
+    }
+
     fn is_promotable(&self) -> bool {
         let is_voter = self.conf().is_voter(self.config.id);
         is_voter && self.can_vote() && !self.log.is_installing() && !self.writes.is_stalled()
@@ -286,6 +300,7 @@ impl Raft {
         self.ballot.enter(term);
         self.ballot.vote_for(self.config.id);
         self.timer.reset();
+        self.wait_for_witness();
         self.role.become_candidate();
         self.discount_down_leader();
         self.outbox.notice(Notice::Became { role: Role::Candidate, term });
@@ -316,6 +331,7 @@ impl Raft {
                     // Wait as long as after a lost election, or a candidate that cannot win would
                     // keep timing out first.
                     self.timer.reset();
+                    self.wait_for_witness();
                 }
             }
             VoteResult::Pending => {}
@@ -340,7 +356,12 @@ impl Raft {
         self.role.become_leader(self.membership.conf(), next, max_inflight);
         if let Some(mut leader) = self.as_leader() {
             leader.begin_term();
-            leader.reset_halves(half);
+            leader.reset_halves();
+            for &voter in &leader.conf.voters {
+                if half.is_some_and(|half| !half.contains(&voter)) {
+                    leader.handle_down(voter);
+                }
+            }
         }
         let term = self.ballot.term();
         self.outbox.notice(Notice::Became { role: Role::Leader, term });

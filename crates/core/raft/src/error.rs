@@ -130,6 +130,8 @@ pub enum ProposalDropped {
     Full,
     /// This leader was removed from the group and is about to step down.
     Removed,
+    /// The change removes a voter while the remaining ones lack entries.
+    Needed,
 }
 
 impl fmt::Display for ProposalDropped {
@@ -139,6 +141,7 @@ impl fmt::Display for ProposalDropped {
             Self::Transferring => "raft proposal dropped: leadership is being transferred",
             Self::Full => "raft proposal dropped: too many uncommitted bytes",
             Self::Removed => "raft proposal dropped: the leader was removed",
+            Self::Needed => "raft proposal dropped: the other voters have not caught up",
         })
     }
 }

@@ -5,8 +5,11 @@ use std::collections::BTreeMap;
 use crate::lost_log::LostLog;
 use crate::progress::Progress;
 use crate::raft::Raft;
-use crate::status::{PeerStatus, RaftStatus, Role};
+use crate::status::{FollowerLag, PeerStatus, RaftStatus, Role};
 use crate::types::{ConfState, Entry, EntryId, Index, NodeId, Term};
+
+/// A voter lags if it takes more election timeouts than this to store an entry.
+const LAG_TIMEOUTS: u32 = 2;
 
 impl Raft {
     /// Returns the leader that the node knows of, or [`NodeId::NONE`].
@@ -107,6 +110,24 @@ impl Raft {
             Some(leader_state) => leader_state.pending_conf_index() > self.log.applied(),
             None => self.unapplied_conf_changes().next().is_some(),
         }
+    }
+
+    /// Returns the voters that could not take over. Only a leader knows any.
+    #[must_use]
+    pub fn follower_lag(&self) -> FollowerLag {
+        let Some(state) = self.role.leadership() else { return FollowerLag::default() };
+        let limit = self.config.election_ticks.saturating_mul(LAG_TIMEOUTS);
+
+        let mut lagging = Vec::new();
+        for (&node, progress) in state.progress() {
+            let stored = progress.match_index();
+            let keeps_up = stored > Index::ZERO && progress.pace.is_within(limit);
+            let has_caught_up = stored == self.log.last_index() && progress.pace.is_responding();
+            if node != self.config.id && !progress.is_learner() && !keeps_up && !has_caught_up {
+                lagging.push(node);
+            }
+        }
+        FollowerLag { lagging, excluded: state.excluded().to_vec() }
     }
 
     /// Returns a copy of the node's current status.

@@ -31,9 +31,10 @@ use crate::message::Body;
 use crate::notice::Notice;
 use crate::outbox::Outbox;
 use crate::progress::Progress;
-use crate::quorum::{self, VoteResult};
+use crate::quorum;
 use crate::read_only::ReadOnly;
 use crate::types::{ConfState, Index, NodeId, Term};
+use crate::witness_link::WitnessLink;
 use crate::write_queue::WriteQueue;
 
 /// The state that a leader keeps during its term. The fields are private to this module and its
@@ -85,6 +86,11 @@ impl LeaderState {
     /// Returns the replication progress of every member.
     pub(crate) fn progress(&self) -> &BTreeMap<NodeId, Progress> {
         &self.progress
+    }
+
+    /// Returns the voters that a grant of this term may exclude.
+    pub(crate) fn excluded(&self) -> &[NodeId] {
+        &self.halves.excluded
     }
 
     /// Returns the number of the latest read round.
@@ -140,8 +146,7 @@ pub(crate) struct Leader<'a> {
     pub(crate) config: &'a Config,
     pub(crate) term: Term,
     pub(crate) conf: &'a ConfState,
-    /// The name of the witness's record.
-    pub(crate) witness: Option<u64>,
+    pub(crate) witness: Option<&'a WitnessLink>,
     pub(crate) writes: &'a WriteQueue,
     pub(crate) log: &'a mut Log,
     pub(crate) outbox: &'a mut Outbox,
@@ -154,7 +159,9 @@ impl Leader<'_> {
     pub(crate) fn tick(&mut self) -> LeaderOutcome {
         self.state.check_elapsed = self.state.check_elapsed.saturating_add(1);
         self.state.heartbeat_elapsed = self.state.heartbeat_elapsed.saturating_add(1);
-        self.state.progress.values_mut().for_each(Progress::tick);
+        for progress in self.state.progress.values_mut() {
+            progress.tick(self.log.last_index());
+        }
         self.tick_halves();
         if self.state.check_elapsed >= self.config.election_ticks {
             self.state.check_elapsed = 0;
@@ -186,12 +193,12 @@ impl Leader<'_> {
     fn check_quorum(&mut self) -> LeaderOutcome {
         let id = self.config.id;
         let progress = &self.state.progress;
-        let is_active = |node: NodeId| {
-            Some(node == id || progress.get(&node).is_some_and(Progress::is_recently_active))
+        let is_active = |node: &&NodeId| {
+            **node == id || progress.get(node).is_some_and(Progress::is_recently_active)
         };
-        let is_half_active =
-            self.granted_half().is_some_and(|it| it.iter().all(|&id| is_active(id) == Some(true)));
-        if quorum::vote_result(&self.conf.voters, is_active) != VoteResult::Won && !is_half_active {
+        let active = self.conf.voters.iter().filter(is_active).count();
+        let is_tie_won = self.is_half(active) && self.is_witness_active();
+        if active < quorum::majority(self.conf.voters.len()) && !is_tie_won {
             self.outbox.notice(Notice::QuorumLost);
             return LeaderOutcome::StepDown;
         }

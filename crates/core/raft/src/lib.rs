@@ -94,6 +94,7 @@ mod message;
 mod notice;
 mod outbox;
 mod output;
+mod pace;
 mod progress;
 mod quorum;
 mod raft;
@@ -107,6 +108,7 @@ mod timer;
 mod types;
 mod validate;
 mod witness;
+mod witness_link;
 mod write_queue;
 
 pub use config::{Config, Restored};
@@ -116,7 +118,7 @@ pub use notice::{NOTICES_MAX, Notice, VoteDecision, VoteKind};
 pub use progress::ProgressState;
 pub use raft::Raft;
 pub use ready::{ReadState, Ready, SoftState};
-pub use status::{PeerStatus, RaftStatus, Role};
+pub use status::{FollowerLag, PeerStatus, RaftStatus, Role};
 pub use types::{
     ConfChange, ConfChangeKind, ConfState, Entry, EntryId, EntryKind, HardState, Index, NodeId,
     RaftSnapshot, SnapshotMeta, Term,
@@ -124,3 +126,4 @@ pub use types::{
 pub use witness::{
     Candidacy, Grant, WitnessCall, WitnessPosition, WitnessRecord, WitnessRequest, WitnessResponse,
 };
+pub use witness_link::ConfChangeDecoder;

@@ -302,9 +302,14 @@ impl Log {
         self.is_installing() || self.has_conf_change(self.applied, self.commit)
     }
 
-    /// Returns the index of the first unapplied membership change, whether or not it is committed.
-    pub(crate) fn next_conf_change(&self) -> Option<Index> {
-        self.conf_changes(self.applied, self.last_index()).next().map(|entry| entry.index)
+    /// Returns true if a log that stops at `other` is more up to date than this one.
+    pub(crate) fn is_behind(&self, other: EntryId) -> bool {
+        self.is_up_to_date(other) && self.last() != other
+    }
+
+    /// Returns the first unapplied membership change, whether or not it is committed.
+    pub(crate) fn next_conf_change(&self) -> Option<&Entry> {
+        self.conf_changes(self.applied, self.last_index()).next()
     }
 
     /// Returns true if there is a membership change in the index range `(after, to]`.

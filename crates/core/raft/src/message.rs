@@ -72,6 +72,8 @@ pub enum Body {
     VoteResponse {
         /// Set if the vote was rejected.
         reject: bool,
+        /// Set if the sender has no entry from an elected leader.
+        is_blank: bool,
     },
     /// Asks whether the receiver would vote for the sender in the message's term. Does not change
     /// any node's term or vote.
@@ -85,6 +87,8 @@ pub enum Body {
     PreVoteResponse {
         /// Set if the vote would be rejected.
         reject: bool,
+        /// Set if the sender has no entry from an elected leader.
+        is_blank: bool,
     },
     /// A snapshot that replaces entries the leader has compacted. The core emits it without data.
     /// The driver fills in [`RaftSnapshot::data`], and may substitute a later index with its term

@@ -68,6 +68,11 @@ pub enum Notice {
         /// The node's term.
         term: Term,
     },
+    /// The node does not count a vote, because the voter may have lost committed entries.
+    VoteDiscounted {
+        /// The voter.
+        voter: NodeId,
+    },
     /// The node tallied the votes received so far.
     VotesCounted {
         /// Whether this is a pre-vote or a real vote.

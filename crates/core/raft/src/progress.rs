@@ -8,6 +8,7 @@
 
 use std::collections::VecDeque;
 
+use crate::pace::Pace;
 use crate::types::Index;
 
 /// The mode in which a leader replicates to a follower.
@@ -53,6 +54,7 @@ pub(crate) struct Progress {
     paused: bool,
     /// Ticks for which a follower feeds this read replica, so that the leader sends no appends.
     fed_ticks: u32,
+    pub(crate) pace: Pace,
     flow: Flow,
     max_inflight: usize,
 }
@@ -68,6 +70,7 @@ impl Progress {
             sent_commit: Index::ZERO,
             paused: false,
             fed_ticks: 0,
+            pace: Pace::new(next),
             flow: Flow::Probe,
             max_inflight,
         }
@@ -111,8 +114,9 @@ impl Progress {
         self.fed_ticks = ticks;
     }
 
-    /// Advances the clock by one tick.
-    pub(crate) fn tick(&mut self) {
+    /// Advances the clock by one tick. `last_index` is the leader's.
+    pub(crate) fn tick(&mut self, last_index: Index) {
+        self.pace.tick(self.match_index, last_index);
         self.fed_ticks = self.fed_ticks.saturating_sub(1);
     }
 

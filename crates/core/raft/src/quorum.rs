@@ -86,7 +86,15 @@ pub(crate) fn reached_by_majority<T: Copy + Ord>(
 ) -> Option<T> {
     // Any two majorities overlap, so every later majority includes a voter that reached this value.
     // Commits and read confirmations both rely on that.
-    let needed = majority(voters.len());
+    reached_by(majority(voters.len()), voters, value)
+}
+
+/// Returns the highest value that `needed` of the `voters` have reached.
+pub(crate) fn reached_by<T: Copy + Ord>(
+    needed: usize,
+    voters: &[NodeId],
+    value: impl Fn(NodeId) -> T,
+) -> Option<T> {
     let reached = |level: T| voters.iter().filter(|&&voter| value(voter) >= level).count();
     voters.iter().map(|&voter| value(voter)).filter(|&level| reached(level) >= needed).max()
 }

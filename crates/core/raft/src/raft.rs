@@ -29,7 +29,7 @@ use crate::subscription::Feeds;
 use crate::timer::ElectionTimer;
 use crate::types::{ConfChange, ConfState, Entry, EntryId, EntryKind, Index, NodeId, Term};
 use crate::validate;
-use crate::witness::WitnessLink;
+use crate::witness_link::WitnessLink;
 use crate::write_queue::WriteQueue;
 
 /// One node of a Raft group.
@@ -238,7 +238,7 @@ impl Raft {
     pub fn set_applied(&mut self, index: Index) {
         self.log.applied_to(index);
         if let Some(mut leader) = self.as_leader() {
-            leader.use_grant();
+            leader.use_witness();
         }
     }
 
@@ -274,7 +274,7 @@ impl Raft {
             config: &self.config,
             term: self.ballot.term(),
             conf: self.membership.conf(),
-            witness: self.witness.map(|link| link.name),
+            witness: self.witness.as_ref().filter(|link| !link.is_retired),
             writes: &self.writes,
             log: &mut self.log,
             outbox: &mut self.outbox,
@@ -339,7 +339,8 @@ impl Raft {
             Body::PreVote { last_index, last_term } => {
                 let last = EntryId { index: *last_index, term: *last_term };
                 self.notice_vote(VoteKind::Pre, from, last, VoteDecision::Rejected);
-                self.outbox.send_after_sync(from, term, Body::PreVoteResponse { reject: true });
+                let body = Body::PreVoteResponse { reject: true, is_blank: self.is_blank() };
+                self.outbox.send_after_sync(from, term, body);
             }
             Body::AppendResponse { .. }
             | Body::HeartbeatResponse { .. }
@@ -377,14 +378,14 @@ impl Raft {
                 return false;
             }
             // These carry a future term that no node has entered yet, so keep the current term.
-            Body::PreVote { .. } | Body::PreVoteResponse { reject: false } => return true,
+            Body::PreVote { .. } | Body::PreVoteResponse { reject: false, .. } => return true,
             // Only a leader sends these.
             Body::Append { .. } | Body::Heartbeat { .. } | Body::Snapshot(_) => from,
             Body::AppendResponse { .. }
             | Body::HeartbeatResponse { .. }
             | Body::Vote { .. }
             | Body::VoteResponse { .. }
-            | Body::PreVoteResponse { reject: true }
+            | Body::PreVoteResponse { reject: true, .. }
             | Body::Propose { .. }
             | Body::TransferLeader { .. }
             | Body::TimeoutNow
@@ -431,8 +432,12 @@ impl Raft {
             Body::PreVote { last_index, last_term } => {
                 self.handle_pre_vote(from, term, EntryId { index: last_index, term: last_term });
             }
-            Body::VoteResponse { reject } => self.handle_vote_response(from, !reject),
-            Body::PreVoteResponse { reject } => self.handle_pre_vote_response(from, term, !reject),
+            Body::VoteResponse { reject, is_blank } => {
+                self.handle_vote_response(from, reject, is_blank);
+            }
+            Body::PreVoteResponse { reject, is_blank } => {
+                self.handle_pre_vote_response(from, term, reject, is_blank);
+            }
             Body::Propose { .. } if term != Term::ZERO && self.role.leadership().is_none() => {
                 return Err(StepError::ProposalDropped(ProposalDropped::NoLeader));
             }

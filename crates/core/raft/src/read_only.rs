@@ -11,7 +11,6 @@ use std::mem;
 
 use bytes::Bytes;
 
-use crate::quorum;
 use crate::types::{Index, NodeId};
 
 /// Maximum pending read requests on a leader. Callers batch their reads, so a small limit is
@@ -131,19 +130,13 @@ impl ReadOnly {
         }));
     }
 
-    /// Removes and returns the reads whose round a majority, or all of `half`, has acknowledged.
-    /// The leader implicitly acknowledges every round.
-    pub(crate) fn take_confirmed(
-        &mut self,
-        voters: &[NodeId],
-        half: Option<&[NodeId]>,
-        leader: NodeId,
-    ) -> Vec<QueuedReadIndex> {
-        let acked = |node: NodeId| {
-            if node == leader { self.round } else { self.acked.get(&node).copied().unwrap_or(0) }
-        };
-        let by_half = half.and_then(|half| half.iter().map(|&node| acked(node)).min());
-        let confirmed = quorum::reached_by_majority(voters, acked).max(by_half).unwrap_or(0);
+    /// Returns the latest round that a follower has acknowledged, or 0.
+    pub(crate) fn acked_by(&self, node: NodeId) -> u64 {
+        self.acked.get(&node).copied().unwrap_or(0)
+    }
+
+    /// Removes and returns the reads up to the round `confirmed`.
+    pub(crate) fn take_confirmed(&mut self, confirmed: u64) -> Vec<QueuedReadIndex> {
         // Rounds start at 1 and only increase, so the confirmed reads form a prefix.
         let count = self.unconfirmed.partition_point(|read| read.round <= confirmed);
         self.unconfirmed.drain(..count).collect()

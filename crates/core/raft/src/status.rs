@@ -77,3 +77,12 @@ pub struct PeerStatus {
     /// Whether the member is a learner, which does not count toward the quorum.
     pub is_learner: bool,
 }
+
+/// The voters that could not take over from a leader, as that leader knows them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FollowerLag {
+    /// Those that do not store its entries in time.
+    pub lagging: Vec<NodeId>,
+    /// Those that the witness may refuse to vote for.
+    pub excluded: Vec<NodeId>,
+}

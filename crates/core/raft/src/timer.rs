@@ -13,6 +13,8 @@ pub(crate) struct ElectionTimer {
     election_ticks: u32,
     elapsed: u32,
     timeout: u32,
+    /// Ticks that are added to the timeout until the next restart.
+    extension: u32,
     rng: Rng,
 }
 
@@ -22,7 +24,7 @@ impl ElectionTimer {
         // Mix in the node ID, so that nodes with the same seed do not campaign in lockstep. Rotate
         // it, because small seeds and small IDs would cancel out in the low bits.
         let rng = Rng::with_seed(config.seed ^ config.id.0.rotate_left(32));
-        Self { election_ticks: config.election_ticks, elapsed: 0, timeout: 0, rng }
+        Self { election_ticks: config.election_ticks, elapsed: 0, timeout: 0, extension: 0, rng }
     }
 
     pub(crate) fn tick(&mut self) {
@@ -36,12 +38,18 @@ impl ElectionTimer {
 
     /// Returns true if the election timeout has elapsed.
     pub(crate) fn is_timed_out(&self) -> bool {
-        self.elapsed >= self.timeout
+        self.elapsed >= self.timeout.saturating_add(self.extension)
+    }
+
+    /// Makes the timeout longer by `ticks` until the next restart.
+    pub(crate) fn extend(&mut self, ticks: u32) {
+        self.extension = ticks;
     }
 
     /// Restarts the timer with the same timeout, after contact from a leader or a candidate.
     pub(crate) fn restart(&mut self) {
         self.elapsed = 0;
+        self.extension = 0;
     }
 
     /// Draws a new random timeout, so that nodes that split a vote are unlikely to collide again.

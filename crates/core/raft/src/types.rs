@@ -13,6 +13,12 @@ use bytes::Bytes;
 pub struct Term(pub u64);
 
 impl Term {
+    /// Returns true if a log that stops in this term has no entry from an elected leader. Every
+    /// founder writes the entries of term 1 itself.
+    pub(crate) fn is_blank(self) -> bool {
+        self.0 <= 1
+    }
+
     /// The term before any election.
     pub const ZERO: Self = Self(0);
 

@@ -19,6 +19,9 @@ pub struct WitnessRecord {
     pub grant: Option<Grant>,
     /// An entry that is committed. A candidate without it was restored from an old copy.
     pub committed: EntryId,
+    /// Whether this is a tombstone: a member was forced into a new cluster, so no half of the old
+    /// one may continue.
+    pub is_retired: bool,
 }
 
 /// Orders the requests that change a record.
@@ -46,6 +49,8 @@ pub struct WitnessRequest {
     pub name: u64,
     /// The sender.
     pub from: NodeId,
+    /// The sender's clock, in ticks.
+    pub sent_at: u64,
     /// The position that the record has if it stores this request.
     pub position: WitnessPosition,
     /// The sender's last entry if it is a candidate, and its last committed one if it is the
@@ -60,6 +65,8 @@ pub struct WitnessRequest {
 pub enum WitnessCall {
     /// Reads the record.
     Probe,
+    /// Asks whether the sender's term is still the latest, to confirm this read round.
+    Confirm(u64),
     /// Asks whether a vote would be accepted.
     PreVote(Candidacy),
     /// Asks for the witness's vote.
@@ -91,15 +98,26 @@ pub struct WitnessResponse {
 }
 
 impl WitnessRecord {
+    /// Returns the record that accepts nothing.
+    #[must_use]
+    pub fn tombstone() -> Self {
+        Self { is_retired: true, ..Self::default() }
+    }
+
     /// Evaluates `request`. If the response has a different record, the driver may deliver it only
     /// after it has durably replaced this one by compare-and-swap.
     #[must_use]
     pub fn respond(&self, request: WitnessRequest) -> WitnessResponse {
+        if self.is_retired {
+            return WitnessResponse { request, accepted: false, record: self.clone() };
+        }
+
         let WitnessRequest { from: vote, position, entry, .. } = request;
         let is_newer = position > self.position;
-        let with = |grant| Self { position, vote, grant, committed: entry };
+        let with = |grant| Self { position, vote, grant, committed: entry, is_retired: false };
         let changed = match &request.call {
             WitnessCall::Probe => Some(self.clone()),
+            WitnessCall::Confirm(_) => (self.position.term <= position.term).then(|| self.clone()),
             WitnessCall::PreVote(it) => self.may_vote(&request, it).then(|| self.clone()),
             // The grant stays: the new leader's half may not have the committed entries yet.
             WitnessCall::Vote(it) => self.may_vote(&request, it).then(|| {
@@ -127,15 +145,15 @@ impl WitnessRecord {
     }
 }
 
-/// A node's knowledge of the witness.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct WitnessLink {
-    /// The name of the record.
-    pub(crate) name: u64,
-    /// The newest record that this node has seen.
-    pub(crate) seen: WitnessPosition,
-    /// Ticks until the next probe.
-    pub(crate) probe_ticks: u32,
+impl WitnessCall {
+    /// Returns true if the call changes the record when it is accepted.
+    #[must_use]
+    pub fn is_write(&self) -> bool {
+        match self {
+            Self::Vote(_) | Self::Grant(_) | Self::Release => true,
+            Self::Probe | Self::Confirm(_) | Self::PreVote(_) => false,
+        }
+    }
 }
 
 #[cfg(test)]
@@ -154,7 +172,8 @@ mod tests {
     ) -> bool {
         let position = WitnessPosition { term: Term(term), serial };
         let entry = EntryId { term: Term(entry[0]), index: Index(entry[1]) };
-        let request = WitnessRequest { name: 1, from: NodeId(from), position, entry, call };
+        let request =
+            WitnessRequest { name: 1, from: NodeId(from), sent_at: 0, position, entry, call };
         let response = record.respond(request);
         assert!(response.accepted || response.record == *record);
         *record = response.record;

@@ -50,7 +50,7 @@ impl S3Url {
 }
 
 /// Two clients for the same bucket, with and without upload checksums.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct S3Clients {
     /// Uploads with a checksum header.
     pub with_checksum: AmazonS3,

@@ -163,7 +163,7 @@ impl MemberChanges {
     }
 
     /// Returns whether this member has connections to a majority of the voters, itself included.
-    pub(crate) fn has_connected_majority(&self) -> bool {
+    pub(crate) fn has_healthy_majority(&self) -> bool {
         let voters = self.voters();
         let is_up =
             |it: &&Voter| it.id == self.member.id || self.transport.active_since(it.id).is_some();

@@ -15,13 +15,12 @@ use quoin_datadir::DataDir;
 use quoin_datadir::budget::{Budget, Writer};
 use quoin_log as log;
 use quoin_node::raft::{Message, NodeId, WitnessRequest};
-use quoin_node::{LeaderLink, SnapshotToSend};
+use quoin_node::{LeaderLink, RetiredRecord, SnapshotToSend};
 use quoin_peer::{
     BoxFuture, Dialer, HISTORY_PATH, Inbound, LeaseRejection, LeaseRequest, MessageRejected,
     SnapshotBody, SnapshotOffer, Transport, entry_bytes,
 };
 use quoin_runtime::{Input, NodeHandle, PeerNetwork, ReceiveError};
-use quoin_store::Witness;
 use quoin_vfs::FileSystem;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
@@ -172,9 +171,9 @@ impl PeerNetwork for Peers {
         }
     }
 
-    fn retire_witness(&self, witness: Witness) {
+    fn retire_witness(&self, record: RetiredRecord) {
         if let Some(changes) = self.changes() {
-            changes.witness().retire(witness);
+            changes.witness().retire(record);
         }
     }
 

@@ -1,12 +1,15 @@
 //! Connects a member to its cluster's witness. `quoin_node::raft` has the protocol, and
 //! `quoin_witness` the storage.
 //!
-//! This file executes Raft's requests. `setting` changes the witness, `record` encodes a record,
-//! and `status` describes the witness to operators.
+//! This file executes Raft's requests. `setting` changes the witness, `retire` disposes of old
+//! records, `write_check` proves that this member can write, `record` encodes a record, and
+//! `status` describes the witness to operators.
 
 mod record;
+mod retire;
 mod setting;
 mod status;
+mod write_check;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -17,7 +20,6 @@ use quoin_runtime::{Input, NodeHandle};
 use quoin_witness::Store;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
-use tokio::time::timeout;
 
 pub use setting::WitnessError;
 use status::Observations;
@@ -27,8 +29,8 @@ pub use status::{WitnessState, WitnessStatus};
 const REQUESTS_MAX: usize = 32;
 /// Maximum number of compare-and-swap attempts per request.
 const ATTEMPTS_MAX: usize = 4;
-/// Time limit for a request, including all attempts.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+/// Delay after a failed attempt of a background task.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// A member's client for the witness.
 #[derive(Debug)]
@@ -58,9 +60,8 @@ impl WitnessClient {
         let (Some(witness), Ok(permit)) = (witness, permit) else { return };
         let (this, url) = (Arc::clone(self), witness.url.clone());
         self.runtime.spawn(async move {
-            let name = request.name;
-            let outcome = with_timeout(REQUEST_TIMEOUT, this.execute(&url, request)).await;
-            this.observations().observe(&url, name, &outcome);
+            let outcome = this.execute(&url, &request).await;
+            this.observe(&url, request.name, |seen| seen.observe_request(&request, &outcome));
             if let Ok(Some(response)) = outcome {
                 // If the input queue is full, the response is lost like any other message.
                 this.member.input(Input::Witness(Box::new(response))).ok();
@@ -73,7 +74,7 @@ impl WitnessClient {
     async fn execute(
         &self,
         url: &str,
-        request: WitnessRequest,
+        request: &WitnessRequest,
     ) -> Result<Option<WitnessResponse>, String> {
         let (store, name) = (self.store(url)?, self.record_name(request.name));
         for _ in 0..ATTEMPTS_MAX {
@@ -106,6 +107,13 @@ impl WitnessClient {
         format!("{:016x}-{name:016x}", self.member.cluster_id)
     }
 
+    /// Applies `update` to the observations, unless the record `name` is obsolete by now.
+    fn observe(&self, url: &str, name: u64, update: impl FnOnce(&mut Observations)) {
+        if self.member.view().membership().witness_record() == Some(name) {
+            self.observations().update(url, name, update);
+        }
+    }
+
     fn observations(&self) -> MutexGuard<'_, Observations> {
         self.observations.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -114,12 +122,4 @@ impl WitnessClient {
     pub fn status(&self) -> Option<WitnessStatus> {
         self.observations().status(self.member.view().membership())
     }
-}
-
-async fn with_timeout<T>(
-    limit: Duration,
-    work: impl Future<Output = Result<T, String>>,
-) -> Result<T, String> {
-    let outcome = timeout(limit, work).await;
-    outcome.unwrap_or_else(|_| Err(format!("no response within {}s", limit.as_secs())))
 }

@@ -546,7 +546,7 @@ impl Environment for ConsensusThread {
             }
             NodeEvent::SendSnapshot(snapshot) => self.deps.network.send_snapshot(snapshot),
             NodeEvent::Witness(request) => self.deps.network.ask_witness(request),
-            NodeEvent::WitnessRetired(witness) => self.deps.network.retire_witness(witness),
+            NodeEvent::WitnessRetired(record) => self.deps.network.retire_witness(record),
             NodeEvent::Backfill(span) => {
                 if !self.jobs.backfill(span) {
                     // The follower gets a snapshot instead.

@@ -2,8 +2,7 @@
 
 use quoin_api::history::HistoryClaim;
 use quoin_node::raft::{Message, NodeId, WitnessRequest};
-use quoin_node::{LeaderLink, SnapshotToSend};
-use quoin_store::Witness;
+use quoin_node::{LeaderLink, RetiredRecord, SnapshotToSend};
 
 /// Sends Raft messages to peers and receives notifications of leader and membership changes.
 pub trait PeerNetwork: Send + Sync + 'static {
@@ -15,8 +14,8 @@ pub trait PeerNetwork: Send + Sync + 'static {
     /// Sends a request to the witness without blocking, and reports any outcome with
     /// [`Input::Witness`](quoin_node::NodeInput::Witness).
     fn ask_witness(&self, request: WitnessRequest);
-    /// Deletes a witness's obsolete record in the background.
-    fn retire_witness(&self, witness: Witness);
+    /// Retires a witness's obsolete record in the background.
+    fn retire_witness(&self, record: RetiredRecord);
     /// Returns the state of the connection to the remote `leader`.
     fn leader_link(&self, leader: NodeId) -> LeaderLink;
     /// Called when the leader changes. `leader` is `NodeId::NONE` if there is none.

@@ -8,12 +8,15 @@ use quoin_node::raft::{EntryId, NodeId, Notice, Role, Term, VoteDecision, VoteKi
 
 /// The logger name, as in etcd.
 const LOGGER: &str = "raft";
+const STALE: &str = "its data directory is empty or out of date";
 
 /// Returns the log record for a Raft event on the node `id`.
 pub(super) fn notice_record(id: NodeId, notice: &Notice) -> LogRecord {
     let text = text(id, notice);
     let record = match notice {
-        Notice::QuorumLost | Notice::DiskStalled { .. } => record!(Warn, text),
+        Notice::QuorumLost | Notice::DiskStalled { .. } | Notice::VoteDiscounted { .. } => {
+            record!(Warn, text)
+        }
         Notice::Started { .. }
         | Notice::LeaderDown { .. }
         | Notice::ElectionStarted { .. }
@@ -109,6 +112,7 @@ fn text(id: NodeId, notice: &Notice) -> String {
             "{id} [term {term}] received MsgTimeoutNow from {from} and starts an election to get \
              leadership."
         ),
+        Notice::VoteDiscounted { voter } => format!("{id} ignored the vote of {voter}: {STALE}"),
         Notice::Refilled { last } => refilled(id, last),
         Notice::SnapshotReceived { accepted: taken, id: last, commit } => {
             let what = if *taken { "restored" } else { "ignored" };

@@ -6,6 +6,7 @@ mod remote;
 mod verify;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use object_store::aws::AmazonS3Builder;
@@ -17,9 +18,12 @@ use crate::url::WitnessUrl;
 use bucket::BucketClient;
 use remote::RemoteClient;
 
+/// The time limit of one read, write or deletion.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// A store of records. Clones share their connections.
 ///
-/// The methods must run on Tokio and are cancel-safe. The caller applies timeouts.
+/// The methods must run on Tokio and are cancel-safe.
 #[derive(Clone, Debug)]
 pub struct Store {
     url: Arc<str>,
@@ -71,11 +75,10 @@ impl Store {
     /// the server is not a witness.
     pub async fn read(&self, name: &str) -> Result<Option<(Bytes, Version)>, Error> {
         check_name(name)?;
-        let result = match &*self.backend {
-            StoreBackend::Bucket(bucket) => bucket.read(name).await,
-            StoreBackend::Remote(remote) => remote.read(name).await,
-        };
-        result.map_err(|reason| self.failed(reason))
+        match &*self.backend {
+            StoreBackend::Bucket(bucket) => self.run(bucket.read(name)).await,
+            StoreBackend::Remote(remote) => self.run(remote.read(name)).await,
+        }
     }
 
     /// Writes a record if its version is `expected`, or creates it if `expected` is `None` and it
@@ -94,11 +97,10 @@ impl Store {
         if value.len() > VALUE_BYTES_MAX {
             return Err(Error::TooLarge(value.len()));
         }
-        let result = match &*self.backend {
-            StoreBackend::Bucket(bucket) => bucket.write(name, value, expected).await,
-            StoreBackend::Remote(remote) => remote.write(name, value, expected).await,
-        };
-        result.map_err(|reason| self.failed(reason))
+        match &*self.backend {
+            StoreBackend::Bucket(bucket) => self.run(bucket.write(name, value, expected)).await,
+            StoreBackend::Remote(remote) => self.run(remote.write(name, value, expected)).await,
+        }
     }
 
     /// Deletes a record. A missing record is not an error.
@@ -107,15 +109,17 @@ impl Store {
     /// Fails if the name is invalid or the request fails.
     pub async fn delete(&self, name: &str) -> Result<(), Error> {
         check_name(name)?;
-        let result = match &*self.backend {
-            StoreBackend::Bucket(bucket) => bucket.delete(name).await,
-            StoreBackend::Remote(remote) => remote.delete(name).await,
-        };
-        result.map_err(|reason| self.failed(reason))
+        match &*self.backend {
+            StoreBackend::Bucket(bucket) => self.run(bucket.delete(name)).await,
+            StoreBackend::Remote(remote) => self.run(remote.delete(name)).await,
+        }
     }
 
-    fn failed(&self, reason: String) -> Error {
-        Error::Request { url: self.url.to_string(), reason }
+    async fn run<T>(&self, request: impl Future<Output = Result<T, String>>) -> Result<T, Error> {
+        let result = tokio::time::timeout(REQUEST_TIMEOUT, request).await;
+        let result =
+            result.unwrap_or_else(|_| Err(format!("no response within {REQUEST_TIMEOUT:?}")));
+        result.map_err(|reason| Error::Request { url: self.url.to_string(), reason })
     }
 }
 

@@ -54,8 +54,8 @@ impl LeaderFixture {
         world.node.campaign();
         world.settle();
         let term = world.node.raft().term();
-        world.deliver(2, term.next(), Body::PreVoteResponse { reject: false });
-        world.deliver(2, term.next(), Body::VoteResponse { reject: false });
+        world.deliver(2, term.next(), Body::PreVoteResponse { reject: false, is_blank: false });
+        world.deliver(2, term.next(), Body::VoteResponse { reject: false, is_blank: false });
         assert!(world.node.status().is_leader);
         world
     }

@@ -1,39 +1,50 @@
-//! Lets the leader use half of the voters as a quorum, with the witness's permission.
+//! Lets the leader continue with half of the voters and the witness.
+//!
+//! A half commits only under a grant, which excludes the other voters from elections. So the leader
+//! asks for one only when there is something to commit. Until then the witness confirms each read
+//! round, like one more voter, unless it is too slow for that.
 //!
 //! Invariants:
-//! - A half is used only after the witness has accepted it, and never again after the leader has
+//! - A grant is used only after the witness has accepted it, and never again after the leader has
 //!   asked for anything else.
 //! - A grant or release is requested only when the new quorum has every committed entry and an
 //!   entry of this term.
 //! - A half commits nothing after an unapplied membership change, and confirms no read while there
-//!   is one.
-
-use std::collections::BTreeMap;
+//!   is one. It never commits the removal of one of its own voters.
 
 use super::Leader;
-use crate::progress::Progress;
 use crate::quorum;
 use crate::types::{EntryId, Index, NodeId};
-use crate::witness::{WitnessCall, WitnessPosition, WitnessRequest, WitnessResponse};
+use crate::witness::{WitnessCall, WitnessPosition, WitnessResponse};
 
-/// Election timeouts without a response from the witness after which a half stops being a quorum.
+/// Request intervals without a response from the witness after which a half stops being a quorum.
 /// Safety does not depend on it unless the record is rolled back.
-const SILENT_TIMEOUTS_MAX: u32 = 3;
+const SILENT_INTERVALS_MAX: u32 = 3;
 /// Election timeouts between updates of the committed entry in the record. A member that is
 /// restored from an older copy than this cannot win the witness's vote.
 const REFRESH_TIMEOUTS: u32 = 10;
 
+/// Consecutive slow confirmations after which the leader asks for a grant. Readiness probes and
+/// lease renewals would otherwise keep timing out.
+const SLOW_CONFIRMATIONS_MAX: u32 = 3;
+
 /// The leader's choice of a quorum, and the witness's view of it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Halves {
-    /// The other voters. Empty if there is no witness.
-    followers: BTreeMap<NodeId, Pace>,
-    /// The serial of the last request in this term.
+    /// The serial of the last grant or release in this term.
     serial: u64,
     /// The commit index in that request, and the ticks since then.
     reported: Index,
     reported_ticks: u32,
     choice: Choice,
+    /// The voters outside any grant that the record has or may still accept.
+    pub(super) excluded: Vec<NodeId>,
+    /// The latest read round that the witness has confirmed.
+    confirmed_round: u64,
+    /// Ticks for which the leader still waits for a confirmation in flight.
+    confirm_ticks: u32,
+    /// The number of consecutive confirmations that took more than half an election timeout.
+    slow_confirmations: u32,
 }
 
 /// A quorum that the leader wants the witness to record.
@@ -47,40 +58,11 @@ struct Choice {
     accepted: Option<WitnessPosition>,
     /// Ticks until the next request, or `None` while the record is current.
     request_ticks: Option<u32>,
-    /// Ticks since the witness last showed that the record is current.
+    /// Ticks since the witness last showed a record with which the leader can continue.
     silent_ticks: u32,
 }
 
-/// Tracks whether a follower keeps up: it responds, and stores each entry within a timeout.
-#[derive(Clone, Copy, Debug, Default)]
-struct Pace {
-    /// The leader's last index `age` ticks ago.
-    mark: Index,
-    age: u32,
-    has_responded: bool,
-    is_current: bool,
-}
-
-impl Pace {
-    fn tick(&mut self, match_index: Index, last_index: Index, timeout: u32) {
-        self.age = self.age.saturating_add(1);
-        let is_in_time = self.age <= timeout;
-        if self.has_responded && match_index >= self.mark {
-            *self = Self { mark: last_index, age: 0, has_responded: false, is_current: is_in_time };
-        } else {
-            self.is_current &= is_in_time;
-        }
-    }
-}
-
 impl Halves {
-    /// Records that `node` has responded.
-    pub(super) fn responded(&mut self, node: NodeId) {
-        if let Some(pace) = self.followers.get_mut(&node) {
-            pace.has_responded = true;
-        }
-    }
-
     fn choose(&mut self, half: Option<Vec<NodeId>>) {
         let after_serial = self.serial;
         self.choice = Choice { half, after_serial, request_ticks: Some(0), ..Choice::default() };
@@ -88,122 +70,223 @@ impl Halves {
 }
 
 impl Leader<'_> {
-    /// Starts over with the current witness. If `responsive` is given, the other voters are
-    /// assumed to be down.
-    pub(crate) fn reset_halves(&mut self, responsive: Option<&[NodeId]>) {
-        let others = self.conf.voters.iter().filter(|&&node| node != self.config.id);
-        let pace = |node| Pace {
-            mark: self.log.last_index(),
-            is_current: responsive.is_none_or(|nodes| nodes.contains(node)),
-            ..Pace::default()
-        };
-        let followers = others.filter(|_| self.witness.is_some()).map(|node| (*node, pace(node)));
-        self.state.halves.followers = followers.collect();
+    /// Starts over with the current witness.
+    pub(crate) fn reset_halves(&mut self) {
+        self.state.halves = Halves { serial: self.state.halves.serial, ..Halves::default() };
         self.state.halves.choose(None);
     }
 
     /// Stops counting on a follower whose process is gone.
     pub(crate) fn handle_down(&mut self, node: NodeId) {
-        if let Some(pace) = self.state.halves.followers.get_mut(&node) {
-            (pace.is_current, pace.has_responded) = (false, false);
+        if let Some(progress) = self.follower_mut(node) {
+            progress.pace.assume_down();
         }
     }
 
     pub(super) fn tick_halves(&mut self) {
-        let (last_index, timeout) = (self.log.last_index(), self.pace_timeout());
-        let Halves { followers, choice, reported, reported_ticks, .. } = &mut self.state.halves;
-        for (node, pace) in followers {
-            let match_index = self.state.progress.get(node).map(Progress::match_index);
-            pace.tick(match_index.unwrap_or(Index::ZERO), last_index, timeout);
-        }
+        let Halves { choice, reported, reported_ticks, confirm_ticks, .. } = &mut self.state.halves;
         choice.request_ticks = choice.request_ticks.map(|ticks| ticks.saturating_sub(1));
         choice.silent_ticks = choice.silent_ticks.saturating_add(1);
+        *confirm_ticks = confirm_ticks.saturating_sub(1);
         *reported_ticks = reported_ticks.saturating_add(1);
+
         let is_old = *reported_ticks / REFRESH_TIMEOUTS >= self.config.election_ticks;
         if is_old && *reported < self.log.commit() {
             choice.request_ticks = choice.request_ticks.or(Some(0));
         }
     }
 
-    /// Chooses a quorum of the voters that keep up, and sends the witness the request that is due.
+    /// Chooses a quorum of the voters that keep up, and sends the witness the due requests.
     pub(crate) fn update_halves(&mut self) {
-        let Some(name) = self.witness else { return };
-        let (id, halves) = (self.config.id, &mut self.state.halves);
-        let is_current = |node: &NodeId| halves.followers.get(node).is_none_or(|it| it.is_current);
-        let current = || self.conf.voters.iter().copied().filter(is_current);
-        let (doubled, voters) = (2 * current().count(), self.conf.voters.len());
-        let half = (doubled == voters).then(|| current().collect());
-        if doubled >= voters && half != halves.choice.half {
-            halves.choose(half);
+        if self.witness.is_none() {
+            return;
         }
+
+        let count = self.current_voters().count();
+        let chosen = self.state.halves.choice.half.as_deref();
+        if self.is_half(count) {
+            let half: Vec<NodeId> = self.current_voters().collect();
+            let would_commit = self.reached_by_all(&half) > Some(self.log.commit());
+            let is_slow = self.state.halves.slow_confirmations >= SLOW_CONFIRMATIONS_MAX;
+            if (would_commit || is_slow) && chosen != Some(&half) {
+                self.state.halves.choose(Some(half));
+            } else if self.granted_half() != Some(&half) {
+                self.request_confirmation();
+            }
+        } else if count >= quorum::majority(self.conf.voters.len()) {
+            if chosen.is_some() {
+                self.state.halves.choose(None);
+            }
+            self.state.halves.slow_confirmations = 0;
+        }
+
         if self.state.halves.choice.request_ticks == Some(0) && self.is_choice_complete() {
-            let halves = &mut self.state.halves;
-            let index = self.log.commit();
-            let entry = EntryId { index, term: self.log.term(index).unwrap_or_default() };
-            (halves.serial, halves.reported, halves.reported_ticks) = (halves.serial + 1, index, 0);
-            halves.choice.request_ticks = Some(self.config.election_ticks);
-            let call = halves.choice.half.clone().map_or(WitnessCall::Release, WitnessCall::Grant);
-            let position = WitnessPosition { term: self.term, serial: halves.serial };
-            self.outbox.ask_witness(WitnessRequest { name, from: id, position, entry, call });
+            self.request_choice();
         }
     }
 
-    /// Commits and confirms what was waiting for the grant, or for a membership change to be
+    fn request_choice(&mut self) {
+        let interval = self.request_interval();
+        let halves = &mut self.state.halves;
+        halves.serial += 1;
+        halves.reported = self.log.commit();
+        halves.reported_ticks = 0;
+        halves.choice.request_ticks = Some(interval);
+
+        if let Some(half) = &halves.choice.half {
+            let is_excluded = |it: &NodeId| !half.contains(it) || halves.excluded.contains(it);
+            halves.excluded = self.conf.voters.iter().copied().filter(is_excluded).collect();
+        }
+
+        let call = halves.choice.half.clone().map_or(WitnessCall::Release, WitnessCall::Grant);
+        self.ask_witness(self.state.halves.serial, call);
+    }
+
+    fn request_confirmation(&mut self) {
+        let round = self.state.reads.round();
+        let halves = &mut self.state.halves;
+        let is_needed = self.state.reads.is_waiting() && halves.confirmed_round < round;
+        if is_needed && halves.confirm_ticks == 0 {
+            halves.confirm_ticks = self.config.election_ticks;
+            self.ask_witness(0, WitnessCall::Confirm(round));
+        }
+    }
+
+    fn ask_witness(&mut self, serial: u64, call: WitnessCall) {
+        let link = self.witness.expect("only a leader with a witness sends requests");
+        let index = self.log.commit();
+        let entry = EntryId { index, term: self.log.term(index).unwrap_or_default() };
+        let position = WitnessPosition { term: self.term, serial };
+        self.outbox.ask_witness(link.request(position, entry, call));
+    }
+
+    /// Commits and confirms what was waiting for the witness, or for a membership change to be
     /// applied.
-    pub(crate) fn use_grant(&mut self) {
-        if self.granted_half().is_some() {
+    pub(crate) fn use_witness(&mut self) {
+        if self.witness.is_some() {
             self.advance_commit();
             self.confirm_reads();
         }
     }
 
+    /// Handles a response whose record has no later term than this leader's.
     pub(crate) fn handle_witness_response(&mut self, response: &WitnessResponse) {
-        let choice = &mut self.state.halves.choice;
-        let (asked, found) = (response.request.position, response.record.position);
-        if response.accepted && asked.term == self.term && asked.serial > choice.after_serial {
+        let Halves { choice, excluded, confirmed_round, confirm_ticks, .. } =
+            &mut self.state.halves;
+        let asked = response.request.position;
+        let is_accepted = response.accepted && asked.term == self.term;
+        if is_accepted && asked.serial > choice.after_serial {
             choice.accepted = choice.accepted.max(Some(asked));
             choice.request_ticks = None;
+            excluded.retain(|node| choice.half.as_ref().is_some_and(|half| !half.contains(node)));
         }
-        match choice.accepted {
-            Some(accepted) if found >= accepted => choice.silent_ticks = 0,
-            // The record was rolled back, or this response was delayed.
-            Some(_) => choice.request_ticks = choice.request_ticks.or(Some(0)),
-            None => {}
+
+        // The record was rolled back, or this response was delayed.
+        if Some(response.record.position) < choice.accepted {
+            choice.request_ticks = choice.request_ticks.or(Some(0));
+            return;
         }
-        self.use_grant();
+        // A witness that can only be read is of no use to a half that waits for its grant.
+        if choice.accepted.is_some() || choice.half.is_none() {
+            choice.silent_ticks = 0;
+        }
+        if is_accepted && let WitnessCall::Confirm(round) = response.request.call {
+            *confirmed_round = round.max(*confirmed_round);
+            *confirm_ticks = 0;
+            let took = self.witness.map_or(0, |link| link.read_ticks);
+            let count = &mut self.state.halves.slow_confirmations;
+            *count =
+                if took > self.config.election_ticks / 2 { count.saturating_add(1) } else { 0 };
+        }
+        self.use_witness();
     }
 
-    /// Returns the half that is a quorum now, if any.
-    pub(super) fn granted_half(&self) -> Option<&[NodeId]> {
-        let choice = &self.state.halves.choice;
-        let is_fresh = choice.silent_ticks / SILENT_TIMEOUTS_MAX < self.config.election_ticks;
-        choice.half.as_deref().filter(|_| choice.accepted.is_some() && is_fresh)
+    /// Returns true if `count` is exactly half of the voters.
+    pub(super) fn is_half(&self, count: usize) -> bool {
+        2 * count == self.conf.voters.len()
     }
 
-    /// Returns the half that may confirm reads, if any.
-    pub(super) fn reading_half(&self) -> Option<Vec<NodeId>> {
-        self.granted_half().filter(|_| self.log.next_conf_change().is_none()).map(<[_]>::to_vec)
+    /// Returns true if the witness counts toward the quorum check.
+    pub(super) fn is_witness_active(&self) -> bool {
+        let silent_ticks = self.state.halves.choice.silent_ticks;
+        self.witness.is_some() && silent_ticks / SILENT_INTERVALS_MAX < self.request_interval()
+    }
+
+    /// Returns the latest read round that the granted half has confirmed, or any half together with
+    /// the witness.
+    pub(super) fn confirmed_by_half(&self) -> Option<u64> {
+        if self.witness.is_none() || self.log.next_conf_change().is_some() {
+            return None;
+        }
+
+        let acked = |node| self.acked_round(node);
+        let by_grant = self.granted_half().and_then(|half| half.iter().copied().map(acked).min());
+        let by_any = quorum::reached_by(self.conf.voters.len() / 2, &self.conf.voters, acked);
+        by_any.min(Some(self.state.halves.confirmed_round)).max(by_grant)
     }
 
     /// Returns the highest index that the granted half may commit. The half has an entry of this
     /// term, so that index may be from an earlier one.
     pub(super) fn reached_by_half(&self) -> Option<Index> {
-        let reached = self.granted_half()?.iter().map(|&node| self.match_index(node)).min()?;
-        Some(self.log.next_conf_change().map_or(reached, |change| change.min(reached)))
+        let half = self.granted_half()?;
+        let reached = self.reached_by_all(half)?;
+        let Some(change) = self.log.next_conf_change() else { return Some(reached) };
+
+        let removes_own = half.contains(&self.witness?.removed_by(&change.data));
+        let limit = if removes_own { change.index.prev() } else { change.index };
+        Some(reached.min(limit))
+    }
+
+    /// Returns true if `change` removes a voter that keeps up while no majority does. It could not
+    /// be committed, and would block all later entries.
+    pub(super) fn strands(&self, change: &[u8]) -> bool {
+        let Some(link) = self.witness else { return false };
+        let removed = link.removed_by(change);
+        self.current_voters().count() < quorum::majority(self.conf.voters.len())
+            && self.current_voters().any(|node| node == removed)
+    }
+
+    /// Returns true if `node`, whose log is blank, must get no entries yet. With only some of them,
+    /// it could win the witness's vote until this leader has committed without it.
+    pub(super) fn holds_back(&self, node: NodeId) -> bool {
+        self.witness.is_some() && self.conf.is_voter(node) && self.read_index().is_none()
+    }
+
+    fn granted_half(&self) -> Option<&[NodeId]> {
+        let choice = &self.state.halves.choice;
+        if choice.accepted.is_none() || !self.is_witness_active() {
+            return None;
+        }
+        choice.half.as_deref()
     }
 
     /// Returns true if the chosen quorum has every committed entry and an entry of this term.
     fn is_choice_complete(&self) -> bool {
         let reached = match &self.state.halves.choice.half {
-            Some(half) => half.iter().map(|&node| self.match_index(node)).min(),
+            Some(half) => self.reached_by_all(half),
             None => quorum::reached_by_majority(&self.conf.voters, |node| self.match_index(node)),
         };
         reached.is_some_and(|at| at >= self.log.commit() && self.log.term(at) == Some(self.term))
     }
 
-    /// Shorter than an election timeout, so that the leader reaches the witness before a follower
-    /// that it has lost contact with.
-    fn pace_timeout(&self) -> u32 {
-        (self.config.election_ticks / 2).max(self.config.heartbeat_ticks.saturating_mul(2))
+    fn reached_by_all(&self, half: &[NodeId]) -> Option<Index> {
+        half.iter().map(|&node| self.match_index(node)).min()
+    }
+
+    /// Returns this node and the voters that keep up with it. Their time limit is shorter than an
+    /// election timeout, so that the leader reaches the witness before a follower that is cut off.
+    fn current_voters(&self) -> impl Iterator<Item = NodeId> {
+        let limit =
+            self.config.heartbeat_ticks.saturating_mul(2).max(self.config.election_ticks / 2);
+        self.conf.voters.iter().copied().filter(move |node| {
+            let progress = self.state.progress.get(node);
+            *node == self.config.id || progress.is_some_and(|it| it.pace.is_within(limit))
+        })
+    }
+
+    /// Returns the ticks after which a request counts as lost.
+    fn request_interval(&self) -> u32 {
+        let delay = self.witness.map_or(0, |link| link.write_allowance());
+        self.config.election_ticks.saturating_add(delay)
     }
 }

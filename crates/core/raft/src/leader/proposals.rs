@@ -31,6 +31,9 @@ impl Leader<'_> {
         if self.state.transfer.is_some() {
             return Err(ProposalDropped::Transferring);
         }
+        if proposals.iter().any(|it| it.kind == EntryKind::ConfChange && self.strands(&it.data)) {
+            return Err(ProposalDropped::Needed);
+        }
         let bytes: u64 = proposals.iter().map(|it| it.data.len() as u64).sum();
         let waiting = self.state.uncommitted_bytes;
         let total = waiting.saturating_add(bytes);

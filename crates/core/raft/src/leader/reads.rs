@@ -14,7 +14,7 @@ use super::Leader;
 use crate::error::ReadDropped;
 use crate::message::Body;
 use crate::progress::{Progress, ProgressState};
-use crate::quorum::{VoteResult, vote_result};
+use crate::quorum::{VoteResult, reached_by_majority, vote_result};
 use crate::read_only::ReadIndexRequest;
 use crate::ready::ReadState;
 use crate::types::{Index, NodeId};
@@ -49,7 +49,7 @@ impl Leader<'_> {
 
     /// Returns the commit index, once the leader has committed an entry in its term. Until then it
     /// may lag behind its predecessor's, and a read could miss an acknowledged write.
-    fn read_index(&self) -> Option<Index> {
+    pub(super) fn read_index(&self) -> Option<Index> {
         Some(self.log.commit()).filter(|index| self.log.term(*index) == Some(self.term))
     }
 
@@ -74,11 +74,17 @@ impl Leader<'_> {
         }
     }
 
-    /// Responds to the reads whose round a quorum has acknowledged. The leader counts as one
-    /// acknowledgment.
+    /// Returns the latest round that `node` has acknowledged. The leader acknowledges every round.
+    pub(super) fn acked_round(&self, node: NodeId) -> u64 {
+        let reads = &self.state.reads;
+        if node == self.config.id { reads.round() } else { reads.acked_by(node) }
+    }
+
+    /// Responds to the reads whose round a quorum has acknowledged.
     pub(crate) fn confirm_reads(&mut self) {
-        let (half, id) = (self.reading_half(), self.config.id);
-        for read in self.state.reads.take_confirmed(&self.conf.voters, half.as_deref(), id) {
+        let by_majority = reached_by_majority(&self.conf.voters, |node| self.acked_round(node));
+        let confirmed = by_majority.max(self.confirmed_by_half()).unwrap_or(0);
+        for read in self.state.reads.take_confirmed(confirmed) {
             let (index, ReadIndexRequest { from, context }) = (read.index, read.request);
             if from == self.config.id {
                 self.outbox.confirm_read(ReadState { index, context });

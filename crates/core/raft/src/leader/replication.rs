@@ -68,12 +68,17 @@ impl Leader<'_> {
         index: Index,
         reject: Option<Rejection>,
     ) {
-        self.state.halves.responded(from);
+        let is_emptied = reject.is_some_and(|it| it.hint_term.is_blank()) && self.holds_back(from);
         let hint = reject.map(|it| self.probe_hint(it));
         let available = self.log.first_index();
         let Some(progress) = self.follower_mut(from) else { return };
         // Any response shows that the follower is active, even a stale rejection.
         progress.set_recently_active(true);
+        progress.pace.record_response();
+        if is_emptied {
+            return;
+        }
+
         if let Some(hint) = hint {
             progress.reject(index, hint);
         } else if progress.accept(index, available) {
@@ -103,10 +108,10 @@ impl Leader<'_> {
         from: NodeId,
         context: &[u8],
     ) -> LeaderOutcome {
-        self.state.halves.responded(from);
         let last_index = self.log.last_index();
         let Some(progress) = self.follower_mut(from) else { return LeaderOutcome::Continue };
         progress.record_heartbeat_response();
+        progress.pace.record_response();
         // Lost appends are not reported, so send another, even if it is empty. If an earlier one
         // was lost, the follower rejects this one with a hint.
         if progress.match_index() < last_index || progress.state() == ProgressState::Probe {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quoin_raft::{
     Body, ConfChange, ConfChangeKind, ConfState, Config, Entry, EntryId, EntryKind, HardState,
     Index, Message, NodeId, Raft, RaftSnapshot, ReadState, Ready, Restored, SnapshotMeta,
-    SoftState, Term,
+    SoftState, Term, WitnessRequest,
 };
 
 pub(crate) fn config(id: u64) -> Config {
@@ -137,6 +137,7 @@ pub(crate) struct Member {
     pub(crate) writes: VecDeque<Ready>,
     pub(crate) to_apply: VecDeque<Entry>,
     pub(crate) outbox: Vec<Message>,
+    pub(crate) witness: Vec<WitnessRequest>,
     pub(crate) reads: Vec<ReadState>,
     pub(crate) soft_states: Vec<SoftState>,
     /// The state machine rejects changes that would leave fewer voters than this.
@@ -158,6 +159,7 @@ impl Member {
             to_apply: VecDeque::new(),
             outbox: Vec::new(),
             reads: Vec::new(),
+            witness: Vec::new(),
             soft_states: Vec::new(),
             min_voters: 1,
         }
@@ -228,6 +230,7 @@ impl Member {
             }
             self.to_apply.extend(ready.committed.drain(..));
             self.reads.append(&mut ready.read_states);
+            self.witness.append(&mut ready.witness);
             self.soft_states.extend(ready.soft_state);
             self.writes.push_back(ready);
             while self.writes.front().is_some_and(|ready| !ready.must_sync) {

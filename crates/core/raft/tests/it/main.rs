@@ -1,6 +1,8 @@
 //! Black-box tests of the Raft core: golden scripts, malformed input and a randomized network.
 
 #[cfg(test)]
+mod group;
+#[cfg(test)]
 mod harness;
 #[cfg(test)]
 mod malformed;
@@ -10,3 +12,5 @@ mod network;
 mod notices;
 #[cfg(test)]
 mod scripts;
+#[cfg(test)]
+mod witness;

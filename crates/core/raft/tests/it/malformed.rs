@@ -99,10 +99,10 @@ fn body() -> impl Strategy<Value = Body> {
         1 => (index(), term(), any::<bool>()).prop_map(|(last_index, last_term, transfer)| {
             Body::Vote { last_index, last_term, transfer }
         }),
-        2 => any::<bool>().prop_map(|reject| Body::VoteResponse { reject }),
+        2 => any::<bool>().prop_map(|reject| Body::VoteResponse { reject, is_blank: false }),
         1 => (index(), term())
             .prop_map(|(last_index, last_term)| Body::PreVote { last_index, last_term }),
-        2 => any::<bool>().prop_map(|reject| Body::PreVoteResponse { reject }),
+        2 => any::<bool>().prop_map(|reject| Body::PreVoteResponse { reject, is_blank: false }),
         2 => snapshot(),
         2 => prop::collection::vec(proposal(), 0..3)
             .prop_map(|entries| Body::Propose { entries }),
@@ -210,7 +210,10 @@ fn conflict_with_committed_entry_is_fatal() {
 fn responses_from_non_members_are_ignored() {
     let mut member = Member::new(config(1), conf(&[1, 2, 3], &[]));
     let from_non_member = |body| Message { from: NodeId(9), ..message(5, body) };
-    member.raft.step(from_non_member(Body::VoteResponse { reject: true })).unwrap();
+    member
+        .raft
+        .step(from_non_member(Body::VoteResponse { reject: true, is_blank: false }))
+        .unwrap();
     member.raft.step(from_non_member(Body::HeartbeatResponse { context: Bytes::new() })).unwrap();
     assert_eq!(member.raft.term(), Term(0), "their term is ignored too");
 }

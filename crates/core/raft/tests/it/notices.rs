@@ -75,7 +75,7 @@ fn notices_are_bounded_under_stale_message_flood() {
     let mut raft = raft();
     step(&mut raft, 5, Body::Heartbeat { commit: Index::ZERO, context: Default::default() });
     for _ in 0..10 * NOTICES_MAX {
-        step(&mut raft, 3, Body::VoteResponse { reject: true });
+        step(&mut raft, 3, Body::VoteResponse { reject: true, is_blank: false });
     }
     assert_eq!(raft.take_notices().len(), NOTICES_MAX);
 }

@@ -428,8 +428,8 @@ fn describe(message: &Message) -> String {
         Body::PreVote { last_index, last_term } => {
             format!("pre-vote? last={last_index}@{last_term}")
         }
-        Body::VoteResponse { reject } => format!("vote {}", if *reject { "no" } else { "yes" }),
-        Body::PreVoteResponse { reject } => {
+        Body::VoteResponse { reject, .. } => format!("vote {}", if *reject { "no" } else { "yes" }),
+        Body::PreVoteResponse { reject, .. } => {
             format!("pre-vote {}", if *reject { "no" } else { "yes" })
         }
         Body::Snapshot(snapshot) => {

@@ -242,7 +242,7 @@ impl Simulation {
                 self.ask_witness(member, &request);
                 Ok(())
             }
-            NodeEvent::WitnessRetired(witness) => {
+            NodeEvent::WitnessRetired(quoin_node::RetiredRecord { witness, .. }) => {
                 self.retire_record(&witness);
                 Ok(())
             }

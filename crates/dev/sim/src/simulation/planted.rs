@@ -47,7 +47,7 @@ impl Simulation {
                 Sabotage::VoteForStaleLog,
                 Body::Vote { last_index, last_term, .. } | Body::PreVote { last_index, last_term },
             ) => (*last_index, *last_term) = ((*last_index).max(last.index), last.term),
-            (Sabotage::StaleVoteCounted, Body::VoteResponse { reject: false }) => {
+            (Sabotage::StaleVoteCounted, Body::VoteResponse { reject: false, .. }) => {
                 *term = raft.term();
             }
             (Sabotage::CommitBeyondQuorum, Body::AppendResponse { index, reject: None })
@@ -139,8 +139,9 @@ impl Simulation {
         if sabotage != Sabotage::VoteBeforeSync {
             return Vec::new();
         }
-        let is_vote =
-            |message: &mut Message| matches!(message.body, Body::VoteResponse { reject: false });
+        let is_vote = |message: &mut Message| {
+            matches!(message.body, Body::VoteResponse { reject: false, .. })
+        };
         work.messages.extract_if(.., is_vote).collect()
     }
 

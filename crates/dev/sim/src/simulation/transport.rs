@@ -58,7 +58,7 @@ impl Simulation {
         // A message from an earlier term may be sent late, because its recipient will ignore it.
         let is_exempt = hard_state.term > *term || self.plan.only_consequences;
         match body {
-            Body::VoteResponse { reject: false } => {
+            Body::VoteResponse { reject: false, .. } => {
                 self.agreement.votes(id, *term, *to)?;
                 let durable = hard_state.term == *term && hard_state.vote == *to;
                 ensure(durable || is_exempt, || {
@@ -132,10 +132,10 @@ fn kind_of(body: &Body) -> &'static str {
         Body::Heartbeat { .. } => "heartbeat",
         Body::HeartbeatResponse { .. } => "heartbeat response",
         Body::Vote { .. } => "vote",
-        Body::VoteResponse { reject: false } => "vote granted",
+        Body::VoteResponse { reject: false, .. } => "vote granted",
         Body::VoteResponse { .. } => "vote rejected",
         Body::PreVote { .. } => "pre-vote",
-        Body::PreVoteResponse { reject: false } => "pre-vote granted",
+        Body::PreVoteResponse { reject: false, .. } => "pre-vote granted",
         Body::PreVoteResponse { .. } => "pre-vote rejected",
         Body::Snapshot(_) => "snapshot",
         Body::Propose { .. } => "propose",

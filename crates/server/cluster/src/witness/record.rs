@@ -6,12 +6,15 @@
 //! | `term`, `serial`, `vote` | numbers |
 //! | `committed` | the term and the index of an entry |
 //! | `grant` | `null`, or an object with `term` and the member IDs in `half` |
+//!
+//! Version 2 is the tombstone. A release that knows only version 1 neither uses nor replaces it.
 
 use bytes::Bytes;
 use quoin_node::raft::{EntryId, Grant, Index, NodeId, Term, WitnessPosition, WitnessRecord};
 use serde::{Deserialize, Serialize};
 
 const VERSION: u32 = 1;
+const TOMBSTONE: &[u8] = br#"{"version":2,"retired":true}"#;
 
 #[derive(Deserialize)]
 struct Header {
@@ -38,7 +41,11 @@ struct GrantJson {
 }
 
 pub(super) fn encode(record: &WitnessRecord) -> Bytes {
-    let WitnessRecord { position, vote, grant, committed } = record.clone();
+    let WitnessRecord { position, vote, grant, committed, is_retired } = record.clone();
+    if is_retired {
+        return Bytes::from_static(TOMBSTONE);
+    }
+
     let (WitnessPosition { term, serial }, committed) =
         (position, [committed.term.0, committed.index.0]);
     let grant = grant
@@ -50,6 +57,9 @@ pub(super) fn encode(record: &WitnessRecord) -> Bytes {
 
 /// Returns `None` for a corrupt record, and an error for one that a newer release wrote.
 pub(super) fn decode(bytes: &[u8]) -> Result<Option<WitnessRecord>, String> {
+    if bytes == TOMBSTONE {
+        return Ok(Some(WitnessRecord::tombstone()));
+    }
     if let Ok(Header { version }) = serde_json::from_slice(bytes)
         && version > VERSION
     {
@@ -61,7 +71,13 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Option<WitnessRecord>, String> {
         .map(|it| Grant { term: Term(it.term), half: it.half.into_iter().map(NodeId).collect() });
     let position = WitnessPosition { term: Term(json.term), serial: json.serial };
     let committed = EntryId { term: Term(json.committed[0]), index: Index(json.committed[1]) };
-    Ok(Some(WitnessRecord { position, vote: NodeId(json.vote), grant, committed }))
+    Ok(Some(WitnessRecord {
+        position,
+        vote: NodeId(json.vote),
+        grant,
+        committed,
+        is_retired: false,
+    }))
 }
 
 #[cfg(test)]
@@ -78,6 +94,7 @@ mod tests {
         let record = WitnessRecord {
             position: WitnessPosition { term: Term(5), serial: 2 },
             vote: NodeId(7),
+            is_retired: false,
             committed: EntryId { term: Term(4), index: Index(80) },
             grant: Some(Grant { term: Term(4), half: vec![NodeId(7), NodeId(9)] }),
         };
@@ -85,6 +102,10 @@ mod tests {
         assert_eq!(decode(SAMPLE.as_bytes()), Ok(Some(record)));
         let new = WitnessRecord::default();
         assert_eq!(decode(&encode(&new)), Ok(Some(new)));
+
+        let sample = r#"{"version":2,"retired":true}"#;
+        assert_eq!(encode(&WitnessRecord::tombstone()), sample);
+        assert_eq!(decode(sample.as_bytes()), Ok(Some(WitnessRecord::tombstone())));
     }
 
     #[test]

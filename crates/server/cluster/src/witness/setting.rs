@@ -1,6 +1,8 @@
 //! Adds, replaces and removes the witness, and gives it a new record when it needs one.
 //!
-//! Invariant: a record is created once, under a new random name, before that name is proposed.
+//! Invariants:
+//! - A record is created once, under a new random name, before that name is proposed.
+//! - Only a majority replaces a lost record. A half cannot tell whether the other was recovered.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
@@ -10,22 +12,19 @@ use quoin_api::error::Error;
 use quoin_log as log;
 use quoin_node::raft::WitnessRecord;
 use quoin_store::{MemberChange, Membership, Witness, WitnessChange};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::status::UNUSABLE;
-use super::{REQUEST_TIMEOUT, WitnessClient, record, with_timeout};
+use super::{RETRY_DELAY, WitnessClient, record};
 use crate::MemberChanges;
+use crate::peer_http::with_timeout;
 
 /// Interval at which a member checks whether the witness needs a record.
-const CHECK_PERIOD: Duration = Duration::from_millis(250);
+pub(super) const CHECK_PERIOD: Duration = Duration::from_millis(250);
 /// Number of checks for which a follower leaves that to the leader.
 const FOLLOWER_CHECKS: u32 = 40;
-/// Delay after a failed attempt.
-const RETRY_DELAY: Duration = Duration::from_secs(2);
-/// Number of attempts to delete an obsolete record.
-const DELETE_ATTEMPTS: usize = 30;
 /// Time limit for testing a store and creating a record.
-const SETUP_TIMEOUT: Duration = Duration::from_secs(10);
+const SETUP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The reason why the witness was not changed.
 #[derive(Debug, PartialEq, Eq)]
@@ -62,7 +61,7 @@ impl WitnessClient {
         self.member.linearize().await.map_err(WitnessError::Cluster)?;
         let reason = if self.member.view().membership().witness().is_none() {
             "the cluster has no witness"
-        } else if !changes.has_connected_majority() {
+        } else if !changes.has_healthy_majority() {
             "the cluster has no quorum without its witness; start or remove the missing member \
              first"
         } else {
@@ -91,24 +90,34 @@ impl WitnessClient {
             let reason = format!("member {id:x} is down or is not a quoin that supports a witness");
             return Err(WitnessError::Rejected(reason));
         }
-        let created = self.create_record(url, view.membership().can_tie());
+        let is_renewal = if_url.as_deref() == Some(url);
+        let created = async {
+            if !is_renewal {
+                self.verify(url).await?;
+            }
+            if !view.membership().can_tie() {
+                return Ok(None);
+            }
+            self.create_record(url).await.map(Some)
+        };
         let record = with_timeout(SETUP_TIMEOUT, created).await;
         let record = record.map_err(|it| WitnessError::Rejected(format!("{UNUSABLE}: {it}")))?;
         let to = Some(Witness { url: url.to_owned(), record });
         self.propose(changes, WitnessChange { to, if_url }).await
     }
 
-    /// Tests the store, and creates a record if one `is_needed`.
-    async fn create_record(&self, url: &str, is_needed: bool) -> Result<Option<u64>, String> {
-        let (store, id) = (self.store(url)?, RandomState::new().hash_one(self.member.id));
+    async fn verify(&self, url: &str) -> Result<(), String> {
+        let name = self.record_name(RandomState::new().hash_one(self.member.id));
+        self.store(url)?.verify(&format!("{name}-test")).await.map_err(|error| error.to_string())
+    }
+
+    async fn create_record(&self, url: &str) -> Result<u64, String> {
+        let store = self.store(url)?;
+        let id = RandomState::new().hash_one(self.member.id);
         let name = self.record_name(id);
-        store.verify(&format!("{name}-test")).await.map_err(|error| error.to_string())?;
-        if !is_needed {
-            return Ok(None);
-        }
         let created = store.write(&name, record::encode(&WitnessRecord::default()), None).await;
         let created = created.map_err(|error| error.to_string())?;
-        created.then_some(Some(id)).ok_or_else(|| format!("the record {name} already exists"))
+        created.then_some(id).ok_or_else(|| format!("the record {name} already exists"))
     }
 
     async fn propose(
@@ -139,6 +148,7 @@ impl WitnessClient {
                     "flag" => unused, "url" => witness.url.clone());
             }
             let due = self.due_url(&membership).or(flag.as_deref());
+            let due = due.filter(|_| changes.has_healthy_majority());
             due_checks =
                 if due.is_some() && self.member.leader() != 0 { due_checks + 1 } else { 0 };
             let checks_min = if self.member.is_leader() { 1 } else { FOLLOWER_CHECKS };
@@ -161,7 +171,7 @@ impl WitnessClient {
     /// Returns the witness's URL if it needs a new record.
     fn due_url<'a>(&self, membership: &'a Membership) -> Option<&'a str> {
         let witness = membership.witness().filter(|_| membership.can_tie())?;
-        let is_due = witness.record.is_none_or(|name| self.observations().is_missing(name));
+        let is_due = witness.record.is_none_or(|name| self.observations().is_lost(name));
         (is_due && !self.member.is_learner()).then_some(&witness.url)
     }
 
@@ -171,20 +181,5 @@ impl WitnessClient {
                 "record" => record.map(|name| self.record_name(name)).unwrap_or_default()),
             None => log::info!("witness removed"),
         }
-    }
-
-    /// Deletes the obsolete record of `witness` in the background, if the store responds.
-    pub(crate) fn retire(&self, witness: Witness) {
-        let Witness { url, record: Some(name) } = witness else { return };
-        let (name, dialer) = (self.record_name(name), self.dialer.clone());
-        self.runtime.spawn(async move {
-            let Ok(store) = quoin_witness::Store::open(&url, dialer) else { return };
-            for _ in 0..DELETE_ATTEMPTS {
-                if let Ok(Ok(())) = timeout(REQUEST_TIMEOUT, store.delete(&name)).await {
-                    return;
-                }
-                sleep(RETRY_DELAY).await;
-            }
-        });
     }
 }

@@ -1,22 +1,26 @@
 //! Derives the witness's state from the outcomes of requests, and logs its changes.
 
 use quoin_log as log;
-use quoin_node::raft::{WitnessRecord, WitnessResponse};
+use quoin_node::raft::{WitnessCall, WitnessRecord, WitnessRequest, WitnessResponse};
 use quoin_store::Membership;
 
 /// Prefix of an error that the store caused.
 pub(super) const UNUSABLE: &str = "unusable witness";
+
+const UNTRIED: &str = "this member has not written the record; only voters do";
+const MISSING: &str = "the record is missing";
+const RETIRED: &str = "the record was retired, because a member was forced into a new cluster";
 
 /// Whether the witness can decide between two halves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WitnessState {
     /// The number of voters is odd, so there are no halves.
     Unused,
-    /// There is no usable record yet, or this member has not read it. A learner never does.
+    /// There is no usable record yet, or this member has not written it. A learner never does.
     Pending,
-    /// The last request succeeded.
+    /// This member's last read and last write succeeded.
     Ready,
-    /// The last request failed.
+    /// This member's last read or last write failed.
     Unreachable,
 }
 
@@ -40,47 +44,103 @@ pub(super) struct Observations {
     /// The name of the record that the other fields describe.
     name: Option<u64>,
     record: Option<WitnessRecord>,
-    is_missing: bool,
-    error: Option<String>,
+    url: String,
+    /// Why the record must be replaced.
+    loss: Option<&'static str>,
+    read_error: Option<String>,
+    last_write: Option<Result<(), String>>,
+    /// Whether a refused vote has been logged since the record last changed.
+    has_logged_refusal: bool,
     /// Why the last attempt to create a record failed.
     pub(super) setup_error: Option<String>,
 }
 
 impl Observations {
-    pub(super) fn observe(
+    /// Applies `update` for the record `name`, and logs a change of its reachability.
+    pub(super) fn update(&mut self, url: &str, name: u64, update: impl FnOnce(&mut Self)) {
+        if self.name != Some(name) {
+            *self = Self { name: Some(name), url: url.to_owned(), ..Self::default() };
+        }
+        let was_reachable = self.error().is_none();
+        update(self);
+
+        match self.error() {
+            Some(error) if was_reachable => {
+                log::warn!("witness is unreachable", "url" => &self.url, "error" => error);
+            }
+            None if !was_reachable => log::info!("witness is reachable again", "url" => &self.url),
+            Some(_) | None => {}
+        }
+    }
+
+    pub(super) fn observe_request(
         &mut self,
-        url: &str,
-        name: u64,
+        request: &WitnessRequest,
         outcome: &Result<Option<WitnessResponse>, String>,
     ) {
-        if self.name != Some(name) {
-            *self = Self { name: Some(name), ..Self::default() };
-        }
-        let url = url.to_owned();
-        match (outcome, self.error.take()) {
-            (Err(error), None) => {
-                log::warn!("witness is unreachable", "url" => url.clone(),
-                    "error" => error.clone());
+        let response = match outcome {
+            Ok(response) => response,
+            Err(error) if request.call.is_write() => return self.observe_write(Err(error.clone())),
+            Err(error) => {
+                self.read_error = Some(error.clone());
+                return;
             }
-            (Ok(_), Some(_)) => log::info!("witness is reachable again", "url" => url.clone()),
-            _ => {}
-        }
-        match outcome {
-            Err(error) => self.error = Some(error.clone()),
-            Ok(None) if self.is_missing => {}
-            Ok(None) => {
-                self.is_missing = true;
-                log::warn!("witness record is missing or corrupt", "url" => url);
+        };
+
+        self.read_error = None;
+        match response {
+            None => {
+                if self.loss.replace(MISSING).is_none() {
+                    log::warn!("witness record is missing or corrupt", "url" => &self.url);
+                }
             }
-            Ok(Some(response)) => self.observe_record(&response.record),
+            Some(response) if response.record.is_retired => {
+                if self.loss.replace(RETIRED) != Some(RETIRED) {
+                    log::error!("witness record was retired by a recovered member",
+                        "url" => &self.url);
+                }
+            }
+            Some(response) => {
+                self.loss = None;
+                self.observe_record(&response.record);
+                self.log_refusal(response);
+            }
+        }
+    }
+
+    pub(super) fn observe_write(&mut self, result: Result<(), String>) {
+        self.last_write = Some(result);
+    }
+
+    pub(super) fn has_failed_write(&self) -> bool {
+        matches!(self.last_write, Some(Err(_)))
+    }
+
+    fn error(&self) -> Option<&String> {
+        match &self.last_write {
+            Some(Err(error)) if self.read_error.is_none() && self.loss.is_none() => Some(error),
+            Some(_) | None => self.read_error.as_ref(),
+        }
+    }
+
+    fn log_refusal(&mut self, response: &WitnessResponse) {
+        let WitnessResponse { request, accepted, record } = response;
+        let is_vote = matches!(request.call, WitnessCall::PreVote(_) | WitnessCall::Vote(_));
+        // Otherwise another candidate was only faster.
+        let is_stale = record.position.term < request.position.term;
+        if is_vote && !accepted && is_stale && !self.has_logged_refusal {
+            self.has_logged_refusal = true;
+            log::warn!("witness refuses its vote; this member may have missed writes",
+                "last-leader-id" => record.vote.to_string());
         }
     }
 
     fn observe_record(&mut self, record: &WitnessRecord) {
-        self.is_missing = false;
         if self.record.as_ref().is_some_and(|known| known.position > record.position) {
             return;
         }
+        self.has_logged_refusal &= self.record.as_ref() == Some(record);
+
         let half = |record: &WitnessRecord| Some(record.grant.as_ref()?.half.clone());
         let before = self.record.replace(record.clone()).as_ref().and_then(half);
         match half(record) {
@@ -94,22 +154,23 @@ impl Observations {
         }
     }
 
-    /// Returns whether the record with this name was found to be missing.
-    pub(super) fn is_missing(&self, name: u64) -> bool {
-        self.name == Some(name) && self.is_missing
+    /// Returns whether the record with this name was found to be missing or retired.
+    pub(super) fn is_lost(&self, name: u64) -> bool {
+        self.name == Some(name) && self.loss.is_some()
     }
 
     pub(super) fn status(&self, membership: &Membership) -> Option<WitnessStatus> {
         let witness = membership.witness()?;
         let is_current = witness.record.is_some() && witness.record == self.name;
-        let (state, error) = match (&self.error, &self.setup_error) {
+        let loss = self.loss.filter(|_| is_current);
+        let has_written = is_current && self.last_write.is_some();
+        let (state, error) = match (self.error(), &self.setup_error) {
             _ if !membership.can_tie() => (WitnessState::Unused, "the number of voters is odd"),
             (Some(error), _) if is_current => (WitnessState::Unreachable, error.as_str()),
-            _ if is_current && !self.is_missing => (WitnessState::Ready, ""),
+            _ if has_written && loss.is_none() => (WitnessState::Ready, ""),
             (_, Some(it)) if it.starts_with(UNUSABLE) => (WitnessState::Unreachable, it.as_str()),
             (_, Some(error)) => (WitnessState::Pending, error.as_str()),
-            _ if is_current => (WitnessState::Pending, "the record is missing"),
-            _ => (WitnessState::Pending, "this member has not read the record; only voters do"),
+            _ => (WitnessState::Pending, loss.unwrap_or(UNTRIED)),
         };
         let grant = self.record.as_ref().filter(|_| is_current).and_then(|it| it.grant.as_ref());
         let is_excluded = |id: &u64| grant.is_some_and(|it| it.half.iter().all(|it| it.0 != *id));

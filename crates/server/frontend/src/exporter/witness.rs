@@ -12,7 +12,7 @@ pub(super) fn write(page: &mut MetricsPage, status: Option<&WitnessStatus>, is_l
     let is_needed = !is_learner && state.is_some_and(|state| state != WitnessState::Unused);
     let help = "Whether this member is one of an even number of voters that have a witness.";
     page.gauge("quoin_witness_needed", flag(is_needed), help);
-    let help = "Whether this member's last request to the witness succeeded.";
+    let help = "Whether this member's last read and write of the witness succeeded.";
     page.gauge("quoin_witness_ready", flag(state == Some(WitnessState::Ready)), help);
     let excluded = status.map_or(0, |status| status.excluded.len());
     let help = "The number of voters that the witness lets the cluster continue without.";

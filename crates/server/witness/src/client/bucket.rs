@@ -17,12 +17,38 @@ pub(super) struct BucketClient {
     /// Whether writes have a checksum header. Object Lock requires it and some servers reject it,
     /// so a rejected write toggles it for the next one.
     sends_checksum: AtomicBool,
+    /// Whether `If-Match` omits the quotes of the `ETag`, which some servers require. Others might
+    /// ignore such a condition, so only `verify` sets this.
+    unquotes: AtomicBool,
 }
 
 impl BucketClient {
     /// `clients` must not retry: a repeated write would fail its own precondition.
     pub(super) fn new(clients: S3Clients, prefix: Path) -> Self {
-        Self { clients, prefix, sends_checksum: AtomicBool::new(false) }
+        Self {
+            clients,
+            prefix,
+            sends_checksum: AtomicBool::new(false),
+            unquotes: AtomicBool::new(false),
+        }
+    }
+
+    /// Returns a separate client that uses the other form of `If-Match`.
+    pub(super) fn with_other_quoting(&self) -> Self {
+        Self {
+            clients: self.clients.clone(),
+            prefix: self.prefix.clone(),
+            sends_checksum: AtomicBool::new(self.sends_checksum()),
+            unquotes: AtomicBool::new(!self.unquotes()),
+        }
+    }
+
+    pub(super) fn adopt_quoting(&self, verified: &Self) {
+        self.unquotes.store(verified.unquotes(), Ordering::Relaxed);
+    }
+
+    fn unquotes(&self) -> bool {
+        self.unquotes.load(Ordering::Relaxed)
     }
 
     pub(super) fn sends_checksum(&self) -> bool {
@@ -33,6 +59,11 @@ impl BucketClient {
         let object = match self.clients.without_checksum.get(&self.path(name)).await {
             Ok(object) => object,
             Err(error) if is_missing_key(&error) => return Ok(None),
+            // Without the second permission, S3 hides whether an object is missing.
+            Err(error @ Error::PermissionDenied { .. }) => {
+                let cause = with_cause(&error);
+                return Err(format!("{cause}; a read needs s3:GetObject and s3:ListBucket"));
+            }
             Err(error) => return Err(with_cause(&error)),
         };
         if object.meta.size > VALUE_BYTES_MAX as u64 {
@@ -50,7 +81,8 @@ impl BucketClient {
         expected: Option<&Version>,
     ) -> Result<bool, String> {
         let mode = expected.map_or(PutMode::Create, |Version(tag)| {
-            PutMode::Update(UpdateVersion { e_tag: Some(tag.clone()), version: None })
+            let tag = if self.unquotes() { tag.trim_matches('"') } else { tag };
+            PutMode::Update(UpdateVersion { e_tag: Some(tag.to_owned()), version: None })
         });
         let sends_checksum = self.sends_checksum();
         let S3Clients { with_checksum, without_checksum } = &self.clients;

@@ -4,10 +4,14 @@
 //! The requests are sequential, so the test cannot prove that conditions are atomic under
 //! concurrent writes.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::{Store, StoreBackend, Version};
 use crate::error::Error;
+
+const REJECTS_CURRENT: &str = "rejected If-Match with the current version";
 
 impl Store {
     /// Checks that the store enforces both conditions and reads its own writes. Overwrites and
@@ -23,7 +27,25 @@ impl Store {
             // The bucket may require the other kind of upload. Start over with that kind.
             result = self.exercise(name).await;
         }
+        if matches!(result, Err(Error::Unsuitable { violation: REJECTS_CURRENT, .. })) {
+            result = self.try_other_quoting(name).await;
+        }
         result.and(self.delete(name).await)
+    }
+
+    /// Repeats the test with the other form of `If-Match`, and adopts that form if it passes.
+    async fn try_other_quoting(&self, name: &str) -> Result<(), Error> {
+        let StoreBackend::Bucket(bucket) = &*self.backend else {
+            return Err(self.unsuitable(REJECTS_CURRENT));
+        };
+        let backend = Arc::new(StoreBackend::Bucket(bucket.with_other_quoting()));
+        let trial = Self { backend, ..self.clone() };
+        trial.exercise(name).await?;
+
+        if let StoreBackend::Bucket(verified) = &*trial.backend {
+            bucket.adopt_quoting(verified);
+        }
+        Ok(())
     }
 
     fn sends_checksum(&self) -> bool {
@@ -44,7 +66,7 @@ impl Store {
         self.read_back(name, &first).await?;
 
         let updated = self.write(name, second.clone(), Some(&old)).await?;
-        self.require(updated, "rejected If-Match with the current version")?;
+        self.require(updated, REJECTS_CURRENT)?;
         let new = self.read_back(name, &second).await?;
         self.require(new != old, "gave different contents the same ETag")?;
         let replaced = self.write(name, rejected.clone(), Some(&old)).await?;

@@ -30,6 +30,9 @@ enum MockFlaw {
     IgnoresIfMatchWhenMissing,
     DropsUpdates,
     RequiresChecksum,
+    WantsUnquoted,
+    /// Rejects every quoted `If-Match`, and ignores any other.
+    IgnoresUnquoted,
     /// Responds to every request with this status and body, and without the marker.
     Fails(u16, &'static str),
 }
@@ -74,6 +77,16 @@ impl MockStore {
         match head.headers.get("if-match") {
             None if exists && flaw != MockFlaw::IgnoresIfNoneMatch => return 412,
             Some(_) if flaw == MockFlaw::IgnoresIfMatch => {}
+            Some(tag) if flaw == MockFlaw::WantsUnquoted => {
+                if *tag != self.etag().trim_matches('"') {
+                    return 412;
+                }
+            }
+            Some(tag) if flaw == MockFlaw::IgnoresUnquoted => {
+                if tag.as_bytes().starts_with(b"\"") {
+                    return 412;
+                }
+            }
             Some(_) if !exists && flaw == MockFlaw::IgnoresIfMatchWhenMissing => {}
             // S3 reports a missing object, where a witness reports a failed condition.
             Some(_) if !exists && head.uri.path().starts_with("/bucket/") => return 404,
@@ -175,4 +188,24 @@ async fn failures_are_errors_and_are_not_retried() {
             assert_eq!(mock.lock().unwrap().requests, 4, "{flaw:?}");
         }
     }
+}
+
+#[tokio::test]
+async fn unquoted_etag_is_used_only_if_it_is_enforced() {
+    for (flaw, is_safe) in [(MockFlaw::WantsUnquoted, true), (MockFlaw::IgnoresUnquoted, false)] {
+        let (_, [bucket, _]) = start(flaw).await;
+        assert_eq!(bucket.verify("scratch").await.is_ok(), is_safe);
+
+        bucket.write("a", "1".into(), None).await.unwrap();
+        let (_, version) = bucket.read("a").await.unwrap().unwrap();
+        assert_eq!(bucket.write("a", "2".into(), Some(&version)).await, Ok(is_safe));
+    }
+}
+
+#[tokio::test]
+async fn denied_read_names_the_list_permission() {
+    let denied = MockFlaw::Fails(403, "<Error><Code>AccessDenied</Code></Error>");
+    let (_, [bucket, _]) = start(denied).await;
+    let error = bucket.read("a").await.unwrap_err().to_string();
+    assert!(error.contains("s3:ListBucket"), "{error}");
 }

@@ -46,9 +46,9 @@ pub(crate) const COMMAND: CtlCommand = CtlCommand {
 
 /// The default timeout of `set`. It exceeds the member's limit for testing a store, so that the
 /// user sees why a store does not respond.
-const SET_TIMEOUT: Duration = Duration::from_secs(20);
+const SET_TIMEOUT: Duration = Duration::from_secs(70);
 /// How long `set` waits for the witness to become ready.
-const READY_WAIT: Duration = Duration::from_secs(5);
+const READY_WAIT: Duration = Duration::from_secs(10);
 const READY_POLL: Duration = Duration::from_millis(100);
 
 const REMOVED: &str = "Witness removed\n";

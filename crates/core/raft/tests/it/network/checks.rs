@@ -34,7 +34,7 @@ impl History {
         let Message { to, from, term, body } = message;
         let durable = sender.disk.hard_state;
         match body {
-            Body::VoteResponse { reject: false } => {
+            Body::VoteResponse { reject: false, .. } => {
                 let vote = *self.votes.entry((*from, *term)).or_insert(*to);
                 assert_eq!(vote, *to, "{from} votes twice in term {term}");
                 assert!((durable.term, durable.vote) == (*term, *to) || durable.term > *term);

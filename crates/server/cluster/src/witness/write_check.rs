@@ -1,0 +1,69 @@
+//! Proves that this voter could write the witness's record, as a failover requires.
+//!
+//! The voter replaces the record with the same bytes, by compare-and-swap. A read would not notice
+//! a full disk or read-only credentials.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quoin_store::Witness;
+use quoin_witness::{Error, Store};
+use tokio::time::{Instant, sleep};
+
+use super::setting::CHECK_PERIOD;
+use super::{ATTEMPTS_MAX, RETRY_DELAY, WitnessClient};
+
+/// The pause after a successful check.
+const WRITE_PERIOD: Duration = Duration::from_secs(10);
+
+impl WitnessClient {
+    /// Checks each new record at once, and then periodically. Never returns.
+    pub async fn check_writes(self: Arc<Self>) {
+        let mut checked = None;
+        let mut checked_at = Instant::now();
+        loop {
+            let has_failed = self.observations().has_failed_write();
+            let pause = if has_failed { RETRY_DELAY } else { WRITE_PERIOD };
+            let witness = self.member.view().membership().witness().cloned();
+            if let Some(Witness { url, record: Some(name) }) = witness
+                && !self.member.is_learner()
+                && (checked != Some(name) || checked_at.elapsed() >= pause)
+            {
+                let result = self.check_write(&url, name).await;
+                checked = Some(name);
+                checked_at = Instant::now();
+                self.observe(&url, name, |seen| seen.observe_write(result));
+            }
+            sleep(CHECK_PERIOD).await;
+        }
+    }
+
+    async fn check_write(&self, url: &str, name: u64) -> Result<(), String> {
+        let store = self.store(url)?;
+        let name = self.record_name(name);
+        let scratch = format!("{name}-{:016x}", self.member.id);
+        match rewrite(&store, &name, &scratch).await {
+            Ok(true) => Ok(()),
+            Ok(false) => Err("the record cannot be replaced".to_owned()),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+}
+
+/// Writes the record `name` again. Returns false if it is missing or keeps changing.
+async fn rewrite(store: &Store, name: &str, scratch: &str) -> Result<bool, Error> {
+    let mut rejected = None;
+    for _ in 0..ATTEMPTS_MAX {
+        let Some((bytes, version)) = store.read(name).await? else { break };
+        // The store has rejected its current version. The test finds the form that it accepts.
+        if rejected.as_ref() == Some(&version) {
+            store.verify(scratch).await?;
+        }
+
+        if store.write(name, bytes, Some(&version)).await? {
+            return Ok(true);
+        }
+        rejected = Some(version);
+    }
+    Ok(false)
+}
