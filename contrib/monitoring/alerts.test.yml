@@ -142,3 +142,17 @@ tests:
         exp_samples:
           - {labels: '{alertname="QuoinRunningOnHalf"}', value: 1}
           - {labels: '{alertname="QuoinWitnessUnusable"}', value: 1}
+
+  - name: a voter stays impaired across a leader change
+    interval: 1m
+    input_series:
+      - {series: 'quoin_impaired_voters{job="etcd",instance="a"}', values: '0x30 1x6 0x22'}
+      - {series: 'quoin_impaired_voters{job="etcd",instance="b"}', values: '0x37 1x22'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 40m
+        exp_samples:
+          - {labels: '{alertname="QuoinVoterImpaired"}', value: 1}

@@ -10,6 +10,13 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} cannot be scraped.'
           description: 'Run `etcdctl diagnose`, and read `journalctl -u etcd` on its machine.'
+      - alert: QuoinVoterImpaired
+        expr: max by (job) (quoin_impaired_voters) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.job }} cannot count on all of its voters.'
+          description: '`etcdctl status` names them, and shows how many more failures the cluster survives.'
       - alert: QuoinNoLeader
         expr: etcd_server_has_leader == 0
         for: 1m

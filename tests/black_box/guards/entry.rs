@@ -20,7 +20,7 @@ pub(crate) const EMPTY_STREAM: &str = "";
 /// The proxy serves `MemberList` itself, and does not implement the others.
 const NOT_PROXIED: [&str; 5] =
     ["Cluster/MemberList", "KV/RangeStream", "Health/", "Inspect/", "Witness/"];
-const CONSOLE_METHODS: [&str; 29] = [
+const CONSOLE_METHODS: [&str; 30] = [
     "Auth/Authenticate",
     "Auth/RoleAdd",
     "Auth/RoleDelete",
@@ -39,6 +39,7 @@ const CONSOLE_METHODS: [&str; 29] = [
     "Inspect/AuthenticateLocally",
     "Inspect/Browse",
     "Inspect/MemberStates",
+    "Redundancy/Assess",
     "Inspect/RevisionAt",
     "Inspect/RevisionTimes",
     "Inspect/Search",

@@ -200,6 +200,9 @@ rpcs! {
     "quoinpb.History" {
         Histories "Histories" Unary Anyone Read Learner Early Audit [];
     }
+    "quoinpb.Redundancy" {
+        Assess "Assess" Unary User Read Learner Early Audit ["quoin/assess"];
+    }
     "quoinpb.Witness" {
         WitnessStatus "WitnessStatus" Unary User Read Learner Early Audit [];
         WitnessSet "WitnessSet" Unary Root Write Voter Ready Audit [];

@@ -111,6 +111,13 @@ impl MarkFile {
         }
     }
 
+    pub(crate) fn sync(&self) -> Result<(), WalError> {
+        match self.file.sync_data() {
+            Err(error) if quoin_vfs::is_full(&error) => Ok(()),
+            other => other.context("sync", &self.path),
+        }
+    }
+
     pub(crate) fn write(&self, mark: SyncedMark) -> Result<(), WalError> {
         // A single write within one sector is atomic: a crash leaves the old or the new mark.
         match self.file.write_at(&mark.encode(), 0) {

@@ -209,6 +209,18 @@ impl Wal {
         })
     }
 
+    /// Writes and syncs the mark, which shows whether the disk works without adding to the log.
+    ///
+    /// # Errors
+    /// See [`Wal::sync`].
+    pub fn exercise_disk(&mut self) -> Result<(), WalError> {
+        self.sync()?;
+        self.poison_on_error(|wal| {
+            wal.write_mark()?;
+            wal.mark.as_ref().map_or(Ok(()), MarkFile::sync)
+        })
+    }
+
     /// Exempts the newest `count` segments from [`Wal::release_to`], so that a
     /// [`Tailer`](crate::Tailer) can fall that far behind.
     pub fn keep_segments(&mut self, count: usize) {

@@ -1,8 +1,8 @@
 //! Membership changes requested by an operator: add, remove, update and promote.
 //!
 //! The steps follow etcd. This member first checks, from its local view, that the change preserves
-//! quorum (`quorum`), and then proposes it. Apply validates the change again, because another
-//! change may have been committed in between.
+//! quorum (`quorum` and the health model), and then proposes it. Apply validates the change again,
+//! because another change may have been committed in between.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,6 +12,7 @@ use quoin_api::error::Error;
 use quoin_api::replica::replica_id;
 use quoin_autopilot::SeatRole;
 use quoin_config::Config;
+use quoin_health::{Assessment, Impairment};
 use quoin_log::{self as log, record};
 use quoin_node::RequestFailure;
 use quoin_node::raft::NodeId;
@@ -20,6 +21,8 @@ use quoin_runtime::{Input, NodeHandle, error_of};
 use quoin_store::{self as store, DEFAULT_MAX_LEARNERS, EntryReply, MemberChange, member_id};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::assessment::HealthMonitor;
+use crate::evidence::EvidenceSources;
 use crate::member_states;
 use crate::promotion;
 use crate::quorum::{self, Voter};
@@ -64,6 +67,7 @@ pub struct MemberChanges {
     member: Arc<NodeHandle>,
     transport: Arc<Transport>,
     witness: Arc<WitnessClient>,
+    health: Arc<HealthMonitor>,
     is_strict: bool,
     max_learners: usize,
     election_timeout: Duration,
@@ -91,7 +95,14 @@ impl MemberChanges {
         let is_strict = config.strict_reconfig_check;
         let max_learners = usize::try_from(config.max_learners).unwrap_or(0);
         let witness = Arc::new(witness);
+        let sources = EvidenceSources {
+            member: Arc::clone(&member),
+            transport: Arc::downgrade(&transport),
+            witness: Arc::clone(&witness),
+            election_timeout,
+        };
         Self {
+            health: Arc::new(HealthMonitor::new(sources, transport.dialer().clone())),
             member,
             transport,
             witness,
@@ -119,6 +130,9 @@ impl MemberChanges {
         if self.is_strict {
             let safe = quorum::check_add(&self.voters(), is_learner);
             safe.inspect_err(|error| self.log_rejection(&ADD_REJECTED, id, *error))?;
+            if !is_learner {
+                self.check_health(id, |it| it.survives_addition(Some(Impairment::Down))).await?;
+            }
         }
         if is_learner {
             self.member.linearize().await?;
@@ -162,12 +176,51 @@ impl MemberChanges {
             .find(|id| !self.transport.has_extensions(*id))
     }
 
-    /// Returns whether this member has connections to a majority of the voters, itself included.
-    pub(crate) fn has_healthy_majority(&self) -> bool {
-        let voters = self.voters();
-        let is_up =
-            |it: &&Voter| it.id == self.member.id || self.transport.active_since(it.id).is_some();
-        2 * voters.iter().filter(is_up).count() > voters.len()
+    /// Rejects a change of member `id` that counts on a voter which is connected, but impaired.
+    /// etcd's rules cover the voters that are down.
+    async fn check_health(
+        &self,
+        id: u64,
+        survives: impl Fn(&Assessment) -> bool,
+    ) -> Result<(), Error> {
+        let mut health = self.health.current().await;
+        if !survives(&health) && health.impaired().any(|it| it.1 != Impairment::Down) {
+            // During an election, no voter stores entries.
+            self.member.linearize().await?;
+            health = self.health.current().await;
+        }
+
+        let cause = health.impaired().find(|it| it.1 != Impairment::Down);
+        match cause {
+            Some((voter, impairment)) if !survives(&health) => {
+                log::warn!("rejecting membership change; too few voters would store entries",
+                    "requested-member-id" => format!("{id:x}"),
+                    "reason" => format!("{voter:x} {impairment}"));
+                Err(Error::Unhealthy)
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Returns whether the cluster commits without its witness.
+    pub(crate) async fn has_healthy_majority(&self) -> bool {
+        self.health.current().await.has_majority()
+    }
+
+    /// Returns the health model's view of the cluster.
+    pub fn health(&self) -> &Arc<HealthMonitor> {
+        &self.health
+    }
+
+    /// Returns the voter to transfer leadership to: of the healthiest ones, the one that has been
+    /// connected the longest.
+    pub fn successor(&self) -> Option<u64> {
+        let health = self.health.recent();
+        let others = self.voters().into_iter().filter(|voter| voter.id != self.member.id);
+        let rank = |Voter { id, .. }| {
+            Some((health.impairment(id).is_some(), self.transport.active_since(id)?, id))
+        };
+        others.filter_map(rank).min().map(|(_, _, id)| id)
     }
 
     /// Returns the client for the cluster's witness.
@@ -223,6 +276,7 @@ impl MemberChanges {
             let is_down = id != self.member.id && self.transport.active_since(id).is_none();
             let safe = quorum::check_remove(&voters, id, is_down);
             safe.inspect_err(|error| self.log_rejection(&REMOVE_REJECTED, id, *error))?;
+            self.check_health(id, |it| it.survives_removal(id)).await?;
         }
         if id == self.member.leader() {
             self.transfer_leadership().await;
@@ -326,6 +380,8 @@ impl MemberChanges {
         if self.is_strict {
             let safe = quorum::check_promote(&self.voters());
             safe.inspect_err(|error| self.log_rejection(&PROMOTE_REJECTED, id, *error))?;
+            let learner = self.transport.active_since(id).is_none().then_some(Impairment::Down);
+            self.check_health(id, |it| it.survives_addition(learner)).await?;
         }
         if self.learner_lacks_space(id).await {
             log::warn!("cannot promote a learner that is short of disk space",
@@ -361,14 +417,7 @@ impl MemberChanges {
     /// own removal and crashed before the followers learned of the commit, they could be stuck
     /// waiting for its vote.
     async fn transfer_leadership(&self) {
-        let local_id = self.member.id;
-        let target = if self.member.is_leader() {
-            let others = self.voters().into_iter().filter(|voter| voter.id != local_id);
-            let since = |voter: Voter| Some((self.transport.active_since(voter.id)?, voter.id));
-            others.filter_map(since).min().map(|(_, id)| id)
-        } else {
-            Some(local_id)
-        };
+        let target = if self.member.is_leader() { self.successor() } else { Some(self.member.id) };
         let Some(target) = target else { return };
         let moved = async {
             // Best effort: if the input queue is full, the leader transfers leadership when it is

@@ -19,16 +19,19 @@
 //! - `promotion`: forwarding learner promotion to the leader.
 //! - `member_list`: the member list as JSON.
 //! - [`MemberStates`]: the state of every member, collected without a quorum.
+//! - [`HealthMonitor`] and `evidence`: the health model on a member.
 //! - [`CorruptionChecker`] and `hash_kv`: etcd's corruption checks.
 //! - [`StateMonitor`]: quoin's continuous comparison of histories and states.
 //! - [`downgrade`]: cluster downgrade.
 //! - [`rebuild`]: deciding when a corrupted member can safely be rebuilt.
 //! - [`peer_http`]: one-off HTTP requests to peers.
 
+mod assessment;
 pub mod autopilot;
 mod changes;
 mod corruption;
 pub mod downgrade;
+mod evidence;
 pub mod founding;
 mod hash_kv;
 pub mod join;
@@ -49,11 +52,13 @@ mod state_check;
 mod unknown_senders;
 pub mod witness;
 
+pub use assessment::{HealthMonitor, assess_reports};
 pub use changes::MemberChanges;
 pub use corruption::CorruptionChecker;
+pub use evidence::EvidenceSources;
 pub use lease::LeaseRouter;
 pub use member_list::read_members;
-pub use member_states::{BackupProgress, MemberStates};
+pub use member_states::{BackupProgress, MemberReport, MemberStates};
 pub use peer_versions::{PeerVersions, V2Rejection, storage_version, versions};
 pub use peers::Peers;
 pub use quoin_autopilot::SeatRole;

@@ -17,6 +17,7 @@ use http::{HeaderValue, Method, Response, StatusCode};
 use quoin_api::quoinpb::MemberState;
 use quoin_config::version;
 use quoin_datadir::budget::Pressure;
+use quoin_health::{HealthEvidence, VoterReport};
 use quoin_peer::{CLUSTER_ID, Dialer, QUOIN_VERSION, SERVER_FROM, wrong_method};
 use quoin_runtime::{NodeHandle, store_bytes};
 use quoin_store::Member;
@@ -24,6 +25,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep_until, timeout};
 
+use crate::evidence::EvidenceSources;
 use crate::peer_http::{self, PeerResponse};
 use crate::peer_versions::ServerVersionResponse;
 
@@ -43,6 +45,7 @@ pub type BackupProgress = Box<dyn Fn() -> u64 + Send + Sync>;
 /// Reports this member's state, and asks the peers for theirs.
 pub struct MemberStates {
     member: Arc<NodeHandle>,
+    sources: EvidenceSources,
     dialer: Dialer,
     quota_bytes: i64,
     backup: Option<BackupProgress>,
@@ -53,11 +56,11 @@ pub struct MemberStates {
 struct StatesRound {
     started_at: Instant,
     completed_at: Instant,
-    states: Vec<(Member, MemberState)>,
+    states: Vec<(Member, MemberReport)>,
 }
 
-/// The body of the peer route: the fields that only the member itself knows. Unknown fields are
-/// ignored and missing ones are zero, so that members of different versions interoperate.
+/// The fields that only the member itself knows. Unknown fields are ignored and missing ones are
+/// zero, so that members of different versions interoperate.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "MemberState", default = "MemberState::default")]
 struct MemberStateFields {
@@ -83,8 +86,27 @@ struct MemberStateFields {
     backup_unix_ms: u64,
 }
 
-#[derive(Serialize, Deserialize)]
-struct MemberStateBody(#[serde(with = "MemberStateFields")] MemberState);
+/// A member's report about itself, which is the body of the peer route.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct MemberReport {
+    /// The state, without the fields that come from the member list.
+    #[serde(flatten, with = "MemberStateFields")]
+    pub state: MemberState,
+    /// `None` for etcd and older releases.
+    pub evidence: Option<HealthEvidence>,
+}
+
+impl From<MemberState> for MemberReport {
+    fn from(state: MemberState) -> Self {
+        Self { state, evidence: None }
+    }
+}
+
+impl MemberReport {
+    pub(crate) fn of_voter(&self, id: u64) -> VoterReport {
+        VoterReport::new(id, &self.state, self.evidence.clone().unwrap_or_default())
+    }
+}
 
 impl fmt::Debug for MemberStates {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -95,21 +117,22 @@ impl fmt::Debug for MemberStates {
 impl MemberStates {
     /// Creates the collector. `backup` is `None` if this member has no continuous backup.
     pub fn new(
-        member: Arc<NodeHandle>,
+        sources: EvidenceSources,
         dialer: Dialer,
         quota_bytes: i64,
         backup: Option<BackupProgress>,
     ) -> Self {
-        Self { member, dialer, quota_bytes, backup, last_round: Mutex::default() }
+        let member = Arc::clone(&sources.member);
+        Self { member, sources, dialer, quota_bytes, backup, last_round: Mutex::default() }
     }
 
-    /// Returns this member's state, without the fields that come from the member list.
-    pub fn local(&self) -> MemberState {
+    /// Returns this member's report.
+    pub fn local(&self) -> MemberReport {
         let (member, view) = (&self.member, self.member.view());
         let (commit_index, applied_index) = member.indexes();
         let (last_log_term, last_log_index) = member.last_entry();
         let db_size = i64::try_from(store_bytes(&view)).unwrap_or(i64::MAX);
-        MemberState {
+        let state = MemberState {
             version: version::ETCD_VERSION.to_owned(),
             quoin_version: version::QUOIN_VERSION.to_owned(),
             leader: member.leader(),
@@ -125,11 +148,12 @@ impl MemberStates {
             has_backup: self.backup.is_some(),
             backup_unix_ms: self.backup.as_ref().map_or(0, |progress| progress()),
             ..MemberState::default()
-        }
+        };
+        MemberReport { state, evidence: Some(self.sources.gather()) }
     }
 
     /// Returns each member with its state, from a round that completed after this call started.
-    pub async fn all(&self) -> Vec<(Member, MemberState)> {
+    pub async fn all(&self) -> Vec<(Member, MemberReport)> {
         let called_at = Instant::now();
         let mut last_round = self.last_round.lock().await;
         if let Some(round) = &*last_round {
@@ -151,12 +175,12 @@ impl MemberStates {
         states
     }
 
-    async fn state_of(&self, member: &Member) -> MemberState {
+    async fn state_of(&self, member: &Member) -> MemberReport {
         if member.id == self.member.id {
             return self.local();
         }
         let state = fetch(&self.dialer, self.member.cluster_id, member).await;
-        state.unwrap_or_else(|error| MemberState { error, ..MemberState::default() })
+        state.unwrap_or_else(|error| MemberState { error, ..MemberState::default() }.into())
     }
 
     /// Handles a peer's request for this member's state.
@@ -181,8 +205,8 @@ pub(crate) async fn lacks_space(dialer: &Dialer, peer: &Member) -> bool {
     })
 }
 
-fn respond(cluster_id: u64, member_id: u64, state: MemberState) -> Response<String> {
-    let body = serde_json::to_string(&MemberStateBody(state));
+fn respond(cluster_id: u64, member_id: u64, report: MemberReport) -> Response<String> {
+    let body = serde_json::to_string(&report);
     let mut response = Response::new(body.expect("a member state serializes to JSON"));
     peer_http::set_id(&mut response, CLUSTER_ID, cluster_id);
     peer_http::set_id(&mut response, SERVER_FROM, member_id);
@@ -190,7 +214,11 @@ fn respond(cluster_id: u64, member_id: u64, state: MemberState) -> Response<Stri
 }
 
 /// Asks a peer at all of its URLs concurrently, so that an unresponsive URL does not hide the peer.
-async fn fetch(dialer: &Dialer, cluster_id: u64, peer: &Member) -> Result<MemberState, String> {
+pub(crate) async fn fetch(
+    dialer: &Dialer,
+    cluster_id: u64,
+    peer: &Member,
+) -> Result<MemberReport, String> {
     if peer.peer_urls.is_empty() {
         return Err("the member has no peer URL".to_owned());
     }
@@ -209,7 +237,7 @@ async fn fetch_at(
     url: &str,
     cluster_id: u64,
     member_id: u64,
-) -> Result<MemberState, String> {
+) -> Result<MemberReport, String> {
     let Some(response) = get(dialer, url, PATH).await? else {
         return fetch_version_at(dialer, url, cluster_id).await;
     };
@@ -217,8 +245,7 @@ async fn fetch_at(
     if !response.has_id(&SERVER_FROM, member_id) {
         return Err("another member responds at this URL".to_owned());
     }
-    let MemberStateBody(state) = serde_json::from_slice(&response.body).map_err(malformed)?;
-    Ok(state)
+    serde_json::from_slice(&response.body).map_err(malformed)
 }
 
 /// Returns the versions of a peer that cannot report its state.
@@ -226,7 +253,7 @@ async fn fetch_version_at(
     dialer: &Dialer,
     url: &str,
     cluster_id: u64,
-) -> Result<MemberState, String> {
+) -> Result<MemberReport, String> {
     // The response to `/version` has no cluster ID, but the response to `/members` does.
     let (versions, members) =
         join(get(dialer, url, "/version"), get(dialer, url, "/members")).await;
@@ -235,7 +262,7 @@ async fn fetch_version_at(
     let body: ServerVersionResponse = serde_json::from_slice(&versions.body).map_err(malformed)?;
     let quoin_version = versions.headers.get(QUOIN_VERSION).and_then(|it| it.to_str().ok());
     let quoin_version = quoin_version.unwrap_or_default().to_owned();
-    Ok(MemberState { version: body.etcdserver, quoin_version, ..MemberState::default() })
+    Ok(MemberState { version: body.etcdserver, quoin_version, ..MemberState::default() }.into())
 }
 
 /// Sends a `GET` request. Returns `None` if the peer does not serve the path.
@@ -273,13 +300,14 @@ mod tests {
 
     async fn fetch_from(urls: &[&str], cluster_id: u64, id: u64) -> Result<MemberState, String> {
         let peer_urls = urls.iter().map(|url| (*url).to_owned()).collect();
-        fetch(&Dialer::default(), cluster_id, &Member { id, peer_urls, ..Member::default() }).await
+        let member = Member { id, peer_urls, ..Member::default() };
+        Ok(fetch(&Dialer::default(), cluster_id, &member).await?.state)
     }
 
     #[tokio::test]
     async fn only_the_expected_member_is_believed() {
         let state = MemberState { revision: 9, leader: u64::MAX, ..MemberState::default() };
-        let url = serve(&respond(1, 2, state.clone()), 3).await;
+        let url = serve(&respond(1, 2, state.clone().into()), 3).await;
         assert_eq!(fetch_from(&[&url], 1, 2).await, Ok(state));
         assert!(fetch_from(&[&url], 7, 2).await.unwrap_err().contains("another cluster"));
         assert!(fetch_from(&[&url], 1, 7).await.unwrap_err().contains("another member"));
@@ -290,14 +318,14 @@ mod tests {
     async fn an_unresponsive_url_times_out_and_does_not_hide_another() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let silent = format!("http://{}", listener.local_addr().unwrap());
-        let url = serve(&respond(1, 2, MemberState::default()), 1).await;
+        let url = serve(&respond(1, 2, MemberState::default().into()), 1).await;
         assert_eq!(fetch_from(&[&silent, &url], 1, 2).await, Ok(MemberState::default()));
         assert_eq!(fetch_from(&[&silent], 1, 2).await, Err(format!("{silent}: no response in 1s")));
     }
 
     #[test]
     fn unknown_and_missing_fields_are_tolerated() {
-        let MemberStateBody(state) = serde_json::from_str(r#"{"revision":3,"later":1}"#).unwrap();
-        assert_eq!(state, MemberState { revision: 3, ..MemberState::default() });
+        let report: MemberReport = serde_json::from_str(r#"{"revision":3,"later":1}"#).unwrap();
+        assert_eq!(report, MemberState { revision: 3, ..MemberState::default() }.into());
     }
 }

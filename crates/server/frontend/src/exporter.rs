@@ -4,8 +4,8 @@
 
 use std::sync::{Arc, OnceLock};
 
-use quoin_cluster::StateMonitor;
 use quoin_cluster::witness::WitnessClient;
+use quoin_cluster::{HealthMonitor, StateMonitor};
 use quoin_config::Config;
 use quoin_grpc::limits::Limiter;
 use quoin_grpc::partial_requests::PartialRequestBudget;
@@ -21,6 +21,7 @@ use quoin_response_budget::ResponseBudget;
 use crate::db_status::DbStatus;
 
 mod disk;
+mod health;
 mod history;
 mod network;
 mod quoin;
@@ -50,6 +51,8 @@ pub struct Exporter {
     pub witness: Arc<WitnessClient>,
     /// Knows the nodes that conflict with this member's history.
     pub monitor: Arc<StateMonitor>,
+    /// Assesses which failures the cluster survives.
+    pub health: Arc<HealthMonitor>,
     /// The state of the client port, which registers itself once it is created.
     pub client_port_sources: Arc<ClientPortSources>,
     /// Whether requests are checked against `--host-whitelist`.
@@ -113,6 +116,7 @@ impl Exporter {
         self.write_disk(&mut page);
         self.write_network(&mut page, &sample);
         self.write_quoin(&mut page, &sample);
+        health::write(&mut page, &self.health, self.member.is_leader());
         history::write(&mut page, &self.monitor.histories());
         witness::write(&mut page, self.witness.status().as_ref(), self.member.is_learner());
         if let Some(backup) = &self.backup {

@@ -127,7 +127,7 @@ where
             b"/health" | b"/metrics" | b"/metrics/recent" => {
                 handle_metrics(Arc::clone(exporter), request).await.map(Body::new)
             }
-            _ => match checks::handle(&exporter.member, request.method(), request.uri()).await {
+            _ => match checks::handle(exporter, request.method(), request.uri()).await {
                 Some(result) => result.map(Body::new),
                 None => {
                     let remote = request.extensions().get().and_then(|it: &Caller| it.remote);
@@ -206,7 +206,7 @@ pub(crate) async fn handle_metrics<B>(
             metrics(move || exporter.recent.json(), "application/json", accepts_gzip).await
         }
         _ => {
-            let result = checks::handle(&exporter.member, request.method(), request.uri()).await;
+            let result = checks::handle(&exporter, request.method(), request.uri()).await;
             result.unwrap_or_else(|| failure(StatusCode::NOT_FOUND, "404 page not found\n"))
         }
     }

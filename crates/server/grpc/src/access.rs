@@ -75,7 +75,7 @@ impl Services {
         if !headers.contains_key(STATUS_USER) {
             return Ok(caller);
         }
-        if rpc == Rpc::MemberStates {
+        if matches!(rpc, Rpc::MemberStates | Rpc::Assess) {
             let has_user = caller.token.is_some() && self.require_user(&caller).is_ok();
             if has_user || !self.member.peek().auth().is_enabled() {
                 return Ok(caller);

@@ -181,6 +181,7 @@ handlers! {
         MemberStates => inspect::members::states, name_only;
         AuthenticateLocally => inspect::members::authenticate,
             fields(AuthenticateRequest, |record, it| record.text("name", it.name));
+        Assess => inspect::members::assess, name_only;
         Histories => inspect::members::histories, name_only;
         WitnessStatus => witness::status, name_only;
         WitnessSet => witness::set, fields(WitnessSetRequest, |record, it|

@@ -136,6 +136,8 @@ pub fn start(
             election_timeout: deps.tick.saturating_mul(node.options().election_ticks),
             warned_at: None,
         },
+        watch: Arc::clone(&deps.member.disk),
+        synced_at: Instant::now(),
         keeps_all: disk.keeps_log,
     };
     let log = spawn("log", move || log.run())?;
@@ -381,6 +383,8 @@ impl ConsensusThread {
     /// Updates slowly changing metrics, and counts late heartbeats on the leader.
     fn measure(&mut self, now: Instant) {
         let metrics = &self.deps.member.metrics;
+        let members = self.node.store().membership().members().count() as u64;
+        self.deps.member.disk.set_has_peers(members > 1);
         self.deps.member.space.set_demand(self.node.disk_demand());
         record_storage(metrics, self.node.store().segments(), self.node.backlog());
         if !self.deps.member.is_leader() {
@@ -389,7 +393,6 @@ impl ConsensusThread {
         }
         let late = self.last_leader_tick.is_some_and(|at| now - at > 2 * self.deps.tick);
         if late {
-            let members = self.node.store().membership().members().count() as u64;
             metrics.consensus.heartbeat_failures.add(members.saturating_sub(1));
         }
         self.last_leader_tick = Some(now);
@@ -524,6 +527,7 @@ impl Environment for ConsensusThread {
     }
 
     fn publish_status(&mut self, status: NodeStatus) {
+        self.deps.member.publish_follower_lag(self.node.raft().follower_lag());
         self.deps.member.publish_status(status);
     }
 

@@ -34,6 +34,7 @@ mod channel;
 mod consensus_thread;
 mod corruption;
 mod disk_jobs;
+mod disk_watch;
 mod halt;
 mod hash_requests;
 mod hashes;
@@ -57,6 +58,7 @@ pub use background::{BACKGROUND_BYTES_PER_US, BackgroundSchedule, yield_to_reque
 pub use consensus_thread::{Dependencies, NodeThreads, start};
 pub use corruption::{CorruptionState, FindingKind, restart_for_rebuild};
 pub use disk_jobs::DiskSettings;
+pub use disk_watch::DiskWatch;
 pub use halt::{Halted, restart_member};
 pub use hashes::{CompactionHashes, store_bytes};
 pub use inputs::{Input, InputReceiver, InputSender, PeerQueuePermit, QueuedInput, input_channel};

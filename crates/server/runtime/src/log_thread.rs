@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc::{Receiver, SyncSender};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender};
 use std::time::{Duration, Instant};
 
 use quoin_critical_task::spawn_thread;
@@ -19,6 +19,7 @@ use quoin_vfs::FileSystem;
 use crate::background::{BackgroundSchedule, yield_to_requests};
 use crate::channel;
 use crate::disk_jobs::write_snap_file;
+use crate::disk_watch::DiskWatch;
 use crate::halt::{Halted, halt};
 use crate::inputs::{Input, InputSender, QueuedInput};
 use crate::peer_network::PeerNetwork;
@@ -29,6 +30,8 @@ const WORK_PER_SYNC: usize = 64;
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// The free space is measured again after this many bytes.
 const SAMPLE_BYTES: u64 = 256 << 10;
+/// The time without a sync after which the disk is tested.
+const IDLE_TEST_PERIOD: Duration = Duration::from_secs(5);
 /// The pause before a write to a full disk is repeated.
 const FULL_RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -50,6 +53,8 @@ pub(super) struct LogThread {
     pub(super) inputs: InputSender,
     pub(super) metrics: Arc<Metrics>,
     pub(super) background: Arc<BackgroundSchedule>,
+    pub(super) watch: Arc<DiskWatch>,
+    pub(super) synced_at: Instant,
     pub(super) slow_syncs: SlowSyncs,
     /// Whether to keep WAL segments that are no longer needed.
     pub(super) keeps_all: bool,
@@ -59,13 +64,14 @@ pub(super) struct LogThread {
 
 impl LogThread {
     pub(super) fn run(mut self) {
-        while let Ok(first) = self.work.recv_until(None) {
+        while let Some(first) = self.next_work() {
             // Group commit: take the work that queued up during the previous sync.
             let mut batch = vec![first];
             while batch.len() < WORK_PER_SYNC {
                 let Some(next) = self.work.try_recv() else { break };
                 batch.push(next);
             }
+            self.watch.start();
             self.check_space();
             let sealed = self.wal.sealed_index();
             match self.write(&batch) {
@@ -82,6 +88,32 @@ impl LogThread {
             }
             self.report_durable(batch);
             self.prepare_segment();
+            self.watch.finish();
+        }
+    }
+
+    /// Waits for work, and meanwhile tests the disk. Returns `None` if the thread must exit.
+    fn next_work(&mut self) -> Option<LogWork> {
+        loop {
+            // One slow sync must not count for long.
+            let is_slow = self.watch.waited() > self.slow_syncs.election_timeout;
+            let pause = if is_slow { self.slow_syncs.expected } else { IDLE_TEST_PERIOD };
+            match self.work.recv_until(Some(self.synced_at + pause)) {
+                Ok(work) => return Some(work),
+                Err(RecvTimeoutError::Disconnected) => return None,
+                Err(RecvTimeoutError::Timeout) => {}
+            }
+
+            self.watch.start();
+            if self.watch.has_peers()
+                && let Err(error) = self.wal.exercise_disk()
+            {
+                let Halted = halt("failed to save the Raft log", &error.to_string());
+                return None;
+            }
+            self.watch.synced();
+            self.watch.finish();
+            self.synced_at = Instant::now();
         }
     }
 
@@ -106,6 +138,8 @@ impl LogThread {
         if batch.iter().any(|work| work.must_sync) {
             self.wal.sync().map_err(|error| error.to_string())?;
             let synced = Instant::now();
+            self.synced_at = synced;
+            self.watch.synced();
             self.background.log_synced(synced);
             disk.log_sync.observe(synced - written);
             // Include the write time: a write also syncs when the segment has to grow.

@@ -22,7 +22,7 @@ use quoin_api::etcdserverpb::{
 use quoin_api::replica::is_replica_id;
 use quoin_datadir::budget::SpaceGauge;
 use quoin_metrics::Metrics;
-use quoin_node::raft::NodeId;
+use quoin_node::raft::{FollowerLag, NodeId};
 use quoin_node::{
     LeaseCall, LeaseTime, NodeStatus, PROPOSALS_BYTES_MAX, RequestFailure, RequestIds,
 };
@@ -33,6 +33,7 @@ use crate::admission::WriteDemand;
 use crate::audit::{self, SharedRecord};
 use crate::background::BackgroundSchedule;
 use crate::corruption::CorruptionState;
+use crate::disk_watch::DiskWatch;
 use crate::hashes::CompactionHashes;
 use crate::inputs::{InputSender, PeerQueuePermit, QueuedInput};
 use crate::presence::PresenceObserver;
@@ -80,6 +81,9 @@ pub struct NodeHandle {
     pub space_changed: Notify,
     /// The schedule of deferrable background jobs.
     pub background: Arc<BackgroundSchedule>,
+    /// Shows whether the log's disk is stalled.
+    pub disk: Arc<DiskWatch>,
+    follower_lag: ArcSwap<FollowerLag>,
     /// The member's metrics.
     pub metrics: Arc<Metrics>,
     ids: RequestIds,
@@ -187,6 +191,8 @@ impl NodeHandle {
             state_points: StatePoints::default(),
             corruption: CorruptionState::default(),
             space: Arc::default(),
+            disk: Arc::default(),
+            follower_lag: ArcSwap::default(),
             space_changed: Notify::new(),
             background: Arc::new(BackgroundSchedule::new()),
             view_notifiers: ViewNotifiers::default(),
@@ -248,6 +254,17 @@ impl NodeHandle {
         position.applied.store(status.applied.0, Ordering::Relaxed);
         position.last_term.store(status.last_entry.term.0, Ordering::Relaxed);
         position.last_index.store(status.last_entry.index.0, Ordering::Relaxed);
+    }
+
+    /// Returns the voters that could not take over from this member, if it leads.
+    pub fn follower_lag(&self) -> Arc<FollowerLag> {
+        self.follower_lag.load_full()
+    }
+
+    pub(crate) fn publish_follower_lag(&self, lag: FollowerLag) {
+        if **self.follower_lag.load() != lag {
+            self.follower_lag.store(Arc::new(lag));
+        }
     }
 
     /// Fails all queued and future requests, because the consensus thread is exiting.

@@ -55,7 +55,7 @@ impl Client {
         let is_deferred = self.token.is_deferred.load(Ordering::Relaxed)
             && self.token.current().is_none()
             && Rpc::from_path(path).is_some_and(Rpc::is_served_early);
-        if (is_deferred || path == Rpc::MemberStates.path())
+        if (is_deferred || [Rpc::MemberStates.path(), Rpc::Assess.path()].contains(&path))
             && let Some(Credentials::Password { user, password }) = &self.options.credentials
             && !user.is_empty()
             && !password.is_empty()

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use quoin_api::quoinpb::{
-    BrowseRequest, BrowseResponse, HistoriesRequest, HistoriesResponse, MemberStatesRequest,
-    MemberStatesResponse, RevisionAtRequest, RevisionAtResponse, RevisionTimesRequest,
-    RevisionTimesResponse, SearchRequest, SearchResponse, UsageRequest, UsageResponse,
-    WatchedRequest, WatchedResponse,
+    AssessResponse, BrowseRequest, BrowseResponse, HistoriesRequest, HistoriesResponse,
+    MemberStatesRequest, MemberStatesResponse, RevisionAtRequest, RevisionAtResponse,
+    RevisionTimesRequest, RevisionTimesResponse, SearchRequest, SearchResponse, UsageRequest,
+    UsageResponse, WatchedRequest, WatchedResponse,
 };
 use quoin_api::rpc::Rpc;
 
@@ -61,6 +61,16 @@ impl Client {
     /// the nodes that conflict with it. Needs no quorum.
     pub async fn histories(&self) -> Result<HistoriesResponse, Error> {
         self.unary(&self.pool, Method::of(Rpc::Histories), HistoriesRequest {}).await
+    }
+
+    /// Like [`Self::member_states`], with the members' evidence of their health.
+    pub async fn assess(
+        &self,
+        endpoint: &str,
+        request: MemberStatesRequest,
+    ) -> Result<AssessResponse, Error> {
+        let pool = self.pool_of(endpoint)?;
+        self.unary(&pool, Method::of(Rpc::Assess), request).await
     }
 
     /// Returns the members' states as reported to the member at `endpoint`. Needs no quorum.

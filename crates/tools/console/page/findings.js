@@ -36,6 +36,7 @@ export async function readFindings({ members, alarms }) {
     earlier_metrics: earlierMetrics?.samplesText(),
     members,
     alarms,
+    evidence: state.assessment?.evidence,
   };
   return api.diagnose(observation).catch(() => undefined);
 }

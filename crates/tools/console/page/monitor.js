@@ -51,7 +51,7 @@ export const SERIES = {
  * The latest poll. What failed is undefined or empty, never stale; `error` says why.
  * `earlierMetrics` is from the poll before.
  * @type {{ status?: any, members: any[], metrics?: Metrics, earlierMetrics?: Metrics,
- *   error?: any }}
+ *   assessment?: { evidence?: object[], impaired?: string[] }, error?: any }}
  */
 export const state = { members: [] };
 
@@ -90,6 +90,16 @@ export async function poll() {
   api.member.isLeaderless = isLeaderless;
   hasPolled = true;
   polls.dispatchEvent(new Event("poll"));
+  // This waits for members that are down, so the next poll shows it.
+  void assess();
+}
+
+/** Reads the verdict of the health model. etcd and older releases have none. */
+async function assess() {
+  const isSupported = Number.isFinite(state.metrics?.value("quoin_disk_stalled"));
+  const options = { timeoutMs: api.SHORT_TIMEOUT_MS };
+  const read = () => api.call("quoin/assess", {}, options).catch(() => undefined);
+  state.assessment = isSupported && state.members.length > 1 ? await read() : undefined;
 }
 
 const readMetrics = async () => new Metrics(await api.metrics());
@@ -142,6 +152,8 @@ export function health() {
   if (metrics?.value("quoin_witness_needed") && !metrics.value("quoin_witness_ready")) {
     return ["Witness unusable", "warn"];
   }
+  const impaired = state.assessment?.impaired?.length;
+  if (impaired) return [`${format.plural(impaired, "voter")} impaired`, "warn"];
   const isKnown = members.length && members.every(isConnected);
   return isKnown ? ["Healthy", "good"] : ["Has a leader", "plain"];
 }

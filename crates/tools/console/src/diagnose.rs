@@ -9,6 +9,7 @@
 use quoin_diagnose::{
     Alarm, Diagnosis, FindingKind, Observed, ObservedMember, ObservedStatus, ScrapedMetrics,
 };
+use quoin_health::HealthEvidence;
 use serde::{Deserialize, Deserializer};
 
 use crate::worker::BoundedWorker;
@@ -34,6 +35,20 @@ struct PageObservation {
     earlier_metrics: String,
     members: Vec<ReportedState>,
     alarms: Vec<ReportedAlarm>,
+    evidence: Vec<ReportedHealth>,
+}
+
+/// A `quoinpb.MemberHealth`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ReportedHealth {
+    member_id: Decimal,
+    is_disk_stalled: bool,
+    is_rebuilding: bool,
+    writes_witness: bool,
+    unreachable: Vec<Decimal>,
+    lagging: Vec<Decimal>,
+    excluded: Vec<Decimal>,
 }
 
 /// A `quoinpb.MemberState`.
@@ -95,7 +110,7 @@ impl<'de> Deserialize<'de> for Decimal {
 
 fn diagnose(body: &[u8]) -> Result<String, String> {
     let page: PageObservation = serde_json::from_slice(body).map_err(|error| error.to_string())?;
-    if page.members.len().max(page.alarms.len()) > MEMBERS_MAX {
+    if page.members.len().max(page.alarms.len()).max(page.evidence.len()) > MEMBERS_MAX {
         return Err(format!("more than {MEMBERS_MAX} members or alarms; use etcdctl diagnose"));
     }
     let diagnosis = Diagnosis::new(page.observed());
@@ -115,10 +130,28 @@ impl PageObservation {
             polled.before = ScrapedMetrics::read(&self.earlier_metrics);
             polled.metrics = metrics;
         }
+        for member in &mut members {
+            let reported = self.evidence.iter().find(|it| it.member_id.0 == member.id);
+            member.evidence = reported.map(ReportedHealth::evidence);
+        }
         let alarm =
             |it: &ReportedAlarm| Alarm { member_id: it.member_id.0, name: it.alarm.clone() };
         let alarms = self.alarms.iter().map(alarm).collect();
         Observed { time: self.time, members, alarms, keys, ..Observed::default() }
+    }
+}
+
+impl ReportedHealth {
+    fn evidence(&self) -> HealthEvidence {
+        let ids = |ids: &[Decimal]| ids.iter().take(MEMBERS_MAX).map(|id| id.0).collect();
+        HealthEvidence {
+            is_disk_stalled: self.is_disk_stalled,
+            is_rebuilding: self.is_rebuilding,
+            writes_witness: self.writes_witness,
+            unreachable: ids(&self.unreachable),
+            lagging: ids(&self.lagging),
+            excluded: ids(&self.excluded),
+        }
     }
 }
 

@@ -6,6 +6,7 @@
 mod autopilot;
 mod backups;
 mod disk;
+mod health;
 mod histories;
 mod load;
 mod members;
@@ -20,11 +21,12 @@ use crate::{Finding, FindingKind, Observed};
 /// Runs all checks and returns the findings, unordered. If the quorum is lost, drops the
 /// remediation steps that need one.
 pub(crate) fn all(observed: &Observed) -> Vec<Finding> {
-    const CHECKS: [fn(&Observed) -> Vec<Finding>; 31] = [
+    const CHECKS: [fn(&Observed) -> Vec<Finding>; 32] = [
         members::foreign,
         histories::conflict,
         histories::stale_v2,
         members::unresponsive,
+        health::impaired,
         members::lagging,
         members::versions,
         members::learners,

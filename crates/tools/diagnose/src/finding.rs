@@ -120,6 +120,8 @@ pub enum FindingKind {
     SlowNetwork,
     /// A member is close to a limit on connections, open files or requests.
     LimitNear,
+    /// A voter responds, but could not take part in a failover.
+    VoterImpaired,
     /// A voter cannot use the witness.
     WitnessUnusable,
     /// Too many members are down for the cluster to accept writes.
@@ -184,6 +186,7 @@ impl FindingKind {
             | Self::SlowDisk
             | Self::SlowNetwork
             | Self::LimitNear
+            | Self::VoterImpaired
             | Self::NoRedundancy
             | Self::WitnessUnusable
             | Self::ReducedRedundancy
@@ -210,14 +213,18 @@ impl FindingKind {
         match self {
             Self::CertificateExpired => &[Self::ClockSkew],
             Self::MemberDown | Self::MemberUnreachable => &[Self::CertificateExpired],
-            Self::QuorumLost | Self::NoRedundancy | Self::ReducedRedundancy => {
-                &[Self::CertificateExpired, Self::MemberDown, Self::MemberNotStarted]
-            }
+            Self::QuorumLost | Self::NoRedundancy | Self::ReducedRedundancy => &[
+                Self::CertificateExpired,
+                Self::MemberDown,
+                Self::MemberNotStarted,
+                Self::VoterImpaired,
+            ],
             Self::NoLeader | Self::LeaderChanges => {
                 &[Self::HistoryConflict, Self::MemberDown, Self::SlowDisk, Self::SlowNetwork]
             }
             Self::BackupStale => &[Self::DiskFull, Self::QuorumLost, Self::NoLeader],
             Self::AutopilotWaiting => &[Self::MemberDown, Self::QuorumLost, Self::NoLeader],
+            Self::VoterImpaired => &[Self::DiskFull, Self::SlowDisk, Self::SlowNetwork],
             Self::MemberLagging => &[Self::SlowDisk, Self::SlowNetwork],
             Self::SlowRequests => &[
                 Self::HotPrefix,

@@ -3,6 +3,7 @@
 //! All of it goes into the bug report bundle, so it must not contain stored values. Keys appear
 //! only in [`WriteStats`] and [`ValueStats`], where they can be anonymized.
 
+use quoin_health::HealthEvidence;
 use serde::{Serialize, Serializer};
 
 use crate::{ScrapedMetrics, ValueStats, WriteStats};
@@ -68,6 +69,8 @@ pub struct ObservedMember {
     pub failure: String,
     /// The member's status at the end of the observation, or `None` if it did not respond.
     pub status: Option<ObservedStatus>,
+    /// The member's evidence of its health. etcd and older releases report none.
+    pub evidence: Option<HealthEvidence>,
     /// The member's metrics at the start of the observation.
     #[serde(skip)]
     pub before: ScrapedMetrics,

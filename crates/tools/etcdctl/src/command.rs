@@ -35,6 +35,7 @@ mod list;
 mod lock;
 mod make_mirror;
 mod member;
+mod member_states;
 mod metric;
 mod move_leader;
 mod offline;

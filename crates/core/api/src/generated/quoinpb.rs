@@ -298,11 +298,11 @@ pub mod witness_status_response {
         None = 0,
         /// The number of voters is odd, so there are no halves.
         Unused = 1,
-        /// There is no usable record yet, or this member has not read it. A learner never does.
+        /// There is no usable record yet, or this member has not written it. A learner never does.
         Pending = 2,
-        /// This member's last request to the witness succeeded.
+        /// This member's last read and last write succeeded.
         Ready = 3,
-        /// This member's last request to the witness failed.
+        /// This member's last read or last write failed.
         Unreachable = 4,
     }
     impl State {
@@ -385,6 +385,43 @@ pub struct NodeHistory {
     /// The number of v3 keys.
     #[prost(uint64, tag = "7")]
     pub keys: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AssessResponse {
+    #[prost(message, optional, tag = "1")]
+    pub states: ::core::option::Option<MemberStatesResponse>,
+    /// One element for each member that reports evidence. etcd and older releases do not.
+    #[prost(message, repeated, tag = "2")]
+    pub evidence: ::prost::alloc::vec::Vec<MemberHealth>,
+    /// How many more voters may fail. 0 with `local_only`.
+    #[prost(uint32, tag = "3")]
+    pub failure_tolerance: u32,
+    /// The voters that the cluster cannot count on. Empty with `local_only`.
+    #[prost(uint64, repeated, tag = "4")]
+    pub impaired: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MemberHealth {
+    #[prost(uint64, tag = "1")]
+    pub member_id: u64,
+    /// Whether a write to the member's log is overdue.
+    #[prost(bool, tag = "2")]
+    pub is_disk_stalled: bool,
+    /// Whether the member has discarded its log, or is about to.
+    #[prost(bool, tag = "3")]
+    pub is_rebuilding: bool,
+    /// Whether the member's last write to the witness succeeded.
+    #[prost(bool, tag = "4")]
+    pub writes_witness: bool,
+    /// The voters to which the member has no connection.
+    #[prost(uint64, repeated, tag = "5")]
+    pub unreachable: ::prost::alloc::vec::Vec<u64>,
+    /// If the member leads, the voters that do not durably acknowledge entries in time.
+    #[prost(uint64, repeated, tag = "6")]
+    pub lagging: ::prost::alloc::vec::Vec<u64>,
+    /// The voters that the witness may refuse to vote for.
+    #[prost(uint64, repeated, tag = "7")]
+    pub excluded: ::prost::alloc::vec::Vec<u64>,
 }
 /// Generated client implementations.
 #[cfg(feature = "client")]
@@ -917,6 +954,111 @@ pub mod history_client {
             );
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("quoinpb.History", "Histories"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated client implementations.
+#[cfg(feature = "client")]
+pub mod redundancy_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Reports which further failures the cluster survives.
+    #[derive(Debug, Clone)]
+    pub struct RedundancyClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> RedundancyClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> RedundancyClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            RedundancyClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Like `Inspect.MemberStates`, with the members' evidence of their health.
+        pub async fn assess(
+            &mut self,
+            request: impl tonic::IntoRequest<super::MemberStatesRequest>,
+        ) -> std::result::Result<tonic::Response<super::AssessResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quoinpb.Redundancy/Assess",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("quoinpb.Redundancy", "Assess"));
             self.inner.unary(req, path, codec).await
         }
     }

@@ -61,7 +61,7 @@ impl WitnessClient {
         self.member.linearize().await.map_err(WitnessError::Cluster)?;
         let reason = if self.member.view().membership().witness().is_none() {
             "the cluster has no witness"
-        } else if !changes.has_healthy_majority() {
+        } else if !changes.has_healthy_majority().await {
             "the cluster has no quorum without its witness; start or remove the missing member \
              first"
         } else {
@@ -91,6 +91,11 @@ impl WitnessClient {
             return Err(WitnessError::Rejected(reason));
         }
         let is_renewal = if_url.as_deref() == Some(url);
+        if is_renewal && !changes.has_healthy_majority().await {
+            let reason = "a new record needs a majority of the voters";
+            return Err(WitnessError::Rejected(reason.to_owned()));
+        }
+
         let created = async {
             if !is_renewal {
                 self.verify(url).await?;
@@ -148,7 +153,6 @@ impl WitnessClient {
                     "flag" => unused, "url" => witness.url.clone());
             }
             let due = self.due_url(&membership).or(flag.as_deref());
-            let due = due.filter(|_| changes.has_healthy_majority());
             due_checks =
                 if due.is_some() && self.member.leader() != 0 { due_checks + 1 } else { 0 };
             let checks_min = if self.member.is_leader() { 1 } else { FOLLOWER_CHECKS };

@@ -169,7 +169,7 @@ impl Observations {
             (Some(error), _) if is_current => (WitnessState::Unreachable, error.as_str()),
             _ if has_written && loss.is_none() => (WitnessState::Ready, ""),
             (_, Some(it)) if it.starts_with(UNUSABLE) => (WitnessState::Unreachable, it.as_str()),
-            (_, Some(error)) => (WitnessState::Pending, error.as_str()),
+            (_, Some(error)) => (WitnessState::Pending, loss.unwrap_or(error)),
             _ => (WitnessState::Pending, loss.unwrap_or(UNTRIED)),
         };
         let grant = self.record.as_ref().filter(|_| is_current).and_then(|it| it.grant.as_ref());

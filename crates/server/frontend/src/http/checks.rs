@@ -1,7 +1,8 @@
 //! The `/livez` and `/readyz` probes.
 //!
 //! A member is live if it can serve a serializable read. It is ready if it also has a quorum, has
-//! no corruption alarm, and is a voter. Each check is also available under its own subpath.
+//! no corruption alarm, and is a voter that could take over. Each check is also available under
+//! its own subpath.
 //!
 //! See the parent module for the older `/health` endpoint.
 
@@ -14,6 +15,7 @@ use quoin_log as log;
 use quoin_runtime::NodeHandle;
 
 use super::responses::{failure, method_not_allowed, text};
+use crate::exporter::Exporter;
 
 /// One health check of a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,6 +24,7 @@ pub(crate) enum ProbeCheck {
     SerializableRead,
     LinearizableRead,
     NonLearner,
+    Failover,
 }
 
 /// A health endpoint, which runs a list of checks.
@@ -52,6 +55,7 @@ impl HealthProbe {
                 ProbeCheck::SerializableRead,
                 ProbeCheck::LinearizableRead,
                 ProbeCheck::NonLearner,
+                ProbeCheck::Failover,
             ],
         }
     }
@@ -65,11 +69,13 @@ impl ProbeCheck {
             Self::SerializableRead => "serializable_read",
             Self::LinearizableRead => "linearizable_read",
             Self::NonLearner => "non_learner",
+            Self::Failover => "failover",
         }
     }
 
     /// Runs the check, and returns the reason if it fails.
-    async fn run(self, member: &NodeHandle) -> Result<(), String> {
+    async fn run(self, exporter: &Exporter) -> Result<(), String> {
+        let member = &exporter.member;
         match self {
             Self::DataCorruption => {
                 let is_corrupt = !member.view().alarms(AlarmType::Corrupt).is_empty();
@@ -81,6 +87,9 @@ impl ProbeCheck {
                 Err("not supported for learner".to_owned())
             }
             Self::NonLearner => Ok(()),
+            Self::Failover => {
+                exporter.health.readiness().await.map_err(|reason| format!("this member {reason}"))
+            }
         }
     }
 }
@@ -100,7 +109,7 @@ pub(super) fn serializable_read(member: &NodeHandle) -> Result<(), String> {
 
 /// Serves a probe or one of its checks. Returns `None` for any other path.
 pub(super) async fn handle(
-    member: &NodeHandle,
+    exporter: &Exporter,
     method: &Method,
     target: &Uri,
 ) -> Option<Response<Full<Bytes>>> {
@@ -125,7 +134,7 @@ pub(super) async fn handle(
     if check.is_none() {
         exclude_checks(&mut checks, parameters(query, "exclude"));
     }
-    Some(run_probe(member, probe, &checks, path, query).await)
+    Some(run_probe(exporter, probe, &checks, path, query).await)
 }
 
 /// Removes the checks named in `excluded`. An unknown name only logs a warning, because it may
@@ -142,7 +151,7 @@ fn exclude_checks(checks: &mut Vec<ProbeCheck>, mut excluded: Vec<String>) {
 }
 
 async fn run_probe(
-    member: &NodeHandle,
+    exporter: &Exporter,
     probe: HealthProbe,
     checks: &[ProbeCheck],
     path: &str,
@@ -151,9 +160,11 @@ async fn run_probe(
     let mut reason = String::new();
     let mut is_healthy = true;
     for check in checks {
-        let run = check.run(member).await;
-        member.metrics.http.checked(probe.name(), check.name(), run.is_ok());
+        let run = check.run(exporter).await;
+        exporter.member.metrics.http.checked(probe.name(), check.name(), run.is_ok());
         match run {
+            // A healthy member lists the same checks as etcd.
+            Ok(()) if *check == ProbeCheck::Failover && checks.len() > 1 => {}
             Ok(()) => reason.push_str(&format!("[+]{} ok\n", check.name())),
             Err(error) => {
                 is_healthy = false;

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::{AlarmType, AuthenticateRequest, AuthenticateResponse};
 use quoin_api::quoinpb::{
-    HistoriesRequest, HistoriesResponse, MemberState, MemberStatesRequest, MemberStatesResponse,
+    AssessResponse, HistoriesRequest, HistoriesResponse, MemberState, MemberStatesRequest,
+    MemberStatesResponse,
 };
+use quoin_cluster::assess_reports;
 use quoin_log as log;
 
 use crate::cluster::to_proto;
@@ -15,26 +17,45 @@ use crate::{Caller, Reply, Services};
 pub(crate) async fn states(
     services: &Arc<Services>,
     request: MemberStatesRequest,
-    _: Caller,
+    caller: Caller,
 ) -> Reply<MemberStatesResponse> {
+    Ok(assess(services, request, caller).await?.states.unwrap_or_default())
+}
+
+pub(crate) async fn assess(
+    services: &Arc<Services>,
+    request: MemberStatesRequest,
+    _: Caller,
+) -> Reply<AssessResponse> {
     let member = &services.member;
-    let states = if request.local_only {
+    let mut response = AssessResponse::default();
+    let reports = if request.local_only {
         let own = member.view().membership().member(member.id).cloned();
         own.map(|own| (own, services.member_states.local())).into_iter().collect()
     } else {
-        services.member_states.all().await
+        let reports = services.member_states.all().await;
+        let assessment = assess_reports(&reports);
+        response.failure_tolerance = assessment.tolerance().unwrap_or(0) as u32;
+        response.impaired = assessment.impaired().map(|(id, _)| id).collect();
+        reports
     };
-    let members = states.into_iter().map(|(member, state)| MemberState {
-        member: Some(to_proto(&member)),
-        is_read_replica: member.is_replica(),
-        ..state
-    });
+
+    let mut members = Vec::new();
+    for (listed, report) in reports {
+        response.evidence.extend(report.evidence.map(|it| it.into_proto(listed.id)));
+        let is_read_replica = listed.is_replica();
+        members.push(MemberState {
+            member: Some(to_proto(&listed)),
+            is_read_replica,
+            ..report.state
+        });
+    }
+
     let view = member.view();
-    Ok(MemberStatesResponse {
-        header: Some(member.header(view.revision())),
-        members: members.collect(),
-        alarms: view.alarms(AlarmType::None),
-    })
+    let header = Some(member.header(view.revision()));
+    response.states =
+        Some(MemberStatesResponse { header, members, alarms: view.alarms(AlarmType::None) });
+    Ok(response)
 }
 
 pub(crate) async fn histories(

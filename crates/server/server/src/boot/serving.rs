@@ -123,9 +123,10 @@ impl RunningMember {
     }
 
     fn member_states(&self) -> Arc<MemberStates> {
-        let (member, dialer) = (Arc::clone(&self.member), self.transport.dialer().clone());
+        let sources = self.changes.health().sources.clone();
+        let dialer = self.transport.dialer().clone();
         let backup = self.backup.as_ref().map(crate::backup::progress);
-        Arc::new(MemberStates::new(member, dialer, self.config.quota_bytes(), backup))
+        Arc::new(MemberStates::new(sources, dialer, self.config.quota_bytes(), backup))
     }
 
     /// Builds the dependencies of the gRPC handlers.
@@ -183,6 +184,7 @@ impl RunningMember {
             client_port_sources: Arc::default(),
             witness: Arc::clone(services.changes.witness()),
             monitor: Arc::clone(&services.monitor),
+            health: Arc::clone(services.changes.health()),
             checks_host: true,
             db: Arc::clone(&self.db.status),
             backup: self.backup.as_ref().map(Shipper::metrics),

@@ -58,8 +58,7 @@ impl RunningMember {
         log::write(&closed);
     }
 
-    /// If this member is the leader, transfers leadership to the voter that has been connected the
-    /// longest.
+    /// If this member is the leader, transfers leadership to another voter.
     async fn transfer_leadership(&self) {
         let id = format!("{:x}", self.member.id);
         if !self.member.is_leader() {
@@ -77,8 +76,7 @@ impl RunningMember {
                 "local-member-id" => &id, "current-leader-member-id" => &id);
             return;
         }
-        let since = |voter: &u64| Some((self.transport.active_since(*voter)?, *voter));
-        let Some((_, target)) = voters.iter().filter_map(since).min() else {
+        let Some(target) = self.changes.successor() else {
             log::info!("skipped leadership transfer; local server is the only reachable voter",
                 "local-member-id" => id);
             return;

@@ -65,6 +65,7 @@ impl RunningMember {
                     .maintain(self.changes.clone(), config.witness.clone()),
             ),
             quoin_critical_task::spawn(Arc::clone(self.changes.witness()).check_writes()),
+            quoin_critical_task::spawn(Arc::clone(self.changes.health()).run()),
             quoin_critical_task::spawn(Arc::clone(&self.peers.monitor).run()),
             quoin_critical_task::spawn(downgrade::monitor(Arc::clone(peer_versions), period)),
             quoin_critical_task::spawn(rebuilding::monitor(

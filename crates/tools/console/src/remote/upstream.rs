@@ -26,7 +26,7 @@ use super::transcode::{from_json, to_json};
 use crate::message::{JSON, TEXT, read_body, respond};
 
 /// Calls that never modify data, regardless of the request.
-const READS: [&str; 17] = [
+const READS: [&str; 18] = [
     "/v3/auth/authenticate",
     "/v3/auth/role/get",
     "/v3/auth/role/list",
@@ -37,6 +37,7 @@ const READS: [&str; 17] = [
     "/v3/lease/leases",
     "/v3/lease/timetolive",
     "/v3/maintenance/status",
+    "/v3/quoin/assess",
     "/v3/quoin/authenticate",
     "/v3/quoin/browse",
     "/v3/quoin/member-states",
@@ -253,7 +254,7 @@ mod tests {
         };
         let reads = admitted(false);
         let expected = "Authenticate RoleGet RoleList UserGet UserList MemberList Range \
-                        LeaseLeases LeaseTimeToLive Status AuthenticateLocally Browse \
+                        LeaseLeases LeaseTimeToLive Status Assess AuthenticateLocally Browse \
                         MemberStates RevisionAt RevisionTimes Search Watch";
         assert_eq!(reads.join(" "), expected);
         let mut writes = admitted(true);

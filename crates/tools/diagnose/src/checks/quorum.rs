@@ -1,7 +1,9 @@
 //! Checks of the quorum, fault tolerance and leader stability.
 
+use quoin_health::Impairment;
+
 use super::members::is_alive;
-use super::{recovery, witness};
+use super::{health, recovery, witness};
 use crate::english::count;
 use crate::{Finding, FindingKind, Observed};
 
@@ -37,7 +39,8 @@ pub(super) fn voters(observed: &Observed) -> Vec<Finding> {
     if 2 * alive >= voters && witness::excluded_voters(observed).is_some() {
         return Vec::new();
     }
-    if alive < needed {
+    let health = health::assessment(observed);
+    if alive < needed && health.tolerance().is_none() {
         if witness::has_grant(observed) {
             let grant = "the witness has chosen a half, which may still accept writes if it is \
                 only cut off from this host";
@@ -49,19 +52,23 @@ pub(super) fn voters(observed: &Observed) -> Vec<Finding> {
         let finding = Finding::new(FindingKind::QuorumLost, what, why).fix("", first);
         return vec![recovery::advise(observed, finding)];
     }
-    // With a witness, half of the voters are enough, and more than half are up.
-    if witness::is_ready(observed) {
+    if health.tolerance() > Some(0) {
         return Vec::new();
     }
-    if alive == needed && alive < voters {
+    // `leader` reports the voters that are cut off, as a critical finding.
+    if health.tolerance() == Some(0) && health.impaired().any(|it| it.1 != Impairment::CutOff) {
         let finding = Finding::new(
             FindingKind::NoRedundancy,
             "one more member failure would lose the quorum",
             why,
         );
-        return vec![finding.fix("", "bring the missing members back online")];
+        let remedy = match alive < voters {
+            true => "bring the missing members back online",
+            false => "repair the impaired members, and stop no other",
+        };
+        return vec![finding.fix("", remedy)];
     }
-    if voters == 2 {
+    if voters == 2 && !witness::is_ready(observed) {
         let why = vec!["every write needs both members".to_owned()];
         let what = "a two-member cluster is unavailable if either member fails";
         let finding = Finding::new(FindingKind::TwoMembers, what, why);

@@ -23,6 +23,9 @@ pub(super) fn advise(observed: &Observed, mut finding: Finding) -> Finding {
             (_, index) => format!("it has committed index {index}"),
         };
         let verdict = match rank {
+            _ if is_excluded(observed, member) => {
+                "is excluded by the witness, and has missed writes"
+            }
             0 => "has the newest data of the members that respond",
             _ if position(status) == position(known[0].1) => "is equally recent",
             _ => "is behind",
@@ -38,6 +41,17 @@ pub(super) fn advise(observed: &Observed, mut finding: Finding) -> Finding {
         let note = format!("on {unknown}, if the disk is readable: shows the log position");
         finding = finding.fix("etcdutl recover --dry-run --data-dir DIR", note);
     }
+    if !unknown.is_empty() && known.first().is_some_and(|(it, _)| is_excluded(observed, it)) {
+        let holders = list(&unknown);
+        let note = format!("start {holders}; recovering another member loses acknowledged writes");
+        return finding.fix("", note).fix(
+            "etcdutl recover --data-dir DIR",
+            format!(
+                "only if that is impossible: stop all members, and use the \
+                 disk of {holders} if it is readable"
+            ),
+        );
+    }
     let newest = match known.first() {
         Some((member, _)) if unknown.is_empty() => member.title(),
         Some((member, _)) => format!("{}, unless another member is newer", member.title()),
@@ -46,6 +60,11 @@ pub(super) fn advise(observed: &Observed, mut finding: Finding) -> Finding {
     finding
         .fix("", "only if a quorum cannot be brought back: stop all members, then")
         .fix("etcdutl recover --data-dir DIR", format!("on {newest}; then start only that member"))
+}
+
+fn is_excluded(observed: &Observed, member: &ObservedMember) -> bool {
+    let mut evidence = observed.members.iter().filter_map(|it| it.evidence.as_ref());
+    evidence.any(|it| it.excluded.contains(&member.id))
 }
 
 fn has_position(member: &ObservedMember) -> bool {

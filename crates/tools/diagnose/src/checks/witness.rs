@@ -10,10 +10,17 @@ const EXCLUDED: &str = "quoin_witness_excluded_voters";
 
 /// Reports voters that cannot use the witness.
 pub(super) fn unusable(observed: &Observed) -> Vec<Finding> {
-    let failing = dependents(observed).filter(|member| !is_set(member, READY));
+    // The console has the metrics of only one member.
+    let is_in_use = dependents(observed).next().is_some();
+    let failing = observed.members.iter().filter(|member| match &member.evidence {
+        Some(evidence) => is_in_use && !member.is_learner && !evidence.writes_witness,
+        None => member.status.is_some() && is_set(member, NEEDED) && !is_set(member, READY),
+    });
     let endpoint = failing.clone().next().map(|member| shell_quote(member.endpoint.as_bytes()));
     let Some(endpoint) = endpoint else { return Vec::new() };
-    let why = failing.map(|member| format!("{} cannot read its record", member.title())).collect();
+    let why = failing
+        .map(|member| format!("{} cannot read or write its record", member.title()))
+        .collect();
     let what = "the witness is unusable, so it cannot help if a member fails";
     vec![
         Finding::new(FindingKind::WitnessUnusable, what, why)

@@ -7,6 +7,7 @@ use quoin_api::etcdserverpb::{RangeRequest, ResponseHeader, StatusResponse};
 use quoin_api::quoinpb::{MemberState, MemberStatesRequest};
 use quoin_client::{Client, Code, Error, certificate_of};
 use quoin_diagnose::{ClockOffset, ObservedMember, ObservedStatus, ScrapedMetrics};
+use quoin_health::HealthEvidence;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc2822;
 use tokio::time::{Instant, sleep, timeout};
@@ -15,6 +16,7 @@ use super::{
     PROBE_TIMEOUT, RPC_TIMEOUT, SAMPLE_WINDOW, certificate, failure_reason, learner_client,
     seconds, without_user,
 };
+use crate::command::member_states::read_states;
 use crate::command::metric;
 use crate::globals::Globals;
 
@@ -73,7 +75,8 @@ async fn probe(globals: &Globals, target: &ProbeTarget, member: &mut ObservedMem
     };
     member.failure.clear();
     member.status = Some(status_of(&status, &MemberState::default(), &member.metrics));
-    let state = local_state(&client, endpoint).await.unwrap_or_default();
+    let (state, evidence) = local_state(&client, endpoint).await.unwrap_or_default();
+    member.evidence = evidence;
     member.status = Some(status_of(&status, &state, &member.metrics));
 
     (member.before, member.clock) = metrics(globals, endpoint).await;
@@ -116,7 +119,7 @@ async fn connect(globals: &Globals, endpoint: &str) -> Result<(Client, StatusRes
         Err(Error::Server(EtcdError::NotSupportedForLearner)) => {
             // The rejected login shows that the learner runs, even if it reports no state.
             let client = learner_client(globals, endpoint, RPC_TIMEOUT)?;
-            let state = local_state(&client, endpoint).await.unwrap_or_default();
+            let (state, _) = local_state(&client, endpoint).await.unwrap_or_default();
             return Ok((client, learner_status(state)));
         }
         client => client?,
@@ -143,9 +146,13 @@ fn learner_status(state: MemberState) -> StatusResponse {
 }
 
 /// Returns the member's own state, which includes the end of its log. etcd does not report it.
-async fn local_state(client: &Client, endpoint: &str) -> Option<MemberState> {
-    let response = client.member_states(endpoint, MemberStatesRequest { local_only: true }).await;
-    response.ok()?.members.into_iter().next()
+async fn local_state(
+    client: &Client,
+    endpoint: &str,
+) -> Option<(MemberState, Option<HealthEvidence>)> {
+    let request = MemberStatesRequest { local_only: true };
+    let (states, evidence) = read_states(client, endpoint, request).await.ok()?;
+    Some((states.members.into_iter().next()?, evidence.into_values().next()))
 }
 
 /// Converts a status response. Older servers report the quota only as a metric.

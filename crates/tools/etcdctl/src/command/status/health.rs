@@ -2,6 +2,7 @@
 
 use quoin_api::quoinpb::witness_status_response::State;
 use quoin_api::replica::is_replica_id;
+use quoin_health::{Assessment, HealthEvidence, VoterReport, assess};
 
 use super::survey::{Survey, SurveyedMember};
 
@@ -10,6 +11,8 @@ use super::survey::{Survey, SurveyedMember};
 pub(crate) enum QuorumState {
     /// There is a leader, and this many more voters may fail.
     Available { tolerance: usize },
+    /// Enough voters respond, but too few of them store entries.
+    Stalled,
     /// Enough voters respond, but none of them has a leader.
     NoLeader,
     /// Too few voters respond, but one has a leader. The others have just failed, or only this host
@@ -34,15 +37,38 @@ impl Survey {
         led.max_by_key(|it| it.state.raft_term).map(|it| it.state.leader)
     }
 
+    pub(crate) fn assessment(&self) -> Assessment {
+        // For an older release, only the relaying member's view of the witness is known.
+        let relayed = HealthEvidence {
+            writes_witness: self.witness.state() == State::Ready,
+            excluded: self.witness.excluded.iter().map(|member| member.id).collect(),
+            ..HealthEvidence::default()
+        };
+        let report = |voter: &SurveyedMember| {
+            let evidence = voter.evidence.as_ref().unwrap_or(&relayed);
+            VoterReport::new(voter.listed.id, &voter.state, evidence.clone())
+        };
+        assess(&self.voters().map(report).collect::<Vec<_>>())
+    }
+
+    /// Returns the voters that respond, but have not shown that they can write the witness.
+    pub(crate) fn without_witness(&self) -> impl Iterator<Item = &SurveyedMember> {
+        let is_needed = !matches!(self.witness.state(), State::None | State::Unused);
+        self.voters().filter(move |voter| {
+            is_needed && voter.evidence.as_ref().is_some_and(|it| !it.writes_witness)
+        })
+    }
+
     pub(crate) fn quorum(&self) -> QuorumState {
+        if let (Some(tolerance), Some(_)) = (self.assessment().tolerance(), self.leader()) {
+            return QuorumState::Available { tolerance };
+        }
+
         let voters = self.voters().count();
-        let is_on_half = !self.witness.excluded.is_empty();
-        let has_witness = is_on_half || self.witness.state() == State::Ready;
+        let has_witness = !self.witness.excluded.is_empty() || self.witness.state() == State::Ready;
         let needed = if has_witness { voters.div_ceil(2) } else { voters / 2 + 1 };
         match (self.responding_voters().checked_sub(needed), self.leader()) {
-            // The excluded voters cannot take over, even if they respond again.
-            (Some(_), Some(_)) if is_on_half => QuorumState::Available { tolerance: 0 },
-            (Some(tolerance), Some(_)) => QuorumState::Available { tolerance },
+            (Some(_), Some(_)) => QuorumState::Stalled,
             (Some(_), None) => QuorumState::NoLeader,
             (None, Some(_)) => QuorumState::Unconfirmed,
             (None, None) => QuorumState::Lost,
@@ -77,6 +103,8 @@ impl Survey {
         matches!(self.quorum(), QuorumState::Available { .. })
             && self.members.iter().all(SurveyedMember::responds)
             && self.cut_off().next().is_none()
+            && self.assessment().impaired().next().is_none()
+            && self.without_witness().next().is_none()
             && self.alarms.is_empty()
             && self.witness.state() != State::Unreachable
             && self.witness.excluded.is_empty()

@@ -6,9 +6,11 @@ use quoin_api::etcdserverpb::{ResponseHeader, StatusResponse};
 use quoin_api::quoinpb::{MemberState, MemberStatesRequest, MemberStatesResponse};
 use quoin_client::{Client, Code, Tls, certificate_of};
 use quoin_diagnose::ScrapedMetrics;
+use quoin_health::HealthEvidence;
 
 use super::survey::SurveyedMember;
 use crate::command::diagnose::failure_reason;
+use crate::command::member_states::read_states;
 use crate::command::metric;
 
 /// The timeout for a connection or a metrics page. It allows for one lost SYN.
@@ -27,6 +29,7 @@ pub(super) struct MemberProbe {
 /// A member's own report.
 pub(super) struct ProbedState {
     pub(super) state: MemberState,
+    pub(super) evidence: Option<HealthEvidence>,
     pub(super) alarms: Vec<(u64, String)>,
 }
 
@@ -46,12 +49,12 @@ impl MemberProbe {
 
     async fn ask(&self, endpoint: &str, id: u64) -> Result<ProbedState, String> {
         check_connection(endpoint, self.tls.as_ref()).await?;
-        match self.client.member_states(endpoint, MemberStatesRequest { local_only: true }).await {
-            Ok(response) => {
+        match read_states(&self.client, endpoint, MemberStatesRequest { local_only: true }).await {
+            Ok((response, mut evidence)) => {
                 self.check_identity(response.header, id)?;
                 let alarms = alarms_of(&response);
                 let state = response.members.into_iter().next().ok_or("it reports no state")?;
-                Ok(ProbedState { state, alarms })
+                Ok(ProbedState { state, evidence: evidence.remove(&id), alarms })
             }
             Err(error) if error.code() == Some(Code::Unimplemented) => {
                 let (status, metrics) =
@@ -59,7 +62,7 @@ impl MemberProbe {
                 let status = status.map_err(failure_reason)?;
                 self.check_identity(status.header, id)?;
                 let alarms = status.errors.iter().filter_map(|text| parse_alarm(text)).collect();
-                Ok(ProbedState { state: state_of(status, &metrics), alarms })
+                Ok(ProbedState { state: state_of(status, &metrics), evidence: None, alarms })
             }
             Err(error) => Err(failure_reason(error)),
         }

@@ -3,6 +3,7 @@
 use quoin_api::quoinpb::NodeHistory;
 use quoin_api::quoinpb::witness_status_response::State;
 use quoin_gocompat::{json_string, one_line, size};
+use quoin_health::Impairment;
 
 use super::health::QuorumState;
 use super::survey::{Survey, SurveyedMember};
@@ -40,6 +41,20 @@ pub(super) fn text(survey: &Survey, now_ms: u64) -> String {
     }
     for member in survey.cut_off() {
         line("Cut off:", &format!("{} has no leader", title(&member.listed)));
+    }
+    let assessment = survey.assessment();
+    for voter in survey.voters() {
+        match assessment.impairment(voter.listed.id) {
+            None | Some(Impairment::Down) => {}
+            Some(Impairment::CutOff) if voter.state.leader == 0 => {}
+            Some(impairment) => {
+                line("Impaired:", &format!("{} {impairment}", title(&voter.listed)))
+            }
+        }
+    }
+    for voter in survey.without_witness().filter(|it| assessment.impairment(it.listed.id).is_none())
+    {
+        line("Impaired:", &format!("{} cannot write the witness", title(&voter.listed)));
     }
     for endpoint in &survey.foreign_endpoints {
         line("Foreign:", &format!("{endpoint} belongs to another cluster"));
@@ -116,6 +131,7 @@ fn quorum_text(survey: &Survey) -> String {
         QuorumState::Available { tolerance: 0 } => format!("ok, {up}, tolerates no failure"),
         QuorumState::Available { tolerance: 1 } => format!("ok, {up}, tolerates 1 failure"),
         QuorumState::Available { tolerance } => format!("ok, {up}, tolerates {tolerance} failures"),
+        QuorumState::Stalled => format!("STALLED, {up}, but too few store entries"),
         QuorumState::NoLeader => format!("NO LEADER, {up}"),
         QuorumState::Unconfirmed => format!("unconfirmed, {up}, but a leader is still reported"),
         QuorumState::Lost => format!("LOST, {up}"),
@@ -181,6 +197,7 @@ fn char_width(c: char) -> usize {
 pub(super) fn json(survey: &Survey, now_ms: u64) -> String {
     let (quorum, tolerance) = match survey.quorum() {
         QuorumState::Available { tolerance } => ("ok", tolerance),
+        QuorumState::Stalled => ("stalled", 0),
         QuorumState::NoLeader => ("no-leader", 0),
         QuorumState::Unconfirmed => ("unconfirmed", 0),
         QuorumState::Lost => ("lost", 0),
@@ -233,6 +250,7 @@ fn member_json(survey: &Survey, member: &SurveyedMember, now_ms: u64) -> String 
         .text("role", survey.role(member))
         .with("reachable", &member.responds().to_string())
         .text("error", &state.error)
+        .text("impairment", survey.assessment().impairment(listed.id).map_or("", Impairment::name))
         .with_some("lag", survey.lag(member).map(|lag| lag.to_string()))
         .number("db_size", state.db_size)
         .number("db_size_quota", state.db_size_quota)

@@ -15,12 +15,14 @@ use quoin_api::etcdserverpb::{Member, ResponseHeader};
 use quoin_api::quoinpb::{MemberState, MemberStatesRequest, WitnessStatusResponse};
 use quoin_cli::exit::Exit;
 use quoin_client::{Client, Error};
+use quoin_health::HealthEvidence;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
 use super::histories::{HistoryRequests, SurveyedHistories};
 use super::probe::{self, MemberProbe};
 use crate::command::diagnose::{failure_reason, learner_client, without_user};
+use crate::command::member_states::read_states;
 use crate::globals::Globals;
 
 /// The timeout of each request, unless `--command-timeout` is set.
@@ -50,6 +52,7 @@ pub(crate) struct SurveyedMember {
     pub(crate) listed: Member,
     /// `error` is set if the member did not respond.
     pub(crate) state: MemberState,
+    pub(crate) evidence: Option<HealthEvidence>,
     /// The given endpoints that lead to this member.
     pub(crate) endpoints: Vec<String>,
 }
@@ -105,7 +108,7 @@ async fn survey_members(globals: &Globals, limit: Duration) -> Result<Survey, Ex
         let given = own.iter().filter(|it| it.header.member_id == listed.id);
         let endpoints = given.map(|it| it.endpoint.clone()).collect();
         let state = MemberState { error: "no response".to_owned(), ..MemberState::default() };
-        SurveyedMember { listed: listed.clone(), state, endpoints }
+        SurveyedMember { listed: listed.clone(), state, evidence: None, endpoints }
     });
     let mut survey = Survey {
         cluster_id,
@@ -121,15 +124,23 @@ async fn survey_members(globals: &Globals, limit: Duration) -> Result<Survey, Ex
         let member = member.clone();
         probes.spawn(async move { (index, probe.run(&member).await) });
     }
-    add_relayed(&mut survey, relay).await;
-    while !survey.members.iter().all(SurveyedMember::has_raft_state)
+    // A learner knows nothing of the witness's state.
+    let is_voter =
+        |it: &&Contact| survey.voters().any(|voter| voter.listed.id == it.header.member_id);
+    let voter = std::iter::once(relay).chain(&own).find(is_voter).unwrap_or(relay);
+    add_relayed(&mut survey, relay, voter).await;
+
+    // An older release relays the states of newer ones without their evidence.
+    let is_known = |member: &SurveyedMember| member.has_raft_state() && member.evidence.is_some();
+    while !survey.members.iter().all(is_known)
         && let Some(joined) = probes.join_next().await
     {
         let (index, probed) = joined.map_err(Exit::failure)?;
         let member = &mut survey.members[index];
         match probed {
-            Ok(probed) if !member.has_raft_state() => {
+            Ok(probed) if !is_known(member) => {
                 member.state = probed.state;
+                member.evidence = probed.evidence;
                 survey.alarms.extend(probed.alarms);
             }
             Err(error) if !member.responds() => member.state.error = error,
@@ -139,19 +150,20 @@ async fn survey_members(globals: &Globals, limit: Duration) -> Result<Survey, Ex
     Ok(survey)
 }
 
-/// Adds the states, the alarms and the witness that `relay` reports. etcd reports none of them.
-async fn add_relayed(survey: &mut Survey, relay: &Contact) {
+/// Adds the states and alarms from `relay`, and the witness from `voter`. etcd reports none.
+async fn add_relayed(survey: &mut Survey, relay: &Contact, voter: &Contact) {
     let (states, witness) = tokio::join!(
-        relay.client.member_states(&relay.endpoint, MemberStatesRequest::default()),
-        relay.client.witness_status(),
+        read_states(&relay.client, &relay.endpoint, MemberStatesRequest::default()),
+        voter.client.witness_status(),
     );
     survey.witness = witness.unwrap_or_default();
-    let states = states.unwrap_or_default();
+    let (states, mut evidence) = states.unwrap_or_default();
     survey.alarms.extend(probe::alarms_of(&states));
     for state in states.members {
         let id = state.member.as_ref().map(|member| member.id);
         if let Some(member) = survey.members.iter_mut().find(|it| Some(it.listed.id) == id) {
             member.state = state;
+            member.evidence = evidence.remove(&member.listed.id);
         }
     }
 }

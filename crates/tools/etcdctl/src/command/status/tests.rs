@@ -34,7 +34,7 @@ pub(crate) fn cluster(roles: &str) -> Survey {
                 ..MemberState::default()
             },
         };
-        SurveyedMember { listed, state, endpoints: Vec::new() }
+        SurveyedMember { listed, state, ..SurveyedMember::default() }
     };
     Survey { members: (1..).zip(roles.chars()).map(member).collect(), ..Survey::default() }
 }

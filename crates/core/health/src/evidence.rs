@@ -1,0 +1,52 @@
+//! A member's evidence of the operations that a failover needs.
+
+use quoin_api::quoinpb::MemberHealth;
+use serde::{Deserialize, Serialize};
+
+/// One member's evidence. Members exchange it as JSON, so fields may only be added. The default
+/// is for etcd, which reports none.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HealthEvidence {
+    /// Whether a write to its log is overdue.
+    pub is_disk_stalled: bool,
+    /// Whether it has discarded its log, or is about to.
+    pub is_rebuilding: bool,
+    /// Whether its last write to the witness succeeded.
+    pub writes_witness: bool,
+    /// The voters to which it has no connection.
+    pub unreachable: Vec<u64>,
+    /// If it leads, the voters that do not durably acknowledge entries in time.
+    pub lagging: Vec<u64>,
+    /// The voters that the witness may refuse to vote for.
+    pub excluded: Vec<u64>,
+}
+
+impl From<MemberHealth> for HealthEvidence {
+    fn from(reported: MemberHealth) -> Self {
+        Self {
+            is_disk_stalled: reported.is_disk_stalled,
+            is_rebuilding: reported.is_rebuilding,
+            writes_witness: reported.writes_witness,
+            unreachable: reported.unreachable,
+            lagging: reported.lagging,
+            excluded: reported.excluded,
+        }
+    }
+}
+
+impl HealthEvidence {
+    /// Converts the evidence of `member_id` for the client API.
+    #[must_use]
+    pub fn into_proto(self, member_id: u64) -> MemberHealth {
+        MemberHealth {
+            member_id,
+            is_disk_stalled: self.is_disk_stalled,
+            is_rebuilding: self.is_rebuilding,
+            writes_witness: self.writes_witness,
+            unreachable: self.unreachable,
+            lagging: self.lagging,
+            excluded: self.excluded,
+        }
+    }
+}

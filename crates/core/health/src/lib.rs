@@ -1,0 +1,216 @@
+//! Decides which further failures a cluster survives.
+//!
+//! A response to a probe proves little: a voter with a hung disk responds, and so does a witness
+//! that cannot be written. [`assess`] therefore counts a voter only on evidence of the operations
+//! that a failover needs. Every report of health, the membership checks and autopilot use it.
+//!
+//! Invariant: if [`Assessment::tolerance`] is n, writes continue after any n voters fail.
+
+mod evidence;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+pub use evidence::HealthEvidence;
+use quoin_api::quoinpb::MemberState;
+
+/// Everything that is known from one voter. The default is a voter that does not respond.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct VoterReport {
+    /// The member ID.
+    pub id: u64,
+    /// Whether it runs.
+    pub is_up: bool,
+    /// Its leader, which is 0 if it has none. `None` if it does not report that.
+    pub leader: Option<u64>,
+    /// Its term, or 0 if unknown.
+    pub term: u64,
+    /// Its evidence about itself and the others.
+    pub evidence: HealthEvidence,
+}
+
+/// The reason why the cluster cannot count on a voter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Impairment {
+    /// It does not respond.
+    Down,
+    /// A write to its log is overdue.
+    DiskStalled,
+    /// It does not vote until it has been rebuilt.
+    Rebuilding,
+    /// It has no leader.
+    CutOff,
+    /// It does not durably acknowledge the leader's entries in time.
+    Lagging,
+    /// The witness would not vote for it.
+    Excluded,
+    /// It could not hold an election with another follower.
+    Partitioned,
+}
+
+/// The health of a cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Assessment {
+    voters: BTreeMap<u64, Option<Impairment>>,
+    leader: Option<u64>,
+    /// Whether half of the voters are a quorum.
+    has_witness: bool,
+}
+
+/// Assesses a cluster from one report for each of its voters.
+#[must_use]
+pub fn assess(reports: &[VoterReport]) -> Assessment {
+    let leaders = reports.iter().filter(|it| it.is_up && it.leader == Some(it.id));
+    let leader = leaders.max_by_key(|it| it.term);
+    let mut voters: BTreeMap<u64, Option<Impairment>> =
+        reports.iter().map(|it| (it.id, own_impairment(it, leader))).collect();
+
+    // The leader's acknowledgments already prove its own connections.
+    let is_fit_follower = |it: &&VoterReport| voters[&it.id].is_none() && Some(*it) != leader;
+    let followers: Vec<&VoterReport> = reports.iter().filter(is_fit_follower).collect();
+    for follower in &followers {
+        if followers.iter().any(|other| follower.evidence.unreachable.contains(&other.id)) {
+            voters.insert(follower.id, Some(Impairment::Partitioned));
+        }
+    }
+
+    // Any of the voters may be the one that has to write the witness.
+    let mut fit = reports.iter().filter(|it| voters[&it.id].is_none()).peekable();
+    let has_witness = fit.peek().is_some() && fit.all(|it| it.evidence.writes_witness);
+    Assessment { voters, leader: leader.map(|it| it.id), has_witness }
+}
+
+fn own_impairment(voter: &VoterReport, leader: Option<&VoterReport>) -> Option<Impairment> {
+    // A follower learns of a grant and of its release later than the leader.
+    let newest = &leader.unwrap_or(voter).evidence;
+    let is_deposed = voter.leader == Some(voter.id) && Some(voter) != leader;
+
+    if !voter.is_up {
+        Some(Impairment::Down)
+    } else if voter.evidence.is_disk_stalled {
+        Some(Impairment::DiskStalled)
+    } else if voter.evidence.is_rebuilding {
+        Some(Impairment::Rebuilding)
+    } else if voter.leader == Some(0) || is_deposed {
+        Some(Impairment::CutOff)
+    } else if newest.lagging.contains(&voter.id) {
+        Some(Impairment::Lagging)
+    } else if newest.excluded.contains(&voter.id) {
+        Some(Impairment::Excluded)
+    } else {
+        None
+    }
+}
+
+impl Assessment {
+    /// Returns how many more voters may fail, or `None` if the cluster cannot commit now.
+    #[must_use]
+    pub fn tolerance(&self) -> Option<usize> {
+        let count = self.voters.len();
+        let needed = if self.has_witness { count.div_ceil(2) } else { majority(count) };
+        if self.storing().count() < needed {
+            return None;
+        }
+        Some((count - self.impaired().count()).saturating_sub(needed))
+    }
+
+    /// Returns why the cluster cannot count on the voter `id`, if it cannot.
+    #[must_use]
+    pub fn impairment(&self, id: u64) -> Option<Impairment> {
+        self.voters.get(&id).copied().flatten()
+    }
+
+    /// Returns the impaired voters.
+    pub fn impaired(&self) -> impl Iterator<Item = (u64, Impairment)> {
+        self.voters.iter().filter_map(|(id, impairment)| Some((*id, (*impairment)?)))
+    }
+
+    /// Returns true if the cluster commits without a witness.
+    #[must_use]
+    pub fn has_majority(&self) -> bool {
+        self.storing().count() >= majority(self.voters.len())
+    }
+
+    /// Returns true if the cluster commits after the removal of the voter `id`. A change of the
+    /// voters drops the witness's record, so the witness does not count.
+    #[must_use]
+    pub fn survives_removal(&self, id: u64) -> bool {
+        let needs_election = self.leader == Some(id);
+        let counts = |impairment: &Option<Impairment>| match impairment {
+            Some(Impairment::Partitioned) => !needs_election,
+            other => other.is_none_or(Impairment::stores_entries),
+        };
+        let remaining = self.voters.iter().filter(|(voter, _)| **voter != id);
+        remaining.clone().filter(|(_, it)| counts(it)).count() >= majority(remaining.count())
+    }
+
+    /// Returns true if the cluster commits with one more voter, which has this `impairment`.
+    #[must_use]
+    pub fn survives_addition(&self, impairment: Option<Impairment>) -> bool {
+        let added = usize::from(impairment.is_none_or(Impairment::stores_entries));
+        self.storing().count() + added >= majority(self.voters.len() + 1)
+    }
+
+    /// Returns the voters that count toward a commit.
+    fn storing(&self) -> impl Iterator {
+        self.voters.values().filter(|it| it.is_none_or(Impairment::stores_entries))
+    }
+}
+
+fn majority(voters: usize) -> usize {
+    voters / 2 + 1
+}
+
+impl Impairment {
+    /// Returns true if the voter still counts toward a commit, and only a failover would fail.
+    #[must_use]
+    pub fn stores_entries(self) -> bool {
+        match self {
+            Self::Excluded | Self::Partitioned => true,
+            Self::Down | Self::DiskStalled | Self::Rebuilding | Self::CutOff | Self::Lagging => {
+                false
+            }
+        }
+    }
+
+    /// Returns the name for machine-readable output.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Down => "down",
+            Self::DiskStalled => "disk-stalled",
+            Self::Rebuilding => "rebuilding",
+            Self::CutOff => "cut-off",
+            Self::Lagging => "lagging",
+            Self::Excluded => "excluded",
+            Self::Partitioned => "partitioned",
+        }
+    }
+}
+
+/// Completes a sentence that starts with the voter's name.
+impl fmt::Display for Impairment {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(match self {
+            Self::Down => "is down",
+            Self::DiskStalled => "cannot write its log; its disk is slow, hung or full",
+            Self::Rebuilding => "is being rebuilt, and does not vote",
+            Self::CutOff => "has no leader",
+            Self::Lagging => "does not store new entries in time",
+            Self::Excluded => "is excluded by the witness",
+            Self::Partitioned => "has no connection to another follower",
+        })
+    }
+}
+
+impl VoterReport {
+    /// Creates the report of the voter `id` from its `state`.
+    #[must_use]
+    pub fn new(id: u64, state: &MemberState, evidence: HealthEvidence) -> Self {
+        // On its peer port, etcd reports only its version.
+        let leader = (state.raft_term > 0 || state.revision > 0).then_some(state.leader);
+        Self { id, is_up: state.error.is_empty(), leader, term: state.raft_term, evidence }
+    }
+}

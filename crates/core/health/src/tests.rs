@@ -1,0 +1,49 @@
+//! The model by example. The simulator and the chaos test check it against real failures.
+
+use super::*;
+
+/// Assesses voters 1, 2 and so on, led by the first. The letters are `v` for a healthy voter, `w`
+/// for one that also writes the witness, `d` down, `s` stalled, `r` rebuilding, `c` cut off, `l`
+/// lagging, `x` excluded, and `p` for one that does not reach voter 2.
+fn cluster(letters: &str) -> Assessment {
+    let voters = || (1..).zip(letters.chars());
+    let ids = |letter| voters().filter(|it| it.1 == letter).map(|it| it.0).collect();
+    let report = |(id, letter)| VoterReport {
+        id,
+        is_up: letter != 'd',
+        leader: Some(u64::from(letter != 'c')),
+        term: 2,
+        evidence: HealthEvidence {
+            is_disk_stalled: letter == 's',
+            is_rebuilding: letter == 'r',
+            writes_witness: "wx".contains(letter),
+            unreachable: if letter == 'p' { vec![2] } else { ids('d') },
+            lagging: if id == 1 { ids('l') } else { Vec::new() },
+            excluded: if id == 1 { ids('x') } else { Vec::new() },
+        },
+    };
+    assess(&voters().map(report).collect::<Vec<_>>())
+}
+
+#[test]
+fn only_proven_voters_and_witnesses_count() {
+    for (tolerance, clusters) in [
+        (Some(2), "vvvvv wwww"),
+        (Some(1), "vvv ww vvvv wwwv wwwl vvvvd vvvvp vvvsv"),
+        (Some(0), "v vv wv vw wd ws wx vx wwxx wwdd vvd vvs svv vvr vvc vvl vvp vdp"),
+        (None, "s vd vl vsd wddd wvdd ccc"),
+    ] {
+        for letters in clusters.split(' ') {
+            assert_eq!(cluster(letters).tolerance(), tolerance, "{letters}");
+        }
+    }
+}
+
+#[test]
+fn membership_change_needs_a_majority_afterward() {
+    assert!(cluster("vvs").survives_removal(3) && !cluster("vvs").survives_removal(2));
+    assert!(cluster("wl").survives_removal(2) && !cluster("wl").survives_removal(1));
+    assert!(cluster("vvp").survives_removal(2) && !cluster("vvp").survives_removal(1));
+    assert!(cluster("vvs").survives_addition(None));
+    assert!(!cluster("vvs").survives_addition(Some(Impairment::Down)));
+}

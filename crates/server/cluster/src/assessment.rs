@@ -1,0 +1,153 @@
+//! Applies the health model on a member: for its metrics, its readiness and membership changes.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quoin_health::{Assessment, HealthEvidence, Impairment, VoterReport, assess};
+use quoin_peer::Dialer;
+use quoin_store::Member;
+use tokio::time::{sleep, timeout};
+
+use crate::evidence::EvidenceSources;
+use crate::member_states::{self, MemberReport};
+use crate::witness::WitnessState;
+
+/// The interval at which the leader asks the other voters for their evidence.
+const REFRESH_PERIOD: Duration = Duration::from_secs(5);
+/// How long a readiness check waits for the leader. Kubernetes allows a probe 1 s by default.
+const LEADER_WAIT: Duration = Duration::from_millis(500);
+
+/// The reports of other voters, by ID.
+type PeerReports = BTreeMap<u64, VoterReport>;
+
+/// Assesses the cluster from this member's point of view.
+#[derive(Debug)]
+pub struct HealthMonitor {
+    /// The sources of this member's own evidence.
+    pub sources: EvidenceSources,
+    dialer: Dialer,
+    /// The result of the leader's last round.
+    recent: Mutex<PeerReports>,
+    /// Lets one readiness check at a time ask the leader, because such checks need no login.
+    leader_turn: tokio::sync::Mutex<()>,
+}
+
+/// Assesses a cluster from the result of [`MemberStates::all`](crate::MemberStates::all).
+#[must_use]
+pub fn assess_reports(reports: &[(Member, MemberReport)]) -> Assessment {
+    let voters = reports.iter().filter(|(member, _)| !member.is_learner);
+    assess(&voters.map(|(member, report)| report.of_voter(member.id)).collect::<Vec<_>>())
+}
+
+impl HealthMonitor {
+    pub(crate) fn new(sources: EvidenceSources, dialer: Dialer) -> Self {
+        Self {
+            sources,
+            dialer,
+            recent: Mutex::default(),
+            leader_turn: tokio::sync::Mutex::default(),
+        }
+    }
+
+    /// Returns this member's own evidence.
+    pub fn evidence(&self) -> HealthEvidence {
+        self.sources.gather()
+    }
+
+    /// Keeps the other voters' evidence recent while this member leads. Never returns.
+    pub async fn run(self: Arc<Self>) {
+        loop {
+            sleep(REFRESH_PERIOD).await;
+            let is_leader = self.sources.member.is_leader();
+            let reports = self.ask(|_| is_leader).await;
+            *self.recent_reports() = reports;
+        }
+    }
+
+    /// Assesses the cluster without contacting a peer. A follower knows only its connections.
+    pub fn recent(&self) -> Assessment {
+        let mut reports = self.recent_reports().clone();
+        // The leader's own evidence shows more recently who follows it.
+        reports.values_mut().for_each(|report| report.leader = None);
+        self.assess_with(reports)
+    }
+
+    /// Asks the other voters, and assesses the cluster.
+    pub(crate) async fn current(&self) -> Assessment {
+        self.assess_with(self.ask(|_| true).await)
+    }
+
+    /// Returns why this voter could not take over from another one, if it is itself the cause.
+    pub async fn readiness(&self) -> Result<(), Impairment> {
+        let EvidenceSources { member, witness, .. } = &self.sources;
+        if self.voters().len() < 2 || member.is_learner() {
+            return Ok(());
+        }
+
+        // An exclusion cannot be lifted while the witness is down, and then changes nothing.
+        let state = witness.status().map(|status| status.state);
+        let has_witness = matches!(state, Some(WitnessState::Pending | WitnessState::Ready));
+        let from_leader = async {
+            let _turn = self.leader_turn.lock().await;
+            self.ask(|id| has_witness && id == member.leader()).await
+        };
+        let reports = timeout(LEADER_WAIT, from_leader).await.unwrap_or_default();
+
+        let Some(impairment) = self.assess_with(reports).impairment(member.id) else {
+            return Ok(());
+        };
+        match impairment {
+            Impairment::DiskStalled | Impairment::Rebuilding | Impairment::Lagging => {
+                Err(impairment)
+            }
+            Impairment::Excluded if has_witness => Err(impairment),
+            // A linearizable read reports a missing leader.
+            Impairment::Excluded
+            | Impairment::Down
+            | Impairment::CutOff
+            | Impairment::Partitioned => Ok(()),
+        }
+    }
+
+    /// Returns the reports of the connected voters for which `is_wanted` holds, if they respond.
+    async fn ask(&self, is_wanted: impl Fn(u64) -> bool) -> PeerReports {
+        let own = &self.sources.member;
+        let unreachable = self.evidence().unreachable;
+        let mut voters = self.voters();
+        voters.retain(|it| it.id != own.id && is_wanted(it.id) && !unreachable.contains(&it.id));
+
+        let requests = voters.into_iter().map(|voter| async move {
+            let report = member_states::fetch(&self.dialer, own.cluster_id, &voter).await.ok()?;
+            Some((voter.id, report.of_voter(voter.id)))
+        });
+        join_all(requests).await.into_iter().flatten().collect()
+    }
+
+    fn assess_with(&self, mut reports: PeerReports) -> Assessment {
+        let own = &self.sources.member;
+        let evidence = self.evidence();
+        let unreachable = evidence.unreachable.clone();
+        let leader = Some(own.leader());
+        reports.insert(
+            own.id,
+            VoterReport { id: own.id, is_up: true, leader, term: own.term(), evidence },
+        );
+
+        let report = |Member { id, .. }: Member| {
+            let is_up = !unreachable.contains(&id);
+            VoterReport { id, is_up, ..reports.remove(&id).unwrap_or_default() }
+        };
+        assess(&self.voters().into_iter().map(report).collect::<Vec<_>>())
+    }
+
+    fn voters(&self) -> Vec<Member> {
+        let view = self.sources.member.view();
+        view.membership().members().filter(|it| !it.is_learner).cloned().collect()
+    }
+
+    fn recent_reports(&self) -> MutexGuard<'_, PeerReports> {
+        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

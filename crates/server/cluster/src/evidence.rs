@@ -1,0 +1,50 @@
+//! Gathers this member's evidence for the health model.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use quoin_health::HealthEvidence;
+use quoin_peer::Transport;
+use quoin_runtime::NodeHandle;
+
+use crate::witness::{WitnessClient, WitnessState};
+
+/// A write to the log is overdue after this many election timeouts.
+const STALL_TIMEOUTS: u32 = 2;
+
+/// The sources of a member's own evidence.
+#[derive(Clone, Debug)]
+pub struct EvidenceSources {
+    pub(crate) member: Arc<NodeHandle>,
+    /// Weak, because the transport owns the handlers that report the evidence.
+    pub(crate) transport: Weak<Transport>,
+    pub(crate) witness: Arc<WitnessClient>,
+    pub(crate) election_timeout: Duration,
+}
+
+impl EvidenceSources {
+    pub(crate) fn gather(&self) -> HealthEvidence {
+        let view = self.member.view();
+        let voters = view.membership().members().filter(|it| !it.is_learner).map(|it| it.id);
+        let lag = self.member.follower_lag();
+        let witness = self.witness.status();
+
+        let excluded = match &witness {
+            Some(witness) if !self.member.is_leader() => witness.excluded.clone(),
+            Some(_) | None => lag.excluded.iter().map(|id| id.0).collect(),
+        };
+        HealthEvidence {
+            is_disk_stalled: self.member.disk.waited() > STALL_TIMEOUTS * self.election_timeout,
+            is_rebuilding: !self.member.is_intact(),
+            writes_witness: witness.is_some_and(|it| it.state == WitnessState::Ready),
+            unreachable: voters.filter(|id| !self.is_connected(*id)).collect(),
+            lagging: lag.lagging.iter().map(|id| id.0).collect(),
+            excluded,
+        }
+    }
+
+    fn is_connected(&self, id: u64) -> bool {
+        id == self.member.id
+            || self.transport.upgrade().and_then(|it| it.active_since(id)).is_some()
+    }
+}

@@ -1,0 +1,22 @@
+//! The metrics of the health model.
+
+use quoin_cluster::HealthMonitor;
+use quoin_metrics::MetricsPage;
+
+pub(super) fn write(page: &mut MetricsPage, health: &HealthMonitor, is_leader: bool) {
+    let help = "Whether a write to this member's log has taken more than two election timeouts.";
+    page.gauge("quoin_disk_stalled", f64::from(health.evidence().is_disk_stalled), help);
+
+    // Only the leader has the evidence.
+    let mut tolerance = 0;
+    let mut impaired = 0;
+    if is_leader {
+        let assessment = health.recent();
+        tolerance = assessment.tolerance().unwrap_or(0);
+        impaired = assessment.impaired().count();
+    }
+    let help = "On the leader, the number of further voters that may fail. 0 on other members.";
+    page.gauge("quoin_failure_tolerance", tolerance as f64, help);
+    let help = "On the leader, the number of voters that cannot take over. 0 on other members.";
+    page.gauge("quoin_impaired_voters", impaired as f64, help);
+}

@@ -1,0 +1,50 @@
+//! Lets other threads see how long the log thread waits for the disk.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+/// The log thread's current write, and its last sync.
+#[derive(Debug, Default)]
+pub struct DiskWatch {
+    started_at: Mutex<Option<Instant>>,
+    last_sync_ms: AtomicU64,
+    has_peers: AtomicBool,
+}
+
+impl DiskWatch {
+    /// Returns the duration of the write in progress or of the last sync, whichever is longer.
+    pub fn waited(&self) -> Duration {
+        self.current().max(Duration::from_millis(self.last_sync_ms.load(Ordering::Relaxed)))
+    }
+
+    /// Records that the write in progress has been synced.
+    pub(crate) fn synced(&self) {
+        self.last_sync_ms.store(self.current().as_millis() as u64, Ordering::Relaxed);
+    }
+
+    fn current(&self) -> Duration {
+        self.started_at().map_or(Duration::ZERO, |at| at.elapsed())
+    }
+
+    pub(crate) fn start(&self) {
+        *self.started_at() = Some(Instant::now());
+    }
+
+    pub(crate) fn finish(&self) {
+        *self.started_at() = None;
+    }
+
+    /// Returns whether other members count on this disk, so that it is tested while it is idle.
+    pub(crate) fn has_peers(&self) -> bool {
+        self.has_peers.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_has_peers(&self, has_peers: bool) {
+        self.has_peers.store(has_peers, Ordering::Relaxed);
+    }
+
+    fn started_at(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.started_at.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
