@@ -12,6 +12,7 @@
 
 use std::sync::Arc;
 
+use quoin_api::replica::is_replica_id;
 use quoin_bbolt::Origin;
 use quoin_raft::{Index, Term};
 use quoin_store::ReceivedId;
@@ -387,9 +388,10 @@ fn check_not_marked(
     }
 
     // A WAL from before the rebuild would be mistaken for a complete refill, which always has a
-    // later term.
+    // later term. A replica's may not, so Raft has the leader check that log again.
     let term = log.refilled_term;
-    if overview.rebuild().is_some_and(|rebuild| Term::ZERO < term && term <= rebuild.term) {
+    let rebuild = overview.rebuild().filter(|rebuild| !is_replica_id(rebuild.metadata.node.0));
+    if rebuild.is_some_and(|rebuild| Term::ZERO < term && term <= rebuild.term) {
         let reason = "the log of this rebuild was replaced by an older one".to_owned();
         return Err(RecoverError::MarkedCorrupt { path: overview.dir.wal(), reason });
     }

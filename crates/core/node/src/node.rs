@@ -15,6 +15,7 @@
 
 use bytes::Bytes;
 use quoin_api::history::{HistoryClaim, HistoryId};
+use quoin_api::replica::is_replica_id;
 use quoin_datadir::budget::Demand;
 use quoin_raft::{
     Body, EntryKind, Index, Message, NodeId, Proposal, Raft, Role, SnapshotMeta, StepError, Term,
@@ -93,6 +94,7 @@ impl<C: ClientWaiters> Node<C> {
     #[must_use]
     pub fn new(options: NodeOptions, mut raft: Raft, mut store: Store) -> Self {
         raft.set_witness(store.membership().witness_record(), wire::decode_conf_change);
+        raft.set_replica(is_replica_id(options.id.0));
         store.set_memory_budget(options.memory_budget);
         let clock = LeaseClock::new(
             options.tick_ms,
@@ -238,7 +240,6 @@ impl<C: ClientWaiters> Node<C> {
     /// Advances the logical clock by one tick.
     pub fn tick(&mut self) {
         self.now += 1;
-        self.raft.set_replica(self.store.membership().is_replica(self.options.id.0));
         self.raft.tick();
         self.retention.tick(&self.raft, self.applied(), self.now);
         self.housekeeping.tick();

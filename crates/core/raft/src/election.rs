@@ -46,7 +46,15 @@ impl Raft {
         self.timer.tick();
         self.tick_feeds();
         self.tick_failover();
-        if self.is_promotable() && self.timer.is_timed_out() {
+        if !self.timer.is_timed_out() {
+            return;
+        }
+
+        // A node that cannot campaign must also notice that its leader is gone.
+        if self.role() == Role::Follower {
+            self.role.become_follower(NodeId::NONE);
+        }
+        if self.is_promotable() {
             // Restart the timer, or a candidate whose messages were lost would campaign on every
             // tick.
             self.timer.restart();

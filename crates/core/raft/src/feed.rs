@@ -30,6 +30,7 @@ impl Raft {
         if !self.is_replica() {
             return;
         }
+        self.feeds.reset_ticks = self.feeds.reset_ticks.map(|ticks| ticks.saturating_add(1));
         self.feeds.silent_ticks = self.feeds.silent_ticks.saturating_add(1);
         let (source, leader) = (self.feeds.source, self.leader());
         if self.feeds.silent_ticks > timeout || source == leader || !self.conf().is_voter(source) {
@@ -109,13 +110,15 @@ impl Raft {
             }
         }
         (self.feeds.silent_ticks, self.feeds.has_responded) = (0, true);
+        // Only a follower that has a leader is a source.
+        self.timer.restart();
         if has_entries {
             self.subscribe(from);
         }
         Ok(())
     }
 
-    fn is_replica(&self) -> bool {
+    pub(crate) fn is_replica(&self) -> bool {
         self.feeds.is_replica && !self.conf().is_voter(self.config.id)
     }
 

@@ -72,6 +72,7 @@ impl Raft {
         commit: Index,
         context: Bytes,
     ) -> Result<(), StepError> {
+        let commit = self.trusted_commit(from, commit);
         let last_index = self.log.last_index();
         // The leader sends only indexes that this node acknowledged as durable. So the disk has
         // lost entries, and this node's votes can no longer be trusted.
@@ -126,11 +127,22 @@ impl Raft {
     /// Starts refilling a lost log by entering a new, higher term, if `body` is a message from a
     /// leader.
     pub(crate) fn start_refilling(&mut self, known: Term, from: NodeId, term: Term, body: &Body) {
+        let is_confirmation = matches!(body, Body::Feed { prev_index: Index::ZERO, .. });
+        if is_confirmation && term >= known && self.feeds.reset_ticks.take().is_some() {
+            self.lost_log = LostLog::Refilling;
+            self.become_follower(term, NodeId::NONE);
+            return self.finish_refilling_if_caught_up();
+        }
+
         // Ignore other messages. In particular, do not respond to a candidate before entering a
         // term in which this node can safely reject its request.
         if !matches!(body, Body::Append { .. } | Body::Heartbeat { .. } | Body::Snapshot(_)) {
             return;
         }
+        if self.request_reset(from, term) {
+            return;
+        }
+
         let term = LostLog::first_term(known, term);
         self.lost_log = LostLog::Refilling;
         self.become_follower(term, NodeId::NONE);

@@ -100,6 +100,7 @@ mod quorum;
 mod raft;
 mod read_only;
 mod ready;
+mod replica_reset;
 mod role;
 mod status;
 mod subscription;

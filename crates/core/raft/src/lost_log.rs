@@ -18,6 +18,8 @@
 //! that such a majority exists before discarding a log, and no other voter should be removed until
 //! the refill completes.
 //!
+//! A read replica skips the first step; see [`replica_reset`](crate::replica_reset).
+//!
 //! Detecting corruption and deciding to discard the log are the driver's job.
 
 use crate::types::Term;
@@ -45,7 +47,7 @@ impl LostLog {
     pub(crate) fn restored(before: Option<Term>, since: Term) -> Self {
         match before {
             None => Self::Intact,
-            Some(known) if since == Term::ZERO => Self::Listening { known },
+            Some(known) if since <= known => Self::Listening { known },
             Some(_) => Self::Refilling,
         }
     }

@@ -25,6 +25,8 @@ pub(crate) struct Feeds {
     pub(crate) silent_ticks: u32,
     /// Whether the source has sent a batch.
     pub(crate) has_responded: bool,
+    /// Ticks since this replica first asked the leader to forget its progress.
+    pub(crate) reset_ticks: Option<u32>,
     pub(crate) subscribers: BTreeMap<NodeId, Subscriber>,
 }
 

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::{Leader, LeaderOutcome};
 use crate::message::{Body, Rejection};
-use crate::progress::ProgressState;
+use crate::progress::{Progress, ProgressState};
 use crate::quorum;
 use crate::subscription::feed_timeout;
 use crate::types::{Index, NodeId, RaftSnapshot, SnapshotMeta, Term};
@@ -68,6 +68,10 @@ impl Leader<'_> {
         index: Index,
         reject: Option<Rejection>,
     ) {
+        if reject.is_some() && index == Index::ZERO {
+            return self.reset_learner(from);
+        }
+
         let is_emptied = reject.is_some_and(|it| it.hint_term.is_blank()) && self.holds_back(from);
         let hint = reject.map(|it| self.probe_hint(it));
         let available = self.log.first_index();
@@ -86,6 +90,18 @@ impl Leader<'_> {
             // The transferee may now be caught up.
             self.transfer_if_caught_up(from, false);
         }
+    }
+
+    /// Forgets the progress of a learner that has lost its log. See `replica_reset`.
+    fn reset_learner(&mut self, node: NodeId) {
+        let new = Progress::new(self.log.last_index(), true, self.config.max_inflight_messages);
+        let Some(progress) = self.follower_mut(node).filter(|it| it.is_learner()) else { return };
+        // A repeated request must not restart a snapshot.
+        if progress.match_index() > Index::ZERO {
+            *progress = new;
+        }
+        let entries = Vec::new();
+        self.send(node, Body::Feed { prev_index: Index::ZERO, prev_term: Term::ZERO, entries });
     }
 
     /// Handles a read replica's report that a follower has fed it the log up to `commit`.

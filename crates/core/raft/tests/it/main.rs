@@ -11,6 +11,8 @@ mod network;
 #[cfg(test)]
 mod notices;
 #[cfg(test)]
+mod replicas;
+#[cfg(test)]
 mod scripts;
 #[cfg(test)]
 mod witness;
