@@ -1,16 +1,20 @@
-//! The leader's record of how long each member has been healthy or silent.
+//! The leader's record of how long each member has been healthy, silent or unstable.
 //!
-//! A new leader starts with an empty record, so it waits before it acts on either.
+//! A new leader starts with an empty record, so it waits before it acts on any of these.
 
 use std::collections::{BTreeMap, BTreeSet};
+
+use quoin_health::{Assessment, Impairment, VoterReport, assess};
 
 use crate::report::{MemberState, Probe, Profile, Seat, SeatRole, reports};
 
 /// A member's condition in one round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Condition {
-    /// It follows this leader, is intact, and has applied what the leader had a round ago.
+    /// It stores this leader's entries, is intact, and has applied what the leader had a round ago.
     Healthy,
+    /// It is a voter that stores entries, but does not respond to probes. It may be etcd.
+    Unprobed,
     /// It runs, but is not healthy.
     Unhealthy,
     /// It neither responds to probes nor has a connection to the leader.
@@ -26,6 +30,8 @@ pub(crate) struct Standing<'a> {
     pub(crate) condition: Condition,
     /// For how long the member has been in this condition.
     pub(crate) for_ms: u64,
+    /// The time since the member was last stable. A restart does not reset it.
+    pub(crate) unstable_ms: u64,
 }
 
 /// The conditions observed during one term of leadership.
@@ -34,48 +40,126 @@ pub(crate) struct Health {
     term: u64,
     /// The leader's applied index in the previous round.
     applied: u64,
-    since_ms: BTreeMap<u64, (Condition, u64)>,
+    timelines: BTreeMap<u64, ConditionTimeline>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct ConditionTimeline {
+    condition: Condition,
+    since_ms: u64,
+    unstable_since_ms: Option<u64>,
+    working_since_ms: Option<u64>,
 }
 
 impl Health {
-    /// Records a round of the leader `own`, and returns the standing of every member.
+    /// Records a round of the leader `own`, and returns the standing of every member. A member is
+    /// stable once it has been healthy for `stable_ms`.
     pub(crate) fn observe<'a>(
         &mut self,
         own: &'a Profile,
         state: &'a MemberState,
         probes: &'a [Probe],
         connected: &BTreeSet<u64>,
+        stable_ms: u64,
         now_ms: u64,
     ) -> Vec<Standing<'a>> {
         if self.term != state.term {
             *self = Self { term: state.term, applied: state.applied, ..Self::default() };
         }
         let applied = std::mem::replace(&mut self.applied, state.applied);
-        self.since_ms.retain(|id, _| state.seat(*id).is_some());
-        let standing = |seat: &'a Seat| {
-            let found = reports(probes).filter(|report| report.profile.id == seat.id);
+        self.timelines.retain(|id, _| state.seat(*id).is_some());
+
+        let response_of = |id: u64| {
+            let found = reports(probes).filter(|report| report.profile.id == id);
             let mut found =
                 found.filter_map(|it| Some((&it.profile, it.member_of(state.cluster)?)));
-            let found = if seat.id == own.id { Some((own, state)) } else { found.next() };
+            if id == own.id { Some((own, state)) } else { found.next() }
+        };
+        let assessment = assess_as_voters(state, |id| Some(response_of(id)?.1));
+
+        let standing = |seat: &'a Seat| {
+            let found = response_of(seat.id);
+            let stores = assessment.impairment(seat.id).is_none_or(Impairment::stores_entries);
             let condition = match found {
                 // Its promotion would stop all writes. A voter that lacks space still votes.
                 Some((_, it)) if it.lacks_space && seat.role == SeatRole::Learner => {
                     Condition::Unhealthy
                 }
-                Some((_, it)) if it.leader == own.id && it.is_intact && it.applied >= applied => {
+                Some((_, it))
+                    if stores && it.leader == own.id && it.is_intact && it.applied >= applied =>
+                {
                     Condition::Healthy
                 }
                 None if !connected.contains(&seat.id) => Condition::Silent,
+                None if seat.role == SeatRole::Voter
+                    && !state.evidence.lagging.contains(&seat.id) =>
+                {
+                    Condition::Unprobed
+                }
                 Some(_) | None => Condition::Unhealthy,
             };
-            let since = self.since_ms.entry(seat.id).or_insert((condition, now_ms));
-            if since.0 != condition {
-                *since = (condition, now_ms);
+
+            let new = ConditionTimeline {
+                condition,
+                since_ms: now_ms,
+                unstable_since_ms: None,
+                working_since_ms: None,
+            };
+            let timeline = self.timelines.entry(seat.id).or_insert(new);
+            timeline.record(condition, stable_ms, now_ms);
+            Standing {
+                seat,
+                profile: found.map(|(profile, _)| profile),
+                condition,
+                for_ms: now_ms.saturating_sub(timeline.since_ms),
+                unstable_ms: timeline.unstable_since_ms.map_or(0, |at| now_ms.saturating_sub(at)),
             }
-            let for_ms = now_ms.saturating_sub(since.1);
-            Standing { seat, profile: found.map(|(profile, _)| profile), condition, for_ms }
         };
         state.seats.iter().map(standing).collect()
+    }
+}
+
+/// Applies the health model to all members, because a spare must be fit to vote.
+fn assess_as_voters<'a>(
+    leader: &MemberState,
+    state_of: impl Fn(u64) -> Option<&'a MemberState>,
+) -> Assessment {
+    let report = |&Seat { id, .. }: &Seat| match state_of(id) {
+        Some(MemberState { leader, term, evidence, .. }) => VoterReport {
+            id,
+            is_up: true,
+            leader: Some(*leader),
+            term: *term,
+            evidence: evidence.clone(),
+        },
+        None => VoterReport { id, ..VoterReport::default() },
+    };
+    assess(&leader.seats.iter().map(report).collect::<Vec<_>>())
+}
+
+impl Condition {
+    /// Returns true if the condition counts toward the grace period.
+    pub(crate) fn is_failing(self) -> bool {
+        match self {
+            Self::Healthy | Self::Unprobed => false,
+            Self::Unhealthy | Self::Silent => true,
+        }
+    }
+}
+
+impl ConditionTimeline {
+    fn record(&mut self, condition: Condition, stable_ms: u64, now_ms: u64) {
+        if self.condition != condition {
+            self.condition = condition;
+            self.since_ms = now_ms;
+        }
+
+        if condition.is_failing() {
+            self.working_since_ms = None;
+            self.unstable_since_ms.get_or_insert(now_ms);
+        } else if now_ms.saturating_sub(*self.working_since_ms.get_or_insert(now_ms)) >= stable_ms {
+            self.unstable_since_ms = None;
+        }
     }
 }
 
@@ -83,6 +167,10 @@ impl Standing<'_> {
     /// Returns true if the member has been in `condition` for at least `duration_ms`.
     pub(crate) fn has_been(&self, condition: Condition, duration_ms: u64) -> bool {
         self.condition == condition && self.for_ms >= duration_ms
+    }
+
+    pub(crate) fn is_retiring(&self) -> bool {
+        self.profile.is_some_and(|profile| profile.is_retiring)
     }
 
     pub(crate) fn priority(&self) -> u32 {

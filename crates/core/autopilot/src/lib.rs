@@ -34,7 +34,7 @@ pub use report::{Hello, MemberState, NodeState, Probe, Profile, Report, Seat, Se
 pub struct PilotSettings {
     /// The configured peer URLs, at which other nodes are expected.
     pub peers: Vec<String>,
-    /// How long a member must be silent before it is replaced.
+    /// How long a member must be unstable before it is replaced.
     pub grace_ms: u64,
     /// The election timeout, from which all other periods are derived.
     pub election_ms: u64,

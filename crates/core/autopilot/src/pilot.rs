@@ -95,7 +95,7 @@ impl Pilot {
         let own = &self.profile;
         let is_leader = state.leader == own.id;
         let others = state.seats.iter().filter(|seat| seat.id != own.id);
-        // A learner has no election timer, so it would not notice that its leader has dropped it.
+        // A replica that a follower feeds would not notice that its leader has dropped it.
         let is_settled = state.leader != 0
             && now_ms.saturating_sub(self.probed_ms) < self.settings.stable_ms()
             && state.seat(own.id).is_some_and(|seat| seat.peer_urls == own.peer_urls)
@@ -130,6 +130,7 @@ impl Pilot {
         if self.profile.size > 0 {
             self.contacts.update(related.iter().copied(), &self.settings, now_ms);
             related.iter().for_each(|report| self.note_settings(&report.profile, state));
+            self.forget_unsupported(state, probes);
             step.is_removed = self.is_removed(state, &related, now_ms);
             step.routes = routes(state, probes);
         }
@@ -154,6 +155,17 @@ impl Pilot {
         self.sizes.retain(|id, _| *id != other.id && state.seat(*id).is_some());
         if other.size > 0 {
             self.sizes.insert(other.id, other.size);
+        }
+    }
+
+    /// Forgets the settings of members that have moved back to etcd.
+    fn forget_unsupported(&mut self, state: &MemberState, probes: &[Probe]) {
+        let is_unsupported =
+            |it: &&Probe| it.result.as_ref().is_err_and(|it| it == Probe::UNSUPPORTED);
+        for probe in probes.iter().filter(is_unsupported) {
+            self.sizes.retain(|id, _| {
+                state.seat(*id).is_none_or(|it| !it.peer_urls.contains(&probe.url))
+            });
         }
     }
 
@@ -198,7 +210,14 @@ impl Pilot {
         let situation = Situation {
             own,
             settings,
-            members: self.health.observe(own, state, probes, connected, now_ms),
+            members: self.health.observe(
+                own,
+                state,
+                probes,
+                connected,
+                settings.stable_ms(),
+                now_ms,
+            ),
             applicants: verified(probes).filter(wants_in).map(|it| &it.profile).collect(),
             routes: &step.routes,
             sizes: &self.sizes,

@@ -3,17 +3,18 @@
 //! 1. Record the new address of a member that has moved.
 //! 2. Remove a member that has come back without its data.
 //! 3. Add a blank node as a learner or replica.
-//! 4. Promote a stable spare while there are too few voters.
-//! 5. Remove a voter that is surplus, or dead and replaceable.
-//! 6. Remove a dead spare. A dead replica may be a standby behind a broken link, so it stays until
-//!    its slot is needed.
+//! 4. Promote a stable spare while there are too few voters, not counting one that retires.
+//! 5. Remove a voter that is surplus, or failed and replaceable.
+//! 6. Remove a dead spare or a retiring learner. A dead replica may be a standby behind a broken
+//!    link, so it stays until its slot is needed.
 //! 7. Transfer leadership to a stable voter with a higher priority.
 //!
-//! A dead voter is removed before its replacement is promoted, so the quorum never grows while a
+//! A failed voter is removed before its replacement is promoted, so the quorum never grows while a
 //! voter is down.
 //!
-//! Silence counts as death only after the grace period. Until then the member may be restarting, so
-//! it is not removed for its silence, and the size that it last reported still counts.
+//! A voter has failed if it has not been stable for the grace period. A learner may take longer
+//! than that to catch up, so it is dead only if it has been silent. Until then the member may be
+//! restarting, and the size that it last reported still counts.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -89,8 +90,11 @@ impl<'a> Situation<'a> {
         }
         // etcd and older releases cannot apply the addition of several learners.
         let is_manual = |member: &&Standing| match member.profile {
-            Some(profile) => profile.size == 0 && member.seat.role != SeatRole::Replica,
-            None => member.condition != Condition::Silent,
+            _ if member.seat.role == SeatRole::Replica => false,
+            Some(profile) => profile.size == 0,
+            None => {
+                member.condition != Condition::Silent && !self.sizes.contains_key(&member.seat.id)
+            }
         };
         if let Some(member) = self.members.iter().find(is_manual) {
             return Err(format!("{} does not respond as an autopilot", member.seat.title()));
@@ -115,7 +119,7 @@ impl<'a> Situation<'a> {
     /// Returns a transfer to the stable voter with the highest priority, if that is above this
     /// leader's. Priorities only rise along such transfers, so they cannot cycle.
     pub(crate) fn preferred_leader(&self) -> Option<Decision> {
-        let stable = self.voters().filter(|voter| self.is_stable(voter));
+        let stable = self.voters().filter(|voter| self.is_stable(voter) && !voter.is_retiring());
         let best = stable.max_by_key(|voter| voter.priority())?;
         let (higher, own) = (best.priority(), self.own.priority);
         let reason = format!("its leader priority is {higher}, and that of the leader is {own}");
@@ -192,6 +196,8 @@ impl<'a> Situation<'a> {
         };
         if self.members.len() >= MEMBERS_MAX {
             Some(format!("the cluster has {MEMBERS_MAX} members"))
+        } else if node.is_retiring {
+            Some("it has --autopilot-retire".to_owned())
         } else if responding.any(|it| it.name == node.name)
             || self.is_served(&node.peer_urls, node.id)
         {
@@ -210,6 +216,11 @@ impl<'a> Situation<'a> {
     }
 
     fn dead_learner(&self) -> Result<Option<Decision>, String> {
+        let mut learners = self.members.iter().filter(|it| it.seat.role != SeatRole::Voter);
+        if let Some(learner) = learners.find(|it| it.is_retiring()) {
+            return Ok(Some(decide(Action::Remove, learner.seat, "it retires")));
+        }
+
         let is_unwanted = |member: &&Standing| match member.seat.role {
             SeatRole::Voter => false,
             SeatRole::Learner => true,
@@ -227,18 +238,23 @@ impl<'a> Situation<'a> {
         if voters > size {
             return self.shrink().map(Some);
         }
-        let is_spare = |it: &&Standing| it.seat.role == SeatRole::Learner && self.is_stable(it);
+        let is_spare = |it: &&Standing| {
+            it.seat.role == SeatRole::Learner && self.is_stable(it) && !it.is_retiring()
+        };
         let spares: Vec<&Standing> = self.members.iter().filter(is_spare).collect();
         let best = spares.iter().max_by_key(|it| rank(it));
-        let silent = self.voters().filter(|voter| voter.condition == Condition::Silent);
-        let silent = silent.max_by_key(|voter| voter.for_ms);
-        if let Some(dead) = silent.filter(|voter| self.is_dead(voter) && best.is_some()) {
-            let reason = "it has been down for the grace period, and a spare can replace it";
-            return Ok(Some(decide(Action::Remove, dead.seat, reason)));
+        let unhealthy = self.voters().filter(|voter| voter.condition.is_failing());
+        let worst = unhealthy.max_by_key(|voter| voter.unstable_ms);
+        if let Some(failed) = worst.filter(|voter| self.is_dead(voter) && best.is_some()) {
+            let state = describe(failed);
+            let reason =
+                format!("it has been {state} for the grace period, and a spare can replace it");
+            return Ok(self.remove_voter(failed, &reason));
         }
+
         // Two voters fail more often than one, so pass through that size only on the way to three.
         let is_useful = voters > 1 || size == 2 || spares.len() > 1;
-        match (best, silent) {
+        match (best, worst) {
             (Some(spare), _) if voters < size && is_useful => {
                 let reason = format!("the cluster has {voters} of {size} voters");
                 Ok(Some(decide(Action::Promote, spare.seat, &reason)))
@@ -247,14 +263,25 @@ impl<'a> Situation<'a> {
                 Err(format!("the cluster has {voters} of {size} voters and too few stable spares"))
             }
             (Some(_), Some(voter)) => Err(format!(
-                "{} is down; it is replaced after the grace period",
-                voter.seat.title()
+                "{} is {}; it is replaced after the grace period",
+                voter.seat.title(),
+                describe(voter)
             )),
-            (None, Some(voter)) => {
-                Err(format!("{} is down, and no spare is stable", voter.seat.title()))
-            }
-            (_, None) => Ok(None),
+            (None, Some(voter)) => Err(format!(
+                "{} is {}, and no spare is stable",
+                voter.seat.title(),
+                describe(voter)
+            )),
+            (_, None) => self.succession(best.copied()),
         }
+    }
+
+    /// Promotes `spare` if a voter retires, which makes that voter surplus.
+    fn succession(&self, spare: Option<&Standing>) -> Result<Option<Decision>, String> {
+        let Some(voter) = self.voters().find(|voter| voter.is_retiring()) else { return Ok(None) };
+        let reason = format!("{} retires", voter.seat.title());
+        let spare = spare.ok_or_else(|| format!("{reason}, and no spare is stable"))?;
+        Ok(Some(decide(Action::Promote, spare.seat, &reason)))
     }
 
     /// Checks that the voters agree on the size. A dead voter has no say, and one that may be
@@ -285,15 +312,16 @@ impl<'a> Situation<'a> {
         let reason = format!("the cluster has {voters} voters and needs {size}");
         let all_stable = self.voters().all(|voter| self.is_stable(voter));
         let least = self.voters().min_by_key(|voter| rank(voter)).filter(|_| all_stable);
-        let decision = match self.voters().find(|voter| self.is_dead(voter)).or(least) {
-            Some(voter) if voter.seat.id == self.own.id => self.hand_over(&reason),
-            voter => voter.map(|voter| decide(Action::Remove, voter.seat, &reason)),
-        };
+        let surplus = self.voters().find(|voter| self.is_dead(voter)).or(least);
+        let decision = surplus.and_then(|voter| self.remove_voter(voter, &reason));
         decision.ok_or_else(|| format!("{reason}, but not all of them are stable"))
     }
 
-    /// Returns a transfer to the most preferred other voter.
-    fn hand_over(&self, reason: &str) -> Option<Decision> {
+    /// Removes `voter`. The leader instead transfers leadership to the most preferred other voter.
+    fn remove_voter(&self, voter: &Standing, reason: &str) -> Option<Decision> {
+        if voter.seat.id != self.own.id {
+            return Some(decide(Action::Remove, voter.seat, reason));
+        }
         let others = self.voters().filter(|it| it.seat.id != self.own.id && self.is_stable(it));
         let best = others.max_by_key(|voter| rank(voter))?;
         Some(decide(Action::TransferLeadership, best.seat, reason))
@@ -312,7 +340,11 @@ impl<'a> Situation<'a> {
     }
 
     fn is_dead(&self, member: &Standing) -> bool {
-        member.has_been(Condition::Silent, self.settings.grace_ms)
+        let grace_ms = self.settings.grace_ms;
+        match member.seat.role {
+            SeatRole::Voter => member.condition.is_failing() && member.unstable_ms >= grace_ms,
+            SeatRole::Learner | SeatRole::Replica => member.has_been(Condition::Silent, grace_ms),
+        }
     }
 
     fn may_be_restarting(&self, member: &Standing) -> bool {
@@ -324,7 +356,15 @@ impl<'a> Situation<'a> {
 /// because a StatefulSet deletes its highest ordinals first.
 fn rank<'a>(member: &Standing<'a>) -> impl Ord + use<'a> {
     let name = member.profile.map_or(&member.seat.name, |profile| &profile.name);
-    (member.priority(), Reverse(name_order(name)), member.seat.id)
+    (!member.is_retiring(), member.priority(), Reverse(name_order(name)), member.seat.id)
+}
+
+fn describe(member: &Standing) -> &'static str {
+    match member.condition {
+        Condition::Healthy | Condition::Unprobed => "healthy",
+        Condition::Unhealthy => "unhealthy",
+        Condition::Silent => "down",
+    }
 }
 
 fn shares_url(seat: &Seat, urls: &[String]) -> bool {

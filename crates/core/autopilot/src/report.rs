@@ -1,5 +1,6 @@
 //! The request and the response of a probe. Both are sent as JSON, so fields may only be added.
 
+use quoin_health::HealthEvidence;
 use serde::{Deserialize, Serialize};
 
 /// A node's identity and the settings that other nodes need to know.
@@ -19,6 +20,9 @@ pub struct Profile {
     pub priority: u32,
     /// Whether the node wants to be a read replica.
     pub is_replica: bool,
+    /// Whether the node wants to be replaced.
+    #[serde(default)]
+    pub is_retiring: bool,
 }
 
 /// A probe request, which also introduces its sender.
@@ -77,6 +81,9 @@ pub struct MemberState {
     /// Whether the member would raise NOSPACE as a voter, or keep it raised.
     #[serde(default)]
     pub lacks_space: bool,
+    /// The member's evidence of its health.
+    #[serde(default)]
+    pub evidence: HealthEvidence,
     /// The membership as of the applied index.
     pub seats: Vec<Seat>,
     /// Whether the sender of the probe has been removed from this cluster.
@@ -116,6 +123,11 @@ pub struct Probe {
     pub url: String,
     /// The response, or the reason why there is none.
     pub result: Result<Report, String>,
+}
+
+impl Probe {
+    /// The error of a probe whose target runs, but has no autopilot.
+    pub const UNSUPPORTED: &str = "unexpected status 404 Not Found";
 }
 
 impl Report {

@@ -31,11 +31,13 @@ fn lead(members: &str, size: usize, duration_ms: u64) -> String {
 /// with IDs from 1: `v` voter, `p` voter with a priority, `o` voter with another size, `l` learner,
 /// `f` learner with a full disk, `r` replica, `e` etcd voter. An upper-case member is down, and `W`
 /// has come back blank. `+` is a new node, and `=` one with the name of member 2.
+/// `h` is a voter with a hung disk, and `q` one that retires. `s` is a voter and `t` a replica that
+/// is connected, but whose probe times out.
 fn lead_round(pilot: &mut Pilot, members: &str, size: usize, now_ms: u64) -> String {
     let seat = |(id, letter): (u64, char)| {
         let role = match letter.to_ascii_lowercase() {
             'l' | 'f' => SeatRole::Learner,
-            'r' => SeatRole::Replica,
+            'r' | 't' => SeatRole::Replica,
             _ => SeatRole::Voter,
         };
         Seat { id, name: format!("n{id}"), peer_urls: vec![url(id)], role, is_started: true }
@@ -63,6 +65,15 @@ fn lead_round(pilot: &mut Pilot, members: &str, size: usize, now_ms: u64) -> Str
                 let state = MemberState { lacks_space: true, ..state.clone() };
                 report(profile, NodeState::Member(state))
             }
+            'h' => {
+                let mut state = state.clone();
+                state.evidence.is_disk_stalled = true;
+                report(profile, NodeState::Member(state))
+            }
+            'q' => {
+                report(Profile { is_retiring: true, ..profile }, NodeState::Member(state.clone()))
+            }
+            'e' => Err(Probe::UNSUPPORTED.to_owned()),
             'v' | 'p' | 'l' | 'r' => report(profile, NodeState::Member(state.clone())),
             _ => Err("refused".to_owned()),
         };
@@ -89,6 +100,13 @@ fn leader_takes_one_safe_step() {
         ("vvV", 3, GRACE_MS, "n3 is down, and no spare is stable"),
         ("vvVl", 3, GRACE_MS, "remove n3"),
         ("vvVf", 3, GRACE_MS, "n3 is down, and no spare is stable"),
+        ("vvhl", 3, stable, "n3 is unhealthy; it is replaced after the grace period"),
+        ("vvhl", 3, GRACE_MS, "remove n3"),
+        ("vvWt", 3, soon, "remove n3"),
+        ("vqv", 3, GRACE_MS, "n2 retires, and no spare is stable"),
+        ("vqvl", 3, stable, "promote n4 (4): n2 retires"),
+        ("vqVl", 3, stable, "n3 is down"),
+        ("vqvv", 3, stable, "remove n2"),
         ("vvfl", 3, stable, "promote n4"),
         ("vVVl", 3, GRACE_MS, "too few voters are healthy"),
         ("vvW", 3, soon, "remove n3 (3): it has come back without its data"),
@@ -296,4 +314,32 @@ fn advice_names_the_longest_log_even_if_it_is_not_applied() {
     let expected = "start or reconnect the voters that do not respond and may have newer data: n1, \
                     n4, n5. Only if their disks are permanently lost, restart only n2,";
     assert!(matches!(&step, NewcomerStep::Wait(text) if text.starts_with(expected)), "{step:?}");
+}
+
+#[test]
+fn only_stability_restarts_the_grace_period() {
+    let down = "n3 is down";
+    for (up_ms, expected) in [(4 * ELECTION_MS, "remove n3"), (5 * ELECTION_MS, down)] {
+        follow(
+            3,
+            &[
+                (0, "vvVl", down),
+                (1, "vvvl", ""),
+                (1 + up_ms, "vvvl", ""),
+                (GRACE_MS, "vvVl", expected),
+            ],
+        );
+    }
+}
+
+#[test]
+fn slow_member_is_not_taken_for_etcd() {
+    follow(3, &[(0, "vvv", ""), (1, "vvs+", "add new"), (2, "vve+", "n3 does not respond as")]);
+}
+
+#[test]
+fn voter_that_stores_entries_keeps_its_grace_period() {
+    let down = (GRACE_MS + 2, "vvVl", "n3 is down");
+    follow(3, &[(0, "vvel", "n3 does not"), (GRACE_MS, "vvel", "n3 does not"), down]);
+    follow(3, &[(0, "vvvl", ""), (1, "vvsl", ""), (GRACE_MS + 1, "vvsl", ""), down]);
 }

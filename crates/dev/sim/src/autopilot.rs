@@ -7,6 +7,7 @@
 //! - `machine`: one machine's disk, process and Raft node.
 //! - `rounds`: probes, and the steps that the policy returns.
 //! - `faults`: the faults.
+//! - `impairment`: a voter that is broken but not silent.
 //!
 //! A run checks that only one cluster is ever founded, that members agree on the log, that no
 //! replica is promoted, and that a silent member with a disk stays for the grace period. After the
@@ -14,6 +15,7 @@
 //! must wait and name a remedy.
 
 mod faults;
+mod impairment;
 mod machine;
 mod rounds;
 
@@ -52,6 +54,8 @@ pub enum AutopilotBug {
     EarlyRemoval,
     /// A silent node delays a member's probes of the others.
     DelayedProbes,
+    /// A voter counts as healthy if it responds.
+    ResponseIsHealth,
 }
 
 /// The counts of a successful run.
@@ -94,6 +98,9 @@ struct World {
     waiting: BTreeSet<String>,
     /// The last round in which a member responded, by the IDs of the prober and the member.
     responded_ms: BTreeMap<(u64, u64), u64>,
+    /// By the same IDs, the start of a member's healthy rounds, and when it was last stable.
+    healthy_since_ms: BTreeMap<(u64, u64), u64>,
+    stable_ms: BTreeMap<(u64, u64), u64>,
     counts: AutopilotCounts,
 }
 
@@ -118,6 +125,8 @@ pub fn run(seed: u64, bug: Option<AutopilotBug>) -> Result<AutopilotCounts, crat
         committed: Vec::new(),
         waiting: BTreeSet::new(),
         responded_ms: BTreeMap::new(),
+        healthy_since_ms: BTreeMap::new(),
+        stable_ms: BTreeMap::new(),
         counts: AutopilotCounts::default(),
     };
     world.start_machines();
@@ -128,6 +137,7 @@ pub fn run(seed: u64, bug: Option<AutopilotBug>) -> Result<AutopilotCounts, crat
     world.heal();
     world.settle()?;
     world.stay_calm()?;
+    world.impair_voter()?;
     world.wipe_spares()?;
     world.lose_majority()?;
     Ok(AutopilotCounts { entries: world.committed.len() as u64, ..world.counts })

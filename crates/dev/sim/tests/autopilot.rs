@@ -28,6 +28,7 @@ fn planted_bugs_are_found_by_their_symptoms() {
         (AutopilotBug::ReplicaPromoted, "a replica is promoted"),
         (AutopilotBug::LoneDeposal, "a healthy leader was replaced"),
         (AutopilotBug::PriorityCycle, "a healthy leader was replaced"),
+        (AutopilotBug::ResponseIsHealth, "within the promised tolerance of 1"),
         (AutopilotBug::EarlyRemoval, "is removed before the grace period"),
     ] {
         let mut violations = (0..SEEDS).filter_map(|seed| run(seed, Some(bug)).err());

@@ -30,6 +30,7 @@ fn profile(config: &Config, id: u64) -> Profile {
         size: config.autopilot_size,
         priority: config.leader_priority,
         is_replica: config.read_replica,
+        is_retiring: config.autopilot_retire,
     }
 }
 

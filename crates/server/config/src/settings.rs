@@ -520,9 +520,12 @@ settings! {
             "Comma-separated peer URLs at which autopilot looks for other members. \
              A host name stands for all of its addresses. quoin only.";
         "autopilot-grace" autopilot_grace: GoDuration = secs(10 * 60),
-            "Time for which a member must be down before autopilot removes it. A voting \
-             member is removed only if a spare can replace it, and a read replica stays. \
-             quoin only.";
+            "Time for which a member must be down, or a voting member unstable, before \
+             autopilot removes it. A voting member is removed only if a spare can replace it, \
+             and a read replica stays. quoin only.";
+        "autopilot-retire" autopilot_retire: bool = false,
+            "Ask autopilot to promote a spare in place of this member, and then to remove it. \
+             The member exits once it is removed. quoin only.";
         "found-once" found_once: bool = false,
             "Found a cluster only if 'etcdutl cluster found' has allowed it in the data directory. \
              Otherwise a member without data waits to join. quoin only.";

@@ -313,6 +313,7 @@ fn every_etcd_flag_is_known() {
         &"auto-promote",
         &"autopilot-grace",
         &"autopilot-peers",
+        &"autopilot-retire",
         &"autopilot-size",
         &"backup-key-file",
         &"backup-log-interval",

@@ -263,6 +263,8 @@ impl Config {
         let grace_ms_min = GRACE_ELECTIONS_MIN * self.election_timeout as u128;
         let reason = if is_enabled == self.autopilot_peers.is_empty() {
             "both --autopilot-size and --autopilot-peers must be set"
+        } else if !is_enabled && self.autopilot_retire {
+            "--autopilot-retire requires --autopilot-size"
         } else if !is_enabled {
             return Ok(());
         } else if self.autopilot_size > AUTOPILOT_SIZE_MAX {

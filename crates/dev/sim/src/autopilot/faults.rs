@@ -35,6 +35,7 @@ impl World {
             dns: self.hosts(),
             id: if is_replica { replica_id(id) } else { id },
             may_found: true,
+            is_hung: false,
             disk: None,
             process: None,
             due_ms: self.now_ms + self.rng.between(0, 2000),
@@ -91,7 +92,7 @@ impl World {
         self.restart(at);
     }
 
-    fn crash(&mut self, at: usize) {
+    pub(super) fn crash(&mut self, at: usize) {
         self.machines[at].process = None;
         let (id, side) = (NodeId(self.machines[at].id), self.machines[at].side);
         let observers = self.machines.iter_mut().filter(|machine| machine.side == side);
@@ -99,7 +100,7 @@ impl World {
     }
 
     /// Restarts a machine with the current size.
-    fn restart(&mut self, at: usize) {
+    pub(super) fn restart(&mut self, at: usize) {
         self.machines[at].size = self.size;
         self.machines[at].start(self.rng.seed());
     }

@@ -7,6 +7,7 @@ use quoin_api::replica::is_replica_id;
 use quoin_autopilot::{
     Action, MemberState, Newcomer, Pilot, PilotSettings, Probe, Profile, Seat, SeatRole,
 };
+use quoin_health::HealthEvidence;
 use quoin_raft::{
     ConfChange, ConfChangeKind, Config, Entry, EntryKind, HardState, Index, Message, NodeId, Raft,
     Restored, Term,
@@ -39,6 +40,8 @@ pub(super) struct Machine {
     pub(super) dns: Vec<u64>,
     pub(super) id: u64,
     pub(super) may_found: bool,
+    /// Whether no write completes until the next start.
+    pub(super) is_hung: bool,
     pub(super) disk: Option<Disk>,
     pub(super) process: Option<Process>,
     /// The time of the next step of its round.
@@ -122,10 +125,12 @@ impl Machine {
             size: self.size,
             priority: self.priority,
             is_replica: is_replica_id(self.id),
+            is_retiring: false,
         };
         let peers = vec![DNS_URL.to_owned()];
         let settings = PilotSettings { peers, grace_ms: self.grace_ms, election_ms: ELECTION_MS };
         self.round = None;
+        self.is_hung = false;
         let Some(Disk { hard_state, entries, .. }) = self.disk.clone() else {
             self.process =
                 Some(Process::Blank(Box::new(Newcomer::new(profile, settings, self.may_found))));
@@ -196,6 +201,10 @@ impl Machine {
             last_entry: (member.raft.last_entry().term.0, member.raft.last_entry().index.0),
             is_intact: true,
             lacks_space: false,
+            evidence: HealthEvidence {
+                lagging: member.raft.follower_lag().lagging.iter().map(|id| id.0).collect(),
+                ..HealthEvidence::default()
+            },
             seats: member.seats.clone(),
             is_caller_removed: false,
         }
@@ -229,13 +238,17 @@ impl Machine {
         if let Some(write) = write {
             member.raft.propose(vec![Bytes::copy_from_slice(&write.to_le_bytes()[..4])]).ok();
         }
-        while let Some(ready) = member.raft.ready() {
-            if let Some(first) = ready.entries.first() {
-                disk.entries.retain(|entry| entry.index < first.index);
+        while let Some(mut ready) = member.raft.ready() {
+            if self.is_hung {
+                ready.messages_after_sync.clear();
+            } else {
+                if let Some(first) = ready.entries.first() {
+                    disk.entries.retain(|entry| entry.index < first.index);
+                }
+                disk.entries.extend(ready.entries);
+                disk.hard_state = ready.hard_state.unwrap_or(disk.hard_state);
+                member.raft.persisted(ready.number);
             }
-            disk.entries.extend(ready.entries);
-            disk.hard_state = ready.hard_state.unwrap_or(disk.hard_state);
-            member.raft.persisted(ready.number);
             for message in ready.messages.into_iter().chain(ready.messages_after_sync) {
                 let host = member.routes.get(&message.to.0).and_then(|url| url.parse().ok());
                 output.messages.extend(host.map(|host| (host, message)));

@@ -42,6 +42,7 @@ impl World {
                     .extend(step.routes.into_iter().map(|(id, urls)| (id, urls[0].clone())));
                 self.waiting.extend(step.waiting);
                 self.note_responses(at, &probes);
+                self.note_stability(at, &state, &probes);
                 self.publish(at);
                 if step.is_removed {
                     self.rejoin(at);
@@ -55,6 +56,26 @@ impl World {
         for report in probes.iter().flat_map(|probe| &probe.result) {
             if matches!(&report.state, NodeState::Member(state) if !state.is_caller_removed) {
                 self.responded_ms.insert((self.machines[at].id, report.profile.id), self.now_ms);
+            }
+        }
+    }
+
+    /// Records the members that have certainly been stable, as the leader at `at` sees them.
+    fn note_stability(&mut self, at: usize, basis: &MemberState, probes: &[Probe]) {
+        let own = self.machines[at].id;
+        for &Seat { id, .. } in &basis.seats {
+            let mut reports = probes.iter().flat_map(|probe| &probe.result);
+            let state = reports.find(|it| it.profile.id == id).map(|it| &it.state);
+            let keeps_up = matches!(state, Some(NodeState::Member(it))
+                if it.leader == own && it.applied >= basis.applied);
+            if !keeps_up || basis.evidence.lagging.contains(&id) {
+                self.healthy_since_ms.remove(&(own, id));
+                continue;
+            }
+
+            let since_ms = *self.healthy_since_ms.entry((own, id)).or_insert(self.now_ms);
+            if self.now_ms - since_ms >= 5 * ELECTION_MS {
+                self.stable_ms.insert((own, id), self.now_ms);
             }
         }
     }
@@ -178,13 +199,20 @@ impl World {
     }
 
     /// Checks that a started member that still has its disk has either responded in this round, or
-    /// not for the grace period.
+    /// not for the grace period. A voter must only not have been stable for that long.
     fn check_removal(&self, leader: u64, id: u64, basis: &MemberState) -> CheckResult {
         let is_started = basis.seats.iter().any(|seat| seat.id == id && seat.is_started);
         let has_disk = self.machines.iter().any(|it| it.id == id && it.disk.is_some());
-        let silent_ms = self.responded_ms.get(&(leader, id)).map_or(0, |at_ms| self.now_ms - at_ms);
-        ensure(!is_started || !has_disk || !(1..GRACE_MS).contains(&silent_ms), || {
-            format!("{id:x} is removed before the grace period, after {silent_ms} ms of silence")
+        let has_responded = self.responded_ms.get(&(leader, id)) == Some(&self.now_ms);
+        if !is_started || !has_disk || has_responded {
+            return Ok(());
+        }
+
+        let is_voter = basis.seats.iter().any(|seat| seat.id == id && seat.role == SeatRole::Voter);
+        let last_good = if is_voter { &self.stable_ms } else { &self.responded_ms };
+        let since_ms = last_good.get(&(leader, id)).map_or(GRACE_MS, |at_ms| self.now_ms - at_ms);
+        ensure(since_ms >= GRACE_MS, || {
+            format!("{id:x} is removed before the grace period, after {since_ms} ms")
         })
     }
 

@@ -14,9 +14,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use http::Request;
+use http::{Request, StatusCode};
 use http_body_util::Full;
-use quoin_autopilot::Report;
+use quoin_autopilot::{Probe, Report};
 use quoin_peer::Dialer;
 use tokio::sync::OwnedMutexGuard;
 use tokio::task::JoinHandle;
@@ -143,6 +143,9 @@ async fn fetch_report(
     request: Request<Full<Bytes>>,
 ) -> Result<Report, String> {
     let (status, response) = connection.exchange(request).await?;
+    if status == StatusCode::NOT_FOUND {
+        return Err(Probe::UNSUPPORTED.to_owned());
+    }
     if !status.is_success() {
         return Err(format!("unexpected status {status}"));
     }

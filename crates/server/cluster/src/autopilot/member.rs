@@ -18,11 +18,13 @@ use quoin_store::{Member, MemberChange};
 
 use super::probe::{self, Prober};
 use super::{WaitLog, ms_since, profile, settings};
+use crate::EvidenceSources;
 
 /// A member's autopilot. Every member has one, because leader priorities use the same probes.
 #[derive(Debug)]
 pub struct Autopilot {
     member: Arc<NodeHandle>,
+    sources: EvidenceSources,
     pilot: Mutex<Pilot>,
     /// False if it only handles leader priorities.
     pub(crate) is_enabled: bool,
@@ -40,14 +42,15 @@ pub(crate) trait PilotEffects {
 }
 
 impl Autopilot {
-    /// Creates the autopilot of `member`, which probes with the dialer of `transport`.
-    pub fn new(member: Arc<NodeHandle>, config: &Config, transport: &Transport) -> Self {
+    /// Creates the autopilot of a member, which probes with the dialer of `transport`.
+    pub fn new(sources: EvidenceSources, config: &Config, transport: &Transport) -> Self {
+        let member = Arc::clone(&sources.member);
         let settings = settings(config);
         let pause = Duration::from_millis(settings.round_ms());
         let pilot = Mutex::new(Pilot::new(profile(config, member.id), settings));
         let prober = Prober::new(config, transport.dialer());
         let is_enabled = config.autopilot_size > 0;
-        Self { member, pilot, is_enabled, prober, pause, started: Instant::now() }
+        Self { member, sources, pilot, is_enabled, prober, pause, started: Instant::now() }
     }
 
     /// Handles another node's probe.
@@ -134,6 +137,7 @@ impl Autopilot {
             last_entry: member.last_entry(),
             is_intact: member.is_intact() && member.corruption.found().is_none(),
             lacks_space: member.space.pressure() != Pressure::Ample,
+            evidence: self.sources.gather(),
             seats: view.membership().members().map(seat).collect(),
             is_caller_removed: false,
         }

@@ -274,6 +274,11 @@ const EFFECTS: &[(&str, &str, &str)] = &[
     ),
     ("autopilot-size", "tests/black_box/autopilot.rs", "cluster_follows_random_operations"),
     ("autopilot-peers", "tests/black_box/autopilot.rs", "dns_name_finds_all_members_over_tls"),
+    (
+        "autopilot-retire",
+        "tests/black_box/health/autopilot.rs",
+        "spare_takes_over_from_a_retiring_voter",
+    ),
     ("autopilot-grace", "tests/black_box/autopilot.rs", "cluster_follows_random_operations"),
     (
         "leader-priority",

@@ -37,10 +37,15 @@ pub(super) fn find_cluster(
     })
 }
 
+/// Returns whether the member restarts after its removal.
+pub(super) fn rejoins(config: &Config) -> bool {
+    config.autopilot_size > 0 && !config.autopilot_retire
+}
+
 /// Restarts a member that has stopped because it was removed, so that it rejoins under a new ID.
-/// Returns if autopilot is disabled.
+/// Returns unless it [`rejoins`].
 pub(super) fn rejoin(config: &Config, fs: &dyn FileSystem, dir: &DataDir) -> Result<(), BootError> {
-    if config.autopilot_size == 0 {
+    if !rejoins(config) {
         return Ok(());
     }
     if let Some(obstacle) = rebuild_blocker(dir) {

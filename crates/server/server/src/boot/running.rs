@@ -163,7 +163,7 @@ fn connect(
         config,
         request_timeout(config),
     );
-    let autopilot = Autopilot::new(Arc::clone(member), config, transport);
+    let autopilot = Autopilot::new(changes.health().sources.clone(), config, transport);
     peers.connect(Arc::clone(transport), changes.clone(), autopilot);
     changes
 }
