@@ -34,6 +34,7 @@ pub fn restart_member(purpose: &str) -> Halted {
         scope.fail(format!("start the server again to {purpose}"));
         return Halted;
     }
+    log::flush();
     let error = quoin_platform::own_executable().map(|path| {
         let (mut program, mut arguments) = (Command::new(path), std::env::args_os());
         if let Some(name) = arguments.next() {

@@ -10,6 +10,12 @@ use crate::{configure, signals, subcommand};
 
 /// Runs `etcd` with this process's arguments and environment.
 pub fn main() -> ExitCode {
+    let code = run();
+    log::flush();
+    code
+}
+
+fn run() -> ExitCode {
     process::exit_on_signals();
     process::raise_file_limit();
     quoin_platform::restore_process_name();
@@ -45,6 +51,7 @@ pub fn main() -> ExitCode {
 /// Terminates the process with the signal that triggered the shutdown, as etcd does. PID 1 in a
 /// container cannot be killed that way, so it exits normally.
 fn exit_with_signal(signal: i32) -> ExitCode {
+    log::flush();
     if std::process::id() != 1 {
         drop(signal_hook::low_level::emulate_default_handler(signal));
     }

@@ -7,6 +7,8 @@
 use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
 
+use quoin_log::{LogSettings, Logger};
+
 use crate::about;
 use crate::notify::ServiceManager;
 
@@ -14,6 +16,13 @@ use crate::notify::ServiceManager;
 /// before spawning any thread.
 pub fn run() -> Option<ExitCode> {
     let arguments: Vec<Vec<u8>> = std::env::args_os().skip(1).map(OsStringExt::into_vec).collect();
+    // The early logger waits for its output. The gRPC proxy installs its own.
+    if matches!(arguments.first()?.as_slice(), b"gateway" | b"witness")
+        && let Ok(logger) = Logger::open(&LogSettings::default())
+    {
+        quoin_log::install(logger);
+    }
+
     let on_ready = || ServiceManager::from_env().ready();
     match arguments.first()?.as_slice() {
         b"gateway" => Some(quoin_proxy::tcp::run(arguments, on_ready)),

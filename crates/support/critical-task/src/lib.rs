@@ -28,7 +28,10 @@ impl Drop for AbortOnPanic {
         if !thread::panicking() {
             return;
         }
-        let Some(scope) = Scope::current() else { std::process::abort() };
+        let Some(scope) = Scope::current() else {
+            quoin_log::flush();
+            std::process::abort()
+        };
         scope.fail(format!("thread {} panicked", thread::current().name().unwrap_or("unnamed")));
     }
 }

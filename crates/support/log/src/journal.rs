@@ -16,7 +16,8 @@ use std::time::Duration;
 
 use quoin_gocompat::system_error;
 
-use super::record::{Level, LogRecord};
+use super::queue::EncodedLine;
+use super::record::Level;
 
 /// The path of journald's socket.
 pub(crate) const SOCKET: &str = "/run/systemd/journal/socket";
@@ -52,8 +53,8 @@ impl Journal {
         Ok(Self { socket, path: path.to_owned(), identifier: name.to_string_lossy().into_owned() })
     }
 
-    /// Sends `record`, using the formatted `line` as its message.
-    pub(crate) fn send(&self, record: &LogRecord, line: &str) -> io::Result<()> {
+    /// Sends one record.
+    pub(crate) fn send(&self, record: &EncodedLine) -> io::Result<()> {
         let priority = match record.level {
             Level::Debug => 7,
             Level::Info => 6,
@@ -63,8 +64,8 @@ impl Journal {
         };
         let caller = record.caller.to_string();
         let package = caller.split_once('/').map_or(".", |(directory, _)| directory);
-        let mut datagram = Vec::with_capacity(line.len() + 128);
-        let line = line.trim_end_matches('\n');
+        let mut datagram = Vec::with_capacity(record.text.len() + 128);
+        let line = record.text.trim_end_matches('\n');
         field(&mut datagram, "MESSAGE", line);
         field(&mut datagram, "PRIORITY", &priority.to_string());
         field(&mut datagram, "PACKAGE", package);
@@ -102,9 +103,10 @@ mod tests {
 
         let journal = UnixDatagram::bind(&path).unwrap();
         let sent = Journal { identifier: "etcd".to_owned(), ..Journal::find(text).unwrap() };
-        let record = crate::record!(Warn, "m");
-        sent.send(&record, "the line\n").unwrap();
-        sent.send(&record, "two\nlines\n").unwrap();
+        let crate::LogRecord { level, caller, .. } = crate::record!(Warn, "m");
+        let line = |text: &str| EncodedLine { text: text.to_owned(), level, caller };
+        sent.send(&line("the line\n")).unwrap();
+        sent.send(&line("two\nlines\n")).unwrap();
         let mut buffer = [0; 1024];
         let mut next = || {
             let length = journal.recv(&mut buffer).unwrap();
@@ -117,7 +119,7 @@ mod tests {
         std::fs::remove_file(&path).unwrap();
         let recreated = UnixDatagram::bind(&path).unwrap();
         recreated.set_nonblocking(true).unwrap();
-        sent.send(&record, "again").unwrap();
+        sent.send(&line("again")).unwrap();
         let length = recreated.recv(&mut buffer).unwrap();
         assert!(buffer[..length].starts_with(b"MESSAGE=again\n"));
         std::fs::remove_dir_all(&dir).unwrap();

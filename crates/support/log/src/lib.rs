@@ -13,6 +13,8 @@
 //! Invariants:
 //! - Each line is written with one write call. Logging never fails or panics; a write error drops
 //!   the line.
+//! - A server's logger never waits for an output, except at the fatal level. Call [`flush`] before
+//!   the process exits.
 //! - A log output receives only log lines, without color, even if it is a terminal.
 //!
 //! This crate does no sampling.
@@ -23,6 +25,7 @@ mod clock;
 mod encode;
 mod journal;
 mod logger;
+mod queue;
 mod record;
 mod rotated;
 #[cfg(test)]
@@ -85,6 +88,11 @@ pub fn early() -> &'static Logger {
 /// Writes a record to the calling thread's logger.
 pub fn write(record: &LogRecord) {
     with_logger(|logger| logger.write(record));
+}
+
+/// Waits briefly until the calling thread's logger has written all records.
+pub fn flush() {
+    with_logger(Logger::flush);
 }
 
 /// Creates a [`LogRecord`] from a level, a message and `"key" => value` fields.

@@ -14,11 +14,9 @@ use quoin_gocompat::system_error;
 use super::clock::LogClock;
 use super::encode::{LineFormat, encode};
 use super::journal::{self, Journal};
+use super::queue::{EncodedLine, LineQueue};
 use super::record::{Level, LogRecord};
 use super::rotated::{RotatedFile, Rotation};
-
-/// Maximum capacity of the reused line buffer. A larger buffer is freed after the write.
-const KEPT_LINE_BYTES: usize = 64 << 10;
 
 /// A log destination from `--log-outputs`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,19 +57,13 @@ pub struct Logger {
     level: AtomicU8,
     format: LineFormat,
     clock: LogClock,
-    state: Mutex<LoggerState>,
-}
-
-struct LoggerState {
-    sinks: Vec<Box<dyn Write + Send>>,
-    /// The systemd journal. It is not a plain sink, because it also needs the record's level and
-    /// caller.
-    journal: Option<Journal>,
-    line: String,
+    /// The outputs that the caller writes to itself.
+    sinks: Mutex<Vec<Box<dyn Write + Send>>>,
+    queues: Vec<LineQueue>,
 }
 
 impl Logger {
-    /// Creates a logger that writes to `sinks`, which should be unbuffered.
+    /// Creates a logger that waits for `sinks`, which should be unbuffered.
     pub fn new(
         level: Level,
         format: LineFormat,
@@ -82,7 +74,8 @@ impl Logger {
             level: AtomicU8::new(level as u8),
             format,
             clock,
-            state: Mutex::new(LoggerState { sinks, journal: None, line: String::new() }),
+            sinks: Mutex::new(sinks),
+            queues: Vec::new(),
         }
     }
 
@@ -92,7 +85,7 @@ impl Logger {
         Self::new(Level::Info, LineFormat::Json, LogClock::system(), sinks)
     }
 
-    /// Opens the configured outputs and creates a logger for them.
+    /// Opens the configured outputs and creates a logger that does not wait for them.
     ///
     /// # Errors
     ///
@@ -126,13 +119,35 @@ impl Logger {
                 LogOutput::Journal => journal = Some(Journal::find(journal::SOCKET)?),
             }
         }
-        let state = Mutex::new(LoggerState { sinks, journal, line: String::new() });
-        Ok(Self {
-            level: AtomicU8::new(settings.level as u8),
-            format: settings.format,
-            clock,
-            state,
-        })
+
+        let mut logger = Self::new(settings.level, settings.format, clock, Vec::new());
+        for mut sink in sinks {
+            logger.add_queue(move |line| drop(sink.write_all(line.text.as_bytes())))?;
+        }
+        if let Some(journal) = journal {
+            logger.add_queue(move |line| {
+                // Like etcd, fall back to standard error if the journal rejects the record.
+                if journal.send(line).is_err() {
+                    drop(std::io::stderr().write_all(line.text.as_bytes()));
+                }
+            })?;
+        }
+        Ok(logger)
+    }
+
+    fn add_queue(
+        &mut self,
+        write: impl FnMut(&EncodedLine) + Send + 'static,
+    ) -> Result<(), String> {
+        let Self { format, clock, .. } = *self;
+        let notice = move |count: u64| {
+            let record =
+                crate::record!(Warn, "dropped log lines; the output is too slow", "count" => count);
+            encoded(&record, format, clock)
+        };
+        let queue = LineQueue::start(write, notice);
+        self.queues.push(queue.map_err(|error| format!("cannot start the logger: {error}"))?);
+        Ok(())
     }
 
     /// Returns whether records at `level` are logged.
@@ -151,24 +166,31 @@ impl Logger {
         if !self.enabled(record.level) {
             return;
         }
-        let now = self.clock.local_time();
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        let LoggerState { sinks, journal, line } = &mut *state;
-        line.clear();
-        encode(line, self.format, record, now);
-        for sink in sinks {
-            drop(sink.write_all(line.as_bytes()));
+        let line = encoded(record, self.format, self.clock);
+        for sink in self.sinks.lock().unwrap_or_else(PoisonError::into_inner).iter_mut() {
+            drop(sink.write_all(line.text.as_bytes()));
         }
-        // Like etcd, fall back to standard error if the journal rejects the record.
-        if let Some(journal) = journal
-            && journal.send(record, line).is_err()
-        {
-            drop(std::io::stderr().write_all(line.as_bytes()));
+        for queue in &self.queues {
+            queue.push(line.clone());
         }
-        if line.capacity() > KEPT_LINE_BYTES {
-            *line = String::new();
+
+        if record.level == Level::Fatal {
+            self.flush();
         }
     }
+
+    /// Waits briefly until all records are written.
+    pub fn flush(&self) {
+        for queue in &self.queues {
+            queue.flush();
+        }
+    }
+}
+
+fn encoded(record: &LogRecord, format: LineFormat, clock: LogClock) -> EncodedLine {
+    let mut text = String::new();
+    encode(&mut text, format, record, clock.local_time());
+    EncodedLine { text, level: record.level, caller: record.caller }
 }
 
 /// Returns an unbuffered duplicate of a standard stream, or `None` if the stream is closed.
