@@ -5,6 +5,7 @@
 
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
+use std::sync::OnceLock;
 
 use quoin_critical_task::Scope;
 use quoin_log as log;
@@ -27,6 +28,13 @@ pub(crate) fn halt(message: &str, reason: &str) -> Halted {
     Halted
 }
 
+static BEFORE_RESTART: OnceLock<fn()> = OnceLock::new();
+
+/// Makes every restart of the process call `hook` first, which may exit instead.
+pub fn before_restart(hook: fn()) {
+    BEFORE_RESTART.get_or_init(|| hook);
+}
+
 /// Replaces this process with a new run of the same program and arguments. An embedded server fails
 /// with an error that asks the application to start it again for `purpose`.
 pub fn restart_member(purpose: &str) -> Halted {
@@ -35,6 +43,10 @@ pub fn restart_member(purpose: &str) -> Halted {
         return Halted;
     }
     log::flush();
+    if let Some(hook) = BEFORE_RESTART.get() {
+        hook();
+    }
+
     let error = quoin_platform::own_executable().map(|path| {
         let (mut program, mut arguments) = (Command::new(path), std::env::args_os());
         if let Some(name) = arguments.next() {

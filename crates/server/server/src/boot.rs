@@ -42,6 +42,7 @@ use self::recovery::recover_member;
 use self::running::RunningMember;
 pub use self::stop_source::StopReason;
 use crate::backup;
+use crate::notify::ServiceManager;
 
 /// Runs a member until it receives a shutdown signal or is removed from the cluster. Returns the
 /// signal, if any.
@@ -67,6 +68,7 @@ pub fn run_with(
     storage: &Storage,
     report: &dyn Fn(Progress),
 ) -> Result<StopReason, BootError> {
+    let watchdog = ServiceManager::from_env().start_watchdog()?;
     check_witness(&config.witness).map_err(BootError::Bootstrap)?;
     let auth = Arc::new(authenticator(&config).map_err(BootError::Bootstrap)?);
     if storage.is_on_disk() {
@@ -107,7 +109,7 @@ pub fn run_with(
         RunningMember::start(&config, auth, recovered, db, storage, dialer, runtime.handle())?;
     running.backup =
         backup.map(|backup| backup.start(&running.member, &running.budget)).transpose()?;
-    let reason = runtime.block_on(running.serve(listeners, report))?;
+    let reason = runtime.block_on(running.serve(listeners, &watchdog, report))?;
     // Flush the audit log, because a restart runs no destructors.
     drop(audit_log);
     match reason {

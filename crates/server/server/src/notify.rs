@@ -7,21 +7,24 @@
 //! Invariants:
 //! - Without a service manager, nothing is sent and nothing fails.
 //! - A manager that does not read blocks a notification for at most [`SEND_TIMEOUT`].
-//! - Watchdog pings are sent only while the consensus thread keeps ticking.
+//! - While a member serves, watchdog pings are sent only if its consensus thread and its main event
+//!   loop run. They are also sent before and after, because the watchdog stays armed while the
+//!   process restarts itself and waits for its peers.
 //!
 //! See `contrib/systemd` for the unit file.
 
+use std::convert::Infallible;
 use std::ffi::{OsStr, OsString};
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
+use std::time::{Duration, Instant};
 
+use quoin_critical_task::spawn_thread;
 use quoin_gocompat::system_error;
 use quoin_log as log;
 use quoin_runtime::NodeHandle;
-use tokio::time::Instant;
 
 /// How long sending a notification may block.
 const SEND_TIMEOUT: Duration = Duration::from_secs(1);
@@ -40,9 +43,40 @@ pub(crate) struct ServiceManager {
     watchdog: Option<Duration>,
 }
 
+/// Pings the service manager until it is dropped.
+#[derive(Debug)]
+pub(crate) struct Watchdog {
+    /// When the member last made progress, or `None` while it does not serve.
+    progress: Sender<Option<Instant>>,
+    timeout: Option<Duration>,
+}
+
+impl Watchdog {
+    /// Makes the pings depend on the progress of `member`, and of the caller's event loop, until
+    /// [`Self::release`] is called.
+    pub(crate) async fn watch(&self, member: &NodeHandle) -> Infallible {
+        let Some(timeout) = self.timeout else { return std::future::pending().await };
+        let mut last_ticks = None;
+        loop {
+            let ticks = member.ticks();
+            if last_ticks.replace(ticks) != Some(ticks) {
+                self.progress.send(Some(Instant::now())).ok();
+            }
+            tokio::time::sleep(timeout / PINGS_PER_TIMEOUT).await;
+        }
+    }
+
+    pub(crate) fn release(&self) {
+        self.progress.send(None).ok();
+    }
+}
+
 impl ServiceManager {
-    /// Reads the service manager's settings from the environment.
+    /// Reads the service manager's settings from the environment. An embedded member has none.
     pub(crate) fn from_env() -> Self {
+        if quoin_critical_task::is_embedded() {
+            return Self::default();
+        }
         Self::new(|name| std::env::var_os(name), std::process::id())
     }
 
@@ -80,29 +114,35 @@ impl ServiceManager {
         }
     }
 
-    /// Sends watchdog pings for as long as the process runs, if the watchdog is enabled.
-    pub(crate) async fn run_watchdog(self, member: Arc<NodeHandle>) {
-        let Some(allowed) = self.watchdog else { return };
-        let mut pings = tokio::time::interval(allowed / PINGS_PER_TIMEOUT);
-        let mut last_ticks = member.ticks();
-        let mut last_progress = Instant::now();
+    /// Starts sending watchdog pings, if the watchdog is enabled.
+    pub(crate) fn start_watchdog(&self) -> io::Result<Watchdog> {
+        let (sender, changes) = mpsc::channel();
+        if let Some(allowed) = self.watchdog {
+            let manager = self.clone();
+            spawn_thread("watchdog", move || manager.ping(allowed, &changes))?;
+        }
+        Ok(Watchdog { progress: sender, timeout: self.watchdog })
+    }
+
+    fn ping(&self, allowed: Duration, changes: &Receiver<Option<Instant>>) {
+        let mut last_progress: Option<Instant> = None;
         let mut has_failed = false;
         loop {
-            pings.tick().await;
-            let ticks = member.ticks();
-            if ticks != last_ticks {
-                (last_ticks, last_progress) = (ticks, Instant::now());
-            }
             // Allow a full timeout without progress, because a tick can be as long as the ping
             // interval.
-            if last_progress.elapsed() > allowed {
-                continue;
+            if last_progress.is_none_or(|at| at.elapsed() <= allowed) {
+                let sent = self.send(ALIVE);
+                if let (Err(error), false) = (&sent, has_failed) {
+                    log::warn!("failed to ping the systemd watchdog", "error" => error.clone());
+                }
+                has_failed = sent.is_err();
             }
-            let sent = self.send(ALIVE);
-            if let (Err(error), false) = (&sent, has_failed) {
-                log::warn!("failed to ping the systemd watchdog", "error" => error.clone());
+
+            match changes.recv_timeout(allowed / PINGS_PER_TIMEOUT) {
+                Ok(progress) => last_progress = progress,
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return,
             }
-            has_failed = sent.is_err();
         }
     }
 

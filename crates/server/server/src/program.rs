@@ -30,6 +30,7 @@ fn run() -> ExitCode {
         Err(code) => return code,
     };
     let data_dir = config.data_dir.clone();
+    quoin_runtime::before_restart(exit_if_signaled);
     match boot::run(config) {
         Ok(Some(signal)) => exit_with_signal(signal),
         Ok(None) => ExitCode::SUCCESS,
@@ -45,6 +46,14 @@ fn run() -> ExitCode {
             log::write(&failure.with("error", error).with("data-dir", dir));
             ExitCode::FAILURE
         }
+    }
+}
+
+/// Cancels a restart if the process was asked to stop. The new run would not know of the signal.
+fn exit_if_signaled() {
+    if let Some(signal) = signals::stop_request() {
+        exit_with_signal(signal);
+        std::process::exit(0);
     }
 }
 

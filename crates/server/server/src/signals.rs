@@ -7,11 +7,13 @@
 //! default action.
 
 use std::io;
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, LazyLock};
 
+use quoin_cli::process::Signal;
 use signal_hook::consts::{
-    SIGALRM, SIGIO, SIGPIPE, SIGPROF, SIGQUIT, SIGUSR1, SIGUSR2, SIGVTALRM, SIGXCPU, SIGXFSZ,
+    SIGALRM, SIGINT, SIGIO, SIGPIPE, SIGPROF, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGVTALRM,
+    SIGXCPU, SIGXFSZ,
 };
 use signal_hook::flag;
 
@@ -21,6 +23,9 @@ const IGNORED: [i32; 9] =
 
 /// The exit code of a Go program after SIGQUIT.
 const QUIT_CODE: i32 = 2;
+
+/// The number of the last SIGTERM or SIGINT since [`record_stop_requests`], or 0.
+static STOP_SIGNAL: LazyLock<Arc<AtomicUsize>> = LazyLock::new(Arc::default);
 
 /// Installs the signal handlers. Call this before spawning any thread.
 ///
@@ -34,4 +39,19 @@ pub fn install_handlers() -> io::Result<()> {
     }
     flag::register_conditional_shutdown(SIGQUIT, QUIT_CODE, Arc::new(AtomicBool::new(true)))?;
     Ok(())
+}
+
+/// Remembers SIGTERM and SIGINT for [`stop_request`].
+pub(crate) fn record_stop_requests() -> io::Result<()> {
+    for signal in [SIGTERM, SIGINT] {
+        flag::register_usize(signal, Arc::clone(&STOP_SIGNAL), signal as usize)?;
+    }
+    Ok(())
+}
+
+/// Returns the signal that has asked the process to stop, if any. A later one terminates it.
+pub(crate) fn stop_request() -> Option<i32> {
+    Signal::Terminate.release();
+    Signal::Interrupt.release();
+    i32::try_from(STOP_SIGNAL.load(Ordering::SeqCst)).ok().filter(|signal| *signal != 0)
 }

@@ -38,6 +38,11 @@ impl Signal {
         Intercepted(self)
     }
 
+    /// Makes the signal terminate the process from now on, even if a guard exists.
+    pub fn release(self) {
+        self.is_fatal().store(true, Ordering::SeqCst);
+    }
+
     /// Returns the flag that controls whether the signal terminates the process. Installs the
     /// signal handler on first use.
     fn is_fatal(self) -> &'static AtomicBool {
@@ -64,7 +69,7 @@ impl Signal {
 
 impl Drop for Intercepted {
     fn drop(&mut self) {
-        self.0.is_fatal().store(true, Ordering::SeqCst);
+        self.0.release();
     }
 }
 

@@ -18,14 +18,14 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::client_port::ClientPort;
-use super::election;
 use super::error::BootError;
 use super::host::Progress;
 use super::listeners::{Listeners, PeerListeners};
 use super::revision_times;
 use super::running::RunningMember;
 use super::stop_source::{StopReason, StopSource};
-use crate::notify::ServiceManager;
+use super::{autopilot, election};
+use crate::notify::{ServiceManager, Watchdog};
 use quoin_api_v2::V2Service;
 use quoin_frontend::clock::request_timeout;
 use quoin_frontend::exporter::Exporter;
@@ -37,6 +37,7 @@ impl RunningMember {
     pub(super) async fn serve(
         self,
         listeners: Listeners,
+        watchdog: &Watchdog,
         report: &dyn Fn(Progress),
     ) -> Result<StopReason, BootError> {
         let (stop_peers, peers_stopped) = watch::channel(false);
@@ -65,17 +66,13 @@ impl RunningMember {
         tasks.push(quoin_critical_task::spawn(exporter.clone().record_recent()));
         let metrics = MetricsServer::start(listeners.metrics, &exporter)?;
         let v2 = self.v2_service(&peer_versions, &services);
-        let manager = match stop_source {
-            StopSource::Signals { .. } => ServiceManager::from_env(),
-            StopSource::Application => ServiceManager::default(),
-        };
-        // The watchdog task is not aborted with the others, because shutdown can be slow too.
-        tokio::spawn(manager.clone().run_watchdog(Arc::clone(&self.member)));
+        let manager = ServiceManager::from_env();
         let tracing = tracing(&self.config)?;
         let router = Router::new(services.clone(), exporter, v2, &self.config, tracing.clone());
         let mut port = ClientPort::new(listeners.client, router, stop);
         let stopped_by = {
             let mut ready = pin!(self.become_ready(&mut port, &peer_versions, &services));
+            let mut watching = pin!(watchdog.watch(&self.member));
             let mut is_ready = false;
             loop {
                 tokio::select! {
@@ -85,6 +82,7 @@ impl RunningMember {
                         manager.ready();
                         report(Progress::Ready);
                     }
+                    never = &mut watching => match never {},
                     reason = stop_source.wait() => break reason,
                     () = self.peers.removed.notified() => break StopReason::Removed,
                     () = self.peers.monitor.discarded.notified() => break StopReason::Discarded,
@@ -95,9 +93,10 @@ impl RunningMember {
             return Ok(stopped_by);
         }
         // The service manager would kill a process that restarts after announcing its stop.
-        if stopped_by != StopReason::Discarded {
+        if !restarts(stopped_by, &self.config) {
             manager.stopping();
         }
+        watchdog.release();
         tasks.iter().for_each(JoinHandle::abort);
         self.stop(port.into_network(), metrics, &stop_peers).await;
         if let Some(tracing) = tracing {
@@ -190,6 +189,14 @@ impl RunningMember {
             backup: self.backup.as_ref().map(Shipper::metrics),
             recent: Arc::default(),
         }
+    }
+}
+
+fn restarts(reason: StopReason, config: &Config) -> bool {
+    match reason {
+        StopReason::Discarded => true,
+        StopReason::Removed => autopilot::rejoins(config),
+        StopReason::Signal(_) | StopReason::Requested => false,
     }
 }
 

@@ -30,9 +30,12 @@ impl StopSource {
         if quoin_critical_task::is_embedded() {
             return Ok(Self::Application);
         }
+        let terminate = unix::signal(SignalKind::terminate())?;
+        let interrupt = unix::signal(SignalKind::interrupt())?;
+        crate::signals::record_stop_requests()?;
         Ok(Self::Signals {
-            terminate: unix::signal(SignalKind::terminate())?,
-            interrupt: unix::signal(SignalKind::interrupt())?,
+            terminate,
+            interrupt,
             _intercepted: [Signal::Terminate, Signal::Interrupt].map(Signal::intercept),
         })
     }
