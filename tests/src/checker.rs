@@ -20,7 +20,7 @@
 use std::collections::BTreeMap;
 
 use crate::history::{Call, Change, Entry, History, Nanos, Operation, Outcome, Seen};
-use crate::{search, tenants};
+use crate::{lockers, search, tenants};
 
 /// Maximum number of violations to report.
 const MAX_VIOLATIONS: usize = 20;
@@ -42,7 +42,7 @@ pub struct Summary {
 }
 
 /// Checks that a run is linearizable, both by revision order and with [`search`]. Skips the
-/// revisions that only change the keys of [`tenants`].
+/// revisions that only change the keys of [`tenants`] or [`lockers`].
 ///
 /// # Errors
 /// Returns the first 20 violations.
@@ -183,8 +183,11 @@ impl<'a> Checker<'a> {
         let history = self.history;
         let mut open = IndeterminateOps::new(self.operations, &self.floors);
         for (revision, change) in history.changes().skip(1) {
-            let is_of_tenants = change.keys().all(|key| key.starts_with(tenants::PREFIX));
-            if is_of_tenants || self.owners.contains_key(&revision) {
+            let is_under = |prefix| change.keys().all(|key| key.starts_with(prefix));
+            if is_under(tenants::PREFIX)
+                || is_under(lockers::PREFIX)
+                || self.owners.contains_key(&revision)
+            {
                 continue;
             }
             let owner = open.take_owner(&values(change), revision);

@@ -21,11 +21,25 @@ const LOCAL: &str = "100";
 /// # Panics
 /// If this machine does not allow namespaces, or the re-executed test fails.
 pub fn isolated(test: impl FnOnce()) {
-    if std::env::var_os(INSIDE).is_some() {
+    if is_isolated() {
         ip(&["link", "set", "lo", "up"]);
         return test();
     }
 
+    let status = isolated_command().status().expect("unshare is installed");
+    assert!(status.success(), "the test in its own network namespace: {status}");
+}
+
+/// Returns whether this process is the re-executed test.
+pub fn is_isolated() -> bool {
+    std::env::var_os(INSIDE).is_some()
+}
+
+/// Returns the command with which [`isolated`] re-executes the calling test.
+///
+/// # Panics
+/// If the calling thread is not that of a test.
+pub fn isolated_command() -> Command {
     let name = std::thread::current().name().expect("the test's name").to_owned();
     let program = std::env::current_exe().expect("the test binary has a path");
     // The test harness succeeds if a filter matches nothing.
@@ -39,8 +53,7 @@ pub fn isolated(test: impl FnOnce()) {
     }
     inside.args(["--net", "--mount"]).arg(&program);
     inside.args([&name, "--exact", "--nocapture"]).env(INSIDE, "1");
-    let status = inside.status().expect("unshare is installed");
-    assert!(status.success(), "{name} in its own network namespace: {status}");
+    inside
 }
 
 /// Sets up the network and gives each member its own peer IP address.

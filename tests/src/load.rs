@@ -72,6 +72,11 @@ pub struct Load {
 impl Load {
     /// Starts the clients.
     pub fn start(endpoints: &[String], rng: &mut Rng) -> Self {
+        Self::start_paced(endpoints, rng, PACE)
+    }
+
+    /// Starts clients that pause for `pace` between their requests.
+    pub fn start_paced(endpoints: &[String], rng: &mut Rng, pace: Duration) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let epoch = Instant::now();
         let parts = (0..CLIENTS).map(|number| {
@@ -82,7 +87,7 @@ impl Load {
         let thread = std::thread::spawn(move || {
             runtime().block_on(async {
                 let clients = parts.into_iter().map(|(number, rng, endpoints, stop)| {
-                    tokio::spawn(Client::new(number, rng, &endpoints, epoch).run(stop))
+                    tokio::spawn(Client::new(number, rng, &endpoints, epoch).run(stop, pace))
                 });
                 let clients: Vec<_> = clients.collect();
                 let mut operations = Vec::new();
@@ -125,15 +130,15 @@ impl Client {
         Self { number, rng, members, member, epoch, written: 0, modified: [0; KEYS.len()] }
     }
 
-    async fn run(mut self, stop: Arc<AtomicBool>) -> Vec<Operation> {
+    async fn run(mut self, stop: Arc<AtomicBool>, pace: Duration) -> Vec<Operation> {
         let mut operations = Vec::new();
         while !stop.load(Ordering::Relaxed) {
             let operation = self.one().await;
             let pace = match operation.outcome {
-                Outcome::Done { .. } => PACE,
+                Outcome::Done { .. } => pace,
                 Outcome::Unknown => {
                     self.member = (self.member + 1) % self.members.len();
-                    PACE_AFTER_ERROR
+                    PACE_AFTER_ERROR.max(pace)
                 }
             };
             operations.push(operation);

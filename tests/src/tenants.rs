@@ -97,6 +97,14 @@ impl Tenants {
         let tenants = self.thread.join().expect("the tenants do not panic")?;
         runtime().block_on(settle(&self.url, tenants))
     }
+
+    /// Like [`Self::judge`], with the member at `url` in place of the first endpoint.
+    ///
+    /// # Errors
+    /// See [`Self::judge`].
+    pub fn judge_at(self, url: &str) -> Result<Summary, String> {
+        Self { url: url.to_owned(), ..self }.judge()
+    }
 }
 
 async fn settle(url: &str, mut tenants: Vec<Tenant>) -> Result<Summary, String> {

@@ -1,0 +1,270 @@
+//! A cluster with any combination of features, in the isolated network of [`links`].
+//!
+//! `layout` describes it, `operator` observes and repairs it with `etcdctl`, and `faults` breaks
+//! it. All methods panic if a process cannot be started or a wait times out.
+
+mod faults;
+mod layout;
+mod operator;
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+pub use faults::{ActiveFault, DeploymentFault};
+pub use layout::ClusterLayout;
+pub use operator::StatusReport;
+
+use crate::certificates::CertificateAuthority;
+use crate::cluster::Member;
+use crate::links::{self, address};
+use crate::programs::subject_etcd;
+use crate::relay::TcpRelay;
+use crate::server::{Launch, Server};
+use crate::small_disk::{MIB, SmallDisk};
+use crate::temp_dir::TempDir;
+use crate::tunnel::Tunnel;
+
+/// The port of a server whose advertised port belongs to a relay.
+const HIDDEN_PORT: u16 = 2390;
+
+/// The machines and the witness of a cluster.
+#[derive(Debug)]
+pub struct Deployment {
+    /// The features in use.
+    pub layout: ClusterLayout,
+    /// The configuration of each machine.
+    pub members: Vec<Member>,
+    /// A plaintext URL of each machine, which needs no login.
+    pub endpoints: Vec<String>,
+    /// The process of each machine, and then that of the witness.
+    servers: Vec<Option<Server>>,
+    relays: Vec<Option<TcpRelay>>,
+    authority: Option<CertificateAuthority>,
+    small_disk: Option<SmallDisk>,
+    has_login: bool,
+    /// The IDs under which machines were added.
+    added: BTreeSet<String>,
+    dir: TempDir,
+}
+
+impl Deployment {
+    /// Starts a cluster, and waits until it is healthy.
+    pub fn start(layout: ClusterLayout) -> Self {
+        let dir = TempDir::new("deployment");
+        let parties = 0..=layout.machines();
+        let new = |at| Member::single_member(dir.path(), &format!("m{at}"));
+        let mut members: Vec<Member> = (0..layout.machines()).map(new).collect();
+        links::connect(&mut members);
+        links::add_address(layout.machines());
+
+        let relay = |at| {
+            let host = address(at);
+            let is_relayed = layout.has_relays || at == layout.machines();
+            is_relayed
+                .then(|| TcpRelay::start(&format!("{host}:2380"), format!("{host}:{HIDDEN_PORT}")))
+        };
+        let mut deployment = Self {
+            members,
+            endpoints: Vec::new(),
+            servers: parties.clone().map(|_| None).collect(),
+            relays: parties.map(relay).collect(),
+            authority: layout.has_tls.then(|| authority(dir.path(), &layout)),
+            small_disk: layout.has_small_disk.then(|| SmallDisk::new(400 * MIB)),
+            has_login: false,
+            added: BTreeSet::new(),
+            layout,
+            dir,
+        };
+        deployment.found();
+        deployment
+    }
+
+    fn found(&mut self) {
+        if self.layout.has_witness {
+            self.spawn(self.witness());
+        }
+        for at in 0..self.layout.machines() {
+            self.configure(at);
+            self.secure(at);
+        }
+        (0..self.layout.voters).for_each(|at| self.spawn(at));
+        self.repair();
+
+        if self.layout.has_auth {
+            self.until_ok(&["user", "add", "root:secret"]);
+            self.until_ok(&["auth", "enable"]);
+            self.has_login = true;
+        }
+    }
+
+    fn configure(&mut self, at: usize) {
+        let ClusterLayout { voters, .. } = self.layout;
+        let urls: Vec<String> = (0..voters).map(|it| self.peer_url(it)).collect();
+        let named: Vec<String> = (0..voters).map(|it| format!("m{it}={}", urls[it])).collect();
+        self.members[at].initial_cluster = named.join(",");
+        self.members[at].advertised_peer_url = self.peer_url(at);
+        self.members[at].peer_url = self.listen_url(at);
+        if let (0, Some(disk)) = (at, &self.small_disk) {
+            self.members[at].data_dir = disk.path().join("data");
+        }
+
+        self.set(at, "snapshot-count", "100");
+        self.set(at, "bcrypt-cost", "4");
+        if self.layout.has_witness {
+            self.set(at, "witness", &self.peer_url(self.witness()));
+        }
+        if self.layout.has_autopilot {
+            self.set(at, "autopilot-size", &voters.to_string());
+            self.set(at, "autopilot-peers", &urls.join(","));
+            self.set(at, "autopilot-grace", "10s");
+        }
+        if self.layout.replica() == Some(at) {
+            self.set(at, "read-replica", "true");
+        }
+        if self.layout.has_priority && at == 0 {
+            self.set(at, "leader-priority", "1");
+        }
+    }
+
+    /// Sets up the TLS and the endpoint of a machine.
+    fn secure(&mut self, at: usize) {
+        let url = self.members[at].client_url.clone();
+        self.set(at, "listen-metrics-urls", &Self::metrics_url(at));
+        let Some([ca_file, certificate, key]) = self.tls_files() else {
+            return self.endpoints.push(url);
+        };
+
+        self.members[at].client_url = url.replace("http:", "https:");
+        for (flags, value) in [
+            (["trusted-ca-file", "peer-trusted-ca-file"], ca_file.as_str()),
+            (["cert-file", "peer-cert-file"], &certificate),
+            (["key-file", "peer-key-file"], &key),
+            (["client-cert-auth", "peer-client-cert-auth"], "true"),
+        ] {
+            flags.into_iter().for_each(|flag| self.set(at, flag, value));
+        }
+        let server = url.replace("http://", "");
+        let tunnel = Tunnel { server, ca_file, certificate: [certificate, key], protocol: "h2" };
+        self.endpoints.push(tunnel.open());
+    }
+
+    /// Sets a flag for the next start of a machine.
+    pub fn set(&mut self, at: usize, flag: &'static str, value: &str) {
+        let settings = &mut self.members[at].settings;
+        settings.retain(|(other, _)| *other != flag);
+        settings.push((flag, value.to_owned()));
+    }
+
+    /// Starts a machine or the witness, unless it runs.
+    pub fn spawn(&mut self, at: usize) {
+        if self.is_running(at) {
+            return;
+        }
+        let launch = match self.members.get(at) {
+            Some(member) => {
+                let launch = member.launch_by_flags(&self.program(at), self.dir.path());
+                member.env.iter().fold(launch, |launch, (name, value)| launch.env(name, value))
+            }
+            None => self.witness_launch(),
+        };
+        self.kill(at);
+        self.servers[at] = Some(Server::spawn(&launch));
+    }
+
+    fn witness_launch(&self) -> Launch {
+        let url = self.listen_url(self.witness());
+        let launch = Launch::new(&subject_etcd(), self.dir.path(), "witness");
+        let launch = launch.args(&["witness", "--listen-url", &url, "--data-dir=witness"]);
+        let Some([ca, certificate, key]) = self.tls_files() else { return launch };
+        launch.args(&["--trusted-ca-file", &ca, "--cert-file", &certificate, "--key-file", &key])
+    }
+
+    fn program(&self, at: usize) -> PathBuf {
+        match &self.layout.foreign {
+            Some(program) if at + 1 == self.layout.voters => program.clone(),
+            Some(_) | None => subject_etcd(),
+        }
+    }
+
+    /// Kills a machine's process or the witness.
+    ///
+    /// # Panics
+    /// If the process has panicked.
+    pub fn kill(&mut self, at: usize) {
+        if let Some(mut server) = self.servers[at].take() {
+            server.kill();
+            assert!(!server.log_text().contains("panicked at"), "{}", server.log_tail());
+        }
+    }
+
+    /// Kills a machine's process and deletes its data.
+    pub fn wipe(&mut self, at: usize) {
+        self.kill(at);
+        std::fs::remove_dir_all(&self.members[at].data_dir).ok();
+    }
+
+    /// Returns whether a process was started and has not exited.
+    pub fn is_running(&mut self, at: usize) -> bool {
+        self.servers[at].as_mut().is_some_and(|server| server.try_exit().is_none())
+    }
+
+    /// Returns a process.
+    ///
+    /// # Panics
+    /// If it was killed.
+    pub fn server(&mut self, at: usize) -> &mut Server {
+        self.servers[at].as_mut().expect("the process was started")
+    }
+
+    /// Returns the relay in front of a peer port or the witness.
+    ///
+    /// # Panics
+    /// If the layout has none there.
+    pub fn relay(&self, at: usize) -> &TcpRelay {
+        self.relays[at].as_ref().expect("the layout has relays")
+    }
+
+    /// Returns the position of the witness.
+    pub fn witness(&self) -> usize {
+        self.layout.machines()
+    }
+
+    /// Returns the directory of the logs and the data.
+    pub fn dir(&self) -> &Path {
+        self.dir.path()
+    }
+
+    /// Returns the advertised URL of a peer port or the witness.
+    pub fn peer_url(&self, at: usize) -> String {
+        let scheme = if self.layout.has_tls { "https" } else { "http" };
+        format!("{scheme}://{}:2380", address(at))
+    }
+
+    /// Returns the plaintext URL of a machine's metrics and probes.
+    pub fn metrics_url(at: usize) -> String {
+        format!("http://{}:2381", address(at))
+    }
+
+    fn listen_url(&self, at: usize) -> String {
+        let url = self.peer_url(at);
+        if self.relays[at].is_some() {
+            url.replace(":2380", &format!(":{HIDDEN_PORT}"))
+        } else {
+            url
+        }
+    }
+
+    fn tls_files(&self) -> Option<[String; 3]> {
+        let authority = self.authority.as_ref()?;
+        Some(["ca.pem", "root.pem", "root.key"].map(|file| authority.path(file)))
+    }
+}
+
+/// Issues one certificate for all parties. Its name makes a client the root user.
+fn authority(dir: &Path, layout: &ClusterLayout) -> CertificateAuthority {
+    let authority = CertificateAuthority::new(&dir.join("ca"));
+    let hosts: Vec<String> =
+        (0..=layout.machines()).map(|at| format!("IP:{}", address(at))).collect();
+    authority.sign("root", &format!("IP:127.0.0.1,{}", hosts.join(",")));
+    authority
+}
