@@ -5,7 +5,11 @@
 //! watcher misses an event, no lease expires early or never, and every member recovers.
 //!
 //! It injects 14 faults by default and 360 with `SLOW_TESTS=1`; `CHAOS_CYCLES` overrides the
-//! number.
+//! number. `combinations` runs the same workloads on other layouts.
+
+mod combinations;
+mod procedures;
+mod round;
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::FileExt as _;

@@ -46,6 +46,7 @@ mod grpc_proxy;
 mod guards;
 mod h2spec;
 mod handover;
+mod health;
 mod histories;
 mod http;
 mod http1;

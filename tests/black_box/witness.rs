@@ -198,7 +198,7 @@ fn restored_or_forced_member_causes_no_second_history() {
         assert_eq!(records(&site), 1);
         site.cluster.members[0].settings.push(("force-new-cluster", "true".to_owned()));
         site.restart(0);
-        wait::until("the record is deleted", || records(&site) == 0);
+        wait::until("the record is retired", || records(&site) == 0);
         site.assert_cannot_lead(1);
     });
 }

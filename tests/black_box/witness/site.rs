@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quoin_api::etcdserverpb::DeleteRangeRequest;
 use quoin_tests::cluster::Cluster;
@@ -16,10 +16,6 @@ use quoin_tests::{links, metrics, rpc, wait};
 pub(crate) const WITNESS: usize = 2;
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const PORT: u16 = 2381;
-/// A leader requests a grant once its follower lags for 500 ms, so a faster write causes none.
-const PROMPT_WRITE: Duration = Duration::from_millis(400);
-/// How long redundancy must last. The metrics do not show a grant that is still in flight.
-const SETTLE_TIME: Duration = Duration::from_secs(1);
 
 pub(crate) struct Site {
     witness: Option<Server>,
@@ -123,17 +119,11 @@ impl Site {
         metrics::page(&self.cluster.members[member].client_url).value(name, &[])
     }
 
-    /// Waits until both members write, and know that the witness is ready and excludes neither.
+    /// Waits until `status` promises that a failure is survived.
     pub(crate) fn wait_for_redundancy(&self) {
-        let mut since = None;
         wait::until("redundancy is back", || {
-            let is_redundant = (0..2).all(|member| {
-                self.accepts_write(member, PROMPT_WRITE)
-                    && self.metric(member, "quoin_witness_ready") == 1.0
-                    && self.metric(member, "quoin_witness_excluded_voters") == 0.0
-            });
-            since = is_redundant.then(|| since.unwrap_or_else(Instant::now));
-            since.is_some_and(|since| since.elapsed() >= SETTLE_TIME)
+            let status = self.ctl(0).run(&["status"]);
+            status.code == 0 && status.stdout.contains("tolerates 1 failure")
         });
     }
 

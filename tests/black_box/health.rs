@@ -1,0 +1,151 @@
+//! Members that respond but are broken, and what the tools report about them.
+
+mod autopilot;
+mod witness;
+
+use std::io::{BufRead as _, BufReader};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use quoin_tests::cluster::{Cluster, Member};
+use quoin_tests::ctl::Etcdctl;
+use quoin_tests::deployment::{ClusterLayout, Deployment, DeploymentFault as Fault};
+use quoin_tests::http::{Connection, Request};
+use quoin_tests::hung_disk::HungDisk;
+use quoin_tests::links::{self, isolated};
+use quoin_tests::programs::{subject_etcd, subject_etcdctl};
+use quoin_tests::temp_dir::TempDir;
+use quoin_tests::{metrics, wait};
+
+/// Runs `test` on a healthy cluster. It also gets the voters, with the leader first.
+fn with_cluster(layout: ClusterLayout, test: impl FnOnce(&mut Deployment, &[usize])) {
+    isolated(|| {
+        let mut site = Deployment::start(layout);
+        let voters = site.repair().voters();
+        test(&mut site, &voters);
+    });
+}
+
+fn metric(at: usize, name: &str) -> f64 {
+    metrics::page(&Deployment::metrics_url(at)).value(name, &[])
+}
+
+fn wait_log(site: &mut Deployment, at: usize, text: &str) {
+    site.server(at).wait_log(text, wait::DEADLINE).unwrap();
+}
+
+#[test]
+fn idle_follower_with_a_hung_disk_does_not_count() {
+    with_cluster(ClusterLayout::plain(3), |site, voters| {
+        let [leader, sick, other] = voters[..] else { panic!("{voters:?}") };
+        let hung = site.inject(Fault::HungDisk, sick);
+        wait::until("the leader knows", || metric(leader, "quoin_impaired_voters") == 1.0);
+        wait::until("the member knows", || metric(sick, "quoin_disk_stalled") == 1.0);
+        assert_eq!(metric(leader, "quoin_failure_tolerance"), 0.0);
+        assert_eq!(Deployment::probe(sick, "/readyz/failover"), None);
+
+        let ctl = site.ctl([leader]);
+        for (command, verdict) in [("status", "tolerates no failure"), ("diagnose", "one more")] {
+            let outcome = ctl.run(&[command]);
+            assert!(
+                outcome.stdout.contains(&format!("m{sick} cannot write its log")),
+                "{outcome:?}"
+            );
+            assert!(outcome.stdout.contains(verdict) && outcome.code != 0, "{outcome:?}");
+        }
+        let refused = ctl.run(&["member", "remove", &format!("m{other}")]);
+        assert!(refused.stderr.contains("unhealthy cluster"), "{refused:?}");
+        wait_log(site, leader, "too few voters would store entries");
+
+        site.clear(hung);
+        assert_eq!(site.repair().tolerance(), 1);
+    });
+}
+
+#[test]
+fn slow_disk_stays_reported_between_its_syncs() {
+    with_cluster(ClusterLayout::plain(3), |site, voters| {
+        let _slow = HungDisk::under(site.server(voters[1]).pid(), Duration::from_millis(2500));
+        wait::until("the member knows", || metric(voters[1], "quoin_disk_stalled") == 1.0);
+        for _ in 0..8 {
+            std::thread::sleep(Duration::from_millis(500));
+            assert_eq!(site.status().tolerance(), 0);
+        }
+    });
+}
+
+#[test]
+fn followers_that_cannot_reach_each_other_tolerate_no_failure() {
+    with_cluster(ClusterLayout::plain(3), |site, voters| {
+        links::cut(voters[1], voters[2]);
+        wait::until("status shows it", || {
+            let status = site.status();
+            status.members[voters[1]]["impairment"] == "partitioned" && status.tolerance() == 0
+        });
+    });
+}
+
+#[test]
+fn replica_is_rebuilt_without_an_election_and_notices_a_lost_leader() {
+    with_cluster(ClusterLayout { has_replica: true, ..ClusterLayout::plain(1) }, |site, _| {
+        site.ctl([1]).ok(&["put", "k", "v"]);
+        site.wipe(1);
+        site.set(1, "found-once", "true");
+        site.spawn(1);
+        wait_log(site, 1, "rebuilt this member from its peers");
+        assert_eq!(metric(0, "etcd_server_leader_changes_seen_total"), 1.0);
+        wait::until("the replica serves", || site.accepts_write(1));
+
+        let watch = Request::new("POST", "/v3/watch").header("Grpc-Metadata-hasleader", "true");
+        let watch = watch.body("application/json", r#"{"create_request":{"key":"aw=="}}"#);
+        let deadline = Instant::now() + wait::DEADLINE;
+        let mut connection = Connection::new(&site.endpoints[1]);
+        let head = connection.open(&watch, deadline).unwrap();
+        site.kill(0);
+        let body = connection.read_body(&head, deadline).unwrap();
+        assert!(String::from_utf8_lossy(&body).contains("no leader"));
+    });
+}
+
+#[test]
+fn single_member_keeps_a_session_through_a_disk_stall() {
+    let mut cluster = Cluster::start(&subject_etcd(), 1, "stall");
+    let ctl = Etcdctl::new(&subject_etcdctl(), &cluster.endpoints());
+    let granted = ctl.ok(&["lease", "grant", "10"]);
+    let lease = granted.split_whitespace().nth(1).expect("an ID");
+    ctl.ok(&["put", "session", "held", "--lease", lease]);
+
+    let hung = HungDisk::hang(cluster.server(0).pid());
+    assert_ne!(ctl.run(&["put", "stuck", "v", "--command-timeout=1s"]).code, 0);
+    for _ in 0..10 {
+        assert!(ctl.ok(&["lease", "keep-alive", "--once", lease]).contains("TTL(10)"));
+        std::thread::sleep(Duration::from_secs(2));
+    }
+    drop(hung);
+
+    ctl.ok(&["put", "after", "v"]);
+    assert_eq!(ctl.ok(&["get", "session", "--print-value-only"]), "held\n");
+}
+
+#[test]
+fn unread_log_blocks_no_request() {
+    let dir = TempDir::new("unread-log");
+    let member = Member::single_member(dir.path(), "m");
+    let launch = member.launch(&subject_etcd(), dir.path());
+    let mut server =
+        Command::new(&launch.program).args(&launch.args).stderr(Stdio::piped()).spawn().unwrap();
+
+    // Each request logs the unknown check, which adds up to more than the queue holds.
+    let request = Request::new("GET", &format!("/readyz?exclude={}", "x".repeat(6000)));
+    let is_ready =
+        || Connection::new(&member.client_url).send(&request).is_ok_and(|it| it.head.status == 200);
+    let has_started = wait::try_until_ok("ready", || is_ready().then_some(()).ok_or("no")).is_ok();
+    let keeps_serving = has_started && (0..1000).all(|_| is_ready());
+
+    let pid = rustix::process::Pid::from_child(&server);
+    rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
+    let lines = BufReader::new(server.stderr.take().unwrap()).lines().map_while(Result::ok);
+    let notices = lines.filter(|line| line.contains("dropped log lines")).count();
+    server.wait().unwrap();
+    assert!(keeps_serving && notices > 0, "{keeps_serving} {notices}");
+}
