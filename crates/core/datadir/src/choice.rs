@@ -8,7 +8,7 @@ use std::io;
 use quoin_api::history::HistoryId;
 use quoin_vfs::FileSystem;
 
-use crate::files::{checked, create_durably, read_text, with_checksum, write_text};
+use crate::files::create_durably;
 use crate::{DataDir, Marker};
 
 /// Allows the blank node in `dir` to found a cluster. Its first log uses up the permission.
@@ -31,7 +31,7 @@ pub fn request_discard(
     histories: &[HistoryId],
 ) -> io::Result<()> {
     let lines: Vec<String> = histories.iter().map(|history| format!("{history}\n")).collect();
-    write_text(fs, &Marker::Chosen.path(dir), &with_checksum(&lines.concat()))
+    Marker::Chosen.write(fs, dir, &lines.concat())
 }
 
 /// Returns the histories of a pending [`request_discard`].
@@ -39,8 +39,7 @@ pub fn request_discard(
 /// # Errors
 /// Fails if the file is corrupt or unreadable.
 pub fn requested_discard(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<Vec<HistoryId>> {
-    let Some(bytes) = read_text(fs, &Marker::Chosen.path(dir))? else { return Ok(Vec::new()) };
-    let text = checked(&bytes).ok_or_else(|| io::Error::other("the checksum is wrong"))?;
+    let text = Marker::Chosen.read(fs, dir)?.unwrap_or_default();
     text.lines().map(|line| line.parse().map_err(io::Error::other)).collect()
 }
 

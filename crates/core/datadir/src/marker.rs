@@ -6,7 +6,9 @@ use std::path::PathBuf;
 use quoin_vfs::FileSystem;
 
 use crate::DataDir;
-use crate::files::{remove_file, sync_parent, touch};
+use crate::files::{
+    checked, read_text, remove_file, sync_parent, touch, with_checksum, write_text,
+};
 
 /// A marker file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,11 +41,13 @@ pub enum Marker {
     Discarded,
     /// The operator has chosen this member's history. The file lists those to discard.
     Chosen,
+    /// The member was forced, and the file names the witness's record that it has yet to retire.
+    Tombstone,
 }
 
 impl Marker {
     /// All markers.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::LogBegun,
         Self::Corrupt,
         Self::Rebuild,
@@ -58,6 +62,7 @@ impl Marker {
         Self::Founding,
         Self::Discarded,
         Self::Chosen,
+        Self::Tombstone,
     ];
 
     /// Returns the marker's file name.
@@ -78,6 +83,7 @@ impl Marker {
             Self::Founding => "founding",
             Self::Discarded => "discarded",
             Self::Chosen => "chosen",
+            Self::Tombstone => "tombstone",
         }
     }
 
@@ -109,6 +115,24 @@ impl Marker {
             fs.rename(&spare, &self.path(dir))?;
         }
         touch(fs, &self.path(dir))
+    }
+
+    /// Durably creates or replaces the marker, with the lines in `text` and their checksum.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub fn write(self, fs: &dyn FileSystem, dir: &DataDir, text: &str) -> io::Result<()> {
+        write_text(fs, &self.path(dir), &with_checksum(text))
+    }
+
+    /// Returns the text from [`Self::write`], if the marker exists.
+    ///
+    /// # Errors
+    /// Fails on an I/O error or a wrong checksum.
+    pub fn read(self, fs: &dyn FileSystem, dir: &DataDir) -> io::Result<Option<String>> {
+        let Some(bytes) = read_text(fs, &self.path(dir))? else { return Ok(None) };
+        let text = checked(&bytes).ok_or_else(|| io::Error::other("the checksum is wrong"))?;
+        Ok(Some(text.to_owned()))
     }
 
     /// Durably removes the marker, if it exists.

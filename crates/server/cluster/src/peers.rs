@@ -173,7 +173,7 @@ impl PeerNetwork for Peers {
 
     fn retire_witness(&self, record: RetiredRecord) {
         if let Some(changes) = self.changes() {
-            changes.witness().retire(record);
+            changes.witness().retire(record, self.fs.as_ref(), &self.dir);
         }
     }
 

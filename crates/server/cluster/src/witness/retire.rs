@@ -1,10 +1,15 @@
 //! Disposes of a record that a membership change has made obsolete.
 
+use std::io;
+use std::sync::Arc;
+
+use quoin_datadir::{DataDir, Marker};
 use quoin_log as log;
 use quoin_node::RetiredRecord;
 use quoin_node::raft::WitnessRecord;
 use quoin_peer::Dialer;
 use quoin_store::Witness;
+use quoin_vfs::FileSystem;
 use quoin_witness::{Error, Store};
 use tokio::time::sleep;
 
@@ -14,17 +19,56 @@ use super::{RETRY_DELAY, WitnessClient, record};
 const DELETE_ATTEMPTS: usize = 30;
 
 impl WitnessClient {
-    /// Deletes a record, or replaces it by a tombstone, in the background.
-    pub(crate) fn retire(&self, retired: RetiredRecord) {
-        let Witness { url, record: Some(name) } = retired.witness else { return };
-        let name = self.record_name(name);
-        let dialer = self.dialer.clone();
+    /// Deletes a record in the background, or notes it for [`Self::fence`]. A forced change is
+    /// applied at startup, and a later start may not apply it again.
+    pub(crate) fn retire(&self, retired: RetiredRecord, fs: &dyn FileSystem, dir: &DataDir) {
         if retired.is_forced {
-            self.runtime.spawn(fence(url, name, dialer));
-        } else {
-            self.runtime.spawn(delete(url, name, dialer));
+            let json = serde_json::to_string(&retired.witness).expect("a witness serializes");
+            Marker::Tombstone.write(fs, dir, &(json + "\n")).unwrap_or_else(log_marker_error);
+            self.observations().forced = Some(retired.witness);
+        } else if let Witness { url, record: Some(name) } = retired.witness {
+            self.runtime.spawn(delete(url, self.record_name(name), self.dialer.clone()));
         }
     }
+
+    /// Writes the pending tombstone, if any. Retries for as long as the cluster has that witness.
+    pub async fn fence(self: Arc<Self>, fs: Arc<dyn FileSystem>, dir: DataDir) {
+        let stored = || read_pending(fs.as_ref(), &dir).map_err(log_marker_error).ok()?;
+        let pending = self.observations().forced.take().or_else(stored);
+        let Some(Witness { url, record: Some(name) }) = pending else { return };
+        let name = self.record_name(name);
+
+        while self.member.view().membership().witness().is_some_and(|it| it.url == url) {
+            match write_tombstone(&url, &name, self.dialer.clone()).await {
+                Ok(true) => {
+                    log::info!("retired the witness record of the former members",
+                        "url" => url, "record" => name);
+                    break;
+                }
+                Ok(false) => {}
+                Err(error) => {
+                    let text = format!("the former members may accept writes: {error}");
+                    if self.observations().fence_error.replace(text).is_none() {
+                        log::warn!("failed to retire the witness record; the former members may \
+                            accept writes", "url" => &url, "error" => error.to_string());
+                    }
+                }
+            }
+            sleep(RETRY_DELAY).await;
+        }
+
+        self.observations().fence_error = None;
+        Marker::Tombstone.clear(fs.as_ref(), &dir).unwrap_or_else(log_marker_error);
+    }
+}
+
+fn read_pending(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<Option<Witness>> {
+    let Some(json) = Marker::Tombstone.read(fs, dir)? else { return Ok(None) };
+    Ok(serde_json::from_str(&json)?)
+}
+
+fn log_marker_error(error: impl ToString) {
+    log::error!("failed to access the pending tombstone", "error" => error.to_string());
 }
 
 async fn delete(url: String, name: String, dialer: Dialer) {
@@ -35,24 +79,6 @@ async fn delete(url: String, name: String, dialer: Dialer) {
         }
         sleep(RETRY_DELAY).await;
     }
-}
-
-/// Writes the tombstone, and retries for as long as this member runs.
-async fn fence(url: String, name: String, dialer: Dialer) {
-    let mut has_warned = false;
-    loop {
-        match write_tombstone(&url, &name, dialer.clone()).await {
-            Ok(true) => break,
-            Err(error) if !has_warned => {
-                has_warned = true;
-                log::warn!("failed to retire the witness record; the former members may accept \
-                    writes", "url" => &url, "error" => error.to_string());
-            }
-            Ok(false) | Err(_) => {}
-        }
-        sleep(RETRY_DELAY).await;
-    }
-    log::info!("retired the witness record of the former members", "url" => url, "record" => name);
 }
 
 /// Returns false if the record has changed meanwhile.

@@ -2,7 +2,7 @@
 
 use quoin_log as log;
 use quoin_node::raft::{WitnessCall, WitnessRecord, WitnessRequest, WitnessResponse};
-use quoin_store::Membership;
+use quoin_store::{Membership, Witness};
 
 /// Prefix of an error that the store caused.
 pub(super) const UNUSABLE: &str = "unusable witness";
@@ -53,6 +53,10 @@ pub(super) struct Observations {
     has_logged_refusal: bool,
     /// Why the last attempt to create a record failed.
     pub(super) setup_error: Option<String>,
+    /// The record that this start must retire, even if the disk is too full for its marker.
+    pub(super) forced: Option<Witness>,
+    /// Why that has not succeeded.
+    pub(super) fence_error: Option<String>,
 }
 
 impl Observations {
@@ -165,7 +169,10 @@ impl Observations {
         let loss = self.loss.filter(|_| is_current);
         let has_written = is_current && self.last_write.is_some();
         let (state, error) = match (self.error(), &self.setup_error) {
-            _ if !membership.can_tie() => (WitnessState::Unused, "the number of voters is odd"),
+            _ if !membership.can_tie() => match &self.fence_error {
+                Some(error) => (WitnessState::Unreachable, error.as_str()),
+                None => (WitnessState::Unused, "the number of voters is odd"),
+            },
             (Some(error), _) if is_current => (WitnessState::Unreachable, error.as_str()),
             _ if has_written && loss.is_none() => (WitnessState::Ready, ""),
             (_, Some(it)) if it.starts_with(UNUSABLE) => (WitnessState::Unreachable, it.as_str()),

@@ -66,6 +66,9 @@ impl RunningMember {
             ),
             quoin_critical_task::spawn(Arc::clone(self.changes.witness()).check_writes()),
             quoin_critical_task::spawn(Arc::clone(self.changes.health()).run()),
+            quoin_critical_task::spawn(
+                Arc::clone(self.changes.witness()).fence(Arc::clone(&self.fs), self.dir.clone()),
+            ),
             quoin_critical_task::spawn(Arc::clone(&self.peers.monitor).run()),
             quoin_critical_task::spawn(downgrade::monitor(Arc::clone(peer_versions), period)),
             quoin_critical_task::spawn(rebuilding::monitor(
