@@ -116,6 +116,13 @@ impl ResponseWriter {
         }
         level.left = left;
         let value = self.input.split_to(bytes).freeze().slice(key.bytes..);
+        if let Some(field) = &field
+            && field.is_packed()
+            && key.has_length
+        {
+            level.write_packed(field, &value, out)?;
+            return Ok(true);
+        }
         let value = if key.has_length {
             ResponseScalar::Bytes(value)
         } else {
@@ -159,6 +166,22 @@ impl ResponseWriter {
 }
 
 impl OpenMessage {
+    /// Writes the numbers of a packed repeated field.
+    fn write_packed(
+        &mut self,
+        field: &FieldDescriptor,
+        mut packed: &[u8],
+        out: &mut Vec<u8>,
+    ) -> Result<(), MalformedResponse> {
+        while !packed.is_empty() {
+            let (number, length) = read_varint(packed)?.ok_or(MalformedResponse)?;
+            packed = &packed[length..];
+            self.begin_value(field, out);
+            ResponseScalar::Number(number).write(&field.kind(), out)?;
+        }
+        Ok(())
+    }
+
     /// Writes the punctuation and field name before a value. Omits the name if the field's array is
     /// already open.
     fn begin_value(&mut self, field: &FieldDescriptor, out: &mut Vec<u8>) {

@@ -15,6 +15,7 @@ use quoin_api::etcdserverpb::{
     WatchRequest, WatchResponse,
 };
 use quoin_api::mvccpb::{Event, KeyValue};
+use quoin_api::quoinpb::{AssessResponse, MemberHealth};
 
 use super::*;
 
@@ -55,24 +56,24 @@ fn one<T: prost::Message + Default>(path: &str, text: &str) -> T {
 /// Every method uses only field types that the converters support.
 #[test]
 fn every_method_uses_only_supported_field_types() {
-    fn check(message: &MessageDescriptor, is_response: bool, seen: &mut BTreeSet<String>) {
+    fn check(message: &MessageDescriptor, seen: &mut BTreeSet<String>) {
         if !seen.insert(message.full_name().to_owned()) {
             return;
         }
         for field in message.fields() {
             let is_known = match field.kind() {
                 Kind::Message(inner) => {
-                    check(&inner, is_response, seen);
+                    check(&inner, seen);
                     !field.is_map()
                 }
-                // Repeated numbers are packed, which the response writer does not support.
                 Kind::Bool
                 | Kind::Int32
                 | Kind::Int64
                 | Kind::Uint32
                 | Kind::Uint64
-                | Kind::Enum(_) => !(is_response && field.is_list()),
-                Kind::String | Kind::Bytes => true,
+                | Kind::Enum(_)
+                | Kind::String
+                | Kind::Bytes => true,
                 _ => false,
             };
             assert!(is_known, "{} has an unsupported type", field.full_name());
@@ -80,8 +81,8 @@ fn every_method_uses_only_supported_field_types() {
     }
     assert_eq!(GatewayMethod::all().count(), 58);
     for (_, method) in GatewayMethod::all() {
-        check(&method.request, false, &mut BTreeSet::new());
-        check(&method.response, true, &mut BTreeSet::new());
+        check(&method.request, &mut BTreeSet::new());
+        check(&method.response, &mut BTreeSet::new());
     }
     assert_eq!(method("kv/lease/revoke").grpc_path(), "/etcdserverpb.Lease/LeaseRevoke");
     let flows = ["kv/put", "election/observe", "watch"].map(|path| method(path).streaming());
@@ -348,4 +349,20 @@ fn errors_match_etcd_format() {
     assert_eq!(status_json(2, ""), r#"{"code":2}"#);
     assert_eq!(stream_error_json(4, "x"), "{\"error\":{\"code\":4,\"message\":\"x\"}}\n");
     assert_eq!([0, 3, 5, 8, 14, 77].map(http_status), [200, 400, 404, 429, 503, 500]);
+}
+
+#[test]
+fn repeated_numbers_are_written_as_arrays() {
+    let member =
+        MemberHealth { unreachable: vec![0, 300], lagging: vec![7], ..MemberHealth::default() };
+    let response = AssessResponse {
+        evidence: vec![member],
+        impaired: vec![u64::MAX],
+        ..AssessResponse::default()
+    };
+    let expected = concat!(
+        r#"{"evidence":[{"unreachable":["0","300"],"lagging":["7"]}],"#,
+        r#""impaired":["18446744073709551615"]}"#
+    );
+    check("quoin/assess", &[response], expected);
 }
