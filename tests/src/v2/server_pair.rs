@@ -249,10 +249,14 @@ fn counts(text: &str) -> Vec<(String, u64)> {
 }
 
 /// Formats the counters relative to the baseline `before`.
+///
+/// `watchers` is a gauge and has no baseline, which could include watchers whose disconnection only
+/// one server had noticed.
 fn show_counts(text: &str, before: &[(String, u64)]) -> String {
     let counts = counts(text).into_iter().zip(before).map(|((name, count), (before, base))| {
         assert_eq!(name, *before, "{text}");
-        format!("{name}: {}", count.wrapping_sub(*base))
+        let base = if name == "watchers" { 0 } else { *base };
+        format!("{name}: {}", count.wrapping_sub(base))
     });
     counts.collect::<Vec<String>>().join(", ")
 }
