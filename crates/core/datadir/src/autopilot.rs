@@ -16,7 +16,7 @@ use std::io;
 use quoin_vfs::FileSystem;
 
 use crate::error::{RecoverError, io_error};
-use crate::files::{checked, create_durably, keep, read_text, with_checksum, write_text};
+use crate::files::{checked, create_durably, keep, read_text};
 use crate::rebuild;
 use crate::{DataDir, Marker};
 
@@ -38,7 +38,7 @@ pub fn load_newcomer(fs: &dyn FileSystem, dir: &DataDir) -> Result<Option<String
 pub fn save_newcomer(fs: &dyn FileSystem, dir: &DataDir, text: &str) -> Result<(), RecoverError> {
     let path = Marker::Newcomer.path(dir);
     path.parent().map_or(Ok(()), |parent| create_durably(fs, parent)).map_err(io_error(&path))?;
-    write_text(fs, &path, &with_checksum(text)).map_err(io_error(&path))
+    Marker::Newcomer.write(fs, dir, text).map_err(io_error(&path))
 }
 
 /// Renames the directories of a removed member to `*.kept-<n>`, which leaves a blank node. Resumes

@@ -3,7 +3,7 @@
 use quoin_api::quoinpb::NodeHistory;
 use quoin_api::quoinpb::witness_status_response::State;
 use quoin_gocompat::{json_string, one_line, size};
-use quoin_health::Impairment;
+use quoin_health::{Assessment, Impairment};
 
 use super::health::QuorumState;
 use super::survey::{Survey, SurveyedMember};
@@ -202,7 +202,9 @@ pub(super) fn json(survey: &Survey, now_ms: u64) -> String {
         QuorumState::Unconfirmed => ("unconfirmed", 0),
         QuorumState::Lost => ("lost", 0),
     };
-    let members = survey.members.iter().map(|member| member_json(survey, member, now_ms));
+    let assessment = survey.assessment();
+    let members =
+        survey.members.iter().map(|member| member_json(survey, &assessment, member, now_ms));
     let alarms = survey.alarms.iter().map(|(id, alarm)| {
         JsonObjectBuilder::new().text("alarm", alarm).text("member_id", &format!("{id:x}")).end()
     });
@@ -240,7 +242,12 @@ fn conflict_json(node: &NodeHistory) -> String {
         .end()
 }
 
-fn member_json(survey: &Survey, member: &SurveyedMember, now_ms: u64) -> String {
+fn member_json(
+    survey: &Survey,
+    assessment: &Assessment,
+    member: &SurveyedMember,
+    now_ms: u64,
+) -> String {
     let SurveyedMember { listed, state, .. } = member;
     let backup_age_s =
         (state.backup_unix_ms > 0).then(|| now_ms.saturating_sub(state.backup_unix_ms) / 1000);
@@ -250,7 +257,7 @@ fn member_json(survey: &Survey, member: &SurveyedMember, now_ms: u64) -> String 
         .text("role", survey.role(member))
         .with("reachable", &member.responds().to_string())
         .text("error", &state.error)
-        .text("impairment", survey.assessment().impairment(listed.id).map_or("", Impairment::name))
+        .text("impairment", assessment.impairment(listed.id).map_or("", Impairment::name))
         .with_some("lag", survey.lag(member).map(|lag| lag.to_string()))
         .number("db_size", state.db_size)
         .number("db_size_quota", state.db_size_quota)
