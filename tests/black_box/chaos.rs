@@ -9,6 +9,7 @@
 
 mod combinations;
 mod procedures;
+mod rewrites;
 mod round;
 
 use std::collections::BTreeMap;

@@ -100,8 +100,7 @@ impl Deployment {
     fn configure(&mut self, at: usize) {
         let ClusterLayout { voters, .. } = self.layout;
         let urls: Vec<String> = (0..voters).map(|it| self.peer_url(it)).collect();
-        let named: Vec<String> = (0..voters).map(|it| format!("m{it}={}", urls[it])).collect();
-        self.members[at].initial_cluster = named.join(",");
+        self.members[at].initial_cluster = self.initial_cluster(0..voters);
         self.members[at].advertised_peer_url = self.peer_url(at);
         self.members[at].peer_url = self.listen_url(at);
         if let (0, Some(disk)) = (at, &self.small_disk) {
@@ -238,6 +237,13 @@ impl Deployment {
     pub fn peer_url(&self, at: usize) -> String {
         let scheme = if self.layout.has_tls { "https" } else { "http" };
         format!("{scheme}://{}:2380", address(at))
+    }
+
+    /// Returns the value of `--initial-cluster` that lists `machines`.
+    pub fn initial_cluster(&self, machines: impl Iterator<Item = usize>) -> String {
+        let named: Vec<String> =
+            machines.map(|at| format!("m{at}={}", self.peer_url(at))).collect();
+        named.join(",")
     }
 
     /// Returns the plaintext URL of a machine's metrics and probes.

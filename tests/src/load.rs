@@ -62,6 +62,15 @@ pub async fn read_everywhere(endpoints: &[String]) -> Result<History, String> {
     Ok(history)
 }
 
+/// Returns whether the member at `url` commits an entry within `timeout`. The entry changes no key.
+pub fn accepts_write(url: &str, timeout: Duration) -> bool {
+    runtime().block_on(async {
+        let mut kv = rpc::kv(rpc::channel(url, timeout));
+        let request = DeleteRangeRequest { key: "absent".into(), ..Default::default() };
+        matches!(tokio::time::timeout(timeout, kv.delete_range(request)).await, Ok(Ok(_)))
+    })
+}
+
 /// Handle to the workload, which runs on its own thread.
 #[derive(Debug)]
 pub struct Load {

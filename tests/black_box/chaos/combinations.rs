@@ -15,7 +15,7 @@ use quoin_tests::tenants::Tenants;
 use quoin_tests::witness::Witnesses;
 use quoin_tests::{links, wait};
 
-use super::{procedures, round};
+use super::{procedures, rewrites, round};
 
 const SEEDS: &str = "CHAOS_SEEDS";
 const ROUNDS: usize = 2;
@@ -77,9 +77,7 @@ fn run(seed: u64) {
     for at in serving.into_iter().filter(|_| has_v2) {
         assert_eq!(site.ctl([at]).env("ETCDCTL_API", "2").ok(&["get", "/old"]), "v2\n");
     }
-    if rng.chance(30) {
-        procedures::recover(&mut site, &mut rng);
-    }
+    rewrites::run(&mut site, &mut rng);
     (0..=site.witness()).for_each(|at| site.kill(at));
 }
 

@@ -1,9 +1,7 @@
-//! The documented procedures, on a healthy cluster of any layout. `operator_fuzzer` has those that
-//! rewrite the history of the keys.
+//! The documented procedures, on a healthy cluster of any layout. `rewrites` has those that discard
+//! a part of the history.
 
-use quoin_tests::ctl::Etcdctl;
-use quoin_tests::deployment::{Deployment, DeploymentFault, StatusReport};
-use quoin_tests::programs::subject_etcdutl;
+use quoin_tests::deployment::{Deployment, StatusReport};
 use quoin_tests::rng::Rng;
 use quoin_tests::wait;
 
@@ -16,6 +14,11 @@ pub(super) fn run(site: &mut Deployment, rng: &mut Rng) {
 
     match name {
         "move-leader" => drop(site.until_ok(&["move-leader", status.id(voter)])),
+        "replace"
+            if site.layout.has_autopilot && site.layout.foreign.is_none() && rng.chance(50) =>
+        {
+            retire(site, voter);
+        }
         "replace" if site.layout.tolerance() > 0 => replace(site, &status, voter),
         "backup" => {
             site.until_ok(&["snapshot", "save", &site.dir().join("saved").display().to_string()]);
@@ -53,6 +56,19 @@ fn restart_all(site: &mut Deployment) {
     }
 }
 
+/// Retires a voter. The next repair starts its machine as a blank node.
+fn retire(site: &mut Deployment, voter: usize) {
+    site.server(voter).terminate(wait::DEADLINE).unwrap();
+    site.set(voter, "autopilot-retire", "true");
+    site.spawn(voter);
+    let exit = site.server(voter).wait_exit(wait::DEADLINE);
+    assert!(exit.is_some_and(|exit| exit.success()), "the retired member's exit: {exit:?}");
+
+    site.wait_for_writes("after a retirement");
+    site.wipe(voter);
+    site.set(voter, "autopilot-retire", "false");
+}
+
 /// Loses the disk of a voter. The next repair adds the machine again.
 fn replace(site: &mut Deployment, status: &StatusReport, voter: usize) {
     site.wipe(voter);
@@ -62,31 +78,5 @@ fn replace(site: &mut Deployment, status: &StatusReport, voter: usize) {
             let outcome = site.ctl([writer]).run(&["member", "remove", status.id(voter)]);
             outcome.code == 0 || outcome.stderr.contains("not found")
         });
-    }
-}
-
-/// Recovers a voter that is cut off. The others may continue only as a majority.
-pub(super) fn recover(site: &mut Deployment, rng: &mut Rng) {
-    let voters = site.repair().voters();
-    let survivor = *rng.pick(&voters);
-    eprintln!("recover at {survivor} of {voters:?}");
-    site.kill(survivor);
-    site.inject(DeploymentFault::Split, survivor);
-    if site.layout.tolerance() > 0 {
-        site.wait_for_writes("before the recovery");
-    }
-
-    let dir = site.members[survivor].data_dir.display().to_string();
-    if site.layout.foreign.take().is_some() {
-        site.set(survivor, "force-new-cluster", "true");
-    } else {
-        Etcdctl::bare(&subject_etcdutl()).ok(&["recover", "--yes", "--data-dir", &dir]);
-    }
-    site.spawn(survivor);
-    wait::until("the recovered member writes", || site.accepts_write(survivor));
-
-    if let [one, two] = voters[..] {
-        let other = one + two - survivor;
-        wait::until("the other half stops", || (0..3).all(|_| !site.accepts_write(other)));
     }
 }

@@ -77,7 +77,7 @@ fn aggravate(site: &mut Deployment, active: ActiveFault, rng: &mut Rng) {
 }
 
 /// Kills as many voters other than `spared` as `status` allows, usually the leader first.
-fn check_tolerance(site: &mut Deployment, spared: Option<usize>, rng: &mut Rng) {
+pub(super) fn check_tolerance(site: &mut Deployment, spared: Option<usize>, rng: &mut Rng) {
     let status = site.status();
     let mut voters = status.voters();
     voters.retain(|at| Some(*at) != spared);

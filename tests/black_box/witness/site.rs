@@ -4,13 +4,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use quoin_api::etcdserverpb::DeleteRangeRequest;
 use quoin_tests::cluster::Cluster;
 use quoin_tests::ctl::Etcdctl;
-use quoin_tests::load::runtime;
 use quoin_tests::programs::{subject_etcd, subject_etcdctl};
 use quoin_tests::server::{Launch, Server};
-use quoin_tests::{links, metrics, rpc, wait};
+use quoin_tests::{links, load, metrics, wait};
 
 /// The witness's position among the parties of the network.
 pub(crate) const WITNESS: usize = 2;
@@ -130,11 +128,7 @@ impl Site {
     /// Returns whether the member acknowledges a write in time. The write is a deletion of a key
     /// that does not exist, so it commits an entry and leaves the history alone.
     pub(crate) fn accepts_write(&self, member: usize, within: Duration) -> bool {
-        runtime().block_on(async {
-            let mut kv = rpc::kv(rpc::channel(&self.cluster.members[member].client_url, within));
-            let request = DeleteRangeRequest { key: "absent".into(), ..Default::default() };
-            kv.delete_range(request).await.is_ok()
-        })
+        load::accepts_write(&self.cluster.members[member].client_url, within)
     }
 }
 

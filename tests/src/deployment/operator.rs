@@ -2,15 +2,13 @@
 
 use std::time::Duration;
 
-use quoin_api::etcdserverpb::DeleteRangeRequest;
 use serde_json::Value;
 
 use super::Deployment;
 use crate::ctl::Etcdctl;
 use crate::http::{Connection, Request};
-use crate::load::runtime;
 use crate::programs::subject_etcdctl;
-use crate::{rpc, wait};
+use crate::{load, wait};
 
 /// The timeout of one attempt to write.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -86,13 +84,9 @@ impl Deployment {
         StatusReport { json, members }
     }
 
-    /// Returns whether a machine commits an entry in time. The entry changes no key.
+    /// Returns whether a machine commits an entry in time.
     pub fn accepts_write(&self, at: usize) -> bool {
-        runtime().block_on(async {
-            let mut kv = rpc::kv(rpc::channel(&self.endpoints[at], WRITE_TIMEOUT));
-            let request = DeleteRangeRequest { key: "absent".into(), ..Default::default() };
-            matches!(tokio::time::timeout(WRITE_TIMEOUT, kv.delete_range(request)).await, Ok(Ok(_)))
-        })
+        load::accepts_write(&self.endpoints[at], WRITE_TIMEOUT)
     }
 
     /// Returns a machine that accepts a write.
@@ -154,9 +148,7 @@ impl Deployment {
         }
         if is_new {
             let listed = (0..self.members.len()).filter(|it| !status.members[*it].is_null());
-            let named: Vec<String> =
-                listed.map(|it| format!("m{it}={}", self.peer_url(it))).collect();
-            self.members[at].initial_cluster = named.join(",");
+            self.members[at].initial_cluster = self.initial_cluster(listed);
         }
         self.spawn(at);
     }
