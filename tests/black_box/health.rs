@@ -65,7 +65,7 @@ fn idle_follower_with_a_hung_disk_does_not_count() {
 #[test]
 fn slow_disk_stays_reported_between_its_syncs() {
     with_cluster(ClusterLayout::plain(3), |site, voters| {
-        let _slow = HungDisk::under(site.server(voters[1]).pid(), Duration::from_millis(2500));
+        let _slow = HungDisk::under(site.server(voters[1]).pid(), Duration::from_millis(1800));
         wait::until("the member knows", || metric(voters[1], "quoin_disk_stalled") == 1.0);
         for _ in 0..8 {
             std::thread::sleep(Duration::from_millis(500));
@@ -82,6 +82,21 @@ fn followers_that_cannot_reach_each_other_tolerate_no_failure() {
             let status = site.status();
             status.members[voters[1]]["impairment"] == "partitioned" && status.tolerance() == 0
         });
+    });
+}
+
+/// The leader sees no lag, because the cluster is idle.
+#[test]
+fn follower_that_is_too_far_for_an_election_tolerates_no_failure() {
+    with_cluster(ClusterLayout { has_relays: true, ..ClusterLayout::plain(3) }, |site, voters| {
+        let delayed = site.inject(Fault::Delayed(Duration::from_millis(1200)), voters[1]);
+        wait::until("status shows it", || {
+            let status = site.status();
+            status.members[voters[2]]["impairment"] == "partitioned" && status.tolerance() == 0
+        });
+
+        site.clear(delayed);
+        assert_eq!(site.repair().tolerance(), 1);
     });
 }
 

@@ -200,7 +200,7 @@ impl fmt::Display for Impairment {
             Self::CutOff => "has no leader",
             Self::Lagging => "does not store new entries in time",
             Self::Excluded => "is excluded by the witness",
-            Self::Partitioned => "has no connection to another follower",
+            Self::Partitioned => "has no connection to another follower, or a very slow one",
         })
     }
 }

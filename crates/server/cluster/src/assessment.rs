@@ -114,9 +114,8 @@ impl HealthMonitor {
     /// Returns the reports of the connected voters for which `is_wanted` holds, if they respond.
     async fn ask(&self, is_wanted: impl Fn(u64) -> bool) -> PeerReports {
         let own = &self.sources.member;
-        let unreachable = self.evidence().unreachable;
         let mut voters = self.voters();
-        voters.retain(|it| it.id != own.id && is_wanted(it.id) && !unreachable.contains(&it.id));
+        voters.retain(|it| it.id != own.id && is_wanted(it.id) && self.sources.is_connected(it.id));
 
         let requests = voters.into_iter().map(|voter| async move {
             let report = member_states::fetch(&self.dialer, own.cluster_id, &voter).await.ok()?;
@@ -128,7 +127,6 @@ impl HealthMonitor {
     fn assess_with(&self, mut reports: PeerReports) -> Assessment {
         let own = &self.sources.member;
         let evidence = self.evidence();
-        let unreachable = evidence.unreachable.clone();
         let leader = Some(own.leader());
         reports.insert(
             own.id,
@@ -136,7 +134,7 @@ impl HealthMonitor {
         );
 
         let report = |Member { id, .. }: Member| {
-            let is_up = !unreachable.contains(&id);
+            let is_up = self.sources.is_connected(id);
             VoterReport { id, is_up, ..reports.remove(&id).unwrap_or_default() }
         };
         assess(&self.voters().into_iter().map(report).collect::<Vec<_>>())

@@ -9,8 +9,11 @@ use quoin_runtime::NodeHandle;
 
 use crate::witness::{WitnessClient, WitnessState};
 
-/// A write to the log is overdue after this many election timeouts.
-const STALL_TIMEOUTS: u32 = 2;
+/// A write to the log is overdue after this many election timeouts. A vote needs such a write, and
+/// half of the candidates give up sooner.
+const STALL_TIMEOUTS: f64 = 1.5;
+/// The longest usable round trip, in election timeouts. A new leader's first tick can be short.
+const ROUND_TRIP_TIMEOUTS: f64 = 0.8;
 
 /// The sources of a member's own evidence.
 #[derive(Clone, Debug)]
@@ -28,22 +31,29 @@ impl EvidenceSources {
         let voters = view.membership().members().filter(|it| !it.is_learner).map(|it| it.id);
         let lag = self.member.follower_lag();
         let witness = self.witness.status();
+        let stall_time = self.election_timeout.mul_f64(STALL_TIMEOUTS);
 
         let excluded = match &witness {
             Some(witness) if !self.member.is_leader() => witness.excluded.clone(),
             Some(_) | None => lag.excluded.iter().map(|id| id.0).collect(),
         };
         HealthEvidence {
-            is_disk_stalled: self.member.disk.waited() > STALL_TIMEOUTS * self.election_timeout,
+            is_disk_stalled: self.member.disk.waited() > stall_time,
             is_rebuilding: !self.member.is_intact(),
             writes_witness: witness.is_some_and(|it| it.state == WitnessState::Ready),
-            unreachable: voters.filter(|id| !self.is_connected(*id)).collect(),
+            unreachable: voters.filter(|id| !self.can_elect_with(*id)).collect(),
             lagging: lag.lagging.iter().map(|id| id.0).collect(),
             excluded,
         }
     }
 
-    fn is_connected(&self, id: u64) -> bool {
+    /// A new leader steps down unless a quorum responds within an election timeout.
+    fn can_elect_with(&self, id: u64) -> bool {
+        let round_trip = self.transport.upgrade().map_or(Duration::ZERO, |it| it.round_trip(id));
+        self.is_connected(id) && round_trip < self.election_timeout.mul_f64(ROUND_TRIP_TIMEOUTS)
+    }
+
+    pub(crate) fn is_connected(&self, id: u64) -> bool {
         id == self.member.id
             || self.transport.upgrade().and_then(|it| it.active_since(id)).is_some()
     }

@@ -31,6 +31,8 @@ pub(super) struct PeerLink {
     appends: Mutex<FollowerStats>,
     picker: Mutex<UrlPicker>,
     active_since: Mutex<Option<Instant>>,
+    /// The times of the last two probes since the link became active, or zero.
+    probe_times: Mutex<[Duration; 2]>,
     drops: Mutex<Drops>,
     /// Whether the process that last opened or accepted a stream announced the extensions.
     has_extensions: AtomicBool,
@@ -57,6 +59,7 @@ impl PeerLink {
             appends: Mutex::default(),
             picker: Mutex::new(UrlPicker::new(urls)?),
             active_since: Mutex::new(None),
+            probe_times: Mutex::default(),
             drops: Mutex::default(),
             has_extensions: AtomicBool::new(false),
         })
@@ -104,6 +107,17 @@ impl PeerLink {
         *locked(&self.active_since)
     }
 
+    pub(super) fn record_probe(&self, time: Duration) {
+        let mut times = locked(&self.probe_times);
+        *times = [times[1], time];
+    }
+
+    /// Returns the shorter time of the last two probes, because a pause can prolong one.
+    pub(super) fn round_trip(&self) -> Duration {
+        let [previous, last] = *locked(&self.probe_times);
+        previous.min(last)
+    }
+
     /// Marks the peer as active after a successful operation.
     pub(super) fn activate(&self) {
         let mut since = locked(&self.active_since);
@@ -113,6 +127,7 @@ impl PeerLink {
         // Release the lock before logging: the log may be slow, and other tasks read this state.
         *since = Some(Instant::now());
         drop(since);
+        *locked(&self.probe_times) = Default::default();
         let id = id_text(self.id);
         self.shared.log(&record!(Info, "peer became active", "peer-id" => id));
     }

@@ -1,6 +1,7 @@
 //! Periodically probes a peer for health, round-trip time and clock drift.
 //!
-//! The results feed only log messages and a metric. Reachability is determined by actual traffic.
+//! The results feed log messages, a metric and the evidence of health. Reachability is determined
+//! by actual traffic.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,8 +47,13 @@ pub(super) async fn run(link: Arc<PeerLink>) {
         ticks.tick().await;
         drift_quiet = drift_quiet.saturating_sub(1);
         let url = link.pick();
+        let started_at = Instant::now();
         let probed = timeout(limits::IO_DEADLINE, probe(&link, &url)).await;
-        match probed.unwrap_or_else(|_| Err("i/o timeout".to_owned())) {
+        let probed = probed.unwrap_or_else(|_| Err("i/o timeout".to_owned()));
+        // A link can be so slow that its streams stay open while no new connection succeeds.
+        link.record_probe(probed.as_ref().map_or(started_at.elapsed(), |(time, _)| *time));
+
+        match probed {
             Ok((time, now)) => {
                 // Smooth out single slow responses. A new sample has weight 1/8, as in TCP.
                 let average = smoothed.map_or(time, |past| (past * PAST_EIGHTHS + time) / 8);

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use quoin_api::etcdserverpb::LeaseTimeToLiveResponse;
 use quoin_api::history::HistoryId;
@@ -198,6 +198,11 @@ impl Transport {
     /// Returns when peer `id` became reachable, or `None` if it is unreachable or unknown.
     pub fn active_since(&self, id: u64) -> Option<Instant> {
         self.peer(id)?.link.active_since()
+    }
+
+    /// Returns the lasting round-trip time to peer `id`, which is zero until it is measured.
+    pub fn round_trip(&self, id: u64) -> Duration {
+        self.peer(id).map_or(Duration::ZERO, |routes| routes.link.round_trip())
     }
 
     /// Returns whether messages can currently reach peer `id`.

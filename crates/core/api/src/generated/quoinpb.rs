@@ -413,7 +413,7 @@ pub struct MemberHealth {
     /// Whether the member's last write to the witness succeeded.
     #[prost(bool, tag = "4")]
     pub writes_witness: bool,
-    /// The voters to which the member has no connection.
+    /// The voters to which the member has no connection, or one that is too slow for an election.
     #[prost(uint64, repeated, tag = "5")]
     pub unreachable: ::prost::alloc::vec::Vec<u64>,
     /// If the member leads, the voters that do not durably acknowledge entries in time.

@@ -39,7 +39,9 @@ pub(super) fn impaired(observed: &Observed) -> Vec<Finding> {
             Impairment::DiskStalled => "repair or free its disk, or replace the member",
             Impairment::Rebuilding => "stop no other member until the rebuild completes",
             Impairment::Lagging => "unless it is catching up, check its disk and its network",
-            Impairment::Partitioned => "check that the members can reach each other's peer URLs",
+            Impairment::Partitioned => {
+                "check that the members can reach each other's peer URLs quickly"
+            }
         };
         let what = format!("{} {impairment}", member.title());
         Some(
