@@ -43,7 +43,9 @@ impl Raft {
             self.step_down_if_due(outcome);
             return;
         }
-        self.timer.tick();
+        if !self.is_storing_vote() {
+            self.timer.tick();
+        }
         self.tick_feeds();
         self.tick_failover();
         if !self.timer.is_timed_out() {
@@ -60,6 +62,19 @@ impl Raft {
             self.timer.restart();
             self.campaign();
         }
+    }
+
+    /// Returns true while an election waits for this node's disk. That time does not count toward
+    /// the timeout, because the candidate's sync and the voter's together could always exceed it.
+    fn is_storing_vote(&self) -> bool {
+        let vote = self.ballot.vote();
+        self.leader().is_none() && !vote.is_none() && !self.is_vote_durable(vote)
+    }
+
+    /// Returns true if a vote for `node` in the current term is durable.
+    fn is_vote_durable(&self, node: NodeId) -> bool {
+        let durable = self.writes.durable();
+        durable.term == self.ballot.term() && durable.vote == node
     }
 
     /// Starts an election, or a pre-vote if enabled.
@@ -210,9 +225,8 @@ impl Raft {
 
     /// Counts a candidate's own vote if it has become durable.
     pub(crate) fn count_durable_vote(&mut self) {
-        let (id, durable) = (self.config.id, self.writes.durable());
-        let is_durable = durable.term == self.ballot.term() && durable.vote == id;
-        if self.role() == Role::Candidate && is_durable {
+        let id = self.config.id;
+        if self.role() == Role::Candidate && self.is_vote_durable(id) {
             self.count_vote(id, true);
         }
     }

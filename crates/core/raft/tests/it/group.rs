@@ -1,6 +1,6 @@
-//! A group whose messages and writes take no time, and whose witness takes a fixed time.
+//! A group whose messages take no time, and whose syncs and witness take a fixed time.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quoin_raft::{ConfState, Role, Term, WitnessRecord, WitnessRequest};
@@ -15,6 +15,10 @@ pub(crate) struct Group {
     pub(crate) record: WitnessRecord,
     /// The ticks that one read or write of the record takes.
     pub(crate) latency: u64,
+    /// The ticks that one sync takes.
+    pub(crate) sync_ticks: u64,
+    /// When each member's running sync completes, and the number of the last write that it covers.
+    syncs: BTreeMap<usize, (u64, u64)>,
     requests: Vec<(u64, WitnessRequest)>,
     now: u64,
 }
@@ -33,6 +37,8 @@ impl Group {
             down: BTreeSet::new(),
             record: WitnessRecord::default(),
             latency,
+            sync_ticks: 0,
+            syncs: BTreeMap::new(),
             requests: Vec::new(),
             now: 0,
         };
@@ -62,7 +68,7 @@ impl Group {
         let Some(at) = self.leader() else { return false };
         self.members[at].raft.propose(vec![Bytes::from("x")]).unwrap();
         let index = self.members[at].raft.last_entry().index;
-        self.run(10 + 3 * self.latency);
+        self.run(10 + 3 * (self.latency + self.sync_ticks));
         self.members[at].raft.commit() >= index
     }
 
@@ -80,14 +86,32 @@ impl Group {
         (0..self.members.len()).filter(|at| !self.down.contains(at)).collect()
     }
 
+    /// Returns true if a sync has completed.
+    fn sync(&mut self, at: usize) -> bool {
+        let member = &mut self.members[at];
+        let Some(last) = member.writes.back() else { return false };
+        let started = (self.now + self.sync_ticks, last.number);
+        let (due, covered) = *self.syncs.entry(at).or_insert(started);
+        if self.now < due {
+            return false;
+        }
+
+        self.syncs.remove(&at);
+        while member.writes.front().is_some_and(|it| it.number <= covered || !it.must_sync) {
+            member.persist();
+        }
+        true
+    }
+
     /// Returns false if nothing was left to do.
     fn deliver(&mut self) -> bool {
         let mut is_busy = false;
         let mut messages = Vec::new();
         for at in self.running() {
+            self.members[at].drive();
+            is_busy |= self.sync(at);
             let member = &mut self.members[at];
-            member.drive();
-            while member.persist() || member.apply().is_some() {
+            while member.apply().is_some() {
                 is_busy = true;
             }
             messages.append(&mut member.outbox);

@@ -15,4 +15,6 @@ mod replicas;
 #[cfg(test)]
 mod scripts;
 #[cfg(test)]
+mod slow_disks;
+#[cfg(test)]
 mod witness;
