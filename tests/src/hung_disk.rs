@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Pid;
 
 use crate::wait;
 
@@ -58,11 +58,8 @@ impl HungDisk {
 /// Detaches strace, which lets the blocked system calls complete.
 impl Drop for HungDisk {
     fn drop(&mut self) {
-        let id = i32::try_from(self.strace.id()).ok().and_then(Pid::from_raw);
-        // On SIGTERM, strace detaches from the process before it exits.
-        if let Some(id) = id {
-            kill_process(id, Signal::TERM).ok();
-        }
+        // The kernel detaches a dead tracer. On SIGTERM, strace can hang if the process was killed.
+        self.strace.kill().ok();
         self.strace.wait().ok();
     }
 }
