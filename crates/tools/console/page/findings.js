@@ -38,7 +38,9 @@ export async function readFindings({ members, alarms }) {
     alarms,
     evidence: state.assessment?.evidence,
   };
-  return api.diagnose(observation).catch(() => undefined);
+  const findings = await api.diagnose(observation).catch(() => undefined);
+  // Without the evidence, the absence of findings proves nothing.
+  return state.assessment === null && !findings?.length ? undefined : findings;
 }
 
 /**

@@ -51,7 +51,7 @@ export const SERIES = {
  * The latest poll. What failed is undefined or empty, never stale; `error` says why.
  * `earlierMetrics` is from the poll before.
  * @type {{ status?: any, members: any[], metrics?: Metrics, earlierMetrics?: Metrics,
- *   assessment?: { evidence?: object[], impaired?: string[] }, error?: any }}
+ *   assessment?: { evidence?: any[], impaired?: string[] } | null, error?: any }}
  */
 export const state = { members: [] };
 
@@ -94,12 +94,21 @@ export async function poll() {
   void assess();
 }
 
-/** Reads the verdict of the health model. etcd and older releases have none. */
+/** Reads the verdict of the health model, or null if that fails. etcd has none. */
 async function assess() {
-  const isSupported = Number.isFinite(state.metrics?.value("quoin_disk_stalled"));
   const options = { timeoutMs: api.SHORT_TIMEOUT_MS };
-  const read = () => api.call("quoin/assess", {}, options).catch(() => undefined);
+  const read = () => api.call("quoin/assess", {}, options).catch(() => null);
+  const isSupported = Number.isFinite(state.metrics?.value("quoin_disk_stalled"));
   state.assessment = isSupported && state.members.length > 1 ? await read() : undefined;
+}
+
+/** @returns {boolean} Whether a voter needs the witness and cannot write it. */
+export function isWitnessUnusable() {
+  const { members, metrics, assessment } = state;
+  if (!metrics?.value("quoin_witness_needed")) return false;
+  const voters = members.filter((member) => !member.isLearner).map((member) => member.ID);
+  const evidence = assessment?.evidence?.filter((each) => voters.includes(each.member_id)) ?? [];
+  return !metrics.value("quoin_witness_ready") || evidence.some((each) => !each.writes_witness);
 }
 
 const readMetrics = async () => new Metrics(await api.metrics());
@@ -149,11 +158,9 @@ export function health() {
   if (metrics?.value("quoin_witness_excluded_voters")) return ["Reduced redundancy", "warn"];
   const missing = members.filter((member) => isConnected(member) === false).length;
   if (missing) return [`${format.plural(missing, "member")} unreachable`, "warn"];
-  if (metrics?.value("quoin_witness_needed") && !metrics.value("quoin_witness_ready")) {
-    return ["Witness unusable", "warn"];
-  }
+  if (isWitnessUnusable()) return ["Witness unusable", "warn"];
   const impaired = state.assessment?.impaired?.length;
   if (impaired) return [`${format.plural(impaired, "voter")} impaired`, "warn"];
-  const isKnown = members.length && members.every(isConnected);
+  const isKnown = members.length && members.every(isConnected) && state.assessment !== null;
   return isKnown ? ["Healthy", "good"] : ["Has a leader", "plain"];
 }

@@ -6,7 +6,7 @@ import { badge, card, empty, facts, h, patch } from "../dom.js";
 import { findingsCard, readFindings } from "../findings.js";
 import * as format from "../format.js";
 import { fromStatuses, membersCard, readStates } from "../members.js";
-import { health, isDown, state, subscribe } from "../monitor.js";
+import { health, isDown, isWitnessUnusable, state, subscribe } from "../monitor.js";
 
 /** Ages beyond which a backup is marked, as `etcdctl diagnose` has them. */
 const BACKUP_AGES_MAX_S = { shipped: 15 * 60, snapshot: 48 * 3600, verified: 48 * 3600 };
@@ -92,10 +92,10 @@ function witness() {
   return card("Witness", facts({ State: witnessState(), "New writes": writes, Details: details }));
 }
 
-/** @returns {Element} A badge that shows whether the polled member can use the witness. */
+/** @returns {Element} A badge that shows whether the voters can use the witness. */
 function witnessState() {
-  if (metric("quoin_witness_ready")) return badge("Ready", "good");
-  return metric("quoin_witness_needed") ? badge("Unusable", "bad") : badge("Not used");
+  if (isWitnessUnusable()) return badge("Unusable", "bad");
+  return metric("quoin_witness_ready") ? badge("Ready", "good") : badge("Not used");
 }
 
 function hasBackups({ members }) {
