@@ -303,6 +303,21 @@ fn proxies_with_the_same_prefix_are_listed_as_members() {
 }
 
 #[test]
+fn status_and_diagnose_do_not_take_the_proxy_for_the_cluster() {
+    let dir = TempDir::new("grpc-proxy-status");
+    let cluster = Cluster::start(&programs::subject_etcd(), 1, "grpc-proxy-status");
+    let proxy = Proxy::start(&programs::subject_etcd(), &dir, &cluster.endpoints(), &[]);
+    let endpoints = [format!("http://{}", proxy.address), cluster.endpoints().remove(0)];
+    let ctl = |endpoints| Etcdctl::new(&programs::subject_etcdctl(), endpoints);
+    for command in ["status", "diagnose"] {
+        let refused = ctl(&endpoints[..1]).run(&[command]);
+        assert!(refused.code == 2 && refused.stderr.contains("a gRPC proxy"), "{refused:?}");
+        let report = ctl(&endpoints).run(&[command]).stdout;
+        assert!(report.contains("1 of 1") && !report.contains(&proxy.address), "{report}");
+    }
+}
+
+#[test]
 fn proxy_serves_clients_over_tls() {
     let dir = TempDir::new("grpc-proxy-tls");
     let authority = CertificateAuthority::new(&dir.join("ca"));

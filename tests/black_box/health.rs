@@ -63,6 +63,42 @@ fn idle_follower_with_a_hung_disk_does_not_count() {
 }
 
 #[test]
+fn password_shows_the_hung_disks_that_prevent_a_login() {
+    with_cluster(ClusterLayout { has_auth: true, ..ClusterLayout::plain(3) }, |site, voters| {
+        let _hung = [1, 2].map(|at| site.inject(Fault::HungDisk, voters[at]));
+        for (command, asked) in [("status", 0), ("status", 1), ("diagnose", 0)] {
+            wait::until_ok("both disks are named", || {
+                let outcome = site.ctl([voters[asked]]).run(&[command]);
+                let named = outcome.stdout.matches("cannot write its log").count();
+                if named == 2 { Ok(()) } else { Err(format!("{outcome:?}")) }
+            });
+        }
+    });
+}
+
+#[test]
+fn learner_with_a_hung_disk_is_not_promoted() {
+    with_cluster(ClusterLayout::plain(2), |site, _| {
+        site.until_ok(&["move-leader", "m0"]);
+        site.until_ok(&["member", "remove", "m1"]);
+        site.wipe(1);
+        site.until_ok(&["member", "add", "m1", "--learner", "--peer-urls", &site.peer_url(1)]);
+        site.set(1, "initial-cluster-state", "existing");
+        site.spawn(1);
+        wait_log(site, 1, "ready to serve client requests");
+
+        let hung = site.inject(Fault::HungDisk, 1);
+        wait::until("the learner knows", || metric(1, "quoin_disk_stalled") == 1.0);
+        assert_ne!(site.ctl([0]).run(&["member", "promote", "m1"]).code, 0);
+        wait_log(site, 0, "cannot promote a learner that would not store entries");
+        assert!(!site.ctl([0]).run(&["diagnose"]).stdout.contains("member promote"));
+
+        site.clear(hung);
+        site.until_ok(&["member", "promote", "m1"]);
+    });
+}
+
+#[test]
 fn slow_disk_stays_reported_between_its_syncs() {
     with_cluster(ClusterLayout::plain(3), |site, voters| {
         let _slow = HungDisk::under(site.server(voters[1]).pid(), Duration::from_millis(1800));

@@ -104,6 +104,17 @@ fn emptied_member_does_not_elect_the_excluded_one() {
 }
 
 #[test]
+fn restore_warns_that_an_old_half_can_continue() {
+    with_cluster(pair(), |site, _| {
+        let [file, dir] = ["saved", "new"].map(|it| site.dir().join(it).display().to_string());
+        site.until_ok(&["snapshot", "save", &file]);
+        let restore = ["snapshot", "restore", &file, "--data-dir", &dir];
+        let outcome = Etcdctl::bare(&quoin_tests::programs::subject_etcdutl()).run(&restore);
+        assert!(outcome.code == 0 && outcome.stderr.contains("has a witness"), "{outcome:?}");
+    });
+}
+
+#[test]
 fn recovery_stops_the_other_half() {
     with_cluster(pair(), |site, voters| {
         exclude(site, voters[1]);
@@ -116,6 +127,10 @@ fn recovery_stops_the_other_half() {
         site.spawn(voters[1]);
         wait_log(site, voters[1], "failed to retire the witness record");
         assert_eq!(site.ctl([voters[1]]).run(&["status"]).code, 1);
+        let report = site.ctl([voters[1]]).run(&["diagnose"]).stdout;
+        assert!(report.contains("before the recovery may still accept writes"), "{report}");
+        let refused = site.ctl([voters[1]]).run(&["witness", "set", "http://127.0.0.1:1"]);
+        assert!(refused.stderr.contains("`etcdctl witness remove` first"), "{refused:?}");
         site.ctl([voters[1]]).ok(&["put", "k", "recovered"]);
         wait_log(site, voters[1], "saved snapshot");
         site.kill(voters[1]);

@@ -3,6 +3,8 @@
 use quoin_api::quoinpb::MemberHealth;
 use serde::{Deserialize, Serialize};
 
+use crate::Impairment;
+
 /// One member's evidence. Members exchange it as JSON, so fields may only be added. The default
 /// is for etcd, which reports none.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +38,18 @@ impl From<MemberHealth> for HealthEvidence {
 }
 
 impl HealthEvidence {
+    /// Returns the impairment that the member knows by itself. It also applies to a learner.
+    #[must_use]
+    pub fn impairment(&self) -> Option<Impairment> {
+        if self.is_disk_stalled {
+            Some(Impairment::DiskStalled)
+        } else if self.is_rebuilding {
+            Some(Impairment::Rebuilding)
+        } else {
+            None
+        }
+    }
+
     /// Converts the evidence of `member_id` for the client API.
     #[must_use]
     pub fn into_proto(self, member_id: u64) -> MemberHealth {

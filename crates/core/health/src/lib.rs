@@ -55,8 +55,10 @@ pub enum Impairment {
 pub struct Assessment {
     voters: BTreeMap<u64, Option<Impairment>>,
     leader: Option<u64>,
-    /// Whether half of the voters are a quorum.
+    /// Whether half of the voters are a quorum under any leader.
     has_witness: bool,
+    /// Whether they are under the current one.
+    leader_has_witness: bool,
 }
 
 /// Assesses a cluster from one report for each of its voters.
@@ -79,7 +81,8 @@ pub fn assess(reports: &[VoterReport]) -> Assessment {
     // Any of the voters may be the one that has to write the witness.
     let mut fit = reports.iter().filter(|it| voters[&it.id].is_none()).peekable();
     let has_witness = fit.peek().is_some() && fit.all(|it| it.evidence.writes_witness);
-    Assessment { voters, leader: leader.map(|it| it.id), has_witness }
+    let leader_has_witness = leader.is_some_and(|it| it.evidence.writes_witness);
+    Assessment { voters, leader: leader.map(|it| it.id), has_witness, leader_has_witness }
 }
 
 fn own_impairment(voter: &VoterReport, leader: Option<&VoterReport>) -> Option<Impairment> {
@@ -89,10 +92,8 @@ fn own_impairment(voter: &VoterReport, leader: Option<&VoterReport>) -> Option<I
 
     if !voter.is_up {
         Some(Impairment::Down)
-    } else if voter.evidence.is_disk_stalled {
-        Some(Impairment::DiskStalled)
-    } else if voter.evidence.is_rebuilding {
-        Some(Impairment::Rebuilding)
+    } else if let Some(impairment) = voter.evidence.impairment() {
+        Some(impairment)
     } else if voter.leader == Some(0) || is_deposed {
         Some(Impairment::CutOff)
     } else if newest.lagging.contains(&voter.id) {
@@ -109,11 +110,11 @@ impl Assessment {
     #[must_use]
     pub fn tolerance(&self) -> Option<usize> {
         let count = self.voters.len();
-        let needed = if self.has_witness { count.div_ceil(2) } else { majority(count) };
-        if self.storing().count() < needed {
+        let needed = |has_witness| if has_witness { count.div_ceil(2) } else { majority(count) };
+        if self.storing().count() < needed(self.has_witness || self.leader_has_witness) {
             return None;
         }
-        Some((count - self.impaired().count()).saturating_sub(needed))
+        Some((count - self.impaired().count()).saturating_sub(needed(self.has_witness)))
     }
 
     /// Returns why the cluster cannot count on the voter `id`, if it cannot.

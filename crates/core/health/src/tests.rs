@@ -30,8 +30,8 @@ fn only_proven_voters_and_witnesses_count() {
     for (tolerance, clusters) in [
         (Some(2), "vvvvv wwww"),
         (Some(1), "vvv ww vvvv wwwv wwwl vvvvd vvvvp vvvsv"),
-        (Some(0), "v vv wv vw wd ws wx vx wwxx wwdd vvd vvs svv vvr vvc vvl vvp vdp"),
-        (None, "s vd vl vsd wddd wvdd ccc"),
+        (Some(0), "v vv wv vw wd ws wx vx wwxx wwdd wvdd vvd vvs svv vvr vvc vvl vvp vdp"),
+        (None, "s vd vl vsd wddd vwdd ccc"),
     ] {
         for letters in clusters.split(' ') {
             assert_eq!(cluster(letters).tolerance(), tolerance, "{letters}");

@@ -24,6 +24,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::assessment::HealthMonitor;
 use crate::evidence::EvidenceSources;
 use crate::member_states;
+use crate::member_states::PromotionObstacle;
 use crate::promotion;
 use crate::quorum::{self, Voter};
 use crate::witness::WitnessClient;
@@ -335,7 +336,7 @@ impl MemberChanges {
                 continue;
             }
             for id in self.connected_learners() {
-                if self.learner_lacks_space(id).await {
+                if self.promotion_obstacle(id).await.is_some() {
                     continue;
                 }
                 // The proposal is rejected while the learner is still behind, which is expected
@@ -383,19 +384,25 @@ impl MemberChanges {
             let learner = self.transport.active_since(id).is_none().then_some(Impairment::Down);
             self.check_health(id, |it| it.survives_addition(learner)).await?;
         }
-        if self.learner_lacks_space(id).await {
-            log::warn!("cannot promote a learner that is short of disk space",
-                "member-id" => format!("{id:x}"));
-            return Err(Error::LearnerNotReady);
+
+        match self.promotion_obstacle(id).await {
+            None => return self.propose(&MemberChange::Promote(id)).await,
+            Some(PromotionObstacle::LacksSpace) => {
+                log::warn!("cannot promote a learner that is short of disk space",
+                    "member-id" => format!("{id:x}"));
+            }
+            Some(PromotionObstacle::Impaired(impairment)) => {
+                log::warn!("cannot promote a learner that would not store entries",
+                    "member-id" => format!("{id:x}"), "impairment" => impairment.name());
+            }
         }
-        self.propose(&MemberChange::Promote(id)).await
+        Err(Error::LearnerNotReady)
     }
 
-    /// Returns whether the learner would stop all writes with NOSPACE once it votes.
-    async fn learner_lacks_space(&self, id: u64) -> bool {
+    async fn promotion_obstacle(&self, id: u64) -> Option<PromotionObstacle> {
         let member = self.member.view().membership().member(id).cloned();
-        let Some(learner) = member.filter(|member| member.is_learner) else { return false };
-        member_states::lacks_space(self.transport.dialer(), &learner).await
+        let learner = member.filter(|member| member.is_learner)?;
+        member_states::promotion_obstacle(self.transport.dialer(), &learner).await
     }
 
     pub(crate) async fn propose(&self, change: &MemberChange) -> Result<Vec<store::Member>, Error> {

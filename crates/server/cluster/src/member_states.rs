@@ -17,7 +17,7 @@ use http::{HeaderValue, Method, Response, StatusCode};
 use quoin_api::quoinpb::MemberState;
 use quoin_config::version;
 use quoin_datadir::budget::Pressure;
-use quoin_health::{HealthEvidence, VoterReport};
+use quoin_health::{HealthEvidence, Impairment, VoterReport};
 use quoin_peer::{CLUSTER_ID, Dialer, QUOIN_VERSION, SERVER_FROM, wrong_method};
 use quoin_runtime::{NodeHandle, store_bytes};
 use quoin_store::Member;
@@ -196,13 +196,29 @@ impl MemberStates {
     }
 }
 
-/// Returns whether `peer` reports that it would raise NOSPACE as a voter, or keep it raised.
-pub(crate) async fn lacks_space(dialer: &Dialer, peer: &Member) -> bool {
-    let asks = peer.peer_urls.iter().map(|url| timeout(PEER_TIMEOUT, get(dialer, url, PATH)));
+/// A reason why a learner that has caught up could stop all writes as a voter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PromotionObstacle {
+    /// It would raise NOSPACE, or keep it raised.
+    LacksSpace,
+    /// It would not acknowledge the next entry.
+    Impaired(Impairment),
+}
+
+/// Returns the obstacle that `learner` reports, if any.
+pub(crate) async fn promotion_obstacle(
+    dialer: &Dialer,
+    learner: &Member,
+) -> Option<PromotionObstacle> {
+    let asks = learner.peer_urls.iter().map(|url| timeout(PEER_TIMEOUT, get(dialer, url, PATH)));
     let mut responses = join_all(asks).await.into_iter().filter_map(|it| it.ok()?.ok()?);
-    responses.any(|response| {
-        response.has_id(&SERVER_FROM, peer.id) && response.headers.contains_key(LACKS_SPACE)
-    })
+    let response = responses.find(|it| it.has_id(&SERVER_FROM, learner.id))?;
+    if response.headers.contains_key(LACKS_SPACE) {
+        return Some(PromotionObstacle::LacksSpace);
+    }
+
+    let report: MemberReport = serde_json::from_slice(&response.body).ok()?;
+    report.evidence?.impairment().map(PromotionObstacle::Impaired)
 }
 
 fn respond(cluster_id: u64, member_id: u64, report: MemberReport) -> Response<String> {

@@ -30,6 +30,8 @@ const TOKEN_POLL: Duration = Duration::from_millis(5);
 const LEADER_LOSS_ELECTIONS: u32 = 3;
 /// How often a login that waits for a read index checks whether the leader is lost.
 const LEADER_POLL: Duration = Duration::from_millis(20);
+/// How long a status request waits for this member to apply all password changes.
+const STATUS_CONFIRM_WAIT: Duration = Duration::from_millis(500);
 
 /// Returns whether an RPC accepts a token that was issued without a quorum. The KV pipeline decides
 /// for its own RPCs.
@@ -58,32 +60,22 @@ impl Services {
         }
     }
 
-    /// Authenticates a status request by the password in its metadata, if there is no leader.
+    /// Authenticates a status request by the password in its metadata, unless it has a token.
     ///
     /// A login is a Raft entry, so no token can be issued without a quorum. The password is checked
     /// against local state only, so it grants access to nothing but the member's status, its member
     /// list, the members' states and the witness's status.
-    ///
-    /// `MemberStates` accepts the password with a leader too, because it must also work on a
-    /// learner and on a member that has not yet noticed the loss of its quorum.
-    pub(super) async fn with_password(
-        &self,
-        rpc: Rpc,
-        caller: Caller,
-        headers: &HeaderMap,
-    ) -> Reply<Caller> {
+    pub(super) async fn with_password(&self, caller: Caller, headers: &HeaderMap) -> Reply<Caller> {
         if !headers.contains_key(STATUS_USER) {
             return Ok(caller);
         }
-        if matches!(rpc, Rpc::MemberStates | Rpc::Assess) {
-            let has_user = caller.token.is_some() && self.require_user(&caller).is_ok();
-            if has_user || !self.member.peek().auth().is_enabled() {
-                return Ok(caller);
-            }
-            self.confirm_passwords().await?;
-        } else if self.member.leader() != 0 {
+        let has_user = caller.token.is_some() && self.require_user(&caller).is_ok();
+        if has_user || !self.member.peek().auth().is_enabled() {
             return Ok(caller);
         }
+
+        // A member with a hung disk has a leader, but cannot catch up with it.
+        tokio::time::timeout(STATUS_CONFIRM_WAIT, self.confirm_passwords()).await.ok();
         let view = self.member.view();
         if !view.auth().is_enabled() {
             return Ok(caller);

@@ -167,7 +167,7 @@ where
     let mut caller = caller.with_token_of(&head.headers);
     caller.is_single_read = access::is_single_read(rpc);
     if rpc.is_served_early() {
-        caller = services.with_password(rpc, caller, &head.headers).await?;
+        caller = services.with_password(caller, &head.headers).await?;
     }
     let terms = StreamTerms { deadline, requires_leader: requires_leader(&head.headers) };
     let handler = Handler::of(rpc);

@@ -46,15 +46,20 @@ impl Client {
         }
     }
 
+    /// Returns whether status requests send the password, because
+    /// [`Self::authenticate_for_status`] got no token.
+    pub fn is_login_deferred(&self) -> bool {
+        self.token.is_deferred.load(Ordering::Relaxed) && self.token.current().is_none()
+    }
+
     /// Attaches the user and password to a request that accepts them, if login was deferred
     /// because the server had no leader.
     ///
     /// `MemberStates` always carries them, because a member that is cut off from the others may not
     /// know the client's token. A member that accepts the token ignores the password.
     pub(crate) fn add_status_password<T>(&self, path: &str, request: &mut Request<T>) {
-        let is_deferred = self.token.is_deferred.load(Ordering::Relaxed)
-            && self.token.current().is_none()
-            && Rpc::from_path(path).is_some_and(Rpc::is_served_early);
+        let is_deferred =
+            self.is_login_deferred() && Rpc::from_path(path).is_some_and(Rpc::is_served_early);
         if (is_deferred || [Rpc::MemberStates.path(), Rpc::Assess.path()].contains(&path))
             && let Some(Credentials::Password { user, password }) = &self.options.credentials
             && !user.is_empty()

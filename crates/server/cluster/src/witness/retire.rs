@@ -38,7 +38,12 @@ impl WitnessClient {
         let Some(Witness { url, record: Some(name) }) = pending else { return };
         let name = self.record_name(name);
 
-        while self.member.view().membership().witness().is_some_and(|it| it.url == url) {
+        loop {
+            if self.member.view().membership().witness().is_none_or(|it| it.url != url) {
+                log::warn!("gave up retiring the witness record; the former members may accept \
+                    writes", "url" => url);
+                break;
+            }
             match write_tombstone(&url, &name, self.dialer.clone()).await {
                 Ok(true) => {
                     log::info!("retired the witness record of the former members",

@@ -23,6 +23,10 @@ impl WitnessClient {
         let mut checked_at = Instant::now();
         loop {
             let has_failed = self.observations().has_failed_write();
+            // In some stores a check changes the version, so it would delay the vote and the grant.
+            if self.member.leader() == 0 && !has_failed {
+                checked_at = Instant::now();
+            }
             let pause = if has_failed { RETRY_DELAY } else { WRITE_PERIOD };
             let witness = self.member.view().membership().witness().cloned();
             if let Some(Witness { url, record: Some(name) }) = witness

@@ -194,7 +194,10 @@ pub(super) fn learners(observed: &Observed) -> Vec<Finding> {
             || member.metrics.value("quoin_is_read_replica") > Some(0.0)
     };
     let learners = lags(observed).filter(|(member, _)| member.is_learner && !stays(member));
-    let ready = learners.filter(|(_, lag)| *lag < LEARNER_LAG_ENTRIES);
+    let ready = learners.filter(|(member, lag)| {
+        *lag < LEARNER_LAG_ENTRIES
+            && member.evidence.as_ref().is_none_or(|it| it.impairment().is_none())
+    });
     let ready = ready.map(|(member, lag)| {
         let why = vec![format!("it is {} behind", count(lag, "entry", "entries"))];
         let what = format!("{} is a learner that has caught up", member.title());

@@ -18,16 +18,32 @@ pub(super) fn unusable(observed: &Observed) -> Vec<Finding> {
     });
     let endpoint = failing.clone().next().map(|member| shell_quote(member.endpoint.as_bytes()));
     let Some(endpoint) = endpoint else { return Vec::new() };
+    let show_error = format!("etcdctl witness status --endpoints={endpoint}");
+    // An odd number of voters needs the witness only to retire the record of the former ones.
+    let voters = observed.members.iter().filter(|member| member.id != 0 && !member.is_learner);
+    if voters.count() % 2 == 1 {
+        return vec![pending_tombstone(show_error)];
+    }
+
     let why = failing
         .map(|member| format!("{} cannot read or write its record", member.title()))
         .collect();
     let what = "the witness is unusable, so it cannot help if a member fails";
     vec![
         Finding::new(FindingKind::WitnessUnusable, what, why)
-            .fix(format!("etcdctl witness status --endpoints={endpoint}"), "shows the error")
+            .fix(show_error, "shows the error")
             .fix("", "start the witness with its data, or fix the access to it")
             .fix("etcdctl witness set URL", "only if it is permanently lost: replaces it"),
     ]
+}
+
+fn pending_tombstone(show_error: String) -> Finding {
+    let what = "the members from before the recovery may still accept writes";
+    let why = "the witness is unusable, so their record has not been retired".to_owned();
+    Finding::new(FindingKind::WitnessUnusable, what, vec![why])
+        .fix("", "stop the former members, and make sure that they never start again")
+        .fix(show_error, "shows the error")
+        .fix("etcdctl witness remove", "only if it is permanently lost: stops trying")
 }
 
 /// Reports that the cluster commits with half of its voters.

@@ -11,6 +11,7 @@ mod member;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use quoin_api::etcdserverpb::MemberListResponse;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
@@ -50,6 +51,9 @@ pub(crate) const COMMAND: CtlCommand = CtlCommand {
     ..CtlCommand::new("diagnose", CtlAction::Diagnose)
 };
 
+pub(super) const IS_PROXY: &str =
+    "it is a gRPC proxy, which hides the members; set --endpoints to a member";
+
 /// The timeout for one RPC.
 const RPC_TIMEOUT: Duration = Duration::from_secs(3);
 /// The timeout for probing one member, or for inspecting the cluster's data.
@@ -63,7 +67,7 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     }
     let globals = Globals::read(invocation).await?;
     let form = Rows::new("findings", globals.printer)?;
-    let diagnosis = Diagnosis::new(cluster::observe(&globals).await);
+    let diagnosis = Diagnosis::new(cluster::observe(&globals).await?);
     match form.is_json {
         true => output::print(&format!("{}\n", diagnosis.json()))?,
         false => output::print(&diagnosis.to_string())?,
@@ -96,6 +100,11 @@ pub(super) fn learner_client(
 ) -> Result<Client, Error> {
     let (endpoints, command_timeout) = (vec![endpoint.to_owned()], Some(limit));
     Client::connect(Options { endpoints, command_timeout, ..globals.options.clone() })
+}
+
+/// Returns whether a gRPC proxy has listed itself in place of the members.
+pub(super) fn is_of_proxy(list: &MemberListResponse) -> bool {
+    list.header.is_none()
 }
 
 /// Describes an RPC failure, without gRPC's wrapper text.

@@ -167,6 +167,11 @@ impl Restore {
             warn!("the snapshot has active alarms, which block requests",
                 "remedy" => "run `etcdctl alarm disarm` on the restored cluster");
         }
+        if let Some(witness) = store.view().membership().witness() {
+            warn!("the old cluster has a witness, so half of its voters can still accept writes",
+                "witness" => witness.url.clone(),
+                "remedy" => "unless this is a clone, make sure that no old member starts again");
+        }
         Ok(store)
     }
 

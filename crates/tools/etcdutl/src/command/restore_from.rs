@@ -71,6 +71,8 @@ const REVISION_MARGIN: i64 = 1_000_000_000;
 const MEMBER: &str = "member";
 const ALARMS: &str = "Warning: the restored state has active alarms, which block requests. See \
     `etcdctl alarm list` and `etcdctl alarm disarm`.\n";
+const WITNESS: &str = "Warning: the old cluster has a witness, so half of its voters can still \
+    accept writes. Unless this is a clone, make sure that no old member starts again.\n";
 
 pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     invocation.require(&["from", "data-dir"])?;
@@ -100,6 +102,7 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     let token = format!("{} {point}", flags.text("initial-cluster-token"));
     let cluster = members[0].cluster(&token).map_err(Exit::failure)?;
     let has_others = cluster.members.len() > members.len();
+    let had_witness = store.view().membership().witness().is_some();
     let mut store = store.into_new_cluster_with_v2(cluster.members);
     if bump > 0 {
         let too_far = |_| Exit::failure(format!("cannot bump the revision by {bump}"));
@@ -119,6 +122,9 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     }
     if !store.view().alarms(AlarmType::None).is_empty() {
         output::eprint(ALARMS);
+    }
+    if had_witness {
+        output::eprint(WITNESS);
     }
     output::print(&(lines.join("\n") + "\n"))
 }

@@ -194,7 +194,7 @@ fn to_etcd_status(status: Status) -> Status {
     }
 }
 
-/// Returns true for the RPCs that etcd's proxy serves: neither health checks nor quoin's additions.
+/// Returns true for the RPCs that etcd's proxy serves, and for quoin's `History` and `Redundancy`.
 fn is_proxied(rpc: Rpc) -> bool {
     !matches!(rpc.service(), "grpc.health.v1.Health" | "quoinpb.Inspect" | "quoinpb.Witness")
 }

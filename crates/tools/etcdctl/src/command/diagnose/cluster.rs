@@ -15,7 +15,10 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use super::member::{self, ProbeTarget};
-use super::{PROBE_TIMEOUT, RPC_TIMEOUT, SAMPLE_WINDOW, certificate, seconds, without_user};
+use super::{
+    IS_PROXY, PROBE_TIMEOUT, RPC_TIMEOUT, SAMPLE_WINDOW, certificate, is_of_proxy, seconds,
+    without_user,
+};
 use crate::command::du::next_page_keys;
 use crate::command::key::ZERO;
 use crate::command::list::PathSplitter;
@@ -44,15 +47,23 @@ impl EndpointMemberList {
     }
 }
 
-/// Probes all members and the cluster's data, and returns the observations.
-pub(super) async fn observe(globals: &Globals) -> Observed {
+/// Probes all members and the cluster's data, and returns the observations. Fails if only gRPC
+/// proxies respond.
+pub(super) async fn observe(globals: &Globals) -> Result<Observed, Exit> {
     let mut observed = Observed { time: seconds(SystemTime::now()), ..Observed::default() };
     let own = globals.flags.text("cert");
     let certificates = certificate_of_file(&own).ok();
     observed.certificates =
         certificates.map(|validity| certificate(own, validity)).into_iter().collect();
 
-    let replies = fetch_member_lists(globals).await;
+    let mut replies = fetch_member_lists(globals).await;
+    let proxy = replies.extract_if(.., |it| it.list.as_ref().is_some_and(is_of_proxy)).last();
+    if let Some(proxy) = proxy
+        && replies.iter().all(|reply| reply.list.is_none())
+    {
+        return Err(Exit::bad_connection(format!("{}: {IS_PROXY}", without_user(&proxy.endpoint))));
+    }
+
     // A partitioned member may have a stale list, so use the one with the highest term.
     let newest = replies.iter().filter(|reply| reply.list.is_some());
     let newest = newest.max_by_key(|reply| reply.header().raft_term);
@@ -87,26 +98,28 @@ pub(super) async fn observe(globals: &Globals) -> Observed {
     };
     let (members, ()) = tokio::join!(members, contents);
     observed.members = members;
-    observed
+    Ok(observed)
 }
 
 /// Requests the member list from all endpoints concurrently. Each response header also identifies
 /// the member behind the endpoint.
 async fn fetch_member_lists(globals: &Globals) -> Vec<EndpointMemberList> {
+    // A login hangs while nothing commits. After it times out, the list is requested by password.
+    let mut globals = globals.clone();
+    globals.options.dial_timeout = MEMBER_LIST_TIMEOUT;
+    let requests = if globals.options.credentials.is_some() { 2 } else { 1 };
+    let limit = requests * MEMBER_LIST_TIMEOUT;
+
     let mut asked = JoinSet::new();
     for (index, endpoint) in globals.endpoints.iter().take(MEMBERS_MAX).enumerate() {
         let (globals, endpoint) = (globals.clone(), endpoint.clone());
         asked.spawn(async move {
-            let ask = || async {
+            let ask = async {
                 let client =
                     globals.status_client(&endpoint, Some(MEMBER_LIST_TIMEOUT), None).await;
                 client.ok()?.member_list(false).await.ok()
             };
-            let mut list = timeout(MEMBER_LIST_TIMEOUT, ask()).await.ok().flatten();
-            // Right after a quorum is lost, a login hangs until the member notices the loss.
-            if list.is_none() && globals.options.credentials.is_some() {
-                list = timeout(MEMBER_LIST_TIMEOUT, ask()).await.ok().flatten();
-            }
+            let list = timeout(limit, ask).await.ok().flatten();
             (index, EndpointMemberList { endpoint, list })
         });
     }

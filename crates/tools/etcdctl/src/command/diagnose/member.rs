@@ -91,14 +91,11 @@ async fn probe(globals: &Globals, target: &ProbeTarget, member: &mut ObservedMem
         }
         found
     };
+    // Without a quorum, each request may need a password check, which would look like latency.
+    let checks_passwords = status.leader == 0 || client.is_login_deferred();
+    let round_trips_end = if checks_passwords { started } else { started + SAMPLE_WINDOW };
     let (round_trips_ms, reads, certificates) = tokio::join!(
-        // Skip these probes without a leader: each request may then need a password check, which
-        // would look like network latency.
-        round_trips(
-            &client,
-            endpoint,
-            if status.leader == 0 { started } else { started + SAMPLE_WINDOW }
-        ),
+        round_trips(&client, endpoint, round_trips_end),
         reads(&client, is_voter, started + SAMPLE_WINDOW),
         peers
     );

@@ -21,7 +21,9 @@ use tokio::time::{Instant, timeout_at};
 
 use super::histories::{HistoryRequests, SurveyedHistories};
 use super::probe::{self, MemberProbe};
-use crate::command::diagnose::{failure_reason, learner_client, without_user};
+use crate::command::diagnose::{
+    IS_PROXY, failure_reason, is_of_proxy, learner_client, without_user,
+};
 use crate::command::member_states::read_states;
 use crate::globals::Globals;
 
@@ -208,6 +210,7 @@ async fn contact(globals: &Globals, endpoint: &str, limit: Duration) -> Result<C
     };
     let client = client.map_err(failure_reason)?;
     let (header, members) = match client.member_list(false).await {
+        Ok(list) if is_of_proxy(&list) => return Err(IS_PROXY.to_owned()),
         Ok(list) => (list.header, list.members),
         Err(refusal @ Error::Server(EtcdError::NotSupportedForLearner)) => {
             let states = client.member_states(endpoint, MemberStatesRequest::default()).await;
