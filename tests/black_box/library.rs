@@ -9,7 +9,6 @@ use quoin_client::{
     ScanOptions,
 };
 use quoin_tests::cluster::Cluster;
-use quoin_tests::metrics;
 use quoin_tests::programs;
 use quoin_tests::temp_dir::TempDir;
 use quoin_tests::wait;
@@ -161,13 +160,6 @@ async fn a_session_reports_revocation_and_an_unreachable_cluster() -> Result<(),
     let guard = client.lock("lock", ttl).await?;
     let waiter = spawn_lock(&client, ttl);
     wait_for_keys(&kv, "lock/", 2).await;
-    // The key is visible before the put's response arrives, and losing that is another error.
-    wait::until_ok_async("the waiter watches, besides `changes`", async || {
-        let page = metrics::page(&cluster.members[0].client_url);
-        let watchers = page.value("etcd_debugging_mvcc_watcher_total", &[]);
-        if watchers > 1.0 { Ok(()) } else { Err(watchers) }
-    })
-    .await;
     cluster.kill(0);
     soon(guard.lost()).await;
     assert!(soon(waiter).await.unwrap().unwrap_err().is_session_expired());
@@ -300,6 +292,22 @@ async fn watches_and_locks_continue_when_members_are_killed() -> Result<(), Erro
     Ok(())
 }
 
+/// A lock repeats its request after a lost response.
+#[tokio::test]
+async fn repeated_request_keeps_its_place_in_the_queue() -> Result<(), Error> {
+    let cluster = Cluster::start(&programs::subject_etcd(), 1, "library");
+    let client = Client::connect(Options { endpoints: cluster.endpoints(), ..Options::default() })?;
+    let session = quoin_client::Session::begin(&client, 600).await?;
+    let first = session.own(b"lock", "v".into()).await?;
+    let _waiter = spawn_lock(&client, LONG_TTL);
+    wait_for_keys(&client.kv(), "lock/", 2).await;
+
+    let second = soon(session.own(b"lock", "v".into())).await?;
+    assert_eq!(second.found.kvs, first.found.kvs);
+    assert_eq!(second.revision, first.revision);
+    Ok(())
+}
+
 /// Every reopened stream logs in first, and that login times out during the outage.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn waiters_with_a_password_outlast_the_command_timeout() -> Result<(), Error> {
@@ -326,7 +334,7 @@ async fn waiters_with_a_password_outlast_the_command_timeout() -> Result<(), Err
     cluster.spawn(0);
     write_once(&kv, 0).await;
     assert_eq!(next_change(&mut changes).await.key(), b"w/0/a");
-    assert!(!waiter.is_finished());
+    assert!(!waiter.is_finished(), "{:?}", waiter.await);
     holder.unlock().await?;
     assert!(holds(&kv, soon(waiter).await.unwrap()?.fence()).await);
     Ok(())

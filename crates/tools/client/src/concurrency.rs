@@ -14,6 +14,8 @@ use bytes::Bytes;
 use quoin_api::error::Error as EtcdError;
 use quoin_api::etcdserverpb as pb;
 use quoin_api::etcdserverpb::range_request::{SortOrder, SortTarget};
+use quoin_api::etcdserverpb::request_op::Request;
+use quoin_api::etcdserverpb::response_op::Response;
 use quoin_api::mvccpb::event::EventType;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -21,7 +23,7 @@ use tokio::time::Instant;
 
 use crate::call::backoff;
 use crate::kv::revision;
-use crate::{Client, Error, Watch, prefix_end};
+use crate::{Client, Condition, Error, Watch, prefix_end};
 
 /// A lease that is kept alive until this value is dropped.
 ///
@@ -95,17 +97,17 @@ impl Session {
         self.client.lease_revoke(self.lease).await.map(drop)
     }
 
-    /// Acquires the lock or leadership `name`: puts the session's key with `value`, then waits
-    /// until it is the oldest key under `name`.
+    /// Acquires the lock or leadership `name`: creates the session's key with `value` unless it
+    /// exists, then waits until it is the oldest key under `name`.
     ///
     /// If this fails or is canceled, the key remains until the session ends. [`Client::lock`] and
     /// [`Client::election`] remove it.
     pub async fn own(&self, name: &[u8], value: Bytes) -> Result<Owned, Error> {
         let prefix = prefix(name);
         let key = Bytes::from([&prefix, format!("{:x}", self.lease).as_bytes()].concat());
-        let (lease, client) = (self.lease, &self.client);
-        let put = pb::PutRequest { key: key.clone(), value, lease, ..pb::PutRequest::default() };
-        let created = revision(client.put(put).await?.header);
+        let client = &self.client;
+        let created = self.enqueue(&key, value).await?;
+
         let mut has_waited = false;
         loop {
             let before = pb::RangeRequest {
@@ -113,19 +115,39 @@ impl Session {
                 sort_order: SortOrder::Descend.into(),
                 ..oldest(&prefix)
             };
-            let before = range_through_outages(client, before).await?;
+            let before = through_outages(|| client.range(before.clone())).await?;
             let Some(pair) = before.kvs.into_iter().next() else { break };
             has_waited = true;
             deletion(client, pair.key, revision(before.header)).await?;
         }
         let own = pb::RangeRequest { key, ..pb::RangeRequest::default() };
-        let found = range_through_outages(client, own).await?;
+        let found = through_outages(|| client.range(own.clone())).await?;
         // The lease may have expired during the wait.
         if found.kvs.is_empty() {
             return Err(Error::Server(EtcdError::SessionExpired));
         }
         let revision = if has_waited { revision(found.header) } else { created };
         Ok(Owned { found, revision })
+    }
+
+    /// Creates `key` unless it exists, and returns its create revision. That is safe to repeat, so
+    /// a lost response does not cost the place in the queue.
+    async fn enqueue(&self, key: &Bytes, value: Bytes) -> Result<i64, Error> {
+        let put =
+            pb::PutRequest { key: key.clone(), value, lease: self.lease, ..Default::default() };
+        let get = pb::RangeRequest { key: key.clone(), ..Default::default() };
+        let request = pb::TxnRequest {
+            compare: vec![Condition::create_revision_is(key, 0).0],
+            success: vec![pb::RequestOp { request: Some(Request::RequestPut(put)) }],
+            failure: vec![pb::RequestOp { request: Some(Request::RequestRange(get)) }],
+        };
+        let response = through_outages(|| self.client.txn(request.clone())).await?;
+
+        let existing = match response.responses.first().and_then(|op| op.response.as_ref()) {
+            Some(Response::ResponseRange(found)) => found.kvs.first(),
+            Some(_) | None => None,
+        };
+        Ok(existing.map_or(revision(response.header), |pair| pair.create_revision))
     }
 }
 
@@ -135,13 +157,13 @@ impl Drop for Session {
     }
 }
 
-/// Reads between two watches. Like them, it waits for as long as the cluster is unavailable.
-async fn range_through_outages(
-    client: &Client,
-    request: pb::RangeRequest,
-) -> Result<pb::RangeResponse, Error> {
+/// Repeats an idempotent call. Like a watch, it waits for as long as the cluster is unavailable.
+async fn through_outages<T, F>(call: impl Fn() -> F) -> Result<T, Error>
+where
+    F: Future<Output = Result<T, Error>>,
+{
     loop {
-        match client.range(request.clone()).await {
+        match call().await {
             Err(error) if error.is_outage() => backoff().await,
             result => return result,
         }
@@ -221,7 +243,7 @@ impl Leaders {
     /// Reads the current leader and watches its key. If there is no leader, waits for a candidate.
     async fn find_leader(&mut self) -> Result<(), Error> {
         let found = match self.has_read {
-            true => range_through_outages(&self.client, oldest(&self.prefix)).await?,
+            true => through_outages(|| self.client.range(oldest(&self.prefix))).await?,
             false => self.client.range(oldest(&self.prefix)).await?,
         };
         self.has_read = true;

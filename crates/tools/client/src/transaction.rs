@@ -19,7 +19,7 @@ pub struct Transaction {
 
 /// A comparison for [`Transaction::when`]. Any other comparison converts from [`pb::Compare`].
 #[derive(Clone, Debug, PartialEq)]
-pub struct Condition(pb::Compare);
+pub struct Condition(pub(crate) pb::Compare);
 
 /// An operation in a transaction. Any other operation converts from [`pb::RequestOp`].
 #[derive(Clone, Debug, PartialEq)]
