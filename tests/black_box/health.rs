@@ -77,7 +77,7 @@ fn password_shows_the_hung_disks_that_prevent_a_login() {
 }
 
 #[test]
-fn learner_with_a_hung_disk_is_not_promoted() {
+fn hung_or_frozen_learner_is_not_promoted() {
     with_cluster(ClusterLayout::plain(2), |site, _| {
         site.until_ok(&["move-leader", "m0"]);
         site.until_ok(&["member", "remove", "m1"]);
@@ -94,6 +94,10 @@ fn learner_with_a_hung_disk_is_not_promoted() {
         assert!(!site.ctl([0]).run(&["diagnose"]).stdout.contains("member promote"));
 
         site.clear(hung);
+        let frozen = site.inject(Fault::Frozen, 1);
+        assert_ne!(site.ctl([0]).run(&["member", "promote", "m1"]).code, 0);
+        wait_log(site, 0, r#""impairment":"down""#);
+        site.clear(frozen);
         site.until_ok(&["member", "promote", "m1"]);
     });
 }

@@ -1,5 +1,8 @@
 //! Two members with a witness that is slow or unwritable, or that has excluded one of them.
 
+use quoin_tests::programs::subject_etcdutl;
+use quoin_tests::server::{Launch, Server};
+
 use super::*;
 
 fn pair() -> ClusterLayout {
@@ -109,7 +112,7 @@ fn restore_warns_that_an_old_half_can_continue() {
         let [file, dir] = ["saved", "new"].map(|it| site.dir().join(it).display().to_string());
         site.until_ok(&["snapshot", "save", &file]);
         let restore = ["snapshot", "restore", &file, "--data-dir", &dir];
-        let outcome = Etcdctl::bare(&quoin_tests::programs::subject_etcdutl()).run(&restore);
+        let outcome = Etcdctl::bare(&subject_etcdutl()).run(&restore);
         assert!(outcome.code == 0 && outcome.stderr.contains("has a witness"), "{outcome:?}");
     });
 }
@@ -127,10 +130,15 @@ fn recovery_stops_the_other_half() {
         site.spawn(voters[1]);
         wait_log(site, voters[1], "failed to retire the witness record");
         assert_eq!(site.ctl([voters[1]]).run(&["status"]).code, 1);
+        let other = "http://127.0.0.1:2399";
+        let launch = Launch::new(&subject_etcd(), site.dir(), "other");
+        let _other =
+            Server::spawn(&launch.args(&["witness", "--listen-url", other, "--data-dir=other"]));
+        wait::until("the witness is replaced", || {
+            site.ctl([voters[1]]).run(&["witness", "set", other]).code == 0
+        });
         let report = site.ctl([voters[1]]).run(&["diagnose"]).stdout;
         assert!(report.contains("before the recovery may still accept writes"), "{report}");
-        let refused = site.ctl([voters[1]]).run(&["witness", "set", "http://127.0.0.1:1"]);
-        assert!(refused.stderr.contains("`etcdctl witness remove` first"), "{refused:?}");
         site.ctl([voters[1]]).ok(&["put", "k", "recovered"]);
         wait_log(site, voters[1], "saved snapshot");
         site.kill(voters[1]);

@@ -72,10 +72,8 @@ pub fn assess(reports: &[VoterReport]) -> Assessment {
     // The leader's acknowledgments already prove its own connections.
     let is_fit_follower = |it: &&VoterReport| voters[&it.id].is_none() && Some(*it) != leader;
     let followers: Vec<&VoterReport> = reports.iter().filter(is_fit_follower).collect();
-    for follower in &followers {
-        if followers.iter().any(|other| follower.evidence.unreachable.contains(&other.id)) {
-            voters.insert(follower.id, Some(Impairment::Partitioned));
-        }
+    for id in partitioned(followers) {
+        voters.insert(id, Some(Impairment::Partitioned));
     }
 
     // Any of the voters may be the one that has to write the witness.
@@ -83,6 +81,23 @@ pub fn assess(reports: &[VoterReport]) -> Assessment {
     let has_witness = fit.peek().is_some() && fit.all(|it| it.evidence.writes_witness);
     let leader_has_witness = leader.is_some_and(|it| it.evidence.writes_witness);
     Assessment { voters, leader: leader.map(|it| it.id), has_witness, leader_has_witness }
+}
+
+/// Returns the followers without which all others reach each other. It first takes those with the
+/// most broken links, and among them those that report one.
+fn partitioned(mut followers: Vec<&VoterReport>) -> Vec<u64> {
+    let misses = |from: &VoterReport, to: &VoterReport| from.evidence.unreachable.contains(&to.id);
+    let mut found = Vec::new();
+    for _ in 0..followers.len() {
+        let blame = |it: &VoterReport| {
+            let links = followers.iter().filter(|other| misses(it, other) || misses(other, it));
+            (links.count(), followers.iter().any(|other| misses(it, other)))
+        };
+        let Some(worst @ (1.., _)) = followers.iter().map(|it| blame(it)).max() else { break };
+        found.extend(followers.iter().filter(|it| blame(it) == worst).map(|it| it.id));
+        followers.retain(|it| !found.contains(&it.id));
+    }
+    found
 }
 
 fn own_impairment(voter: &VoterReport, leader: Option<&VoterReport>) -> Option<Impairment> {

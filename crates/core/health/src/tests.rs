@@ -29,7 +29,7 @@ fn cluster(letters: &str) -> Assessment {
 fn only_proven_voters_and_witnesses_count() {
     for (tolerance, clusters) in [
         (Some(2), "vvvvv wwww"),
-        (Some(1), "vvv ww vvvv wwwv wwwl vvvvd vvvvp vvvsv"),
+        (Some(1), "vvv ww vvvv wwwv wwwl vvvvd vvvvp vvppp vvvsv"),
         (Some(0), "v vv wv vw wd ws wx vx wwxx wwdd wvdd vvd vvs svv vvr vvc vvl vvp vdp"),
         (None, "s vd vl vsd wddd vwdd ccc"),
     ] {

@@ -205,14 +205,20 @@ pub(crate) enum PromotionObstacle {
     Impaired(Impairment),
 }
 
-/// Returns the obstacle that `learner` reports, if any.
+/// Asks `learner` whether it is fit to vote.
 pub(crate) async fn promotion_obstacle(
     dialer: &Dialer,
     learner: &Member,
 ) -> Option<PromotionObstacle> {
-    let asks = learner.peer_urls.iter().map(|url| timeout(PEER_TIMEOUT, get(dialer, url, PATH)));
-    let mut responses = join_all(asks).await.into_iter().filter_map(|it| it.ok()?.ok()?);
-    let response = responses.find(|it| it.has_id(&SERVER_FROM, learner.id))?;
+    let asks = learner.peer_urls.iter().map(|url| get(dialer, url, PATH));
+    let responses: Vec<_> = join_all(asks).await.into_iter().flatten().collect();
+    if responses.is_empty() {
+        return Some(PromotionObstacle::Impaired(Impairment::Down));
+    }
+
+    // etcd responds without a report.
+    let response =
+        responses.into_iter().flatten().find(|it| it.has_id(&SERVER_FROM, learner.id))?;
     if response.headers.contains_key(LACKS_SPACE) {
         return Some(PromotionObstacle::LacksSpace);
     }
@@ -284,7 +290,7 @@ async fn fetch_version_at(
 /// Sends a `GET` request. Returns `None` if the peer does not serve the path.
 async fn get(dialer: &Dialer, url: &str, path: &str) -> Result<Option<PeerResponse>, String> {
     let request = peer_http::empty_request(Method::GET, path);
-    // The caller's timeout is shorter, and names its duration in the error.
+    // The timeout of `fetch` is shorter, and names its duration in the error.
     match peer_http::exchange_with_timeout(dialer, url, None, request, 2 * PEER_TIMEOUT).await? {
         (StatusCode::OK, response) => Ok(Some(response)),
         (StatusCode::NOT_FOUND, _) => Ok(None),

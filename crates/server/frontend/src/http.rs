@@ -423,8 +423,13 @@ mod tests {
     fn health_mentions_only_a_configured_witness() {
         assert_eq!(health_body(String::new(), None), r#"{"health":"true","reason":""}"#);
         let (url, error) = ("s3://b".to_owned(), "refused".to_owned());
-        let status =
-            WitnessStatus { url, state: WitnessState::Unreachable, excluded: vec![2], error };
+        let status = WitnessStatus {
+            url,
+            state: WitnessState::Unreachable,
+            excluded: vec![2],
+            error,
+            is_tombstone_pending: false,
+        };
         let witness = r#"{"state":"unreachable","reduced_redundancy":true}"#;
         assert_eq!(
             health_body(String::new(), Some(status)),

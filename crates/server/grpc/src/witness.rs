@@ -19,7 +19,8 @@ pub(super) async fn status(
     _: Caller,
 ) -> Reply<WitnessStatusResponse> {
     let header = header(services);
-    let Some(WitnessStatus { url, state, excluded, error }) = services.changes.witness().status()
+    let Some(WitnessStatus { url, state, excluded, error, .. }) =
+        services.changes.witness().status()
     else {
         return Ok(WitnessStatusResponse { header, ..WitnessStatusResponse::default() });
     };

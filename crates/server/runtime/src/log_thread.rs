@@ -106,7 +106,7 @@ impl LogThread {
 
             self.watch.start();
             if self.watch.has_peers()
-                && let Err(error) = self.wal.exercise_disk()
+                && let Err(error) = self.test_disk()
             {
                 let Halted = halt("failed to save the Raft log", &error.to_string());
                 return None;
@@ -115,6 +115,13 @@ impl LogThread {
             self.watch.finish();
             self.synced_at = Instant::now();
         }
+    }
+
+    /// Syncs the unsynced records first, so that the watch does not take two syncs for a slow one.
+    fn test_disk(&mut self) -> Result<(), WalError> {
+        self.wal.sync()?;
+        self.watch.start();
+        self.wal.exercise_disk()
     }
 
     /// Appends a batch to the WAL and syncs if required. Then settles received snapshots and

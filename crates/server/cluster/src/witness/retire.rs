@@ -13,6 +13,7 @@ use quoin_vfs::FileSystem;
 use quoin_witness::{Error, Store};
 use tokio::time::sleep;
 
+use super::setting::CHECK_PERIOD;
 use super::{RETRY_DELAY, WitnessClient, record};
 
 /// Number of attempts to delete a record. One that remains only takes space.
@@ -31,39 +32,49 @@ impl WitnessClient {
         }
     }
 
-    /// Writes the pending tombstone, if any. Retries for as long as the cluster has that witness.
+    /// Writes the pending tombstone, if any. Only the removal of the witness cancels that.
     pub async fn fence(self: Arc<Self>, fs: Arc<dyn FileSystem>, dir: DataDir) {
         let stored = || read_pending(fs.as_ref(), &dir).map_err(log_marker_error).ok()?;
         let pending = self.observations().forced.take().or_else(stored);
         let Some(Witness { url, record: Some(name) }) = pending else { return };
         let name = self.record_name(name);
 
-        loop {
-            if self.member.view().membership().witness().is_none_or(|it| it.url != url) {
-                log::warn!("gave up retiring the witness record; the former members may accept \
-                    writes", "url" => url);
-                break;
+        let witness_removed = async {
+            while self.member.view().membership().witness().is_some() {
+                sleep(CHECK_PERIOD).await;
             }
-            match write_tombstone(&url, &name, self.dialer.clone()).await {
-                Ok(true) => {
-                    log::info!("retired the witness record of the former members",
-                        "url" => url, "record" => name);
-                    break;
-                }
+        };
+        tokio::select! {
+            () = self.retry_tombstone(&url, &name) => {
+                log::info!("retired the witness record of the former members",
+                    "url" => &url, "record" => &name);
+            }
+            () = witness_removed => {
+                log::warn!("gave up retiring the witness record; the former members may accept \
+                    writes", "url" => &url);
+            }
+        }
+
+        self.observations().fence_error = None;
+        Marker::Tombstone.clear(fs.as_ref(), &dir).unwrap_or_else(log_marker_error);
+    }
+
+    /// Returns once the tombstone is written.
+    async fn retry_tombstone(&self, url: &str, name: &str) {
+        loop {
+            match write_tombstone(url, name, self.dialer.clone()).await {
+                Ok(true) => return,
                 Ok(false) => {}
                 Err(error) => {
                     let text = format!("the former members may accept writes: {error}");
                     if self.observations().fence_error.replace(text).is_none() {
                         log::warn!("failed to retire the witness record; the former members may \
-                            accept writes", "url" => &url, "error" => error.to_string());
+                            accept writes", "url" => url.to_owned(), "error" => error.to_string());
                     }
                 }
             }
             sleep(RETRY_DELAY).await;
         }
-
-        self.observations().fence_error = None;
-        Marker::Tombstone.clear(fs.as_ref(), &dir).unwrap_or_else(log_marker_error);
     }
 }
 

@@ -48,15 +48,8 @@ impl WitnessClient {
     /// Makes the store at `url` the cluster's witness, in place of any other.
     ///
     /// # Errors
-    /// Fails if the store is unusable, if a member does not support a witness, or if that would
-    /// cancel a pending tombstone.
+    /// Fails if the store is unusable, or if a member does not support a witness.
     pub async fn set(&self, changes: &MemberChanges, url: &str) -> Result<(), WitnessError> {
-        let is_other = self.member.view().membership().witness().is_some_and(|it| it.url != url);
-        if is_other && self.observations().fence_error.is_some() {
-            let reason = "the old witness may still let the former members accept writes; make \
-                sure that they never start again, and run `etcdctl witness remove` first";
-            return Err(WitnessError::Rejected(reason.to_owned()));
-        }
         self.install(changes, url, None).await
     }
 

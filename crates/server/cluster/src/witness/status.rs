@@ -36,6 +36,8 @@ pub struct WitnessStatus {
     pub excluded: Vec<u64>,
     /// Why the state is not `Ready`, or empty.
     pub error: String,
+    /// Whether this member was recovered, and has failed to retire the former record.
+    pub is_tombstone_pending: bool,
 }
 
 /// The outcomes of the latest requests.
@@ -63,7 +65,8 @@ impl Observations {
     /// Applies `update` for the record `name`, and logs a change of its reachability.
     pub(super) fn update(&mut self, url: &str, name: u64, update: impl FnOnce(&mut Self)) {
         if self.name != Some(name) {
-            *self = Self { name: Some(name), url: url.to_owned(), ..Self::default() };
+            let fence_error = self.fence_error.take();
+            *self = Self { name: Some(name), url: url.to_owned(), fence_error, ..Self::default() };
         }
         let was_reachable = self.error().is_none();
         update(self);
@@ -169,20 +172,28 @@ impl Observations {
         let loss = self.loss.filter(|_| is_current);
         let has_written = is_current && self.last_write.is_some();
         let (state, error) = match (self.error(), &self.setup_error) {
-            _ if !membership.can_tie() => match &self.fence_error {
-                Some(error) => (WitnessState::Unreachable, error.as_str()),
-                None => (WitnessState::Unused, "the number of voters is odd"),
-            },
+            _ if !membership.can_tie() => (WitnessState::Unused, "the number of voters is odd"),
             (Some(error), _) if is_current => (WitnessState::Unreachable, error.as_str()),
             _ if has_written && loss.is_none() => (WitnessState::Ready, ""),
             (_, Some(it)) if it.starts_with(UNUSABLE) => (WitnessState::Unreachable, it.as_str()),
             (_, Some(error)) => (WitnessState::Pending, loss.unwrap_or(error)),
             _ => (WitnessState::Pending, loss.unwrap_or(UNTRIED)),
         };
+        let (state, error) = match &self.fence_error {
+            Some(error) => (WitnessState::Unreachable, error.as_str()),
+            None => (state, error),
+        };
+
         let grant = self.record.as_ref().filter(|_| is_current).and_then(|it| it.grant.as_ref());
         let is_excluded = |id: &u64| grant.is_some_and(|it| it.half.iter().all(|it| it.0 != *id));
         let voters = membership.members().filter(|member| !member.is_learner);
         let excluded = voters.map(|member| member.id).filter(is_excluded).collect();
-        Some(WitnessStatus { url: witness.url.clone(), state, excluded, error: error.to_owned() })
+        Some(WitnessStatus {
+            url: witness.url.clone(),
+            state,
+            excluded,
+            error: error.to_owned(),
+            is_tombstone_pending: self.fence_error.is_some(),
+        })
     }
 }

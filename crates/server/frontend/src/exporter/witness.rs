@@ -17,6 +17,9 @@ pub(super) fn write(page: &mut MetricsPage, status: Option<&WitnessStatus>, is_l
     let excluded = status.map_or(0, |status| status.excluded.len());
     let help = "The number of voters that the witness lets the cluster continue without.";
     page.gauge("quoin_witness_excluded_voters", excluded as f64, help);
+    let is_pending = status.is_some_and(|status| status.is_tombstone_pending);
+    let help = "Whether this recovered member has failed to retire the former members' record.";
+    page.gauge("quoin_witness_tombstone_pending", flag(is_pending), help);
 }
 
 #[cfg(test)]
@@ -26,7 +29,13 @@ mod tests {
     /// Returns the values of `configured`, `needed`, `ready` and `excluded_voters`.
     fn values(state: Option<WitnessState>, excluded: Vec<u64>, is_learner: bool) -> String {
         let (url, error) = (String::new(), String::new());
-        let status = state.map(|state| WitnessStatus { url, state, excluded, error });
+        let status = state.map(|state| WitnessStatus {
+            url,
+            state,
+            excluded,
+            error,
+            is_tombstone_pending: false,
+        });
         let mut page = MetricsPage::default();
         write(&mut page, status.as_ref(), is_learner);
         let page = page.finish();

@@ -29,7 +29,7 @@ pub(super) fn impaired(observed: &Observed) -> Vec<Finding> {
     let assessment = assessment(observed);
     let effect = match assessment.tolerance() {
         Some(_) => "it responds, but does not help the cluster to survive a failure",
-        None => "too few voters store entries, so the cluster cannot accept writes",
+        None => "too few voters store entries in time, so writes are very slow or fail",
     };
 
     let finding = |member: &ObservedMember| {

@@ -6,43 +6,44 @@ use crate::{Finding, FindingKind, Observed, ObservedMember};
 
 const NEEDED: &str = "quoin_witness_needed";
 const READY: &str = "quoin_witness_ready";
+const TOMBSTONE_PENDING: &str = "quoin_witness_tombstone_pending";
 const EXCLUDED: &str = "quoin_witness_excluded_voters";
 
 /// Reports voters that cannot use the witness.
 pub(super) fn unusable(observed: &Observed) -> Vec<Finding> {
+    if let Some(recovered) = observed.members.iter().find(|it| is_set(it, TOMBSTONE_PENDING)) {
+        return vec![pending_tombstone(recovered)];
+    }
+
     // The console has the metrics of only one member.
     let is_in_use = dependents(observed).next().is_some();
     let failing = observed.members.iter().filter(|member| match &member.evidence {
         Some(evidence) => is_in_use && !member.is_learner && !evidence.writes_witness,
         None => member.status.is_some() && is_set(member, NEEDED) && !is_set(member, READY),
     });
-    let endpoint = failing.clone().next().map(|member| shell_quote(member.endpoint.as_bytes()));
-    let Some(endpoint) = endpoint else { return Vec::new() };
-    let show_error = format!("etcdctl witness status --endpoints={endpoint}");
-    // An odd number of voters needs the witness only to retire the record of the former ones.
-    let voters = observed.members.iter().filter(|member| member.id != 0 && !member.is_learner);
-    if voters.count() % 2 == 1 {
-        return vec![pending_tombstone(show_error)];
-    }
-
+    let Some(first) = failing.clone().next() else { return Vec::new() };
     let why = failing
         .map(|member| format!("{} cannot read or write its record", member.title()))
         .collect();
     let what = "the witness is unusable, so it cannot help if a member fails";
     vec![
         Finding::new(FindingKind::WitnessUnusable, what, why)
-            .fix(show_error, "shows the error")
+            .fix(status_command(first), "shows the error")
             .fix("", "start the witness with its data, or fix the access to it")
             .fix("etcdctl witness set URL", "only if it is permanently lost: replaces it"),
     ]
 }
 
-fn pending_tombstone(show_error: String) -> Finding {
+fn status_command(member: &ObservedMember) -> String {
+    format!("etcdctl witness status --endpoints={}", shell_quote(member.endpoint.as_bytes()))
+}
+
+fn pending_tombstone(recovered: &ObservedMember) -> Finding {
     let what = "the members from before the recovery may still accept writes";
-    let why = "the witness is unusable, so their record has not been retired".to_owned();
+    let why = "their witness is unusable, so their record has not been retired".to_owned();
     Finding::new(FindingKind::WitnessUnusable, what, vec![why])
         .fix("", "stop the former members, and make sure that they never start again")
-        .fix(show_error, "shows the error")
+        .fix(status_command(recovered), "shows the error")
         .fix("etcdctl witness remove", "only if it is permanently lost: stops trying")
 }
 

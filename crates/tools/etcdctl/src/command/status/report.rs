@@ -131,7 +131,7 @@ fn quorum_text(survey: &Survey) -> String {
         QuorumState::Available { tolerance: 0 } => format!("ok, {up}, tolerates no failure"),
         QuorumState::Available { tolerance: 1 } => format!("ok, {up}, tolerates 1 failure"),
         QuorumState::Available { tolerance } => format!("ok, {up}, tolerates {tolerance} failures"),
-        QuorumState::Stalled => format!("STALLED, {up}, but too few store entries"),
+        QuorumState::Stalled => format!("STALLED, {up}, but too few store entries in time"),
         QuorumState::NoLeader => format!("NO LEADER, {up}"),
         QuorumState::Unconfirmed => format!("unconfirmed, {up}, but a leader is still reported"),
         QuorumState::Lost => format!("LOST, {up}"),
