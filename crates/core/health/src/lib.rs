@@ -149,6 +149,13 @@ impl Assessment {
         self.storing().count() >= majority(self.voters.len())
     }
 
+    /// Returns true if these voters may get their first record in the witness. From then on, the
+    /// vote of a blank log does not count, so none may be blank. A pair proves that by its commit.
+    #[must_use]
+    pub fn admits_witness(&self) -> bool {
+        self.voters.len() <= 2 || self.storing().count() == self.voters.len()
+    }
+
     /// Returns true if the cluster commits after the removal of the voter `id`. A change of the
     /// voters drops the witness's record, so the witness does not count.
     #[must_use]

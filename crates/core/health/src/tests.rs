@@ -47,3 +47,9 @@ fn membership_change_needs_a_majority_afterward() {
     assert!(cluster("vvs").survives_addition(None));
     assert!(!cluster("vvs").survives_addition(Some(Impairment::Down)));
 }
+
+#[test]
+fn witness_waits_until_every_voter_has_entries() {
+    assert!(cluster("vvvv").admits_witness() && cluster("vl").admits_witness());
+    assert!(!cluster("vvvl").admits_witness() && !cluster("vvvd").admits_witness());
+}

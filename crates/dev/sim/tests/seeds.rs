@@ -64,6 +64,15 @@ fn crashes_at_rare_moments_cause_no_violation() {
     assert!(scripts.is_empty(), "{}", scripts.concat());
 }
 
+/// One of four voters has never had an entry, another loses its log, and a change is pending.
+#[test]
+fn witness_does_not_cost_the_vote_of_a_new_voter() {
+    let mut report = SuiteReport::default();
+    [1630, 4203].into_iter().for_each(|seed| report.run_witness(seed, None, false));
+    let scripts: Vec<String> = report.failed.iter().map(script).collect();
+    assert!(scripts.is_empty(), "{}", scripts.concat());
+}
+
 /// In this seed, a member becomes idle on a full disk while its watch hub has queued views.
 #[test]
 fn idle_member_frees_the_files_of_old_views() {

@@ -6,7 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use quoin_raft::{WitnessCall, WitnessRecord, WitnessRequest, WitnessResponse};
+use quoin_health::{HealthEvidence, VoterReport, assess};
+use quoin_raft::{NodeId, WitnessCall, WitnessRecord, WitnessRequest, WitnessResponse};
 use quoin_store::{MemberChange, Membership, Witness, WitnessChange};
 
 use super::{ProcessEvent, SimEvent, Simulation, TraceEvent};
@@ -155,7 +156,28 @@ impl Simulation {
         Witness { url, record: Some(self.witness.last_name) }
     }
 
+    /// Applies the server's condition for a first record to the leader's evidence. Without a
+    /// leader, the proposal of `member` is dropped anyway.
+    fn admits_witness(&self, member: usize) -> bool {
+        let process = self.members[self.leader().unwrap_or(member)].process.as_ref();
+        let Some(leader) = process else { return true };
+        let raft = leader.node.raft();
+        let lagging: Vec<u64> = raft.follower_lag().lagging.iter().map(|id| id.0).collect();
+        let report = |id: &NodeId| VoterReport {
+            id: id.0,
+            is_up: true,
+            evidence: HealthEvidence { lagging: lagging.clone(), ..HealthEvidence::default() },
+            ..VoterReport::default()
+        };
+
+        let reports: Vec<VoterReport> = raft.conf().voters.iter().map(report).collect();
+        leader.view.membership().witness_record().is_some() || assess(&reports).admits_witness()
+    }
+
     fn change_witness(&mut self, member: usize, change: WitnessChange) {
+        if change.to.is_some() && !self.admits_witness(member) {
+            return;
+        }
         let request = ClientRequest::Change(Box::new(MemberChange::Witness(change)));
         self.send_request(member, request, None);
     }

@@ -90,6 +90,11 @@ impl WitnessClient {
             let reason = format!("member {id:x} is down or is not a quoin that supports a witness");
             return Err(WitnessError::Rejected(reason));
         }
+        let is_first = view.membership().can_tie() && view.membership().witness_record().is_none();
+        if is_first && !changes.health().current().await.admits_witness() {
+            let reason = "every voter must be up and have caught up; see `etcdctl status`";
+            return Err(WitnessError::Rejected(reason.to_owned()));
+        }
         let is_renewal = if_url.as_deref() == Some(url);
         if is_renewal && !changes.has_healthy_majority().await {
             let reason = "a new record needs a majority of the voters";
