@@ -8,7 +8,7 @@ use aws_lc_rs::hmac;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use quoin_auth::{AuthSettings, Authenticator};
-use quoin_store::{AuthChange, RequestUser, Store};
+use quoin_store::{Auth, AuthChange, RequestUser, Store};
 
 /// The prefix of the only simple token that has been issued.
 const PREFIX: &str = "abcdefghABCDEFGH";
@@ -50,8 +50,8 @@ fn jwt(token: &str) {
     let Some(user) = user_of(&SIGNED, token) else { return };
     let (content, _) = token.rsplit_once('.').expect("an accepted token has a signature");
     assert_eq!(token, with_signature(content));
-    let made = SIGNED.token(&user.name, "", 0, user.auth_revision).expect("there is a signing key");
-    assert_eq!(user_of(&SIGNED, &made), Some(user));
+    let made = SIGNED.token(&user.name, "", 0, &Auth::default()).expect("there is a signing key");
+    assert_eq!(user_of(&SIGNED, &made).map(|it| it.name), Some(user.name));
 }
 
 fn user_of(authenticator: &Authenticator, token: &str) -> Option<RequestUser> {

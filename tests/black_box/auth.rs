@@ -452,6 +452,46 @@ fn jwt_tokens_interoperate_with_etcd() {
     }
 }
 
+/// In etcd, any change to any user or role invalidates every JWT, except for administrative requests,
+/// which accept even the token of a replaced password.
+#[test]
+fn jwt_is_valid_until_its_own_password_changes() {
+    let dir = TempDir::new("auth-changes");
+    std::fs::write(dir.join("secret"), "nobody knows this").expect("a new file");
+    let jwt =
+        format!("--auth-token=jwt,sign-method=HS256,priv-key={}", dir.join("secret").display());
+    let (_server, member) = start(&programs::subject_etcd(), &dir, "m", &[CHEAP, &jwt]);
+    let (ok, old) = ("header", "revision of auth store is old");
+    block_on(async {
+        let mut script = Script::new(&member.client_url);
+        prepare(&mut script).await;
+        for (line, expected) in [
+            ("- login root secret", ok),
+            ("- login alice wonder", ok),
+            ("root user-add bob builder", ok),
+            ("root passwd bob other", ok),
+            ("root allow r READ b -", ok),
+            ("alice put a 1", ok),
+            ("alice get b", ok),
+            ("root forbid r b -", ok),
+            ("alice get b", "permission denied"),
+            ("root passwd alice wonder", ok),
+            ("alice get a", old),
+            ("- login alice wonder", ok),
+            ("root user-delete alice", ok),
+            ("alice lease 7", old),
+            ("root user-add alice wonder", ok),
+            ("root grant-role alice r", ok),
+            ("alice put a 2", old),
+            ("root passwd root other", ok),
+            ("root user-list", old),
+        ] {
+            let response = script.run(line).await;
+            assert!(response.contains(expected), "{line}: {response}");
+        }
+    });
+}
+
 #[test]
 fn public_key_verifies_tokens_but_cannot_issue_them() {
     let dir = TempDir::new("auth-public");

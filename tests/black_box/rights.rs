@@ -386,14 +386,27 @@ fn permissions_match_etcd() {
     let ours = runtime.block_on(table_of(&programs::subject_etcd()));
     let expected = rows.iter().map(|row| {
         let intended = INTENDED.iter().find(|(name, _)| row.text.starts_with(name));
-        intended.map_or(row.text.as_str(), |(_, text)| text)
+        with_lasting_jwts(intended.map_or(row.text.as_str(), |(_, text)| text))
     });
-    let mut different = differences("quoin", expected.zip(&ours));
+    let expected: Vec<String> = expected.collect();
+    let mut different = differences("quoin", expected.iter().map(String::as_str).zip(&ours));
     let theirs = runtime.block_on(table_of(&reference));
     let asked = rows.iter().zip(&theirs).filter(|(row, _)| row.is_old || version >= ALL_SINCE);
     different.extend(differences("etcd", asked.map(|(row, seen)| (row.text.as_str(), seen))));
     assert!(different.is_empty(), "{}", different.join("\n"));
     assert_eq!([ours.len(), theirs.len()], [rows.len(); 2], "a call has no row in the table");
+}
+
+/// Adapts a row of etcd to quoin, where a JWT is valid exactly as long as a simple token. Only the
+/// error for an invalid one differs.
+fn with_lasting_jwts(row: &str) -> String {
+    let mut columns = row.match_indices(' ').map(|(at, _)| at + 1).filter(|at| *at > 28);
+    let simple = columns.find(|at| row[*at..].find(' ') == Some(8)).expect("the simple tokens");
+    let (simple, jwt) = (simple + 5..simple + 7, simple + 14..simple + 16);
+
+    let mut adapted = row.to_owned();
+    adapted.replace_range(jwt, &row[simple].replace('t', "o").replace('T', "O"));
+    adapted
 }
 
 fn differences<'a>(whose: &str, rows: impl Iterator<Item = (&'a str, &'a String)>) -> Vec<String> {

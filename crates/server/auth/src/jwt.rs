@@ -3,12 +3,16 @@
 //! | part | content, as unpadded base64url |
 //! |---|---|
 //! | 1 | header, `{"alg":"ES256","typ":"JWT"}` |
-//! | 2 | claims: `exp` (Unix time in seconds), `revision`, `username` |
+//! | 2 | claims: `exp` (Unix time in seconds), `revision`, `username`, `quoin_credential` |
 //! | 3 | signature over the first two parts and the dot between them |
 //!
 //! Invariant: only the configured signing method is accepted, regardless of the token's `alg`.
 //!
-//! Externally issued tokens are accepted if they are signed with the configured key.
+//! `quoin_credential` is a digest of the user's salted password hash. It keeps a token valid while
+//! other users and roles change, until that password changes or its user is deleted.
+//!
+//! Tokens from etcd or another issuer are accepted if they are signed with the configured key. They
+//! lack `quoin_credential`, so any change invalidates them, as in etcd.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Mutex, PoisonError};
@@ -20,7 +24,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use quoin_api::error::Error;
 use quoin_gocompat::GoDuration;
 use quoin_log as log;
-use quoin_store::RequestUser;
+use quoin_store::{Auth, Password, RequestUser};
 use serde_json::{Map, Value, json};
 
 use crate::keys::JwtKey;
@@ -48,6 +52,7 @@ pub(crate) struct JwtTokens {
 #[derive(Clone, Debug)]
 struct Claims {
     user: RequestUser,
+    credential: Option<String>,
     /// The `exp` claim as Unix time in seconds, if present.
     expires_at: Option<f64>,
     not_before: Option<f64>,
@@ -83,20 +88,37 @@ impl JwtTokens {
         Ok(Self { method, key, ttl, cache: Mutex::default() })
     }
 
-    /// Issues a signed token for `user` at the given auth revision.
-    pub(crate) fn token(&self, user: &str, revision: u64) -> Result<String, Error> {
+    /// Issues a signed token for `user` in the state in which the password was verified.
+    pub(crate) fn token(&self, user: &str, auth: &Auth) -> Result<String, Error> {
         let expires_at = seconds_since_epoch() + self.ttl.as_secs_f64();
         let header = json!({ "alg": self.method, "typ": "JWT" });
-        let claims = json!({ "exp": expires_at as u64, "revision": revision, "username": user });
+        let claims = json!({
+            "quoin_credential": credential_of(user, auth),
+            "exp": expires_at as u64,
+            "revision": auth.revision(),
+            "username": user,
+        });
         let parts = [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string()));
         let content = parts.join(".");
         let signature = self.key.sign(content.as_bytes()).ok_or(Error::AuthVerifyOnly)?;
         Ok(format!("{content}.{}", URL_SAFE_NO_PAD.encode(signature)))
     }
 
-    /// Returns the token's user if the signature is valid and the current time is within `nbf` and
-    /// `exp`.
-    pub(crate) fn user_of(&self, token: &str) -> Option<RequestUser> {
+    /// Returns the token's user, with the auth revision at which the token is known to be valid.
+    pub(crate) fn user_of(&self, token: &str, auth: &Auth) -> Result<RequestUser, Error> {
+        let Claims { user, credential, .. } =
+            self.claims_of(token).ok_or(Error::InvalidAuthToken)?;
+        if credential.is_none() || user.auth_revision >= auth.revision() {
+            return Ok(user);
+        }
+        if credential != credential_of(&user.name, auth) {
+            return Err(Error::AuthOldRevision);
+        }
+        Ok(RequestUser { auth_revision: auth.revision(), ..user })
+    }
+
+    /// Returns the claims if the signature is valid and the current time is within `nbf` and `exp`.
+    fn claims_of(&self, token: &str) -> Option<Claims> {
         let token_hash: [u8; 32] = digest(&SHA256, token.as_bytes()).as_ref().try_into().ok()?;
         let lock = || self.cache.lock().unwrap_or_else(PoisonError::into_inner);
         let cache = lock().get(&token_hash).cloned();
@@ -115,7 +137,7 @@ impl JwtTokens {
         let now = seconds_since_epoch();
         let is_valid_now = claims.expires_at.is_none_or(|end| now < end)
             && claims.not_before.is_none_or(|begin| now >= begin);
-        is_valid_now.then_some(claims.user)
+        is_valid_now.then_some(claims)
     }
 
     fn verify(&self, token: &str) -> Option<Claims> {
@@ -133,9 +155,20 @@ impl JwtTokens {
         let name = claims.get("username")?.as_str()?.to_owned();
         Some(Claims {
             user: RequestUser { name, auth_revision: revision as u64 },
+            credential: claims.get("quoin_credential").and_then(Value::as_str).map(str::to_owned),
             expires_at: time_claim(&claims, "exp")?,
             not_before: time_claim(&claims, "nbf")?,
         })
+    }
+}
+
+fn credential_of(user: &str, auth: &Auth) -> Option<String> {
+    const DIGEST_BYTES: usize = 12;
+    match auth.password(user)? {
+        Password::None => None,
+        Password::Hash(hash) => {
+            Some(URL_SAFE_NO_PAD.encode(&digest(&SHA256, &hash).as_ref()[..DIGEST_BYTES]))
+        }
     }
 }
 

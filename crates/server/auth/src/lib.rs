@@ -88,8 +88,8 @@ impl Authenticator {
         Ok(Self { tokens, local_tokens, passwords: Passwords::new(settings.bcrypt_cost) })
     }
 
-    /// Returns the token's user and its scope. The user's auth revision is the `revision` claim for
-    /// a JWT, and the current revision for other tokens.
+    /// Returns the token's user and its scope. The user's auth revision is the current one, unless
+    /// a JWT is from a later state or another issuer.
     ///
     /// # Errors
     /// Fails if the token is invalid or expired.
@@ -101,7 +101,7 @@ impl Authenticator {
         }
         let found = match &self.tokens {
             TokenProvider::Simple(tokens) => tokens.user_of(token).map(user),
-            TokenProvider::Jwt(tokens) => tokens.user_of(token),
+            TokenProvider::Jwt(tokens) => Some(tokens.user_of(token, auth)?),
             TokenProvider::None => None,
         };
         found.map(|user| (user, TokenScope::Full)).ok_or(Error::InvalidAuthToken)
@@ -144,8 +144,8 @@ impl Authenticator {
 
     /// Verifies a password against `auth`, and issues a token without a log entry.
     ///
-    /// Only a token of [`TokenScope::Full`] can be a JWT. Administrative requests ignore a JWT's
-    /// auth revision, so every member would accept one that was issued for a replaced password.
+    /// Only a token of [`TokenScope::Full`] can be a JWT. etcd ignores a JWT's auth revision in
+    /// administrative requests, so it would accept one that was issued for a replaced password.
     ///
     /// # Errors
     /// Fails if the password is wrong, or if this member issues no tokens.
@@ -156,14 +156,14 @@ impl Authenticator {
         password: &str,
         scope: TokenScope,
     ) -> Result<String, Error> {
-        let revision = self.check_password(auth, name, password).await?;
+        self.check_password(auth, name, password).await?;
         let local = || self.local_tokens.issue(auth, name, scope).ok_or(Error::AuthFailed);
         match (&self.tokens, scope) {
             (TokenProvider::Simple(_), _) => local(),
-            (TokenProvider::Jwt(tokens), TokenScope::Full) => tokens.token(name, revision),
+            (TokenProvider::Jwt(tokens), TokenScope::Full) => tokens.token(name, auth),
             // A member without a signing key allows no login by password.
             (TokenProvider::Jwt(tokens), TokenScope::LocalReads) => {
-                tokens.token(name, revision).and_then(|_| local())
+                tokens.token(name, auth).and_then(|_| local())
             }
             (TokenProvider::None, _) => Err(Error::AuthFailed),
         }
@@ -189,8 +189,8 @@ impl Authenticator {
         }
     }
 
-    /// Returns the token for a login by `user` that was applied at log index `index` and auth
-    /// revision `revision`.
+    /// Returns the token for a login by `user` that was applied at log index `index`, in the state
+    /// `auth`.
     ///
     /// # Errors
     /// Fails if this member has no signing key.
@@ -199,11 +199,11 @@ impl Authenticator {
         user: &str,
         prefix: &str,
         index: u64,
-        revision: u64,
+        auth: &Auth,
     ) -> Result<String, Error> {
         match &self.tokens {
             TokenProvider::Simple(_) => Ok(simple::token(prefix, index)),
-            TokenProvider::Jwt(tokens) => tokens.token(user, revision),
+            TokenProvider::Jwt(tokens) => tokens.token(user, auth),
             TokenProvider::None => Err(Error::AuthFailed),
         }
     }

@@ -71,7 +71,7 @@ fn simple_token_is_valid_until_revoked() {
     let prefix = authenticator.new_prefix().unwrap();
     assert!(prefix.len() == 16 && prefix.bytes().all(|byte| byte.is_ascii_alphabetic()));
     assert_ne!(authenticator.new_prefix().unwrap(), prefix);
-    let token = authenticator.token("alice", &prefix, 9, 4).unwrap();
+    let token = authenticator.token("alice", &prefix, 9, store.auth()).unwrap();
     assert_eq!(token, format!("{prefix}.8"));
     assert_eq!(authenticator.issuing_index(&token), Some(9));
     assert!(!authenticator.can_validate(&token));
@@ -103,7 +103,7 @@ fn idle_simple_token_expires() {
     let authenticator = Authenticator::new(AuthSettings { token_ttl, ..SIMPLE }).unwrap();
     let store = store(&authenticator);
     let token_prefix = authenticator.new_prefix().unwrap();
-    let token = authenticator.token("alice", &token_prefix, 9, 4).unwrap();
+    let token = authenticator.token("alice", &token_prefix, 9, store.auth()).unwrap();
     let user = "alice".to_owned();
     authenticator.on_change(AuthChange::Authenticated { user, token_prefix, index: 9 });
 
@@ -163,9 +163,9 @@ fn jwt_must_use_configured_signing_method() {
     std::fs::remove_file(&path).unwrap();
     let authenticator = authenticator.unwrap();
     let store = store(&authenticator);
-    let token = authenticator.token("alice", "", 9, 4).unwrap();
+    let token = authenticator.token("alice", "", 9, store.auth()).unwrap();
     let user_of = |token: &str| authenticator.user_of(token, store.auth());
-    let alice = RequestUser { name: "alice".to_owned(), auth_revision: 4 };
+    let alice = RequestUser { name: "alice".to_owned(), auth_revision: store.auth().revision() };
     assert_eq!(user_of(&token), Ok((alice, TokenScope::Full)));
     let parts: Vec<&str> = token.split('.').collect();
     for header in [r#"{"alg":"none"}"#, r#"{"alg":"HS512"}"#, "{}", "x"] {
@@ -176,7 +176,7 @@ fn jwt_must_use_configured_signing_method() {
         }
     }
 
-    let token = short_lived.unwrap().token("alice", "", 9, 4).unwrap();
+    let token = short_lived.unwrap().token("alice", "", 9, store.auth()).unwrap();
     std::thread::sleep(Duration::from_millis(2000));
     assert_eq!(user_of(&token), Err(Error::InvalidAuthToken), "the token must have expired");
 }

@@ -85,7 +85,7 @@ pub(super) async fn authenticate(
         // Retry if the auth revision moved: the password may have changed before the entry was
         // applied.
         if revision == checked {
-            let token = services.auth.token(&name, &prefix, index, revision)?;
+            let token = services.auth.token(&name, &prefix, index, view.auth())?;
             return Ok(AuthenticateResponse { header, token });
         }
         log::info!("revision when password checked became stale; retrying");
