@@ -37,17 +37,27 @@ const WATCH_SYNC_DELAY: Duration = Duration::from_millis(500);
 /// Time for etcd to commit a change to its backend, which it does every 100 ms.
 const BACKEND_COMMIT_DELAY: Duration = Duration::from_millis(500);
 
-/// Both servers use the same name and advertised peer URL, so that even the cluster and member IDs
-/// in the headers are equal.
 #[test]
 fn random_requests_match_etcd() {
+    compare_with(&programs::reference_etcd());
+}
+
+/// A regression in etcd makes the two releases differ, so one of these tests needs an entry in
+/// `KNOWN`. quoin keeps the older behavior.
+#[test]
+fn random_requests_match_the_previous_etcd() {
+    compare_with(&programs::previous_etcd());
+}
+
+/// Both servers use the same name and advertised peer URL, so that even the cluster and member IDs
+/// in the headers are equal.
+fn compare_with(reference: &Path) {
     let requests = number_of_requests();
     let seed = Rng::seed_of_run("differential");
-    let reference = programs::reference_etcd();
-    let version = programs::etcd_version(&reference);
+    let version = programs::etcd_version(reference);
     let dir = TempDir::new("differential");
     let member = Member::single_member(dir.path(), "twin");
-    let (_reference, reference) = start(&reference, &member, &dir, "reference", &[]);
+    let (_reference, reference) = start(reference, &member, &dir, "reference", &[]);
     // Checkpoint often and keep no checkpointed values in memory, so that reads come from the
     // files.
     let files = ["--snapshot-count=100", "--memory-budget-bytes=0"];

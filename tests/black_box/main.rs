@@ -107,5 +107,6 @@ mod v2;
 mod v2_cluster;
 mod v2_members;
 mod vault;
+mod vitess;
 mod watch;
 mod witness;

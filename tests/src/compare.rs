@@ -5,6 +5,8 @@
 
 mod ties;
 
+use std::ops::Range;
+
 use quoin_api::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, HashKvRequest,
     HashKvResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseLeasesRequest, LeaseLeasesResponse,
@@ -155,12 +157,12 @@ fn reply<T>(answer: Result<Response<T>, Status>, wrap: fn(T) -> Reply) -> Reply 
     }
 }
 
-/// A known difference between an older etcd and the etcd version that the subject implements.
-#[derive(Clone, Copy, Debug)]
+/// A known difference between some versions of etcd and the subject.
+#[derive(Clone, Debug)]
 pub struct Known {
-    /// The first etcd version that always responds like the subject.
-    pub fixed_in: Version,
-    /// Description of the older etcd's behavior.
+    /// The minor versions of etcd 3 that differ from the subject.
+    pub minors: Range<u32>,
+    /// Description of etcd's behavior.
     pub reason: &'static str,
     /// Returns whether this entry explains a mismatch. Takes the request, the reference's response
     /// and the subject's response.
@@ -170,7 +172,7 @@ pub struct Known {
 /// All accepted differences.
 pub const KNOWN: &[Known] = &[
     Known {
-        fixed_in: Version { major: 3, minor: 6 },
+        minors: 0..6,
         reason: "HashKVResponse.hash_revision did not exist",
         explains: |_, reference, subject| match (reference, subject) {
             (Reply::HashKv(reference), Reply::HashKv(subject)) => {
@@ -181,7 +183,7 @@ pub const KNOWN: &[Known] = &[
         },
     },
     Known {
-        fixed_in: Version { major: 3, minor: 6 },
+        minors: 0..6,
         reason: "a transaction with several errors reported a different one",
         explains: |request, reference, subject| {
             let is_txn = matches!(request, Request::Txn(_));
@@ -189,15 +191,15 @@ pub const KNOWN: &[Known] = &[
         },
     },
     Known {
-        fixed_in: Version { major: 3, minor: 7 },
-        reason: "keys-only ranges included lease IDs",
+        minors: 7..u32::MAX,
+        reason: "keys-only ranges lack lease IDs",
         explains: |request, reference, subject| {
             let without = ties::without_leases_of_keys;
             without(request, reference) == without(request, subject)
         },
     },
     Known {
-        fixed_in: Version { major: u32::MAX, minor: 0 },
+        minors: 0..u32::MAX,
         reason: "keys that are equal under the sort target have no order (Go's unstable sort)",
         explains: |request, reference, subject| {
             ties::canonical(request, reference) == ties::canonical(request, subject)
@@ -254,7 +256,7 @@ pub fn judge(version: Version, request: &Request, reference: &Reply, subject: &R
     if reference == subject || normalize_timing(reference) == normalize_timing(subject) {
         return Verdict::Equal;
     }
-    let mut known = KNOWN.iter().filter(|known| version < known.fixed_in);
+    let mut known = KNOWN.iter().filter(|known| known.minors.contains(&version.minor));
     match known.find(|known| (known.explains)(request, reference, subject)) {
         Some(known) => Verdict::Explained(known),
         None => Verdict::Different,

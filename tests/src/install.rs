@@ -104,6 +104,21 @@ pub fn go_program(module: &str, package: &str) -> PathBuf {
     root.join("program")
 }
 
+/// Builds the tests of `package`, a dependency of the Go module in `tests/<module>`, and returns the
+/// path of the test binary.
+///
+/// # Panics
+/// If the build fails.
+pub fn go_tests(module: &str, package: &str) -> PathBuf {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join(module);
+    let root = once(module, &[&dir.join("go.mod"), &dir.join("go.sum")], |root| {
+        let mut go = online("go");
+        go.env("CGO_ENABLED", "0").current_dir(&dir).args(["test", "-c", "-o"]);
+        succeed(go.arg(root.join("tests")).arg(package));
+    });
+    root.join("tests")
+}
+
 /// Installs the packages in `tests/<name>/requirements.txt` in a virtualenv, and returns its `bin`
 /// directory.
 ///

@@ -323,8 +323,7 @@ impl<'a, 'b> KeySelector<'a, 'b> {
         Ok((picked, more))
     }
 
-    /// Builds the pairs of a keys-only response. The lease is always 0, as in etcd 3.7, whose index
-    /// does not store leases.
+    /// Builds the pairs of a keys-only response.
     fn keys_only_pairs(
         &mut self,
         picks: &[RangeCandidate<'a>],
@@ -342,13 +341,13 @@ impl<'a, 'b> KeySelector<'a, 'b> {
                 missing.push((at, located));
                 pairs.push(KeyValue::default());
             } else {
-                pairs.push(KeyValue { lease: 0, ..pick.found.keys_only_pair() });
+                pairs.push(pick.found.keys_only_pair());
             }
             if missing.len() >= BATCH_KEYS || bytes >= BATCH_BYTES || at + 1 == picks.len() {
                 let located: Vec<_> = missing.iter().map(|(_, located)| *located).collect();
                 let read = self.reader.located_pairs(&located)?;
                 for ((at, _), pair) in missing.drain(..).zip(read) {
-                    pairs[at] = KeyValue { lease: 0, ..without_value(&pair) };
+                    pairs[at] = without_value(&pair);
                 }
                 bytes = 0;
             }

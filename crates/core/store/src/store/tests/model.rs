@@ -268,11 +268,6 @@ impl Model {
         if limit > 0 && !filters && request.sort_order == 0 {
             pairs.truncate(limit + 1);
         }
-        for pair in &mut pairs {
-            if request.keys_only && request.sort_target != 4 {
-                (pair.value, pair.lease) = (Bytes::new(), 0);
-            }
-        }
         pairs.retain(|pair| {
             request.max_mod_revision == 0 || pair.mod_revision <= request.max_mod_revision
         });
