@@ -12,7 +12,9 @@ use quoin_api::v3electionpb::{
 };
 use quoin_api::v3lockpb::{LockRequest, UnlockRequest};
 use quoin_tests::cluster::Cluster;
+use quoin_tests::users::Script;
 use quoin_tests::{programs, rpc, wait};
+use rustix::process::Signal;
 use tonic::{Response, Status};
 
 /// Timeout for an RPC that is not expected to block.
@@ -124,7 +126,6 @@ async fn refusals(session: &mut Session) {
 async fn locks(session: &mut Session) {
     let mut locks = session.lock.clone();
     session.record("first", locks.lock(lock("a", 1)).await);
-    session.record("again", locks.lock(lock("a", 1)).await);
     session.record("no name", locks.lock(lock("", 1)).await);
     session.record("another name", locks.lock(lock("b", 2)).await);
     let mut waiting = locks.clone();
@@ -184,6 +185,9 @@ fn locks_and_elections_match_etcd() {
             refusals(&mut session).await;
             locks(&mut session).await;
             elections(&mut session).await;
+            // This comes last, because quoin rewrites the key, which shifts all later revisions.
+            let again = session.lock.lock(lock("a", 3)).await;
+            session.record("again", again);
             session.transcript
         })
     });
@@ -273,5 +277,72 @@ fn leader_with_a_large_value_is_visible() {
         let second = second.campaign(campaign("e", 12, "short"));
         let waited = tokio::time::timeout(Duration::from_secs(1), second).await;
         assert!(waited.is_err(), "two leaders: {waited:?}");
+    });
+}
+
+/// The waiter's user is deleted, so the call cannot remove its key with the caller's permissions.
+#[test]
+fn lock_that_loses_its_login_leaves_no_key() {
+    let cluster =
+        Cluster::start_with(&programs::subject_etcd(), 1, "login", &[("bcrypt-cost", "4")]);
+    run(async {
+        let mut session = Session::new(&cluster).await;
+        session.lock.lock(lock("a", 1)).await.expect("a lock");
+        let mut script = Script::new(&session.url);
+        for user in ["root", "alice"] {
+            script.run(&format!("- user-add {user} secret")).await;
+            script.run(&format!("- grant-role {user} root")).await;
+        }
+        for line in ["- enable", "- login root secret", "- login alice secret"] {
+            script.run(line).await;
+        }
+        let keys_become = async |script: &mut Script, count: usize| {
+            wait::until_ok_async("the number of keys", async || {
+                let listed = script.run("root get a/ a0").await;
+                if listed.contains(&format!("count: {count}")) { Ok(()) } else { Err(listed) }
+            })
+            .await;
+        };
+
+        let mut request = tonic::Request::new(lock("a", 2));
+        let token = script.token("alice").expect("a token").parse().expect("ASCII");
+        request.metadata_mut().insert("token", token);
+        let (locked, _) = tokio::join!(session.lock.lock(request), async {
+            keys_become(&mut script, 2).await;
+            script.run("root user-delete alice").await;
+            script.run("root revoke 1").await
+        });
+        assert_eq!(locked.expect_err("no user").message(), "etcdserver: invalid auth token");
+        keys_become(&mut script, 0).await;
+    });
+}
+
+/// Two calls time out without a quorum, and their keys are written when it returns. One client has
+/// given up. The other one has retried, and the cleanup of its first call must not take its lock.
+#[test]
+fn lock_that_times_out_leaves_no_key_and_spares_its_retry() {
+    let mut cluster = Cluster::start(&programs::subject_etcd(), 2, "late");
+    run(async {
+        let session = Session::new(&cluster).await;
+        let leader = cluster.leader().await;
+        let url = cluster.endpoints().remove(leader);
+        let take = async |name, lease| rpc::lock(rpc::streams(&url)).lock(lock(name, lease)).await;
+
+        cluster.server(1 - leader).signal(Signal::STOP);
+        let (abandoned, retried) = tokio::join!(take("a", 1), take("b", 2));
+        assert!(abandoned.is_err() && retried.is_err());
+        let (retried, ()) =
+            tokio::join!(wait::until_ok_async("the retry", async || take("b", 2).await), async {
+                tokio::time::sleep(BLOCKED_AFTER).await;
+                cluster.server(1 - leader).signal(Signal::CONT);
+            });
+        assert!(
+            retried.get_ref().header.expect("a header").revision >= 3,
+            "both keys were written"
+        );
+
+        take("a", 3).await.expect("the abandoned lock is free");
+        assert!(tokio::time::timeout(BLOCKED_AFTER, take("b", 3)).await.is_err(), "two owners");
+        assert!(session.keys("b").await.contains(&"b/2".to_owned()));
     });
 }

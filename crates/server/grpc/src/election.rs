@@ -26,13 +26,9 @@ pub(super) async fn campaign(
 ) -> Reply<CampaignResponse> {
     let CampaignRequest { name, lease, value } = request;
     let client = LocalClient::new(services, caller);
-    let acquired = ownership::acquire(client.clone(), name.clone(), lease, value.clone()).await?;
+    let acquired = ownership::acquire(client, name.clone(), lease, value).await?;
     let (header, claim) = (acquired.header, &acquired.claim);
     let (key, rev, lease) = (claim.key.clone(), claim.created, claim.lease);
-    if acquired.value.as_ref().is_some_and(|before| *before != value) {
-        let put = PutRequest { key: key.clone(), value, lease, ..PutRequest::default() };
-        ownership::proclaim(&client, put, rev).await?;
-    }
     // If the lease expires during the wait, report the same error as for an already expired lease.
     acquired.wait(Error::LeaseNotFound).await?;
     acquired.claim.keep();

@@ -36,6 +36,13 @@ impl LocalClient {
         Self::new(&self.services, Caller { is_unlimited: true, ..self.caller() })
     }
 
+    /// Returns a client with which the member itself acts, as the user that every cluster with
+    /// authentication has.
+    pub(super) fn as_root(&self) -> Self {
+        let password_user = Some("root".into());
+        Self::new(&self.services, Caller { password_user, is_unlimited: true, ..Caller::default() })
+    }
+
     pub(super) async fn range(&self, request: RangeRequest) -> Reply<RangeResponse> {
         match self.keys(Request::RequestRange(request)).await? {
             Response::ResponseRange(response) => Ok(response),

@@ -5,13 +5,11 @@
 //! wakes a single waiter.
 //!
 //! Invariants:
-//! - A client that disconnects while waiting leaves no key behind: dropping a claim before `keep`
-//!   releases it.
+//! - A call that fails or is canceled leaves no key behind: dropping a claim before `keep` releases
+//!   it (`cleanup`).
 //! - Ownership is reported only after a read has shown that the contender's key still exists.
 //!
 //! The client is responsible for renewing its lease.
-
-use std::time::Duration;
 
 use bytes::Bytes;
 use quoin_api::error::Error;
@@ -24,19 +22,20 @@ use quoin_api::etcdserverpb::{
     ResponseHeader, TxnRequest, TxnResponse,
 };
 use quoin_runtime::ClientPresence;
-use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tonic::Status;
 
+use self::cleanup::KeyCleanup;
 use super::Reply;
 use super::local_client::LocalClient;
 use super::watch::WatchTarget;
 
+mod cleanup;
+
 /// The TTL of the lease granted to a client that supplies none.
 const LEASE_TTL_S: i64 = 60;
-/// The maximum number of attempts to release a claim, and the pause between attempts.
-const RELEASE_ATTEMPTS_MAX: u32 = 10;
-const RELEASE_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How often a call may find that the key of its lease was deleted while it took the key over.
+const CLAIM_ATTEMPTS_MAX: usize = 8;
 
 /// A contender's key. Dropping the claim deletes the key unless `keep` was called.
 #[derive(Debug)]
@@ -48,9 +47,7 @@ pub(super) struct Claim {
     /// key.
     pub(super) created: i64,
     pub(super) lease: i64,
-    /// Whether the lease was granted just for this claim, because the client supplied none.
-    has_own_lease: bool,
-    is_kept: bool,
+    cleanup: KeyCleanup,
 }
 
 /// A new claim and the state observed by the transaction that created it.
@@ -58,12 +55,10 @@ pub(super) struct Claim {
 pub(super) struct NewClaim {
     pub(super) claim: Claim,
     pub(super) header: Option<ResponseHeader>,
-    /// The key's existing value, if this lease had already claimed the name.
-    pub(super) value: Option<Bytes>,
     is_first: bool,
 }
 
-/// Creates a claim on `name` for `lease`. If the lease already has one, its key is left unchanged.
+/// Creates a claim on `name` for `lease`. If the lease already has one, it keeps its place.
 pub(super) async fn acquire(
     client: LocalClient,
     name: Bytes,
@@ -84,28 +79,46 @@ async fn claim(client: LocalClient, name: &[u8], lease: i64, value: Bytes) -> Re
     let lease = lease_or_grant(&client, lease).await?;
     let prefix = prefix_of(name);
     let key = Bytes::from([&prefix, hexadecimal(lease).as_bytes()].concat());
+    let mut cleanup = KeyCleanup::new(&client, key.clone(), has_own_lease.then_some(lease));
+
     let put = PutRequest { key: key.clone(), value, lease, ..PutRequest::default() };
     let oldest = Request::RequestRange(oldest(&prefix));
     let own = RangeRequest { key: key.clone(), ..RangeRequest::default() };
-    let txn = TxnRequest {
+    let create = TxnRequest {
         compare: vec![created_at(&key, 0)],
-        success: operations([Request::RequestPut(put), oldest.clone()]),
+        success: operations([Request::RequestPut(put.clone()), oldest.clone()]),
         failure: operations([Request::RequestRange(own), oldest]),
     };
-    let TxnResponse { header, succeeded, responses } = client.txn(txn).await?;
-    let mut ranges = responses.into_iter().filter_map(|operation| match operation.response {
-        Some(Response::ResponseRange(range)) => Some(range.kvs.into_iter().next()),
-        _ => None,
-    });
-    let before = if succeeded { None } else { ranges.next().flatten() };
-    let revision = header.map_or(0, |header| header.revision);
-    let created = before.as_ref().map_or(revision, |pair| pair.create_revision);
-    let is_first = ranges.next().flatten().is_none_or(|first| first.create_revision == created);
-    // If the current owner repeats its request and then cancels it, it must remain the owner.
-    let is_kept = is_first && before.is_some();
-    let value = before.map(|pair| pair.value);
-    let claim = Claim { client, prefix, key, created, lease, has_own_lease, is_kept };
-    Ok(NewClaim { claim, header, value, is_first })
+
+    for _ in 0..CLAIM_ATTEMPTS_MAX {
+        let TxnResponse { header, succeeded, responses } =
+            cleanup.write(&client, create.clone()).await?;
+        let mut ranges = responses.into_iter().filter_map(|operation| match operation.response {
+            Some(Response::ResponseRange(range)) => Some(range.kvs.into_iter().next()),
+            _ => None,
+        });
+        let before = if succeeded { None } else { ranges.next().flatten() };
+        let revision = header.map_or(0, |header| header.revision);
+        let created = before.map_or(revision, |pair| pair.create_revision);
+        let is_first = ranges.next().flatten().is_none_or(|first| first.create_revision == created);
+
+        // Rewriting the key of an earlier call cancels the cleanup that the call may have pending.
+        if !succeeded {
+            let rewrite = put_if_created(put.clone(), created);
+            let rewritten = if is_first {
+                // If the owner repeats its request and then cancels it, it must remain the owner.
+                client.txn(rewrite).await?
+            } else {
+                cleanup.write(&client, rewrite).await?
+            };
+            if !rewritten.succeeded {
+                continue;
+            }
+        }
+        let claim = Claim { client, prefix, key, created, lease, cleanup };
+        return Ok(NewClaim { claim, header, is_first });
+    }
+    Err(Error::TooManyRequests.into())
 }
 
 impl NewClaim {
@@ -137,7 +150,7 @@ impl NewClaim {
 impl Claim {
     /// Hands the claim over to the client, so that its key is not deleted on drop.
     pub(super) fn keep(mut self) {
-        self.is_kept = true;
+        self.cleanup.disarm();
     }
 
     /// Reads this claim's predecessor: the newest key that was created before it.
@@ -171,37 +184,6 @@ impl Claim {
     }
 }
 
-impl Drop for Claim {
-    fn drop(&mut self) {
-        // Without a runtime the member is shutting down, and the key is deleted when its lease
-        // expires.
-        if let Ok(runtime) = Handle::try_current()
-            && !self.is_kept
-        {
-            let own_lease = self.has_own_lease.then_some(self.lease);
-            let (client, key) = (self.client.unlimited(), self.key.clone());
-            runtime.spawn(clean_up(client, key, self.created, own_lease));
-        }
-    }
-}
-
-/// Deletes the key of a disconnected client, or revokes the lease granted for it.
-///
-/// Retries on failure, such as a missing leader: the lease may stay alive, and the key would then
-/// block all other contenders.
-async fn clean_up(client: LocalClient, key: Bytes, created: i64, own_lease: Option<i64>) {
-    for _ in 0..RELEASE_ATTEMPTS_MAX {
-        let released = match own_lease {
-            Some(lease) => client.revoke(lease).await,
-            None => release(&client, key.clone(), created).await.map(drop),
-        };
-        if released.is_ok() {
-            return;
-        }
-        tokio::time::sleep(RELEASE_RETRY_DELAY).await;
-    }
-}
-
 /// Returns `lease`, or grants a new lease if it is 0.
 pub(super) async fn lease_or_grant(client: &LocalClient, lease: i64) -> Reply<i64> {
     if lease == 0 { client.grant(LEASE_TTL_S).await } else { Ok(lease) }
@@ -213,8 +195,13 @@ pub(super) async fn release(
     key: Bytes,
     created: i64,
 ) -> Reply<Option<ResponseHeader>> {
-    let compare = vec![created_at(&key, created)];
-    let delete = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
+    delete_if(client, created_at(&key, created)).await
+}
+
+/// Deletes the key of `condition` if the condition holds.
+async fn delete_if(client: &LocalClient, condition: Compare) -> Reply<Option<ResponseHeader>> {
+    let delete = DeleteRangeRequest { key: condition.key.clone(), ..DeleteRangeRequest::default() };
+    let compare = vec![condition];
     let success = operations([Request::RequestDeleteRange(delete)]);
     Ok(client.txn(TxnRequest { compare, success, failure: Vec::new() }).await?.header)
 }
@@ -225,10 +212,13 @@ pub(super) async fn proclaim(
     put: PutRequest,
     created: i64,
 ) -> Reply<Option<ResponseHeader>> {
-    let compare = vec![created_at(&put.key, created)];
-    let success = operations([Request::RequestPut(put)]);
-    let response = client.txn(TxnRequest { compare, success, failure: Vec::new() }).await?;
+    let response = client.txn(put_if_created(put, created)).await?;
     if response.succeeded { Ok(response.header) } else { Err(Error::ElectionNotLeader.into()) }
+}
+
+fn put_if_created(put: PutRequest, created: i64) -> TxnRequest {
+    let compare = vec![created_at(&put.key, created)];
+    TxnRequest { compare, success: operations([Request::RequestPut(put)]), failure: Vec::new() }
 }
 
 /// Returns the key prefix of all claims on `name`. The lease ID follows it in each key.

@@ -12,7 +12,7 @@ use quoin_audit::AuditRecord;
 use quoin_node::RequestFailure;
 use quoin_store::{Applied, Effect, PendingReply};
 
-use crate::responses::{Waiter, error_of};
+use crate::responses::error_of;
 
 tokio::task_local! {
     /// The audit record of the call that this task is handling.
@@ -84,17 +84,15 @@ pub(crate) fn is_unknown(completion: &Result<Applied, RequestFailure>) -> bool {
     }
 }
 
-/// Returns a waiter that writes the `ProposalOutcome` record of a proposal that has timed out.
-pub(crate) fn late_waiter(proposal_id: u64) -> Waiter<Applied> {
-    Waiter::new(move |completion| {
-        // If the node drops this waiter, it gets a failure and the outcome stays unknown.
-        if completion.is_ok()
-            && let Some(mut record) = quoin_audit::begin("Outcome", None)
-        {
-            record.id("proposal", proposal_id);
-            end(record, result_of(&completion));
-        }
-    })
+/// Writes the `Outcome` record of a proposal that had timed out. If the node has stopped tracking the
+/// proposal, `completion` is a failure and the outcome stays unknown.
+pub(crate) fn record_late_outcome(proposal_id: u64, completion: &Result<Applied, RequestFailure>) {
+    if completion.is_ok()
+        && let Some(mut record) = quoin_audit::begin("Outcome", None)
+    {
+        record.id("proposal", proposal_id);
+        end(record, result_of(completion));
+    }
 }
 
 impl SharedRecord {

@@ -65,7 +65,7 @@ pub use inputs::{Input, InputReceiver, InputSender, PeerQueuePermit, QueuedInput
 pub use member::{NodeHandle, QueueStats, RequestLimits};
 pub use peer_messages::ReceiveError;
 pub use peer_network::PeerNetwork;
-pub use presence::ClientPresence;
+pub use presence::{ClientPresence, with_late_effect};
 pub use proposal::{EncodedProposal, ProposalOutcome, Proposer};
 pub use responses::{ReadWaiters, ResponseQueue, RuntimeWaiters, Waiter, error_of};
 pub use state_points::StatePoints;

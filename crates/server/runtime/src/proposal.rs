@@ -12,7 +12,8 @@ use quoin_api::etcdserverpb::{
 };
 use quoin_metrics::Metrics;
 use quoin_node::{RequestFailure, Urgency};
-use quoin_store::{Applied, RequestKind, RequestUser};
+use quoin_store::{Applied, Effect, RequestKind, RequestUser};
+use tokio::sync::mpsc;
 
 use crate::admission::WriteDemand;
 use crate::presence::PresenceObserver;
@@ -171,6 +172,10 @@ impl<P: Proposer> WaiterCallback<Applied> for ProposalCallback<P> {
 
     fn is_abandoned(&self) -> bool {
         self.presence.has_left() || !self.proposer.is_awaited()
+    }
+
+    fn late_effect(&self) -> Option<mpsc::Sender<Effect>> {
+        self.presence.late_effect.clone()
     }
 }
 

@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use quoin_api::error::Error;
 use quoin_node::{ClientWaiters, Completion, LeaseTime, RequestFailure};
-use quoin_store::Applied;
+use quoin_store::{Applied, Effect};
 use tokio::sync::Notify;
 
 use crate::admission::AdmissionTicket;
@@ -41,7 +41,21 @@ impl ClientWaiters for RuntimeWaiters {
     }
 
     fn late_waiter(id: u64, timed_out: &Self::Write) -> Option<Self::Write> {
-        timed_out.is_audited.then(|| audit::late_waiter(id))
+        let is_audited = timed_out.is_audited;
+        let observer = timed_out.then.as_ref().and_then(|then| then.late_effect());
+        if !is_audited && observer.is_none() {
+            return None;
+        }
+
+        Some(Waiter::new(move |completion: Result<Applied, RequestFailure>| {
+            if is_audited {
+                audit::record_late_outcome(id, &completion);
+            }
+            if let (Some(observer), Ok(Applied { result: Ok(reply), .. })) = (observer, completion)
+            {
+                observer.try_send(reply.effect()).ok();
+            }
+        }))
     }
 }
 
@@ -52,6 +66,11 @@ pub(crate) trait WaiterCallback<T>: Send {
     /// Returns whether the client has stopped waiting.
     fn is_abandoned(&self) -> bool {
         false
+    }
+
+    /// Returns the channel for the effect of a write that is applied after its timeout.
+    fn late_effect(&self) -> Option<tokio::sync::mpsc::Sender<Effect>> {
+        None
     }
 }
 
