@@ -15,6 +15,7 @@ mod chart;
 mod chart_pods;
 mod check_config;
 mod circle;
+mod client_limits;
 mod clients;
 mod cluster;
 mod cluster_init;

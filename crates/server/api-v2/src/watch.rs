@@ -3,7 +3,7 @@
 //! The consensus thread appends each turn's events to an inbox and notifies one task. That task
 //! matches the events to watchers, appends them to the watchers' queues and wakes their
 //! connections. A watcher is only an entry in the hub plus a small queue; it needs no task or
-//! timer.
+//! timer. Each has a connection or an HTTP/2 stream, whose limits bound their number.
 //!
 //! Invariants:
 //! - An event enters the inbox before its view is published. After draining the inbox, the hub is
@@ -34,8 +34,6 @@ use super::render::now_ns;
 
 /// Maximum number of events queued for one client, as in etcd.
 const QUEUE_EVENTS_MAX: usize = 100;
-/// Maximum number of watchers.
-const WATCHERS_MAX: usize = 100_000;
 /// Maximum number of unmatched events. On overflow, all watchers are closed.
 const INBOX_EVENTS_MAX: usize = 16 * 1024;
 /// Maximum total size of the values in the inbox. The newest `HISTORY_EVENTS` are kept even above
@@ -186,8 +184,7 @@ impl V2Watchers {
     /// Registers a watcher.
     ///
     /// # Errors
-    /// Fails if the requested index is no longer in the history, there are too many watchers, or
-    /// the member is stopping.
+    /// Fails if the requested index is no longer in the history, or the member is stopping.
     pub(super) fn watch(
         self: &Arc<Self>,
         options: V2WatchOptions,
@@ -199,9 +196,6 @@ impl V2Watchers {
         registry.drain_inbox(&self.inbox, INBOX_EVENTS_MAX);
         if registry.is_closed {
             return Err(KeyError::raft(Error::Stopped));
-        }
-        if registry.queues.len() >= WATCHERS_MAX {
-            return Err(KeyError::raft(Error::TooManyRequests));
         }
         let start_index = registry.index;
         let found = registry.hub.watch(options, start_index)?;

@@ -190,6 +190,14 @@ settings! {
             "Maximum size, in bytes, of a client request.";
         "max-concurrent-streams" max_concurrent_streams: u32 = u32::MAX,
             "Maximum number of concurrent HTTP/2 streams on one client connection.";
+        "max-client-connections" max_client_connections: u32 = 1 << 16,
+            "Maximum number of client connections, if the open file limit allows that \
+             many. quoin only.";
+        "max-client-rpcs" max_client_rpcs: u32 = 1 << 17,
+            "Maximum number of RPCs and open streams of all clients. quoin only.";
+        "max-watchers-per-stream" max_watchers_per_stream: u32 = 1 << 17,
+            "Maximum number of watchers on one watch stream. A network thread holds eight \
+             times as many, and at least 1048576. quoin only.";
         "grpc-keepalive-min-time" grpc_keepalive_min_time: GoDuration = secs(5),
             "Minimum interval between keepalive pings from a client. Clients that ping \
              more often are disconnected.";

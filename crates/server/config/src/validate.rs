@@ -65,9 +65,20 @@ pub(super) const RULES: &[ValidationRule] = &[
     rule(&["auto-compaction-mode"], |it, _| it.validate_compaction_mode()),
     rule(&["enable-console"], |it, _| it.validate_console()),
     rule(&["distributed-tracing-sampling-rate", "feature-gates"], Config::validate_features),
+    rule(&["max-client-connections"], |it, _| {
+        positive("max-client-connections", it.max_client_connections)
+    }),
+    rule(&["max-client-rpcs"], |it, _| positive("max-client-rpcs", it.max_client_rpcs)),
+    rule(&["max-watchers-per-stream"], |it, _| {
+        positive("max-watchers-per-stream", it.max_watchers_per_stream)
+    }),
     rule(&["name"], Config::validate_name),
     rule(&["tls-min-version", "tls-max-version"], |it, _| it.validate_tls()),
 ];
+
+fn positive(flag: &str, limit: u32) -> Result<(), String> {
+    if limit == 0 { Err(format!("--{flag} must be at least 1")) } else { Ok(()) }
+}
 
 impl Config {
     /// Parses and returns the logging settings.

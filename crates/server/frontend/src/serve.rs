@@ -61,7 +61,7 @@ impl NetworkThreads {
         stop: watch::Sender<bool>,
     ) -> io::Result<Self> {
         let stopped = stop.subscribe();
-        let limits = ConnectionLimiter::new(&router.member.metrics, router.config.quota_bytes());
+        let limits = ConnectionLimiter::new(&router.member.metrics, &router.config);
         let mut queues = Vec::new();
         let mut handles = Vec::new();
         for number in 0..threads.max(1) {

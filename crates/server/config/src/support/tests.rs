@@ -286,6 +286,17 @@ const EFFECTS: &[(&str, &str, &str)] = &[
         "leadership_returns_to_the_preferred_member",
     ),
     ("witness", "tests/black_box/witness.rs", "survivor_continues_and_nothing_is_lost"),
+    (
+        "max-client-connections",
+        "tests/black_box/client_limits.rs",
+        "connection_limit_is_configurable",
+    ),
+    ("max-client-rpcs", "tests/black_box/client_limits.rs", "rpc_limit_is_configurable"),
+    (
+        "max-watchers-per-stream",
+        "tests/black_box/client_limits.rs",
+        "watcher_limit_is_configurable",
+    ),
     ("found-once", "tests/black_box/histories/founding.rs", "generated_files_found_only_once"),
     ("read-replica", "tests/black_box/replicas.rs", "replicas_serve_clients_and_never_vote"),
     ("auto-promote", "tests/black_box/members.rs", "learner_is_promoted_automatically"),

@@ -11,13 +11,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use quoin_config::Config;
 use quoin_log as log;
 use quoin_metrics::Metrics;
 use rustix::process::{Resource, getrlimit};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The maximum number of client connections, if the file descriptor limit allows that many.
-const CONNECTIONS_MAX: usize = 1 << 16;
 /// The number of file descriptors reserved for uses other than clients and segments.
 const RESERVED_FILES: usize = 150;
 /// One file descriptor is reserved per this many bytes of quota, because the store keeps its
@@ -25,11 +24,8 @@ const RESERVED_FILES: usize = 150;
 const BYTES_PER_FILE: u64 = 32 << 20;
 /// The number of descriptors kept free even if the store uses more than its reserved share.
 const SPARE_FILES: usize = 32;
-/// The maximum number of in-flight RPCs across all connections. Most are idle streams: a watch
-/// stream takes 3 kB, and a lease keepalive stream up to 14 kB.
-const RPCS_MAX: u64 = 1 << 17;
-/// The number of RPC slots reserved for connections with at most `LIGHT_CONNECTION_RPCS` RPCs.
-const RPCS_RESERVED: u64 = RPCS_MAX / 4;
+/// One in this many RPC slots is reserved for connections with few RPCs.
+const RESERVED_RPCS_DIVISOR: u64 = 4;
 /// A connection with up to this many RPCs may use the reserved slots.
 const LIGHT_CONNECTION_RPCS: usize = 100;
 /// The maximum unsent response bytes per connection. It allows for 1,000 concurrent reads of 250 kB
@@ -83,11 +79,13 @@ pub(super) struct ConnectionPermit {
 }
 
 impl ConnectionLimiter {
-    /// Derives the connection limit from the file descriptor limit and the storage quota.
-    pub(super) fn new(metrics: &Arc<Metrics>, quota_bytes: i64) -> Self {
+    /// Derives the connection limit from its flag, the file descriptor limit and the storage quota.
+    pub(super) fn new(metrics: &Arc<Metrics>, config: &Config) -> Self {
         let files = getrlimit(Resource::Nofile).current.and_then(|files| files.try_into().ok());
         let files = files.unwrap_or(usize::MAX);
-        Self { files, ..Self::with(connections_max(files, quota_bytes), metrics) }
+        let count = connections_max(files, config.quota_bytes());
+        let count = count.min(config.max_client_connections as usize);
+        Self { files, ..Self::with(count, metrics) }
     }
 
     fn with(count: usize, metrics: &Arc<Metrics>) -> Self {
@@ -126,12 +124,14 @@ fn connections_max(files: usize, quota_bytes: i64) -> usize {
     let shared = files.saturating_sub(RESERVED_FILES);
     let segments = u64::try_from(quota_bytes).map_or(u64::MAX, |bytes| bytes / BYTES_PER_FILE);
     let store = usize::try_from(segments).unwrap_or(usize::MAX).min(shared / 4);
-    (shared - store).clamp(1, CONNECTIONS_MAX)
+    (shared - store).max(1)
 }
 
 impl RpcLimiter {
-    pub(super) fn new(metrics: &Arc<Metrics>) -> Self {
-        Self::with(RPCS_MAX, RPCS_RESERVED, metrics)
+    /// Most RPCs are idle streams: a watch stream takes 3 kB, and a keepalive stream up to 14 kB.
+    pub(super) fn new(metrics: &Arc<Metrics>, config: &Config) -> Self {
+        let max = u64::from(config.max_client_rpcs);
+        Self::with(max, max / RESERVED_RPCS_DIVISOR, metrics)
     }
 
     fn with(max: u64, reserved: u64, metrics: &Arc<Metrics>) -> Self {
@@ -218,7 +218,6 @@ mod tests {
         assert_eq!(connections_max(1024, 2 << 30), 1024 - 150 - 64);
         assert_eq!(connections_max(1024, -1), 656);
         assert_eq!(connections_max(151, 2 << 30), 1);
-        assert_eq!(connections_max(usize::MAX, -1), CONNECTIONS_MAX);
         let limiter = ConnectionLimiter {
             files: 1024,
             ..ConnectionLimiter::with(9, &Arc::new(Metrics::new(false)))
@@ -261,7 +260,7 @@ mod tests {
     /// Without a shared budget, a client could leave 256 MiB unread on each of its connections.
     #[test]
     fn unsent_responses_share_one_budget() {
-        let limiter = Arc::new(RpcLimiter::new(&Arc::new(Metrics::new(false))));
+        let limiter = Arc::new(RpcLimiter::new(&Arc::new(Metrics::new(false)), &Config::default()));
         let [mut first, mut second, mut third] = [(); 3].map(|()| UnsentBytes::new(&limiter));
         assert_eq!(first.count(UNSENT_BYTES_MAX), UNSENT_BYTES_MAX);
         assert_eq!(second.count(UNSENT_BYTES_MAX), UNSENT_BYTES_MAX);

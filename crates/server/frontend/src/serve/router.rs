@@ -32,8 +32,6 @@ use crate::tls::ListenerTraffic;
 
 /// How far a gRPC message may exceed the maximum request size, as in etcd.
 const MESSAGE_OVERHEAD_BYTES: usize = 512 << 10;
-/// The upper bound on `--max-concurrent-streams`.
-const STREAMS_MAX: u32 = 1 << 17;
 
 /// The default minimum interval between client pings, as in grpc-go.
 const PING_TIME_MIN_DEFAULT: Duration = Duration::from_secs(5 * 60);
@@ -72,8 +70,8 @@ impl Router {
         let partial_requests = Arc::new(PartialRequestBudget::new(bytes));
         exporter.client_port_sources.register_watches(&services.watch);
         exporter.client_port_sources.register_partial_requests(&partial_requests);
-        let rpc_limiter = Arc::new(RpcLimiter::new(&services.member.metrics));
-        let streams_max = config.max_concurrent_streams.min(STREAMS_MAX);
+        let rpc_limiter = Arc::new(RpcLimiter::new(&services.member.metrics, &services.config));
+        let streams_max = config.max_concurrent_streams.min(config.max_client_rpcs);
         Self {
             exporter: Arc::new(exporter),
             v2,

@@ -14,7 +14,7 @@ mod partial_message;
 
 use std::convert::Infallible;
 use std::future::poll_fn;
-use std::io::{self, ErrorKind};
+use std::io::{self};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -38,8 +38,12 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::tungstenite::protocol::frame::{
+    self,
+    coding::{Data, OpCode},
+};
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
-use tokio_tungstenite::tungstenite::{Message, Utf8Bytes};
 use tonic::body::Body;
 
 use self::partial_message::{ChargedStream, next_message};
@@ -52,8 +56,8 @@ use crate::serve::client_socket::{ClientSocket, with_read};
 const READ_BYTES: usize = 16 << 10;
 /// The number of received messages that may be queued for the RPC.
 const QUEUED_MESSAGES_MAX: usize = 16;
-/// The maximum length of a response line. Longer responses need plain HTTP, which streams them.
-const LINE_BYTES_MAX: usize = 64 << 20;
+/// The length above which a response line is sent in several frames instead of being buffered.
+const FRAME_BYTES_MAX: usize = 8 << 20;
 /// The GUID that RFC 6455 appends to the client's key to compute `Sec-WebSocket-Accept`.
 const WEBSOCKET_GUID: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 /// The subprotocol name that precedes the auth token in `Sec-WebSocket-Protocol`.
@@ -200,7 +204,7 @@ async fn relay(
         };
         tokio::select! {
             line = poll_fn(|context| lines.poll(context)) => match line? {
-                Some(line) => socket.send(Message::Text(line)).await.map_err(io::Error::other)?,
+                Some(line) => socket.send(line).await.map_err(io::Error::other)?,
                 None => return socket.close(None).await.map_err(io::Error::other),
             },
             (slot, message) = next => match message? {
@@ -229,35 +233,42 @@ struct ResponseLines {
     text: BytesMut,
     /// The length of the prefix of `text` that is known to contain no newline.
     searched: usize,
+    /// Whether a part of the current line has been sent.
+    is_in_line: bool,
 }
 
 impl ResponseLines {
     fn new(response: GatewayFuture) -> Self {
-        Self { response: Some(response), body: None, text: BytesMut::new(), searched: 0 }
+        Self {
+            response: Some(response),
+            body: None,
+            text: BytesMut::new(),
+            searched: 0,
+            is_in_line: false,
+        }
     }
 
-    /// Polls for the next line, without its newline. Returns `None` after the last line.
-    fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Option<Utf8Bytes>>> {
+    /// Polls for the next frame. Newlines are omitted. Returns `None` after the last line.
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Option<Message>>> {
         loop {
             if let Some(response) = &mut self.response {
                 self.body = Some(ready!(response.as_mut().poll(context)).into_body());
                 self.response = None;
             }
             if let Some(length) = memchr::memchr(b'\n', &self.text[self.searched..]) {
-                let line = self.text.split_to(self.searched + length);
+                let frame = self.take_frame(self.searched + length, true);
                 self.text.advance(1);
-                self.searched = 0;
-                return Poll::Ready(message(line).map(Some));
+                return Poll::Ready(Ok(Some(frame)));
             }
             self.searched = self.text.len();
-            if self.searched > LINE_BYTES_MAX {
-                let text = "a response line exceeds the WebSocket message limit";
-                return Poll::Ready(Err(io::Error::new(ErrorKind::InvalidData, text)));
+            if self.searched > FRAME_BYTES_MAX {
+                return Poll::Ready(Ok(Some(self.take_frame(self.searched, false))));
             }
             let Some(body) = &mut self.body else {
-                self.searched = 0;
-                let rest = std::mem::take(&mut self.text);
-                return Poll::Ready((!rest.is_empty()).then(|| message(rest)).transpose());
+                if self.text.is_empty() && !self.is_in_line {
+                    return Poll::Ready(Ok(None));
+                }
+                return Poll::Ready(Ok(Some(self.take_frame(self.searched, true))));
             };
             match ready!(Pin::new(body).poll_frame(context)) {
                 Some(frame) => {
@@ -269,10 +280,15 @@ impl ResponseLines {
             }
         }
     }
-}
 
-fn message(line: BytesMut) -> io::Result<Utf8Bytes> {
-    Utf8Bytes::try_from(line.freeze()).map_err(io::Error::other)
+    /// Takes the first `length` bytes of the text as the next frame of the current line.
+    fn take_frame(&mut self, length: usize, ends_line: bool) -> Message {
+        let kind = if self.is_in_line { Data::Continue } else { Data::Text };
+        let text = self.text.split_to(length).freeze();
+        self.searched = 0;
+        self.is_in_line = !ends_line;
+        Message::Frame(frame::Frame::message(text, OpCode::Data(kind), ends_line))
+    }
 }
 
 /// The byte stream of a connection after the HTTP upgrade.
