@@ -102,4 +102,4 @@ pub use v2::{
     push_json_string,
 };
 pub use view::{CompactionHash, HashKv, HistoryEvent, KeyStatus, RangeSummary, RangeUsage, View};
-pub use watch::{WatchHub, WatchLimits, WatchOptions, WatchStats, WatchStreamId};
+pub use watch::{WatchHub, WatchLimits, WatchOptions, WatchRejection, WatchStats, WatchStreamId};

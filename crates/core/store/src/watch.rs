@@ -59,6 +59,7 @@ mod watcher;
 use encoded::SharedBytes;
 use large_revision::LargeRevision;
 use matcher::Matcher;
+pub use request::WatchRejection;
 use response::ResponseEncoder;
 use slots::Slab;
 use stream::WatchStreamState;

@@ -28,7 +28,7 @@ const INITIAL_CAPACITY: usize = 256;
 
 /// The audit record of an in-flight request. Dropping it without calling [`AuditRecord::end`] means
 /// that the client disconnected, and logs the result `Abandoned`.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct AuditRecord {
     queue: &'static AuditQueue,
     /// The JSON fields so far, each followed by a comma. Empty once the record is submitted.
@@ -217,6 +217,11 @@ impl AuditRecord {
     #[inline]
     fn push(&mut self, json: &str) {
         self.json.extend_from_slice(json.as_bytes());
+    }
+
+    /// Drops the record without writing it.
+    pub fn discard(mut self) {
+        self.json.clear();
     }
 }
 

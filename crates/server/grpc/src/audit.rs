@@ -15,12 +15,12 @@ use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::response_op::Response;
 use quoin_api::etcdserverpb::watch_request::RequestUnion;
 use quoin_api::etcdserverpb::{
-    LeaseGrantResponse, MemberAddResponse, ResponseHeader, WatchRequest,
+    LeaseGrantResponse, LeaseKeepAliveResponse, MemberAddResponse, ResponseHeader, WatchRequest,
 };
 use quoin_api::rpc::Rpc;
 use quoin_audit::AuditRecord;
 use quoin_runtime::{EncodedProposal, ProposalOutcome, audit};
-use quoin_store::PendingReply;
+use quoin_store::{PendingReply, WatchRejection};
 use tonic::{Code, Status};
 
 use super::encoded::{EncodedResponse, KvResult};
@@ -200,6 +200,27 @@ impl RpcAudit {
             };
         }
         self.end(result);
+    }
+
+    /// Finishes the record of a watcher with the hub's decision.
+    pub(super) fn end_watch(&mut self, rejection: Option<WatchRejection>) {
+        let Some(mut record) = self.0.take() else { return };
+        let Some(rejection) = rejection else { return record.end("OK") };
+        let code = match rejection {
+            WatchRejection::Compacted => Code::OutOfRange,
+            WatchRejection::EmptyRange | WatchRejection::DuplicateId => Code::InvalidArgument,
+            WatchRejection::TooManyWatchers => Code::ResourceExhausted,
+        };
+        record.text("error", rejection.reason());
+        record.end(STATUS_NAMES[code as usize]);
+    }
+
+    /// Finishes the record of a renewal, whose response reports a missing lease as a TTL of 0.
+    pub(super) fn end_renewal(&mut self, result: &Reply<LeaseKeepAliveResponse>) {
+        match result {
+            Ok(response) if response.ttl <= 0 => self.end_with(Some(Error::LeaseNotFound)),
+            result => self.end(result),
+        }
     }
 
     /// Finishes the record with `error`, or with status OK if there is none.

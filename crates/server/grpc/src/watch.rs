@@ -148,12 +148,13 @@ where
             }
             match requests.poll(context) {
                 Poll::Ready(Some(Ok(request))) => {
-                    let permission_error = permission_error(&self.services, &self.caller, &request);
-                    RpcAudit::for_watch(&self.services, &self.caller, &request)
-                        .end_with(permission_error);
-                    match permission_error {
-                        Some(error) => self.shard.reject(self.id, &go_status_text(error)),
-                        None => self.shard.request(self.id, request),
+                    let mut audit = RpcAudit::for_watch(&self.services, &self.caller, &request);
+                    match permission_error(&self.services, &self.caller, &request) {
+                        Some(error) => {
+                            audit.end_with(Some(error));
+                            self.shard.reject(self.id, &go_status_text(error));
+                        }
+                        None => audit.end_watch(self.shard.request(self.id, request)),
                     }
                 }
                 Poll::Ready(Some(Err(status))) => {

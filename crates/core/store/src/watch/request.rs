@@ -20,16 +20,38 @@ const NO_WATCHER: i64 = -1;
 /// The watch ID by which a client asks the server to assign one.
 const ANY_ID: i64 = 0;
 
-const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
-const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
-const TOO_MANY: &str = "etcdserver: too many watchers";
+/// The reason for which a create request leaves no running watcher.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WatchRejection {
+    /// The start revision is negative or has been compacted.
+    Compacted,
+    /// The range ends before it starts.
+    EmptyRange,
+    /// The stream has a watcher with the requested ID.
+    DuplicateId,
+    /// The stream or the hub is at its limit.
+    TooManyWatchers,
+}
+
+impl WatchRejection {
+    /// Returns the cancel reason that the client receives.
+    pub fn reason(self) -> &'static str {
+        match self {
+            Self::Compacted => Error::Compacted.message(),
+            Self::EmptyRange => "mvcc: watcher range is empty",
+            Self::DuplicateId => "mvcc: duplicate watch ID provided on the WatchStream",
+            Self::TooManyWatchers => "etcdserver: too many watchers",
+        }
+    }
+}
 
 impl WatchHub {
     /// Handles a client's watch request. Publish the newest view first, so that a watcher without a
     /// start revision starts after every write that its client has seen.
-    pub fn request(&mut self, id: WatchStreamId, request: WatchRequest) {
+    /// Returns the reason if it rejects a new watcher.
+    pub fn request(&mut self, id: WatchStreamId, request: WatchRequest) -> Option<WatchRejection> {
         match request.request_union {
-            Some(RequestUnion::CreateRequest(create)) => self.create(id, create),
+            Some(RequestUnion::CreateRequest(create)) => return self.create(id, create),
             Some(RequestUnion::CancelRequest(cancel)) => self.cancel(id, cancel.watch_id),
             Some(RequestUnion::ProgressRequest(_)) => {
                 // The client may have written up to this revision and wants to know whether its
@@ -47,9 +69,10 @@ impl WatchHub {
             // Ignore empty requests and request types from newer releases.
             None => {}
         }
+        None
     }
 
-    fn create(&mut self, id: WatchStreamId, request: WatchCreateRequest) {
+    fn create(&mut self, id: WatchStreamId, request: WatchCreateRequest) -> Option<WatchRejection> {
         let revision = self.newest().revision();
         match self.add_watcher(id, &request) {
             Ok((watch_id, slot)) => {
@@ -61,9 +84,14 @@ impl WatchHub {
                 let compacted = self.newest().compact_revision();
                 if request.start_revision > 0 && request.start_revision < compacted {
                     self.cancel_watcher(slot, CancelReason::Compacted(compacted));
+                    return Some(WatchRejection::Compacted);
                 }
+                None
             }
-            Err(reason) => self.reject_create(id, reason),
+            Err(rejection) => {
+                self.reject_create(id, rejection.reason());
+                Some(rejection)
+            }
         }
     }
 
@@ -85,10 +113,10 @@ impl WatchHub {
         &mut self,
         id: WatchStreamId,
         request: &WatchCreateRequest,
-    ) -> Result<(i64, WatcherSlot), &'static str> {
+    ) -> Result<(i64, WatcherSlot), WatchRejection> {
         let start = request.start_revision;
         if start < 0 {
-            return Err(Error::Compacted.message());
+            return Err(WatchRejection::Compacted);
         }
         let keys = keys_of(request)?;
         let (revision, dispatched) = (self.newest().revision(), self.dispatched());
@@ -96,17 +124,17 @@ impl WatchHub {
         let below_hub_limit = self.watchers.len() < limits.watchers;
         let stream = &mut self.streams[id.0];
         if stream.watchers.len() >= limits.stream_watchers || !below_hub_limit {
-            return Err(TOO_MANY);
+            return Err(WatchRejection::TooManyWatchers);
         }
         let watch_id = if request.watch_id == ANY_ID {
             // Skip IDs that the client assigned itself.
             let mut unused =
                 (stream.next_id..i64::MAX).filter(|id| !stream.watchers.contains_key(id));
-            let watch_id = unused.next().ok_or(TOO_MANY)?;
+            let watch_id = unused.next().ok_or(WatchRejection::TooManyWatchers)?;
             stream.next_id = watch_id.saturating_add(1);
             watch_id
         } else if stream.watchers.contains_key(&request.watch_id) {
-            return Err(DUPLICATE_ID);
+            return Err(WatchRejection::DuplicateId);
         } else {
             request.watch_id
         };
@@ -152,7 +180,7 @@ impl WatchHub {
 
 /// Returns the key or range to watch. Copies the keys, because a slice would keep the whole request
 /// in memory.
-fn keys_of(request: &WatchCreateRequest) -> Result<WatchedKeys, &'static str> {
+fn keys_of(request: &WatchCreateRequest) -> Result<WatchedKeys, WatchRejection> {
     // As in etcd, an empty key means the smallest key, and a range end of one zero byte means
     // unbounded.
     let smallest: &[u8] = &[0];
@@ -161,7 +189,7 @@ fn keys_of(request: &WatchCreateRequest) -> Result<WatchedKeys, &'static str> {
         [] => return Ok(WatchedKeys::One(Bytes::copy_from_slice(key))),
         [0] => UpperBound::Unbounded,
         end if key < end => UpperBound::Excluded(Bytes::copy_from_slice(end)),
-        _ => return Err(EMPTY_RANGE),
+        _ => return Err(WatchRejection::EmptyRange),
     };
     Ok(WatchedKeys::Range(Bytes::copy_from_slice(key), end))
 }

@@ -145,10 +145,9 @@ impl RenewalQueue {
         // Unlock first, because a rejected renewal calls `complete` synchronously.
         drop(state);
         let member = &self.services.member;
-        let rejection = self.authorize(id).err();
-        RpcAudit::for_lease(&self.services, &self.caller, "LeaseKeepAlive", id).end_with(rejection);
-        if let Some(error) = rejection {
-            return self.complete(sequence, Err(error.into()));
+        let audit = RpcAudit::for_lease(&self.services, &self.caller, "LeaseKeepAlive", id);
+        if let Err(error) = self.authorize(id) {
+            return self.complete(sequence, audit, Err(error.into()));
         }
         // Build the header first, so that its revision is never newer than the renewal. Otherwise a
         // lease could appear to be renewed after the revision that revoked it.
@@ -160,7 +159,7 @@ impl RenewalQueue {
                 let metrics = &queue.services.member.metrics;
                 metrics.store.leases_renewed.add(u64::from(time.is_some()));
                 let ttl = time.map_or(0, |time| time.granted_s);
-                queue.complete(sequence, Ok(LeaseKeepAliveResponse { ttl, ..response }));
+                queue.complete(sequence, audit, Ok(LeaseKeepAliveResponse { ttl, ..response }));
             }
             Err(RequestFailure::NotLeader | RequestFailure::LeaderChanged) => {
                 tokio::spawn(async move {
@@ -170,10 +169,10 @@ impl RenewalQueue {
                         let ttl = time.map_or(0, |time| time.ttl);
                         LeaseKeepAliveResponse { ttl, ..response }
                     });
-                    queue.complete(sequence, result.map_err(Status::from));
+                    queue.complete(sequence, audit, result.map_err(Status::from));
                 });
             }
-            Err(failure) => queue.complete(sequence, Err(error_of(failure).into())),
+            Err(failure) => queue.complete(sequence, audit, Err(error_of(failure).into())),
         });
     }
 
@@ -192,7 +191,9 @@ impl RenewalQueue {
     }
 
     /// Stores the response in the slot with sequence number `sequence`, and wakes the stream.
-    fn complete(&self, sequence: u64, result: Reply<LeaseKeepAliveResponse>) {
+    fn complete(&self, sequence: u64, mut audit: RpcAudit, result: Reply<LeaseKeepAliveResponse>) {
+        audit.end_renewal(&result);
+
         let mut state = self.lock();
         let at = usize::try_from(sequence.saturating_sub(state.first)).unwrap_or(usize::MAX);
         if let Some(slot) = state.slots.get_mut(at) {

@@ -22,7 +22,7 @@ use quoin_api::etcdserverpb::watch_request::RequestUnion;
 use quoin_config::Config;
 use quoin_log as log;
 use quoin_runtime::{NodeHandle, ViewNotifier};
-use quoin_store::{WatchHub, WatchLimits, WatchOptions, WatchStats, WatchStreamId};
+use quoin_store::{WatchHub, WatchLimits, WatchOptions, WatchRejection, WatchStats, WatchStreamId};
 use tokio::sync::{Notify, watch};
 use tonic::{Code, Status};
 
@@ -267,7 +267,7 @@ impl WatchShard {
         self.on_stream(id, |streams, stream| streams.hub.has_capacity(stream)).unwrap_or(false)
     }
 
-    pub(super) fn request(&self, id: StreamId, request: WatchRequest) {
+    pub(super) fn request(&self, id: StreamId, request: WatchRequest) -> Option<WatchRejection> {
         self.on_stream(id, |streams, stream| {
             self.publish_view(streams);
             if let Some(RequestUnion::CreateRequest(create)) = &request.request_union
@@ -276,8 +276,8 @@ impl WatchShard {
                 let revision = self.member.view().revision();
                 registered.replay.watcher_created(create.start_revision, revision);
             }
-            streams.hub.request(stream, request);
-        });
+            streams.hub.request(stream, request)
+        })?
     }
 
     /// Queues a response that rejects a create request with `reason`.
