@@ -6,7 +6,8 @@ use std::io::Write as _;
 use std::time::{Duration, Instant};
 
 use prost::Message as _;
-use quoin_api::etcdserverpb::PutRequest;
+use quoin_api::etcdserverpb::{PutRequest, RangeRequest};
+use quoin_tests::blocking::{BlockingClient, prefix_request};
 use quoin_tests::cluster::{Cluster, Member};
 use quoin_tests::flood::Flood;
 use quoin_tests::http::{Connection, Request};
@@ -99,9 +100,59 @@ fn over_grpc() -> Vec<(&'static str, Value)> {
         ("bob member-remove 1", denied("MemberRemove")),
         ("root get -", json!({"user": "root", "error": "etcdserver: key is not provided"})),
         ("root delete a d", json!({"op": "DeleteRange", "deleted": 2, "revision": 7})),
+        ("root compact 6", json!({"op": "Compact", "result": "OK"})),
+        ("root watch a b 2", json!({"op": "Watch", "at": 2, "result": "OutOfRange"})),
+        (
+            "root watch b a",
+            json!({"error": "mvcc: watcher range is empty", "result": "InvalidArgument"}),
+        ),
+        ("root renew 254", json!({"op": "LeaseKeepAlive", "lease": "fe", "result": "NotFound"})),
         ("root passwd bob secret3", json!({"op": "UserChangePassword", "name": "bob"})),
         ("root disable", json!({"op": "AuthDisable", "user": "root"})),
     ]
+}
+
+/// A stream can fail before its first message, fail after it, or be abandoned.
+#[test]
+fn records_of_streams_show_their_outcome() {
+    let dir = TempDir::new("audit-streams");
+    let (_cluster, url) = start(&dir, &[]);
+    let client = BlockingClient::new(&url);
+    let fill = |number| client.put(&format!("k{number}"), &vec![0; 1 << 20]).expect("a put");
+    let revision = (0..24).map(fill).max().expect("a revision");
+
+    load::runtime().block_on(async {
+        let open = async |request| rpc::kv(rpc::streams(&url)).range_stream(request).await;
+        let future = RangeRequest { revision: revision + 1, ..prefix_request("k") };
+        open(future).await.expect_err("a future revision");
+
+        let mut whole = open(prefix_request("k9")).await.expect("a stream").into_inner();
+        while whole.message().await.expect("a chunk").is_some() {}
+
+        let mut overtaken = open(prefix_request("k")).await.expect("a stream").into_inner();
+        let mut script = Script::new(&url);
+        script.run("- put other 1").await;
+        script.run(&format!("- compact {}", revision + 1)).await;
+        while let Ok(chunk) = overtaken.message().await {
+            assert!(chunk.is_some(), "the compaction must end the stream");
+        }
+
+        open(prefix_request("k")).await.expect("a stream");
+    });
+
+    let outcomes = || -> Vec<String> {
+        let text = read(&dir);
+        let records = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        let streams = records.filter(|record| record["op"] == "RangeStream");
+        streams
+            .map(|it| format!("{} {}", it["result"].as_str().unwrap(), it["interrupted"]))
+            .collect()
+    };
+    wait::until("all records", || outcomes().len() >= 6);
+    assert_eq!(
+        outcomes(),
+        ["OutOfRange null", "OK null", "OK null", "OutOfRange true", "OK null", "Abandoned true"]
+    );
 }
 
 #[test]
@@ -126,7 +177,9 @@ fn every_entry_point_is_audited_without_secrets() {
     for secret in ["secret", "c2VjcmV0", "cm9vdDp", &token] {
         assert!(!text.contains(secret), "{secret} is in {text}");
     }
-    let mut records = text.lines().map(|line| line.parse::<Value>().expect("JSON"));
+    let records = text.lines().map(|line| line.parse::<Value>().expect("JSON"));
+    // The script leaves a snapshot after its first message, which may be before it is sent whole.
+    let mut records = records.filter(|it| it["op"] != "Snapshot" || it["interrupted"] != true);
     // The six extra records are start, stop, and the lease and transaction of both the lock and the
     // election.
     assert_eq!(records.clone().count(), expected.len() + 6, "{text}");

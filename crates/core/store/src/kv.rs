@@ -19,21 +19,23 @@ use crate::tally::Tally;
 mod budget;
 mod collect;
 mod compare;
+mod encoder;
 mod pending;
+mod plan;
 mod range;
 mod readable;
 mod reader;
 mod select;
-mod selected;
 mod txn;
 mod write;
 
 pub(crate) use budget::BudgetedReadError;
 pub use budget::ReadBudget;
 use collect::Garbage;
+pub use encoder::ResponseEncoder;
 pub(crate) use pending::{PendingOp, RecordSource};
+pub use plan::{PlannedResponse, RangeRead};
 pub(crate) use reader::{KeySpan, KvReader};
-pub use selected::{RangeRead, SelectedRange};
 pub(crate) use txn::{plan_readonly, run_txn};
 pub(crate) use write::WriteTxn;
 

@@ -81,7 +81,7 @@ pub use checkpoint::{
 pub use cluster::V2Changes;
 pub use file_error::CheckpointError;
 pub use history_id::HistoryChange;
-pub use kv::{RangeRead, ReadBudget, SelectedRange};
+pub use kv::{PlannedResponse, RangeRead, ReadBudget, ResponseEncoder};
 pub use lease::{Lease, LeaseChange, MAX_LEASE_TTL_S};
 pub use membership::{
     ClusterVersion, DEFAULT_MAX_LEARNERS, Downgrade, MalformedConfChange, Member, MemberChange,

@@ -13,7 +13,7 @@ use quoin_api::etcdserverpb::{
 
 use crate::alarm::Alarms;
 use crate::auth::AuthReply;
-use crate::kv::{BudgetedReadError, KvError, PendingOp, ReadBudget, RecordSource};
+use crate::kv::{BudgetedReadError, KvError, PendingOp, PlannedResponse, ReadBudget, RecordSource};
 use crate::membership::{Member, Membership};
 use crate::v2::{V2ApplyError, V2Error, V2Outcome};
 
@@ -183,7 +183,14 @@ impl PendingReply {
         }
     }
 
-    /// Estimates the memory, in bytes, needed to build the response. Uses the index and record
+    /// Plans a response of any size. Returns `None` for one that needs no stored records, which
+    /// [`Self::build_within`] always builds.
+    pub fn plan(&self) -> Result<Option<PlannedResponse>, Error> {
+        let ApplyOutput::Keys(keys) = &self.0 else { return Ok(None) };
+        keys.0.planned(&keys.1)
+    }
+
+    /// Estimates the memory, in bytes, needed to plan the response. Uses the index and record
     /// lengths, and takes time proportional to the number of keys.
     pub fn bytes(&self) -> Result<usize, Error> {
         match &self.0 {

@@ -16,7 +16,8 @@ use crate::auth::{Auth, PermissionChecker, RequestUser};
 use crate::history::HistoryView;
 use crate::index::KeyIndex;
 use crate::kv::{
-    self, BudgetedReadError, KeySpan, KvError, KvReader, RangeRead, ReadBudget, RecordSource,
+    self, BudgetedReadError, KeySpan, KvError, KvReader, PlannedResponse, RangeRead, ReadBudget,
+    RecordSource,
 };
 use crate::lease::{Lease, Leases};
 use crate::membership::Membership;
@@ -150,13 +151,28 @@ impl View {
     /// Executes a range request, or returns `None` if selecting its keys would exceed `budget`.
     /// Returns only the selected keys if their values exceed the byte budget, or if there are so
     /// many that the records are better sent without decoding.
-    pub fn range_or_selected(
+    pub fn range_or_plan(
         &self,
         request: &RangeRequest,
         budget: &mut ReadBudget,
     ) -> Result<Option<RangeRead>, Error> {
         const DECODED_MAX: usize = 64;
-        none_if_over_budget(self.reader().range_or_selected(request, DECODED_MAX, budget))
+        none_if_over_budget(self.reader().range_or_plan(request, DECODED_MAX, budget))
+    }
+
+    /// Selects the keys of a range of any size, without reading their values.
+    pub fn plan_range(&self, request: &RangeRequest) -> Result<PlannedResponse, Error> {
+        let planned = self.reader().pending_range(request).planned(&self.stored())?;
+        Ok(planned.expect("a range has a response"))
+    }
+
+    /// Plans the response to a read-only transaction of any size, and returns its number of reads.
+    pub fn plan_txn(&self, request: &TxnRequest) -> Result<(PlannedResponse, u64), Error> {
+        let mut budget = ReadBudget::UNLIMITED;
+        let compared = none_if_over_budget(kv::plan_readonly(self.reader(), request, &mut budget))?;
+        let (pending, ranges) = compared.expect("an unlimited budget cannot be exceeded");
+        let planned = pending.planned(&self.stored())?;
+        Ok((planned.expect("a transaction has a response"), ranges))
     }
 
     /// Returns the first page of an unsorted, unfiltered range: as many keys as fit in `bytes_max`
@@ -171,7 +187,7 @@ impl View {
         none_if_over_budget(self.reader().page_within(request, bytes_max, budget))
     }
 
-    /// Estimates the memory, in bytes, needed to build a range response. Uses the index and record
+    /// Estimates the memory, in bytes, needed to plan a range response. Uses the index and record
     /// lengths, and takes time proportional to the number of keys.
     pub fn range_bytes(&self, request: &RangeRequest) -> Result<usize, Error> {
         self.reader().range_bytes(request).map_err(KvError::into_error)
@@ -204,7 +220,7 @@ impl View {
         })
     }
 
-    /// Estimates the memory, in bytes, needed to build the response to a read-only transaction.
+    /// Estimates the memory, in bytes, needed to plan the response to a read-only transaction.
     pub fn txn_bytes(&self, request: &TxnRequest) -> Result<usize, Error> {
         let mut budget = ReadBudget::UNLIMITED;
         let planned = none_if_over_budget(kv::plan_readonly(self.reader(), request, &mut budget))?;

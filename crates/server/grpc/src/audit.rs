@@ -23,13 +23,15 @@ use quoin_runtime::{EncodedProposal, ProposalOutcome, audit};
 use quoin_store::{PendingReply, WatchRejection};
 use tonic::{Code, Status};
 
-use super::encoded::{EncodedResponse, KvResult};
+use super::encoded::{EncodedResponse, KvResponse, KvResult};
 use super::{Caller, Reply, Services};
 
 mod operations;
+mod stream;
 
 use operations::describe_executed;
 pub(super) use operations::{describe_kv, keys, lease};
+pub(crate) use stream::StreamAudit;
 
 /// The status codes of requests rejected as invalid, forbidden or over a limit.
 const REJECTION_CODES: [Code; 4] =
@@ -148,7 +150,7 @@ impl RpcAudit {
     /// Closes the record of a unary RPC, adding the revision and any ID that the RPC assigned.
     pub(super) fn end_unary(&mut self, rpc: Rpc, result: &Reply<EncodedResponse>) {
         if let (Some(record), Ok(encoded)) = (&mut self.0, result) {
-            let response = encoded.only_message().unwrap_or_default();
+            let response = encoded.message();
             if rpc == Rpc::LeaseGrant {
                 lease(record, decode::<LeaseGrantResponse>(&response).id);
             } else if rpc == Rpc::MemberAdd {
@@ -187,8 +189,13 @@ impl RpcAudit {
     }
 
     /// Finishes the record of a read or of a rejected write.
-    pub(super) fn end_kv(&mut self, result: &KvResult) {
-        if let (Some(record), Ok(kv_response)) = (&mut self.0, result) {
+    pub(super) fn end_kv(&mut self, result: &mut KvResult) {
+        if let Ok(KvResponse { streamed: Some(message), .. }) = result
+            && message.has_unread_records()
+        {
+            message.audit = self.sequel();
+        }
+        if let (Some(record), Ok(kv_response)) = (&mut self.0, &*result) {
             match &kv_response.response {
                 Response::ResponseRange(range) => {
                     revision(record, range.header).number("count", range.count)

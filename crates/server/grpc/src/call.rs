@@ -27,7 +27,7 @@ use tonic::body::Body;
 
 use super::audit::RpcAudit;
 use super::compression::{self, Encoding, Inflated};
-use super::encoded::{self, Encode as _, EncodedResponse, StreamTerms};
+use super::encoded::{self, EncodedResponse, KvResponse, StreamTerms};
 use super::framing::{PREFIX_BYTES, message_bytes};
 use super::kv::pipeline::{self, KvStep};
 use super::lease::Renewals;
@@ -175,7 +175,7 @@ where
         let requests = RequestStream::new(body, limit, encoding, received, connection);
         services.admit(&caller, rpc.privilege()).await?;
         let renewals = Renewals::new(&services, requests, terms.requires_leader, caller);
-        return Ok(encoded::stream(renewals, deadline));
+        return Ok(encoded::respond(encoded::stream(renewals, deadline)));
     }
     let messages = MessageFramer::new(body, limit).encoded(encoding).counted_by(received.clone());
     let messages = messages.charged_to(connection).unary();
@@ -185,7 +185,7 @@ where
         Handler::Kv(decode) => {
             let started = pipeline::start(&services, decode(message)?, caller);
             let response = pipeline::finish(&services, started).await?;
-            Ok(response.encode().await?.into_http())
+            response.into_http()
         }
         Handler::Unary(handler, fields) => {
             let mut audit =
@@ -200,8 +200,10 @@ where
             let mut audit =
                 RpcAudit::of_rpc(&services, &caller, rpc, |it| fields(it, &message)).await;
             let result = audit.track(run(handler, &services, rpc, message, caller, terms)).await;
-            audit.end(&result);
-            result
+            if result.is_err() {
+                audit.end(&result);
+            }
+            Ok(encoded::respond(audit.follow(result?)))
         }
         Handler::LeaseKeepAlive | Handler::Watch => {
             Err(Status::internal("a bidirectional stream was dispatched as a single request"))
@@ -225,8 +227,8 @@ async fn run<T>(
 /// Completes a KV RPC that started on the connection's fast path and now has to wait. Records its
 /// metrics in `rpc`.
 pub async fn finish(services: Arc<Services>, next: KvStep, rpc: CallMetrics) -> Response<Body> {
-    let encoded = async { pipeline::finish(&services, next).await?.encode().await };
-    let response = encoded.await.map_or_else(Status::into_http, EncodedResponse::into_http);
+    let encoded = pipeline::finish(&services, next).await.and_then(KvResponse::into_http);
+    let response = encoded.unwrap_or_else(Status::into_http);
     quoin_response_budget::pace(rpc_metrics::count(Some(rpc), response))
 }
 

@@ -25,6 +25,7 @@ use quoin_metrics::ReceivedCounter;
 use tonic::Status;
 use tonic::body::Body;
 
+use super::encoded::WINDOW_BYTES;
 use super::framing::{COMPRESSED, PREFIX_BYTES, message_bytes};
 use super::yielding::yield_to_sockets;
 
@@ -202,7 +203,12 @@ pub(super) fn deflate(encoding: Encoding, mut response: Response<Body>) -> Respo
     }
     response.headers_mut().insert(ENCODING, HeaderValue::from_static("gzip"));
     response.map(|body| {
-        Body::new(Deflated { body, input: Bytes::new(), state: DeflateState::default() })
+        Body::new(Deflated {
+            body,
+            input: Bytes::new(),
+            state: DeflateState::default(),
+            plain_bytes: 0,
+        })
     })
 }
 
@@ -212,6 +218,8 @@ struct Deflated {
     /// Bytes taken from `body` that have not been compressed yet.
     input: Bytes,
     state: DeflateState,
+    /// The remaining bytes of a message that is too large to compress.
+    plain_bytes: usize,
 }
 
 /// The compression state of the current message.
@@ -270,7 +278,19 @@ impl HttpBody for Deflated {
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let this = &mut *self;
         loop {
+            if this.plain_bytes > 0 && !this.input.is_empty() {
+                let plain = this.input.split_to(this.plain_bytes.min(this.input.len()));
+                this.plain_bytes -= plain.len();
+                return Poll::Ready(Some(Ok(Frame::data(plain))));
+            }
+
             let has_prefix = this.state.take_prefix(&mut this.input);
+            // The length prefix precedes a compressed message, which must therefore be buffered.
+            // gRPC lets each message choose, so one that is not all in memory is sent as it is.
+            if has_prefix && this.state.remaining > WINDOW_BYTES {
+                this.plain_bytes = std::mem::take(&mut this.state.remaining);
+                return Poll::Ready(Some(Ok(Frame::data(this.state.prefix.split().freeze()))));
+            }
             // An empty message is complete as soon as its prefix has been read.
             if has_prefix && (this.state.remaining == 0 || !this.input.is_empty()) {
                 return match this.state.step(&mut this.input) {

@@ -1,17 +1,17 @@
 //! Encodes responses as length-prefixed gRPC messages.
 //!
-//! Encoding a response of hundreds of MiB would block all other clients of the network thread for
-//! seconds. A large response is therefore encoded on a worker thread, into one exactly sized
-//! buffer, and its values are freed as they are written (`incremental`).
+//! A large KV response is encoded on worker threads while it is sent (`streamed`), because it would
+//! block all other clients of the network thread.
 //!
-//! Invariant: a large response holds its budget reservation (`quoin_response_budget`) during
-//! encoding, even if the client has disconnected, and until it has been sent.
+//! Invariant: a large response holds its budget reservation (`quoin_response_budget`) until it has
+//! been sent.
 
 use std::future::Future;
 use std::task::{Poll, ready};
 
 use bytes::{BufMut, Bytes};
-use futures_util::{Stream, stream};
+use futures_util::stream::{self, BoxStream};
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Response};
 use http_body_util::StreamBody;
@@ -19,44 +19,30 @@ use hyper::body::Frame;
 use prost::Message;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::response_op::Response as OperationResponse;
-use quoin_response_budget::Reservation;
 use quoin_runtime::NodeHandle;
+use quoin_store::PlannedResponse;
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 use tonic::body::Body;
 
 use super::framing::PREFIX_BYTES;
 
-mod incremental;
+mod streamed;
 
-/// An encoded response, ready to send.
+pub(crate) use streamed::{StreamedMessage, WINDOW_BYTES};
+
+/// An encoded response with its length prefix.
 #[derive(Debug)]
-pub(crate) struct EncodedResponse {
-    /// The length prefix and the message, in one or more chunks.
-    chunks: Vec<Bytes>,
-    /// The response's share of the large-response budget.
-    reservation: Option<Reservation>,
-}
+pub(crate) struct EncodedResponse(Bytes);
 
-/// The response to a KV request, with its budget reservation if it is large.
+/// The response to a KV request.
 #[derive(Debug)]
 pub struct KvResponse {
-    /// The response, not yet encoded. For a large range, the key-value pairs are in `pairs`
-    /// instead; use [`Self::into_response`] to get the complete message.
+    /// The response. If `streamed` is set, it lacks its key-value pairs and operations; use
+    /// [`Self::into_response`] to get the complete message.
     pub(crate) response: OperationResponse,
-    /// The pre-encoded key-value pairs of a large range.
-    pub(crate) pairs: EncodedPairs,
-    /// The response's share of the large-response budget; `None` for a small response.
-    pub(crate) reservation: Option<Reservation>,
-}
-
-/// Key-value pairs that are already encoded as the `kvs` field of a `RangeResponse`.
-#[derive(Debug, Default)]
-pub(crate) struct EncodedPairs {
-    /// The encoded bytes, split at pair boundaries.
-    pub(crate) chunks: Vec<Bytes>,
-    /// The number of pairs.
-    pub(crate) count: usize,
+    /// The complete message, if it is encoded from stored records.
+    pub(crate) streamed: Option<Box<StreamedMessage>>,
 }
 
 /// The result of a KV request.
@@ -69,129 +55,103 @@ pub(super) struct StreamTerms {
     pub(super) requires_leader: bool,
 }
 
-/// A handler's return value, which can be encoded as a gRPC message.
-pub(crate) trait Encode {
-    /// Encodes the response, including its length prefix.
-    fn encode(self) -> impl Future<Output = Result<EncodedResponse, Status>> + Send;
-}
-
-impl<T: Message> Encode for T {
-    fn encode(self) -> impl Future<Output = Result<EncodedResponse, Status>> + Send {
-        std::future::ready(
-            message(&self).map(|bytes| EncodedResponse { chunks: vec![bytes], reservation: None }),
-        )
-    }
-}
-
-impl Encode for KvResponse {
-    async fn encode(self) -> Result<EncodedResponse, Status> {
-        let length = self.encoded_len();
-        if self.is_small() {
-            let mut bytes = prefixed_buffer(length)?;
-            self.write(&mut bytes);
-            return Ok(EncodedResponse { chunks: vec![bytes.into()], reservation: None });
-        }
-        let Self { response, pairs, reservation } = self;
-        if pairs.count > 0 {
-            return Ok(EncodedResponse {
-                chunks: splice_pairs(&response, pairs, length)?,
-                reservation,
-            });
-        }
-        let work = move || {
-            let mut bytes = prefixed_buffer(length)?;
-            incremental::write(response, &mut bytes);
-            // The closure owns the reservation, because it keeps running if the RPC is canceled.
-            Ok(EncodedResponse { chunks: vec![bytes.into()], reservation })
-        };
-        let joined = tokio::task::spawn_blocking(work).await;
-        joined.map_err(|_| Status::from(Error::Stopped))?
-    }
-}
-
-impl From<OperationResponse> for KvResponse {
-    fn from(response: OperationResponse) -> Self {
-        Self { response, pairs: EncodedPairs::default(), reservation: None }
-    }
-}
-
 impl KvResponse {
-    /// Creates a response that holds a reservation in the large-response budget.
-    pub(crate) fn large(response: OperationResponse, reservation: Reservation) -> Self {
-        Self { reservation: Some(reservation), ..Self::from(response) }
+    /// Wraps a decoded response, and completes its header.
+    pub(crate) fn new(mut response: OperationResponse, member: &NodeHandle) -> Self {
+        fill_header(&mut response, member);
+        Self { response, streamed: None }
     }
 
-    /// Adds the cluster ID, member ID and term to the response header.
-    pub(crate) fn with_header(mut self, member: &NodeHandle) -> Self {
-        member.fill(match &mut self.response {
-            OperationResponse::ResponseRange(response) => &mut response.header,
-            OperationResponse::ResponsePut(response) => &mut response.header,
-            OperationResponse::ResponseDeleteRange(response) => &mut response.header,
-            OperationResponse::ResponseTxn(response) => &mut response.header,
-        });
-        self
+    /// Completes the header of a planned response. Returns its outline and its unread message.
+    pub(crate) fn prepare(
+        mut planned: PlannedResponse,
+        member: &NodeHandle,
+    ) -> (OperationResponse, Box<StreamedMessage>) {
+        fill_header(planned.outline_mut(), member);
+        (planned.outline_mut().clone(), Box::new(StreamedMessage::new(planned)))
     }
 
-    /// Returns whether the response is small enough to encode on a network thread.
+    /// Returns whether the response is complete, and small enough for a network thread.
     pub fn is_small(&self) -> bool {
-        self.reservation.is_none()
+        self.streamed.as_ref().is_none_or(|message| message.reservation.is_none())
     }
 
-    /// Appends the encoded message to `out`, without a length prefix.
+    /// Appends a small response to `out`, without a length prefix.
     pub fn write(&self, out: &mut Vec<u8>) {
-        let (OperationResponse::ResponseRange(range), 1..) = (&self.response, self.pairs.count)
-        else {
-            return write_response(&self.response, out);
-        };
-        let [before, after] =
-            incremental::around_pairs(range).map(OperationResponse::ResponseRange);
-        write_response(&before, out);
-        self.pairs.chunks.iter().for_each(|piece| out.extend_from_slice(piece));
-        write_response(&after, out);
+        let Some(message) = &self.streamed else { return write_response(&self.response, out) };
+        assert!(!message.has_unread_records(), "a small response is one batch");
+        message.first_batch.iter().for_each(|chunk| out.extend_from_slice(chunk));
     }
 
-    /// Returns the complete response, decoding any pre-encoded pairs into it.
-    pub(crate) fn into_response(self) -> Result<OperationResponse, Status> {
-        let Self { mut response, pairs, .. } = self;
-        if let OperationResponse::ResponseRange(range) = &mut response {
-            for piece in pairs.chunks {
-                range.merge(piece).map_err(|error| Status::internal(error.to_string()))?;
-            }
+    /// Builds the HTTP response. Any budget reservation is carried in its extensions.
+    pub(crate) fn into_http(self) -> Result<Response<Body>, Status> {
+        let Some(message) = self.streamed else {
+            let mut bytes = prefixed_buffer(response_len(&self.response))?;
+            write_response(&self.response, &mut bytes);
+            return Ok(EncodedResponse(bytes.into()).into_http());
+        };
+
+        let mut prefix = Vec::new();
+        write_prefix(message.length, &mut prefix)?;
+        let reservation = message.reservation.clone();
+        let chunks = stream::iter([Ok(Bytes::from(prefix))]).chain(message.into_chunks());
+        let chunks = chunks.try_filter(|chunk| std::future::ready(!chunk.is_empty()));
+        let mut response = respond(chunks);
+        if let Some(reservation) = reservation {
+            response.extensions_mut().insert(reservation);
         }
+        Ok(response)
+    }
+
+    /// Returns the complete response, which reads all of its records.
+    pub(crate) async fn into_response(self) -> Result<OperationResponse, Status> {
+        let Self { mut response, streamed } = self;
+        let Some(message) = streamed else { return Ok(response) };
+
+        let chunks: Vec<Bytes> = message.into_chunks().try_collect().await?;
+        let bytes = Bytes::from(chunks.concat());
+        let merged = match &mut response {
+            OperationResponse::ResponseRange(outline) => outline.merge(bytes),
+            OperationResponse::ResponsePut(outline) => outline.merge(bytes),
+            OperationResponse::ResponseDeleteRange(outline) => outline.merge(bytes),
+            OperationResponse::ResponseTxn(outline) => outline.merge(bytes),
+        };
+        merged.map_err(|error| Status::internal(error.to_string()))?;
         Ok(response)
     }
 
     /// Returns the encoded length of the message, without its prefix.
     pub fn encoded_len(&self) -> usize {
-        let pairs: usize = self.pairs.chunks.iter().map(Bytes::len).sum();
-        response_len(&self.response) + pairs
+        self.streamed
+            .as_ref()
+            .map_or_else(|| response_len(&self.response), |message| message.length)
     }
 
-    /// Returns the number of key-value pairs in a range response, or 0 for other responses.
-    pub(crate) fn pairs(&self) -> usize {
-        match &self.response {
-            OperationResponse::ResponseRange(range) => range.kvs.len() + self.pairs.count,
-            OperationResponse::ResponsePut(_)
-            | OperationResponse::ResponseDeleteRange(_)
-            | OperationResponse::ResponseTxn(_) => 0,
+    /// Returns the number of pairs of a range, or of each operation of a transaction. Operations
+    /// other than ranges give `None`.
+    pub(crate) fn range_lengths(&self) -> Vec<Option<usize>> {
+        let length = |response: &OperationResponse| match response {
+            OperationResponse::ResponseRange(range) => Some(range.kvs.len()),
+            _ => None,
+        };
+        match (&self.streamed, &self.response) {
+            (Some(message), _) => message.range_lengths.clone(),
+            (None, OperationResponse::ResponseTxn(txn)) => {
+                txn.responses.iter().map(|it| it.response.as_ref().and_then(length)).collect()
+            }
+            (None, response) => vec![length(response)],
         }
     }
 }
 
-/// Assembles a range response from its pre-encoded pairs and its other fields, in field order.
-fn splice_pairs(
-    response: &OperationResponse,
-    pairs: EncodedPairs,
-    length: usize,
-) -> Result<Vec<Bytes>, Status> {
-    let OperationResponse::ResponseRange(range) = response else {
-        return Err(Status::internal("only a range response can have pre-encoded pairs"));
-    };
-    let [before, after] = incremental::around_pairs(range).map(|part| part.encode_to_vec());
-    let mut head = Vec::new();
-    write_prefix(length, &mut head)?;
-    head.extend(before);
-    Ok(std::iter::once(head.into()).chain(pairs.chunks).chain([after.into()]).collect())
+/// Adds the cluster ID, member ID and term to the response header.
+fn fill_header(response: &mut OperationResponse, member: &NodeHandle) {
+    member.fill(match response {
+        OperationResponse::ResponseRange(response) => &mut response.header,
+        OperationResponse::ResponsePut(response) => &mut response.header,
+        OperationResponse::ResponseDeleteRange(response) => &mut response.header,
+        OperationResponse::ResponseTxn(response) => &mut response.header,
+    });
 }
 
 /// Encodes a message with its length prefix into one exactly sized buffer.
@@ -220,7 +180,7 @@ pub fn write_prefix(length: usize, out: &mut Vec<u8>) -> Result<(), Status> {
 }
 
 /// Returns the encoded length of a KV response.
-pub(crate) fn response_len(response: &OperationResponse) -> usize {
+fn response_len(response: &OperationResponse) -> usize {
     match response {
         OperationResponse::ResponseRange(response) => response.encoded_len(),
         OperationResponse::ResponsePut(response) => response.encoded_len(),
@@ -241,48 +201,51 @@ fn write_response(response: &OperationResponse, out: &mut Vec<u8>) {
 }
 
 impl EncodedResponse {
-    /// Returns the message without its prefix, or `None` if it spans several chunks.
-    pub(crate) fn only_message(&self) -> Option<Bytes> {
-        let [piece] = &self.chunks[..] else { return None };
-        Some(piece.slice(PREFIX_BYTES..))
+    pub(crate) fn of(response: &impl Message) -> Result<Self, Status> {
+        message(response).map(Self)
     }
 
-    /// Builds the HTTP response. Any budget reservation is carried in its extensions.
+    /// Returns the message without its prefix.
+    pub(crate) fn message(&self) -> Bytes {
+        self.0.slice(PREFIX_BYTES..)
+    }
+
     pub(super) fn into_http(self) -> Response<Body> {
-        let mut trailers = HeaderMap::new();
-        trailers.insert("grpc-status", HeaderValue::from_static("0"));
-        let chunks = self.chunks.into_iter().filter(|piece| !piece.is_empty()).map(Frame::data);
-        let frames = chunks.chain([Frame::trailers(trailers)]).map(Ok::<_, Status>);
-        let mut response = Response::new(Body::new(StreamBody::new(stream::iter(frames))));
-        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-        if let Some(reservation) = self.reservation {
-            response.extensions_mut().insert(reservation);
-        }
-        response
+        respond(stream::iter([Ok(self.0)]))
     }
 }
 
-/// Builds the HTTP response of a streaming RPC, with the final status in the trailers. The stream
-/// fails at `deadline` if the client set one.
+/// The encoded messages of a streaming RPC. An error is its final status.
+pub(super) type MessageStream = BoxStream<'static, Result<Bytes, Status>>;
+
+/// Encodes the responses of a streaming RPC. The stream fails at `deadline` if the client set one.
 pub(super) fn stream<T: Message + 'static>(
     responses: impl Stream<Item = Result<T, Status>> + Send + 'static,
     deadline: Option<Instant>,
-) -> Response<Body> {
-    let mut responses = Some(Box::pin(responses));
+) -> MessageStream {
+    let mut responses = Box::pin(responses);
     let mut deadline = deadline.map(|deadline| Box::pin(sleep_until(deadline)));
-    let frames = stream::poll_fn(move |context| {
-        let Some(stream) = &mut responses else { return Poll::Ready(None) };
+    Box::pin(stream::poll_fn(move |context| {
         // Check the deadline first, so that a stream that is always ready also times out.
-        let is_expired = deadline.as_mut().is_some_and(|it| it.as_mut().poll(context).is_ready());
-        let next = if is_expired {
-            Some(Err(Error::ContextDeadlineExceeded.into()))
-        } else {
-            ready!(stream.as_mut().poll_next(context))
-        };
-        Poll::Ready(Some(match next.map(|next| next.and_then(|next| message(&next))) {
+        if deadline.as_mut().is_some_and(|it| it.as_mut().poll(context).is_ready()) {
+            return Poll::Ready(Some(Err(Error::ContextDeadlineExceeded.into())));
+        }
+        let next = ready!(responses.as_mut().poll_next(context));
+        Poll::Ready(next.map(|next| message(&next?)))
+    }))
+}
+
+/// Builds an HTTP response that ends at the first error, with the final status in the trailers.
+pub(super) fn respond(
+    chunks: impl Stream<Item = Result<Bytes, Status>> + Send + 'static,
+) -> Response<Body> {
+    let mut chunks = Some(Box::pin(chunks));
+    let frames = stream::poll_fn(move |context| {
+        let Some(stream) = &mut chunks else { return Poll::Ready(None) };
+        Poll::Ready(Some(match ready!(stream.as_mut().poll_next(context)) {
             Some(Ok(bytes)) => Ok(Frame::data(bytes)),
             end => {
-                responses = None;
+                chunks = None;
                 trailers(&end.and_then(Result::err).unwrap_or_else(|| Status::ok("")))
             }
         }))
@@ -300,9 +263,7 @@ fn trailers(status: &Status) -> Result<Frame<Bytes>, Status> {
 #[cfg(test)]
 mod tests {
     use http_body_util::BodyExt as _;
-    use quoin_api::etcdserverpb::{RangeResponse, ResponseHeader};
-    use quoin_api::mvccpb::KeyValue;
-    use quoin_response_budget::{LargeRead, ResponseBudget};
+    use quoin_api::etcdserverpb::RangeResponse;
     use tokio::time::Duration;
     use tonic::Code;
 
@@ -315,80 +276,11 @@ mod tests {
         let silent = stream::pending::<Result<RangeResponse, Status>>();
         let busy = stream::repeat_with(|| Ok(RangeResponse::default()));
         let late = started + Duration::from_secs(5);
-        let body = stream(silent, Some(late)).into_body().collect().await.expect("a body");
+        let body = respond(stream(silent, Some(late))).into_body().collect().await.expect("a body");
         let status = body.trailers().and_then(Status::from_header_map).expect("a status");
         assert_eq!(status.message(), "context deadline exceeded");
         assert_eq!((status.code(), started.elapsed().as_secs()), (Code::DeadlineExceeded, 5));
-        let body = stream(busy, Some(late)).into_body().collect().await.expect("a body");
+        let body = respond(stream(busy, Some(late))).into_body().collect().await.expect("a body");
         assert!(body.trailers().is_some() && body.to_bytes().is_empty());
-    }
-
-    struct MockLargeRead;
-
-    impl LargeRead for MockLargeRead {
-        type Payload = RangeResponse;
-
-        fn bytes(&self) -> Result<usize, Error> {
-            Ok(3 << 20)
-        }
-
-        fn build(&self) -> Result<(RangeResponse, usize), Error> {
-            let value = Bytes::from(vec![7; 1 << 20]);
-            let pair = KeyValue { value, ..KeyValue::default() };
-            let response = RangeResponse { kvs: vec![pair; 3], ..RangeResponse::default() };
-            Ok((response, 3 << 20))
-        }
-    }
-
-    /// A large response is encoded on a worker thread, because 400 MiB would block the network
-    /// thread for three seconds. Both paths must produce the same bytes.
-    #[tokio::test]
-    async fn large_and_small_responses_encode_identically() {
-        let (response, held) =
-            ResponseBudget::default().read(MockLargeRead).await.expect("the budget is unused");
-        let expected = message(&response).expect("encoding succeeds");
-        for reservation in [None, Some(held)] {
-            let is_large = reservation.is_some();
-            let response = OperationResponse::ResponseRange(response.clone());
-            let pairs = EncodedPairs::default();
-            let encoded = KvResponse { response, pairs, reservation }
-                .encode()
-                .await
-                .expect("encoding succeeds");
-            assert_eq!(encoded.reservation.is_some(), is_large);
-            let body = encoded.into_http().into_body().collect().await.expect("a body");
-            let status = body.trailers().and_then(|it| it.get("grpc-status").cloned());
-            assert_eq!(status, Some(HeaderValue::from_static("0")));
-            assert_eq!(body.to_bytes(), expected);
-        }
-        assert_eq!(expected[..PREFIX_BYTES], (expected.len() as u64 - 5).to_be_bytes()[3..]);
-    }
-
-    /// The pairs of a large range are encoded before the response's other fields are known.
-    #[tokio::test]
-    async fn pre_encoded_pairs_are_spliced_in_field_order() {
-        let pair = |key| KeyValue { key: Bytes::from_static(key), ..KeyValue::default() };
-        let header = Some(ResponseHeader { revision: 7, ..ResponseHeader::default() });
-        let kvs = vec![pair(b"a"), pair(b"b"), pair(b"c")];
-        let whole = RangeResponse { header, kvs, more: true, count: 9 };
-        let expected = message(&whole).expect("encoding succeeds");
-        let field = |kvs: &[KeyValue]| {
-            let part = RangeResponse { kvs: kvs.to_vec(), ..RangeResponse::default() };
-            Bytes::from(part.encode_to_vec())
-        };
-        let chunks = vec![field(&whole.kvs[..2]), field(&whole.kvs[2..])];
-        let rest = RangeResponse { kvs: Vec::new(), ..whole.clone() };
-        let pairs = EncodedPairs { chunks, count: 3 };
-        let answer = |pairs| KvResponse {
-            pairs,
-            ..KvResponse::from(OperationResponse::ResponseRange(rest.clone()))
-        };
-        let copy = EncodedPairs { chunks: pairs.chunks.clone(), count: 3 };
-        assert_eq!(answer(copy).into_response().unwrap(), OperationResponse::ResponseRange(whole));
-        let answer = answer(pairs);
-        assert_eq!((answer.pairs(), answer.encoded_len()), (3, expected.len() - PREFIX_BYTES));
-        let encoded = answer.encode().await.expect("encoding succeeds");
-        let body = encoded.into_http().into_body().collect().await.expect("a body");
-        assert_eq!(body.to_bytes(), expected);
     }
 }

@@ -14,7 +14,6 @@ use quoin_api::etcdserverpb::{
 use tonic::Status;
 
 use super::audit::RpcAudit;
-use super::encoded::KvResponse;
 use super::kv::pipeline;
 use super::watch::{InternalWatch, WatchTarget};
 use super::{Caller, Reply, Services, lease};
@@ -66,7 +65,7 @@ impl LocalClient {
 
     async fn keys(&self, request: Request) -> Reply<Response> {
         let result = pipeline::execute(&self.services, request, self.caller()).await;
-        result.and_then(KvResponse::into_response).map_err(as_unknown)
+        result.map_err(as_unknown)?.into_response().await.map_err(as_unknown)
     }
 
     /// Grants a lease and returns its ID.

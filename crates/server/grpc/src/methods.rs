@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::Stream;
-use http::Response;
 use prost::Message;
 use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::*;
@@ -23,9 +22,8 @@ use quoin_api::v3electionpb::{
 use quoin_api::v3lockpb::{LockRequest, UnlockRequest};
 use quoin_audit::AuditRecord;
 use tonic::Status;
-use tonic::body::Body;
 
-use crate::encoded::{self, Encode as _, EncodedResponse, StreamTerms};
+use crate::encoded::{self, EncodedResponse, MessageStream, StreamTerms};
 use crate::{
     Caller, Reply, Services, audit, auth, cluster, election, health, inspect, kv, lease, lock,
     maintenance, snapshot, witness,
@@ -49,7 +47,7 @@ pub(super) enum Handler {
     /// The KV pipeline, which writes its own audit record. The function decodes the request.
     Kv(KvDecoder),
     Unary(HandlerFn<EncodedResponse>, AuditFields),
-    ServerStream(HandlerFn<Response<Body>>, AuditFields),
+    ServerStream(HandlerFn<MessageStream>, AuditFields),
     LeaseKeepAlive,
     Watch,
 }
@@ -79,7 +77,7 @@ macro_rules! handlers {
                     $(Rpc::$kv => Self::Kv(|message| decode(message).map(Request::$variant)),)+
                     $(Rpc::$unary => Self::Unary(
                         |services, message, caller, _| Box::pin(async move {
-                            $handler(&services, decode(message)?, caller).await?.encode().await
+                            EncodedResponse::of(&$handler(&services, decode(message)?, caller).await?)
                         }),
                         audit_fields!($kind $(($($fields)+))?),
                     ),)+

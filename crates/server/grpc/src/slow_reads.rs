@@ -6,11 +6,10 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use quoin_api::etcdserverpb::request_op::Request;
-use quoin_api::etcdserverpb::response_op::Response;
 use quoin_api::etcdserverpb::{RangeRequest, TxnRequest};
 use quoin_log::{self as log, LogRecord, record};
 
-use super::encoded::{KvResponse, response_len};
+use super::encoded::KvResponse;
 
 /// The maximum number of key bytes in a log line. A key can be as long as a whole request.
 const KEY_BYTES_SHOWN: usize = 256;
@@ -30,31 +29,25 @@ impl SlowRead {
         let mut text = String::new();
         range_text(&mut text, request);
         let response = result.map(|result| {
-            format!("range_response_count:{} size:{}", result.pairs(), result.encoded_len())
+            let keys: usize = result.range_lengths().into_iter().flatten().sum();
+            format!("range_response_count:{keys} size:{}", result.encoded_len())
         });
         log::write(&self.record(text, response));
     }
 
     /// Logs a slow read-only transaction.
-    pub(super) fn log_txn(self, request: &TxnRequest, response: Result<&Response, &str>) {
+    pub(super) fn log_txn(self, request: &TxnRequest, response: Result<&KvResponse, &str>) {
         let mut text = format!("compare_count:{} ", request.compare.len());
         operations(&mut text, "success", request.success.iter().map(|it| &it.request));
         operations(&mut text, "failure", request.failure.iter().map(|it| &it.request));
         let response = response.map(|response| {
-            let responses = match response {
-                Response::ResponseTxn(response) => &response.responses[..],
-                Response::ResponseRange(_)
-                | Response::ResponsePut(_)
-                | Response::ResponseDeleteRange(_) => &[],
-            };
-            let counts = responses.iter().take(OPERATIONS_SHOWN).map(|operation| {
-                match operation.response.as_ref().and_then(keys_in) {
-                    Some(keys) => format!("range_response_count:{keys}"),
-                    None => "range_response:nil".to_owned(),
-                }
+            let lengths = response.range_lengths().into_iter().take(OPERATIONS_SHOWN);
+            let counts = lengths.map(|length| match length {
+                Some(keys) => format!("range_response_count:{keys}"),
+                None => "range_response:nil".to_owned(),
             });
             let counts: Vec<String> = counts.collect();
-            format!("responses:<{}> size:{}", counts.join(" "), response_len(response))
+            format!("responses:<{}> size:{}", counts.join(" "), response.encoded_len())
         });
         log::write(&self.record(text, response));
     }
@@ -75,14 +68,6 @@ impl SlowRead {
 }
 
 /// Returns the number of keys in a range response, or `None` for other responses.
-fn keys_in(response: &Response) -> Option<usize> {
-    match response {
-        Response::ResponseRange(range) => Some(range.kvs.len()),
-        Response::ResponsePut(_) | Response::ResponseDeleteRange(_) | Response::ResponseTxn(_) => {
-            None
-        }
-    }
-}
 
 fn operations<'a>(
     text: &mut String,

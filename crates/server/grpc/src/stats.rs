@@ -131,9 +131,9 @@ impl RpcStats {
         services: &Services,
         took: Duration,
         request: impl FnOnce() -> Option<Operation>,
-        result: KvResult,
+        mut result: KvResult,
     ) -> KvResult {
-        self.audit.end_kv(&result);
+        self.audit.end_kv(&mut result);
         self.allowance.charge_response(|| result.as_ref().map_or(0, |it| it.encoded_len()));
         if let Some(level) = level(&services.config, took)
             && let Some(request) = request()

@@ -1,15 +1,13 @@
 //! The memory budget for large responses.
 //!
-//! A read's response is built completely before it is sent. Each read is first attempted on the
-//! network thread within the [`INLINE`] bound, which all parts of a request share. A read that
-//! exceeds the bound is large:
+//! Each read is first attempted on the network thread within the [`INLINE`] bound, which all parts
+//! of a request share. A read that exceeds the bound is large:
 //!
-//! 1. A worker thread computes the response's size. A response above [`RESPONSE_BYTES_MAX`] is
-//!    rejected before any value is read.
-//! 2. The read waits until the budget can hold the whole response. A response larger than the
-//!    budget takes all of it, and so runs alone.
-//! 3. The response is built and sent in small chunks, so that unsent bytes stay here, where they
-//!    are counted.
+//! 1. A worker thread computes the memory that the response needs. Values are read while they are
+//!    sent, so that is usually far less than its size.
+//! 2. The read waits until the budget has that memory. A read that needs more than the budget takes
+//!    all of it, and so runs alone.
+//! 3. The response is sent in small chunks, so that unsent bytes stay here, where they are counted.
 //! 4. The budget is released when the response has been sent or the client disconnects.
 //!
 //! A client that stops reading keeps its reservation as long as no other read needs it. Once
@@ -42,9 +40,8 @@ mod tests;
 pub const INLINE: ReadBudget = ReadBudget { keys: 16 << 10, bytes: 1 << 20 };
 /// The budget for all large responses in flight, whether or not they are encoded yet.
 const BUDGET_BYTES: usize = 256 << 20;
-/// The maximum size of one response, including the memory needed to build it. It is chosen to fit
-/// the smallest supported amount of memory.
-const RESPONSE_BYTES_MAX: usize = 2 * BUDGET_BYTES;
+/// The maximum size of one response, as in etcd, and of the memory needed to build it.
+pub const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
 /// The maximum number of large reads running on worker threads at once. Each can scan any number of
 /// keys, so a few are enough to saturate the disk and the CPUs.
 const CONCURRENT_READS_MAX: usize = 4;
@@ -56,7 +53,7 @@ const STALL_MAX: Duration = Duration::from_secs(20);
 /// How often a waiting read checks for stalled responses.
 const STALL_POLL: Duration = Duration::from_secs(1);
 /// The maximum size of a body frame of a large response.
-const CHUNK_BYTES: usize = 64 << 10;
+pub const CHUNK_BYTES: usize = 64 << 10;
 /// The number of bytes that one semaphore permit represents.
 const UNIT_BYTES: usize = 1 << 10;
 
@@ -77,8 +74,8 @@ pub trait LargeRead: Send + Sync + 'static {
     /// Returns the memory needed to build the response, in bytes.
     fn bytes(&self) -> Result<usize, Error>;
 
-    /// Builds the response and returns it with its encoded length.
-    fn build(&self) -> Result<(Self::Payload, usize), Error>;
+    /// Builds the response and returns it with the memory that it needs until it is sent.
+    fn build(&self) -> Result<(Self::Payload, usize), LargeReadError>;
 }
 
 /// The error of a large read.
@@ -147,8 +144,8 @@ impl ResponseBudget {
         // The closure owns the permit, because it keeps running if the RPC is canceled.
         let built = self.off_thread(move || (read.build(), permit)).await?;
         let (built, permit) = built;
-        let (payload, encoded_bytes) = built?;
-        Ok((payload, self.shrink_to(permit, encoded_bytes)))
+        let (payload, held_bytes) = built?;
+        Ok((payload, self.shrink_to(permit, held_bytes)))
     }
 
     /// Runs an expensive read on a worker thread, waiting if too many are already running.
@@ -342,7 +339,7 @@ impl UnsentBody {
 
 /// Returns the error of an aborted response: a stream reset that gRPC clients report as
 /// `ResourceExhausted`.
-fn aborted_status() -> Status {
+pub fn aborted_status() -> Status {
     let mut status = Status::resource_exhausted(
         "etcdserver: response aborted because the client stopped reading",
     );

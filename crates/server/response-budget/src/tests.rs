@@ -56,14 +56,13 @@ impl LargeRead for SizedRead {
         Ok(self.0)
     }
 
-    fn build(&self) -> Result<((), usize), Error> {
+    fn build(&self) -> Result<((), usize), LargeReadError> {
         assert!(self.0 <= RESPONSE_BYTES_MAX);
         Ok(((), self.0))
     }
 }
 
-/// A read-only transaction with 25 ranges of 60 MB needs 3.9 GB to encode, which would crash a
-/// member with less memory.
+/// A small transaction can ask for the same 60 MB of keys 50 times.
 #[test]
 fn oversized_response_is_rejected_before_it_is_built() {
     block_on(async {
@@ -71,11 +70,11 @@ fn oversized_response_is_rejected_before_it_is_built() {
         let (_, reservation) = budget.read(SizedRead(RESPONSE_BYTES_MAX)).await.unwrap();
         assert_eq!(budget.units.available_permits(), 0, "the response takes the whole budget");
         drop(reservation);
-        let bytes = 25 * (60 << 20);
+        let bytes = 50 * (60 << 20);
         let rejected = budget.read(SizedRead(bytes)).await.unwrap_err();
         assert_eq!(rejected, LargeReadError::TooLarge { bytes });
         let status = Status::from(rejected);
-        let text = "grpc: trying to send message larger than max (1572864000 vs. 536870912)";
+        let text = "grpc: trying to send message larger than max (3145728000 vs. 2147483647)";
         assert_eq!((status.code(), status.message()), (tonic::Code::ResourceExhausted, text));
         assert_eq!(budget.units.available_permits(), 10 << 10);
     });

@@ -9,17 +9,17 @@
 //!   affect the saved index and history.
 //! - Building a response again gives the same result.
 
+use quoin_api::error::Error;
 use quoin_api::etcdserverpb::response_op::Response;
 use quoin_api::etcdserverpb::{
-    DeleteRangeRequest, DeleteRangeResponse, PutResponse, RangeRequest, ResponseHeader, ResponseOp,
-    TxnResponse,
+    DeleteRangeRequest, DeleteRangeResponse, PutResponse, RangeRequest, ResponseHeader, TxnResponse,
 };
-use quoin_api::mvccpb::KeyValue;
 
 use super::budget::{BudgetedReadError, ReadBudget};
-use super::select::pair_bytes;
+use super::plan::{PlannedResponse, ResponsePlan};
+use super::select::SelectedKeys;
 use super::{KeySpan, KvError, KvReader};
-use crate::history::HistoryView;
+use crate::history::{HistoryView, RecordPosition};
 use crate::index::KeyIndex;
 use crate::revision::Revision;
 
@@ -75,49 +75,64 @@ impl PendingOp {
         stored: &RecordSource,
         budget: &mut ReadBudget,
     ) -> Result<Option<Response>, BudgetedReadError> {
+        let plan = self.plan(stored, budget)?;
+        plan.map(|plan| plan.decode(&stored.history, budget)).transpose()
+    }
+
+    /// Plans the response without a budget, or returns `None` for `PendingOp::Nothing`.
+    pub(crate) fn planned(&self, stored: &RecordSource) -> Result<Option<PlannedResponse>, Error> {
+        let mut budget = ReadBudget::UNLIMITED;
+        let plan = self.plan(stored, &mut budget);
+        let plan = plan.map_err(|error| error.unwrap_failure().into_error())?;
+        Ok(plan.map(|plan| PlannedResponse { history: stored.history.clone(), plan }))
+    }
+
+    fn plan(
+        &self,
+        stored: &RecordSource,
+        budget: &mut ReadBudget,
+    ) -> Result<Option<ResponsePlan>, BudgetedReadError> {
         Ok(Some(match self {
             Self::Nothing => return Ok(None),
             Self::Range(range) => {
                 let reader = stored.reader(&range.index, range.revision);
-                Response::ResponseRange(reader.range_within(&range.request, budget)?)
+                let (outline, keys) = reader.select(&range.request, budget)?;
+                ResponsePlan::of_pairs(Response::ResponseRange(outline), keys)
             }
             Self::Put { revision, previous } => {
-                let pairs = pairs(stored, previous.iter().copied(), budget)?;
-                let prev_kv = pairs.into_iter().next();
-                Response::ResponsePut(PutResponse { header: header(*revision), prev_kv })
+                let outline = PutResponse { header: header(*revision), prev_kv: None };
+                let keys = locate(stored, previous.iter().copied(), budget)?;
+                ResponsePlan::of_pairs(Response::ResponsePut(outline), keys)
             }
             Self::Delete(delete) => {
-                let (header, deleted) = (header(delete.revision), delete.deleted);
-                let prev_kvs = pairs(stored, delete.previous(stored), budget)?;
-                Response::ResponseDeleteRange(DeleteRangeResponse { header, deleted, prev_kvs })
+                let outline = DeleteRangeResponse {
+                    header: header(delete.revision),
+                    deleted: delete.deleted,
+                    prev_kvs: Vec::new(),
+                };
+                let keys = locate(stored, delete.previous(stored), budget)?;
+                ResponsePlan::of_pairs(Response::ResponseDeleteRange(outline), keys)
             }
-            Self::Txn { revision, succeeded, operations } => {
-                let mut responses = Vec::with_capacity(operations.len());
+            &Self::Txn { revision, succeeded, ref operations } => {
+                let outline =
+                    TxnResponse { header: header(revision), succeeded, responses: Vec::new() };
                 // All operations share one budget. Otherwise a client could evade the limit by
                 // splitting a large read into many small ones.
-                for operation in operations {
-                    let response = operation.response(stored, budget)?;
-                    responses.push(ResponseOp { response });
-                }
-                let (header, succeeded) = (header(*revision), *succeeded);
-                Response::ResponseTxn(TxnResponse { header, succeeded, responses })
+                let plans = operations.iter().map(|operation| operation.plan(stored, budget));
+                ResponsePlan::of_txn(outline, plans.collect::<Result<_, _>>()?)
             }
         }))
     }
 
-    /// Estimates the memory, in bytes, needed to build the response, from the stored record
-    /// lengths.
+    /// Estimates the memory, in bytes, needed to plan the response.
     pub(crate) fn bytes(&self, stored: &RecordSource) -> Result<usize, KvError> {
-        let bytes_of = |revision| held_bytes(stored, revision);
         Ok(match self {
             Self::Nothing => 0,
             Self::Range(range) => {
                 stored.reader(&range.index, range.revision).range_bytes(&range.request)?
             }
-            Self::Put { previous, .. } => previous.map_or(0, bytes_of),
-            Self::Delete(delete) => {
-                delete.previous(stored).map(bytes_of).fold(0, usize::saturating_add)
-            }
+            Self::Put { .. } => size_of::<RecordPosition>(),
+            Self::Delete(delete) => delete.previous(stored).count() * size_of::<RecordPosition>(),
             Self::Txn { operations, .. } => {
                 let mut bytes = 0_usize;
                 for operation in operations {
@@ -143,28 +158,18 @@ impl PendingDelete {
     }
 }
 
-/// Reads the key-value pairs stored at `revisions`, charging them to `budget`.
-fn pairs(
+/// Locates the records at `revisions`, charging their keys to `budget`.
+fn locate(
     stored: &RecordSource,
     revisions: impl Iterator<Item = Revision>,
     budget: &mut ReadBudget,
-) -> Result<Vec<KeyValue>, BudgetedReadError> {
+) -> Result<SelectedKeys, BudgetedReadError> {
     let mut located = Vec::new();
     for revision in revisions {
-        // Record lengths are known without I/O, so an oversized response is rejected before any
-        // read.
         budget.charge_keys(1)?;
-        let at = stored.history.locate(revision);
-        budget.charge_bytes(pair_bytes(at.bytes))?;
-        located.push(at);
+        located.push(stored.history.locate(revision));
     }
-    // The records are already located, so an empty index is sufficient.
-    let index = KeyIndex::default();
-    Ok(stored.reader(&index, 0).located_pairs(&located)?)
-}
-
-fn held_bytes(stored: &RecordSource, revision: Revision) -> usize {
-    pair_bytes(stored.history.locate(revision).bytes) + size_of::<KeyValue>()
+    Ok(SelectedKeys::Located(located))
 }
 
 /// Returns a response header with only the revision set. Nested transactions pass 0.

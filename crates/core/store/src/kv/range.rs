@@ -7,16 +7,16 @@
 //! See `select` for filtering, sorting and limiting.
 
 use quoin_api::error::Error;
+use quoin_api::etcdserverpb::response_op::Response;
 use quoin_api::etcdserverpb::{RangeRequest, RangeResponse};
 
 use super::budget::{BudgetedReadError, ReadBudget};
 use super::pending::{PendingRange, header};
+use super::plan::{PlannedResponse, RangeRead, ResponsePlan};
 use super::reader::{KeySpan, KvReader, VisibleKey};
-use super::select::{KeySelector, RangeOrder, SelectedKeys, limit_of, pair_bytes};
-use super::selected::{RangeRead, SelectedRange};
+use super::select::{KeySelector, RangeOrder, SelectedKeys, limit_of};
 use super::{KvError, PendingOp};
 use crate::check::{has_key_order, has_revision_filters};
-use crate::history::RecordPosition;
 
 impl<'a> KvReader<'a> {
     /// Executes a range request. Only the revision is set in the response header.
@@ -32,27 +32,40 @@ impl<'a> KvReader<'a> {
         request: &'a RangeRequest,
         budget: &mut ReadBudget,
     ) -> Result<RangeResponse, BudgetedReadError> {
-        match self.range_or_selected(request, usize::MAX, budget)? {
-            RangeRead::Response(response) => Ok(response),
-            RangeRead::Selected(_) => Err(BudgetedReadError::OverBudget),
-        }
+        let (outline, keys) = self.select(request, budget)?;
+        Ok(RangeResponse { kvs: keys.read(self.history, budget)?, ..outline })
     }
 
-    /// Executes a range request within `budget`. Returns only the selected keys, with values
-    /// unread, if the values exceed the byte budget or there are more than `decoded_max` pairs.
-    pub(crate) fn range_or_selected(
+    /// Executes a range request within `budget`. Returns only its plan if the values exceed the
+    /// byte budget or there are more than `decoded_max` of them.
+    pub(crate) fn range_or_plan(
         &self,
         request: &'a RangeRequest,
         decoded_max: usize,
         budget: &mut ReadBudget,
     ) -> Result<RangeRead, BudgetedReadError> {
+        let (outline, keys) = self.select(request, budget)?;
+        let is_unread = matches!(keys, SelectedKeys::Located(_));
+        if is_unread && (keys.len() > decoded_max || keys.encoded_bytes() > budget.bytes) {
+            let plan = ResponsePlan::of_pairs(Response::ResponseRange(outline), keys);
+            return Ok(RangeRead::Planned(PlannedResponse { history: self.history.clone(), plan }));
+        }
+        Ok(RangeRead::Response(RangeResponse { kvs: keys.read(self.history, budget)?, ..outline }))
+    }
+
+    /// Returns the response to a range without its pairs, and the keys that it selects.
+    pub(super) fn select(
+        &self,
+        request: &'a RangeRequest,
+        budget: &mut ReadBudget,
+    ) -> Result<(RangeResponse, SelectedKeys), BudgetedReadError> {
         let at = self.resolve(request.revision)?;
         let mut response =
             RangeResponse { header: header(self.revision), ..RangeResponse::default() };
         if request.count_only {
             let span = KeySpan::new(&request.key, &request.range_end);
             response.count = counted(self.count_within(span, at, budget)?);
-            return Ok(RangeRead::Response(response));
+            return Ok((response, SelectedKeys::Pairs(Vec::new())));
         }
         let order = RangeOrder::of(request)?;
         let is_plain_get =
@@ -71,23 +84,7 @@ impl<'a> KvReader<'a> {
             response.more = more;
             picked
         };
-        response.kvs = match picked {
-            SelectedKeys::Pairs(pairs) => pairs,
-            SelectedKeys::Located(located) => {
-                let bytes = located_bytes(&located);
-                if located.len() > decoded_max || budget.charge_bytes(bytes).is_err() {
-                    let history = self.history.clone();
-                    return Ok(RangeRead::Selected(SelectedRange {
-                        history,
-                        located,
-                        bytes,
-                        response,
-                    }));
-                }
-                self.located_pairs(&located)?
-            }
-        };
-        Ok(RangeRead::Response(response))
+        Ok((response, picked))
     }
 
     /// Returns the first page of an unsorted, unfiltered range: as many keys as fit in `bytes_max`
@@ -115,17 +112,11 @@ impl<'a> KvReader<'a> {
             }
             selector.offer(scanned)?;
         }
-        let kvs = match selector.finish()?.0 {
-            SelectedKeys::Pairs(pairs) => pairs,
-            SelectedKeys::Located(located) => {
-                budget.charge_bytes(located_bytes(&located))?;
-                self.located_pairs(&located)?
-            }
-        };
+        let kvs = selector.finish()?.0.read(self.history, budget)?;
         Ok(RangeResponse { header: header(self.revision), kvs, more, count: 0 })
     }
 
-    /// Estimates the memory, in bytes, needed to build a range response, including values held only
+    /// Estimates the memory, in bytes, needed to plan a range response, including values held only
     /// for sorting. Uses the stored record lengths.
     pub(crate) fn range_bytes(&self, request: &'a RangeRequest) -> Result<usize, KvError> {
         let at = self.resolve(request.revision)?;
@@ -224,12 +215,6 @@ impl<'a> KvReader<'a> {
         }
         Ok(total)
     }
-}
-
-/// Returns the encoded size of the records in a response. Callers charge this before reading any
-/// record, because an over-budget read restarts on a worker thread and would waste the I/O.
-fn located_bytes(located: &[RecordPosition]) -> usize {
-    located.iter().map(|at| pair_bytes(at.bytes)).sum()
 }
 
 fn counted(count: usize) -> i64 {

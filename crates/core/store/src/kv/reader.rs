@@ -169,17 +169,7 @@ impl<'a> KvReader<'a> {
     /// records.
     pub(crate) fn pairs(&self, revisions: &[Revision]) -> Result<Vec<KeyValue>, CheckpointError> {
         let located: Vec<_> = revisions.iter().map(|&it| self.history.locate(it)).collect();
-        self.located_pairs(&located)
-    }
-
-    /// Reads the key-value pairs of records that have already been located.
-    pub(crate) fn located_pairs(
-        &self,
-        located: &[RecordPosition],
-    ) -> Result<Vec<KeyValue>, CheckpointError> {
-        let records = self.history.read(located)?;
-        let pairs = records.iter().map(|record| record::decode(&record.bytes));
-        Ok(pairs.map(|pair| pair.expect("stored records are canonical")).collect())
+        read_pairs(self.history, &located)
     }
 
     /// Reads the key-value pair stored at `revision`.
@@ -188,4 +178,14 @@ impl<'a> KvReader<'a> {
         let record = record.expect("every revision in the index has a record");
         Ok(record::decode(&record.bytes).expect("stored records are canonical"))
     }
+}
+
+/// Reads the key-value pairs of records that have already been located.
+pub(super) fn read_pairs(
+    history: &HistoryView,
+    located: &[RecordPosition],
+) -> Result<Vec<KeyValue>, CheckpointError> {
+    let records = history.read(located)?;
+    let pairs = records.iter().map(|record| record::decode(&record.bytes));
+    Ok(pairs.map(|pair| pair.expect("stored records are canonical")).collect())
 }

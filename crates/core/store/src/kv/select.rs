@@ -11,6 +11,7 @@
 use std::cmp::Ordering;
 
 use bytes::Bytes;
+use prost::Message as _;
 use prost::encoding::encoded_len_varint;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::RangeRequest;
@@ -18,9 +19,9 @@ use quoin_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quoin_api::mvccpb::KeyValue;
 
 use super::budget::{BudgetedReadError, ReadBudget};
-use super::reader::{KvReader, VisibleKey};
+use super::reader::{KvReader, VisibleKey, read_pairs};
 use super::{BATCH_BYTES, BATCH_KEYS};
-use crate::history::RecordPosition;
+use crate::history::{HistoryView, RecordPosition};
 use crate::revision::Revision;
 
 /// Number of candidates, in addition to twice the limit, to accumulate before sorting and
@@ -98,12 +99,46 @@ impl RangeCandidate<'_> {
 }
 
 /// The keys selected for a response.
+#[derive(Debug)]
 pub(super) enum SelectedKeys {
     /// Decoded key-value pairs.
     Pairs(Vec<KeyValue>),
     /// Positions of records to return unmodified. Their bytes have not yet been charged to the
     /// budget.
     Located(Vec<RecordPosition>),
+}
+
+impl SelectedKeys {
+    pub(super) fn len(&self) -> usize {
+        match self {
+            Self::Pairs(pairs) => pairs.len(),
+            Self::Located(located) => located.len(),
+        }
+    }
+
+    /// Returns the size of the pairs in an encoded response.
+    pub(super) fn encoded_bytes(&self) -> usize {
+        match self {
+            Self::Pairs(pairs) => pairs.iter().map(|pair| pair_bytes(pair.encoded_len())).sum(),
+            Self::Located(located) => located.iter().map(|at| pair_bytes(at.bytes)).sum(),
+        }
+    }
+
+    /// Returns the decoded pairs. Records are charged before any is read, because an over-budget
+    /// read restarts on a worker thread and would waste the I/O.
+    pub(super) fn read(
+        self,
+        history: &HistoryView,
+        budget: &mut ReadBudget,
+    ) -> Result<Vec<KeyValue>, BudgetedReadError> {
+        match self {
+            Self::Pairs(pairs) => Ok(pairs),
+            Self::Located(ref located) => {
+                budget.charge_bytes(self.encoded_bytes())?;
+                Ok(read_pairs(history, located)?)
+            }
+        }
+    }
 }
 
 /// Filters, sorts and limits the keys of a range as they are scanned.
@@ -162,7 +197,7 @@ impl<'a, 'b> KeySelector<'a, 'b> {
         }
     }
 
-    /// Creates a selector that only estimates the response size.
+    /// Creates a selector that only estimates the memory that the selection needs.
     pub(super) fn measuring(
         reader: KvReader<'a>,
         request: &'a RangeRequest,
@@ -247,12 +282,11 @@ impl<'a, 'b> KeySelector<'a, 'b> {
         if is_in_order && !self.request.keys_only && self.measured.is_none() {
             return self.in_order.push(found.revision);
         }
-        // Without a limit, or when sorting by value, every matching key is held in memory and must
-        // be counted.
+        // A key that no later key can displace is counted at once. So is every value to sort by.
         if let Some(measured) = self.measured
-            && (self.limit.is_none() || self.order.is_by_value())
+            && (is_in_order || self.limit.is_none() || self.order.is_by_value())
         {
-            self.measured = Some(measured.saturating_add(self.bytes_of(&found)));
+            self.measured = Some(measured.saturating_add(self.planned_bytes_of(&found)));
             return;
         }
         let number = match self.order.target {
@@ -284,15 +318,26 @@ impl<'a, 'b> KeySelector<'a, 'b> {
         }
     }
 
-    /// Returns the estimated memory, in bytes, needed to build the response.
+    /// Returns the estimated memory, in bytes, needed to plan the response.
     pub(super) fn measured(mut self) -> Result<usize, BudgetedReadError> {
         self.filter_batch()?;
         self.sort_and_truncate();
-        let kept = self.kept.iter().map(|pick| self.bytes_of(&pick.found));
+        let kept = self.kept.iter().map(|pick| self.planned_bytes_of(&pick.found));
         Ok(kept.fold(self.measured.unwrap_or(0), usize::saturating_add))
     }
 
-    /// Returns the memory, in bytes, that one key adds while the response is built.
+    /// Returns the memory, in bytes, that one key adds while the response is planned.
+    fn planned_bytes_of(&self, found: &VisibleKey<'a>) -> usize {
+        if self.request.keys_only || self.order.is_by_value() {
+            self.bytes_of(found)
+        } else if self.order.is_ascending_by_key() {
+            size_of::<Revision>() + size_of::<RecordPosition>()
+        } else {
+            size_of::<RangeCandidate<'_>>() + size_of::<RecordPosition>()
+        }
+    }
+
+    /// Returns the memory, in bytes, that one key adds to a decoded response.
     pub(super) fn bytes_of(&self, found: &VisibleKey<'a>) -> usize {
         let bytes = if self.request.keys_only && !self.order.is_by_value() {
             found.key_bytes() + METADATA_BYTES
@@ -345,7 +390,7 @@ impl<'a, 'b> KeySelector<'a, 'b> {
             }
             if missing.len() >= BATCH_KEYS || bytes >= BATCH_BYTES || at + 1 == picks.len() {
                 let located: Vec<_> = missing.iter().map(|(_, located)| *located).collect();
-                let read = self.reader.located_pairs(&located)?;
+                let read = read_pairs(self.reader.history, &located)?;
                 for ((at, _), pair) in missing.drain(..).zip(read) {
                     pairs[at] = without_value(&pair);
                 }

@@ -4,14 +4,15 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Instant;
 
-use prost::Message as _;
 use quoin_api::error::Error;
-use quoin_api::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
-use quoin_response_budget::LargeRead;
+use quoin_api::etcdserverpb::response_op::Response;
+use quoin_api::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest};
+use quoin_response_budget::{LargeRead, LargeReadError};
 use quoin_runtime::NodeHandle;
-use quoin_store::{EntryReply, PendingReply, ReadBudget, SelectedRange, View};
+use quoin_store::{PendingReply, View};
 
-use crate::encoded::{EncodedPairs, KvResult};
+use crate::Services;
+use crate::encoded::{KvResponse, KvResult, StreamedMessage, WINDOW_BYTES};
 
 /// The result of building a response on the network thread.
 pub(super) enum InlineOutcome {
@@ -33,15 +34,23 @@ pub(super) fn timed_range(
     response
 }
 
-/// Reads and encodes the pairs of a range whose keys are already selected, and records its metrics.
-pub(super) fn read_selected_pairs(
+/// Reads the first batch of a range whose keys are already selected, and records its metrics.
+pub(super) fn read_planned_range(
     member: &NodeHandle,
-    chosen: &SelectedRange,
-) -> Result<EncodedPairs, Error> {
+    response: Response,
+    mut message: Box<StreamedMessage>,
+) -> KvResult {
     let started = Instant::now();
-    let pieces = chosen.encoded_pairs();
-    record_range(member, started, pieces.is_ok());
-    Ok(EncodedPairs { chunks: pieces?, count: chosen.pairs() })
+    let read = message.read_first_batch();
+    record_range(member, started, read.is_ok());
+    read?;
+    Ok(KvResponse { response, streamed: Some(message) })
+}
+
+pub(super) fn count_txn(member: &NodeHandle, ranges: u64) {
+    let metrics = &member.metrics.store;
+    metrics.ranges.add(ranges);
+    metrics.txns.add(u64::from(ranges > 1));
 }
 
 fn record_range(member: &NodeHandle, started: Instant, is_ok: bool) {
@@ -49,83 +58,69 @@ fn record_range(member: &NodeHandle, started: Instant, is_ok: bool) {
     member.metrics.requests.range_execution[usize::from(is_ok)].observe(started.elapsed());
 }
 
-/// A range request to run on a worker thread.
-pub(super) struct LargeRange {
-    pub(super) member: Arc<NodeHandle>,
-    pub(super) view: Arc<View>,
-    pub(super) request: RangeRequest,
+/// The state and the request from which a worker thread plans a response.
+pub(super) enum ResponseSource {
+    Range(Arc<View>, RangeRequest),
+    ReadOnlyTxn(Arc<View>, TxnRequest),
+    AppliedEntry(PendingReply),
 }
 
-impl LargeRead for LargeRange {
-    type Payload = RangeResponse;
+struct LargeResponse {
+    member: Arc<NodeHandle>,
+    source: ResponseSource,
+}
+
+impl ResponseSource {
+    /// Waits for response budget, plans the response and reads its first batch.
+    pub(super) async fn read(self, services: &Services) -> Result<KvResponse, LargeReadError> {
+        let large = LargeResponse { member: Arc::clone(&services.member), source: self };
+        let ((response, mut message), reservation) = services.response_budget.read(large).await?;
+        message.reservation = Some(reservation);
+        Ok(KvResponse { response, streamed: Some(message) })
+    }
+}
+
+impl LargeResponse {
+    fn start(&self) -> Result<(Response, Box<StreamedMessage>), LargeReadError> {
+        let planned = match &self.source {
+            ResponseSource::Range(view, range) => view.plan_range(range)?,
+            ResponseSource::ReadOnlyTxn(view, txn) => {
+                let (planned, ranges) = view.plan_txn(txn)?;
+                count_txn(&self.member, ranges);
+                planned
+            }
+            ResponseSource::AppliedEntry(pending) => {
+                pending.plan()?.expect("a response without records is built inline")
+            }
+        };
+
+        let (response, mut message) = KvResponse::prepare(planned, &self.member);
+        message.read_first_batch()?;
+        Ok((response, message))
+    }
+}
+
+impl LargeRead for LargeResponse {
+    type Payload = (Response, Box<StreamedMessage>);
 
     fn bytes(&self) -> Result<usize, Error> {
-        self.view.range_bytes(&self.request)
+        let plan_bytes = match &self.source {
+            ResponseSource::Range(view, range) => view.range_bytes(range),
+            ResponseSource::ReadOnlyTxn(view, txn) => view.txn_bytes(txn),
+            ResponseSource::AppliedEntry(pending) => pending.bytes(),
+        };
+        Ok(plan_bytes?.saturating_add(WINDOW_BYTES))
     }
 
-    fn build(&self) -> Result<(RangeResponse, usize), Error> {
-        let response = timed_range(&self.member, || self.view.range(&self.request).map(Some))?;
-        let response = response.unwrap_or_default();
-        let bytes = response.encoded_len();
-        Ok((response, bytes))
-    }
-}
+    fn build(&self) -> Result<(Self::Payload, usize), LargeReadError> {
+        let started_at = Instant::now();
+        let started = self.start();
+        if let ResponseSource::Range(..) = self.source {
+            record_range(&self.member, started_at, started.is_ok());
+        }
 
-/// A read-only transaction to run on a worker thread. Its output includes the number of ranges
-/// read.
-pub(super) struct LargeTxn {
-    pub(super) view: Arc<View>,
-    pub(super) request: TxnRequest,
-}
-
-impl LargeRead for LargeTxn {
-    type Payload = (TxnResponse, u64);
-
-    fn bytes(&self) -> Result<usize, Error> {
-        self.view.txn_bytes(&self.request)
-    }
-
-    fn build(&self) -> Result<(Self::Payload, usize), Error> {
-        let mut bound = ReadBudget::UNLIMITED;
-        let (response, ranges) =
-            self.view.txn_within(&self.request, &mut bound)?.unwrap_or_default();
-        let bytes = response.encoded_len();
-        Ok(((response, ranges), bytes))
-    }
-}
-
-/// The response to an applied entry, to be built on a worker thread.
-pub(super) struct LargeReply(pub(super) PendingReply);
-
-impl LargeRead for LargeReply {
-    type Payload = EntryReply;
-
-    fn bytes(&self) -> Result<usize, Error> {
-        self.0.bytes()
-    }
-
-    fn build(&self) -> Result<(EntryReply, usize), Error> {
-        let reply = self.0.build()?;
-        let bytes = reply_bytes(&reply);
-        Ok((reply, bytes))
-    }
-}
-
-/// Returns the encoded length of a KV reply, or 0 for the other replies, which are always small.
-fn reply_bytes(reply: &EntryReply) -> usize {
-    match reply {
-        EntryReply::Range(response) => response.encoded_len(),
-        EntryReply::Put(response) => response.encoded_len(),
-        EntryReply::DeleteRange(response) => response.encoded_len(),
-        EntryReply::Txn(response) => response.encoded_len(),
-        EntryReply::None
-        | EntryReply::Compaction(_)
-        | EntryReply::LeaseGrant(_)
-        | EntryReply::LeaseRevoke(_)
-        | EntryReply::LeaseCheckpoint(_)
-        | EntryReply::Alarm(_)
-        | EntryReply::Auth(..)
-        | EntryReply::Members(_)
-        | EntryReply::V2(_) => 0,
+        let (response, message) = started?;
+        let held_bytes = message.held_bytes();
+        Ok(((response, message), held_bytes))
     }
 }

@@ -6,19 +6,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::response_op::Response;
 use quoin_api::etcdserverpb::{RangeRequest, TxnRequest};
 use quoin_metrics::Histogram;
 use quoin_response_budget::INLINE;
-use quoin_runtime::NodeHandle;
-use quoin_store::{RangeRead, SelectedRange, View, is_txn_serializable};
-use tokio::sync::OwnedSemaphorePermit;
+use quoin_store::{PlannedResponse, RangeRead, View, is_txn_serializable};
 use tonic::Status;
 
-use super::large_reads::{InlineOutcome, LargeRange, LargeTxn, read_selected_pairs, timed_range};
+use super::large_reads::{
+    InlineOutcome, ResponseSource, count_txn, read_planned_range, timed_range,
+};
 use crate::encoded::{KvResponse, KvResult};
 use crate::slow_reads::SlowRead;
 use crate::stats::RpcStats;
@@ -69,17 +68,18 @@ impl KvRead {
         // A lagging member may have learned the token only while waiting for the read index.
         self.stats.audit.identify(services, &self.caller);
         let member = &services.member;
-        let (mut bound, mut chosen) = (INLINE, None);
+        let mut bound = INLINE;
+        let mut planned = None;
         let read = confirmed.and_then(|()| {
             let view = member.peek();
             self.request.authorize(services, &self.caller, &view)?;
             match &self.request {
                 ReadRequest::Range(range) => {
                     let response = timed_range(member, || {
-                        Ok(match view.range_or_selected(range, &mut bound)? {
+                        Ok(match view.range_or_plan(range, &mut bound)? {
                             Some(RangeRead::Response(response)) => Some(response),
-                            Some(RangeRead::Selected(range)) => {
-                                chosen = Some(range);
+                            Some(RangeRead::Planned(range)) => {
+                                planned = Some(range);
                                 None
                             }
                             None => None,
@@ -97,92 +97,66 @@ impl KvRead {
                 }
             }
         });
-        match read {
-            Ok(Some(response)) => InlineOutcome::Done(self.end(services, Ok(response.into()))),
-            Ok(None) => {
-                if let Some(chosen) = chosen.take_if(|chosen| chosen.bytes() <= bound.bytes) {
-                    let response = Response::ResponseRange(chosen.response().clone());
-                    let read = read_selected_pairs(member, &chosen).map_err(Status::from);
-                    let kv_response =
-                        read.map(|pairs| KvResponse { response, pairs, reservation: None });
-                    return InlineOutcome::Done(self.end(services, kv_response));
-                }
-                let services = Arc::clone(services);
-                // Keep the selected keys only if their response budget is available now, which
-                // bounds the number of selections in memory. Otherwise select them again later.
-                let reserved = chosen.and_then(|chosen| {
-                    services
-                        .response_budget
-                        .try_acquire(chosen.bytes())
-                        .map(|permit| (chosen, permit))
-                });
-                InlineOutcome::Deferred(match reserved {
-                    Some((chosen, permit)) => {
-                        Box::pin(self.read_selected(services, chosen, permit))
-                    }
-                    None => Box::pin(self.read_large(services)),
-                })
+        match (read, planned) {
+            (Ok(Some(response)), _) => {
+                InlineOutcome::Done(self.end(services, Ok(KvResponse::new(response, member))))
             }
-            Err(error) => InlineOutcome::Done(self.end(services, Err(error.into()))),
+            (Ok(None), Some(planned)) => self.read_planned(services, planned, bound.bytes),
+            (Ok(None), None) => {
+                InlineOutcome::Deferred(Box::pin(self.read_large(Arc::clone(services))))
+            }
+            (Err(error), _) => InlineOutcome::Done(self.end(services, Err(error.into()))),
         }
     }
 
-    /// Reads the values of a range's selected keys on a worker thread. `permit` covers the
-    /// response.
-    async fn read_selected(
+    /// Reads the values of a range whose keys are selected, on a worker thread if they exceed
+    /// `inline_bytes`.
+    fn read_planned(
         self,
-        services: Arc<Services>,
-        chosen: SelectedRange,
-        permit: OwnedSemaphorePermit,
-    ) -> KvResult {
-        let member = Arc::clone(&services.member);
-        // The closure owns the permit, because it keeps running if the RPC is canceled.
-        let work =
-            move || (read_selected_pairs(&member, &chosen), chosen.response().clone(), permit);
-        let read = services.response_budget.off_thread(work).await.and_then(
-            |(pairs, response, permit)| {
-                let pairs = pairs?;
-                let bytes = pairs.chunks.iter().map(Bytes::len).sum();
-                let room = Some(services.response_budget.shrink_to(permit, bytes));
-                Ok(KvResponse {
-                    response: Response::ResponseRange(response),
-                    pairs,
-                    reservation: room,
-                })
-            },
-        );
-        self.end(&services, read.map_err(Status::from))
+        services: &Arc<Services>,
+        planned: PlannedResponse,
+        inline_bytes: usize,
+    ) -> InlineOutcome {
+        let (response, mut message) = KvResponse::prepare(planned, &services.member);
+        if message.length <= inline_bytes {
+            let read = read_planned_range(&services.member, response, message);
+            return InlineOutcome::Done(self.end(services, read));
+        }
+
+        // Keep the selected keys only if their response budget is available now, which bounds the
+        // number of selections in memory. Otherwise select them again later.
+        let services = Arc::clone(services);
+        let held_bytes = message.held_bytes();
+        let Some(permit) = services.response_budget.try_acquire(held_bytes) else {
+            return InlineOutcome::Deferred(Box::pin(self.read_large(services)));
+        };
+        message.reservation = Some(services.response_budget.shrink_to(permit, held_bytes));
+
+        InlineOutcome::Deferred(Box::pin(async move {
+            let member = Arc::clone(&services.member);
+            let work = move || read_planned_range(&member, response, message);
+            let read = services.response_budget.off_thread(work).await;
+            self.end(&services, read.map_err(Status::from).flatten())
+        }))
     }
 
     /// Repeats a read that exceeded the inline budget on a worker thread, once response budget is
     /// available.
     async fn read_large(self, services: Arc<Services>) -> KvResult {
-        let (member, view) = (Arc::clone(&services.member), services.member.view());
+        let view = services.member.view();
         // This view is newer, so permissions may have been revoked since the first attempt.
         if let Err(error) = self.request.authorize(&services, &self.caller, &view) {
             return self.end(&services, Err(error.into()));
         }
-        let read = match &self.request {
-            ReadRequest::Range(range) => {
-                let read = LargeRange { member, view, request: range.clone() };
-                let read = services.response_budget.read(read).await;
-                read.map(|(response, reservation)| {
-                    KvResponse::large(Response::ResponseRange(response), reservation)
-                })
-            }
-            ReadRequest::Txn(txn) => {
-                let read =
-                    services.response_budget.read(LargeTxn { view, request: txn.clone() }).await;
-                read.map(|((response, ranges), reservation)| {
-                    count_txn(&member, ranges);
-                    KvResponse::large(Response::ResponseTxn(response), reservation)
-                })
-            }
+        let source = match &self.request {
+            ReadRequest::Range(range) => ResponseSource::Range(view, range.clone()),
+            ReadRequest::Txn(txn) => ResponseSource::ReadOnlyTxn(view, txn.clone()),
         };
+        let read = source.read(&services).await;
         self.end(&services, read.map_err(Status::from))
     }
 
-    /// Records the read's metrics, logs it if it was slow, and fills in the response header.
+    /// Records the read's metrics, and logs it if it was slow.
     fn end(self, services: &Services, read: KvResult) -> KvResult {
         let Self { stats, request, .. } = self;
         let took = stats.took();
@@ -195,26 +169,17 @@ impl KvRead {
             let kv_response = read.as_ref().map_err(Status::message);
             match &request {
                 ReadRequest::Range(range) => slow.log_range(range, kv_response),
-                ReadRequest::Txn(txn) => {
-                    slow.log_txn(txn, kv_response.map(|kv_response| &kv_response.response))
-                }
+                ReadRequest::Txn(txn) => slow.log_txn(txn, kv_response),
             }
         }
-        let result = read.map(|kv_response| kv_response.with_header(&services.member));
         let request = || {
             Some(match request {
                 ReadRequest::Range(range) => Request::RequestRange(range),
                 ReadRequest::Txn(txn) => Request::RequestTxn(txn),
             })
         };
-        stats.end_kv(services, took, request, result)
+        stats.end_kv(services, took, request, read)
     }
-}
-
-fn count_txn(member: &NodeHandle, ranges: u64) {
-    let metrics = &member.metrics.store;
-    metrics.ranges.add(ranges);
-    metrics.txns.add(u64::from(ranges > 1));
 }
 
 /// Records a read's latency, whether or not it succeeded. Returns the timing to log if it was slow.

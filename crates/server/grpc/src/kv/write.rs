@@ -9,7 +9,7 @@ use quoin_runtime::{EncodedProposal, ProposalOutcome};
 use quoin_store::{EntryReply, PendingReply};
 use tonic::Status;
 
-use super::large_reads::{InlineOutcome, LargeReply};
+use super::large_reads::{InlineOutcome, ResponseSource};
 use crate::Services;
 use crate::encoded::{KvResponse, KvResult};
 use crate::stats::RpcStats;
@@ -55,9 +55,8 @@ impl KvWrite {
         CompletedWrite { write: self, reply }
     }
 
-    fn end(self, services: &Services, built: KvResult) -> KvResult {
+    fn end(self, services: &Services, result: KvResult) -> KvResult {
         let Self { stats, proposal, .. } = self;
-        let result = built.map(|kv_response| kv_response.with_header(&services.member));
         let took = stats.took();
         stats.end_kv(services, took, || proposal.kv_request(), result)
     }
@@ -74,17 +73,15 @@ impl CompletedWrite {
         let mut bound = INLINE;
         match pending.build_within(&mut bound) {
             Ok(Some(reply)) => {
-                let response = response_of(reply).map(KvResponse::from);
+                let response = response_of(reply).map(|it| KvResponse::new(it, &services.member));
                 InlineOutcome::Done(write.end(services, response))
             }
             Ok(None) => {
                 let services = Arc::clone(services);
                 InlineOutcome::Deferred(Box::pin(async move {
-                    let read = services.response_budget.read(LargeReply(pending)).await;
-                    let response = match read {
-                        Ok((reply, reservation)) => {
-                            response_of(reply).map(|it| KvResponse::large(it, reservation))
-                        }
+                    let response = match ResponseSource::AppliedEntry(pending).read(&services).await
+                    {
+                        Ok(response) => Ok(response),
                         // The write was applied, but `TooManyRequests` would imply that it was not.
                         Err(LargeReadError::Failed(Error::TooManyRequests)) => {
                             Err(Error::Timeout.into())

@@ -3,14 +3,14 @@
 use std::sync::LazyLock;
 
 use quoin_api::etcdserverpb::request_op::Request as Operation;
-use quoin_api::etcdserverpb::{RangeResponse, RequestOp, TxnRequest};
+use quoin_api::etcdserverpb::{RequestOp, TxnRequest};
 use quoin_vfs::Fault;
 
 use super::logged::{LoggedStore, assert_corrupt, edited, newest, noise, scrub, text};
 use super::*;
+use crate::DbExport;
 use crate::history::segment;
 use crate::salvage::{KeyLoss, Salvage, Salvaged};
-use crate::{DbExport, RangeRead, ReadBudget};
 
 /// Returns a store with `count` keys in one checkpoint, whose log is gone.
 fn filled(count: u64, length: usize, value: fn(u64, usize) -> Vec<u8>) -> LoggedStore {
@@ -58,15 +58,9 @@ fn salvages(fs: &MemFs) -> [Salvaged; 2] {
 
 /// Checks that a list without decoding returns the same pairs as a decoded one, or fails like it.
 fn check_list(view: &View) {
-    let mut budget = ReadBudget { keys: usize::MAX, bytes: 0 };
-    let copied = match view.range_or_selected(&everything(), &mut budget).unwrap() {
-        Some(RangeRead::Selected(selected)) => selected.encoded_pairs().map(|it| it.concat()),
-        other => panic!("the values must exceed the budget: {other:?}"),
-    };
-    let decoded = view.range(&everything()).map(|response| response.kvs);
-    assert!(
-        copied == decoded.map(|kvs| RangeResponse { kvs, ..Default::default() }.encode_to_vec())
-    );
+    let copied = view.plan_range(&everything()).unwrap().into_encoder().next_batch(usize::MAX);
+    let decoded = view.range(&everything());
+    assert!(copied.map(|it| it.concat()) == decoded.map(|response| response.encode_to_vec()));
 }
 
 /// Returns the keys of `expected` that `found` lacks or cannot read. Panics at a wrong value.

@@ -15,10 +15,9 @@ use crate::bbolt::DbImport;
 use crate::checkpoint::{Checkpoint, WriteOptions, WrittenCheckpoint};
 use crate::membership::StoredConfState;
 use crate::view::View;
-use crate::{PendingReply, RangeRead, ReadBudget};
+use crate::{PendingReply, PlannedResponse, RangeRead, ReadBudget};
 use quoin_api::etcdserverpb::range_request::SortTarget;
 use quoin_api::etcdserverpb::{Compare, RangeResponse};
-use quoin_api::mvccpb::KeyValue;
 
 #[derive(Clone, Debug)]
 pub(super) enum Step {
@@ -352,11 +351,10 @@ fn check_bytes(view: &View, range: &RangeRequest, expected: Result<&RangeRespons
         Err(error) => return assert_eq!(measured.as_ref(), Err(error)),
     };
     let kvs = response.kvs.clone();
-    let held = kvs.len() * size_of::<KeyValue>();
     let encoded = RangeResponse { kvs, ..RangeResponse::default() }.encoded_len();
-    let measured = measured.unwrap();
-    let holds_more = range.keys_only || range.sort_target == SortTarget::Value as i32;
-    assert!(measured == encoded + held || (holds_more && measured > encoded + held));
+    check_plan(view.plan_range(range).unwrap(), &response.encode_to_vec());
+    let held = view.plan_range(range).unwrap().into_encoder().held_bytes();
+    assert!(held <= measured.unwrap() + response.encoded_len() - encoded, "{range:?}");
     let bytes_max = |bytes| {
         let mut bound = ReadBudget { keys: 1000, bytes };
         view.range_within(range, &mut bound)
@@ -368,17 +366,37 @@ fn check_bytes(view: &View, range: &RangeRequest, expected: Result<&RangeRespons
     }
 }
 
+/// Checks that a plan announces and encodes `expected`, in batches that end at varying places.
+fn check_plan(planned: PlannedResponse, expected: &[u8]) {
+    let mut encoder = planned.into_encoder();
+    let mut encoded = Vec::new();
+    while encoder.remaining_bytes() > 0 {
+        assert_eq!(encoded.len() + encoder.remaining_bytes(), expected.len());
+        encoded.extend(encoder.next_batch(1 + encoded.len() % 70).unwrap().concat());
+    }
+    assert_eq!(encoded, expected);
+}
+
+fn check_planned_reply(pending: &PendingReply) {
+    if let Some(planned) = pending.plan().unwrap() {
+        let expected = match pending.build().unwrap() {
+            EntryReply::Range(response) => response.encode_to_vec(),
+            EntryReply::Put(response) => response.encode_to_vec(),
+            EntryReply::DeleteRange(response) => response.encode_to_vec(),
+            EntryReply::Txn(response) => response.encode_to_vec(),
+            other => panic!("{other:?} needs no records"),
+        };
+        check_plan(planned, &expected);
+    }
+}
+
 /// Checks that a range whose records are copied without decoding matches the decoded response.
 fn check_selected(view: &View, range: &RangeRequest, response: &RangeResponse, bytes: usize) {
     let mut bound = ReadBudget { keys: 1000, bytes };
-    match view.range_or_selected(range, &mut bound).unwrap() {
-        Some(RangeRead::Selected(chosen)) => {
-            let kvs = RangeResponse { kvs: response.kvs.clone(), ..RangeResponse::default() };
-            let pieces = chosen.encoded_pairs().unwrap();
-            assert_eq!(pieces.concat(), kvs.encode_to_vec());
-            assert_eq!((chosen.bytes(), chosen.pairs()), (bytes + 1, response.kvs.len()));
-            let rest = RangeResponse { kvs: Vec::new(), ..response.clone() };
-            assert_eq!(chosen.response(), &rest);
+    match view.range_or_plan(range, &mut bound).unwrap() {
+        Some(RangeRead::Planned(planned)) => {
+            assert_eq!(planned.range_lengths(), [Some(response.kvs.len())]);
+            check_plan(planned, &response.encode_to_vec());
         }
         Some(RangeRead::Response(_)) => panic!("the read exceeded its budget: {range:?}"),
         // Records read for filtering or sorting are charged immediately, so they can exhaust the
@@ -454,6 +472,7 @@ proptest! {
         files.reload(&mut store);
         compare(&store.view(), &model);
         for (pending, expected) in &files.replies {
+            check_planned_reply(&pending);
             let reply = pending.build();
             assert_eq!(reply.as_ref(), Ok(expected));
             assert_eq!(pending.build(), reply, "building the response again gives the same result");
