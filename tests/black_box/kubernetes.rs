@@ -5,6 +5,8 @@
 //! runs each manifest's command and environment unchanged, and sends its probes. Each node has its
 //! own network namespace and its own `/etc`, because kubeadm uses fixed ports and paths.
 
+mod large_lists;
+
 use std::path::{Path, PathBuf};
 use std::process::Command;
 

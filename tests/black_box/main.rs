@@ -56,6 +56,7 @@ mod initial_root;
 mod inspect;
 mod kubernetes;
 mod kubernetes_values;
+mod large_responses;
 mod learners;
 mod lease;
 mod library;

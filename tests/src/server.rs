@@ -157,6 +157,26 @@ impl Server {
         Pid::from_raw(id).expect("a process ID is not zero")
     }
 
+    /// Runs `work`, and returns the most anonymous memory that the process had meanwhile, in bytes.
+    pub fn peak_memory_during(&self, work: impl FnOnce() + Send) -> u64 {
+        let path = format!("/proc/{}/status", self.pid().as_raw_nonzero());
+        let sample = || {
+            let status = std::fs::read_to_string(&path).expect("the process is running");
+            let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:"));
+            let kib = line.and_then(|line| line.trim().strip_suffix(" kB")?.parse::<u64>().ok());
+            kib.expect("the process has not exited") << 10
+        };
+        std::thread::scope(|scope| {
+            let worker = scope.spawn(work);
+            let mut peak = sample();
+            while !worker.is_finished() {
+                std::thread::sleep(Duration::from_millis(5));
+                peak = peak.max(sample());
+            }
+            peak
+        })
+    }
+
     /// Sends a signal, unless the process has exited. For SIGSTOP, also waits until it takes
     /// effect.
     ///
