@@ -14,6 +14,7 @@ pub mod completion;
 pub mod exit;
 pub mod flags;
 pub mod manual;
+pub mod moment;
 pub mod output;
 pub mod process;
 pub mod program;

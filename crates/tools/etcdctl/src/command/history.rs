@@ -3,7 +3,6 @@
 //! Each previous value is found by reading the key at `mod_revision - 1`. A deleted key has no
 //! `mod_revision` to follow, so the revisions of deletions come from a watch.
 
-mod moment;
 mod prefix;
 mod times;
 
@@ -26,7 +25,7 @@ use crate::printer::json::{self, JsonObjectBuilder};
 use crate::printer::rows::{Rows, StreamedRow};
 use prefix::PrefixPager;
 
-pub(super) use moment::{Moment, format_ms};
+pub(super) use quoin_cli::moment::{Moment, format_ms};
 pub(super) use times::{AT, MemberClocks};
 
 static FLAGS: &[Flag] = &[

@@ -10,13 +10,13 @@ use bytes::Bytes;
 use quoin_api::quoinpb::{RevisionAtRequest, RevisionAtResponse, RevisionTime};
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
+use quoin_cli::moment::{Moment, format_ms, format_seconds};
 use quoin_cli::output;
 use quoin_client::{Client, Code, Error};
 use quoin_gocompat::GoDuration;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::moment::{Moment, format_ms, format_seconds};
 use crate::command::scan::{is_compacted, newest};
 use crate::command::throttle::retry;
 use crate::errors::rpc_error;

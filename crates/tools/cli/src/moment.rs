@@ -2,32 +2,32 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use quoin_cli::exit::Exit;
-use quoin_cli::flags::FlagValues;
 use quoin_gocompat::{GoDuration, format_rfc3339, parse_rfc3339, quote};
 use time::OffsetDateTime;
+
+use crate::exit::Exit;
+use crate::flags::FlagValues;
 
 const NANOS_PER_MS: i128 = 1_000_000;
 const DAY_SECONDS: u64 = 24 * 60 * 60;
 
 /// A time in the past.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::command) enum Moment {
+pub enum Moment {
     /// `age` before `parsed`, so that a password prompt or a slow endpoint does not move the time.
     Ago {
+        /// The duration that the user gave.
         age: Duration,
+        /// When the duration was parsed.
         parsed: Instant,
     },
+    /// Milliseconds since the Unix epoch.
     UnixMs(u64),
 }
 
 impl Moment {
     /// Parses the flag `name`, if it is set. Fails if its alternative `revision_flag` is also set.
-    pub(in crate::command) fn read(
-        flags: &FlagValues,
-        name: &str,
-        revision_flag: &str,
-    ) -> Result<Option<Self>, Exit> {
+    pub fn read(flags: &FlagValues, name: &str, revision_flag: &str) -> Result<Option<Self>, Exit> {
         if !flags.is_set(name) {
             return Ok(None);
         }
@@ -42,7 +42,7 @@ impl Moment {
     }
 
     /// Parses a duration such as `10m`, or an RFC 3339 time that is not in the future.
-    pub(in crate::command) fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, String> {
         let text = text.trim();
         if let Some(age) = parse_age(text.strip_suffix("ago").unwrap_or(text).trim_end()) {
             if age.as_millis() >= now_unix_ms().into() {
@@ -77,7 +77,7 @@ impl Moment {
     }
 
     /// Returns the milliseconds that have passed since this time, by this machine's clock.
-    pub(in crate::command) fn age_ms(self) -> u64 {
+    pub fn age_ms(self) -> u64 {
         match self {
             Self::Ago { age, parsed } => (age + parsed.elapsed()).as_millis() as u64,
             Self::UnixMs(unix_ms) => now_unix_ms().saturating_sub(unix_ms),
@@ -85,7 +85,7 @@ impl Moment {
     }
 
     /// Returns the milliseconds since the Unix epoch, by this machine's clock.
-    pub(in crate::command) fn unix_ms(self) -> u64 {
+    pub fn unix_ms(self) -> u64 {
         match self {
             Self::Ago { .. } => now_unix_ms().saturating_sub(self.age_ms()),
             Self::UnixMs(unix_ms) => unix_ms,
@@ -112,12 +112,12 @@ fn now_unix_ms() -> u64 {
 }
 
 /// Formats a time as RFC 3339 in UTC, with milliseconds.
-pub(in crate::command) fn format_ms(unix_ms: u64) -> String {
+pub fn format_ms(unix_ms: u64) -> String {
     format!("{}.{:03}Z", format_seconds(unix_ms).trim_end_matches('Z'), unix_ms % 1000)
 }
 
 /// Formats a time as RFC 3339 in UTC, rounded down to a second.
-pub(super) fn format_seconds(unix_ms: u64) -> String {
+pub fn format_seconds(unix_ms: u64) -> String {
     let time = OffsetDateTime::from_unix_timestamp((unix_ms / 1000).cast_signed());
     time.ok().and_then(format_rfc3339).unwrap_or_else(|| unix_ms.to_string())
 }
