@@ -65,8 +65,7 @@ impl V2Service {
         let key = plain_key(target)?;
         let setting = self.auth_setting();
         let is_open = setting != Some(true) && !headers.contains_key(AUTHORIZATION);
-        let needs_login = self.requires_v3_login() && method != Method::GET;
-        if !is_open || needs_login || !self.config.enable_v2 {
+        if !is_open || self.requires_v3_login() || !self.config.enable_v2 {
             return None;
         }
         let begin_record = || audit::begin(method, target.path().as_bytes(), remote);

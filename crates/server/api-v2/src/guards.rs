@@ -4,7 +4,7 @@
 //!
 //! | request | by default | with an explicit `--enable-v2` |
 //! |---|---|---|
-//! | read or watch keys | v2 permission, or v3 root | v2 permission |
+//! | read or watch keys | a v3 or v2 user with v2 permission, or v3 root | v2 permission |
 //! | write keys | v3 root | v2 permission |
 //! | list members, read statistics | a v3 user | nothing |
 //! | manage v2 users and roles | v3 root | v3 root, or v2 root if v2 authentication is on |
@@ -134,8 +134,14 @@ impl V2Service {
                 let root = self.require_root(guards, parts).await.ok_or(KeyDenial::Credentials)?;
                 return guards.throttle(&root).map_err(KeyDenial::Limit);
             }
-            if self.auth_setting() == Some(true) && self.try_root(guards, parts).await {
+            let has_v2_auth = self.auth_setting() == Some(true);
+            if has_v2_auth && self.try_root(guards, parts).await {
                 return Ok(());
+            }
+            // `may_access_key` verifies the password of a v2 user.
+            let is_v2_login = has_v2_auth && password(parts).is_some();
+            if !is_v2_login && self.require_user(guards, parts).await.is_none() {
+                return Err(KeyDenial::Credentials);
             }
         }
         let is_allowed = self.may_access_key(parts, key, recursive).await;
@@ -172,7 +178,8 @@ impl V2Service {
     async fn require_user(&self, guards: &dyn RequestGuards, parts: &Parts) -> Option<RequestUser> {
         let user = log_in(guards, parts).await;
         record(parts, user.as_ref());
-        user
+        // A certificate or a JWT can name a user that does not exist.
+        user.filter(|user| self.member.peek().auth().password(&user.name).is_some())
     }
 
     async fn require_root(&self, guards: &dyn RequestGuards, parts: &Parts) -> Option<RequestUser> {

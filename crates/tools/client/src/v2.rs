@@ -191,7 +191,9 @@ impl Client {
                     self.pinned = index;
                     return Ok(response);
                 }
-                Ok(response) => server_error(&self.endpoints[index], response.status),
+                Ok(response) => {
+                    server_error(&self.endpoints[index], response.status, &response.body)
+                }
                 Err(Error::Deadline) => return Err(Error::Deadline),
                 Err(error) => error,
             };
@@ -289,11 +291,24 @@ pub struct Page {
 /// # Errors
 /// Fails if the server does not respond.
 pub async fn fetch_page(url: &str, tls: &Tls, dial_timeout: Duration) -> Result<Page, Error> {
+    fetch_page_as(None, url, tls, dial_timeout).await
+}
+
+/// Like [`fetch_page`], with an optional v3 auth token.
+///
+/// # Errors
+/// Fails if the server does not respond.
+pub async fn fetch_page_as(
+    token: Option<&str>,
+    url: &str,
+    tls: &Tls,
+    dial_timeout: Duration,
+) -> Result<Page, Error> {
     let request = V2HttpRequest {
         method: "GET",
         url: Url::parse(url)?,
         body: None,
-        authorization: None,
+        authorization: token.map(str::to_owned),
         tls: tls.clone(),
         is_long_poll: false,
     };
@@ -304,15 +319,32 @@ pub async fn fetch_page(url: &str, tls: &Tls, dial_timeout: Duration) -> Result<
 }
 
 /// Converts a 5xx status to an error.
-fn server_error(endpoint: &Url, status: u16) -> Error {
+fn server_error(endpoint: &Url, status: u16, body: &[u8]) -> Error {
     const INTERNAL: u16 = 500;
     const UNAVAILABLE: u16 = 503;
+    if let Some(reason) = rejection_in(body) {
+        return Error::Server(endpoint.to_string(), reason);
+    }
     if matches!(status, INTERNAL | UNAVAILABLE) {
         return Error::NoLeader(endpoint.to_string());
     }
     let words = http::StatusCode::from_u16(status).ok();
     let words = words.and_then(|status| status.canonical_reason()).unwrap_or_default();
     Error::Server(endpoint.to_string(), words.to_owned())
+}
+
+/// Returns the server's reason for a 5xx status, unless a missing leader explains it.
+fn rejection_in(body: &[u8]) -> Option<String> {
+    #[derive(serde::Deserialize)]
+    struct ErrorBody {
+        cause: Option<String>,
+        message: Option<String>,
+    }
+
+    let ErrorBody { cause, message } = serde_json::from_slice(body).ok()?;
+    let reason = cause.into_iter().chain(message).find(|text| text.starts_with("etcdserver: "))?;
+    let is_about_leader = ["leader", "timed out"].iter().any(|words| reason.contains(words));
+    if is_about_leader { None } else { Some(reason) }
 }
 
 fn parse_all(texts: &[String]) -> Result<Vec<Url>, Error> {
