@@ -86,7 +86,7 @@ use quoin_api::rpc::Rpc;
 
 use call::Method;
 use credentials::Token;
-use pool::Pool;
+use pool::{Pool, Readiness};
 
 pub use auth::AuthRequest;
 pub use certificate::{Validity, certificate_of, certificate_of_file};
@@ -145,19 +145,26 @@ impl Client {
     ///
     /// Fails only if the options are invalid. Must be called within a tokio runtime.
     pub fn connect(options: Options) -> Result<Self, Error> {
-        Self::dial(options, None)
+        Self::dial(options, Readiness::Preface)
+    }
+
+    /// Like [`Self::connect`], but first asks each member whether it has a leader, and avoids it
+    /// until it has one. This costs a round trip, and suits a client that sends few requests.
+    pub fn connect_preferring_leader(options: Options) -> Result<Self, Error> {
+        let has_choice = options.endpoints.len() > 1;
+        Self::dial(options, if has_choice { Readiness::Leader } else { Readiness::Preface })
     }
 
     /// Like [`Self::connect`], but also uses a connection on which the server sends no HTTP/2
     /// preface. A quoin member that starts without a quorum behaves that way, and serves only
     /// status requests.
     pub fn connect_for_status(options: Options) -> Result<Self, Error> {
-        Self::dial(options, Some(PREFACE_WAIT))
+        Self::dial(options, Readiness::PrefaceOrAfter(PREFACE_WAIT))
     }
 
-    fn dial(options: Options, preface_wait: Option<Duration>) -> Result<Self, Error> {
+    fn dial(options: Options, readiness: Readiness) -> Result<Self, Error> {
         options.check()?;
-        let pool = Arc::new(Pool::open(&options.endpoints, &options, preface_wait)?);
+        let pool = Arc::new(Pool::open(&options.endpoints, &options, readiness)?);
         Ok(Self {
             options: Arc::new(options),
             pool,
@@ -276,6 +283,6 @@ impl Client {
         if self.options.endpoints == [endpoint] {
             return Ok(Arc::clone(&self.pool));
         }
-        Ok(Arc::new(Pool::open(&[endpoint.to_owned()], &self.options, None)?))
+        Ok(Arc::new(Pool::open(&[endpoint.to_owned()], &self.options, Readiness::Preface)?))
     }
 }

@@ -3,18 +3,28 @@
 //! Invariants:
 //! - A lost connection is redialed immediately, or after `MIN_BACKOFF` if it was short-lived.
 //! - A failed dial is retried with exponential backoff, up to `MAX_BACKOFF`.
+//! - The order of the endpoints is random, so that short-lived clients spread over them.
 //! - Dropping the pool aborts its tasks.
 //!
 //! See `call` for RPC retries.
 
+use std::convert::Infallible;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use bytes::Bytes;
+use http::uri::PathAndQuery;
+use quoin_api::BytesCodec;
+use quoin_api::error::Error as EtcdError;
+use quoin_api::rpc::Rpc;
 use quoin_tls::AlpnProtocols;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tonic::Request;
+use tonic::client::Grpc;
+use tonic::metadata::MetadataValue;
 
 use crate::connection::EndpointConnection;
 use crate::endpoint::{Endpoint, Security};
@@ -25,6 +35,20 @@ const MIN_BACKOFF: Duration = Duration::from_millis(20);
 const MAX_BACKOFF: Duration = Duration::from_secs(20);
 /// A connection that stayed open at least this long is redialed without backoff.
 const STABLE: Duration = Duration::from_secs(1);
+
+/// How long a request waits for a member with a leader, and how often one without is asked again.
+const LEADER_WAIT: Duration = Duration::from_millis(500);
+
+/// When a new connection is ready for requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Readiness {
+    /// When the server has sent its HTTP/2 preface.
+    Preface,
+    /// After this time even without the preface.
+    PrefaceOrAfter(Duration),
+    /// When the member has a leader, or no other member has one.
+    Leader,
+}
 
 /// Connections to a list of endpoints.
 #[derive(Debug)]
@@ -45,17 +69,23 @@ struct EndpointSlots {
 #[derive(Clone, Debug)]
 enum EndpointState {
     Up(EndpointConnection),
+    /// Connected to a member that is not known to have a leader. It is used only if no endpoint is
+    /// up, and not before `usable_at` while another one may still come up.
+    Standby {
+        connection: EndpointConnection,
+        usable_at: Instant,
+        has_responded: bool,
+    },
     /// Not connected. Holds the last error, or `None` before the first failure.
     Down(Option<String>),
 }
 
 impl Pool {
-    /// Starts connecting to all endpoints. If `preface_wait` is set, a connection becomes ready
-    /// after that time even without the server's HTTP/2 preface.
+    /// Starts connecting to all endpoints.
     pub(crate) fn open(
         endpoints: &[String],
         options: &Options,
-        preface_wait: Option<Duration>,
+        readiness: Readiness,
     ) -> Result<Self, Error> {
         let parsed: Vec<Endpoint> = endpoints.iter().map(|text| Endpoint::parse(text)).collect();
         let handshake = |tls: &Tls| Handshake::new(tls, AlpnProtocols::Http2).map_err(Error::Tls);
@@ -80,12 +110,16 @@ impl Pool {
                 handshake,
                 slots,
                 options: options.clone(),
-                preface_wait,
+                readiness,
             };
             tokio::spawn(reconnector.keep())
         };
-        let tasks = parsed.into_iter().enumerate().map(keep).collect();
-        Ok(Self { slots, cursor: AtomicUsize::new(0), tasks, first: first.unwrap_or_default() })
+        // The first request goes to the first connection that is ready.
+        let mut order: Vec<(usize, Endpoint)> = parsed.into_iter().enumerate().collect();
+        fastrand::shuffle(&mut order);
+        let cursor = AtomicUsize::new(order.first().map_or(0, |(index, _)| *index));
+        let tasks = order.into_iter().map(keep).collect();
+        Ok(Self { slots, cursor, tasks, first: first.unwrap_or_default() })
     }
 
     /// Returns the first endpoint, which identifies the pool in logs.
@@ -106,29 +140,48 @@ impl Pool {
                 return connection;
             }
             // The sender lives in `self.slots`, so the channel cannot be closed.
-            changed.changed().await.ok();
+            match self.slots.standby_usable_at() {
+                Some(due) => drop(timeout_at(due, changed.changed()).await),
+                None => drop(changed.changed().await),
+            }
         }
     }
 
     fn next_open(&self) -> Option<EndpointConnection> {
         let states = self.slots.lock();
-        let count = states.len();
-        for _ in 0..count {
-            let cursor = self.cursor.fetch_add(1, Ordering::Relaxed) % count;
-            if let EndpointState::Up(connection) = &states[cursor]
-                && connection.is_open()
-            {
-                return Some(connection.clone());
+        let is_settled = !states.iter().any(|state| {
+            matches!(
+                state,
+                EndpointState::Down(None) | EndpointState::Standby { has_responded: false, .. }
+            )
+        });
+
+        let mut standby = None;
+        for _ in 0..states.len() {
+            let cursor = self.cursor.fetch_add(1, Ordering::Relaxed) % states.len();
+            match &states[cursor] {
+                EndpointState::Up(connection) if connection.is_open() => {
+                    return Some(connection.clone());
+                }
+                EndpointState::Standby { connection, usable_at, .. }
+                    if connection.is_open() && (is_settled || *usable_at <= Instant::now()) =>
+                {
+                    standby = Some(connection);
+                }
+                EndpointState::Up(_) | EndpointState::Standby { .. } | EndpointState::Down(_) => {}
             }
         }
-        None
+
+        // The cursor has come full circle, so move it on for the next request.
+        self.cursor.fetch_add(usize::from(standby.is_some()), Ordering::Relaxed);
+        standby.cloned()
     }
 
     /// Returns the last connection error of the first endpoint that has one.
     pub(crate) fn last_failure(&self) -> Option<String> {
         self.slots.lock().iter().find_map(|state| match state {
             EndpointState::Down(reason) => reason.clone(),
-            EndpointState::Up(_) => None,
+            EndpointState::Up(_) | EndpointState::Standby { .. } => None,
         })
     }
 }
@@ -147,6 +200,17 @@ impl EndpointSlots {
         self.states.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Returns when the first open standby becomes usable.
+    fn standby_usable_at(&self) -> Option<Instant> {
+        let due = |state: &EndpointState| match state {
+            EndpointState::Standby { connection, usable_at, .. } if connection.is_open() => {
+                Some(*usable_at)
+            }
+            EndpointState::Standby { .. } | EndpointState::Up(_) | EndpointState::Down(_) => None,
+        };
+        self.lock().iter().filter_map(due).min()
+    }
+
     fn set(&self, index: usize, state: EndpointState) {
         self.lock()[index] = state;
         self.changed.send_modify(|count| *count = count.wrapping_add(1));
@@ -161,7 +225,7 @@ struct Reconnector {
     handshake: Option<Handshake>,
     slots: Arc<EndpointSlots>,
     options: Options,
-    preface_wait: Option<Duration>,
+    readiness: Readiness,
 }
 
 impl Reconnector {
@@ -171,8 +235,11 @@ impl Reconnector {
             match self.dial().await {
                 Ok((connection, driver)) => {
                     let since = Instant::now();
-                    self.slots.set(self.index, EndpointState::Up(connection));
-                    let reason = match driver.await {
+                    let closed = tokio::select! {
+                        closed = driver => closed,
+                        never = self.offer(connection) => match never {},
+                    };
+                    let reason = match closed {
                         Ok(()) => "connection closed by the server".to_owned(),
                         Err(error) => format!("connection lost: {error}"),
                     };
@@ -191,12 +258,35 @@ impl Reconnector {
         }
     }
 
+    /// Adds a connection to the pool, as a standby while its member has no leader.
+    async fn offer(&self, connection: EndpointConnection) -> Infallible {
+        if self.readiness == Readiness::Leader {
+            let usable_at = Instant::now() + LEADER_WAIT;
+            let standby = |has_responded| EndpointState::Standby {
+                connection: connection.clone(),
+                usable_at,
+                has_responded,
+            };
+            self.slots.set(self.index, standby(false));
+            while lacks_leader(connection.clone()).await {
+                self.slots.set(self.index, standby(true));
+                sleep(LEADER_WAIT).await;
+            }
+        }
+        self.slots.set(self.index, EndpointState::Up(connection));
+        std::future::pending().await
+    }
+
     async fn dial(&self) -> Result<(EndpointConnection, crate::connection::Driver), String> {
+        let preface_wait = match self.readiness {
+            Readiness::PrefaceOrAfter(wait) => Some(wait),
+            Readiness::Preface | Readiness::Leader => None,
+        };
         let dial = EndpointConnection::dial(
             &self.endpoint,
             self.handshake.as_ref(),
             &self.options,
-            self.preface_wait,
+            preface_wait,
         );
         if self.options.dial_timeout.is_zero() {
             return dial.await;
@@ -209,4 +299,16 @@ impl Reconnector {
             }
         }
     }
+}
+
+/// Asks a member whether it has a leader. A health check needs no login, and changes nothing.
+async fn lacks_leader(connection: EndpointConnection) -> bool {
+    let mut request = Request::new(Bytes::new());
+    request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
+    let path = PathAndQuery::from_static(Rpc::HealthCheck.path());
+    let origin = connection.origin.clone();
+
+    let checked = Grpc::with_origin(connection, origin).unary(request, path, BytesCodec).await;
+    let error = checked.err().map(Error::from);
+    matches!(error, Some(Error::Server(EtcdError::NoLeader | EtcdError::NotSupportedForLearner)))
 }
