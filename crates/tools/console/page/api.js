@@ -36,9 +36,24 @@ const NO_RESPONSE = { code: Code.UNAVAILABLE, message: "The server does not resp
 
 /**
  * The crate's `ConsoleSettings`, once `loadSettings` has finished.
- * @type {{ writable: boolean, endpoints: string[], user: string }}
+ * @type {{ writable: boolean, endpoints: string[], user: string, cluster: string,
+ *   target: object | null, command: string }}
  */
-export const settings = { writable: false, endpoints: [], user: "" };
+export const settings = {
+  writable: false,
+  endpoints: [],
+  user: "",
+  cluster: "",
+  target: null,
+  command: "",
+};
+
+/**
+ * Returns the command that runs `etcdctl` on the cluster that the page shows.
+ * @param {string} words
+ */
+export const command = (words) =>
+  (settings.command || `etcdctl --endpoints='${location.origin}' `) + words;
 
 /** Whether the latest poll found the member without a leader. The monitor sets it. */
 export const member = { isLeaderless: false };
@@ -74,7 +89,7 @@ async function authenticate(request) {
   }
   return call("quoin/authenticate", request).catch((error) => {
     if (!isUnsupported(error)) throw error;
-    throw new Error("This server needs a quorum to sign you in. Run etcdctl diagnose.");
+    throw new Error(`This server needs a quorum to sign you in. Run ${command("diagnose")}`);
   });
 }
 
@@ -156,7 +171,9 @@ export const decodeKubernetes = async (value) => text(await send("decode", toArr
 
 /** Returns the findings for what the page has observed; see `src/diagnose.rs`. */
 export async function diagnose(observation) {
-  return JSON.parse(await text(await send("diagnose", JSON.stringify(observation))));
+  const origin = { name: "endpoints", value: location.origin, is_variable: false };
+  const target = settings.target ?? { settings: [origin] };
+  return JSON.parse(await text(await send("diagnose", JSON.stringify({ ...observation, target }))));
 }
 
 /**

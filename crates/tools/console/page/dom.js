@@ -3,7 +3,7 @@
 // Strings only ever become text nodes or attribute values. The content security policy makes the
 // browser refuse `innerHTML`, so this is the only way to put data on the page.
 
-import { Code, member } from "./api.js";
+import { Code, member, settings, userName } from "./api.js";
 import { label } from "./bytes.js";
 
 /** Longer keys get no link: browsers limit the length of a URL. */
@@ -174,6 +174,15 @@ export function keyAddress(key) {
 
 export const keyLink = (key) => h("a.mono", { href: keyAddress(key) }, label(key));
 
+/**
+ * Returns the title of a dialog, and the cluster and user that it acts on.
+ * @param {string} title
+ */
+export function dialogHeading(title) {
+  const user = userName() ? `user ${userName()}` : "not signed in";
+  return [h("h2", title), h("p.hint.target", `${settings.cluster || location.host}, ${user}`)];
+}
+
 /** Opens a modal form. It closes when `action` succeeds, and shows the error if that fails. */
 export function dialog({ title, body, verb, action }) {
   const problem = h("div");
@@ -190,7 +199,7 @@ export function dialog({ title, body, verb, action }) {
     button("Cancel", () => modal.close()),
     submit,
   );
-  const content = form(run, h("h2", title), body, problem, buttons);
+  const content = form(run, dialogHeading(title), body, problem, buttons);
   const modal = h("dialog", { "aria-label": title, onclose: () => modal.remove() }, content);
   document.body.append(modal);
   modal.showModal();

@@ -8,15 +8,24 @@
 
 import * as api from "./api.js";
 import { fromText, label, toPlainText } from "./bytes.js";
-import { button, dialog, field, fill, form, h, load } from "./dom.js";
+import { button, dialog, dialogHeading, field, fill, form, h, load } from "./dom.js";
 import { describeRange, isDenied, rangeOfKey } from "./keys/source.js";
 import { syntaxWarning } from "./keys/validate.js";
 
 const EDITED_BYTES_MAX = 256 << 10;
 
-/** A text area would silently change binary data and carriage returns. */
+/** A text area would silently change binary data and mixed line ends. */
 export function isEditable({ value }) {
-  return value.length <= EDITED_BYTES_MAX && !value.includes("\r") && toPlainText(value) !== null;
+  return value.length <= EDITED_BYTES_MAX && lineEndOf(value) && toPlainText(value) !== null;
+}
+
+/**
+ * Returns the only kind of line end in a value, or null if it has several.
+ * @param {string} value
+ */
+function lineEndOf(value) {
+  const [first = "\n", ...others] = new Set(value.match(/\r\n|\r|\n/g));
+  return others.length ? null : first;
 }
 
 export function createKey(granted, onChange) {
@@ -38,7 +47,9 @@ export function createKey(granted, onChange) {
 }
 
 export function editKey(seen, onChange) {
-  const before = toPlainText(seen.value);
+  // A text area has only line feeds.
+  const lineEnd = lineEndOf(seen.value);
+  const before = toPlainText(seen.value).replaceAll(lineEnd, "\n");
   const text = textArea(before);
   editor({
     title: "Edit value",
@@ -46,7 +57,7 @@ export function editKey(seen, onChange) {
     verb: "Save",
     isDirty: () => text.value !== before,
     check: () => syntaxWarning(seen.key, before, text.value),
-    save: () => put(seen, fromText(text.value)).then(onChange),
+    save: () => put(seen, fromText(text.value.replaceAll("\n", lineEnd))).then(onChange),
   });
 }
 
@@ -128,7 +139,8 @@ function editor({ title, body, verb, isDirty, check = () => "", save }) {
       leave();
     },
   };
-  const modal = h("dialog", attributes, form(onSubmit, h("h2", title), body, problem, buttons));
+  const content = form(onSubmit, dialogHeading(title), body, problem, buttons);
+  const modal = h("dialog", attributes, content);
   const { signal } = open;
   addEventListener("hashchange", leave, { signal });
   addEventListener("beforeunload", (event) => isDirty() && event.preventDefault(), { signal });

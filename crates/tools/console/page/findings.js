@@ -48,7 +48,7 @@ export async function readFindings({ members, alarms }) {
  * @param {boolean} hasBackups Whether a member is known to make continuous backups.
  */
 export function findingsCard(findings, hasBackups) {
-  const command = h("code", "etcdctl diagnose");
+  const command = h("code", words(api.command("diagnose")));
   if (!findings) {
     return card("Findings", empty("The page cannot check the cluster. Run ", command, "."));
   }

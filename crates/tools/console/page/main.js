@@ -226,7 +226,8 @@ function downNotice(error) {
   if (!endpoints.length) {
     return h(
       "p.notice.bad",
-      "This member does not respond. Open the console of another member, or run etcdctl diagnose.",
+      "This member does not respond. Open the console of another member, or run ",
+      h("code", api.command("diagnose")),
     );
   }
   // An error without an HTTP status did not come from the tool.
@@ -239,7 +240,7 @@ function downNotice(error) {
   const text = `${endpoints[shownEndpoint()]} does not respond. `;
   const offer = Number.isInteger(liveEndpoint)
     ? button(`Show ${endpoints[liveEndpoint]}`, () => switchTo(liveEndpoint))
-    : liveEndpoint === null && "Neither do the other endpoints. Run etcdctl diagnose.";
+    : liveEndpoint === null && `Neither do the other endpoints. Run ${api.command("diagnose")}`;
   // Unlike a timeout, a failed connection has a cause, such as a rejected certificate.
   const cause = error.code !== api.Code.DEADLINE_EXCEEDED && h("span.cause", explain(error));
   return h("p.notice.bad", text, offer, cause);

@@ -1,13 +1,15 @@
 // A value as text, JSON, hexadecimal or an object of Kubernetes.
 
 import { decodeKubernetes } from "./api.js";
-import { hexDump, toArray, toPlainText, visible } from "./bytes.js";
+import { hexDump, toArray, toPlainText, toText, visible } from "./bytes.js";
 import { button, choices, empty, h, load, scrolling } from "./dom.js";
 
 // What is put on the page of one value. Laying out more would freeze the tab.
 const LINES_MAX = 2000;
 const CHARACTERS_MAX = 100_000;
 const HEX_BYTES_MAX = 16 << 10;
+/** UTF-8 with a larger share of control characters is probably binary. */
+const CONTROL_SHARE_MAX = 0.1;
 /** As in src/decode.rs. */
 const DECODED_BYTES_MAX = 64 << 10;
 
@@ -43,7 +45,11 @@ export function valueView(value) {
 export function formatsOf(value) {
   if (value.startsWith("k8s\0") || value.startsWith("k8s:enc:")) return ["Kubernetes", "Hex"];
   const text = toPlainText(value);
-  if (text === null) return ["Hex"];
+  if (text === null && toText(value) === null) return ["Hex"];
+  if (text === null) {
+    const controls = value.length - value.replace(/[^\t\n\r -\xff]/g, "").length;
+    return controls > 1 + value.length * CONTROL_SHARE_MAX ? ["Hex", "Text"] : ["Text", "Hex"];
+  }
   try {
     const json = /^\s*[{[]/.test(text) && JSON.parse(text);
     const isDecodable = json.apiVersion && json.kind && value.length <= DECODED_BYTES_MAX;
@@ -57,7 +63,7 @@ export function formatsOf(value) {
 /** Returns the first lines of a value in one of its formats, and whether there is more. */
 export async function render(value, format) {
   const text = await {
-    Text: () => toPlainText(value),
+    Text: () => toText(value),
     JSON: () => indent(toPlainText(value)),
     Hex: () => hexDump(value.slice(0, HEX_BYTES_MAX)),
     Kubernetes: () => toYaml(value),

@@ -7,7 +7,8 @@
 //! no connection to it.
 
 use quoin_diagnose::{
-    Alarm, Diagnosis, FindingKind, Observed, ObservedMember, ObservedStatus, ScrapedMetrics,
+    Alarm, CtlTarget, Diagnosis, FindingKind, Observed, ObservedMember, ObservedStatus,
+    ScrapedMetrics,
 };
 use quoin_health::HealthEvidence;
 use serde::{Deserialize, Deserializer};
@@ -20,6 +21,8 @@ const REQUEST_BYTES_MAX: usize = 2 << 20;
 const MEMBERS_MAX: usize = 256;
 /// Maximum length of a member's name or URL, which many findings can repeat.
 const NAME_CHARS_MAX: usize = 512;
+/// Maximum length of the connection settings, which every suggested command repeats.
+const COMMAND_BYTES_MAX: usize = 4096;
 
 /// Responds with a JSON array of findings, in the order in which they should be fixed.
 pub(crate) static DIAGNOSER: BoundedWorker = BoundedWorker::new(REQUEST_BYTES_MAX, diagnose);
@@ -27,6 +30,7 @@ pub(crate) static DIAGNOSER: BoundedWorker = BoundedWorker::new(REQUEST_BYTES_MA
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct PageObservation {
+    target: CtlTarget,
     /// The polled member's clock, in Unix seconds.
     time: f64,
     /// The member that `metrics` and `earlier_metrics` belong to.
@@ -113,6 +117,9 @@ fn diagnose(body: &[u8]) -> Result<String, String> {
     if page.members.len().max(page.alarms.len()).max(page.evidence.len()) > MEMBERS_MAX {
         return Err(format!("more than {MEMBERS_MAX} members or alarms; use etcdctl diagnose"));
     }
+    if page.target.command("").len() > COMMAND_BYTES_MAX {
+        return Err("the connection settings are too long".to_owned());
+    }
     let diagnosis = Diagnosis::new(page.observed());
     // This kind is about the network between etcdctl and a member, which the page does not use.
     let findings = diagnosis.findings().iter();
@@ -137,7 +144,14 @@ impl PageObservation {
         let alarm =
             |it: &ReportedAlarm| Alarm { member_id: it.member_id.0, name: it.alarm.clone() };
         let alarms = self.alarms.iter().map(alarm).collect();
-        Observed { time: self.time, members, alarms, keys, ..Observed::default() }
+        Observed {
+            target: self.target.clone(),
+            time: self.time,
+            members,
+            alarms,
+            keys,
+            ..Observed::default()
+        }
     }
 }
 

@@ -38,6 +38,12 @@ pub struct ConsoleSettings {
     pub endpoints: Vec<String>,
     /// The user that calls run as until the operator signs in on the page; empty if there is none.
     pub user: String,
+    /// Names the context or the endpoints; empty if a member serves the page.
+    pub cluster: String,
+    /// How `etcdctl` reaches the cluster; `None` if a member serves the page.
+    pub target: Option<quoin_diagnose::CtlTarget>,
+    /// The start of a command for `target`.
+    pub command: String,
 }
 
 /// Returns whether [`handle`] serves `path`.

@@ -50,14 +50,15 @@ pub struct RemoteConsole {
 }
 
 impl RemoteConsole {
-    /// Creates the server and starts connecting to each endpoint with `options`.
+    /// Creates the server and starts connecting to each endpoint with `options`. These
+    /// replace the endpoints and the user of `settings`.
     ///
     /// # Errors
     /// Fails if the options are invalid or the system's random number generator fails.
     pub fn new(
         endpoints: &[ConsoleEndpoint],
         options: &Options,
-        writable: bool,
+        settings: ConsoleSettings,
     ) -> io::Result<Self> {
         let upstreams = endpoints.iter().map(|endpoint| Upstream::connect(endpoint, options));
         let upstreams = upstreams.collect::<Result<_, _>>().map_err(io::Error::other)?;
@@ -66,7 +67,7 @@ impl RemoteConsole {
             Some(Credentials::Token(_)) | None => String::new(),
         };
         let endpoints = endpoints.iter().map(|endpoint| endpoint.label.clone()).collect();
-        let settings = ConsoleSettings { writable, endpoints, user };
+        let settings = ConsoleSettings { endpoints, user, ..settings };
         Ok(Self { settings, secret: Secret::generate()?, upstreams })
     }
 
@@ -119,11 +120,12 @@ impl RemoteConsole {
         let upstream = upstream.ok_or_else(|| Status::not_found("there is no such endpoint"))?;
         match (request.method(), path) {
             (&Method::GET, "/metrics") => upstream.metrics().await,
-            (&Method::GET, "/metrics/recent") => upstream.json_page(path).await,
+            (&Method::GET, "/metrics/recent") => upstream.json_page(path, None).await,
             (&Method::GET, _) if is_v2_key(path) => {
-                upstream
-                    .json_page(request.uri().path_and_query().map_or(path, |it| it.as_str()))
-                    .await
+                let target = request.uri().path_and_query().map_or(path, |it| it.as_str());
+                let token =
+                    headers.get(http::header::AUTHORIZATION).and_then(|it| it.to_str().ok());
+                upstream.v2_page(target, token).await
             }
             (&Method::POST, _) => upstream.call(request, self.settings.writable).await,
             _ => Err(Status::not_found("Not Found")),

@@ -2,14 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use crate::Observed;
+use crate::{CtlTarget, Observed};
 
 /// The conventional separator between key segments.
 const SEPARATOR: u8 = b'/';
 
 impl Observed {
-    /// Returns the observation with every key anonymized.
+    /// Returns the observation with every key anonymized, and without the user's settings.
     pub(crate) fn anonymized(mut self) -> Self {
+        self.target = CtlTarget::default();
+
         let mut names = KeyAnonymizer::default();
         let hot = self.writes.as_mut().and_then(|writes| writes.hot.as_mut());
         if let Some(hot) = hot {

@@ -10,6 +10,7 @@ mod health;
 mod histories;
 mod load;
 mod members;
+mod migration;
 mod quorum;
 mod recovery;
 mod space;
@@ -21,7 +22,7 @@ use crate::{Finding, FindingKind, Observed};
 /// Runs all checks and returns the findings, unordered. If the quorum is lost, drops the
 /// remediation steps that need one.
 pub(crate) fn all(observed: &Observed) -> Vec<Finding> {
-    const CHECKS: [fn(&Observed) -> Vec<Finding>; 32] = [
+    const CHECKS: [fn(&Observed) -> Vec<Finding>; 34] = [
         members::foreign,
         histories::conflict,
         histories::stale_v2,
@@ -31,6 +32,7 @@ pub(crate) fn all(observed: &Observed) -> Vec<Finding> {
         members::versions,
         members::learners,
         quorum::voters,
+        quorum::one_voter,
         quorum::leader,
         quorum::leader_changes,
         witness::unusable,
@@ -48,6 +50,7 @@ pub(crate) fn all(observed: &Observed) -> Vec<Finding> {
         load::disks,
         load::networks,
         load::limits,
+        migration::limits,
         load::hot_prefix,
         load::watchers,
         load::requests,
@@ -58,8 +61,11 @@ pub(crate) fn all(observed: &Observed) -> Vec<Finding> {
     let mut findings: Vec<Finding> = CHECKS.iter().flat_map(|check| check(observed)).collect();
     if findings.iter().any(|finding| finding.kind == FindingKind::QuorumLost) {
         for finding in &mut findings {
-            finding.fix.retain(|step| !needs_quorum(&step.command));
+            finding.fix.retain(|step| !step.needs_quorum());
         }
+    }
+    for step in findings.iter_mut().flat_map(|finding| &mut finding.fix) {
+        step.aim(&observed.target);
     }
     findings
 }
@@ -67,9 +73,4 @@ pub(crate) fn all(observed: &Observed) -> Vec<Finding> {
 /// Returns remarks that are not problems of the running cluster.
 pub(crate) fn notes(observed: &Observed) -> Vec<String> {
     backups::missing(observed).into_iter().collect()
-}
-
-fn needs_quorum(command: &str) -> bool {
-    const LOCAL: [&str; 2] = ["etcdctl endpoint status", "etcdctl witness status"];
-    command.starts_with("etcdctl ") && !LOCAL.iter().any(|local| command.starts_with(local))
 }

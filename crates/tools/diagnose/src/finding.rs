@@ -3,6 +3,8 @@
 use serde::ser::SerializeStruct as _;
 use serde::{Serialize, Serializer};
 
+use crate::CtlTarget;
+
 /// A problem in the cluster, or a possible improvement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
@@ -41,9 +43,28 @@ impl Finding {
         Self { kind, severity, what, why, fix: Vec::new(), follows_from: Vec::new() }
     }
 
-    /// Appends a remediation step. `command` is empty if the step is only a note.
+    /// Appends a step that does not contact the cluster. `command` is empty if it is only a note.
     pub(crate) fn fix(mut self, command: impl Into<String>, note: impl Into<String>) -> Self {
-        self.fix.push(RemediationStep { command: command.into(), note: note.into() });
+        let command = command.into();
+        assert!(!command.starts_with("etcdctl"), "an etcdctl command needs its target");
+        self.fix.push(RemediationStep { command, note: note.into(), ctl: None });
+        self
+    }
+
+    /// Appends a step that runs `etcdctl` on the observed cluster.
+    pub(crate) fn ctl(self, arguments: impl Into<String>, note: impl Into<String>) -> Self {
+        self.push_ctl(CtlStep { arguments: arguments.into(), endpoints: None }, note.into())
+    }
+
+    /// Appends a step that runs `etcdctl` on the members at the comma-separated `endpoints`.
+    pub(crate) fn ctl_at(self, endpoints: &str, arguments: &str, note: &str) -> Self {
+        let step =
+            CtlStep { arguments: arguments.to_owned(), endpoints: Some(endpoints.to_owned()) };
+        self.push_ctl(step, note.to_owned())
+    }
+
+    fn push_ctl(mut self, step: CtlStep, note: String) -> Self {
+        self.fix.push(RemediationStep { command: String::new(), note, ctl: Some(step) });
         self
     }
 
@@ -63,6 +84,34 @@ pub struct RemediationStep {
     pub command: String,
     /// The purpose of the step, or where to run the command.
     pub note: String,
+    #[serde(skip)]
+    ctl: Option<CtlStep>,
+}
+
+/// An `etcdctl` command that is not directed at a cluster yet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct CtlStep {
+    arguments: String,
+    endpoints: Option<String>,
+}
+
+impl RemediationStep {
+    /// Writes the step's `etcdctl` commands for `target`.
+    pub(crate) fn aim(&mut self, target: &CtlTarget) {
+        self.note = target.aim(&self.note);
+        if let Some(CtlStep { arguments, endpoints }) = &self.ctl {
+            self.command = match endpoints {
+                Some(endpoints) => target.command_at(endpoints, arguments),
+                None => target.command(arguments),
+            };
+        }
+    }
+
+    pub(crate) fn needs_quorum(&self) -> bool {
+        const LOCAL: [&str; 2] = ["endpoint status", "witness status"];
+        let is_local = |step: &CtlStep| LOCAL.iter().any(|local| step.arguments.starts_with(local));
+        self.ctl.as_ref().is_some_and(|step| !is_local(step))
+    }
 }
 
 /// How urgently an operator must act on a finding.
@@ -158,6 +207,10 @@ pub enum FindingKind {
     LearnerReady,
     /// The cluster has two voters, so a failure of either one loses the quorum.
     TwoMembers,
+    /// A cluster that was recovered, restored or migrated has a single voter.
+    OneVoter,
+    /// An etcd member is near a limit that only quoin has.
+    MigrationLimit,
     /// Autopilot has recently changed the membership or the leader.
     AutopilotActed,
 }
@@ -203,6 +256,8 @@ impl FindingKind {
             | Self::VersionsDiffer
             | Self::LearnerReady
             | Self::TwoMembers
+            | Self::OneVoter
+            | Self::MigrationLimit
             | Self::AutopilotActed => Severity::Advice,
         }
     }
@@ -266,6 +321,8 @@ impl FindingKind {
             | Self::VersionsDiffer
             | Self::LearnerReady
             | Self::TwoMembers
+            | Self::OneVoter
+            | Self::MigrationLimit
             | Self::AutopilotActed => &[],
         }
     }

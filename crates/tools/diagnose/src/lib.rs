@@ -22,6 +22,7 @@ mod observed;
 mod order;
 mod report;
 mod shell;
+mod target;
 
 #[cfg(test)]
 mod tests;
@@ -35,3 +36,4 @@ pub use observed::{
 };
 pub use report::Diagnosis;
 pub use shell::shell_quote;
+pub use target::{CtlTarget, TargetSetting};

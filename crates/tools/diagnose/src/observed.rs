@@ -6,11 +6,14 @@
 use quoin_health::HealthEvidence;
 use serde::{Serialize, Serializer};
 
-use crate::{ScrapedMetrics, ValueStats, WriteStats};
+use crate::{CtlTarget, ScrapedMetrics, ValueStats, WriteStats};
 
 /// All data collected from a cluster for a diagnosis.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Observed {
+    /// The cluster that was observed, at which suggested commands are directed.
+    #[serde(skip)]
+    pub target: CtlTarget,
     /// The time of the observation in Unix seconds, by the client's clock.
     pub time: f64,
     /// The members in the member list. If no server returned a list, one entry for each queried

@@ -104,6 +104,36 @@ fn check_metrics(seen: &str, expected: &[FindingKind]) {
 }
 
 #[test]
+fn etcd_near_a_limit_of_quoin_is_reported() {
+    let started = "grpc_server_started_total{a=\"b\"} 200000\n";
+    let handled = format!("{started}grpc_server_handled_total{{a=\"b\"}} 199000\n");
+    for (page, expected) in [
+        ("process_open_fds 60000\n", &[FindingKind::MigrationLimit][..]),
+        ("etcd_debugging_mvcc_watcher_total 120000\n", &[FindingKind::MigrationLimit]),
+        (started, &[FindingKind::MigrationLimit]),
+        (&handled, &[]),
+    ] {
+        let as_etcd = |observed: &mut Observed| {
+            status(observed, 1).quoin_version.clear();
+            observed.members[1].metrics = ScrapedMetrics::read(page);
+        };
+        check(as_etcd, expected);
+    }
+}
+
+#[test]
+fn single_voter_is_reported_unless_it_was_founded_alone() {
+    for (history, expected) in [("1-7", &[FindingKind::OneVoter][..]), ("0-7", &[]), ("x-x", &[])] {
+        let alone = |observed: &mut Observed| {
+            observed.members.truncate(1);
+            observed.members[0].metrics =
+                metrics(&format!("quoin_history_revision{{history=\"{history}\"}} 1\n"));
+        };
+        check(alone, expected);
+    }
+}
+
+#[test]
 fn healthy_cluster_has_no_findings() {
     let diagnosis = check(|it| status(it, 0).has_backup = true, &[]);
     assert!(diagnosis.is_healthy());

@@ -1,5 +1,6 @@
 // The cluster at a glance: findings, size, load, members, witness and backups.
 
+import { command } from "../api.js";
 import { visible } from "../bytes.js";
 import { chart } from "../chart.js";
 import { badge, card, empty, facts, h, patch } from "../dom.js";
@@ -88,7 +89,7 @@ function witness() {
   const writes = excluded
     ? badge(`On only half of the voters; ${voters} excluded`, "bad")
     : badge("On a majority", "good");
-  const details = h("code", "etcdctl witness status");
+  const details = h("code", command("witness status"));
   return card("Witness", facts({ State: witnessState(), "New writes": writes, Details: details }));
 }
 

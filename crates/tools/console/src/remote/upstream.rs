@@ -14,7 +14,7 @@ use http::uri::PathAndQuery;
 use http::{Request, Response, StatusCode};
 use http_body_util::StreamBody;
 use hyper::body::{Frame, Incoming};
-use quoin_client::v2::{Page, fetch_page};
+use quoin_client::v2::{Page, fetch_page_as};
 use quoin_client::{Client, Error, ForwardedCall, Options, Tls};
 use quoin_json_gateway::{GatewayMethod, Streaming, stream_error_json};
 use serde_json::Value;
@@ -110,7 +110,7 @@ impl Upstream {
     /// Fetches the member's metrics. Keeps the member's `Date` header, which the page uses to
     /// compute ages.
     pub(super) async fn metrics(&self) -> Result<Response<Body>, Status> {
-        let page = self.fetch(&self.metrics_url).await?;
+        let page = self.fetch(&self.metrics_url, None).await?;
         let mut response = respond(TEXT, page.body);
         if let Ok(date) = page.date.parse() {
             response.headers_mut().insert(DATE, date);
@@ -118,18 +118,41 @@ impl Upstream {
         Ok(response)
     }
 
-    /// Fetches a JSON document from the member's HTTP API, without a user.
-    pub(super) async fn json_page(&self, target: &str) -> Result<Response<Body>, Status> {
+    /// Fetches a JSON document from the member's HTTP API.
+    pub(super) async fn json_page(
+        &self,
+        target: &str,
+        token: Option<&str>,
+    ) -> Result<Response<Body>, Status> {
         let origin = self.metrics_url.strip_suffix("/metrics").unwrap_or(&self.metrics_url);
-        let page = self.fetch(&format!("{origin}{target}")).await?;
+        let page = self.fetch(&format!("{origin}{target}"), token).await?;
         let status = status_of(&page.body);
         let mut response = respond(JSON, page.body);
         *response.status_mut() = status;
         Ok(response)
     }
 
-    async fn fetch(&self, url: &str) -> Result<Page, Status> {
-        let page = self.with_timeout(fetch_page(url, &self.tls, self.timeout)).await?;
+    /// Reads v2 keys with the page's token, or else with the command line's credentials.
+    pub(super) async fn v2_page(
+        &self,
+        target: &str,
+        token: Option<&str>,
+    ) -> Result<Response<Body>, Status> {
+        // A member that needs no login would take a token for a malformed v2 password.
+        let response = self.json_page(target, None).await?;
+        if response.status() != StatusCode::UNAUTHORIZED {
+            return Ok(response);
+        }
+
+        if token.is_some() {
+            return self.json_page(target, token).await;
+        }
+        let own = self.with_timeout(self.login.renew(&self.client)).await??;
+        self.json_page(target, own.as_ref().and_then(|own| own.to_str().ok())).await
+    }
+
+    async fn fetch(&self, url: &str, token: Option<&str>) -> Result<Page, Status> {
+        let page = self.with_timeout(fetch_page_as(token, url, &self.tls, self.timeout)).await?;
         page.map_err(|error| Status::unavailable(error.to_string()))
     }
 

@@ -5,6 +5,7 @@ use crate::{Finding, FindingKind, Observed, ObservedMember};
 const SNAPSHOT: &str = "quoin_backup_last_snapshot_timestamp_seconds";
 const SHIPPED: &str = "quoin_backup_last_shipped_timestamp_seconds";
 const VERIFIED: &str = "quoin_backup_last_verified_timestamp_seconds";
+const SAVE: &str = "snapshot save backup.db";
 const FAILURES: &str = "quoin_backup_failures_total";
 
 /// Each timestamp gauge, with its maximum age in minutes and a description. The limits are far
@@ -53,7 +54,7 @@ pub(super) fn stale(observed: &Observed) -> Vec<Finding> {
     why.extend((failures > 0.0).then(|| format!("failed attempts: {failures}")));
     vec![
         Finding::new(FindingKind::BackupStale, "the backup is stale or missing", why)
-            .fix("etcdctl snapshot save backup.db", "takes a manual backup now")
+            .ctl_at(snapshot_endpoint(observed), SAVE, "takes a manual backup now")
             .fix(
                 "journalctl -u etcd -g backup",
                 "on the members: shows why --backup-to is failing",
@@ -72,6 +73,15 @@ pub(super) fn missing(observed: &Observed) -> Option<String> {
     };
     let members = &observed.members;
     (members.iter().all(has_none) && members.iter().any(ObservedMember::is_quoin)).then(|| {
-        "no continuous backup: set --backup-to, or schedule `etcdctl snapshot save`".to_owned()
+        let command = observed.target.command_at(snapshot_endpoint(observed), SAVE);
+        format!("no continuous backup: set --backup-to, or schedule `{command}`")
     })
+}
+
+/// Returns the endpoint of the voter with the newest data. A snapshot comes from one member.
+fn snapshot_endpoint(observed: &Observed) -> &str {
+    let newest = observed
+        .responding()
+        .max_by_key(|(member, status)| (!member.is_learner, status.applied_index));
+    newest.map_or("", |(member, _)| &member.endpoint)
 }

@@ -52,8 +52,8 @@ pub(super) fn free_space(observed: &Observed) -> Vec<Finding> {
     let mut finding = Finding { severity, ..finding };
     // Without a budget, a compaction needs free space before it frees any.
     if has_budget {
-        let compact = format!("etcdctl compaction --physical {}", observed.revision());
-        finding = finding.fix(compact, "discards old revisions, which frees their space");
+        let compact = format!("compaction --physical {}", observed.revision());
+        finding = finding.ctl(compact, "discards old revisions, which frees their space");
     }
     vec![finding]
 }

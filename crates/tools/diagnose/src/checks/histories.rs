@@ -27,7 +27,7 @@ pub(super) fn conflict(observed: &Observed) -> Vec<Finding> {
         0 => Vec::new(),
         1 => vec![
             Finding::new(kind, "two nodes run on copies of one member's files", why.collect())
-                .fix("etcdctl member list", "shows the member's address; stop the other node"),
+                .ctl("member list", "shows the member's address; stop the other node"),
         ],
         count => vec![
             Finding::new(

@@ -35,7 +35,7 @@ const HIGH_LATENCY_MS: f64 = 50.0;
 const HIGH_LATENCY_FACTOR: f64 = 10.0;
 
 /// The fraction of a limit at which usage is reported as near the limit.
-const LIMIT_SHARE: f64 = 0.8;
+pub(super) const LIMIT_SHARE: f64 = 0.8;
 /// A prefix is hot if it gets at least this many writes per second and this fraction of all writes.
 const HOT_WRITES: f64 = 100.0;
 const HOT_SHARE: f64 = 0.5;
@@ -228,13 +228,13 @@ const LIMITS: [ResourceLimit; 4] = [
         used: "quoin_client_connections",
         max: "quoin_client_connections_max",
         what: "client connections are open",
-        note: "raise LimitNOFILE= in the service unit; reuse one client per application",
+        note: "raise LimitNOFILE= and --max-client-connections; reuse one client per application",
     },
     ResourceLimit {
         used: "quoin_client_calls",
         max: "quoin_client_calls_max",
         what: "client RPCs are in flight",
-        note: "share watches between clients, or spread clients across members",
+        note: "raise --max-client-rpcs, share watches, or spread clients across members",
     },
     ResourceLimit {
         used: "quoin_requests_waiting",
@@ -279,7 +279,7 @@ pub(super) fn hot_prefix(observed: &Observed) -> Vec<Finding> {
     let why = vec![format!("{rate:.0} writes per second, {percent:.0}% of all writes{by}")];
     vec![
         Finding::new(FindingKind::HotPrefix, format!("most writes go to {prefix}"), why)
-            .fix(format!("etcdctl watch --prefix -- {prefix}"), "shows the writes to this prefix")
+            .ctl(format!("watch --prefix -- {prefix}"), "shows the writes to this prefix")
             .fix("", "change the application to write less often, or only when a value changes"),
     ]
 }
@@ -337,7 +337,7 @@ pub(super) fn requests(observed: &Observed) -> Vec<Finding> {
     let mut findings = Vec::new();
     if !slow.is_empty() {
         let finding = Finding::new(FindingKind::SlowRequests, "requests are slow", slow);
-        findings.push(finding.fix("etcdctl top", "shows what is being written, and by whom"));
+        findings.push(finding.ctl("top", "shows what is being written, and by whom"));
     }
     if !failing.is_empty() {
         let finding = Finding::new(FindingKind::FailingRequests, "requests are failing", failing);

@@ -22,8 +22,8 @@ pub(super) fn foreign(observed: &Observed) -> Vec<Finding> {
     let why =
         format!("the cluster ID of {} differs from that of the other endpoints", list(endpoints));
     let what = "the endpoints belong to different clusters";
-    vec![Finding::new(FindingKind::ForeignEndpoint, what, vec![why]).fix(
-        "etcdctl endpoint status -w json",
+    vec![Finding::new(FindingKind::ForeignEndpoint, what, vec![why]).ctl(
+        "endpoint status -w json",
         "shows each cluster ID; remove the wrong endpoints from --endpoints",
     )]
 }
@@ -43,8 +43,8 @@ fn diagnose_unresponsive(observed: &Observed, member: &ObservedMember) -> Findin
             format!("{title} was never started"),
             why,
         )
-        .fix("", "start it with the settings printed by `etcdctl member add`")
-        .fix(format!("etcdctl member remove {:x}", member.id), "if it will never be started");
+        .fix("", "start it with the settings printed by `member add`")
+        .ctl(format!("member remove {:x}", member.id), "if it will never be started");
     }
     let mut why = vec![format!("{}: {}", member.endpoint, member.failure)];
     if has_handshake_error(member) {
@@ -61,7 +61,7 @@ fn diagnose_unresponsive(observed: &Observed, member: &ObservedMember) -> Findin
         let what = format!("{title} is running but is unreachable from this host");
         return Finding::new(FindingKind::MemberUnreachable, what, why)
             .fix("", "set --endpoints to an address at which this host can reach the member")
-            .fix("etcdctl member list", "shows the member's advertised client URLs");
+            .ctl("member list", "shows the member's advertised client URLs");
     }
     if !unlinked.is_empty() {
         why.push(format!("these members are not connected to it either: {}", list(&unlinked)));
@@ -80,7 +80,7 @@ fn diagnose_unresponsive(observed: &Observed, member: &ObservedMember) -> Findin
         let note = "if its data is lost, start it with an empty data directory: autopilot adds it";
         return finding.fix("", note);
     }
-    finding.fix(replace_command(observed, member), "only if its data or its host is lost")
+    finding.ctl(replace_command(observed, member), "only if its data or its host is lost")
 }
 
 /// Returns the command that replaces `member` with an empty one of the same role.
@@ -90,7 +90,7 @@ pub(super) fn replace_command(observed: &Observed, member: &ObservedMember) -> S
         (false, true) => " --learner",
         (false, false) => "",
     };
-    let command = format!("etcdctl member replace {}{role}", argument(observed, member));
+    let command = format!("member replace {}{role}", argument(observed, member));
     let needs_force = member.status.is_some() || (member.is_learner && !member.is_read_replica);
     if needs_force { format!("{command} --force-id={:x}", member.id) } else { command }
 }
@@ -201,14 +201,14 @@ pub(super) fn learners(observed: &Observed) -> Vec<Finding> {
     let ready = ready.map(|(member, lag)| {
         let why = vec![format!("it is {} behind", count(lag, "entry", "entries"))];
         let what = format!("{} is a learner that has caught up", member.title());
-        let promote = format!("etcdctl member promote {}", argument(observed, member));
-        Finding::new(FindingKind::LearnerReady, what, why).fix(promote, "makes it a voting member")
+        let promote = format!("member promote {}", argument(observed, member));
+        Finding::new(FindingKind::LearnerReady, what, why).ctl(promote, "makes it a voting member")
     });
     ready.collect()
 }
 
-/// Returns the endpoints of the responding members as a shell-quoted `--endpoints` value.
+/// Returns the endpoints of the responding members as a value of `--endpoints`.
 pub(super) fn endpoints(observed: &Observed) -> String {
     let endpoints: Vec<&str> = observed.responding().map(|(it, _)| it.endpoint.as_str()).collect();
-    shell_quote(endpoints.join(",").as_bytes())
+    endpoints.join(",")
 }

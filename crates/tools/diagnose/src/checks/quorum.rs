@@ -5,6 +5,7 @@ use quoin_health::Impairment;
 use super::members::is_alive;
 use super::{health, recovery, witness};
 use crate::english::count;
+use crate::metrics::label;
 use crate::{Finding, FindingKind, Observed};
 
 /// The number of leader changes per 15 minutes that triggers a finding, as in etcd's alerting rule.
@@ -73,13 +74,32 @@ pub(super) fn voters(observed: &Observed) -> Vec<Finding> {
         let what = "a two-member cluster is unavailable if either member fails";
         let finding = Finding::new(FindingKind::TwoMembers, what, why);
         return vec![
-            finding.fix("etcdctl member add NAME --peer-urls=URL", "adds a third member").fix(
-                "etcdctl witness set URL",
-                "or, if both are quoin: lets either continue alone",
-            ),
+            finding
+                .ctl("member add NAME --peer-urls=URL", "adds a third member")
+                .ctl("witness set URL", "or, if both are quoin: lets either continue alone"),
         ];
     }
     Vec::new()
+}
+
+/// Reports the single voter that a recovery leaves. A member that was founded alone is meant to be.
+pub(super) fn one_voter(observed: &Observed) -> Vec<Finding> {
+    let has_earlier_data = observed.responding().any(|(member, _)| {
+        let histories = member.metrics.labeled("quoin_history_revision");
+        // A history's ID starts with its origin, which is 0 for a founding.
+        let mut origins =
+            histories.filter_map(|(labels, _)| label(labels, "history")?.split('-').next());
+        origins.any(|origin| u64::from_str_radix(origin, 16).is_ok_and(|origin| origin != 0))
+    });
+    if !has_earlier_data || VoterCount::count(observed).is_none_or(|votes| votes.voters > 1) {
+        return Vec::new();
+    }
+
+    let what = "the cluster has one voter, and tolerates no failure";
+    let why =
+        vec!["it was recovered, restored or migrated, and no other voter has its data".to_owned()];
+    let add = "member add NAME --learner --peer-urls=URL";
+    vec![Finding::new(FindingKind::OneVoter, what, why).ctl(add, "for each member to add back")]
 }
 
 /// Reports members that have no leader even though a quorum of voters is alive.

@@ -35,11 +35,13 @@ pub(super) fn corrupt(observed: &Observed) -> Vec<Finding> {
                 .fix("", "wait a few minutes: the member is rebuilt from its peers automatically")
                 .fix("journalctl -u etcd -n 50", "on its host, if the alarm persists: shows why");
         }
-        let replace = member.map(|member| replace_command(observed, member));
-        finding
-            .fix("etcdctl endpoint hashkv --cluster", "shows which member differs")
-            .fix(replace.unwrap_or_default(), "replace the member that differs")
-            .fix("etcdctl alarm disarm", "once all members have the same data")
+        let mut finding = finding.ctl("endpoint hashkv --cluster", "shows which member differs");
+        let note = "replace the member that differs";
+        finding = match member {
+            Some(member) => finding.ctl(replace_command(observed, member), note),
+            None => finding.fix("", note),
+        };
+        finding.ctl("alarm disarm", "once all members have the same data")
     });
     raised.collect()
 }
@@ -91,7 +93,7 @@ fn unexplained_alarm(member: &ObservedMember, usage: Option<String>) -> Finding 
     why.extend(usage);
     Finding::new(FindingKind::NoSpace, what, why)
         .fix("journalctl -u etcd | grep NOSPACE; df -h", "on its host: shows the cause")
-        .fix("etcdctl alarm disarm", "if the alarm remains after the cause is fixed")
+        .ctl("alarm disarm", "if the alarm remains after the cause is fixed")
 }
 
 /// Reports the alarm of a member that the cluster no longer has, as after a restore.
@@ -99,7 +101,7 @@ fn former_alarm(id: u64, usage: Option<String>) -> Finding {
     let what = "the cluster rejects writes because of a former member's NOSPACE alarm";
     let mut why = vec![format!("the alarm belongs to {id:x}, which is not a member")];
     why.extend(usage);
-    Finding::new(FindingKind::NoSpace, what, why).fix("etcdctl alarm disarm", "allows writes again")
+    Finding::new(FindingKind::NoSpace, what, why).ctl("alarm disarm", "allows writes again")
 }
 
 fn quota(observed: &Observed, is_full: bool, usage: Option<String>) -> Finding {
@@ -115,17 +117,20 @@ fn quota(observed: &Observed, is_full: bool, usage: Option<String>) -> Finding {
         false => (FindingKind::QuotaNear, "the database has nearly reached its quota"),
     };
 
-    let compact = format!("etcdctl compaction --physical {}", observed.revision());
+    let compact = format!("compaction --physical {}", observed.revision());
     let mut finding = Finding::new(kind, what, why)
-        .fix("etcdctl du", "shows which keys use the space")
-        .fix(compact, "discards old revisions");
+        .ctl("du", "shows which keys use the space")
+        .ctl(compact, "discards old revisions");
     // etcd keeps free space in its database file until it is defragmented.
     if observed.responding().any(|(member, _)| !member.is_quoin()) {
-        let defrag = format!("etcdctl --endpoints={} defrag", endpoints(observed));
-        finding = finding.fix(defrag, "reclaims the space; blocks each member while it runs");
+        finding = finding.ctl_at(
+            &endpoints(observed),
+            "defrag",
+            "reclaims the space; blocks each member while it runs",
+        );
     }
     if is_full {
-        finding = finding.fix("etcdctl alarm disarm", "allows writes again");
+        finding = finding.ctl("alarm disarm", "allows writes again");
     }
     finding
         .fix("", "if all data is needed, restart the members with a higher --quota-backend-bytes")
@@ -158,7 +163,7 @@ pub(super) fn history(observed: &Observed) -> Vec<Finding> {
     let note = "start the members with this flag to compact automatically";
     vec![
         Finding::new(FindingKind::LongHistory, "the revision history needs compaction", why)
-            .fix(format!("etcdctl compaction {revision}"), "discards old revisions")
+            .ctl(format!("compaction {revision}"), "discards old revisions")
             .fix("etcd --auto-compaction-retention=1h ...", note),
     ]
 }
@@ -178,9 +183,12 @@ pub(super) fn free(observed: &Observed) -> Vec<Finding> {
     if why.is_empty() {
         return Vec::new();
     }
-    let defrag = format!("etcdctl --endpoints={} defrag", endpoints(observed));
     let finding = Finding::new(FindingKind::FreeSpace, "much of the database file is unused", why);
-    vec![finding.fix(defrag, "reclaims the space; blocks each member while it runs")]
+    vec![finding.ctl_at(
+        &endpoints(observed),
+        "defrag",
+        "reclaims the space; blocks each member while it runs",
+    )]
 }
 
 /// Reports values that are too large for etcd.
@@ -193,13 +201,13 @@ pub(super) fn large_values(observed: &Observed) -> Vec<Finding> {
         .collect();
     let (large, examined) = (values.large, count(values.count, "value", "values"));
     why.push(format!("larger than 500 kB: {large} of the {examined} examined"));
-    let delete = format!("etcdctl del -- {}", shell_quote(&first.key));
+    let delete = format!("del -- {}", shell_quote(&first.key));
     let what = "some values are too large; every write replicates them to all members";
     let severity = if large < LARGE_VALUES_MIN { Severity::Advice } else { Severity::Warning };
     vec![
         Finding { severity, ..Finding::new(FindingKind::LargeValue, what, why) }
             .fix("", "move them to an object store and keep only references here")
-            .fix(delete, "if the key is not needed"),
+            .ctl(delete, "if the key is not needed"),
     ]
 }
 
@@ -213,10 +221,7 @@ pub(super) fn leases(observed: &Observed) -> Vec<Finding> {
     let what = "clients are granting leases that they do not use";
     vec![
         Finding::new(FindingKind::ForgottenLeases, what, why)
-            .fix(
-                "etcdctl lease list",
-                "lists them; `lease timetolive --keys ID` shows attached keys",
-            )
+            .ctl("lease list", "lists them; `lease timetolive --keys ID` shows attached keys")
             .fix("", "change clients to reuse one lease and revoke it on exit"),
     ]
 }

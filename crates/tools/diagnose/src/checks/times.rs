@@ -73,8 +73,11 @@ fn finding(
         format!("{holders}: {} ({when})", date(end))
     });
     Finding::new(kind, what, why.collect())
-        .fix("openssl x509 -noout -enddate -in FILE", "shows when a certificate expires")
-        .fix("", "replace the --cert-file and --key-file files; no restart is needed")
+        .fix(
+            "etcdutl tls renew --ca CA_DIR FILE",
+            "where the CA's key is; otherwise ask its issuer",
+        )
+        .fix("", "replace the certificate's file on its host; no restart is needed")
 }
 
 fn date(time: u64) -> String {

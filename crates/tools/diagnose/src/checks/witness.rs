@@ -1,7 +1,6 @@
 //! Checks of the witness, which lets half of an even number of voters act as a quorum.
 
 use crate::english::count;
-use crate::shell::shell_quote;
 use crate::{Finding, FindingKind, Observed, ObservedMember};
 
 const NEEDED: &str = "quoin_witness_needed";
@@ -28,14 +27,10 @@ pub(super) fn unusable(observed: &Observed) -> Vec<Finding> {
     let what = "the witness is unusable, so it cannot help if a member fails";
     vec![
         Finding::new(FindingKind::WitnessUnusable, what, why)
-            .fix(status_command(first), "shows the error")
+            .ctl_at(&first.endpoint, "witness status", "shows the error")
             .fix("", "start the witness with its data, or fix the access to it")
-            .fix("etcdctl witness set URL", "only if it is permanently lost: replaces it"),
+            .ctl("witness set URL", "only if it is permanently lost: replaces it"),
     ]
-}
-
-fn status_command(member: &ObservedMember) -> String {
-    format!("etcdctl witness status --endpoints={}", shell_quote(member.endpoint.as_bytes()))
 }
 
 fn pending_tombstone(recovered: &ObservedMember) -> Finding {
@@ -43,8 +38,8 @@ fn pending_tombstone(recovered: &ObservedMember) -> Finding {
     let why = "their witness is unusable, so their record has not been retired".to_owned();
     Finding::new(FindingKind::WitnessUnusable, what, vec![why])
         .fix("", "stop the former members, and make sure that they never start again")
-        .fix(status_command(recovered), "shows the error")
-        .fix("etcdctl witness remove", "only if it is permanently lost: stops trying")
+        .ctl_at(&recovered.endpoint, "witness status", "shows the error")
+        .ctl("witness remove", "only if it is permanently lost: stops trying")
 }
 
 /// Reports that the cluster commits with half of its voters.
@@ -55,7 +50,7 @@ pub(super) fn half(observed: &Observed) -> Vec<Finding> {
     let what = "new writes are on only half of the voters";
     vec![
         Finding::new(FindingKind::ReducedRedundancy, what, why)
-            .fix("etcdctl witness status", "names the excluded members")
+            .ctl("witness status", "names the excluded members")
             .fix("", "start or reconnect them; redundancy returns when they have caught up"),
     ]
 }

@@ -21,6 +21,7 @@ use quoin_diagnose::{CertificateValidity, Diagnosis};
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::globals::Globals;
 use crate::printer::rows::Rows;
+pub(super) use crate::target::without_user;
 
 static FLAGS: &[Flag] =
     &[Flag::text("bundle", "write the observations, without values, to a file for a bug report")];
@@ -67,6 +68,9 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     }
     let globals = Globals::read(invocation).await?;
     let form = Rows::new("findings", globals.printer)?;
+    if !form.is_json {
+        globals.target.announce();
+    }
     let diagnosis = Diagnosis::new(cluster::observe(&globals).await?);
     match form.is_json {
         true => output::print(&format!("{}\n", diagnosis.json()))?,
@@ -118,13 +122,6 @@ pub(super) fn failure_reason(error: Error) -> String {
         Error::Deadline { unreachable: None } => "no response in time".to_owned(),
         other => other.to_string(),
     }
-}
-
-/// Strips the user and password from an endpoint URL.
-pub(super) fn without_user(endpoint: &str) -> String {
-    let (scheme, rest) = endpoint.split_once("://").unwrap_or(("", endpoint));
-    let host = rest.rsplit_once('@').map_or(rest, |(_, host)| host);
-    if scheme.is_empty() { host.to_owned() } else { format!("{scheme}://{host}") }
 }
 
 #[cfg(test)]

@@ -50,7 +50,11 @@ impl EndpointMemberList {
 /// Probes all members and the cluster's data, and returns the observations. Fails if only gRPC
 /// proxies respond.
 pub(super) async fn observe(globals: &Globals) -> Result<Observed, Exit> {
-    let mut observed = Observed { time: seconds(SystemTime::now()), ..Observed::default() };
+    let mut observed = Observed {
+        target: globals.target.ctl.clone(),
+        time: seconds(SystemTime::now()),
+        ..Observed::default()
+    };
     let own = globals.flags.text("cert");
     let certificates = certificate_of_file(&own).ok();
     observed.certificates =
