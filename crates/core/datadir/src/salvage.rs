@@ -35,7 +35,7 @@ const DATABASE: &str = "member/snap/db";
 const FOREIGN_LOG: &str = "ignored the log, which does not continue the checkpoint; to recover \
                            its history instead, salvage a copy without member/store";
 const NO_USERS: &str = "users, roles and leases are lost, except those in the log; check \
-                        `etcdctl auth status` before clients connect";
+                        `etcdctl --endpoints=URL auth status` before clients connect";
 const NO_V2: &str = "keys of the v2 API, if there were any, are lost, except those in the log";
 
 /// An error that prevents salvaging any data.

@@ -170,7 +170,8 @@ pub struct FlagValues {
 }
 
 impl FlagValues {
-    pub(crate) fn new(flags: Vec<&'static Flag>) -> Self {
+    /// Creates the values of a command line without flags.
+    pub fn new(flags: Vec<&'static Flag>) -> Self {
         Self { flags, set: BTreeMap::new() }
     }
 
@@ -185,6 +186,19 @@ impl FlagValues {
     /// Returns whether the user set the flag explicitly.
     pub fn is_set(&self, name: &str) -> bool {
         self.set.contains_key(name)
+    }
+
+    /// Returns whether the command has a flag with this name.
+    pub fn defines(&self, name: &str) -> bool {
+        self.flags.iter().any(|flag| flag.name == name)
+    }
+
+    /// Returns the value of a flag in command-line syntax, if the user set it.
+    pub fn typed(&self, name: &str) -> Option<String> {
+        self.set.get(name).map(|value| match value {
+            FlagValue::List(items) => items.join(","),
+            other => other.to_string(),
+        })
     }
 
     /// Parses `text` and stores it as the flag's value. For a list flag, appends to earlier values.
@@ -245,7 +259,7 @@ impl FlagValues {
 }
 
 /// Looks up the flag for an argument of the form `--name` or `-n`.
-fn named<'a>(flags: &[&'a Flag], argument: &[u8]) -> Option<&'a Flag> {
+pub fn named<'a>(flags: &[&'a Flag], argument: &[u8]) -> Option<&'a Flag> {
     let flag = match argument.strip_prefix(b"--") {
         Some(name) => flags.iter().find(|flag| flag.name.as_bytes() == name),
         None => flags.iter().find(|flag| {

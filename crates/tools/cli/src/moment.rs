@@ -6,7 +6,7 @@ use quoin_gocompat::{GoDuration, format_rfc3339, parse_rfc3339, quote};
 use time::OffsetDateTime;
 
 use crate::exit::Exit;
-use crate::flags::FlagValues;
+use crate::flags::{Flag, FlagValues};
 
 const NANOS_PER_MS: i128 = 1_000_000;
 const DAY_SECONDS: u64 = 24 * 60 * 60;
@@ -25,22 +25,61 @@ pub enum Moment {
     UnixMs(u64),
 }
 
-impl Moment {
-    /// Parses the flag `name`, if it is set. Fails if its alternative `revision_flag` is also set.
-    pub fn read(flags: &FlagValues, name: &str, revision_flag: &str) -> Result<Option<Self>, Exit> {
-        if !flags.is_set(name) {
-            return Ok(None);
-        }
+/// The state of a cluster that `--at` or `--rev` selects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PastState {
+    /// The newest state, which is also the default.
+    Latest,
+    /// The state at a positive revision.
+    Revision(i64),
+    /// The state at a time.
+    Time(Moment),
+}
+
+impl PastState {
+    /// Parses the flag `name`, or its alternative `revision_flag`. Fails if both are set.
+    pub fn read(flags: &FlagValues, name: &str, revision_flag: &str) -> Result<Self, Exit> {
+        let Some(text) = flags.typed(name) else {
+            let revision = flags.int(revision_flag);
+            return Ok(if revision > 0 { Self::Revision(revision) } else { Self::Latest });
+        };
         if flags.is_set(revision_flag) {
             let message = format!("`--{name}` and `--{revision_flag}` cannot both be set");
             return Err(Exit::bad_arguments(message));
         }
-        let moment = Self::parse(&flags.text(name)).map_err(|reason| {
-            Exit::bad_arguments(format!("--{name}: {reason}; `--{revision_flag}` takes a revision"))
-        });
-        moment.map(Some)
-    }
 
+        if text.trim().eq_ignore_ascii_case("latest") {
+            return Ok(Self::Latest);
+        }
+        if let Ok(revision @ 1..) = text.trim().parse() {
+            return Ok(Self::Revision(revision));
+        }
+        Moment::parse(&text).map(Self::Time).map_err(|reason| {
+            Exit::bad_arguments(format!(
+                "--{name}: {reason}; the flag also takes a revision or `latest`"
+            ))
+        })
+    }
+}
+
+/// The alternative to `--at` of the commands that read a backup.
+pub const RESTORED_REVISION: Flag = Flag::int("rev", "revision to restore, instead of --at");
+
+/// Returns the state of a backup that `--at` or `--rev` selects: `latest`, a revision, an RFC 3339
+/// time or `entry:<index>`.
+pub fn restore_point(flags: &FlagValues) -> Result<String, Exit> {
+    let point = flags.text("at").trim().to_ascii_lowercase();
+    if point.starts_with("entry:") && !flags.is_set("rev") {
+        return Ok(point);
+    }
+    Ok(match PastState::read(flags, "at", "rev")? {
+        PastState::Latest => "latest".to_owned(),
+        PastState::Revision(revision) => revision.to_string(),
+        PastState::Time(moment) => format_ms(moment.unix_ms()),
+    })
+}
+
+impl Moment {
     /// Parses a duration such as `10m`, or an RFC 3339 time that is not in the future.
     pub fn parse(text: &str) -> Result<Self, String> {
         let text = text.trim();
@@ -125,6 +164,29 @@ pub fn format_seconds(unix_ms: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn restore_point_is_normalized() {
+        static FLAGS: [Flag; 2] = [Flag::text("at", ""), RESTORED_REVISION];
+        let point = |flag: &str| {
+            restore_point(
+                &crate::flags::parse(FLAGS.iter().collect(), vec![flag.into()]).unwrap().flags,
+            )
+        };
+        for (flag, expected) in [
+            ("--at=Latest", "latest"),
+            ("--at= 42\r", "42"),
+            ("--rev=42", "42"),
+            ("--at=entry:7", "entry:7"),
+            ("--at=2023-11-14 23:13:20+01:00", "2023-11-14T22:13:20.000Z"),
+        ] {
+            assert_eq!(point(flag).unwrap(), expected);
+        }
+        assert!(point("--at=10m").unwrap().ends_with('Z'));
+        for text in ["", "0", "-1", "2023-11-14T22:13:20"] {
+            assert!(point(&format!("--at={text}")).is_err(), "{text}");
+        }
+    }
 
     #[test]
     fn durations_count_back() {

@@ -90,6 +90,46 @@ pub(crate) enum CtlAction {
     Manual,
 }
 
+impl CtlAction {
+    /// Returns whether the command can change the cluster. A new command counts as one that can.
+    pub(crate) fn may_write(self) -> bool {
+        !matches!(
+            self,
+            Self::Get
+                | Self::Ls
+                | Self::Tree
+                | Self::Find
+                | Self::Du
+                | Self::History
+                | Self::Diff
+                | Self::Export
+                | Self::Status
+                | Self::Top
+                | Self::Diagnose
+                | Self::Console
+                | Self::MemberList
+                | Self::WitnessStatus
+                | Self::EndpointHealth
+                | Self::EndpointStatus
+                | Self::EndpointHashKv
+                | Self::Watch
+                | Self::LeaseTimeToLive
+                | Self::LeaseList
+                | Self::LeaseKeepAlive
+                | Self::AlarmList
+                | Self::LimitList
+                | Self::Defrag
+                | Self::SnapshotSave
+                | Self::DowngradeValidate
+                | Self::AuthStatus
+                | Self::UserGet
+                | Self::UserList
+                | Self::RoleGet
+                | Self::RoleList
+        )
+    }
+}
+
 /// The definition of an `etcdctl` command.
 pub(crate) type CtlCommand = tree::Command<CtlAction>;
 

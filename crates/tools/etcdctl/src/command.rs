@@ -28,7 +28,7 @@ pub(crate) mod get;
 mod history;
 mod history_id;
 mod import;
-mod key;
+pub(crate) mod key;
 mod lease;
 mod limit;
 mod list;
@@ -60,6 +60,7 @@ mod tests;
 
 use std::future::Future;
 
+use crate::key_spaces::{self, KeyUse};
 use crate::v2;
 use quoin_api::etcdserverpb::downgrade_request::DowngradeAction;
 use quoin_cli::exit::Exit;
@@ -158,9 +159,27 @@ const MANUAL: CtlCommand = CtlCommand {
     ..CtlCommand::new("manual", CtlAction::Manual)
 };
 
-/// Runs the invoked command.
-#[expect(clippy::too_many_lines, reason = "one table of all commands")]
+/// Runs the invoked command, and then warns of v2 keys that it has ignored.
 pub(crate) fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
+    let result = dispatch(invocation);
+    // A write that failed hides no key.
+    if let Some((keys, usage)) = key_spaces::selected_by(invocation)
+        && !result.as_ref().is_err_and(|exit| usage != KeyUse::Read || v2::cause::is_generic(exit))
+    {
+        warn_of_v2(keys, usage)?;
+    }
+    result
+}
+
+fn warn_of_v2(keys: key::KeySelection, usage: KeyUse) -> Result<(), Exit> {
+    block_on(async {
+        key_spaces::warn_of_v2(keys, usage).await;
+        Ok(())
+    })
+}
+
+#[expect(clippy::too_many_lines, reason = "one table of all commands")]
+fn dispatch(invocation: &CtlInvocation) -> Result<(), Exit> {
     match invocation.action() {
         CtlAction::Group => output::print(&usage::help(&invocation.path)),
         CtlAction::Get => block_on(get::run(invocation)),
@@ -282,7 +301,7 @@ fn ls(invocation: &CtlInvocation) -> Result<(), Exit> {
     {
         return v2::ls(&found.servers, found.directory, invocation.flags.bool("recursive"));
     }
-    Ok(())
+    warn_of_v2(key_spaces::with_prefix(&found.directory), KeyUse::Read)
 }
 
 /// Returns whether `arguments` parse as a v3 command with valid flags.

@@ -20,5 +20,7 @@ mod tests;
 
 pub(crate) use history::note_history;
 pub(crate) use model::{Context, ContextList, FIELDS, FieldKind, NO_CONTEXT, check_name};
-pub(crate) use select::{ENDPOINT_VARIABLES, NAME_VARIABLE, apply, name_in_effect, variable};
+pub(crate) use select::{
+    ENDPOINT_VARIABLES, NAME_VARIABLE, Variables, apply, name_in_effect, variable,
+};
 pub(crate) use store::{ContextFile, FILE_VARIABLE, location, update};

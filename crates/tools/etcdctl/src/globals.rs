@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::v2::{Servers, cause, password};
 use quoin_api::history::HistoryId;
 use quoin_cli::exit::Exit;
-use quoin_cli::flags::{Flag, FlagValues};
+use quoin_cli::flags::{Flag, FlagKind, FlagValues};
 use quoin_cli::output;
 use quoin_client::{Client, Credentials, Observer, Options, Tls, discover};
 use quoin_gocompat::quote;
@@ -20,6 +20,7 @@ use crate::context;
 use crate::errors::connect_error;
 use crate::log;
 use crate::printer::{CtlFormat, Printer, Style};
+use crate::target::{CommandTarget, DEFAULT_ENDPOINT};
 
 const PREFIX: &str = "ETCDCTL_";
 /// The variable that selects the API version. etcd's own etcdctl honored it until 3.5.
@@ -30,7 +31,7 @@ const WATCH_VARIABLES: &[&str] = &["ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END
 pub(crate) const ASK_VARIABLE: &str = "ETCDCTL_ASK";
 
 pub(crate) static FLAGS: &[Flag] = &[
-    Flag::list("endpoints", "127.0.0.1:2379", "comma-separated server endpoints"),
+    Flag::list("endpoints", DEFAULT_ENDPOINT, "comma-separated server endpoints"),
     Flag::text("context", "named context to connect with, or none (see etcdctl context)"),
     Flag::bool("debug", "print the values of the global flags before running the command"),
     Flag::text("write-out", "output format: simple, fields, json, protobuf or table")
@@ -65,6 +66,7 @@ pub(crate) static FLAGS: &[Flag] = &[
 pub(crate) mod destination {
     use super::Flag;
 
+    pub(crate) const CONTEXT: Flag = Flag::text("dest-context", "named context of the destination");
     pub(crate) const CERT: Flag =
         Flag::text("dest-cert", "TLS client certificate file for the destination");
     pub(crate) const KEY: Flag =
@@ -91,6 +93,7 @@ pub(crate) struct Globals {
     pub(crate) options: Options,
     /// All flags of the command, including values from the environment and the context.
     pub(crate) flags: FlagValues,
+    pub(crate) target: CommandTarget,
     /// The name of the context in effect.
     context: Option<String>,
 }
@@ -100,26 +103,27 @@ impl Globals {
     pub(crate) async fn read(invocation: &CtlInvocation) -> Result<Self, Exit> {
         let given = flags_with_environment(invocation)?;
         let mut flags = given.clone();
-        let context = context::apply(&mut flags, FLAGS)?;
+        let (target, context) = context::apply(&mut flags, FLAGS, &context::variable)?;
+        target.remember();
         if flags.bool("debug") {
             show(&flags, &given, &inherited(invocation), context.as_deref());
         }
-        Ok(Self { context, ..Self::of(flags).await? })
+        Ok(Self { context, ..Self::of(flags, target, "Password: ").await? })
     }
 
     /// Like `read`, but fails instead of prompting for a password.
     pub(crate) async fn read_without_prompt(invocation: &CtlInvocation) -> Result<Self, Exit> {
         let mut flags = flags_with_environment(invocation)?;
-        context::apply(&mut flags, FLAGS)?;
+        let (target, _) = context::apply(&mut flags, FLAGS, &context::variable)?;
         let user = flags.text("user");
         let has_secret = ["password", "auth-jwt-token"].iter().any(|it| !flags.text(it).is_empty());
         if !user.is_empty() && !user.contains(':') && !has_secret {
             return Err(Exit::silent());
         }
-        Self::of(flags).await
+        Self::of(flags, target, "").await
     }
 
-    async fn of(flags: FlagValues) -> Result<Self, Exit> {
+    async fn of(flags: FlagValues, target: CommandTarget, prompt: &str) -> Result<Self, Exit> {
         let endpoints = endpoints(&flags).await?;
         for name in ["cert", "key", "cacert"] {
             if flags.is_set(name) && flags.text(name).is_empty() {
@@ -132,12 +136,12 @@ impl Globals {
         };
         let style = Style { hex: flags.bool("hex"), value_only: false };
         let printer = Printer { format, style };
-        let credentials = credentials(&flags).await?;
+        let credentials = credentials(&flags, &target, prompt).await?;
         let options = Options { credentials, tls: tls(&flags), ..options(&flags) };
         if format == CtlFormat::Protobuf {
             output::disable_escaping();
         }
-        let globals = Self { endpoints, printer, options, flags, context: None };
+        let globals = Self { endpoints, printer, options, flags, target, context: None };
         cause::remember(globals.servers());
         Ok(globals)
     }
@@ -202,7 +206,7 @@ impl Globals {
         command_timeout: Option<Duration>,
     ) -> Result<Client, quoin_client::Error> {
         let options = Options { endpoints, command_timeout, ..self.options.clone() };
-        let client = Client::connect(options)?;
+        let client = Client::connect_preferring_leader(options)?;
         client.authenticate().await?;
         Ok(client)
     }
@@ -259,26 +263,28 @@ impl Globals {
         globals.client_of(self.endpoints.clone(), "client").await
     }
 
-    /// Creates a client of the destination cluster from the `--dest-*` flags.
-    pub(crate) async fn destination(
-        &self,
-        endpoint: String,
-        command_timeout: Option<Duration>,
-    ) -> Result<Client, Exit> {
-        let (user, password) = (self.flags.text("dest-user"), self.flags.text("dest-password"));
-        let credentials = user_of(user, password, "Destination Password: ").await?;
-        let tls = tls_if(
-            !self.flags.bool("dest-insecure-transport"),
-            Tls {
-                cert_file: self.flags.text("dest-cert"),
-                key_file: self.flags.text("dest-key"),
-                trusted_ca_file: self.flags.text("dest-cacert"),
-                ..Tls::default()
-            },
-        );
-        let options = Options { credentials, tls, command_timeout, ..self.options.clone() };
-        let globals = Self { options, ..self.clone() };
-        globals.client_of(vec![endpoint], "client").await.map_err(connect_error)
+    /// Returns the settings of the second cluster. The `--dest-*` flags override `--dest-context`
+    /// as the global flags override `--context`. Only timeouts and sizes come from the first.
+    pub(crate) async fn destination(&self, endpoint: Option<String>) -> Result<Self, Exit> {
+        let mut flags = FlagValues::new(FLAGS.iter().collect());
+        for flag in FLAGS {
+            let own = self.flags.typed(&format!("dest-{}", flag.name));
+            let value = match (flag.name, flag.kind) {
+                ("endpoints", _) => endpoint.clone(),
+                ("context", _) => own.or_else(|| Some(context::NO_CONTEXT.to_owned())),
+                (name, FlagKind::Duration | FlagKind::Int) => self.flags.typed(name),
+                _ => own.filter(|value| !value.is_empty()),
+            };
+            if let Some(value) = value {
+                flags.set(flag, &value).map_err(Exit::bad_arguments)?;
+            }
+        }
+
+        let (target, context) = context::apply(&mut flags, FLAGS, &|_| None)?;
+        if endpoint.is_none() && context.is_none() {
+            return Err(Exit::bad_arguments("the destination needs an endpoint or a context"));
+        }
+        Ok(Self { context, ..Self::of(flags, target, "Destination Password: ").await? })
     }
 
     /// Creates an authenticated client of `endpoints`. Failed attempts are logged under `logger`.
@@ -289,10 +295,16 @@ impl Globals {
     ) -> Result<Client, quoin_client::Error> {
         let observer = Observer::new(move |attempt| log::failed_attempt(logger, attempt));
         let options = Options { endpoints, observer: Some(observer), ..self.options.clone() };
-        let client = Client::connect(options)?;
+        let client = Client::connect_preferring_leader(options)?;
         client.authenticate().await?;
         Ok(client)
     }
+}
+
+/// Returns the target of a command that prompts before it reads its global settings.
+pub(crate) fn target_of(invocation: &CtlInvocation) -> Result<CommandTarget, Exit> {
+    let mut flags = flags_with_environment(invocation)?;
+    Ok(context::apply(&mut flags, FLAGS, &context::variable)?.0)
 }
 
 /// Returns the command's flags, with the values of their environment variables.
@@ -399,24 +411,21 @@ async fn endpoints(flags: &FlagValues) -> Result<Vec<String>, Exit> {
 }
 
 /// Returns the credentials that the flags specify, prompting for a password if needed.
-async fn credentials(flags: &FlagValues) -> Result<Option<Credentials>, Exit> {
-    match flags.text("auth-jwt-token") {
-        none if none.is_empty() => {
-            user_of(flags.text("user"), flags.text("password"), "Password: ").await
-        }
-        token => Ok(Some(Credentials::Token(token))),
-    }
-}
-
-/// Builds password credentials from `user` or `user:password`, prompting if no password is given.
-async fn user_of(
-    user: String,
-    password: String,
+async fn credentials(
+    flags: &FlagValues,
+    target: &CommandTarget,
     prompt: &str,
 ) -> Result<Option<Credentials>, Exit> {
+    let token = flags.text("auth-jwt-token");
+    if !token.is_empty() {
+        return Ok(Some(Credentials::Token(token)));
+    }
+
+    let user = flags.text("user");
+    let password = flags.text("password");
     let (user, password) = match (user.is_empty(), password.is_empty()) {
         (true, _) => return Ok(None),
-        (false, true) => password::credentials(prompt, &user, Exit::failure).await?,
+        (false, true) => password::credentials(Some(target), prompt, &user, Exit::failure).await?,
         // With a separate password, the user name may contain a colon.
         (false, false) => (user, password),
     };

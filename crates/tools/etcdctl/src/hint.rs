@@ -3,18 +3,20 @@
 //! Errors are matched by text, because commands wrap server errors in their own messages.
 
 use quoin_api::error::Error;
+use quoin_cli::exit::Exit;
+
+use crate::target;
 
 /// The hint for each group of errors. The first matching row wins.
 const HINTS: &[(&[Error], &str)] = &[
     (
         &[Error::ContextDeadlineExceeded],
         "check --endpoints and the TLS flags, or raise --command-timeout; `etcdctl diagnose` \
-         examines the cluster. A write may still have taken effect",
+         examines the cluster",
     ),
     (
         &[Error::Timeout, Error::NoLeader, Error::LeaderChanged, Error::Stopped],
-        "`etcdctl diagnose` shows which members are missing or slow. A write may still have \
-         taken effect",
+        "`etcdctl diagnose` shows which members are missing or slow",
     ),
     (&[Error::TooManyRequests], "try again later; `etcdctl top` shows which keys are written most"),
     (
@@ -36,7 +38,7 @@ const HINTS: &[(&[Error], &str)] = &[
     (&[Error::KeyNotFound], "--ignore-value and --ignore-lease need a key that exists"),
     (&[Error::LeaseNotFound], "it may have expired; `etcdctl lease list` shows the leases"),
     (&[Error::UserEmpty], "authentication is enabled: add --user, or --cert and --key"),
-    (&[Error::AuthFailed], "check --user; root can set a password with `etcdctl user passwd`"),
+    (&[Error::AuthFailed], "check --user; root can set a password with `etcdctl user passwd NAME`"),
     (&[Error::NoPasswordUser], "this user needs a certificate: use --cert and --key"),
     (&[Error::InvalidAuthToken], "get a new token, or use --user"),
     (
@@ -63,8 +65,24 @@ const HINTS: &[(&[Error], &str)] = &[
     ),
 ];
 
+/// The errors that leave the outcome of a write unknown.
+const UNKNOWN_OUTCOMES: [Error; 4] =
+    [Error::ContextDeadlineExceeded, Error::Timeout, Error::LeaderChanged, Error::Stopped];
+
+/// Adds the hint for a command's failure, with commands that are directed at its target.
+pub(crate) fn add(exit: Exit, may_write: bool) -> Exit {
+    let mut hint = for_message(exit.text()).map(target::aim);
+    if let Some(hint) = &mut hint
+        && may_write
+        && UNKNOWN_OUTCOMES.iter().any(|error| exit.text().contains(error.message()))
+    {
+        hint.push_str(". A write may still have taken effect");
+    }
+    exit.with_hint(hint.as_deref())
+}
+
 /// Returns the hint for the error message `text`, if there is one.
-pub(crate) fn for_message(text: &str) -> Option<&'static str> {
+fn for_message(text: &str) -> Option<&'static str> {
     let occurs = |error: &Error| text.contains(error.message());
     HINTS.iter().find(|(errors, _)| errors.iter().any(occurs)).map(|(_, hint)| *hint)
 }

@@ -16,8 +16,11 @@ mod context;
 mod errors;
 mod globals;
 mod hint;
+mod key_spaces;
 mod log;
 mod printer;
+mod spelling;
+mod target;
 mod txn;
 mod v2;
 
@@ -37,8 +40,7 @@ pub fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(exit) => {
             v2::cause::explain(&exit);
-            let hint = hint::for_message(exit.text());
-            exit.with_hint(hint).report()
+            exit.report()
         }
     }
 }
@@ -56,8 +58,13 @@ fn run(arguments: Vec<Argument>) -> Result<(), Exit> {
             return Err(Exit::line(format!("unsupported API version {other}\n")));
         }
     }
-    match CtlInvocation::read(&command::ROOT, arguments)? {
-        Some(invocation) => command::run(&invocation),
+    match CtlInvocation::read(&command::ROOT, spelling::canonical(arguments))? {
+        Some(invocation) => {
+            let is_dry_run =
+                invocation.flags.defines("dry-run") && invocation.flags.bool("dry-run");
+            let may_write = invocation.action().may_write() && !is_dry_run;
+            command::run(&invocation).map_err(|exit| hint::add(exit, may_write))
+        }
         None => Ok(()),
     }
 }

@@ -25,6 +25,10 @@ static OPERATIONS: CtlCommand = CtlCommand {
     ..CtlCommand::new("txn", CtlAction::Group)
 };
 
+/// The first line is etcd's. Input that was cut off must not run as a shorter transaction.
+const INCOMPLETE: &str = "EOF\nNothing was sent. The comparisons, the success requests and the failure \
+    requests must each end with an empty line.";
+
 /// Parses lines up to an empty line. Fails if the input has no empty line.
 pub(crate) fn read_block<T>(
     input: &mut dyn BufRead,
@@ -37,7 +41,7 @@ pub(crate) fn read_block<T>(
         // As in etcdctl, a final line without a newline is an error: Go's reader returns it
         // together with EOF.
         if line.last() != Some(&b'\n') {
-            return Err(Exit::invalid_input("EOF"));
+            return Err(Exit::invalid_input(INCOMPLETE));
         }
         let line = line.trim_ascii();
         if line.is_empty() {

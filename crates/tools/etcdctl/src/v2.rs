@@ -29,12 +29,12 @@ mod watch;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Argument, Flag};
 
-use crate::context;
+use crate::{context, hint, key_spaces};
 use command_line::V2Invocation;
 use table::{ROOT, Verb};
 
 pub(crate) use backup::run_etcdutl;
-pub(crate) use servers::Servers;
+pub(crate) use servers::{Servers, with_scheme};
 pub(crate) use table::V2_ONLY_COMMANDS;
 
 /// Returns the global flags of v2 mode.
@@ -66,13 +66,35 @@ pub(crate) fn run(arguments: Vec<Argument>) -> Result<(), Exit> {
         return Ok(());
     };
     if invocation.verb != Verb::Backup {
-        context::apply(&mut invocation.globals, ROOT.shared_flags)?;
+        let applied =
+            context::apply(&mut invocation.globals, ROOT.shared_flags, &context::variable);
+        applied.map_err(|exit| hint::add(exit, false))?.0.remember();
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let done = runtime.block_on(dispatch(&invocation));
+    if let (Verb::Mk | Verb::Set | Verb::Update | Verb::Rm, [key, ..]) =
+        (invocation.verb, &invocation.arguments[..])
+        && !done.as_ref().is_err_and(cause::is_generic)
+    {
+        runtime.block_on(key_spaces::warn_of_v3(key, invocation.verb == Verb::Rm));
+    }
     // An interrupted password prompt leaves a thread blocked on stdin, so do not wait for it.
     runtime.shutdown_background();
-    done
+
+    let is_read = matches!(
+        invocation.verb,
+        Verb::ClusterHealth
+            | Verb::Get
+            | Verb::Ls
+            | Verb::Watch
+            | Verb::ExecWatch
+            | Verb::MemberList
+            | Verb::UserGet
+            | Verb::UserList
+            | Verb::RoleGet
+            | Verb::RoleList
+    );
+    done.map_err(|exit| hint::add(exit, !is_read))
 }
 
 async fn dispatch(invocation: &V2Invocation) -> Result<(), Exit> {

@@ -92,7 +92,7 @@ impl WitnessClient {
         }
         let is_first = view.membership().can_tie() && view.membership().witness_record().is_none();
         if is_first && !changes.health().current().await.admits_witness() {
-            let reason = "every voter must be up and have caught up; see `etcdctl status`";
+            let reason = "every voter must be up and have caught up; see the `status` command";
             return Err(WitnessError::Rejected(reason.to_owned()));
         }
         let is_renewal = if_url.as_deref() == Some(url);

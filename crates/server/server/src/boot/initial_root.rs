@@ -146,7 +146,7 @@ pub(super) async fn enable_auth(
     }
     Err(BootError::Bootstrap(format!(
         "cannot enable authentication for --initial-root-password-file ({failure}); start the \
-         member again, or remove the setting and run 'etcdctl auth enable'"
+         member again, or remove the setting and run 'etcdctl --endpoints=URL auth enable'"
     )))
 }
 

@@ -18,6 +18,7 @@ use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Flag, FlagValues};
 use quoin_cli::{output, process};
 use quoin_client::{Client, prefix_end};
+use quoin_diagnose::shell_quote;
 use quoin_gocompat::quote;
 
 use super::key::ZERO;
@@ -25,6 +26,7 @@ use super::{metric, throttle};
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::errors::{connect_error, rpc_error};
 use crate::globals::Globals;
+use crate::target;
 
 use load::{Load, Pace, Report};
 
@@ -220,7 +222,8 @@ impl Check {
             return Ok(());
         }
         let (quoted, prefix) = (quote(self.prefix.as_bytes()), &self.prefix);
-        let command = format!("{mark}etcdctl del --prefix {prefix}{mark}");
+        let command = target::command(&format!("del --prefix {}", shell_quote(prefix.as_bytes())));
+        let command = format!("{mark}{command}{mark}");
         Err(Exit::invalid_input(format!("prefix {quoted} has keys. Delete with {command} first")))
     }
 

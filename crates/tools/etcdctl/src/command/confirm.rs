@@ -2,6 +2,7 @@
 
 use std::io::{self, IsTerminal};
 
+use crate::target;
 use crate::v2::password::read_line;
 use quoin_cli::exit::Exit;
 use quoin_cli::output;
@@ -13,6 +14,7 @@ pub(super) fn is_possible() -> bool {
 
 /// Asks a yes/no question on stderr, leaving stdout unaffected. Only `y` or `yes` confirms.
 pub(super) async fn confirm(question: &str) -> Result<bool, Exit> {
+    target::current().inspect(|target| target.announce());
     output::eprint(&format!("{question} [y/N] "));
     // Read on a blocking thread, so that the runtime can keep the connection alive.
     let line = tokio::task::spawn_blocking(read_line).await.map_err(Exit::failure)??;

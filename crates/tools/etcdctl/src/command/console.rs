@@ -3,7 +3,7 @@
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
-use quoin_console::{ConsoleEndpoint, RemoteConsole};
+use quoin_console::{ConsoleEndpoint, ConsoleSettings, RemoteConsole};
 use quoin_tls::BoundSocket;
 
 use super::diagnose::without_user;
@@ -40,7 +40,14 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         metrics_url: metric::url(address, globals.tls().as_ref()),
     };
     let endpoints: Vec<ConsoleEndpoint> = globals.endpoints.iter().map(endpoint).collect();
-    let remote = RemoteConsole::new(&endpoints, &globals.options, globals.flags.bool("writable"))?;
+    let settings = ConsoleSettings {
+        writable: globals.flags.bool("writable"),
+        cluster: globals.target.cluster.clone(),
+        target: Some(globals.target.ctl.clone()),
+        command: globals.target.ctl.command(""),
+        ..ConsoleSettings::default()
+    };
+    let remote = RemoteConsole::new(&endpoints, &globals.options, settings)?;
     let listen = globals.flags.text("listen");
     let listener = BoundSocket::tcp(&listen).and_then(BoundSocket::attach_tcp);
     let listener =

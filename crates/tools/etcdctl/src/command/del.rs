@@ -33,7 +33,7 @@ static FLAGS: &[Flag] = &[
     RANGE,
     Flag::bool("dry-run", "show what would be deleted without deleting it"),
     Flag::bool("ask", "on a terminal, ask for confirmation before deleting a range"),
-    Flag::bool("yes", "never ask for confirmation; overrides ETCDCTL_ASK"),
+    Flag::bool("yes", "never ask for confirmation; overrides ETCDCTL_ASK").letter('y'),
 ];
 
 const HELP: &str = "\

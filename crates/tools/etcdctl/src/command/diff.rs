@@ -11,11 +11,12 @@ use quoin_api::keys::prefix_range;
 use quoin_api::mvccpb::KeyValue;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
+use quoin_cli::moment::PastState;
 use quoin_cli::output;
 use quoin_cli::progress::Measure;
 
 use super::du::next_page_keys;
-use super::history::{AT, MemberClocks, Moment};
+use super::history::{AT, MemberClocks};
 use super::scan::{ClusterStore, Scan};
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::globals::{Globals, destination};
@@ -26,8 +27,10 @@ static FLAGS: &[Flag] = &[
     Flag::int("rev", "revision to compare from"),
     Flag::int("to", "revision to compare to (0 means the latest)"),
     AT,
+    Flag::bool("prefix", "no effect: the argument is always a prefix"),
     Flag::text("until", "time to use instead of --to, in the same form as --at"),
     Flag::text("dest", "endpoint of another cluster to compare with"),
+    destination::CONTEXT,
     destination::CERT,
     destination::KEY,
     destination::CACERT,
@@ -68,10 +71,11 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         [..] => return Err(Exit::bad_arguments("diff command takes one argument as prefix")),
     };
     let flags = &invocation.flags;
-    let (mut from, mut to) = (flags.int("rev"), flags.int("to"));
-    let (at, until) = (Moment::read(flags, "at", "rev")?, Moment::read(flags, "until", "to")?);
-    let endpoint = flags.text("dest");
-    if from <= 0 && at.is_none() && endpoint.is_empty() {
+    let from = PastState::read(flags, "at", "rev")?;
+    let to = PastState::read(flags, "until", "to")?;
+    let endpoint = flags.typed("dest").filter(|endpoint| !endpoint.is_empty());
+    let has_destination = endpoint.is_some() || flags.is_set("dest-context");
+    if from == PastState::Latest && !has_destination {
         return Err(Exit::bad_arguments(
             "diff command needs `--rev` (an earlier revision), `--at` (a time) or `--dest` \
              (another cluster)",
@@ -80,27 +84,21 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let globals = Globals::read(invocation).await?;
     let mut rows = Rows::new("changes", globals.printer)?;
     let client = globals.client().await?;
-    let (other, other_endpoints) = if endpoint.is_empty() {
-        (client.clone(), globals.endpoints.clone())
+    let (other, other_endpoints) = if has_destination {
+        let destination = globals.destination(endpoint).await?;
+        (destination.client().await?, destination.endpoints)
     } else {
-        let other = globals.destination(endpoint.clone(), globals.command_timeout()).await?;
-        (other, vec![endpoint.clone()])
+        (client.clone(), globals.endpoints.clone())
     };
     let (key, _) = prefix_range(prefix);
-    if let Some(at) = at {
-        let clocks = MemberClocks::new(&client, &globals.endpoints);
-        from = clocks.revision_at(at, &key, ["at", "rev"]).await?;
-    }
-    if let Some(until) = until {
-        let clocks = MemberClocks::new(&other, &other_endpoints);
-        to = clocks.revision_at(until, &key, ["until", "to"]).await?;
-    }
+    let from = MemberClocks::new(&client, &globals.endpoints)
+        .revision_of(from, &key, ["at", "rev"])
+        .await?;
+    let to =
+        MemberClocks::new(&other, &other_endpoints).revision_of(to, &key, ["until", "to"]).await?;
     let (old, new) = (Scan::of_prefix(&client, prefix, from), Scan::of_prefix(&other, prefix, to));
-    let mut differences = if endpoint.is_empty() {
-        Differences::new(old, new)
-    } else {
-        Differences::of_values(old, new)
-    };
+    let mut differences =
+        if has_destination { Differences::of_values(old, new) } else { Differences::new(old, new) };
     let _progress = rows.progress("comparing", Measure::Time);
     let mut next = differences.next().await?;
     output::with(|output| rows.begin(output, differences.revision()))?;

@@ -1,7 +1,7 @@
 //! `get`: reads keys.
 
 mod documents;
-pub(super) mod fallback;
+pub(crate) mod fallback;
 
 use quoin_api::etcdserverpb::RangeRequest;
 use quoin_api::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -14,6 +14,7 @@ use super::key::{KeySelection, check_range_flags};
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::errors::rpc_error;
 use crate::globals::Globals;
+use crate::key_spaces::{self, KeyUse};
 use crate::printer::{CtlFormat, Printer, Style};
 
 use documents::DocumentFormat;
@@ -55,7 +56,7 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let form = DocumentFormat::read(flags)?;
     let globals = Globals::read(invocation).await?;
     let client = globals.client().await?;
-    let key = request.range_end.is_empty().then(|| request.key.clone());
+    let keys = KeySelection { key: request.key.clone(), range_end: request.range_end.clone() };
     let may_be_v2 = form.is_none() && fallback::applies(&globals, &request);
     let response = if flags.bool("stream") {
         client.range_stream(request).await.map_err(rpc_error)?
@@ -71,18 +72,23 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         client.range(request).await.map_err(rpc_error)?
     };
     if let Some(form) = form {
-        return form.print(&response.kvs);
+        form.print(&response.kvs)?;
+    } else {
+        // As in etcdctl, validate these flags only after the response, so that server errors take
+        // precedence.
+        let printer = printer(flags, globals.printer)?;
+        output::with(|output| printer.print(output, &response))?;
     }
-    // As in etcdctl, validate these flags only after the response, so that server errors take
-    // precedence.
-    let printer = printer(flags, globals.printer)?;
-    output::with(|output| printer.print(output, &response))?;
-    if let Some(key) = key.filter(|_| response.kvs.is_empty() && response.count == 0) {
-        if may_be_v2 && let Some(value) = globals.servers().value(&key).await {
-            return output::print(&format!("{value}\n"));
-        }
-        globals.servers().hint(&key).await;
+
+    let is_missing = keys.range_end.is_empty() && response.kvs.is_empty() && response.count == 0;
+    if is_missing && may_be_v2 {
+        let value = globals.servers().value(&keys.key).await;
+        return value.map_or(Ok(()), |value| output::print(&format!("{value}\n")));
     }
+    if is_missing && !fallback::is_api_unset() {
+        globals.servers().hint(&keys.key).await;
+    }
+    key_spaces::warn_of_v2(keys, KeyUse::Read).await;
     Ok(())
 }
 

@@ -15,6 +15,7 @@ use quoin_api::mvccpb::event::EventType;
 use quoin_api::quoinpb::RevisionTime;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Flag, FlagValues};
+use quoin_cli::moment::PastState;
 use quoin_cli::output;
 use quoin_gocompat::{hex_escape, one_line, quote};
 
@@ -25,7 +26,6 @@ use crate::printer::json::{self, JsonObjectBuilder};
 use crate::printer::rows::{Rows, StreamedRow};
 use prefix::PrefixPager;
 
-pub(super) use quoin_cli::moment::{Moment, format_ms};
 pub(super) use times::{AT, MemberClocks};
 
 static FLAGS: &[Flag] = &[
@@ -69,7 +69,7 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     };
     let flags = &invocation.flags;
     let limit = u64::try_from(flags.int("limit")).ok().filter(|&limit| limit > 0);
-    let at = Moment::read(flags, "at", "rev")?;
+    let at = PastState::read(flags, "at", "rev")?;
     let globals = Globals::read(invocation).await?;
     let rows = Rows::new("changes", globals.printer)?;
     // Do not log failed attempts: the walk normally stops at a compaction error.
@@ -77,10 +77,7 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let is_prefix = flags.bool("prefix");
     let first = if is_prefix { prefix_range(key).0 } else { Bytes::copy_from_slice(key) };
     let clocks = MemberClocks::new(&client, &globals.endpoints);
-    let revision = match at {
-        Some(at) => clocks.revision_at(at, &first, ["at", "rev"]).await?,
-        None => flags.int("rev"),
-    };
+    let revision = clocks.revision_of(at, &first, ["at", "rev"]).await?;
     let mut history = HistoryPager::new(&client, first, revision).await?;
     let mut prefix = is_prefix.then(|| PrefixPager::new(&client, key, history.next));
     output::with(|output| rows.begin(output, history.next))?;

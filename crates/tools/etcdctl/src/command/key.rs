@@ -11,7 +11,7 @@ use quoin_client::prefix_end;
 pub(super) const ZERO: &[u8] = b"\0";
 
 /// A single key or a key range, in the form that requests use.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct KeySelection {
     pub(crate) key: Bytes,
     /// Empty for a single key.

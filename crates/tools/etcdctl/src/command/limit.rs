@@ -15,6 +15,7 @@ use crate::errors::rpc_error;
 use crate::globals::Globals;
 use crate::printer::json::JsonObjectBuilder;
 use crate::printer::rows::{Rows, StreamedRow};
+use crate::target;
 
 static FLAGS: &[Flag] = &[
     Flag::text("bytes", "maximum size of keys and current values, such as 100MB or 1GiB"),
@@ -82,7 +83,10 @@ pub(super) async fn remove(invocation: &CtlInvocation) -> Result<(), Exit> {
     let request = DeleteRangeRequest { key: subject.key(), ..DeleteRangeRequest::default() };
     let response = globals.client().await?.delete_range(request).await.map_err(rpc_error)?;
     if response.deleted == 0 {
-        return Err(Exit::failure(format!("{subject} has no limit; see `etcdctl limit list`")));
+        return Err(Exit::failure(format!(
+            "{subject} has no limit; see `{}`",
+            target::command("limit list")
+        )));
     }
     output::with(|output| globals.printer.print(output, &response))
 }
@@ -136,9 +140,9 @@ pub(super) async fn warn_if_deleted(client: &Client, before: i64, after: i64) {
     if deleted > 0 {
         let prefix = String::from_utf8_lossy(RULES_PREFIX);
         output::eprint(&format!(
-            "Warning: this also deleted {}. To restore: etcdctl undo --prefix --rev={before} \
-             {prefix}\n",
-            format_count(deleted)
+            "Warning: this also deleted {}. To restore: {}\n",
+            format_count(deleted),
+            target::command(&format!("undo --prefix --rev={before} {prefix}"))
         ));
     }
 }

@@ -41,6 +41,7 @@ use super::user::single_argument;
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::errors::{connect_error, rpc_error};
 use crate::globals::{Globals, destination};
+use crate::key_spaces::{self, KeyUse};
 
 use position::Position;
 
@@ -62,6 +63,7 @@ static FLAGS: &[Flag] = &[
     Flag::bool("no-dest-prefix", "strip --prefix from the keys at the destination"),
     Flag::text("resume-key", "destination key that stores the position to resume from"),
     Flag::bool("once", "exit when the destination has the current state of the source"),
+    destination::CONTEXT,
     destination::CERT,
     destination::KEY,
     destination::CACERT,
@@ -94,9 +96,13 @@ pub(crate) const COMMAND: CtlCommand = CtlCommand {
 };
 
 pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
-    let destination =
-        single_argument(&invocation.arguments, "make-mirror takes one destination argument")?;
     let flags = &invocation.flags;
+    let endpoint = match &invocation.arguments[..] {
+        [] if flags.is_set("dest-context") => None,
+        arguments => {
+            Some(single_argument(arguments, "make-mirror takes one destination argument")?)
+        }
+    };
     let (prefix, given) = (prefix_flag(flags, "prefix")?, prefix_flag(flags, "dest-prefix")?);
     if flags.bool("once") && flags.is_set("rev") {
         let message = "`--rev` skips the initial copy, so it cannot be set with `--once`; \
@@ -113,12 +119,15 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         (_, _) => given,
     };
     let globals = Globals::read(invocation).await?;
-    let target = Throttled(globals.destination(destination, None).await?);
+    let mut destination = globals.destination(endpoint).await?;
+    destination.options.command_timeout = None;
+    let target = Throttled(destination.client_without_timeout().await.map_err(connect_error)?);
     let source = Throttled(globals.client_without_timeout().await.map_err(connect_error)?);
     let ops_max = usize::try_from(flags.int("max-txn-ops")).unwrap_or(0).max(1);
     let written = Arc::default();
     let report = report(Arc::clone(&written));
     let history = history_of(&globals).await?;
+    key_spaces::warn_of_v2(key_spaces::with_prefix(&prefix), KeyUse::Read).await;
     let mut mirror =
         Mirror { source, history, target, prefix, new_prefix, ops_max, written, resume: None };
     let saved = match Bytes::from(flags.text("resume-key")) {

@@ -17,6 +17,7 @@ use crate::errors::rpc_error;
 use crate::globals::Globals;
 use crate::printer::CtlFormat;
 use crate::printer::member::{MemberChangeOutput, MemberChangeResult};
+use crate::target;
 
 static FLAGS: &[Flag] =
     &[Flag::text("consistency", "read consistency: l (linearizable) or s (serializable)")
@@ -76,8 +77,20 @@ pub(crate) const COMMAND: CtlCommand = CtlCommand {
 pub(super) async fn list(invocation: &CtlInvocation) -> Result<(), Exit> {
     let linearizable = !is_serializable(&invocation.flags)?;
     let globals = Globals::read(invocation).await?;
-    let response = globals.client().await?.member_list(linearizable).await.map_err(rpc_error)?;
-    output::with(|output| globals.printer.print(output, &response))
+    let client = globals.client().await?;
+    let response = client.member_list(linearizable).await.map_err(rpc_error)?;
+    output::with(|output| globals.printer.print(output, &response))?;
+
+    let is_for_reading = matches!(globals.printer.format, CtlFormat::Simple | CtlFormat::Table);
+    if is_for_reading
+        && output::is_screen()
+        && let Ok(status) = client.without_observer().any_status().await
+    {
+        let leader = response.members.iter().find(|member| member.id == status.leader);
+        let name = leader.map_or("none", |leader| &leader.name);
+        output::eprint(&format!("Leader: {}\n", quoin_gocompat::one_line(name.as_bytes())));
+    }
+    Ok(())
 }
 
 pub(super) async fn add(invocation: &CtlInvocation) -> Result<(), Exit> {
@@ -101,7 +114,8 @@ pub(super) async fn add(invocation: &CtlInvocation) -> Result<(), Exit> {
     if is_replica && !is_replica_id(new) {
         return Err(Exit::failure(format!(
             "the endpoint does not support read replicas and added a learner; undo that with \
-             'etcdctl member remove {new:x}'"
+             '{}'",
+            target::command(&format!("member remove {new:x}"))
         )));
     }
     let settings = match globals.printer.format {

@@ -13,11 +13,11 @@ use quoin_api::etcdserverpb::{RangeRequest, ResponseHeader};
 use quoin_api::history::HistoryId;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Flag, FlagValues};
+use quoin_cli::moment::{RESTORED_REVISION, restore_point};
 use quoin_cli::output;
 use quoin_gocompat::quote;
 
 use super::diff::KeyCursor;
-use super::history::{Moment, format_ms};
 use super::history_id::history_of;
 use super::scan::{ClusterStore, Scan};
 use super::throttle::Throttled;
@@ -32,6 +32,7 @@ static FLAGS: &[Flag] = &[
     Flag::text("from", "backup URL (file:///path or s3://bucket/prefix) or snapshot file"),
     Flag::text("prefix", "prefix of the keys to restore"),
     Flag::text("at", "state to restore: 10m (ago), 2026-03-01T14:30:00Z, a revision or latest"),
+    RESTORED_REVISION,
     Flag::text("key-file", "file with the backup's encryption keys"),
     Flag::text("timeline", "use only this timeline of the backup"),
     Flag::text("scratch-dir", "directory for temporary files").with_default("/var/tmp"),
@@ -76,7 +77,7 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     if !invocation.arguments.is_empty() || flags.text("from").is_empty() || !flags.is_set("prefix")
     {
         return Err(Exit::bad_arguments(
-            "restore command needs `--from=BACKUP` and `--prefix=PREFIX`, and takes no arguments; \
+            "restore command needs `--from=BACKUP` and `--prefix=PREFIX`, and no other arguments; \
              to restore a whole cluster, use `etcdutl restore` or `etcdutl snapshot restore`",
         ));
     }
@@ -154,7 +155,8 @@ fn is_foreign(
 /// Converts the flags to those of `etcdutl backup keys`.
 fn etcdutl_options(flags: &FlagValues) -> Result<Vec<String>, Exit> {
     // There is no default for a continuous backup, whose latest state usually has the mistake.
-    if !flags.is_set("at") && flags.text("from").contains("://") {
+    let has_point = flags.is_set("at") || flags.int("rev") > 0;
+    if !has_point && flags.text("from").contains("://") {
         return Err(Exit::bad_arguments(
             "restore command needs `--at`: a time, a revision or `latest`; `etcdutl backup list` \
              shows what the backup covers",
@@ -163,24 +165,11 @@ fn etcdutl_options(flags: &FlagValues) -> Result<Vec<String>, Exit> {
     let names = ["from", "prefix", "key-file", "timeline", "scratch-dir"].into_iter();
     let given = names.filter(|name| flags.is_set(name));
     let mut options: Vec<String> = given.map(|it| format!("--{it}={}", flags.text(it))).collect();
-    if flags.is_set("at") {
-        options.push(format!("--at={}", restore_point(&flags.text("at"))?));
+    if has_point {
+        options.push(format!("--at={}", restore_point(flags)?));
     }
     options.push("--with-history".to_owned());
     Ok(options)
-}
-
-/// Converts the value of `--at` to a form that `etcdutl` accepts.
-fn restore_point(text: &str) -> Result<String, Exit> {
-    let point = text.trim().to_ascii_lowercase();
-    let number = point.strip_prefix("entry:").unwrap_or(&point).parse::<i64>();
-    if point == "latest" || number.is_ok_and(|number| number > 0) {
-        return Ok(point);
-    }
-    let moment = Moment::parse(text).map_err(|reason| {
-        Exit::bad_arguments(format!("--at: {reason}; the flag also takes a revision or `latest`"))
-    })?;
-    Ok(format_ms(moment.unix_ms()))
 }
 
 /// Returns the cluster's ID and latest revision.
@@ -217,27 +206,6 @@ impl<S: ClusterStore> StepSource for BackupSteps<'_, S> {
             if step.is_some() {
                 return Ok(step);
             }
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn restore_point_is_normalized() {
-        for (text, expected) in [
-            ("Latest", "latest"),
-            (" 42\r", "42"),
-            ("entry:7", "entry:7"),
-            ("2023-11-14 23:13:20+01:00", "2023-11-14T22:13:20.000Z"),
-        ] {
-            assert_eq!(restore_point(text).unwrap(), expected);
-        }
-        assert!(restore_point("10m").unwrap().ends_with('Z'));
-        for text in ["", "0", "-1", "2023-11-14T22:13:20"] {
-            assert!(restore_point(text).is_err(), "{text}");
         }
     }
 }

@@ -14,12 +14,14 @@ use std::sync::mpsc::{self, Receiver};
 use std::thread;
 use std::time::Instant;
 
+use quoin_api::etcdserverpb::StatusResponse;
 use quoin_cli::exit::Exit;
 use quoin_cli::output;
 use quoin_cli::progress::{self, Measure, ProgressGuard};
 use quoin_client::{Client, Error, Snapshot};
 use quoin_gocompat::system_error;
 use quoin_log::info;
+use tokio::task::JoinSet;
 
 use super::offline;
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
@@ -57,13 +59,9 @@ pub(super) async fn save(invocation: &CtlInvocation) -> Result<(), Exit> {
     let [path] = invocation.arguments.as_slice() else {
         return Err(Exit::bad_arguments("snapshot save expects one argument <filename>"));
     };
-    let globals = Globals::read(invocation).await?;
-    let [endpoint] = globals.endpoints.as_slice() else {
-        let endpoints = globals.endpoints.join(" ");
-        return Err(Exit::interrupted(format!(
-            "snapshot must be requested to one selected node, not multiple [{endpoints}]"
-        )));
-    };
+    let mut globals = Globals::read(invocation).await?;
+    let endpoint = &choose_endpoint(&globals).await?;
+    globals.endpoints = vec![endpoint.clone()];
     let client = globals.client_without_timeout().await.map_err(Exit::interrupted)?;
     let path = Path::new(OsStr::from_bytes(path));
     let mut part = path.as_os_str().to_owned();
@@ -84,6 +82,38 @@ pub(super) async fn save(invocation: &CtlInvocation) -> Result<(), Exit> {
         text.push_str(&format!("Server version {version}\n"));
     }
     output::print(&text)
+}
+
+/// Returns the endpoint that the user named, or else the context's voter with the newest data.
+/// Fails if none can be reached, because the transfer itself has no timeout.
+async fn choose_endpoint(globals: &Globals) -> Result<String, Exit> {
+    let is_named = globals.target.ctl.settings.iter().any(|setting| setting.name == "endpoints");
+    if is_named && globals.endpoints.len() != 1 {
+        let endpoints = globals.endpoints.join(" ");
+        return Err(Exit::interrupted(format!(
+            "snapshot must be requested to one selected node, not multiple [{endpoints}]"
+        )));
+    }
+
+    let mut probes = JoinSet::new();
+    for endpoint in globals.endpoints.clone() {
+        let globals = globals.clone();
+        probes.spawn(async move {
+            let client = globals.status_client(&endpoint, globals.command_timeout(), None).await?;
+            match client.any_status().await {
+                Err(error @ Error::Deadline { .. }) => Err(error),
+                // The transfer reports any other error itself.
+                status => Ok((status.unwrap_or_default(), endpoint)),
+            }
+        });
+    }
+    let rank = |probe: &Result<(StatusResponse, String), Error>| {
+        let (status, _) = probe.as_ref().ok()?;
+        Some((!status.is_learner, status.raft_applied_index))
+    };
+    let best = probes.join_all().await.into_iter().max_by_key(rank);
+    let (_, endpoint) = best.unwrap_or(Err(Error::NoEndpoints)).map_err(Exit::interrupted)?;
+    Ok(endpoint)
 }
 
 /// Downloads a snapshot to `part`, syncs it and returns the server's storage version.

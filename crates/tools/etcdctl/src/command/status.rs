@@ -59,6 +59,9 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let globals = Globals::read(invocation).await?;
     let is_table = globals.printer.format == CtlFormat::Table;
     let is_json = !is_table && Rows::new("members", globals.printer)?.is_json;
+    if !is_json {
+        globals.target.announce();
+    }
     let survey = survey(&globals).await?;
     if let Some(Ok(history)) = survey.histories.agreed().map(str::parse) {
         globals.note_history(history);

@@ -12,6 +12,7 @@ use quoin_cli::output;
 use quoin_client::{Client, Error};
 
 use super::scan::ClusterStore;
+use crate::target;
 
 const BACKOFF_MIN: Duration = Duration::from_millis(25);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
@@ -53,10 +54,10 @@ where
             result => return result,
         }
         WARNING.call_once(|| {
-            output::eprint(
+            output::eprint(&target::aim(
                 "Warning: the server reports too many requests; continuing more slowly. See \
                  `etcdctl limit list`.\n",
-            );
+            ));
         });
         tokio::time::sleep(backoff).await;
         backoff = (backoff * 2).min(BACKOFF_MAX);

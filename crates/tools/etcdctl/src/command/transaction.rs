@@ -2,6 +2,7 @@
 
 use std::io::BufRead;
 
+use bytes::Bytes;
 use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::response_op::Response;
 use quoin_api::etcdserverpb::{TxnRequest, TxnResponse};
@@ -9,10 +10,13 @@ use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
 
+use super::get::fallback::is_api_unset;
+use super::key::KeySelection;
 use super::limit;
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::errors::rpc_error;
 use crate::globals::Globals;
+use crate::key_spaces::{self, KeyUse};
 use crate::txn;
 
 static FLAGS: &[Flag] =
@@ -57,7 +61,23 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         let revision = response.header.unwrap_or_default().revision;
         limit::warn_if_deleted(&client, revision - 1, revision).await;
     }
-    output::with(|output| globals.printer.print(output, &response))
+    output::with(|output| globals.printer.print(output, &response))?;
+
+    let executed = if response.succeeded { request.success } else { request.failure };
+    let compared = request.compare.into_iter().map(|it| (it.key, it.range_end, KeyUse::Read));
+    let used = executed.into_iter().filter_map(|operation| match operation.request? {
+        Request::RequestRange(range) => Some((range.key, range.range_end, KeyUse::Read)),
+        Request::RequestPut(put) => Some((put.key, Bytes::new(), KeyUse::Write)),
+        Request::RequestDeleteRange(delete) => Some((delete.key, delete.range_end, KeyUse::Delete)),
+        Request::RequestTxn(_) => None,
+    });
+    // One lookup spares those of all keys in a cluster without v2 keys.
+    if is_api_unset() && globals.servers().has_entries(b"/").await {
+        for (key, range_end, usage) in compared.chain(used) {
+            key_spaces::warn_of_v2(KeySelection { key, range_end }, usage).await;
+        }
+    }
+    Ok(())
 }
 
 fn may_have_deleted_limits(request: &TxnRequest, response: &TxnResponse) -> bool {

@@ -20,10 +20,13 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
+use quoin_cli::moment::PastState;
+use quoin_cli::output;
+use quoin_gocompat::quote;
 
 use super::diff::{Difference, Differences};
 use super::du::next_page_keys;
-use super::history::{AT, MemberClocks, Moment};
+use super::history::{AT, MemberClocks};
 use super::scan::{ClusterStore, newest, read_all, read_error};
 use super::throttle::Throttled;
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
@@ -83,9 +86,8 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         return Err(Exit::bad_arguments("undo command needs one argument as key"));
     };
     let flags = &invocation.flags;
-    let at = Moment::read(flags, "at", "rev")?;
-    let mut revision = flags.int("rev");
-    if revision <= 0 && at.is_none() {
+    let at = PastState::read(flags, "at", "rev")?;
+    if at == PastState::Latest {
         return Err(Exit::bad_arguments(
             "undo command needs `--rev`, the revision to restore, or `--at`, a time",
         ));
@@ -96,19 +98,65 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let client = &Throttled(globals.client().await?);
     let range = RestoredRange { key: Bytes::copy_from_slice(key), is_prefix: flags.bool("prefix") };
     let (first, _) = range.bounds();
-    let mut rerun = String::new();
-    if let Some(at) = at {
-        let clocks = MemberClocks::new(&client.0, &globals.endpoints);
-        revision = clocks.revision_at(at, &first, ["at", "rev"]).await?;
-        rerun = format!(" with --rev={revision} instead of --at");
-    }
+    let clocks = MemberClocks::new(&client.0, &globals.endpoints);
+    let revision = clocks.revision_of(at, &first, ["at", "rev"]).await?;
+    let rerun = match at {
+        PastState::Time(_) => format!(" with --rev={revision} instead of --at"),
+        PastState::Latest | PastState::Revision(_) => String::new(),
+    };
     let seen = newest(client, first, revision).await.map_err(|it| read_error(it, revision))?;
+    check_selection(client, &range, [revision, seen]).await?;
     let leases = &LeaseChooser::new(flags.bool("restore-expired"), false);
     let undo =
         Undo { store: client, leases, range, revision, seen, ops_max: Rollback::ops_max(flags) };
     let (flags, range, target) = (&globals.flags, &undo.range, format!("revision {revision}"));
     let rollback = Rollback { client, flags, range, seen, target, rerun, announces_resume: false };
     rollback.run(rows, || undo.steps()).await
+}
+
+/// Reports a key or prefix that selects nothing at either of `revisions`. That is an error if the
+/// argument is a directory. Otherwise an earlier run may have deleted the keys.
+async fn check_selection(
+    store: &impl ClusterStore,
+    range: &RestoredRange,
+    revisions: [i64; 2],
+) -> Result<(), Exit> {
+    if has_keys(store, range, revisions).await? {
+        return Ok(());
+    }
+
+    let key = quote(&range.key);
+    let directory = [range.key.strip_suffix(b"/").unwrap_or(&range.key), b"/"].concat();
+    let directory = RestoredRange { key: directory.into(), is_prefix: true };
+    // A user may have the permission for the key alone.
+    if has_keys(store, &directory, revisions).await.unwrap_or(false) {
+        let message = format!(
+            "nothing was changed: {key} is not a key; add `--prefix` for the keys under it"
+        );
+        return Err(Exit::bad_arguments(message));
+    }
+
+    let next = if range.is_prefix { "" } else { " A prefix needs `--prefix`." };
+    output::eprint(&format!(
+        "Warning: {key} matches no key, now or at revision {}.{next}\n",
+        revisions[0]
+    ));
+    Ok(())
+}
+
+async fn has_keys(
+    store: &impl ClusterStore,
+    range: &RestoredRange,
+    revisions: [i64; 2],
+) -> Result<bool, Exit> {
+    for revision in revisions {
+        let mut scan = range.scan(store, revision);
+        scan.page_keys = 1;
+        if !scan.page(true).await?.is_empty() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 struct Undo<'a, S> {

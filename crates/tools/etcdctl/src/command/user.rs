@@ -1,6 +1,6 @@
 //! `user add`, `delete`, `get`, `list`, `passwd`, `grant-role` and `revoke-role`.
 
-use std::io;
+use std::io::{self, IsTerminal as _};
 
 use crate::v2::password;
 use quoin_api::authpb::UserAddOptions;
@@ -16,7 +16,7 @@ use quoin_client::AuthRequest;
 
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::errors::rpc_error;
-use crate::globals::Globals;
+use crate::globals::{self, Globals};
 use crate::printer::auth::{AuthChangeOutput, RoleOutput, UserOutput};
 
 const INTERACTIVE: Flag =
@@ -90,7 +90,7 @@ pub(super) async fn add(invocation: &CtlInvocation) -> Result<(), Exit> {
         Some(("", _)) => return Err(Exit::bad_arguments("empty user name is not allowed")),
         Some((user, password)) => (user.to_owned(), password.to_owned()),
         None => {
-            let password = new_password(&name, flags.bool("interactive")).await?;
+            let password = new_password(invocation, &name, flags.bool("interactive")).await?;
             (name, password)
         }
     };
@@ -142,7 +142,7 @@ pub(super) async fn list(invocation: &CtlInvocation) -> Result<(), Exit> {
 pub(super) async fn passwd(invocation: &CtlInvocation) -> Result<(), Exit> {
     let missing = "user passwd command requires user name as its argument";
     let name = single_argument(&invocation.arguments, missing)?;
-    let password = new_password(&name, invocation.flags.bool("interactive")).await?;
+    let password = new_password(invocation, &name, invocation.flags.bool("interactive")).await?;
     let request = AuthUserChangePasswordRequest { name, password, ..Default::default() };
     change(invocation, request, "Password updated".to_owned(), |response| response.header).await
 }
@@ -163,21 +163,28 @@ pub(super) async fn revoke_role(invocation: &CtlInvocation) -> Result<(), Exit> 
     change(invocation, request, text, |response| response.header).await
 }
 
-/// Prompts twice for a new password or, if not interactive, reads the first word of stdin.
-async fn new_password(user: &str, is_interactive: bool) -> Result<String, Exit> {
+/// Prompts twice for a new password or, if not interactive, reads the first line of stdin.
+async fn new_password(
+    invocation: &CtlInvocation,
+    user: &str,
+    is_interactive: bool,
+) -> Result<String, Exit> {
     if !is_interactive {
         let line = tokio::task::spawn_blocking(password::read_line).await;
         let line = line.unwrap_or_else(|error| Err(io::Error::other(error))).unwrap_or_default();
         let line = String::from_utf8_lossy(&line).into_owned();
-        return Ok(line.split_whitespace().next().unwrap_or_default().to_owned());
+        return Ok(line.trim().to_owned());
     }
     let on_error = |reason| Exit::bad_arguments(format!("failed to ask password: {reason}"));
-    let first = password::read_password(&format!("Password of {user}: "), on_error).await?;
+    let target = io::stdin().is_terminal().then(|| globals::target_of(invocation)).transpose()?;
+    let first =
+        password::read_password(target.as_ref(), &format!("Password of {user}: "), on_error)
+            .await?;
     if first.is_empty() {
         return Err(Exit::bad_arguments("empty password"));
     }
     let again = format!("Type password of {user} again for confirmation: ");
-    if password::read_password(&again, on_error).await? != first {
+    if password::read_password(None, &again, on_error).await? != first {
         return Err(Exit::bad_arguments("given passwords are different"));
     }
     Ok(first)

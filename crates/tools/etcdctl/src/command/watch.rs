@@ -19,8 +19,10 @@ use quoin_client::{Watch, WatchUpdate};
 use quoin_gocompat::quote;
 
 use super::child::{describe_exit, describe_spawn_error};
+use super::key::KeySelection;
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::globals::Globals;
+use crate::key_spaces::{self, KeyUse};
 use crate::printer::kv::event_name;
 use crate::printer::{CtlFormat, Printer};
 
@@ -73,6 +75,8 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let globals = Globals::read(invocation).await?;
     let client = globals.client().await?;
     let mut request = line::request(&keys, &invocation.flags).map_err(Exit::bad_arguments)?;
+    let watched = KeySelection { key: request.key.clone(), range_end: request.range_end.clone() };
+    tokio::spawn(key_spaces::warn_of_v2(watched, KeyUse::Watch));
     if invocation.flags.bool(changes::FLAG.name) {
         if !program.is_empty() || globals.printer.format != CtlFormat::Simple {
             let message = "`--diff` cannot be combined with `--write-out` or a command to run";

@@ -16,6 +16,7 @@ use crate::errors::rpc_error;
 use crate::globals::Globals;
 use crate::printer::json::JsonObjectBuilder;
 use crate::printer::rows::Rows;
+use crate::target;
 
 const SET: CtlCommand = CtlCommand {
     arguments: "<url>",
@@ -69,7 +70,7 @@ pub(super) async fn set(invocation: &CtlInvocation) -> Result<(), Exit> {
     client.witness_set(url.clone()).await.map_err(failure)?;
     let status = wait_until_ready(&client, url).await;
     if !is_settled(&status) {
-        output::eprint(NOT_READY);
+        output::eprint(&target::aim(NOT_READY));
     }
     print(&status, is_json)
 }

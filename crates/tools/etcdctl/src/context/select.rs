@@ -1,19 +1,27 @@
 //! Decides which context a v2 or v3 command uses, and fills the command's unset flags from it.
 //!
-//! | named by | no endpoints | its own endpoints | others in a flag | others in a variable |
-//! |---|---|---|---|---|
-//! | `--context` | used | used | used | error |
-//! | `ETCDCTL_CONTEXT` | used | used | ignored | error |
-//! | `current-context` | used | ignored | ignored | ignored |
+//! The rule: flags and variables override the context, and the context applies unless they name a
+//! server outside it. Servers and identity are each overridden as a whole, other fields one by one.
+//!
+//! | named by | no endpoints, or its own | others in a flag | others in a variable |
+//! |---|---|---|---|
+//! | `--context` | used | used | error |
+//! | `ETCDCTL_CONTEXT` | used | ignored | error |
+//! | `current-context` | used | ignored | ignored |
 //!
 //! A forgotten variable is an error because either choice could send a write to the wrong cluster.
 
+use std::collections::BTreeSet;
+use std::fs::canonicalize;
+
 use quoin_cli::exit::Exit;
-use quoin_cli::flags::{Flag, FlagValue, FlagValues};
+use quoin_cli::flags::{Flag, FlagValues};
 use quoin_gocompat::quote;
 
 use super::model::{Context, FIELDS, NO_CONTEXT};
 use super::store::ContextFile;
+use crate::target::CommandTarget;
+use crate::v2::with_scheme;
 
 /// The environment variable of `--context`.
 pub(crate) const NAME_VARIABLE: &str = "ETCDCTL_CONTEXT";
@@ -26,7 +34,7 @@ pub(crate) const ENDPOINT_VARIABLES: [(&str, &str); 4] = [
 ];
 
 /// Looks up a non-empty environment variable.
-pub(super) type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
+pub(crate) type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// Returns the value of a non-empty environment variable of this process.
 pub(crate) fn variable(name: &str) -> Option<String> {
@@ -34,17 +42,21 @@ pub(crate) fn variable(name: &str) -> Option<String> {
     value.map(|value| value.to_string_lossy().into_owned())
 }
 
-/// Fills `flags` from the context that applies, if any, and returns its name. `flags` already has
-/// the values of environment variables, and `known` defines the global flags of its API.
+/// Fills `flags` from the context that applies, if any, and returns the target and the context's
+/// name. `flags` has the values of environment variables, and `known` the API's global flags.
 pub(crate) fn apply(
     flags: &mut FlagValues,
     known: &'static [Flag],
-) -> Result<Option<String>, Exit> {
-    let Some(context) = choose(flags, known, &variable, ContextFile::load_required)? else {
-        return Ok(None);
-    };
-    fill(flags, known, &variable, &context)?;
-    Ok(Some(context.name))
+    variables: Variables<'_>,
+) -> Result<(CommandTarget, Option<String>), Exit> {
+    let given = flags.clone();
+    let context = choose(flags, known, variables, ContextFile::load_required)?;
+    if let Some(context) = &context {
+        fill(flags, known, variables, context)?;
+    }
+
+    let name = context.map(|context| context.name);
+    Ok((CommandTarget::new(&given, flags, name.as_deref(), variables), name))
 }
 
 /// Returns the name of the context that a command with `flags` would use.
@@ -67,10 +79,7 @@ impl GivenSetting {
         flag: &'static str,
         name: &'static str,
     ) -> Option<Self> {
-        let typed = flags.is_set(flag).then(|| match flags.value(flag) {
-            FlagValue::List(items) => items.join(","),
-            other => other.to_string(),
-        });
+        let typed = flags.typed(flag);
         let exported = variables(name);
         let variable = (typed.is_none() || typed == exported).then_some(name);
         Some(Self { flag, text: typed.or(exported)?, variable })
@@ -91,7 +100,10 @@ impl GivenSetting {
     fn is_within(&self, context: &Context) -> bool {
         let field = if self.flag == "discovery-srv" { self.flag } else { "endpoints" };
         let own = context.value(field).unwrap_or_default();
-        self.text.split(',').all(|url| own.split(',').any(|known| known == url.trim()))
+        let has_tls = ["cacert", "cert"].iter().any(|field| context.value(field).is_some());
+        let full = |url: &str| with_scheme(url.trim().trim_end_matches('/'), has_tls);
+        let own: BTreeSet<String> = own.split(',').map(full).collect();
+        !self.text.is_empty() && self.text.split(',').all(|url| own.contains(&full(url)))
     }
 }
 
@@ -103,8 +115,13 @@ pub(super) fn choose(
 ) -> Result<Option<Context>, Exit> {
     let endpoints = GivenSetting::endpoints(flags, known, variables);
     let Some(name) = GivenSetting::find(flags, variables, "context", NAME_VARIABLE) else {
-        // With endpoints, do not even read the file: an error in it must not break a script.
-        return if endpoints.is_empty() { load()?.current() } else { Ok(None) };
+        let current = load().and_then(|file| file.current());
+        if endpoints.is_empty() {
+            return current;
+        }
+        // An error in the file must not break a script that names its endpoints.
+        let is_own = |context: &Context| endpoints.iter().all(|given| given.is_within(context));
+        return Ok(current.ok().flatten().filter(is_own));
     };
     if name.text.is_empty() {
         return Err(Exit::bad_arguments("empty string is passed to --context option"));
@@ -133,20 +150,27 @@ pub(super) fn fill(
     context: &Context,
 ) -> Result<(), Exit> {
     let has_endpoints = !GivenSetting::endpoints(flags, known, variables).is_empty();
-    let is_v2 = known.iter().any(|flag| flag.name == "username");
-    let v2_user = GivenSetting::find(flags, variables, "username", "ETCDCTL_USERNAME");
-    let user = v2_user.filter(|_| is_v2).map(|given| given.text);
-    let user = user.or_else(|| flags.is_set("user").then(|| flags.text("user")));
-    // The context's password belongs to the context's user only.
-    let is_other_user = flags.is_set("auth-jwt-token")
-        || user.as_deref().is_some_and(|user| Some(user) != context.value("user"));
+    let is_v2 = flags.defines("username");
+    let given = |flag, v2_flag, v2_variable| {
+        let v2 = GivenSetting::find(flags, variables, v2_flag, v2_variable).filter(|_| is_v2);
+        v2.map(|given| given.text).or_else(|| flags.typed(flag))
+    };
+    let user = given("user", "username", "ETCDCTL_USERNAME");
+    let cert = given("cert", "cert-file", "ETCDCTL_CERT_FILE");
+
+    // A server prefers a login to a certificate, so the context's login would hide another one.
     let has_login = user.is_some() || flags.is_set("password");
+    let is_other_cert = cert.is_some_and(|cert| !is_same_file(&cert, context.value("cert")));
+    let is_other_user = flags.is_set("auth-jwt-token")
+        || user.as_deref().is_some_and(|user| Some(user) != context.value("user"))
+        || (is_other_cert && !has_login);
+
     for (field, _) in FIELDS {
         let Some(flag) = known.iter().find(|flag| flag.name == *field) else { continue };
         let is_overridden = match *field {
             "endpoints" | "discovery-srv" => has_endpoints,
             "user" | "password" => is_other_user,
-            "auth-jwt-token" => has_login,
+            "auth-jwt-token" => has_login || is_other_cert,
             _ => false,
         };
         if is_overridden || flags.is_set(field) {
@@ -163,4 +187,9 @@ pub(super) fn fill(
         }
     }
     Ok(())
+}
+
+fn is_same_file(path: &str, other: Option<&str>) -> bool {
+    let real = |path: &str| canonicalize(path).unwrap_or_else(|_| path.into());
+    other.is_some_and(|other| real(path) == real(other))
 }

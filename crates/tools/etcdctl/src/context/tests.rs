@@ -152,7 +152,11 @@ fn credentials_reach_other_endpoints_only_with_the_flag() {
     for (line, variables, expected) in [
         ("", &[][..], "[https://a:1,https://b:1] 007/secret"),
         ("--endpoints=x:1", &[], "[x:1] /"),
-        ("--endpoints=https://a:1", &[], "[https://a:1] /"),
+        ("--endpoints=https://a:1", &[], "[https://a:1] 007/secret"),
+        ("--endpoints=http://a:1", &[], "[http://a:1] /"),
+        ("--endpoints=https://a:1,x:1", &[], "[https://a:1,x:1] /"),
+        ("--cert=bob.crt", &[], "[https://a:1,https://b:1] /"),
+        ("--cert=new.crt --user=007", &[], "[https://a:1,https://b:1] 007/secret"),
         ("--discovery-srv=x", &[], "[127.0.0.1:2379] /"),
         ("", &[("ETCDCTL_PEERS", "x:1")], "[https://a:1,https://b:1] 007/secret"),
         ("--context=dev", &[("ETCDCTL_ENDPOINT", "c:1")], "[c:1] /"),
@@ -167,6 +171,30 @@ fn credentials_reach_other_endpoints_only_with_the_flag() {
         ("--auth-jwt-token=t", &[], "[https://a:1,https://b:1] /"),
     ] {
         assert_eq!(connection(line, variables).unwrap(), expected, "{line} {variables:?}");
+    }
+}
+
+#[test]
+fn every_flag_overrides_its_field() {
+    for &(field, kind) in FIELDS.iter().filter(|(field, _)| *field != "password-file") {
+        let [saved, typed] = match kind {
+            FieldKind::Endpoints | FieldKind::Path | FieldKind::Text | FieldKind::Secret => {
+                ["a", "b"]
+            }
+            FieldKind::Bool => ["true", "false"],
+            FieldKind::Duration => ["1s", "9s"],
+            FieldKind::Count => ["1", "9"],
+        };
+        let mut context = Context::new("c".to_owned());
+        context.set(field, kind, saved).unwrap();
+
+        for (line, expected) in
+            [(vec![], saved), (vec![format!("--{field}={typed}").into()], typed)]
+        {
+            let mut flags = parse(FLAGS.iter().collect(), line).unwrap().flags;
+            select::fill(&mut flags, FLAGS, &|_| None, &context).unwrap();
+            assert_eq!(flags.typed(field).as_deref(), Some(expected), "{field}");
+        }
     }
 }
 

@@ -32,13 +32,23 @@ pub(crate) fn remember(servers: Servers) {
     SERVERS.get_or_init(|| servers);
 }
 
+/// Returns the servers of the running command, once it has read its flags.
+pub(crate) fn servers() -> Option<&'static Servers> {
+    SERVERS.get()
+}
+
+/// Returns whether a command failed because it could not reach the cluster.
+pub(crate) fn is_generic(exit: &Exit) -> bool {
+    GENERIC_ERRORS.iter().any(|text| exit.text().contains(text))
+}
+
 /// Prints the root cause of `exit` if its message is one of the generic connection errors.
 pub(crate) fn explain(exit: &Exit) {
     // Scripts that set `ETCDCTL_API=2` get exactly the output of etcd's v2 tool.
     let is_v2_script = std::env::var_os("ETCDCTL_API").is_some_and(|version| version == "2")
         && !std::io::stderr().is_terminal();
     if !is_v2_script
-        && GENERIC_ERRORS.iter().any(|text| exit.text().contains(text))
+        && is_generic(exit)
         && let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build()
     {
         runtime.block_on(report());

@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use super::command_line::V2Invocation;
 use super::fail::{self, V2ExitCode, no_password};
 use super::print::V2Format;
+use crate::target;
 use crate::v2::servers::{Servers, with_scheme};
 use crate::v2::{cause, password};
 
@@ -143,14 +144,16 @@ impl<'a> V2Globals<'a> {
             found if found.is_empty() => self.endpoints()?,
             found => (found, true),
         };
-        cause::remember(Servers::new(&endpoints, Some(self.tls()), None));
         let user = self.text_or_v3("username", "ETCDCTL_USERNAME", "user");
         let password = self.flags.text("password");
         let credentials = match user.as_str() {
             "" => None,
             user if !password.is_empty() => Some((user.to_owned(), password)),
-            user => Some(password::credentials("Password: ", user, no_password).await?),
+            user => Some(
+                password::credentials(target::current(), "Password: ", user, no_password).await?,
+            ),
         };
+        cause::remember(Servers::new(&endpoints, Some(self.tls()), credentials.clone()));
         let header_timeout = Some(self.time("timeout")).filter(|timeout| !timeout.is_zero());
         Client::new(Options {
             endpoints,

@@ -9,6 +9,8 @@ use quoin_cli::exit::Exit;
 use quoin_cli::output;
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 
+use crate::target::CommandTarget;
+
 /// The exit code for an interrupted prompt, as in etcd's tool.
 const INTERRUPTED: u8 = 255;
 /// The maximum password length, in bytes. Further input is left unread.
@@ -19,24 +21,31 @@ const MAX_PASSWORD_BYTES: usize = 64 * 1024;
 /// # Errors
 /// See [`read_password`].
 pub(crate) async fn credentials(
+    target: Option<&CommandTarget>,
     prompt: &str,
     text: &str,
     on_error: fn(String) -> Exit,
 ) -> Result<(String, String), Exit> {
     match text.split_once(':') {
         Some((user, password)) => Ok((user.to_owned(), password.to_owned())),
-        None => Ok((text.to_owned(), read_password(prompt, on_error).await?)),
+        None => Ok((text.to_owned(), read_password(target, prompt, on_error).await?)),
     }
 }
 
-/// Prompts for a password and returns one line of stdin, trimmed of whitespace.
+/// Prompts for a password on `target`, and returns one line of stdin, trimmed of whitespace.
 ///
 /// # Errors
 /// Returns `on_error(reason)` if stdin cannot be read, or exit code 255 if the user interrupts.
 pub(crate) async fn read_password(
+    target: Option<&CommandTarget>,
     prompt: &str,
     on_error: fn(String) -> Exit,
 ) -> Result<String, Exit> {
+    if let Some(target) = target
+        && io::stdin().is_terminal()
+    {
+        target.announce();
+    }
     output::print(prompt)?;
     let _intercepted = quoin_cli::process::Signal::Interrupt.intercept();
     let echo_guard = EchoGuard::disable_echo();

@@ -1,17 +1,24 @@
-//! Lookups in the v2 API on behalf of a v3 command, with that command's connection settings.
+//! Lookups in the other API on behalf of a command, with that command's connection settings.
 
 use std::io::IsTerminal;
 use std::time::Duration;
 
+use quoin_api::etcdserverpb::RangeRequest;
 use quoin_cli::flags::Argument;
 use quoin_cli::output;
-use quoin_client::Tls;
-use quoin_client::v2::{Client, Node, Options, Reading, is_forwarded};
+use quoin_client::v2::{Client, Error, Node, Options, Reading, is_forwarded};
+use quoin_client::{Credentials, Tls};
+use quoin_diagnose::shell_quote;
 use quoin_gocompat::quote;
-use tokio::time::Instant;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout};
+
+use crate::target;
 
 /// The maximum time that a v2 lookup may add to a v3 command that already has its result.
 const LOOKUP_TIME_MAX: Duration = Duration::from_secs(2);
+/// How long a lookup waits for one endpoint before it also asks the next.
+const NEXT_ENDPOINT_DELAY: Duration = Duration::from_millis(200);
 
 /// A command's endpoint URLs, TLS settings and credentials.
 #[derive(Clone)]
@@ -58,10 +65,10 @@ impl Servers {
         if std::io::stderr().is_terminal()
             && self.find(key).await.is_some_and(|node| !node.key.is_empty())
         {
-            let shown = quote(key);
+            let command = target::command(&format!("get {}", shell_quote(key)));
             output::eprint(&format!(
-                "hint: {shown} is a key of the v2 API; read it with ETCDCTL_API=2 etcdctl get \
-                 {shown}\n"
+                "hint: {} is a key of the v2 API; read it with ETCDCTL_API=2 {command}\n",
+                quote(key)
             ));
         }
     }
@@ -82,19 +89,58 @@ impl Servers {
         flags.map(String::into_bytes).into()
     }
 
-    /// Reads a node from the first member that responds. Any error counts as "not found".
-    async fn find(&self, key: &[u8]) -> Option<Node> {
-        let client = Client::new(Options {
+    /// Returns whether `key` is known to exist in the v3 key space.
+    pub(crate) async fn has_v3_key(&self, key: &[u8]) -> bool {
+        let credentials = self.credentials.clone();
+        let options = quoin_client::Options {
             endpoints: self.urls.clone(),
+            tls: (self.tls != Tls::default()).then(|| self.tls.clone()),
+            credentials: credentials
+                .map(|(user, password)| Credentials::Password { user, password }),
+            command_timeout: Some(LOOKUP_TIME_MAX / 2),
+            ..Default::default()
+        };
+        let Ok(client) = quoin_client::Client::connect(options) else { return false };
+
+        let key = key.to_vec().into();
+        let count =
+            RangeRequest { key, count_only: true, serializable: true, ..Default::default() };
+        client.range(count).await.is_ok_and(|response| response.count > 0)
+    }
+
+    /// Reads a node from the first member that responds. Any error counts as "not found".
+    pub(crate) async fn find(&self, key: &[u8]) -> Option<Node> {
+        let deadline = Some(Instant::now() + LOOKUP_TIME_MAX);
+        let mut urls = self.urls.iter();
+        let mut lookups = JoinSet::new();
+        // Each pass starts a lookup or waits for one, and every lookup ends by the deadline.
+        loop {
+            if let Some(url) = urls.next() {
+                let mut client = self.client_of(url).ok()?;
+                let key = key.to_vec();
+                lookups.spawn(async move { client.get(&key, Reading::default(), deadline).await });
+            }
+            let Ok(joined) = timeout(NEXT_ENDPOINT_DELAY, lookups.join_next()).await else {
+                continue;
+            };
+            match joined?.ok()? {
+                Ok(event) => return event.node,
+                Err(Error::Cluster(_)) => {}
+                Err(_) => return None,
+            }
+        }
+    }
+
+    fn client_of(&self, url: &str) -> Result<Client, Error> {
+        Client::new(Options {
+            endpoints: vec![url.to_owned()],
             credentials: self.credentials.clone(),
             tls: self.tls.clone(),
-            dial_timeout: LOOKUP_TIME_MAX / 4,
+            dial_timeout: LOOKUP_TIME_MAX,
             header_timeout: None,
             in_order: true,
             trace: None,
-        });
-        let deadline = Some(Instant::now() + LOOKUP_TIME_MAX);
-        client.ok()?.get(key, Reading::default(), deadline).await.ok()?.node
+        })
     }
 }
 

@@ -7,6 +7,7 @@ use quoin_client::v2::{Client, User};
 use super::command_line::V2Invocation;
 use super::fail::{self, no_password};
 use super::globals::V2Globals;
+use crate::target;
 use crate::v2::password;
 
 /// Returns the global flags, a client, and the user name given as the only argument.
@@ -29,7 +30,8 @@ pub(super) async fn client(invocation: &V2Invocation) -> Result<(V2Globals<'_>, 
 
 pub(super) async fn add(invocation: &V2Invocation) -> Result<(), Exit> {
     let (globals, mut client, name) = named(invocation).await?;
-    let (user, password) = password::credentials("New password: ", &name, no_password).await?;
+    let (user, password) =
+        password::credentials(target::current(), "New password: ", &name, no_password).await?;
     // Start the deadline only after the password prompt.
     client.add_user(&user, &password, globals.deadline()).await.map_err(fail::plain)?;
     output::print(&format!("User {user} created\n"))
@@ -76,7 +78,8 @@ pub(super) async fn change_roles(invocation: &V2Invocation, grant: bool) -> Resu
 
 pub(super) async fn passwd(invocation: &V2Invocation) -> Result<(), Exit> {
     let (globals, mut client, name) = named(invocation).await?;
-    let password = password::read_password("New password: ", no_password).await?;
+    let password =
+        password::read_password(target::current(), "New password: ", no_password).await?;
     let changed = client.change_password(&name, &password, globals.deadline()).await;
     changed.map_err(fail::plain)?;
     output::print("Password updated\n")

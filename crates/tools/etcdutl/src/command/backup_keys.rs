@@ -25,10 +25,12 @@ use quoin_api::keys::prefix_range;
 use quoin_backup::{Point, RestorePlan, RestoreTarget, Scratch, TimelineId, Timestamp};
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
+use quoin_cli::moment::RESTORED_REVISION;
 use quoin_cli::output;
 use quoin_store::{DbImport, ReadBudget, Store};
 
 use super::backup_from::{BackupListing, KEY_FILE, TIMELINE};
+use super::restore_from::restore_target;
 use crate::action::{UtlAction, UtlCommand, UtlInvocation};
 use crate::files::{Checksum, check_exists, failed, verify_checksum};
 
@@ -38,6 +40,7 @@ pub(super) const COMMAND: UtlCommand = UtlCommand {
         Flag::text("from", "backup URL, or the path of a snapshot file (required)"),
         Flag::text("prefix", "prefix of the keys to write"),
         Flag::text("at", "revision, RFC 3339 time or entry:<index>").with_default("latest"),
+        RESTORED_REVISION,
         KEY_FILE,
         TIMELINE,
         Flag::text("scratch-dir", "directory for temporary files").with_default("/var/tmp"),
@@ -71,7 +74,7 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
         return Err(Exit::bad_arguments("this command takes flags only"));
     }
     let flags = &invocation.flags;
-    let target: RestoreTarget = flags.text("at").parse().map_err(Exit::bad_arguments)?;
+    let target = restore_target(flags)?;
     let mut destination = open_output(&flags.text("output"))?;
     let scratch = create_scratch(Path::new(&flags.text("scratch-dir")))?;
     let from = flags.text("from");

@@ -97,7 +97,7 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     let files =
         generate(&members, &settings, &context, of_ca, of_certificates).map_err(Exit::failure)?;
     create_all(&dir, &files).map_err(Exit::failure)?;
-    output::print(&templates::next_steps(&dir, &members, of_certificates.end().date()))
+    output::print(&templates::next_steps(&dir, &context, &members, of_certificates.end().date()))
 }
 
 fn context_name(flag: &str, dir: &Path) -> Result<String, String> {

@@ -66,8 +66,8 @@ start them on their data directories again: they could continue the old cluster.
 
 const DONE: &str = "
 Recovered. Start the member with its usual configuration. To add a member back,
-empty its data directory, run `etcdctl member add`, and start it with the
-settings that `member add` prints.
+empty its data directory, run `etcdctl --endpoints=URL member add`, and start
+it with the settings that `member add` prints.
 
 A member with --config-file ignores those variables. Unless its file has
 found-once, set these keys in it, or emptied members could found a second cluster:

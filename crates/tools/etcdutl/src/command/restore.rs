@@ -165,7 +165,7 @@ impl Restore {
         let store = loaded?.store;
         if !store.view().alarms(AlarmType::None).is_empty() {
             warn!("the snapshot has active alarms, which block requests",
-                "remedy" => "run `etcdctl alarm disarm` on the restored cluster");
+                "remedy" => "run `etcdctl --endpoints=URL alarm disarm` on the restored cluster");
         }
         if let Some(witness) = store.view().membership().witness() {
             warn!("the old cluster has a witness, so half of its voters can still accept writes",

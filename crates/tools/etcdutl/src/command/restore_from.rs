@@ -14,6 +14,7 @@ use quoin_api::etcdserverpb::AlarmType;
 use quoin_backup::{Point, RESTORE_SCRATCH, RestorePlan, RestoreTarget, Scratch};
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Flag, FlagValues};
+use quoin_cli::moment::{RESTORED_REVISION, restore_point};
 use quoin_cli::output;
 use quoin_datadir::DataDir;
 use quoin_store::Store;
@@ -39,9 +40,10 @@ static FLAGS: &[Flag] = &[
     FROM,
     Flag::text(
         "at",
-        "restore point: revision, RFC 3339 time (2026-03-01T14:30:00Z) or entry:<index>",
+        "state to restore: 10m (ago), 2026-03-01T14:30:00Z, a revision or entry:<index>",
     )
     .with_default("latest"),
+    RESTORED_REVISION,
     KEY_FILE,
     TIMELINE,
     Flag::text("data-dir", "path of the data directory to create (required)"),
@@ -69,15 +71,24 @@ pub(super) const COMMAND: UtlCommand = UtlCommand {
 /// last backed-up write.
 const REVISION_MARGIN: i64 = 1_000_000_000;
 const MEMBER: &str = "member";
-const ALARMS: &str = "Warning: the restored state has active alarms, which block requests. See \
-    `etcdctl alarm list` and `etcdctl alarm disarm`.\n";
+const ALARMS: &str = "Warning: the restored state has active alarms, which block requests. Clear \
+    them with `etcdctl --endpoints=URL alarm disarm`.\n";
 const WITNESS: &str = "Warning: the old cluster has a witness, so half of its voters can still \
     accept writes. Unless this is a clone, make sure that no old member starts again.\n";
+
+/// Parses `--at` or `--rev`. An exact time is taken as it is, because the clock of this machine may
+/// be behind that of the backup.
+pub(super) fn restore_target(flags: &FlagValues) -> Result<RestoreTarget, Exit> {
+    match flags.text("at").parse() {
+        Ok(target) if !flags.is_set("rev") => Ok(target),
+        Ok(_) | Err(_) => restore_point(flags)?.parse().map_err(Exit::bad_arguments),
+    }
+}
 
 pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     invocation.require(&["from", "data-dir"])?;
     let (flags, fs) = (&invocation.flags, &invocation.fs);
-    let target: RestoreTarget = flags.text("at").parse().map_err(Exit::bad_arguments)?;
+    let target = restore_target(flags)?;
     if flags.int("bump-revision") < 0 {
         return Err(Exit::bad_arguments("--bump-revision must not be negative"));
     }

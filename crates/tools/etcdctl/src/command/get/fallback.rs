@@ -1,7 +1,7 @@
 //! Falls back to the v2 store for a plain `get` of a key that v3 does not have.
 //!
 //! `set` writes to v2 without `ETCDCTL_API`, so `get` must find that key without the variable too.
-//! A key that exists in v3 is never looked up in v2.
+//! A key that exists in v3 takes precedence.
 
 use std::time::Duration;
 

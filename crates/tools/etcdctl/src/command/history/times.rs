@@ -10,7 +10,7 @@ use bytes::Bytes;
 use quoin_api::quoinpb::{RevisionAtRequest, RevisionAtResponse, RevisionTime};
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
-use quoin_cli::moment::{Moment, format_ms, format_seconds};
+use quoin_cli::moment::{Moment, PastState, format_ms, format_seconds};
 use quoin_cli::output;
 use quoin_client::{Client, Code, Error};
 use quoin_gocompat::GoDuration;
@@ -20,10 +20,11 @@ use tokio::time::timeout;
 use crate::command::scan::{is_compacted, newest};
 use crate::command::throttle::retry;
 use crate::errors::rpc_error;
+use crate::target;
 
 /// The flag that selects a time instead of `--rev`.
 pub(in crate::command) const AT: Flag =
-    Flag::text("at", "time to use instead of --rev, such as 10m (ago) or 2026-03-01T14:30:00Z");
+    Flag::text("at", "state to use: 10m (ago), 2026-03-01T14:30:00Z, a revision or latest");
 
 /// A revision may lack the writes of this long before the requested time, or of
 /// `1 / GAP_AGE_DIVISOR` of that time's age if that is longer.
@@ -53,9 +54,23 @@ impl MemberClocks {
         Self { client: client.without_observer(), endpoints: endpoints.to_vec() }
     }
 
+    /// Returns the revision of `state`, or 0 for the latest. See [`Self::revision_at`].
+    pub(in crate::command) async fn revision_of(
+        &self,
+        state: PastState,
+        key: &Bytes,
+        flags: [&str; 2],
+    ) -> Result<i64, Exit> {
+        match state {
+            PastState::Latest => Ok(0),
+            PastState::Revision(revision) => Ok(revision),
+            PastState::Time(moment) => self.revision_at(moment, key, flags).await,
+        }
+    }
+
     /// Returns the revision that was current at `moment`, and prints it as the equivalent of the
     /// flags `[time, revision]`. Reads `key` to check that the revision is not compacted.
-    pub(in crate::command) async fn revision_at(
+    async fn revision_at(
         &self,
         moment: Moment,
         key: &Bytes,
@@ -78,7 +93,10 @@ impl MemberClocks {
             }
         }
         drop(asked);
-        let next_step = format!("use `--{revision_flag}`; `etcdctl history` shows revisions");
+        let next_step = format!(
+            "use `--{revision_flag}`; `{}` shows revisions",
+            target::command("history KEY")
+        );
         if responses.is_empty() {
             return Err(explain(errors, &next_step));
         }
@@ -94,7 +112,8 @@ impl MemberClocks {
             Err(error) if is_compacted(&error) => {
                 return Err(Exit::failure(format!(
                     "the state at {time} (revision {revision}) is compacted; get it from a backup \
-                     with `etcdctl restore --from=URL --prefix=PREFIX --at={time}`"
+                     with `{}`",
+                    target::command(&format!("restore --from=URL --prefix=PREFIX --at={time}"))
                 )));
             }
             Err(error) => return Err(rpc_error(error)),
@@ -194,7 +213,7 @@ fn choose(responses: Vec<RevisionAtResponse>, age_ms: u64) -> Result<RevisionAtR
         }
         None => Err(format!(
             "the members have no times as far back as {time}: {more}, get the keys from a backup \
-             with `etcdctl restore`"
+             with the `restore` command"
         )),
     }
 }

@@ -90,7 +90,7 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
             if request.peer_urls.is_empty() {
                 request.peer_urls.clone_from(&old.peer_ur_ls);
             }
-            let again = command_line(&request, &invocation.flags);
+            let again = command_line(&request);
             report(&format!("If this is interrupted, continue with:\n  {again}"));
             remove(&client, old.id).await?;
             report(&format!("Removed {} ({:x})", title(old), old.id));
@@ -111,7 +111,7 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         output::print(variables.trim_start())?;
         report(&config_keys(&variables));
     }
-    let again = command_line(&request, &invocation.flags);
+    let again = command_line(&request);
     if invocation.flags.bool("no-wait") {
         if FinalRole::of(&new) != request.role {
             report(&format!("To promote it, run:\n  {again}"));

@@ -9,6 +9,7 @@ use super::health::QuorumState;
 use super::survey::{Survey, SurveyedMember};
 use crate::command::member::name::title;
 use crate::printer::json::JsonObjectBuilder;
+use crate::target;
 
 const WIDTH: usize = 80;
 const GAP: &str = "  ";
@@ -69,7 +70,9 @@ pub(super) fn text(survey: &Survey, now_ms: u64) -> String {
         line("Stale v2:", &format!("{} rejects v2 requests", one_line(name.as_bytes())));
     }
     if !survey.is_healthy() {
-        line("Next:", "run `etcdctl diagnose` for causes and fixes");
+        // This line is not wrapped, so that its command can be pasted.
+        let next = target::aim("run `etcdctl diagnose` for causes and fixes");
+        text += &format!("{:LABEL_WIDTH$}{next}\n", "Next:");
     }
     text
 }

@@ -29,7 +29,8 @@ pub(in crate::command) mod flag {
 
     pub(in crate::command) const DRY_RUN: Flag =
         Flag::bool("dry-run", "show what would change without changing it");
-    pub(in crate::command) const YES: Flag = Flag::bool("yes", "do not ask for confirmation");
+    pub(in crate::command) const YES: Flag =
+        Flag::bool("yes", "do not ask for confirmation").letter('y');
     pub(in crate::command) const RESTORE_EXPIRED: Flag =
         Flag::bool("restore-expired", "restore keys whose lease has expired, without a lease");
     pub(in crate::command) const KEEP_NEW: Flag =

@@ -126,7 +126,12 @@ contexts:
 }
 
 /// Returns the commands that start and use the cluster.
-pub(super) fn next_steps(dir: &Path, members: &[PlannedMember], expiry: Date) -> String {
+pub(super) fn next_steps(
+    dir: &Path,
+    context: &str,
+    members: &[PlannedMember],
+    expiry: Date,
+) -> String {
     let inside = |name: &str| shell_word(&dir.join(name));
     let mut text = format!("Created {}\n\n", dir.display());
     if members.iter().all(|member| member.host.is_loopback()) {
@@ -150,7 +155,8 @@ pub(super) fn next_steps(dir: &Path, members: &[PlannedMember], expiry: Date) ->
     let contexts = shell_word(&std::path::absolute(&contexts).unwrap_or(contexts));
     let (ca, all) = (inside(CA_DIR), shell_word(dir));
     text.push_str(&format!(
-        "\nConnect as root:\n  export ETCDCTL_CONTEXT_FILE={contexts}\n  etcdctl status\n\n\
+        "\nConnect as root:\n  export ETCDCTL_CONTEXT_FILE={contexts}\n  \
+         etcdctl --context={context} status\n\n\
          The certificates expire on {expiry}. Renew them before then:\n  \
          etcdutl tls renew --ca {ca} {all}\n\n\
          Keep {ca} private: its keys can sign a certificate for any member or user.\n"

@@ -126,7 +126,7 @@ impl fmt::Display for RecoveryPreview {
             row(
                 "Warning",
                 "the log ends before this member was added, so its data is incomplete; correct \
-                 its peer URL afterward with `etcdctl member update`",
+                 its peer URL afterward with `etcdctl --endpoints=URL member update`",
             )?;
         }
         if self.is_marked_corrupt {

@@ -1,48 +1,19 @@
 //! The text that `member replace` gives the operator to copy: the command that continues a run, and
 //! the replacement's settings as keys of a configuration file.
 
-use quoin_cli::flags::{FlagValue, FlagValues};
 use quoin_diagnose::shell_quote;
 
 use super::plan::{FinalRole, ReplaceRequest};
-
-/// The global flags that locate a cluster or name a file. None holds a password or a token.
-const REPEATED_FLAGS: &[&str] = &[
-    "context",
-    "endpoints",
-    "discovery-srv",
-    "discovery-srv-name",
-    "insecure-discovery",
-    "insecure-transport",
-    "insecure-skip-tls-verify",
-    "cacert",
-    "cert",
-    "key",
-];
+use crate::target;
 
 const CONFIG_FILE: &str = "\
 A member with --config-file ignores these variables. Set these keys in its file before you start it;
 with `initial-cluster-state: new`, it would take its old ID or could found an empty cluster:";
 
-/// Returns the command that continues `request`. `typed` excludes the environment, because setting
-/// both a flag and its variable is an error.
-pub(super) fn command_line(request: &ReplaceRequest, typed: &FlagValues) -> String {
+/// Returns the command that continues `request`.
+pub(super) fn command_line(request: &ReplaceRequest) -> String {
     let option = |name: &str, value: &str| format!(" --{name}={}", shell_quote(value.as_bytes()));
-    let mut line = "etcdctl".to_owned();
-    for name in REPEATED_FLAGS.iter().filter(|name| typed.is_set(name)) {
-        let value = match typed.value(name) {
-            FlagValue::List(items) => items.join(","),
-            other => other.to_string(),
-        };
-        // A URL can have a password before an `@`.
-        if *name != "endpoints" || !value.contains('@') {
-            line += &option(name, &value);
-        }
-    }
-    if let Some(user) = typed.text("user").split(':').next().filter(|user| !user.is_empty()) {
-        line += &option("user", user);
-    }
-    line += " member replace ";
+    let mut line = target::command("member replace ");
     line += &shell_quote(request.argument.as_bytes());
     line += &option("peer-urls", &request.peer_urls.join(","));
     line.extend(request.force_id.map(|id| format!(" --force-id={id:x}")));
@@ -67,13 +38,11 @@ pub(super) fn config_keys(variables: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use quoin_cli::flags::parse;
 
     use super::*;
-    use crate::globals::FLAGS;
 
     #[test]
-    fn command_repeats_the_connection_flags_without_secrets() {
+    fn command_repeats_the_request() {
         let request = ReplaceRequest {
             argument: "m3".to_owned(),
             peer_urls: vec!["http://m3:2380".to_owned()],
@@ -82,16 +51,7 @@ mod tests {
             cluster_id: Some(0xb),
         };
         let rest = "member replace m3 --peer-urls=http://m3:2380 --force-id=a --cluster-id=b";
-        for (typed, repeated) in [
-            ("--context=staging --password=secret", "--context=staging "),
-            ("--endpoints=a:1,b:2 --user=root:secret", "--endpoints=a:1,b:2 --user=root "),
-            ("--cacert=$ca --insecure-transport", "--insecure-transport=true --cacert='$ca' "),
-            ("--auth-jwt-token=secret --endpoints=http://root:secret@a:1", ""),
-        ] {
-            let words = typed.split(' ').map(|word| word.as_bytes().to_vec()).collect();
-            let flags = parse(FLAGS.iter().collect(), words).unwrap().flags;
-            assert_eq!(command_line(&request, &flags), format!("etcdctl {repeated}{rest}"));
-        }
+        assert_eq!(command_line(&request), format!("etcdctl {rest}"));
     }
 
     #[test]
