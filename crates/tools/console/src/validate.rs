@@ -1,20 +1,17 @@
 //! `POST /console/validate?format=yaml`: checks the syntax of a value before the page saves it.
 //!
 //! The check reads parser events instead of calling `gocompat::yaml::read`, which ignores all
-//! documents but the first and expands aliases, so that a short body can take gigabytes.
+//! documents but the first, and accepts duplicate keys.
 
 use std::collections::BTreeSet;
-use std::panic;
 
-use libyaml_safer::{Error, EventData, Parser};
+use quoin_gocompat::yaml::{YamlError, YamlEvent, YamlEventKind, YamlEvents};
 
 use crate::worker::BoundedWorker;
 
 /// Maximum size of a value. It exceeds the page's limit on editable text, since an edit can add to
 /// the text.
 const TEXT_BYTES_MAX: usize = 512 << 10;
-/// Maximum nesting depth. The scanner's time per token grows with the depth.
-const DEPTH_MAX: usize = 100;
 
 /// Responds with an empty body if the text is valid YAML, and otherwise with `line N: problem`.
 pub(crate) static YAML_VALIDATOR: BoundedWorker = BoundedWorker::new(TEXT_BYTES_MAX, validate);
@@ -23,43 +20,35 @@ fn validate(body: &[u8]) -> Result<String, String> {
     let text = str::from_utf8(body).map_err(|_| "the text is not UTF-8")?;
     // The scanner needs a final newline after some constructs.
     let text = format!("{}\n", text.trim_start_matches('\u{feff}'));
-    // The scanner panics on a few malformed inputs, such as a tag directly before a comma.
-    let checked = panic::catch_unwind(|| check_syntax(&text));
-    checked.map_err(|_| "the text cannot be parsed")?.map(|()| String::new())
+    check_syntax(&text).map(|()| String::new())
 }
 
 fn check_syntax(text: &str) -> Result<(), String> {
-    let (mut input, mut parser) = (text.as_bytes(), Parser::new());
-    parser.set_input_string(&mut input);
-    let (mut anchors, mut open) = (BTreeSet::new(), Vec::<OpenCollection>::new());
-    // The input is finite, so the parser reaches its end or fails.
-    loop {
-        let event = parser.parse().map_err(|error| describe(&error, text))?;
-        let line = event.start_mark.line + 1;
-        if let Some(key) = open.last_mut().and_then(|parent| parent.duplicate(&event.data)) {
+    let mut anchors = BTreeSet::new();
+    let mut open = Vec::<OpenCollection>::new();
+    for event in YamlEvents::new(text) {
+        let YamlEvent { kind, anchor, line, .. } = event.map_err(|error| describe(error, text))?;
+        if let Some(key) = open.last_mut().and_then(|parent| parent.duplicate(&kind)) {
             return Err(format!("line {line}: duplicate key '{key}'"));
         }
-        let is_mapping = matches!(event.data, EventData::MappingStart { .. });
-        match event.data {
-            EventData::StreamEnd => return Ok(()),
-            EventData::DocumentEnd { .. } => anchors.clear(),
-            EventData::Scalar { anchor, .. } => anchors.extend(anchor),
-            EventData::SequenceStart { anchor, .. } | EventData::MappingStart { anchor, .. } => {
-                anchors.extend(anchor);
-                open.push(OpenCollection { is_mapping, ..OpenCollection::default() });
+
+        anchors.extend(anchor);
+        match kind {
+            YamlEventKind::DocumentEnd => anchors.clear(),
+            YamlEventKind::ListStart => open.push(OpenCollection::default()),
+            YamlEventKind::MapStart => {
+                open.push(OpenCollection { is_mapping: true, ..OpenCollection::default() });
             }
-            EventData::SequenceEnd | EventData::MappingEnd => drop(open.pop()),
-            EventData::Alias { anchor } if !anchors.contains(&anchor) => {
+            YamlEventKind::End => drop(open.pop()),
+            YamlEventKind::Alias(anchor) if !anchors.contains(&anchor) => {
                 return Err(format!("line {line}: unknown anchor '{anchor}'"));
             }
-            EventData::Alias { .. }
-            | EventData::StreamStart { .. }
-            | EventData::DocumentStart { .. } => {}
-        }
-        if open.len() > DEPTH_MAX {
-            return Err(format!("line {line}: more than {DEPTH_MAX} levels of nesting"));
+            YamlEventKind::Alias(_)
+            | YamlEventKind::Scalar { .. }
+            | YamlEventKind::DocumentStart(_) => {}
         }
     }
+    Ok(())
 }
 
 /// A sequence or mapping whose end has not been read.
@@ -73,19 +62,19 @@ struct OpenCollection {
 
 impl OpenCollection {
     /// Records the start of a child, and returns it if it repeats a key of this mapping.
-    fn duplicate<'a>(&mut self, child: &'a EventData) -> Option<&'a str> {
+    fn duplicate<'a>(&mut self, child: &'a YamlEventKind) -> Option<&'a str> {
         self.awaits_value = !self.awaits_value;
-        let EventData::Scalar { value, .. } = child else { return None };
+        let YamlEventKind::Scalar { text: value, .. } = child else { return None };
         let is_key = self.is_mapping && self.awaits_value && value != "<<";
         (is_key && !self.keys.insert(value.clone())).then_some(value)
     }
 }
 
-fn describe(error: &Error, text: &str) -> String {
-    let Some(mark) = error.problem_mark() else { return error.problem().to_owned() };
+fn describe(error: YamlError, text: &str) -> String {
+    let Some(line) = error.line else { return error.problem };
     // An unclosed construct is detected after the last line.
-    let line = (mark.line + 1).min(text.trim_end().lines().count().max(1) as u64);
-    format!("line {line}: {}", error.problem())
+    let line = line.min(text.trim_end().lines().count().max(1));
+    format!("line {line}: {}", error.problem)
 }
 
 #[cfg(test)]
@@ -106,7 +95,7 @@ mod tests {
             ("a: {a: a, b: a}\nb: [a, a, a]\na: 2", "line 3: duplicate key 'a'"),
             ("a: 1\n---\nb: [1,\n", "line 3: "),
             ("a: &x 1\n---\nb: *x", "line 3: unknown anchor 'x'"),
-            (&"[".repeat(TEXT_BYTES_MAX), "line 1: more than 100 levels"),
+            (&"[".repeat(TEXT_BYTES_MAX), "line 1: exceeded max depth of 100"),
         ] {
             let error = validate(text.as_bytes()).unwrap_err();
             assert!(error.starts_with(start), "{error}");

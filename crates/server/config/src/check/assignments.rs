@@ -3,11 +3,9 @@
 //! The loader's tree lacks later documents and all but the last of duplicate keys, so this module
 //! reads the parser's events.
 
-use std::panic::{self, AssertUnwindSafe};
+use quoin_gocompat::yaml::{YamlEvent, YamlEventKind, YamlEvents};
 
-use libyaml_safer::{EventData, Parser};
-
-use super::outline::{EVENTS_MAX, NESTING_MAX, decode};
+use super::outline::decode;
 
 /// The scalars that leave a setting unset.
 const EMPTY: [&str; 5] = ["", "~", "null", "Null", "NULL"];
@@ -32,35 +30,23 @@ impl Assignment {
     /// Returns the assignments before the first syntax error, in order.
     pub(super) fn all(bytes: &[u8]) -> Vec<Self> {
         let mut all = Vec::new();
-        // The scanner panics on a few malformed inputs, which a later document may contain.
-        drop(panic::catch_unwind(AssertUnwindSafe(|| Self::read(&decode(bytes), &mut all))));
-        all
-    }
-
-    fn read(text: &str, all: &mut Vec<Self>) {
-        let mut input = text.as_bytes();
-        let mut parser = Parser::new();
-        parser.set_input_string(&mut input);
         let mut open = Vec::new();
         let mut is_in_first_document = true;
-        for _ in 0..EVENTS_MAX {
-            let Ok(event) = parser.parse() else { break };
-            let line = event.start_mark.line as usize + 1;
-            let (text, opens) = match event.data {
-                EventData::StreamEnd => break,
-                EventData::StreamStart { .. } | EventData::DocumentStart { .. } => continue,
-                EventData::DocumentEnd { .. } => {
+        for YamlEvent { kind, line, .. } in YamlEvents::new(&decode(bytes)).map_while(Result::ok) {
+            let (text, opens) = match kind {
+                YamlEventKind::DocumentStart(_) => continue,
+                YamlEventKind::DocumentEnd => {
                     is_in_first_document = false;
                     continue;
                 }
-                EventData::MappingEnd | EventData::SequenceEnd => {
+                YamlEventKind::End => {
                     open.pop();
                     continue;
                 }
-                EventData::Scalar { value, .. } => (value, None),
-                EventData::Alias { .. } => (String::new(), None),
-                EventData::MappingStart { .. } => (String::new(), Some(NextNode::Key)),
-                EventData::SequenceStart { .. } => (String::new(), Some(NextNode::Item)),
+                YamlEventKind::Scalar { text, .. } => (text, None),
+                YamlEventKind::Alias(_) => (String::new(), None),
+                YamlEventKind::MapStart => (String::new(), Some(NextNode::Key)),
+                YamlEventKind::ListStart => (String::new(), Some(NextNode::Item)),
             };
             let is_nested = open.len() > 1;
             let next = open.pop().map(|node| match node {
@@ -74,9 +60,7 @@ impl Assignment {
                 }
             });
             open.extend(next.into_iter().chain(opens));
-            if open.len() > NESTING_MAX {
-                break;
-            }
         }
+        all
     }
 }

@@ -4,19 +4,16 @@
 //! the parser's events a second time. It never determines a value.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::panic;
 
-use libyaml_safer::{Error, EventData, Parser};
+use quoin_gocompat::yaml::{YamlError, YamlEvent, YamlEventKind, YamlEvents, YamlText};
 
 use crate::file::fold;
 
 const BOM: char = '\u{feff}';
 /// Keys below this depth are not recorded. The deepest setting has depth 4.
 const DEPTH_MAX: usize = 4;
-/// The nesting depth and the number of events at which reading stops. The loader rejects a file
-/// before it reaches either.
-pub(super) const NESTING_MAX: usize = 128;
-pub(super) const EVENTS_MAX: usize = 1_000_000;
+/// Keys below a longer path are not recorded, because each would copy it.
+const PATH_BYTES_MAX: usize = 128;
 
 /// The positions in a file. Lines are counted from 1.
 #[derive(Debug, Default)]
@@ -44,8 +41,7 @@ struct OpenNode {
 impl Outline {
     pub(super) fn of(bytes: &[u8]) -> Self {
         let text = decode(bytes);
-        // The scanner panics on a few malformed inputs.
-        let mut outline = panic::catch_unwind(|| Self::read(&text)).unwrap_or_default();
+        let mut outline = Self::read(&text);
         let is_misencoded = |line: &str| {
             line.starts_with(BOM)
                 || line.contains(|c: char| {
@@ -78,13 +74,10 @@ impl Outline {
     }
 
     fn read(text: &str) -> Self {
-        let mut input = text.as_bytes();
-        let mut parser = Parser::new();
-        parser.set_input_string(&mut input);
         let (mut outline, mut open, mut anchors) = (Self::default(), Vec::new(), BTreeSet::new());
         let mut is_first_document = true;
-        for _ in 0..EVENTS_MAX {
-            let event = match parser.parse() {
+        for event in YamlEvents::new(text) {
+            let YamlEvent { kind, anchor, line, .. } = match event {
                 Ok(event) => event,
                 Err(error) => {
                     let line = error_line(&error);
@@ -93,36 +86,32 @@ impl Outline {
                     break;
                 }
             };
-            let line = event.start_mark.line as usize + 1;
-            let (text, anchor, opens) = match event.data {
-                EventData::StreamEnd => break,
-                EventData::StreamStart { .. } | EventData::DocumentStart { .. } => continue,
-                EventData::DocumentEnd { .. } => {
+            let (text, opens) = match kind {
+                YamlEventKind::DocumentStart(_) => continue,
+                YamlEventKind::DocumentEnd => {
                     is_first_document = false;
                     continue;
                 }
-                EventData::MappingEnd | EventData::SequenceEnd => {
+                YamlEventKind::End => {
                     open.pop();
                     continue;
                 }
-                EventData::Scalar { value, .. } if value.is_empty() && open.is_empty() => continue,
-                EventData::Scalar { value, anchor, .. } => (value, anchor, None),
-                EventData::Alias { anchor } => {
+                YamlEventKind::Scalar { text, .. } if text.is_empty() && open.is_empty() => {
+                    continue;
+                }
+                YamlEventKind::Scalar { text, .. } => (text, None),
+                YamlEventKind::Alias(anchor) => {
                     if !anchors.contains(&anchor) {
                         outline.error_line.get_or_insert(line);
                     }
-                    (format!("*{anchor}"), None, None)
+                    (format!("*{anchor}"), None)
                 }
-                EventData::MappingStart { anchor, .. } => (String::new(), anchor, Some(true)),
-                EventData::SequenceStart { anchor, .. } => (String::new(), anchor, Some(false)),
+                YamlEventKind::MapStart => (String::new(), Some(true)),
+                YamlEventKind::ListStart => (String::new(), Some(false)),
             };
             anchors.extend(anchor);
             if !is_first_document {
                 outline.ignored_line = Some(line);
-                break;
-            }
-            if open.len() > NESTING_MAX {
-                outline.error_line.get_or_insert(line);
                 break;
             }
             let prefix = outline.add_node(&mut open, &text, line);
@@ -140,7 +129,7 @@ impl Outline {
         let Some(parent) = open.last_mut() else { return Some(String::new()) };
         let prefix = parent.prefix.as_ref()?;
         if let Some(path) = parent.key.take() {
-            return (depth < DEPTH_MAX).then(|| format!("{path}."));
+            return (depth < DEPTH_MAX && path.len() <= PATH_BYTES_MAX).then(|| format!("{path}."));
         }
         let path = format!("{prefix}{text}");
         self.keys.entry(path.clone()).or_default().push(line);
@@ -149,13 +138,12 @@ impl Outline {
     }
 }
 
-fn error_line(error: &Error) -> Option<usize> {
+fn error_line(error: &YamlError) -> Option<usize> {
     // An unterminated construct is detected at the next key or at the end of the file, so its start
     // is the useful line.
     let words = ["end of stream", "expected ':'", "expected ','"];
-    let is_unterminated = words.iter().any(|words| error.problem().contains(words));
-    let mark = error.context_mark().filter(|_| is_unterminated).or(error.problem_mark());
-    mark.map(|mark| mark.line as usize + 1)
+    let is_unterminated = words.iter().any(|words| error.problem.contains(words));
+    if is_unterminated { error.context_line.or(error.line) } else { error.line }
 }
 
 /// Looks for a no-break space or a tab. The scanner may notice either only on the following line.
@@ -172,14 +160,5 @@ fn invisible_cause(text: &str, error_line: usize) -> Option<String> {
 
 /// Decodes UTF-8 or UTF-16 with replacement characters, and adds a final newline for the scanner.
 pub(super) fn decode(bytes: &[u8]) -> String {
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = bytes.as_chunks().0.iter().map(|pair| unit(*pair)).collect();
-        String::from_utf16_lossy(&units)
-    };
-    let text = match bytes {
-        [0xff, 0xfe, units @ ..] => utf16(units, u16::from_le_bytes),
-        [0xfe, 0xff, units @ ..] => utf16(units, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, text @ ..] | text => String::from_utf8_lossy(text).into_owned(),
-    };
-    text + "\n"
+    YamlText::decode(bytes).text + "\n"
 }

@@ -15,19 +15,16 @@ mod source;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::panic;
-
-use libyaml_safer::{Error, ErrorKind, Event, EventData, Mark, Parser, ScalarStyle};
 
 use self::scalar::{RawScalar, YamlScalar};
-use crate::yaml::YamlNode;
+use crate::yaml::events::{DEPTH_MAX, VALUES_MAX};
+use crate::yaml::{YamlEvent, YamlEventKind, YamlEvents, YamlNode};
 
-/// Maximum nesting depth of lists and mappings. etcd allows 10,000, but its configuration needs
-/// only 4.
-const MAX_DEPTH: usize = 100;
+/// Maximum nesting depth after aliases are expanded. Each alias and merge counts as a level.
+const EXPANDED_DEPTH_MAX: usize = 2 * DEPTH_MAX;
 
-/// Maximum number of values in a document, counting each alias expansion.
-const MAX_VALUES: usize = 400_000;
+/// Maximum total size of the scalars that aliases repeat.
+const REPEATED_BYTES_MAX: usize = 16 << 20;
 
 /// Documents with at most this many values are exempt from the alias ratio check, as in etcd.
 const ALIAS_CHECK_MIN_VALUES: usize = 1_000;
@@ -49,26 +46,16 @@ pub struct YamlFile {
 pub fn read(bytes: &[u8]) -> Result<YamlFile, String> {
     let mut text = source::decode(bytes)?;
     let added_newline = source::end_line(&mut text);
-    // The scanner panics on a few malformed inputs, such as a tag directly before a comma.
-    panic::catch_unwind(|| read_text(&text, added_newline))
-        .unwrap_or_else(|_| Err("yaml: the scanner cannot parse this file".to_owned()))
-}
-
-fn read_text(text: &str, added_newline: bool) -> Result<YamlFile, String> {
-    let mut input = text.as_bytes();
-    let mut parser = Parser::new();
-    parser.set_input_string(&mut input);
     let cut_at = added_newline.then_some(text.len() as u64);
-    let mut tree = SyntaxTree { parser, cut_at, items: Vec::new(), anchors: BTreeMap::new() };
+    let events = YamlEvents::new(&text);
+    let mut tree = SyntaxTree { events, cut_at, items: Vec::new(), anchors: BTreeMap::new() };
     let Some(root) = tree.document()? else {
         return Ok(YamlFile { root: YamlNode::Null, has_more_documents: false });
     };
     // Later documents are never read, so they need not be well-formed.
-    let has_more_documents =
-        !matches!(tree.parser.parse(), Ok(event) if event.data == EventData::StreamEnd);
-    let items = &tree.items;
-    let mut resolver =
-        NodeResolver { items, open_aliases: BTreeSet::new(), value_count: 0, repeated_count: 0 };
+    let has_more_documents = tree.events.next().is_some();
+
+    let mut resolver = NodeResolver { items: &tree.items, ..NodeResolver::default() };
     Ok(YamlFile { root: resolver.node(root)?, has_more_documents })
 }
 
@@ -87,97 +74,66 @@ enum SyntaxNode {
 
 /// Builds the syntax tree. Nodes refer to each other by index, because an alias may point to its
 /// own ancestor.
-struct SyntaxTree<'a, 'b> {
-    parser: Parser<&'a mut &'b [u8]>,
+struct SyntaxTree<'a> {
+    events: YamlEvents<'a>,
     /// The end offset of the text, if `source::end_line` added a final newline.
     cut_at: Option<u64>,
     items: Vec<SyntaxNode>,
     anchors: BTreeMap<String, usize>,
 }
 
-impl SyntaxTree<'_, '_> {
+impl SyntaxTree<'_> {
     /// Parses the first document and returns the index of its root.
     fn document(&mut self) -> Result<Option<usize>, String> {
-        loop {
-            match self.next()?.data {
-                EventData::StreamStart { .. } => {}
-                EventData::DocumentStart { version_directive: Some(version), .. }
-                    if (version.major, version.minor) != (1, 1) =>
-                {
-                    return Err("yaml: found incompatible YAML document".to_owned());
-                }
-                EventData::DocumentStart { .. } => break,
-                // An empty file.
-                _ => return Ok(None),
-            }
+        let Some(start) = self.next()? else { return Ok(None) };
+        if !matches!(start.kind, YamlEventKind::DocumentStart(None | Some((1, 1)))) {
+            return Err("yaml: found incompatible YAML document".to_owned());
         }
-        let first = self.next()?;
-        let root = self.item(first, 0)?;
-        match self.next()?.data {
-            EventData::DocumentEnd { .. } => Ok(Some(root)),
-            _ => Err("yaml: did not find expected <document end>".to_owned()),
-        }
+        Ok(self.children()?.pop())
     }
 
-    fn next(&mut self) -> Result<Event, String> {
-        self.parser.parse().map_err(|error| format!("yaml: {}", reason(&error)))
+    fn next(&mut self) -> Result<Option<YamlEvent>, String> {
+        self.events.next().transpose().map_err(|error| match error.etcd_line {
+            Some(line) => format!("yaml: line {line}: {}", error.problem),
+            None => format!("yaml: {}", error.problem),
+        })
     }
 
-    /// Parses the node that starts with `event` and returns its index.
-    fn item(&mut self, event: Event, depth: usize) -> Result<usize, String> {
-        if depth > MAX_DEPTH {
-            return Err(format!("yaml: exceeded max depth of {MAX_DEPTH}"));
-        }
-        match event.data {
-            EventData::Scalar { anchor, tag, value, plain_implicit: is_plain, style, .. } => {
-                let is_block = matches!(style, ScalarStyle::Literal | ScalarStyle::Folded);
-                let is_cut = is_block && self.cut_at == Some(event.end_mark.index);
-                let text = match value.strip_suffix('\n') {
-                    Some(text) if is_cut => text.to_owned(),
-                    _ => value,
-                };
-                Ok(self.slot(anchor, SyntaxNode::Scalar(RawScalar { tag, text, is_plain })))
-            }
-            EventData::Alias { anchor } => match self.anchors.get(&anchor) {
-                Some(&target) => Ok(self.slot(None, SyntaxNode::Alias { anchor, target })),
-                None => Err(format!("yaml: unknown anchor '{anchor}' referenced")),
-            },
-            EventData::SequenceStart { anchor, .. } => {
-                // Register the anchor first: the list may contain an alias to itself.
-                let list = self.slot(anchor, SyntaxNode::Open);
-                let mut items = Vec::new();
-                loop {
-                    let event = self.next()?;
-                    match event.data {
-                        EventData::SequenceEnd => break,
-                        _ => items.push(self.item(event, depth + 1)?),
+    /// Parses nodes up to the end of their collection or document, and returns their indexes.
+    fn children(&mut self) -> Result<Vec<usize>, String> {
+        let mut children = Vec::new();
+        while let Some(YamlEvent { kind, anchor, end_offset, .. }) = self.next()? {
+            let child = match kind {
+                YamlEventKind::Scalar { mut text, tag, is_plain, is_block } => {
+                    if is_block && self.cut_at == Some(end_offset) && text.ends_with('\n') {
+                        text.pop();
                     }
+                    self.slot(anchor, SyntaxNode::Scalar(RawScalar { tag, text, is_plain }))
                 }
-                self.close(list, SyntaxNode::List(items));
-                Ok(list)
-            }
-            EventData::MappingStart { anchor, .. } => {
-                let map = self.slot(anchor, SyntaxNode::Open);
-                let mut pairs = Vec::new();
-                loop {
-                    let event = self.next()?;
-                    let key = match event.data {
-                        EventData::MappingEnd => break,
-                        _ => self.item(event, depth + 1)?,
-                    };
-                    let value = self.next()?;
-                    pairs.push((key, self.item(value, depth + 1)?));
+                YamlEventKind::Alias(anchor) => match self.anchors.get(&anchor) {
+                    Some(&target) => self.slot(None, SyntaxNode::Alias { anchor, target }),
+                    None => return Err(format!("yaml: unknown anchor '{anchor}' referenced")),
+                },
+                YamlEventKind::ListStart => {
+                    // Register the anchor first: the list may contain an alias to itself.
+                    let list = self.slot(anchor, SyntaxNode::Open);
+                    self.items[list] = SyntaxNode::List(self.children()?);
+                    list
                 }
-                self.close(map, SyntaxNode::Map(pairs));
-                Ok(map)
-            }
-            EventData::StreamStart { .. }
-            | EventData::StreamEnd
-            | EventData::DocumentStart { .. }
-            | EventData::DocumentEnd { .. }
-            | EventData::SequenceEnd
-            | EventData::MappingEnd => Err("yaml: did not find expected node content".to_owned()),
+                YamlEventKind::MapStart => {
+                    let map = self.slot(anchor, SyntaxNode::Open);
+                    let items = self.children()?;
+                    let pairs = items.as_chunks().0.iter().map(|[key, value]| (*key, *value));
+                    self.items[map] = SyntaxNode::Map(pairs.collect());
+                    map
+                }
+                YamlEventKind::End
+                | YamlEventKind::DocumentStart(_)
+                | YamlEventKind::DocumentEnd => break,
+            };
+            children.push(child);
         }
+        Ok(children)
     }
 
     fn slot(&mut self, anchor: Option<String>, item: SyntaxNode) -> usize {
@@ -188,29 +144,10 @@ impl SyntaxTree<'_, '_> {
         }
         number
     }
-
-    fn close(&mut self, number: usize, item: SyntaxNode) {
-        if let Some(slot) = self.items.get_mut(number) {
-            *slot = item;
-        }
-    }
-}
-
-/// Formats a parse error with the line number that etcd reports: the error's line for scanner
-/// errors, and the line before it for parser errors.
-fn reason(error: &Error) -> String {
-    let problem = error.problem();
-    let line_of = |mark: Option<Mark>| mark.map_or(0, |mark| mark.line);
-    let line = match (line_of(error.problem_mark()), line_of(error.context_mark())) {
-        (0, 0) => return problem.to_owned(),
-        (0, context_line) => context_line,
-        (line, _) if error.kind() == ErrorKind::Scanner => line + 1,
-        (line, _) => line,
-    };
-    format!("line {line}: {problem}")
 }
 
 /// Converts the syntax tree to values: expands aliases, merges mappings and types scalars.
+#[derive(Default)]
 struct NodeResolver<'a> {
     items: &'a [SyntaxNode],
     /// The aliases being expanded, for cycle detection.
@@ -219,11 +156,21 @@ struct NodeResolver<'a> {
     value_count: usize,
     /// Number of values produced through an alias.
     repeated_count: usize,
+    /// Size of the scalars produced through an alias.
+    repeated_bytes: usize,
+    depth: usize,
 }
 
 impl NodeResolver<'_> {
     fn node(&mut self, number: usize) -> Result<YamlNode, String> {
-        self.count()?;
+        self.count(number)?;
+        self.depth += 1;
+        let node = self.expand(number)?;
+        self.depth -= 1;
+        Ok(node)
+    }
+
+    fn expand(&mut self, number: usize) -> Result<YamlNode, String> {
         match &self.items[number] {
             SyntaxNode::Scalar(raw) => scalar::resolve(raw)?.into_node(),
             SyntaxNode::List(items) => {
@@ -246,12 +193,20 @@ impl NodeResolver<'_> {
     }
 
     /// Counts a value and rejects excessive aliasing, which can expand a short file exponentially.
-    fn count(&mut self) -> Result<(), String> {
+    fn count(&mut self, number: usize) -> Result<(), String> {
         self.value_count += 1;
-        self.repeated_count += usize::from(!self.open_aliases.is_empty());
+        if !self.open_aliases.is_empty() {
+            self.repeated_count += 1;
+            if let SyntaxNode::Scalar(raw) = &self.items[number] {
+                self.repeated_bytes += raw.text.len();
+            }
+        }
+
         let is_mostly_repeated = self.repeated_count * 100 > self.value_count * 99;
         let is_excessive = self.value_count > ALIAS_CHECK_MIN_VALUES && is_mostly_repeated;
-        if is_excessive || self.value_count > MAX_VALUES {
+        let is_too_large =
+            self.value_count > VALUES_MAX || self.repeated_bytes > REPEATED_BYTES_MAX;
+        if is_excessive || is_too_large || self.depth > EXPANDED_DEPTH_MAX {
             return Err("yaml: document contains excessive aliasing".to_owned());
         }
         Ok(())
@@ -308,7 +263,7 @@ impl NodeResolver<'_> {
         number: usize,
         entries: &mut BTreeMap<String, YamlNode>,
     ) -> Result<(), String> {
-        self.count()?;
+        self.count(number)?;
         let (target, alias) = match &self.items[number] {
             SyntaxNode::Alias { anchor, target } => (*target, Some(anchor)),
             SyntaxNode::Scalar(_) | SyntaxNode::List(_) | SyntaxNode::Map(_) | SyntaxNode::Open => {
@@ -322,14 +277,16 @@ impl NodeResolver<'_> {
         if let Some(anchor) = alias {
             self.open(number, anchor)?;
         }
+        self.depth += 1;
         self.fill(pairs, entries)?;
+        self.depth -= 1;
         self.open_aliases.remove(&number);
         Ok(())
     }
 
     /// Resolves a mapping key and converts it to a string, as JSON requires.
     fn key(&mut self, number: usize) -> Result<String, String> {
-        self.count()?;
+        self.count(number)?;
         match &self.items[number] {
             SyntaxNode::Scalar(raw) => scalar::resolve(raw)?.into_key(),
             SyntaxNode::Alias { anchor, target } => {

@@ -99,7 +99,7 @@ fn only_the_first_document_is_read_and_others_are_reported() {
 #[test]
 fn nesting_and_alias_expansion_are_bounded() {
     let nested = |depth: usize| format!("{}{}", "[".repeat(depth), "]".repeat(depth));
-    assert!(read(nested(MAX_DEPTH).as_bytes()).is_ok());
+    assert!(read(nested(DEPTH_MAX).as_bytes()).is_ok());
     let reason = read(nested(20_000).as_bytes()).expect_err("the nesting is too deep");
     assert_eq!(reason, "yaml: exceeded max depth of 100");
     let mut text = "a0: &a0 [x, x, x, x, x, x, x, x, x, x]\n".to_owned();
