@@ -1,12 +1,12 @@
 //! Parses JSON like Go's `encoding/json`, with the same error messages.
 //!
 //! Field names are case-insensitive, unknown fields are ignored, `null` leaves a field unset, and
-//! invalid UTF-8 is replaced. `quoin_gocompat::JsonScanner` validates the syntax.
+//! invalid UTF-8 is replaced.
 
-use quoin_gocompat::{JsonEnd, JsonScanner, read_json_string};
+use quoin_gocompat::{JsonLimits, JsonReader};
 
-/// Maximum nesting depth of arrays and objects.
-const DEPTH_MAX: usize = 500;
+/// The largest bodies are roles, with one value per permission.
+const LIMITS: JsonLimits = JsonLimits { depth: 500, values: 100_000 };
 
 /// A parsed JSON value. The values of numbers are not kept.
 #[derive(Clone, Debug, PartialEq)]
@@ -26,12 +26,7 @@ impl Json {
     /// # Errors
     /// Returns Go's error message.
     pub(super) fn parse(text: &[u8]) -> Result<Self, String> {
-        let (value, rest) = Self::split_first(text)?;
-        let whitespace = rest.iter().take_while(|byte| b" \t\r\n".contains(byte)).count();
-        match rest.get(whitespace) {
-            None => Ok(value),
-            Some(&byte) => Err(JsonScanner::unexpected_after_value(byte)),
-        }
+        Self::read(&mut JsonReader::new(text, LIMITS)?)
     }
 
     /// Parses the first JSON value in `text` and ignores the rest.
@@ -39,18 +34,33 @@ impl Json {
     /// # Errors
     /// Returns Go's error message.
     pub(super) fn parse_first(text: &[u8]) -> Result<Self, String> {
-        Self::split_first(text).map(|(value, _)| value)
+        Self::read(&mut JsonReader::first(text, LIMITS)?)
     }
 
-    fn split_first(text: &[u8]) -> Result<(Self, &[u8]), String> {
-        let mut scanner = JsonScanner::new(DEPTH_MAX);
-        let length = match scanner.scan(text)? {
-            Some(length) => length,
-            None if scanner.end() == JsonEnd::Complete => text.len(),
-            None => return Err("unexpected end of JSON input".to_owned()),
-        };
-        let (value, rest) = text.split_at(length);
-        Ok((JsonValueReader { text: value, at: 0 }.value(), rest))
+    fn read(reader: &mut JsonReader<'_>) -> Result<Self, String> {
+        if reader.peek() == Some(b'"') {
+            return reader.string().map(Self::Text);
+        }
+        Ok(match reader.token() {
+            b"null" => Self::Null,
+            b"true" => Self::Bool(true),
+            b"false" => Self::Bool(false),
+            b"[" => {
+                let mut values = Vec::new();
+                while reader.has_element() {
+                    values.push(Self::read(reader)?);
+                }
+                Self::Array(values)
+            }
+            b"{" => {
+                let mut fields = Vec::new();
+                while let Some(name) = reader.field() {
+                    fields.push((name, Self::read(reader)?));
+                }
+                Self::Object(fields)
+            }
+            _ => Self::Number,
+        })
     }
 
     /// Returns the name of the value's type in Go's error messages.
@@ -71,78 +81,6 @@ impl Json {
         let Self::Object(fields) = self else { return None };
         let found = fields.iter().rev().find(|(given, _)| given.eq_ignore_ascii_case(name));
         found.map(|(_, value)| value).filter(|value| **value != Self::Null)
-    }
-}
-
-/// Builds a value from text that the scanner has already validated.
-struct JsonValueReader<'a> {
-    text: &'a [u8],
-    at: usize,
-}
-
-impl JsonValueReader<'_> {
-    /// Returns the next byte, or zero at the end of the input. Valid JSON contains no zero byte.
-    fn next(&mut self) -> u8 {
-        let byte = self.text.get(self.at).copied().unwrap_or_default();
-        self.at += 1;
-        byte
-    }
-
-    /// Returns the next byte that is not whitespace, a comma or a colon.
-    fn next_token(&mut self) -> u8 {
-        loop {
-            match self.next() {
-                b' ' | b'\t' | b'\r' | b'\n' | b',' | b':' => {}
-                byte => return byte,
-            }
-        }
-    }
-
-    fn value(&mut self) -> Json {
-        let first = self.next_token();
-        self.value_from(first)
-    }
-
-    fn value_from(&mut self, first: u8) -> Json {
-        let (value, letters) = match first {
-            b'{' => return self.object(),
-            b'[' => return self.array(),
-            b'"' => return Json::Text(self.string()),
-            b't' => (Json::Bool(true), "rue".len()),
-            b'f' => (Json::Bool(false), "alse".len()),
-            b'n' => (Json::Null, "ull".len()),
-            _ => {
-                let rest = self.text.get(self.at..).unwrap_or_default();
-                let in_number = |byte: &&u8| byte.is_ascii_digit() || b"+-.eE".contains(byte);
-                (Json::Number, rest.iter().take_while(in_number).count())
-            }
-        };
-        self.at += letters;
-        value
-    }
-
-    fn object(&mut self) -> Json {
-        let mut fields = Vec::new();
-        while self.next_token() == b'"' {
-            let name = self.string();
-            fields.push((name, self.value()));
-        }
-        Json::Object(fields)
-    }
-
-    fn array(&mut self) -> Json {
-        let mut values = Vec::new();
-        loop {
-            match self.next_token() {
-                b']' | 0 => return Json::Array(values),
-                first => values.push(self.value_from(first)),
-            }
-        }
-    }
-
-    /// Parses a string, starting after its opening quote.
-    fn string(&mut self) -> String {
-        read_json_string(self.text, &mut self.at).unwrap_or_default()
     }
 }
 

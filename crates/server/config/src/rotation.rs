@@ -3,15 +3,14 @@
 
 use std::collections::BTreeMap;
 
-use quoin_gocompat::{JsonEnd, JsonScanner};
+use quoin_gocompat::{JsonLimits, JsonReader};
 use quoin_log::Rotation;
-use serde_json::value::RawValue;
 
 /// The maximum file size if `maxsize` is unset, and the unit of `maxsize`.
 const DEFAULT_MEGABYTES: u64 = 100;
 const MEGABYTE: u64 = 1 << 20;
-/// Maximum JSON nesting depth, well above what a valid value needs.
-const DEPTH_MAX: usize = 16;
+/// Well above what a valid value needs.
+const LIMITS: JsonLimits = JsonLimits { depth: 16, values: 1_000 };
 
 /// The JSON type of a field.
 #[derive(Clone, Copy)]
@@ -35,24 +34,23 @@ const FIELDS: [(&str, Kind); 6] = [
 /// # Errors
 /// Returns etcd's error message if the value is invalid.
 pub(crate) fn parse(text: &str) -> Result<Rotation, String> {
-    check_syntax(text)
+    let mut reader = JsonReader::new(text.as_bytes(), LIMITS)
         .map_err(|reason| format!("improperly formatted log rotation config: {reason}"))?;
     let invalid =
         |reason: String| format!("invalid log rotation config: json: cannot unmarshal {reason}");
-    let whole = kind_of(text.trim_start());
-    let given: BTreeMap<String, Box<RawValue>> = match whole {
-        "object" => serde_json::from_str(text).map_err(|error| error.to_string())?,
-        "null" => BTreeMap::new(),
+    match reader.type_name() {
+        "object" | "null" => reader.token(),
         kind => {
             return Err(invalid(format!("{kind} into Go value of type embed.logRotationConfig")));
         }
     };
     let mut values = BTreeMap::new();
-    for (name, value) in &given {
+    while let Some(name) = reader.field() {
+        let found = reader.type_name();
+        let value = String::from_utf8_lossy(reader.skip());
         // Go matches field names case-insensitively.
         let known = FIELDS.iter().find(|(field, _)| name.eq_ignore_ascii_case(field));
         let Some((field, kind)) = known else { continue };
-        let value = value.get();
         if value == "null" {
             continue;
         }
@@ -63,9 +61,9 @@ pub(crate) fn parse(text: &str) -> Result<Rotation, String> {
         };
         let read = read.ok_or_else(|| {
             let (is_number, kind, wanted) = match kind {
-                Kind::Int => (kind_of(value) == "number", kind_of(value), "int"),
-                Kind::Bool => (false, kind_of(value), "bool"),
-                Kind::Text => (false, kind_of(value), "string"),
+                Kind::Int => (found == "number", found, "int"),
+                Kind::Bool => (false, found, "bool"),
+                Kind::Text => (false, found, "string"),
             };
             let number = if is_number { format!(" {value}") } else { String::new() };
             invalid(format!(
@@ -87,33 +85,6 @@ pub(crate) fn parse(text: &str) -> Result<Rotation, String> {
         uses_local_time: value("localtime") != 0,
         compresses: value("compress") != 0,
     })
-}
-
-fn check_syntax(text: &str) -> Result<(), String> {
-    let mut scanner = JsonScanner::new(DEPTH_MAX);
-    let end = scanner.scan(text.as_bytes())?;
-    let cut = || "unexpected end of JSON input".to_owned();
-    let rest = match end {
-        Some(end) => &text.as_bytes()[end..],
-        None if scanner.end() == JsonEnd::Complete => &[],
-        None => return Err(cut()),
-    };
-    match rest.iter().find(|byte| !byte.is_ascii_whitespace()) {
-        Some(byte) => Err(JsonScanner::unexpected_after_value(*byte)),
-        None => Ok(()),
-    }
-}
-
-/// Returns Go's name for the type of a JSON value.
-fn kind_of(value: &str) -> &'static str {
-    match value.as_bytes().first() {
-        Some(b'{') => "object",
-        Some(b'[') => "array",
-        Some(b'"') => "string",
-        Some(b't' | b'f') => "bool",
-        Some(b'n') => "null",
-        _ => "number",
-    }
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 
 use std::borrow::Cow;
 
-use quoin_gocompat::{quote, read_json_escape};
+use quoin_gocompat::{JsonReader, quote, read_json_escape};
 
 /// A tokenizer for one JSON value. Skips commas and colons.
 #[derive(Debug)]
@@ -31,20 +31,13 @@ impl<'a> JsonTokens<'a> {
     }
 
     pub(crate) fn next(&mut self) -> Result<JsonToken<'a>, String> {
-        let between = |byte: &&u8| b" \t\r\n,:".contains(byte);
-        self.at += self.rest().iter().take_while(between).count();
-        let (start, rest) = (self.at, self.rest());
-        let (length, text) = match rest.first() {
-            Some(b'"') => {
-                let (length, text) = self.string(&rest[1..])?;
-                (length + 1, Some(text))
-            }
-            Some(b'{' | b'}' | b'[' | b']') => (1, None),
-            _ => (rest.iter().take_while(|byte| is_in_word(**byte)).count(), None),
-        };
-        self.at += length;
-        let raw = std::str::from_utf8(&rest[..length]).unwrap_or_default();
-        Ok(JsonToken { start, raw, text })
+        let mut reader = JsonReader::scanned(self.text, self.at);
+        let raw = reader.token();
+        self.at = reader.offset();
+        let start = self.at - raw.len();
+
+        let text = if raw.starts_with(b"\"") { Some(self.string(start)?) } else { None };
+        Ok(JsonToken { start, raw: str::from_utf8(raw).unwrap_or_default(), text })
     }
 
     /// Rewinds so that `token` is the next token again.
@@ -94,41 +87,37 @@ impl<'a> JsonTokens<'a> {
         format!("line {}:{}", lines + 1, column + 1)
     }
 
-    fn rest(&self) -> &'a [u8] {
-        self.text.get(self.at..).unwrap_or_default()
-    }
-
-    /// Parses a string, starting after its opening quote. Returns the source length, including the
-    /// closing quote, and the unescaped contents.
-    fn string(&self, rest: &'a [u8]) -> Result<(usize, Cow<'a, str>), String> {
+    /// Unescapes the string whose opening quote is at `start`.
+    fn string(&self, start: usize) -> Result<Cow<'a, str>, String> {
+        let rest = &self.text[start + 1..];
         let mut text = Cow::Borrowed("");
         let mut at = 0;
         loop {
             let special = |byte: &u8| matches!(byte, b'"' | b'\\');
             let plain = rest[at..].iter().position(special).unwrap_or(rest.len() - at);
             let part = std::str::from_utf8(&rest[at..at + plain])
-                .map_err(|_| self.syntax_error(self.at, "invalid UTF-8 in string"))?;
+                .map_err(|_| self.syntax_error(start, "invalid UTF-8 in string"))?;
             // Borrows instead of copying if the string has no escapes, which is the common case.
             text += part;
             at += plain;
             if rest.get(at) != Some(&b'\\') {
-                return Ok((at + 1, text));
+                return Ok(text);
             }
-            let (length, character) = self.escape(&rest[at..])?;
+            let (length, character) = self.escape(start, &rest[at..])?;
             text.to_mut().push(character);
             at += length;
         }
     }
 
-    /// Parses an escape sequence. Returns its length and the character.
-    fn escape(&self, rest: &[u8]) -> Result<(usize, char), String> {
+    /// Parses an escape of the string at `start`. Returns its length and the character.
+    fn escape(&self, start: usize, rest: &[u8]) -> Result<(usize, char), String> {
         const LENGTH: usize = r"\u0000".len();
         if let Some((length, Some(character))) = read_json_escape(rest) {
             return Ok((length, character));
         }
         // The scanner has rejected malformed escapes, so this is an unpaired surrogate.
         let pair = rest.get(LENGTH..2 * LENGTH).ok_or("proto: unexpected EOF")?;
-        Err(self.syntax_error(self.at, &format!("invalid escape code {} in string", quote(pair))))
+        Err(self.syntax_error(start, &format!("invalid escape code {} in string", quote(pair))))
     }
 }
 

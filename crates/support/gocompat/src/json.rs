@@ -23,7 +23,7 @@ pub fn push_json_string(out: &mut Vec<u8>, text: &[u8]) {
 ///
 /// # Errors
 /// Returns the reason if the string is malformed, and leaves `at` on the offending byte.
-pub fn read_json_string(text: &[u8], at: &mut usize) -> Result<String, &'static str> {
+pub(crate) fn read_json_string(text: &[u8], at: &mut usize) -> Result<String, &'static str> {
     let mut string = String::new();
     loop {
         let rest = text.get(*at..).unwrap_or_default();

@@ -15,7 +15,17 @@ pub struct JsonScanner {
     state: ScanState,
     /// The stack of open objects and arrays, outermost first.
     open: Vec<Container>,
-    depth_max: usize,
+    limits: JsonLimits,
+    value_count: usize,
+}
+
+/// The limits of a JSON text. They bound the stack and the memory of whatever decodes it.
+#[derive(Clone, Copy, Debug)]
+pub struct JsonLimits {
+    /// The maximum nesting depth of arrays and objects.
+    pub depth: usize,
+    /// The maximum number of values, at any depth.
+    pub values: usize,
 }
 
 /// The state of the scanned value at the end of the input.
@@ -82,7 +92,16 @@ enum Number {
 impl JsonScanner {
     /// Creates a scanner that allows arrays and objects to nest `depth_max` deep.
     pub fn new(depth_max: usize) -> Self {
-        Self { state: ScanState::Value { may_end: false }, open: Vec::new(), depth_max }
+        Self::with_limits(JsonLimits { depth: depth_max, values: usize::MAX })
+    }
+
+    pub(crate) fn with_limits(limits: JsonLimits) -> Self {
+        Self {
+            state: ScanState::Value { may_end: false },
+            open: Vec::new(),
+            limits,
+            value_count: 0,
+        }
     }
 
     /// Scans the next chunk. If the value is complete, returns how many bytes of this chunk it
@@ -128,7 +147,7 @@ impl JsonScanner {
     }
 
     /// Returns Go's error message for a trailing byte after the top-level value.
-    pub fn unexpected_after_value(byte: u8) -> String {
+    pub(crate) fn unexpected_after_value(byte: u8) -> String {
         invalid(byte, "after top-level value")
     }
 
@@ -196,6 +215,11 @@ impl JsonScanner {
     }
 
     fn begin_value(&mut self, byte: u8) -> Result<ScanState, String> {
+        self.value_count += 1;
+        if self.value_count > self.limits.values {
+            return Err(format!("more than {} JSON values", self.limits.values));
+        }
+
         let (open, state) = match byte {
             b'{' => (Container::Object, ScanState::Name { may_end: true }),
             b'[' => (Container::Array, ScanState::Value { may_end: true }),
@@ -208,7 +232,7 @@ impl JsonScanner {
             b'1'..=b'9' => return Ok(ScanState::Number(Number::Digit)),
             _ => return Err(invalid(byte, "looking for beginning of value")),
         };
-        if self.open.len() >= self.depth_max {
+        if self.open.len() >= self.limits.depth {
             return Err(invalid(byte, "exceeded max depth"));
         }
         self.open.push(open);

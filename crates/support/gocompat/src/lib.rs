@@ -10,6 +10,7 @@
 mod duration;
 mod flag;
 mod json;
+mod json_reader;
 mod json_scanner;
 mod number;
 mod path;
@@ -23,8 +24,9 @@ pub mod yaml;
 
 pub use duration::GoDuration;
 pub use flag::split_flag;
-pub use json::{json_string, push_json_string, read_json_escape, read_json_string};
-pub use json_scanner::{JsonEnd, JsonScanner};
+pub use json::{json_string, push_json_string, read_json_escape};
+pub use json_reader::JsonReader;
+pub use json_scanner::{JsonEnd, JsonLimits, JsonScanner};
 pub use number::{Base, NumberError, format_id, parse_bool, parse_int, parse_uint};
 pub use path::{canonical_path, clean_path, escape_path, escape_query, unescape};
 pub use pem::{PemBlock, pem_blocks};

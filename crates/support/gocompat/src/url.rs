@@ -240,14 +240,26 @@ impl<'a> UrlParts<'a> {
         Ok(Self { scheme, is_opaque, authority, path, query })
     }
 
+    /// Splits the authority into the user and the host, which includes the port.
+    ///
+    /// # Errors
+    /// Returns Go's reason if the host or the port is malformed.
+    pub fn user_and_host(&self) -> Result<(Option<&'a str>, &'a str), String> {
+        let (user, host) = match self.authority.rsplit_once('@') {
+            Some((user, host)) => (Some(user), host),
+            None => (None, self.authority),
+        };
+        check_authority(host)?;
+        Ok((user, host))
+    }
+
     /// Splits and validates a URL, and drops the user from its authority.
     fn checked(text: &'a str) -> Result<Self, String> {
         let (rest, fragment) = split_fragment(text)?;
         check_escapes(fragment)?;
         let mut parts = Self::split(rest)?;
         if !parts.is_opaque {
-            parts.authority = parts.authority.rsplit('@').next().unwrap_or_default();
-            check_authority(parts.authority)?;
+            (_, parts.authority) = parts.user_and_host()?;
             check_escapes(parts.path)?;
         }
         Ok(parts)

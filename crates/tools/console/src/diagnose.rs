@@ -10,6 +10,7 @@ use quoin_diagnose::{
     Alarm, CtlTarget, Diagnosis, FindingKind, Observed, ObservedMember, ObservedStatus,
     ScrapedMetrics,
 };
+use quoin_gocompat::{JsonLimits, JsonReader};
 use quoin_health::HealthEvidence;
 use serde::{Deserialize, Deserializer};
 
@@ -19,6 +20,8 @@ use crate::worker::BoundedWorker;
 const REQUEST_BYTES_MAX: usize = 2 << 20;
 /// Maximum number of members, and of alarms. Some checks are quadratic in the members.
 const MEMBERS_MAX: usize = 256;
+/// Enough for the largest cluster. Decoding takes about 300 bytes for each `{}`.
+const REQUEST_LIMITS: JsonLimits = JsonLimits { depth: 16, values: 64 * MEMBERS_MAX };
 /// Maximum length of a member's name or URL, which many findings can repeat.
 const NAME_CHARS_MAX: usize = 512;
 /// Maximum length of the connection settings, which every suggested command repeats.
@@ -113,6 +116,7 @@ impl<'de> Deserialize<'de> for Decimal {
 }
 
 fn diagnose(body: &[u8]) -> Result<String, String> {
+    JsonReader::new(body, REQUEST_LIMITS)?;
     let page: PageObservation = serde_json::from_slice(body).map_err(|error| error.to_string())?;
     if page.members.len().max(page.alarms.len()).max(page.evidence.len()) > MEMBERS_MAX {
         return Err(format!("more than {MEMBERS_MAX} members or alarms; use etcdctl diagnose"));

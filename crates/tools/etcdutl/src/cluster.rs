@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use quoin_gocompat::Url;
 use quoin_gocompat::quote;
 use quoin_store::{Member, cluster_id, member_id};
 
@@ -66,30 +67,7 @@ pub(crate) fn url_map(text: &str) -> Result<BTreeMap<String, Vec<String>>, Strin
 }
 
 fn urls<'a>(texts: impl Iterator<Item = &'a str>) -> Result<Vec<String>, String> {
-    texts.map(url).collect()
-}
-
-/// Validates a peer URL and returns it with surrounding whitespace trimmed.
-fn url(text: &str) -> Result<String, String> {
-    let text = text.trim();
-    let (scheme, rest) = text.split_once("://").unwrap_or(("", text));
-    match scheme {
-        "http" | "https" => {
-            let (authority, path) = rest.find('/').map_or((rest, ""), |slash| rest.split_at(slash));
-            let has_port = authority
-                .rsplit_once(':')
-                .is_some_and(|(host, _)| !host.contains(':') || host.ends_with(']'));
-            if !has_port {
-                return Err(format!("URL address does not have the form \"host:port\": {text}"));
-            }
-            if !path.is_empty() {
-                return Err(format!("URL must not contain a path: {text}"));
-            }
-        }
-        "unix" | "unixs" => {}
-        _ => return Err(format!("URL scheme must be http, https, unix, or unixs: {text}")),
-    }
-    Ok(text.to_owned())
+    texts.map(|text| Ok(Url::parse(text)?.to_string())).collect()
 }
 
 fn check_duplicates(map: &BTreeMap<String, Vec<String>>) -> Result<(), String> {

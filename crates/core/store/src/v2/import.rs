@@ -4,12 +4,15 @@
 //! input size, because each node must spell out its full path and the number of events is bounded.
 
 use bytes::Bytes;
+use quoin_gocompat::{JsonLimits, JsonReader};
 
 use super::history::{MAX_EVENTS, V2History};
-use super::json::V2JsonReader;
 use super::node::V2TreeNode;
 use super::{V2Action, V2Event, V2Node, V2Stats, V2Store, path, restore, time};
 use crate::tree::Tree;
+
+/// The depth is Go's. The memory of a node is proportional to its text.
+const LIMITS: JsonLimits = JsonLimits { depth: 10_000, values: usize::MAX };
 
 type ImportResult<T> = Result<T, String>;
 
@@ -17,24 +20,23 @@ impl V2Store {
     /// Parses the JSON written by [`V2View::to_json`](super::V2View::to_json) or by etcd 3.3 to
     /// 3.6. The error describes the problem.
     pub fn from_json(json: &[u8]) -> Result<Self, String> {
-        let mut reader = V2JsonReader::new(json);
+        let mut reader = JsonReader::new(json, LIMITS)?;
         let (mut nodes, mut last_index) = (None, 0);
         let (mut index, mut stats, mut events) = (0, V2Stats::default(), Vec::new());
         reader.begin(b'{')?;
-        while let Some(name) = reader.field()? {
-            match &name[..] {
-                b"Root" => {
+        while let Some(name) = reader.field() {
+            match name.as_str() {
+                "Root" => {
                     let tree = TreeReader::read(&mut reader)?;
                     nodes = Some(tree.nodes);
                     last_index = tree.last_index;
                 }
-                b"WatcherHub" => events = read_hub(&mut reader)?,
-                b"CurrentIndex" => index = reader.u64()?,
-                b"Stats" => stats = read_stats(&mut reader)?,
-                _ => reader.skip()?,
+                "WatcherHub" => events = read_hub(&mut reader)?,
+                "CurrentIndex" => index = reader.scalar()?,
+                "Stats" => stats = read_stats(&mut reader)?,
+                _ => _ = reader.skip(),
             }
         }
-        reader.end()?;
         // Validate at the end, because the fields may appear in any order.
         restore::check_index(index)?;
         if last_index > index {
@@ -73,7 +75,7 @@ struct TreeReader {
 }
 
 impl TreeReader {
-    fn read(reader: &mut V2JsonReader<'_>) -> ImportResult<Self> {
+    fn read(reader: &mut JsonReader<'_>) -> ImportResult<Self> {
         let mut tree = Self::default();
         reader.begin(b'{')?;
         tree.open.push(OpenNode::default());
@@ -95,12 +97,12 @@ impl TreeReader {
     }
 
     /// Reads the next field of the innermost open node, or closes the node.
-    fn read_field(&mut self, reader: &mut V2JsonReader<'_>) -> ImportResult<()> {
+    fn read_field(&mut self, reader: &mut JsonReader<'_>) -> ImportResult<()> {
         let Some(open) = self.open.last_mut() else { return Ok(()) };
-        let Some(name) = reader.field()? else { return self.close(reader) };
-        match &name[..] {
-            b"Path" => {
-                let path = reader.string()?;
+        let Some(name) = reader.field() else { return self.close(reader) };
+        match name.as_str() {
+            "Path" => {
+                let path = reader.string()?.into_bytes();
                 // Requiring the correct full path in every node also bounds memory: a short input
                 // cannot expand into a large tree.
                 let expected = if self.path.is_empty() { &b"/"[..] } else { &self.path };
@@ -109,32 +111,32 @@ impl TreeReader {
                 }
                 open.has_path = true;
             }
-            b"CreatedIndex" => open.node.created_index = reader.u64()?,
-            b"ModifiedIndex" => open.node.modified_index = reader.u64()?,
-            b"ExpireTime" => open.node.expiration_ns = read_time(reader)?,
-            b"Value" if reader.null() => {}
-            b"Value" => open.value = reader.string()?,
-            b"Children" if reader.null() => {}
-            b"Children" => {
+            "CreatedIndex" => open.node.created_index = reader.scalar()?,
+            "ModifiedIndex" => open.node.modified_index = reader.scalar()?,
+            "ExpireTime" => open.node.expiration_ns = read_time(reader)?,
+            "Value" if reader.null() => {}
+            "Value" => open.value = reader.string()?.into_bytes(),
+            "Children" if reader.null() => {}
+            "Children" => {
                 reader.begin(b'{')?;
                 open.has_children = true;
                 open.in_children = true;
             }
-            _ => reader.skip()?,
+            _ => _ = reader.skip(),
         }
         Ok(())
     }
 
     /// Opens the next child of the innermost node, or finishes its `Children` object.
-    fn read_child(&mut self, reader: &mut V2JsonReader<'_>) -> ImportResult<()> {
-        let Some(name) = reader.field()? else {
+    fn read_child(&mut self, reader: &mut JsonReader<'_>) -> ImportResult<()> {
+        let Some(name) = reader.field().map(String::into_bytes) else {
             if let Some(open) = self.open.last_mut() {
                 open.in_children = false;
             }
             return Ok(());
         };
         // Request paths are normalized, so no client could read or delete a node with such a name.
-        if matches!(&name[..], b"" | b"." | b"..") || name.contains(&b'/') {
+        if matches!(name.as_slice(), b"" | b"." | b"..") || name.contains(&b'/') {
             return Err(reader.error("an invalid node name"));
         }
         let (path_length, key_length) = (self.path.len(), self.key.len());
@@ -165,7 +167,7 @@ impl TreeReader {
     }
 
     /// Inserts the innermost node into the tree at the end of its JSON object.
-    fn close(&mut self, reader: &V2JsonReader<'_>) -> ImportResult<()> {
+    fn close(&mut self, reader: &JsonReader<'_>) -> ImportResult<()> {
         let Some(OpenNode {
             mut node, value, has_path, has_children, path_length, key_length, ..
         }) = self.open.pop()
@@ -189,63 +191,63 @@ impl TreeReader {
     }
 }
 
-fn read_time(reader: &mut V2JsonReader<'_>) -> ImportResult<Option<i64>> {
+fn read_time(reader: &mut JsonReader<'_>) -> ImportResult<Option<i64>> {
     if reader.null() {
         return Ok(None);
     }
     let text = reader.string()?;
-    time::parse(&text).ok_or_else(|| reader.error("an invalid or out-of-range time"))
+    time::parse(text.as_bytes()).ok_or_else(|| reader.error("an invalid or out-of-range time"))
 }
 
-fn read_stats(reader: &mut V2JsonReader<'_>) -> ImportResult<V2Stats> {
+fn read_stats(reader: &mut JsonReader<'_>) -> ImportResult<V2Stats> {
     let mut stats = V2Stats::default();
     if reader.null() {
         return Ok(stats);
     }
     reader.begin(b'{')?;
-    while let Some(name) = reader.field()? {
-        match V2Stats::COUNTS.iter().find(|(known, _)| known.as_bytes() == name) {
-            Some((_, count)) => *count(&mut stats) = reader.u64()?,
+    while let Some(name) = reader.field() {
+        match V2Stats::COUNTS.iter().find(|(known, _)| *known == name) {
+            Some((_, count)) => *count(&mut stats) = reader.scalar()?,
             // Ignore unknown counters from other etcd releases.
-            None => reader.skip()?,
+            None => _ = reader.skip(),
         }
     }
     Ok(stats)
 }
 
 /// Reads the event history from the `WatcherHub` object, oldest first.
-fn read_hub(reader: &mut V2JsonReader<'_>) -> ImportResult<Vec<V2Event>> {
+fn read_hub(reader: &mut JsonReader<'_>) -> ImportResult<Vec<V2Event>> {
     let mut events = Vec::new();
     if reader.null() {
         return Ok(events);
     }
     reader.begin(b'{')?;
-    while let Some(name) = reader.field()? {
-        if name != b"EventHistory" || reader.peek() == Some(b'n') {
-            reader.skip()?;
+    while let Some(name) = reader.field() {
+        if name != "EventHistory" || reader.peek() == Some(b'n') {
+            reader.skip();
             continue;
         }
         reader.begin(b'{')?;
-        while let Some(name) = reader.field()? {
-            match &name[..] {
-                b"Queue" => events = read_queue(reader)?,
+        while let Some(name) = reader.field() {
+            match name.as_str() {
+                "Queue" => events = read_queue(reader)?,
                 // `StartIndex` and `LastIndex` are derived from the events.
-                _ => reader.skip()?,
+                _ => _ = reader.skip(),
             }
         }
     }
     Ok(events)
 }
 
-fn read_queue(reader: &mut V2JsonReader<'_>) -> ImportResult<Vec<V2Event>> {
+fn read_queue(reader: &mut JsonReader<'_>) -> ImportResult<Vec<V2Event>> {
     let (mut slots, mut size, mut front) = (Vec::new(), 0, 0);
     reader.begin(b'{')?;
-    while let Some(name) = reader.field()? {
-        match &name[..] {
-            b"Events" => slots = read_slots(reader)?,
-            b"Size" => size = reader.u64()?,
-            b"Front" => front = reader.u64()?,
-            _ => reader.skip()?,
+    while let Some(name) = reader.field() {
+        match name.as_str() {
+            "Events" => slots = read_slots(reader)?,
+            "Size" => size = reader.scalar()?,
+            "Front" => front = reader.scalar()?,
+            _ => _ = reader.skip(),
         }
     }
     // Validate the untrusted size and offset before using them as positions.
@@ -259,13 +261,13 @@ fn read_queue(reader: &mut V2JsonReader<'_>) -> ImportResult<Vec<V2Event>> {
     events.ok_or_else(|| reader.error("a history with holes"))
 }
 
-fn read_slots(reader: &mut V2JsonReader<'_>) -> ImportResult<Vec<Option<V2Event>>> {
+fn read_slots(reader: &mut JsonReader<'_>) -> ImportResult<Vec<Option<V2Event>>> {
     let mut slots = Vec::new();
     if reader.null() {
         return Ok(slots);
     }
     reader.begin(b'[')?;
-    while reader.next(b']')? {
+    while reader.has_element() {
         // Enforce the limit while parsing, or a long run of `null` would use many times its size in
         // memory.
         if slots.len() == MAX_EVENTS {
@@ -276,21 +278,20 @@ fn read_slots(reader: &mut V2JsonReader<'_>) -> ImportResult<Vec<Option<V2Event>
     Ok(slots)
 }
 
-fn read_event(reader: &mut V2JsonReader<'_>) -> ImportResult<V2Event> {
+fn read_event(reader: &mut JsonReader<'_>) -> ImportResult<V2Event> {
     let (mut action, mut node, mut prev_node, mut refresh) = (None, None, None, false);
     reader.begin(b'{')?;
-    while let Some(name) = reader.field()? {
-        match &name[..] {
-            b"action" => {
+    while let Some(name) = reader.field() {
+        match name.as_str() {
+            "action" => {
                 let name = reader.string()?;
-                let known =
-                    V2Action::ALL.into_iter().find(|known| known.as_str().as_bytes() == name);
+                let known = V2Action::ALL.into_iter().find(|known| known.as_str() == name);
                 action = Some(known.ok_or_else(|| reader.error("an unknown action"))?);
             }
-            b"node" => node = read_event_node(reader)?,
-            b"prevNode" => prev_node = read_event_node(reader)?,
-            b"refresh" => refresh = reader.bool()?,
-            _ => reader.skip()?,
+            "node" => node = read_event_node(reader)?,
+            "prevNode" => prev_node = read_event_node(reader)?,
+            "refresh" => refresh = reader.scalar()?,
+            _ => _ = reader.skip(),
         }
     }
     match (action, node) {
@@ -299,22 +300,22 @@ fn read_event(reader: &mut V2JsonReader<'_>) -> ImportResult<V2Event> {
     }
 }
 
-fn read_event_node(reader: &mut V2JsonReader<'_>) -> ImportResult<Option<V2Node>> {
+fn read_event_node(reader: &mut JsonReader<'_>) -> ImportResult<Option<V2Node>> {
     if reader.null() {
         return Ok(None);
     }
     let mut node = V2Node::default();
     reader.begin(b'{')?;
-    while let Some(name) = reader.field()? {
-        match &name[..] {
-            b"key" => node.key = Bytes::from(reader.string()?),
-            b"value" if reader.null() => node.value = None,
-            b"value" => node.value = Some(Bytes::from(reader.string()?)),
-            b"dir" => node.dir = reader.bool()?,
-            b"expiration" => node.expiration_ns = read_time(reader)?,
-            b"modifiedIndex" => node.modified_index = reader.u64()?,
-            b"createdIndex" => node.created_index = reader.u64()?,
-            _ => reader.skip()?,
+    while let Some(name) = reader.field() {
+        match name.as_str() {
+            "key" => node.key = Bytes::from(reader.string()?),
+            "value" if reader.null() => node.value = None,
+            "value" => node.value = Some(Bytes::from(reader.string()?)),
+            "dir" => node.dir = reader.scalar()?,
+            "expiration" => node.expiration_ns = read_time(reader)?,
+            "modifiedIndex" => node.modified_index = reader.scalar()?,
+            "createdIndex" => node.created_index = reader.scalar()?,
+            _ => _ = reader.skip(),
         }
     }
     Ok(Some(node))

@@ -1,6 +1,3 @@
-//! JSON encoding and decoding that is compatible with Go's `encoding/json`.
-
-mod reader;
+//! JSON encoding that is compatible with Go's `encoding/json`.
 
 pub use quoin_gocompat::push_json_string;
-pub(super) use reader::V2JsonReader;

@@ -2,24 +2,22 @@
 
 use std::collections::BTreeMap;
 
-use crate::json_string;
-use serde_json::value::RawValue;
-
 use crate::yaml::YamlNode;
+use crate::yaml::events::{DEPTH_MAX, VALUES_MAX};
 use crate::yaml::read::scalar::float_text;
+use crate::{JsonLimits, JsonReader, json_string};
 
-/// Maximum nesting depth; the same as for YAML.
-const DEPTH_MAX: usize = 100;
+const LIMITS: JsonLimits = JsonLimits { depth: DEPTH_MAX, values: VALUES_MAX };
 
 impl YamlNode {
     /// Parses one JSON value. For a duplicate object key, the last value wins.
     ///
     /// # Errors
     ///
-    /// Fails if the text is not valid JSON or is nested too deeply.
+    /// Fails if the text is not valid JSON in UTF-8, or exceeds the limits of YAML.
     pub fn from_json(text: &[u8]) -> Result<Self, String> {
-        let raw: &RawValue = serde_json::from_slice(text).map_err(|error| error.to_string())?;
-        read(raw, 0)
+        str::from_utf8(text).map_err(|error| error.to_string())?;
+        read(&mut JsonReader::new(text, LIMITS)?)
     }
 
     /// Restores the spelling from `old` of each number that has the same value at the same path. A
@@ -90,33 +88,30 @@ impl YamlNode {
     }
 }
 
-/// Converts a syntactically valid JSON value to a node.
-fn read(raw: &RawValue, depth: usize) -> Result<YamlNode, String> {
-    let text = raw.get();
-    let failed = |error: serde_json::Error| error.to_string();
-    if depth > DEPTH_MAX {
-        return Err(format!("exceeded max depth of {DEPTH_MAX}"));
+fn read(reader: &mut JsonReader<'_>) -> Result<YamlNode, String> {
+    if reader.peek() == Some(b'"') {
+        return reader.string().map(YamlNode::Text);
     }
-    Ok(match text.as_bytes().first() {
-        Some(b'n') => YamlNode::Null,
-        Some(b't') => YamlNode::Bool(true),
-        Some(b'f') => YamlNode::Bool(false),
-        Some(b'"') => YamlNode::Text(serde_json::from_str(text).map_err(failed)?),
-        Some(b'[') => {
-            let items: Vec<&RawValue> = serde_json::from_str(text).map_err(failed)?;
-            YamlNode::List(
-                items.into_iter().map(|item| read(item, depth + 1)).collect::<Result<_, _>>()?,
-            )
+    Ok(match reader.token() {
+        b"null" => YamlNode::Null,
+        b"true" => YamlNode::Bool(true),
+        b"false" => YamlNode::Bool(false),
+        b"[" => {
+            let mut items = Vec::new();
+            while reader.has_element() {
+                items.push(read(reader)?);
+            }
+            YamlNode::List(items)
         }
-        Some(b'{') => {
-            let entries: BTreeMap<String, &RawValue> =
-                serde_json::from_str(text).map_err(failed)?;
-            let entries = entries.into_iter();
-            let entries = entries.map(|(name, value)| Ok((name, read(value, depth + 1)?)));
-            YamlNode::Map(entries.collect::<Result<_, String>>()?)
+        b"{" => {
+            let mut entries = BTreeMap::new();
+            while let Some(name) = reader.field() {
+                entries.insert(name, read(reader)?);
+            }
+            YamlNode::Map(entries)
         }
         // Keep the digits verbatim: the number may not fit any numeric type.
-        _ => YamlNode::Number(text.to_owned()),
+        digits => YamlNode::Number(String::from_utf8_lossy(digits).into_owned()),
     })
 }
 

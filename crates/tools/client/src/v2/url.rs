@@ -37,41 +37,21 @@ impl Url {
     pub fn parse(text: &str) -> Result<Self, Error> {
         let fault = |reason: String| Error::Text(format!("parse {text:?}: {reason}"));
         let (bare, _) = split_fragment(text).map_err(fault)?;
-        let UrlParts { scheme, is_opaque, authority, path, query } =
-            UrlParts::split(bare).map_err(fault)?;
-        let mut url = Self { scheme, query: query.to_owned(), ..Self::default() };
-        if is_opaque {
-            path.clone_into(&mut url.opaque);
+        let parts = UrlParts::split(bare).map_err(fault)?;
+        let mut url =
+            Self { scheme: parts.scheme.clone(), query: parts.query.to_owned(), ..Self::default() };
+        if parts.is_opaque {
+            parts.path.clone_into(&mut url.opaque);
             return Ok(url);
         }
-        url.set_authority(authority).map_err(fault)?;
-        url.path = unescape(path.as_bytes(), false).map_err(|escape| {
+
+        let (user, host) = parts.user_and_host().map_err(fault)?;
+        url.user = user.map(str::to_owned);
+        host.clone_into(&mut url.host);
+        url.path = unescape(parts.path.as_bytes(), false).map_err(|escape| {
             fault(format!("invalid URL escape {:?}", String::from_utf8_lossy(escape)))
         })?;
         Ok(url)
-    }
-
-    fn set_authority(&mut self, authority: &str) -> Result<(), String> {
-        let host = match authority.rsplit_once('@') {
-            Some((user, host)) => {
-                self.user = Some(user.to_owned());
-                host
-            }
-            None => authority,
-        };
-        let port = match host.strip_prefix('[') {
-            Some(rest) => rest.split_once(']').ok_or("missing ']' in host")?.1,
-            None => host.find(':').map_or("", |colon| &host[colon..]),
-        };
-        let digits = port.strip_prefix(':').unwrap_or(if port.is_empty() { "" } else { "x" });
-        if !digits.chars().all(|c| c.is_ascii_digit()) {
-            return Err(format!("invalid port {port:?} after host"));
-        }
-        if let Some(wrong) = host.chars().find(|c| " <>\"\\^`{|}".contains(*c)) {
-            return Err(format!("invalid character {:?} in host name", wrong.to_string()));
-        }
-        host.clone_into(&mut self.host);
-        Ok(())
     }
 
     /// Returns the HTTP request target: the escaped path (at least `/`) and the query.

@@ -1,72 +1,58 @@
 //! Parses v2 events from JSON.
-//!
-//! The tree is parsed one level at a time, leaving the children as raw JSON. However deeply a
-//! response nests, parsing uses at most [`MAX_DEPTH`] small stack frames and scans each byte at
-//! most that many times.
 
-use serde::Deserialize;
-use serde_json::value::RawValue;
+use quoin_gocompat::{JsonLimits, JsonReader};
 
 use super::{Event, Node};
 
 /// The maximum directory depth of a response.
 const MAX_DEPTH: usize = 500;
-
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct FlatEvent<'a> {
-    action: String,
-    #[serde(borrow)]
-    node: Option<&'a RawValue>,
-    #[serde(borrow)]
-    prev_node: Option<&'a RawValue>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct FlatNode<'a> {
-    key: String,
-    dir: bool,
-    value: String,
-    #[serde(borrow)]
-    nodes: Option<Vec<&'a RawValue>>,
-    created_index: u64,
-    modified_index: u64,
-    expiration: Option<String>,
-    ttl: i64,
-}
+/// Each directory is an object with an array. The event and the deepest node add one level each.
+const LIMITS: JsonLimits = JsonLimits { depth: 2 * MAX_DEPTH + 2, values: usize::MAX };
 
 /// Parses an event. Returns `None` if the body is invalid or has no node.
 pub(super) fn event(body: &[u8]) -> Option<Event> {
-    let flat: FlatEvent<'_> = serde_json::from_slice(body).ok()?;
-    let node = Some(node(flat.node?, MAX_DEPTH)?);
-    let prev_node = match flat.prev_node {
-        Some(text) => Some(self::node(text, MAX_DEPTH)?),
-        None => None,
-    };
-    Some(Event { action: flat.action, node, prev_node, index: 0 })
+    let reader = &mut JsonReader::new(body, LIMITS).ok()?;
+    let mut event = Event { action: String::new(), node: None, prev_node: None, index: 0 };
+    reader.begin(b'{').ok()?;
+    while let Some(name) = reader.field() {
+        match name.as_str() {
+            _ if reader.null() => {}
+            "action" => event.action = reader.string().ok()?,
+            "node" => event.node = Some(node(reader)?),
+            "prevNode" => event.prev_node = Some(node(reader)?),
+            _ => _ = reader.skip(),
+        }
+    }
+    event.node.is_some().then_some(event)
 }
 
-fn node(text: &RawValue, depth: usize) -> Option<Node> {
-    let flat: FlatNode<'_> = serde_json::from_str(text.get()).ok()?;
-    let nodes = match flat.nodes {
-        Some(_) if depth == 0 => return None,
-        Some(texts) => {
-            let nodes = texts.into_iter().map(|text| node(text, depth - 1));
-            Some(nodes.collect::<Option<Vec<Node>>>()?)
+fn node(reader: &mut JsonReader<'_>) -> Option<Node> {
+    let mut node = Node::default();
+    reader.begin(b'{').ok()?;
+    while let Some(name) = reader.field() {
+        match name.as_str() {
+            _ if reader.null() => {}
+            "key" => node.key = reader.string().ok()?,
+            "dir" => node.dir = reader.scalar().ok()?,
+            "value" => node.value = reader.string().ok()?,
+            "nodes" => node.nodes = Some(nodes(reader)?),
+            "createdIndex" => node.created_index = reader.scalar().ok()?,
+            "modifiedIndex" => node.modified_index = reader.scalar().ok()?,
+            "expiration" => node.expiration = Some(reader.string().ok()?),
+            "ttl" => node.ttl = reader.scalar().ok()?,
+            _ => _ = reader.skip(),
         }
-        None => None,
-    };
-    Some(Node {
-        key: flat.key,
-        dir: flat.dir,
-        value: flat.value,
-        nodes,
-        created_index: flat.created_index,
-        modified_index: flat.modified_index,
-        expiration: flat.expiration,
-        ttl: flat.ttl,
-    })
+    }
+    Some(node)
+}
+
+fn nodes(reader: &mut JsonReader<'_>) -> Option<Vec<Node>> {
+    let mut nodes = Vec::new();
+    reader.begin(b'[').ok()?;
+    while reader.has_element() {
+        nodes.push(node(reader)?);
+    }
+    Some(nodes)
 }
 
 #[cfg(test)]

@@ -16,12 +16,15 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use quoin_api::mvccpb::KeyValue;
+use quoin_gocompat::{JsonLimits, JsonReader};
 use serde::Deserializer as _;
 use serde::de::{MapAccess, Visitor};
 use serde_json::Value;
 
 const FORMAT: &str = "quoin-export";
 const VERSION: u64 = 1;
+/// A valid line has four values. The rest is room for a precise error message.
+const LINE_LIMITS: JsonLimits = JsonLimits { depth: 100, values: 10_000 };
 
 /// One parsed line.
 #[derive(Debug, PartialEq, Eq)]
@@ -51,6 +54,10 @@ pub(super) fn end(keys: u64) -> String {
 
 /// Parses a line. Field names ignore letter case.
 pub(crate) fn parse(line: &[u8]) -> Result<ExportLine, String> {
+    JsonReader::first(line, LINE_LIMITS)
+        .map_err(|reason| format!("{reason}; each line must be one JSON object"))?;
+
+    // Unlike Go, serde rejects invalid Unicode instead of changing the value.
     let mut parser = serde_json::Deserializer::from_slice(line);
     let parsed = parser.deserialize_map(Fields::default()).and_then(|it| parser.end().map(|()| it));
     let mut fields = parsed.map_err(|error| {
