@@ -156,3 +156,17 @@ tests:
         eval_time: 40m
         exp_samples:
           - {labels: '{alertname="QuoinVoterImpaired"}', value: 1}
+
+  - name: one certificate is renewed in time, and one is not
+    interval: 1m
+    input_series:
+      - {series: 'quoin_certificate_expiry_timestamp_seconds{flag="cert-file"}', values: '1816200x35 33000000x25'}
+      - {series: 'quoin_certificate_expiry_timestamp_seconds{flag="peer-cert-file"}', values: '1816200x60'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 60m
+        exp_samples:
+          - {labels: '{alertname="QuoinCertificateExpiring"}', value: 1}

@@ -17,6 +17,13 @@ groups:
         annotations:
           summary: '{{ $labels.job }} cannot count on all of its voters.'
           description: '`etcdctl status` names them, and shows how many more failures the cluster survives.'
+      - alert: QuoinCertificateExpiring
+        expr: quoin_certificate_expiry_timestamp_seconds - time() < 21 * 24 * 3600
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The certificate of --{{ $labels.flag }} on {{ $labels.instance }} expires within 21 days.'
+          description: 'Renew it with `etcdutl tls renew`, or with the tool that issued it. For automatic TLS, delete `fixtures` in the data directory and restart the member.'
       - alert: QuoinNoLeader
         expr: etcd_server_has_leader == 0
         for: 1m

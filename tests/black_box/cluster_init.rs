@@ -151,6 +151,71 @@ fn a_cluster_starts_secured_and_picks_up_renewed_certificates() {
 }
 
 #[test]
+fn the_generated_context_yields_to_an_endpoint_or_a_certificate() {
+    let site = Site::init(&["127.0.0.1"; 3]);
+    let _members = site.start(3);
+    let ctl = |line: &str| site.run(&site.root(), line);
+    let one = format!("--endpoints=https://127.0.0.1:{} snapshot save @b.db", site.ports[1][0]);
+    for line in ["snapshot save @a.db", &one, "user add billing --no-password"] {
+        assert_eq!(ctl(line).code, 0, "{line}");
+    }
+
+    site.ok("tls issue client billing --ca @prod/ca --user billing --output-dir @billing");
+    let denied = ctl("--cert=@billing/client.crt --key=@billing/client.key put k v");
+    assert!(denied.stderr.contains("permission denied"), "{denied:?}");
+}
+
+#[test]
+fn the_expiry_metric_follows_a_renewal() {
+    let site = Site::init(&["127.0.0.1"]);
+    let _members = site.start(1);
+    let expiry = |flag: &str| -> f64 {
+        let tls =
+            "--cacert @prod/ca/ca.crt --cert @prod/client/client.crt --key @prod/client/client.key";
+        let line = format!("{tls} https://127.0.0.1:{}/metrics", site.ports[0][0]);
+        let text = site.run(&Etcdctl::bare(Path::new("curl")), &line).stdout;
+        let page = quoin_tests::metrics::parse(&text).expect("a page of metrics");
+        page.value("quoin_certificate_expiry_timestamp_seconds", &[("flag", flag)])
+    };
+
+    let flags = ["cert-file", "peer-cert-file", "trusted-ca-file"];
+    let before = flags.map(expiry);
+    site.ok("tls renew --ca @prod/ca @prod --days 465");
+    let days = |index: usize| ((expiry(flags[index]) - before[index]) / 86_400.0) as u64;
+    assert_eq!([0, 1, 2].map(days), [100, 100, 0]);
+
+    let bundle = site.read("prod/m0/ca.crt") + &site.read("prod/m0/server.crt");
+    fs::write(site.dir.join("prod/m0/ca.crt"), bundle).unwrap();
+    assert_eq!(expiry("trusted-ca-file") as u64, expiry("cert-file") as u64);
+}
+
+#[test]
+fn renewal_keeps_any_subject_and_issuer() {
+    let site = Site::init(&["127.0.0.1"]);
+    let openssl = |line: &str| {
+        let outcome = site.run(&Etcdctl::bare(Path::new("openssl")), line);
+        assert_eq!(outcome.code, 0, "{line}: {outcome:?}");
+        outcome.stdout
+    };
+    openssl(
+        "req -x509 -newkey rsa:2048 -nodes -subj /DC=com/DC=example -keyout @ca.key -out @ca.crt",
+    );
+
+    for subject in ["/O=admins/O=operators/CN=alice", "/CN=node+OU=a+OU=b"] {
+        openssl(&format!("req -newkey ed25519 -nodes -subj {subject} -keyout @x.key -out @x.csr"));
+        openssl("x509 -req -in @x.csr -CA @ca.crt -CAkey @ca.key -days 1 -out @x.crt");
+        let show = || openssl("x509 -in @x.crt -noout -subject -issuer -pubkey");
+        let before = show();
+
+        site.ok("tls renew --ca @ @x.crt --days 9");
+        assert_eq!(show(), before);
+        openssl("verify -CAfile @ca.crt @x.crt");
+        openssl("x509 -in @x.crt -checkend 700000");
+    }
+    assert!(site.ok("tls show @x.crt").contains("0.9.2342.19200300.100.1.25=example"));
+}
+
+#[test]
 fn one_member_recovers_from_a_lost_quorum() {
     let site = Site::init(&["127.0.0.1"; 3]);
     let mut members = site.start(3);

@@ -10,7 +10,11 @@
 //! Version 1 has no version field. Some simple tools still produce it, occasionally with
 //! extensions, which Go ignores.
 //!
-//! See `trust` for signature verification and `names` for host names.
+//! See `trust` for signature verification and `names` for host names. `describe` and `issue` serve
+//! the tools that show and sign certificates.
+
+mod describe;
+mod issue;
 
 use std::time::Duration;
 
@@ -71,7 +75,7 @@ pub struct ValidityPeriod {
 }
 
 /// A parsed but unverified certificate. The fields borrow from its DER encoding.
-pub(crate) struct Certificate<'a> {
+pub struct Certificate<'a> {
     /// The encoded TBSCertificate, which the signature covers.
     pub(crate) signed: &'a [u8],
     /// The encoded signature algorithm and signature.
@@ -80,6 +84,7 @@ pub(crate) struct Certificate<'a> {
     fields: &'a [u8],
     /// The serial number.
     pub(crate) serial: &'a [u8],
+    algorithm: &'a [u8],
     validity: &'a [u8],
     pub(crate) subject: &'a [u8],
     pub(crate) issuer: &'a [u8],
@@ -99,7 +104,7 @@ struct BasicConstraints {
 impl<'a> Certificate<'a> {
     /// Parses a DER certificate. Returns `None` if it is malformed or, as in Go, has a negative
     /// serial number.
-    pub(crate) fn read(mut bytes: &'a [u8]) -> Option<Self> {
+    pub fn read(mut bytes: &'a [u8]) -> Option<Self> {
         let mut whole = take(SEQUENCE, &mut bytes).filter(|_| bytes.is_empty())?.content;
         let signed = take(SEQUENCE, &mut whole)?;
         let mut rest = signed.content;
@@ -112,7 +117,7 @@ impl<'a> Certificate<'a> {
         let start = rest;
         let serial = take(INTEGER, &mut rest)?.content;
         let mut field = || take(SEQUENCE, &mut rest).map(|value| value.content);
-        let (_algorithm, issuer) = (field()?, field()?);
+        let (algorithm, issuer) = (field()?, field()?);
         let (validity, subject, key) = (field()?, field()?, field()?);
         if serial.first().is_none_or(|first| *first >= 0x80) {
             return None;
@@ -135,6 +140,7 @@ impl<'a> Certificate<'a> {
             signature: whole,
             fields,
             serial,
+            algorithm,
             validity,
             subject,
             issuer,
@@ -200,7 +206,7 @@ impl<'a> Certificate<'a> {
     }
 
     /// Returns the validity period, or `None` if it is malformed.
-    pub(crate) fn validity(&self) -> Option<ValidityPeriod> {
+    pub fn validity(&self) -> Option<ValidityPeriod> {
         let mut times = self.validity;
         let mut next_time = || next(&mut times).as_ref().and_then(unix_time);
         Some(ValidityPeriod { not_before: next_time()?, not_after: next_time()? })

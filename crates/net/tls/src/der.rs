@@ -9,6 +9,7 @@
 /// The universal DER tags that the certificate parser needs.
 pub(crate) const BOOLEAN: u8 = 0x01;
 pub(crate) const INTEGER: u8 = 0x02;
+pub(crate) const BIT_STRING: u8 = 0x03;
 pub(crate) const SEQUENCE: u8 = 0x30;
 
 /// A DER value: tag, length and content.

@@ -45,15 +45,15 @@ mod tests;
 mod trust;
 
 pub use acceptor::{Acceptor, RejectedConnection};
-pub use certificate::{ValidityPeriod, key_of_certificate};
+pub use certificate::{Certificate, ValidityPeriod, key_of_certificate};
 pub use connector::Connector;
 pub use dial::{DialError, dial};
 pub use listener::{BoundSocket, SocketFile, SocketListener};
 pub use names::SubjectAltNames;
 pub use proxy::{ProxyMode, is_forwarded, prepare_request};
 pub use reason::{reason, tls_reason};
-pub use self_signed::{CertKeyPaths, self_signed};
+pub use self_signed::{CertKeyPaths, SELF_SIGNED_FILE, self_signed};
 pub use settings::{AlpnProtocols, CipherSuites, EnabledTlsVersions, TlsOptions};
 pub use socket::{DetachedSocket, Socket};
 pub use stream::{MaybeTlsStream, PeerCertificate};
-pub use subject::{common_name_of_file, validity_of_file};
+pub use subject::{common_name_of_file, expiry_of_file, validity_of_file};

@@ -24,6 +24,9 @@ const YEARS_MAX: usize = 1000;
 /// Line width of PEM output.
 const PEM_COLUMNS: usize = 64;
 
+/// The name of a generated certificate in its directory.
+pub const SELF_SIGNED_FILE: &str = "cert.pem";
+
 /// The paths of a certificate and its private key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertKeyPaths {
@@ -45,7 +48,7 @@ pub fn self_signed(dir: &Path, hosts: &[&str], years: usize) -> Result<CertKeyPa
     let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
     let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir);
     created.map_err(|error| format!("mkdir {}: {}", dir.display(), system_error(&error)))?;
-    let (cert, key) = (dir.join("cert.pem"), dir.join("key.pem"));
+    let (cert, key) = (dir.join(SELF_SIGNED_FILE), dir.join("key.pem"));
     let text = |path: &PathBuf| path.display().to_string();
     let pair = CertKeyPaths { cert_file: text(&cert), key_file: text(&key) };
     if cert.exists() && key.exists() {

@@ -38,6 +38,14 @@ pub fn validity_of_file(path: &str) -> Result<ValidityPeriod, String> {
     first.and_then(|certificate| certificate.validity()).ok_or_else(malformed)
 }
 
+/// Returns the earliest expiry among the certificates in a file, in Unix seconds, or `None` if it
+/// has none that can be read.
+pub fn expiry_of_file(path: &str) -> Option<u64> {
+    let chain = certificates(path).ok()?;
+    let periods = chain.iter().filter_map(|der| Certificate::read(der)?.validity());
+    periods.map(|period| period.not_after.as_secs()).min()
+}
+
 /// Returns the subject's common name, or `None` if it is missing or in an unsupported encoding. As
 /// in Go, the last one wins if there are several.
 pub(crate) fn common_name(mut subject: &[u8]) -> Option<&str> {

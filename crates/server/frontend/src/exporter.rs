@@ -20,6 +20,7 @@ use quoin_response_budget::ResponseBudget;
 
 use crate::db_status::DbStatus;
 
+mod certificates;
 mod disk;
 mod health;
 mod history;
@@ -116,6 +117,7 @@ impl Exporter {
         self.write_disk(&mut page);
         self.write_network(&mut page, &sample);
         self.write_quoin(&mut page, &sample);
+        certificates::write(&mut page, &self.config);
         health::write(&mut page, &self.health, self.member.is_leader());
         history::write(&mut page, &self.monitor.histories());
         witness::write(&mut page, self.witness.status().as_ref(), self.member.is_learner());

@@ -12,7 +12,7 @@ use quoin_config::{Config, Url};
 use quoin_log as log;
 use quoin_tls::{
     Acceptor, AlpnProtocols, BoundSocket, CertKeyPaths, CipherSuites, EnabledTlsVersions,
-    MaybeTlsStream, Socket, TlsOptions, self_signed,
+    MaybeTlsStream, SELF_SIGNED_FILE, Socket, TlsOptions, self_signed,
 };
 
 pub use peers::{PeerTls, peers};
@@ -103,6 +103,27 @@ pub fn acceptor(
     let settings = settings.filter(|_| urls.iter().any(Url::is_tls));
     let settings = settings.map(|settings| TlsOptions { protocols, ..settings.clone() });
     settings.map(|settings| Acceptor::new(settings).map(Arc::new)).transpose()
+}
+
+/// Returns the certificate files in use, each with the flag that names or generates it.
+pub(crate) fn certificate_files(config: &Config) -> Vec<(&'static str, String)> {
+    let mut files = vec![
+        ("cert-file", config.cert_file.clone()),
+        ("trusted-ca-file", config.trusted_ca_file.clone()),
+        ("peer-cert-file", config.peer_cert_file.clone()),
+        ("peer-client-cert-file", config.peer_client_cert_file.clone()),
+        ("peer-trusted-ca-file", config.peer_trusted_ca_file.clone()),
+    ];
+    files.retain(|(_, path)| !path.is_empty());
+
+    let generated = |dir| format!("{}/{dir}/{SELF_SIGNED_FILE}", config.data_dir);
+    if config.auto_tls && config.cert_file.is_empty() {
+        files.push(("auto-tls", generated(SELF_SIGNED)));
+    }
+    if config.peer_auto_tls && config.peer_cert_file.is_empty() {
+        files.push(("peer-auto-tls", generated(peers::SELF_SIGNED)));
+    }
+    files
 }
 
 /// Returns the certificate and key presented to clients, generating them if `--auto-tls` applies.

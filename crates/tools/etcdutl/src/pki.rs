@@ -26,7 +26,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 
 pub(crate) use authority::{Authority, AuthorityKind, Lifetime};
-pub(crate) use certificate::{CertificateFile, NameAttribute, ParsedCertificate};
+pub(crate) use certificate::{CertificateFile, ParsedCertificate};
 pub(crate) use host::{Host, check_name};
 pub(crate) use profile::Profile;
 

@@ -15,7 +15,7 @@ use quoin_tls::{
 use super::{describe, versions};
 
 /// The directory of the `--peer-auto-tls` certificate, relative to the data directory, as in etcd.
-const SELF_SIGNED: &str = "fixtures/peer";
+pub(super) const SELF_SIGNED: &str = "fixtures/peer";
 
 /// The dialer for outgoing peer connections and the TLS acceptor for incoming ones.
 pub struct PeerTls {

@@ -9,15 +9,12 @@ use std::path::{Path, PathBuf};
 
 use quoin_gocompat::pem_blocks;
 use rcgen::{
-    BasicConstraints, CertificateParams, CustomExtension, DistinguishedName, DnType, DnValue, IsCa,
-    Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, PublicKeyData, SerialNumber, SignatureAlgorithm,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyIdMethod,
+    KeyPair, KeyUsagePurpose, PublicKeyData as _, SerialNumber, SigningKey as _,
 };
 use time::{Duration, OffsetDateTime};
-use yasna::tags::{TAG_IA5STRING, TAG_PRINTABLESTRING};
 
-use super::certificate::{
-    AUTHORITY_KEY_ID, CertificateFile, NameAttribute, ParsedCertificate, read_pem,
-};
+use super::certificate::{CertificateFile, ParsedCertificate, read_pem};
 use super::profile::Profile;
 use super::{pem, random, random_hex};
 use crate::new_files::NewFile;
@@ -123,7 +120,7 @@ impl Authority {
         let path = if has_own { own } else { dir.join(AuthorityKind::Client.file()) };
         let hint = |error| format!("{error}; --ca must name the directory with ca.crt and ca.key");
         let certificate = CertificateFile::read(&path).map_err(hint)?.certificate;
-        if !certificate.is_ca() {
+        if !certificate.fields().is_ca() {
             return Err(format!("{} is not the certificate of a CA", path.display()));
         }
         let key_path = path.with_extension("key");
@@ -133,7 +130,7 @@ impl Authority {
         let key = key.ok_or_else(|| {
             format!("{} has no unencrypted RSA, ECDSA or Ed25519 key", key_path.display())
         })?;
-        if key.der_bytes() != certificate.key {
+        if key.der_bytes() != certificate.fields().public_key() {
             return Err(format!("{} is not the key of {}", key_path.display(), path.display()));
         }
         Ok(Self { certificate, path, kind, key })
@@ -157,7 +154,8 @@ impl Authority {
     ) -> Result<[NewFile; 3], String> {
         self.check_covers(lifetime)?;
         let key = KeyPair::generate().map_err(signing_failed)?;
-        let certificate = self.sign(profile.params().map_err(signing_failed)?, &key, lifetime)?;
+        let request = profile.params().and_then(|params| params.self_signed(&key));
+        let certificate = self.sign(&parse(&request.map_err(signing_failed)?)?, lifetime)?;
         let path = Path::new(profile.file_stem()).with_extension("crt");
         Ok([NewFile::new(&path, certificate.pem()), key_file(&path, &key), self.public_file()])
     }
@@ -171,22 +169,10 @@ impl Authority {
         if !old.is_signed_by(&self.certificate) {
             return Err(format!("it was not signed by {}", self.path.display()));
         }
-        if !(old.is_ca() && old.key == self.certificate.key) {
+        if !(old.fields().is_ca() && old.fields().public_key() == self.key.der_bytes()) {
             self.check_covers(lifetime)?;
         }
-        let mut params = CertificateParams::default();
-        params.distinguished_name = distinguished_name(&old.subject);
-        for extension in old.extensions.iter().filter(|it| it.oid != AUTHORITY_KEY_ID) {
-            let mut copy =
-                CustomExtension::from_oid_content(&extension.oid, extension.value.clone());
-            copy.set_criticality(extension.is_critical);
-            params.custom_extensions.push(copy);
-        }
-        let renewed = self.sign(params, &CertifiedPublicKey::of(old)?, lifetime)?;
-        if renewed.subject != old.subject {
-            return Err(unsupported_name(&old.subject));
-        }
-        Ok(renewed)
+        self.sign(old, lifetime)
     }
 
     fn check_covers(&self, lifetime: Lifetime) -> Result<(), String> {
@@ -207,82 +193,28 @@ impl Authority {
         })
     }
 
+    /// Signs the subject, the key and the extensions of `request`.
     fn sign(
         &self,
-        mut params: CertificateParams,
-        key: &impl PublicKeyData,
+        request: &ParsedCertificate,
         lifetime: Lifetime,
     ) -> Result<ParsedCertificate, String> {
-        let mut own = CertificateParams::default();
-        own.distinguished_name = distinguished_name(&self.certificate.subject);
-        if let Some(id) = self.certificate.key_id() {
-            own.key_identifier_method = KeyIdMethod::PreSpecified(id);
-            params.use_authority_key_identifier_extension = true;
+        // rcgen cannot reproduce every name, so it encodes only the terms.
+        let ca = self.certificate.fields();
+        let mut issuer = CertificateParams::default();
+        let mut terms = CertificateParams::default();
+        if let Some(id) = ca.key_id() {
+            issuer.key_identifier_method = KeyIdMethod::PreSpecified(id.to_vec());
+            terms.use_authority_key_identifier_extension = true;
         }
-        lifetime.stamp(&mut params)?;
-        let signed = params.signed_by(key, &Issuer::new(own, &self.key));
-        let signed = parse(&signed.map_err(signing_failed)?)?;
-        // Go matches the issuer byte by byte, and rcgen cannot reproduce every name.
-        if !signed.is_signed_by(&self.certificate) {
-            return Err(unsupported_name(&self.certificate.subject));
-        }
-        Ok(signed)
+        lifetime.stamp(&mut terms)?;
+        let terms = terms.signed_by(&self.key, &Issuer::new(issuer, &self.key));
+        let terms = parse(&terms.map_err(signing_failed)?)?;
+
+        let der = request.fields().reissue(&ca, &terms.fields(), |text| self.key.sign(text).ok());
+        let signed = der.and_then(|der| ParsedCertificate::parse(&der));
+        signed.ok_or_else(|| signing_failed("it is too large, or the key cannot sign"))
     }
-}
-
-/// The public key of an existing certificate, so that a renewal needs no private key but the CA's.
-struct CertifiedPublicKey<'a> {
-    key: &'a [u8],
-    algorithm: &'static SignatureAlgorithm,
-}
-
-impl<'a> CertifiedPublicKey<'a> {
-    fn of(certificate: &'a ParsedCertificate) -> Result<Self, String> {
-        let algorithms = [
-            &rcgen::PKCS_ECDSA_P256_SHA256,
-            &rcgen::PKCS_ECDSA_P384_SHA384,
-            &rcgen::PKCS_ECDSA_P521_SHA512,
-            &rcgen::PKCS_RSA_SHA256,
-            &rcgen::PKCS_ED25519,
-        ];
-        let keys = algorithms.map(|algorithm| Self { key: &certificate.key, algorithm });
-        let key = keys.into_iter().find(|it| it.subject_public_key_info() == certificate.key_info);
-        key.ok_or_else(|| "its key is not an RSA, ECDSA or Ed25519 key".to_owned())
-    }
-}
-
-impl PublicKeyData for CertifiedPublicKey<'_> {
-    fn der_bytes(&self) -> &[u8] {
-        self.key
-    }
-
-    fn algorithm(&self) -> &'static SignatureAlgorithm {
-        self.algorithm
-    }
-}
-
-/// Converts a name for rcgen. The result differs if an attribute is repeated or has a legacy string
-/// type, so callers compare the signed name with the original.
-fn distinguished_name(attributes: &[NameAttribute]) -> DistinguishedName {
-    let mut name = DistinguishedName::new();
-    for NameAttribute { oid, value } in attributes {
-        let text = String::from_utf8_lossy(value.value()).into_owned();
-        let typed = match value.tag() {
-            TAG_PRINTABLESTRING => text.as_str().try_into().map(DnValue::PrintableString).ok(),
-            TAG_IA5STRING => text.as_str().try_into().map(DnValue::Ia5String).ok(),
-            _ => None,
-        };
-        name.push(DnType::from_oid(oid), typed.unwrap_or(DnValue::Utf8String(text)));
-    }
-    name
-}
-
-fn unsupported_name(name: &[NameAttribute]) -> String {
-    format!(
-        "the name {:?} repeats an attribute or has an unsupported encoding; use the tool that \
-         created it",
-        NameAttribute::join(name)
-    )
 }
 
 fn key_file(certificate: &Path, key: &KeyPair) -> NewFile {
@@ -290,7 +222,7 @@ fn key_file(certificate: &Path, key: &KeyPair) -> NewFile {
 }
 
 fn parse(certificate: &rcgen::Certificate) -> Result<ParsedCertificate, String> {
-    ParsedCertificate::parse(certificate.der()).map_err(signing_failed)
+    ParsedCertificate::parse(certificate.der()).ok_or_else(|| signing_failed("it is too large"))
 }
 
 fn signing_failed(error: impl std::fmt::Display) -> String {

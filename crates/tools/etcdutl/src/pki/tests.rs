@@ -32,14 +32,20 @@ fn peer(ca: &Authority) -> ParsedCertificate {
 fn only_a_client_certificate_for_a_user_has_a_common_name() {
     let ca = authority(AuthorityKind::Client);
     let server = issue(&ca, Profile::Server { name: "root", hosts: &[] });
-    assert_eq!(server.hosts(), ["localhost", "127.0.0.1", "::1"]);
-    assert_eq!(peer(&ca).hosts(), ["m1.example.com", "fd00::1"]);
+    assert_eq!(server.fields().hosts(), ["localhost", "127.0.0.1", "::1"]);
+    assert_eq!(peer(&ca).fields().hosts(), ["m1.example.com", "fd00::1"]);
     for member in [server, peer(&ca)] {
-        assert_eq!((member.common_name(), member.usages()), (None, vec!["server", "client"]));
+        assert_eq!(
+            (member.fields().common_name(), member.fields().usages()),
+            (None, vec!["server", "client"])
+        );
     }
     for user in [None, Some("alice")] {
         let client = issue(&ca, Profile::Client { name: "root", user });
-        assert_eq!((client.common_name().as_deref(), client.usages()), (user, vec!["client"]));
+        assert_eq!(
+            (client.fields().common_name().as_deref(), client.fields().usages()),
+            (user, vec!["client"])
+        );
     }
 }
 
@@ -49,14 +55,18 @@ fn renewal_of_an_expired_certificate_changes_only_the_validity() {
     let old = peer(&ca);
     let renewed = ca.renew(&old, Lifetime::like(START + Duration::days(100), &old)).unwrap();
     assert_eq!(renewed.not_after, START + Duration::days(130));
-    assert_eq!((&renewed.subject, &renewed.key_info), (&old.subject, &old.key_info));
-    assert_eq!(renewed.extensions, old.extensions);
+    // Signing the renewal with the old terms must give the old certificate, up to its signature.
+    let unsigned = |it: &ParsedCertificate| {
+        it.fields().reissue(&ca.certificate.fields(), &old.fields(), |_| Some(Vec::new())).unwrap()
+    };
+    assert_eq!(unsigned(&renewed), unsigned(&old));
+    assert_eq!(renewed.fields().subject_text(), "O=etcd peer, OU=root");
 }
 
 #[test]
 fn renewal_needs_the_signature_of_the_ca() {
     let (ca, mut other) = (authority(AuthorityKind::Peer), authority(AuthorityKind::Peer));
-    other.certificate.subject.clone_from(&ca.certificate.subject);
+    other.certificate.clone_from(&ca.certificate);
     let error = ca.renew(&peer(&other), lifetime(0, 30)).unwrap_err();
     assert_eq!(error, "it was not signed by peer-ca.crt");
 }
@@ -71,7 +81,7 @@ fn a_certificate_cannot_outlive_its_ca_until_the_ca_is_renewed() {
     // The expiry is after 2049, where the encoding of times changes.
     ca.certificate = ca.renew(&ca.certificate, lifetime(1001, 5000)).unwrap();
     assert_eq!(ca.certificate.not_after, START + Duration::days(6001));
-    assert!(ca.certificate.is_ca() && old.is_signed_by(&ca.certificate));
+    assert!(ca.certificate.fields().is_ca() && old.is_signed_by(&ca.certificate));
     ca.renew(&old, lifetime(1001, 30)).unwrap();
 }
 
@@ -102,11 +112,12 @@ fn a_corrupt_certificate_never_verifies() {
     let ca = authority(AuthorityKind::Peer);
     let good = peer(&ca);
     for position in 0..good.der.len() {
-        assert!(ParsedCertificate::parse(&good.der[..position]).is_err());
+        assert!(ParsedCertificate::parse(&good.der[..position]).is_none());
         let mut der = good.der.clone();
         der[position] ^= 0x41;
-        let Ok(parsed) = ParsedCertificate::parse(&der) else { continue };
-        let fields = |it: &ParsedCertificate| (it.hosts(), it.usages(), it.not_after);
+        let Some(parsed) = ParsedCertificate::parse(&der) else { continue };
+        let fields =
+            |it: &ParsedCertificate| (it.fields().hosts(), it.fields().usages(), it.not_after);
         assert!(fields(&parsed) == fields(&good) || !parsed.is_signed_by(&ca.certificate));
     }
 }

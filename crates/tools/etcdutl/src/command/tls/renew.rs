@@ -21,9 +21,7 @@ use super::shared::{CA_FLAG, lifetime, load_authority, read_certificates};
 use crate::action::{UtlAction, UtlCommand, UtlInvocation};
 use crate::files::{failed, parent_of, sync_dir};
 use crate::new_files::draft_path;
-use crate::pki::{
-    Authority, AuthorityKind, CertificateFile, Lifetime, NameAttribute, ParsedCertificate,
-};
+use crate::pki::{Authority, AuthorityKind, CertificateFile, Lifetime, ParsedCertificate};
 
 const HELP: &str = "\
 Replaces certificates with ones that have the same key, names and usages, and a later expiry.
@@ -54,7 +52,7 @@ pub(in crate::command) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     let days = days.transpose()?;
     let [client, peer] = AuthorityKind::ALL.map(|kind| load_authority(invocation, kind));
     let authorities = [client?, peer?];
-    let files = read_certificates(invocation, |file| !file.certificate.is_ca())?;
+    let files = read_certificates(invocation, |file| !file.certificate.fields().is_ca())?;
     let mut renewed = Vec::new();
     for file in &files {
         let lifetime = days.unwrap_or_else(|| Lifetime::like(now, &file.certificate));
@@ -83,7 +81,7 @@ fn renew(
         return Err(format!(
             "it was not signed by a CA in {}; pass the directory of its issuer, {:?}, as --ca",
             parent_of(&authorities[0].path).display(),
-            NameAttribute::join(&old.issuer)
+            old.fields().issuer_text()
         ));
     };
     ca.renew(old, lifetime)

@@ -7,7 +7,7 @@ use time::OffsetDateTime;
 
 use super::shared::read_certificates;
 use crate::action::{UtlAction, UtlCommand, UtlInvocation};
-use crate::pki::{CertificateFile, NameAttribute, ParsedCertificate};
+use crate::pki::{CertificateFile, ParsedCertificate};
 
 const HELP: &str = "\
 Prints the subject, issuer, hosts, usages and expiry of the first certificate in each file.
@@ -49,10 +49,10 @@ fn describe(file: &CertificateFile, now: OffsetDateTime) -> String {
         days => format!("in {days} days"),
     };
     let rows = [
-        ("subject", NameAttribute::join(&certificate.subject)),
-        ("issuer", NameAttribute::join(&certificate.issuer)),
-        ("hosts", certificate.hosts().join(", ")),
-        ("usages", certificate.usages().join(", ")),
+        ("subject", certificate.fields().subject_text()),
+        ("issuer", certificate.fields().issuer_text()),
+        ("hosts", certificate.fields().hosts().join(", ")),
+        ("usages", certificate.fields().usages().join(", ")),
         ("user", user(certificate).unwrap_or_default()),
         ("expires", format!("{} ({state})", timestamp(certificate.not_after))),
     ];
@@ -65,10 +65,10 @@ fn to_json(file: &CertificateFile) -> Value {
     let certificate = &file.certificate;
     json!({
         "file": file.path.display().to_string(),
-        "subject": NameAttribute::join(&certificate.subject),
-        "issuer": NameAttribute::join(&certificate.issuer),
-        "hosts": certificate.hosts(),
-        "usages": certificate.usages(),
+        "subject": certificate.fields().subject_text(),
+        "issuer": certificate.fields().issuer_text(),
+        "hosts": certificate.fields().hosts(),
+        "usages": certificate.fields().usages(),
         "user": user(certificate),
         "not_before": timestamp(certificate.not_before),
         "not_after": timestamp(certificate.not_after),
@@ -77,7 +77,7 @@ fn to_json(file: &CertificateFile) -> Value {
 
 /// Returns the user that a client port takes the certificate for.
 fn user(certificate: &ParsedCertificate) -> Option<String> {
-    certificate.common_name().filter(|_| certificate.usages().contains(&"client"))
+    certificate.fields().common_name().filter(|_| certificate.fields().usages().contains(&"client"))
 }
 
 fn timestamp(time: OffsetDateTime) -> String {
