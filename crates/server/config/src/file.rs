@@ -16,6 +16,10 @@ use super::legacy;
 use super::settings::{Config, ROWS, SettingRow};
 use super::value::LoadValueError;
 
+/// The only string that may be written as a number. For a name, a path or a password, YAML's rules
+/// would change the value: `010` is 8, and `1.10` is 1.1.
+const RETENTION_KEY: &str = "auto-compaction-retention";
+
 /// An error in the configuration file that prevents startup.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum FileError {
@@ -72,6 +76,8 @@ pub(super) fn load(
                 && let Some(text) = row.with_unit(text)
             {
                 (row.set)(config, &text).map_err(invalid)?;
+            } else if let (RETENTION_KEY, YamlNode::Number(digits)) = (row.key, &node) {
+                (row.set)(config, digits).map_err(invalid)?;
             } else {
                 (row.load)(config, &node).map_err(|error| load_error(row, error))?;
             }

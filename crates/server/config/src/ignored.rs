@@ -1,11 +1,11 @@
-//! The `initial-cluster` flags and variables that a configuration file replaces.
+//! The flags and variables that a configuration file replaces.
 //!
-//! `etcdctl member add` prints these variables. A member with a file ignores them, as in etcd, and
-//! may bootstrap a cluster instead of joining one. That is only a warning, because a stale variable
-//! next to a correct file is a working setup.
+//! `etcdctl member add` prints the `initial-cluster` variables. A member with a file ignores them,
+//! as in etcd, and may bootstrap a cluster instead of joining one. That is only a warning, because
+//! a stale variable next to a correct file is a working setup.
 
 use crate::env::{lookup, variable};
-use crate::flags::PartialConfig;
+use crate::flags::{PartialConfig, names};
 use crate::settings::Config;
 use crate::value::ClusterState;
 
@@ -47,4 +47,18 @@ impl IgnoredClusterSettings {
              directory"
         ))
     }
+}
+
+/// Returns the names of all flags and variables that are set next to a configuration file.
+pub(crate) fn ignored_names(draft: &PartialConfig, env: &[(String, String)]) -> Vec<String> {
+    let mut ignored = Vec::new();
+    for flag in names().into_iter().filter(|flag| !["config-file", "version"].contains(flag)) {
+        if draft.given.contains(flag) {
+            ignored.push(format!("--{flag}"));
+        }
+        if lookup(env, &variable(flag)).is_some() {
+            ignored.push(variable(flag));
+        }
+    }
+    ignored
 }

@@ -156,6 +156,11 @@ impl Config {
         let is_given = |name: &str| keys.iter().any(|key| key == name);
         let source = ConfigSource { is_given: &is_given, path: Some(path), data_typos };
         let ignored = IgnoredClusterSettings::find(&draft, env);
+        let names = ignored::ignored_names(&draft, env);
+        if !names.is_empty() {
+            let message = "ignoring flags and variables; move them to the configuration file";
+            notes.configured.push(record!(Warn, message, "ignored" => names.join(", ")));
+        }
         Ok(ParsedConfig { ignored, ..finish(config, args, notes, source)? })
     }
 }

@@ -266,41 +266,42 @@ fn help_lists_every_flag_once_with_its_default() {
     assert!(widest <= Some(100), "{widest:?}");
 }
 
+const ETCD_FLAGS: &str = "name data-dir wal-dir snapshot-count snapshot-catchup-entries \
+    heartbeat-interval election-timeout initial-election-tick-advance listen-peer-urls \
+    listen-client-urls listen-client-http-urls listen-metrics-urls max-wals max-snapshots \
+    memory-mlock max-learners config-file version quota-backend-bytes \
+    backend-bbolt-freelist-type backend-batch-interval backend-batch-limit \
+    bootstrap-defrag-threshold-megabytes compaction-batch-limit compaction-sleep-interval \
+    auto-compaction-mode auto-compaction-retention max-txn-ops max-request-bytes \
+    max-concurrent-streams grpc-keepalive-min-time grpc-keepalive-interval \
+    grpc-keepalive-timeout socket-reuse-port socket-reuse-address raft-read-timeout \
+    raft-write-timeout warning-apply-duration warning-unary-request-duration \
+    watch-progress-notify-interval initial-advertise-peer-urls advertise-client-urls \
+    initial-cluster initial-cluster-state initial-cluster-token strict-reconfig-check pre-vote \
+    force-new-cluster discovery-srv discovery-srv-name discovery-fallback discovery-endpoints \
+    discovery-token discovery-dial-timeout discovery-request-timeout discovery-keepalive-time \
+    discovery-keepalive-timeout discovery-insecure-transport \
+    discovery-insecure-skip-tls-verify discovery-cert discovery-key discovery-cacert \
+    discovery-user discovery-password cert-file key-file client-cert-file client-key-file \
+    client-cert-auth client-crl-file client-cert-allowed-hostname trusted-ca-file auto-tls \
+    peer-cert-file peer-key-file peer-client-cert-file peer-client-key-file \
+    peer-client-cert-auth peer-crl-file peer-cert-allowed-cn peer-cert-allowed-hostname \
+    peer-trusted-ca-file peer-auto-tls peer-skip-client-san-verification \
+    self-signed-cert-validity cipher-suites tls-min-version tls-max-version cors \
+    host-whitelist auth-token auth-token-ttl bcrypt-cost enable-pprof metrics \
+    enable-distributed-tracing distributed-tracing-address distributed-tracing-service-name \
+    distributed-tracing-instance-id distributed-tracing-sampling-rate logger log-outputs \
+    log-level log-format enable-log-rotation log-rotation-config-json corrupt-check-time \
+    compact-hash-check-time downgrade-check-time feature-gates enable-grpc-gateway \
+    unsafe-no-fsync v2-deprecation cluster-active-size cluster-remove-delay \
+    cluster-sync-interval config force max-result-buffer max-retry-attempts \
+    peer-heartbeat-interval peer-election-timeout retry-interval snapshot v vv \
+    test.coverprofile test.outputdir";
+
 /// Checks the flag table against the complete list of etcd 3.7.1 flags.
 #[test]
 fn every_etcd_flag_is_known() {
-    const FLAGS: &str = "name data-dir wal-dir snapshot-count snapshot-catchup-entries \
-        heartbeat-interval election-timeout initial-election-tick-advance listen-peer-urls \
-        listen-client-urls listen-client-http-urls listen-metrics-urls max-wals max-snapshots \
-        memory-mlock max-learners config-file version quota-backend-bytes \
-        backend-bbolt-freelist-type backend-batch-interval backend-batch-limit \
-        bootstrap-defrag-threshold-megabytes compaction-batch-limit compaction-sleep-interval \
-        auto-compaction-mode auto-compaction-retention max-txn-ops max-request-bytes \
-        max-concurrent-streams grpc-keepalive-min-time grpc-keepalive-interval \
-        grpc-keepalive-timeout socket-reuse-port socket-reuse-address raft-read-timeout \
-        raft-write-timeout warning-apply-duration warning-unary-request-duration \
-        watch-progress-notify-interval initial-advertise-peer-urls advertise-client-urls \
-        initial-cluster initial-cluster-state initial-cluster-token strict-reconfig-check pre-vote \
-        force-new-cluster discovery-srv discovery-srv-name discovery-fallback discovery-endpoints \
-        discovery-token discovery-dial-timeout discovery-request-timeout discovery-keepalive-time \
-        discovery-keepalive-timeout discovery-insecure-transport \
-        discovery-insecure-skip-tls-verify discovery-cert discovery-key discovery-cacert \
-        discovery-user discovery-password cert-file key-file client-cert-file client-key-file \
-        client-cert-auth client-crl-file client-cert-allowed-hostname trusted-ca-file auto-tls \
-        peer-cert-file peer-key-file peer-client-cert-file peer-client-key-file \
-        peer-client-cert-auth peer-crl-file peer-cert-allowed-cn peer-cert-allowed-hostname \
-        peer-trusted-ca-file peer-auto-tls peer-skip-client-san-verification \
-        self-signed-cert-validity cipher-suites tls-min-version tls-max-version cors \
-        host-whitelist auth-token auth-token-ttl bcrypt-cost enable-pprof metrics \
-        enable-distributed-tracing distributed-tracing-address distributed-tracing-service-name \
-        distributed-tracing-instance-id distributed-tracing-sampling-rate logger log-outputs \
-        log-level log-format enable-log-rotation log-rotation-config-json corrupt-check-time \
-        compact-hash-check-time downgrade-check-time feature-gates enable-grpc-gateway \
-        unsafe-no-fsync v2-deprecation cluster-active-size cluster-remove-delay \
-        cluster-sync-interval config force max-result-buffer max-retry-attempts \
-        peer-heartbeat-interval peer-election-timeout retry-interval snapshot v vv \
-        test.coverprofile test.outputdir";
-    let etcd: BTreeSet<&str> = FLAGS.split_whitespace().collect();
+    let etcd: BTreeSet<&str> = ETCD_FLAGS.split_whitespace().collect();
     let known = flags::names();
     let missing: Vec<_> = etcd.difference(&known).collect();
     assert_eq!(missing, Vec::<&&str>::new());
@@ -629,9 +630,10 @@ fn a_file_replaces_flags_and_environment() {
         let parsed = parse(args, env, Some(text)).expect("it is valid");
         assert_eq!(parsed.config, expected);
         let lines = lines(&parsed.notes);
-        assert_eq!(lines.len(), 3, "{lines:?}");
+        assert_eq!(lines.len(), 3 + usize::from(env.contains(&"ETCD_NAME=y")), "{lines:?}");
+        assert_eq!(lines[0].ends_with("--name, ETCD_NAME"), lines.len() == 4, "{lines:?}");
         assert_eq!(
-            lines[1],
+            lines[lines.len() - 2],
             "info loaded server configuration, other configuration command line flags and \
              environment variables will be ignored if provided path=c.yml"
         );
@@ -744,7 +746,7 @@ fn etcd_sample_file_is_accepted() {
 fn type_mismatch_in_file_exits_with_code_1_and_names_the_field() {
     let json = "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal ";
     for (text, found, field, go_type) in [
-        ("election-timeout: \"300\"", "string", "Config.election-timeout", "uint"),
+        ("election-timeout: \"300ms\"", "string", "Config.election-timeout", "uint"),
         ("election-timeout: -3", "number -3", "Config.election-timeout", "uint"),
         ("election-timeout: 3.5", "number 3.5", "Config.election-timeout", "uint"),
         (
@@ -763,7 +765,7 @@ fn type_mismatch_in_file_exits_with_code_1_and_names_the_field() {
         ("quota-backend-bytes: x", "string", "Config.quota-backend-bytes", "int64"),
         ("max-learners: x", "string", "Config.max-learners", "int"),
         ("pre-vote: 3", "number", "Config.pre-vote", "bool"),
-        ("pre-vote: \"true\"", "string", "Config.pre-vote", "bool"),
+        ("pre-vote: \"maybe\"", "string", "Config.pre-vote", "bool"),
         ("name: 12", "number", "Config.name", "string"),
         ("name: [a]", "array", "Config.name", "string"),
         ("Name: {a: b}", "object", "Config.name", "string"),

@@ -65,10 +65,10 @@ fn load_texts(node: &YamlNode, before: &[&String]) -> Result<Vec<String>, LoadVa
 }
 
 /// Loads an integer from its JSON text, as Go does. A float without a fractional part is therefore
-/// accepted, unless its JSON form has an exponent.
+/// accepted, unless its JSON form has an exponent. Unlike Go, accepts decimal digits in quotes.
 fn load_number<T: FromStr>(node: &YamlNode) -> Result<T, LoadValueError> {
     let fits = match node {
-        YamlNode::Number(digits) => digits.parse().ok(),
+        YamlNode::Number(digits) | YamlNode::Text(digits) => digits.parse().ok(),
         _ => None,
     };
     fits.ok_or_else(|| LoadValueError::Type(node.number_name()))
@@ -104,6 +104,7 @@ impl Setting for bool {
     fn load(&mut self, node: &YamlNode) -> Result<(), LoadValueError> {
         *self = match node {
             YamlNode::Bool(value) => *value,
+            YamlNode::Text(text) if text == "true" || text == "false" => text == "true",
             other => return Err(LoadValueError::Type(other.type_name().to_owned())),
         };
         Ok(())

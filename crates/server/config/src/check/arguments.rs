@@ -9,6 +9,7 @@ use super::spelling::closest_flag;
 use super::typos;
 use crate::env::{PREFIX, lookup, variable};
 use crate::flags::{PartialConfig, ScanError, names};
+use crate::ignored::ignored_names;
 use crate::legacy;
 use crate::settings::Config;
 
@@ -99,12 +100,7 @@ pub(super) fn report_ignored(
 ) {
     found.rejected.clear();
     let message = "ignored, because the configuration file replaces all flags and variables";
-    for flag in names().into_iter().filter(|flag| !["config-file", "version"].contains(flag)) {
-        if draft.given.contains(flag) {
-            found.problems.push(Place::named(&format!("--{flag}")).warning(message));
-        }
-        if lookup(env, &variable(flag)).is_some() {
-            found.problems.push(Place::named(&variable(flag)).warning(message));
-        }
+    for name in ignored_names(draft, env) {
+        found.problems.push(Place::named(&name).warning(message));
     }
 }

@@ -44,7 +44,7 @@ fn only_the_flag_requests_a_check() {
 #[test]
 fn every_problem_of_a_file_has_its_line_in_every_encoding() {
     let file = "Name: a\ndatadir: /d\n\nclient-transport-security:\n  cert-fle: c\n  wal-dir: w\n\
-        key-file: k\nmax-wals: 1\nmax-wals: 2\nauto-compaction-retention: 1\n\
+        key-file: k\nmax-wals: 1\nmax-wals: 2\ninitial-cluster-token: 1\n\
         corrupt-check-time: 10m\nscrub-interval: 600\nelection-timeout: 7\n\
         listen-peer-urls: http://host:1\npeer-crl-file: x\nlog-level: loud\n---\nname: b\n";
     let expected = [
@@ -57,7 +57,7 @@ fn every_problem_of_a_file_has_its_line_in_every_encoding() {
         "c:7: error: unknown key \"key-file\"; did you mean \"key-file\" under \
          \"client-transport-security\"?",
         r#"c:9: error: "max-wals" is also set on line 8; keep only one"#,
-        "c:10: error: auto-compaction-retention is a number, but must be a string; put it in \
+        "c:10: error: initial-cluster-token is a number, but must be a string; put it in \
          quotes",
         "c:11: error: corrupt-check-time is a string, but must be a number of nanoseconds; write \
          600000000000",

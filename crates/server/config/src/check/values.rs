@@ -75,7 +75,7 @@ impl<'a> FileEntry<'a> {
     /// Describes a duration that is a small number, and therefore a few nanoseconds.
     pub(super) fn missing_unit(&self) -> Option<String> {
         let row = self.row().filter(|row| row.go_type == GoDuration::GO_TYPE)?;
-        let YamlNode::Number(digits) = self.value else { return None };
+        let (YamlNode::Number(digits) | YamlNode::Text(digits)) = self.value else { return None };
         let number = digits.parse().ok().filter(|it| (1..DURATION_NANOS_MIN).contains(it))?;
         let seconds = match row.with_unit("") {
             Some(_) => format!("{number}s"),
@@ -135,17 +135,17 @@ fn expected(row: &SettingRow, value: &YamlNode) -> String {
         ("string", YamlNode::List(_), _) => "one string; separate several values with commas",
         ("string", YamlNode::Bool(_) | YamlNode::Number(_), _) => "a string; put it in quotes",
         ("string", ..) => "a string",
-        ("bool", ..) => "true or false, without quotes",
+        ("bool", ..) => "true or false",
         ("[]string", ..) => "a list, such as [a, b]",
         ("time.Duration", ..) if row.with_unit("").is_some() => "a duration, such as 90s or 72h",
         ("time.Duration", _, Some(duration)) => {
             return format!("a number of nanoseconds; write {}", duration.nanos());
         }
         ("time.Duration", ..) => "a whole number of nanoseconds",
-        _ if is_in_ms => "a whole number of milliseconds, without a unit or quotes",
+        _ if is_in_ms => "a whole number of milliseconds, without a unit",
         _ if row.with_unit("1").is_some() => "a size, such as 1048576 or 8GiB",
-        ("int" | "int64", ..) => "a whole number in range, without a unit or quotes",
-        _ => "a whole number in range and not negative, without a unit or quotes",
+        ("int" | "int64", ..) => "a whole number in range, without a unit",
+        _ => "a whole number in range and not negative, without a unit",
     };
     text.to_owned()
 }
