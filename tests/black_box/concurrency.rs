@@ -12,6 +12,7 @@ use quoin_api::v3electionpb::{
 };
 use quoin_api::v3lockpb::{LockRequest, UnlockRequest};
 use quoin_tests::cluster::Cluster;
+use quoin_tests::ctl::Etcdctl;
 use quoin_tests::users::Script;
 use quoin_tests::{programs, rpc, wait};
 use rustix::process::Signal;
@@ -344,5 +345,48 @@ fn lock_that_times_out_leaves_no_key_and_spares_its_retry() {
         take("a", 3).await.expect("the abandoned lock is free");
         assert!(tokio::time::timeout(BLOCKED_AFTER, take("b", 3)).await.is_err(), "two owners");
         assert!(session.keys("b").await.contains(&"b/2".to_owned()));
+    });
+}
+
+/// Two calls wait with one lease. The later one is canceled after the earlier one got the lock.
+#[test]
+fn canceled_call_does_not_release_the_lock_of_its_twin() {
+    let mut cluster = Cluster::start(&programs::subject_etcd(), 3, "twins");
+    run(async {
+        let _session = Session::new(&cluster).await;
+        let leader = cluster.leader().await;
+        let follower = (leader + 1) % 3;
+        let urls = cluster.endpoints();
+        let ctl = Etcdctl::new(&programs::subject_etcdctl(), &urls[leader..=leader]);
+        let take = async |at: usize, lease| {
+            rpc::lock(rpc::streams(&urls[at])).lock(lock("a", lease)).await
+        };
+        let written = async |version: u8| {
+            wait::until_ok_async("the write of a call", async || {
+                let shown = ctl.ok(&["get", "a/2", "-w", "json"]);
+                if shown.contains(&format!("\"version\":{version}")) { Ok(()) } else { Err(shown) }
+            })
+            .await;
+        };
+
+        take(leader, 1).await.expect("a lock");
+        let mut first = Box::pin(take(leader, 2));
+        tokio::select! { _ = &mut first => panic!("two owners"), () = written(1) => {} }
+        ctl.ok(&["put", "a/2", "host", "--ignore-lease"]);
+        let mut second = Box::pin(take(follower, 2));
+        tokio::select! { _ = &mut second => panic!("two owners"), () = written(3) => {} }
+
+        cluster.server(follower).signal(Signal::STOP);
+        ctl.ok(&["del", "a/1"]);
+        first.await.expect("a lock");
+        drop(second);
+        written(4).await;
+        cluster.server(follower).signal(Signal::CONT);
+
+        assert!(
+            tokio::time::timeout(BLOCKED_AFTER, take(follower, 3)).await.is_err(),
+            "two owners"
+        );
+        assert_eq!(ctl.ok(&["get", "a/2"]), "a/2\nhost\n");
     });
 }

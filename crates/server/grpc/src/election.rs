@@ -26,7 +26,7 @@ pub(super) async fn campaign(
 ) -> Reply<CampaignResponse> {
     let CampaignRequest { name, lease, value } = request;
     let client = LocalClient::new(services, caller);
-    let acquired = ownership::acquire(client, name.clone(), lease, value).await?;
+    let acquired = ownership::acquire(client, name.clone(), lease, Some(value)).await?;
     let (header, claim) = (acquired.header, &acquired.claim);
     let (key, rev, lease) = (claim.key.clone(), claim.created, claim.lease);
     // If the lease expires during the wait, report the same error as for an already expired lease.

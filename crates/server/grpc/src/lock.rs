@@ -4,7 +4,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::DeleteRangeRequest;
 use quoin_api::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
@@ -19,7 +18,7 @@ pub(super) async fn lock(
 ) -> Reply<LockResponse> {
     let LockRequest { name, lease } = request;
     let client = LocalClient::new(services, caller);
-    let acquired = ownership::acquire(client, name, lease, Bytes::new()).await?;
+    let acquired = ownership::acquire(client, name, lease, None).await?;
     let header = acquired.wait(Error::SessionExpired).await?;
     let key = acquired.claim.key.clone();
     acquired.claim.keep();

@@ -8,6 +8,8 @@
 //! - A call that fails or is canceled leaves no key behind: dropping a claim before `keep` releases
 //!   it (`cleanup`).
 //! - Ownership is reported only after a read has shown that the contender's key still exists.
+//! - Calls with one lease share a key. Once a call reports ownership, no cleanup of another call
+//!   can delete that key.
 //!
 //! The client is responsible for renewing its lease.
 
@@ -34,7 +36,7 @@ mod cleanup;
 
 /// The TTL of the lease granted to a client that supplies none.
 const LEASE_TTL_S: i64 = 60;
-/// How often a call may find that the key of its lease was deleted while it took the key over.
+/// How often a call may find that the queue changed while it took over the key of its lease.
 const CLAIM_ATTEMPTS_MAX: usize = 8;
 
 /// A contender's key. Dropping the claim deletes the key unless `keep` was called.
@@ -50,20 +52,23 @@ pub(super) struct Claim {
     cleanup: KeyCleanup,
 }
 
-/// A new claim and the state observed by the transaction that created it.
+/// A new claim and the state observed by the transaction that created or found its key.
 #[derive(Debug)]
 pub(super) struct NewClaim {
     pub(super) claim: Claim,
     pub(super) header: Option<ResponseHeader>,
+    /// The revision at which this call wrote the key.
+    written: i64,
     is_first: bool,
 }
 
-/// Creates a claim on `name` for `lease`. If the lease already has one, it keeps its place.
+/// Creates a claim on `name` for `lease`. If the lease already has one, it keeps its place, and
+/// its value unless `value` is given.
 pub(super) async fn acquire(
     client: LocalClient,
     name: Bytes,
     lease: i64,
-    value: Bytes,
+    value: Option<Bytes>,
 ) -> Reply<NewClaim> {
     let (sender, receiver) = oneshot::channel();
     // Use a separate task, because the RPC may be canceled while the transaction is in flight. The
@@ -74,49 +79,62 @@ pub(super) async fn acquire(
     receiver.await.map_err(|_| Status::from(Error::Stopped))?
 }
 
-async fn claim(client: LocalClient, name: &[u8], lease: i64, value: Bytes) -> Reply<NewClaim> {
+async fn claim(
+    client: LocalClient,
+    name: &[u8],
+    lease: i64,
+    value: Option<Bytes>,
+) -> Reply<NewClaim> {
     let has_own_lease = lease == 0;
     let lease = lease_or_grant(&client, lease).await?;
     let prefix = prefix_of(name);
     let key = Bytes::from([&prefix, hexadecimal(lease).as_bytes()].concat());
     let mut cleanup = KeyCleanup::new(&client, key.clone(), has_own_lease.then_some(lease));
 
+    let ignore_value = value.is_none();
+    let value = value.unwrap_or_default();
     let put = PutRequest { key: key.clone(), value, lease, ..PutRequest::default() };
     let oldest = Request::RequestRange(oldest(&prefix));
     let own = RangeRequest { key: key.clone(), ..RangeRequest::default() };
     let create = TxnRequest {
         compare: vec![created_at(&key, 0)],
-        success: operations([Request::RequestPut(put.clone()), oldest.clone()]),
-        failure: operations([Request::RequestRange(own), oldest]),
+        success: operations([Request::RequestPut(put.clone()), oldest]),
+        failure: operations([Request::RequestRange(own)]),
     };
 
     for _ in 0..CLAIM_ATTEMPTS_MAX {
         let TxnResponse { header, succeeded, responses } =
             cleanup.write(&client, create.clone()).await?;
-        let mut ranges = responses.into_iter().filter_map(|operation| match operation.response {
-            Some(Response::ResponseRange(range)) => Some(range.kvs.into_iter().next()),
+        let found = responses.into_iter().find_map(|operation| match operation.response {
+            Some(Response::ResponseRange(range)) => range.kvs.into_iter().next(),
             _ => None,
         });
-        let before = if succeeded { None } else { ranges.next().flatten() };
-        let revision = header.map_or(0, |header| header.revision);
-        let created = before.map_or(revision, |pair| pair.create_revision);
-        let is_first = ranges.next().flatten().is_none_or(|first| first.create_revision == created);
+        let found = found.map_or(0, |pair| pair.create_revision);
+        if succeeded {
+            let created = header.map_or(0, |header| header.revision);
+            let claim = Claim { client, prefix, key, created, lease, cleanup };
+            return Ok(NewClaim { claim, header, written: created, is_first: found == created });
+        }
 
         // Rewriting the key of an earlier call cancels the cleanup that the call may have pending.
-        if !succeeded {
-            let rewrite = put_if_created(put.clone(), created);
-            let rewritten = if is_first {
-                // If the owner repeats its request and then cancels it, it must remain the owner.
-                client.txn(rewrite).await?
-            } else {
+        let created = found;
+        let mut rewrite = put_if_created(PutRequest { ignore_value, ..put.clone() }, created);
+        let ahead = predecessor(&client, &prefix, created).await?.kvs.pop();
+        let rewritten = match &ahead {
+            // If the owner repeats its request and then cancels it, it must remain the owner.
+            None => client.txn(rewrite).await?,
+            Some(ahead) => {
+                rewrite.compare.push(created_at(&ahead.key, ahead.create_revision));
                 cleanup.write(&client, rewrite).await?
-            };
-            if !rewritten.succeeded {
-                continue;
             }
+        };
+        if !rewritten.succeeded {
+            continue;
         }
+        let is_first = ahead.is_none();
+        let written = rewritten.header.map_or(0, |header| header.revision);
         let claim = Claim { client, prefix, key, created, lease, cleanup };
-        return Ok(NewClaim { claim, header, is_first });
+        return Ok(NewClaim { claim, header, written, is_first });
     }
     Err(Error::TooManyRequests.into())
 }
@@ -132,7 +150,7 @@ impl NewClaim {
         }
         let claim = &self.claim;
         loop {
-            let before = claim.predecessor().await?;
+            let before = predecessor(&claim.client, &claim.prefix, claim.created).await?;
             let revision = before.header.map_or(0, |header| header.revision);
             let Some(pair) = before.kvs.first() else { break };
             if !claim.wait_for_deletion(&pair.key, revision).await? {
@@ -141,9 +159,21 @@ impl NewClaim {
         }
         let own = RangeRequest { key: claim.key.clone(), ..RangeRequest::default() };
         let own = claim.client.range(own).await?;
-        let still_exists =
-            own.kvs.first().is_some_and(|pair| pair.create_revision == claim.created);
-        if still_exists { Ok(own.header) } else { Err(Status::unknown(lost.message())) }
+        match own.kvs.first().filter(|pair| pair.create_revision == claim.created) {
+            None => return Err(Status::unknown(lost.message())),
+            Some(pair) if pair.mod_revision == self.written => return Ok(own.header),
+            Some(_) => {}
+        }
+
+        // A later call has rewritten the key, and would delete it if it failed.
+        let touch = PutRequest {
+            key: claim.key.clone(),
+            lease: claim.lease,
+            ignore_value: true,
+            ..PutRequest::default()
+        };
+        let touched = claim.client.txn(put_if_created(touch, claim.created)).await?;
+        if touched.succeeded { Ok(touched.header) } else { Err(Status::unknown(lost.message())) }
     }
 }
 
@@ -151,16 +181,6 @@ impl Claim {
     /// Hands the claim over to the client, so that its key is not deleted on drop.
     pub(super) fn keep(mut self) {
         self.cleanup.disarm();
-    }
-
-    /// Reads this claim's predecessor: the newest key that was created before it.
-    async fn predecessor(&self) -> Reply<RangeResponse> {
-        let request = RangeRequest {
-            max_create_revision: self.created - 1,
-            sort_order: SortOrder::Descend.into(),
-            ..oldest(&self.prefix)
-        };
-        self.client.range(request).await
     }
 
     /// Waits for `other` to be deleted after `revision`. Returns false if this claim's own key is
@@ -182,6 +202,16 @@ impl Claim {
             }
         }
     }
+}
+
+/// Reads the newest key under `prefix` that was created before the revision `created`.
+async fn predecessor(client: &LocalClient, prefix: &Bytes, created: i64) -> Reply<RangeResponse> {
+    let request = RangeRequest {
+        max_create_revision: created - 1,
+        sort_order: SortOrder::Descend.into(),
+        ..oldest(prefix)
+    };
+    client.range(request).await
 }
 
 /// Returns `lease`, or grants a new lease if it is 0.
