@@ -452,8 +452,8 @@ fn jwt_tokens_interoperate_with_etcd() {
     }
 }
 
-/// In etcd, any change to any user or role invalidates every JWT, except for administrative requests,
-/// which accept even the token of a replaced password.
+/// In etcd, any change to any user or role invalidates every JWT, except for administrative
+/// requests, which accept even the token of a replaced password.
 #[test]
 fn jwt_is_valid_until_its_own_password_changes() {
     let dir = TempDir::new("auth-changes");

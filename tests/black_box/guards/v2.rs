@@ -43,7 +43,7 @@ fn check(url: &str, steps: &[(&str, &str, u16)]) {
 /// With v3 authentication enabled, anonymous clients and v2 users must not be able to remove
 /// members, write keys or create the v2 root user.
 #[tokio::test(flavor = "multi_thread")]
-async fn v2_writes_require_a_v3_login_by_default() {
+async fn v2_keys_require_a_v3_login_by_default() {
     let mut stack = Stack::start(&[]).await;
     let forbid_guests =
         r#"PUT /v2/auth/roles/guest {"role":"guest","revoke":{"kv":{"read":["/*"]}}}"#;
@@ -52,11 +52,14 @@ async fn v2_writes_require_a_v3_login_by_default() {
         ("root:wrong", "PUT /v2/keys/a value=1", 401),
         ("tenant:secret", "PUT /v2/keys/a value=1", 401),
         (V3_ROOT, "PUT /v2/keys/a value=1", 201),
-        (ANONYMOUS, "GET /v2/keys/a", 200),
+        (ANONYMOUS, "GET /v2/keys/a", 401),
+        ("tenant:secret", "GET /v2/keys/a", 200),
         ("stranger:secret", "GET /v2/members", 200),
         (ANONYMOUS, CREATE_ROOT, 401),
         (V3_ROOT, CREATE_ROOT, 201),
         (V3_ROOT, "PUT /v2/auth/enable", 200),
+        (ANONYMOUS, "GET /v2/keys/a", 401),
+        ("root:wrong", "GET /v2/keys/a", 401),
         (ANONYMOUS, "PUT /v2/keys/a value=2", 401),
         (V2_ROOT, "PUT /v2/keys/a value=2", 401),
         (V2_ROOT, "DELETE /v2/members/1", 401),

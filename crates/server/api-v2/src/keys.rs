@@ -267,7 +267,11 @@ async fn listing_response(
 
 /// Starts a watch. The response headers are sent immediately, and the body waits for an event.
 fn watch(v2: &Arc<V2Service>, options: V2WatchOptions) -> Result<Response<Body>, KeyError> {
-    let watching = v2.watchers.watch(options).map_err(KeyError::without_prefix)?;
+    let mut watching = v2.watchers.watch(options).map_err(KeyError::without_prefix)?;
+    if !v2.requires_v3_login() {
+        watching.anonymous_on = Some(Arc::clone(v2));
+    }
+
     let index = watching.start_index;
     let mut response = Response::new(Body::new(watching));
     respond::set_json(&mut response);

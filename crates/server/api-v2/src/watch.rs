@@ -28,6 +28,7 @@ use quoin_store::{
 };
 use tokio::sync::Notify;
 
+use super::V2Service;
 use super::error::KeyError;
 use super::render;
 use super::render::now_ns;
@@ -100,6 +101,8 @@ pub(crate) struct V2WatchBody {
     /// The v2 index at which the watch started.
     pub(super) start_index: u64,
     queue: Arc<Mutex<WatcherQueue>>,
+    /// Set if the watch started without a login. It ends once this service requires one.
+    pub(super) anonymous_on: Option<Arc<V2Service>>,
     /// The registration to remove on drop.
     registered: Option<(Arc<V2Watchers>, V2WatcherId)>,
 }
@@ -219,7 +222,7 @@ impl V2Watchers {
             registry.queues.insert(id, Arc::clone(&queue));
         }
         let registered = id.map(|id| (Arc::clone(self), id));
-        Ok(V2WatchBody { start_index, queue, registered })
+        Ok(V2WatchBody { start_index, queue, anonymous_on: None, registered })
     }
 
     /// Closes all watchers and rejects new ones.
@@ -335,6 +338,10 @@ impl HttpBody for V2WatchBody {
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+        if self.anonymous_on.as_ref().is_some_and(|v2| v2.requires_v3_login()) {
+            return Poll::Ready(None);
+        }
+
         let mut queue = locked(&self.queue);
         if let Some((event, applied_ns)) = queue.events.pop_front() {
             drop(queue);

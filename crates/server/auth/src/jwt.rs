@@ -23,6 +23,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use quoin_api::error::Error;
 use quoin_gocompat::GoDuration;
+use quoin_gocompat::{JsonLimits, JsonReader};
 use quoin_log as log;
 use quoin_store::{Auth, Password, RequestUser};
 use serde_json::{Map, Value, json};
@@ -108,13 +109,21 @@ impl JwtTokens {
     pub(crate) fn user_of(&self, token: &str, auth: &Auth) -> Result<RequestUser, Error> {
         let Claims { user, credential, .. } =
             self.claims_of(token).ok_or(Error::InvalidAuthToken)?;
-        if credential.is_none() || user.auth_revision >= auth.revision() {
+        if credential.is_none() {
             return Ok(user);
         }
         if credential != credential_of(&user.name, auth) {
             return Err(Error::AuthOldRevision);
         }
-        Ok(RequestUser { auth_revision: auth.revision(), ..user })
+        Ok(RequestUser { auth_revision: user.auth_revision.max(auth.revision()), ..user })
+    }
+
+    /// Returns whether the token's password may have been set in an entry that `auth` lacks.
+    pub(crate) fn is_ahead(&self, token: &str, auth: &Auth) -> bool {
+        let Some(Claims { user, credential, .. }) = self.claims_of(token) else { return false };
+        user.auth_revision > auth.revision()
+            && credential.is_some()
+            && credential != credential_of(&user.name, auth)
     }
 
     /// Returns the claims if the signature is valid and the current time is within `nbf` and `exp`.
@@ -173,7 +182,11 @@ fn credential_of(user: &str, auth: &Auth) -> Option<String> {
 }
 
 fn object(part: &str) -> Option<Map<String, Value>> {
-    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part).ok()?).ok()
+    /// The header is decoded before the signature is checked. Claims may list a user's groups.
+    const LIMITS: JsonLimits = JsonLimits { depth: 100, values: 10_000 };
+    let json = URL_SAFE_NO_PAD.decode(part).ok()?;
+    JsonReader::new(&json, LIMITS).ok()?;
+    serde_json::from_slice(&json).ok()
 }
 
 /// Reads a time claim. Returns `Some(None)` if it is absent and `None` if it is not a number.

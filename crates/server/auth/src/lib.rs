@@ -169,6 +169,11 @@ impl Authenticator {
         }
     }
 
+    /// Returns whether a JWT is invalid in `auth`, but may be valid once this member catches up.
+    pub fn is_ahead(&self, token: &str, auth: &Auth) -> bool {
+        matches!(&self.tokens, TokenProvider::Jwt(tokens) if tokens.is_ahead(token, auth))
+    }
+
     /// Hashes a new password and returns the hash as log entries store it: bcrypt, in base64.
     ///
     /// # Errors

@@ -167,6 +167,13 @@ fn jwt_must_use_configured_signing_method() {
     let user_of = |token: &str| authenticator.user_of(token, store.auth());
     let alice = RequestUser { name: "alice".to_owned(), auth_revision: store.auth().revision() };
     assert_eq!(user_of(&token), Ok((alice, TokenScope::Full)));
+
+    // After a restore, the password can differ at the same auth revision, or at an earlier one.
+    for (other, is_ahead) in [(self::store(&authenticator), false), (Store::new(), true)] {
+        assert_eq!(authenticator.user_of(&token, other.auth()), Err(Error::AuthOldRevision));
+        assert_eq!(authenticator.is_ahead(&token, other.auth()), is_ahead);
+    }
+
     let parts: Vec<&str> = token.split('.').collect();
     for header in [r#"{"alg":"none"}"#, r#"{"alg":"HS512"}"#, "{}", "x"] {
         let header = URL_SAFE_NO_PAD.encode(header);

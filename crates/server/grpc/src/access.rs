@@ -221,14 +221,22 @@ impl Services {
     /// Returns whether the caller has a token that this member does not recognize yet.
     pub(super) fn waits_for_token(&self, caller: &Caller) -> bool {
         let Some(token) = &caller.token else { return false };
-        self.member.peek().auth().is_enabled() && !self.auth.can_validate(token)
+        let view = self.member.peek();
+        view.auth().is_enabled()
+            && (!self.auth.can_validate(token) || self.auth.is_ahead(token, view.auth()))
     }
 
     /// Waits up to `TOKEN_WAIT_MAX` for this member to recognize the caller's token.
     pub(super) async fn await_token(&self, caller: &Caller) {
         let Some(token) = &caller.token else { return };
-        let Some(entry) = self.auth.issuing_index(token) else { return };
         let started = Instant::now();
+        while self.auth.is_ahead(token, self.member.peek().auth())
+            && started.elapsed() < TOKEN_WAIT_MAX
+        {
+            tokio::time::sleep(TOKEN_POLL).await;
+        }
+
+        let Some(entry) = self.auth.issuing_index(token) else { return };
         let mut was_applied = false;
         while !self.auth.can_validate(token) && !was_applied && started.elapsed() < TOKEN_WAIT_MAX {
             // The authenticator learns of a token slightly after the applied index advances, so
