@@ -31,7 +31,6 @@ mod stream;
 
 use operations::describe_executed;
 pub(super) use operations::{describe_kv, keys, lease};
-pub(crate) use stream::StreamAudit;
 
 /// The status codes of requests rejected as invalid, forbidden or over a limit.
 const REJECTION_CODES: [Code; 4] =
@@ -193,7 +192,7 @@ impl RpcAudit {
         if let Ok(KvResponse { streamed: Some(message), .. }) = result
             && message.has_unread_records()
         {
-            message.audit = self.sequel();
+            message.observer = Some(Box::new(self.sequel()));
         }
         if let (Some(record), Ok(kv_response)) = (&mut self.0, &*result) {
             match &kv_response.response {

@@ -29,7 +29,7 @@ use super::framing::PREFIX_BYTES;
 
 mod streamed;
 
-pub(crate) use streamed::{StreamedMessage, WINDOW_BYTES};
+pub(crate) use streamed::{ReadObserver, StreamedMessage, WINDOW_BYTES};
 
 /// An encoded response with its length prefix.
 #[derive(Debug)]

@@ -77,7 +77,8 @@ macro_rules! handlers {
                     $(Rpc::$kv => Self::Kv(|message| decode(message).map(Request::$variant)),)+
                     $(Rpc::$unary => Self::Unary(
                         |services, message, caller, _| Box::pin(async move {
-                            EncodedResponse::of(&$handler(&services, decode(message)?, caller).await?)
+                            let response = $handler(&services, decode(message)?, caller).await?;
+                            EncodedResponse::of(&response)
                         }),
                         audit_fields!($kind $(($($fields)+))?),
                     ),)+

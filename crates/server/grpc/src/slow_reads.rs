@@ -67,8 +67,6 @@ impl SlowRead {
     }
 }
 
-/// Returns the number of keys in a range response, or `None` for other responses.
-
 fn operations<'a>(
     text: &mut String,
     name: &str,

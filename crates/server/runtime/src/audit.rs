@@ -84,8 +84,8 @@ pub(crate) fn is_unknown(completion: &Result<Applied, RequestFailure>) -> bool {
     }
 }
 
-/// Writes the `Outcome` record of a proposal that had timed out. If the node has stopped tracking the
-/// proposal, `completion` is a failure and the outcome stays unknown.
+/// Writes the `Outcome` record of a proposal that had timed out. If the node has stopped tracking
+/// the proposal, `completion` is a failure and the outcome stays unknown.
 pub(crate) fn record_late_outcome(proposal_id: u64, completion: &Result<Applied, RequestFailure>) {
     if completion.is_ok()
         && let Some(mut record) = quoin_audit::begin("Outcome", None)

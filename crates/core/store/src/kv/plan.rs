@@ -44,7 +44,8 @@ pub(super) enum PlanContent {
 }
 
 impl PlannedResponse {
-    /// Returns the response without its pairs and operations. Only the revision is set in its header.
+    /// Returns the response without its pairs and operations. Only the revision is set in its
+    /// header.
     pub fn outline_mut(&mut self) -> &mut Response {
         &mut self.plan.outline
     }

@@ -1,8 +1,8 @@
 //! Records the outcome of a response that is sent over time.
 //!
-//! A client can keep a stream open indefinitely, so its record cannot wait for the end. It is written
-//! when the first message is ready or the stream fails. A stream that fails or is abandoned after
-//! that gets a second record, marked `interrupted`.
+//! A client can keep a stream open indefinitely, so its record cannot wait for the end. It is
+//! written when the first message is ready or the stream fails. A stream that fails or is abandoned
+//! after that gets a second record, marked `interrupted`.
 
 use std::task::{Poll, ready};
 
@@ -10,7 +10,7 @@ use futures_util::{StreamExt as _, stream};
 
 use super::RpcAudit;
 use crate::Reply;
-use crate::encoded::MessageStream;
+use crate::encoded::{MessageStream, ReadObserver};
 
 /// The record to write if a response is interrupted. Dropping it records `Abandoned`.
 #[derive(Debug, Default)]
@@ -53,12 +53,18 @@ impl RpcAudit {
 
 impl StreamAudit {
     /// Writes the record if the response failed, and discards it otherwise.
-    pub(crate) fn end<T>(&mut self, result: &Reply<T>) {
+    fn end<T>(&mut self, result: &Reply<T>) {
         let Self(audit) = self;
         if result.is_err() {
             audit.end(result);
         } else if let Some(record) = audit.0.take() {
             record.discard();
         }
+    }
+}
+
+impl ReadObserver for StreamAudit {
+    fn finish(&mut self, result: &Reply<()>) {
+        self.end(result);
     }
 }

@@ -20,9 +20,6 @@ use quoin_store::{PlannedResponse, ResponseEncoder};
 use tokio::sync::mpsc::{self, error::SendTimeoutError};
 use tonic::Status;
 
-use crate::Reply;
-use crate::audit::StreamAudit;
-
 /// The number of bytes that one step on a worker thread reads.
 const BATCH_BYTES: usize = 4 << 20;
 /// The memory for the batch that is being read and the one that is queued.
@@ -42,7 +39,12 @@ pub(crate) struct StreamedMessage {
     rest: Option<ResponseEncoder>,
     /// The share of the large-response budget; `None` for a small response.
     pub(crate) reservation: Option<Reservation>,
-    pub(crate) audit: StreamAudit,
+    pub(crate) observer: Option<Box<dyn ReadObserver>>,
+}
+
+/// Learns whether the records after the first batch were read. It is dropped if no read starts.
+pub(crate) trait ReadObserver: std::fmt::Debug + Send + Sync {
+    fn finish(&mut self, result: &Result<(), Status>);
 }
 
 impl StreamedMessage {
@@ -55,7 +57,7 @@ impl StreamedMessage {
             first_batch: Vec::new(),
             rest: Some(encoder),
             reservation: None,
-            audit: StreamAudit::default(),
+            observer: None,
         }
     }
 
@@ -83,8 +85,8 @@ impl StreamedMessage {
     }
 
     /// Returns the bytes of the message. An error is the last item.
-    pub(super) fn into_chunks(self) -> impl Stream<Item = Reply<Bytes>> + Send {
-        let Self { first_batch, rest, reservation, mut audit, .. } = self;
+    pub(super) fn into_chunks(self) -> impl Stream<Item = Result<Bytes, Status>> + Send {
+        let Self { first_batch, rest, reservation, observer, .. } = self;
         let Some(encoder) = rest else {
             return stream::iter(first_batch.into_iter().map(Ok)).left_stream();
         };
@@ -92,7 +94,9 @@ impl StreamedMessage {
         let (sender, mut receiver) = mpsc::channel(BATCH_BYTES / CHUNK_BYTES);
         let reader = tokio::spawn(async move {
             let result = read_ahead(first_batch, encoder, sender).await;
-            audit.end(&result);
+            if let Some(mut observer) = observer {
+                observer.finish(&result);
+            }
             // The task holds the reservation too, because it outlives a canceled RPC.
             drop(reservation);
             result
@@ -111,7 +115,7 @@ async fn read_ahead(
     mut batch: Vec<Bytes>,
     mut encoder: ResponseEncoder,
     sender: mpsc::Sender<Bytes>,
-) -> Reply<()> {
+) -> Result<(), Status> {
     loop {
         for chunk in batch.into_iter().flat_map(split) {
             sender.send_timeout(chunk, UNREAD_MAX).await.map_err(|error| match error {

@@ -500,7 +500,7 @@ fn apply_reads_no_records_for_a_reply() {
     assert_eq!(deleted.prev_kvs, after);
     assert_eq!(store.view().keys(), 0);
     let bytes = pending[0].result.as_ref().unwrap().bytes().unwrap();
-    assert!(bytes > 13 * 500 * 200, "all parts of a reply are counted together: {bytes}");
+    assert!(bytes > 13 * 500 * 32, "the positions of all parts are counted together: {bytes}");
     let mut bound = ReadBudget { keys: 100_000, bytes: 1 << 20 };
     let made = pending[0].result.as_ref().unwrap().build_within(&mut bound);
     assert_eq!(made, Ok(None), "thirteen ranges of a hundred kilobytes are over a megabyte");

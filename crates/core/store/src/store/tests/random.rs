@@ -472,7 +472,7 @@ proptest! {
         files.reload(&mut store);
         compare(&store.view(), &model);
         for (pending, expected) in &files.replies {
-            check_planned_reply(&pending);
+            check_planned_reply(pending);
             let reply = pending.build();
             assert_eq!(reply.as_ref(), Ok(expected));
             assert_eq!(pending.build(), reply, "building the response again gives the same result");
