@@ -39,10 +39,14 @@ fn terminal_output_matches_etcd() {
         });
         assert_eq!(ours, theirs, "{line} {environment:?}");
     };
-    for line in ["put a/1 y --prev-kv", "get --prefix a/", "del --prefix a/", "member list"] {
+    for line in ["put a/1 y --prev-kv", "get --prefix a/", "del --prefix a/"] {
         compare(line, PERSON);
         compare(line, PROGRAMS[0]);
     }
+    PROGRAMS.into_iter().for_each(|environment| compare("member list", environment));
+    let leader = format!("\nLeader: {}", cluster.members[0].name);
+    let shown = screen(&subject_etcdctl(), url, "member list", PERSON);
+    assert!(shown.contains(&leader), "{shown}");
     for line in ["get", "compaction 9999", "lease revoke 7", "user get nobody"] {
         PROGRAMS.into_iter().for_each(|environment| compare(line, environment));
         assert!(screen(&subject_etcdctl(), url, line, PERSON).contains("\nHint: "), "{line}");

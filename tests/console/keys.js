@@ -363,7 +363,7 @@ async function prefixExportAndDelete(ui) {
   await click("Delete prefix");
   await see("Delete 5 live keys?", "dialog");
   await confirm("/gone/");
-  await see(`etcdctl undo --prefix --rev=${revision} /gone/`);
+  await see(new RegExp(`etcdctl --endpoints=\\S+ undo --prefix --rev=${revision} /gone/`));
   await see("2,011 keys");
   await cluster.call("lease/revoke", { ID: 102 });
 

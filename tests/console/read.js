@@ -83,7 +83,7 @@ async function faults(ui) {
   const alarm = { memberID: 1, alarm: "NOSPACE" };
   await cluster.call("maintenance/alarm", { ...alarm, action: "ACTIVATE" });
   await see("NOSPACE", "#problem");
-  await see("etcdctl alarm disarm", ".findings");
+  await see(/etcdctl --endpoints=\S+ alarm disarm/, ".findings");
   await cluster.call("maintenance/alarm", { ...alarm, action: "DEACTIVATE" });
   process.kill(third, "SIGKILL");
   await see("1 member unreachable");

@@ -68,6 +68,7 @@ async function restrictedKeys(ui) {
   await find("textbox", "Key").fill("/app/new");
   await click("Create");
   await see("Your roles do not allow this key.", "dialog");
+  await see(", user alice", "dialog");
   await click("Cancel");
 }
 
@@ -116,6 +117,16 @@ async function changes(ui) {
   await click("Restore “From”");
   await click("Restore");
   await see("grün", "pre.numbered");
+
+  await cluster.put("/app/colour", "\x1bred", 255);
+  await click("Reload");
+  await see("\\x1bred", "pre");
+  await cluster.put("/app/colour", "a\r\nb", 255);
+  await click("Reload");
+  await see("a\\x0d", "pre");
+  await edit(ui, "a\nb\nc");
+  await see("b\\x0d", "pre");
+  assert.equal((await cluster.get("/app/colour")).value, "a\r\nb\r\nc");
 
   await click("New key");
   await find("textbox", "Key").fill("/private/key");

@@ -72,14 +72,15 @@ impl BlankNode {
         };
         if clusters.iter().any(differs) {
             return BlankStep::Wait(
-                "the other members have different histories; run `etcdctl diagnose`",
+                "the other members have different histories; run \
+                 `etcdctl --endpoints=URL diagnose`",
             );
         }
 
         let seats: Vec<&Member> = clusters.iter().filter_map(|it| self.seat(it)).collect();
         let Some(seat) = seats.first() else {
             return BlankStep::Wait(
-                "the cluster does not list this node; run `etcdctl member add`",
+                "the cluster does not list this node; run `etcdctl --endpoints=URL member add`",
             );
         };
         if seats.iter().any(|other| other.id != seat.id) {

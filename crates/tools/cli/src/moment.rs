@@ -72,6 +72,9 @@ pub fn restore_point(flags: &FlagValues) -> Result<String, Exit> {
     if point.starts_with("entry:") && !flags.is_set("rev") {
         return Ok(point);
     }
+    if flags.is_set("rev") && flags.int("rev") <= 0 {
+        return Err(Exit::bad_arguments("`--rev` must be positive"));
+    }
     Ok(match PastState::read(flags, "at", "rev")? {
         PastState::Latest => "latest".to_owned(),
         PastState::Revision(revision) => revision.to_string(),
@@ -182,6 +185,7 @@ mod tests {
         ] {
             assert_eq!(point(flag).unwrap(), expected);
         }
+        assert!(point("--rev=0").is_err() && point("--rev=-2").is_err());
         assert!(point("--at=10m").unwrap().ends_with('Z'));
         for text in ["", "0", "-1", "2023-11-14T22:13:20"] {
             assert!(point(&format!("--at={text}")).is_err(), "{text}");

@@ -184,8 +184,14 @@ pub fn closest<'a>(word: &str, names: impl Iterator<Item = &'a str>) -> Option<&
     near.min_by_key(|(edits, _)| *edits).map(|(_, name)| name)
 }
 
-/// Returns the Levenshtein distance between two strings.
+/// Returns the Levenshtein distance between two strings. Its cost is quadratic, so a string that
+/// is too long to be typed counts as unlike any other.
 fn distance(from: &str, to: &str) -> usize {
+    const NAME_BYTES_MAX: usize = 64;
+    if from.len().max(to.len()) > NAME_BYTES_MAX {
+        return usize::MAX;
+    }
+
     let to: Vec<char> = to.chars().collect();
     let mut row: Vec<usize> = (0..=to.len()).collect();
     for (line, a) in from.chars().enumerate() {

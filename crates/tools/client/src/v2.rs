@@ -147,6 +147,11 @@ impl Client {
         Ok(Self { endpoints, pinned: 0, authorization, tls, dial_timeout, header_timeout, trace })
     }
 
+    /// Authenticates with a token of the v3 API, which only quoin accepts.
+    pub fn set_token(&mut self, token: &str) {
+        self.authorization = Some(token.to_owned());
+    }
+
     /// Returns the endpoints in the order in which they are tried.
     pub fn endpoints(&self) -> Vec<String> {
         self.endpoints.iter().map(ToString::to_string).collect()

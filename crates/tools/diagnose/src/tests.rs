@@ -90,8 +90,12 @@ fn down(observed: &mut Observed, index: usize, takes_connections: bool, linked: 
 #[track_caller]
 fn check(fault: impl FnOnce(&mut Observed), expected: &[FindingKind]) -> Diagnosis {
     let mut observed = healthy();
+    observed.target.settings.push(TargetSetting::flag("context", "c"));
     fault(&mut observed);
     let diagnosis = Diagnosis::new(observed);
+    let text = diagnosis.to_string();
+    assert!(!text.replace("etcdctl --context=c ", "").contains("etcdctl "), "no target: {text}");
+
     let found: Vec<FindingKind> = diagnosis.findings().iter().map(|finding| finding.kind).collect();
     assert_eq!(found, expected, "{diagnosis}");
     diagnosis
@@ -258,7 +262,7 @@ fn frequent_leader_changes_are_reported() {
 fn alarms_and_quota_usage_are_reported() {
     let alarm = |name: &str| Alarm { member_id: 2, name: name.to_owned() };
     let full = check(|it| it.alarms = vec![alarm("NOSPACE")], &[FindingKind::NoSpace]);
-    assert!(full.to_string().contains("etcdctl compaction --physical 1000"), "{full}");
+    assert!(full.to_string().contains("--context=c compaction --physical 1000"), "{full}");
     assert!(!full.to_string().contains(" defrag"), "quoin reclaims space automatically");
     check(|it| it.alarms = vec![alarm("CORRUPT")], &[FindingKind::Corrupt]);
     check(|it| status(it, 1).db_bytes = 1_490_000_000, &[]);
@@ -638,7 +642,7 @@ fn witness(observed: &mut Observed, voters: u64, ready: u64, excluded: u64) {
 #[test]
 fn ready_witness_replaces_the_advice_about_two_members() {
     let without = check(|it| it.members.truncate(2), &[FindingKind::TwoMembers]);
-    assert!(without.to_string().contains("etcdctl witness set URL"), "{without}");
+    assert!(without.to_string().contains("--context=c witness set URL"), "{without}");
     check(|it| witness(it, 2, 1, 0), &[]);
     check(|it| witness(it, 2, 0, 0), &[FindingKind::WitnessUnusable, FindingKind::TwoMembers]);
     let one_of_four_down = |it: &mut Observed| {
@@ -737,6 +741,6 @@ fn advice_uses_a_name_only_if_it_is_unambiguous() {
             it.members[2].name = name.to_owned();
         };
         let text = check(fault, &[FindingKind::MemberDown, FindingKind::NoRedundancy]).to_string();
-        assert!(text.contains(&format!("etcdctl member replace {argument}   #")), "{text}");
+        assert!(text.contains(&format!("--context=c member replace {argument}   #")), "{text}");
     }
 }

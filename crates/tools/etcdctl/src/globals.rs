@@ -251,7 +251,11 @@ impl Globals {
             }
             Some(Credentials::Token(_)) | None => None,
         };
-        Servers::new(&self.endpoints, self.tls(), credentials)
+        let mut servers = Servers::new(&self.endpoints, self.tls(), credentials);
+        if let Some(Credentials::Token(token)) = &self.options.credentials {
+            servers.token = Some(token.clone());
+        }
+        servers
     }
 
     /// Creates a client without an RPC timeout, unless the user set `--command-timeout`.
@@ -284,6 +288,7 @@ impl Globals {
         if endpoint.is_none() && context.is_none() {
             return Err(Exit::bad_arguments("the destination needs an endpoint or a context"));
         }
+        crate::target::add_destination();
         Ok(Self { context, ..Self::of(flags, target, "Destination Password: ").await? })
     }
 

@@ -1,15 +1,18 @@
 //! Warns when a command misses or hides a key of the other API.
 //!
-//! Without `ETCDCTL_API`, `set` writes a v2 key and `put` a v3 key, and `get` shows either. With the
-//! variable, the user has chosen one key space, and no lookup is made.
+//! Without `ETCDCTL_API`, `set` writes a v2 key and `put` a v3 key, and `get` shows either. With
+//! the variable, the user has chosen one key space, and no lookup is made.
 //!
 //! Invariant: a warning goes to stderr, and changes neither the output nor the exit code.
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use quoin_api::keys::prefix_range;
 use quoin_cli::output;
 use quoin_diagnose::shell_quote;
 use quoin_gocompat::quote;
+use tokio::time::{Instant, timeout_at};
 
 use crate::action::{CtlAction, CtlInvocation};
 use crate::command::get::fallback::is_api_unset;
@@ -19,6 +22,8 @@ use crate::v2::{Servers, cause};
 
 /// The number of v2 directories that the search for a key in a range may list.
 const LISTINGS_MAX: usize = 16;
+/// The time that the search may take. A single lookup times out later, and reports nothing.
+const CHECK_TIME_MAX: Duration = Duration::from_millis(1900);
 
 /// What a v3 command does with its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,6 +72,23 @@ pub(crate) fn with_prefix(prefix: &[u8]) -> KeySelection {
 
 /// Warns if the v2 key space has one of `keys`, which a v3 command uses.
 pub(crate) async fn warn_of_v2(keys: KeySelection, usage: KeyUse) {
+    warn_of_all_v2(std::iter::once((keys, usage))).await;
+}
+
+/// Like [`warn_of_v2`] for several selections, which share one time limit.
+pub(crate) async fn warn_of_all_v2(selections: impl Iterator<Item = (KeySelection, KeyUse)>) {
+    let deadline = Instant::now() + CHECK_TIME_MAX;
+    for (keys, usage) in selections {
+        if timeout_at(deadline, check_v2(keys, usage)).await.is_err() {
+            output::eprint(
+                "Warning: the check for v2 keys took too long. ETCDCTL_API=3 skips it.\n",
+            );
+            return;
+        }
+    }
+}
+
+async fn check_v2(keys: KeySelection, usage: KeyUse) {
     let Some(servers) = cause::servers().filter(|_| is_api_unset()) else { return };
     let Some(key) = find_v2_key(servers, &keys).await else { return };
 
@@ -92,23 +114,29 @@ pub(crate) async fn warn_of_v2(keys: KeySelection, usage: KeyUse) {
 }
 
 /// Warns if the v3 key space has `key`, which a v2 command writes or deletes.
-pub(crate) async fn warn_of_v3(key: &[u8], is_delete: bool) {
+pub(crate) async fn warn_of_v3(key: &[u8], is_delete: bool, is_recursive: bool) {
     let Some(servers) = cause::servers().filter(|_| is_api_unset()) else { return };
-    if !servers.has_v3_key(key).await {
+
+    // In v2, the leading slash is optional.
+    let bare = key.strip_prefix(b"/").unwrap_or(key);
+    for name in [[b"/", bare].concat(), bare.to_vec()] {
+        let word = shell_quote(&name);
+        let single = KeySelection { key: name.clone().into(), range_end: Bytes::new() };
+        let directory = [name.strip_suffix(b"/").unwrap_or(&name), b"/"].concat();
+        let arguments = if servers.has_v3_key(single).await {
+            if is_delete { format!("del -- {word}") } else { format!("put -- {word} VALUE") }
+        } else if is_recursive && servers.has_v3_key(with_prefix(&directory)).await {
+            format!("del --prefix --dry-run -- {}", shell_quote(&directory))
+        } else {
+            continue;
+        };
+        output::eprint(&format!(
+            "Warning: this command uses the v2 key space, but `get` shows v3 data at {}. Use: {}\n",
+            quote(&name),
+            target::command(&arguments)
+        ));
         return;
     }
-
-    let word = shell_quote(key);
-    let (purpose, arguments) = match is_delete {
-        true => ("delete", format!("del -- {word}")),
-        false => ("change", format!("put -- {word} VALUE")),
-    };
-    output::eprint(&format!(
-        "Warning: this command uses the v2 key space, but `get` shows the v3 key {}. To {purpose} \
-         that key: {}\n",
-        quote(key),
-        target::command(&arguments)
-    ));
 }
 
 /// Returns a v2 key among `keys`. A recursive listing could be huge, so this lists only the

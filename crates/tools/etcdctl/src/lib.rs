@@ -16,6 +16,7 @@ mod context;
 mod errors;
 mod globals;
 mod hint;
+mod input_line;
 mod key_spaces;
 mod log;
 mod printer;

@@ -24,11 +24,8 @@ pub(crate) fn canonical(arguments: Vec<Argument>) -> Vec<Argument> {
 
     let rewritten = match flags::named(&known, PREFIX) {
         Some(flag) if flag.kind == FlagKind::Bool => as_switch(&known, rest, action),
-        // The other commands with a value have an argument of their own, or select no keys.
-        Some(_) if matches!(action, CtlAction::Export | CtlAction::Restore) => {
-            as_value(&known, rest)
-        }
-        Some(_) | None => None,
+        Some(_) => as_value(&known, rest, action),
+        None => None,
     };
     let Some(rest) = rewritten else { return arguments };
     let names = path.iter().skip(1).map(|command| command.name.as_bytes().to_vec());
@@ -60,26 +57,24 @@ fn as_switch(
     Some(words)
 }
 
-/// Turns an argument, with or without a bare `--prefix`, into `--prefix=P`.
-fn as_value(known: &[&'static Flag], mut words: Vec<Argument>) -> Option<Vec<Argument>> {
+/// Turns an argument and a bare `--prefix` into `--prefix=P`.
+fn as_value(
+    known: &[&'static Flag],
+    mut words: Vec<Argument>,
+    action: CtlAction,
+) -> Option<Vec<Argument>> {
     let (options, arguments) = positions(known, &words);
-    let flag = options.into_iter().find(|at| words[*at].starts_with(PREFIX));
-    if flag.is_some_and(|at| !is_bare_prefix(known, &words[at..])) {
-        return None;
-    }
+    let flag = options.into_iter().find(|at| is_bare_prefix(known, &words[*at..]))?;
 
-    let argument = match arguments[..] {
-        [argument] if !words[argument].is_empty() => argument,
-        // At the end, the flag is reported as incomplete, instead of taking another as its value.
-        _ => {
-            words.remove(flag?);
-            words.push(PREFIX.to_vec());
-            return Some(words);
+    // The other commands have an argument of their own, or select no keys.
+    let takes_argument = matches!(action, CtlAction::Export | CtlAction::Restore);
+    match arguments[..] {
+        [argument] if takes_argument && !words[argument].is_empty() => {
+            words[argument] = [PREFIX, b"=", &words[argument]].concat();
+            words.remove(flag);
         }
-    };
-    words[argument] = [PREFIX, b"=", &words[argument]].concat();
-    if let Some(flag) = flag {
-        words.remove(flag);
+        // At the end, the flag is reported as incomplete, instead of taking another as its value.
+        _ => words.truncate(flag + 1),
     }
     Some(words)
 }
@@ -92,9 +87,9 @@ fn positions(known: &[&'static Flag], words: &[Argument]) -> (Vec<usize>, Vec<us
     while let Some(word) = words.get(at).filter(|word| *word != b"--") {
         let is_flag = word.len() > 1 && word.starts_with(b"-");
         if is_flag {
-            options.push(at)
+            options.push(at);
         } else {
-            arguments.push(at)
+            arguments.push(at);
         }
 
         let has_value = flags::takes_next(known, word) && !is_bare_prefix(known, &words[at..]);
@@ -106,7 +101,10 @@ fn positions(known: &[&'static Flag], words: &[Argument]) -> (Vec<usize>, Vec<us
 /// Returns whether `words` start with a `--prefix` that only another flag follows, or nothing.
 fn is_bare_prefix(known: &[&'static Flag], words: &[Argument]) -> bool {
     let is_flag = |word: &Argument| {
-        let name = word.split(|byte| *byte == b'=').next().unwrap_or_default();
+        let name = match word[..] {
+            [b'-', letter, ..] if letter != b'-' => &word[..2],
+            _ => word.split(|byte| *byte == b'=').next().unwrap_or_default(),
+        };
         name.starts_with(b"-") && flags::named(known, name).is_some()
     };
     words[0] == PREFIX && words.get(1).is_none_or(is_flag)
@@ -138,7 +136,7 @@ mod tests {
         for name in names {
             let mut spellings = vec!["--prefix /a/", "--prefix=/a/", "-w json --prefix=/a/ --hex"];
             if !["import", "make-mirror"].contains(&name) {
-                spellings.extend(["/a/ --prefix", "--prefix --hex /a/", "/a/ --prefix -w json"]);
+                spellings.extend(["/a/ --prefix", "--prefix --hex /a/", "/a/ --prefix -wjson"]);
             }
             for spelling in spellings {
                 let line = format!("{name} {spelling}");
@@ -155,6 +153,8 @@ mod tests {
             "export --prefix --rev=5",
             "restore  --prefix",
             "restore --prefix -y",
+            "export backup.jsonl",
+            "import --prefix --dry-run file",
         ] {
             assert_eq!(prefix_of(line), None, "{line}");
         }

@@ -3,6 +3,7 @@
 //! The target is recorded once, when the flags, the variables and the context have been merged.
 
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use quoin_cli::flags::FlagValues;
 use quoin_cli::output;
@@ -31,6 +32,7 @@ const REPEATED_FLAGS: &[(&str, &[&str])] = &[
 ];
 
 static CURRENT: OnceLock<CommandTarget> = OnceLock::new();
+static HAS_DESTINATION: AtomicBool = AtomicBool::new(false);
 
 /// A cluster, and the identity with which a command uses it.
 #[derive(Clone, Debug)]
@@ -96,8 +98,17 @@ pub(crate) fn command(arguments: &str) -> String {
     ctl().command(arguments)
 }
 
-/// Directs the commands that `text` has in backticks at the target of the process.
+/// Records that the process also uses a second cluster.
+pub(crate) fn add_destination() {
+    HAS_DESTINATION.store(true, Ordering::Relaxed);
+}
+
+/// Directs the commands that `text` has in backticks at the target of the process. With two
+/// clusters, an error can come from either, so the user must fill in the endpoint.
 pub(crate) fn aim(text: &str) -> String {
+    if HAS_DESTINATION.load(Ordering::Relaxed) {
+        return CtlTarget { settings: vec![TargetSetting::flag("endpoints", "URL")] }.aim(text);
+    }
     ctl().aim(text)
 }
 

@@ -18,6 +18,7 @@ use quoin_gocompat::{Base, Quoted, parse_int, quote, split_quoted, unquote};
 
 use crate::action::{CtlAction, CtlCommand};
 use crate::command::{del, get, put};
+use crate::input_line::read_line;
 
 /// The commands allowed in a transaction.
 static OPERATIONS: CtlCommand = CtlCommand {
@@ -26,8 +27,11 @@ static OPERATIONS: CtlCommand = CtlCommand {
 };
 
 /// The first line is etcd's. Input that was cut off must not run as a shorter transaction.
-const INCOMPLETE: &str = "EOF\nNothing was sent. The comparisons, the success requests and the failure \
-    requests must each end with an empty line.";
+const INCOMPLETE: &str = "EOF\nNothing was sent. The comparisons, the success requests and the \
+    failure requests must each end with an empty line.";
+
+/// Maximum number of words in a line. A request has a key, a value and a few flags.
+const WORDS_MAX: usize = 1_000;
 
 /// Parses lines up to an empty line. Fails if the input has no empty line.
 pub(crate) fn read_block<T>(
@@ -36,8 +40,7 @@ pub(crate) fn read_block<T>(
 ) -> Result<Vec<T>, Exit> {
     let mut items = Vec::new();
     loop {
-        let mut line = Vec::new();
-        input.read_until(b'\n', &mut line).map_err(Exit::invalid_input)?;
+        let line = read_line(input).map_err(Exit::invalid_input)?;
         // As in etcdctl, a final line without a newline is an error: Go's reader returns it
         // together with EOF.
         if line.last() != Some(&b'\n') {
@@ -167,7 +170,7 @@ pub(crate) fn parse_operation(line: &[u8]) -> Result<RequestOp, Exit> {
 }
 
 /// Splits a line into words: bare, single-quoted (literal) or double-quoted (with escapes). An
-/// unmatched quote is ignored. Returns `None` for an invalid escape.
+/// unmatched quote is ignored. Returns `None` for an invalid escape or too many words.
 pub(crate) fn words(line: &[u8]) -> Option<Vec<Argument>> {
     let mut words = Vec::new();
     let mut rest = line;
@@ -175,6 +178,9 @@ pub(crate) fn words(line: &[u8]) -> Option<Vec<Argument>> {
         if c.is_ascii_whitespace() {
             rest = after;
             continue;
+        }
+        if words.len() == WORDS_MAX {
+            return None;
         }
         let length = match c {
             b'"' => escaped_length(after),

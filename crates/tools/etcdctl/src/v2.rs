@@ -76,7 +76,9 @@ pub(crate) fn run(arguments: Vec<Argument>) -> Result<(), Exit> {
         (invocation.verb, &invocation.arguments[..])
         && !done.as_ref().is_err_and(cause::is_generic)
     {
-        runtime.block_on(key_spaces::warn_of_v3(key, invocation.verb == Verb::Rm));
+        let is_delete = invocation.verb == Verb::Rm;
+        let is_recursive = is_delete && invocation.flags.bool("recursive");
+        runtime.block_on(key_spaces::warn_of_v3(key, is_delete, is_recursive));
     }
     // An interrupted password prompt leaves a thread blocked on stdin, so do not wait for it.
     runtime.shutdown_background();

@@ -33,7 +33,7 @@ pub enum RebuildObstacle {
     /// The old files and a new copy do not fit on the disk together.
     #[error(
         "the disk needs {0} more free bytes for a second copy of the data; free them, or replace \
-         this member with `etcdctl member replace`"
+         this member with `etcdctl --endpoints=URL member replace`"
     )]
     NoRoom(u64),
 }

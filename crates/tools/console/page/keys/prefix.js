@@ -174,7 +174,7 @@ function useCommand(text, command, prefix) {
   if (prefix.includes("\0")) {
     return h("p.notice", `${text} a client library. A command line cannot contain this prefix.`);
   }
-  return [h("p", { role: "status" }, text), h("code.command", words(`etcdctl ${command}`))];
+  return [h("p", { role: "status" }, text), h("code.command", words(api.command(command)))];
 }
 
 /** @param {string} bytes */

@@ -116,7 +116,7 @@ fn target(root: &'static CtlCommand, line: &TypedLine) -> Option<CompletionTarge
     let has_prefix_value = flags::takes_next(&tree::flags_of(&path), b"--prefix");
     let invocation = CtlInvocation { path, flags, arguments, dash };
     let kind = match flag_name.as_deref() {
-        Some(b"--context") => NameKind::ContextOrNone,
+        Some(b"--context" | b"--dest-context") => NameKind::ContextOrNone,
         Some(b"--prefix") if has_prefix_value => NameKind::Key,
         Some(_) => return None,
         None => argument_kind(&invocation)?,

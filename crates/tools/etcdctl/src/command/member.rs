@@ -83,7 +83,7 @@ pub(super) async fn list(invocation: &CtlInvocation) -> Result<(), Exit> {
 
     let is_for_reading = matches!(globals.printer.format, CtlFormat::Simple | CtlFormat::Table);
     if is_for_reading
-        && output::is_screen()
+        && quoin_cli::progress::is_interactive()
         && let Ok(status) = client.without_observer().any_status().await
     {
         let leader = response.members.iter().find(|member| member.id == status.leader);

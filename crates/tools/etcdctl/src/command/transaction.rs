@@ -73,9 +73,10 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     });
     // One lookup spares those of all keys in a cluster without v2 keys.
     if is_api_unset() && globals.servers().has_entries(b"/").await {
-        for (key, range_end, usage) in compared.chain(used) {
-            key_spaces::warn_of_v2(KeySelection { key, range_end }, usage).await;
-        }
+        let checks = compared
+            .chain(used)
+            .map(|(key, range_end, usage)| (KeySelection { key, range_end }, usage));
+        key_spaces::warn_of_all_v2(checks).await;
     }
     Ok(())
 }

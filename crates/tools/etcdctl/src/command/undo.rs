@@ -26,7 +26,7 @@ use quoin_gocompat::quote;
 
 use super::diff::{Difference, Differences};
 use super::du::next_page_keys;
-use super::history::{AT, MemberClocks};
+use super::history::MemberClocks;
 use super::scan::{ClusterStore, newest, read_all, read_error};
 use super::throttle::Throttled;
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
@@ -39,7 +39,7 @@ pub(super) use step::{Step, StepSource};
 
 static FLAGS: &[Flag] = &[
     Flag::int("rev", "revision to restore"),
-    AT,
+    Flag::text("at", "time to restore: 10m (ago), 2026-03-01T14:30:00Z"),
     Flag::bool("prefix", "restore all keys with the given prefix"),
     flag::DRY_RUN,
     flag::YES,
@@ -90,6 +90,12 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     if at == PastState::Latest {
         return Err(Exit::bad_arguments(
             "undo command needs `--rev`, the revision to restore, or `--at`, a time",
+        ));
+    }
+    // A forgotten unit must not roll the keys back to the start of their history.
+    if flags.is_set("at") && matches!(at, PastState::Revision(_)) {
+        return Err(Exit::bad_arguments(
+            "--at needs a unit here, as in 10m; `--rev` takes a revision",
         ));
     }
     Rollback::check_flags(flags)?;

@@ -208,6 +208,10 @@ impl ContextList {
         for (key, entry) in known_entries(&root, &[CURRENT_KEY, CONTEXTS_KEY])? {
             if key == 0 {
                 let name = single(entry)?;
+                if name.len() > NAME_BYTES_MAX {
+                    let message = format!("a context name has at most {NAME_BYTES_MAX} bytes");
+                    return Err(LineError::new(entry.line, message));
+                }
                 let is_none = name.is_empty() || name.eq_ignore_ascii_case(NO_CONTEXT);
                 list.current = (!is_none).then(|| name.to_owned());
                 layout.current = Some(entry.line);

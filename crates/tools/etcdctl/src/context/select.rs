@@ -7,7 +7,7 @@
 //! |---|---|---|---|
 //! | `--context` | used | used | error |
 //! | `ETCDCTL_CONTEXT` | used | ignored | error |
-//! | `current-context` | used | ignored | ignored |
+//! | `current-context` | used; with endpoints, only if TLS needs it | ignored | ignored |
 //!
 //! A forgotten variable is an error because either choice could send a write to the wrong cluster.
 
@@ -121,7 +121,8 @@ pub(super) fn choose(
         }
         // An error in the file must not break a script that names its endpoints.
         let is_own = |context: &Context| endpoints.iter().all(|given| given.is_within(context));
-        return Ok(current.ok().flatten().filter(is_own));
+        let own = current.ok().flatten().filter(is_own);
+        return Ok(own.filter(|context| is_needed_for_tls(context, flags, variables)));
     };
     if name.text.is_empty() {
         return Err(Exit::bad_arguments("empty string is passed to --context option"));
@@ -141,6 +142,19 @@ pub(super) fn choose(
         )));
     }
     Ok((others.is_empty() || name.variable.is_none()).then_some(context))
+}
+
+/// Returns whether a command lacks the TLS files to connect without `context`. Any other command
+/// that names its endpoints is complete, and must not gain a user or a password prompt.
+fn is_needed_for_tls(context: &Context, flags: &FlagValues, variables: Variables<'_>) -> bool {
+    let has = |flag, v2_flag, v2_variable| {
+        flags.is_set(flag) || GivenSetting::find(flags, variables, v2_flag, v2_variable).is_some()
+    };
+    if context.value("cacert").is_some() {
+        return !has("cacert", "ca-file", "ETCDCTL_CA_FILE")
+            && !flags.is_set("insecure-skip-tls-verify");
+    }
+    context.value("cert").is_some() && !has("cert", "cert-file", "ETCDCTL_CERT_FILE")
 }
 
 pub(super) fn fill(

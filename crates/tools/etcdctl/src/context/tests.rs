@@ -152,7 +152,7 @@ fn credentials_reach_other_endpoints_only_with_the_flag() {
     for (line, variables, expected) in [
         ("", &[][..], "[https://a:1,https://b:1] 007/secret"),
         ("--endpoints=x:1", &[], "[x:1] /"),
-        ("--endpoints=https://a:1", &[], "[https://a:1] 007/secret"),
+        ("--endpoints=https://a:1", &[], "[https://a:1] /"),
         ("--endpoints=http://a:1", &[], "[http://a:1] /"),
         ("--endpoints=https://a:1,x:1", &[], "[https://a:1,x:1] /"),
         ("--cert=bob.crt", &[], "[https://a:1,https://b:1] /"),

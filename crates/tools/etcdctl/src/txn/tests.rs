@@ -133,7 +133,7 @@ fn blocks_end_at_an_empty_line() {
     assert_eq!(read_block(&mut input, line), Ok(vec![b"a".to_vec(), b"b".to_vec()]));
     assert_eq!(input, b"rest\n");
     for mut input in [b"a\n".as_slice(), b"a\nb", b""] {
-        assert_eq!(read_block(&mut input, line), Err(Exit::invalid_input("EOF")));
+        assert_eq!(read_block(&mut input, line), Err(Exit::invalid_input(INCOMPLETE)));
     }
 }
 

@@ -13,6 +13,7 @@ use quoin_gocompat::quote;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
+use crate::command::key::KeySelection;
 use crate::target;
 
 /// The maximum time that a v2 lookup may add to a v3 command that already has its result.
@@ -26,6 +27,7 @@ pub(crate) struct Servers {
     pub(crate) urls: Vec<String>,
     pub(crate) tls: Tls,
     credentials: Option<(String, String)>,
+    pub(crate) token: Option<String>,
 }
 
 impl std::fmt::Debug for Servers {
@@ -46,7 +48,7 @@ impl Servers {
     ) -> Self {
         let urls = endpoints.iter().map(|endpoint| with_scheme(endpoint, tls.is_some()));
         let urls = urls.filter(|url| !is_forwarded(url)).collect();
-        Self { urls, tls: tls.unwrap_or_default(), credentials }
+        Self { urls, tls: tls.unwrap_or_default(), credentials, token: None }
     }
 
     /// Returns the value of a v2 key.
@@ -89,8 +91,8 @@ impl Servers {
         flags.map(String::into_bytes).into()
     }
 
-    /// Returns whether `key` is known to exist in the v3 key space.
-    pub(crate) async fn has_v3_key(&self, key: &[u8]) -> bool {
+    /// Returns whether one of `keys` is known to exist in the v3 key space.
+    pub(crate) async fn has_v3_key(&self, keys: KeySelection) -> bool {
         let credentials = self.credentials.clone();
         let options = quoin_client::Options {
             endpoints: self.urls.clone(),
@@ -102,9 +104,14 @@ impl Servers {
         };
         let Ok(client) = quoin_client::Client::connect(options) else { return false };
 
-        let key = key.to_vec().into();
-        let count =
-            RangeRequest { key, count_only: true, serializable: true, ..Default::default() };
+        let KeySelection { key, range_end } = keys;
+        let count = RangeRequest {
+            key,
+            range_end,
+            count_only: true,
+            serializable: true,
+            ..Default::default()
+        };
         client.range(count).await.is_ok_and(|response| response.count > 0)
     }
 
@@ -132,7 +139,7 @@ impl Servers {
     }
 
     fn client_of(&self, url: &str) -> Result<Client, Error> {
-        Client::new(Options {
+        let mut client = Client::new(Options {
             endpoints: vec![url.to_owned()],
             credentials: self.credentials.clone(),
             tls: self.tls.clone(),
@@ -140,7 +147,11 @@ impl Servers {
             header_timeout: None,
             in_order: true,
             trace: None,
-        })
+        })?;
+        if let Some(token) = &self.token {
+            client.set_token(token);
+        }
+        Ok(client)
     }
 }
 

@@ -39,7 +39,7 @@ pub(super) const COMMAND: UtlCommand = UtlCommand {
     flags: &[
         Flag::text("from", "backup URL, or the path of a snapshot file (required)"),
         Flag::text("prefix", "prefix of the keys to write"),
-        Flag::text("at", "revision, RFC 3339 time or entry:<index>").with_default("latest"),
+        super::restore_from::AT,
         RESTORED_REVISION,
         KEY_FILE,
         TIMELINE,

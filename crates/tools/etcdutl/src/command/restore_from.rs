@@ -26,6 +26,12 @@ use crate::cluster::{RestoredCluster, url_map};
 use crate::files::{create_dir_durably, failed, sync_dir};
 use crate::new_member::NewMember;
 
+pub(super) const AT: Flag = Flag::text(
+    "at",
+    "state to restore: 10m (ago), 2026-03-01T14:30:00Z, a revision or entry:<index>",
+)
+.with_default("latest");
+
 const HELP: &str = "\
 Restores a continuous backup, at a revision or a time, to the data directories of a new cluster.
 
@@ -38,11 +44,7 @@ earlier revisions count as compacted, so that watchers and caches detect the res
 
 static FLAGS: &[Flag] = &[
     FROM,
-    Flag::text(
-        "at",
-        "state to restore: 10m (ago), 2026-03-01T14:30:00Z, a revision or entry:<index>",
-    )
-    .with_default("latest"),
+    AT,
     RESTORED_REVISION,
     KEY_FILE,
     TIMELINE,

@@ -1,15 +1,14 @@
 //! Reads and validates a file of JSON lines. Every error names the file and the line.
 
 use std::collections::HashMap;
-use std::io::{BufRead, Read as _};
+use std::io::BufRead;
 
 use bytes::Bytes;
 use quoin_cli::exit::Exit;
 
 use crate::command::export::format::{self, ExportLine};
+use crate::input_line::read_line;
 
-/// Enough for a value of 10 MiB, the largest that etcd recommends, with every byte escaped.
-const LINE_BYTES_MAX: u64 = 64 << 20;
 /// The memory for detecting duplicates. Beyond it, the keys must be sorted, as an export's are.
 const SEEN_BYTES_MAX: usize = if cfg!(test) { 256 } else { 64 << 20 };
 /// The memory of a remembered key, apart from its bytes.
@@ -96,17 +95,13 @@ impl<'a, R: BufRead> ImportReader<'a, R> {
 
     /// Parses the next line that is not blank.
     fn read_line(&mut self) -> Result<Option<ExportLine>, String> {
-        let mut bytes = Vec::new();
         loop {
-            bytes.clear();
-            let read = (&mut self.input).take(LINE_BYTES_MAX + 1).read_until(b'\n', &mut bytes);
-            if read.map_err(|error| error.to_string())? == 0 {
+            let read = read_line(&mut self.input);
+            if read.as_ref().is_ok_and(Vec::is_empty) {
                 return Ok(None);
             }
             self.line += 1;
-            if bytes.len() as u64 > LINE_BYTES_MAX {
-                return Err(format!("the line is longer than {} MiB", LINE_BYTES_MAX >> 20));
-            }
+            let bytes = read?;
             if bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") {
                 return Err("the file is in UTF-16: save it as UTF-8".into());
             }
@@ -171,7 +166,10 @@ mod tests {
             (format!("{HEADER}{}{end}", pairs("a")), "f:3: the export had 2 keys"),
             (format!("{HEADER}{}{HEADER}", pairs("a")), "f:3: another export"),
             (format!("{HEADER}{}{end}{}", pairs("ab"), pairs("c")), "f:5: data follows"),
-            (format!("\n{}", " ".repeat(LINE_BYTES_MAX as usize + 1)), "f:2: the line is longer"),
+            (
+                format!("\n{}", " ".repeat(crate::input_line::LINE_BYTES_MAX as usize + 1)),
+                "f:2: the line is longer",
+            ),
         ] {
             let error = read(&text).unwrap_err();
             assert!(error.contains(expected), "{expected}: {error}");

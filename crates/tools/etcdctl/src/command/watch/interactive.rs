@@ -2,8 +2,6 @@
 //!
 //! All watches share one stream, so that `progress` applies to all of them.
 
-use std::io::BufRead;
-
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{self, Argument, ParsedArgs};
 use quoin_cli::output;
@@ -13,6 +11,7 @@ use tokio::task::JoinSet;
 use super::line::{self, Variables, WatchArgs};
 use super::{FLAGS, follow};
 use crate::globals::Globals;
+use crate::input_line::read_line;
 use crate::txn;
 
 /// The number of input lines to read ahead.
@@ -80,13 +79,10 @@ fn lines() -> mpsc::Receiver<Result<Vec<u8>, String>> {
     std::thread::spawn(move || {
         let mut input = std::io::stdin().lock();
         loop {
-            let mut line = Vec::new();
-            let read = input.read_until(b'\n', &mut line).map_err(|error| error.to_string());
-            let item = match read {
-                Ok(_) if line.pop_if(|&mut last| last == b'\n').is_some() => Ok(line),
-                Ok(_) => Err("EOF".to_owned()),
-                Err(error) => Err(error),
-            };
+            let item = read_line(&mut input).and_then(|mut line| match line.pop() {
+                Some(b'\n') => Ok(line),
+                _ => Err("EOF".to_owned()),
+            });
             let finished = item.is_err();
             if sender.blocking_send(item).is_err() || finished {
                 return;
