@@ -17,7 +17,8 @@ fn topology_suite_passes() {
 
         let mut command = Command::new(&suite);
         command.env_clear().env("PATH", dir.path()).env("TMPDIR", dir.path());
-        // The skipped test examines the output of `vtctldclient`, which needs a build of all Vitess.
+        // The skipped test examines the output of `vtctldclient`, which needs a build of all
+        // Vitess.
         command.args(["-test.v", "-test.timeout=5m", "-test.skip=GetTabletsPartialResults"]);
         let output = command.output().expect("the suite was built");
 

@@ -114,3 +114,27 @@ fn text(reader: JoinHandle<Vec<u8>>) -> String {
     let bytes = reader.join().expect("reading a pipe does not panic");
     String::from_utf8_lossy(&bytes).into_owned()
 }
+
+/// Returns every command of a tool that has no subcommands, such as `member add`, with its help.
+pub fn commands(program: &Path) -> Vec<(String, String)> {
+    let tool = Etcdctl::bare(program);
+    let mut pending = vec![String::new()];
+    let mut found = Vec::new();
+    while let Some(command) = pending.pop() {
+        let words: Vec<&str> = command.split_whitespace().chain(["--help"]).collect();
+        assert!(words.len() < 5, "{command}");
+        let help = tool.ok(&words);
+
+        let is_list = |part: &&str| {
+            let title = part.lines().next().unwrap_or_default();
+            title == "Available Commands:" || command.is_empty() && title.contains(" commands")
+        };
+        let rows = help.split("\n\n").filter(is_list).flat_map(|part| part.lines().skip(1));
+        let names: Vec<&str> = rows.filter_map(|row| row.split_whitespace().next()).collect();
+        pending.extend(names.iter().map(|name| format!("{command} {name}").trim().to_owned()));
+        if names.is_empty() {
+            found.push((command, help));
+        }
+    }
+    found
+}

@@ -104,8 +104,8 @@ pub fn go_program(module: &str, package: &str) -> PathBuf {
     root.join("program")
 }
 
-/// Builds the tests of `package`, a dependency of the Go module in `tests/<module>`, and returns the
-/// path of the test binary.
+/// Builds the tests of `package`, a dependency of the Go module in `tests/<module>`, and returns
+/// the path of the test binary.
 ///
 /// # Panics
 /// If the build fails.

@@ -14,6 +14,7 @@ struct RelayFaults {
     delay: Duration,
     reset_every: u64,
     responses: u64,
+    connections: u64,
 }
 
 impl TcpRelay {
@@ -27,12 +28,18 @@ impl TcpRelay {
         let shared = relay.clone();
         std::thread::spawn(move || {
             for near in listener.incoming().flatten() {
+                shared.faults().connections += 1;
                 let Ok(far) = TcpStream::connect(&target) else { continue };
                 Self::default().carry(&near, &far);
                 shared.carry(&far, &near);
             }
         });
         relay
+    }
+
+    /// Returns the number of connections that were accepted.
+    pub fn connections(&self) -> u64 {
+        self.faults().connections
     }
 
     /// Delays everything that the target sends, without limiting its rate.
