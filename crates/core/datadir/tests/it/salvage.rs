@@ -24,7 +24,7 @@ use quoin_wal::Wal;
 use crate::fixtures::{METADATA, OPTIONS, TERM, dir, entries, store_at, write_log};
 
 const NO_USERS: &str = "users, roles and leases are lost, except those in the log; check \
-                        `etcdctl auth status` before clients connect";
+                        `etcdctl --endpoints=URL auth status` before clients connect";
 const NO_V2: &str = "keys of the v2 API, if there were any, are lost, except those in the log";
 
 type Keys = BTreeMap<Vec<u8>, Bytes>;
