@@ -162,9 +162,15 @@ impl JwtTokens {
         let claims = object(claims)?;
         let revision = claims.get("revision")?.as_f64().filter(|it| *it >= 0.0)?;
         let name = claims.get("username")?.as_str()?.to_owned();
+        // The issuer for a member with only a public key may be another cluster, with other salts.
+        let credential = if self.key.can_sign() {
+            claims.get("quoin_credential").and_then(Value::as_str)
+        } else {
+            None
+        };
         Some(Claims {
             user: RequestUser { name, auth_revision: revision as u64 },
-            credential: claims.get("quoin_credential").and_then(Value::as_str).map(str::to_owned),
+            credential: credential.map(str::to_owned),
             expires_at: time_claim(&claims, "exp")?,
             not_before: time_claim(&claims, "nbf")?,
         })

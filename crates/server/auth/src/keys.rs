@@ -115,6 +115,10 @@ impl JwtKey {
         }
     }
 
+    pub(crate) fn can_sign(&self) -> bool {
+        !matches!(self, Self::Pair { private: None, .. })
+    }
+
     /// Returns whether `given` is a valid signature of `text`.
     pub(crate) fn verify(&self, text: &[u8], given: &[u8]) -> bool {
         match self {
