@@ -52,12 +52,12 @@ fn context_warns_once_after_a_restore() {
     let user = Etcdctl::bare(&subject_etcdctl()).env("HOME", &cluster.dir().display().to_string());
     user.ok(&["context", "add", "prod", &format!("--endpoints={}", cluster.members[0].client_url)]);
     let warning = || user.run(&["--context=prod", "status"]).stderr;
-    assert_eq!(warning(), "");
+    assert_eq!(warning(), "Target: context prod, no user\n");
 
     restore(&mut cluster, 0, &snapshot);
     cluster.start_all().unwrap();
     assert!(warning().contains("the cluster of context prod has history"));
-    assert_eq!(warning(), "");
+    assert_eq!(warning(), "Target: context prod, no user\n");
 }
 
 /// The second backup starts at a later entry than the first has, so they share no entry to compare.
