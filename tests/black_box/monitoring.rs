@@ -45,7 +45,8 @@ fn each_rule_fires_for_its_series() {
 
 #[test]
 fn members_export_the_metrics_of_alerts_and_panels() {
-    let settings = [("quota-backend-bytes", "1000000")];
+    let settings =
+        [("quota-backend-bytes", "1000000"), ("client-transport-security", "{auto-tls: true}")];
     let mut cluster = Cluster::start_with(&subject_etcd(), 2, "monitoring", &settings);
     let prometheus = Prometheus::start(cluster.dir(), &cluster.endpoints());
     let alerts = alerts();
