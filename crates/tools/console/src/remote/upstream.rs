@@ -237,7 +237,7 @@ impl Upstream {
     }
 }
 
-/// Infers a response's HTTP status from its body, since [`fetch_page`] does not return it.
+/// Infers a response's HTTP status from its body, since [`fetch_page_as`] does not return it.
 fn status_of(body: &[u8]) -> StatusCode {
     const V2_KEY_NOT_FOUND: u64 = 100;
     const V2_UNAUTHORIZED: u64 = 110;
