@@ -23,6 +23,12 @@ impl DiskWatch {
         self.last_sync_ms.store(self.current().as_millis() as u64, Ordering::Relaxed);
     }
 
+    /// Starts to time a second sync. The first may have been a no-op, so it counts only if slow.
+    pub(crate) fn restart(&self) {
+        self.last_sync_ms.fetch_max(self.current().as_millis() as u64, Ordering::Relaxed);
+        self.start();
+    }
+
     fn current(&self) -> Duration {
         self.started_at().map_or(Duration::ZERO, |at| at.elapsed())
     }

@@ -120,7 +120,7 @@ impl LogThread {
     /// Syncs the unsynced records first, so that the watch does not take two syncs for a slow one.
     fn test_disk(&mut self) -> Result<(), WalError> {
         self.wal.sync()?;
-        self.watch.start();
+        self.watch.restart();
         self.wal.exercise_disk()
     }
 
