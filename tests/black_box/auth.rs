@@ -461,7 +461,8 @@ fn jwt_is_valid_until_its_own_password_changes() {
     let jwt =
         format!("--auth-token=jwt,sign-method=HS256,priv-key={}", dir.join("secret").display());
     let (_server, member) = start(&programs::subject_etcd(), &dir, "m", &[CHEAP, &jwt]);
-    let (ok, old) = ("header", "revision of auth store is old");
+    let ok = "header";
+    let old = "revision of auth store is old";
     block_on(async {
         let mut script = Script::new(&member.client_url);
         prepare(&mut script).await;

@@ -319,7 +319,7 @@ fn lock_that_loses_its_login_leaves_no_key() {
 }
 
 /// Two calls time out without a quorum, and their keys are written when it returns. One client has
-/// given up. The other one has retried, and the cleanup of its first call must not take its lock.
+/// aborted. The other one has retried, and the cleanup of its first call must not take its lock.
 #[test]
 fn lock_that_times_out_leaves_no_key_and_spares_its_retry() {
     let mut cluster = Cluster::start(&programs::subject_etcd(), 2, "late");

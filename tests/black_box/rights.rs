@@ -402,7 +402,8 @@ fn permissions_match_etcd() {
 fn with_lasting_jwts(row: &str) -> String {
     let mut columns = row.match_indices(' ').map(|(at, _)| at + 1).filter(|at| *at > 28);
     let simple = columns.find(|at| row[*at..].find(' ') == Some(8)).expect("the simple tokens");
-    let (simple, jwt) = (simple + 5..simple + 7, simple + 14..simple + 16);
+    let jwt = simple + 14..simple + 16;
+    let simple = simple + 5..simple + 7;
 
     let mut adapted = row.to_owned();
     adapted.replace_range(jwt, &row[simple].replace('t', "o").replace('T', "O"));

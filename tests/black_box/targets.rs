@@ -45,7 +45,7 @@ impl TwoClusters {
         script.env("HOME", self.staging.dir()).current_dir(self.staging.dir());
         let output = script.stdin(Stdio::null()).output().expect("`script` is installed");
 
-        // Drop the escape sequences, each of which ends with a letter.
+        // Drop the escape sequences, each up to its first letter.
         let text = format!("m{}", String::from_utf8_lossy(&output.stdout));
         text.split('\x1b')
             .filter_map(|part| Some(part.split_once(char::is_alphabetic)?.1))

@@ -101,7 +101,7 @@ pub(crate) struct V2WatchBody {
     /// The v2 index at which the watch started.
     pub(super) start_index: u64,
     queue: Arc<Mutex<WatcherQueue>>,
-    /// Set if the watch started without a login. It ends once this service requires one.
+    /// Set if the watch started without a login. It closes once this service requires one.
     pub(super) anonymous_on: Option<Arc<V2Service>>,
     /// The registration to remove on drop.
     registered: Option<(Arc<V2Watchers>, V2WatcherId)>,

@@ -235,7 +235,7 @@ pub(super) fn stream<T: Message + 'static>(
     }))
 }
 
-/// Builds an HTTP response that ends at the first error, with the final status in the trailers.
+/// Builds an HTTP response that stops at the first error, with the final status in the trailers.
 pub(super) fn respond(
     chunks: impl Stream<Item = Result<Bytes, Status>> + Send + 'static,
 ) -> Response<Body> {

@@ -25,7 +25,7 @@ const LISTINGS_MAX: usize = 16;
 /// The time that the search may take. A single lookup times out later, and reports nothing.
 const CHECK_TIME_MAX: Duration = Duration::from_millis(1900);
 
-/// What a v3 command does with its keys.
+/// The operation of a v3 command on its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum KeyUse {
     Read,

@@ -25,7 +25,7 @@ const ANY_ID: i64 = 0;
 pub enum WatchRejection {
     /// The start revision is negative or has been compacted.
     Compacted,
-    /// The range ends before it starts.
+    /// The range end is not after the key.
     EmptyRange,
     /// The stream has a watcher with the requested ID.
     DuplicateId,

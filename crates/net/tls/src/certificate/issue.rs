@@ -1,4 +1,4 @@
-//! What a CA needs from certificates: checks a signature, and assembles a new certificate.
+//! Checks signatures and assembles certificates for a CA.
 //!
 //! Invariant: names are copied byte by byte, because that is how Go matches an issuer.
 

@@ -18,7 +18,7 @@ const DIRECTIVES_MAX: usize = 64;
 /// Maximum length of a `%TAG` directive. The parser copies it into each value that has the tag.
 const DIRECTIVE_BYTES_MAX: usize = 128;
 
-/// The events of all documents in a text. Ends after the first error.
+/// The events of all documents in a text. Stops after the first error.
 pub struct YamlEvents<'a> {
     /// `None` after the end.
     parser: Option<Parser<&'a [u8]>>,
@@ -31,7 +31,7 @@ pub struct YamlEvents<'a> {
 /// An event and its position. Lines are counted from 1.
 #[derive(Debug)]
 pub struct YamlEvent {
-    /// What was read.
+    /// The type and content of the event.
     pub kind: YamlEventKind,
     /// The anchor that the value defines.
     pub anchor: Option<String>,
@@ -73,7 +73,7 @@ pub enum YamlEventKind {
 /// A syntax error or an exceeded limit. Lines are counted from 1.
 #[derive(Debug)]
 pub struct YamlError {
-    /// What is wrong.
+    /// The description of the error.
     pub problem: String,
     /// The line on which the problem was detected.
     pub line: Option<usize>,
@@ -126,7 +126,7 @@ impl<'a> YamlEvents<'a> {
         let line = line_of(event.start_mark);
         self.count(&kind).map_err(|problem| YamlError::new(Some(line), problem))?;
 
-        // A block scalar ends at the start of the next line.
+        // The end mark of a block scalar is at the start of the next line.
         let last_line = line_of(event.end_mark) - usize::from(event.end_mark.column == 0);
         Ok(Some(YamlEvent { kind, anchor, line, last_line, end_offset: event.end_mark.index }))
     }

@@ -120,7 +120,7 @@ impl Servers {
         let deadline = Some(Instant::now() + LOOKUP_TIME_MAX);
         let mut urls = self.urls.iter();
         let mut lookups = JoinSet::new();
-        // Each pass starts a lookup or waits for one, and every lookup ends by the deadline.
+        // Each pass starts a lookup or waits for one, and every lookup completes by the deadline.
         loop {
             if let Some(url) = urls.next() {
                 let mut client = self.client_of(url).ok()?;

@@ -23,7 +23,7 @@ use serde_json::Value;
 
 const FORMAT: &str = "quoin-export";
 const VERSION: u64 = 1;
-/// A valid line has four values. The rest is room for a precise error message.
+/// A valid line has four values. The higher limit allows a precise error message.
 const LINE_LIMITS: JsonLimits = JsonLimits { depth: 100, values: 10_000 };
 
 /// One parsed line.
