@@ -18,8 +18,10 @@ use quoin_api::etcdserverpb::{RangeRequest, RangeResponse};
 
 use crate::access::ClientSecurity;
 use crate::call::call;
+use crate::figures::Figures;
 use crate::load::{self, StopAfter};
 use crate::report::LoadReport;
+use crate::threads::ThreadSnapshot;
 use crate::workload::{KEY_PREFIX, KeySequence, RequestMode};
 use crate::{Error, process, watch};
 
@@ -65,6 +67,8 @@ pub struct CompareOptions {
     pub watchers: Option<watch::WatchLoadOptions>,
     /// Whether to measure memory use after preloading the keys.
     pub memory: bool,
+    /// Whether to report the CPU time of each thread of the server under test.
+    pub threads: bool,
     /// Number of keys to preload and then access.
     pub key_space: u64,
     /// Value size in bytes.
@@ -87,6 +91,9 @@ pub fn run(
         if let Some((reference, candidate)) = reference.memory_bytes.zip(candidate.memory_bytes) {
             table.add_memory(reference, candidate);
         }
+        if options.threads {
+            table.add_threads(candidate.threads);
+        }
         for ((cell, reference), (_, candidate)) in
             reference.samples.into_iter().zip(candidate.samples)
         {
@@ -100,6 +107,7 @@ pub fn run(
 struct RoundResults {
     memory_bytes: Option<u64>,
     samples: Vec<(WorkloadCase, RunSample)>,
+    threads: Figures,
 }
 
 /// Starts a cluster of `program`, takes all samples of one round, and stops the cluster.
@@ -125,8 +133,10 @@ fn samples(
     }
     let memory_bytes = options.memory.then(|| memory_at_rest(&cluster)).transpose()?;
     let mut samples = Vec::new();
+    let mut threads = Figures::default();
     for mode in &options.modes {
         for load in &options.loads {
+            let before = ThreadSnapshot::take(&cluster.pids())?;
             let sampled = sample(options, &cluster, &endpoints, *mode, *load);
             // Check this first: a crashed server's log explains more than a connection error.
             cluster.check_running()?;
@@ -135,6 +145,12 @@ fn samples(
             if !report.is_complete {
                 return Err(Error::Server(format!("{}: {report}", program.display())));
             }
+
+            let usage = ThreadSnapshot::take(&cluster.pids())?.since(&before);
+            let case = format!("{} {}x{}", mode.name(), load.connections, load.streams);
+            let requests = report.succeeded().max(1) as f64;
+            usage.report(&format!("{case}: CPU per request"), requests, &mut threads);
+
             samples
                 .push((WorkloadCase { name: mode.name(), load: *load }, RunSample::from(&report)));
             samples.extend(
@@ -142,7 +158,7 @@ fn samples(
             );
         }
     }
-    Ok(RoundResults { memory_bytes, samples })
+    Ok(RoundResults { memory_bytes, samples, threads })
 }
 
 fn memory_at_rest(cluster: &BenchCluster) -> Result<u64, Error> {

@@ -1,5 +1,6 @@
 //! Runs a scenario against one or two servers in interleaved rounds, and tabulates named figures.
 
+use std::collections::HashSet;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
@@ -40,6 +41,7 @@ pub(crate) struct PlannedServer<'a> {
 pub(crate) struct Figures(Vec<(String, f64)>);
 
 /// The figures of all runs. Displays as a Markdown table of medians, with each figure's range.
+/// Ratios are computed per round.
 #[derive(Clone, Debug, Default)]
 pub struct FigureTable {
     reference: Vec<Figures>,
@@ -84,6 +86,10 @@ impl Figures {
     pub(crate) fn add(&mut self, name: &str, value: f64) {
         self.0.push((name.to_owned(), value));
     }
+
+    fn get(&self, name: &str) -> Option<f64> {
+        self.0.iter().find(|(known, _)| known == name).map(|(_, value)| *value)
+    }
 }
 
 impl fmt::Display for Figures {
@@ -93,6 +99,11 @@ impl fmt::Display for Figures {
 }
 
 impl FigureTable {
+    /// Adds a run of the server under test that has no counterpart on the reference.
+    pub(crate) fn add_unpaired(&mut self, figures: Figures) {
+        self.candidate.push(figures);
+    }
+
     /// Returns each figure's value in every round as JSON.
     pub fn to_json(&self) -> Value {
         let row = |name| {
@@ -103,7 +114,17 @@ impl FigureTable {
     }
 
     fn names(&self) -> impl Iterator<Item = &str> {
-        self.candidate.iter().take(1).flat_map(|run| &run.0).map(|(name, _)| name.as_str())
+        // Runs differ in their figures, because some threads work in only some of them.
+        let mut seen = HashSet::new();
+        let figures = self.candidate.iter().flat_map(|run| &run.0);
+        figures.map(|(name, _)| name.as_str()).filter(move |name| seen.insert(*name))
+    }
+
+    /// Returns a figure's ratio in each round where it is defined.
+    fn ratios(&self, name: &str) -> Vec<f64> {
+        let rounds = self.candidate.iter().zip(&self.reference);
+        let ratios = rounds.filter_map(|(ours, other)| Some(ours.get(name)? / other.get(name)?));
+        ratios.filter(|ratio| ratio.is_finite()).collect()
     }
 }
 
@@ -118,19 +139,21 @@ impl fmt::Display for FigureTable {
         for name in self.names() {
             let (reference, ours) = (values(&self.reference, name), values(&self.candidate, name));
             write!(f, "| {name} | {} | {} ", cell(&reference), cell(&ours))?;
-            let ratio = median(ours) / median(reference);
-            writeln!(f, "| {} |", if ratio.is_finite() { rounded(ratio) } else { String::new() })?;
+            writeln!(f, "| {} |", cell(&self.ratios(name)))?;
         }
         Ok(())
     }
 }
 
 fn values(runs: &[Figures], name: &str) -> Vec<f64> {
-    let figures = runs.iter().flat_map(|run| &run.0);
-    figures.filter(|(known, _)| known == name).map(|(_, value)| *value).collect()
+    runs.iter().filter_map(|run| run.get(name)).collect()
 }
 
 fn cell(values: &[f64]) -> String {
+    if values.is_empty() {
+        return String::new();
+    }
+
     let middle = rounded(median(values.to_vec()));
     let least = rounded(values.iter().copied().fold(f64::INFINITY, f64::min));
     let most = rounded(values.iter().copied().fold(0.0, f64::max));
@@ -147,12 +170,21 @@ mod tests {
     use super::*;
 
     #[test]
+    fn ratios_pair_only_figures_of_the_same_round() {
+        let run = |name: &str, value| Figures(vec![(name.to_owned(), value)]);
+        let reference = vec![run("b", 1.0), run("b", 2.0)];
+        let candidate = vec![run("a", 3.0), run("b", 8.0)];
+        let text = FigureTable { reference, candidate }.to_string();
+        assert!(text.ends_with("| a |  | 3 |  |\n| b | 1.50 (1-2) | 8 | 4 |\n"), "{text}");
+    }
+
+    #[test]
     fn table_shows_medians_ranges_and_ratios() {
         let run = |value| Figures(vec![("p99".to_owned(), value), ("failed".to_owned(), 0.0)]);
-        let (reference, candidate) = ([8.0; 3].map(run).into(), [1.5, 9.0, 2.0].map(run).into());
+        let (reference, candidate) = ([8.0; 3].map(run).into(), [1.5, 10.0, 2.0].map(run).into());
         let text = FigureTable { reference, candidate }.to_string();
         assert!(
-            text.ends_with("| p99 | 8 | 2 (1.50-9) | 0.25 |\n| failed | 0 | 0 |  |\n"),
+            text.ends_with("| p99 | 8 | 2 (1.50-10) | 0.25 (0.19-1.25) |\n| failed | 0 | 0 |  |\n"),
             "{text}"
         );
     }

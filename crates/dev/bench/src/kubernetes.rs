@@ -25,6 +25,7 @@ use crate::call::call_with;
 use crate::compare::BenchCluster;
 use crate::figures::{FigureTable, Figures, ServerPlan};
 use crate::footprint::{MemorySampler, directory_bytes};
+use crate::threads::ThreadSnapshot;
 use crate::{Error, process};
 
 use channel::ClientTarget;
@@ -57,7 +58,9 @@ pub struct KubernetesOptions {
     pub seed: u64,
     /// The load after the preload.
     pub traffic: TrafficOptions,
-    /// Duration of the load.
+    /// Duration of the unmeasured load that precedes the measured one.
+    pub warm_up: Duration,
+    /// Duration of the measured load.
     pub duration: Duration,
     /// Idle time after the preload, and again before the data directory is measured.
     pub settle: Duration,
@@ -107,7 +110,17 @@ fn run_phases(
     thread::sleep(options.settle);
     figures.add("preload peak anonymous memory, MiB", memory.take_peak() as f64 / MIB);
 
-    let written = steady_load(options, cluster, &target, population, figures)? as f64;
+    let mut written = 0.0;
+    if !options.warm_up.is_zero() {
+        let (results, ()) = traffic::run(&target, &options.traffic, population, || {
+            thread::sleep(options.warm_up);
+            Ok(())
+        })?;
+        written += results.writes.bytes as f64;
+        figures.add("warm-up peak anonymous memory, MiB", memory.take_peak() as f64 / MIB);
+    }
+
+    written += steady_load(options, cluster, &target, population, figures)? as f64;
     figures.add("peak anonymous memory, MiB", memory.take_peak() as f64 / MIB);
     thread::sleep(options.settle);
     figures.add("keys and values written in all, MB", (preloaded + written) / MB);
@@ -150,6 +163,7 @@ fn steady_load(
         let device_bytes = process::device_bytes(&cluster.data_directory(0)).unwrap_or(0);
         Ok([process::cpu_us(&servers)?, device_bytes, process::cpu_us(&client)?])
     };
+    let threads_before = ThreadSnapshot::take(&servers)?;
     let before = counters()?;
     let mut halfway = before;
     let (results, compaction) = thread::scope(|scope| {
@@ -165,6 +179,8 @@ fn steady_load(
         Ok::<_, Error>((results, compaction.map(traffic::join).transpose()?))
     })?;
     let after = counters()?;
+    let threads = ThreadSnapshot::take(&servers)?.since(&threads_before);
+
     let until = |end: [u64; 3]| [0, 1, 2].map(|at| end[at].saturating_sub(before[at]) as f64);
     let [.., client_us] = until(after);
     results.report("", figures);
@@ -180,6 +196,8 @@ fn steady_load(
             figures.add(&format!("device bytes per write{phase}"), device_bytes / writes);
         }
     }
+    figures.add("context switches per write", threads.switches as f64 / writes);
+    threads.report("CPU per write", writes, figures);
     figures.add("client CPU, cores", client_us / results.writes.elapsed.as_micros() as f64);
     Ok(results.writes.bytes)
 }

@@ -34,6 +34,7 @@ pub mod load;
 pub mod process;
 pub mod replicas;
 pub mod report;
+mod threads;
 pub mod v2_wait;
 pub mod watch;
 pub mod workload;

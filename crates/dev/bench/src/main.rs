@@ -204,6 +204,7 @@ fn compare_command() -> Command {
                 .help("watch all keys during each workload, as STREAMSxWATCHERS"),
         )
         .arg(limit())
+        .arg(flag("threads", "report the CPU time per request of each thread of --ours"))
         .arg(flag("memory", "measure idle memory after writing the keys"))
         .arg(directory())
         .arg(flag("json", "print the medians as JSON"))
@@ -387,6 +388,7 @@ fn run_comparison(arguments: &ArgMatches) -> Result<ExitCode, Error> {
             }
         }),
         memory: arguments.get_flag("memory"),
+        threads: arguments.get_flag("threads"),
         loads: arguments.get_many("loads").expect("has a default").copied().collect(),
         key_space: value(arguments, "key-space"),
         value_size: count(arguments, "value-size"),

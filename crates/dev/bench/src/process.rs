@@ -3,22 +3,33 @@
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::time::Duration;
 
 use crate::Error;
 
-/// The kernel reports CPU time in 10 ms ticks on all supported architectures.
+/// `/proc/stat` reports CPU time in 10 ms ticks on all supported architectures.
 const TICK_US: u64 = 10_000;
 
-/// Returns the total user and system CPU time of the processes.
+/// Returns the total user and system CPU time of the processes, including their exited threads.
 pub fn cpu_us(pids: &[u32]) -> Result<u64, Error> {
-    let mut total = 0;
+    let mut total = Duration::ZERO;
     for pid in pids {
-        let path = format!("/proc/{pid}/stat");
-        let stat = std::fs::read_to_string(&path).map_err(|cause| Error::io(&path, cause))?;
-        let malformed = || Error::io(&path, io::ErrorKind::InvalidData.into());
-        total += ticks(&stat).ok_or_else(malformed)? * TICK_US;
+        let failed = |cause| Error::io(format!("CPU clock of process {pid}"), cause);
+        total += cpu_clock(*pid).map_err(failed)?;
     }
-    Ok(total)
+    Ok(total.as_micros() as u64)
+}
+
+/// Reads a process's CPU clock. The ticks of `/proc/<pid>/stat` are too coarse for an idle server.
+#[cfg(target_os = "linux")]
+fn cpu_clock(pid: u32) -> io::Result<Duration> {
+    let pid = nix::unistd::Pid::from_raw(i32::try_from(pid).map_err(io::Error::other)?);
+    Ok(nix::time::clock_getcpuclockid(pid)?.now()?.into())
+}
+
+#[cfg(not(target_os = "linux"))]
+fn cpu_clock(_pid: u32) -> io::Result<Duration> {
+    Err(io::ErrorKind::Unsupported.into())
 }
 
 /// Returns the bytes written to the block device that holds `path`, or `None` if there is none. The
@@ -75,27 +86,9 @@ fn parse_machine(stat: &str) -> Option<MachineTime> {
     Some(MachineTime { busy_us: (total - idle) * TICK_US, total_us: total * TICK_US })
 }
 
-/// Returns `utime + stime` from the contents of `/proc/<pid>/stat`.
-fn ticks(stat: &str) -> Option<u64> {
-    // The command name may contain spaces and parentheses, so count fields from the last `)`.
-    let (_, fields) = stat.rsplit_once(')')?;
-    let mut fields = fields.split_ascii_whitespace().skip(11);
-    let user: u64 = fields.next()?.parse().ok()?;
-    let system: u64 = fields.next()?.parse().ok()?;
-    user.checked_add(system)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn stat_fields_are_counted_after_the_command_name() {
-        let stat = "42 (a) b (c)) S 1 42 42 0 -1 4194560 100 0 0 0 123 45 6 7 20 0 9 0 1000";
-        assert_eq!(ticks(stat), Some(168));
-        assert_eq!(ticks("42 (etcd) S 1"), None);
-        assert_eq!(ticks(""), None);
-    }
 
     #[test]
     fn anonymous_memory_excludes_file_pages() {

@@ -22,6 +22,8 @@ use crate::{
 const MAX_PODS: u64 = 10_000_000;
 /// Node names are unique up to 3.7 million nodes.
 const MAX_NODES: u64 = 3_000_000;
+/// Limit for the phases that must span several rounds of periodic background work.
+const MAX_LONG_SECONDS: u64 = 24 * 3600;
 const MAX_RATE: u64 = 1_000_000;
 const MAX_CLIENTS: u64 = 100;
 const MAX_APPLICATIONS: u64 = 10_000;
@@ -38,6 +40,7 @@ pub(crate) fn kubernetes_command() -> Command {
         .args(generator_arguments())
         .arg(number("pod-rate", "1000", 0, MAX_RATE, "pod writes per second"))
         .arg(number("lease-rate", "13000", 0, MAX_RATE, "lease updates per second"))
+        .arg(number("warm-up", "0", 0, MAX_LONG_SECONDS, "seconds of unmeasured load first"))
         .arg(number("seconds", "60", 1, MAX_SECONDS, "duration of the load in seconds"))
         .arg(number("connections", "3", 1, MAX_CLIENTS, "connections that send writes"))
         .arg(number("watchers", "5", 0, MAX_CLIENTS, "watchers with prev_kv, one per connection"))
@@ -114,6 +117,7 @@ pub(crate) fn run_kubernetes(arguments: &ArgMatches) -> Result<ExitCode, Error> 
         applications: count(arguments, "applications"),
         seed: value(arguments, "seed"),
         traffic,
+        warm_up: seconds(arguments, "warm-up"),
         duration: seconds(arguments, "seconds"),
         settle: seconds(arguments, "settle"),
         compact: !arguments.get_flag("no-compaction"),

@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde_json::{Value, json};
 
+use crate::figures::{FigureTable, Figures};
 use crate::report::LoadReport;
 
 /// Maximum fraction of the machine's CPU that other processes may use during a sample. Background
@@ -131,6 +132,7 @@ struct Memory {
 pub struct ComparisonTable {
     rows: Vec<ComparisonRow>,
     memory: Option<Memory>,
+    threads: Option<FigureTable>,
 }
 
 impl ComparisonTable {
@@ -149,6 +151,11 @@ impl ComparisonTable {
         let memory = self.memory.get_or_insert_default();
         memory.reference.push(mib(reference_bytes));
         memory.candidate.push(mib(candidate_bytes));
+    }
+
+    /// Adds one round's CPU time per thread of the server under test.
+    pub(super) fn add_threads(&mut self, figures: Figures) {
+        self.threads.get_or_insert_default().add_unpaired(figures);
     }
 
     /// Returns the medians as JSON.
@@ -179,7 +186,9 @@ impl ComparisonTable {
         let memory = self.memory.iter().map(|Memory { reference, candidate }| {
             json!({ "workload": "memory", "reference_mib": reference, "ours_mib": candidate })
         });
-        self.rows.iter().map(row).chain(memory).collect()
+        let threads = self.threads.iter().map(FigureTable::to_json);
+        let threads = threads.map(|figures| json!({ "workload": "threads", "figures": figures }));
+        self.rows.iter().map(row).chain(memory).chain(threads).collect()
     }
 }
 
@@ -216,6 +225,9 @@ impl fmt::Display for ComparisonTable {
                 "\nanonymous memory: reference {reference:.0} MiB, ours {candidate:.0}, \
                  {memory_ratio}"
             )?;
+        }
+        if let Some(threads) = &self.threads {
+            write!(f, "\n{threads}")?;
         }
         Ok(())
     }
