@@ -6,7 +6,6 @@
 //! `objects` and `population` decide what is written. `preload`, `writer`, `watchers` and `lists`
 //! are the clients, on the connections of `channel`, and `traffic` runs the last three together.
 
-mod channel;
 mod lists;
 mod objects;
 mod population;
@@ -22,13 +21,13 @@ use std::time::{Duration, Instant};
 use quoin_api::etcdserverpb::{CompactionRequest, CompactionResponse};
 
 use crate::call::call_with;
+use crate::channel::ClientTarget;
 use crate::compare::BenchCluster;
 use crate::figures::{FigureTable, Figures, ServerPlan};
 use crate::footprint::{MemorySampler, directory_bytes};
 use crate::threads::ThreadSnapshot;
 use crate::{Error, process};
 
-use channel::ClientTarget;
 pub use lists::ListOptions;
 use objects::ObjectCatalog;
 pub use population::ObjectCounts;

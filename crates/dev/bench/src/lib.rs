@@ -22,6 +22,7 @@
 pub mod access;
 pub mod call;
 pub mod catch_up;
+mod channel;
 pub mod compare;
 mod connection;
 pub mod expire;

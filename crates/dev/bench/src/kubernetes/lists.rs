@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use quoin_api::etcdserverpb::{RangeRequest, RangeResponse};
 
-use super::channel::{ChannelSet, ClientTarget, IDLE_WAIT, response};
 use crate::Error;
+use crate::channel::{ChannelSet, ClientTarget, IDLE_WAIT, response};
 use crate::report::Latencies;
 use crate::workload::RequestMode;
 

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::{PutRequest, RequestOp, TxnRequest, TxnResponse};
 
-use super::channel::{ChannelSet, ClientTarget, IDLE_WAIT, response};
 use super::population::{ObjectIndex, Population};
 use crate::Error;
+use crate::channel::{ChannelSet, ClientTarget, IDLE_WAIT, response};
 use crate::workload::RequestMode;
 
 /// The default of `--max-txn-ops`.

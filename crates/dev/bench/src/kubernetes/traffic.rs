@@ -3,12 +3,12 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, ScopedJoinHandle};
 
-use super::channel::ClientTarget;
 use super::lists::{self, ListOptions, ListResults};
 use super::population::Population;
 use super::watchers::{WatchResults, WatcherSet};
 use super::writer::{OpenLoopWriter, WriteOptions, WriteResults};
 use crate::Error;
+use crate::channel::ClientTarget;
 use crate::figures::Figures;
 use crate::report::Latencies;
 

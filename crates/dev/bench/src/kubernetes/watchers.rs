@@ -8,10 +8,10 @@ use prost::Message;
 use quoin_api::etcdserverpb::watch_request::RequestUnion;
 use quoin_api::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 
-use super::channel::{ChannelSet, ClientTarget, IDLE_WAIT};
 use super::lists::prefix_end;
 use super::writer::SAMPLE_INTERVAL;
 use crate::Error;
+use crate::channel::{ChannelSet, ClientTarget, IDLE_WAIT};
 use crate::http2::connection::MESSAGE_PREFIX;
 
 const METHOD: &str = "/etcdserverpb.Watch/Watch";

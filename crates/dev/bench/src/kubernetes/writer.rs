@@ -15,9 +15,9 @@ use quoin_api::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse,
 };
 
-use super::channel::{ChannelSet, ClientTarget, response};
 use super::population::{ObjectIndex, ObjectWrite, Population};
 use crate::Error;
+use crate::channel::{ChannelSet, ClientTarget, response};
 use crate::http2::connection::CompletedCall;
 use crate::report::Latencies;
 use crate::workload::RequestMode;

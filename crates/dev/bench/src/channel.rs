@@ -15,20 +15,20 @@ use crate::{Error, load};
 /// Timeout for the server's SETTINGS.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Poll timeout of callers that have no schedule to keep.
-pub(super) const IDLE_WAIT: Duration = Duration::from_millis(20);
+pub(crate) const IDLE_WAIT: Duration = Duration::from_millis(20);
 const READ_BYTES: usize = 1 << 18;
 /// Maximum reads per exchange, so that one busy connection cannot starve the others.
 const MAX_READS: usize = 256;
 
 /// The members that clients connect to.
 #[derive(Clone, Debug)]
-pub(super) struct ClientTarget {
-    pub(super) endpoints: Vec<SocketAddr>,
-    pub(super) access: ClientSecurity,
+pub(crate) struct ClientTarget {
+    pub(crate) endpoints: Vec<SocketAddr>,
+    pub(crate) access: ClientSecurity,
 }
 
 /// Connections that are assigned to the members round-robin. Losing one is an error.
-pub(super) struct ChannelSet {
+pub(crate) struct ChannelSet {
     path: &'static str,
     channels: Vec<GrpcChannel>,
     poll: Poll,
@@ -45,7 +45,7 @@ struct GrpcChannel {
 
 impl ChannelSet {
     /// Opens `count` connections. Completed calls include their response if `keep_bodies` is set.
-    pub(super) fn open(
+    pub(crate) fn open(
         target: &ClientTarget,
         path: &'static str,
         count: usize,
@@ -77,12 +77,12 @@ impl ChannelSet {
     }
 
     /// Returns whether a new call can start on connection `index`.
-    pub(super) fn can_start(&self, index: usize) -> bool {
+    pub(crate) fn can_start(&self, index: usize) -> bool {
         self.channels[index].connection.can_start()
     }
 
     /// Queues a call on connection `index` and returns its stream ID.
-    pub(super) fn start(&mut self, index: usize, request: &impl Message) -> u32 {
+    pub(crate) fn start(&mut self, index: usize, request: &impl Message) -> u32 {
         let length = request.encoded_len();
         let mut message = Vec::with_capacity(MESSAGE_PREFIX + length);
         message.push(0);
@@ -95,7 +95,7 @@ impl ChannelSet {
     }
 
     /// Sends the queued output, then waits until a socket is ready or `timeout` has passed.
-    pub(super) fn wait(&mut self, timeout: Duration) -> Result<(), Error> {
+    pub(crate) fn wait(&mut self, timeout: Duration) -> Result<(), Error> {
         for channel in &mut self.channels {
             unless_blocked(channel.flush()).map_err(|cause| Error::io(self.path, cause))?;
         }
@@ -106,7 +106,7 @@ impl ChannelSet {
 
     /// Reads what connection `index` has received. Callers read all connections after each wait,
     /// because TLS can buffer input without a readiness event.
-    pub(super) fn receive(
+    pub(crate) fn receive(
         &mut self,
         index: usize,
         completions: &mut Vec<CompletedCall>,
@@ -130,7 +130,7 @@ impl ChannelSet {
     }
 
     /// Calls the method on the first connection, which must be idle, and waits for the result.
-    pub(super) fn call(
+    pub(crate) fn call(
         &mut self,
         request: &impl Message,
         timeout: Duration,
@@ -152,7 +152,7 @@ impl ChannelSet {
 }
 
 /// Decodes the response of a call without copying keys and values.
-pub(super) fn response<R: Message + Default>(call: CompletedCall) -> Result<R, CallStatus> {
+pub(crate) fn response<R: Message + Default>(call: CompletedCall) -> Result<R, CallStatus> {
     if call.outcome != CallStatus::Ok {
         return Err(call.outcome);
     }
