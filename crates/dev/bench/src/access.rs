@@ -53,6 +53,15 @@ impl ClientSecurity {
         self
     }
 
+    /// Returns the same settings for a connection that negotiates HTTP/1.1.
+    pub(crate) fn for_http1(&self) -> Self {
+        let mut access = self.clone();
+        if let Some(config) = &mut access.tls {
+            Arc::make_mut(config).alpn_protocols = vec![b"http/1.1".to_vec()];
+        }
+        access
+    }
+
     /// Authenticates as `NAME:PASSWORD` and sends the resulting token with all later requests.
     pub fn with_user(mut self, endpoint: SocketAddr, user: &str) -> Result<Self, Error> {
         let (name, password) = user.split_once(':').unwrap_or((user, ""));

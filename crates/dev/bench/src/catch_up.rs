@@ -38,9 +38,7 @@ pub struct CatchUpOptions {
 /// Runs the benchmark against each server, reporting each run's figures to `progress`.
 pub fn run(options: &CatchUpOptions, progress: &mut dyn FnMut(&str)) -> Result<FigureTable, Error> {
     options.servers.measure(progress, |server, figures| {
-        let mut cluster = server.start(&[], false)?;
-        let outcome = sample(options, &cluster, figures);
-        cluster.check_running().and(outcome)
+        server.run(&[], false, |cluster| sample(options, cluster, figures))
     })
 }
 

@@ -8,6 +8,7 @@
 
 mod certificates;
 mod cluster;
+mod operations;
 mod table;
 
 use std::net::SocketAddr;
@@ -25,7 +26,7 @@ use crate::threads::ThreadSnapshot;
 use crate::workload::{KEY_PREFIX, KeySequence, RequestMode};
 use crate::{Error, process, watch};
 
-pub(crate) use cluster::BenchCluster;
+pub(crate) use cluster::{BenchCluster, BenchDir, LARGE_QUOTA, ServerProcess, free_ports};
 pub(crate) use table::median;
 pub use table::{ComparisonTable, Concurrency, RunSample, WorkloadCase};
 

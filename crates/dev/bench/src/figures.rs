@@ -9,6 +9,9 @@ use serde_json::{Value, json};
 use crate::Error;
 use crate::compare::{BenchCluster, median};
 
+pub(crate) const MB: f64 = 1e6;
+pub(crate) const MIB: f64 = (1 << 20) as f64;
+
 /// The servers that a scenario runs against.
 #[derive(Clone, Debug)]
 pub struct ServerPlan {
@@ -49,6 +52,11 @@ pub struct FigureTable {
 }
 
 impl ServerPlan {
+    /// Returns the server under test.
+    pub(crate) fn under_test(&self) -> PlannedServer<'_> {
+        PlannedServer { plan: self, program: &self.candidate, flags: &self.candidate_flags }
+    }
+
     /// Runs `scenario` once per round and server, reporting each run's figures to `progress`.
     pub(crate) fn measure(
         &self,
@@ -74,6 +82,19 @@ impl ServerPlan {
 }
 
 impl PlannedServer<'_> {
+    /// Starts a cluster as [`Self::start`] does, runs `work` on it, and stops it.
+    pub(crate) fn run<T>(
+        self,
+        defaults: &[&str],
+        tls: bool,
+        work: impl FnOnce(&mut BenchCluster) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let mut cluster = self.start(defaults, tls)?;
+        let outcome = work(&mut cluster);
+        // Check this first: a crashed server's log explains more than a connection error.
+        cluster.check_running().and(outcome)
+    }
+
     /// Starts a cluster. The user's flags follow `defaults` and so override them.
     pub(crate) fn start(self, defaults: &[&str], tls: bool) -> Result<BenchCluster, Error> {
         let flags = defaults.iter().copied().chain(self.flags.iter().map(String::as_str));

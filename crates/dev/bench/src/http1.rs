@@ -30,6 +30,17 @@ enum ResponseParseState {
     Trailer,
 }
 
+impl ResponseParseState {
+    /// Returns the number of body bytes before the next framing.
+    fn body_bytes(self) -> u64 {
+        match self {
+            Self::Body(left) => left,
+            Self::ChunkBytes(left) => left.saturating_sub(LINE_END.len() as u64),
+            Self::Head | Self::Chunk | Self::Trailer => 0,
+        }
+    }
+}
+
 /// The call in flight.
 #[derive(Clone, Copy, Debug)]
 struct Http1Call {
@@ -112,13 +123,24 @@ impl Http1ClientConnection {
         now_ns: u64,
         completions: &mut Vec<CompletedCall>,
     ) -> Result<(), ProtocolError> {
+        self.receive_with(bytes, now_ns, completions, &mut |_| {})
+    }
+
+    /// Like [`Self::receive`], but also passes the response body to `on_body`, in parts.
+    pub(crate) fn receive_with(
+        &mut self,
+        bytes: &[u8],
+        now_ns: u64,
+        completions: &mut Vec<CompletedCall>,
+        on_body: &mut impl FnMut(&[u8]),
+    ) -> Result<(), ProtocolError> {
         if self.partial.is_empty() {
-            let used = self.parse(bytes, now_ns, completions)?;
+            let used = self.parse(bytes, now_ns, completions, on_body)?;
             self.partial.extend_from_slice(&bytes[used..]);
         } else {
             let mut input = std::mem::take(&mut self.partial);
             input.extend_from_slice(bytes);
-            let used = self.parse(&input, now_ns, completions)?;
+            let used = self.parse(&input, now_ns, completions, on_body)?;
             input.drain(..used);
             self.partial = input;
         }
@@ -142,6 +164,7 @@ impl Http1ClientConnection {
         input: &[u8],
         now_ns: u64,
         completions: &mut Vec<CompletedCall>,
+        on_body: &mut impl FnMut(&[u8]),
     ) -> Result<usize, ProtocolError> {
         let mut used = 0;
         while used < input.len() {
@@ -176,6 +199,7 @@ impl Http1ClientConnection {
                     (end + LINE_END.len(), (end > 0).then_some(ResponseParseState::Trailer))
                 }
             };
+            on_body(&rest[..self.expected.body_bytes().min(length as u64) as usize]);
             used += length;
             call.bytes += length as u64;
             match next {
@@ -297,6 +321,22 @@ mod tests {
             connection.receive(bytes, 40, &mut completions).unwrap();
         }
         completions
+    }
+
+    #[test]
+    fn body_excludes_the_chunk_framing() {
+        let response = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n\
+            2\r\nab\r\n1\r\nc\r\n0\r\n\r\n";
+        for size in 1..=response.len() {
+            let mut connection = Http1ClientConnection::default();
+            connection.start(&[], 0);
+            let mut body = Vec::new();
+            let mut keep = |bytes: &[u8]| body.extend_from_slice(bytes);
+            for part in response.chunks(size) {
+                connection.receive_with(part, 0, &mut Vec::new(), &mut keep).unwrap();
+            }
+            assert_eq!(body, b"abc");
+        }
     }
 
     #[test]

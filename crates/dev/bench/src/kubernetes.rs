@@ -6,7 +6,7 @@
 //! `objects` and `population` decide what is written. `preload`, `writer`, `watchers` and `lists`
 //! are the clients, on the connections of `channel`, and `traffic` runs the last three together.
 
-mod lists;
+pub(crate) mod lists;
 mod objects;
 mod population;
 mod preload;
@@ -18,15 +18,12 @@ mod writer;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use quoin_api::etcdserverpb::{CompactionRequest, CompactionResponse};
-
-use crate::call::call_with;
 use crate::channel::ClientTarget;
-use crate::compare::BenchCluster;
-use crate::figures::{FigureTable, Figures, ServerPlan};
+use crate::compare::{BenchCluster, LARGE_QUOTA};
+use crate::figures::{FigureTable, Figures, MB, MIB, ServerPlan};
 use crate::footprint::{MemorySampler, directory_bytes};
 use crate::threads::ThreadSnapshot;
-use crate::{Error, process};
+use crate::{Error, join, process};
 
 pub use lists::ListOptions;
 use objects::ObjectCatalog;
@@ -35,12 +32,6 @@ use population::Population;
 pub use samples::{SampleOptions, write_samples};
 pub use traffic::TrafficOptions;
 pub use writer::WriteOptions;
-
-/// A quota of 128 GiB, large enough never to be reached.
-const QUOTA: &str = "--quota-backend-bytes=137438953472";
-const COMPACTION_TIMEOUT: Duration = Duration::from_secs(1800);
-const MB: f64 = 1e6;
-const MIB: f64 = (1 << 20) as f64;
 
 /// Options for the Kubernetes workload.
 #[derive(Clone, Debug)]
@@ -81,11 +72,10 @@ pub fn run(
     }
     let catalog = ObjectCatalog::new(options.applications, options.seed)?;
     options.servers.measure(progress, |server, figures| {
-        let mut cluster = server.start(&[QUOTA], options.tls)?;
         let mut population = Population::new(&catalog, options.counts, options.seed);
-        let outcome = run_phases(options, &mut cluster, &mut population, figures);
-        // Check this first: a crashed server's log explains more than a connection error.
-        cluster.check_running().and(outcome)
+        server.run(&[LARGE_QUOTA], options.tls, |cluster| {
+            run_phases(options, cluster, &mut population, figures)
+        })
     })
 }
 
@@ -95,8 +85,7 @@ fn run_phases(
     population: &mut Population<'_>,
     figures: &mut Figures,
 ) -> Result<(), Error> {
-    let (endpoints, access) = (cluster.endpoints().to_vec(), cluster.access().clone());
-    let mut target = ClientTarget { endpoints, access };
+    let mut target = cluster.target();
     let memory = MemorySampler::start(cluster.pids());
     let client_us = || process::cpu_us(&[std::process::id()]);
     let (start, before_us) = (Instant::now(), client_us()?);
@@ -175,7 +164,7 @@ fn steady_load(
             thread::sleep(options.duration / 2);
             Ok(compaction)
         })?;
-        Ok::<_, Error>((results, compaction.map(traffic::join).transpose()?))
+        Ok::<_, Error>((results, compaction.map(join).transpose()?))
     })?;
     let after = counters()?;
     let threads = ThreadSnapshot::take(&servers)?.since(&threads_before);
@@ -204,17 +193,10 @@ fn steady_load(
 /// Compacts to a past revision, as the API server does, and returns the time until it is physical.
 fn compact(cluster: &BenchCluster, age: Duration) -> Result<Duration, Error> {
     thread::sleep(age);
-    let revision = cluster.status(0)?.header.unwrap_or_default().revision;
+    let revision = cluster.revision()?;
     thread::sleep(age);
-    let (start, request) = (Instant::now(), CompactionRequest { revision, physical: true });
-    let (endpoint, path) = (cluster.endpoints()[0], "/etcdserverpb.KV/Compact");
-    call_with::<CompactionResponse>(
-        cluster.access(),
-        endpoint,
-        path,
-        &request,
-        COMPACTION_TIMEOUT,
-    )?;
+    let start = Instant::now();
+    cluster.compact(revision, true)?;
     Ok(start.elapsed())
 }
 
@@ -222,10 +204,15 @@ fn compact(cluster: &BenchCluster, age: Duration) -> Result<Duration, Error> {
 fn report_disk(cluster: &BenchCluster, figures: &mut Figures) -> Result<(), Error> {
     figures.add("reported size in use, MB", cluster.status(0)?.db_size_in_use as f64 / MB);
     let directory = cluster.data_directory(0);
-    let excluded = [directory.join("member/wal"), directory.join("member/snap/db")];
-    let names = ["", " without the WAL", " without the WAL and snap/db"];
-    for (count, name) in names.into_iter().enumerate() {
-        let bytes = directory_bytes(&directory, &excluded[..count]);
+    let wal = directory.join("member/wal");
+    let database = directory.join("member/snap/db");
+    for (name, excluded) in [
+        ("", vec![]),
+        (" without snap/db", vec![database.clone()]),
+        (" without the WAL", vec![wal.clone()]),
+        (" without the WAL and snap/db", vec![wal, database]),
+    ] {
+        let bytes = directory_bytes(&directory, &excluded);
         figures.add(&format!("data directory{name}, MB"), bytes as f64 / MB);
     }
     Ok(())

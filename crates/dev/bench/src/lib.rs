@@ -6,7 +6,7 @@
 //!
 //! The load is closed-loop: a stream sends its next request when the previous response arrives.
 //! Latencies are thus subject to coordinated omission. Use them for comparison, not as absolute
-//! figures. The exception is [`kubernetes`], which is open-loop.
+//! figures. The scenarios that take a request rate, such as [`kubernetes`], are open-loop.
 //!
 //! Reading order:
 //! - [`http2`] and [`http1`]: I/O-free protocol state machines.
@@ -20,6 +20,7 @@
 //!   watchers catch up, and the cost of read replicas. They report through [`figures`].
 
 pub mod access;
+mod bulk;
 pub mod call;
 pub mod catch_up;
 mod channel;
@@ -32,9 +33,11 @@ pub mod http1;
 pub mod http2;
 pub mod kubernetes;
 pub mod load;
+mod probe;
 pub mod process;
 pub mod replicas;
 pub mod report;
+mod rest;
 mod threads;
 pub mod v2_wait;
 pub mod watch;
@@ -42,6 +45,7 @@ pub mod workload;
 
 use std::fmt;
 use std::io;
+use std::thread::ScopedJoinHandle;
 
 /// An error that prevents a measurement.
 #[derive(Debug)]
@@ -75,3 +79,8 @@ impl fmt::Display for Error {
 }
 
 impl std::error::Error for Error {}
+
+/// Waits for a client thread.
+fn join<T>(thread: ScopedJoinHandle<'_, Result<T, Error>>) -> Result<T, Error> {
+    thread.join().map_err(|_| Error::Server("a client thread panicked".to_owned()))?
+}

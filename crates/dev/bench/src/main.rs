@@ -1,13 +1,13 @@
 //! The `quoin-bench` command line.
 
+mod arguments;
 mod scenarios;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::builder::RangedU64ValueParser;
-use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use clap::{Arg, ArgMatches, Command, value_parser};
 use quoin_bench::Error;
 use quoin_bench::access::ClientSecurity;
 use quoin_bench::compare::{self, Concurrency};
@@ -15,16 +15,13 @@ use quoin_bench::expire;
 use quoin_bench::load::{self, StopAfter};
 use quoin_bench::v2_wait;
 use quoin_bench::watch;
-use quoin_bench::workload::{KeySequence, MAX_KEYS, RequestMode};
+use quoin_bench::workload::{KeySequence, RequestMode};
 
-/// Argument limits, so that a typo cannot overload the target.
-const MAX_CONNECTIONS: u64 = 20_000;
-const MAX_STREAMS: u64 = 10_000;
-const MAX_SECONDS: u64 = 600;
-const MAX_REQUESTS: u64 = 1_000_000_000;
-const MAX_VALUE: u64 = 16 << 20;
-const MAX_ROUNDS: u64 = 25;
-const MAX_MEMBERS: u64 = 7;
+use arguments::{
+    MAX_CONNECTIONS, MAX_MEMBERS, MAX_REQUESTS, MAX_ROUNDS, MAX_SECONDS, MAX_STREAMS, MAX_VALUE,
+    count, data_arguments, directory, flag, limit, number, parse_load, programs, value,
+};
+
 /// Workload names accepted by `compare --workloads`.
 const WORKLOADS: [&str; 9] = [
     "put",
@@ -209,72 +206,6 @@ fn compare_command() -> Command {
         .arg(directory())
         .arg(flag("json", "print the medians as JSON"))
         .args(data_arguments())
-}
-
-/// Returns the arguments that select the two server binaries.
-fn programs() -> [Arg; 2] {
-    let path = |name: &'static str, default: &'static str, help: &'static str| {
-        let path = Arg::new(name).long(name).value_parser(value_parser!(PathBuf));
-        path.default_value(default).help(help)
-    };
-    [
-        path("reference", "etcd", "the reference server binary"),
-        path("ours", "target/release/etcd", "the server binary under test"),
-    ]
-}
-
-fn limit() -> Arg {
-    number("limit", "500", 1, u64::from(u32::MAX), "keys per page")
-}
-
-fn directory() -> Arg {
-    let directory = Arg::new("dir").long("dir").value_parser(value_parser!(PathBuf));
-    directory
-        .help("parent of the data directories; use a real disk [default: the temporary directory]")
-}
-
-fn data_arguments() -> [Arg; 3] {
-    [
-        number("key-space", "10000", 1, MAX_KEYS, "number of distinct keys"),
-        number("value-size", "256", 0, MAX_VALUE, "value size in bytes"),
-        number("seed", "1", 0, u64::MAX, "seed for keys and values"),
-    ]
-}
-
-fn number(
-    name: &'static str,
-    default: &'static str,
-    min: u64,
-    max: u64,
-    help: &'static str,
-) -> Arg {
-    let parser = RangedU64ValueParser::<u64>::new().range(min..=max);
-    Arg::new(name).long(name).value_parser(parser).default_value(default).help(help)
-}
-
-fn flag(name: &'static str, help: &'static str) -> Arg {
-    Arg::new(name).long(name).action(ArgAction::SetTrue).help(help)
-}
-
-fn parse_load(text: &str) -> Result<Concurrency, String> {
-    let bounded = |text: &str, max| text.parse().ok().filter(|count| (1..=max).contains(count));
-    let (connections, streams) = text.split_once('x').ok_or("expected a value such as 100x10")?;
-    let connections: Option<u64> = bounded(connections, MAX_CONNECTIONS);
-    match (connections, bounded(streams, MAX_STREAMS)) {
-        (Some(connections), Some(streams)) => {
-            Ok(Concurrency { connections: connections as usize, streams: streams as usize })
-        }
-        _ => Err("expected a value such as 100x10".to_owned()),
-    }
-}
-
-/// Returns the value of an argument that has a default.
-fn value<T: Copy + Send + Sync + 'static>(arguments: &ArgMatches, name: &str) -> T {
-    *arguments.get_one(name).expect("the argument has a default")
-}
-
-fn count(arguments: &ArgMatches, name: &str) -> usize {
-    usize::try_from(value::<u64>(arguments, name)).expect("the argument is bounded")
 }
 
 fn run_load(name: &str, arguments: &ArgMatches) -> Result<ExitCode, Error> {

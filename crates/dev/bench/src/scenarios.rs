@@ -1,4 +1,6 @@
-//! The command lines of `kubernetes`, `kubernetes-pods`, `catch-up` and `replicas`.
+//! The command lines of `kubernetes`, `kubernetes-pods`, `catch-up` and `replicas`, and the
+//! arguments that they share with the scenarios in the submodules.
+
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -13,7 +15,7 @@ use quoin_bench::kubernetes::{
 };
 use quoin_bench::replicas::{self, ReplicaOptions};
 
-use crate::{
+use crate::arguments::{
     MAX_MEMBERS, MAX_REQUESTS, MAX_ROUNDS, MAX_SECONDS, count, data_arguments, directory, flag,
     number, parse_load, programs, value,
 };
@@ -25,29 +27,16 @@ const MAX_NODES: u64 = 3_000_000;
 /// Limit for the phases that must span several rounds of periodic background work.
 const MAX_LONG_SECONDS: u64 = 24 * 3600;
 const MAX_RATE: u64 = 1_000_000;
+const MAX_MEGABYTES: u64 = 100_000;
 const MAX_CLIENTS: u64 = 100;
 const MAX_APPLICATIONS: u64 = 10_000;
 
 pub(crate) fn kubernetes_command() -> Command {
-    let prefixes = Arg::new("watch-prefixes").long("watch-prefixes").value_delimiter(',');
-    let prefixes = prefixes.default_value("/registry/");
-    Command::new("kubernetes")
+    workload_command("kubernetes")
         .about("run the open-loop load of a Kubernetes cluster against one or two servers")
         .args(server_arguments())
-        .arg(number("pods", "50000", 1, MAX_PODS, "pods to preload, about 10 kB each"))
-        .arg(number("nodes", "10000", 1, MAX_NODES, "node leases to preload"))
-        .arg(number("events", "0", 0, MAX_REQUESTS, "events to preload, as small objects"))
-        .args(generator_arguments())
-        .arg(number("pod-rate", "1000", 0, MAX_RATE, "pod writes per second"))
-        .arg(number("lease-rate", "13000", 0, MAX_RATE, "lease updates per second"))
         .arg(number("warm-up", "0", 0, MAX_LONG_SECONDS, "seconds of unmeasured load first"))
         .arg(number("seconds", "60", 1, MAX_SECONDS, "duration of the load in seconds"))
-        .arg(number("connections", "3", 1, MAX_CLIENTS, "connections that send writes"))
-        .arg(number("watchers", "5", 0, MAX_CLIENTS, "watchers with prev_kv, one per connection"))
-        .arg(prefixes.help("key prefixes, separated by commas and assigned to watchers in turn"))
-        .arg(number("list-every", "10", 0, MAX_SECONDS, "seconds between lists; 0 disables them"))
-        .arg(number("list-pods", "10000", 1, MAX_PODS, "maximum pods per list"))
-        .arg(number("limit", "500", 1, MAX_PODS, "pods per page"))
         .arg(number("settle", "0", 0, MAX_SECONDS, "idle seconds after the preload and the load"))
         .arg(flag("no-tls", "use plaintext instead of mutual TLS"))
         .arg(flag("no-compaction", "keep all history instead of compacting halfway through"))
@@ -95,28 +84,14 @@ pub(crate) fn replicas_command() -> Command {
 }
 
 pub(crate) fn run_kubernetes(arguments: &ArgMatches) -> Result<ExitCode, Error> {
-    let prefixes = arguments.get_many::<String>("watch-prefixes").expect("has a default");
-    let traffic = TrafficOptions {
-        writes: WriteOptions {
-            pod_rate: value(arguments, "pod-rate"),
-            lease_rate: value(arguments, "lease-rate"),
-            connections: count(arguments, "connections"),
-        },
-        watch_prefixes: prefixes.cycle().take(count(arguments, "watchers")).cloned().collect(),
-        lists: ListOptions {
-            interval: seconds(arguments, "list-every"),
-            pods: value(arguments, "list-pods"),
-            page: value(arguments, "limit"),
-        },
-    };
-    let [pods, nodes, events] = ["pods", "nodes", "events"].map(|name| objects(arguments, name));
+    let [pods, nodes, events] = ["pods", "nodes", "events"].map(|name| count_u32(arguments, name));
     let options = KubernetesOptions {
         servers: server_plan(arguments),
         tls: !arguments.get_flag("no-tls"),
         counts: ObjectCounts { pods, nodes, events },
         applications: count(arguments, "applications"),
         seed: value(arguments, "seed"),
-        traffic,
+        traffic: traffic_options(arguments),
         warm_up: seconds(arguments, "warm-up"),
         duration: seconds(arguments, "seconds"),
         settle: seconds(arguments, "settle"),
@@ -130,7 +105,7 @@ pub(crate) fn run_kubernetes(arguments: &ArgMatches) -> Result<ExitCode, Error> 
 pub(crate) fn run_pods(arguments: &ArgMatches) -> Result<ExitCode, Error> {
     let options = SampleOptions {
         applications: count(arguments, "applications"),
-        pods: objects(arguments, "pods"),
+        pods: count_u32(arguments, "pods"),
         count: count(arguments, "count"),
         seed: value(arguments, "seed"),
     };
@@ -166,6 +141,55 @@ pub(crate) fn run_replicas(arguments: &ArgMatches) -> Result<ExitCode, Error> {
         seed: value(arguments, "seed"),
     };
     Ok(print(arguments, &replicas::run(&options, &mut |line| eprintln!("{line}"))?))
+}
+
+/// Returns a command with the arguments that describe the Kubernetes workload.
+fn workload_command(name: &'static str) -> Command {
+    let prefixes = Arg::new("watch-prefixes").long("watch-prefixes").value_delimiter(',');
+    let prefixes = prefixes.default_value("/registry/");
+    Command::new(name)
+        .arg(number("pods", "50000", 1, MAX_PODS, "pods to preload, about 10 kB each"))
+        .arg(number("nodes", "10000", 1, MAX_NODES, "node leases to preload"))
+        .arg(number("events", "0", 0, MAX_REQUESTS, "events to preload, as small objects"))
+        .args(generator_arguments())
+        .arg(number("pod-rate", "1000", 0, MAX_RATE, "pod writes per second"))
+        .arg(number("lease-rate", "13000", 0, MAX_RATE, "lease updates per second"))
+        .arg(number("connections", "3", 1, MAX_CLIENTS, "connections that send writes"))
+        .arg(number("watchers", "5", 0, MAX_CLIENTS, "watchers with prev_kv, one per connection"))
+        .arg(prefixes.help("key prefixes, separated by commas and assigned to watchers in turn"))
+        .arg(number("list-every", "10", 0, MAX_SECONDS, "seconds between lists; 0 disables them"))
+        .arg(number("list-pods", "10000", 1, MAX_PODS, "maximum pods per list"))
+        .arg(number("limit", "500", 1, MAX_PODS, "pods per page"))
+}
+
+fn traffic_options(arguments: &ArgMatches) -> TrafficOptions {
+    let prefixes = arguments.get_many::<String>("watch-prefixes").expect("has a default");
+    TrafficOptions {
+        writes: WriteOptions {
+            pod_rate: value(arguments, "pod-rate"),
+            lease_rate: value(arguments, "lease-rate"),
+            connections: count(arguments, "connections"),
+        },
+        watch_prefixes: prefixes.cycle().take(count(arguments, "watchers")).cloned().collect(),
+        lists: ListOptions {
+            interval: seconds(arguments, "list-every"),
+            pods: value(arguments, "list-pods"),
+            page: value(arguments, "limit"),
+        },
+    }
+}
+
+fn program(name: &'static str, help: &'static str) -> Arg {
+    Arg::new(name).long(name).value_parser(value_parser!(PathBuf)).help(help)
+}
+
+fn etcdctl_argument() -> Arg {
+    program("etcdctl", "the program that saves snapshots [default: etcdctl next to --ours]")
+}
+
+fn etcdctl(arguments: &ArgMatches) -> PathBuf {
+    let chosen = arguments.get_one::<PathBuf>("etcdctl").cloned();
+    chosen.unwrap_or_else(|| server_plan(arguments).candidate.with_file_name("etcdctl"))
 }
 
 fn server_arguments() -> [Arg; 8] {
@@ -206,7 +230,7 @@ fn server_plan(arguments: &ArgMatches) -> ServerPlan {
     }
 }
 
-fn objects(arguments: &ArgMatches, name: &str) -> u32 {
+fn count_u32(arguments: &ArgMatches, name: &str) -> u32 {
     u32::try_from(count(arguments, name)).expect("the argument is bounded")
 }
 

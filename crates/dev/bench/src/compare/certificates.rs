@@ -20,10 +20,10 @@ const PEM_LINE_BYTES: usize = 48;
 
 /// The paths of the generated PEM files.
 #[derive(Debug)]
-pub(super) struct BenchCertificates {
+pub(crate) struct BenchCertificates {
     ca: PathBuf,
-    certificate: PathBuf,
-    key: PathBuf,
+    pub(crate) certificate: PathBuf,
+    pub(crate) key: PathBuf,
 }
 
 impl BenchCertificates {
@@ -55,6 +55,12 @@ impl BenchCertificates {
             ]
         };
         ["", "peer-"].into_iter().flat_map(port).collect()
+    }
+
+    /// Returns the flags with these names that pass the three files to a program.
+    pub(crate) fn flags(&self, ca: &str, certificate: &str, key: &str) -> [String; 3] {
+        let files = [(ca, &self.ca), (certificate, &self.certificate), (key, &self.key)];
+        files.map(|(name, path)| format!("--{name}={}", path.display()))
     }
 
     /// Returns the matching client settings.

@@ -19,6 +19,7 @@ use super::certificates::BenchCertificates;
 use crate::Error;
 use crate::access::ClientSecurity;
 use crate::call::call_with;
+use crate::channel::ClientTarget;
 use crate::workload::RequestMode;
 
 /// Timeout for a new cluster to serve its first linearizable read.
@@ -33,6 +34,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Backend quota for all servers, large enough never to be reached.
 const QUOTA: &str = "8589934592";
+/// A quota of 128 GiB, for the scenarios with large stores.
+pub(crate) const LARGE_QUOTA: &str = "--quota-backend-bytes=137438953472";
 /// Number of log lines shown when a server exits unexpectedly.
 const LOG_LINES: usize = 5;
 
@@ -43,6 +46,7 @@ pub(crate) struct BenchCluster {
     endpoints: Vec<SocketAddr>,
     peer_urls: Vec<String>,
     access: ClientSecurity,
+    certificates: Option<BenchCertificates>,
     /// Declared after `members` so that the processes are killed before the directory is removed.
     directory: BenchDir,
 }
@@ -81,6 +85,7 @@ impl BenchCluster {
             endpoints: client_ports.iter().map(address).collect(),
             peer_urls: peers.clone(),
             access: access.unwrap_or_default(),
+            certificates,
             directory,
         };
         for (index, peer) in peers.iter().enumerate() {
@@ -92,7 +97,7 @@ impl BenchCluster {
                 .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
                 .args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer])
                 .args(["--initial-cluster", &initial])
-                .args(certificates.iter().flat_map(BenchCertificates::server_flags))
+                .args(cluster.certificates.iter().flat_map(BenchCertificates::server_flags))
                 .args(flags)
                 .arg("--data-dir")
                 .arg(cluster.data_directory(index));
@@ -109,12 +114,33 @@ impl BenchCluster {
 
     /// Returns the members' process IDs.
     pub(crate) fn pids(&self) -> Vec<u32> {
-        self.members.iter().map(|member| member.child.id()).collect()
+        self.members.iter().map(ServerProcess::pid).collect()
     }
 
     /// Returns the settings that clients need to connect.
     pub(crate) fn access(&self) -> &ClientSecurity {
         &self.access
+    }
+
+    /// Returns all members as a target for clients.
+    pub(crate) fn target(&self) -> ClientTarget {
+        ClientTarget { endpoints: self.endpoints.clone(), access: self.access.clone() }
+    }
+
+    /// Returns the members' client URLs.
+    pub(crate) fn client_urls(&self) -> Vec<String> {
+        let scheme = if self.certificates.is_some() { "https" } else { "http" };
+        self.endpoints.iter().map(|endpoint| format!("{scheme}://{endpoint}")).collect()
+    }
+
+    /// Returns the certificate files, if the cluster uses TLS.
+    pub(crate) fn certificates(&self) -> Option<&BenchCertificates> {
+        self.certificates.as_ref()
+    }
+
+    /// Returns a path on the members' disk that is removed with the cluster.
+    pub(crate) fn scratch_path(&self, name: &str) -> PathBuf {
+        self.directory.path.join(name)
     }
 
     /// Returns the data directory of member `index`.
@@ -250,17 +276,22 @@ impl BenchCluster {
     }
 }
 
+/// A process that logs to a file and is killed on drop.
 #[derive(Debug)]
-struct ServerProcess {
+pub(crate) struct ServerProcess {
     command: Command,
     child: Child,
     log: PathBuf,
 }
 
 impl ServerProcess {
-    fn start(mut command: Command, log: PathBuf) -> Result<Self, Error> {
+    pub(crate) fn start(mut command: Command, log: PathBuf) -> Result<Self, Error> {
         let child = spawn(&mut command, &log)?;
         Ok(Self { command, child, log })
+    }
+
+    pub(crate) fn pid(&self) -> u32 {
+        self.child.id()
     }
 
     fn respawn(&mut self) -> Result<(), Error> {
@@ -274,7 +305,7 @@ impl ServerProcess {
         drop(self.child.wait());
     }
 
-    fn check_running(&mut self) -> Result<(), Error> {
+    pub(crate) fn check_running(&mut self) -> Result<(), Error> {
         let path = self.log.display().to_string();
         let exit_status = self.child.try_wait().map_err(|cause| Error::io(path, cause))?;
         let Some(status) = exit_status else { return Ok(()) };
@@ -323,12 +354,12 @@ fn run_until_success(command: &mut Command) -> Result<(), Error> {
 
 /// A temporary directory that is removed on drop.
 #[derive(Debug)]
-struct BenchDir {
-    path: PathBuf,
+pub(crate) struct BenchDir {
+    pub(crate) path: PathBuf,
 }
 
 impl BenchDir {
-    fn create(parent: &Path) -> Result<Self, Error> {
+    pub(crate) fn create(parent: &Path) -> Result<Self, Error> {
         static NUMBER: AtomicU32 = AtomicU32::new(0);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let path = parent.join(format!("quoin-bench-{}-{number}", std::process::id()));
@@ -346,7 +377,7 @@ impl Drop for BenchDir {
 }
 
 /// Returns `count` unused ports. All are bound at the same time, which makes them distinct.
-fn free_ports(count: usize) -> Result<Vec<u16>, Error> {
+pub(crate) fn free_ports(count: usize) -> Result<Vec<u16>, Error> {
     let bind = |_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0));
     let listeners: std::io::Result<Vec<TcpListener>> = (0..count).map(bind).collect();
     let ports = listeners.and_then(|listeners| {

@@ -43,12 +43,7 @@ pub(super) fn run(
 ) -> Result<ListResults, Error> {
     let mut channels = ChannelSet::open(target, RequestMode::RangeLinearizable.path(), 1, true)?;
     let (mut results, mut due) = (ListResults::default(), Instant::now() + options.interval / 2);
-    let mut request = RangeRequest {
-        key: PODS.into(),
-        range_end: prefix_end(PODS),
-        limit: options.page as i64,
-        ..RangeRequest::default()
-    };
+    let mut request = first_page(options.page);
     while !options.interval.is_zero() && !stop.load(Ordering::Relaxed) {
         let start = Instant::now();
         if start < due {
@@ -65,6 +60,16 @@ pub(super) fn run(
     Ok(results)
 }
 
+/// Returns the request for the first `limit` pods.
+pub(crate) fn first_page(limit: u64) -> RangeRequest {
+    RangeRequest {
+        key: PODS.into(),
+        range_end: prefix_end(PODS),
+        limit: limit as i64,
+        ..RangeRequest::default()
+    }
+}
+
 /// Returns the end of the range of keys that start with the text `prefix`.
 pub(super) fn prefix_end(prefix: &str) -> Bytes {
     let mut end = prefix.as_bytes().to_vec();
@@ -75,7 +80,11 @@ pub(super) fn prefix_end(prefix: &str) -> Bytes {
 }
 
 /// Reads up to `pages` pages, advancing the key of `request`. Returns whether all succeeded.
-fn list(channels: &mut ChannelSet, request: &mut RangeRequest, pages: u64) -> Result<bool, Error> {
+pub(crate) fn list(
+    channels: &mut ChannelSet,
+    request: &mut RangeRequest,
+    pages: u64,
+) -> Result<bool, Error> {
     request.revision = 0;
     for _ in 0..pages {
         let page = response::<RangeResponse>(channels.call(request, PAGE_TIMEOUT)?);

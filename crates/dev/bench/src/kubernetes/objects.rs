@@ -9,6 +9,8 @@ mod managed_fields;
 mod spec;
 mod template;
 
+use std::collections::BTreeSet;
+
 use crate::Error;
 
 pub(super) use documents::PodStage;
@@ -20,6 +22,8 @@ pub(super) use template::{ObjectIdentity, POD_NAMES};
 #[derive(Debug)]
 pub(super) struct ObjectCatalog {
     applications: Vec<ApplicationTemplates>,
+    /// The namespaces of the pods.
+    pub(super) namespaces: BTreeSet<String>,
     lease: ObjectTemplate,
 }
 
@@ -42,6 +46,7 @@ impl ObjectCatalog {
     pub(super) fn new(count: usize, seed: u64) -> Result<Self, Error> {
         let mut random = fastrand::Rng::with_seed(seed);
         let mut applications = Vec::with_capacity(count);
+        let mut namespaces = BTreeSet::new();
         for _ in 0..count {
             let application = Application::generate(&mut random);
             let pod = |stage| ObjectTemplate::new("pods", &documents::pod(&application, stage));
@@ -49,8 +54,13 @@ impl ObjectCatalog {
             let event = documents::event(&application, &mut random);
             let event = ObjectTemplate::new("events", &event)?;
             applications.push(ApplicationTemplates { pods, event });
+            namespaces.insert(application.namespace);
         }
-        Ok(Self { applications, lease: ObjectTemplate::new("leases", &documents::lease())? })
+        Ok(Self {
+            applications,
+            namespaces,
+            lease: ObjectTemplate::new("leases", &documents::lease())?,
+        })
     }
 
     /// Returns the template of the pod with this serial number.

@@ -1,16 +1,16 @@
 //! Runs the writer, the watchers and the lists together, each on its own thread.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::{self, ScopedJoinHandle};
+use std::thread;
 
 use super::lists::{self, ListOptions, ListResults};
 use super::population::Population;
 use super::watchers::{WatchResults, WatcherSet};
 use super::writer::{OpenLoopWriter, WriteOptions, WriteResults};
-use crate::Error;
 use crate::channel::ClientTarget;
 use crate::figures::Figures;
 use crate::report::Latencies;
+use crate::{Error, join};
 
 /// The load that the API servers generate.
 #[derive(Clone, Debug)]
@@ -52,11 +52,6 @@ pub(super) fn run<T>(
         let (watches, lists) = (join(watches), join(lists));
         Ok((TrafficResults { writes: writes?, watches: watches?, lists: lists? }, outcome?))
     })
-}
-
-/// Waits for a client thread.
-pub(super) fn join<T>(thread: ScopedJoinHandle<'_, Result<T, Error>>) -> Result<T, Error> {
-    thread.join().map_err(|_| Error::Server("a client thread panicked".to_owned()))?
 }
 
 impl TrafficResults {

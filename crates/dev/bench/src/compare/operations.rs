@@ -1,0 +1,55 @@
+//! Maintenance operations on the first member of a benchmark's cluster.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use quoin_api::etcdserverpb::{CompactionRequest, CompactionResponse};
+
+use super::BenchCluster;
+use crate::call::call_with;
+use crate::{Error, process};
+
+/// Timeout for an operation that may process many gigabytes.
+const TIMEOUT: Duration = Duration::from_secs(1800);
+
+impl BenchCluster {
+    /// Returns the current revision.
+    pub(crate) fn revision(&self) -> Result<i64, Error> {
+        Ok(self.status(0)?.header.unwrap_or_default().revision)
+    }
+
+    /// Compacts to `revision`. If `physical` is set, waits until the old revisions are removed.
+    pub(crate) fn compact(&self, revision: i64, physical: bool) -> Result<(), Error> {
+        let request = CompactionRequest { revision, physical };
+        let path = "/etcdserverpb.KV/Compact";
+        let endpoint = self.endpoints()[0];
+        call_with::<CompactionResponse>(self.access(), endpoint, path, &request, TIMEOUT).map(drop)
+    }
+
+    /// Saves a snapshot to the member's disk, replacing the previous one, and returns its size.
+    pub(crate) fn save_snapshot(&self, etcdctl: &Path) -> Result<u64, Error> {
+        let file = self.scratch_path("snapshot.db");
+        let mut command = Command::new(etcdctl);
+        command.arg(format!("--endpoints={}", self.client_urls()[0]));
+        command.arg(format!("--command-timeout={}s", TIMEOUT.as_secs()));
+        if let Some(certificates) = self.certificates() {
+            command.args(certificates.flags("cacert", "cert", "key"));
+        }
+        command.args(["snapshot", "save"]).arg(&file);
+
+        let failed = |cause| Error::io(format!("{} snapshot save", etcdctl.display()), cause);
+        let output = command.output().map_err(failed)?;
+        if !output.status.success() {
+            return Err(failed(std::io::Error::other(String::from_utf8_lossy(&output.stderr))));
+        }
+        Ok(file.metadata().map_err(failed)?.len())
+    }
+
+    /// Returns the bytes written to the members' disk, after flushing dirty pages so that each
+    /// write counts in the window that caused it.
+    pub(crate) fn flushed_device_bytes(&self) -> Option<u64> {
+        rustix::fs::sync();
+        process::device_bytes(&self.data_directory(0))
+    }
+}
