@@ -18,6 +18,7 @@
 //!   expiry, watchers under load, and the cost of v2 watchers.
 //! - [`kubernetes`], [`catch_up`] and [`replicas`]: the load of a Kubernetes cluster, writers while
 //!   watchers catch up, and the cost of read replicas. They report through [`figures`].
+//! - [`idle`]: the cost of members with little or no load.
 
 pub mod access;
 mod bulk;
@@ -31,6 +32,7 @@ pub mod figures;
 mod footprint;
 pub mod http1;
 pub mod http2;
+pub mod idle;
 pub mod kubernetes;
 pub mod load;
 mod probe;

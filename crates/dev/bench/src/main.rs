@@ -45,6 +45,7 @@ fn main() -> ExitCode {
         Some(("replicas", arguments)) => scenarios::run_replicas(arguments),
         Some(("kubernetes", arguments)) => scenarios::run_kubernetes(arguments),
         Some(("kubernetes-pods", arguments)) => scenarios::run_pods(arguments),
+        Some(("idle", arguments)) => scenarios::idle::run(arguments),
         Some(("expire", arguments)) => run_expiry(arguments),
         Some(("v2-watchers", arguments)) => run_v2_watchers(arguments),
         Some(("watch", arguments)) => run_watch(arguments),
@@ -86,6 +87,7 @@ fn command() -> Command {
         .subcommand(scenarios::pods_command())
         .subcommand(scenarios::catch_up_command())
         .subcommand(scenarios::replicas_command())
+        .subcommand(scenarios::idle::command())
 }
 
 fn expire_command() -> Command {
