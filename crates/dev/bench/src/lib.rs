@@ -19,6 +19,7 @@
 //! - [`kubernetes`], [`catch_up`] and [`replicas`]: the load of a Kubernetes cluster, writers while
 //!   watchers catch up, and the cost of read replicas. They report through [`figures`].
 //! - [`idle`]: the cost of members with little or no load.
+//! - [`maintenance`]: compactions, snapshot saves and lists on a large store.
 
 pub mod access;
 mod bulk;
@@ -35,6 +36,7 @@ pub mod http2;
 pub mod idle;
 pub mod kubernetes;
 pub mod load;
+pub mod maintenance;
 mod probe;
 pub mod process;
 pub mod replicas;

@@ -46,6 +46,7 @@ fn main() -> ExitCode {
         Some(("kubernetes", arguments)) => scenarios::run_kubernetes(arguments),
         Some(("kubernetes-pods", arguments)) => scenarios::run_pods(arguments),
         Some(("idle", arguments)) => scenarios::idle::run(arguments),
+        Some(("maintenance", arguments)) => scenarios::maintenance::run(arguments),
         Some(("expire", arguments)) => run_expiry(arguments),
         Some(("v2-watchers", arguments)) => run_v2_watchers(arguments),
         Some(("watch", arguments)) => run_watch(arguments),
@@ -88,6 +89,7 @@ fn command() -> Command {
         .subcommand(scenarios::catch_up_command())
         .subcommand(scenarios::replicas_command())
         .subcommand(scenarios::idle::command())
+        .subcommand(scenarios::maintenance::command())
 }
 
 fn expire_command() -> Command {

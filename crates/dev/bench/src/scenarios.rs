@@ -2,6 +2,7 @@
 //! arguments that they share with the scenarios in the submodules.
 
 pub(crate) mod idle;
+pub(crate) mod maintenance;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
