@@ -20,6 +20,7 @@
 //!   watchers catch up, and the cost of read replicas. They report through [`figures`].
 //! - [`idle`]: the cost of members with little or no load.
 //! - [`maintenance`]: compactions, snapshot saves and lists on a large store.
+//! - [`gateway`]: the cost of requests through the JSON gateway.
 
 pub mod access;
 mod bulk;
@@ -31,6 +32,7 @@ mod connection;
 pub mod expire;
 pub mod figures;
 mod footprint;
+pub mod gateway;
 pub mod http1;
 pub mod http2;
 pub mod idle;

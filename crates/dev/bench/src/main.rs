@@ -47,6 +47,7 @@ fn main() -> ExitCode {
         Some(("kubernetes-pods", arguments)) => scenarios::run_pods(arguments),
         Some(("idle", arguments)) => scenarios::idle::run(arguments),
         Some(("maintenance", arguments)) => scenarios::maintenance::run(arguments),
+        Some(("gateway", arguments)) => scenarios::gateway::run(arguments),
         Some(("expire", arguments)) => run_expiry(arguments),
         Some(("v2-watchers", arguments)) => run_v2_watchers(arguments),
         Some(("watch", arguments)) => run_watch(arguments),
@@ -90,6 +91,7 @@ fn command() -> Command {
         .subcommand(scenarios::replicas_command())
         .subcommand(scenarios::idle::command())
         .subcommand(scenarios::maintenance::command())
+        .subcommand(scenarios::gateway::command())
 }
 
 fn expire_command() -> Command {
