@@ -6,6 +6,7 @@
 //! `objects` and `population` decide what is written. `preload`, `writer`, `watchers` and `lists`
 //! are the clients, on the connections of `channel`, and `traffic` runs the last three together.
 
+pub mod apiserver;
 pub(crate) mod lists;
 mod objects;
 mod population;

@@ -21,6 +21,7 @@
 //! - [`idle`]: the cost of members with little or no load.
 //! - [`maintenance`]: compactions, snapshot saves and lists on a large store.
 //! - [`gateway`]: the cost of requests through the JSON gateway.
+//! - [`kubernetes::apiserver`]: the store under a real API server.
 
 pub mod access;
 mod bulk;

@@ -48,6 +48,7 @@ fn main() -> ExitCode {
         Some(("idle", arguments)) => scenarios::idle::run(arguments),
         Some(("maintenance", arguments)) => scenarios::maintenance::run(arguments),
         Some(("gateway", arguments)) => scenarios::gateway::run(arguments),
+        Some(("apiserver", arguments)) => scenarios::apiserver::run(arguments),
         Some(("expire", arguments)) => run_expiry(arguments),
         Some(("v2-watchers", arguments)) => run_v2_watchers(arguments),
         Some(("watch", arguments)) => run_watch(arguments),
@@ -92,6 +93,7 @@ fn command() -> Command {
         .subcommand(scenarios::idle::command())
         .subcommand(scenarios::maintenance::command())
         .subcommand(scenarios::gateway::command())
+        .subcommand(scenarios::apiserver::command())
 }
 
 fn expire_command() -> Command {

@@ -1,6 +1,7 @@
 //! The command lines of `kubernetes`, `kubernetes-pods`, `catch-up` and `replicas`, and the
 //! arguments that they share with the scenarios in the submodules.
 
+pub(crate) mod apiserver;
 pub(crate) mod gateway;
 pub(crate) mod idle;
 pub(crate) mod maintenance;
