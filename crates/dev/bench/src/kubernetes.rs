@@ -12,6 +12,7 @@ mod objects;
 mod population;
 mod preload;
 mod samples;
+pub mod soak;
 mod traffic;
 mod watchers;
 mod writer;

@@ -22,6 +22,7 @@
 //! - [`maintenance`]: compactions, snapshot saves and lists on a large store.
 //! - [`gateway`]: the cost of requests through the JSON gateway.
 //! - [`kubernetes::apiserver`]: the store under a real API server.
+//! - [`kubernetes::soak`]: resource leaks in a long run.
 
 pub mod access;
 mod bulk;

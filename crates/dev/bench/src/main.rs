@@ -49,6 +49,7 @@ fn main() -> ExitCode {
         Some(("maintenance", arguments)) => scenarios::maintenance::run(arguments),
         Some(("gateway", arguments)) => scenarios::gateway::run(arguments),
         Some(("apiserver", arguments)) => scenarios::apiserver::run(arguments),
+        Some(("soak", arguments)) => scenarios::soak::run(arguments),
         Some(("expire", arguments)) => run_expiry(arguments),
         Some(("v2-watchers", arguments)) => run_v2_watchers(arguments),
         Some(("watch", arguments)) => run_watch(arguments),
@@ -94,6 +95,7 @@ fn command() -> Command {
         .subcommand(scenarios::maintenance::command())
         .subcommand(scenarios::gateway::command())
         .subcommand(scenarios::apiserver::command())
+        .subcommand(scenarios::soak::command())
 }
 
 fn expire_command() -> Command {
