@@ -320,6 +320,7 @@ fn bad_input_changes_nothing() {
         ("--yes --at=2 --prefix=/later/", "the backup has no key with the prefix"),
         ("--yes --at=2 --unchanged-since=99", "only at revision 4"),
         (&format!("--yes --at=2 --from={}/none", setup.backup.url), "there is no backup"),
+        (&format!("--yes --rev=0 --from={}", snapshot.display()), "`--rev` must be positive"),
         (&format!("--yes --at=2 --from={}", snapshot.display()), "is truncated"),
     ] {
         let outcome = setup.restore(&setup.ctl, flags);

@@ -55,9 +55,7 @@ impl PastState {
             return Ok(Self::Revision(revision));
         }
         Moment::parse(&text).map(Self::Time).map_err(|reason| {
-            Exit::bad_arguments(format!(
-                "--{name}: {reason}; the flag also takes a revision or `latest`"
-            ))
+            Exit::bad_arguments(format!("--{name}: {reason}; `--{revision_flag}` takes a revision"))
         })
     }
 }

@@ -106,10 +106,19 @@ pub(crate) fn add_destination() {
 /// Directs the commands that `text` has in backticks at the target of the process. With two
 /// clusters, an error can come from either, so the user must fill in the endpoint.
 pub(crate) fn aim(text: &str) -> String {
+    either_ctl().aim(text)
+}
+
+/// Like [`command`], for advice that can be about either of two clusters.
+pub(crate) fn command_on_either(arguments: &str) -> String {
+    either_ctl().command(arguments)
+}
+
+fn either_ctl() -> CtlTarget {
     if HAS_DESTINATION.load(Ordering::Relaxed) {
-        return CtlTarget { settings: vec![TargetSetting::flag("endpoints", "URL")] }.aim(text);
+        return CtlTarget { settings: vec![TargetSetting::flag("endpoints", "URL")] };
     }
-    ctl().aim(text)
+    ctl()
 }
 
 fn ctl() -> CtlTarget {

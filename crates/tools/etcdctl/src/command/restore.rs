@@ -155,7 +155,7 @@ fn is_foreign(
 /// Converts the flags to those of `etcdutl backup keys`.
 fn etcdutl_options(flags: &FlagValues) -> Result<Vec<String>, Exit> {
     // There is no default for a continuous backup, whose latest state usually has the mistake.
-    let has_point = flags.is_set("at") || flags.int("rev") > 0;
+    let has_point = flags.is_set("at") || flags.is_set("rev");
     if !has_point && flags.text("from").contains("://") {
         return Err(Exit::bad_arguments(
             "restore command needs `--at`: a time, a revision or `latest`; `etcdutl backup list` \

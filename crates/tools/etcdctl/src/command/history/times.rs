@@ -95,7 +95,7 @@ impl MemberClocks {
         drop(asked);
         let next_step = format!(
             "use `--{revision_flag}`; `{}` shows revisions",
-            target::command("history KEY")
+            target::command_on_either("history KEY")
         );
         if responses.is_empty() {
             return Err(explain(errors, &next_step));
@@ -113,7 +113,9 @@ impl MemberClocks {
                 return Err(Exit::failure(format!(
                     "the state at {time} (revision {revision}) is compacted; get it from a backup \
                      with `{}`",
-                    target::command(&format!("restore --from=URL --prefix=PREFIX --at={time}"))
+                    target::command_on_either(&format!(
+                        "restore --from=URL --prefix=PREFIX --at={time}"
+                    ))
                 )));
             }
             Err(error) => return Err(rpc_error(error)),
