@@ -22,7 +22,7 @@ use crate::{BboltError, Origin};
 /// page that bbolt writes for etcd holds a few maximum-size requests.
 const PAGE_SPAN_BYTES_MAX: u64 = 1 << 30;
 
-/// A bbolt file opened for reading. The file must not change while it is open.
+/// A bbolt file opened for reading. Its pages must not change while it is open.
 #[derive(Debug)]
 pub struct Db {
     file: Arc<dyn File>,
@@ -63,6 +63,8 @@ impl Db {
         let bytes = file.len().map_err(io("measure"))?;
         let meta = newest_meta(file.as_ref(), bytes).map_err(io("read"))?;
         let meta = meta.map_err(|reason| BboltError::NoMeta { path: path.to_owned(), reason })?;
+        // A member appends pages before it writes the meta that refers to them.
+        let bytes = file.len().map_err(io("measure"))?;
         let db = Self { file: Arc::from(file), path: path.to_owned(), bytes, meta };
         // bbolt preallocates, so a longer file is normal. A shorter file was truncated, usually by
         // an incomplete copy.

@@ -117,7 +117,7 @@ impl Meta {
         for word in [MAGIC, VERSION, self.page_bytes, 0] {
             out.extend_from_slice(&word.to_le_bytes());
         }
-        // The file has no free pages. When the freelist is absent, bbolt rebuilds it on open.
+        // When the freelist is absent, bbolt rebuilds it on open.
         for long in [self.root, 0, NO_FREE_LIST, self.pages, self.transaction] {
             out.extend_from_slice(&long.to_le_bytes());
         }

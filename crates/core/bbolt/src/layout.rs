@@ -10,8 +10,7 @@ use crate::format::{
     BUCKET_BYTES, FLAG_LEAF, HEADER_BYTES, KEY_BYTES_MAX, META_PAGES, PAGE_BYTES, PageHeader,
     VALUE_BYTES_MAX,
 };
-use crate::page::PageKind;
-use crate::tree::{Element, ElementPayload, Extent, PageSink, TreeBuilder};
+use crate::tree::{Element, ElementPayload, Extent, LevelId, PageSink, TreeBuilder};
 use crate::writer::Writer;
 
 /// A key-value pair to write, with its destination bucket.
@@ -116,12 +115,7 @@ impl Planner {
     /// # Errors
     /// Fails if the names are not strictly ascending, or if a name is empty or too long.
     pub fn new(names: &[&str]) -> Result<Self, WriteError> {
-        let name = |name: &&str| Bytes::copy_from_slice(name.as_bytes());
-        let names: Vec<Bytes> = names.iter().map(name).collect();
-        names.iter().try_for_each(|name| check_key(name.len()))?;
-        if !names.is_sorted_by(|left, right| left < right) {
-            return Err(WriteError::Order);
-        }
+        let names = checked_names(names)?;
         Ok(Self { builder: BucketsBuilder::new(names), sink: PageCounter { pages: META_PAGES } })
     }
 
@@ -146,6 +140,17 @@ impl Planner {
     }
 }
 
+/// Copies bucket names, which must be valid keys in ascending order.
+pub(crate) fn checked_names(names: &[&str]) -> Result<Vec<Bytes>, WriteError> {
+    let name = |name: &&str| Bytes::copy_from_slice(name.as_bytes());
+    let names: Vec<Bytes> = names.iter().map(name).collect();
+    names.iter().try_for_each(|name| check_key(name.len()))?;
+    if !names.is_sorted_by(|left, right| left < right) {
+        return Err(WriteError::Order);
+    }
+    Ok(names)
+}
+
 /// Returns the number of pages needed to hold `bytes` bytes.
 pub(crate) fn pages_for(bytes: usize) -> u64 {
     bytes.div_ceil(PAGE_BYTES) as u64
@@ -158,7 +163,7 @@ struct PageCounter {
 }
 
 impl PageSink<usize> for PageCounter {
-    fn page(&mut self, _: PageKind, _: &[Element<usize>], bytes: usize) -> u64 {
+    fn page(&mut self, _: LevelId, _: &[Element<usize>], bytes: usize) -> u64 {
         let number = self.pages;
         self.pages += pages_for(bytes);
         number
@@ -176,7 +181,7 @@ pub(crate) struct BucketsBuilder<T> {
 
 impl<T: Extent> BucketsBuilder<T> {
     pub(crate) fn new(names: Vec<Bytes>) -> Self {
-        Self { names, roots: Vec::new(), tree: TreeBuilder::new() }
+        Self { names, roots: Vec::new(), tree: TreeBuilder::new(0) }
     }
 
     pub(crate) fn pair(
@@ -207,7 +212,7 @@ impl<T: Extent> BucketsBuilder<T> {
         while self.current().is_some() {
             self.close(sink);
         }
-        let mut tree = TreeBuilder::new();
+        let mut tree = TreeBuilder::new(self.names.len());
         // The root bucket comes last because it contains the root page numbers of the others.
         for (name, root) in self.names.iter().zip(&self.roots) {
             let below = ElementPayload::Bucket(T::of(bucket_value(*root)));
@@ -216,7 +221,7 @@ impl<T: Extent> BucketsBuilder<T> {
         match tree.finish(sink) {
             Some(root) => root,
             // The meta must reference a root page even if the file has no buckets.
-            None => sink.page(PageKind::Leaf, &[], HEADER_BYTES),
+            None => sink.page(LevelId { tree: 0, depth: 0 }, &[], HEADER_BYTES),
         }
     }
 
@@ -226,7 +231,7 @@ impl<T: Extent> BucketsBuilder<T> {
     }
 
     fn close(&mut self, sink: &mut impl PageSink<T>) {
-        let tree = std::mem::replace(&mut self.tree, TreeBuilder::new());
+        let tree = std::mem::replace(&mut self.tree, TreeBuilder::new(self.roots.len() + 1));
         self.roots.push(tree.finish(sink));
     }
 }

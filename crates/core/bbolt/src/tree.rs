@@ -42,14 +42,14 @@ impl Extent for usize {
 }
 
 /// An entry of a leaf or branch page under construction.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) struct Element<T> {
     pub(crate) key: T,
     pub(crate) payload: ElementPayload<T>,
 }
 
 /// The payload of an element: a value, a bucket header or a child page number.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) enum ElementPayload<T> {
     Value(T),
     Bucket(T),
@@ -66,22 +66,43 @@ impl<T: Extent> Element<T> {
     }
 }
 
+/// Identifies one level of one tree in a file.
+#[derive(Clone, Copy, Debug, Hash)]
+pub(crate) struct LevelId {
+    /// The position of the bucket in the file.
+    pub(crate) tree: usize,
+    /// The distance from the leaves.
+    pub(crate) depth: usize,
+}
+
+impl LevelId {
+    pub(crate) fn kind(self) -> PageKind {
+        if self.depth == 0 { PageKind::Leaf } else { PageKind::Branch }
+    }
+}
+
 /// Receives finished pages in file order.
 pub(crate) trait PageSink<T> {
     /// Appends a page with `bytes` bytes of content and returns its page number.
-    fn page(&mut self, kind: PageKind, elements: &[Element<T>], bytes: usize) -> u64;
+    fn page(&mut self, level: LevelId, elements: &[Element<T>], bytes: usize) -> u64;
+
+    /// Returns whether `key` should start a page, even if it fits into the previous one.
+    fn starts_page(&self, _level: LevelId, _key: &T) -> bool {
+        false
+    }
 }
 
 /// An append-only B+tree under construction. Level 0 contains the leaves.
 #[derive(Debug)]
 pub(crate) struct TreeBuilder<T> {
+    tree: usize,
     levels: Vec<TreeLevel<T>>,
 }
 
 /// The elements of one tree level that have not been emitted in a page yet.
 #[derive(Debug)]
 struct TreeLevel<T> {
-    kind: PageKind,
+    id: LevelId,
     pending: VecDeque<Element<T>>,
     /// Number and size of the leading elements that will form the next page.
     fitting: usize,
@@ -90,8 +111,8 @@ struct TreeLevel<T> {
 }
 
 impl<T: Extent> TreeBuilder<T> {
-    pub(crate) fn new() -> Self {
-        Self { levels: Vec::new() }
+    pub(crate) fn new(tree: usize) -> Self {
+        Self { tree, levels: Vec::new() }
     }
 
     /// Appends a leaf element, which is a pair or a bucket.
@@ -129,14 +150,15 @@ impl<T: Extent> TreeBuilder<T> {
 
     fn push_at(&mut self, depth: usize, element: Element<T>, sink: &mut impl PageSink<T>) {
         if depth == self.levels.len() {
-            let kind = if depth == 0 { PageKind::Leaf } else { PageKind::Branch };
-            self.levels.push(TreeLevel::new(kind));
+            self.levels.push(TreeLevel::new(LevelId { tree: self.tree, depth }));
         }
         let level = &mut self.levels[depth];
-        level.push(element);
+        level.pending.push_back(element);
+        level.fit(sink);
         // Emit a page only when enough elements remain for another. Otherwise the last branch could
         // be left with one child.
         if level.pending.len() - level.fitting >= level.min_elements() {
+            level.keep_next_boundary(sink);
             let parent = level.emit(sink);
             self.push_at(depth + 1, parent, sink);
         }
@@ -144,9 +166,9 @@ impl<T: Extent> TreeBuilder<T> {
 }
 
 impl<T: Extent> TreeLevel<T> {
-    fn new(kind: PageKind) -> Self {
+    fn new(id: LevelId) -> Self {
         Self {
-            kind,
+            id,
             pending: VecDeque::new(),
             fitting: 0,
             fitting_bytes: HEADER_BYTES,
@@ -156,7 +178,7 @@ impl<T: Extent> TreeLevel<T> {
 
     /// Returns the minimum number of elements per page at this level.
     fn min_elements(&self) -> usize {
-        match self.kind {
+        match self.id.kind() {
             PageKind::Leaf => 1,
             PageKind::Branch => 2,
         }
@@ -174,21 +196,27 @@ impl<T: Extent> TreeLevel<T> {
         }
     }
 
-    fn push(&mut self, element: Element<T>) {
-        self.pending.push_back(element);
-        self.fit();
-    }
-
     /// Extends the next page with waiting elements while they fit, and always up to the minimum
     /// count.
-    fn fit(&mut self) {
+    fn fit(&mut self, sink: &impl PageSink<T>) {
         while let Some(next) = self.pending.get(self.fitting) {
             let bytes = self.fitting_bytes + next.bytes();
             // An element larger than a page is accepted, and the page overflows.
-            if bytes > PAGE_BYTES && self.fitting >= self.min_elements() {
+            if self.fitting >= self.min_elements()
+                && (bytes > PAGE_BYTES || sink.starts_page(self.id, &next.key))
+            {
                 return;
             }
             (self.fitting, self.fitting_bytes) = (self.fitting + 1, bytes);
+        }
+    }
+
+    /// Leaves a second child for the following branch if that would have only one. It would
+    /// otherwise take one from its right neighbor, and so would all full branches after it.
+    fn keep_next_boundary(&mut self, sink: &impl PageSink<T>) {
+        let Some(second) = self.pending.get(self.fitting + 1) else { return };
+        if self.fitting > self.min_elements() && sink.starts_page(self.id, &second.key) {
+            self.fitting -= 1;
         }
     }
 
@@ -198,10 +226,10 @@ impl<T: Extent> TreeLevel<T> {
         let first = elements.first().expect("a page has elements");
         let bytes = HEADER_BYTES + elements.iter().map(Element::bytes).sum::<usize>();
         let key = first.key.clone();
-        let child = sink.page(self.kind, &elements, bytes);
+        let child = sink.page(self.id, &elements, bytes);
         // Assign the remaining elements to the next page.
         (self.fitting, self.fitting_bytes, self.has_pages) = (0, HEADER_BYTES, true);
-        self.fit();
+        self.fit(sink);
         Element { key, payload: ElementPayload::Child(child) }
     }
 }

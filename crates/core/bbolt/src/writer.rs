@@ -9,7 +9,7 @@ use crate::format::{
 };
 use crate::layout::{BucketsBuilder, Layout, pages_for};
 use crate::page::PageKind;
-use crate::tree::{Element, ElementPayload, PageSink};
+use crate::tree::{Element, ElementPayload, LevelId, PageSink};
 
 /// Output is buffered until it reaches this size. A page with overflow can produce a larger chunk.
 const CHUNK_BYTES: usize = 64 * 1024;
@@ -31,15 +31,7 @@ impl Writer {
         // bbolt stores the meta of transaction `n` on page `n % 2`. Write transactions 0 and 1 with
         // the same state, so that either meta suffices if the other is corrupt.
         for page in 0..META_PAGES {
-            let meta = Meta {
-                page_bytes: PAGE_BYTES as u32,
-                root: layout.root,
-                pages: layout.pages,
-                transaction: page,
-            };
-            PageHeader { page, flags: FLAG_META, count: 0, overflow: 0 }.write(&mut out);
-            meta.write(&mut out);
-            out.resize(out.len().next_multiple_of(PAGE_BYTES), 0);
+            put_meta(&mut out, page, layout.root, layout.pages, page);
         }
         let builder = BucketsBuilder::new(layout.names.clone());
         let sink = PageEncoder { out, pages: META_PAGES };
@@ -101,34 +93,51 @@ struct PageEncoder {
 }
 
 impl PageSink<Bytes> for PageEncoder {
-    fn page(&mut self, kind: PageKind, elements: &[Element<Bytes>], bytes: usize) -> u64 {
-        let (number, pages) = (self.pages, pages_for(bytes));
-        self.pages += pages;
-        let flags = match kind {
-            PageKind::Branch => FLAG_BRANCH,
-            PageKind::Leaf => FLAG_LEAF,
-        };
-        let count = u16::try_from(elements.len()).expect("a page has fewer than 65536 elements");
-        let overflow = u32::try_from(pages - 1).expect("the overflow count fits in u32");
-        let out = &mut self.out;
-        let start = out.len();
-        out.reserve((overflow as usize + 1) * PAGE_BYTES);
-        PageHeader { page: number, flags, count, overflow }.write(out);
-        put_table(out, elements);
-        for Element { key, payload: below } in elements {
-            out.extend_from_slice(key);
-            match below {
-                ElementPayload::Value(value) | ElementPayload::Bucket(value) => {
-                    out.extend_from_slice(value)
-                }
-                ElementPayload::Child(_) => {}
-            }
-        }
-        debug_assert_eq!(out.len() - start, bytes);
-        // Pad to a page boundary.
-        out.resize(start + (overflow as usize + 1) * PAGE_BYTES, 0);
+    fn page(&mut self, level: LevelId, elements: &[Element<Bytes>], bytes: usize) -> u64 {
+        let number = self.pages;
+        self.pages += pages_for(bytes);
+        put_page(&mut self.out, number, level.kind(), elements, bytes);
         number
     }
+}
+
+/// Appends meta page number `page`.
+pub(crate) fn put_meta(out: &mut Vec<u8>, page: u64, root: u64, pages: u64, transaction: u64) {
+    PageHeader { page, flags: FLAG_META, count: 0, overflow: 0 }.write(out);
+    Meta { page_bytes: PAGE_BYTES as u32, root, pages, transaction }.write(out);
+    out.resize(out.len().next_multiple_of(PAGE_BYTES), 0);
+}
+
+/// Appends page `number`, whose header and elements take `bytes` bytes.
+pub(crate) fn put_page(
+    out: &mut Vec<u8>,
+    number: u64,
+    kind: PageKind,
+    elements: &[Element<Bytes>],
+    bytes: usize,
+) {
+    let flags = match kind {
+        PageKind::Branch => FLAG_BRANCH,
+        PageKind::Leaf => FLAG_LEAF,
+    };
+    let count = u16::try_from(elements.len()).expect("a page has fewer than 65536 elements");
+    let overflow = u32::try_from(pages_for(bytes) - 1).expect("the overflow count fits in u32");
+    let start = out.len();
+    out.reserve((overflow as usize + 1) * PAGE_BYTES);
+    PageHeader { page: number, flags, count, overflow }.write(out);
+    put_table(out, elements);
+    for Element { key, payload: below } in elements {
+        out.extend_from_slice(key);
+        match below {
+            ElementPayload::Value(value) | ElementPayload::Bucket(value) => {
+                out.extend_from_slice(value)
+            }
+            ElementPayload::Child(_) => {}
+        }
+    }
+    debug_assert_eq!(out.len() - start, bytes);
+    // Pad to a page boundary.
+    out.resize(start + (overflow as usize + 1) * PAGE_BYTES, 0);
 }
 
 /// Writes a page's element table, which holds the offsets and lengths of its keys and values.
