@@ -18,7 +18,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quoin_store::{DbExport, ExportError, ReceivedId, View};
+use quoin_store::{DbUpdate, ExportError, View};
 use quoin_vfs::{File, FileSystem, Lock, OpenMode};
 use quoin_wal::{Wal, WalError};
 use thiserror::Error;
@@ -27,19 +27,18 @@ use crate::DataDir;
 use crate::Rebuild;
 
 mod policy;
+mod refresh;
 mod snap_files;
 
 pub use policy::{
     MarkerReason, RefreshAction, RefreshInputs, RefreshPolicy, has_space, should_release,
 };
 pub use quoin_bbolt::{Origin, Stamp};
+pub use refresh::{RefreshProgress, Refreshed};
 pub use snap_files::{guard_version, write_snap_file};
 
 /// Name prefix of temporary files. etcd also removes files with this prefix.
 const TEMP_PREFIX: &str = "db.tmp";
-/// Bytes written between syncs of the temporary file. This bounds the data that a WAL sync can
-/// queue behind.
-const STEP_BYTES: u64 = 1 << 20;
 
 /// The locked `member/snap/db` of a member.
 #[derive(Debug)]
@@ -48,15 +47,8 @@ pub struct EtcdDb {
     dir: DataDir,
     /// The file lock, or `None` while the file does not exist.
     lock: Option<Box<dyn Lock>>,
-}
-
-/// The progress of a refresh.
-#[derive(Clone, Copy, Debug)]
-pub struct RefreshProgress {
-    /// Bytes written and synced so far.
-    pub written: u64,
-    /// The size of the complete file.
-    pub total: u64,
+    /// The database in place, if this process wrote it.
+    written: Option<refresh::WrittenDb>,
 }
 
 /// Why `member/snap/db` cannot be locked or written.
@@ -99,7 +91,7 @@ impl EtcdDb {
     /// # Errors
     /// Fails if another process uses the directory, or on an I/O error.
     pub fn lock(fs: &Arc<dyn FileSystem>, dir: &DataDir) -> Result<Self, EtcdDbError> {
-        let mut db = Self { fs: Arc::clone(fs), dir: dir.clone(), lock: None };
+        let mut db = Self { fs: Arc::clone(fs), dir: dir.clone(), lock: None, written: None };
         let has_log = Wal::lock(fs.as_ref(), &dir.wal())?.is_some();
         let is_rebuilding = !matches!(Rebuild::read(fs.as_ref(), dir), Ok(None));
         let is_new = !has_log && !is_rebuilding && !db.exists(&dir.store())?;
@@ -164,34 +156,6 @@ impl EtcdDb {
         self.fs.open(&self.path(), OpenMode::Read).and_then(|file| file.len()).unwrap_or(0)
     }
 
-    /// Atomically replaces the file with a database built from `view`, and returns its size.
-    ///
-    /// `proceed` is called before each step. It can block to throttle the write, or fail to cancel
-    /// it.
-    ///
-    /// # Errors
-    /// Fails if `proceed`, the export or the write fails. The temporary file is then removed.
-    pub fn refresh(
-        &mut self,
-        view: &View,
-        now_ms: u64,
-        proceed: &mut dyn FnMut(RefreshProgress) -> Result<(), EtcdDbError>,
-    ) -> Result<u64, EtcdDbError> {
-        let (index, term) = view.applied();
-        // A snapshot from the leader is published before the WAL records it, and keeps its
-        // provisional name until then. Writing it now would put the database ahead of the log.
-        let received = ReceivedId::list(self.fs.as_ref(), &self.dir.store()).unwrap_or_default();
-        if received.iter().any(|id| (id.index, id.term) == (index, term)) {
-            return Err(EtcdDbError::Canceled);
-        }
-        let export = export_of(view)?;
-        let total = export.file_bytes();
-        proceed(RefreshProgress { written: 0, total })?;
-        let stamp = Stamp { index, term, written_ms: now_ms };
-        self.replace(|file, path| write_database(file, path, export, stamp, proceed))?;
-        Ok(total)
-    }
-
     /// Replaces the file with a marker.
     ///
     /// # Errors
@@ -219,6 +183,7 @@ impl EtcdDb {
         let path = self.path();
         let lock = publish(fs, &snap.join(TEMP_PREFIX), &path, &mut self.lock, fill)?;
         let old = self.lock.replace(lock);
+        self.written = None;
         fs.sync_dir(&snap).map_err(failed(&snap))?;
         // A waiting etcd has the old file open and acquires its lock next, so invalidate that file.
         // This must follow the sync, because until then a crash can restore the old file.
@@ -256,37 +221,11 @@ pub fn write_new(
 ) -> Result<(), EtcdDbError> {
     write_snap_file(fs, dir, view)?;
     let (snap, (index, term)) = (dir.snap(), view.applied());
-    let (export, stamp) = (export_of(view)?, Stamp { index, term, written_ms: now_ms });
+    let stamp = Stamp { index, term, written_ms: now_ms };
     publish(fs, &snap.join(TEMP_PREFIX), &snap.join("db"), &mut None, |file, path| {
-        write_database(file, path, export, stamp, &mut |_| Ok(()))
+        refresh::write_whole(file, path, &DbUpdate::new(view), stamp, &mut |_| Ok(())).map(drop)
     })?;
     fs.sync_dir(&snap).map_err(failed(&snap))
-}
-
-/// Exports `view` including its v2 keys, so that restoring a copy of the file preserves them.
-fn export_of(view: &View) -> Result<DbExport, ExportError> {
-    DbExport::with_v2(view.clone(), &view.conf())
-}
-
-fn write_database(
-    file: &dyn File,
-    path: &Path,
-    export: DbExport,
-    stamp: Stamp,
-    proceed: &mut dyn FnMut(RefreshProgress) -> Result<(), EtcdDbError>,
-) -> Result<(), EtcdDbError> {
-    let (total, mut written, mut synced) = (export.file_bytes(), 0, 0);
-    for chunk in export {
-        let chunk = chunk?;
-        file.write_at(&chunk, written).map_err(failed(path))?;
-        written += chunk.len() as u64;
-        if written - synced >= STEP_BYTES {
-            file.sync_data().map_err(failed(path))?;
-            synced = written;
-            proceed(RefreshProgress { written, total })?;
-        }
-    }
-    file.write_at(&stamp.encode(), Stamp::OFFSET).map_err(failed(path))
 }
 
 /// Locks, writes and syncs the temporary file `draft`, then renames it to `path`. The caller must

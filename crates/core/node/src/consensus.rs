@@ -176,6 +176,7 @@ impl<C: ClientWaiters> Node<C> {
         self.senders.clear();
         self.writes.forget_attempts();
         self.store = store;
+        self.store.mark_installed();
         self.raft.set_witness(self.store.membership().witness_record(), wire::decode_conf_change);
         self.store.set_memory_budget(self.options.memory_budget);
         self.retention.clear();

@@ -32,6 +32,7 @@
 //! the file until a checkpoint copies them.
 
 mod export;
+mod export_error;
 mod import;
 mod keys;
 mod receive;
@@ -39,14 +40,17 @@ mod replay;
 mod rows;
 #[cfg(test)]
 mod tests;
+mod update;
 mod v2;
 mod v2_row;
 
-pub use export::{DbExport, ExportError};
+pub use export::DbExport;
+pub use export_error::ExportError;
 pub use import::{DbImport, ImportError};
 pub(crate) use receive::remove_staged_and_spooled;
 pub use receive::{AnnouncedSnapshot, ReceiveError, ReceivedDatabase};
 pub use replay::ClusterReplay;
+pub use update::DbUpdate;
 pub use v2::SnapFile;
 
 use crate::membership::ClusterVersion;

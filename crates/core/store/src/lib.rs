@@ -67,8 +67,8 @@ mod watch;
 
 pub use auth::{Auth, AuthChange, AuthReply, Password, PermissionChecker, RequestUser};
 pub use bbolt::{
-    AnnouncedSnapshot, ClusterReplay, DbExport, DbImport, ExportError, ImportError, ReceiveError,
-    ReceivedDatabase, SnapFile,
+    AnnouncedSnapshot, ClusterReplay, DbExport, DbImport, DbUpdate, ExportError, ImportError,
+    ReceiveError, ReceivedDatabase, SnapFile,
 };
 pub use check::{
     MAX_TXN_DEPTH, check_delete, check_put, check_range, check_range_stream, check_txn,

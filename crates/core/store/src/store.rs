@@ -46,6 +46,8 @@ pub struct Store {
     pub(crate) cluster: ClusterMetadata,
     pub(crate) applied: (u64, u64),
     pub(crate) history_id: HistoryId,
+    /// The index of the leader's snapshot that this store started from, or 0.
+    installed_at: u64,
     /// Identity token that distinguishes this store from one that replaces it.
     pub(crate) lineage: Arc<()>,
     /// The size of the checkpoint file that was loaded or installed last.
@@ -174,6 +176,7 @@ impl Store {
             cluster: ClusterMetadata::default(),
             applied: (0, 0),
             history_id: HistoryId::FOUNDING,
+            installed_at: 0,
             lineage: Arc::default(),
             compaction: None,
             auth_changes: Vec::new(),
@@ -241,6 +244,7 @@ impl Store {
             v2: self.cluster.v2().view(),
             applied: self.applied,
             history_id: self.history_id,
+            installed_at: self.installed_at,
             sums: self.kv.sums,
         }
     }
@@ -307,6 +311,16 @@ impl Store {
     /// Returns and resets the metric counters.
     pub fn take_tally(&mut self) -> Tally {
         std::mem::take(&mut self.kv.tally)
+    }
+
+    /// Returns whether any lease exists.
+    pub fn has_leases(&self) -> bool {
+        self.leases.len() > 0
+    }
+
+    /// Records that this store replaces the member's previous one. See [`View::continues`].
+    pub fn mark_installed(&mut self) {
+        self.installed_at = self.applied().0;
     }
 
     /// Sets the size limit, in bytes, of the in-memory cache of flushed records. Uncached records

@@ -53,6 +53,7 @@ pub struct View {
     pub(crate) applied: (u64, u64),
     pub(crate) history_id: HistoryId,
     pub(crate) sums: KeySums,
+    pub(crate) installed_at: u64,
 }
 
 /// A put or deletion of a key, as read from the history.
@@ -85,6 +86,12 @@ impl View {
     /// Returns the index and term of the last applied entry.
     pub fn applied(&self) -> (u64, u64) {
         self.applied
+    }
+
+    /// Returns whether this member reached this state from the one at `index` only by applying
+    /// entries. A snapshot from the leader may have another record for the same revision.
+    pub fn continues(&self, index: u64) -> bool {
+        (self.installed_at..=self.applied.0).contains(&index)
     }
 
     /// Returns the history that this state belongs to. An empty log is the start of every history.

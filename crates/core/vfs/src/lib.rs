@@ -214,6 +214,11 @@ pub fn is_full(error: &io::Error) -> bool {
 
 /// A lock taken by [`FileSystem::lock`], held until it is dropped.
 pub trait Lock: Send + Sync + fmt::Debug {
+    /// Returns whether the locked file has exactly one name, so that a change affects no backup.
+    fn has_one_link(&self) -> bool {
+        true
+    }
+
     /// Overwrites the start of the locked file with `head` if the file has been unlinked.
     ///
     /// Another process may have opened the file before it was replaced and be waiting for its lock.

@@ -17,6 +17,10 @@ const RETRY_MS: u64 = 30_000;
 const MARGIN_MS: u64 = 2_000;
 /// A database smaller than this is never replaced by a marker to free disk space.
 const RELEASE_BYTES_MIN: u64 = 1 << 20;
+/// The file is replaced when dead pages would make it larger than this share of a new one.
+const GROWTH_PERCENT_MAX: u64 = 150;
+/// The file has no checksums, so a page that the disk has corrupted must not be reused forever.
+const REUSE_MS_MAX: u64 = 24 * 60 * 60 * 1000;
 
 /// Schedules refreshes of `member/snap/db`.
 #[derive(Debug)]
@@ -31,6 +35,8 @@ pub struct RefreshPolicy {
     version: Option<ClusterVersion>,
     /// Duration of the last successful refresh, excluding pauses.
     busy_ms: u64,
+    /// The duration of the last refresh that wrote the whole file, or of a longer one since.
+    rewrite_ms: u64,
 }
 
 /// The state of the file and of the member, as input to the refresh policy.
@@ -100,7 +106,7 @@ impl RefreshPolicy {
     #[must_use]
     pub fn new(max_age_ms: u64, version: Option<ClusterVersion>) -> Self {
         let due_ms = START_DELAY_MS.min(max_age_ms);
-        Self { max_age_ms, due_ms, cooldown_until_ms: 0, version, busy_ms: 0 }
+        Self { max_age_ms, due_ms, cooldown_until_ms: 0, version, busy_ms: 0, rewrite_ms: 0 }
     }
 
     /// Returns the action that a running member should take now.
@@ -146,12 +152,15 @@ impl RefreshPolicy {
         started_ms: u64,
         finished_ms: u64,
         busy_ms: u64,
+        is_append: bool,
     ) {
         (self.version, self.busy_ms) = (facts.version, busy_ms);
         self.cooldown_until_ms = started_ms + busy_ms * DUTY_DIVISOR;
         // A change made just after `started_ms` must reach the file within the maximum age, even if
-        // the next refresh takes twice as long.
-        let lead_ms = 2 * (finished_ms - started_ms) + MARGIN_MS;
+        // the next refresh writes the whole file and takes twice as long.
+        let took_ms = finished_ms - started_ms;
+        self.rewrite_ms = if is_append { self.rewrite_ms.max(took_ms) } else { took_ms };
+        let lead_ms = 2 * self.rewrite_ms + MARGIN_MS;
         self.due_ms = started_ms.saturating_add(self.max_age_ms.saturating_sub(lead_ms));
     }
 
@@ -159,6 +168,12 @@ impl RefreshPolicy {
     pub fn failed(&mut self, now_ms: u64, busy_ms: u64) {
         self.cooldown_until_ms = now_ms + RETRY_MS.min(self.max_age_ms).max(busy_ms * DUTY_DIVISOR);
     }
+}
+
+/// Returns true if a file that was created `age_ms` ago should grow to `file_bytes`, instead of
+/// being replaced by one of `compact_bytes`.
+pub(super) fn should_append(file_bytes: u64, compact_bytes: u64, age_ms: u64) -> bool {
+    file_bytes <= compact_bytes * GROWTH_PERCENT_MAX / 100 && age_ms < REUSE_MS_MAX
 }
 
 /// Returns true if the unwritten part of a `total`-byte database fits.

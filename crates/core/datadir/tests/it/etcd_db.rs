@@ -11,6 +11,8 @@ use quoin_vfs::{CrashMode, Fault, FaultFs, FileSystem, MemFs, OpKind};
 
 use crate::fixtures::{check_same, entries, store_at};
 
+mod append;
+
 const TEN_MINUTES: u64 = 600_000;
 
 fn dir() -> DataDir {
@@ -32,7 +34,7 @@ fn view_at(index: u64) -> View {
     store_at(&entries(Some("3.7.0"), 20), index).view()
 }
 
-fn refresh(db: &mut EtcdDb, index: u64) -> Result<u64, EtcdDbError> {
+fn refresh(db: &mut EtcdDb, index: u64) -> Result<Refreshed, EtcdDbError> {
     db.refresh(&view_at(index), 1, &mut |_| Ok(()))
 }
 
@@ -155,7 +157,7 @@ fn behind() -> RefreshInputs {
 fn refresh_meets_max_age_within_five_percent_duty_cycle() {
     for took in [0, 50, 4_000, 25_000, 30_000, 100_000] {
         let mut policy = RefreshPolicy::new(TEN_MINUTES, None);
-        policy.refreshed(&behind(), 0, took, took);
+        policy.refreshed(&behind(), 0, took, took, false);
         let mut polls = (took..20 * TEN_MINUTES).step_by(1000);
         let next =
             polls.find(|now| policy.decide(*now, &behind()) == RefreshAction::Refresh).unwrap();

@@ -4,28 +4,15 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quoin_api::error::Error;
-use quoin_bbolt::{Planner, WriteError, Writer};
+use quoin_bbolt::{Planner, Writer};
 
 use super::BUCKETS;
+use super::export_error::ExportError;
 use super::rows::{DbRow, DbRows};
 use super::v2::SnapFile;
 use crate::checkpoint::Checkpoint;
 use crate::membership::{Member, Membership, StoredConfState};
 use crate::view::View;
-
-/// An error from exporting a view as a database file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ExportError {
-    /// A stored record is unreadable or corrupt.
-    #[error(
-        "{0}: a stored record cannot be read; `etcdutl salvage` names its key and recovers the rest"
-    )]
-    Read(#[from] Error),
-    /// A row violates the limits of the bbolt format.
-    #[error("the state does not fit into a database file: {0}")]
-    Write(#[from] WriteError),
-}
 
 /// An iterator over the bytes of a database file, in chunks of about 64 KiB. It pins a view while
 /// the store keeps applying entries, and buffers only a few chunks.
@@ -85,8 +72,8 @@ impl DbExport {
         let mut planner = Planner::new(&BUCKETS)?;
         // Two passes are needed: the meta page at the start of the file holds the root page and the
         // page count, and the receiver needs the file size in advance.
-        rows.clone().visit_lengths::<ExportError>(|bucket, key_bytes, value_bytes| {
-            Ok(planner.pair(bucket.as_bytes(), key_bytes, value_bytes)?)
+        rows.clone().visit::<ExportError>(|bucket, key, value| {
+            Ok(planner.pair(bucket.as_bytes(), key.len(), value.bytes())?)
         })?;
         let layout = planner.finish();
         Ok(Self {

@@ -5,7 +5,9 @@ use prost::Message as _;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::AlarmType;
 use quoin_api::leasepb;
+use quoin_bbolt::UpdateValue;
 
+use super::export_error::ExportError;
 use super::{
     ALARM, AUTH, AUTH_ENABLED, AUTH_REVISION, AUTH_ROLES, AUTH_USERS, CLUSTER, CLUSTER_VERSION,
     CONF_STATE, CONSISTENT_INDEX, DEFERRED_LEARNERS, DOWNGRADE, FINISHED_COMPACT, KEY, LEASE,
@@ -84,11 +86,11 @@ impl DbRows {
         })
     }
 
-    /// Calls `visit` with the bucket, key length and value length of each remaining row. Reads no
-    /// records.
-    pub(super) fn visit_lengths<E: From<Error>>(
+    /// Calls `visit` with the bucket, key and value of each remaining row. Reads no records, but
+    /// passes their lengths.
+    pub(super) fn visit<E: From<ExportError>>(
         mut self,
-        mut visit: impl FnMut(&'static str, usize, usize) -> Result<(), E>,
+        mut visit: impl FnMut(&'static str, &[u8], UpdateValue) -> Result<(), E>,
     ) -> Result<(), E> {
         loop {
             if let RowPosition::Records(_) = self.next {
@@ -96,16 +98,18 @@ impl DbRows {
                 for (change, bytes) in self.view.history.lengths() {
                     if kept.contains(change.revision) {
                         let key = change.revision.row_key(change.tombstone);
-                        visit(KEY, key.as_bytes().len(), bytes)?;
+                        visit(KEY, key.as_bytes(), UpdateValue::Immutable(bytes))?;
                     }
                 }
                 self.next = RowPosition::Leases(0);
             }
             let batch = match self.next {
                 RowPosition::End => return Ok(()),
-                _ => self.next_rows()?,
+                _ => self.next_rows().map_err(ExportError::from)?,
             };
-            batch.iter().try_for_each(|row| visit(row.bucket, row.key.len(), row.value.len()))?;
+            for row in batch {
+                visit(row.bucket, &row.key, UpdateValue::Bytes(row.value))?;
+            }
         }
     }
 

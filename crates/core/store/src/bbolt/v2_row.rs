@@ -14,7 +14,8 @@
 use bytes::Bytes;
 use prost::Message;
 
-use super::export::{DbExport, ExportError};
+use super::export::DbExport;
+use super::export_error::ExportError;
 use super::rows::DbRows;
 use crate::membership::StoredConfState;
 use crate::v2::{V2Event, V2Row, V2Store};
@@ -53,6 +54,12 @@ impl DbExport {
     /// # Errors
     /// Fails if a stored record is unreadable.
     pub fn with_v2(view: View, conf: &StoredConfState) -> Result<Self, ExportError> {
+        Self::from_rows(DbRows::with_v2(view, conf))
+    }
+}
+
+impl DbRows {
+    pub(super) fn with_v2(view: View, conf: &StoredConfState) -> Self {
         let row = view.v2().is_used().then(|| {
             let stored = |V2Row { path, created_index, modified_index, expiration_ns, value }| {
                 StoredNode { path, created_index, modified_index, expiration_ns, value }
@@ -62,9 +69,9 @@ impl DbExport {
             row.extend(Nodes { index: view.v2().index(), nodes }.encode_to_vec());
             (V2_STORE, row.into())
         });
-        let mut rows = DbRows::new(view, conf);
+        let mut rows = Self::new(view, conf);
         rows.extra_meta = row;
-        Self::from_rows(rows)
+        rows
     }
 }
 

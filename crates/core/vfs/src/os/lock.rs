@@ -54,6 +54,10 @@ impl Drop for OsLock {
 }
 
 impl Lock for OsLock {
+    fn has_one_link(&self) -> bool {
+        self.0.metadata().is_ok_and(|metadata| metadata.nlink() == 1)
+    }
+
     fn invalidate_if_unlinked(&self, head: &[u8]) -> io::Result<()> {
         // A remaining link may be a hard-linked backup, which must stay intact.
         if self.0.metadata()?.nlink() == 0 { self.0.write_all_at(head, 0) } else { Ok(()) }

@@ -14,7 +14,7 @@ use quoin_critical_task::{AbortOnPanic, spawn_thread};
 use quoin_datadir::budget::{Budget, Writer};
 use quoin_datadir::etcd_db::{
     self, EtcdDb, EtcdDbError, MarkerReason, Origin, RefreshAction, RefreshInputs, RefreshPolicy,
-    RefreshProgress,
+    RefreshProgress, Refreshed,
 };
 use quoin_datadir::{DataDir, Rebuild};
 use quoin_log as log;
@@ -218,12 +218,14 @@ impl RefreshWorker {
         });
         let busy_ms = millis(started.elapsed().saturating_sub(slept));
         match refreshed {
-            Ok(bytes) => {
-                self.policy.refreshed(facts, started_ms, self.elapsed_ms(), busy_ms);
+            Ok(Refreshed { file_bytes, written_bytes }) => {
+                let is_append = written_bytes < file_bytes;
+                self.policy.refreshed(facts, started_ms, self.elapsed_ms(), busy_ms, is_append);
                 self.status.current_at_ms.store(at_ms, Relaxed);
                 self.observe();
                 log::info!("refreshed member/snap/db", "index" => facts.applied.0,
-                    "revision" => view.revision(), "bytes" => bytes, "took" => started.elapsed());
+                    "revision" => view.revision(), "bytes" => file_bytes,
+                    "written-bytes" => written_bytes, "took" => started.elapsed());
             }
             Err(EtcdDbError::Canceled) => {}
             Err(error) => {

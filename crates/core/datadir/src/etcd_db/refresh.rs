@@ -1,0 +1,169 @@
+//! Brings the database up to date, by appending the changed pages or by replacing the file.
+//!
+//! Invariants:
+//! - Only the meta pages are ever overwritten, after the pages that they refer to are durable. A
+//!   copy that starts at any moment is therefore a whole database.
+//! - A file with a second link is replaced, because that link is someone's backup.
+
+use std::path::Path;
+
+use quoin_bbolt::{Origin, PageIndex, Stamp};
+use quoin_store::{DbUpdate, ReceivedId, View};
+use quoin_vfs::{File, OpenMode};
+
+use super::policy::should_append;
+use super::{EtcdDb, EtcdDbError, failed};
+
+/// Bytes written between syncs. This bounds the data that a WAL sync can queue behind.
+const STEP_BYTES: u64 = 1 << 20;
+
+/// The progress of a refresh.
+#[derive(Clone, Copy, Debug)]
+pub struct RefreshProgress {
+    /// Bytes written and synced so far.
+    pub written: u64,
+    /// The bytes of free space that the whole refresh needs.
+    pub total: u64,
+}
+
+/// The result of a refresh.
+#[derive(Clone, Copy, Debug)]
+pub struct Refreshed {
+    /// The size of the file.
+    pub file_bytes: u64,
+    /// The part of it that this refresh wrote.
+    pub written_bytes: u64,
+}
+
+/// A database that this process wrote.
+#[derive(Debug)]
+pub(super) struct WrittenDb {
+    index: PageIndex,
+    stamp: Stamp,
+    /// The time at which the whole file was written.
+    created_ms: u64,
+}
+
+/// Receives the number of bytes that have been written.
+type StepObserver<'a> = &'a mut dyn FnMut(u64) -> Result<(), EtcdDbError>;
+
+impl EtcdDb {
+    /// Atomically changes the file to a database with the state of `view`.
+    ///
+    /// `proceed` is called before each step. It can block to throttle the write, or fail to cancel
+    /// it.
+    ///
+    /// # Errors
+    /// Fails if `proceed`, the export or the write fails. The database is then still whole.
+    pub fn refresh(
+        &mut self,
+        view: &View,
+        now_ms: u64,
+        proceed: &mut dyn FnMut(RefreshProgress) -> Result<(), EtcdDbError>,
+    ) -> Result<Refreshed, EtcdDbError> {
+        let (index, term) = view.applied();
+        // A snapshot from the leader is published before the WAL records it, and keeps its
+        // provisional name until then. Writing it now would put the database ahead of the log.
+        let received = ReceivedId::list(self.fs.as_ref(), &self.dir.store()).unwrap_or_default();
+        if received.iter().any(|id| (id.index, id.term) == (index, term)) {
+            return Err(EtcdDbError::Canceled);
+        }
+        let stamp = Stamp { index, term, written_ms: now_ms };
+        let update = DbUpdate::new(view);
+        let compact_bytes = update.compact_bytes()?;
+
+        if let Some(old) = self.appendable(view) {
+            let file_bytes = update.bytes_after(&old.index)?;
+            let written_bytes = file_bytes - old.index.file_bytes();
+            if should_append(file_bytes, compact_bytes, now_ms.abs_diff(old.created_ms)) {
+                // Dead pages must not take the space of the file that will replace this one.
+                let total = written_bytes + compact_bytes;
+                let mut step = |written| proceed(RefreshProgress { written, total });
+                match self.append(&update, stamp, &mut step) {
+                    Ok(()) => return Ok(Refreshed { file_bytes, written_bytes }),
+                    Err(EtcdDbError::NoSpace | EtcdDbError::Io { .. }) => self.written = None,
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+
+        let mut step = |written| proceed(RefreshProgress { written, total: compact_bytes });
+        step(0)?;
+        let mut index = PageIndex::default();
+        self.replace(|file, path| {
+            index = write_whole(file, path, &update, stamp, &mut step)?;
+            Ok(())
+        })?;
+        self.written = Some(WrittenDb { index, stamp, created_ms: now_ms });
+        Ok(Refreshed { file_bytes: compact_bytes, written_bytes: compact_bytes })
+    }
+
+    /// Returns the database if it is as this process left it, and `view` continues its state.
+    fn appendable(&self, view: &View) -> Option<&WrittenDb> {
+        let old = self.written.as_ref()?;
+        let is_untouched = self.has_one_link()
+            && self.origin() == Some(Origin::Copy(old.stamp))
+            && self.bytes() >= old.index.file_bytes();
+        (is_untouched && view.continues(old.stamp.index)).then_some(old)
+    }
+
+    fn has_one_link(&self) -> bool {
+        self.lock.as_ref().is_some_and(|lock| lock.has_one_link())
+    }
+
+    fn append(
+        &mut self,
+        update: &DbUpdate<'_>,
+        stamp: Stamp,
+        step: StepObserver<'_>,
+    ) -> Result<(), EtcdDbError> {
+        let old = self.written.as_ref().expect("the database is appendable");
+        let path = self.path();
+        step(0)?;
+        let file = self.fs.open(&path, OpenMode::ReadWrite).map_err(failed(&path))?;
+        let index = write_pages(file.as_ref(), &path, update, &old.index, step)?;
+        file.sync_data().map_err(failed(&path))?;
+        if !self.has_one_link() {
+            return Err(EtcdDbError::Canceled);
+        }
+
+        file.write_at(&index.head(stamp), 0).map_err(failed(&path))?;
+        file.sync_data().map_err(failed(&path))?;
+        self.written = Some(WrittenDb { index, stamp, created_ms: old.created_ms });
+        Ok(())
+    }
+}
+
+/// Writes a database to an empty file. The caller must sync it.
+pub(super) fn write_whole(
+    file: &dyn File,
+    path: &Path,
+    update: &DbUpdate<'_>,
+    stamp: Stamp,
+    step: StepObserver<'_>,
+) -> Result<PageIndex, EtcdDbError> {
+    let index = write_pages(file, path, update, &PageIndex::default(), step)?;
+    file.write_at(&index.head(stamp), 0).map_err(failed(path))?;
+    Ok(index)
+}
+
+fn write_pages(
+    file: &dyn File,
+    path: &Path,
+    update: &DbUpdate<'_>,
+    old: &PageIndex,
+    step: StepObserver<'_>,
+) -> Result<PageIndex, EtcdDbError> {
+    let mut written = 0;
+    let mut synced = 0;
+    update.write(old, |chunk| {
+        file.write_at(chunk, old.file_bytes() + written).map_err(failed(path))?;
+        written += chunk.len() as u64;
+        if written - synced >= STEP_BYTES {
+            file.sync_data().map_err(failed(path))?;
+            synced = written;
+            step(written)?;
+        }
+        Ok(())
+    })
+}

@@ -1,0 +1,151 @@
+//! Tests refreshes that append to the file.
+
+use bytes::Bytes;
+use prost::Message as _;
+use quoin_api::etcdserverpb::{
+    CompactionRequest, DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest, PutRequest,
+};
+use quoin_store::{EntryData, Store};
+
+use super::*;
+use crate::fixtures::entries_of;
+
+fn large_store() -> Store {
+    let mut store = store_at(&entries(Some("3.7.0"), 0), 3);
+    for key in 0..400 {
+        put(&mut store, key, 1000);
+    }
+    store
+}
+
+fn apply(store: &mut Store, request: &InternalRaftRequest) {
+    let (index, term) = store.applied();
+    let data = Bytes::from(request.encode_to_vec());
+    store.apply(index + 1, term, EntryData::Normal(&data)).unwrap();
+}
+
+fn put(store: &mut Store, key: u32, bytes: usize) {
+    let value = vec![store.applied().0 as u8; bytes].into();
+    let put = Some(PutRequest { key: key.to_string().into(), value, ..Default::default() });
+    apply(store, &InternalRaftRequest { put, ..Default::default() });
+}
+
+fn change(store: &mut Store, random: &mut fastrand::Rng) {
+    let mut request = InternalRaftRequest::default();
+    match random.u8(..8) {
+        0 => {
+            let key = random.u32(..400).to_string().into();
+            request.delete_range = Some(DeleteRangeRequest { key, ..Default::default() });
+        }
+        1 => {
+            let revision = store.view().revision() - random.i64(0..5);
+            request.compaction = Some(CompactionRequest { revision, physical: false });
+        }
+        2 => request.lease_grant = Some(LeaseGrantRequest { id: random.i64(..), ttl: 60 }),
+        3 => {
+            store.collect(random.usize(1..1000));
+            return;
+        }
+        _ => return put(store, random.u32(..400), random.usize(..6000)),
+    }
+    apply(store, &request);
+}
+
+/// Refreshes the database, and returns whether that was an append.
+fn appends(db: &mut EtcdDb, store: &Store, now_ms: u64) -> bool {
+    let refreshed = db.refresh(&store.view(), now_ms, &mut |_| Ok(())).unwrap();
+    check(db, &[store.view()]);
+    refreshed.written_bytes < refreshed.file_bytes
+}
+
+/// Asserts that the database holds the one of `views` that its stamp names.
+fn check(db: &EtcdDb, views: &[View]) {
+    let Some(Origin::Copy(stamp)) = db.origin() else { panic!("the file has no stamp") };
+    let expected =
+        views.iter().find(|view| view.applied().0 == stamp.index).expect("a known state");
+    let import = DbImport::read(db.fs().as_ref(), &db.path()).unwrap();
+    assert_eq!(import.index(), stamp.index);
+
+    let found = import.into_loaded(stamp.term).store.view();
+    check_same(&found, expected);
+    assert!(found.leases().map(|it| it.id).eq(expected.leases().map(|it| it.id)));
+}
+
+#[test]
+fn database_follows_random_changes_in_bounded_space() {
+    let mut random = fastrand::Rng::with_seed(1);
+    let mut store = large_store();
+    let mut db = EtcdDb::lock(&handle(&new_fs()), &dir()).unwrap();
+    let mut appended = 0;
+    for _ in 0..100 {
+        for _ in 0..random.u8(1..8) {
+            change(&mut store, &mut random);
+        }
+        appended += u32::from(appends(&mut db, &store, 1));
+        let compact_bytes = quoin_store::DbUpdate::new(&store.view()).compact_bytes().unwrap();
+        assert!(db.bytes() <= compact_bytes * 3 / 2);
+    }
+    assert!((80..98).contains(&appended), "{appended}");
+}
+
+#[test]
+fn crash_during_append_leaves_either_state() {
+    let mut store = large_store();
+    let old = store.view();
+    put(&mut store, 1, 20_000);
+    let views = [old, store.view()];
+
+    for limit in 0..30 {
+        let fs = new_fs();
+        let mut db = EtcdDb::lock(&handle(&fs), &dir()).unwrap();
+        db.refresh(&views[0], 1, &mut |_| Ok(())).unwrap();
+        fs.stop_after(limit);
+        let refreshed = db.refresh(&views[1], 2, &mut |_| Ok(()));
+
+        let subsets = (0..12).map(|seed| CrashMode::Subset { seed });
+        for mode in subsets.chain([CrashMode::KeepSynced, CrashMode::KeepAll]) {
+            let db = EtcdDb::lock(&handle(&fs.crash(mode)), &dir()).unwrap();
+            check(&db, &views[usize::from(refreshed.is_ok())..]);
+        }
+        if let Ok(refreshed) = refreshed {
+            return assert!(limit >= 4 && refreshed.written_bytes < 64_000, "{refreshed:?}");
+        }
+    }
+    panic!("the refresh did not complete");
+}
+
+#[test]
+fn canceled_append_is_repeated() {
+    let log = entries_of(Some("3.7.0"), 40, 100_000);
+    let mut db = EtcdDb::lock(&handle(&new_fs()), &dir()).unwrap();
+    appends(&mut db, &store_at(&log, 10), 1);
+
+    let mut cancel = |progress: RefreshProgress| match progress.written {
+        0 => Ok(()),
+        _ => Err(EtcdDbError::Canceled),
+    };
+    assert!(db.refresh(&store_at(&log, 30).view(), 2, &mut cancel).is_err());
+    check(&db, &[store_at(&log, 10).view()]);
+    assert!(appends(&mut db, &store_at(&log, 40), 3));
+}
+
+#[test]
+fn pages_are_not_reused_without_proof() {
+    let fs = handle(&new_fs());
+    let mut store = large_store();
+    let mut db = EtcdDb::lock(&fs, &dir()).unwrap();
+    appends(&mut db, &store, 1);
+    let mut appends_after = |now_ms, event: &dyn Fn(&mut Store)| {
+        put(&mut store, 1, 1);
+        event(&mut store);
+        appends(&mut db, &store, now_ms)
+    };
+    let file = || fs.open(&dir().snap().join("db"), quoin_vfs::OpenMode::ReadWrite).unwrap();
+
+    assert!(appends_after(1, &|_| ()));
+    assert!(!appends_after(1, &Store::mark_installed));
+    assert!(!appends_after(1, &|_| file().set_len(20_000).unwrap()));
+    assert!(!appends_after(1, &|_| file().write_at(&[0; 4096], 0).unwrap()));
+    assert!(appends_after(1, &|_| ()));
+    assert!(!appends_after(145 * TEN_MINUTES, &|_| ()));
+}
