@@ -93,8 +93,7 @@ impl<'a> JsonTokens<'a> {
         let mut text = Cow::Borrowed("");
         let mut at = 0;
         loop {
-            let special = |byte: &u8| matches!(byte, b'"' | b'\\');
-            let plain = rest[at..].iter().position(special).unwrap_or(rest.len() - at);
+            let plain = memchr::memchr2(b'"', b'\\', &rest[at..]).unwrap_or(rest.len() - at);
             let part = std::str::from_utf8(&rest[at..at + plain])
                 .map_err(|_| self.syntax_error(start, "invalid UTF-8 in string"))?;
             // Borrows instead of copying if the string has no escapes, which is the common case.

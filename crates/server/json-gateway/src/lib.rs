@@ -12,6 +12,7 @@
 //!   its JSON text.
 //! - A response is converted as its bytes arrive. At most one incomplete value is buffered.
 
+mod bytes_field;
 mod json;
 mod method;
 mod request;

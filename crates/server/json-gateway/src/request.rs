@@ -4,15 +4,13 @@
 //! Fields may use their `.proto` name or camel case. Numbers may be quoted, and enum values may be
 //! names or numbers. `null` means absent. Unknown fields and unknown enum names are ignored.
 
-use base64::alphabet::{STANDARD, URL_SAFE};
-use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
-use base64::{Engine as _, alphabet::Alphabet};
 use bytes::BytesMut;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
 use quoin_gocompat::{JsonEnd, JsonScanner};
 use thiserror::Error;
 
+use crate::bytes_field::decode_base64;
 use crate::json::{JsonToken, JsonTokens, is_in_word};
 use crate::{DEPTH_MAX, GatewayMethod, PREFIX_BYTES};
 
@@ -317,27 +315,6 @@ fn integer(number: &str) -> Option<i128> {
     };
     let value = digits.parse::<i128>().ok()?;
     Some(if is_negative { -value } else { value })
-}
-
-/// Decodes standard or URL-safe base64, with or without padding.
-fn decode_base64(text: &str) -> Option<Vec<u8>> {
-    const fn engine(alphabet: &Alphabet, padding: DecodePaddingMode) -> GeneralPurpose {
-        let config = GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true);
-        GeneralPurpose::new(alphabet, config.with_decode_padding_mode(padding))
-    }
-    const PADDED: DecodePaddingMode = DecodePaddingMode::RequireCanonical;
-    const UNPADDED: DecodePaddingMode = DecodePaddingMode::RequireNone;
-    static ENGINES: [[GeneralPurpose; 2]; 2] = [
-        [engine(&STANDARD, PADDED), engine(&STANDARD, UNPADDED)],
-        [engine(&URL_SAFE, PADDED), engine(&URL_SAFE, UNPADDED)],
-    ];
-    let is_url_safe = text.contains(['-', '_']);
-    let is_unpadded = !text.len().is_multiple_of(4);
-    let engine = &ENGINES[usize::from(is_url_safe)][usize::from(is_unpadded)];
-    if text.contains(['\r', '\n']) {
-        return engine.decode(text.replace(['\r', '\n'], "")).ok();
-    }
-    engine.decode(text).ok()
 }
 
 /// Returns the `.proto` name of a field type, for error messages.

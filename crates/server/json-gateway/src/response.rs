@@ -8,14 +8,13 @@
 
 use std::io::Write as _;
 
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
 use bytes::{Buf as _, Bytes, BytesMut};
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
 use quoin_api::varint;
 use quoin_gocompat::json_string;
 use thiserror::Error;
 
+use crate::bytes_field::write_base64;
 use crate::{DEPTH_MAX, GatewayMethod, PREFIX_BYTES, Streaming};
 
 /// The input is not a valid response of the method.
@@ -292,13 +291,4 @@ impl ResponseScalar {
         written.expect("writing to a Vec cannot fail");
         Ok(())
     }
-}
-
-fn write_base64(bytes: &[u8], out: &mut Vec<u8>) {
-    out.push(b'"');
-    let start = out.len();
-    out.resize(start + bytes.len().div_ceil(3) * 4, 0);
-    let written = BASE64_STANDARD.encode_slice(bytes, &mut out[start..]);
-    out.truncate(start + written.expect("the buffer was sized for the base64 output"));
-    out.push(b'"');
 }

@@ -114,8 +114,7 @@ impl JsonScanner {
         while let Some(&byte) = text.get(at) {
             if let ScanState::Text { .. } = self.state {
                 // Fast path: most bytes of a request are inside strings.
-                let special = |byte: &u8| matches!(byte, b'"' | b'\\' | 0..b' ');
-                match text[at..].iter().position(special) {
+                match find_special(&text[at..]) {
                     Some(0) => {}
                     Some(plain) => {
                         at += plain;
@@ -317,6 +316,20 @@ fn quote_byte(byte: u8) -> String {
             format!("'{}'", quoted.trim_matches('"'))
         }
     }
+}
+
+/// Returns the position of the first quote, backslash or control character.
+fn find_special(text: &[u8]) -> Option<usize> {
+    const BLOCK_BYTES: usize = 64;
+    let is_special = |byte: &u8| (*byte == b'"') | (*byte == b'\\') | (*byte < b' ');
+
+    // The compiler vectorizes a search without an early exit.
+    let has_special = |block: &[u8; BLOCK_BYTES]| {
+        block.iter().fold(false, |found, byte| found | is_special(byte))
+    };
+    let plain =
+        text.as_chunks().0.iter().take_while(|block| !has_special(block)).count() * BLOCK_BYTES;
+    text[plain..].iter().position(is_special).map(|at| plain + at)
 }
 
 #[cfg(test)]
