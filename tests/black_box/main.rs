@@ -26,6 +26,7 @@ mod consistency;
 mod console;
 mod contexts;
 mod copies;
+mod cost;
 mod ctl;
 mod ctl_forms;
 mod ctl_tls;

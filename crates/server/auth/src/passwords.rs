@@ -9,7 +9,6 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::thread;
 use std::time::Duration;
 
 use aws_lc_rs::hmac;
@@ -62,7 +61,7 @@ impl Passwords {
                 "min-cost" => *COSTS.start(), "max-cost" => *COSTS.end(),
                 "default-cost" => COST_DEFAULT, "given-cost" => cost);
         }
-        let processors = thread::available_parallelism().map_or(1, usize::from);
+        let processors = quoin_gocompat::max_processors().min(Semaphore::MAX_PERMITS);
         let key = hmac::Key::generate(hmac::HMAC_SHA256, &SystemRandom::new()).ok();
         Self {
             cost: valid_cost.unwrap_or(COST_DEFAULT),

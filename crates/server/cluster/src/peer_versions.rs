@@ -22,7 +22,7 @@ use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use quoin_config::version;
-use quoin_log as log;
+use quoin_log::{self as log, LogRecord, RepeatFilter, record};
 use quoin_peer::{Dialer, QUOIN_VERSION};
 use quoin_runtime::NodeHandle;
 use quoin_store::{ClusterVersion, Member as StoredMember, View};
@@ -85,12 +85,19 @@ pub struct PeerVersions {
     known: Mutex<BTreeMap<u64, PeerVersion>>,
     /// Held by the one request that polls the peers on behalf of all waiting requests.
     poll_lock: tokio::sync::Mutex<()>,
+    warnings: RepeatFilter,
 }
 
 impl PeerVersions {
     /// Creates an empty cache.
     pub fn new(member: Arc<NodeHandle>, dialer: Dialer) -> Self {
-        Self { member, dialer, known: Mutex::default(), poll_lock: tokio::sync::Mutex::default() }
+        Self {
+            member,
+            dialer,
+            known: Mutex::default(),
+            poll_lock: tokio::sync::Mutex::default(),
+            warnings: RepeatFilter::default(),
+        }
     }
 
     /// Polls all peers concurrently, updates the cache, and returns this round's results. If `logs`
@@ -98,8 +105,13 @@ impl PeerVersions {
     pub(crate) async fn poll_peers(&self, logs: bool) -> VersionsByPeer {
         let view = self.member.view();
         let others = view.membership().members().filter(|other| other.id != self.member.id);
+        let warn = |record: LogRecord| {
+            if logs && self.warnings.admits(&record, std::time::Instant::now()) {
+                log::write(&record);
+            }
+        };
         let responses =
-            others.map(async |other| (other.id, fetch_version(&self.dialer, other, logs).await));
+            others.map(async |other| (other.id, fetch_version(&self.dialer, other, &warn).await));
         let responses: VersionsByPeer = join_all(responses).await.into_iter().collect();
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         // Forget removed members, but keep the last version of unreachable ones.
@@ -241,7 +253,11 @@ pub(crate) struct ServerVersionResponse {
 
 /// Fetches a peer's version, or returns `None` if it is unreachable. Tries all of its URLs
 /// concurrently, so that an unresponsive URL does not delay the others.
-async fn fetch_version(dialer: &Dialer, other: &StoredMember, logs: bool) -> Option<PeerVersion> {
+async fn fetch_version(
+    dialer: &Dialer,
+    other: &StoredMember,
+    warn: impl Fn(LogRecord),
+) -> Option<PeerVersion> {
     let id = format!("{:x}", other.id);
     let poll_peers =
         async |url: &String| (url.clone(), peer_http::try_get(dialer, url, "/version").await);
@@ -255,18 +271,16 @@ async fn fetch_version(dialer: &Dialer, other: &StoredMember, logs: bool) -> Opt
                 let is_quoin = response.headers.contains_key(QUOIN_VERSION);
                 return Some(PeerVersion { version: minor(&versions.etcdserver)?, is_quoin });
             }
-            Err(error) if logs => {
-                log::warn!("failed to reach the peer URL", "address" => format!("{url}/version"),
-                    "remote-member-id" => &id, "error" => &error);
+            Err(error) => {
+                warn(record!(Warn, "failed to reach the peer URL",
+                    "address" => format!("{url}/version"),
+                    "remote-member-id" => &id, "error" => &error));
                 last = Some(error);
             }
-            Err(_) => {}
         }
     }
-    if logs {
-        let error = last.unwrap_or_else(|| "the member has no peer URLs".to_owned());
-        log::warn!("failed to get version", "remote-member-id" => id, "error" => error);
-    }
+    let error = last.unwrap_or_else(|| "the member has no peer URLs".to_owned());
+    warn(record!(Warn, "failed to get version", "remote-member-id" => id, "error" => error));
     None
 }
 

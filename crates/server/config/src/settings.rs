@@ -198,6 +198,9 @@ settings! {
         "max-watchers-per-stream" max_watchers_per_stream: u32 = 1 << 17,
             "Maximum number of watchers on one watch stream. A network thread holds eight \
              times as many, and at least 1048576. quoin only.";
+        "network-threads" network_threads: u32 = 0,
+            "Number of threads that serve clients, at most 256. 0 uses GOMAXPROCS, or else \
+             the number of CPUs, up to 16. quoin only.";
         "grpc-keepalive-min-time" grpc_keepalive_min_time: GoDuration = secs(5),
             "Minimum interval between keepalive pings from a client. Clients that ping \
              more often are disconnected.";

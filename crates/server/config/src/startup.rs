@@ -72,7 +72,7 @@ impl Config {
             "go-version" => version::GO_VERSION,
             "go-os" => version::go_os(),
             "go-arch" => version::go_arch(),
-            "max-cpu-set" => processors(),
+            "max-cpu-set" => quoin_gocompat::max_processors(),
             "max-cpu-available" => processors(),
             "member-initialized" => member_initialized,
         );

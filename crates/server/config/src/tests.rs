@@ -333,6 +333,7 @@ fn every_etcd_flag_is_known() {
         &"max-client-rpcs",
         &"max-watchers-per-stream",
         &"memory-budget-bytes",
+        &"network-threads",
         &"peer-verify-sender",
         &"read-replica",
         &"scrub-interval",

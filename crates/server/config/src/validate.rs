@@ -72,6 +72,10 @@ pub(super) const RULES: &[ValidationRule] = &[
     rule(&["max-watchers-per-stream"], |it, _| {
         positive("max-watchers-per-stream", it.max_watchers_per_stream)
     }),
+    rule(&["network-threads"], |it, _| match it.network_threads {
+        0..=256 => Ok(()),
+        threads => Err(format!("--network-threads must be <=256 (set to {threads})")),
+    }),
     rule(&["name"], Config::validate_name),
     rule(&["tls-min-version", "tls-max-version"], |it, _| it.validate_tls()),
 ];

@@ -68,10 +68,12 @@ impl NetworkThreads {
             let (sender, assigned) = mpsc::channel(ACCEPT_QUEUE_MAX);
             queues.push(sender);
             let (router, stopped) = (router.for_thread(), stopped.clone());
-            handles.push(spawn(number, move || run_network_thread(assigned, router, stopped))?);
+            handles.push(spawn(&format!("network-{number}"), move || {
+                run_network_thread(assigned, router, stopped)
+            })?);
         }
         let (next, stopped) = (queues, stopped);
-        handles.push(spawn(threads, move || accept_all(listeners, next, limits, stopped))?);
+        handles.push(spawn("accept", move || accept_all(listeners, next, limits, stopped))?);
         Ok(Self { threads: handles, stop })
     }
 
@@ -86,14 +88,14 @@ impl NetworkThreads {
 }
 
 fn spawn<F>(
-    number: usize,
+    name: &str,
     body: impl FnOnce() -> F + Send + 'static,
 ) -> io::Result<thread::JoinHandle<()>>
 where
     F: Future<Output = ()>,
 {
     let runtime = quoin_critical_task::runtime()?;
-    quoin_critical_task::spawn_thread(&format!("network-{number}"), move || {
+    quoin_critical_task::spawn_thread(name, move || {
         // Abort on panic, because the connections assigned to this thread would otherwise hang.
         let _abort = AbortOnPanic;
         runtime.block_on(async {

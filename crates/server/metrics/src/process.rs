@@ -59,7 +59,7 @@ fn write_runtime(page: &mut MetricsPage, status: &str) {
         page.gauge("go_threads", threads, "Number of OS threads.");
         page.gauge("go_goroutines", threads, "Number of OS threads (quoin has no goroutines).");
     }
-    let processors = std::thread::available_parallelism().map_or(1.0, |count| count.get() as f64);
+    let processors = quoin_gocompat::max_processors() as f64;
     page.gauge(
         "go_sched_gomaxprocs_threads",
         processors,

@@ -128,6 +128,7 @@ impl PeerLink {
         *since = Some(Instant::now());
         drop(since);
         *locked(&self.probe_times) = Default::default();
+        self.shared.warnings.reset();
         let id = id_text(self.id);
         self.shared.log(&record!(Info, "peer became active", "peer-id" => id));
     }

@@ -1,9 +1,9 @@
 //! State shared by all tasks of the transport.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use quoin_log::LogRecord;
+use quoin_log::{Level, LogRecord, RepeatFilter};
 use tokio::runtime::Handle;
 
 use super::TransportOptions;
@@ -17,11 +17,15 @@ pub(super) struct TransportContext {
     pub(super) identity: LocalIdentity,
     pub(super) inbound: Arc<dyn Inbound>,
     pub(super) runtime: Handle,
+    pub(super) warnings: RepeatFilter,
 }
 
 impl TransportContext {
+    /// Logs `record`, unless it repeats a warning and no peer has connected since.
     pub(super) fn log(&self, record: &LogRecord) {
-        (self.options.log)(record);
+        if record.level != Level::Warn || self.warnings.admits(record, Instant::now()) {
+            (self.options.log)(record);
+        }
     }
 
     pub(super) fn history(&self) -> &HistoryGate {

@@ -51,7 +51,13 @@ impl Transport {
         inbound: Arc<dyn Inbound>,
     ) -> Result<Arc<Self>, IdentityError> {
         let identity = LocalIdentity::new(&options)?;
-        let shared = TransportContext { options, identity, inbound, runtime: Handle::current() };
+        let shared = TransportContext {
+            options,
+            identity,
+            inbound,
+            runtime: Handle::current(),
+            warnings: quoin_log::RepeatFilter::default(),
+        };
         Ok(Arc::new(Self {
             shared: Arc::new(shared),
             snapshots_received: Semaphore::new(limits::SNAPSHOTS_RECEIVED),

@@ -27,6 +27,7 @@ mod journal;
 mod logger;
 mod queue;
 mod record;
+mod repeats;
 mod rotated;
 #[cfg(test)]
 mod tests;
@@ -36,6 +37,7 @@ pub use clock::{LogClock, utc_timestamp};
 pub use encode::LineFormat;
 pub use logger::{LogOutput, LogSettings, Logger};
 pub use record::{CallSite, Level, LogRecord, LogValue};
+pub use repeats::RepeatFilter;
 pub use rotated::{RotatedFile, Rotation};
 
 use std::cell::RefCell;

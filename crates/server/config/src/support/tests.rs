@@ -297,6 +297,7 @@ const EFFECTS: &[(&str, &str, &str)] = &[
         "tests/black_box/client_limits.rs",
         "watcher_limit_is_configurable",
     ),
+    ("network-threads", "tests/black_box/cost.rs", "network_threads_are_configurable"),
     ("found-once", "tests/black_box/histories/founding.rs", "generated_files_found_only_once"),
     ("read-replica", "tests/black_box/replicas.rs", "replicas_serve_clients_and_never_vote"),
     ("auto-promote", "tests/black_box/members.rs", "learner_is_promoted_automatically"),

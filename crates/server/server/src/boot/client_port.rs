@@ -33,6 +33,8 @@ const NETWORK_THREADS_MAX: usize = 16;
 pub(super) struct ClientPort {
     unopened: Option<(Vec<ClientListener>, watch::Sender<bool>)>,
     router: Router,
+    /// The value of `--network-threads`.
+    threads: u32,
     network: Option<NetworkThreads>,
 }
 
@@ -40,9 +42,10 @@ impl ClientPort {
     pub(super) fn new(
         listeners: Vec<ClientListener>,
         router: Router,
+        threads: u32,
         stop: watch::Sender<bool>,
     ) -> Self {
-        Self { unopened: Some((listeners, stop)), router, network: None }
+        Self { unopened: Some((listeners, stop)), router, threads, network: None }
     }
 
     /// Returns the network threads, if they were started.
@@ -55,8 +58,10 @@ impl ClientPort {
         if let Some((listeners, stop)) = self.unopened.take() {
             // One thread per processor: most of an RPC's cost is socket I/O, and fewer threads
             // leave processors idle.
-            let processors = std::thread::available_parallelism().map_or(1, usize::from);
-            let threads = processors.min(NETWORK_THREADS_MAX);
+            let threads = match self.threads {
+                0 => quoin_gocompat::max_processors().min(NETWORK_THREADS_MAX),
+                configured => configured as usize,
+            };
             self.network = Some(NetworkThreads::start(listeners, &self.router, threads, stop)?);
         }
         Ok(())

@@ -69,7 +69,7 @@ impl RunningMember {
         let manager = ServiceManager::from_env();
         let tracing = tracing(&self.config)?;
         let router = Router::new(services.clone(), exporter, v2, &self.config, tracing.clone());
-        let mut port = ClientPort::new(listeners.client, router, stop);
+        let mut port = ClientPort::new(listeners.client, router, self.config.network_threads, stop);
         let stopped_by = {
             let mut ready = pin!(self.become_ready(&mut port, &peer_versions, &services));
             let mut watching = pin!(watchdog.watch(&self.member));
