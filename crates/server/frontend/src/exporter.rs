@@ -108,28 +108,34 @@ impl Exporter {
     /// Renders the metrics page. This reads system files and visits every watch stream, so it must
     /// not run on a network thread.
     fn render(&self) -> String {
-        let sample = ScrapeSample { view: self.member.view(), watch: self.watch() };
         let mut page = MetricsPage::default();
-        self.write_server(&mut page, &sample);
-        self.write_store(&mut page, &sample);
-        self.write_watch(&mut page, &sample.watch);
+        let sample = self.write_charted(&mut page);
         self.write_leases(&mut page);
-        self.write_disk(&mut page);
-        self.write_network(&mut page, &sample);
         self.write_quoin(&mut page, &sample);
         certificates::write(&mut page, &self.config);
         health::write(&mut page, &self.health, self.member.is_leader());
         history::write(&mut page, &self.monitor.histories());
-        witness::write(&mut page, self.witness.status().as_ref(), self.member.is_learner());
-        if let Some(backup) = &self.backup {
-            backup.write(&mut page);
-        }
-        self.member.metrics.rpcs.write(&mut page);
         self.limiter.write(&mut page);
         process::write(&mut page);
         unused::write(&mut page);
         self.write_http(&mut page);
         page.finish()
+    }
+
+    /// Writes the groups of metrics from which the console charts some.
+    fn write_charted(&self, page: &mut MetricsPage) -> ScrapeSample {
+        let sample = ScrapeSample { view: self.member.view(), watch: self.watch() };
+        self.write_server(page, &sample);
+        self.write_store(page, &sample);
+        self.write_watch(page, &sample.watch);
+        self.write_disk(page);
+        self.write_network(page, &sample);
+        witness::write(page, self.witness.status().as_ref(), self.member.is_learner());
+        if let Some(backup) = &self.backup {
+            backup.write(page);
+        }
+        self.member.metrics.rpcs.write(page);
+        sample
     }
 
     fn watch(&self) -> WatchStats {

@@ -6,10 +6,7 @@ use super::text::{MetricKind, MetricsPage};
 
 /// Writes the process metrics to the page.
 pub fn write(page: &mut MetricsPage) {
-    if let Some(stat) = fs::read_to_string("/proc/self/stat").ok().as_deref().and_then(Stat::parse)
-    {
-        stat.write(page);
-    }
+    write_usage(page);
     write_runtime(page, &fs::read_to_string("/proc/self/status").unwrap_or_default());
     let limits = fs::read_to_string("/proc/self/limits").unwrap_or_default();
     if let Some(limit) = limit(&limits, "Max address space") {
@@ -34,6 +31,14 @@ pub fn write(page: &mut MetricsPage) {
         let help = "Total bytes sent over IP in the network namespace of the process.";
         page.family(MetricKind::Counter, "process_network_transmit_bytes_total", help)
             .sample(&[], sent);
+    }
+}
+
+/// Writes only the CPU time, the memory and the start time.
+pub fn write_usage(page: &mut MetricsPage) {
+    if let Some(stat) = fs::read_to_string("/proc/self/stat").ok().as_deref().and_then(Stat::parse)
+    {
+        stat.write(page);
     }
 }
 

@@ -76,11 +76,17 @@ impl Rpcs {
         self.write_counter(page, "grpc_server_msg_received_total", help, |rpc| &rpc.received);
         let help = "Total number of gRPC messages sent to clients.";
         self.write_counter(page, "grpc_server_msg_sent_total", help, |rpc| &rpc.sent);
+        let is_excerpt = page.is_excerpt();
         let help = "Total number of completed RPCs, by status code.";
         let mut family = page.family(MetricKind::Counter, "grpc_server_handled_total", help);
         for (method, rpc) in self.exported() {
             let [name, service, grpc_type] = labels(method);
             for (code, count) in STATUS_NAMES.iter().zip(&rpc.handled) {
+                // Nearly all series stay zero. An excerpt keeps one, so that the family is present.
+                let is_required = *code == "OK" && name.1 == "Range";
+                if is_excerpt && count.load() == 0 && !is_required {
+                    continue;
+                }
                 let labels = [("grpc_code", *code), name, service, grpc_type];
                 family.sample(&labels, count.load() as f64);
             }

@@ -31,15 +31,27 @@ pub type Labels<'a> = &'a [(&'a str, &'a str)];
 #[derive(Debug, Default)]
 pub struct MetricsPage {
     families: BTreeMap<&'static str, String>,
+    /// The name prefixes of the families of an excerpt.
+    excerpt: Option<&'static [&'static str]>,
 }
 
 /// A writer for the samples of one metric family.
 pub struct Family<'a> {
     name: &'static str,
-    text: &'a mut String,
+    /// `None` if the page omits the family.
+    text: Option<&'a mut String>,
 }
 
 impl MetricsPage {
+    /// Starts a page that has only the families with these name prefixes, and no comments.
+    pub fn excerpt(prefixes: &'static [&'static str]) -> Self {
+        Self { families: BTreeMap::new(), excerpt: Some(prefixes) }
+    }
+
+    pub(crate) fn is_excerpt(&self) -> bool {
+        self.excerpt.is_some()
+    }
+
     /// Starts a metric family and returns a writer for its samples.
     ///
     /// # Panics
@@ -50,6 +62,14 @@ impl MetricsPage {
         name: &'static str,
         help: &'static str,
     ) -> Family<'_> {
+        if let Some(prefixes) = self.excerpt {
+            let is_wanted = prefixes.iter().any(|prefix| name.starts_with(prefix));
+            return Family {
+                name,
+                text: is_wanted.then(|| self.families.entry(name).or_default()),
+            };
+        }
+
         let kind = match kind {
             MetricKind::Counter => "counter",
             MetricKind::Gauge => "gauge",
@@ -60,7 +80,7 @@ impl MetricsPage {
         assert!(text.is_empty(), "a family is written once");
         let help = help.replace('\\', "\\\\").replace('\n', "\\n");
         append(text, format_args!("# HELP {name} {help}\n# TYPE {name} {kind}\n"));
-        Family { name, text }
+        Family { name, text: Some(text) }
     }
 
     /// Writes a counter without labels.
@@ -80,7 +100,12 @@ impl MetricsPage {
 
     /// Returns the text of the page, with the families sorted by name.
     pub fn finish(self) -> String {
-        self.families.into_values().collect::<Vec<_>>().concat()
+        self.into_families().concat()
+    }
+
+    /// Returns the text of each family, sorted by name.
+    pub fn into_families(self) -> Vec<String> {
+        self.families.into_values().collect()
     }
 }
 
@@ -92,6 +117,9 @@ impl Family<'_> {
 
     /// Writes the samples of a histogram.
     pub fn histogram(&mut self, labels: Labels<'_>, value: &Histogram) {
+        if self.text.is_none() {
+            return;
+        }
         let HistogramSnapshot { buckets, sum, count } = value.read();
         for (bound, below) in buckets {
             self.line("_bucket", labels, Some(&number(bound)), below as f64);
@@ -115,22 +143,23 @@ impl Family<'_> {
     }
 
     fn line(&mut self, suffix: &str, labels: Labels<'_>, bound: Option<&str>, value: f64) {
-        self.text.push_str(self.name);
-        self.text.push_str(suffix);
+        let Some(text) = &mut self.text else { return };
+        text.push_str(self.name);
+        text.push_str(suffix);
         let all = labels.iter().copied().chain(bound.map(|bound| ("le", bound)));
         let mut before = '{';
         for (name, value) in all {
-            self.text.push(before);
-            self.text.push_str(name);
-            self.text.push_str("=\"");
-            escape(self.text, value);
-            self.text.push('"');
+            text.push(before);
+            text.push_str(name);
+            text.push_str("=\"");
+            escape(text, value);
+            text.push('"');
             before = ',';
         }
         if before == ',' {
-            self.text.push('}');
+            text.push('}');
         }
-        append(self.text, format_args!(" {}\n", number(value)));
+        append(text, format_args!(" {}\n", number(value)));
     }
 }
 

@@ -7,8 +7,9 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use serde::Serialize;
-use tokio::time::{MissedTickBehavior, interval};
+use quoin_metrics::{MetricsPage, process};
+use serde::{Serialize, Serializer};
+use tokio::time::sleep;
 
 use super::Exporter;
 use crate::clock::now_ms;
@@ -34,18 +35,13 @@ const FAMILIES: [&str; 20] = [
     "etcd_server_proposals_pending",
     "etcd_server_quota_backend_bytes",
     "etcd_server_request_duration_seconds",
-    RPCS_HANDLED,
+    "grpc_server_handled_total",
     "process_cpu_seconds_total",
     "process_resident_memory_bytes",
     "process_start_time_seconds",
     "quoin_backup_",
     "quoin_witness_",
 ];
-/// A family with a series for every method and status code, nearly all of which stay zero.
-const RPCS_HANDLED: &str = "grpc_server_handled_total";
-/// The one series of [`RPCS_HANDLED`] that is recorded even if it is zero, so that the family is
-/// present in every sample.
-const RANGES_HANDLED: &str = r#"grpc_code="OK",grpc_method="Range","#;
 
 /// A ring of the latest samples.
 #[derive(Debug, Default)]
@@ -56,7 +52,9 @@ pub struct RecentMetrics {
 #[derive(Debug, Serialize)]
 struct MetricsSample {
     unix_ms: u64,
-    text: Box<str>,
+    /// The text of each family, shared with the previous sample if it is unchanged.
+    #[serde(serialize_with = "concatenate")]
+    text: Vec<Arc<str>>,
 }
 
 #[derive(Serialize)]
@@ -69,15 +67,19 @@ impl Exporter {
     /// Records a sample at regular intervals. Never returns.
     pub async fn record_recent(self) {
         let exporter = Arc::new(self);
-        let mut ticks = interval(SAMPLE_INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            ticks.tick().await;
             let exporter = Arc::clone(&exporter);
-            let record = move || exporter.recent.push(now_ms(), &exporter.render());
             // A failed sample only leaves a gap in the history.
-            tokio::task::spawn_blocking(record).await.ok();
+            tokio::task::spawn_blocking(move || exporter.record_sample()).await.ok();
+            sleep(SAMPLE_INTERVAL).await;
         }
+    }
+
+    fn record_sample(&self) {
+        let mut page = MetricsPage::excerpt(&FAMILIES);
+        self.write_charted(&mut page);
+        process::write_usage(&mut page);
+        self.recent.push(now_ms(), page);
     }
 }
 
@@ -87,13 +89,19 @@ impl RecentMetrics {
         self.samples.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn push(&self, unix_ms: u64, page: &str) {
-        let text: String = page.split_inclusive('\n').filter(|line| is_recorded(line)).collect();
+    fn push(&self, unix_ms: u64, page: MetricsPage) {
         let mut samples = self.lock();
+        let previous = samples.back().map_or(&[][..], |sample| &sample.text);
+        let share = |family: String| {
+            let unchanged = previous.iter().find(|it| ***it == family).cloned();
+            unchanged.unwrap_or_else(|| family.into())
+        };
+        let text = page.into_families().into_iter().map(share).collect();
+
         if samples.len() == SAMPLES_MAX {
             samples.pop_front();
         }
-        samples.push_back(Arc::new(MetricsSample { unix_ms, text: text.into() }));
+        samples.push_back(Arc::new(MetricsSample { unix_ms, text }));
     }
 
     /// Renders the history as JSON, oldest sample first. The result can be a few megabytes, so this
@@ -106,11 +114,8 @@ impl RecentMetrics {
     }
 }
 
-fn is_recorded(line: &str) -> bool {
-    if line.starts_with(RPCS_HANDLED) && line.ends_with(" 0\n") {
-        return line.contains(RANGES_HANDLED);
-    }
-    FAMILIES.iter().any(|family| line.starts_with(family))
+fn concatenate<S: Serializer>(families: &[Arc<str>], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&families.concat())
 }
 
 #[cfg(test)]
@@ -121,15 +126,26 @@ mod tests {
 
     #[test]
     fn ring_keeps_the_charted_series_of_the_latest_samples() {
-        let kept = "etcd_disk_wal_fsync_duration_seconds_bucket{le=\"0.001\"} 0\n\
-            grpc_server_handled_total{grpc_code=\"OK\",grpc_method=\"Put\",a=\"b\"} 10\n\
-            grpc_server_handled_total{grpc_code=\"OK\",grpc_method=\"Range\",a=\"b\"} 0\n";
-        let dropped = "# TYPE etcd_mvcc_put_total counter\ngo_threads 9\n\
-            grpc_server_handled_total{grpc_code=\"OK\",grpc_method=\"Txn\",a=\"b\"} 0\n";
         let recent = RecentMetrics::default();
-        (1..=100).for_each(|unix_ms| recent.push(unix_ms, &[dropped, kept].concat()));
+        for unix_ms in 1..=100 {
+            let mut page = MetricsPage::excerpt(&FAMILIES);
+            page.gauge("go_threads", 9.0, "Omitted.");
+            page.counter("etcd_mvcc_put_total", unix_ms / 2, "Kept.");
+            quoin_metrics::Metrics::new(false).rpcs.write(&mut page);
+            recent.push(unix_ms, page);
+        }
+
+        let kept = |unix_ms: u64| {
+            format!(
+                "etcd_mvcc_put_total {}\netcd_network_client_grpc_sent_bytes_total 0\n\
+                 grpc_server_handled_total{{grpc_code=\"OK\",grpc_method=\"Range\",\
+                 grpc_service=\"etcdserverpb.KV\",grpc_type=\"unary\"}} 0\n",
+                unix_ms / 2
+            )
+        };
         let body: Value = serde_json::from_str(&recent.json()).unwrap();
-        let expected: Value = (40..=100).map(|at| json!({ "unix_ms": at, "text": kept })).collect();
+        let expected: Value =
+            (40..=100).map(|at| json!({ "unix_ms": at, "text": kept(at) })).collect();
         assert_eq!(body["samples"], expected);
     }
 }
