@@ -256,6 +256,13 @@ impl CheckpointScheduler {
         self.rewrites = !is_collecting && dead >= self.worthwhile_bytes().max(share);
     }
 
+    /// Returns true if a checkpoint is in progress, or if a delay may be holding one back.
+    pub(crate) fn has_timers(&self) -> bool {
+        let seal = self.awaits_seal_since.map_or(0, |since| since + SEAL_WAIT_TICKS);
+        let deadlines = [seal, self.memory_not_before, self.files_not_before, self.cooldown_until];
+        self.in_progress || deadlines.iter().any(|deadline| self.now < *deadline)
+    }
+
     /// Records that a checkpoint finished. `index_bytes` is the size of its file, or `None` if the
     /// write failed.
     pub(crate) fn finished(&mut self, now: u64, index_bytes: Option<u64>) {

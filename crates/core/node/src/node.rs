@@ -56,6 +56,8 @@ pub struct Node<C: ClientWaiters> {
     pub(crate) options: NodeOptions,
     /// Ticks since the node was created.
     pub(crate) now: u64,
+    /// The applied index at the last tick, if that tick left no timer running.
+    settled_at: Option<Index>,
     /// Sequence number of the latest durable log work.
     persisted: u64,
 
@@ -106,6 +108,7 @@ impl<C: ClientWaiters> Node<C> {
         let first_context = RequestIds::new(options.id, options.start_ms).next();
         Self {
             now: 0,
+            settled_at: None,
             persisted: 0,
             is_refilling: raft.is_refilling(),
             raft,
@@ -261,6 +264,23 @@ impl<C: ClientWaiters> Node<C> {
             self.fail_read(reader, RequestFailure::Timeout);
         }
         self.tick_leases();
+        self.settled_at = (!self.has_timers()).then(|| self.applied());
+    }
+
+    /// Returns false if ticks have no effect until the next input, so that the caller may skip
+    /// them. Only a cluster's sole member gets there.
+    pub fn needs_ticks(&self) -> bool {
+        self.settled_at != Some(self.applied()) || self.has_timers()
+    }
+
+    fn has_timers(&self) -> bool {
+        !self.is_sole_and_current()
+            || self.raft.last_entry().index > self.applied()
+            || self.writes.waiting() > 0
+            || self.reads.len() > 0
+            || self.store.has_leases()
+            || self.housekeeping.is_pending()
+            || self.checkpoints.has_timers()
     }
 
     /// Classifies a write that timed out. The distinction matters to clients: a write that was

@@ -430,7 +430,11 @@ impl Simulation {
             ProcessEvent::Tick => {
                 let tick = self.members[member].tick;
                 self.schedule_in_process(member, tick, ProcessEvent::Tick);
-                self.input(member, SimInput::Tick);
+                // The server only delays the ticks that a node does not need.
+                let process = self.members[member].process.as_ref();
+                if process.is_some_and(|process| process.node.needs_ticks()) {
+                    self.input(member, SimInput::Tick);
+                }
                 Ok(())
             }
             ProcessEvent::Turn => self.take_turns(member),
