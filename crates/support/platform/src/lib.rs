@@ -62,6 +62,12 @@ pub fn release_pages(file: &File, offset: u64, len: u64) {
     system::release_pages(file, offset, len);
 }
 
+/// Writes the dirty pages of all files on the volume of `dir`, and waits for them. This is a hint
+/// that reports no errors, and macOS ignores it.
+pub fn flush_volume(dir: &Path) {
+    system::flush_volume(dir);
+}
+
 /// Creates a file without a name on the volume of `dir`. Closing it frees its space.
 ///
 /// # Errors

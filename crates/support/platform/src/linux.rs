@@ -68,6 +68,12 @@ pub(crate) fn release_pages(file: &File, offset: u64, len: u64) {
     }
 }
 
+pub(crate) fn flush_volume(dir: &Path) {
+    if let Ok(dir) = File::open(dir) {
+        rustix::fs::syncfs(dir).ok();
+    }
+}
+
 pub(crate) fn unnamed_file(dir: &Path) -> io::Result<File> {
     let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
     Ok(rustix::fs::open(dir, flags, Mode::RUSR | Mode::WUSR)?.into())

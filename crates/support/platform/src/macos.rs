@@ -26,6 +26,8 @@ pub(crate) fn unlock(file: &File) {
 
 pub(crate) fn release_pages(_: &File, _: u64, _: u64) {}
 
+pub(crate) fn flush_volume(_: &Path) {}
+
 pub(crate) fn unnamed_file(_: &Path) -> io::Result<File> {
     Err(io::ErrorKind::Unsupported.into())
 }
