@@ -11,8 +11,8 @@
 //! - A watcher's start index is that of the last event in the hub, and it gets every later event.
 //! - A watcher that lags too far is closed after its queued events, without affecting others.
 //!
-//! Lock order: `registry` first, then `inbox` or a watcher's queue. The consensus thread locks only
-//! `inbox`. See `store::V2WatchHub` for the matching.
+//! Lock order: `registry` first, then `inbox` or a watcher's queue. The consensus thread waits
+//! only for `inbox`. See `store::V2WatchHub` for the matching.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
@@ -44,6 +44,8 @@ const INBOX_BYTES_MAX: usize = 64 << 20;
 const HISTORY_EVENTS: usize = 1000;
 /// Number of events matched before the task yields.
 const MATCH_BATCH_EVENTS: usize = 64;
+/// Number of events that a turn adds to the history itself.
+const UNWATCHED_BATCH_EVENTS: usize = 4;
 /// A flag in the ID of a watcher that is not registered in the hub and gets no further events.
 const SILENT: V2WatcherId = 1 << 63;
 
@@ -165,6 +167,14 @@ impl V2Watchers {
             inbox.push(InboxItem::Event(notice, now_ns));
         }
         drop(inbox);
+
+        // Without watchers, adding a few events to the history costs less than waking the task.
+        if let Ok(mut registry) = self.registry.try_lock()
+            && registry.queues.is_empty()
+            && !registry.drain_inbox(&self.inbox, UNWATCHED_BATCH_EVENTS)
+        {
+            return;
+        }
         self.notify.notify_one();
     }
 
