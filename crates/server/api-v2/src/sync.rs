@@ -17,10 +17,10 @@ const INTERVAL: Duration = Duration::from_millis(500);
 /// returns.
 pub async fn run(peer_versions: Arc<PeerVersions>) {
     let member = &peer_versions.member;
-    let mut ticks = tokio::time::interval(INTERVAL);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut poller = member.view_changes.poller(INTERVAL);
     loop {
-        ticks.tick().await;
+        let has_expiring = member.peek().v2().has_expiring();
+        poller.next(has_expiring).await;
         if !member.is_leader() || !member.view().v2().has_expiring() {
             continue;
         }

@@ -7,8 +7,9 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quoin_health::{Assessment, HealthEvidence, Impairment, VoterReport, assess};
 use quoin_peer::Dialer;
+use quoin_runtime::next_period;
 use quoin_store::Member;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::evidence::EvidenceSources;
 use crate::member_states::{self, MemberReport};
@@ -59,7 +60,7 @@ impl HealthMonitor {
     /// Keeps the other voters' evidence recent while this member leads. Never returns.
     pub async fn run(self: Arc<Self>) {
         loop {
-            sleep(REFRESH_PERIOD).await;
+            next_period(REFRESH_PERIOD).await;
             let is_leader = self.sources.member.is_leader();
             let reports = self.ask(|_| is_leader).await;
             *self.recent_reports() = reports;

@@ -17,7 +17,7 @@ use quoin_log::{self as log, record};
 use quoin_node::RequestFailure;
 use quoin_node::raft::NodeId;
 use quoin_peer::Transport;
-use quoin_runtime::{Input, NodeHandle, error_of};
+use quoin_runtime::{Input, NodeHandle, error_of, next_period};
 use quoin_store::{self as store, DEFAULT_MAX_LEARNERS, EntryReply, MemberChange, member_id};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -236,8 +236,10 @@ impl MemberChanges {
         // Evaluate each learner only once, so that one that was over the limit is not admitted
         // later, when a slot becomes free.
         let mut evaluated = BTreeSet::new();
+        let mut poller = self.member.view_changes.poller(DEFERRED_POLL);
         loop {
-            sleep(DEFERRED_POLL).await;
+            let has_deferred = !self.member.peek().membership().deferred_learners().is_empty();
+            poller.next(has_deferred).await;
             let deferred = self.member.view().membership().deferred_learners().to_vec();
             evaluated.retain(|(id, _)| deferred.iter().any(|learner| learner.id == *id));
             for learner in deferred {
@@ -331,7 +333,7 @@ impl MemberChanges {
     /// returns.
     pub async fn auto_promote(self) {
         loop {
-            sleep(AUTO_PROMOTE_PERIOD).await;
+            next_period(AUTO_PROMOTE_PERIOD).await;
             if !self.member.is_leader() || quorum::check_promote(&self.voters()).is_err() {
                 continue;
             }

@@ -127,8 +127,10 @@ pub async fn monitor(peer_versions: Arc<PeerVersions>, period: Duration) {
     let member = &peer_versions.member;
     let mut announced = None;
     let mut next_check = Instant::now() + period;
+    let mut poller = member.view_changes.poller(POLL);
     loop {
-        tokio::time::sleep(POLL).await;
+        let is_downgrading = target(member.peek().membership()).is_some();
+        poller.next(is_downgrading).await;
         let (target, version) = {
             let view = member.peek();
             (target(view.membership()), view.membership().version())

@@ -14,7 +14,7 @@ use quoin_api::membershippb::{Attributes, ClusterMemberAttrSetRequest, ClusterVe
 use quoin_config::version;
 use quoin_gocompat::json_string;
 use quoin_log::{self as log, LogRecord, record};
-use quoin_runtime::NodeHandle;
+use quoin_runtime::{NodeHandle, next_period};
 use quoin_store::{Applied, ClusterVersion, EntryReply};
 use tokio::time::Instant;
 
@@ -29,8 +29,6 @@ const DECISION_POLL: Duration = Duration::from_millis(10);
 const DECISION_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Version poll interval while a peer has never responded or the cluster version is undecided.
 const EARLY_POLL: Duration = Duration::from_millis(500);
-/// Interval for checking whether this member has become the leader.
-const LEADER_POLL: Duration = Duration::from_millis(100);
 /// Delay before retrying a failed publish.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -143,26 +141,19 @@ pub async fn wait_for_cluster_version(member: &NodeHandle) {
 /// Never returns.
 pub async fn cluster_version(peer_versions: Arc<PeerVersions>) {
     let member = &peer_versions.member;
-    let mut was_leader = false;
-    let started = Instant::now();
-    let (mut next_poll, mut next_log) = (started, started);
     loop {
+        let elections = member.leader_changes.count();
         let is_leader = member.is_leader();
-        // A new leader polls immediately, because a new cluster has no version until it does.
-        if Instant::now() >= next_poll || (is_leader && !was_leader) {
-            let logs = is_leader && Instant::now() >= next_log;
-            let others = peer_versions.poll_peers(logs).await;
-            if is_leader {
-                raise_version(member, &others).await;
-            }
-            if logs {
-                next_log = Instant::now() + VERSION_POLL;
-            }
-            was_leader = is_leader;
-            next_poll = Instant::now() + poll_interval(&peer_versions);
+        let others = peer_versions.poll_peers(is_leader).await;
+        if is_leader {
+            raise_version(member, &others).await;
         }
-        was_leader &= is_leader;
-        pause(started, LEADER_POLL).await;
+
+        // A new leader polls immediately, because a new cluster has no version until it does.
+        tokio::select! {
+            () = next_period(poll_interval(&peer_versions)) => {}
+            () = member.leader_changes.after(elections) => {}
+        }
     }
 }
 

@@ -17,7 +17,7 @@ use quoin_node::founding::ExistingCluster;
 use quoin_node::raft::NodeId;
 use quoin_node::wal::WalMetadata;
 use quoin_peer::{CLUSTER_ID, Dialer};
-use quoin_runtime::{Halted, Input, restart_for_rebuild};
+use quoin_runtime::{Halted, Input, next_period, restart_for_rebuild};
 use quoin_store::Member as StoredMember;
 use tokio::time::{Instant, sleep};
 
@@ -110,7 +110,7 @@ pub async fn monitor(peers: Arc<Peers>, dialer: Dialer, can_rebuild: bool) {
     // Clear the alarm only once after a rebuild: any later alarm has a different cause.
     let mut may_have_alarm = true;
     loop {
-        sleep(CHECK_INTERVAL).await;
+        next_period(CHECK_INTERVAL).await;
         if may_have_alarm && member.corruption.was_rebuilt() {
             may_have_alarm = !clear_rebuild_alarm(&peers).await;
         }

@@ -21,6 +21,7 @@ use quoin_api::v3electionpb::{
 };
 use quoin_api::v3lockpb::{LockRequest, UnlockRequest};
 use quoin_audit::AuditRecord;
+use quoin_runtime::VolumeFlusher;
 use tonic::Status;
 
 use crate::encoded::{self, EncodedResponse, MessageStream, StreamTerms};
@@ -213,10 +214,12 @@ handlers! {
 async fn open_snapshot(
     services: &Arc<Services>,
     _: SnapshotRequest,
-    _: Caller,
+    caller: Caller,
     _: StreamTerms,
 ) -> Reply<impl Stream<Item = Reply<SnapshotResponse>> + Send + use<>> {
-    snapshot::send(&services.member).await
+    let Services { member, config, .. } = &**services;
+    let flusher = VolumeFlusher::for_client(caller.remote, config.wal_path(), &member.background);
+    snapshot::send(member, flusher).await
 }
 
 async fn open_health_watch(

@@ -22,10 +22,9 @@ use quoin_api::etcdserverpb::request_op::Request as Operation;
 use quoin_api::etcdserverpb::{AlarmType, PutRequest, RequestOp, TxnRequest};
 use quoin_datadir::budget::Pressure;
 use quoin_log as log;
-use quoin_runtime::NodeHandle;
+use quoin_runtime::{NodeHandle, next_period};
 use quoin_store::View;
 use tokio::sync::{Mutex, Semaphore};
-use tokio::time::MissedTickBehavior;
 
 #[cfg(test)]
 mod tests;
@@ -298,15 +297,13 @@ fn has_reached(size: i64, limit: i64, percent: i64) -> bool {
 /// Periodically checks the store size, logs warnings and, if `auto_disarm` is set, disarms NOSPACE.
 /// Never returns.
 pub async fn monitor(member: Arc<NodeHandle>, quota: Arc<Quota>, auto_disarm: bool) {
-    let mut ticker = tokio::time::interval(POLL_INTERVAL);
-    ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        ticker.tick().await;
         let size = quota.counted_bytes(&member.view());
         quota.check_thresholds(size);
         if auto_disarm && quota.can_disarm(size) && member.space.pressure() == Pressure::Ample {
             disarm(&member).await;
         }
+        next_period(POLL_INTERVAL).await;
     }
 }
 

@@ -24,7 +24,7 @@ use quoin_api::error::Error;
 use quoin_api::etcdserverpb::SnapshotResponse;
 use quoin_log as log;
 use quoin_metrics::Metrics;
-use quoin_runtime::NodeHandle;
+use quoin_runtime::{NodeHandle, VolumeFlusher};
 use quoin_store::{DbExport, ExportError, View};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::spawn_blocking;
@@ -62,13 +62,21 @@ pub(crate) type SnapshotMessages =
     Pin<Box<dyn Stream<Item = Result<SnapshotResponse, Status>> + Send>>;
 
 /// Starts streaming a snapshot of the latest view.
-pub(super) async fn send(member: &NodeHandle) -> Result<SnapshotMessages, Status> {
+pub(super) async fn send(
+    member: &NodeHandle,
+    flusher: Option<VolumeFlusher>,
+) -> Result<SnapshotMessages, Status> {
     let (view, metrics) = (|| View::clone(&member.view()), Arc::clone(&member.metrics));
     let messages = send_within(&TRANSFERS, view, metrics).await?;
     let schedule = Arc::clone(&member.background);
-    Ok(Box::pin(
-        messages.inspect(move |_| schedule.snapshot_sent(BLOB_BYTES, Instant::now().into())),
-    ))
+    let messages =
+        messages.inspect(move |_| schedule.snapshot_sent(BLOB_BYTES, Instant::now().into()));
+
+    let Some(flusher) = flusher else { return Ok(Box::pin(messages)) };
+    Ok(Box::pin(stream::unfold((messages, flusher), async |(mut messages, mut flusher)| {
+        flusher.sent(BLOB_BYTES).await;
+        Some((messages.next().await?, (messages, flusher)))
+    })))
 }
 
 async fn send_within(

@@ -5,11 +5,12 @@
 //! Watch replays have a share of their own, because there can be thousands of them. The refresh of
 //! `member/snap/db` also yields to snapshots, for which a member or an operator is waiting.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
-use std::thread;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
+use quoin_critical_task::{AbortOnPanic, spawn_thread};
 use quoin_metrics::Metrics;
 use quoin_vfs::Reclaimer;
 
@@ -30,7 +31,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(50);
 const SNAPSHOT_PAUSE_MAX_US: u64 = 200_000;
 /// Shorter steps continue without a pause.
 const STEP_MIN: Duration = Duration::from_micros(500);
-/// How often the reclaimer looks for removed files.
+/// How often the reclaimer checks whether a removed file is still in use.
 const RECLAIM_POLL: Duration = Duration::from_millis(100);
 
 /// The schedule that a member's deferrable jobs share. Times are microseconds since `origin`.
@@ -39,6 +40,8 @@ pub struct BackgroundSchedule {
     origin: Instant,
     jobs: Share,
     replays: Share,
+    /// The total time that the WAL has spent in syncs.
+    log_us: AtomicU64,
     /// The time at which the snapshot bytes sent so far are paid for, at the background rate.
     snapshots_until: AtomicU64,
 }
@@ -66,14 +69,26 @@ impl Share {
 impl BackgroundSchedule {
     pub(crate) fn new() -> Self {
         let (jobs, replays) = (Share::default(), Share::default());
-        Self { origin: Instant::now(), jobs, replays, snapshots_until: AtomicU64::new(0) }
+        Self {
+            origin: Instant::now(),
+            jobs,
+            replays,
+            log_us: AtomicU64::new(0),
+            snapshots_until: AtomicU64::new(0),
+        }
     }
 
-    /// Records a WAL sync.
-    pub(crate) fn log_synced(&self, now: Instant) {
+    /// Records a WAL sync that completed at `now`.
+    pub(crate) fn log_synced(&self, took: Duration, now: Instant) {
+        self.log_us.fetch_add(took.as_micros() as u64, Ordering::Relaxed);
         let now = self.micros(now);
         self.jobs.busy_until.store(now + BUSY_US, Ordering::Relaxed);
         self.replays.busy_until.store(now + REPLAY_BUSY_US, Ordering::Relaxed);
+    }
+
+    /// Returns whether the WAL has synced in the last few seconds.
+    pub(crate) fn has_writers(&self, now: Instant) -> bool {
+        self.micros(now) < self.replays.busy_until.load(Ordering::Relaxed)
     }
 
     /// Returns how long a job must pause after a step that completed at `now` and cost `busy`.
@@ -101,12 +116,34 @@ impl BackgroundSchedule {
 
     /// Lowers the calling thread's priority, and returns a function to call between short steps.
     pub(crate) fn pacer(&self) -> impl FnMut() + '_ {
+        self.pacer_with(|busy| busy)
+    }
+
+    /// Like [`Self::pacer`], for a job that only reads and that a client may wait for. Its steps
+    /// count only for as long as the WAL has synced meanwhile, so light or unhindered writes barely
+    /// slow it down.
+    pub(crate) fn read_pacer(&self) -> impl FnMut() + '_ {
+        self.pacer_with(self.overlap_with_log())
+    }
+
+    fn overlap_with_log(&self) -> impl FnMut(Duration) -> Duration + '_ {
+        let mut charged_us = self.log_us.load(Ordering::Relaxed);
+        move |busy| {
+            let log_us = self.log_us.load(Ordering::Relaxed);
+            let owed_us = (log_us - charged_us).min(BUSY_US);
+            let cost_us = owed_us.min(busy.as_micros() as u64);
+            charged_us = log_us - owed_us + cost_us;
+            Duration::from_micros(cost_us)
+        }
+    }
+
+    fn pacer_with(&self, mut cost: impl FnMut(Duration) -> Duration) -> impl FnMut() {
         yield_to_requests();
         let mut started = Instant::now();
         move || {
             let now = Instant::now();
             if now - started >= STEP_MIN {
-                thread::sleep(self.pause_after(now - started, now));
+                thread::sleep(self.pause_after(cost(now - started), now));
                 started = Instant::now();
             }
         }
@@ -117,16 +154,41 @@ impl BackgroundSchedule {
     }
 }
 
-/// Frees the blocks of removed files one by one, until the schedule is dropped.
-pub(crate) fn reclaim(schedule: &Weak<BackgroundSchedule>) {
+/// A thread that frees the blocks of removed files one by one, until this is dropped.
+pub(crate) struct ReclaimThread {
+    is_stopped: Arc<AtomicBool>,
+    thread: Thread,
+}
+
+impl ReclaimThread {
+    pub(crate) fn start(schedule: Arc<BackgroundSchedule>) -> std::io::Result<Self> {
+        let is_stopped = Arc::new(AtomicBool::new(false));
+        let shared = Arc::clone(&is_stopped);
+        let handle = spawn_thread("reclaim", move || reclaim(&schedule, &shared))?;
+        Ok(Self { is_stopped, thread: handle.thread().clone() })
+    }
+}
+
+impl Drop for ReclaimThread {
+    fn drop(&mut self) {
+        self.is_stopped.store(true, Ordering::SeqCst);
+        self.thread.unpark();
+    }
+}
+
+fn reclaim(schedule: &BackgroundSchedule, is_stopped: &AtomicBool) {
+    let _abort = AbortOnPanic;
     let mut reclaimer = Reclaimer::start();
-    while let Some(schedule) = schedule.upgrade() {
+    while !is_stopped.load(Ordering::SeqCst) {
         let mut pace = schedule.pacer();
         while reclaimer.step() {
             pace();
         }
-        if !quoin_critical_task::sleep(RECLAIM_POLL) {
-            return;
+
+        if reclaimer.is_idle() {
+            thread::park();
+        } else {
+            thread::park_timeout(RECLAIM_POLL);
         }
     }
 }
@@ -172,12 +234,26 @@ mod tests {
     use super::*;
 
     #[test]
+    fn reading_job_is_charged_only_for_the_time_of_syncs() {
+        let ms = Duration::from_millis;
+        let schedule = BackgroundSchedule::new();
+        let mut cost = schedule.overlap_with_log();
+        assert_eq!(cost(ms(2)), ms(0));
+
+        schedule.log_synced(ms(3), Instant::now());
+        assert_eq!([2, 2, 2].map(ms).map(&mut cost), [2, 1, 0].map(ms));
+
+        schedule.log_synced(ms(60_000), Instant::now());
+        assert_eq!([70, 70, 70].map(ms).map(&mut cost), [70, 30, 0].map(ms));
+    }
+
+    #[test]
     fn jobs_share_their_pauses_only_while_the_log_is_busy() {
         let schedule = BackgroundSchedule::new();
         let at = |ms| schedule.origin + Duration::from_millis(ms);
         let pause = |from, to| schedule.pause_after(at(to) - at(from), at(to)).as_millis();
         assert_eq!(pause(0, 10), 0);
-        schedule.log_synced(at(10));
+        schedule.log_synced(Duration::ZERO, at(10));
         let replay = |now| schedule.replay_pause_after(Duration::from_millis(10), at(now));
         assert_eq!([replay(10), replay(10)].map(|pause| pause.as_millis()), [30, 60]);
         assert_eq!(pause(10, 12), 6, "replays do not delay jobs");

@@ -2,111 +2,149 @@
 //!
 //! A standard channel wakes a blocked receiver while it holds a lock that the receiver needs next.
 //! If the receiver preempts the sender, that costs two more context switches. These receivers
-//! therefore only poll the standard channel, and park in between.
+//! therefore only poll the standard channel, and park in between. A standard bounded channel also
+//! allocates all its slots at once, so these count their items instead.
 
-use std::sync::atomic::{Ordering, fence};
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::mpsc::{self, RecvTimeoutError, SendError, TryRecvError, TrySendError};
 use std::sync::{Arc, OnceLock};
 use std::thread::{self, Thread};
 use std::time::Instant;
 
-/// The sending half of a channel. `S` is the standard sender.
-#[derive(Clone, Debug)]
-pub struct Sender<S> {
-    sender: S,
+/// The sending half of a channel.
+#[derive(Debug)]
+pub struct Sender<T> {
+    sender: mpsc::Sender<T>,
+    queued: Arc<AtomicUsize>,
+    capacity: usize,
     /// Declared last, so that the receiver wakes after the channel is disconnected.
-    unparker: Unparker,
+    wakeup: WakeOnDrop,
 }
 
-/// The receiving half of a channel. Only one thread may ever block on it.
+/// The receiving half of a channel.
 #[derive(Debug)]
 pub struct Receiver<T> {
     receiver: mpsc::Receiver<T>,
-    thread: Arc<OnceLock<Thread>>,
+    queued: Arc<AtomicUsize>,
+    pub(crate) wakeup: Arc<Wakeup>,
 }
 
-/// Wakes the receiving thread, also when dropped.
+/// Wakes one thread. Only that thread may ever wait on it.
+#[derive(Debug, Default)]
+pub(crate) struct Wakeup {
+    is_pending: AtomicBool,
+    thread: OnceLock<Thread>,
+}
+
 #[derive(Clone, Debug)]
-struct Unparker(Arc<OnceLock<Thread>>);
+struct WakeOnDrop(Arc<Wakeup>);
 
-impl Unparker {
-    fn unpark(&self) {
-        // Pairs with the fence in `recv_until`: either this sees the thread, or it sees the item.
-        fence(Ordering::SeqCst);
-        self.0.get().inspect(|thread| thread.unpark());
-    }
-}
-
-impl Drop for Unparker {
-    fn drop(&mut self) {
-        self.unpark();
-    }
-}
-
-/// Creates a channel that holds up to `capacity` items, which must not be zero.
-pub(crate) fn bounded<T>(capacity: usize) -> (Sender<mpsc::SyncSender<T>>, Receiver<T>) {
-    let (sender, receiver) = mpsc::sync_channel(capacity);
-    wrap(sender, receiver)
-}
-
-/// Creates a channel whose sender never blocks.
-pub(crate) fn unbounded<T>() -> (Sender<mpsc::Sender<T>>, Receiver<T>) {
+/// Creates a channel whose [`Sender::try_send`] fails while it holds `capacity` items.
+pub(crate) fn channel<T>(capacity: usize) -> (Sender<T>, Receiver<T>) {
     let (sender, receiver) = mpsc::channel();
-    wrap(sender, receiver)
+    let receiver = Receiver { receiver, queued: Arc::default(), wakeup: Arc::default() };
+    let queued = Arc::clone(&receiver.queued);
+    let wakeup = WakeOnDrop(Arc::clone(&receiver.wakeup));
+    (Sender { sender, queued, capacity, wakeup }, receiver)
 }
 
-fn wrap<S, T>(sender: S, receiver: mpsc::Receiver<T>) -> (Sender<S>, Receiver<T>) {
-    let thread = Arc::default();
-    (Sender { sender, unparker: Unparker(Arc::clone(&thread)) }, Receiver { receiver, thread })
-}
-
-impl<T> Sender<mpsc::SyncSender<T>> {
-    /// Sends `item`, and blocks while the channel is full.
+impl<T> Sender<T> {
+    /// Sends `item` regardless of the capacity. The caller must bound the number of such items.
     ///
     /// # Errors
     /// Fails if the receiver was dropped.
     pub fn send(&self, item: T) -> Result<(), SendError<T>> {
-        self.sender.send(item).inspect(|()| self.unparker.unpark())
+        self.queued.fetch_add(1, SeqCst);
+        let sent = self.sender.send(item);
+        if sent.is_err() {
+            self.queued.store(0, SeqCst);
+        }
+        self.wake();
+        sent
     }
 
-    /// Sends `item` without blocking.
+    /// Sends `item` unless the channel is full. Each concurrent sender can exceed that by one.
     ///
     /// # Errors
     /// Fails if the channel is full or the receiver was dropped.
     pub fn try_send(&self, item: T) -> Result<(), TrySendError<T>> {
-        self.sender.try_send(item).inspect(|()| self.unparker.unpark())
+        if self.queued.load(SeqCst) >= self.capacity {
+            return Err(TrySendError::Full(item));
+        }
+        Ok(self.send(item)?)
+    }
+
+    /// Wakes the receiving thread without an item.
+    pub fn wake(&self) {
+        self.wakeup.0.wake();
     }
 }
 
-impl<T> Sender<mpsc::Sender<T>> {
-    /// Sends `item`. Fails if the receiver was dropped.
-    pub(crate) fn send(&self, item: T) -> Result<(), SendError<T>> {
-        self.sender.send(item).inspect(|()| self.unparker.unpark())
+impl<T> Clone for Sender<T> {
+    fn clone(&self) -> Self {
+        let queued = Arc::clone(&self.queued);
+        Self {
+            sender: self.sender.clone(),
+            queued,
+            capacity: self.capacity,
+            wakeup: self.wakeup.clone(),
+        }
     }
 }
 
 impl<T> Receiver<T> {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.queued.load(SeqCst) == 0
+    }
+
     /// Returns the next item, if one is queued.
-    pub(crate) fn try_recv(&self) -> Option<T> {
-        self.receiver.try_recv().ok()
+    pub(crate) fn try_recv(&self) -> Result<T, TryRecvError> {
+        let item = self.receiver.try_recv()?;
+        self.queued.fetch_sub(1, SeqCst);
+        Ok(item)
     }
 
     /// Waits for the next item, until `deadline` if there is one.
     pub(crate) fn recv_until(&self, deadline: Option<Instant>) -> Result<T, RecvTimeoutError> {
-        self.thread.get_or_init(thread::current);
-        fence(Ordering::SeqCst);
         loop {
-            match self.receiver.try_recv() {
+            match self.try_recv() {
                 Ok(item) => return Ok(item),
                 Err(TryRecvError::Disconnected) => return Err(RecvTimeoutError::Disconnected),
                 Err(TryRecvError::Empty) => {}
             }
+            if !self.wakeup.wait_until(deadline) {
+                return Err(RecvTimeoutError::Timeout);
+            }
+        }
+    }
+}
+
+impl Wakeup {
+    fn wake(&self) {
+        // This swap and the waiter's are ordered: either it sees the flag, or this sees its thread.
+        if !self.is_pending.swap(true, SeqCst) {
+            self.thread.get().inspect(|thread| thread.unpark());
+        }
+    }
+
+    /// Waits for a wakeup since the previous call. Returns false if `deadline` passes first.
+    pub(crate) fn wait_until(&self, deadline: Option<Instant>) -> bool {
+        self.thread.get_or_init(thread::current);
+        while !self.is_pending.swap(false, SeqCst) {
             match deadline.map(|at| at.saturating_duration_since(Instant::now())) {
                 None => thread::park(),
-                Some(left) if left.is_zero() => return Err(RecvTimeoutError::Timeout),
+                Some(left) if left.is_zero() => return false,
                 Some(left) => thread::park_timeout(left),
             }
         }
+        true
+    }
+}
+
+impl Drop for WakeOnDrop {
+    fn drop(&mut self) {
+        self.0.wake();
     }
 }
 
@@ -118,7 +156,7 @@ mod tests {
     #[test]
     fn items_and_disconnection_wake_the_receiver() {
         for _ in 0..200 {
-            let ((ping, pings), (pong, pongs)) = (unbounded(), bounded(1));
+            let ((ping, pings), (pong, pongs)) = (channel(1), channel(1));
             let echo = thread::spawn(move || {
                 while let Ok(number) = pings.recv_until(None) {
                     pong.try_send(number).unwrap();
@@ -136,7 +174,7 @@ mod tests {
 
     #[test]
     fn queued_item_is_received_after_the_deadline() {
-        let (sender, receiver) = bounded(1);
+        let (sender, receiver) = channel(1);
         let deadline = Some(Instant::now());
         assert_eq!(receiver.recv_until(deadline), Err(RecvTimeoutError::Timeout));
         sender.send(7).unwrap();

@@ -1,8 +1,8 @@
 //! The consensus thread: owns the node, drives it, and hands slow work to other threads.
 //!
 //! The thread has two sources of work: the input channel (`inputs`) and the client request queue
-//! (`requests`). It blocks only on the channel. Before blocking, it marks itself as asleep in the
-//! request queue, so that the next client sends `QueuedInput::Wake` on the channel.
+//! (`requests`). Both share one wakeup. While the thread sleeps, others may borrow the node
+//! (`lending`).
 //!
 //! Each loop iteration drains both sources, ticks if a tick is due, and then runs turns until the
 //! node is idle. A turn is one pass that takes Raft's `Ready` and applies committed entries.
@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::mpsc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -45,11 +45,12 @@ use crate::requests::RequestBatch;
 use crate::responses::{ResponseBatch, RuntimeWaiters};
 
 mod admit;
+mod borrow;
 
 /// Maximum inputs drained before the next turn, so that a flood cannot delay ticks and responses.
 const INPUTS_PER_TURN: usize = 4096;
-/// Maximum missed ticks replayed after a stall. Replaying more would start spurious elections.
-const TICKS_PER_WAKE: u32 = 1;
+/// The delay of a tick that the node does not need. It still reports corruption that reads found.
+const RESTING_TICK_DELAY: Duration = Duration::from_secs(1);
 /// How often paced writes are considered for admission.
 const PACING_INTERVAL: Duration = Duration::from_millis(1);
 /// How long shutdown waits for a final checkpoint; see [`Node::prepare_stop`].
@@ -116,7 +117,7 @@ pub fn start(
     let durable = Arc::new(AtomicU64::new(0));
     let is_stopping = Arc::new(AtomicBool::new(false));
     // The channel is unbounded so that a slow disk never blocks the consensus thread.
-    let (work_sender, work) = channel::unbounded();
+    let (work_sender, work) = channel::channel(usize::MAX);
     let log_position = wal.durable_position();
     let log = LogThread {
         wal,
@@ -129,6 +130,7 @@ pub fn start(
         durable: Arc::clone(&durable),
         network: Arc::clone(&deps.network),
         inputs: deps.inputs.clone(),
+        lender: Arc::clone(&deps.member.lender),
         metrics: Arc::clone(&deps.member.metrics),
         background: Arc::clone(&deps.member.background),
         slow_syncs: SlowSyncs {
@@ -168,6 +170,10 @@ pub fn start(
         admission: AdmissionController::new(Instant::now()),
         log: work_sender,
         durable,
+        loaded_durable: 0,
+        next_tick: Instant::now(),
+        is_resting: false,
+        stopping_since: None,
         turn_started_at: Instant::now(),
         last_leader_tick: None,
         compacted_at: None,
@@ -179,7 +185,7 @@ pub fn start(
     // Replay on the calling thread. The log thread is already running and takes any log work.
     consensus.run_until_idle();
     consensus.is_replaying = false;
-    let consensus = spawn("consensus", move || consensus.run())?;
+    let consensus = spawn("consensus", move || run(consensus))?;
     Ok(NodeThreads { consensus, log })
 }
 
@@ -216,9 +222,15 @@ struct ConsensusThread {
     /// A reusable buffer for draining the request queue.
     batch: RequestBatch,
     admission: AdmissionController<admit::PendingWrite>,
-    log: channel::Sender<mpsc::Sender<LogWork>>,
+    log: channel::Sender<LogWork>,
     /// The `ready` number of the last durable `LogWork`. Written by the log thread.
     durable: Arc<AtomicU64>,
+    /// The value of `durable` that the next turn uses.
+    loaded_durable: u64,
+    next_tick: Instant,
+    /// Whether the thread sleeps beyond `next_tick`.
+    is_resting: bool,
+    stopping_since: Option<Instant>,
     turn_started_at: Instant,
     /// The time of the last tick as leader, used to detect late heartbeats.
     last_leader_tick: Option<Instant>,
@@ -237,48 +249,61 @@ struct ConsensusThread {
     backlog_factor: Arc<AtomicU64>,
 }
 
+/// The body of the consensus thread.
+fn run(mut consensus: ConsensusThread) {
+    let member = Arc::clone(&consensus.deps.member);
+    let _close = CloseRequests(Arc::clone(&member));
+    // A single voter need not wait for the election timeout.
+    if consensus.node.raft().conf().voters.len() == 1 {
+        consensus.node.campaign();
+        consensus.run_until_idle();
+    }
+
+    let wakeup = Arc::clone(&consensus.receiver.wakeup);
+    let shared = Arc::new(borrow::SharedConsensus::new(Some(consensus)));
+    member.lender.node.get_or_init(|| Arc::downgrade(&shared) as _);
+    // A borrower that panicked has halted the member.
+    while let Ok(mut guard) = shared.lock() {
+        let Some(deadline) = guard.as_mut().and_then(ConsensusThread::step) else {
+            return guard.take().expect("the thread stops once").stop();
+        };
+        drop(guard);
+        wakeup.wait_until(Some(deadline));
+    }
+}
+
 impl ConsensusThread {
-    fn run(mut self) {
-        let _close = CloseRequests(Arc::clone(&self.deps.member));
-        // A single voter need not wait for the election timeout.
-        if self.node.raft().conf().voters.len() == 1 {
-            self.node.campaign();
-            self.run_until_idle();
+    /// Handles the queued work. Returns the time of the next step, or `None` to stop.
+    fn step(&mut self) -> Option<Instant> {
+        // After a stop request, keep running turns until the final checkpoint is ready or the wait
+        // times out.
+        if self.handle_inputs() {
+            self.stopping_since.get_or_insert_with(Instant::now);
+            self.check_corruption();
         }
-        let mut next_tick = Instant::now();
-        let mut stopping_since: Option<Instant> = None;
-        loop {
-            let wants_turn = self.node.wants_turn();
-            // Drain the request queue and mark this thread as asleep in one locked step. A request
-            // that arrives after this sends `QueuedInput::Wake`, so the wait below cannot miss it.
-            let has_requests = self.take_requests(!wants_turn);
-            let deadline = match wants_turn || has_requests {
-                true => Instant::now(),
-                false if self.admission.is_pacing() => Instant::now() + PACING_INTERVAL,
-                false => next_tick,
-            };
-            let is_stopped = match self.receiver.recv_until(Some(deadline)) {
-                Ok(input) => self.handle_inputs(input),
-                Err(RecvTimeoutError::Timeout) => false,
-                Err(RecvTimeoutError::Disconnected) => true,
-            };
-            // After a stop request, keep running turns until the final checkpoint is ready or the
-            // wait times out.
-            if is_stopped {
-                stopping_since.get_or_insert_with(Instant::now);
-                self.check_corruption();
-            }
-            if self.must_halt() || stopping_since.is_some_and(|at| self.may_stop(at.elapsed())) {
-                return self.stop();
-            }
-            if !has_requests {
-                // A request may have caused the wakeup; take it before the next turn.
-                self.take_requests(false);
-            }
-            self.tick(&mut next_tick);
-            self.check_space();
-            self.run_until_idle();
+        if self.must_halt() || self.stopping_since.is_some_and(|at| self.may_stop(at.elapsed())) {
+            return None;
         }
+
+        let has_requests = self.take_requests();
+        self.tick();
+        self.check_space();
+        self.run_until_idle();
+
+        // Newly queued writes need another step, which asks for the returned tickets.
+        let has_queued = has_requests && self.admission.waiting > 0;
+        self.is_resting = !self.node.needs_ticks()
+            && self.admission.waiting == 0
+            && self.stopping_since.is_none();
+        Some(if has_queued || self.node.wants_turn() || !self.receiver.is_empty() {
+            Instant::now()
+        } else if self.admission.is_pacing() {
+            Instant::now() + PACING_INTERVAL
+        } else if self.is_resting {
+            self.next_tick + RESTING_TICK_DELAY
+        } else {
+            self.next_tick
+        })
     }
 
     /// Returns true if no final checkpoint is pending, or if shutdown has `waited` too long for it.
@@ -298,13 +323,12 @@ impl ConsensusThread {
         true
     }
 
-    /// Drains the client request queue into the node. Returns false if there was no work. If
-    /// `will_sleep` is set and the queue was empty, the next request wakes this thread.
-    fn take_requests(&mut self, will_sleep: bool) -> bool {
+    /// Drains the client request queue into the node. Returns false if there was no work.
+    fn take_requests(&mut self) -> bool {
         let mut batch = std::mem::take(&mut self.batch);
         // Returned tickets matter only to queued writes, so otherwise they cause no wakeup.
         batch.wants_tickets = self.admission.waiting > 0;
-        self.deps.member.requests.take(&mut batch, will_sleep);
+        self.deps.member.requests.take(&mut batch);
         batch.tickets.drain(..).for_each(|ticket| self.admission.release(ticket));
         let has_requests = !batch.is_empty();
         if let Some(readers) = batch.take_readers() {
@@ -316,18 +340,15 @@ impl ConsensusThread {
         has_requests || has_admitted
     }
 
-    /// Handles `first` and any further queued inputs, up to `INPUTS_PER_TURN`. Returns true on
-    /// `QueuedInput::Stop`.
-    fn handle_inputs(&mut self, first: QueuedInput) -> bool {
-        let mut first = Some(first);
+    /// Handles up to `INPUTS_PER_TURN` queued inputs. Returns true on `QueuedInput::Stop`.
+    fn handle_inputs(&mut self) -> bool {
         for _ in 0..INPUTS_PER_TURN {
-            match first.take().or_else(|| self.receiver.try_recv()) {
+            match self.receiver.try_recv().ok() {
                 Some(QueuedInput::Input(input)) => self.react(input),
                 Some(QueuedInput::Message(message, permit)) => {
                     self.react(Input::Message(message));
                     drop(permit);
                 }
-                Some(QueuedInput::Wake) => {}
                 Some(QueuedInput::Stop) => return true,
                 None => return false,
             }
@@ -350,21 +371,19 @@ impl ConsensusThread {
         self.is_embedded && quoin_critical_task::is_closed()
     }
 
-    fn tick(&mut self, next_tick: &mut Instant) {
+    fn tick(&mut self) {
         let now = Instant::now();
-        for _ in 0..TICKS_PER_WAKE {
-            if *next_tick > now {
-                return;
-            }
-            self.react(Input::Tick);
-            self.deps.member.ticked();
-            self.measure(now);
-            self.tick_admission(now);
-            self.check_corruption();
-            *next_tick += self.deps.tick;
+        if self.next_tick > now {
+            return;
         }
-        // Skip any further missed ticks.
-        *next_tick = (*next_tick).max(now);
+        self.react(Input::Tick);
+        self.deps.member.ticked();
+        self.measure(now);
+        self.tick_admission(now);
+        self.check_corruption();
+
+        // Replaying the ticks that a stall has missed would start spurious elections.
+        self.next_tick = (self.next_tick + self.deps.tick).max(now);
     }
 
     /// Handles corruption that reads have found as the scrub does, once per segment.
@@ -409,9 +428,17 @@ impl ConsensusThread {
         }
     }
 
+    fn load_durable(&mut self) {
+        // Pairs with the release store that the log thread makes after writing a batch.
+        self.loaded_durable = self.durable.load(Ordering::Acquire);
+    }
+
     /// Runs turns until the node is idle.
     fn run_until_idle(&mut self) {
-        while let Ok(false) = driver::turn(self) {}
+        self.load_durable();
+        while let Ok(false) = driver::turn(self) {
+            self.load_durable();
+        }
         self.deps.member.metrics.consensus.snapshot_apply_in_progress.set(0);
     }
 
@@ -459,8 +486,7 @@ impl Environment for ConsensusThread {
     }
 
     fn durable(&mut self) -> u64 {
-        // Pairs with the release store that the log thread makes after writing a batch.
-        self.durable.load(Ordering::Acquire)
+        self.loaded_durable
     }
 
     fn leader_link(&mut self, leader: NodeId) -> LeaderLink {

@@ -16,7 +16,7 @@ use quoin_node::wal::{DurablePosition, EntrySpan, WalMetadata};
 use quoin_store::{Checkpoint, View, WriteOptions, WrittenCheckpoint};
 use quoin_vfs::FileSystem;
 
-use crate::background::{self, BackgroundThrottle, yield_to_requests};
+use crate::background::{BackgroundThrottle, ReclaimThread, yield_to_requests};
 use crate::corruption::restart_for_rebuild;
 use crate::halt::{Halted, halt};
 use crate::inputs::{Input, InputSender};
@@ -42,6 +42,7 @@ pub(crate) struct DiskJobs {
     log_position: DurablePosition,
     member: Arc<NodeHandle>,
     inputs: InputSender,
+    _reclaim: Arc<ReclaimThread>,
 }
 
 impl DiskJobs {
@@ -58,13 +59,9 @@ impl DiskJobs {
             log_position,
             member: Arc::clone(member),
             inputs: inputs.clone(),
+            _reclaim: Arc::new(ReclaimThread::start(Arc::clone(&member.background))?),
         };
 
-        let schedule = Arc::downgrade(&member.background);
-        spawn_thread("reclaim", move || {
-            let _abort = AbortOnPanic;
-            background::reclaim(&schedule);
-        })?;
         if let Some(period) = settings.scrub_period {
             let fs = Arc::clone(&jobs.fs);
             let dir = jobs.dir().clone();

@@ -98,7 +98,7 @@ impl CompactionHashes {
             let (hashes, schedule) = (Arc::downgrade(self), Arc::clone(schedule));
             let body = move || {
                 for compacted in receiver {
-                    let computed = compacted.hash.compute_paced(&mut schedule.pacer());
+                    let computed = compacted.hash.compute_paced(&mut schedule.read_pacer());
                     let Some(hashes) = hashes.upgrade() else { return };
                     compacted.log_end(computed.ok());
                     match computed {

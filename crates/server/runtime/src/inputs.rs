@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::mpsc::SyncSender;
 
 use quoin_node::raft::Message;
 
@@ -13,14 +12,14 @@ use crate::responses::RuntimeWaiters;
 pub(crate) const INPUTS_MAX: usize = 32 * 1024;
 
 /// The sender of the input channel.
-pub type InputSender = channel::Sender<SyncSender<QueuedInput>>;
+pub type InputSender = channel::Sender<QueuedInput>;
 /// The receiver of the input channel.
 pub type InputReceiver = channel::Receiver<QueuedInput>;
 
 /// Creates the input channel.
 #[must_use]
 pub fn input_channel() -> (InputSender, InputReceiver) {
-    channel::bounded(INPUTS_MAX)
+    channel::channel(INPUTS_MAX)
 }
 
 /// An input to the node.
@@ -33,8 +32,6 @@ pub enum QueuedInput {
     Input(Input),
     /// A peer message, with the permit that accounts for its bytes while it is queued.
     Message(Message, PeerQueuePermit),
-    /// Wakes the thread to check for new client requests, returned tickets or durable log work.
-    Wake,
     /// Stops the thread.
     Stop,
 }

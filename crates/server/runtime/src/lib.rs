@@ -21,10 +21,12 @@
 //! - `requests` and `inputs` (queues to the consensus thread), and `responses` (queues back)
 //! - `presence` (clients that leave before their handlers end)
 //! - `consensus_thread`, `admission` (fairness under overload) and `log_thread`
+//! - `lending` (turns on other threads) and `polling` (timers of background tasks)
 //! - `peer_network` (the transport interface) and `view_notifier` (wakeups for new views)
 //! - `hashes` (compaction hashes), `hash_requests` (requested hashes), `state_points` (state
 //!   hashes)
-//! - `background` (throttling), `scrub` and `corruption` (corruption found at run time)
+//! - `background` and `volume_flush` (throttling), `scrub` and `corruption` (corruption found at
+//!   run time)
 //! - `member_log_lines`, `raft_log_lines` and [`audit`] (logging)
 
 mod admission;
@@ -39,12 +41,14 @@ mod halt;
 mod hash_requests;
 mod hashes;
 mod inputs;
+mod lending;
 mod log_thread;
 mod member;
 mod member_log_lines;
 mod node_metrics;
 mod peer_messages;
 mod peer_network;
+mod polling;
 mod presence;
 mod proposal;
 mod raft_log_lines;
@@ -53,6 +57,7 @@ mod responses;
 mod scrub;
 mod state_points;
 mod view_notifier;
+mod volume_flush;
 
 pub use background::{BACKGROUND_BYTES_PER_US, BackgroundSchedule, yield_to_requests};
 pub use consensus_thread::{Dependencies, NodeThreads, start};
@@ -65,8 +70,10 @@ pub use inputs::{Input, InputReceiver, InputSender, PeerQueuePermit, QueuedInput
 pub use member::{NodeHandle, QueueStats, RequestLimits};
 pub use peer_messages::ReceiveError;
 pub use peer_network::PeerNetwork;
+pub use polling::{Changes, Poller, next_period};
 pub use presence::{ClientPresence, with_late_effect};
 pub use proposal::{EncodedProposal, ProposalOutcome, Proposer};
 pub use responses::{ReadWaiters, ResponseQueue, RuntimeWaiters, Waiter, error_of};
 pub use state_points::StatePoints;
 pub use view_notifier::{ViewNotifier, ViewNotifiers};
+pub use volume_flush::VolumeFlusher;

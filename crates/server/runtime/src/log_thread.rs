@@ -21,7 +21,8 @@ use crate::channel;
 use crate::disk_jobs::write_snap_file;
 use crate::disk_watch::DiskWatch;
 use crate::halt::{Halted, halt};
-use crate::inputs::{Input, InputSender, QueuedInput};
+use crate::inputs::{Input, InputSender};
+use crate::lending::{Errand, Lender};
 use crate::peer_network::PeerNetwork;
 
 /// Maximum number of `LogWork` items that share one sync.
@@ -51,6 +52,7 @@ pub(super) struct LogThread {
     pub(super) durable: Arc<AtomicU64>,
     pub(super) network: Arc<dyn PeerNetwork>,
     pub(super) inputs: InputSender,
+    pub(super) lender: Arc<Lender>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) background: Arc<BackgroundSchedule>,
     pub(super) watch: Arc<DiskWatch>,
@@ -68,7 +70,7 @@ impl LogThread {
             // Group commit: take the work that queued up during the previous sync.
             let mut batch = vec![first];
             while batch.len() < WORK_PER_SYNC {
-                let Some(next) = self.work.try_recv() else { break };
+                let Ok(next) = self.work.try_recv() else { break };
                 batch.push(next);
             }
             self.watch.start();
@@ -86,9 +88,15 @@ impl LogThread {
                 // Without this hint, the next checkpoint only starts later.
                 drop(self.inputs.try_send(Input::LogSealed(self.wal.sealed_index()).into()));
             }
-            self.report_durable(batch);
-            self.prepare_segment();
+            let is_awaited = self.report_durable(batch);
             self.watch.finish();
+
+            if is_awaited && self.work.is_empty() {
+                self.lender.run_or_wake(Errand::Synced);
+            } else if is_awaited {
+                self.inputs.wake();
+            }
+            self.prepare_segment();
         }
     }
 
@@ -147,7 +155,7 @@ impl LogThread {
             let synced = Instant::now();
             self.synced_at = synced;
             self.watch.synced();
-            self.background.log_synced(synced);
+            self.background.log_synced(synced - started_at, synced);
             disk.log_sync.observe(synced - written);
             // Include the write time: a write also syncs when the segment has to grow.
             self.slow_syncs.observe(synced - started_at, synced);
@@ -220,9 +228,9 @@ impl LogThread {
         self.wal.set_space(space);
     }
 
-    /// Sends the messages that had to wait for the sync, and reports the batch as durable to the
-    /// consensus thread.
-    fn report_durable(&self, batch: Vec<LogWork>) {
+    /// Sends the messages that had to wait for the sync, and marks the batch as durable. Returns
+    /// true if that needs a turn.
+    fn report_durable(&self, batch: Vec<LogWork>) -> bool {
         let durable = batch.iter().filter_map(|work| work.ready).max();
         // Nothing waits for a commit index to be written, so the next turn can take that report.
         let is_awaited = batch.iter().any(|work| work.must_sync);
@@ -233,11 +241,7 @@ impl LogThread {
         if let Some(durable) = durable {
             self.durable.store(durable, Ordering::Release);
         }
-        if durable.is_some() && is_awaited {
-            // Never block here. If the channel is full, the consensus thread is awake and reads
-            // `durable` on its next turn. If it is closed, the member is stopping.
-            drop(self.inputs.try_send(QueuedInput::Wake));
-        }
+        durable.is_some() && is_awaited
     }
 
     /// Installs a preallocated segment if one is ready, and starts preallocating one if needed.

@@ -36,10 +36,12 @@ use crate::corruption::CorruptionState;
 use crate::disk_watch::DiskWatch;
 use crate::hashes::CompactionHashes;
 use crate::inputs::{InputSender, PeerQueuePermit, QueuedInput};
+use crate::lending::{Errand, Lender};
+use crate::polling::Changes;
 use crate::presence::PresenceObserver;
 use crate::proposal::{EncodedProposal, ProposalCallback, ProposalOutcome, Proposer};
 use crate::requests::{ClientRequestQueue, QueuedRequest, REQUESTS_BYTES_MAX, REQUESTS_MAX};
-use crate::responses::{Waiter, error_of};
+use crate::responses::{ResponseQueue, Waiter, error_of};
 use crate::state_points::StatePoints;
 use crate::view_notifier::ViewNotifiers;
 
@@ -73,6 +75,10 @@ pub struct NodeHandle {
     pub state_points: StatePoints,
     /// Wakes network threads when a new view is published.
     pub view_notifiers: ViewNotifiers,
+    /// Counts the published views.
+    pub view_changes: Changes,
+    /// Counts the changes of the term and the leader.
+    pub leader_changes: Changes,
     /// The corruption detected on this member, if any.
     pub corruption: CorruptionState,
     /// The disk budget's verdict on the free space.
@@ -88,6 +94,7 @@ pub struct NodeHandle {
     pub metrics: Arc<Metrics>,
     ids: RequestIds,
     inputs: InputSender,
+    pub(crate) lender: Arc<Lender>,
     pub(crate) requests: ClientRequestQueue,
     peers_bytes: Arc<AtomicUsize>,
     view: ArcSwap<View>,
@@ -196,8 +203,11 @@ impl NodeHandle {
             space_changed: Notify::new(),
             background: Arc::new(BackgroundSchedule::new()),
             view_notifiers: ViewNotifiers::default(),
+            view_changes: Changes::default(),
+            leader_changes: Changes::default(),
             metrics,
             ids,
+            lender: Arc::new(Lender::new(inputs.clone())),
             inputs,
             requests: ClientRequestQueue::default(),
             peers_bytes: Arc::default(),
@@ -230,6 +240,7 @@ impl NodeHandle {
         }
         self.view.store(Arc::new(view));
         self.view_notifiers.notify();
+        self.view_changes.record();
     }
 
     /// Publishes the Raft status. Only the consensus thread calls this.
@@ -243,6 +254,7 @@ impl NodeHandle {
             leadership.term.store(status.term.0, Ordering::Relaxed);
             leadership.leader.store(status.leader.0, Ordering::Relaxed);
             leadership.is_leader.store(status.is_leader, Ordering::Relaxed);
+            self.leader_changes.record();
         }
         if leadership.is_refilling.load(Ordering::Relaxed) != status.is_refilling {
             leadership.is_refilling.store(status.is_refilling, Ordering::Relaxed);
@@ -462,9 +474,8 @@ impl NodeHandle {
         let waiter = Waiter::new(move |completion: Result<(), RequestFailure>| {
             then(completion.map_err(error_of))
         });
-        if self.requests.push_read(waiter) {
-            self.wake();
-        }
+        self.requests.push_read(waiter);
+        self.request_turn();
     }
 
     /// Waits until the published view includes every write acknowledged before this call.
@@ -522,17 +533,25 @@ impl NodeHandle {
     /// Queues a request for the consensus thread. The request's waiter is always called, with an
     /// error if the queue is full or closed.
     fn submit(&self, request: QueuedRequest) {
-        if self.requests.push(request) {
+        self.requests.push(request);
+        self.request_turn();
+    }
+
+    /// Gets the queued requests to the node. The caller may hold its connection's lock and have
+    /// more requests, so a network thread does that a little later.
+    fn request_turn(&self) {
+        let errand = || {
+            let lender = Arc::clone(&self.lender);
+            Waiter::new(move |_| lender.run_or_wake(Errand::Requests))
+        };
+        if !ResponseQueue::defer(errand) {
             self.wake();
         }
     }
 
-    /// Wakes the consensus thread, or closes the request queue if that thread has exited.
-    pub(crate) fn wake(&self) {
-        // A full channel needs no wakeup: the thread does not block while it has input.
-        if let Err(TrySendError::Disconnected(_)) = self.inputs.try_send(QueuedInput::Wake) {
-            self.requests.close();
-        }
+    /// Wakes the consensus thread, which then ticks if it has put that off.
+    pub fn wake(&self) {
+        self.inputs.wake();
     }
 
     /// Reserves queue capacity for a peer message with `bytes` of entries. Returns `None` if the

@@ -6,6 +6,7 @@ use quoin_node::raft::Message;
 use quoin_node::wire::{self, WireError};
 
 use crate::inputs::QueuedInput;
+use crate::lending::Errand;
 use crate::member::NodeHandle;
 
 /// Maximum proposal bytes per message forwarded to the leader. A larger proposal is sent alone.
@@ -35,7 +36,7 @@ impl NodeHandle {
         self.peek().membership().is_removed(peer)
     }
 
-    /// Queues a peer's message, whose entries take `bytes` of memory, for the consensus thread.
+    /// Passes a peer's message, whose entries take `bytes` of memory, to the node.
     ///
     /// # Errors
     /// Fails if the message is malformed or the queue is full.
@@ -48,6 +49,9 @@ impl NodeHandle {
             self.metrics.appends.received(message.from, message.encoded_len());
         }
         let message = wire::decode(message).map_err(ReceiveError::Malformed)?;
+        let Some(Errand::Message(message)) = self.lender.try_run(Errand::Message(message)) else {
+            return Ok(());
+        };
         let permit = self.peer_queue_permit(bytes).ok_or(ReceiveError::QueueFull)?;
         self.input(QueuedInput::Message(message, permit)).map_err(|_| ReceiveError::QueueFull)
     }

@@ -1,8 +1,6 @@
 //! The queue of client requests from the network threads to the consensus thread.
 //!
-//! All network threads push into one queue, which the consensus thread drains in a single swap. A
-//! wakeup costs a system call, so a producer sends one only if the thread is asleep. `is_parked` is
-//! set and cleared under the same lock as the queue, so no wakeup is lost.
+//! All network threads push into one queue, which the consensus thread drains in a single swap.
 //!
 //! Invariants:
 //! - The queue is bounded in count and in bytes, with capacity reserved for urgent requests.
@@ -100,23 +98,13 @@ impl From<QueuedRequest> for Input {
 #[repr(align(64))]
 pub(crate) struct ClientRequestQueue(Mutex<RequestQueueState>);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct RequestQueueState {
     waiting: RequestBatch,
     bytes: usize,
     /// Number of linearizable reads that were drained and have not completed.
     reads_in_flight: usize,
-    /// Whether the consensus thread is blocked or about to block.
-    is_parked: bool,
     is_closed: bool,
-}
-
-impl Default for RequestQueueState {
-    fn default() -> Self {
-        // Start as asleep, so that the first request sends a wakeup.
-        let (waiting, is_parked) = (RequestBatch::default(), true);
-        Self { waiting, bytes: 0, reads_in_flight: 0, is_parked, is_closed: false }
-    }
 }
 
 /// The contents of the queue, which the consensus thread drains as one batch.
@@ -149,9 +137,8 @@ impl ClientRequestQueue {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Queues a request, or fails it if the queue is full or closed. Returns true if the caller
-    /// must wake the consensus thread.
-    pub(crate) fn push(&self, request: QueuedRequest) -> bool {
+    /// Queues a request, or fails it if the queue is full or closed.
+    pub(crate) fn push(&self, request: QueuedRequest) {
         let (bytes, urgency) = (request.bytes(), request.urgency());
         let mut queue = self.lock();
         let is_full = queue.waiting.requests.len() >= urgency.limit(REQUESTS_MAX)
@@ -159,42 +146,37 @@ impl ClientRequestQueue {
         if let Some(failure) = queue.rejection(is_full) {
             drop(queue);
             request.reject(failure);
-            return false;
+            return;
         }
         queue.bytes += bytes;
         queue.waiting.requests.push(request);
-        queue.claim_wakeup()
     }
 
-    /// Queues or fails a linearizable read. Returns true if the caller must wake the consensus
-    /// thread.
-    pub(crate) fn push_read(&self, waiter: Waiter<()>) -> bool {
+    /// Queues or fails a linearizable read.
+    pub(crate) fn push_read(&self, waiter: Waiter<()>) {
         let mut queue = self.lock();
         let is_full = queue.waiting.reads.len() + queue.reads_in_flight >= READS_MAX;
         if let Some(failure) = queue.rejection(is_full) {
             drop(queue);
             waiter.call(Err(failure));
-            return false;
+            return;
         }
         queue.waiting.reads.push(waiter);
-        queue.claim_wakeup()
     }
 
     /// Returns admission tickets to the consensus thread. Returns true if the caller must wake it.
     pub(crate) fn push_tickets(&self, tickets: &[AdmissionTicket]) -> bool {
         let mut queue = self.lock();
         queue.waiting.tickets.extend_from_slice(tickets);
-        queue.waiting.wants_tickets && queue.claim_wakeup()
+        queue.waiting.wants_tickets
     }
 
-    /// Swaps the queue's contents into `batch`, which must be empty. If `will_sleep` is set and
-    /// there were no requests, marks the caller as asleep so that the next push wakes it.
-    pub(crate) fn take(&self, batch: &mut RequestBatch, will_sleep: bool) {
+    /// Swaps the queue's contents into `batch`, which must be empty.
+    pub(crate) fn take(&self, batch: &mut RequestBatch) {
         let mut queue = self.lock();
         std::mem::swap(&mut queue.waiting, batch);
         queue.bytes = 0;
         queue.reads_in_flight += batch.reads.len();
-        queue.is_parked = will_sleep && batch.is_empty();
     }
 
     /// Records that `count` drained reads have completed, freeing their capacity.
@@ -228,11 +210,6 @@ impl RequestQueueState {
             (false, false) => None,
         }
     }
-
-    /// Clears `is_parked` and returns its old value, so that exactly one producer sends the wakeup.
-    fn claim_wakeup(&mut self) -> bool {
-        std::mem::take(&mut self.is_parked)
-    }
 }
 
 #[cfg(test)]
@@ -255,29 +232,10 @@ mod tests {
     }
 
     #[test]
-    fn consensus_thread_is_woken_once_and_only_when_asleep() {
-        let (requests, mut batch) = (ClientRequestQueue::default(), RequestBatch::default());
-        assert!(requests.push(proposal(1).0), "the queue starts as asleep");
-        assert!(!requests.push(proposal(1).0));
-        requests.take(&mut batch, true);
-        assert_eq!(batch.requests.len(), 2);
-        assert!(!requests.push_read(Waiter::new(|_| ())), "the thread found work, so it is awake");
-        batch.requests.clear();
-        requests.take(&mut batch, true);
-        assert_eq!(batch.take_readers().map(|readers| readers.0.len()), Some(1));
-        requests.take(&mut batch, false);
-        assert!(!requests.push(proposal(1).0), "the thread does not intend to sleep");
-        requests.take(&mut batch, true);
-        batch.requests.clear();
-        requests.take(&mut batch, true);
-        assert!(requests.push(proposal(1).0));
-    }
-
-    #[test]
     fn tickets_wake_the_thread_only_while_writes_are_queued() {
         for wants_tickets in [false, true] {
             let requests = ClientRequestQueue::default();
-            requests.take(&mut RequestBatch { wants_tickets, ..RequestBatch::default() }, true);
+            requests.take(&mut RequestBatch { wants_tickets, ..RequestBatch::default() });
             assert_eq!(requests.push_tickets(&[AdmissionTicket::default()]), wants_tickets);
         }
     }
@@ -293,7 +251,7 @@ mod tests {
         });
         assert_eq!(responses[2].try_recv(), Ok(RequestFailure::Overloaded));
         assert_eq!(requests.waiting(), (2, REQUESTS_BYTES_MAX));
-        requests.take(&mut RequestBatch::default(), false);
+        requests.take(&mut RequestBatch::default());
         for _ in 0..REQUESTS_MAX {
             requests.push(QueuedRequest::ListLeases(Waiter::new(|_| ())));
         }
@@ -346,7 +304,7 @@ mod tests {
         };
         ask(READS_MAX);
         let mut batch = RequestBatch::default();
-        requests.take(&mut batch, false);
+        requests.take(&mut batch);
         ask(3);
         assert_eq!(*rejected.lock().unwrap(), 3);
         requests.reads_completed(READS_MAX);

@@ -185,6 +185,8 @@ pub struct ResponseQueue {
 #[derive(Debug, Default)]
 struct QueueState {
     waiting: Vec<QueuedResponse>,
+    /// See [`ResponseQueue::defer`].
+    deferred: Option<Waiter<()>>,
     is_closed: bool,
 }
 
@@ -194,7 +196,7 @@ struct CloseOnDrop(Arc<ResponseQueue>);
 
 impl Drop for CloseOnDrop {
     fn drop(&mut self) {
-        let closed = QueueState { waiting: Vec::new(), is_closed: true };
+        let closed = QueueState { is_closed: true, ..QueueState::default() };
         // Dropping a waiter calls it, so do that outside the lock.
         let undelivered = std::mem::replace(&mut *self.0.state(), closed);
         drop(undelivered);
@@ -222,8 +224,27 @@ impl ResponseQueue {
                 // thread. A push after this finds the queue empty and stores a new notification.
                 let waiting = std::mem::take(&mut queue.0.state().waiting);
                 waiting.into_iter().for_each(QueuedResponse::deliver);
+
+                let deferred = queue.0.state().deferred.take();
+                if let Some(deferred) = deferred {
+                    deferred.call(Ok(()));
+                }
             }
         }
+    }
+
+    /// Schedules the callback that `make` returns to run after this thread's ready tasks, unless
+    /// one is scheduled. Returns false if this thread has no open queue.
+    pub(crate) fn defer(make: impl FnOnce() -> Waiter<()>) -> bool {
+        QUEUE.with_borrow(|queue| {
+            let Some(queue) = queue else { return false };
+            let mut state = queue.state();
+            if !state.is_closed && state.deferred.is_none() {
+                state.deferred = Some(make());
+                queue.filled.notify_one();
+            }
+            !state.is_closed
+        })
     }
 
     fn state(&self) -> std::sync::MutexGuard<'_, QueueState> {

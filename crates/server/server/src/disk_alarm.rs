@@ -12,7 +12,7 @@ use quoin_datadir::budget::{
 };
 use quoin_datadir::{DataDir, Marker};
 use quoin_log as log;
-use quoin_runtime::NodeHandle;
+use quoin_runtime::{NodeHandle, next_period};
 use quoin_vfs::FileSystem;
 use tokio::task::spawn_blocking;
 
@@ -53,7 +53,10 @@ pub(crate) async fn run(member: Arc<NodeHandle>, budget: Arc<Budget>) {
                 () = hold_reserve(budget) => {}
             }
         }
-        tokio::time::timeout(POLL_INTERVAL, alarm.member.space_changed.notified()).await.ok();
+        tokio::select! {
+            () = next_period(POLL_INTERVAL) => {}
+            () = alarm.member.space_changed.notified() => {}
+        }
     }
 }
 

@@ -4,6 +4,8 @@
 //! whole page. A member that goes idle after heavy load frees no pages, so it would keep its peak
 //! memory usage indefinitely.
 
+use quoin_runtime::next_period;
+
 use std::hint::black_box;
 use std::time::Duration;
 
@@ -14,9 +16,8 @@ const PAGE_BYTES: usize = 4 << 20;
 
 /// Periodically allocates and frees a page to trigger the allocator's purge. Never returns.
 pub(crate) async fn purge_periodically() {
-    let mut ticker = tokio::time::interval(INTERVAL);
     loop {
-        ticker.tick().await;
+        next_period(INTERVAL).await;
         // The buffer is never written, so it uses no physical memory.
         drop(black_box(Vec::<u8>::with_capacity(PAGE_BYTES)));
     }

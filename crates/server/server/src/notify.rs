@@ -62,6 +62,7 @@ impl Watchdog {
             if last_ticks.replace(ticks) != Some(ticks) {
                 self.progress.send(Some(Instant::now())).ok();
             }
+            member.wake();
             tokio::time::sleep(timeout / PINGS_PER_TIMEOUT).await;
         }
     }

@@ -13,6 +13,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::thread::{self, Thread, ThreadId};
 
 /// Files up to this size are freed at once.
 const SMALL_BYTES_MAX: u64 = 1 << 20;
@@ -25,14 +26,15 @@ const AVAILABLE_BYTES_MIN: u64 = 2 << 30;
 type FileId = (u64, u64);
 
 static FILES: Mutex<Files> =
-    Mutex::new(Files { handles: BTreeMap::new(), removed: Vec::new(), reclaimers: 0 });
+    Mutex::new(Files { handles: BTreeMap::new(), removed: Vec::new(), reclaimers: Vec::new() });
 
 struct Files {
     /// The number of handles of each open file.
     handles: BTreeMap<FileId, usize>,
     /// The files to free, oldest first.
     removed: Vec<RemovedFile>,
-    reclaimers: usize,
+    /// The threads that own a [`Reclaimer`].
+    reclaimers: Vec<Thread>,
 }
 
 struct RemovedFile {
@@ -77,7 +79,7 @@ fn has_space(file: &fs::File) -> bool {
 /// Removes the file at `path`, which has `metadata`, and leaves its blocks to a reclaimer.
 pub(super) fn remove(path: &Path, metadata: &fs::Metadata) -> io::Result<()> {
     let is_large = metadata.is_file() && metadata.len() > SMALL_BYTES_MAX;
-    if !is_large || files().reclaimers == 0 {
+    if !is_large || files().reclaimers.is_empty() {
         return fs::remove_file(path);
     }
     let file = fs::File::open(path).ok().filter(has_space);
@@ -85,23 +87,30 @@ pub(super) fn remove(path: &Path, metadata: &fs::Metadata) -> io::Result<()> {
 
     let Some(file) = file else { return Ok(()) };
     let mut files = files();
-    if files.removed.len() < FILES_MAX && files.reclaimers > 0 {
+    if files.removed.len() < FILES_MAX && !files.reclaimers.is_empty() {
         files.removed.push(RemovedFile { id: (metadata.dev(), metadata.ino()), _file: file });
+        files.reclaimers.iter().for_each(Thread::unpark);
     }
     Ok(())
 }
 
-/// While this exists, removing a large file does not free its blocks. The owner must call
-/// [`Reclaimer::step`] regularly.
+/// While this exists, removing a large file does not free its blocks. It unparks the thread that
+/// started the reclaimer, which must call [`Reclaimer::step`] until it is idle.
 #[derive(Debug)]
-pub struct Reclaimer(());
+pub struct Reclaimer(ThreadId);
 
 impl Reclaimer {
     /// Starts deferring the release of removed files in this process.
     #[must_use]
     pub fn start() -> Self {
-        files().reclaimers += 1;
-        Self(())
+        files().reclaimers.push(thread::current());
+        Self(thread::current().id())
+    }
+
+    /// Returns true if no removed file is waiting.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        files().removed.is_empty()
     }
 
     /// Frees one file. Returns false if no file can be freed now.
@@ -119,9 +128,9 @@ impl Reclaimer {
 impl Drop for Reclaimer {
     fn drop(&mut self) {
         let mut files = files();
-        files.reclaimers -= 1;
+        files.reclaimers.retain(|thread| thread.id() != self.0);
         let closed =
-            if files.reclaimers == 0 { std::mem::take(&mut files.removed) } else { vec![] };
+            if files.reclaimers.is_empty() { std::mem::take(&mut files.removed) } else { vec![] };
         drop(files);
         drop(closed);
     }

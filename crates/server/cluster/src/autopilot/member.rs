@@ -68,8 +68,10 @@ impl Autopilot {
     /// Runs rounds until this member is removed.
     pub(crate) async fn run(&self, transport: &Transport, effects: &impl PilotEffects) {
         let mut waits = WaitLog::default();
+        let mut poller = self.member.view_changes.poller(self.pause);
         loop {
-            tokio::time::sleep(self.pause).await;
+            let has_peers = self.member.peek().membership().members().count() > 1;
+            poller.next(self.is_enabled || has_peers).await;
             let state = self.state();
             let ids = state.seats.iter().map(|seat| seat.id);
             let connected: BTreeSet<u64> =

@@ -144,8 +144,9 @@ impl WitnessClient {
     pub async fn maintain(self: Arc<Self>, changes: MemberChanges, flag: String) {
         let mut flag = Some(flag).filter(|url| !url.is_empty());
         let (mut known, mut due_checks) = (None, 0);
+        let mut poller = self.member.view_changes.poller(CHECK_PERIOD);
         loop {
-            sleep(CHECK_PERIOD).await;
+            poller.next(flag.is_some() || known.is_some()).await;
             let membership = self.member.view().membership().clone();
             if membership.witness() != known.as_ref() {
                 known = membership.witness().cloned();

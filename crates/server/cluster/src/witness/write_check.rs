@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quoin_store::Witness;
 use quoin_witness::{Error, Store};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::setting::CHECK_PERIOD;
 use super::{ATTEMPTS_MAX, RETRY_DELAY, WitnessClient};
@@ -21,6 +21,7 @@ impl WitnessClient {
     pub async fn check_writes(self: Arc<Self>) {
         let mut checked = None;
         let mut checked_at = Instant::now();
+        let mut poller = self.member.view_changes.poller(CHECK_PERIOD);
         loop {
             let has_failed = self.observations().has_failed_write();
             // In some stores a check changes the version, so it would delay the vote and the grant.
@@ -38,7 +39,8 @@ impl WitnessClient {
                 checked_at = Instant::now();
                 self.observe(&url, name, |seen| seen.observe_write(result));
             }
-            sleep(CHECK_PERIOD).await;
+            let has_witness = self.member.peek().membership().witness().is_some();
+            poller.next(has_witness).await;
         }
     }
 

@@ -41,7 +41,8 @@ impl RevisionSampler {
     /// Returns false without a quorum.
     pub async fn confirm(&self) -> bool {
         let started_ms = now_ms();
-        let is_confirmed = self.member.leader() != 0 && self.member.linearize().await.is_ok();
+        let is_confirmed = self.member.is_sole_and_current()
+            || (self.member.leader() != 0 && self.member.linearize().await.is_ok());
         if is_confirmed {
             let mut timeline = self.lock();
             timeline.confirm(started_ms, self.member.peek().revision(), now_ms());

@@ -85,8 +85,12 @@ impl Limiter {
     /// Periodically reloads the rules and measures sizes. Never returns.
     pub async fn run(self: Arc<Self>) {
         let (mut measured_entry, mut pause_end) = (None, Instant::now());
+        let mut poller = self.member.view_changes.poller(POLL_INTERVAL);
         loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
+            let is_active = !self.table().accounts().is_empty()
+                || !self.revoking().is_empty()
+                || self.measured.receiver_count() > 0;
+            poller.next(is_active).await;
             let started = Instant::now();
             self.revoking().retain(|_, since| since.elapsed() < REVOKE_TIME_MAX);
             self.load_rules();

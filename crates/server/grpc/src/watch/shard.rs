@@ -9,8 +9,10 @@
 
 use std::collections::hash_map::RandomState;
 use std::collections::{BTreeMap, VecDeque};
+use std::convert::Infallible;
 use std::hash::{BuildHasher as _, Hasher as _};
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -163,24 +165,32 @@ impl WatchShard {
     /// Dispatches new views and schedules catch-up until the member stops, then terminates all
     /// streams.
     pub async fn run(self: Arc<Self>, mut stopped: watch::Receiver<bool>) {
-        let mut election = tokio::time::interval(self.election_timeout.max(PROGRESS_PERIOD_MIN));
-        let mut leaderless = 0;
+        let mut leaderless = pin!(self.end_streams_without_leader());
         loop {
             tokio::select! {
                 () = self.notifier.notified() => self.dispatch().await,
                 () = self.catch_up_wanted.notified() => self.wake_next_catch_up().await,
-                _ = election.tick() => {
-                    leaderless = if self.member.leader() == 0 { leaderless + 1 } else { 0 };
-                    if leaderless == LEADERLESS_MAX {
-                        self.lock().end(&Error::NoLeader.into(), |stream| stream.requires_leader);
-                    }
-                }
+                never = &mut leaderless => match never {},
                 _ = stopped.changed() => break,
             }
         }
         let mut streams = self.lock();
         streams.is_stopped = true;
         streams.end(&Error::Stopped.into(), |_| true);
+    }
+
+    /// Terminates the streams that require a leader whenever there is none for too long.
+    async fn end_streams_without_leader(&self) -> Infallible {
+        let period = self.election_timeout.max(PROGRESS_PERIOD_MIN);
+        let mut poller = self.member.leader_changes.poller(period);
+        let mut leaderless = 0;
+        loop {
+            poller.next(leaderless > 0).await;
+            leaderless = if self.member.leader() == 0 { leaderless + 1 } else { 0 };
+            if leaderless == LEADERLESS_MAX {
+                self.lock().end(&Error::NoLeader.into(), |stream| stream.requires_leader);
+            }
+        }
     }
 
     /// Dispatches the latest view's events in slices, yielding in between so that streams can send.

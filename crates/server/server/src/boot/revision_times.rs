@@ -9,12 +9,12 @@ use quoin_datadir::DataDir;
 use quoin_grpc::RevisionSampler;
 use quoin_log as log;
 use quoin_revision_times::{RevisionTimeline, TimesFile};
-use quoin_runtime::NodeHandle;
+use quoin_runtime::{NodeHandle, next_period};
 use quoin_vfs::FileSystem;
 use tokio::time::sleep;
 
 const SAMPLE_PERIOD: Duration = Duration::from_millis(100);
-/// Each confirmation costs a read index round.
+/// Each confirmation costs a read index round, unless the member is alone.
 const CONFIRM_PERIOD: Duration = Duration::from_secs(1);
 /// The number of samples after a failed write until the next attempt, about a minute.
 const RETRY_SAMPLES: u32 = 600;
@@ -35,20 +35,26 @@ pub(super) fn open(
     });
     let sampler = Arc::new(RevisionSampler::new(Arc::clone(member), timeline));
     let shared = Arc::clone(&sampler);
+    let member = Arc::clone(member);
     (sampler, async move {
-        tokio::join!(confirm(&shared), sample(&shared, file));
+        tokio::join!(confirm(&shared), sample(&shared, &member, file));
     })
 }
 
 async fn confirm(sampler: &RevisionSampler) {
     loop {
-        sleep(if sampler.confirm().await { CONFIRM_PERIOD } else { SAMPLE_PERIOD }).await;
+        next_period(if sampler.confirm().await { CONFIRM_PERIOD } else { SAMPLE_PERIOD }).await;
     }
 }
 
-async fn sample(sampler: &RevisionSampler, mut file: TimesFile) {
+async fn sample(sampler: &RevisionSampler, member: &NodeHandle, mut file: TimesFile) {
+    let mut poller = member.view_changes.poller(SAMPLE_PERIOD);
     loop {
-        sleep(SAMPLE_PERIOD).await;
+        // Confirmations are saved too.
+        tokio::select! {
+            () = poller.next(false) => {}
+            () = next_period(CONFIRM_PERIOD) => {}
+        }
         let Some(update) = sampler.observe().take_update() else { continue };
         let saving = tokio::task::spawn_blocking(move || (file.save(&update), file));
         let Ok((saved, returned)) = saving.await else { return };

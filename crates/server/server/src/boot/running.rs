@@ -18,8 +18,8 @@ use quoin_node::RequestIds;
 use quoin_node::recover::Recovered;
 use quoin_peer::{self as peer, Dialer, Transport};
 use quoin_runtime::{
-    Dependencies, DiskSettings, InputSender, NodeHandle, NodeThreads, PeerNetwork, QueuedInput,
-    RequestLimits, RuntimeWaiters, input_channel,
+    Dependencies, DiskSettings, InputSender, NodeHandle, NodeThreads, PeerNetwork, RequestLimits,
+    RuntimeWaiters, input_channel,
 };
 use quoin_vfs::FileSystem;
 use tokio::runtime::Handle;
@@ -66,7 +66,7 @@ impl Drop for Disconnect {
     fn drop(&mut self) {
         self.0.disconnect();
         // An idle consensus thread would notice a closed scope only at its next tick.
-        self.1.try_send(QueuedInput::Wake).ok();
+        self.1.wake();
     }
 }
 

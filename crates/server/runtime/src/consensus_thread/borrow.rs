@@ -1,0 +1,77 @@
+//! Runs turns on a thread that has borrowed the node. See `lending`.
+
+use std::sync::{Arc, Mutex};
+
+use quoin_critical_task::AbortOnPanic;
+use quoin_node::driver;
+
+use super::ConsensusThread;
+use crate::inputs::Input;
+use crate::lending::{Errand, LendableNode};
+
+/// The most requests or entries that a borrower takes. A larger batch pays for a wakeup, and lets
+/// the threads work in parallel.
+const BORROWED_BATCH_MAX: u64 = 8;
+
+/// The state, which the consensus thread locks while it is awake, and removes when it stops.
+pub(super) type SharedConsensus = Mutex<Option<ConsensusThread>>;
+
+impl LendableNode for SharedConsensus {
+    fn try_run(&self, errand: Errand) -> Option<Errand> {
+        let Ok(mut guard) = self.try_lock() else { return Some(errand) };
+        let Some(consensus) = guard.as_mut().filter(|it| it.can_lend()) else {
+            return Some(errand);
+        };
+
+        let _abort = AbortOnPanic;
+        if !consensus.run_errand(errand) {
+            let member = Arc::clone(&consensus.deps.member);
+            drop(guard);
+            member.wake();
+        }
+        None
+    }
+}
+
+impl ConsensusThread {
+    /// Returns whether the consensus thread waits for nothing but its next tick. A message must
+    /// also not overtake the queued ones.
+    fn can_lend(&self) -> bool {
+        self.receiver.is_empty()
+            && !self.is_resting
+            && self.stopping_since.is_none()
+            && self.admission.waiting == 0
+            && !self.admission.is_pacing()
+            && !self.node.wants_turn()
+    }
+
+    /// Returns false if work remains for the consensus thread.
+    fn run_errand(&mut self, errand: Errand) -> bool {
+        let mut entries_max = 0;
+        match errand {
+            Errand::Requests => {
+                if self.deps.member.requests.waiting().0 as u64 > BORROWED_BATCH_MAX {
+                    return false;
+                }
+                self.take_requests();
+            }
+            Errand::Message(message) => self.react(Input::Message(message)),
+            Errand::Synced => entries_max = BORROWED_BATCH_MAX,
+        }
+        self.check_space();
+
+        loop {
+            self.load_durable();
+            self.node.persisted(self.loaded_durable);
+            let unapplied = self.node.raft().commit().0 - self.node.store().applied().0;
+            if unapplied > entries_max {
+                return false;
+            }
+            match driver::turn(self) {
+                Ok(false) => {}
+                Ok(true) => return self.can_lend(),
+                Err(_) => return false,
+            }
+        }
+    }
+}

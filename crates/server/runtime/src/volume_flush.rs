@@ -1,0 +1,102 @@
+//! Keeps a snapshot that a local client saves from stalling the WAL.
+//!
+//! etcd's `etcdctl` syncs its file once, at the end. On the WAL's volume, the member's syncs then
+//! wait for the whole file. Nothing is slow before that, so pacing by latency would be too late.
+//! The member instead flushes the volume in small steps while it sends.
+//!
+//! Invariant: a slow or hung disk delays each step by at most [`WAIT_MAX`], because that is when an
+//! operator needs the snapshot most.
+
+use std::net::{SocketAddr, UdpSocket};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::sync::oneshot;
+
+use crate::background::BackgroundSchedule;
+
+/// A smaller snapshot does not justify flushing the files of other programs.
+const FIRST_STEP_BYTES: u64 = 16 << 20;
+const STEP_BYTES: u64 = 2 << 20;
+const WAIT_MAX: Duration = Duration::from_millis(50);
+
+/// Flushes the WAL's volume during one snapshot.
+pub struct VolumeFlusher {
+    schedule: Arc<BackgroundSchedule>,
+    flush: Arc<dyn Fn() + Send + Sync>,
+    /// The bytes to send before the next flush.
+    remaining_bytes: u64,
+    /// Closed when the last flush has finished.
+    pending: Option<oneshot::Receiver<()>>,
+}
+
+impl VolumeFlusher {
+    /// Returns a flusher if `client` is on this machine. A Unix socket has no address.
+    pub fn for_client(
+        client: Option<SocketAddr>,
+        wal_dir: PathBuf,
+        schedule: &Arc<BackgroundSchedule>,
+    ) -> Option<Self> {
+        let is_local = client.is_none_or(|it| UdpSocket::bind((it.ip().to_canonical(), 0)).is_ok());
+        is_local.then(|| Self::new(schedule, move || quoin_platform::flush_volume(&wal_dir)))
+    }
+
+    fn new(schedule: &Arc<BackgroundSchedule>, flush: impl Fn() + Send + Sync + 'static) -> Self {
+        let schedule = Arc::clone(schedule);
+        Self { schedule, flush: Arc::new(flush), remaining_bytes: FIRST_STEP_BYTES, pending: None }
+    }
+
+    /// Records that `bytes` bytes were sent, and waits if the disk is behind.
+    pub async fn sent(&mut self, bytes: usize) {
+        self.remaining_bytes = self.remaining_bytes.saturating_sub(bytes as u64);
+        if self.remaining_bytes > 0 || !self.schedule.has_writers(Instant::now()) {
+            return;
+        }
+        self.remaining_bytes = STEP_BYTES;
+        if let Some(pending) = &mut self.pending
+            && tokio::time::timeout(WAIT_MAX, pending).await.is_err()
+        {
+            return;
+        }
+
+        // Shutdown would wait for the blocking pool. If no thread starts, the next step retries.
+        let (finished, pending) = oneshot::channel();
+        let flush = Arc::clone(&self.flush);
+        drop(quoin_critical_task::spawn_thread("volume-flush", move || {
+            flush();
+            drop(finished);
+        }));
+        self.pending = Some(pending);
+    }
+}
+
+impl std::fmt::Debug for VolumeFlusher {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("VolumeFlusher").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn hung_flush_is_started_once_and_does_not_stop_the_snapshot() {
+        for has_writers in [false, true] {
+            let schedule = Arc::new(BackgroundSchedule::new());
+            if has_writers {
+                schedule.log_synced(Duration::ZERO, Instant::now() + Duration::from_secs(3600));
+            }
+            // Each flush hangs until the test receives it.
+            let (sender, flushes) = std::sync::mpsc::sync_channel(0);
+            let mut flusher = VolumeFlusher::new(&schedule, move || sender.send(()).unwrap());
+
+            for _ in 0..100 {
+                flusher.sent(1 << 20).await;
+            }
+            drop(flusher);
+            assert_eq!(flushes.iter().count(), usize::from(has_writers));
+        }
+    }
+}
