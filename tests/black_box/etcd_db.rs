@@ -93,19 +93,6 @@ fn restore_tools() -> [PathBuf; 2] {
     [subject_etcdutl(), reference_etcdutl()]
 }
 
-/// Starts `etcd` on the data directory of `member`, and returns once it has opened the database.
-fn wait_for_lock(etcd: &Path, member: &Member, dir: &Path) -> (Member, Server) {
-    let other = Member { data_dir: member.data_dir.clone(), ..Member::single_member(dir, "m3") };
-    let mut waiting = spawn(etcd, &other, dir);
-    let descriptors = format!("/proc/{}/fd", waiting.pid().as_raw_nonzero());
-    wait::until("etcd has opened the database", || {
-        let open = std::fs::read_dir(&descriptors).into_iter().flatten().flatten();
-        let mut files = open.filter_map(|fd| std::fs::read_link(fd.path()).ok());
-        files.any(|file| file.ends_with("snap/db")) || waiting.try_exit().is_some()
-    });
-    (other, waiting)
-}
-
 /// Two containers share a volume. If both served, they would destroy the log.
 #[test]
 fn quoin_refuses_a_data_dir_locked_by_etcd() {
@@ -128,20 +115,23 @@ fn etcd_refuses_a_data_dir_locked_by_quoin() {
     for etcd in [reference_etcd(), reference_v2_etcd()] {
         let dir = TempDir::new("beside-quoin");
         let member = Member::single_member(dir.path(), "m1");
-        let mut quoin = start(&subject_etcd(), &with(&member, "snap-db-max-age", "1s"), dir.path());
+        let mut quoin = start(&subject_etcd(), &member, dir.path());
         put_keys(&ctl(&member), "a", 1);
-        ctl(&member).ok(&["put", "large", &"v".repeat(100_000)]);
-        wait_until_current(&member);
 
         let wal = member.data_dir.join("member/wal").display().to_string();
         let same_log = with(&Member::single_member(dir.path(), "m2"), "wal-dir", &wal);
         let log = refusal(spawn(&etcd, &same_log, dir.path()));
         assert!(log.contains("file already locked"), "{log}");
 
-        let (_, waiting) = wait_for_lock(&etcd, &member, dir.path());
-        // Most of the file becomes dead, so the next refresh replaces it.
-        ctl(&member).ok(&["del", "large"]);
-        ctl(&member).ok(&["compact", "4"]);
+        let other =
+            Member { data_dir: member.data_dir.clone(), ..Member::single_member(dir.path(), "m3") };
+        let mut waiting = spawn(&etcd, &other, dir.path());
+        let descriptors = format!("/proc/{}/fd", waiting.pid().as_raw_nonzero());
+        wait::until("etcd has opened the database", || {
+            let open = std::fs::read_dir(&descriptors).into_iter().flatten().flatten();
+            let mut files = open.filter_map(|fd| std::fs::read_link(fd.path()).ok());
+            files.any(|file| file.ends_with("snap/db")) || waiting.try_exit().is_some()
+        });
         put_keys(&ctl(&member), "b", 1);
         stop(&mut quoin);
         assert!(refusal(waiting).contains("invalid database"));

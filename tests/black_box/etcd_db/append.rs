@@ -31,7 +31,8 @@ fn small_write_appends_and_etcd_reads_every_copy() {
     ctl(&member).ok(&["del", "key/7"]);
     put_keys(&ctl(&member), "a", 2);
     ctl(&member).ok(&["compact", &(KEYS + 4).to_string()]);
-    stop(&mut quoin);
+    wait_until_current(&member);
+    quoin.kill();
     let after = fs::metadata(database(&member)).expect("the database");
     assert_eq!(after.ino(), before.ino());
     assert!(after.len() - before.len() < 100_000, "{} bytes", after.len() - before.len());
@@ -63,31 +64,64 @@ fn small_write_appends_and_etcd_reads_every_copy() {
 fn hard_linked_database_does_not_change() {
     let dir = TempDir::new("linked");
     let member = Member::single_member(dir.path(), "m1");
-    let mut quoin = start_filled(&member, dir.path());
-    let link = dir.path().join("link");
-    fs::hard_link(database(&member), &link).expect("a link");
-    let before = fs::read(&link).expect("the link");
+    let _quoin = start_filled(&member, dir.path());
+    for is_moved in [false, true] {
+        let link = dir.path().join(format!("link-{is_moved}"));
+        if is_moved {
+            // The locked file keeps one link, but it is no longer the database.
+            fs::copy(database(&member), dir.path().join("copy")).expect("a copy");
+            fs::hard_link(database(&member), dir.path().join("moved")).expect("a link");
+            fs::rename(dir.path().join("copy"), database(&member)).expect("a rename");
+        }
+        fs::hard_link(database(&member), &link).expect("a link");
+        let before = fs::read(&link).expect("the link");
 
-    put_keys(&ctl(&member), "a", 1);
-    stop(&mut quoin);
-    assert!(fs::read(&link).expect("the link") == before);
-    assert!(fs::read(database(&member)).expect("the database") != before);
+        put_keys(&ctl(&member), "a", 1);
+        wait_until_current(&member);
+        assert!(fs::read(&link).expect("the link") == before);
+        assert!(fs::read(database(&member)).expect("the database") != before);
+    }
 }
 
-/// The file that etcd has opened stays current, as it would behind another etcd.
 #[test]
-fn etcd_that_waits_for_the_lock_sees_every_write() {
-    let dir = TempDir::new("waiting");
+fn defragmentation_and_shutdown_drop_dead_pages() {
+    let dir = TempDir::new("dead-pages");
     let member = Member::single_member(dir.path(), "m1");
     let mut quoin = start_filled(&member, dir.path());
-    let (other, mut etcd) = wait_for_lock(&reference_etcd(), &member, dir.path());
+    let has_secret = || {
+        let file = fs::read(database(&member)).expect("the database");
+        file.windows(6).any(|bytes| bytes == b"secret")
+    };
+    let overwrite_secret = |revision: usize| {
+        ctl(&member).ok(&["put", "k", "secret"]);
+        wait_until_current(&member);
+        ctl(&member).ok(&["put", "k", "public"]);
+        ctl(&member).ok(&["compact", &revision.to_string()]);
+        wait_until_current(&member);
+        assert!(has_secret());
+    };
 
-    put_keys(&ctl(&member), "a", 1);
-    wait_until_current(&member);
-    assert!(!etcd.log_text().contains("opened backend db"));
-    put_keys(&ctl(&member), "b", 1);
+    overwrite_secret(KEYS + 3);
+    ctl(&member).ok(&["defrag"]);
+    wait::until("the file is replaced", || !has_secret());
+
+    overwrite_secret(KEYS + 5);
     stop(&mut quoin);
+    assert!(!has_secret());
+}
 
-    etcd.wait_ready(START_TIMEOUT).expect("etcd takes over");
-    assert_eq!(key_count(&ctl(&other)), KEYS + 2);
+#[test]
+fn etcd_accepts_writes_with_the_same_quota() {
+    let dir = TempDir::new("dead-quota");
+    let member = with(&Member::single_member(dir.path(), "m1"), "quota-backend-bytes", "2600000");
+    let mut quoin = start_filled(&member, dir.path());
+    for number in 0..7 {
+        ctl(&member).ok(&["put", &format!("key/{number}"), &"w".repeat(100_000)]);
+        ctl(&member).ok(&["compact", "--physical", &(KEYS + 2 + number).to_string()]);
+    }
+    wait_until_current(&member);
+    quoin.kill();
+
+    let _etcd = start(&reference_etcd(), &member, dir.path());
+    put_keys(&ctl(&member), "a", 1);
 }

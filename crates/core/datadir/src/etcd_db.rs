@@ -49,6 +49,7 @@ pub struct EtcdDb {
     lock: Option<Box<dyn Lock>>,
     /// The database in place, if this process wrote it.
     written: Option<refresh::WrittenDb>,
+    quota_bytes: u64,
 }
 
 /// Why `member/snap/db` cannot be locked or written.
@@ -91,7 +92,13 @@ impl EtcdDb {
     /// # Errors
     /// Fails if another process uses the directory, or on an I/O error.
     pub fn lock(fs: &Arc<dyn FileSystem>, dir: &DataDir) -> Result<Self, EtcdDbError> {
-        let mut db = Self { fs: Arc::clone(fs), dir: dir.clone(), lock: None, written: None };
+        let mut db = Self {
+            fs: Arc::clone(fs),
+            dir: dir.clone(),
+            lock: None,
+            written: None,
+            quota_bytes: u64::MAX,
+        };
         let has_log = Wal::lock(fs.as_ref(), &dir.wal())?.is_some();
         let is_rebuilding = !matches!(Rebuild::read(fs.as_ref(), dir), Ok(None));
         let is_new = !has_log && !is_rebuilding && !db.exists(&dir.store())?;

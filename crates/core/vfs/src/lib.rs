@@ -214,8 +214,8 @@ pub fn is_full(error: &io::Error) -> bool {
 
 /// A lock taken by [`FileSystem::lock`], held until it is dropped.
 pub trait Lock: Send + Sync + fmt::Debug {
-    /// Returns whether the locked file has exactly one name, so that a change affects no backup.
-    fn has_one_link(&self) -> bool {
+    /// Returns whether `path` is the locked file's only name, so that a change affects no backup.
+    fn is_only_link(&self, _path: &Path) -> bool {
         true
     }
 

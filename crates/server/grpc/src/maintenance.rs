@@ -1,6 +1,7 @@
 //! The Maintenance service: status, alarms, hashes, leadership.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use quoin_api::error::Error;
@@ -119,7 +120,8 @@ pub(super) async fn defragment(
     _: DefragmentRequest,
     _: Caller,
 ) -> Reply<DefragmentResponse> {
-    // Space is reclaimed in the background, so this only updates the metrics.
+    // Space is reclaimed in the background, also in `member/snap/db`.
+    services.member.wants_defragment.store(true, Ordering::Relaxed);
     let (disk, started) = (&services.member.metrics.disk, Instant::now());
     let _in_flight = disk.defragmenting.enter();
     disk.defragment.observe(started.elapsed());

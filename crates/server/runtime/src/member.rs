@@ -85,6 +85,8 @@ pub struct NodeHandle {
     pub space: Arc<SpaceGauge>,
     /// Notified when the member becomes short of space, and when space returns.
     pub space_changed: Notify,
+    /// Set by a `Defragment` request, until the writer of `member/snap/db` has seen it.
+    pub wants_defragment: AtomicBool,
     /// The schedule of deferrable background jobs.
     pub background: Arc<BackgroundSchedule>,
     /// Shows whether the log's disk is stalled.
@@ -201,6 +203,7 @@ impl NodeHandle {
             disk: Arc::default(),
             follower_lag: ArcSwap::default(),
             space_changed: Notify::new(),
+            wants_defragment: AtomicBool::new(false),
             background: Arc::new(BackgroundSchedule::new()),
             view_notifiers: ViewNotifiers::default(),
             view_changes: Changes::default(),
@@ -228,8 +231,8 @@ impl NodeHandle {
     }
 
     /// Publishes a new view and wakes the active notifiers. `pre_compaction_views` holds the views
-    /// from just before each compaction since the last call, which watchers need. Only the
-    /// consensus thread calls this.
+    /// from just before each compaction since the last call, which watchers need. Only a turn
+    /// calls this.
     pub(crate) fn publish_view(&self, pre_compaction_views: Vec<View>, view: View) {
         // Order matters: queue the pre-compaction views, store the view, then notify. A thread that
         // sees the new view must also find the views that precede it.
@@ -243,7 +246,7 @@ impl NodeHandle {
         self.view_changes.record();
     }
 
-    /// Publishes the Raft status. Only the consensus thread calls this.
+    /// Publishes the Raft status. Only a turn calls this.
     pub fn publish_status(&self, status: NodeStatus) {
         let PublishedStatus { leadership, position } = &self.progress;
         // Skip unchanged values: a store invalidates the readers' cache line.

@@ -17,8 +17,6 @@ const RETRY_MS: u64 = 30_000;
 const MARGIN_MS: u64 = 2_000;
 /// A database smaller than this is never replaced by a marker to free disk space.
 const RELEASE_BYTES_MIN: u64 = 1 << 20;
-/// The file is replaced when dead pages would make it larger than this share of a new one.
-const GROWTH_PERCENT_MAX: u64 = 150;
 /// The file has no checksums, so a page that the disk has corrupted must not be reused forever.
 const REUSE_MS_MAX: u64 = 24 * 60 * 60 * 1000;
 
@@ -37,6 +35,12 @@ pub struct RefreshPolicy {
     busy_ms: u64,
     /// The duration of the last refresh that wrote the whole file, or of a longer one since.
     rewrite_ms: u64,
+    /// The duration of the last whole write, excluding pauses.
+    rewrite_busy_ms: u64,
+    /// Whether the file has pages from an earlier refresh.
+    has_old_pages: bool,
+    /// The time after which the file must not keep old pages.
+    reuse_until_ms: u64,
 }
 
 /// The state of the file and of the member, as input to the refresh policy.
@@ -59,6 +63,8 @@ pub enum RefreshAction {
     Keep,
     /// Write the current state.
     Refresh,
+    /// Write the current state to a new file.
+    Rewrite,
     /// Write a marker.
     Mark(MarkerReason),
 }
@@ -106,7 +112,17 @@ impl RefreshPolicy {
     #[must_use]
     pub fn new(max_age_ms: u64, version: Option<ClusterVersion>) -> Self {
         let due_ms = START_DELAY_MS.min(max_age_ms);
-        Self { max_age_ms, due_ms, cooldown_until_ms: 0, version, busy_ms: 0, rewrite_ms: 0 }
+        Self {
+            max_age_ms,
+            due_ms,
+            cooldown_until_ms: 0,
+            version,
+            busy_ms: 0,
+            rewrite_ms: 0,
+            rewrite_busy_ms: 0,
+            has_old_pages: false,
+            reuse_until_ms: u64::MAX,
+        }
     }
 
     /// Returns the action that a running member should take now.
@@ -117,16 +133,38 @@ impl RefreshPolicy {
         // start.
         let is_recent = matches!(facts.origin, Some(Origin::Copy(stamp)) if stamp.index > 0);
         let is_urgent = !is_recent || facts.version != self.version;
-        self.action(facts, now_ms >= self.cooldown_until_ms && (is_urgent || now_ms >= self.due_ms))
+        let write = if now_ms < self.cooldown_until_ms {
+            RefreshAction::Keep
+        } else if now_ms >= self.reuse_until_ms && (self.has_old_pages || !facts.is_current()) {
+            RefreshAction::Rewrite
+        } else if !facts.is_current() && (is_urgent || now_ms >= self.due_ms) {
+            RefreshAction::Refresh
+        } else {
+            RefreshAction::Keep
+        };
+        self.unless_marked(facts, write)
     }
 
-    /// Returns the action that a member should take at shutdown.
+    /// Returns the next action of a member that shuts down: first a refresh, and then a rewrite if
+    /// that is quick, because etcd may start from the file next.
     #[must_use]
     pub fn decide_at_stop(&self, facts: &RefreshInputs) -> RefreshAction {
-        self.action(facts, self.busy_ms < Self::STOP_MS)
+        let write = match facts.is_current() {
+            false if self.busy_ms < Self::STOP_MS => RefreshAction::Refresh,
+            true if self.has_old_pages && self.rewrite_busy_ms < Self::STOP_MS => {
+                RefreshAction::Rewrite
+            }
+            true | false => RefreshAction::Keep,
+        };
+        self.unless_marked(facts, write)
     }
 
-    fn action(&self, facts: &RefreshInputs, may_refresh: bool) -> RefreshAction {
+    /// Makes a rewrite due, which drops the compacted values in dead pages.
+    pub fn defragment(&mut self) {
+        self.reuse_until_ms = 0;
+    }
+
+    fn unless_marked(&self, facts: &RefreshInputs, write: RefreshAction) -> RefreshAction {
         let mark = |reason| match facts.origin {
             Some(Origin::Marker) => RefreshAction::Keep,
             Some(Origin::Copy(_) | Origin::Other) | None => RefreshAction::Mark(reason),
@@ -137,10 +175,8 @@ impl RefreshPolicy {
             mark(MarkerReason::Rebuilding)
         } else if facts.origin.is_none() {
             mark(MarkerReason::Pending)
-        } else if may_refresh && !facts.is_current() {
-            RefreshAction::Refresh
         } else {
-            RefreshAction::Keep
+            write
         }
     }
 
@@ -156,6 +192,12 @@ impl RefreshPolicy {
     ) {
         (self.version, self.busy_ms) = (facts.version, busy_ms);
         self.cooldown_until_ms = started_ms + busy_ms * DUTY_DIVISOR;
+        self.has_old_pages = is_append;
+        if !is_append {
+            self.rewrite_busy_ms = busy_ms;
+            self.reuse_until_ms = started_ms + REUSE_MS_MAX;
+        }
+
         // A change made just after `started_ms` must reach the file within the maximum age, even if
         // the next refresh writes the whole file and takes twice as long.
         let took_ms = finished_ms - started_ms;
@@ -170,10 +212,14 @@ impl RefreshPolicy {
     }
 }
 
-/// Returns true if a file that was created `age_ms` ago should grow to `file_bytes`, instead of
-/// being replaced by one of `compact_bytes`.
-pub(super) fn should_append(file_bytes: u64, compact_bytes: u64, age_ms: u64) -> bool {
-    file_bytes <= compact_bytes * GROWTH_PERCENT_MAX / 100 && age_ms < REUSE_MS_MAX
+/// Returns true if the file should grow to `file_bytes`, instead of being replaced by one of
+/// `compact_bytes`.
+///
+/// After a rollback, etcd counts the dead pages against its quota, and would raise NOSPACE for the
+/// whole cluster. They therefore take at most half of what the quota leaves.
+pub(super) fn should_append(file_bytes: u64, compact_bytes: u64, quota_bytes: u64) -> bool {
+    let dead_bytes_max = compact_bytes.min(quota_bytes.saturating_sub(compact_bytes)) / 2;
+    file_bytes <= compact_bytes + dead_bytes_max
 }
 
 /// Returns true if the unwritten part of a `total`-byte database fits.

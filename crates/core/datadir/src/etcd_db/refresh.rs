@@ -40,14 +40,22 @@ pub struct Refreshed {
 pub(super) struct WrittenDb {
     index: PageIndex,
     stamp: Stamp,
-    /// The time at which the whole file was written.
-    created_ms: u64,
 }
 
 /// Receives the number of bytes that have been written.
 type StepObserver<'a> = &'a mut dyn FnMut(u64) -> Result<(), EtcdDbError>;
 
 impl EtcdDb {
+    /// Sets the quota of an etcd that would start from the file. A negative value disables it.
+    pub fn set_quota(&mut self, bytes: i64) {
+        self.quota_bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
+    }
+
+    /// Makes the next refresh write a new file.
+    pub fn forget_pages(&mut self) {
+        self.written = None;
+    }
+
     /// Atomically changes the file to a database with the state of `view`.
     ///
     /// `proceed` is called before each step. It can block to throttle the write, or fail to cancel
@@ -75,7 +83,7 @@ impl EtcdDb {
         if let Some(old) = self.appendable(view) {
             let file_bytes = update.bytes_after(&old.index)?;
             let written_bytes = file_bytes - old.index.file_bytes();
-            if should_append(file_bytes, compact_bytes, now_ms.abs_diff(old.created_ms)) {
+            if should_append(file_bytes, compact_bytes, self.quota_bytes) {
                 // Dead pages must not take the space of the file that will replace this one.
                 let total = written_bytes + compact_bytes;
                 let mut step = |written| proceed(RefreshProgress { written, total });
@@ -94,7 +102,7 @@ impl EtcdDb {
             index = write_whole(file, path, &update, stamp, &mut step)?;
             Ok(())
         })?;
-        self.written = Some(WrittenDb { index, stamp, created_ms: now_ms });
+        self.written = Some(WrittenDb { index, stamp });
         Ok(Refreshed { file_bytes: compact_bytes, written_bytes: compact_bytes })
     }
 
@@ -108,7 +116,7 @@ impl EtcdDb {
     }
 
     fn has_one_link(&self) -> bool {
-        self.lock.as_ref().is_some_and(|lock| lock.has_one_link())
+        self.lock.as_ref().is_some_and(|lock| lock.is_only_link(&self.path()))
     }
 
     fn append(
@@ -129,7 +137,7 @@ impl EtcdDb {
 
         file.write_at(&index.head(stamp), 0).map_err(failed(&path))?;
         file.sync_data().map_err(failed(&path))?;
-        self.written = Some(WrittenDb { index, stamp, created_ms: old.created_ms });
+        self.written = Some(WrittenDb { index, stamp });
         Ok(())
     }
 }

@@ -54,8 +54,11 @@ impl Drop for OsLock {
 }
 
 impl Lock for OsLock {
-    fn has_one_link(&self) -> bool {
-        self.0.metadata().is_ok_and(|metadata| metadata.nlink() == 1)
+    fn is_only_link(&self, path: &Path) -> bool {
+        let (Ok(locked), Ok(named)) = (self.0.metadata(), fs::symlink_metadata(path)) else {
+            return false;
+        };
+        locked.nlink() == 1 && (locked.dev(), locked.ino()) == (named.dev(), named.ino())
     }
 
     fn invalidate_if_unlinked(&self, head: &[u8]) -> io::Result<()> {

@@ -93,8 +93,12 @@ impl DbRefresher {
         // large state, which cannot be interrupted.
         let (sender, finished) = mpsc::channel();
         let finish = move || {
-            let is_current = self.thread.join().is_ok_and(|worker| worker.finish(deadline));
+            let Ok(mut worker) = self.thread.join() else { return };
+            let is_current = worker.step_at_stop(deadline);
             sender.send(is_current).ok();
+            if is_current {
+                worker.step_at_stop(deadline);
+            }
         };
         drop(spawn_thread("snap-db-stop", finish));
         if finished.recv_timeout(limit) != Ok(true) {
@@ -102,6 +106,8 @@ impl DbRefresher {
                 "member/snap/db lacks the latest writes; use etcdutl export to return to etcd"
             );
         }
+        // The thread exits after the optional rewrite.
+        finished.recv_timeout((deadline + CLEANUP).saturating_duration_since(Instant::now())).ok();
     }
 }
 
@@ -129,6 +135,9 @@ impl RefreshWorker {
         let mut wait = |time| stopped.recv_timeout(time) == Err(RecvTimeoutError::Timeout);
         let mut poll = FIRST_POLL;
         loop {
+            if self.member.wants_defragment.swap(false, Relaxed) {
+                self.policy.defragment();
+            }
             let (view, facts) = self.observe();
             match self.policy.decide(self.elapsed_ms(), &facts) {
                 RefreshAction::Keep => self.release_space(),
@@ -144,8 +153,8 @@ impl RefreshWorker {
         }
     }
 
-    /// Runs the final refresh at shutdown. Returns false if the database file is left stale.
-    fn finish(mut self, deadline: Instant) -> bool {
+    /// Takes one action of the shutdown. Returns false if the database file is left stale.
+    fn step_at_stop(&mut self, deadline: Instant) -> bool {
         let (view, facts) = self.observe();
         self.guard(&view);
         let action = self.policy.decide_at_stop(&facts);
@@ -188,6 +197,10 @@ impl RefreshWorker {
             RefreshAction::Keep => {}
             RefreshAction::Mark(reason) => self.mark(reason),
             RefreshAction::Refresh => self.refresh(view, facts, wait),
+            RefreshAction::Rewrite => {
+                self.db.forget_pages();
+                self.refresh(view, facts, wait);
+            }
         }
     }
 

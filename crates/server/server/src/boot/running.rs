@@ -75,7 +75,7 @@ impl RunningMember {
         config: &Arc<Config>,
         auth: Arc<Authenticator>,
         recovered: Recovered<RuntimeWaiters>,
-        db: EtcdDb,
+        mut db: EtcdDb,
         storage: &Storage,
         dialer: &Dialer,
         runtime: &Handle,
@@ -87,6 +87,7 @@ impl RunningMember {
         let can_rebuild = storage.is_on_disk() && rebuild::is_possible(db.dir());
         let fs = budget.fs(Writer::Store);
         let dir = db.dir().clone();
+        db.set_quota(config.quota_bytes());
         let view = node.store().view();
         let monitor =
             StateMonitor::new(Arc::clone(&member), Arc::clone(config), dialer.clone(), &budget);

@@ -52,8 +52,8 @@ fn change(store: &mut Store, random: &mut fastrand::Rng) {
 }
 
 /// Refreshes the database, and returns whether that was an append.
-fn appends(db: &mut EtcdDb, store: &Store, now_ms: u64) -> bool {
-    let refreshed = db.refresh(&store.view(), now_ms, &mut |_| Ok(())).unwrap();
+fn appends(db: &mut EtcdDb, store: &Store) -> bool {
+    let refreshed = db.refresh(&store.view(), 1, &mut |_| Ok(())).unwrap();
     check(db, &[store.view()]);
     refreshed.written_bytes < refreshed.file_bytes
 }
@@ -81,7 +81,7 @@ fn database_follows_random_changes_in_bounded_space() {
         for _ in 0..random.u8(1..8) {
             change(&mut store, &mut random);
         }
-        appended += u32::from(appends(&mut db, &store, 1));
+        appended += u32::from(appends(&mut db, &store));
         let compact_bytes = quoin_store::DbUpdate::new(&store.view()).compact_bytes().unwrap();
         assert!(db.bytes() <= compact_bytes * 3 / 2);
     }
@@ -118,7 +118,7 @@ fn crash_during_append_leaves_either_state() {
 fn canceled_append_is_repeated() {
     let log = entries_of(Some("3.7.0"), 40, 100_000);
     let mut db = EtcdDb::lock(&handle(&new_fs()), &dir()).unwrap();
-    appends(&mut db, &store_at(&log, 10), 1);
+    appends(&mut db, &store_at(&log, 10));
 
     let mut cancel = |progress: RefreshProgress| match progress.written {
         0 => Ok(()),
@@ -126,7 +126,7 @@ fn canceled_append_is_repeated() {
     };
     assert!(db.refresh(&store_at(&log, 30).view(), 2, &mut cancel).is_err());
     check(&db, &[store_at(&log, 10).view()]);
-    assert!(appends(&mut db, &store_at(&log, 40), 3));
+    assert!(appends(&mut db, &store_at(&log, 40)));
 }
 
 #[test]
@@ -134,18 +134,37 @@ fn pages_are_not_reused_without_proof() {
     let fs = handle(&new_fs());
     let mut store = large_store();
     let mut db = EtcdDb::lock(&fs, &dir()).unwrap();
-    appends(&mut db, &store, 1);
-    let mut appends_after = |now_ms, event: &dyn Fn(&mut Store)| {
+    appends(&mut db, &store);
+    let mut appends_after = |event: &dyn Fn(&mut Store)| {
         put(&mut store, 1, 1);
         event(&mut store);
-        appends(&mut db, &store, now_ms)
+        appends(&mut db, &store)
     };
     let file = || fs.open(&dir().snap().join("db"), quoin_vfs::OpenMode::ReadWrite).unwrap();
 
-    assert!(appends_after(1, &|_| ()));
-    assert!(!appends_after(1, &Store::mark_installed));
-    assert!(!appends_after(1, &|_| file().set_len(20_000).unwrap()));
-    assert!(!appends_after(1, &|_| file().write_at(&[0; 4096], 0).unwrap()));
-    assert!(appends_after(1, &|_| ()));
-    assert!(!appends_after(145 * TEN_MINUTES, &|_| ()));
+    assert!(appends_after(&|_| ()));
+    assert!(!appends_after(&Store::mark_installed));
+    assert!(!appends_after(&|_| file().set_len(20_000).unwrap()));
+    assert!(!appends_after(&|_| file().write_at(&[0; 4096], 0).unwrap()));
+    assert!(appends_after(&|_| ()));
+}
+
+#[test]
+fn old_pages_are_dropped_daily_on_request_and_at_a_quick_stop() {
+    let current = RefreshInputs { applied: (5, 1), ..behind() };
+    for (took_ms, at_stop) in [(100, RefreshAction::Rewrite), (9_000, RefreshAction::Keep)] {
+        let mut policy = RefreshPolicy::new(TEN_MINUTES, None);
+        policy.refreshed(&current, 0, took_ms, took_ms, false);
+        assert_eq!(policy.decide(999 * TEN_MINUTES, &current), RefreshAction::Keep);
+        assert_eq!(policy.decide_at_stop(&current), RefreshAction::Keep);
+
+        policy.refreshed(&current, TEN_MINUTES, TEN_MINUTES, 0, true);
+        assert_eq!(policy.decide(143 * TEN_MINUTES, &current), RefreshAction::Keep);
+        assert_eq!(policy.decide(144 * TEN_MINUTES, &current), RefreshAction::Rewrite);
+        assert_eq!(policy.decide_at_stop(&behind()), RefreshAction::Refresh);
+        assert_eq!(policy.decide_at_stop(&current), at_stop);
+
+        policy.defragment();
+        assert_eq!(policy.decide(TEN_MINUTES, &current), RefreshAction::Rewrite);
+    }
 }
