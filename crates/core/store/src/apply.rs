@@ -202,6 +202,15 @@ impl Store {
         readable.is_err().then(|| Applied::new(id, Err(Error::Corrupt)))
     }
 
+    /// Returns false if [`Self::reject_if_unreadable`] reads no value for `entry`.
+    #[must_use]
+    pub fn checks_values(entry: &Bytes) -> bool {
+        // The quick scan can mistake the value of a v2 request for a put.
+        let is_kv =
+            |it: Envelope| matches!(it.request, EntryRequest::Put(_) | EntryRequest::Txn(_));
+        may_read_values(entry) && read(entry).is_ok_and(is_kv)
+    }
+
     /// Returns an estimate of the cost of replaying the entries that this store has applied,
     /// excluding decoding. One unit is about the cost of changing one key. Not part of the
     /// replicated state.

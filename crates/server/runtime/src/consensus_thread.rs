@@ -219,7 +219,7 @@ struct ConsensusThread {
     is_stopping: Arc<AtomicBool>,
     is_short_of_space: bool,
     receiver: InputReceiver,
-    /// A reusable buffer for draining the request queue.
+    /// The requests that were drained from the queue and have not reached the node.
     batch: RequestBatch,
     admission: AdmissionController<admit::PendingWrite>,
     log: channel::Sender<LogWork>,
@@ -325,11 +325,23 @@ impl ConsensusThread {
 
     /// Drains the client request queue into the node. Returns false if there was no work.
     fn take_requests(&mut self) -> bool {
-        let mut batch = std::mem::take(&mut self.batch);
+        // A borrower may have left the requests that it drained.
+        let had_requests = !self.batch.is_empty() && self.pass_batch();
+        self.fill_batch();
+        self.pass_batch() || had_requests
+    }
+
+    fn fill_batch(&mut self) {
+        assert!(self.batch.is_empty(), "requests reach the node in order");
         // Returned tickets matter only to queued writes, so otherwise they cause no wakeup.
-        batch.wants_tickets = self.admission.waiting > 0;
-        self.deps.member.requests.take(&mut batch);
-        batch.tickets.drain(..).for_each(|ticket| self.admission.release(ticket));
+        self.batch.wants_tickets = self.admission.waiting > 0;
+        self.deps.member.requests.take(&mut self.batch);
+        self.batch.tickets.drain(..).for_each(|ticket| self.admission.release(ticket));
+    }
+
+    /// Passes the drained requests to the node. Returns false if there was no work.
+    fn pass_batch(&mut self) -> bool {
+        let mut batch = std::mem::take(&mut self.batch);
         let has_requests = !batch.is_empty();
         if let Some(readers) = batch.take_readers() {
             self.react(Input::Read(readers));

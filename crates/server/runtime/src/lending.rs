@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! - A borrower never waits for the node. If it is in use, the consensus thread gets the work.
-//! - An event loop does not apply entries, because one entry can take seconds.
+//! - An event loop neither applies entries nor reads stored values, because both can take seconds.
 
 use std::sync::{OnceLock, Weak};
 

@@ -15,7 +15,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use quoin_node::raft::NodeId;
 use quoin_node::{LeaseCall, LeaseTime, RequestFailure, Urgency};
-use quoin_store::Applied;
+use quoin_store::{Applied, Store};
 
 use crate::admission::{AdmissionTicket, WriteDemand};
 use crate::inputs::{INPUTS_MAX, Input};
@@ -63,6 +63,15 @@ impl QueuedRequest {
             Self::Propose { urgency, .. } => *urgency,
             Self::ChangeMembers { .. } | Self::Lease(..) => Urgency::Urgent,
             Self::ListLeases(_) => Urgency::Normal,
+        }
+    }
+
+    /// Returns false if the node may read stored values or scan all leases for this request.
+    fn is_light(&self) -> bool {
+        match self {
+            Self::Propose { data, .. } => !Store::checks_values(data),
+            Self::Lease(..) => true,
+            Self::ChangeMembers { .. } | Self::ListLeases(_) => false,
         }
     }
 
@@ -122,6 +131,12 @@ pub(crate) struct RequestBatch {
 impl RequestBatch {
     pub(crate) fn is_empty(&self) -> bool {
         self.requests.is_empty() && self.reads.is_empty()
+    }
+
+    /// Returns whether an event loop may pass these requests to the node.
+    pub(crate) fn is_light(&self, count_max: usize) -> bool {
+        self.requests.len() + self.reads.len() <= count_max
+            && self.requests.iter().all(QueuedRequest::is_light)
     }
 
     /// Removes the reads and groups them to share one read index request.
@@ -229,6 +244,29 @@ mod tests {
             QueuedRequest::Propose { id: 1, data, urgency, demand: WriteDemand::default(), waiter },
             receiver,
         )
+    }
+
+    #[test]
+    fn only_few_requests_that_read_no_values_are_light() {
+        use prost::Message as _;
+        use quoin_api::etcdserverpb::compare::CompareTarget;
+        use quoin_api::etcdserverpb::{Compare, InternalRaftRequest, TxnRequest};
+
+        let comparing = |target: CompareTarget| {
+            let compare = vec![Compare { target: target.into(), ..Compare::default() }];
+            let txn = Some(TxnRequest { compare, ..TxnRequest::default() });
+            let mut request = proposal(0).0;
+            if let QueuedRequest::Propose { data, .. } = &mut request {
+                *data = InternalRaftRequest { txn, ..Default::default() }.encode_to_vec().into();
+            }
+            request
+        };
+        let is_light = |requests| RequestBatch { requests, ..RequestBatch::default() }.is_light(1);
+
+        assert!(is_light(vec![comparing(CompareTarget::Mod)]));
+        assert!(!is_light(vec![comparing(CompareTarget::Mod), comparing(CompareTarget::Mod)]));
+        assert!(!is_light(vec![comparing(CompareTarget::Value)]));
+        assert!(!is_light(vec![QueuedRequest::ListLeases(Waiter::new(|_| ()))]));
     }
 
     #[test]

@@ -38,6 +38,7 @@ impl ConsensusThread {
     /// also not overtake the queued ones.
     fn can_lend(&self) -> bool {
         self.receiver.is_empty()
+            && self.batch.is_empty()
             && !self.is_resting
             && self.stopping_since.is_none()
             && self.admission.waiting == 0
@@ -50,10 +51,11 @@ impl ConsensusThread {
         let mut entries_max = 0;
         match errand {
             Errand::Requests => {
-                if self.deps.member.requests.waiting().0 as u64 > BORROWED_BATCH_MAX {
+                self.fill_batch();
+                if !self.batch.is_light(BORROWED_BATCH_MAX as usize) {
                     return false;
                 }
-                self.take_requests();
+                self.pass_batch();
             }
             Errand::Message(message) => self.react(Input::Message(message)),
             Errand::Synced => entries_max = BORROWED_BATCH_MAX,
