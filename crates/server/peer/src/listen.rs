@@ -56,7 +56,8 @@ pub async fn serve(
                 let (tls, transport) = (listener.tls.clone(), Arc::clone(&transport));
                 // Run the handshake in the connection's task, so that it does not block accepting.
                 connections.spawn(async move {
-                    let log = |record: &LogRecord| transport.shared.log(record);
+                    // Each failed authentication is logged, even if it looks like the previous one.
+                    let log = |record: &LogRecord| (transport.shared.options.log)(record);
                     let opened = open(stream, tls.as_deref(), log).await;
                     if let Some(stream) = opened {
                         serve_connection(stream, transport).await;

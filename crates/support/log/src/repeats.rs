@@ -15,7 +15,7 @@ const CONDITIONS_MAX: usize = 256;
 /// A longer record is not filtered. A peer can choose the values of some fields.
 const CONDITION_BYTES_MAX: usize = 2048;
 
-/// Recognizes records that differ from a recent one only in durations and the client's port.
+/// Recognizes records that differ from a recent one only in durations.
 #[derive(Debug, Default)]
 pub struct RepeatFilter(Mutex<BTreeMap<String, Occurrences>>);
 
@@ -53,17 +53,9 @@ impl RepeatFilter {
 }
 
 fn condition_of(record: &LogRecord) -> String {
-    let mut condition = record.message.to_string();
-    for field in &record.fields {
-        match field {
-            (_, LogValue::Nanos(_)) => {}
-            ("remote-addr", LogValue::Text(address)) => {
-                condition += address.rsplit_once(':').map_or(address, |(host, _)| host);
-            }
-            (_, value) => condition += &format!("{value:?}"),
-        }
-    }
-    condition
+    let values = record.fields.iter().map(|(_, value)| value);
+    let values: Vec<_> = values.filter(|value| !matches!(value, LogValue::Nanos(_))).collect();
+    format!("{} {values:?}", record.message)
 }
 
 #[cfg(test)]
@@ -76,8 +68,7 @@ mod tests {
         let start = Instant::now();
         let admits = |second: u64, error: &'static str| {
             let time = Duration::from_secs(second);
-            let record = crate::record!(Warn, "rejected", "took" => time,
-                "remote-addr" => format!("[::1]:{second}"), "error" => error);
+            let record = crate::record!(Warn, "rejected", "took" => time, "error" => error);
             filter.admits(&record, start + time)
         };
 
