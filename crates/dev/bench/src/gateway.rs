@@ -1,7 +1,7 @@
 //! Measures the server's CPU time per request through the JSON gateway.
 //!
 //! Each case starts a new cluster, so that it is not charged for another one's background work.
-//! The load is closed-loop, with incompressible values. Any failed request ends the benchmark.
+//! The load is closed-loop, with incompressible values. Any failed request aborts the benchmark.
 
 use std::thread;
 use std::time::Instant;

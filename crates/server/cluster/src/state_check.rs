@@ -21,10 +21,10 @@ use quoin_datadir::DataDir;
 use quoin_datadir::budget::{Budget, Writer};
 use quoin_node::agreement::{Agreement, StateReport, StateVerdict};
 use quoin_peer::Dialer;
-use quoin_runtime::{NodeHandle, next_period};
+use quoin_runtime::NodeHandle;
 use quoin_vfs::FileSystem;
 use tokio::sync::Notify;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 pub(crate) use self::report::HASHES_PATH;
 use self::report::NodeReport;
@@ -144,7 +144,7 @@ impl StateMonitor {
         self.check_listed_address().await;
 
         loop {
-            next_period(period.min(CONFLICT_PERIOD)).await;
+            sleep(period.min(CONFLICT_PERIOD)).await;
             let applied = self.member.peek().applied().0;
             let is_idle =
                 agreed.is_some_and(|(index, at)| index == applied && at.elapsed() < IDLE_PERIOD);

@@ -199,8 +199,8 @@ settings! {
             "Maximum number of watchers on one watch stream. A network thread holds eight \
              times as many, and at least 1048576. quoin only.";
         "network-threads" network_threads: u32 = 0,
-            "Number of threads that serve clients, at most 256. 0 uses GOMAXPROCS, or else \
-             the number of CPUs, up to 16. quoin only.";
+            "Number of threads that serve clients, at most 64. 0 uses up to 16: \
+             GOMAXPROCS if it is set, or else the number of CPUs. quoin only.";
         "grpc-keepalive-min-time" grpc_keepalive_min_time: GoDuration = secs(5),
             "Minimum interval between keepalive pings from a client. Clients that ping \
              more often are disconnected.";

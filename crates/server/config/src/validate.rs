@@ -73,8 +73,8 @@ pub(super) const RULES: &[ValidationRule] = &[
         positive("max-watchers-per-stream", it.max_watchers_per_stream)
     }),
     rule(&["network-threads"], |it, _| match it.network_threads {
-        0..=256 => Ok(()),
-        threads => Err(format!("--network-threads must be <=256 (set to {threads})")),
+        0..=64 => Ok(()),
+        threads => Err(format!("--network-threads must be <=64 (set to {threads})")),
     }),
     rule(&["name"], Config::validate_name),
     rule(&["tls-min-version", "tls-max-version"], |it, _| it.validate_tls()),

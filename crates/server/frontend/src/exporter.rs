@@ -122,7 +122,7 @@ impl Exporter {
         page.finish()
     }
 
-    /// Writes the groups of metrics from which the console charts some.
+    /// Writes the metric groups that the console uses.
     fn write_charted(&self, page: &mut MetricsPage) -> ScrapeSample {
         let sample = ScrapeSample { view: self.member.view(), watch: self.watch() };
         self.write_server(page, &sample);

@@ -38,7 +38,7 @@ impl VolumeFlusher {
         wal_dir: PathBuf,
         schedule: &Arc<BackgroundSchedule>,
     ) -> Option<Self> {
-        let is_local = client.is_none_or(|it| UdpSocket::bind((it.ip().to_canonical(), 0)).is_ok());
+        let is_local = client.is_none_or(is_local);
         is_local.then(|| Self::new(schedule, move || quoin_platform::flush_volume(&wal_dir)))
     }
 
@@ -69,6 +69,18 @@ impl VolumeFlusher {
         }));
         self.pending = Some(pending);
     }
+}
+
+/// Returns whether this host would send to `client` from the same address. No packet is sent. A
+/// successful bind would prove nothing on a host with `ip_nonlocal_bind`.
+fn is_local(client: SocketAddr) -> bool {
+    let ip = client.ip().to_canonical();
+    let source = || {
+        let socket = UdpSocket::bind(if ip.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })?;
+        socket.connect((ip, client.port()))?;
+        socket.local_addr()
+    };
+    ip.is_loopback() || source().is_ok_and(|source| source.ip() == ip)
 }
 
 impl std::fmt::Debug for VolumeFlusher {

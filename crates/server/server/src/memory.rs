@@ -4,10 +4,10 @@
 //! whole page. A member that goes idle after heavy load frees no pages, so it would keep its peak
 //! memory usage indefinitely.
 
-use quoin_runtime::next_period;
-
 use std::hint::black_box;
 use std::time::Duration;
+
+use quoin_runtime::next_period;
 
 /// The interval between purge triggers, equal to the allocator's purge delay.
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -148,7 +148,7 @@ impl SoakRun<'_> {
         Ok(())
     }
 
-    /// Runs the periodic tasks until a restart is due or the test ends.
+    /// Runs the periodic tasks until a restart is due or the test completes.
     fn run_tasks(&mut self, cluster: &mut BenchCluster) -> Result<(), Error> {
         loop {
             thread::sleep(TICK);
@@ -193,7 +193,7 @@ impl SoakTimer {
         Self { interval, periods: 0 }
     }
 
-    /// Returns whether a period has ended since the previous call.
+    /// Returns whether a period has elapsed since the previous call.
     fn fires(&mut self, elapsed: Duration) -> bool {
         let periods = elapsed.as_millis().checked_div(self.interval.as_millis()).unwrap_or(0);
         std::mem::replace(&mut self.periods, periods) < periods

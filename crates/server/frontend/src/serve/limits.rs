@@ -19,6 +19,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The number of file descriptors reserved for uses other than clients and segments.
 const RESERVED_FILES: usize = 150;
+/// The descriptors of one event loop. [`RESERVED_FILES`] covers the default number of threads.
+const FILES_PER_THREAD: usize = 4;
 /// One file descriptor is reserved per this many bytes of quota, because the store keeps its
 /// segments open.
 const BYTES_PER_FILE: u64 = 32 << 20;
@@ -83,7 +85,8 @@ impl ConnectionLimiter {
     pub(super) fn new(metrics: &Arc<Metrics>, config: &Config) -> Self {
         let files = getrlimit(Resource::Nofile).current.and_then(|files| files.try_into().ok());
         let files = files.unwrap_or(usize::MAX);
-        let count = connections_max(files, config.quota_bytes());
+        let thread_files = FILES_PER_THREAD * config.network_threads as usize;
+        let count = connections_max(files.saturating_sub(thread_files), config.quota_bytes());
         let count = count.min(config.max_client_connections as usize);
         Self { files, ..Self::with(count, metrics) }
     }
