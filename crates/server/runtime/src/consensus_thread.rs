@@ -295,7 +295,7 @@ impl ConsensusThread {
         self.is_resting = !self.node.needs_ticks()
             && self.admission.waiting == 0
             && self.stopping_since.is_none();
-        Some(if has_queued || self.node.wants_turn() || !self.receiver.is_empty() {
+        Some(if has_queued || self.node.wants_turn() {
             Instant::now()
         } else if self.admission.is_pacing() {
             Instant::now() + PACING_INTERVAL
@@ -354,6 +354,7 @@ impl ConsensusThread {
 
     /// Handles up to `INPUTS_PER_TURN` queued inputs. Returns true on `QueuedInput::Stop`.
     fn handle_inputs(&mut self) -> bool {
+        let mut is_stopped = false;
         for _ in 0..INPUTS_PER_TURN {
             match self.receiver.try_recv().ok() {
                 Some(QueuedInput::Input(input)) => self.react(input),
@@ -361,11 +362,17 @@ impl ConsensusThread {
                     self.react(Input::Message(message));
                     drop(permit);
                 }
-                Some(QueuedInput::Stop) => return true,
+                Some(QueuedInput::Stop) => {
+                    is_stopped = true;
+                    break;
+                }
                 None => return false,
             }
         }
-        false
+
+        // Inputs may remain whose wakeup has already been consumed.
+        self.deps.inputs.wake();
+        is_stopped
     }
 
     fn react(&mut self, input: Input) {
