@@ -120,24 +120,37 @@ fn concatenate<S: Serializer>(families: &[Arc<str>], serializer: S) -> Result<S:
 
 #[cfg(test)]
 mod tests {
+    use quoin_api::rpc::Rpc;
+    use quoin_metrics::{Histogram, Metrics};
     use serde_json::{Value, json};
 
     use super::*;
 
     #[test]
     fn ring_keeps_the_charted_series_of_the_latest_samples() {
+        let rpcs = Metrics::new(false).rpcs;
+        (0..10).for_each(|_| rpcs.end(rpcs.begin(Rpc::Put, 0), 0));
+        let syncs = Histogram::seconds_at(&[1]);
+
         let recent = RecentMetrics::default();
         for unix_ms in 1..=100 {
             let mut page = MetricsPage::excerpt(&FAMILIES);
             page.gauge("go_threads", 9.0, "Omitted.");
             page.counter("etcd_mvcc_put_total", unix_ms / 2, "Kept.");
-            quoin_metrics::Metrics::new(false).rpcs.write(&mut page);
+            page.histogram("etcd_disk_wal_fsync_duration_seconds", &syncs, "Kept.");
+            rpcs.write(&mut page);
             recent.push(unix_ms, page);
         }
 
         let kept = |unix_ms: u64| {
             format!(
-                "etcd_mvcc_put_total {}\netcd_network_client_grpc_sent_bytes_total 0\n\
+                "etcd_disk_wal_fsync_duration_seconds_bucket{{le=\"0.001\"}} 0\n\
+                 etcd_disk_wal_fsync_duration_seconds_bucket{{le=\"+Inf\"}} 0\n\
+                 etcd_disk_wal_fsync_duration_seconds_sum 0\n\
+                 etcd_disk_wal_fsync_duration_seconds_count 0\n\
+                 etcd_mvcc_put_total {}\netcd_network_client_grpc_sent_bytes_total 0\n\
+                 grpc_server_handled_total{{grpc_code=\"OK\",grpc_method=\"Put\",\
+                 grpc_service=\"etcdserverpb.KV\",grpc_type=\"unary\"}} 10\n\
                  grpc_server_handled_total{{grpc_code=\"OK\",grpc_method=\"Range\",\
                  grpc_service=\"etcdserverpb.KV\",grpc_type=\"unary\"}} 0\n",
                 unix_ms / 2
