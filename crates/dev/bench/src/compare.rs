@@ -137,7 +137,8 @@ fn samples(
     let mut threads = Figures::default();
     for mode in &options.modes {
         for load in &options.loads {
-            let before = ThreadSnapshot::take(&cluster.pids())?;
+            let before =
+                options.threads.then(|| ThreadSnapshot::take(&cluster.pids())).transpose()?;
             let sampled = sample(options, &cluster, &endpoints, *mode, *load);
             // Check this first: a crashed server's log explains more than a connection error.
             cluster.check_running()?;
@@ -147,10 +148,12 @@ fn samples(
                 return Err(Error::Server(format!("{}: {report}", program.display())));
             }
 
-            let usage = ThreadSnapshot::take(&cluster.pids())?.since(&before);
-            let case = format!("{} {}x{}", mode.name(), load.connections, load.streams);
-            let requests = report.succeeded().max(1) as f64;
-            usage.report(&format!("{case}: CPU per request"), requests, &mut threads);
+            if let Some(before) = before {
+                let usage = ThreadSnapshot::take(&cluster.pids())?.since(&before);
+                let case = format!("{} {}x{}", mode.name(), load.connections, load.streams);
+                let requests = report.succeeded().max(1) as f64;
+                usage.report(&format!("{case}: CPU per request"), requests, &mut threads);
+            }
 
             samples
                 .push((WorkloadCase { name: mode.name(), load: *load }, RunSample::from(&report)));

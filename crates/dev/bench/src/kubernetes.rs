@@ -149,42 +149,38 @@ fn steady_load(
     figures: &mut Figures,
 ) -> Result<u64, Error> {
     let (servers, client) = (cluster.pids(), [std::process::id()]);
-    let counters = || -> Result<[u64; 3], Error> {
-        let device_bytes = process::device_bytes(&cluster.data_directory(0)).unwrap_or(0);
-        Ok([process::cpu_us(&servers)?, device_bytes, process::cpu_us(&client)?])
-    };
+    let device_before = cluster.flushed_device_bytes();
     let threads_before = ThreadSnapshot::take(&servers)?;
-    let before = counters()?;
-    let mut halfway = before;
+    let client_before_us = process::cpu_us(&client)?;
+    let server_before_us = process::cpu_us(&servers)?;
+
+    let mut first_half_us = 0;
     let (results, compaction) = thread::scope(|scope| {
         // The compaction has its own thread, so that a slow one does not extend the load.
         let (results, compaction) = traffic::run(target, &options.traffic, population, || {
             let compact = || compact(cluster, options.duration / 4);
             let compaction = options.compact.then(|| scope.spawn(compact));
             thread::sleep(options.duration / 2);
-            halfway = counters()?;
+            first_half_us = process::cpu_us(&servers)? - server_before_us;
             thread::sleep(options.duration / 2);
             Ok(compaction)
         })?;
         Ok::<_, Error>((results, compaction.map(join).transpose()?))
     })?;
-    let after = counters()?;
+
+    let server_us = (process::cpu_us(&servers)? - server_before_us) as f64;
+    let client_us = (process::cpu_us(&client)? - client_before_us) as f64;
     let threads = ThreadSnapshot::take(&servers)?.since(&threads_before);
 
-    let until = |end: [u64; 3]| [0, 1, 2].map(|at| end[at].saturating_sub(before[at]) as f64);
-    let [.., client_us] = until(after);
     results.report("", figures);
     if let Some(time) = compaction {
         figures.add("compaction, s", time.as_secs_f64());
     }
     let writes = results.writes.all.count().max(1) as f64;
-    for (phase, end, writes) in [("", after, writes), (" in the first half", halfway, writes / 2.0)]
-    {
-        let [server_us, device_bytes, _] = until(end);
-        figures.add(&format!("server CPU per write{phase}, us"), server_us / writes);
-        if end[1] > 0 {
-            figures.add(&format!("device bytes per write{phase}"), device_bytes / writes);
-        }
+    figures.add("server CPU per write, us", server_us / writes);
+    figures.add("server CPU per write in the first half, us", 2.0 * first_half_us as f64 / writes);
+    if let Some((before, after)) = device_before.zip(cluster.flushed_device_bytes()) {
+        figures.add("device bytes per write", after.saturating_sub(before) as f64 / writes);
     }
     figures.add("context switches per write", threads.switches as f64 / writes);
     threads.report("CPU per write", writes, figures);

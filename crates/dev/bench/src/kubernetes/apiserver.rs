@@ -97,10 +97,9 @@ fn measure(
     figures: &mut Figures,
 ) -> Result<(), Error> {
     let pids = cluster.pids();
-    let device_bytes = || process::device_bytes(&cluster.data_directory(0));
     let compactions_before = compactions(cluster)?;
     let revision_before = cluster.revision()?;
-    let device_before = device_bytes();
+    let device_before = cluster.flushed_device_bytes();
     let threads_before = ThreadSnapshot::take(&pids)?;
     let store_before_us = process::cpu_us(&pids)?;
     let api_before_us = process::cpu_us(&[api_pid])?;
@@ -122,7 +121,7 @@ fn measure(
     threads.report("CPU per write", writes, figures);
     figures.add("API server CPU, millicores", api_us / elapsed_ms);
     figures.add("client CPU, millicores", client_us / elapsed_ms);
-    if let Some((before, after)) = device_before.zip(device_bytes()) {
+    if let Some((before, after)) = device_before.zip(cluster.flushed_device_bytes()) {
         let bytes = after.saturating_sub(before) as f64;
         figures.add("device bytes, kB/s", bytes / elapsed_ms);
         figures.add("device bytes per write", bytes / writes);
