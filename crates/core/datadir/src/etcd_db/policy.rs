@@ -4,7 +4,7 @@
 
 use quoin_store::ClusterVersion;
 
-use super::Origin;
+use super::{Origin, Refreshed};
 use crate::budget::{Space, Writer};
 
 /// Limits refreshes to 1/20 (5%) of the disk's time.
@@ -19,6 +19,8 @@ const MARGIN_MS: u64 = 2_000;
 const RELEASE_BYTES_MIN: u64 = 1 << 20;
 /// The file has no checksums, so a page that the disk has corrupted must not be reused forever.
 const REUSE_MS_MAX: u64 = 24 * 60 * 60 * 1000;
+/// The rate that a throttled rewrite is expected to reach at best: 100 MB/s.
+const REWRITE_BYTES_PER_MS: u64 = 100_000;
 
 /// Schedules refreshes of `member/snap/db`.
 #[derive(Debug)]
@@ -37,7 +39,7 @@ pub struct RefreshPolicy {
     rewrite_ms: u64,
     /// The duration of the last whole write, excluding pauses.
     rewrite_busy_ms: u64,
-    /// Whether the file has pages from an earlier refresh.
+    /// Whether the file has pages from an earlier refresh, or from before a defragmentation.
     has_old_pages: bool,
     /// The time after which the file must not keep old pages.
     reuse_until_ms: u64,
@@ -159,8 +161,20 @@ impl RefreshPolicy {
         self.unless_marked(facts, write)
     }
 
-    /// Makes a rewrite due, which drops the compacted values in dead pages.
+    /// Returns the action after a refresh that did not fit on the disk. A stale database would pass
+    /// for a recent one, but a current one still allows a return to etcd.
+    #[must_use]
+    pub fn decide_without_space(facts: &RefreshInputs) -> RefreshAction {
+        if facts.is_current() || facts.origin == Some(Origin::Marker) {
+            RefreshAction::Keep
+        } else {
+            RefreshAction::Mark(MarkerReason::NoSpace)
+        }
+    }
+
+    /// Makes a rewrite due, which drops corrupt pages and the compacted values in dead ones.
     pub fn defragment(&mut self) {
+        self.has_old_pages = true;
         self.reuse_until_ms = 0;
     }
 
@@ -188,8 +202,9 @@ impl RefreshPolicy {
         started_ms: u64,
         finished_ms: u64,
         busy_ms: u64,
-        is_append: bool,
+        outcome: Refreshed,
     ) {
+        let is_append = outcome.written_bytes < outcome.file_bytes;
         (self.version, self.busy_ms) = (facts.version, busy_ms);
         self.cooldown_until_ms = started_ms + busy_ms * DUTY_DIVISOR;
         self.has_old_pages = is_append;
@@ -202,7 +217,9 @@ impl RefreshPolicy {
         // the next refresh writes the whole file and takes twice as long.
         let took_ms = finished_ms - started_ms;
         self.rewrite_ms = if is_append { self.rewrite_ms.max(took_ms) } else { took_ms };
-        let lead_ms = 2 * self.rewrite_ms + MARGIN_MS;
+        // Appends may have made the file much larger than it was at the last rewrite.
+        let expected_ms = self.rewrite_ms.max(outcome.file_bytes / REWRITE_BYTES_PER_MS);
+        let lead_ms = 2 * expected_ms + MARGIN_MS;
         self.due_ms = started_ms.saturating_add(self.max_age_ms.saturating_sub(lead_ms));
     }
 

@@ -51,11 +51,6 @@ impl EtcdDb {
         self.quota_bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
     }
 
-    /// Makes the next refresh write a new file.
-    pub fn forget_pages(&mut self) {
-        self.written = None;
-    }
-
     /// Atomically changes the file to a database with the state of `view`.
     ///
     /// `proceed` is called before each step. It can block to throttle the write, or fail to cancel
@@ -69,14 +64,7 @@ impl EtcdDb {
         now_ms: u64,
         proceed: &mut dyn FnMut(RefreshProgress) -> Result<(), EtcdDbError>,
     ) -> Result<Refreshed, EtcdDbError> {
-        let (index, term) = view.applied();
-        // A snapshot from the leader is published before the WAL records it, and keeps its
-        // provisional name until then. Writing it now would put the database ahead of the log.
-        let received = ReceivedId::list(self.fs.as_ref(), &self.dir.store()).unwrap_or_default();
-        if received.iter().any(|id| (id.index, id.term) == (index, term)) {
-            return Err(EtcdDbError::Canceled);
-        }
-        let stamp = Stamp { index, term, written_ms: now_ms };
+        let stamp = self.stamp(view, now_ms)?;
         let update = DbUpdate::new(view);
         let compact_bytes = update.compact_bytes()?;
 
@@ -95,11 +83,48 @@ impl EtcdDb {
             }
         }
 
+        self.write_new(&update, compact_bytes, stamp, proceed)
+    }
+
+    /// Like [`Self::refresh`], but reuses no page.
+    ///
+    /// # Errors
+    /// Fails as a refresh does. The next refresh can then still append to the old file.
+    pub fn rewrite(
+        &mut self,
+        view: &View,
+        now_ms: u64,
+        proceed: &mut dyn FnMut(RefreshProgress) -> Result<(), EtcdDbError>,
+    ) -> Result<Refreshed, EtcdDbError> {
+        let stamp = self.stamp(view, now_ms)?;
+        let update = DbUpdate::new(view);
+        self.write_new(&update, update.compact_bytes()?, stamp, proceed)
+    }
+
+    /// Returns the stamp for `view`, or cancels the refresh if `view` must not be written yet.
+    fn stamp(&self, view: &View, now_ms: u64) -> Result<Stamp, EtcdDbError> {
+        let (index, term) = view.applied();
+        // A snapshot from the leader is published before the WAL records it, and keeps its
+        // provisional name until then. Writing it now would put the database ahead of the log.
+        let received = ReceivedId::list(self.fs.as_ref(), &self.dir.store()).unwrap_or_default();
+        if received.iter().any(|id| (id.index, id.term) == (index, term)) {
+            return Err(EtcdDbError::Canceled);
+        }
+        Ok(Stamp { index, term, written_ms: now_ms })
+    }
+
+    fn write_new(
+        &mut self,
+        update: &DbUpdate<'_>,
+        compact_bytes: u64,
+        stamp: Stamp,
+        proceed: &mut dyn FnMut(RefreshProgress) -> Result<(), EtcdDbError>,
+    ) -> Result<Refreshed, EtcdDbError> {
         let mut step = |written| proceed(RefreshProgress { written, total: compact_bytes });
         step(0)?;
         let mut index = PageIndex::default();
         self.replace(|file, path| {
-            index = write_whole(file, path, &update, stamp, &mut step)?;
+            index = write_whole(file, path, update, stamp, &mut step)?;
             Ok(())
         })?;
         self.written = Some(WrittenDb { index, stamp });

@@ -13,6 +13,7 @@ use crate::fixtures::{check_same, entries, store_at};
 
 mod append;
 
+const REWRITTEN: Refreshed = Refreshed { file_bytes: 1 << 20, written_bytes: 1 << 20 };
 const TEN_MINUTES: u64 = 600_000;
 
 fn dir() -> DataDir {
@@ -157,7 +158,7 @@ fn behind() -> RefreshInputs {
 fn refresh_meets_max_age_within_five_percent_duty_cycle() {
     for took in [0, 50, 4_000, 25_000, 30_000, 100_000] {
         let mut policy = RefreshPolicy::new(TEN_MINUTES, None);
-        policy.refreshed(&behind(), 0, took, took, false);
+        policy.refreshed(&behind(), 0, took, took, REWRITTEN);
         let mut polls = (took..20 * TEN_MINUTES).step_by(1000);
         let next =
             polls.find(|now| policy.decide(*now, &behind()) == RefreshAction::Refresh).unwrap();

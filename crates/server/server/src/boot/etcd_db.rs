@@ -196,16 +196,15 @@ impl RefreshWorker {
         match action {
             RefreshAction::Keep => {}
             RefreshAction::Mark(reason) => self.mark(reason),
-            RefreshAction::Refresh => self.refresh(view, facts, wait),
-            RefreshAction::Rewrite => {
-                self.db.forget_pages();
-                self.refresh(view, facts, wait);
+            RefreshAction::Refresh | RefreshAction::Rewrite => {
+                self.refresh(action, view, facts, wait)
             }
         }
     }
 
     fn refresh(
         &mut self,
+        action: RefreshAction,
         view: &View,
         facts: &RefreshInputs,
         wait: &mut dyn FnMut(Duration) -> bool,
@@ -215,7 +214,7 @@ impl RefreshWorker {
         let budget = &self.budget;
         let (mut slept, mut writing_since) = (Duration::ZERO, None);
         let (schedule, mut resumed) = (&self.member.background, started);
-        let refreshed = self.db.refresh(view, at_ms, &mut |RefreshProgress { written, total }| {
+        let mut proceed = |RefreshProgress { written, total }| {
             if !etcd_db::has_space(&budget.store_space(), written, total, was_marker) {
                 return Err(EtcdDbError::NoSpace);
             }
@@ -228,12 +227,17 @@ impl RefreshWorker {
             resumed = Instant::now();
             slept += resumed - now;
             if proceeds { Ok(()) } else { Err(EtcdDbError::Canceled) }
-        });
+        };
+        let refreshed = if action == RefreshAction::Rewrite {
+            self.db.rewrite(view, at_ms, &mut proceed)
+        } else {
+            self.db.refresh(view, at_ms, &mut proceed)
+        };
+
         let busy_ms = millis(started.elapsed().saturating_sub(slept));
         match refreshed {
-            Ok(Refreshed { file_bytes, written_bytes }) => {
-                let is_append = written_bytes < file_bytes;
-                self.policy.refreshed(facts, started_ms, self.elapsed_ms(), busy_ms, is_append);
+            Ok(outcome @ Refreshed { file_bytes, written_bytes }) => {
+                self.policy.refreshed(facts, started_ms, self.elapsed_ms(), busy_ms, outcome);
                 self.status.current_at_ms.store(at_ms, Relaxed);
                 self.observe();
                 log::info!("refreshed member/snap/db", "index" => facts.applied.0,
@@ -243,11 +247,11 @@ impl RefreshWorker {
             Err(EtcdDbError::Canceled) => {}
             Err(error) => {
                 self.policy.failed(self.elapsed_ms(), busy_ms);
-                match error {
-                    EtcdDbError::NoSpace if was_marker => {}
-                    EtcdDbError::NoSpace => self.mark(MarkerReason::NoSpace),
+                match (error, RefreshPolicy::decide_without_space(facts)) {
+                    (EtcdDbError::NoSpace, RefreshAction::Mark(reason)) => self.mark(reason),
+                    (EtcdDbError::NoSpace, _) if was_marker => {}
                     // Keep the old database, because it may hold the only intact copy of a record.
-                    error => self.report(Err(error)),
+                    (error, _) => self.report(Err(error)),
                 }
             }
         }

@@ -58,6 +58,10 @@ fn appends(db: &mut EtcdDb, store: &Store) -> bool {
     refreshed.written_bytes < refreshed.file_bytes
 }
 
+fn cancel_midway(progress: RefreshProgress) -> Result<(), EtcdDbError> {
+    if progress.written == 0 { Ok(()) } else { Err(EtcdDbError::Canceled) }
+}
+
 /// Asserts that the database holds the one of `views` that its stamp names.
 fn check(db: &EtcdDb, views: &[View]) {
     let Some(Origin::Copy(stamp)) = db.origin() else { panic!("the file has no stamp") };
@@ -120,11 +124,7 @@ fn canceled_append_is_repeated() {
     let mut db = EtcdDb::lock(&handle(&new_fs()), &dir()).unwrap();
     appends(&mut db, &store_at(&log, 10));
 
-    let mut cancel = |progress: RefreshProgress| match progress.written {
-        0 => Ok(()),
-        _ => Err(EtcdDbError::Canceled),
-    };
-    assert!(db.refresh(&store_at(&log, 30).view(), 2, &mut cancel).is_err());
+    assert!(db.refresh(&store_at(&log, 30).view(), 2, &mut cancel_midway).is_err());
     check(&db, &[store_at(&log, 10).view()]);
     assert!(appends(&mut db, &store_at(&log, 40)));
 }
@@ -150,15 +150,28 @@ fn pages_are_not_reused_without_proof() {
 }
 
 #[test]
+fn file_that_grew_by_appends_gets_time_for_its_first_rewrite() {
+    let mut policy = RefreshPolicy::new(TEN_MINUTES, None);
+    policy.refreshed(&behind(), 0, 10, 10, REWRITTEN);
+    let appended = Refreshed { file_bytes: 6_000_000_000, written_bytes: 1 << 20 };
+    policy.refreshed(&behind(), TEN_MINUTES, TEN_MINUTES + 10, 10, appended);
+
+    let with_seconds_left = |left: u64| policy.decide(2 * TEN_MINUTES - left * 1000, &behind());
+    assert_eq!(with_seconds_left(200), RefreshAction::Keep);
+    assert_eq!(with_seconds_left(100), RefreshAction::Refresh);
+}
+
+#[test]
 fn old_pages_are_dropped_daily_on_request_and_at_a_quick_stop() {
     let current = RefreshInputs { applied: (5, 1), ..behind() };
     for (took_ms, at_stop) in [(100, RefreshAction::Rewrite), (9_000, RefreshAction::Keep)] {
         let mut policy = RefreshPolicy::new(TEN_MINUTES, None);
-        policy.refreshed(&current, 0, took_ms, took_ms, false);
+        policy.refreshed(&current, 0, took_ms, took_ms, REWRITTEN);
         assert_eq!(policy.decide(999 * TEN_MINUTES, &current), RefreshAction::Keep);
         assert_eq!(policy.decide_at_stop(&current), RefreshAction::Keep);
 
-        policy.refreshed(&current, TEN_MINUTES, TEN_MINUTES, 0, true);
+        let appended = Refreshed { written_bytes: 4096, ..REWRITTEN };
+        policy.refreshed(&current, TEN_MINUTES, TEN_MINUTES, 0, appended);
         assert_eq!(policy.decide(143 * TEN_MINUTES, &current), RefreshAction::Keep);
         assert_eq!(policy.decide(144 * TEN_MINUTES, &current), RefreshAction::Rewrite);
         assert_eq!(policy.decide_at_stop(&behind()), RefreshAction::Refresh);
@@ -167,4 +180,35 @@ fn old_pages_are_dropped_daily_on_request_and_at_a_quick_stop() {
         policy.defragment();
         assert_eq!(policy.decide(TEN_MINUTES, &current), RefreshAction::Rewrite);
     }
+}
+
+#[test]
+fn defragmentation_replaces_a_file_without_appends_once() {
+    let current = RefreshInputs { applied: (5, 1), ..behind() };
+    let mut policy = RefreshPolicy::new(TEN_MINUTES, None);
+    policy.defragment();
+    assert_eq!(policy.decide(0, &current), RefreshAction::Rewrite);
+
+    policy.refreshed(&current, 0, 0, 0, REWRITTEN);
+    assert_eq!(policy.decide(TEN_MINUTES, &current), RefreshAction::Keep);
+}
+
+#[test]
+fn only_a_stale_database_is_marked_for_lack_of_space() {
+    let current = RefreshInputs { applied: (5, 1), ..behind() };
+    let marker = RefreshInputs { origin: Some(Origin::Marker), ..behind() };
+    assert_eq!(
+        [&current, &marker, &behind()].map(RefreshPolicy::decide_without_space),
+        [RefreshAction::Keep, RefreshAction::Keep, RefreshAction::Mark(MarkerReason::NoSpace)]
+    );
+}
+
+#[test]
+fn refresh_appends_after_a_canceled_rewrite() {
+    let log = entries_of(Some("3.7.0"), 40, 100_000);
+    let mut db = EtcdDb::lock(&handle(&new_fs()), &dir()).unwrap();
+    appends(&mut db, &store_at(&log, 30));
+
+    assert!(db.rewrite(&store_at(&log, 30).view(), 2, &mut cancel_midway).is_err());
+    assert!(appends(&mut db, &store_at(&log, 40)));
 }
