@@ -19,8 +19,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The number of file descriptors reserved for uses other than clients and segments.
 const RESERVED_FILES: usize = 150;
-/// The descriptors of one event loop. [`RESERVED_FILES`] covers the default number of threads.
+/// The descriptors of one event loop.
 const FILES_PER_THREAD: usize = 4;
+/// The number of event loops that [`RESERVED_FILES`] covers.
+const RESERVED_THREADS: usize = 16;
 /// One file descriptor is reserved per this many bytes of quota, because the store keeps its
 /// segments open.
 const BYTES_PER_FILE: u64 = 32 << 20;
@@ -85,8 +87,7 @@ impl ConnectionLimiter {
     pub(super) fn new(metrics: &Arc<Metrics>, config: &Config) -> Self {
         let files = getrlimit(Resource::Nofile).current.and_then(|files| files.try_into().ok());
         let files = files.unwrap_or(usize::MAX);
-        let thread_files = FILES_PER_THREAD * config.network_threads as usize;
-        let count = connections_max(files.saturating_sub(thread_files), config.quota_bytes());
+        let count = connections_max(files, config.network_threads as usize, config.quota_bytes());
         let count = count.min(config.max_client_connections as usize);
         Self { files, ..Self::with(count, metrics) }
     }
@@ -123,8 +124,9 @@ impl ConnectionLimiter {
 
 /// Returns the number of file descriptors available to clients. The store's share is capped at a
 /// quarter, because the quota may be disabled or far above the actual data size.
-fn connections_max(files: usize, quota_bytes: i64) -> usize {
-    let shared = files.saturating_sub(RESERVED_FILES);
+fn connections_max(files: usize, threads: usize, quota_bytes: i64) -> usize {
+    let thread_files = FILES_PER_THREAD * threads.saturating_sub(RESERVED_THREADS);
+    let shared = files.saturating_sub(RESERVED_FILES + thread_files);
     let segments = u64::try_from(quota_bytes).map_or(u64::MAX, |bytes| bytes / BYTES_PER_FILE);
     let store = usize::try_from(segments).unwrap_or(usize::MAX).min(shared / 4);
     (shared - store).max(1)
@@ -218,9 +220,10 @@ mod tests {
 
     #[test]
     fn descriptors_are_reserved_for_the_store() {
-        assert_eq!(connections_max(1024, 2 << 30), 1024 - 150 - 64);
-        assert_eq!(connections_max(1024, -1), 656);
-        assert_eq!(connections_max(151, 2 << 30), 1);
+        assert_eq!(connections_max(1024, 16, 2 << 30), 1024 - 150 - 64);
+        assert_eq!(connections_max(1024, 18, 2 << 30), 1024 - 150 - 8 - 64);
+        assert_eq!(connections_max(1024, 0, -1), 656);
+        assert_eq!(connections_max(151, 0, 2 << 30), 1);
         let limiter = ConnectionLimiter {
             files: 1024,
             ..ConnectionLimiter::with(9, &Arc::new(Metrics::new(false)))
