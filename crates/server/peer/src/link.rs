@@ -229,13 +229,17 @@ impl PeerLink {
     }
 
     /// Logs `record` with the local and remote member IDs added before any `error` field.
-    pub(super) fn log(&self, mut record: LogRecord) {
+    pub(super) fn log(&self, record: LogRecord) {
+        self.shared.log(&self.with_ids(record));
+    }
+
+    fn with_ids(&self, mut record: LogRecord) -> LogRecord {
         // Keep `error` as the last field, as in etcd.
         let error = record.fields.pop_if(|(key, _)| *key == "error");
         let (local, remote) = (id_text(self.shared.options.node_id), id_text(self.id));
         record = record.with("local-member-id", local).with("remote-peer-id", remote);
         record.fields.extend(error);
-        self.shared.log(&record);
+        record
     }
 
     /// Logs `record` with only the remote member ID added before any `error` field.
@@ -260,6 +264,7 @@ impl PeerLink {
         let error = record.fields.pop_if(|(key, _)| *key == "error");
         record = record.with("dropped-since-last-log", unlogged);
         record.fields.extend(error);
-        self.log(record);
+        // An equal count stands for other messages, so this record is no repetition.
+        self.shared.log_always(&self.with_ids(record));
     }
 }

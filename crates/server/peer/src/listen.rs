@@ -57,7 +57,7 @@ pub async fn serve(
                 // Run the handshake in the connection's task, so that it does not block accepting.
                 connections.spawn(async move {
                     // Each failed authentication is logged, even if it looks like the previous one.
-                    let log = |record: &LogRecord| (transport.shared.options.log)(record);
+                    let log = |record: &LogRecord| transport.shared.log_always(record);
                     let opened = open(stream, tls.as_deref(), log).await;
                     if let Some(stream) = opened {
                         serve_connection(stream, transport).await;

@@ -24,8 +24,13 @@ impl TransportContext {
     /// Logs `record`, unless it repeats a warning and no peer has connected since.
     pub(super) fn log(&self, record: &LogRecord) {
         if record.level != Level::Warn || self.warnings.admits(record, Instant::now()) {
-            (self.options.log)(record);
+            self.log_always(record);
         }
+    }
+
+    /// Logs an event that counts each time it happens.
+    pub(super) fn log_always(&self, record: &LogRecord) {
+        (self.options.log)(record);
     }
 
     pub(super) fn history(&self) -> &HistoryGate {
