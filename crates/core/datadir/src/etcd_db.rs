@@ -31,10 +31,10 @@ mod refresh;
 mod snap_files;
 
 pub use policy::{
-    MarkerReason, RefreshAction, RefreshInputs, RefreshPolicy, has_space, should_release,
+    MarkerReason, RefreshAction, RefreshInputs, RefreshPolicy, Refreshed, has_space, should_release,
 };
 pub use quoin_bbolt::{Origin, Stamp};
-pub use refresh::{RefreshProgress, Refreshed};
+pub use refresh::RefreshProgress;
 pub use snap_files::{guard_version, write_snap_file};
 
 /// Name prefix of temporary files. etcd also removes files with this prefix.

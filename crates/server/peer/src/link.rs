@@ -264,7 +264,7 @@ impl PeerLink {
         let error = record.fields.pop_if(|(key, _)| *key == "error");
         record = record.with("dropped-since-last-log", unlogged);
         record.fields.extend(error);
-        // An equal count stands for other messages, so this record is no repetition.
+        // Each record counts new drops, even if it equals the previous one.
         self.shared.log_always(&self.with_ids(record));
     }
 }

@@ -4,7 +4,7 @@
 
 use quoin_store::ClusterVersion;
 
-use super::{Origin, Refreshed};
+use super::Origin;
 use crate::budget::{Space, Writer};
 
 /// Limits refreshes to 1/20 (5%) of the disk's time.
@@ -69,6 +69,15 @@ pub enum RefreshAction {
     Rewrite,
     /// Write a marker.
     Mark(MarkerReason),
+}
+
+/// The result of a refresh.
+#[derive(Clone, Copy, Debug)]
+pub struct Refreshed {
+    /// The size of the file.
+    pub file_bytes: u64,
+    /// The part of it that this refresh wrote.
+    pub written_bytes: u64,
 }
 
 /// The reason for replacing the database with a marker.

@@ -11,7 +11,7 @@ use quoin_bbolt::{Origin, PageIndex, Stamp};
 use quoin_store::{DbUpdate, ReceivedId, View};
 use quoin_vfs::{File, OpenMode};
 
-use super::policy::should_append;
+use super::policy::{Refreshed, should_append};
 use super::{EtcdDb, EtcdDbError, failed};
 
 /// Bytes written between syncs. This bounds the data that a WAL sync can queue behind.
@@ -24,15 +24,6 @@ pub struct RefreshProgress {
     pub written: u64,
     /// The bytes of free space that the whole refresh needs.
     pub total: u64,
-}
-
-/// The result of a refresh.
-#[derive(Clone, Copy, Debug)]
-pub struct Refreshed {
-    /// The size of the file.
-    pub file_bytes: u64,
-    /// The part of it that this refresh wrote.
-    pub written_bytes: u64,
 }
 
 /// A database that this process wrote.
