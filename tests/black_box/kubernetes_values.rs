@@ -94,12 +94,12 @@ fn start(dir: &TempDir) -> (Server, Etcdctl, Store) {
     (server, ctl, Store { kv, runtime })
 }
 
-/// The field table in `crates/tools/kubernetes` is generated. If this test fails, regenerate it
+/// The field table in `crates/clients/kubernetes` is generated. If this test fails, regenerate it
 /// with `cargo xtask kubernetes`.
 #[test]
 fn field_table_is_up_to_date() {
     let table =
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/tools/kubernetes/src/types.txt");
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/clients/kubernetes/src/types.txt");
     let table = std::fs::read_to_string(table).expect("the table");
     assert!(table == kubernetes("types"), "the table is stale: run `cargo xtask kubernetes`");
 }

@@ -75,7 +75,7 @@ fn kubernetes() -> Result<(), String> {
     let table = capture(
         go.args(["run", ".", "types"]).current_dir(root().join("tests/kubernetes-values")),
     )?;
-    let path = root().join("crates/tools/kubernetes/src/types.txt");
+    let path = root().join("crates/clients/kubernetes/src/types.txt");
     std::fs::write(&path, table).map_err(|error| format!("{}: {error}", path.display()))
 }
 
