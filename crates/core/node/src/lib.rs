@@ -55,11 +55,6 @@ mod waiters;
 pub mod wire;
 mod writes;
 
-/// Re-export of the Raft crate, for code that transports its messages.
-pub use quoin_raft as raft;
-/// Re-export of the WAL crate, for code that runs the log thread.
-pub use quoin_wal as wal;
-
 pub use checkpoints::Backlog;
 pub use driver::{Environment, NodeInput};
 pub use leadership::LeaderLink;

@@ -24,15 +24,15 @@ use quoin_api::etcdserverpb::{
 };
 use quoin_datadir::{Bootstrap, DataDir};
 use quoin_node::driver::{self, PublishedView};
-use quoin_node::raft::{Message, NodeId, Notice, SnapshotMeta, StepError};
 use quoin_node::recover::recover;
-use quoin_node::wal::{self, Wal, WalMetadata};
 use quoin_node::{
     ClientWaiters, Completion, Environment, LeaderLink, LogWork, Node, NodeEvent, NodeFatal,
     NodeOptions, NodeStatus, Recovered, RequestIds, TurnCounts, Urgency,
 };
+use quoin_raft::{Message, NodeId, Notice, SnapshotMeta, StepError};
 use quoin_store::{Checkpoint, Member, V2Changes, View, WriteOptions};
 use quoin_vfs::{FileSystem, OsFs};
+use quoin_wal::{self as wal, Wal, WalMetadata};
 
 /// The same allocator as the server.
 #[global_allocator]

@@ -11,10 +11,10 @@ use quoin_api::replica::is_replica_id;
 use quoin_config::{Config, InitialCluster, Url, url_strings, version};
 use quoin_log::{self as log, record};
 use quoin_node::founding::ExistingCluster;
-use quoin_node::raft::NodeId;
-use quoin_node::wal::WalMetadata;
 use quoin_peer::{CLUSTER_ID, Dialer, claimed_history};
+use quoin_raft::NodeId;
 use quoin_store::{ClusterVersion, Member};
+use quoin_wal::WalMetadata;
 use serde::Deserialize;
 
 use crate::member_list::read_members;

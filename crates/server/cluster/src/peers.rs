@@ -14,12 +14,12 @@ use quoin_api::raftpb;
 use quoin_datadir::DataDir;
 use quoin_datadir::budget::{Budget, Writer};
 use quoin_log as log;
-use quoin_node::raft::{Message, NodeId, WitnessRequest};
 use quoin_node::{LeaderLink, RetiredRecord, SnapshotToSend};
 use quoin_peer::{
     BoxFuture, Dialer, HISTORY_PATH, Inbound, LeaseRejection, LeaseRequest, MessageRejected,
     SnapshotBody, SnapshotOffer, Transport, entry_bytes,
 };
+use quoin_raft::{Message, NodeId, WitnessRequest};
 use quoin_runtime::{Input, NodeHandle, PeerNetwork, ReceiveError};
 use quoin_vfs::FileSystem;
 use tokio::runtime::Handle;

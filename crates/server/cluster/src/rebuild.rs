@@ -14,11 +14,11 @@ use std::time::Duration;
 use quoin_datadir::Marker;
 use quoin_log as log;
 use quoin_node::founding::ExistingCluster;
-use quoin_node::raft::NodeId;
-use quoin_node::wal::WalMetadata;
 use quoin_peer::{CLUSTER_ID, Dialer};
+use quoin_raft::NodeId;
 use quoin_runtime::{Halted, Input, next_period, restart_for_rebuild};
 use quoin_store::Member as StoredMember;
+use quoin_wal::WalMetadata;
 use tokio::time::{Instant, sleep};
 
 use crate::corruption::{clear_alarm, has_alarm};

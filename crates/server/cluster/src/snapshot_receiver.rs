@@ -13,9 +13,9 @@ use quoin_api::raftpb;
 use quoin_datadir::budget::{Budget, Writer};
 use quoin_log as log;
 use quoin_metrics::Direction;
-use quoin_node::raft::Body;
 use quoin_node::wire;
 use quoin_peer::{SnapshotBody, SnapshotForm, SnapshotOffer};
+use quoin_raft::Body;
 use quoin_runtime::{Input, NodeHandle};
 use quoin_store::{
     AnnouncedSnapshot, LoadedStore, ReceiveError, ReceivedDatabase, ReceivedId, Store,

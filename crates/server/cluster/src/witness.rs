@@ -1,4 +1,4 @@
-//! Connects a member to its cluster's witness. `quoin_node::raft` has the protocol, and
+//! Connects a member to its cluster's witness. `quoin_raft` has the protocol, and
 //! `quoin_witness` the storage.
 //!
 //! This file executes Raft's requests. `setting` changes the witness, `retire` disposes of old
@@ -14,8 +14,8 @@ mod write_check;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use quoin_node::raft::{WitnessRequest, WitnessResponse};
 use quoin_peer::Dialer;
+use quoin_raft::{WitnessRequest, WitnessResponse};
 use quoin_runtime::{Input, NodeHandle};
 use quoin_witness::Store;
 use tokio::runtime::Handle;

@@ -16,7 +16,7 @@ use quoin_api::etcdserverpb::{
 use quoin_api::rpc::Privilege;
 use quoin_cluster::{downgrade, storage_version};
 use quoin_config::version;
-use quoin_node::raft::NodeId;
+use quoin_raft::NodeId;
 use quoin_runtime::{Input, store_bytes};
 use quoin_store::View;
 use tonic::Status;

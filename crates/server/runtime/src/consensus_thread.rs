@@ -20,13 +20,13 @@ use quoin_datadir::Marker;
 use quoin_datadir::budget::{Pressure, Writer};
 use quoin_log as log;
 use quoin_node::driver::{self, PublishedView};
-use quoin_node::raft::{Message, NodeId, Notice, SnapshotMeta, StepError};
-use quoin_node::wal::Wal;
 use quoin_node::{
     Completion, Environment, LeaderLink, LogWork, Node, NodeEvent, NodeFatal, NodeStatus,
     TurnCounts,
 };
+use quoin_raft::{Message, NodeId, Notice, SnapshotMeta, StepError};
 use quoin_store::{AuthChange, V2Changes, View};
+use quoin_wal::Wal;
 
 use crate::admission::AdmissionController;
 use crate::channel;

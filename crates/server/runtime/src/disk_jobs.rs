@@ -11,10 +11,10 @@ use quoin_critical_task::{AbortOnPanic, spawn_thread};
 use quoin_datadir::budget::{Budget, Writer};
 use quoin_datadir::{DataDir, etcd_db, rebuild, write_checkpoint};
 use quoin_log as log;
-use quoin_node::raft::{NodeId, SnapshotMeta};
-use quoin_node::wal::{DurablePosition, EntrySpan, WalMetadata};
+use quoin_raft::{NodeId, SnapshotMeta};
 use quoin_store::{Checkpoint, View, WriteOptions, WrittenCheckpoint};
 use quoin_vfs::FileSystem;
+use quoin_wal::{DurablePosition, EntrySpan, WalMetadata};
 
 use crate::background::{BackgroundThrottle, ReclaimThread, yield_to_requests};
 use crate::corruption::restart_for_rebuild;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use quoin_node::raft::Message;
+use quoin_raft::Message;
 
 use crate::channel;
 use crate::responses::RuntimeWaiters;

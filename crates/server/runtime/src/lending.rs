@@ -9,7 +9,7 @@
 
 use std::sync::{OnceLock, Weak};
 
-use quoin_node::raft::Message;
+use quoin_raft::Message;
 
 use crate::inputs::InputSender;
 

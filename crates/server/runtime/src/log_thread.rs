@@ -13,8 +13,8 @@ use quoin_datadir::budget::{Budget, Pressure};
 use quoin_log as log;
 use quoin_metrics::Metrics;
 use quoin_node::LogWork;
-use quoin_node::wal::{LogSpace, ReleasedSegments, Spare, Wal, WalError};
 use quoin_vfs::FileSystem;
+use quoin_wal::{LogSpace, ReleasedSegments, Spare, Wal, WalError};
 
 use crate::background::{BackgroundSchedule, yield_to_requests};
 use crate::channel;

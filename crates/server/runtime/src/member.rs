@@ -22,10 +22,10 @@ use quoin_api::etcdserverpb::{
 use quoin_api::replica::is_replica_id;
 use quoin_datadir::budget::SpaceGauge;
 use quoin_metrics::Metrics;
-use quoin_node::raft::{FollowerLag, NodeId};
 use quoin_node::{
     LeaseCall, LeaseTime, NodeStatus, PROPOSALS_BYTES_MAX, RequestFailure, RequestIds,
 };
+use quoin_raft::{FollowerLag, NodeId};
 use quoin_store::{Applied, MemberChange, RequestUser, View};
 use tokio::sync::{Notify, oneshot};
 

@@ -2,8 +2,8 @@
 
 use prost::Message as _;
 use quoin_api::{peer_extensions, raftpb};
-use quoin_node::raft::Message;
 use quoin_node::wire::{self, WireError};
+use quoin_raft::Message;
 
 use crate::inputs::QueuedInput;
 use crate::lending::Errand;

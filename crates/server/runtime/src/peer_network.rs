@@ -1,8 +1,8 @@
 //! The interface from the runtime to the peer transport.
 
 use quoin_api::history::HistoryClaim;
-use quoin_node::raft::{Message, NodeId, WitnessRequest};
 use quoin_node::{LeaderLink, RetiredRecord, SnapshotToSend};
+use quoin_raft::{Message, NodeId, WitnessRequest};
 
 /// Sends Raft messages to peers and receives notifications of leader and membership changes.
 pub trait PeerNetwork: Send + Sync + 'static {

@@ -4,7 +4,7 @@
 //! are events that etcd does not have, such as a stalled disk.
 
 use quoin_log::{LogRecord, record};
-use quoin_node::raft::{EntryId, NodeId, Notice, Role, Term, VoteDecision, VoteKind};
+use quoin_raft::{EntryId, NodeId, Notice, Role, Term, VoteDecision, VoteKind};
 
 /// The logger name, as in etcd.
 const LOGGER: &str = "raft";
@@ -185,9 +185,9 @@ fn request(poll: VoteKind) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use quoin_node::raft::EntryId;
+    use quoin_raft::EntryId;
 
-    use quoin_node::raft::Index;
+    use quoin_raft::Index;
 
     use super::*;
     use quoin_log::Level;

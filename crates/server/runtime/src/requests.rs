@@ -13,8 +13,8 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use quoin_node::raft::NodeId;
 use quoin_node::{LeaseCall, LeaseTime, RequestFailure, Urgency};
+use quoin_raft::NodeId;
 use quoin_store::{Applied, Store};
 
 use crate::admission::{AdmissionTicket, WriteDemand};

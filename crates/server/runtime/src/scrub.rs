@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 use quoin_critical_task::{sleep, spawn_thread};
 use quoin_datadir::{DataDir, scrub_checkpoint};
 use quoin_log as log;
-use quoin_node::raft::Index;
-use quoin_node::wal::LogReader;
+use quoin_raft::Index;
 use quoin_store::{Checkpoint, CheckpointError};
 use quoin_vfs::FileSystem;
+use quoin_wal::LogReader;
 
 use crate::background::{BackgroundSchedule, yield_to_requests};
 use crate::corruption::{CorruptionState, FindingKind};
@@ -188,9 +188,9 @@ mod tests {
     use bytes::Bytes;
     use prost::Message as _;
     use quoin_api::etcdserverpb::{InternalRaftRequest, PutRequest};
-    use quoin_node::wal;
     use quoin_store::{CheckpointId, EntryData, Store, StoredConfState};
     use quoin_vfs::{Fault, FaultFs, MemFs, OpKind, OpenMode};
+    use quoin_wal as wal;
 
     use super::*;
 

@@ -12,9 +12,9 @@ use quoin_backup::{
 use quoin_cluster::BackupProgress;
 use quoin_config::Config;
 use quoin_datadir::Budget;
-use quoin_node::raft::{EntryId, Index, NodeId, Term};
-use quoin_node::wal::WalMetadata;
+use quoin_raft::{EntryId, Index, NodeId, Term};
 use quoin_runtime::NodeHandle;
+use quoin_wal::WalMetadata;
 
 /// How long to wait for a read index. Without a quorum, the local state is backed up anyway.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);

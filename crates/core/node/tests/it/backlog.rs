@@ -7,10 +7,11 @@ use bytes::Bytes;
 use prost::Message as _;
 use quoin_api::etcdserverpb::{InternalRaftRequest, PutRequest};
 use quoin_datadir::DataDir;
-use quoin_node::{Completion, Node, Urgency, wal};
+use quoin_node::{Completion, Node, Urgency};
 use quoin_raft::SnapshotMeta;
 use quoin_store::{Checkpoint, WriteOptions};
 use quoin_vfs::{FileSystem, MemFs};
+use quoin_wal as wal;
 
 use crate::machine::{Machine, Observer, Settings};
 

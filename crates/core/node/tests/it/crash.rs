@@ -15,11 +15,11 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use quoin_datadir::{DataDir, write_checkpoint};
-use quoin_node::wal;
 use quoin_node::{Completion, Node, Urgency};
 use quoin_raft::{Entry, EntryKind, SnapshotMeta};
 use quoin_store::{Checkpoint, EntryData, Store, View, WriteOptions, WrittenCheckpoint};
 use quoin_vfs::{CrashMode, FileSystem, MemFs};
+use quoin_wal as wal;
 
 use crate::machine::{Machine, Observer, Settings};
 use hook::HookFs;

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use quoin_datadir::{Bootstrap, DataDir, RecoverError};
 use quoin_node::driver::{self, PublishedView};
 use quoin_node::recover::recover;
-use quoin_node::wal::{self, Wal, WalMetadata};
 use quoin_node::{
     Completion, Environment, LeaderLink, LogWork, Node, NodeEvent, NodeFatal, NodeOptions,
     NodeStatus, Recovered, TurnCounts,
@@ -17,6 +16,7 @@ use quoin_node::{
 use quoin_raft::{Entry, Message, NodeId, Notice, SnapshotMeta, StepError};
 use quoin_store::{Checkpoint, Member, V2Changes};
 use quoin_vfs::FileSystem;
+use quoin_wal::{self as wal, Wal, WalMetadata};
 
 /// The member settings that vary between tests.
 pub(crate) struct Settings {

@@ -15,11 +15,11 @@ use quoin_api::etcdserverpb::{
     CompactionRequest, InternalRaftRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 use quoin_datadir::{DataDir, write_checkpoint};
-use quoin_node::wal;
 use quoin_node::{Node, Urgency};
 use quoin_raft::SnapshotMeta;
 use quoin_store::{Checkpoint, Store, WriteOptions};
 use quoin_vfs::{FileSystem, MemFs, OpenMode, OsFs};
+use quoin_wal as wal;
 
 use crate::machine::{Machine, Observer, Settings};
 

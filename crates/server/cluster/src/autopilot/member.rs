@@ -11,8 +11,8 @@ use quoin_autopilot::{Action, Decision, Hello, MemberState, Pilot, Seat, SeatRol
 use quoin_config::Config;
 use quoin_datadir::budget::Pressure;
 use quoin_log as log;
-use quoin_node::raft::NodeId;
 use quoin_peer::Transport;
+use quoin_raft::NodeId;
 use quoin_runtime::{Input, NodeHandle, error_of};
 use quoin_store::{Member, MemberChange};
 

@@ -10,11 +10,11 @@ use quoin_config::Config;
 use quoin_datadir::autopilot::{load_newcomer, save_newcomer};
 use quoin_datadir::{Bootstrap, DataDir, RecoverError, kept_directories};
 use quoin_log as log;
-use quoin_node::raft::NodeId;
-use quoin_node::wal::WalMetadata;
 use quoin_peer::{Dialer, StartupHandler};
+use quoin_raft::NodeId;
 use quoin_store::{Member, cluster_id, member_id};
 use quoin_vfs::FileSystem;
+use quoin_wal::WalMetadata;
 use serde::{Deserialize, Serialize};
 
 use super::probe::{self, PATH, Prober};

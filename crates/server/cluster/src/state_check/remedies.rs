@@ -10,7 +10,7 @@ use quoin_datadir::kept_directories;
 use quoin_datadir::rebuild::DIVERGED;
 use quoin_log as log;
 use quoin_node::agreement::{Agreement, StateReport, StateVerdict};
-use quoin_node::raft::NodeId;
+use quoin_raft::NodeId;
 use quoin_runtime::{FindingKind, Input};
 use quoin_store::MemberChange;
 

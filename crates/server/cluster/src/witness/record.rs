@@ -10,7 +10,7 @@
 //! Version 2 is the tombstone. A release that knows only version 1 neither uses nor replaces it.
 
 use bytes::Bytes;
-use quoin_node::raft::{EntryId, Grant, Index, NodeId, Term, WitnessPosition, WitnessRecord};
+use quoin_raft::{EntryId, Grant, Index, NodeId, Term, WitnessPosition, WitnessRecord};
 use serde::{Deserialize, Serialize};
 
 const VERSION: u32 = 1;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use quoin_api::error::Error;
 use quoin_log as log;
-use quoin_node::raft::WitnessRecord;
+use quoin_raft::WitnessRecord;
 use quoin_store::{MemberChange, Membership, Witness, WitnessChange};
 use tokio::time::sleep;
 

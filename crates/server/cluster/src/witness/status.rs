@@ -1,7 +1,7 @@
 //! Derives the witness's state from the outcomes of requests, and logs its changes.
 
 use quoin_log as log;
-use quoin_node::raft::{WitnessCall, WitnessRecord, WitnessRequest, WitnessResponse};
+use quoin_raft::{WitnessCall, WitnessRecord, WitnessRequest, WitnessResponse};
 use quoin_store::{Membership, Witness};
 
 /// Prefix of an error that the store caused.

@@ -7,8 +7,8 @@ use http::{HeaderName, HeaderValue};
 use prost::Message as _;
 use quoin_api::raftpb::{ConfChange, ConfChangeType};
 use quoin_metrics::Metrics;
-use quoin_node::raft::NodeId;
 use quoin_node::{NodeStatus, RequestIds};
+use quoin_raft::NodeId;
 use quoin_runtime::RequestLimits;
 
 use quoin_store::{EntryData, Store};

@@ -8,10 +8,10 @@ use quoin_cluster::join;
 use quoin_config::{ClusterState, Config, InitialCluster, Url, url_strings};
 use quoin_datadir::Bootstrap;
 use quoin_log as log;
-use quoin_node::raft::NodeId;
-use quoin_node::wal::WalMetadata;
 use quoin_peer as peer;
+use quoin_raft::NodeId;
 use quoin_store::{Member, cluster_id, member_id};
+use quoin_wal::WalMetadata;
 use tokio::runtime::Runtime;
 
 use super::error::BootError;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use quoin_node::wal::WalOptions;
 use quoin_vfs::{FileSystem, MemFs, OsFs};
+use quoin_wal::WalOptions;
 
 /// The WAL segment size for data that is discarded at shutdown. Every start preallocates a segment.
 const DISPOSABLE_SEGMENT_BYTES: u64 = 2 << 20;

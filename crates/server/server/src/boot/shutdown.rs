@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use quoin_api::error::Error;
 use quoin_log as log;
-use quoin_node::raft::NodeId;
+use quoin_raft::NodeId;
 use quoin_runtime::{Input, QueuedInput};
 use tokio::sync::watch;
 

@@ -6,7 +6,7 @@ use quoin_api::etcdserverpb::WatchCreateRequest;
 use quoin_api::etcdserverpb::watch_request::RequestUnion;
 use quoin_metrics::Metrics;
 use quoin_node::RequestIds;
-use quoin_node::raft::NodeId;
+use quoin_raft::NodeId;
 use quoin_runtime::RequestLimits;
 use quoin_store::Store;
 
