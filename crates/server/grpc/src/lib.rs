@@ -15,6 +15,7 @@
 //! - Compression and response encoding: `compression`, `encoded`.
 //! - Metrics and logs: `rpc_metrics`, `stats`, `slow_reads`, `audit`.
 //! - The storage quota and per-user or per-prefix limits: `quota`, `limits`.
+//! - The wall-clock times of revisions: `revision_times`.
 //! - Yielding to other connections: `yielding`.
 //!
 //! See `quoin_frontend` for connections, HTTP streams and the JSON gateway.
@@ -43,6 +44,7 @@ pub mod partial_requests;
 pub mod preflight;
 pub mod quota;
 mod requests;
+pub mod revision_times;
 pub mod rpc_metrics;
 mod slow_reads;
 mod snapshot;

@@ -7,10 +7,10 @@ use quoin_api::quoinpb::{
     RevisionAtRequest, RevisionAtResponse, RevisionTime, RevisionTimesRequest,
     RevisionTimesResponse,
 };
-use quoin_revision_times::RevisionTimeline;
 use quoin_runtime::NodeHandle;
 use tonic::Status;
 
+use crate::revision_times::RevisionTimeline;
 use crate::{Caller, Reply, Services};
 
 const REVISIONS_MAX: usize = 10_000;

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use quoin_datadir::DataDir;
 use quoin_grpc::RevisionSampler;
+use quoin_grpc::revision_times::{RevisionTimeline, TimesFile};
 use quoin_log as log;
-use quoin_revision_times::{RevisionTimeline, TimesFile};
 use quoin_runtime::{NodeHandle, next_period};
 use quoin_vfs::FileSystem;
 use tokio::time::sleep;

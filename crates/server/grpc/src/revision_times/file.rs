@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use quoin_vfs::{File, FileSystem, OpenMode};
 
-use crate::timeline::{RevisionMark, RevisionTimeline};
+use super::timeline::{RevisionMark, RevisionTimeline};
 
 const NAME: &str = "times";
 const TEMPORARY_NAME: &str = "times.new";

@@ -2,7 +2,7 @@
 //!
 //! Invariant: the marks have strictly increasing revisions and non-decreasing `latest_ms`.
 
-use crate::file::TimesUpdate;
+use super::file::TimesUpdate;
 
 /// Marks are merged if they are this many times older than they are apart.
 const AGE_PER_SPAN: u64 = 1000;
