@@ -10,6 +10,7 @@ mod cycles;
 mod edges;
 mod finding;
 mod install;
+mod layers;
 mod links;
 mod logs;
 mod modules;
@@ -44,6 +45,7 @@ pub(crate) fn run() -> Result<(), String> {
     }
     let table = architecture::read_table(texts.get(ARCHITECTURE).map_or("", String::as_str));
     findings.extend(architecture::check(&table, &architecture::crates_of(&paths)));
+    findings.extend(layers::check(&table, &paths));
     let metadata = capture(&mut cargo(&["metadata", "--format-version", "1", "--no-deps"]))?;
     let metadata: Value = serde_json::from_str(&metadata).map_err(|error| error.to_string())?;
     findings.extend(check_edges(&metadata, &table)?);

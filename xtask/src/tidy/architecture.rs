@@ -27,7 +27,7 @@ pub(super) enum MayUse {
 /// A row of the crate table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Row {
-    line: usize,
+    pub(super) line: usize,
     pub(super) may_use: MayUse,
 }
 
@@ -36,12 +36,14 @@ pub(super) type Table = BTreeMap<String, Row>;
 
 /// Returns the names of the directories in `crates/` that contain a `Cargo.toml`.
 pub(super) fn crates_of(paths: &[String]) -> BTreeSet<String> {
-    let manifest = |path: &String| {
-        let directory = path.strip_prefix("crates/")?.strip_suffix("/Cargo.toml")?;
-        let (_group, name) = directory.split_once('/')?;
-        (!name.contains('/')).then(|| name.to_owned())
-    };
-    paths.iter().filter_map(manifest).collect()
+    let crates = paths.iter().filter_map(|path| group_and_crate(path));
+    crates.map(|(_group, name)| name.to_owned()).collect()
+}
+
+/// Parses a path of the form `crates/GROUP/CRATE/Cargo.toml`.
+pub(super) fn group_and_crate(path: &str) -> Option<(&str, &str)> {
+    let directory = path.strip_prefix("crates/")?.strip_suffix("/Cargo.toml")?;
+    directory.split_once('/').filter(|(_group, name)| !name.contains('/'))
 }
 
 /// Parses the table whose first column has the heading `crate`. Returns an empty table if there is
