@@ -3,9 +3,9 @@
 
 mod about;
 mod backup;
-mod backup_from;
 mod backup_keys;
-mod backup_to;
+mod backup_listing;
+mod backup_sidecar;
 mod bbolt;
 mod cluster_history;
 mod cluster_init;
@@ -16,7 +16,7 @@ mod inspect;
 mod migrate;
 mod recover;
 mod restore;
-mod restore_from;
+mod restore_point_in_time;
 mod salvage;
 mod status;
 mod tls;
@@ -52,7 +52,7 @@ pub(crate) static ROOT: UtlCommand = UtlCommand {
         about::COMPLETION,
         migrate::COMMAND,
         export::COMMAND,
-        restore_from::COMMAND,
+        restore_point_in_time::COMMAND,
         inspect::COMMAND,
         salvage::COMMAND,
         recover::COMMAND,
@@ -82,11 +82,11 @@ pub(crate) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     let _progress = ProgressGuard::start("working", Measure::Time);
     match action {
         UtlAction::Group => output::print(&usage::help(&invocation.path)),
-        UtlAction::Backup if invocation.flags.is_set("to") => backup_to::run(invocation),
+        UtlAction::Backup if invocation.flags.is_set("to") => backup_sidecar::run(invocation),
         UtlAction::Backup => backup::run(invocation),
         UtlAction::BackupKeys => backup_keys::run(invocation),
-        UtlAction::BackupList => backup_from::list(invocation),
-        UtlAction::BackupVerify => backup_from::verify(invocation),
+        UtlAction::BackupList => backup_listing::list(invocation),
+        UtlAction::BackupVerify => backup_listing::verify(invocation),
         UtlAction::BboltCheck => bbolt::run(invocation),
         UtlAction::CheckV2Store => backup::check::run(invocation),
         UtlAction::ClusterFound => cluster_history::found(invocation),
@@ -99,7 +99,7 @@ pub(crate) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
         UtlAction::Inspect => inspect::run(invocation),
         UtlAction::Migrate => migrate::run(invocation),
         UtlAction::Recover => recover::run(invocation),
-        UtlAction::Restore => restore_from::run(invocation),
+        UtlAction::Restore => restore_point_in_time::run(invocation),
         UtlAction::Salvage => salvage::run(invocation),
         UtlAction::SnapshotRestore => restore::run(invocation),
         UtlAction::SnapshotStatus => status::run(invocation),

@@ -39,7 +39,7 @@ use quoin_store::SnapFile;
 use quoin_vfs::FileSystem;
 use quoin_wal::{Wal, WalError, WalOptions};
 
-use super::{backup_from, backup_keys};
+use super::{backup_keys, backup_listing};
 use crate::action::{UtlAction, UtlCommand, UtlInvocation};
 use crate::files::{create_dir_durably, failed, parent_of, path_of, sync_dir, write_file};
 use database::Database;
@@ -86,7 +86,7 @@ pub(super) const COMMAND: UtlCommand = UtlCommand {
     short: "Continuously backs up a running etcd, or copies a member's data directory",
     long: HELP,
     flags: FLAGS,
-    subcommands: &[backup_from::LIST, backup_from::VERIFY, backup_keys::COMMAND],
+    subcommands: &[backup_listing::LIST, backup_listing::VERIFY, backup_keys::COMMAND],
     ..UtlCommand::new("backup", UtlAction::Backup)
 };
 

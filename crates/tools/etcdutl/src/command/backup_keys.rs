@@ -29,8 +29,8 @@ use quoin_cli::moment::RESTORED_REVISION;
 use quoin_cli::output;
 use quoin_store::{DbImport, ReadBudget, Store};
 
-use super::backup_from::{BackupListing, KEY_FILE, TIMELINE};
-use super::restore_from::restore_target;
+use super::backup_listing::{BackupListing, KEY_FILE, TIMELINE};
+use super::restore_point_in_time::restore_target;
 use crate::action::{UtlAction, UtlCommand, UtlInvocation};
 use crate::files::{Checksum, check_exists, failed, verify_checksum};
 
@@ -39,7 +39,7 @@ pub(super) const COMMAND: UtlCommand = UtlCommand {
     flags: &[
         Flag::text("from", "backup URL, or the path of a snapshot file (required)"),
         Flag::text("prefix", "prefix of the keys to write"),
-        super::restore_from::AT,
+        super::restore_point_in_time::AT,
         RESTORED_REVISION,
         KEY_FILE,
         TIMELINE,

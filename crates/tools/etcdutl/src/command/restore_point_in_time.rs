@@ -20,7 +20,7 @@ use quoin_datadir::DataDir;
 use quoin_store::Store;
 use quoin_vfs::FileSystem;
 
-use super::backup_from::{BackupListing, FROM, KEY_FILE, TIMELINE};
+use super::backup_listing::{BackupListing, FROM, KEY_FILE, TIMELINE};
 use crate::action::{UtlAction, UtlCommand, UtlInvocation};
 use crate::cluster::{RestoredCluster, url_map};
 use crate::files::{create_dir_durably, failed, sync_dir};
