@@ -5,6 +5,7 @@
 
 mod alarm;
 mod auth;
+mod batch;
 mod check;
 mod child;
 mod compaction;

@@ -21,9 +21,10 @@ use quoin_gocompat::one_line;
 use quoin_limits::RULES_PREFIX;
 
 use self::reader::{ImportReader, ImportedKey};
+use super::batch::TxnBatcher;
 use super::confirm;
 use super::key::{mod_revision_equals, prefix_flag};
-use super::scan::{BATCH_BYTES, ClusterStore, newest, read_all, read_error};
+use super::scan::{ClusterStore, newest, read_all, read_error};
 use super::throttle::Throttled;
 use super::user::single_argument;
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
@@ -177,7 +178,7 @@ impl<S: ClusterStore> Import<'_, S> {
         self.file.rewind()?;
         let mut reader = ImportReader::new(self.name, BufReader::new(self.file.try_clone()?));
         let mut counts = ImportCounts::default();
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batcher = TxnBatcher::new(self.ops_max);
         while let Some(mut pair) = reader.next()? {
             let Some(rest) = pair.key.strip_prefix(&self.prefix[..]) else { continue };
             pair.key = [&self.new_prefix[..], rest].concat().into();
@@ -195,15 +196,13 @@ impl<S: ClusterStore> Import<'_, S> {
             } else {
                 // The key appears in both the comparison and the request.
                 let size = pair.key.len() * 2 + pair.value.len();
-                if batch.len() == self.ops_max || bytes + size > BATCH_BYTES {
-                    self.handle(std::mem::take(&mut batch), pass, &mut counts).await?;
-                    bytes = 0;
+                if let Some(batch) = batcher.push(pair, size) {
+                    self.handle(batch, pass, &mut counts).await?;
                 }
-                bytes += size;
-                batch.push(pair);
             }
         }
-        self.handle(batch, pass, &mut counts).await?;
+
+        self.handle(batcher.finish(), pass, &mut counts).await?;
         Ok(counts)
     }
 

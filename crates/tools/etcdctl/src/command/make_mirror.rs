@@ -31,11 +31,12 @@ use quoin_client::Error;
 use quoin_limits::RULES_PREFIX;
 use tokio::time::{interval, timeout};
 
+use super::batch::TxnBatcher;
 use super::confirm;
 use super::diff::Differences;
 use super::history_id::history_of;
 use super::key::{ZERO, mod_revision_equals, prefix_flag};
-use super::scan::{BATCH_BYTES, ClusterStore as _, Scan, is_compacted, newest, read_one};
+use super::scan::{ClusterStore as _, Scan, is_compacted, newest, read_one};
 use super::throttle::Throttled;
 use super::user::single_argument;
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
@@ -258,21 +259,18 @@ impl Mirror {
             if revision == 0 {
                 revision = page.header.map_or(0, |header| header.revision);
             }
-            let mut batch = Vec::new();
-            let mut bytes = 0;
+
+            let mut batcher = TxnBatcher::new(self.ops_max);
             let last = page.kvs.last().filter(|_| page.more).map(|pair| pair.key.clone());
             page.kvs.retain(|pair| !self.is_skipped(&pair.key));
             for pair in page.kvs {
                 let size = pair.key.len() + pair.value.len();
-                if batch.len() == self.ops_max || (!batch.is_empty() && bytes + size > BATCH_BYTES)
-                {
-                    let next = Position::Copy { revision, key: pair.key.clone() };
-                    self.write(std::mem::take(&mut batch), next).await?;
-                    bytes = 0;
+                if let Some(batch) = batcher.push(self.put(&pair.key, pair.value), size) {
+                    self.write(batch, Position::Copy { revision, key: pair.key }).await?;
                 }
-                bytes += size;
-                batch.push(self.put(&pair.key, pair.value));
             }
+
+            let batch = batcher.finish();
             let Some(last) = last else {
                 let revision = revision.saturating_add(1);
                 self.write(batch, Position::Watch { revision }).await?;

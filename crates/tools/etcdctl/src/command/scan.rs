@@ -27,9 +27,6 @@ pub(super) use replay::{EventReplay, ReplayEnd};
 /// The maximum number of keys per page. Keys rarely exceed 200 bytes, so a keys-only page stays
 /// well under a megabyte.
 pub(super) const PAGE_KEYS_MAX: i64 = 1000;
-/// The maximum size of a bulk transaction, well below the 1.5 MiB that servers accept. A larger
-/// value gets its own transaction.
-pub(super) const BATCH_BYTES: usize = 1 << 20;
 
 /// The number of compactions that may interrupt the search for a key's deletions.
 const COMPACTIONS_MAX: usize = 100;

@@ -14,7 +14,8 @@ use quoin_cli::{output, progress};
 use quoin_client::Client;
 
 use super::step::{Step, StepSource};
-use crate::command::scan::{BATCH_BYTES, ClusterStore, EventReplay, ReplayEnd};
+use crate::command::batch::TxnBatcher;
+use crate::command::scan::{ClusterStore, EventReplay, ReplayEnd};
 use crate::errors::rpc_error;
 
 /// The maximum number of deleted keys that `--unchanged-since` tracks, in about 150 MB.
@@ -147,19 +148,17 @@ impl<S: ClusterStore> Rewrite<'_, S> {
         mut steps: impl StepSource,
         counts: &mut StepCounts,
     ) -> Result<bool, Exit> {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batcher = TxnBatcher::new(self.ops_max);
         while let Some(step) = self.select(&mut steps, counts).await? {
             let size = step.size();
-            if batch.len() == self.ops_max || (!batch.is_empty() && bytes + size > BATCH_BYTES) {
-                if !self.write(std::mem::take(&mut batch), counts).await? {
-                    return Ok(false);
-                }
-                bytes = 0;
+            if let Some(batch) = batcher.push(step, size)
+                && !self.write(batch, counts).await?
+            {
+                return Ok(false);
             }
-            bytes += size;
-            batch.push(step);
         }
-        self.write(batch, counts).await
+
+        self.write(batcher.finish(), counts).await
     }
 
     /// Writes a batch atomically. If a key has changed, writes nothing and returns false, or with
