@@ -10,7 +10,7 @@ use rustls::server::NoServerSessionStorage;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
 use crate::certificate::Certificate;
-use crate::client_verifier::{AllowedNames, verifier};
+use crate::certificate_rules::{AllowedNames, verifier};
 use crate::der::{SEQUENCE, take};
 use crate::files::{certificates, in_file, key, malformed};
 use crate::lenient_sni;

@@ -13,10 +13,10 @@ use crate::acceptor::HANDSHAKE_TIME_MAX;
 use crate::config::local_cert;
 use crate::lenient_sni;
 use crate::reload::Reloadable;
-use crate::server_verifier::verifier;
 use crate::settings::{AlpnProtocols, TlsOptions};
 use crate::socket::Socket;
 use crate::stream::MaybeTlsStream;
+use crate::verifier::verifier;
 
 /// Establishes outgoing TLS connections.
 #[derive(Debug)]

@@ -5,7 +5,7 @@ use std::time::Duration;
 use rustls::pki_types::{CertificateDer, UnixTime};
 
 use crate::certificate::Certificate;
-use crate::client_verifier::is_valid_for;
+use crate::certificate_rules::is_valid_for;
 use crate::reason::certificate_reason;
 use crate::revocations;
 use crate::settings::CipherSuites;

@@ -16,7 +16,7 @@
 
 mod acceptor;
 mod certificate;
-mod client_verifier;
+mod certificate_rules;
 mod config;
 mod connector;
 mod constraints;
@@ -35,7 +35,6 @@ mod reason;
 mod reload;
 mod revocations;
 mod self_signed;
-mod server_verifier;
 mod settings;
 mod socket;
 mod stream;
@@ -43,6 +42,7 @@ mod subject;
 #[cfg(test)]
 mod tests;
 mod trust;
+mod verifier;
 
 pub use acceptor::{Acceptor, RejectedConnection};
 pub use certificate::{Certificate, ValidityPeriod, key_of_certificate};

@@ -10,7 +10,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsStream;
 
 use crate::certificate::{Certificate, ValidityPeriod};
-use crate::client_verifier::is_valid_for;
+use crate::certificate_rules::is_valid_for;
 use crate::socket::Socket;
 use crate::subject::common_name;
 

@@ -12,7 +12,7 @@
 //! | with name constraints or policies | checked by `constraints` and `policies` |
 //! | CA that is expired, may not sign, or has another key usage | its signatures are rejected |
 //!
-//! See `client_verifier` for name allowlists and revocation, and `server_verifier` for host name
+//! See `certificate_rules` for name allowlists and revocation, and `verifier` for host name
 //! checks.
 
 use std::fmt;

@@ -9,7 +9,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
 
 use crate::certificate::{ALTERNATIVE_NAMES, Certificate};
-use crate::client_verifier::{CertificateRules, is_valid_for};
+use crate::certificate_rules::{CertificateRules, is_valid_for};
 use crate::files::{malformed, trusted_certificates};
 use crate::lenient_sni;
 use crate::names::SubjectAltNames;
