@@ -1,24 +1,15 @@
-//! Client certificate verification: the certificate must be trusted, have an allowed name, and not
-//! be revoked.
-
-use std::sync::Arc;
+//! The rules for a trusted certificate: it must have an allowed name, and not be revoked.
 
 use quoin_gocompat::quote;
-use rustls::client::danger::HandshakeSignatureValid;
-use rustls::crypto::CryptoProvider;
-use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::server::WebPkiClientVerifier;
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use rustls::CertificateError;
+use rustls::pki_types::CertificateDer;
 
 use crate::certificate::Certificate;
-use crate::files::trusted_certificates;
 use crate::names::SubjectAltNames;
 use crate::reason::bad_name;
 use crate::revocations::Revocations;
 use crate::settings::TlsOptions;
 use crate::subject::common_name;
-use crate::trust::{Purpose, TrustStore};
 
 /// The checks on a trusted certificate: allowed names and revocation.
 #[derive(Debug)]
@@ -33,15 +24,6 @@ pub(crate) enum AllowedNames {
     All,
     CommonNames(Vec<String>),
     HostNames(Vec<String>),
-}
-
-/// The rustls verifier for client certificates.
-#[derive(Debug)]
-struct ClientVerifier {
-    trusted: TrustStore,
-    /// The trusted CAs' subjects, sent to the client so that it can select a certificate.
-    subjects: Vec<DistinguishedName>,
-    rules: CertificateRules,
 }
 
 impl CertificateRules {
@@ -108,58 +90,4 @@ pub(crate) fn is_valid_for(presented: &CertificateDer<'_>, host: &str) -> bool {
 fn list(names: &[String]) -> String {
     let names: Vec<String> = names.iter().map(|name| quote(name).to_string()).collect();
     format!("[{}]", names.join(" "))
-}
-
-/// Returns the client certificate verifier. Without a trusted CA file, no client certificate is
-/// requested.
-pub(crate) fn verifier(
-    settings: &TlsOptions,
-    provider: &CryptoProvider,
-) -> Result<Arc<dyn ClientCertVerifier>, String> {
-    if settings.trusted_ca_file.is_empty() {
-        return Ok(WebPkiClientVerifier::no_client_auth());
-    }
-    let path = &settings.trusted_ca_file;
-    let trusted = TrustStore::new(path, trusted_certificates(path)?, provider);
-    let subjects = trusted.anchors().subjects();
-    Ok(Arc::new(ClientVerifier { trusted, subjects, rules: CertificateRules::new(settings)? }))
-}
-
-impl ClientCertVerifier for ClientVerifier {
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &self.subjects
-    }
-
-    fn verify_client_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<ClientCertVerified, Error> {
-        self.trusted.check(end_entity, intermediates, now, Purpose::Client)?;
-        self.rules.check(end_entity, intermediates)?;
-        Ok(ClientCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.trusted.check_tls12_signature(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.trusted.check_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.trusted.schemes()
-    }
 }

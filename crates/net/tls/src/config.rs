@@ -10,12 +10,13 @@ use rustls::server::NoServerSessionStorage;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
 use crate::certificate::Certificate;
-use crate::certificate_rules::{AllowedNames, verifier};
+use crate::certificate_rules::AllowedNames;
 use crate::der::{SEQUENCE, take};
 use crate::files::{certificates, in_file, key, malformed};
 use crate::lenient_sni;
 use crate::reload::Reloadable;
 use crate::settings::TlsOptions;
+use crate::verifier;
 
 /// The two rustls configurations of a listener: without and with P-384.
 ///
@@ -72,7 +73,7 @@ fn check(settings: &TlsOptions) -> Result<(), String> {
 fn load(settings: &TlsOptions) -> Result<ServerConfigs, String> {
     let provider = lenient_sni::provider(&settings.cipher_suites.provider());
     let local_cert = local_cert(settings, &provider)?;
-    let clients = verifier(settings, &provider)?;
+    let clients = verifier::for_clients(settings, &provider)?;
     let build = |provider| {
         let builder = ServerConfig::builder_with_provider(provider);
         let builder = builder.with_protocol_versions(&settings.versions.supported());

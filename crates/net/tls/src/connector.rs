@@ -16,7 +16,7 @@ use crate::reload::Reloadable;
 use crate::settings::{AlpnProtocols, TlsOptions};
 use crate::socket::Socket;
 use crate::stream::MaybeTlsStream;
-use crate::verifier::verifier;
+use crate::verifier;
 
 /// Establishes outgoing TLS connections.
 #[derive(Debug)]
@@ -51,7 +51,7 @@ impl Connector {
 
 fn load(settings: &TlsOptions) -> Result<ClientConfig, String> {
     let provider = settings.cipher_suites.provider();
-    let servers = verifier(settings, &provider)?;
+    let servers = verifier::for_servers(settings, &provider)?;
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider));
     let builder = builder.with_protocol_versions(&settings.versions.supported());
     let builder = builder.map_err(|error| format!("tls: {error}"))?;

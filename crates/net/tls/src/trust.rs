@@ -1,4 +1,4 @@
-//! Certificate chain verification, shared by the server and client verifiers.
+//! Certificate chain verification.
 //!
 //! webpki builds the path to a CA and checks signatures, validity periods and key usage. It is
 //! stricter than Go in some respects and more lenient in others. Operators have certificates that
@@ -12,8 +12,7 @@
 //! | with name constraints or policies | checked by `constraints` and `policies` |
 //! | CA that is expired, may not sign, or has another key usage | its signatures are rejected |
 //!
-//! See `certificate_rules` for name allowlists and revocation, and `verifier` for host name
-//! checks.
+//! See `certificate_rules` for name allowlists and revocation, and `verifier` for host name checks.
 
 use std::fmt;
 

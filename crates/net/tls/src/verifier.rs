@@ -1,12 +1,16 @@
-//! Server certificate verification: a trusted CA must have signed the certificate for the dialed
-//! host. With self-signed certificates, any server is accepted.
+//! Verifies the certificate of the other side of a connection, whether client or server.
+//!
+//! A trusted CA must have signed it (`trust`), and it must pass `certificate_rules`. A server's
+//! must also cover the dialed host. With self-signed certificates, any server is accepted.
 
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
+use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
 use crate::certificate::{ALTERNATIVE_NAMES, Certificate};
 use crate::certificate_rules::{CertificateRules, is_valid_for};
@@ -18,10 +22,12 @@ use crate::settings::TlsOptions;
 use crate::subject::common_name;
 use crate::trust::{Purpose, TrustStore};
 
-/// The rustls verifier for server certificates.
+/// The rustls verifier for client and server certificates.
 #[derive(Debug)]
-struct ServerVerifier {
+struct PeerVerifier {
     trusted: TrustStore,
+    /// The trusted CAs' subjects, sent to a client so that it can select a certificate.
+    subjects: Vec<DistinguishedName>,
     rules: CertificateRules,
 }
 
@@ -29,8 +35,22 @@ struct ServerVerifier {
 #[derive(Debug)]
 struct AcceptAnyServer(Vec<SignatureScheme>);
 
-/// Returns the server certificate verifier for `settings`.
-pub(crate) fn verifier(
+/// Returns a listener's verifier. Without a trusted CA file, no client certificate is requested.
+pub(crate) fn for_clients(
+    settings: &TlsOptions,
+    provider: &CryptoProvider,
+) -> Result<Arc<dyn ClientCertVerifier>, String> {
+    let path = &settings.trusted_ca_file;
+    if path.is_empty() {
+        return Ok(WebPkiClientVerifier::no_client_auth());
+    }
+
+    let trusted = TrustStore::new(path, trusted_certificates(path)?, provider);
+    Ok(Arc::new(PeerVerifier::new(trusted, settings)?))
+}
+
+/// Returns the verifier of outgoing connections.
+pub(crate) fn for_servers(
     settings: &TlsOptions,
     provider: &CryptoProvider,
 ) -> Result<Arc<dyn ServerCertVerifier>, String> {
@@ -43,11 +63,16 @@ pub(crate) fn verifier(
         path => (path, trusted_certificates(path)?),
     };
     let trusted = TrustStore::new(source, trusted, provider);
-    Ok(Arc::new(ServerVerifier { trusted, rules: CertificateRules::new(settings)? }))
+    Ok(Arc::new(PeerVerifier::new(trusted, settings)?))
 }
 
-impl ServerVerifier {
-    fn check(
+impl PeerVerifier {
+    fn new(trusted: TrustStore, settings: &TlsOptions) -> Result<Self, String> {
+        let subjects = trusted.anchors().subjects();
+        Ok(Self { trusted, subjects, rules: CertificateRules::new(settings)? })
+    }
+
+    fn check_server(
         &self,
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
@@ -77,7 +102,46 @@ fn mismatch(presented: &CertificateDer<'_>, host: &str) -> String {
     SubjectAltNames::of(&certificate).mismatch(host)
 }
 
-impl ServerCertVerifier for ServerVerifier {
+impl ClientCertVerifier for PeerVerifier {
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &self.subjects
+    }
+
+    fn verify_client_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        self.trusted.check(end_entity, intermediates, now, Purpose::Client)?;
+        self.rules.check(end_entity, intermediates)?;
+        Ok(ClientCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.trusted.check_tls12_signature(message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.trusted.check_tls13_signature(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.trusted.schemes()
+    }
+}
+
+impl ServerCertVerifier for PeerVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -86,7 +150,7 @@ impl ServerCertVerifier for ServerVerifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let checked = self.check(end_entity, intermediates, server_name, now);
+        let checked = self.check_server(end_entity, intermediates, server_name, now);
         // As with Go, the server gets a `bad certificate` alert regardless of the reason.
         checked.map_err(|error| bad_certificate(certificate_reason(&error)))?;
         Ok(ServerCertVerified::assertion())
