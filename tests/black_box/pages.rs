@@ -154,7 +154,7 @@ fn operations_with_official_etcdctl() {
 #[test]
 fn every_fatal_line_has_a_remedy() {
     let read = |name| std::fs::read_to_string(page(name)).expect("the page exists");
-    let (logs, operations) = (read("docs/reference/logs.md"), read("docs/guides/operations.md"));
+    let (logs, operations) = (read("docs/appendix/logs.md"), read("docs/guides/operations.md"));
     let fatal: Vec<&str> = logs
         .lines()
         .filter(|row| row.contains("` | fatal"))

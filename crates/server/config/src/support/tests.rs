@@ -440,7 +440,7 @@ fn flag_reference_matches_the_settings_table() {
         This page is generated from the settings table, like `etcd --help`. Each flag has an \
         environment variable: `ETCD_` and the\nflag's name in upper case, with underscores. In a \
         `--config-file`, the key is the flag's name unless the table lists another.\n\
-        [Settings](settings.md) explains the flags that have no effect.\n"
+        [Settings](../reference/settings.md) explains the flags that have no effect.\n"
         .to_owned();
     let cell = |text: &str| text.replace('|', "\\|").replace('\n', " ");
     let code =
@@ -459,7 +459,7 @@ fn flag_reference_matches_the_settings_table() {
         let (default, help) = (code(&(row.show)(&defaults)), cell(row.help).replace('<', "\\<"));
         expected += &format!("| `--{}` | {default} | {key} | {help} |\n", row.flag);
     }
-    let path = root().join("docs/reference/flags.md");
+    let path = root().join("docs/appendix/flags.md");
     if std::env::var_os("UPDATE_DOCS").is_some() {
         fs::write(&path, &expected).unwrap();
     }
