@@ -61,16 +61,20 @@ impl TreeValue for KeyState {
 }
 
 impl KeyMetadata {
-    fn is_live(&self) -> bool {
+    pub(crate) fn is_live(&self) -> bool {
         !self.tombstone && self.modified.main > 0
     }
 
     /// Returns the key's input to the state hash that members compare. Returns `None` for a deleted
     /// key, because some members may already have removed its tombstone.
     pub(crate) fn hash_input(&self) -> Option<[u64; 5]> {
+        if !self.is_live() {
+            return None;
+        }
+
         let Self { modified, created, version, lease, .. } = *self;
         let numbers = [modified.main, modified.sub.into(), created, version, lease];
-        self.is_live().then(|| numbers.map(|number| number as u64))
+        Some(numbers.map(|number| number as u64))
     }
 
     fn change(&self) -> KeyChange {
@@ -81,10 +85,9 @@ impl KeyMetadata {
     fn after_put(&self, revision: Revision, lease: i64) -> Self {
         // A deleted key restarts at version 1, even if the delete and the put are in one
         // transaction and share a main revision.
-        let (created, version) = match self.is_live() {
-            true => (self.created, self.version.saturating_add(1).min(MAX_VERSION)),
-            false => (revision.main, 1),
-        };
+        let is_live = self.is_live();
+        let created = if is_live { self.created } else { revision.main };
+        let version = if is_live { self.version.saturating_add(1).min(MAX_VERSION) } else { 1 };
         Self { modified: revision, tombstone: false, created, version, lease }
     }
 }
@@ -109,7 +112,9 @@ impl KeyState {
     /// Returns all changes of the key in ascending revision order.
     pub(crate) fn changes(&self) -> Vec<KeyChange> {
         let mut changes = self.past.to_vec();
-        changes.extend((self.latest.modified.main > 0).then(|| self.latest.change()));
+        if self.latest.modified.main > 0 {
+            changes.push(self.latest.change());
+        }
         changes
     }
 
@@ -122,9 +127,11 @@ impl KeyState {
             self.past.compact(at, &mut dead);
             return true;
         }
+
         for change in self.past.drain() {
             dead(change.revision);
         }
+
         // The key has not changed since the compaction revision, so its latest change is still
         // visible. Remove that change only if it is a deletion.
         let gone = is_obsolete_tombstone(self.latest.change(), at);
@@ -136,6 +143,7 @@ impl KeyState {
 
     fn push(&mut self, latest: KeyMetadata) {
         debug_assert!(latest.modified > self.latest.modified, "changes are in ascending order");
+
         // A new key has no previous change to keep.
         if self.latest.modified.main > 0 {
             self.past.push(self.latest.change());

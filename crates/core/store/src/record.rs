@@ -87,10 +87,13 @@ impl RecordEncoder {
             write(&mut own);
             return own.freeze();
         }
+
         if self.block.capacity() < length {
             self.block = BytesMut::with_capacity(BLOCK_BYTES);
         }
+
         write(&mut self.block);
+        debug_assert_eq!(self.block.len(), length, "a record has its computed length");
         self.block.split().freeze()
     }
 }
@@ -103,10 +106,12 @@ pub(crate) fn copy_to_new_block<'a>(
     let is_shared = |record: &Record| record.bytes.len() <= SHARED_MAX;
     let shared = records.clone().filter(|record| is_shared(record));
     let mut block = BytesMut::with_capacity(shared.map(|record| record.bytes.len()).sum());
+
     records.cloned().map(move |record| {
         if !is_shared(&record) {
             return record;
         }
+
         block.put_slice(&record.bytes);
         Record { bytes: block.split().freeze(), ..record }
     })
@@ -135,7 +140,8 @@ pub(crate) fn value_length(field_bytes: usize) -> usize {
 /// canonical.
 pub(crate) fn decode(record: &Bytes) -> Option<KeyValue> {
     let (key, [create_revision, mod_revision, version, lease], value) = fields(record)?;
-    let (key, value) = (record.slice(key), record.slice(value));
+    let key = record.slice(key);
+    let value = record.slice(value);
     Some(KeyValue { key, create_revision, mod_revision, version, value, lease })
 }
 
@@ -149,12 +155,18 @@ pub(crate) fn is_canonical(record: &[u8]) -> bool {
 fn fields(record: &[u8]) -> Option<(Range<usize>, [i64; 4], Range<usize>)> {
     let mut reader = RecordDecoder { record, at: 0 };
     let key = reader.bytes(KEY)?;
-    let (created, modified) = (reader.number(CREATE)?, reader.number(MODIFIED)?);
-    let (version, value) = (reader.number(VERSION)?, reader.bytes(VALUE)?);
+    let created = reader.number(CREATE)?;
+    let modified = reader.number(MODIFIED)?;
+    let version = reader.number(VERSION)?;
+    let value = reader.bytes(VALUE)?;
     let lease = reader.number(LEASE)?;
+
     // Reject trailing bytes: re-encoding would drop them, and this member's hash would then differ
     // from the others'.
-    (reader.at == record.len()).then_some((key, [created, modified, version, lease], value))
+    if reader.at != record.len() {
+        return None;
+    }
+    Some((key, [created, modified, version, lease], value))
 }
 
 /// Returns the key of a record as a zero-copy slice.
@@ -203,7 +215,9 @@ fn put_bytes(out: &mut BytesMut, tag: u8, bytes: &[u8]) {
     if !bytes.is_empty() {
         out.put_u8(tag);
         put_varint(out, bytes.len() as u64);
-        bytes.chunks(COPY_BYTES).for_each(|piece| out.put_slice(piece));
+        for piece in bytes.chunks(COPY_BYTES) {
+            out.put_slice(piece);
+        }
     }
 }
 
@@ -227,12 +241,14 @@ impl RecordDecoder<'_> {
         if !self.take_tag(tag) {
             return Some(self.at..self.at);
         }
+
         let length = usize::try_from(self.varint()?).ok()?;
         let end = self.at.checked_add(length).filter(|end| *end <= self.record.len())?;
         let bytes = self.at..end;
         self.at = end;
+
         // The canonical encoding omits empty fields, so reject an explicitly encoded one.
-        (length > 0).then_some(bytes)
+        if length == 0 { None } else { Some(bytes) }
     }
 
     /// Reads the integer field `tag` if it is next, or else returns 0. Returns `None` if the field
@@ -241,13 +257,17 @@ impl RecordDecoder<'_> {
         if !self.take_tag(tag) {
             return Some(0);
         }
+
         // The canonical encoding omits zero fields, so reject an explicitly encoded one.
-        self.varint().filter(|number| *number != 0).map(|number| number as i64)
+        let number = self.varint()?;
+        if number == 0 { None } else { Some(number as i64) }
     }
 
     fn take_tag(&mut self, tag: u8) -> bool {
         let found = self.record.get(self.at) == Some(&tag);
-        self.at += usize::from(found);
+        if found {
+            self.at += 1;
+        }
         found
     }
 
@@ -256,6 +276,7 @@ impl RecordDecoder<'_> {
         let start = self.at;
         let number = varint::read_at(self.record, &mut self.at)?;
         // A trailing zero byte means that the encoding is not the shortest.
-        (self.at == start + 1 || self.record[self.at - 1] != 0).then_some(number)
+        let is_shortest = self.at == start + 1 || self.record[self.at - 1] != 0;
+        if is_shortest { Some(number) } else { None }
     }
 }

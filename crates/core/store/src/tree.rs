@@ -71,6 +71,7 @@ impl<V: TreeValue> Tree<V> {
     ) -> R {
         let root = self.root.get_or_insert_with(|| Arc::new(TreeNode::empty()));
         let (result, split) = Arc::make_mut(root).edit(key, edit);
+
         if let Some(split) = split {
             let left = root.clone();
             *root = Arc::new(TreeNode::new_root(left, split));
@@ -83,8 +84,10 @@ impl<V: TreeValue> Tree<V> {
         // Check for the key first, because descending with `make_mut` copies every shared node even
         // if the key is absent.
         self.find(key)?;
+
         let root = self.root.as_mut()?;
         let value = Arc::make_mut(root).remove(key);
+
         // Merges can leave a root with a single child. Collapse it to shorten every search.
         while let Some(only) = root.only_child() {
             *root = only;
@@ -100,6 +103,7 @@ impl<V: TreeValue> Tree<V> {
         if end.is_some_and(|end| end <= from) {
             return KeyCounts::default();
         }
+
         // Two descents suffice for any range size, which makes the exact `count` of a limited range
         // cheap.
         let below = end.map_or_else(|| self.count(), |end| self.rank(end));

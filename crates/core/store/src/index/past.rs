@@ -41,7 +41,9 @@ impl PastChanges {
             // Move all recent changes at once. If a view shares the tree, they then need only one
             // copy of the path.
             let older = self.older.get_or_insert_default();
-            self.recent.drain(..).for_each(|change| older.push(change));
+            for change in self.recent.drain(..) {
+                older.push(change);
+            }
         }
         self.recent.push(change);
     }
@@ -55,7 +57,10 @@ impl PastChanges {
         let newer = changes.partition_point(|change| change.revision.main <= at);
         let Some(newest) = newer.checked_sub(1) else { return };
         let first = if is_obsolete_tombstone(changes[newest], at) { newer } else { newest };
-        changes[..first].iter().for_each(|change| dead(change.revision));
+
+        for change in &changes[..first] {
+            dead(change.revision);
+        }
         *self = changes[first..].iter().copied().collect();
     }
 
@@ -76,7 +81,9 @@ impl PastChanges {
 impl FromIterator<KeyChange> for PastChanges {
     fn from_iter<I: IntoIterator<Item = KeyChange>>(changes: I) -> Self {
         let mut past = Self::default();
-        changes.into_iter().for_each(|change| past.push(change));
+        for change in changes {
+            past.push(change);
+        }
         past
     }
 }
@@ -155,6 +162,7 @@ impl ChangeListNode {
             Self::Inner(children) => {
                 let last = children.last_mut().expect("an inner node has children");
                 let next = Arc::make_mut(last).push(change)?;
+
                 if children.len() < WIDTH {
                     children.push(next);
                     return None;

@@ -87,10 +87,13 @@ impl PackedStates {
     fn shift_older(&mut self, from: usize, by: impl Fn(u8) -> u8) {
         let first = self.all_older().partition_point(|(position, _)| usize::from(*position) < from);
         // Skip `Arc::make_mut` if no position changes, so that the list stays shared.
-        let Some(older) = self.older.as_mut().filter(|older| first < older.len()) else { return };
-        Arc::make_mut(older)[first..]
-            .iter_mut()
-            .for_each(|(position, _)| *position = by(*position));
+        if let Some(older) = &mut self.older
+            && first < older.len()
+        {
+            for (position, _) in &mut Arc::make_mut(older)[first..] {
+                *position = by(*position);
+            }
+        }
     }
 
     /// Records a put of the key at position `at`. Returns the key's metadata before and after the
@@ -103,7 +106,11 @@ impl PackedStates {
     ) -> (KeyMetadata, KeyMetadata) {
         let range = self.range(at);
         let before = unpack(&self.bytes[range.clone()]);
-        let (old, latest) = (before.latest, before.latest.after_put(revision, lease));
+        let old = before.latest;
+        let latest = old.after_put(revision, lease);
+        debug_assert!(revision > old.modified, "changes are in ascending order");
+
+        // A full list of recent changes moves to `older`, which needs the unpacked state.
         let (recent, rest) = before.recent_bytes();
         if usize::from(recent) == RECENT_MAX {
             return self.change(at, |state| {
@@ -111,34 +118,39 @@ impl PackedStates {
                 (old, state.latest)
             });
         }
+
         // A new key has no previous change to keep.
         let is_new = old.modified.main == 0;
-        let mut packed =
-            StateEncoder::latest(&latest, before.flags & OLDER | if is_new { 0 } else { RECENT });
+        let recent_flag = if is_new { 0 } else { RECENT };
+        let mut packed = StateEncoder::latest(&latest, (before.flags & OLDER) | recent_flag);
         if !is_new {
             packed.push(&[recent + 1]);
             packed.change(latest.modified.main, old.change());
             packed.push(rest);
         }
+
         self.replace(at, range, &packed);
         (old, latest)
     }
 
     /// Replaces the state at position `at`, which occupies `range` of the buffer, with `packed`.
     fn replace(&mut self, at: usize, range: Range<usize>, packed: &StateEncoder) {
-        let (new, end) = (range.start + packed.length, self.bytes.len());
+        let new_end = range.start + packed.length;
+        let end = self.bytes.len();
+
         // Overwrite in place and reserve only the extra bytes, because there can be millions of
         // these buffers.
-        if new > range.end {
-            let missing = new - range.end;
+        if new_end > range.end {
+            let missing = new_end - range.end;
             self.reserve(missing);
             self.bytes.resize(end + missing, 0);
-            self.bytes.copy_within(range.end..end, new);
-        } else if new < range.end {
-            self.bytes.copy_within(range.end.., new);
-            self.bytes.truncate(end - (range.end - new));
+            self.bytes.copy_within(range.end..end, new_end);
+        } else if new_end < range.end {
+            self.bytes.copy_within(range.end.., new_end);
+            self.bytes.truncate(end - (range.end - new_end));
         }
-        self.bytes[range.start..new].copy_from_slice(packed.bytes());
+
+        self.bytes[range.start..new_end].copy_from_slice(packed.bytes());
         self.bytes[at] = packed.length_byte();
     }
 
@@ -159,6 +171,7 @@ impl PackedStates {
         if state.latest.modified.main <= revision {
             return Some(state.latest.change());
         }
+
         let recent = state.recent().find(|change| change.revision.main <= revision);
         recent.or_else(|| self.older(&state, at)?.newest_at(revision))
     }
@@ -170,10 +183,13 @@ impl PackedStates {
         if let Some(older) = self.older(&state, at) {
             older.iter().for_each(&mut visit);
         }
+
         if state.flags & RECENT != 0 {
             // Recent changes can only be decoded newest first, so buffer and reverse them.
             let mut recent = [None; RECENT_MAX];
-            recent.iter_mut().zip(state.recent()).for_each(|(to, change)| *to = Some(change));
+            for (slot, change) in recent.iter_mut().zip(state.recent()) {
+                *slot = Some(change);
+            }
             recent.into_iter().rev().flatten().for_each(visit);
         }
         state.latest
@@ -190,7 +206,12 @@ impl PackedStates {
     /// `state`.
     fn older(&self, state: &Unpacked<'_>, at: usize) -> Option<&ChangeTree> {
         // Most keys have no overflow list, and the flag avoids the search.
-        let found = if state.flags & OLDER == 0 { None } else { self.find_older(at).ok() };
+        if state.flags & OLDER == 0 {
+            return None;
+        }
+
+        let found = self.find_older(at).ok();
+        debug_assert!(found.is_some(), "a flagged key has an overflow list");
         found.map(|index| &self.all_older()[index].1)
     }
 
@@ -198,6 +219,7 @@ impl PackedStates {
     fn take(&mut self, at: usize) -> KeyState {
         let state = self.state(at);
         let mut state = state.to_key_state(None);
+
         // Move the list out; `keep_older` puts it back. A clone would share the nodes and force a
         // copy on every write to a hot key.
         if let (Ok(index), Some(older)) = (self.find_older(at), &mut self.older) {
@@ -208,14 +230,14 @@ impl PackedStates {
 
     /// Stores the overflow change list, if any, of the key at position `at`.
     fn keep_older(&mut self, at: usize, older: Option<ChangeTree>) {
-        let Some(many) = older else { return };
+        let Some(changes) = older else { return };
         if let Err(index) = self.find_older(at) {
             let position = u8::try_from(at).expect("a leaf has fewer than 256 keys");
             let all = Arc::make_mut(self.older.get_or_insert_default());
             if all.len() == all.capacity() {
                 all.reserve_exact(4);
             }
-            all.insert(index, (position, many));
+            all.insert(index, (position, changes));
         }
     }
 
@@ -249,6 +271,7 @@ impl Column<KeyState> for PackedStates {
         self.bytes.splice(start..start, packed.bytes().iter().copied());
         self.bytes.insert(at, packed.length_byte());
         self.count += 1;
+
         self.shift_older(at, |position| position + 1);
         self.keep_older(at, value.past.older);
     }
@@ -263,6 +286,7 @@ impl Column<KeyState> for PackedStates {
 
     fn remove(&mut self, at: usize) -> KeyState {
         let state = self.take(at);
+
         let range = self.range(at);
         // Remove the state first: removing its length byte would shift `range`.
         self.bytes.drain(range);
@@ -276,9 +300,11 @@ impl Column<KeyState> for PackedStates {
         if at == self.count {
             return Self::default();
         }
+
         let start = self.range(at).start;
         let right = [&self.bytes[at..self.count], &self.bytes[start..]].concat();
         let left = [&self.bytes[..at], &self.bytes[self.count..start]].concat();
+
         let first = self.all_older().partition_point(|(position, _)| usize::from(*position) < at);
         let older = self.older.as_mut().map(|older| {
             let older = Arc::make_mut(older);
@@ -286,16 +312,20 @@ impl Column<KeyState> for PackedStates {
             older.shrink_to_fit();
             Arc::new(right)
         });
+
         let mut right = Self { bytes: right, count: self.count - at, older };
         let moved = u8::try_from(at).expect("a leaf has fewer than 256 keys");
         right.shift_older(0, |position| position - moved);
-        (self.bytes, self.count) = (left, at);
+
+        self.bytes = left;
+        self.count = at;
         right
     }
 
     fn append(&mut self, mut right: Self) {
         let moved = u8::try_from(self.count).expect("a leaf has fewer than 256 keys");
         right.shift_older(0, |position| position + moved);
+
         // All length bytes precede all states, so the two buffers must be interleaved rather than
         // concatenated.
         self.bytes = [
@@ -305,6 +335,7 @@ impl Column<KeyState> for PackedStates {
             &right.bytes[right.count..],
         ]
         .concat();
+
         self.count += right.count;
         if let Some(older) = right.older {
             let all = Arc::make_mut(self.older.get_or_insert_default());
@@ -325,7 +356,9 @@ impl Column<KeyState> for PackedStates {
         let mut live = 0;
         for length in &self.bytes[..at] {
             let end = start + usize::from(*length);
-            live += usize::from(is_live(&self.bytes[start..end]));
+            if is_live(&self.bytes[start..end]) {
+                live += 1;
+            }
             start = end;
         }
         live
@@ -350,10 +383,13 @@ impl StateEncoder {
         let flag = |bit, set| if set { bit } else { 0 };
         let past = flag(RECENT, !recent.is_empty()) | flag(OLDER, older.is_some());
         let mut packed = Self::latest(&state.latest, past);
+
         if !recent.is_empty() {
-            packed
-                .push(&[u8::try_from(recent.len())
-                    .expect("there are at most RECENT_MAX recent changes")]);
+            debug_assert!(recent.len() <= RECENT_MAX, "further changes are in the overflow list");
+            let count =
+                u8::try_from(recent.len()).expect("there are at most RECENT_MAX recent changes");
+            packed.push(&[count]);
+
             // Encode newest first, the order in which readers search. Each revision is a delta from
             // the next newer one, which usually takes one byte.
             let mut after = state.latest.modified.main;
@@ -370,6 +406,7 @@ impl StateEncoder {
     fn latest(latest: &KeyMetadata, past: u8) -> Self {
         let mut packed = Self { buffer: [0; STATE_MAX], length: 0 };
         let main = latest.modified.main;
+
         // Omit fields that have their default values, since most keys are written only once.
         let (created, version) = implied(latest.tombstone, main);
         let flag = |bit, set| if set { bit } else { 0 };
@@ -379,6 +416,7 @@ impl StateEncoder {
             | flag(VERSION, latest.version != version)
             | flag(LEASE, latest.lease != 0)
             | past;
+
         packed.push(&[flags]);
         packed.varint(main as u64);
         if flags & SUB != 0 {
@@ -442,10 +480,12 @@ fn unpack(packed: &[u8]) -> Unpacked<'_> {
     let has = |bit| flags & bit != 0;
     let main = reader.varint() as i64;
     let (created, version) = implied(has(DELETED), main);
+
     let sub = if has(SUB) { reader.varint() as u32 } else { 0 };
     let created = if has(CREATED) { main.wrapping_sub(reader.varint() as i64) } else { created };
     let version = if has(VERSION) { reader.varint() as i64 } else { version };
     let lease = if has(LEASE) { reader.fixed() } else { 0 };
+
     let modified = Revision { main, sub };
     let latest = KeyMetadata { modified, tombstone: has(DELETED), created, version, lease };
     Unpacked { flags, latest, past: reader }

@@ -23,8 +23,13 @@ pub(crate) struct Builder<V: TreeValue> {
 
 impl<V: TreeValue> Default for Builder<V> {
     fn default() -> Self {
-        let (keys, values, leaves) = (Vec::new(), V::Column::default(), Vec::new());
-        Self { keys, values, size: 0, leaves, last: Vec::new() }
+        Self {
+            keys: Vec::new(),
+            values: V::Column::default(),
+            size: 0,
+            leaves: Vec::new(),
+            last: Vec::new(),
+        }
     }
 }
 
@@ -32,10 +37,12 @@ impl<V: TreeValue> Builder<V> {
     /// Adds a key, which must be greater than all keys added so far.
     pub(crate) fn push(&mut self, key: Vec<u8>, value: V) {
         debug_assert!(self.keys.last().is_none_or(|last| *last < key), "keys are ascending");
+
         // Count full key lengths, because the leaf's common prefix is not known until its last key.
         if self.keys.len() == FILL || self.size + key.len() > MAX_LEAF_BYTES {
             self.finish_leaf();
         }
+
         self.size += key.len();
         self.keys.push(key);
         self.values.insert(self.keys.len() - 1, value);
@@ -44,6 +51,7 @@ impl<V: TreeValue> Builder<V> {
     /// Returns the tree containing all added keys.
     pub(crate) fn finish(mut self) -> Tree<V> {
         self.finish_leaf();
+
         let mut level = self.leaves;
         while level.len() > 1 {
             level = level_above(level);
@@ -53,17 +61,18 @@ impl<V: TreeValue> Builder<V> {
 
     fn finish_leaf(&mut self) {
         let Some(last) = self.keys.last().cloned() else { return };
+
         // The first leaf has no left neighbor, so its separator is unused.
-        let before = match self.leaves.is_empty() {
-            true => Vec::new(),
-            false => separator(&self.last, &self.keys[0]),
-        };
+        let before =
+            if self.leaves.is_empty() { Vec::new() } else { separator(&self.last, &self.keys[0]) };
+
         // Release spare capacity, since a freshly loaded leaf may not change for a long time.
         let mut values = std::mem::take(&mut self.values);
         let live = values.live_before(values.len());
         values.shrink();
         let leaf = Leaf { keys: Arc::new(PackedKeys::pack(&self.keys)), values, live };
         self.leaves.push((before, Arc::new(TreeNode::Leaf(leaf))));
+
         self.keys.clear();
         self.size = 0;
         self.last = last;
@@ -79,6 +88,7 @@ fn level_above<V: TreeValue>(
         let (mut separators, mut children): (Vec<_>, Vec<_>) = nodes.by_ref().take(FILL).unzip();
         // The separator before the first child moves up to the parent level.
         let before = separators.remove(0);
+
         let counts = children.iter().map(|child| child.count()).collect();
         let separators = PackedKeys::pack(&separators);
         children.shrink_to_fit();

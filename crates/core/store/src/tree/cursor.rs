@@ -38,6 +38,7 @@ impl<'a, V: TreeValue> Cursor<'a, V> {
                 }
             };
         }
+
         cursor
     }
 
@@ -71,6 +72,7 @@ impl<'a, V: TreeValue> Cursor<'a, V> {
                 }
             };
         }
+
         cursor
     }
 
@@ -85,9 +87,11 @@ impl<'a, V: TreeValue> Cursor<'a, V> {
     }
 
     fn enter(&mut self, leaf: &'a Leaf<V>, from: usize) {
+        debug_assert!(leaf.values.len() > 0, "a tree has no empty leaf");
         self.leaf = Some(leaf);
         self.next = from;
         self.stop = self.end.map_or(leaf.values.len(), |end| leaf.keys.lower_bound(end));
+
         // The end of the range is in this leaf, so no later leaf needs to be visited.
         if self.stop < leaf.values.len() {
             self.ancestors.clear();
@@ -103,6 +107,7 @@ impl<'a, V: TreeValue> Cursor<'a, V> {
             // that a large deleted range is not scanned.
             let wanted = |at: &usize| !self.live_only || inner.counts[*at].live > 0;
             let Some(child) = candidates.find(wanted) else { continue };
+
             self.ancestors.push((inner, child + 1));
             match &*inner.children[child] {
                 TreeNode::Inner(below) => self.ancestors.push((below, 0)),
@@ -129,6 +134,7 @@ impl<'a, V: TreeValue> Iterator for Cursor<'a, V> {
                     return Some(slot);
                 }
             }
+
             if !self.next_leaf() {
                 self.leaf = None;
             }

@@ -196,12 +196,15 @@ impl<V: TreeValue> TreeNode<V> {
                 let at = leaf.keys.search(key).ok()?;
                 Arc::make_mut(&mut leaf.keys).remove(at);
                 let value = leaf.values.remove(at);
-                leaf.live -= usize::from(value.is_live());
+                if value.is_live() {
+                    leaf.live -= 1;
+                }
                 Some(value)
             }
             Self::Inner(inner) => {
                 let at = inner.child_for(key);
                 let value = Arc::make_mut(&mut inner.children[at]).remove(key);
+
                 inner.counts[at] = inner.children[at].count();
                 inner.rebalance(at);
                 inner.total = sum(&inner.counts);
@@ -269,25 +272,37 @@ impl<V: TreeValue> Leaf<V> {
         {
             return self.insert_in_new_leaf(at, key, edit);
         }
+
         let at = match found {
             Ok(at) => at,
             Err(at) => {
                 Arc::make_mut(&mut self.keys).insert(at, key);
                 self.values.insert(at, V::default());
-                self.live += usize::from(self.values.is_live(at));
+                if self.values.is_live(at) {
+                    self.live += 1;
+                }
                 at
             }
         };
+
         // The edit may change whether the key is live, so subtract it before and add it back after.
         // If all keys are live, the old value need not be inspected.
         let all_live = self.live == self.values.len();
-        self.live -= usize::from(all_live || self.values.is_live(at));
+        if all_live || self.values.is_live(at) {
+            self.live -= 1;
+        }
         let result = edit(&mut self.values, at);
-        self.live += usize::from(self.values.is_live(at));
+        if self.values.is_live(at) {
+            self.live += 1;
+        }
+        debug_assert_eq!(self.keys.len(), self.values.len(), "each key has one value");
+
         // Split only after inserting a key, and never split a leaf with a single oversized key.
         let too_large = self.values.len() > MAX_WIDTH || self.keys.size() > MAX_LEAF_BYTES;
-        let split = (found.is_err() && too_large && self.values.len() > 1).then(|| self.split(at));
-        (result, split)
+        if found.is_err() && too_large && self.values.len() > 1 {
+            return (result, Some(self.split(at)));
+        }
+        (result, None)
     }
 
     /// Inserts `key`, which sorts before or after all keys of this leaf, into a new sibling leaf.
@@ -301,12 +316,17 @@ impl<V: TreeValue> Leaf<V> {
         let mut sibling = Self::default();
         Arc::make_mut(&mut sibling.keys).insert(0, key);
         sibling.values.insert(0, V::default());
+
         let result = edit(&mut sibling.values, 0);
-        sibling.live = usize::from(sibling.values.is_live(0));
+        if sibling.values.is_live(0) {
+            sibling.live = 1;
+        }
+
         // A split always returns the right node, so swap if the new key belongs on the left.
         if at == 0 {
             std::mem::swap(self, &mut sibling);
         }
+
         let last = self.values.len() - 1;
         let separator = separator(&self.keys.key(last), &sibling.keys.key(0));
         (result, Some(Split { separator, right: Arc::new(TreeNode::Leaf(sibling)) }))
@@ -318,10 +338,13 @@ impl<V: TreeValue> Leaf<V> {
         let last = self.values.len() - 1;
         let at = if inserted == last { last } else { self.values.len() / 2 };
         let separator = separator(&self.keys.key(at - 1), &self.keys.key(at));
+
         let keys = Arc::new(Arc::make_mut(&mut self.keys).split_off(at));
         let values = self.values.split_off(at);
+
         let live = values.live_before(values.len());
         self.live -= live;
+        debug_assert_eq!(self.live, self.values.live_before(at), "a leaf's live count is exact");
         Split { separator, right: Arc::new(TreeNode::Leaf(Self { keys, values, live })) }
     }
 }
@@ -332,6 +355,12 @@ impl<V: TreeValue> Inner<V> {
         children: Vec<Arc<TreeNode<V>>>,
         counts: Vec<KeyCounts>,
     ) -> Self {
+        debug_assert_eq!(separators.len() + 1, children.len(), "separators lie between children");
+        debug_assert!(
+            children.iter().map(|child| child.count()).eq(counts.iter().copied()),
+            "the counts in inner nodes are exact"
+        );
+
         let total = sum(&counts);
         Self { separators: Arc::new(separators), children, counts, total }
     }
@@ -349,32 +378,40 @@ impl<V: TreeValue> Inner<V> {
         let at = self.child_for(key);
         let child = Arc::make_mut(&mut self.children[at]);
         let (result, split) = child.edit(key, edit);
+
         // Update the total incrementally instead of summing all children, because this runs for
         // every put.
         let count = child.count();
         self.total = self.total.minus(self.counts[at]).plus(count);
         self.counts[at] = count;
+
         let Some(split) = split else { return (result, None) };
         let right_count = split.right.count();
         self.total = self.total.plus(right_count);
         Arc::make_mut(&mut self.separators).insert(at, &split.separator);
         self.counts.insert(at + 1, right_count);
         self.children.insert(at + 1, split.right);
-        let too_wide = self.children.len() > MAX_WIDTH;
-        (result, too_wide.then(|| self.split(at + 1)))
+
+        if self.children.len() > MAX_WIDTH {
+            return (result, Some(self.split(at + 1)));
+        }
+        (result, None)
     }
 
     fn split(&mut self, inserted: usize) -> Split<V> {
         let last = self.children.len() - 1;
         let at = if inserted == last { last } else { self.children.len() / 2 };
+
         // The separator between the two halves moves up to the parent and stays in neither half.
         let mut separators = Arc::make_mut(&mut self.separators).split_off(at - 1);
         let separator = separators.key(0);
         separators.remove(0);
+
         let children = self.children.split_off(at);
         let counts = self.counts.split_off(at);
         let right = Self::new(separators, children, counts);
         self.total = self.total.minus(right.total);
+        debug_assert_eq!(self.total, sum(&self.counts), "the counts in inner nodes are exact");
         Split { separator, right: Arc::new(TreeNode::Inner(right)) }
     }
 
@@ -386,6 +423,7 @@ impl<V: TreeValue> Inner<V> {
         if width >= MIN_WIDTH {
             return;
         }
+
         if width == 0 {
             self.children.remove(at);
             self.counts.remove(at);
@@ -396,16 +434,24 @@ impl<V: TreeValue> Inner<V> {
             }
             return;
         }
-        let fits = |left: usize| {
-            let right = self.children.get(left + 1)?;
-            self.children[left].merges_with(right).then_some(left)
+
+        let merges_with_next = |left: usize| {
+            self.children.get(left + 1).is_some_and(|right| self.children[left].merges_with(right))
         };
-        let Some(left) = fits(at).or_else(|| fits(at.checked_sub(1)?)) else { return };
+        let left = if merges_with_next(at) {
+            at
+        } else if at > 0 && merges_with_next(at - 1) {
+            at - 1
+        } else {
+            return;
+        };
+
         // If a reader still shares the node, this makes a shallow copy of it.
         let right = Arc::unwrap_or_clone(self.children.remove(left + 1));
         self.counts.remove(left + 1);
         let separator = self.separators.key(left);
         Arc::make_mut(&mut self.separators).remove(left);
+
         Arc::make_mut(&mut self.children[left]).merge(separator, right);
         self.counts[left] = self.children[left].count();
     }

@@ -21,9 +21,11 @@ pub(crate) struct PackedKeys {
 impl PackedKeys {
     /// Packs `keys`, which must be sorted.
     pub(crate) fn pack(keys: &[Vec<u8>]) -> Self {
+        debug_assert!(keys.is_sorted_by(|left, right| left < right), "keys are unique and ascend");
         let (Some(first), Some(last)) = (keys.first(), keys.last()) else {
             return Self::default();
         };
+
         // The keys are sorted, so the common prefix of the first and last is common to all.
         let shared = common_prefix(first, last);
         let suffixes: usize = keys.iter().map(|key| key.len() - shared).sum();
@@ -32,6 +34,7 @@ impl PackedKeys {
             prefix_len: offset(shared),
             ends: Vec::with_capacity(keys.len()),
         };
+
         packed.bytes.extend_from_slice(&first[..shared]);
         for key in keys {
             packed.bytes.extend_from_slice(&key[shared..]);
@@ -54,6 +57,7 @@ impl PackedKeys {
         if self.ends.is_empty() {
             return key.len();
         }
+
         let shared = common_prefix(self.prefix(), key);
         self.unpacked_size() + key.len() - shared * self.len()
     }
@@ -63,6 +67,7 @@ impl PackedKeys {
         if left.ends.is_empty() || right.ends.is_empty() {
             return left.size() + right.size();
         }
+
         let shared = common_prefix(&left.key(0), &right.key(right.len() - 1));
         let others = left.len() + right.len() - 1;
         left.unpacked_size() + right.unpacked_size() - shared * others
@@ -82,11 +87,14 @@ impl PackedKeys {
             let below = key.cmp(prefix) == Ordering::Less;
             return Err(if below { 0 } else { self.len() });
         };
+
         let wanted = head(rest, rest.len()).unwrap_or_else(|| short_head(rest));
-        let (mut low, mut high) = (0, self.len());
+        let mut low = 0;
+        let mut high = self.len();
         while low < high {
             let middle = low + (high - low) / 2;
-            let (start, end) = (self.start(middle), self.ends[middle] as usize);
+            let start = self.start(middle);
+            let end = self.ends[middle] as usize;
             // Hot path for every read and write: compare the first eight bytes as an integer, which
             // usually decides.
             let order = match head(&self.bytes[start..], end - start) {
@@ -127,16 +135,19 @@ impl PackedKeys {
             self.ends = vec![self.prefix_len];
             return;
         }
+
         let shared = common_prefix(self.prefix(), key);
         self.shorten_prefix(shared);
         let suffix = &key[shared..];
         let start = self.start(at);
+
         // Grow in small steps instead of doubling. There is one list per leaf, so spare capacity
         // adds up to a significant share of memory.
         if self.bytes.capacity() - self.bytes.len() < suffix.len() {
             self.bytes.reserve_exact(suffix.len().max(GROW_BYTES.min(suffix.len() * GROW_KEYS)));
         }
         self.bytes.splice(start..start, suffix.iter().copied());
+
         if self.ends.len() == self.ends.capacity() {
             self.ends.reserve_exact(GROW_KEYS);
         }
@@ -151,10 +162,12 @@ impl PackedKeys {
         let start = self.start(at);
         let length = self.ends[at] as usize - start;
         self.bytes.drain(start..start + length);
+
         self.ends.remove(at);
         for end in &mut self.ends[at..] {
             *end = offset(*end as usize - length);
         }
+
         if self.ends.is_empty() {
             *self = Self::default();
         }
@@ -210,17 +223,20 @@ impl PackedKeys {
         if shared == prefix_len {
             return;
         }
+
         // The prefix grows again only when the leaf is split or merged. Extending it on removal
         // would repack the leaf every time.
         let moved = prefix_len - shared;
         let mut bytes = Vec::with_capacity(self.bytes.len() + moved * self.len());
         let mut ends = Vec::with_capacity(self.ends.capacity());
+
         bytes.extend_from_slice(&self.bytes[..shared]);
         for at in 0..self.len() {
             bytes.extend_from_slice(&self.bytes[shared..prefix_len]);
             bytes.extend_from_slice(self.suffix(at));
             ends.push(offset(bytes.len()));
         }
+
         *self = Self { bytes, prefix_len: offset(shared), ends };
     }
 }
