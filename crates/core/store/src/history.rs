@@ -104,8 +104,11 @@ impl History {
         let mut size = 0;
         for locations in chunks.iter().filter_map(Chunk::locations) {
             size += locations.bytes();
-            locations.iter().for_each(|location| segments.add_live(&location));
+            for location in locations.iter() {
+                segments.add_live(&location);
+            }
         }
+
         let view = HistoryView::new(chunks);
         Self { size, flush_boundary: view.next_revision(), ..Self::new(view, segments) }
     }
@@ -128,9 +131,11 @@ impl History {
     /// Appends a record. `revision` must be greater than all existing revisions.
     pub(crate) fn append(&mut self, revision: Revision, tombstone: bool, bytes: Bytes) {
         debug_assert!(self.view.last().is_none_or(|last| last < revision), "revisions ascend");
+
         if self.tail_is_finished() {
             self.begin_chunk(revision);
         }
+
         self.size += bytes.len();
         // Probing every record would cost 3 % of a small put.
         let samples =
@@ -140,6 +145,7 @@ impl History {
         }
         self.unflushed_bytes += bytes.len();
         self.tail_bytes += bytes.len();
+
         let Some(Chunk { records: Records::Unflushed(slots), .. }) = self.view.chunks.last() else {
             unreachable!("the tail chunk is unflushed while it accepts records");
         };
@@ -157,6 +163,7 @@ impl History {
             Records::Unflushed(slots) => slots.len() > self.view.tail_len,
             Records::Flushed { .. } => false,
         };
+
         // A checkpoint may be copying the chunks before the flush boundary concurrently. A record
         // appended to such a chunk would be lost when the copy is installed.
         !has_free_slot || tail.first < self.flush_boundary || self.tail_bytes >= chunk::CHUNK_BYTES
@@ -169,6 +176,7 @@ impl History {
             let len = self.view.tail_len;
             let chunk = self.view.chunks.make_mut(sealed);
             chunk.len = len;
+
             // Free the unused slots of a chunk that was closed early by a checkpoint or by large
             // values.
             if let Records::Unflushed(slots) = &mut chunk.records
@@ -176,22 +184,27 @@ impl History {
             {
                 *slots = slots[..len].iter().cloned().collect();
             }
+
             // Sweep the records that were dropped while this chunk was the tail. Slots cannot move
             // while records are still being appended after them.
             self.sweep(sealed);
         }
+
         self.reserve_cache_for_unflushed();
         let slots = (0..CHUNK_SLOTS).map(|_| OnceLock::new()).collect();
         let chunk = Chunk { first, len: 0, records: Records::Unflushed(slots) };
         self.view.chunks.push(chunk);
         self.dropped.push(DroppedSlots::default());
-        (self.view.tail_len, self.tail_bytes) = (0, 0);
+        self.view.tail_len = 0;
+        self.tail_bytes = 0;
+        assert_eq!(self.dropped.len(), self.view.chunks.len(), "each chunk has its dropped slots");
     }
 
     /// Sets the flush boundary for a checkpoint: existing records will be flushed, and later
     /// records go into a new chunk. Returns the segments that the latest checkpoint references.
     pub(crate) fn seal(&mut self) -> SegmentList {
-        (self.flush_boundary, self.linkable_bytes) = (self.view.next_revision(), 0);
+        self.flush_boundary = self.view.next_revision();
+        self.linkable_bytes = 0;
         self.reserve_cache_for_unflushed();
         self.segments.clone()
     }
@@ -209,6 +222,7 @@ impl History {
         if !self.dropped[at].mark(slot) {
             return false;
         }
+
         let chunk = &self.view.chunks[at];
         let length = chunk.length(slot);
         self.size -= length;
@@ -218,6 +232,7 @@ impl History {
                 self.segments.remove_live(&locations.location(slot));
             }
         }
+
         // Rewriting a chunk copies all of its remaining records. Waiting until a quarter are
         // dropped limits the cost to three copies per dropped record. The tail is swept only once
         // it is complete.

@@ -40,6 +40,7 @@ impl KeyLoader {
         if revision <= self.last || revision.main == 0 {
             return Err("a record out of order");
         }
+
         self.last = revision;
         self.index.upsert(&pair.key, |state| {
             let change = KeyChange { revision, tombstone };
@@ -58,6 +59,7 @@ impl KeyLoader {
     ) -> (LoadedIndex, History) {
         let mut index = self.index;
         let mut from = Some(Vec::new());
+
         // The index cannot be modified during iteration, so collect and compact keys in batches.
         // Each batch resumes at the previous batch's last key, which is now filtered out.
         while let Some(start) = from {
@@ -67,19 +69,23 @@ impl KeyLoader {
                 let mut dropped = Vec::new();
                 let trim =
                     |state: &mut KeyState| state.compact(compacted, |change| dropped.push(change));
-                let left = index.upsert(key, trim);
-                if !left {
+                let has_changes = index.upsert(key, trim);
+                if !has_changes {
                     index.remove(key);
                 }
+
                 for revision in dropped {
                     history.drop_record(revision);
                 }
             }
+
             from = keys.into_iter().last();
         }
+
         // Chunks normally keep dropped records until enough accumulate. Sweep them now, or they
         // would keep the database file open after its records are copied.
         history.sweep_all();
+
         // A key's lease is that of its latest revision, which is only known after the last row.
         let mut sums = KeySums::default();
         for slot in index.iter().live_only() {
@@ -89,6 +95,7 @@ impl KeyLoader {
                 leases.attach(latest.lease, &slot.key());
             }
         }
+
         (LoadedIndex { index, sums }, history)
     }
 }

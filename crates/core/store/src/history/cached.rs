@@ -28,10 +28,12 @@ impl CachedRecords {
     /// Caches `records`. Returns `None` if any of them is `None`.
     pub(crate) fn of(records: impl Iterator<Item = Option<Bytes>>) -> Option<Arc<Self>> {
         let records: Vec<Bytes> = records.collect::<Option<_>>()?;
+
         // Allocate exact sizes, because the cache budget does not account for spare capacity.
         let small_bytes = records.iter().map(Bytes::len).filter(|len| *len <= SHARED_MAX).sum();
         let mut small = Vec::with_capacity(small_bytes);
-        let (mut ends, mut large) = (Vec::with_capacity(records.len()), Vec::new());
+        let mut ends = Vec::with_capacity(records.len());
+        let mut large = Vec::new();
         for (slot, bytes) in records.into_iter().enumerate() {
             if bytes.len() <= SHARED_MAX {
                 small.extend_from_slice(&bytes);
@@ -40,7 +42,13 @@ impl CachedRecords {
             }
             ends.push(u32::try_from(small.len()).ok()?);
         }
+
         Some(Arc::new(Self { small: small.into(), ends: ends.into(), large: large.into() }))
+    }
+
+    /// Returns the number of records.
+    pub(super) fn len(&self) -> usize {
+        self.ends.len()
     }
 
     /// Returns the bytes of the record in `slot`, without copying.

@@ -48,7 +48,12 @@ pub(crate) enum RecordOrLocation<'a> {
 impl Chunk {
     /// Creates a chunk whose records are on disk.
     pub(crate) fn flushed(locations: Locations, cached: Option<Arc<CachedRecords>>) -> Self {
-        let (first, len) = (locations.revision(0), locations.len());
+        let first = locations.revision(0);
+        let len = locations.len();
+        debug_assert!(
+            cached.as_ref().is_none_or(|cached| cached.len() == len),
+            "a cached chunk has the bytes of every record"
+        );
         Self { first, len, records: Records::Flushed { locations: Arc::new(locations), cached } }
     }
 

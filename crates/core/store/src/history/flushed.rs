@@ -42,6 +42,10 @@ pub(crate) struct FlushedSegments {
 
 impl FlushedSegments {
     pub(crate) fn new(view: HistoryView, moved: Vec<MovedChunk>, segments: SegmentList) -> Self {
+        debug_assert!(
+            moved.is_sorted_by_key(|moved| moved.before.first),
+            "moved chunks are in revision order"
+        );
         Self { view, moved, segments, next: Revision::default() }
     }
 
@@ -55,7 +59,7 @@ impl FlushedSegments {
     fn replacement(&self, chunk: &Chunk) -> Option<&Chunk> {
         let at = self.moved.partition_point(|moved| moved.before.first < chunk.first);
         let MovedChunk { before, after } = self.moved.get(at)?;
-        before.is_same(chunk).then_some(after)
+        if before.is_same(chunk) { Some(after) } else { None }
     }
 }
 
@@ -73,9 +77,10 @@ impl History {
         // chunk is installed.
         for (number, listed) in &mut flushed.segments.by_number {
             let present = self.segments.by_number.get(number);
-            (listed.live_bytes, listed.unpacked_bytes) =
-                present.map_or((0, 0), |it| (it.live_bytes, it.unpacked_bytes));
+            listed.live_bytes = present.map_or(0, |present| present.live_bytes);
+            listed.unpacked_bytes = present.map_or(0, |present| present.unpacked_bytes);
         }
+
         self.segments = mem::take(&mut flushed.segments);
         self.installing = Some(flushed);
     }
@@ -96,6 +101,7 @@ impl History {
             // A checkpoint leaves most chunks of a large store in place, so pass those quickly.
             let ahead = (at..at + SKIPPED_PER_STEP).map_while(|at| self.view.chunks.get(at));
             let at = at + ahead.take_while(|chunk| self.is_in_place(chunk, &flushed)).count();
+
             let first = self.view.chunks.get(at).map(|chunk| chunk.first);
             let Some(first) = first.filter(|first| last.is_some_and(|last| *first <= last)) else {
                 // The checkpoint chose which chunks to cache when it started. Evict again to
@@ -103,9 +109,11 @@ impl History {
                 self.reserve_cache_for_unflushed();
                 return false;
             };
+
             self.install_chunk(at, &flushed);
             flushed.next = Revision { sub: first.sub.saturating_add(1), ..first };
         }
+
         self.installing = Some(flushed);
         true
     }
@@ -123,6 +131,7 @@ impl History {
 
     fn install_chunk(&mut self, at: usize, flushed: &FlushedSegments) {
         let chunk = &self.view.chunks[at];
+
         // The checkpoint did not copy dropped records. Reject a replacement that still points to
         // them, because it would keep deleted segments open and their disk space allocated.
         let replacement = flushed.replacement(chunk).map(|after| &after.records);
@@ -142,11 +151,13 @@ impl History {
             self.view.chunks.make_mut(at).records = records;
             return;
         }
+
         // The checkpoint leaves most old chunks in place. Their locations remain valid unless one
         // of their segments was rewritten.
         if chunk.locations().is_some_and(|locations| self.is_listed(locations)) {
             return;
         }
+
         let Some((locations, cached)) = self.rebuilt(at, flushed) else { return };
         // Count before resetting the dropped marks, which refer to the old slot numbers.
         self.count_moved(at, &locations);
@@ -171,26 +182,41 @@ impl History {
             builder.push(&flushed.view.location(chunk.revision(slot))?);
         }
         let locations = builder.finish()?;
+
         let is_cached = match &chunk.records {
             Records::Unflushed(_) => flushed.view.is_in_memory(locations.revision(0)),
             Records::Flushed { cached, .. } => cached.is_some(),
         };
+        if !is_cached {
+            return Some((locations, None));
+        }
         let bytes = self.live_slots(at).map(|slot| chunk.bytes(slot));
-        Some((locations, is_cached.then(|| CachedRecords::of(bytes)).flatten()))
+        Some((locations, CachedRecords::of(bytes)))
     }
 
     /// Moves the byte accounting of chunk `at` to the new `locations`, which must have either one
     /// entry per slot or one entry per live slot.
     fn count_moved(&mut self, at: usize, locations: &Locations) {
-        let (chunk, dropped) = (&self.view.chunks[at], &self.dropped[at]);
+        let chunk = &self.view.chunks[at];
+        let dropped = &self.dropped[at];
         let len = self.view.filled_len(at);
         let has_all = locations.len() == len;
+        debug_assert!(
+            has_all || locations.len() == len - dropped.count(),
+            "there is one location per slot, or one per live slot"
+        );
         let mut locations = locations.iter();
+
         for slot in 0..len {
             // Dropped records were already subtracted when they were dropped.
-            let is_live = !dropped.has(slot);
-            let location = if has_all || is_live { locations.next() } else { None };
-            let Some(location) = location.filter(|_| is_live) else { continue };
+            if dropped.has(slot) {
+                if has_all {
+                    locations.next();
+                }
+                continue;
+            }
+            let Some(location) = locations.next() else { continue };
+
             match &chunk.records {
                 Records::Unflushed(_) => self.unflushed_bytes -= location.length as usize,
                 Records::Flushed { locations: before, .. } => {
@@ -205,6 +231,7 @@ impl History {
     /// because clients mostly read and watch recent writes.
     pub(super) fn evict(&mut self, budget: usize) {
         let kept = self.view.newest_within(budget, |chunk, _| chunk.cached_bytes());
+
         // Touch only the cached chunks, because `make_mut` copies a page that a reader shares.
         let older = self.view.chunks.iter().take(kept).enumerate();
         let cached = older.filter(|(_, chunk)| chunk.cached_bytes() > 0).map(|(at, _)| at);

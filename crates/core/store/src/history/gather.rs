@@ -52,6 +52,7 @@ impl ChunkSorter {
             length,
             packing,
         });
+
         if self.pending.len() == BATCH_LOCATIONS {
             self.insert_pending();
         }
@@ -84,16 +85,18 @@ impl ChunkSorter {
         let full = self.chunks.remove(&first).unwrap_or_default().sorted();
         // Check for duplicates now: after the split, equal revisions may be in different chunks.
         self.has_duplicates |= full.has_duplicates();
+
         let last = full.revision(full.len() - 1);
-        let (lower, begin, upper) = if last < next {
+        if last < next {
             // For ascending input, start a new chunk so that chunks stay full instead of half full.
-            (full, next, LocationsBuilder::default())
+            self.chunks.insert(first, full);
+            self.chunks.insert(next, LocationsBuilder::default());
         } else {
             let (lower, upper) = full.halves();
-            (lower, upper.revision(0), upper)
-        };
-        self.chunks.insert(first, lower);
-        self.chunks.insert(begin, upper);
+            self.chunks.insert(first, lower);
+            self.chunks.insert(upper.revision(0), upper);
+        }
+
         let (_, chunk) =
             self.chunks.range_mut(..=next).next_back().expect("a chunk starts at `first`");
         chunk
@@ -102,6 +105,7 @@ impl ChunkSorter {
     /// Returns the chunks in revision order, or `None` if two records have the same revision.
     pub(crate) fn finish(mut self) -> Option<Vec<Chunk>> {
         self.insert_pending();
+
         let mut chunks = Vec::with_capacity(self.chunks.len());
         let mut has_duplicates = self.has_duplicates;
         for chunk in self.chunks.into_values() {
@@ -109,6 +113,6 @@ impl ChunkSorter {
             has_duplicates |= chunk.has_duplicates();
             chunks.extend(chunk.finish().map(|locations| Chunk::flushed(locations, None)));
         }
-        (!has_duplicates).then_some(chunks)
+        if has_duplicates { None } else { Some(chunks) }
     }
 }

@@ -97,14 +97,14 @@ impl MainRevisions {
     /// Chooses the most compact encoding for `mains`, which must be in ascending order.
     fn of(mains: &[i64]) -> Self {
         let first = mains.first().copied().unwrap_or_default();
-        let deltas =
-            |main: &i64| main.checked_sub(first).and_then(|deltas| u32::try_from(deltas).ok());
-        let Some(deltas): Option<Box<[u32]>> = mains.iter().map(deltas).collect() else {
+        let delta = |main: &i64| u32::try_from(main.checked_sub(first)?).ok();
+        let Some(deltas): Option<Box<[u32]>> = mains.iter().map(delta).collect() else {
             return Self::Far(mains.into());
         };
+
         // Without compaction or multi-key writes, revisions are consecutive and the column reduces
         // to one number.
-        let is_dense = deltas.iter().zip(0_u32..).all(|(deltas, slot)| *deltas == slot);
+        let is_dense = deltas.iter().zip(0_u32..).all(|(delta, slot)| *delta == slot);
         if is_dense { Self::Dense(first) } else { Self::Near { first, deltas } }
     }
 
@@ -123,12 +123,16 @@ impl Columns {
         let slot = self.offsets.len();
         // Search backward: adjacent records are usually in the most recently added segment.
         let known = self.segments.iter().rposition(|known| Arc::ptr_eq(known, location.segment));
-        let segment_index = known.unwrap_or_else(|| {
-            self.segments.push(Arc::clone(location.segment));
-            self.segments.len() - 1
-        });
+        let segment_index = match known {
+            Some(index) => index,
+            None => {
+                self.segments.push(Arc::clone(location.segment));
+                self.segments.len() - 1
+            }
+        };
         let segment_index =
             u16::try_from(segment_index).expect("a chunk has fewer than 2^16 records");
+
         put(&mut self.subs, slot, location.revision.sub);
         put(&mut self.segment_indexes, slot, segment_index);
         put(&mut self.packings, slot, location.packing);
@@ -199,6 +203,7 @@ impl LocationsBuilder {
         if (0..self.len()).is_sorted_by_key(|slot| self.revision(slot)) {
             return self;
         }
+
         let mut order: Vec<usize> = (0..self.len()).collect();
         order.sort_unstable_by_key(|&slot| self.revision(slot));
         self.part(order.into_iter())
@@ -217,7 +222,9 @@ impl LocationsBuilder {
 
     fn part(&self, slots: impl Iterator<Item = usize>) -> Self {
         let mut part = Self::default();
-        slots.for_each(|slot| part.push(&self.columns.location(slot, self.mains[slot])));
+        for slot in slots {
+            part.push(&self.columns.location(slot, self.mains[slot]));
+        }
         part
     }
 
@@ -228,6 +235,7 @@ impl LocationsBuilder {
         if mains.is_empty() {
             return None;
         }
+
         let bytes = columns.lengths.iter().map(|length| (length & !TOMBSTONE) as usize).sum();
         // These columns cover every record in the store, including uncached ones, so spare capacity
         // would dominate an idle member's memory usage.

@@ -36,7 +36,7 @@ impl<T> PagedList<T> {
     }
 
     pub(super) fn get(&self, at: usize) -> Option<&T> {
-        (at < self.len).then(|| &self[at])
+        if at < self.len { Some(&self[at]) } else { None }
     }
 
     pub(super) fn last(&self) -> Option<&T> {
@@ -82,18 +82,20 @@ impl<T: Clone> PagedList<T> {
         let (page, slot) = self.locate(at);
         let pages = Arc::make_mut(&mut self.pages);
         Arc::make_mut(&mut pages[page].items).remove(slot);
-        pages[page + 1..].iter_mut().for_each(|later| later.start -= 1);
+        for later in &mut pages[page + 1..] {
+            later.start -= 1;
+        }
         self.len -= 1;
+
         // Merge short pages, or the list of pages would grow as long as the list of items.
-        let left = pages[page].items.len();
-        let before =
-            page.checked_sub(1).filter(|it| pages[*it].items.len() + left <= PAGE_ITEMS / 2);
-        if let Some(before) = before {
+        let remaining = pages[page].items.len();
+        if page > 0 && pages[page - 1].items.len() + remaining <= PAGE_ITEMS / 2 {
             let merged = Arc::unwrap_or_clone(pages.remove(page).items);
-            Arc::make_mut(&mut pages[before].items).extend(merged);
-        } else if left == 0 {
+            Arc::make_mut(&mut pages[page - 1].items).extend(merged);
+        } else if remaining == 0 {
             pages.remove(page);
         }
+        debug_assert!(pages.iter().all(|page| !page.items.is_empty()), "no page is empty");
     }
 }
 
@@ -109,7 +111,9 @@ impl<T> Index<usize> for PagedList<T> {
 impl<T: Clone> FromIterator<T> for PagedList<T> {
     fn from_iter<I: IntoIterator<Item = T>>(items: I) -> Self {
         let mut list = Self::default();
-        items.into_iter().for_each(|item| list.push(item));
+        for item in items {
+            list.push(item);
+        }
         list
     }
 }

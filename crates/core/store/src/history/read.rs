@@ -60,6 +60,7 @@ impl HistoryView {
             Some(_) => self.search(chunk, revision).unwrap_or_else(|slot| slot),
             None => 0,
         };
+
         let ready = Vec::new().into_iter();
         RecordIter { view: self, chunk, slot, batch: FIRST_BATCH, ready, singles: 0, failed: None }
     }
@@ -86,12 +87,15 @@ impl RecordCopier<'_> {
             let (location, stored) = self.fetched.next().expect("the batch starts at this record");
             append_record(&location, &stored, out)?;
         }
+
         self.rest = &self.rest[1..];
         Ok(())
     }
 
     fn fetch(&mut self) -> Result<(), CheckpointError> {
-        let (view, mut locations, mut bytes) = (self.view, Vec::new(), 0);
+        let view = self.view;
+        let mut locations = Vec::new();
+        let mut bytes = 0;
         for at in self.rest.iter().filter(|at| !view.chunks[at.chunk].is_in_memory()) {
             let location = view.location_of(*at).expect("the record is not in memory");
             let (begin, end) = location.span();
@@ -101,6 +105,7 @@ impl RecordCopier<'_> {
                 break;
             }
         }
+
         let stored = read_stored(&locations, |_, stored, is_sparse| Ok(detach(stored, is_sparse)))?;
         self.fetched = locations.into_iter().zip(stored);
         Ok(())
@@ -136,6 +141,7 @@ impl<'a> ReadBatch<'a> {
         if self.missing.is_empty() {
             return Ok(self.records);
         }
+
         for (at, bytes) in self.missing.into_iter().zip(read_locations(&self.locations)?) {
             self.records[at].bytes = bytes;
         }
@@ -182,27 +188,35 @@ impl RecordIter<'_> {
         let filled = self.view.filled_len(self.chunk);
         let chunk = &self.view.chunks[self.chunk];
         let limit = if self.singles > 0 { 1 } else { self.batch };
-        let (mut bytes, mut wanted) = (0, ReadBatch::with_capacity(limit));
+
+        let mut bytes = 0;
+        let mut wanted = ReadBatch::with_capacity(limit);
         let first = self.slot;
         while self.slot < filled && wanted.records.len() < limit && bytes < ITER_BATCH_BYTES {
             bytes += chunk.length(self.slot);
             wanted.push(chunk.find(self.slot));
             self.slot += 1;
         }
-        let (count, read) = (self.slot - first, wanted.read());
+
+        let count = self.slot - first;
+        let read = wanted.read();
         if read.is_err() {
             if count > 1 {
                 // Retry individually, so that one corrupt record does not fail the whole batch.
-                (self.slot, self.singles) = (first, count);
+                self.slot = first;
+                self.singles = count;
                 return Ok(());
             }
             self.failed = Some(chunk.revision(first));
         }
+
         self.singles = self.singles.saturating_sub(1);
         self.batch = (self.batch * 2).min(CHUNK_SLOTS);
         if self.slot >= filled {
-            (self.chunk, self.slot) = (self.chunk + 1, 0);
+            self.chunk += 1;
+            self.slot = 0;
         }
+
         self.ready = read?.into_iter();
         Ok(())
     }
@@ -217,6 +231,7 @@ impl Iterator for RecordIter<'_> {
             if let Some(record) = self.ready.next() {
                 return Some(Ok(record));
             }
+
             // Stop after an error. A caller that continued would silently miss a record.
             if self.failed.is_some() || self.chunk >= self.view.chunks.len() {
                 return None;
@@ -253,6 +268,7 @@ fn read_stored(
 ) -> Result<Vec<Bytes>, CheckpointError> {
     let mut order: Vec<usize> = (0..locations.len()).collect();
     order.sort_unstable_by_key(|&at| (locations[at].segment.number(), locations[at].span()));
+
     let mut found = vec![Bytes::new(); locations.len()];
     let mut rest = &order[..];
     while let Some((&first, _)) = rest.split_first() {
@@ -268,8 +284,10 @@ fn read_stored(
             if !joins {
                 break;
             }
-            (end, count) = (next_end, count + 1);
+            end = next_end;
+            count += 1;
         }
+
         let (run, later) = rest.split_at(count);
         let bytes = locations[first].segment.read(begin, end)?;
         let stored_len = |&at: &usize| {
@@ -278,6 +296,7 @@ fn read_stored(
         };
         let wanted: u64 = run.iter().map(stored_len).sum();
         let is_sparse = wanted * 2 < end - begin;
+
         for &at in run {
             let within = |at: u64| {
                 usize::try_from(at - begin).expect("a run is at most RUN_BYTES or one record")

@@ -152,7 +152,7 @@ pub(crate) fn parse_numbered(name: &str, prefix: &str) -> Option<u64> {
     let number = u64::from_str_radix(digits, 16).ok()?;
     // Accept only the exact canonical spelling, so that cleanup never deletes a file that quoin did
     // not create.
-    (format!("{number:016x}") == digits).then_some(number)
+    if format!("{number:016x}") == digits { Some(number) } else { None }
 }
 
 impl Segment {
@@ -193,11 +193,13 @@ impl Segment {
         let file = fs.open(&path, OpenMode::Read).map_err(io)?;
         let found = file.len().map_err(io)?;
         let mut segment = Self::own(number, path.clone(), file);
+
         if found != length || length < (HEADER_BYTES + FOOTER_BYTES) as u64 {
             return Err(
                 segment.corruption_error(found, "the file length does not match the checkpoint")
             );
         }
+
         // Checking the header and footer detects a misplaced or swapped file with two small reads.
         // Verifying the whole file would make startup time proportional to the data size.
         let found = segment.read(0, HEADER_BYTES as u64)?;
@@ -206,6 +208,7 @@ impl Segment {
                 segment.corruption_error(0, "the header is invalid or belongs to another segment")
             );
         }
+
         let footer_offset = length - FOOTER_BYTES as u64;
         let footer = segment.read(footer_offset, length)?;
         // The checkpoint does not store the record count, so take it from the footer, whose
@@ -217,6 +220,7 @@ impl Segment {
                 "the footer is invalid or belongs to another segment",
             ));
         }
+
         if value_bytes > 0 {
             segment.values = Some(open_values(fs, &values_path(dir, number), value_bytes)?);
         }
@@ -323,14 +327,14 @@ fn open_values(
 ) -> Result<Box<dyn File>, CheckpointError> {
     let io = |source| CheckpointError::Io { path: path.to_owned(), source };
     let file = fs.open(path, OpenMode::Read).map_err(io)?;
+
     // The file can grow: it becomes the WAL's tail again if an operator removes the later segments.
-    match file.len().map_err(io)? {
-        offset if offset < length => {
-            let what = "the file is shorter than the checkpoint records";
-            Err(CheckpointError::Corrupt { path: path.to_owned(), offset, what })
-        }
-        _ => Ok(file),
+    let found = file.len().map_err(io)?;
+    if found < length {
+        let what = "the file is shorter than the checkpoint records";
+        return Err(CheckpointError::Corrupt { path: path.to_owned(), offset: found, what });
     }
+    Ok(file)
 }
 
 /// Verifies the bytes read from `location`, and returns the record's payload. Unless the record is
@@ -365,8 +369,10 @@ pub(crate) fn append_record(
     out: &mut Vec<u8>,
 ) -> Result<(), CheckpointError> {
     if location.packing == Packing::PLAIN {
-        return check_record(location, stored).map(|record| out.extend_from_slice(&record));
+        out.extend_from_slice(&check_record(location, stored)?);
+        return Ok(());
     }
+
     let record = packed::append_unpacked(location, &stored[RECORD_HEADER_BYTES..], out)?;
     if is_intact(location, stored, record) {
         Ok(())
@@ -387,6 +393,7 @@ fn header(number: u64, version: u32) -> [u8; HEADER_BYTES] {
     header[..8].copy_from_slice(MAGIC);
     header[8..12].copy_from_slice(&version.to_le_bytes());
     header[12..20].copy_from_slice(&number.to_le_bytes());
+
     let checksum = crc32c::crc32c(&header[..20]);
     header[20..].copy_from_slice(&checksum.to_le_bytes());
     header
@@ -397,6 +404,7 @@ fn encode_footer(count: u64, length: u64, checksum: u32) -> [u8; FOOTER_BYTES] {
     footer[..8].copy_from_slice(&count.to_le_bytes());
     footer[8..16].copy_from_slice(&length.to_le_bytes());
     footer[16..20].copy_from_slice(&checksum.to_le_bytes());
+
     let own = crc32c::crc32c(&footer[..20]);
     footer[20..].copy_from_slice(&own.to_le_bytes());
     footer
@@ -407,6 +415,7 @@ fn record_header(location: &SegmentLocation<'_>, bytes: &[u8]) -> [u8; RECORD_HE
     let SegmentLocation { segment, offset, revision, tombstone, .. } = *location;
     let length = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
     let length = if tombstone { length | TOMBSTONE } else { length };
+
     // The checksum covers the segment number and offset without storing them. This rejects an
     // otherwise valid record that comes from a misdirected read or from an older file.
     let mut covered = [0; 32];
@@ -416,6 +425,7 @@ fn record_header(location: &SegmentLocation<'_>, bytes: &[u8]) -> [u8; RECORD_HE
     covered[20..28].copy_from_slice(&revision.main.to_le_bytes());
     covered[28..].copy_from_slice(&revision.sub.to_le_bytes());
     let checksum = crc32c::crc32c_append(crc32c::crc32c(&covered), bytes);
+
     let mut header = [0; RECORD_HEADER_BYTES];
     let word = match location.packing {
         Packing::PLAIN => length,

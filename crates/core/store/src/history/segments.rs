@@ -57,7 +57,8 @@ impl ListedSegment {
     /// Returns the paths in `dir` of the segment and its value file.
     pub(crate) fn paths(&self, dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
         let number = self.segment.number();
-        let values = (self.value_bytes > 0).then(|| segment::values_path(dir, number));
+        let values =
+            if self.value_bytes > 0 { Some(segment::values_path(dir, number)) } else { None };
         values.into_iter().chain([segment::path(dir, number)])
     }
 

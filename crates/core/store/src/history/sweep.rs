@@ -22,10 +22,13 @@ impl DroppedSlots {
         if self.bits.len() <= slot / 64 {
             self.bits.resize(slot / 64 + 1, 0);
         }
+
         let bit = 1 << (slot % 64);
         let is_new = self.bits[slot / 64] & bit == 0;
         self.bits[slot / 64] |= bit;
-        self.count += usize::from(is_new);
+        if is_new {
+            self.count += 1;
+        }
         is_new
     }
 
@@ -45,12 +48,13 @@ impl History {
         if self.dropped[at].count == 0 {
             return;
         }
+
         // Try to merge only with the previous chunk. Compaction drops records from oldest to
         // newest, so the next chunk will soon be swept and try to merge with this one.
-        let before = at.checked_sub(1).filter(|before| self.can_merge(*before, at));
-        let first = before.unwrap_or(at);
+        let first = if at > 0 && self.can_merge(at - 1, at) { at - 1 } else { at };
         let replacement = self.without_dropped(first..=at);
         let is_tail = at + 1 == self.view.chunks.len();
+
         self.dropped.splice(first..=at, replacement.iter().map(|_| DroppedSlots::default()));
         // Existing views keep the old chunks, including the dropped records.
         let chunks = &mut self.view.chunks;
@@ -61,6 +65,8 @@ impl History {
             Some(chunk) => *chunks.make_mut(first) = chunk,
             None => chunks.remove(first),
         }
+        assert_eq!(self.dropped.len(), chunks.len(), "each chunk has its dropped slots");
+
         if is_tail {
             self.view.tail_len = chunks.last().map_or(0, |last| last.len);
         }
@@ -68,7 +74,9 @@ impl History {
 
     pub(crate) fn sweep_all(&mut self) {
         // Iterate backward, because a sweep can remove the chunk or its predecessor.
-        (0..self.view.chunks.len()).rev().for_each(|at| self.sweep(at));
+        for at in (0..self.view.chunks.len()).rev() {
+            self.sweep(at);
+        }
     }
 
     /// Returns whether the live records of two adjacent chunks should be merged into one chunk.
@@ -79,6 +87,7 @@ impl History {
         if count(before) + count(at) > CHUNK_SLOTS / 2 || !self.is_compatible(before, at) {
             return false;
         }
+
         let slots =
             [before, at].into_iter().flat_map(|at| self.live_slots(at).map(move |slot| (at, slot)));
         let bytes: usize = slots.map(|(at, slot)| self.view.chunks[at].length(slot)).sum();
@@ -93,7 +102,9 @@ impl History {
     /// Returns whether two chunks are compatible for merging: they have the same storage state and
     /// are on the same side of both the flush boundary and the installation cursor.
     fn is_compatible(&self, before: usize, at: usize) -> bool {
-        let (left, right) = (&self.view.chunks[before], &self.view.chunks[at]);
+        let left = &self.view.chunks[before];
+        let right = &self.view.chunks[at];
+
         // Installation never revisits a chunk. Merging across its cursor would leave some records
         // in obsolete segments, which no checkpoint can reference.
         let has_passed = |chunk: &Chunk| {
@@ -102,6 +113,7 @@ impl History {
         if has_passed(left) != has_passed(right) {
             return false;
         }
+
         left.is_in_memory() == right.is_in_memory()
             && left.locations().is_some() == right.locations().is_some()
             && (left.first < self.flush_boundary) == (right.first < self.flush_boundary)
@@ -115,6 +127,7 @@ impl History {
         let live = range.flat_map(|at| self.live_slots(at).map(move |slot| (&chunks[at], slot)));
         let (chunk, slot) = live.clone().next()?;
         let first = chunk.revision(slot);
+
         Some(match records {
             Records::Unflushed(_) => {
                 let records = live.filter_map(|(chunk, slot)| match &chunk.records {

@@ -28,6 +28,10 @@ pub(crate) struct RecordPosition {
 impl HistoryView {
     /// Creates a view from completed chunks.
     pub(crate) fn new(chunks: Vec<Chunk>) -> Self {
+        debug_assert!(
+            chunks.is_sorted_by_key(|chunk| chunk.first),
+            "revisions ascend across chunks"
+        );
         let tail_len = chunks.last().map_or(0, |chunk| chunk.len);
         Self { chunks: chunks.into_iter().collect(), tail_len }
     }
@@ -49,7 +53,8 @@ impl HistoryView {
     pub(crate) fn lengths(&self) -> impl Iterator<Item = (KeyChange, usize)> + '_ {
         self.chunks().flat_map(|(chunk, len)| {
             (0..len).map(|slot| {
-                let (revision, tombstone) = (chunk.revision(slot), chunk.is_tombstone(slot));
+                let revision = chunk.revision(slot);
+                let tombstone = chunk.is_tombstone(slot);
                 (KeyChange { revision, tombstone }, chunk.length(slot))
             })
         })
@@ -59,7 +64,10 @@ impl HistoryView {
     /// records.
     pub(crate) fn segment_numbers(&self) -> BTreeSet<u64> {
         let locations = self.chunks.iter().filter_map(Chunk::locations);
-        locations.flat_map(|locations| locations.segments()).map(|it| it.number()).collect()
+        locations
+            .flat_map(|locations| locations.segments())
+            .map(|segment| segment.number())
+            .collect()
     }
 
     /// Returns the revision of the newest record, or `None` if the history is empty.
@@ -105,12 +113,15 @@ impl HistoryView {
         let Some(RecordPosition { chunk: at, slot, .. }) = previous else {
             return self.locate(revision);
         };
+
         // Adjacent keys were often written consecutively, so their records share a chunk. Checking
         // that chunk is cheaper than searching all chunks.
-        let (chunk, next) = (&self.chunks[at], self.chunks.get(at + 1));
+        let chunk = &self.chunks[at];
+        let next = self.chunks.get(at + 1);
         if revision < chunk.first || next.is_some_and(|next| next.first <= revision) {
             return self.locate(revision);
         }
+
         let is_next = slot + 1 < self.filled_len(at) && chunk.revision(slot + 1) == revision;
         let slot = if is_next { Ok(slot + 1) } else { self.search(at, revision) };
         let slot = slot.expect("the requested revision has a record");
@@ -142,12 +153,17 @@ impl HistoryView {
         mut bytes: impl FnMut(&Chunk, usize) -> usize,
     ) -> usize {
         let mut kept = 0_usize;
-        let fits = |(age, chunk): &(usize, &Chunk)| {
-            let len = if *age == 0 { self.tail_len } else { chunk.len };
+        let mut start = self.chunks.len();
+        for chunk in self.chunks.iter().rev() {
+            let is_tail = start == self.chunks.len();
+            let len = if is_tail { self.tail_len } else { chunk.len };
             kept = kept.saturating_add(bytes(chunk, len));
-            kept <= budget
-        };
-        self.chunks.len() - self.chunks.iter().rev().enumerate().take_while(fits).count()
+            if kept > budget {
+                break;
+            }
+            start -= 1;
+        }
+        start
     }
 
     pub(super) fn find(&self, revision: Revision) -> Option<(usize, usize)> {
@@ -158,7 +174,9 @@ impl HistoryView {
     /// Searches chunk `at` for `revision`. Returns `Ok` with its slot, or `Err` with the slot where
     /// it would be inserted.
     pub(super) fn search(&self, at: usize, revision: Revision) -> Result<usize, usize> {
-        let (chunk, filled) = (&self.chunks[at], self.filled_len(at));
+        let chunk = &self.chunks[at];
+        let filled = self.filled_len(at);
+
         // Fast path for every key read: in most chunks each request changed one key and nothing was
         // compacted, so the slot follows directly from the revision.
         let guess = revision.main.saturating_sub(chunk.first.main);
@@ -168,7 +186,9 @@ impl HistoryView {
         {
             return Ok(guess);
         }
-        let (mut low, mut high) = (0, filled);
+
+        let mut low = 0;
+        let mut high = filled;
         while low < high {
             let middle = low + (high - low) / 2;
             if chunk.revision(middle) < revision {
@@ -177,6 +197,7 @@ impl HistoryView {
                 high = middle;
             }
         }
+
         let found = low < filled && chunk.revision(low) == revision;
         if found { Ok(low) } else { Err(low) }
     }

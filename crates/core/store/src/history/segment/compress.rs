@@ -44,10 +44,12 @@ pub(super) struct Dictionary(DDict<'static>);
 /// it is encoded as base64. Compression would then save a quarter at most.
 pub(super) fn looks_random(record: &[u8]) -> bool {
     let Some(spare) = record.len().checked_sub(PROBE_BYTES) else { return false };
+
     // Skip the start, because keys and headers come first.
     let probes = (record.len() / BYTES_PER_PROBE).clamp(1, PROBES_MAX);
     (1..=probes).all(|probe| {
-        let (mut counts, mut pairs) = ([0_u8; 256], 0);
+        let mut counts = [0_u8; 256];
+        let mut pairs = 0;
         for byte in &record[spare / (probes + 1) * probe..][..PROBE_BYTES] {
             let count = &mut counts[usize::from(*byte)];
             pairs += u32::from(*count);
@@ -67,7 +69,7 @@ pub(super) fn decompress(
         Some(dictionary) => context.decompress_using_ddict(out, frame, &dictionary.0),
         None => context.decompress(out, frame),
     });
-    (result == Ok(out.len())).then_some(())
+    if result == Ok(out.len()) { Some(()) } else { None }
 }
 
 /// A dictionary that a segment writer uses.
@@ -100,20 +102,25 @@ impl Compressor {
         if !(PACKED_BYTES_MIN..=PACKED_BYTES_MAX).contains(&record.len()) || looks_random(record) {
             return None;
         }
-        if let Some(dictionary) = self.dictionary.as_mut().filter(|_| self.has_dictionary) {
+
+        if self.has_dictionary
+            && let Some(dictionary) = &mut self.dictionary
+        {
             dictionary.used_bytes += record.len();
         } else {
             let sample = &record[..record.len().min(SAMPLE_BYTES_MAX)];
             self.samples.extend_from_slice(sample);
             self.sample_sizes.push(sample.len());
         }
+
         let frame = frame_of(self.context.get_or_insert_with(context), record, &mut self.frame)?;
-        (frame.len() <= record.len() / 8 * 7).then_some(frame)
+        if frame.len() <= record.len() / 8 * 7 { Some(frame) } else { None }
     }
 
     /// Offers the dictionary of an earlier segment. Call this before the first record.
     pub(super) fn reuse(&mut self, dictionary: Option<TrainedDictionary>) {
-        self.dictionary = dictionary.filter(|it| it.used_bytes < REUSE_BYTES_MAX);
+        debug_assert!(self.context.is_none(), "a dictionary is offered before the first record");
+        self.dictionary = dictionary.filter(|offered| offered.used_bytes < REUSE_BYTES_MAX);
     }
 
     /// Returns the dictionary that is in use or on offer.
@@ -127,19 +134,25 @@ impl Compressor {
         if self.samples.len() < needed {
             return None;
         }
-        let (samples, sizes) = (mem::take(&mut self.samples), mem::take(&mut self.sample_sizes));
+
+        let samples = mem::take(&mut self.samples);
+        let sizes = mem::take(&mut self.sample_sizes);
         // After a failure, records are compressed without a dictionary and sampled again.
         let dictionary = self.dictionary.take().or_else(|| train(&samples, &sizes))?;
+
         let mut context = context();
         context.load_dictionary(&dictionary.content).ok()?;
-        (self.context, self.has_dictionary) = (Some(context), true);
+        self.context = Some(context);
+        self.has_dictionary = true;
         Some(self.dictionary.insert(dictionary).clone())
     }
 }
 
 fn train(samples: &[u8], sizes: &[usize]) -> Option<TrainedDictionary> {
-    let (mut content, mut frame) = (Vec::with_capacity(DICTIONARY_BYTES), Vec::new());
+    let mut content = Vec::with_capacity(DICTIONARY_BYTES);
     zstd_safe::train_from_buffer(&mut content, samples, sizes).ok()?;
+
+    let mut frame = Vec::new();
     frame_of(&mut context(), &content, &mut frame)?;
     Some(TrainedDictionary { content: content.into(), frame: frame.into(), used_bytes: 0 })
 }
@@ -157,7 +170,8 @@ fn context() -> CCtx<'static> {
 fn frame_of<'a>(context: &mut CCtx<'_>, bytes: &[u8], frame: &'a mut Vec<u8>) -> Option<&'a [u8]> {
     frame.clear();
     frame.reserve(zstd_safe::compress_bound(bytes.len()));
-    context.compress2(frame, bytes).ok().map(|_| frame.as_slice())
+    context.compress2(frame, bytes).ok()?;
+    Some(frame.as_slice())
 }
 
 impl Segment {
@@ -169,12 +183,14 @@ impl Segment {
         if let Some(dictionary) = self.dictionary.get() {
             return Ok(dictionary);
         }
+
         let content = match self.read_dictionary(offset) {
             Ok(content) => content,
             // The segment has recorded the error, so the member is still repaired.
             Err(error) if error.is_corruption() => self.find_dictionary().ok_or(error)?,
             Err(error) => return Err(error),
         };
+
         let prepared = DDict::try_create(&content).map(Dictionary);
         let prepared = prepared.ok_or_else(|| self.corruption_error(offset, "a bad dictionary"))?;
         Ok(self.dictionary.get_or_init(|| prepared))

@@ -38,8 +38,9 @@ impl Packing {
 
     /// Returns the packing of the stored payload `payload`.
     pub(super) fn of(payload: &[u8]) -> Self {
-        debug_assert!(payload.len() < PACKED as usize);
-        Self((payload.len() as u32) << 1 | u32::from(payload.first() == Some(&LINKED)))
+        debug_assert!(payload.len() < PACKED as usize, "a length leaves the flag bits clear");
+        let linked_bit = u32::from(payload.first() == Some(&LINKED));
+        Self((payload.len() as u32) << 1 | linked_bit)
     }
 
     pub(crate) fn is_linked(self) -> bool {
@@ -69,16 +70,16 @@ pub(super) struct PackedPayload<'a> {
 
 impl<'a> PackedPayload<'a> {
     pub(super) fn parse(payload: &'a [u8]) -> Option<Self> {
-        let (kind, mut at) = (*payload.first()?, 1);
+        let kind = *payload.first()?;
+        let mut at = 1;
         let length = usize::try_from(varint::read_at(payload, &mut at)?).ok()?;
         let offset = varint::read_at(payload, &mut at)?;
+
         let is_known = matches!((kind, offset), (COMPRESSED | LINKED, _) | (DICTIONARY, 0));
-        (is_known && length <= PACKED_BYTES_MAX).then(|| Self {
-            kind,
-            length,
-            offset,
-            rest: &payload[at..],
-        })
+        if !is_known || length > PACKED_BYTES_MAX {
+            return None;
+        }
+        Some(Self { kind, length, offset, rest: &payload[at..] })
     }
 
     /// Replaces the content of `out` with the encoded payload.
@@ -118,11 +119,15 @@ pub(super) fn append_unpacked<'a>(
 ) -> Result<&'a [u8], CheckpointError> {
     let segment = location.segment;
     let invalid = || segment.corruption_error(location.offset.into(), "an invalid packed record");
-    let packed = PackedPayload::parse(payload).filter(|it| it.length == location.length as usize);
-    let packed = packed.ok_or_else(invalid)?;
+    let packed = PackedPayload::parse(payload).ok_or_else(invalid)?;
+    if packed.length != location.length as usize {
+        return Err(invalid());
+    }
+
     let begin = out.len();
     out.resize(begin + packed.length, 0);
     let record = &mut out[begin..];
+
     if packed.kind != LINKED {
         let dictionary = match packed.offset {
             0 => None,
@@ -131,12 +136,16 @@ pub(super) fn append_unpacked<'a>(
         compress::decompress(packed.rest, dictionary, record).ok_or_else(invalid)?;
         return Ok(record);
     }
+
     let mut at = 0;
-    let start = varint::read_at(packed.rest, &mut at).and_then(|it| usize::try_from(it).ok());
-    let parts = start.and_then(|start| packed.rest[at..].split_at_checked(start));
-    let (before, after) = parts.ok_or_else(invalid)?;
-    let end = packed.length.checked_sub(after.len()).filter(|end| *end >= before.len());
-    let end = end.ok_or_else(invalid)?;
+    let start = varint::read_at(packed.rest, &mut at).ok_or_else(invalid)?;
+    let start = usize::try_from(start).map_err(|_| invalid())?;
+    let (before, after) = packed.rest[at..].split_at_checked(start).ok_or_else(invalid)?;
+    let end = packed.length.checked_sub(after.len()).ok_or_else(invalid)?;
+    if end < before.len() {
+        return Err(invalid());
+    }
+
     record[..before.len()].copy_from_slice(before);
     record[end..].copy_from_slice(after);
     segment.read_value(&mut record[before.len()..end], packed.offset)?;
@@ -145,22 +154,23 @@ pub(super) fn append_unpacked<'a>(
 
 /// Returns the error for a record that fails verification. `stored` includes its header.
 pub(super) fn mismatch(location: &SegmentLocation<'_>, stored: &[u8]) -> CheckpointError {
-    let payload = stored.get(RECORD_HEADER_BYTES..).filter(|_| location.packing.is_linked());
-    match payload.and_then(PackedPayload::parse) {
-        // The value is most of a linked record, so it is the likely place of the corruption.
-        Some(linked) => location.segment.value_error(linked.offset, "not the expected value"),
-        None => location
-            .segment
-            .corruption_error(location.span().0, "not the record that should be here"),
+    // The value is most of a linked record, so it is the likely place of the corruption.
+    if location.packing.is_linked()
+        && let Some(linked) = stored.get(RECORD_HEADER_BYTES..).and_then(PackedPayload::parse)
+    {
+        return location.segment.value_error(linked.offset, "not the expected value");
     }
+    location.segment.corruption_error(location.span().0, "not the record that should be here")
 }
 
 impl Segment {
     fn read_value(&self, value: &mut [u8], offset: u64) -> Result<(), CheckpointError> {
         // An offset that the operating system rejects would look like a transient error.
-        let Some(file) = self.values.as_ref().filter(|_| offset < 1 << 48) else {
-            return Err(self.value_error(offset, "the value is missing"));
+        let file = match &self.values {
+            Some(file) if offset < 1 << 48 => file,
+            Some(_) | None => return Err(self.value_error(offset, "the value is missing")),
         };
+
         file.read_exact_at(value, offset).map_err(|source| match source.kind() {
             io::ErrorKind::UnexpectedEof => self.value_error(offset, "unexpected end of file"),
             _ => self.record_error(CheckpointError::Io { path: self.values_path(), source }),

@@ -37,6 +37,7 @@ impl Segment {
             opened => opened,
         };
         let mut segment = Self::own(number, path.clone(), file?);
+
         let path = values_path(dir, number);
         let opened = fs.open(&path, OpenMode::Read);
         segment.values = match opened.map_err(|source| CheckpointError::Io { path, source }) {
@@ -52,11 +53,13 @@ impl Segment {
         mut visit: impl FnMut(SegmentLocation<'_>, KeyValue),
     ) -> bool {
         let bytes = read_sectors(self.file.as_ref());
-        let (mut at, mut skipped) = (HEADER_BYTES, 0);
+        let mut at = HEADER_BYTES;
+        let mut skipped = 0;
         while at < bytes.len() {
             let Some(found) = self.record_at(&bytes, at) else {
                 // The length field may be corrupt, so try every following byte offset.
-                (at, skipped) = (at + 1, skipped + 1);
+                at += 1;
+                skipped += 1;
                 continue;
             };
             at = found.location.span().1 as usize;
@@ -64,6 +67,7 @@ impl Segment {
                 visit(found.location, pair);
             }
         }
+
         skipped == FOOTER_BYTES
     }
 
@@ -72,10 +76,12 @@ impl Segment {
         if self.lacks_dictionary.load(Relaxed) {
             return None;
         }
+
         let bytes = read_sectors(self.file.as_ref());
         let is_candidate = |at: &usize| bytes.get(at + RECORD_HEADER_BYTES) == Some(&DICTIONARY);
         let mut candidates = (HEADER_BYTES..bytes.len()).rev().filter(is_candidate);
         let found = candidates.find_map(|at| self.record_at(&bytes, at)?.into_dictionary());
+
         self.lacks_dictionary.store(found.is_none(), Relaxed);
         found
     }
@@ -84,7 +90,7 @@ impl Segment {
     pub(super) fn read_dictionary(self: &Arc<Self>, offset: u64) -> Result<Bytes, CheckpointError> {
         // Check the kind first: unpacking another kind could need the dictionary again.
         let stored = self.read_stored(offset)?;
-        let stored = stored.filter(|it| it.get(RECORD_HEADER_BYTES) == Some(&DICTIONARY));
+        let stored = stored.filter(|stored| stored.get(RECORD_HEADER_BYTES) == Some(&DICTIONARY));
         let found = stored.and_then(|stored| self.verify(&stored, offset)?.into_dictionary());
         found.ok_or_else(|| self.corruption_error(offset, "an invalid compression dictionary"))
     }
@@ -97,9 +103,12 @@ impl Segment {
         if rest < RECORD_HEADER_BYTES as u64 {
             return Ok(None);
         }
-        let length = stored_length(&self.read(offset, offset + RECORD_HEADER_BYTES as u64)?);
-        let length = length.map(|length| length as u64).filter(|length| *length <= rest);
-        length.map(|length| self.read(offset, offset + length)).transpose()
+
+        let header = self.read(offset, offset + RECORD_HEADER_BYTES as u64)?;
+        match stored_length(&header).map(|length| length as u64) {
+            Some(length) if length <= rest => Ok(Some(self.read(offset, offset + length)?)),
+            Some(_) | None => Ok(None),
+        }
     }
 
     /// Writes the segment's missing files again, from the ones that it has open.
@@ -115,9 +124,13 @@ impl Segment {
             if fs.exists(&path).map_err(io)? {
                 continue;
             }
+
             let file = fs.create(&path).map_err(io)?;
             let written = file.write_at(&read_sectors(open), 0).and_then(|()| file.sync_all());
-            written.inspect_err(|_| drop(fs.remove(&path))).map_err(io)?;
+            if let Err(error) = written {
+                drop(fs.remove(&path));
+                return Err(io(error));
+            }
         }
         Ok(())
     }
@@ -137,13 +150,16 @@ impl Segment {
             is_dictionary = bytes[0] == DICTIONARY && location.revision == Revision::default();
             bytes = packed::unpack(&location, &bytes).ok()?;
         }
+
         // Decode first: that rejects almost every wrong offset and is cheaper than the checksum.
-        let (main, tombstone) = (location.revision.main, location.tombstone);
+        let main = location.revision.main;
+        let tombstone = location.tombstone;
         let is_valid = |pair: &KeyValue| record::is_valid_for(&bytes, pair, main, tombstone);
         let pair =
             if is_dictionary { None } else { Some(record::decode(&bytes).filter(is_valid)?) };
+
         let is_intact = stored[..RECORD_HEADER_BYTES] == record_header(&location, &bytes);
-        is_intact.then_some(FoundRecord { location, bytes, pair })
+        if is_intact { Some(FoundRecord { location, bytes, pair }) } else { None }
     }
 
     /// Returns the location that the unverified record `stored` describes.
@@ -156,11 +172,13 @@ impl Segment {
         let word = u32::from_le_bytes(*head.first_chunk()?);
         let main = i64::from_le_bytes(*head[8..].first_chunk()?);
         let revision = Revision { main, sub: u32::from_le_bytes(*head.last_chunk()?) };
-        let (length, packing) = match word & PACKED {
-            0 => (payload.len(), Packing::PLAIN),
-            _ => (PackedPayload::parse(payload)?.length, Packing::of(payload)),
-        };
-        let (offset, tombstone) = (u32::try_from(offset).ok()?, word & TOMBSTONE != 0);
+
+        let is_packed = word & PACKED != 0;
+        let length = if is_packed { PackedPayload::parse(payload)?.length } else { payload.len() };
+        let packing = if is_packed { Packing::of(payload) } else { Packing::PLAIN };
+        let tombstone = word & TOMBSTONE != 0;
+
+        let offset = u32::try_from(offset).ok()?;
         let length = u32::try_from(length).ok()?;
         Some(SegmentLocation { segment: self, offset, revision, tombstone, length, packing })
     }
@@ -172,7 +190,9 @@ fn read_sectors(file: &dyn File) -> Bytes {
     let mut bytes = vec![0; file.len().unwrap_or(0).min(u32::MAX.into()) as usize];
     if file.read_exact_at(&mut bytes, 0).is_err() {
         for (offset, sector) in (0..).step_by(SECTOR).zip(bytes.chunks_mut(SECTOR)) {
-            file.read_exact_at(sector, offset).unwrap_or_else(|_| sector.fill(0));
+            if file.read_exact_at(sector, offset).is_err() {
+                sector.fill(0);
+            }
         }
     }
     bytes.into()
@@ -188,7 +208,7 @@ pub(super) struct FoundRecord<'a> {
 
 impl FoundRecord<'_> {
     fn into_dictionary(self) -> Option<Bytes> {
-        self.pair.is_none().then_some(self.bytes)
+        if self.pair.is_none() { Some(self.bytes) } else { None }
     }
 }
 

@@ -12,17 +12,19 @@ impl ListedSegment {
     /// on open. Calls `pace` with the size of each read; `pace` may block to throttle the scrub.
     pub(crate) fn scrub(&self, pace: &mut dyn FnMut(usize)) -> Result<(), CheckpointError> {
         let end = self.length.saturating_sub(FOOTER_BYTES as u64);
-        let (mut at, mut found) = (0, 0);
+        let mut at = 0;
+        let mut checksum = 0;
         while at < end {
             let next = end.min(at + SCRUB_READ_BYTES);
             let piece = self.segment.read(at, next)?;
-            found = crc32c::crc32c_append(found, &piece);
+            checksum = crc32c::crc32c_append(checksum, &piece);
             pace(piece.len());
             at = next;
         }
+
         // The file checksum does not locate corruption and does not cover linked values, so those
         // cases need a second pass over the records.
-        if found != self.checksum {
+        if checksum != self.checksum {
             let first = self.first_corrupt_offset(end)?;
             return Err(self.segment.corruption_error(first, "checksum mismatch"));
         }
@@ -36,7 +38,8 @@ impl ListedSegment {
             let stored = self.segment.read_stored(at)?.unwrap_or_default();
             let location = self.segment.claimed_location(&stored, at);
             let invalid = || self.segment.corruption_error(at, "an invalid record");
-            pace(check_record(&location.ok_or_else(invalid)?, &stored)?.len());
+            let record = check_record(&location.ok_or_else(invalid)?, &stored)?;
+            pace(record.len());
             at += stored.len() as u64;
         }
         Ok(())
@@ -46,10 +49,10 @@ impl ListedSegment {
     fn first_corrupt_offset(&self, end: u64) -> Result<u64, CheckpointError> {
         let mut at = HEADER_BYTES as u64;
         while at < end {
-            let stored = self.segment.read_stored(at)?;
-            let Some(stored) = stored.filter(|it| self.segment.verify(it, at).is_some()) else {
+            let Some(stored) = self.segment.read_stored(at)? else { break };
+            if self.segment.verify(&stored, at).is_none() {
                 break;
-            };
+            }
             at += stored.len() as u64;
         }
         Ok(at)

@@ -71,6 +71,7 @@ impl SegmentWriter {
         let path = path(dir, number);
         let created = fs.create(&path);
         let file = created.map_err(|source| CheckpointError::Io { path: path.clone(), source })?;
+
         Ok(Self {
             segment: Arc::new(Segment { values, ..Segment::own(number, path, file) }),
             buffer: header(number, VERSION).to_vec(),
@@ -119,8 +120,10 @@ impl SegmentWriter {
         pace: &mut dyn FnMut(usize),
     ) -> Result<SegmentLocation<'_>, CheckpointError> {
         self.start_dictionary(pace)?;
+
         let frame = if record.tombstone { None } else { self.compressor.compress(&record.bytes) };
         let Some(rest) = frame else { return self.put(record, Packing::PLAIN, pace) };
+
         let offset = self.dictionary.as_ref().map_or(0, |(offset, _)| (*offset).into());
         PackedPayload { kind: COMPRESSED, length: record.bytes.len(), offset, rest }
             .encode(&mut self.payload);
@@ -135,6 +138,7 @@ impl SegmentWriter {
         offset: u64,
         pace: &mut dyn FnMut(usize),
     ) -> Result<SegmentLocation<'_>, CheckpointError> {
+        assert!(self.segment.values.is_some(), "a linked record's segment has a value file");
         packed::encode_linked(&mut self.payload, &record.bytes, value, offset);
         self.put(record, Packing::of(&self.payload), pace)
     }
@@ -142,7 +146,9 @@ impl SegmentWriter {
     /// Writes the first copy of the dictionary, as soon as it can be trained.
     fn start_dictionary(&mut self, pace: &mut dyn FnMut(usize)) -> Result<(), CheckpointError> {
         if let Some(dictionary) = self.compressor.start_dictionary() {
-            self.dictionary = Some((self.put_dictionary(&dictionary, pace)?, dictionary));
+            assert!(self.dictionary.is_none(), "a segment has at most one dictionary");
+            let offset = self.put_dictionary(&dictionary, pace)?;
+            self.dictionary = Some((offset, dictionary));
         }
         Ok(())
     }
@@ -152,10 +158,11 @@ impl SegmentWriter {
         dictionary: &TrainedDictionary,
         pace: &mut dyn FnMut(usize),
     ) -> Result<u32, CheckpointError> {
-        let (bytes, rest) = (dictionary.content.clone(), &dictionary.frame);
-        PackedPayload { kind: DICTIONARY, length: bytes.len(), offset: 0, rest }
+        let bytes = dictionary.content.clone();
+        PackedPayload { kind: DICTIONARY, length: bytes.len(), offset: 0, rest: &dictionary.frame }
             .encode(&mut self.payload);
         self.overhead += self.payload.len() as u32;
+
         let record = Record { revision: Revision::default(), tombstone: false, bytes };
         self.put(&record, Packing::of(&self.payload), pace).map(|location| location.offset)
     }
@@ -173,15 +180,14 @@ impl SegmentWriter {
         let (Some(offset), Some(length)) = (offset, length) else {
             return Err(self.failed(io::ErrorKind::FileTooLarge.into()));
         };
+
         let segment = &self.segment;
         let location = SegmentLocation { segment, offset, revision, tombstone, length, packing };
         self.buffer.extend_from_slice(&record_header(&location, bytes));
-        self.buffer.extend_from_slice(if packing == Packing::PLAIN {
-            bytes
-        } else {
-            &self.payload
-        });
+        let payload: &[u8] = if packing == Packing::PLAIN { bytes } else { &self.payload };
+        self.buffer.extend_from_slice(payload);
         self.count += 1;
+
         if self.buffer.len() >= BLOCK_BYTES {
             self.flush(pace)?;
         }
@@ -198,21 +204,24 @@ impl SegmentWriter {
         if let Some((_, dictionary)) = self.dictionary.take() {
             self.put_dictionary(&dictionary, pace)?;
         }
-        debug_assert!(self.len() >= (HEADER_BYTES + FOOTER_BYTES) as u64);
+
         let length = self.len();
+        debug_assert!(length >= (HEADER_BYTES + FOOTER_BYTES) as u64, "a segment has a header");
         let checksum = crc32c::crc32c_append(self.checksum, &self.buffer);
         self.buffer.extend_from_slice(&encode_footer(self.count, length, checksum));
         self.flush(pace)?;
+        assert_eq!(self.written, length, "the footer records the length of the file");
+
         // The segment must survive a power failure before any checkpoint references it.
         self.segment.file.sync_all().map_err(|source| self.failed(source))?;
+
         // `live_bytes` starts at 0. The history adds each record when it installs the chunk.
-        let (segment, value_bytes, overhead) = (self.segment, self.value_bytes, self.overhead);
         Ok(ListedSegment {
-            segment,
+            segment: self.segment,
             length,
             checksum,
-            value_bytes,
-            overhead,
+            value_bytes: self.value_bytes,
+            overhead: self.overhead,
             live_bytes: 0,
             unpacked_bytes: 0,
         })
@@ -222,11 +231,13 @@ impl SegmentWriter {
         let length = self.buffer.len();
         let written = self.segment.file.write_at(&self.buffer, self.written);
         written.map_err(|source| self.failed(source))?;
+
         self.checksum = crc32c::crc32c_append(self.checksum, &self.buffer);
         self.segment.file.start_writeback(self.written, length as u64);
         self.written += length as u64;
         self.unsynced += length as u64;
         self.buffer.clear();
+
         if self.unsynced >= self.sync_bytes {
             self.segment.file.sync_data().map_err(|source| self.failed(source))?;
             self.unsynced = 0;
