@@ -51,6 +51,7 @@ impl Store {
         if self.applied.0.checked_add(1) != Some(index) {
             return Err(Fatal::OutOfOrder { index, applied: self.applied.0 });
         }
+
         let applied = match entry {
             EntryData::Normal(entry) if entry.is_empty() => {
                 Applied::new(0, Ok(PendingReply::default()))
@@ -62,12 +63,14 @@ impl Store {
             }
             EntryData::ConfChange(entry) => self.apply_conf_change(index, entry, is_awaited)?,
         };
+
         // Advance even if the request was rejected. Otherwise a restart would apply it again, to a
         // later state that might accept it.
         self.applied = (index, term);
         if index.is_multiple_of(STATE_POINT_INTERVAL) {
             self.note_state_point();
         }
+
         // Collect a little on every entry, so that garbage does not accumulate on a store that is
         // never idle.
         self.collect(COLLECT_PER_ENTRY);
@@ -83,12 +86,15 @@ impl Store {
         let Envelope { id: request_id, user, request } =
             read(entry).map_err(|problem| problem.at(index))?;
         let needs_response = is_awaited(request_id);
+
         // Compute these first, because executing the request consumes it.
-        let (kind, lease_change) = (kind(&request), lease_change(&request));
+        let kind = kind(&request);
+        let lease_change = lease_change(&request);
         let is_v2 = matches!(request, EntryRequest::V2(_));
         if self.auth.is_enabled() {
             self.note_lease_work(&user, &request);
         }
+
         let result = match request {
             EntryRequest::ClusterVersion(_)
             | EntryRequest::MemberAttributes(_)
@@ -104,19 +110,22 @@ impl Store {
             // Check alarms before permissions, as etcd does. The order determines the error when
             // both checks fail.
             request => {
-                match self.check_alarms(&request).and_then(|()| self.authorize(&user, &request)) {
+                let allowed =
+                    self.check_alarms(&request).and_then(|()| self.authorize(&user, &request));
+                let outcome = match allowed {
                     Ok(()) => self.run(request, needs_response),
-                    Err(refused) => Err(KvError::from(refused)),
+                    Err(error) => Err(KvError::from(error)),
+                };
+                match outcome {
+                    Ok(output) => Ok(output),
+                    Err(failure) => Err(error_or_fatal(failure, index)?),
                 }
-                .map_or_else(
-                    |failure| error_or_fatal(failure, index).map(Err),
-                    |output| Ok(Ok(output)),
-                )?
             }
         };
+
         // Do not report a rejected lease request, or the lessor would track a lease that does not
         // exist.
-        let lease_change = lease_change.filter(|_| result.is_ok());
+        let lease_change = if result.is_ok() { lease_change } else { None };
         self.count(kind, result.is_ok(), lease_change.as_ref());
         let result = result.map(|output| PendingReply::of(output, needs_response));
         Ok(Applied { lease_change, is_v2, ..Applied::new(request_id, result) })
@@ -169,7 +178,7 @@ impl Store {
     pub fn can_apply(entry: EntryData<'_>) -> bool {
         match entry {
             EntryData::Normal(entry) if entry.is_empty() => true,
-            EntryData::Normal(entry) => match read(entry).map(|it| it.request) {
+            EntryData::Normal(entry) => match read(entry).map(|envelope| envelope.request) {
                 Ok(EntryRequest::ClusterVersion(request)) => {
                     request.ver.parse::<ClusterVersion>().is_ok()
                 }
@@ -189,9 +198,11 @@ impl Store {
         if !may_read_values(entry) {
             return None;
         }
+
         let Envelope { id, user, request } = read(entry).ok()?;
         // If the user is not authorized, apply rejects the request without reading any value.
         self.authorize(&user, &request).ok()?;
+
         let readable = if let EntryRequest::Put(put) = &request {
             self.kv.reader().check_put_readable(put)
         } else if let EntryRequest::Txn(txn) = &request {
@@ -199,15 +210,16 @@ impl Store {
         } else {
             Ok(())
         };
-        readable.is_err().then(|| Applied::new(id, Err(Error::Corrupt)))
+        if readable.is_ok() { None } else { Some(Applied::new(id, Err(Error::Corrupt))) }
     }
 
     /// Returns false if [`Self::reject_if_unreadable`] reads no value for `entry`.
     #[must_use]
     pub fn checks_values(entry: &Bytes) -> bool {
         // The quick scan can mistake the value of a v2 request for a put.
-        let is_kv =
-            |it: Envelope| matches!(it.request, EntryRequest::Put(_) | EntryRequest::Txn(_));
+        let is_kv = |envelope: Envelope| {
+            matches!(envelope.request, EntryRequest::Put(_) | EntryRequest::Txn(_))
+        };
         may_read_values(entry) && read(entry).is_ok_and(is_kv)
     }
 
@@ -225,6 +237,7 @@ impl Store {
         if PermissionChecker::new(&self.auth, &self.leases, user).check_root().is_ok() {
             return;
         }
+
         let keys = |id| self.leases.get(id).map_or(0, |lease| lease.key_count() as u64);
         if let EntryRequest::Put(put) = request {
             self.kv.work += keys(put.lease);
@@ -252,6 +265,7 @@ impl Store {
             | EntryRequest::Downgrade(_)
             | EntryRequest::V2(_) => (false, false),
         };
+
         // Check `CORRUPT` before `NOSPACE`, as etcd does. The order determines the error when both
         // alarms are active.
         if corrupt && reads_or_writes {
@@ -268,6 +282,7 @@ impl Store {
         if !self.auth.is_enabled() {
             return Ok(());
         }
+
         let access = PermissionChecker::new(&self.auth, &self.leases, user);
         match request {
             EntryRequest::Range(request) => access.check_range(request),
@@ -298,6 +313,7 @@ impl Store {
     ) -> Result<ApplyOutput, Error> {
         PermissionChecker::new(&self.auth, &self.leases, user).check_auth(&request)?;
         self.kv.work += self.auth.work(&request) as u64;
+
         let (reply, change) = Auth::run(&mut self.auth, index, request)?;
         self.auth_changes.extend(change);
         Ok(ApplyOutput::SimpleResult(self.kv.revision, SimpleResult::Auth(Box::new(reply))))
@@ -342,8 +358,10 @@ impl Store {
         if !needs_response {
             return Ok(ApplyOutput::Nothing);
         }
+
         // Fast path: most responses are for plain puts and need no reference to the history.
-        let is_plain_put = |it: &PendingOp| matches!(it, PendingOp::Put { previous: None, .. });
+        let is_plain_put =
+            |operation: &PendingOp| matches!(operation, PendingOp::Put { previous: None, .. });
         if let PendingOp::Put { revision, previous: None } = pending {
             return Ok(ApplyOutput::SimpleResult(revision, SimpleResult::Put));
         }
@@ -355,6 +373,7 @@ impl Store {
                 SimpleResult::Txn { succeeded, puts: operations.len() },
             ));
         }
+
         // Capture the history now, because garbage collection runs right after each entry.
         let history = self.kv.history.view().clone();
         let stored = RecordSource { history, compacted: self.kv.compacted };
@@ -382,7 +401,9 @@ impl Store {
                 // keys are deleted atomically, in one revision.
                 let keys = self.leases.revoke(request.id)?;
                 let mut write = WriteTxn::begin(&mut self.kv, &mut self.leases);
-                keys.iter().for_each(|key| write.delete_key(key));
+                for key in &keys {
+                    write.delete_key(key);
+                }
                 write.finish();
                 SimpleResult::LeaseRevoke
             }
@@ -426,7 +447,7 @@ impl Store {
             }
             AlarmAction::Deactivate => {
                 let was_raised = Arc::make_mut(&mut self.alarms).clear(alarm);
-                SimpleResult::Alarm(was_raised.then_some(alarm))
+                SimpleResult::Alarm(if was_raised { Some(alarm) } else { None })
             }
         })
     }
@@ -439,14 +460,16 @@ impl Store {
     ) -> Result<Applied, Fatal> {
         let mut change = ConfChange::decode(entry.clone())
             .map_err(|error| Fatal::Undecodable { index, reason: error.to_string() })?;
+
         let outcome = self.cluster.apply_conf_change(&change);
-        let refused = outcome.map_err(|reason| Fatal::ConfChange { index, reason })?;
+        let verdict = outcome.map_err(|reason| Fatal::ConfChange { index, reason })?;
         if let Some(history) = HistoryChange::read(&change) {
             self.history_id = history.apply(self.history_id);
         }
+
         let needs_response = is_awaited(change.id);
         let output = ApplyOutput::Members(Arc::clone(self.cluster.membership()));
-        let result = refused.map(|()| PendingReply::of(output, needs_response));
+        let result = verdict.map(|()| PendingReply::of(output, needs_response));
         if result.is_err() {
             // As in etcd, turn a rejected change into a no-op by using node ID 0. Raft must still
             // see it applied, or it would never accept another membership change.
@@ -474,12 +497,11 @@ fn change_cluster(
         }
         EntryRequest::MemberAttributes(request) => {
             let attributes = request.member_attributes.unwrap_or_default();
-            let (name, urls) = (attributes.name, attributes.client_urls);
-            cluster.set_attributes(request.member_id, name, urls);
+            cluster.set_attributes(request.member_id, attributes.name, attributes.client_urls);
         }
         EntryRequest::Downgrade(request) => {
             // A request that cancels a downgrade still carries the old target version.
-            let target_version = request.enabled.then_some(request.ver);
+            let target_version = if request.enabled { Some(request.ver) } else { None };
             cluster.set_downgrade(Downgrade { target_version });
         }
         // Discard the result: it matters only to the client.
@@ -526,7 +548,7 @@ fn lease_change(request: &EntryRequest) -> Option<LeaseChange> {
         }
         EntryRequest::LeaseRevoke(LeaseRevokeRequest { id }) => Some(LeaseChange::Revoked(*id)),
         EntryRequest::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints }) => {
-            let remaining = checkpoints.iter().map(|it| (it.id, it.remaining_ttl));
+            let remaining = checkpoints.iter().map(|lease| (lease.id, lease.remaining_ttl));
             Some(LeaseChange::Checkpointed(remaining.collect()))
         }
         EntryRequest::ClusterVersion(_)
@@ -555,12 +577,12 @@ fn error_or_fatal(failure: KvError, index: u64) -> Result<Error, Fatal> {
 
 /// Returns the largest key count among the leases that the transaction's puts reference.
 fn largest_lease(txn: &TxnRequest, keys: &impl Fn(i64) -> u64) -> u64 {
-    let of = |operation: &RequestOp| match &operation.request {
+    let key_count = |operation: &RequestOp| match &operation.request {
         Some(Operation::RequestPut(put)) => keys(put.lease),
         Some(Operation::RequestTxn(inner)) => largest_lease(inner, keys),
         Some(Operation::RequestRange(_) | Operation::RequestDeleteRange(_)) | None => 0,
     };
-    txn.success.iter().chain(&txn.failure).map(of).max().unwrap_or(0)
+    txn.success.iter().chain(&txn.failure).map(key_count).max().unwrap_or(0)
 }
 
 /// Returns whether the request may need a new revision.

@@ -113,6 +113,7 @@ fn check_operations(request: &TxnRequest, max_ops: usize, max_depth: usize) -> R
     // etcd counts the longest of the three lists, not their sum.
     let longest = request.compare.len().max(request.success.len()).max(request.failure.len());
     let left = max_ops.checked_sub(longest).ok_or(Error::TooManyOps)?;
+
     // Comparisons are checked first, so their errors take precedence over those of operations.
     if request.compare.iter().any(|compare| compare.key.is_empty()) {
         return Err(Error::EmptyKey);

@@ -98,8 +98,7 @@ pub(crate) struct Kv {
 
 impl Kv {
     pub(crate) fn new() -> Self {
-        let (index, history) = (LoadedIndex::default(), History::default());
-        Self::restored(index, history, FIRST_REVISION, NEVER_COMPACTED)
+        Self::restored(LoadedIndex::default(), History::default(), FIRST_REVISION, NEVER_COMPACTED)
     }
 
     /// Creates the key space from the index and history loaded from a checkpoint.
@@ -110,8 +109,17 @@ impl Kv {
         compacted: i64,
     ) -> Self {
         let LoadedIndex { index, sums } = indexed;
-        let (records, tally) = (RecordEncoder::default(), Tally::default());
-        Self { index, history, records, revision, compacted, tally, garbage: None, sums, work: 0 }
+        Self {
+            index,
+            history,
+            records: RecordEncoder::default(),
+            revision,
+            compacted,
+            tally: Tally::default(),
+            garbage: None,
+            sums,
+            work: 0,
+        }
     }
 
     /// Returns a reader for the state after the last completed request.
@@ -138,6 +146,7 @@ impl Kv {
         if revision > self.revision {
             return Err(Error::FutureRevision);
         }
+
         // Reads of compacted revisions fail immediately, but records are dropped incrementally: one
         // compaction can free millions of them, which would stall all writes.
         self.add_garbage(revision);

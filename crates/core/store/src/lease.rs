@@ -94,6 +94,7 @@ impl Leases {
         if self.contains(id) {
             return Err(Error::LeaseExists);
         }
+
         self.restore(id, ttl_s, 0);
         Ok(())
     }

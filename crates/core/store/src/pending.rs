@@ -176,6 +176,7 @@ impl PendingReply {
                 return Ok(Some(EntryReply::V2(outcome)));
             }
         };
+
         match pending.response(stored, budget) {
             Ok(response) => Ok(Some(response.map_or(EntryReply::None, EntryReply::from))),
             Err(BudgetedReadError::OverBudget) => Ok(None),
@@ -187,7 +188,8 @@ impl PendingReply {
     /// [`Self::build_within`] always builds.
     pub fn plan(&self) -> Result<Option<PlannedResponse>, Error> {
         let ApplyOutput::Keys(keys) = &self.0 else { return Ok(None) };
-        keys.0.planned(&keys.1)
+        let (pending, stored) = &**keys;
+        pending.planned(stored)
     }
 
     /// Estimates the memory, in bytes, needed to plan the response. Uses the index and record
@@ -216,7 +218,9 @@ fn deleted_by(pending: &PendingOp) -> i64 {
 fn collect_branches(pending: &PendingOp, branches: &mut Vec<bool>) {
     if let PendingOp::Txn { succeeded, operations, .. } = pending {
         branches.push(*succeeded);
-        operations.iter().for_each(|operation| collect_branches(operation, branches));
+        for operation in operations {
+            collect_branches(operation, branches);
+        }
     }
 }
 
@@ -231,10 +235,12 @@ impl SimpleResult {
                 EntryReply::Txn(TxnResponse { header, succeeded, responses })
             }
             Self::Compaction => EntryReply::Compaction(CompactionResponse { header }),
-            Self::LeaseGrant { id, ttl_s } => {
-                let (id, ttl, error) = (*id, *ttl_s, String::new());
-                EntryReply::LeaseGrant(LeaseGrantResponse { header, id, ttl, error })
-            }
+            Self::LeaseGrant { id, ttl_s } => EntryReply::LeaseGrant(LeaseGrantResponse {
+                header,
+                id: *id,
+                ttl: *ttl_s,
+                error: String::new(),
+            }),
             Self::LeaseRevoke => EntryReply::LeaseRevoke(LeaseRevokeResponse { header }),
             Self::LeaseCheckpoint => {
                 EntryReply::LeaseCheckpoint(LeaseCheckpointResponse { header })

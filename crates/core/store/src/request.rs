@@ -58,7 +58,10 @@ pub(crate) struct Envelope {
 
 /// Decodes a non-empty entry, trying the fast path first.
 pub(crate) fn read(entry: &Bytes) -> Result<Envelope, EntryDecodeError> {
-    fast_decode::read(entry).map_or_else(|| read_any(entry), Ok)
+    match fast_decode::read(entry) {
+        Some(envelope) => Ok(envelope),
+        None => read_any(entry),
+    }
 }
 
 fn read_any(entry: &Bytes) -> Result<Envelope, EntryDecodeError> {
@@ -78,14 +81,17 @@ fn read_any(entry: &Bytes) -> Result<Envelope, EntryDecodeError> {
 pub(crate) fn read_cluster_request(
     entry: &Bytes,
 ) -> Result<Option<EntryRequest>, EntryDecodeError> {
-    let affects_cluster = InternalRaftRequest::decode(entry.clone()).map(|envelope| {
-        envelope.v2.is_some()
-            || envelope.cluster_version_set.is_some()
-            || envelope.cluster_member_attr_set.is_some()
-            || envelope.downgrade_info_set.is_some()
-    });
-    // An entry that is not an `InternalRaftRequest` must be a v2 request.
-    if affects_cluster.unwrap_or(true) { read(entry).map(|it| Some(it.request)) } else { Ok(None) }
+    let affects_cluster = match InternalRaftRequest::decode(entry.clone()) {
+        Ok(envelope) => {
+            envelope.v2.is_some()
+                || envelope.cluster_version_set.is_some()
+                || envelope.cluster_member_attr_set.is_some()
+                || envelope.downgrade_info_set.is_some()
+        }
+        // An entry that is not an `InternalRaftRequest` must be a v2 request.
+        Err(_) => true,
+    };
+    if affects_cluster { Ok(Some(read(entry)?.request)) } else { Ok(None) }
 }
 
 /// Returns whether etcd of the given version can apply a non-empty entry and remain in the cluster
@@ -96,7 +102,8 @@ pub(crate) fn is_supported_by(entry: &Bytes, version: ClusterVersion) -> bool {
         let about_members = envelope.cluster_version_set.is_some()
             || envelope.cluster_member_attr_set.is_some()
             || envelope.downgrade_info_set.is_some();
-        if about_members && !since(5) || envelope.downgrade_version_test.is_some() && !since(6) {
+        let is_version_test = envelope.downgrade_version_test.is_some();
+        if (about_members && !since(5)) || (is_version_test && !since(6)) {
             // etcd crashes on an unknown request field, and again on every restart.
             return false;
         }
@@ -104,7 +111,8 @@ pub(crate) fn is_supported_by(entry: &Bytes, version: ClusterVersion) -> bool {
         // etcd 3.7 cannot decode bare v2 requests and crashes on such an entry.
         return false;
     }
-    match read(entry).map(|it| it.request) {
+
+    match read(entry).map(|envelope| envelope.request) {
         Ok(EntryRequest::ClusterVersion(request)) => {
             request.ver.parse().is_ok_and(|wanted: ClusterVersion| wanted <= version)
         }
@@ -132,11 +140,13 @@ fn read_envelope(envelope: InternalRaftRequest) -> Result<Envelope, EntryDecodeE
     if let Some(request) = envelope.v2 {
         return read_v2(request);
     }
+
     // The request ID is either in the legacy top-level field or in the header. As in etcd, the
     // top-level field takes precedence.
     let RequestHeader { id, username, auth_revision } = envelope.header.clone().unwrap_or_default();
     let id = if envelope.id != 0 { envelope.id } else { id };
     let user = RequestUser { name: username, auth_revision };
+
     let request = if let Some(request) = envelope.cluster_version_set {
         EntryRequest::ClusterVersion(request)
     } else if let Some(request) = envelope.cluster_member_attr_set {
@@ -179,12 +189,13 @@ fn read_envelope(envelope: InternalRaftRequest) -> Result<Envelope, EntryDecodeE
 /// operation.
 fn read_v2(request: V2Request) -> Result<Envelope, EntryDecodeError> {
     let id = request.id;
-    let of = |request| Envelope { id, user: RequestUser::default(), request };
+    let envelope = |request| Envelope { id, user: RequestUser::default(), request };
     let is_condition =
         request.prev_exist.is_some() || request.prev_index > 0 || !request.prev_value.is_empty();
     if request.method != "PUT" || is_condition {
-        return Ok(of(EntryRequest::V2(request)));
+        return Ok(envelope(EntryRequest::V2(request)));
     }
+
     let path = String::from_utf8_lossy(&request.path);
     let refused = || EntryDecodeError::Unsupported(format!("v2 {} {path}", request.method));
     if path == CLUSTER_VERSION_PATH {
@@ -192,13 +203,14 @@ fn read_v2(request: V2Request) -> Result<Envelope, EntryDecodeError> {
         // either agree on it or stop.
         let ver = String::from_utf8(request.val.to_vec()).map_err(|_| refused())?;
         let version = ClusterVersionSetRequest { ver };
-        return Ok(of(EntryRequest::ClusterVersion(version)));
+        return Ok(envelope(EntryRequest::ClusterVersion(version)));
     }
+
     let Some(member_id) = member_of_attributes_path(&path) else {
-        return Ok(of(EntryRequest::V2(request)));
+        return Ok(envelope(EntryRequest::V2(request)));
     };
     let (name, client_urls) = read_attributes(&request.val).ok_or_else(refused)?;
     let member_attributes = Some(Attributes { name, client_urls });
     let attributes = ClusterMemberAttrSetRequest { member_id, member_attributes };
-    Ok(of(EntryRequest::MemberAttributes(attributes)))
+    Ok(envelope(EntryRequest::MemberAttributes(attributes)))
 }

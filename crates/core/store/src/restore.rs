@@ -38,6 +38,7 @@ impl Store {
     fn restart_log(&mut self, members: usize) {
         self.applied = (members as u64, 1);
         self.history_id = HistoryId::UNKNOWN;
+
         let checkpointed = self.leases().filter(|lease| lease.remaining_ttl_s != 0);
         for id in checkpointed.map(|lease| lease.id).collect::<Vec<_>>() {
             self.leases.checkpoint(id, 0);
@@ -58,9 +59,11 @@ impl Store {
     /// # Errors
     /// Fails if `count` is not positive or the revision would exceed `i64::MAX - 1`.
     pub fn skip_revisions(&mut self, count: i64) -> Result<i64, Error> {
-        let revision =
-            self.kv.revision.checked_add(count).filter(|sum| count > 0 && *sum <= MAX_REVISION);
-        let revision = revision.ok_or(Error::FutureRevision)?;
+        let revision = self.kv.revision.checked_add(count).ok_or(Error::FutureRevision)?;
+        if count <= 0 || revision > MAX_REVISION {
+            return Err(Error::FutureRevision);
+        }
+
         self.kv.revision = revision;
         let main = Revision::first_of(revision);
         // etcd loads this row as a put of a key with no create revision, so do the same.
@@ -70,6 +73,7 @@ impl Store {
             self.kv.sums.replace(old, state.latest.hash_input());
         });
         self.kv.history.append(main, false, Bytes::new());
+
         // Without the compaction, a client that remembers a lost revision could get different
         // changes under the same revision number.
         self.kv.compact(revision)?;

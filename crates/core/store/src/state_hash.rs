@@ -58,7 +58,8 @@ impl KeySums {
     /// Updates the sum for a change of one key. `old` and `new` are the key's hash inputs, or
     /// `None` if the key is not live.
     pub(crate) fn replace(&mut self, old: Option<[u64; 5]>, new: Option<[u64; 5]>) {
-        let (old, new) = (old.map_or(0, mix), new.map_or(0, mix));
+        let old = old.map_or(0, mix);
+        let new = new.map_or(0, mix);
         self.live = self.live.wrapping_sub(old).wrapping_add(new);
     }
 
@@ -86,12 +87,14 @@ pub const STATE_HASH_VERSION: u32 = 2;
 pub(crate) fn point(index: u64, keys: KeySums, rest: &NonKeyState<'_>) -> StatePoint {
     let add = |sum: u64, number: u64| sum.wrapping_add(number);
     let alarms = rest.alarms.of_kind(AlarmType::None as i32).into_iter();
-    let alarms = alarms.map(|it| mix([it.member_id, it.alarm as u64, 0, 0, 0])).fold(0, add);
+    let alarms =
+        alarms.map(|raised| mix([raised.member_id, raised.alarm as u64, 0, 0, 0])).fold(0, add);
     // Exclude learners: one member may have deferred a learner's addition while another loaded a
     // snapshot that contains it.
     let voters = rest.membership.members().filter(|member| !member.is_learner);
-    let members = voters.map(|it| mix([it.id, 0, 1, 0, 0])).fold(0, add);
+    let members = voters.map(|voter| mix([voter.id, 0, 1, 0, 0])).fold(0, add);
     let auth = mix([rest.auth.revision(), rest.auth.is_enabled().into(), 0, 0, 0]);
+
     let cluster = alarms.wrapping_add(members).wrapping_add(auth);
     let state = mix([keys.live, rest.revision as u64, rest.leases, cluster, index]);
     StatePoint { index, state, v2: rest.v2 }

@@ -196,9 +196,16 @@ impl Store {
         auth: Auth,
         cluster: ClusterMetadata,
     ) -> Self {
-        let (applied, alarms, auth) = ((index, term), Arc::new(alarms), Arc::new(auth));
-        let history_id = HistoryId::UNKNOWN;
-        Self { kv, leases, alarms, auth, cluster, applied, history_id, ..Self::new() }
+        Self {
+            kv,
+            leases,
+            alarms: Arc::new(alarms),
+            auth: Arc::new(auth),
+            cluster,
+            applied: (index, term),
+            history_id: HistoryId::UNKNOWN,
+            ..Self::new()
+        }
     }
 
     /// Returns the index and term of the last applied entry.
@@ -296,10 +303,14 @@ impl Store {
     }
 
     pub(crate) fn note_state_point(&mut self) {
-        let (revision, leases) = (self.kv.revision, self.leases.sum());
-        let (alarms, auth, membership) = (&self.alarms, &self.auth, self.cluster.membership());
-        let v2 = self.cluster.v2().hash();
-        let rest = NonKeyState { revision, leases, alarms, auth, membership, v2 };
+        let rest = NonKeyState {
+            revision: self.kv.revision,
+            leases: self.leases.sum(),
+            alarms: &self.alarms,
+            auth: &self.auth,
+            membership: self.cluster.membership(),
+            v2: self.cluster.v2().hash(),
+        };
         self.state_point = Some(state_hash::point(self.applied.0, self.kv.sums, &rest));
     }
 
@@ -344,14 +355,17 @@ impl Store {
     /// Returns the total size of the segment files, and how many of those bytes the next checkpoint
     /// would reclaim.
     pub fn file_bytes(&self) -> (u64, u64) {
-        let listed = self.kv.history.segments().by_number.values();
-        listed.fold((0, 0), |(all, dead), listed| {
+        let mut total = 0;
+        let mut reclaimable = 0;
+        for listed in self.kv.history.segments().by_number.values() {
+            total += listed.disk_bytes();
             // Dead bytes are reclaimed only when a segment is rewritten, which requires its live
             // fraction to fall below a threshold.
-            let is_reclaimable = listed.is_mostly_dead();
-            let reclaimable = if is_reclaimable { listed.dead_bytes() } else { 0 };
-            (all + listed.disk_bytes(), dead + reclaimable)
-        })
+            if listed.is_mostly_dead() {
+                reclaimable += listed.dead_bytes();
+            }
+        }
+        (total, reclaimable)
     }
 
     /// Returns the most space that collecting one segment can take.
@@ -374,11 +388,13 @@ impl Store {
 
     /// Returns the disk usage of the segments that the latest checkpoint references.
     pub fn segments(&self) -> SegmentUsage {
-        let listed = &self.kv.history.segments().by_number;
-        let (bytes, live_bytes) = listed.values().fold((0, 0), |(bytes, live), listed| {
-            (bytes + listed.disk_bytes(), live + listed.live_bytes.min(listed.disk_bytes()))
-        });
-        SegmentUsage { files: listed.len(), bytes, live_bytes }
+        let mut usage = SegmentUsage::default();
+        for listed in self.kv.history.segments().by_number.values() {
+            usage.files += 1;
+            usage.bytes += listed.disk_bytes();
+            usage.live_bytes += listed.live_bytes.min(listed.disk_bytes());
+        }
+        usage
     }
 
     /// Returns the error message of a failed segment read, if any has occurred. Corrupt records are

@@ -110,7 +110,9 @@ impl Tally {
         self.put_bytes += put_bytes;
         self.deletes += deletes;
         // etcd's metric counts a request as a transaction only if it has more than one operation.
-        self.txns += u64::from(ranges + puts + deletes > 1);
+        if ranges + puts + deletes > 1 {
+            self.txns += 1;
+        }
     }
 }
 

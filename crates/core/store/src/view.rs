@@ -101,9 +101,14 @@ impl View {
 
     /// Returns the state hash, which is equal on all members at the same applied index.
     pub fn state_point(&self) -> StatePoint {
-        let Self { revision, alarms, auth, membership, .. } = self;
-        let (revision, leases) = (*revision, self.leases.sum());
-        let rest = NonKeyState { revision, leases, alarms, auth, membership, v2: self.v2.hash() };
+        let rest = NonKeyState {
+            revision: self.revision,
+            leases: self.leases.sum(),
+            alarms: &self.alarms,
+            auth: &self.auth,
+            membership: &self.membership,
+            v2: self.v2.hash(),
+        };
         state_hash::point(self.applied.0, self.sums, &rest)
     }
 
@@ -220,6 +225,7 @@ impl View {
         // as a range.
         let planned = none_if_over_budget(kv::plan_readonly(self.reader(), request, budget))?;
         let Some((pending, ranges)) = planned else { return Ok(None) };
+
         let response = none_if_over_budget(pending.response(&self.stored(), budget))?;
         Ok(match response {
             Some(Some(Response::ResponseTxn(response))) => Some((response, ranges)),
@@ -239,8 +245,9 @@ impl View {
     /// compacted revision. An error means that the stored record is unreadable or corrupt.
     pub fn value_at(&self, key: &[u8], at: i64) -> Result<Option<KeyValue>, Error> {
         let reader = self.reader();
-        let found = reader.found(KeySpan::Key(key), at).next();
-        found.map(|found| reader.pair(found.revision)).transpose().map_err(|_| Error::Corrupt)
+        let Some(found) = reader.found(KeySpan::Key(key), at).next() else { return Ok(None) };
+        let pair = reader.pair(found.revision).map_err(|_| Error::Corrupt)?;
+        Ok(Some(pair))
     }
 
     /// Returns the events from main revision `from` on, or an error if `from` is compacted. An
@@ -262,6 +269,7 @@ impl View {
         if from.main < self.compacted {
             return Err(Error::Compacted);
         }
+
         let records = self.history.iter_from(from);
         Ok(records.map(|record| {
             let record = record.map_err(|_| Error::Corrupt)?;

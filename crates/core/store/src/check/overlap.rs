@@ -29,13 +29,15 @@ fn writes(operations: &[RequestOp]) -> Result<(Puts<'_>, Deletes), Error> {
     // Collect deletes first, so that each put is also checked against later deletes.
     for operation in operations {
         if let Some(Request::RequestDeleteRange(delete)) = &operation.request {
-            let end = match delete.range_end.is_empty() {
-                true => [&delete.key[..], &[0]].concat(),
-                false => delete.range_end.to_vec(),
+            let end = if delete.range_end.is_empty() {
+                [&delete.key[..], &[0]].concat()
+            } else {
+                delete.range_end.to_vec()
             };
             deletes.add(delete.key.to_vec(), end);
         }
     }
+
     let mut puts = Puts::new();
     for operation in operations {
         if let Some(Request::RequestTxn(inner)) = &operation.request {
@@ -49,12 +51,14 @@ fn writes(operations: &[RequestOp]) -> Result<(Puts<'_>, Deletes), Error> {
             if overlaps {
                 return Err(Error::DuplicateKey);
             }
+
             puts.extend(puts_then);
             puts.extend(puts_else);
             deletes.join(deletes_then);
             deletes.join(deletes_else);
         }
     }
+
     for operation in operations {
         // Check this branch's puts last, to catch conflicts with nested transactions.
         if let Some(Request::RequestPut(put)) = &operation.request
@@ -78,6 +82,7 @@ impl Deletes {
         if begin >= end {
             return;
         }
+
         // Merge overlapping and adjacent ranges, so that `cover` needs only one predecessor lookup.
         while let Some((before, before_end)) = self.ends.range(..=end.clone()).next_back() {
             if *before_end < begin {

@@ -43,12 +43,14 @@ impl Kv {
     /// Schedules garbage collection for a compaction at `target`. A scan in progress continues from
     /// its position, then wraps around to the keys that it had already passed.
     pub(super) fn add_garbage(&mut self, target: i64) {
+        assert!(target <= self.revision, "the current revision is never collected");
         let garbage = self.garbage.get_or_insert_default();
         garbage.target = target;
+
         // Keys before `next` were trimmed only to the previous target, so they need a second pass.
         // Restarting instead would never reach the last keys if compactions are frequent.
         let next = garbage.round.take().map_or_else(Vec::new, |round| round.next);
-        let next_pass_end = Some(next.clone()).filter(|next| !next.is_empty());
+        let next_pass_end = if next.is_empty() { None } else { Some(next.clone()) };
         garbage.round = Some(ScanPass { next, end: None, next_pass_end });
     }
 
@@ -56,6 +58,7 @@ impl Kv {
     /// `limit`. Returns `true` if work remains. Has no effect on read results.
     pub(crate) fn collect(&mut self, limit: usize) -> bool {
         let Some(mut garbage) = self.garbage.take() else { return false };
+
         let mut left = limit;
         while left > 0 {
             // Drain the buffer before scanning further, which bounds its size.
@@ -68,11 +71,19 @@ impl Kv {
                 }
                 continue;
             }
-            let Some(round) = garbage.round.take() else { return false };
+
+            let Some(round) = garbage.round.take() else {
+                debug_assert!(
+                    garbage.dead.is_empty(),
+                    "a complete collection leaves no dead record"
+                );
+                return false;
+            };
             let target = garbage.target;
             let (scanned, round) = self.scan_keys(round, target, left, &mut garbage.dead);
             left -= scanned;
             garbage.round = round;
+
             if garbage.round.is_none() || garbage.dead.len() >= DEAD_BUFFER_MAX {
                 // Sort newest first, because `pop` takes from the end. Dropping in revision order
                 // means that each chunk is rewritten only once.
@@ -80,9 +91,12 @@ impl Kv {
                 garbage.is_dropping = true;
             }
         }
-        let is_left = garbage.round.is_some() || !garbage.dead.is_empty();
-        self.garbage = is_left.then_some(garbage);
-        is_left
+
+        let has_work = garbage.round.is_some() || !garbage.dead.is_empty();
+        if has_work {
+            self.garbage = Some(garbage);
+        }
+        has_work
     }
 
     /// Scans and trims up to `limit` keys, appending their dead revisions to `dead`. Returns the
@@ -94,7 +108,9 @@ impl Kv {
         limit: usize,
         dead: &mut Vec<Revision>,
     ) -> (usize, Option<ScanPass>) {
-        let (mut scanned, mut last, mut trimmed) = (0, None, Vec::new());
+        let mut scanned = 0;
+        let mut last = None;
+        let mut trimmed = Vec::new();
         // The iterator borrows the index, so collect the keys first and trim them afterward.
         for slot in self.index.range(&round.next, round.end.as_deref()).take(limit) {
             scanned += 1;
@@ -103,6 +119,7 @@ impl Kv {
             }
             last = Some(slot);
         }
+
         // Resume at the successor of the last scanned key, since that key may be removed below.
         let next = last.map(|last| [last.key().as_slice(), &[0]].concat());
         for key in trimmed {
@@ -112,16 +129,22 @@ impl Kv {
                 self.index.remove(&key);
             }
         }
+
         if scanned < limit {
-            let next_pass_end =
+            let next_pass =
                 round.next_pass_end.map(|end| ScanPass { end: Some(end), ..ScanPass::default() });
-            return (scanned, next_pass_end);
+            return (scanned, next_pass);
         }
         round.next = next.unwrap_or(round.next);
         (scanned, Some(round))
     }
 
     fn drop_record(&mut self, revision: Revision) {
-        self.tally.collected += u64::from(self.history.drop_record(revision));
+        debug_assert!(revision.main <= self.compacted, "only compacted records are dropped");
+        let existed = self.history.drop_record(revision);
+        debug_assert!(existed, "every revision in the index has a record");
+        if existed {
+            self.tally.collected += 1;
+        }
     }
 }

@@ -52,6 +52,7 @@ pub(super) fn compare_all(
     let mut numbered: Vec<Numbered<'_>> = compares.iter().enumerate().collect();
     // Group comparisons by key range, so that each key is looked up and read once per group.
     numbered.sort_by_key(|&(_, compare)| (&compare.key, &compare.range_end));
+
     let mut undecided = Vec::new();
     for group in numbered.chunk_by(|(_, left), (_, right)| has_same_keys(left, right)) {
         match by_index(reader, group, budget)? {
@@ -60,6 +61,7 @@ pub(super) fn compare_all(
             IndexVerdict::Undecided => undecided.push(group),
         }
     }
+
     // Read values last, because a failed index-only comparison makes the reads unnecessary.
     for group in undecided {
         if let Some(position) = by_value(reader, group, budget)? {
@@ -96,16 +98,20 @@ fn by_index(
             failed.map_or(IndexVerdict::Holds, |(position, _)| IndexVerdict::Fails(*position))
         );
     }
+
     let reads_values = group.iter().any(|(_, compare)| is_by_value(compare));
     let mut verdict = IndexVerdict::Holds;
     for key in keys {
         budget.charge_keys(1)?;
         let latest = key.latest();
-        let lengths = reads_values.then(|| Lengths::of(reader, &key, &latest));
+        let lengths = if reads_values { Some(Lengths::of(reader, &key, &latest)) } else { None };
         for (position, compare) in group {
-            let decided = match lengths.as_ref().filter(|_| is_by_value(compare)) {
-                Some(lengths) => lengths.decide(compare),
-                None => Some(holds(compare, order_of(compare, &latest))),
+            let decided = if let Some(lengths) = &lengths
+                && is_by_value(compare)
+            {
+                lengths.decide(compare)
+            } else {
+                Some(holds(compare, order_of(compare, &latest)))
             };
             match decided {
                 Some(true) => {}
@@ -136,6 +142,7 @@ fn by_value(
                 values.collect::<Result<_, _>>()?
             }
         };
+
         for value in values {
             let fails = |compare: &Compare| {
                 is_by_value(compare) && !holds(compare, value[..].cmp(value_of(compare)))
@@ -157,6 +164,7 @@ pub(super) fn check_compared(
     let mut numbered: Vec<Numbered<'_>> =
         compares.iter().filter(|compare| is_by_value(compare)).enumerate().collect();
     numbered.sort_by_key(|&(_, compare)| (&compare.key, &compare.range_end));
+
     let mut budget = ReadBudget::UNLIMITED;
     for group in numbered.chunk_by(|(_, left), (_, right)| has_same_keys(left, right)) {
         let mut keys = reader.live(span_of(group)).peekable();
@@ -176,10 +184,12 @@ fn next_batch<'a>(
     keys: &mut impl Iterator<Item = Slot<'a, KeyState>>,
     budget: &mut ReadBudget,
 ) -> Result<Vec<Slot<'a, KeyState>>, BudgetedReadError> {
-    let (mut batch, mut batch_bytes) = (Vec::new(), 0);
+    let mut batch = Vec::new();
+    let mut batch_bytes = 0;
     while batch.len() < BATCH_KEYS && batch_bytes < BATCH_BYTES {
         let Some(key) = keys.next() else { break };
         budget.charge_keys(1)?;
+
         let lengths = Lengths::of(reader, &key, &key.latest());
         let is_undecided =
             |compare: &Compare| is_by_value(compare) && lengths.decide(compare).is_none();
@@ -206,16 +216,22 @@ fn read_or_recover_value(
     key: &Slot<'_, KeyState>,
 ) -> Result<Bytes, CheckpointError> {
     let KeyMetadata { created, modified, version, lease, .. } = key.latest();
-    reader.pair(modified).map(|pair| pair.value).or_else(|error| {
-        let (name, mut encoder) = (key.key(), RecordEncoder::default());
-        let location = reader.history.location(modified);
-        let was_stored = |operand: &&[u8]| {
-            let record = encoder.put(&name, [created, modified.main, version, lease], operand);
-            location.is_some_and(|location| location.has_checksum_of(&record))
-        };
-        let mut operands = group.iter().map(|(_, compare)| value_of(compare));
-        operands.find(was_stored).map(Bytes::copy_from_slice).ok_or(error)
-    })
+    let error = match reader.pair(modified) {
+        Ok(pair) => return Ok(pair.value),
+        Err(error) => error,
+    };
+
+    let name = key.key();
+    let mut encoder = RecordEncoder::default();
+    let location = reader.history.location(modified);
+    for (_, compare) in group {
+        let operand = value_of(compare);
+        let record = encoder.put(&name, [created, modified.main, version, lease], operand);
+        if location.is_some_and(|location| location.has_checksum_of(&record)) {
+            return Ok(Bytes::copy_from_slice(operand));
+        }
+    }
+    Err(error)
 }
 
 fn is_by_value(compare: &Compare) -> bool {
@@ -251,6 +267,7 @@ impl Lengths {
         // equivalent to comparing value lengths.
         let with_value = |bytes| record::length(self.key, self.numbers, bytes);
         let order = self.record.cmp(&with_value(operand.len()));
+
         let wants_order = match CompareResult::try_from(compare.result) {
             Ok(CompareResult::Greater | CompareResult::Less) => true,
             Ok(CompareResult::Equal | CompareResult::NotEqual) | Err(_) => false,
@@ -258,7 +275,7 @@ impl Lengths {
         // The empty value sorts before all others, and values of different lengths are unequal.
         let has_empty = operand.is_empty() || self.record == with_value(0);
         let is_decided = has_empty || (order.is_ne() && !wants_order);
-        is_decided.then(|| holds(compare, order))
+        if is_decided { Some(holds(compare, order)) } else { None }
     }
 }
 

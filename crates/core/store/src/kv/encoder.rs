@@ -101,6 +101,10 @@ impl ResponseEncoder {
 
         assert!(bytes <= self.remaining_bytes, "a record has the length that was announced");
         self.remaining_bytes -= bytes;
+        debug_assert!(
+            !self.parts.is_empty() || self.remaining_bytes == 0,
+            "the batches add up to the announced length"
+        );
         Ok(buffers)
     }
 
@@ -110,6 +114,7 @@ impl ResponseEncoder {
         let [before, after] = around_content(&plan.outline);
 
         self.push_encoded(before);
+
         match plan.content {
             PlanContent::Pairs(keys) => {
                 self.remaining_bytes += keys.encoded_bytes();
@@ -123,9 +128,12 @@ impl ResponseEncoder {
                 });
             }
             PlanContent::Operations(plans) => {
-                plans.into_iter().for_each(|plan| self.push_operation(field, plan));
+                for plan in plans {
+                    self.push_operation(field, plan);
+                }
             }
         }
+
         self.push_encoded(after);
     }
 
@@ -145,6 +153,7 @@ impl ResponseEncoder {
         self.push_response(plan);
 
         let length = self.remaining_bytes - start;
+
         write_field_header(field, pair_bytes(length), &mut headers);
         write_field_header(variant, length, &mut headers);
         self.remaining_bytes += headers.len();
@@ -230,6 +239,7 @@ fn copy_records(
             write_field_header(field, record.bytes, &mut buffer);
             records.append_next(&mut buffer)?;
         }
+
         buffers.push(buffer.into());
         located = &located[count..];
     }

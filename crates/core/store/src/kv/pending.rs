@@ -75,8 +75,8 @@ impl PendingOp {
         stored: &RecordSource,
         budget: &mut ReadBudget,
     ) -> Result<Option<Response>, BudgetedReadError> {
-        let plan = self.plan(stored, budget)?;
-        plan.map(|plan| plan.decode(&stored.history, budget)).transpose()
+        let Some(plan) = self.plan(stored, budget)? else { return Ok(None) };
+        Ok(Some(plan.decode(&stored.history, budget)?))
     }
 
     /// Plans the response without a budget, or returns `None` for `PendingOp::Nothing`.

@@ -67,16 +67,21 @@ impl<'a> KvReader<'a> {
             response.count = counted(self.count_within(span, at, budget)?);
             return Ok((response, SelectedKeys::Pairs(Vec::new())));
         }
+
         let order = RangeOrder::of(request)?;
         let is_plain_get =
             request.range_end.is_empty() && !request.keys_only && !has_revision_filters(request);
         let picked = if is_plain_get {
             // Fast path: neither the order nor the limit affects a single key.
-            let slot = self.index.find(&request.key);
-            budget.charge_keys(usize::from(slot.is_some()))?;
-            let found = slot.and_then(|slot| VisibleKey::at(slot, at));
-            response.count = i64::from(found.is_some());
-            SelectedKeys::Located(Vec::from_iter(found.map(|it| self.history.locate(it.revision))))
+            let mut located = Vec::new();
+            if let Some(slot) = self.index.find(&request.key) {
+                budget.charge_keys(1)?;
+                if let Some(found) = VisibleKey::at(slot, at) {
+                    response.count = 1;
+                    located = vec![self.history.locate(found.revision)];
+                }
+            }
+            SelectedKeys::Located(located)
         } else {
             let mut selector = KeySelector::new(*self, request, order, budget);
             response.count = counted(self.offer(request, at, &mut selector)?);
@@ -98,7 +103,10 @@ impl<'a> KvReader<'a> {
         let at = self.resolve(request.revision)?;
         let limit = limit_of(request).unwrap_or(usize::MAX);
         let mut selector = KeySelector::new(*self, request, RangeOrder::of(request)?, budget);
-        let (mut keys, mut bytes, mut more) = (0, 0_usize, false);
+
+        let mut keys = 0;
+        let mut bytes = 0_usize;
+        let mut more = false;
         for scanned in self.scan(KeySpan::new(&request.key, &request.range_end), at) {
             if let Some(found) = &scanned {
                 bytes = bytes.saturating_add(selector.bytes_of(found));
@@ -112,7 +120,9 @@ impl<'a> KvReader<'a> {
             }
             selector.offer(scanned)?;
         }
-        let kvs = selector.finish()?.0.read(self.history, budget)?;
+
+        let (selected, _) = selector.finish()?;
+        let kvs = selected.read(self.history, budget)?;
         Ok(RangeResponse { header: header(self.revision), kvs, more, count: 0 })
     }
 
@@ -123,7 +133,9 @@ impl<'a> KvReader<'a> {
         if request.count_only {
             return Ok(0);
         }
-        let (order, mut budget) = (RangeOrder::of(request)?, ReadBudget::UNLIMITED);
+
+        let order = RangeOrder::of(request)?;
+        let mut budget = ReadBudget::UNLIMITED;
         let mut selector = KeySelector::measuring(*self, request, order, &mut budget);
         self.offer(request, at, &mut selector).map_err(BudgetedReadError::unwrap_failure)?;
         selector.measured().map_err(BudgetedReadError::unwrap_failure)
@@ -141,8 +153,11 @@ impl<'a> KvReader<'a> {
     /// Captures the current index so that an already validated range can be executed later against
     /// this state.
     pub(crate) fn pending_range(&self, request: &RangeRequest) -> PendingOp {
-        let (index, revision, request) = (self.index.clone(), self.revision, request.clone());
-        PendingOp::Range(Box::new(PendingRange { index, revision, request }))
+        PendingOp::Range(Box::new(PendingRange {
+            index: self.index.clone(),
+            revision: self.revision,
+            request: request.clone(),
+        }))
     }
 
     /// Feeds the candidate keys to `selector` in ascending order. Returns the total number of keys
@@ -154,31 +169,44 @@ impl<'a> KvReader<'a> {
         selector: &mut KeySelector<'a, '_>,
     ) -> Result<usize, BudgetedReadError> {
         let span = KeySpan::new(&request.key, &request.range_end);
-        // Fetch one key past the limit in order to compute `more`.
-        let first = limit_of(request).map(|limit| limit.saturating_add(1));
-        let cut = first.filter(|_| !has_revision_filters(request));
-        if let (Some(cut), KeySpan::Range(from, end)) = (cut, span)
+        // Fetch one key past the limit in order to compute `more`. A filter may reject any number.
+        let keys_max = if has_revision_filters(request) {
+            None
+        } else {
+            limit_of(request).map(|limit| limit.saturating_add(1))
+        };
+
+        if let Some(keys_max) = keys_max
+            && let KeySpan::Range(from, end) = span
             && at == self.revision
             && selector.order().is_descending_by_key()
         {
             // Visit only the last keys of the range. The tree's subtree counts allow skipping the
             // rest.
             let total = self.index.count_range(from, end).live;
-            let before = self.index.rank(from).live + total.saturating_sub(cut);
-            for slot in self.index.live_from(before, end).take(total.min(cut)) {
+            let before = self.index.rank(from).live + total.saturating_sub(keys_max);
+            for slot in self.index.live_from(before, end).take(total.min(keys_max)) {
                 selector.offer(VisibleKey::at(slot, at))?;
             }
             return Ok(total);
         }
+
         // With any other sort order, the last key of the range could come first in the response, so
         // scan all keys.
-        let cut = cut.filter(|_| has_key_order(request)).unwrap_or(usize::MAX);
-        let (mut keys, mut total) = (self.scan(span, at), 0);
-        while total < cut {
+        let keys_max = match keys_max {
+            Some(keys_max) if has_key_order(request) => keys_max,
+            Some(_) | None => usize::MAX,
+        };
+        let mut keys = self.scan(span, at);
+        let mut total = 0;
+        while total < keys_max {
             let Some(scanned) = keys.next() else { return Ok(total) };
-            total += usize::from(scanned.is_some());
+            if scanned.is_some() {
+                total += 1;
+            }
             selector.offer(scanned)?;
         }
+
         match span {
             // The tree's subtree counts give the total without a scan.
             KeySpan::Range(from, end) if at == self.revision => {
@@ -189,7 +217,9 @@ impl<'a> KvReader<'a> {
                 // scan each key and charge it to the budget.
                 for scanned in keys {
                     selector.charge_skipped_key()?;
-                    total += usize::from(scanned.is_some());
+                    if scanned.is_some() {
+                        total += 1;
+                    }
                 }
                 Ok(total)
             }
@@ -208,10 +238,13 @@ impl<'a> KvReader<'a> {
         {
             return Ok(self.index.count_range(from, end).live);
         }
+
         let mut total = 0;
         for scanned in self.scan(span, at) {
             budget.charge_keys(1)?;
-            total += usize::from(scanned.is_some());
+            if scanned.is_some() {
+                total += 1;
+            }
         }
         Ok(total)
     }

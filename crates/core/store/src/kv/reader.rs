@@ -67,7 +67,7 @@ impl<'a> VisibleKey<'a> {
     /// Returns the key's metadata from the index, or `None` if the key changed after the read
     /// revision.
     pub(crate) fn latest(&self) -> Option<&KeyMetadata> {
-        (self.latest.modified == self.revision).then_some(&self.latest)
+        if self.latest.modified == self.revision { Some(&self.latest) } else { None }
     }
 
     /// Returns the length of the key in bytes.
@@ -81,6 +81,7 @@ impl<'a> VisibleKey<'a> {
     /// Builds a `KeyValue` without the value, from the index alone. Valid only if the key has not
     /// changed since the read revision.
     pub(crate) fn keys_only_pair(&self) -> KeyValue {
+        debug_assert!(self.latest().is_some(), "the index describes only a key's latest change");
         let key = match &self.key {
             // Copy the key, because a slice would keep the whole request in memory for the lifetime
             // of the response.
@@ -105,6 +106,7 @@ impl<'a> KvReader<'a> {
         if revision > self.revision {
             return Err(Error::FutureRevision);
         }
+
         // etcd treats a negative revision like 0.
         let revision = if revision <= 0 { self.revision } else { revision };
         if revision < self.compacted {
@@ -139,6 +141,7 @@ impl<'a> KvReader<'a> {
                 (None, Some(if newest { slots.live_only() } else { slots }))
             }
         };
+
         let single = single.into_iter().map(move |(key, slot)| {
             let found = VisibleKey::at(slot, at)?;
             Some(VisibleKey { key: Key::Given(key), ..found })
@@ -168,7 +171,8 @@ impl<'a> KvReader<'a> {
     /// Reads the key-value pairs stored at `revisions`. Keys and values are zero-copy slices of the
     /// records.
     pub(crate) fn pairs(&self, revisions: &[Revision]) -> Result<Vec<KeyValue>, CheckpointError> {
-        let located: Vec<_> = revisions.iter().map(|&it| self.history.locate(it)).collect();
+        let located: Vec<_> =
+            revisions.iter().map(|&revision| self.history.locate(revision)).collect();
         read_pairs(self.history, &located)
     }
 

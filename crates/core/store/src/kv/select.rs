@@ -73,6 +73,7 @@ impl RangeOrder {
             }
             SortTarget::Value => left.value().cmp(right.value()),
         };
+
         let ordering = match self.order {
             SortOrder::None | SortOrder::Ascend => by_target,
             SortOrder::Descend => by_target.reverse(),
@@ -180,6 +181,7 @@ impl<'a, 'b> KeySelector<'a, 'b> {
                 SortTarget::Version | SortTarget::Create | SortTarget::Value => true,
                 SortTarget::Key | SortTarget::Mod => false,
             };
+
         Self {
             reader,
             request,
@@ -226,6 +228,7 @@ impl<'a, 'b> KeySelector<'a, 'b> {
             self.filter_key(found, None);
             return Ok(());
         }
+
         // Keys that need no record read also go through the batch, to preserve scan order.
         if self.needs_record(&found) {
             let bytes = self.reader.history.locate(found.revision).bytes;
@@ -233,6 +236,7 @@ impl<'a, 'b> KeySelector<'a, 'b> {
             self.batch_bytes += bytes;
         }
         self.batch.push(found);
+
         if self.batch.len() >= BATCH_KEYS || self.batch_bytes >= BATCH_BYTES {
             self.filter_batch()?;
         }
@@ -247,6 +251,7 @@ impl<'a, 'b> KeySelector<'a, 'b> {
     fn filter_batch(&mut self) -> Result<(), BudgetedReadError> {
         let batch = std::mem::take(&mut self.batch);
         self.batch_bytes = 0;
+
         let needed = batch.iter().filter(|found| self.needs_record(found));
         let revisions: Vec<Revision> = needed.map(|found| found.revision).collect();
         let mut pairs = self.reader.pairs(&revisions)?.into_iter();
@@ -254,6 +259,7 @@ impl<'a, 'b> KeySelector<'a, 'b> {
             let pair = if self.needs_record(&found) { pairs.next() } else { None };
             self.filter_key(found, pair);
         }
+        debug_assert!(pairs.as_slice().is_empty(), "a record is read only for a key that needs it");
         Ok(())
     }
 
@@ -261,6 +267,7 @@ impl<'a, 'b> KeySelector<'a, 'b> {
     fn filter_key(&mut self, found: VisibleKey<'a>, pair: Option<KeyValue>) {
         let position = self.seen;
         self.seen += 1;
+
         let modified = found.revision.main;
         let (created, version) = match (&pair, found.latest()) {
             (Some(pair), _) => (pair.create_revision, pair.version),
@@ -271,6 +278,7 @@ impl<'a, 'b> KeySelector<'a, 'b> {
         if !passes(self.request, modified, created) {
             return;
         }
+
         // Count before applying the limit, because `more` reports whether the limit excluded any
         // key.
         self.passed += 1;
@@ -279,9 +287,12 @@ impl<'a, 'b> KeySelector<'a, 'b> {
         if is_in_order && self.limit.is_some_and(|limit| self.passed > limit) {
             return;
         }
+
         if is_in_order && !self.request.keys_only && self.measured.is_none() {
-            return self.in_order.push(found.revision);
+            self.in_order.push(found.revision);
+            return;
         }
+
         // A key that no later key can displace is counted at once. So is every value to sort by.
         if let Some(measured) = self.measured
             && (is_in_order || self.limit.is_none() || self.order.is_by_value())
@@ -289,14 +300,16 @@ impl<'a, 'b> KeySelector<'a, 'b> {
             self.measured = Some(measured.saturating_add(self.planned_bytes_of(&found)));
             return;
         }
+
         let number = match self.order.target {
             SortTarget::Version => version,
             SortTarget::Create => created,
             SortTarget::Mod => modified,
             SortTarget::Key | SortTarget::Value => 0,
         };
-        let pair = pair.filter(|_| self.order.is_by_value());
+        let pair = if self.order.is_by_value() { pair } else { None };
         self.kept.push(RangeCandidate { found, position, number, pair });
+
         // Pruning periodically keeps the amortized sort cost low and memory proportional to the
         // limit, regardless of the range size.
         if let Some(limit) = self.limit
@@ -351,6 +364,7 @@ impl<'a, 'b> KeySelector<'a, 'b> {
     pub(super) fn finish(mut self) -> Result<(SelectedKeys, bool), BudgetedReadError> {
         self.filter_batch()?;
         self.sort_and_truncate();
+
         let more = self.limit.is_some_and(|limit| self.passed > limit);
         let kept = std::mem::take(&mut self.kept);
         let picked = if self.order.is_by_value() {
@@ -365,6 +379,10 @@ impl<'a, 'b> KeySelector<'a, 'b> {
             let revisions = kept.into_iter().map(|pick| pick.found.revision).chain(self.in_order);
             SelectedKeys::Located(self.reader.history.locate_all(revisions))
         };
+        debug_assert!(
+            self.limit.is_none_or(|limit| picked.len() <= limit),
+            "a response has at most `limit` keys"
+        );
         Ok((picked, more))
     }
 
@@ -374,7 +392,8 @@ impl<'a, 'b> KeySelector<'a, 'b> {
         picks: &[RangeCandidate<'a>],
     ) -> Result<Vec<KeyValue>, BudgetedReadError> {
         let mut pairs = Vec::with_capacity(picks.len());
-        let (mut missing, mut bytes) = (Vec::new(), 0);
+        let mut missing = Vec::new();
+        let mut bytes = 0;
         for (at, pick) in picks.iter().enumerate() {
             self.budget.charge_bytes(pick.found.key_bytes() + METADATA_BYTES)?;
             // The index has only a key's current metadata. For an older revision, the whole record
@@ -388,6 +407,7 @@ impl<'a, 'b> KeySelector<'a, 'b> {
             } else {
                 pairs.push(pick.found.keys_only_pair());
             }
+
             if missing.len() >= BATCH_KEYS || bytes >= BATCH_BYTES || at + 1 == picks.len() {
                 let located: Vec<_> = missing.iter().map(|(_, located)| *located).collect();
                 let read = read_pairs(self.reader.history, &located)?;
@@ -405,7 +425,7 @@ impl<'a, 'b> KeySelector<'a, 'b> {
 pub(super) fn limit_of(request: &RangeRequest) -> Option<usize> {
     // etcd treats a negative limit, like 0, as unlimited.
     let limit = usize::try_from(request.limit).ok()?;
-    (limit > 0).then_some(limit)
+    if limit == 0 { None } else { Some(limit) }
 }
 
 /// Returns whether a key matches the request's mod revision and create revision filters.

@@ -38,6 +38,7 @@ pub(crate) fn run_txn(
     let mut budget = ReadBudget::UNLIMITED;
     let path =
         decide(write.reader(), request, &mut budget).map_err(BudgetedReadError::unwrap_failure)?;
+
     // Metrics count the comparisons as a separate read, because etcd evaluates them in a read
     // transaction that closes before the operations run.
     write.note_compared(path.compared());
@@ -45,18 +46,20 @@ pub(crate) fn run_txn(
         ReadBudget::UNLIMITED.keys - budget.keys,
         ReadBudget::UNLIMITED.bytes - budget.bytes,
     );
+
     // Validate everything before the first change, to keep the transaction atomic. (In etcd 3.5 and
     // 3.6, the proposing member rejects a transaction with an invalid range while the others apply
     // its writes, and the members diverge.)
     check(write, request, &path)?;
-    let (succeeded, mut operations) = (path.succeeded, Vec::new());
-    let kept = needs_response.then_some(&mut operations);
+
+    let mut operations = Vec::new();
+    let kept = if needs_response { Some(&mut operations) } else { None };
     execute(request, &path, kept, &mut |operation| match operation {
         Operation::Range(range) => write.range(range, needs_response),
         Operation::Put(put) => write.put(put, needs_response),
         Operation::Delete(delete) => Ok(write.delete_range(delete, needs_response)),
     })?;
-    Ok(PendingOp::Txn { revision: write.revision(), succeeded, operations })
+    Ok(PendingOp::Txn { revision: write.revision(), succeeded: path.succeeded, operations })
 }
 
 /// Evaluates the comparisons of a read-only transaction within `budget` and captures its ranges for
@@ -69,10 +72,13 @@ pub(crate) fn plan_readonly(
 ) -> Result<(PendingOp, u64), BudgetedReadError> {
     let path = decide(reader, request, budget)?;
     let mut ranges = path.compared();
+
     // Validate in the same order as for a write transaction, so that the same invalid request gets
     // the same error.
     check_ranges(reader, request, &path)?;
-    let (succeeded, mut operations) = (path.succeeded, Vec::new());
+
+    let succeeded = path.succeeded;
+    let mut operations = Vec::new();
     execute(request, &path, Some(&mut operations), &mut |operation| match operation {
         Operation::Range(range) => {
             ranges += 1;
@@ -100,9 +106,10 @@ fn decide(
     request: &TxnRequest,
     budget: &mut ReadBudget,
 ) -> Result<TxnPath, BudgetedReadError> {
-    let compared = compare_all(reader, &request.compare, budget)?;
-    let (succeeded, compared) = (compared.hold, compared.evaluated as u64);
-    let mut path = TxnPath { succeeded, inner: Vec::new(), compared };
+    let outcome = compare_all(reader, &request.compare, budget)?;
+    let compared = outcome.evaluated as u64;
+    let mut path = TxnPath { succeeded: outcome.hold, inner: Vec::new(), compared };
+
     // Evaluate nested comparisons now, because they must not see the outer transaction's writes.
     for operation in branch(request, &path) {
         if let Some(Request::RequestTxn(inner)) = &operation.request {
@@ -176,13 +183,15 @@ fn execute(
             Some(Request::RequestDeleteRange(delete)) => run(Operation::Delete(delete))?,
             Some(Request::RequestTxn(inner)) => {
                 let path = paths.next().expect("every nested transaction has a selected branch");
-                let (succeeded, mut operations) = (path.succeeded, Vec::new());
-                execute(inner, path, kept.is_some().then_some(&mut operations), run)?;
+                let mut operations = Vec::new();
+                let inner_kept = if kept.is_some() { Some(&mut operations) } else { None };
+                execute(inner, path, inner_kept, run)?;
                 // Only the outermost transaction has a revision in its header, as in etcd.
-                PendingOp::Txn { revision: 0, succeeded, operations }
+                PendingOp::Txn { revision: 0, succeeded: path.succeeded, operations }
             }
             None => PendingOp::Nothing,
         };
+
         if let Some(kept) = &mut kept {
             kept.push(pending);
         }

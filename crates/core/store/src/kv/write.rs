@@ -69,8 +69,9 @@ impl<'a> WriteTxn<'a> {
         if request.lease != 0 && !self.leases.contains(request.lease) {
             return Err(Error::LeaseNotFound);
         }
-        let keeps = request.ignore_value || request.ignore_lease;
-        if keeps && !self.kv.index.find(&request.key).is_some_and(|slot| slot.is_live()) {
+
+        let needs_key = request.ignore_value || request.ignore_lease;
+        if needs_key && !self.kv.index.find(&request.key).is_some_and(|slot| slot.is_live()) {
             return Err(Error::KeyNotFound);
         }
         Ok(())
@@ -94,30 +95,42 @@ impl<'a> WriteTxn<'a> {
         request: &PutRequest,
         needs_response: bool,
     ) -> Result<PendingOp, KvError> {
-        let reads = request.prev_kv || request.ignore_value || request.ignore_lease;
-        self.note_ranges(u64::from(reads));
+        debug_assert!(
+            request.lease == 0 || self.leases.contains(request.lease),
+            "a validated put names an existing lease"
+        );
+
         // A plain put does not need the previous key-value pair: the index has the create revision
         // and version.
-        let before = match reads {
-            true => self.reader().live(KeySpan::Key(&request.key)).next().map(|slot| slot.latest()),
-            false => None,
-        };
+        let mut before = None;
+        if request.prev_kv || request.ignore_value || request.ignore_lease {
+            self.note_ranges(1);
+            before =
+                self.reader().live(KeySpan::Key(&request.key)).next().map(|slot| slot.latest());
+        }
+
         // Copy the existing value into the new record. Every revision stores its full key-value
         // pair, which the KV hash covers.
-        let kept = match before.as_ref().filter(|_| request.ignore_value) {
-            Some(before) => Some(self.reader().pair(before.modified)?.value),
-            None => None,
+        let mut kept_value = None;
+        if request.ignore_value
+            && let Some(before) = &before
+        {
+            let value = self.reader().pair(before.modified)?.value;
+            self.note_work(0, value.len());
+            kept_value = Some(value);
+        }
+
+        let lease = if request.ignore_lease {
+            before.map_or(0, |before| before.lease)
+        } else {
+            request.lease
         };
-        self.note_work(0, kept.as_ref().map_or(0, |value| value.len()));
-        let lease = match request.ignore_lease {
-            true => before.as_ref().map_or(0, |before| before.lease),
-            false => request.lease,
-        };
-        self.put_pair(&request.key, kept.as_ref().unwrap_or(&request.value), lease);
+        self.put_pair(&request.key, kept_value.as_ref().unwrap_or(&request.value), lease);
+
         if !needs_response {
             return Ok(PendingOp::Nothing);
         }
-        let previous = before.filter(|_| request.prev_kv).map(|before| before.modified);
+        let previous = if request.prev_kv { before.map(|before| before.modified) } else { None };
         Ok(PendingOp::Put { revision: self.revision(), previous })
     }
 
@@ -128,15 +141,23 @@ impl<'a> WriteTxn<'a> {
         needs_response: bool,
     ) -> PendingOp {
         let span = KeySpan::new(&request.key, &request.range_end);
-        self.note_ranges(u64::from(request.prev_kv));
+        if request.prev_kv {
+            self.note_ranges(1);
+        }
         self.operations.deletes += 1;
+
         let needs_prev_kvs = needs_response && request.prev_kv;
         // Capture the index before the keys are deleted. Cloning it copies only a pointer.
-        let before = needs_prev_kvs.then(|| (self.kv.index.clone(), request.clone()));
+        let before =
+            if needs_prev_kvs { Some((self.kv.index.clone(), request.clone())) } else { None };
+
         // Collect the keys first, because deleting modifies the index. Ascending order gives the
         // deletions the same sub revisions on every member.
         let keys = self.reader().keys(span);
-        keys.iter().for_each(|key| self.delete(key));
+        for key in &keys {
+            self.delete(key);
+        }
+
         if !needs_response {
             return PendingOp::Nothing;
         }
@@ -155,14 +176,17 @@ impl<'a> WriteTxn<'a> {
     fn put_pair(&mut self, key: &[u8], value: &[u8], lease: i64) {
         self.operations.puts += 1;
         self.operations.put_bytes += (key.len() + value.len()) as u64;
+
         let revision = self.next_revision();
         // Update the index first, because it computes the create revision and version for the
         // record.
         let (old, latest) = self.kv.index.put(key, revision, lease);
         self.kv.sums.replace(old.hash_input(), latest.hash_input());
+
         let numbers = [latest.created, revision.main, latest.version, lease];
         let record = self.kv.records.put(key, numbers, value);
         self.kv.history.append(revision, false, record);
+
         // Skip the lease update in the common case that a client rewrites a key under the same
         // lease.
         if old.lease != lease {
@@ -182,9 +206,12 @@ impl<'a> WriteTxn<'a> {
             state.delete(revision);
             (old, state.latest)
         });
+        debug_assert!(old.is_live(), "only a live key is deleted");
         self.kv.sums.replace(old.hash_input(), latest.hash_input());
+
         let record = self.kv.records.tombstone(key);
         self.kv.history.append(revision, true, record);
+
         // The lease may no longer exist, because a revoke removes the lease before deleting its
         // keys.
         if old.lease != 0 {

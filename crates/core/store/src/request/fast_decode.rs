@@ -36,9 +36,11 @@ const fn tag(field: u64, kind: u64) -> u64 {
 /// Decodes an entry, or returns `None` if it needs the general decoder.
 pub(super) fn read(entry: &Bytes) -> Option<Envelope> {
     let mut fields = FieldCursor::of(entry, 0..entry.len());
-    let (mut request, mut header) = (None, None);
+    let mut request = None;
+    let mut header = None;
     while !fields.is_at_end() {
-        let (tag, value) = (fields.number()?, fields.bytes()?);
+        let tag = fields.number()?;
+        let value = fields.bytes()?;
         let slot = match tag {
             PUT | TXN => &mut request,
             HEADER => &mut header,
@@ -49,6 +51,7 @@ pub(super) fn read(entry: &Bytes) -> Option<Envelope> {
             return None;
         }
     }
+
     let (id, user) = match header {
         Some((_, header)) => read_header(entry, header)?,
         None => (0, RequestUser::default()),
@@ -64,7 +67,9 @@ fn read_header(entry: &Bytes, range: Range<usize>) -> Option<(u64, RequestUser)>
     const ID: u64 = tag(1, NUMBER);
     const USER: u64 = tag(2, BYTES);
     const AUTH_REVISION: u64 = tag(3, NUMBER);
-    let (mut fields, mut id) = (FieldCursor::of(entry, range), 0);
+
+    let mut fields = FieldCursor::of(entry, range);
+    let mut id = 0;
     let mut user = RequestUser::default();
     while !fields.is_at_end() {
         match fields.number()? {
@@ -84,6 +89,7 @@ fn read_put(entry: &Bytes, range: Range<usize>) -> Option<PutRequest> {
     const PREV_KV: u64 = tag(4, NUMBER);
     const IGNORE_VALUE: u64 = tag(5, NUMBER);
     const IGNORE_LEASE: u64 = tag(6, NUMBER);
+
     let mut put = PutRequest::default();
     let mut fields = FieldCursor::of(entry, range);
     while !fields.is_at_end() {
@@ -105,13 +111,16 @@ fn read_txn(entry: &Bytes, range: Range<usize>) -> Option<TxnRequest> {
     const COMPARE: u64 = tag(1, BYTES);
     const SUCCESS: u64 = tag(2, BYTES);
     const FAILURE: u64 = tag(3, BYTES);
+
     let mut txn = TxnRequest::default();
     let mut fields = FieldCursor::of(entry, range);
     while !fields.is_at_end() {
-        match (fields.number()?, fields.bytes()?) {
-            (COMPARE, part) => push(&mut txn.compare, read_compare(entry, part)?),
-            (SUCCESS, part) => push(&mut txn.success, read_operation(entry, part)?),
-            (FAILURE, part) => push(&mut txn.failure, read_operation(entry, part)?),
+        let tag = fields.number()?;
+        let part = fields.bytes()?;
+        match tag {
+            COMPARE => push(&mut txn.compare, read_compare(entry, part)?),
+            SUCCESS => push(&mut txn.success, read_operation(entry, part)?),
+            FAILURE => push(&mut txn.failure, read_operation(entry, part)?),
             _ => return None,
         }
     }
@@ -137,6 +146,7 @@ fn read_compare(entry: &Bytes, range: Range<usize>) -> Option<Compare> {
     const VALUE: u64 = tag(7, BYTES);
     const LEASE: u64 = tag(8, NUMBER);
     const RANGE_END: u64 = tag(64, BYTES);
+
     let mut compare = Compare::default();
     let mut fields = FieldCursor::of(entry, range);
     while !fields.is_at_end() {
@@ -173,12 +183,15 @@ fn read_operation(entry: &Bytes, range: Range<usize>) -> Option<RequestOp> {
     const RANGE: u64 = tag(1, BYTES);
     const PUT: u64 = tag(2, BYTES);
     const DELETE_RANGE: u64 = tag(3, BYTES);
+
     let mut fields = FieldCursor::of(entry, range);
-    let (tag, part) = (fields.number()?, fields.bytes()?);
+    let tag = fields.number()?;
+    let part = fields.bytes()?;
     // Fall back on trailing fields, which prost would merge.
     if !fields.is_at_end() {
         return None;
     }
+
     let request = match tag {
         RANGE => Operation::RequestRange(RangeRequest::decode(entry.slice(part)).ok()?),
         PUT => Operation::RequestPut(read_put(entry, part)?),
@@ -210,13 +223,19 @@ fn find_read(entry: &Bytes, range: Range<usize>, part: MessageKind) -> Option<bo
     let mut fields = FieldCursor::of(entry, range);
     while !fields.is_at_end() {
         let tag = fields.number()?;
-        let reads = match (tag & 7, part, tag >> 3) {
+        let wire_type = tag & 7;
+        let field = tag >> 3;
+        let reads = match (wire_type, part, field) {
+            // `target`.
             (NUMBER, MessageKind::Compare, 2) => {
                 fields.number()? as i32 == CompareTarget::Value as i32
             }
             // `ignore_value`.
             (NUMBER, MessageKind::Put, 5) => fields.number()? != 0,
-            (NUMBER, ..) => fields.number().map(|_| false)?,
+            (NUMBER, ..) => {
+                fields.number()?;
+                false
+            }
             (BYTES, MessageKind::Envelope, 4) | (BYTES, MessageKind::Operation, 2) => {
                 find_read(entry, fields.bytes()?, MessageKind::Put)?
             }
@@ -232,7 +251,10 @@ fn find_read(entry: &Bytes, range: Range<usize>, part: MessageKind) -> Option<bo
             // Assume that a nested transaction reads. The full decoder then handles it, with a
             // depth limit.
             (BYTES, MessageKind::Operation, 4) => true,
-            (BYTES, ..) => fields.bytes().map(|_| false)?,
+            (BYTES, ..) => {
+                fields.bytes()?;
+                false
+            }
             _ => return None,
         };
         if reads {
@@ -267,7 +289,9 @@ impl<'a> FieldCursor<'a> {
     fn bytes(&mut self) -> Option<Range<usize>> {
         let length = usize::try_from(self.number()?).ok()?;
         let end = self.at.checked_add(length).filter(|end| *end <= self.message.len())?;
-        Some(std::mem::replace(&mut self.at, end)..end)
+        let field = self.at..end;
+        self.at = end;
+        Some(field)
     }
 }
 

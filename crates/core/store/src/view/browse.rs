@@ -41,11 +41,13 @@ impl View {
     pub fn summary(&self, from: &[u8], end: Option<&[u8]>, samples_max: usize) -> RangeSummary {
         let keys = self.index.count_range(from, end).live;
         let samples = keys.min(samples_max.max(1));
+
         let first = self.index.rank(from).live;
         let sampled_bytes: u64 = (0..samples)
             .filter_map(|at| self.index.live_from(first + at * keys / samples, end).next())
             .map(|slot| self.current_value_bytes(&slot).unwrap_or(0) as u64)
             .sum();
+
         let value_bytes = u128::from(sampled_bytes) * keys as u128 / samples.max(1) as u128;
         let value_bytes = u64::try_from(value_bytes).unwrap_or(u64::MAX);
         RangeSummary { keys: keys as u64, value_bytes, is_estimate: samples < keys }
@@ -74,7 +76,9 @@ impl View {
                         && slot.visible_at(previous_main(at)).is_some()
                 }
             };
-            if !visit(&key, has_status.then_some(at)) {
+
+            let changed_at = if has_status { Some(at) } else { None };
+            if !visit(&key, changed_at) {
                 break;
             }
         }

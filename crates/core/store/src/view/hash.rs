@@ -77,6 +77,7 @@ impl View {
         if revision > self.revision {
             return Err(Error::FutureRevision);
         }
+
         let at = if revision == 0 { self.revision } else { revision };
         self.hash_up_to(at, self.is_empty_at(at), &mut || ())
     }
@@ -90,6 +91,7 @@ impl View {
             if record.revision.main > at {
                 break;
             }
+
             pace();
             if self.is_hashed(&record, at, empty) {
                 let row_key = record.revision.row_key(record.tombstone);
@@ -97,6 +99,7 @@ impl View {
                 hash = crc32c::crc32c_append(hash, &record.bytes);
             }
         }
+
         Ok(HashKv { hash, compact_revision: self.compacted, hash_revision: at })
     }
 
@@ -118,6 +121,7 @@ impl View {
             if record.revision.main > at {
                 break;
             }
+
             let key = record::key(&record.bytes).expect("stored records are canonical");
             // Ignore the tombstone if the key was recreated in the same revision.
             let newest = self.index.find(&key).and_then(|slot| slot.newest_at(at));
@@ -133,11 +137,13 @@ impl View {
         if main > self.compacted {
             return true;
         }
+
         // etcd 3.5.16 and later keep a tombstone at the compacted revision, and older releases
         // remove it. Exclude it so that both compute the same hash.
         if main == self.compacted && record.tombstone {
             return false;
         }
+
         if empty {
             return self.is_kept(record);
         }
@@ -152,6 +158,7 @@ impl View {
         if record.revision.main > self.compacted {
             return true;
         }
+
         let key = record::key(&record.bytes).expect("stored records are canonical");
         let slot = self.index.find(&key);
         slot.and_then(|slot| slot.survivor(self.compacted)) == Some(record.revision)

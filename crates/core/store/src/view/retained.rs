@@ -31,6 +31,7 @@ impl<'a> KeptRevisions<'a> {
             survivors.sort_unstable();
             survivors
         };
+
         revision.main > compacted
             || self.survivors.get_or_init(survivors).binary_search(&revision).is_ok()
     }

@@ -44,11 +44,13 @@ impl View {
             batch: Vec::new(),
             usage: RangeUsage::default(),
         };
+
         let add = |slot| counter.add(&slot, self.compacted);
         match KeySpan::new(key, range_end) {
             KeySpan::Key(key) => self.index.find(key).into_iter().for_each(add),
             KeySpan::Range(from, end) => self.index.range(from, end).for_each(add),
         }
+
         counter.flush();
         counter.usage
     }
@@ -60,7 +62,11 @@ impl View {
     }
 
     pub(super) fn current_value_bytes(&self, slot: &Slot<'_, KeyState>) -> Option<usize> {
-        let latest = Some(slot.latest()).filter(|latest| !latest.tombstone)?;
+        let latest = slot.latest();
+        if latest.tombstone {
+            return None;
+        }
+
         let numbers = [latest.created, latest.modified.main, latest.version, latest.lease];
         let record_bytes = self.history.locate(latest.modified).bytes;
         let other_bytes = record::length(slot.key_len(), numbers, 0);
@@ -97,6 +103,7 @@ impl UsageAccumulator<'_> {
                 self.push(change.revision, 0);
             }
         });
+
         if !latest.tombstone {
             let key_bytes = slot.key_len();
             self.usage.keys += 1;
@@ -120,6 +127,7 @@ impl UsageAccumulator<'_> {
         // Sort by revision for locality. In key order, each lookup would search the whole history
         // and miss the CPU cache.
         self.batch.sort_unstable_by_key(|lookup| lookup.main);
+
         let mut previous = None;
         for Lookup { main, sub, other_bytes } in self.batch.drain(..) {
             let located = self.history.locate_near(previous, Revision { main, sub });
