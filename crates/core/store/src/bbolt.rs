@@ -94,5 +94,7 @@ const STORAGE_VERSION_SINCE: u64 = 6;
 /// `confState` rows (etcd 3.4 or older). Version 3.0 is excluded: it is the placeholder of a new
 /// cluster until all members have joined.
 fn is_pre_3_5_cluster(version: Option<ClusterVersion>) -> bool {
-    version.is_some_and(|v| v.major == 3 && v.minor > 0 && v.minor < TERM_SINCE)
+    version.is_some_and(|version| {
+        version.major == 3 && version.minor > 0 && version.minor < TERM_SINCE
+    })
 }

@@ -153,6 +153,10 @@ impl Store {
         // A snapshot from the leader may have replaced the store during the write. The segments
         // then belong to a different history.
         if Arc::ptr_eq(&self.lineage, &written.lineage) {
+            debug_assert!(
+                written.id.index <= self.applied.0,
+                "a checkpoint holds an earlier state"
+            );
             self.checkpoint_bytes = written.index_bytes;
             self.kv.history.begin_install(written.flushed);
         }
@@ -228,7 +232,7 @@ impl Checkpoint {
         fs: &dyn FileSystem,
         dir: &Path,
     ) -> Result<ReceivedId, CheckpointError> {
-        let (index, term) = (self.view.applied.0, self.view.applied.1);
+        let (index, term) = self.view.applied;
         let id = ReceivedId { index, term };
         let target = job::WriteTarget::Received(id);
         job::write(fs, dir, self, target, &WriteOptions::default(), &mut |_| ())?;
@@ -246,7 +250,9 @@ impl Checkpoint {
         let segments = decode::verify(fs, &id.path(dir), pace)?.by_number;
         let count = segments.len();
         // Close each segment early, because a checkpoint may have removed it in the meantime.
-        segments.into_values().try_for_each(|listed| listed.scrub(pace))?;
+        for listed in segments.into_values() {
+            listed.scrub(pace)?;
+        }
         Ok(count)
     }
 

@@ -84,10 +84,11 @@ impl Salvaged {
     /// etcd database needs this check: it has no checksums and may belong to a different history.
     #[must_use]
     pub fn agrees_with(&self, other: &Self) -> bool {
-        let (own, other) = (self.store.kv.reader(), other.store.kv.reader());
+        let own = self.store.kv.reader();
+        let other = other.store.kv.reader();
         other.index.iter().live_only().all(|key| {
             let revision = key.latest().modified;
-            own.index.find(&key.key()).is_none_or(|it| it.latest().modified != revision)
+            own.index.find(&key.key()).is_none_or(|slot| slot.latest().modified != revision)
                 || own.pair(revision).ok() == other.pair(revision).ok()
         })
     }
@@ -97,10 +98,12 @@ impl Salvaged {
     /// with this one, has intact at the same revision.
     pub fn mark_uncertain_until(&mut self, revision: i64, witness: Option<&Self>) {
         for slot in self.store.kv.index.iter().live_only() {
-            let (key, modified) = (slot.key(), slot.latest().modified);
-            let confirms = |it: &Self| {
-                it.store.kv.index.find(&key).is_some_and(|it| it.latest().modified == modified)
-                    && !it.report.keys.contains_key(&key)
+            let key = slot.key();
+            let modified = slot.latest().modified;
+            let confirms = |witness: &Self| {
+                let found = witness.store.kv.index.find(&key);
+                found.is_some_and(|slot| slot.latest().modified == modified)
+                    && !witness.report.keys.contains_key(&key)
             };
             if modified.main <= revision && !witness.is_some_and(confirms) {
                 self.report.keys.insert(key, KeyLoss::Uncertain);
@@ -150,6 +153,7 @@ impl Salvage {
     /// JSON is malformed.
     pub fn restore_v2(&mut self, json: &Bytes, index: u64) -> bool {
         let Ok(cluster) = ClusterMetadata::from_v2_json(json) else { return false };
+
         if cluster.v2().is_used() {
             self.store.cluster = cluster;
             if index != self.store.applied.0 {
@@ -169,17 +173,22 @@ impl Salvage {
         }
 
         let first = self.store.applied.0 + 1;
-        self.record_loss(match first == last {
-            true => format!("log entry {first} is lost"),
-            false => format!("log entries {first} to {last} are lost"),
-        });
+        if first == last {
+            self.record_loss(format!("log entry {first} is lost"));
+        } else {
+            self.record_loss(format!("log entries {first} to {last} are lost"));
+        }
+
         // Later transactions compare revisions, so estimate the revision. Assume one per lost
         // entry, unless its payload shows otherwise.
         let mut revisions = last - self.store.applied.0;
         for writes in unverified.filter_map(EntryWrites::of) {
-            revisions = revisions.saturating_sub(writes.keeps_revision.into());
+            if writes.keeps_revision {
+                revisions = revisions.saturating_sub(1);
+            }
             self.mark_uncertain(self.keys_of(&writes));
         }
+
         // Leave one revision for `finish`, which deletes the lost keys.
         let kv = &mut self.store.kv;
         let estimate = kv.revision.saturating_add_unsigned(revisions).min(MAX_REVISION - 1);
@@ -193,16 +202,24 @@ impl Salvage {
             EntryData::Normal(data) => EntryWrites::of(data).unwrap_or_default(),
             EntryData::ConfChange(_) => EntryWrites::default(),
         };
-        let (keys, is_exact) = (self.keys_of(&writes), self.report.losses.is_empty());
+        let keys = self.keys_of(&writes);
+        let is_exact = self.report.losses.is_empty();
         if !is_exact {
-            writes.puts.iter().for_each(|put| self.assume_lease(put.lease));
+            for put in &writes.puts {
+                self.assume_lease(put.lease);
+            }
         }
+
         match self.store.apply(index, term, entry) {
             Ok(_) if is_exact => {}
             Ok(applied) if applied.result.is_err() || writes.is_conditional => {
                 self.mark_uncertain(keys)
             }
-            Ok(_) => keys.iter().for_each(|key| _ = self.report.keys.remove(key)),
+            Ok(_) => {
+                for key in &keys {
+                    self.report.keys.remove(key);
+                }
+            }
             Err(fatal) => {
                 self.record_loss(match fatal {
                     Fatal::Unreadable { reason, .. } => {
@@ -226,6 +243,7 @@ impl Salvage {
                 lease.id
             ));
         }
+
         let view = self.store.view();
         let unreadable = self.unreadable();
         let keys = view.index.iter().live_only();
@@ -235,6 +253,7 @@ impl Salvage {
             self.drop_with_history(&lost);
         }
         self.report.keys.extend(lost.into_iter().map(|key| (key, KeyLoss::Lost)));
+
         // A CORRUPT alarm would make the restored cluster reject every request.
         for alarm in view.alarms(AlarmType::Corrupt) {
             Arc::make_mut(&mut self.store.alarms).clear(alarm);
@@ -248,16 +267,18 @@ impl Salvage {
     /// segments to the report.
     fn unreadable(&mut self) -> BTreeSet<Revision> {
         let view = self.store.view();
-        let (kept, mut unreadable) = (KeptRevisions::of(&view), BTreeSet::new());
+        let kept = KeptRevisions::of(&view);
+        let mut unreadable = BTreeSet::new();
+        // Returning false makes the scan continue after each unreadable record.
         let collect = |revision| {
-            unreadable.extend(kept.contains(revision).then_some(revision));
+            if kept.contains(revision) {
+                unreadable.insert(revision);
+            }
             false
         };
         view.history.iter_from(Revision::first_of(0)).skip_unneeded_errors(collect).for_each(drop);
-        let listed = self.store.kv.history.segments().by_number.values();
-        self.report
-            .notes
-            .extend(listed.filter_map(|it| it.segment.first_error()).map(str::to_owned));
+
+        self.report.notes.extend(self.store.corruptions().map(str::to_owned));
         unreadable
     }
 
@@ -267,8 +288,11 @@ impl Salvage {
         let Store { kv, leases, .. } = &mut self.store;
         let revision = next_main(kv.revision);
         let mut write = WriteTxn::begin(kv, leases);
-        keys.iter().for_each(|key| write.delete_key(key));
+        for key in keys {
+            write.delete_key(key);
+        }
         write.finish();
+
         kv.revision = revision;
         kv.compact(revision).ok();
         kv.collect(usize::MAX);
@@ -280,7 +304,8 @@ impl Salvage {
     fn keys_of(&self, writes: &EntryWrites) -> Vec<Vec<u8>> {
         let reader = self.store.kv.reader();
         let deletes = writes.deletes.iter();
-        let deleted = deletes.flat_map(|it| reader.keys(KeySpan::new(&it.key, &it.range_end)));
+        let deleted =
+            deletes.flat_map(|delete| reader.keys(KeySpan::new(&delete.key, &delete.range_end)));
         let revoked = writes.revoked.and_then(|id| self.store.lease(id));
         let put = writes.puts.iter().map(|put| put.key.to_vec());
         put.chain(deleted).chain(revoked.iter().flat_map(|lease| lease.keys())).collect()

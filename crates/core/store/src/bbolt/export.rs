@@ -76,6 +76,7 @@ impl DbExport {
             Ok(planner.pair(bucket.as_bytes(), key.len(), value.bytes())?)
         })?;
         let layout = planner.finish();
+
         Ok(Self {
             file_bytes: layout.file_bytes(),
             storage_version: rows.storage_version(),
@@ -105,6 +106,7 @@ impl DbExport {
                 self.writer = None;
                 return Ok(None);
             }
+
             // Read rows on demand, so that a slow receiver applies backpressure.
             if self.batch.is_empty() {
                 self.batch = self.rows.next_batch()?.into();

@@ -83,19 +83,24 @@ impl DbImport {
         let db = Db::open(fs, path)?;
         let source = RowReader { db: &db };
         source.check_supported()?;
+
         let meta = source.meta()?;
         let mut leases = source.leases()?;
         // Leases must be loaded first, because loading keys attaches them to their leases.
         let kv = source.keys(&meta, &mut leases)?;
-        let (alarms, auth) = (source.alarms()?, source.auth()?);
+        let alarms = source.alarms()?;
+        let auth = source.auth()?;
         let membership = source.membership()?;
         let has_storage_version = source.value(META, STORAGE_VERSION)?.is_some();
+
         let MetaRows { index, mut term, mut conf, .. } = meta;
         // etcd 3.4 does not update these rows, so values from a later version may be stale.
         // Trusting them could start Raft with the wrong voters.
         if is_pre_3_5_cluster(membership.version) {
-            (term, conf) = (None, None);
+            term = None;
+            conf = None;
         }
+
         let v2_store = source.value(META, V2_STORE)?;
         let v2_store = v2_store.and_then(|row| v2_row::current_content(&row, index, kv.revision));
         Ok(Self {
@@ -239,9 +244,11 @@ impl DbImport {
     /// second leader.
     fn members(&self, term: u64) -> Membership {
         let mut membership = self.membership.clone();
-        let Some(conf) = self.conf.as_ref().filter(|_| self.has_authoritative_members(term)) else {
+        let Some(conf) = &self.conf else { return membership };
+        if !self.has_authoritative_members(term) {
             return membership;
-        };
+        }
+
         for member in membership.members.values_mut() {
             // In a restored backup, `conf` lists another cluster's IDs, so skip unknown members.
             if conf.voters.contains(&member.id) || conf.learners.contains(&member.id) {
@@ -334,13 +341,17 @@ impl<'a> RowReader<'a> {
         if self.db.bucket(KEY.as_bytes())?.is_none() {
             return Err(self.unsupported("it is a bbolt file, but not an etcd database"));
         }
+
+        let is_newer =
+            |version: &ClusterVersion| (version.major, version.minor) > (3, NEWEST_MINOR);
         let version = self.version(META, STORAGE_VERSION)?;
-        if let Some(newer) = version.filter(|v| (v.major, v.minor) > (3, NEWEST_MINOR)) {
+        if let Some(newer) = version.filter(is_newer) {
             return Err(self.unsupported(format!("its storage version is {newer}")));
         }
+
         // Check the cluster version too, because the storage version lags it by a few seconds.
         let version = self.version(CLUSTER, CLUSTER_VERSION)?;
-        if let Some(newer) = version.filter(|v| (v.major, v.minor) > (3, NEWEST_MINOR)) {
+        if let Some(newer) = version.filter(is_newer) {
             return Err(self.unsupported(format!("its cluster version is {newer}")));
         }
         Ok(())
@@ -386,6 +397,7 @@ impl<'a> RowReader<'a> {
         for row in self.rows(KEY)? {
             keys.push(&row?).map_err(|reason| self.bad_row(KEY, reason))?;
         }
+
         // Compaction removes tombstones, which may have been the newest records. Include the
         // compact revision so that no revision is reused.
         let newest = FIRST_REVISION.max(keys.last().main);
@@ -405,7 +417,8 @@ impl<'a> RowReader<'a> {
     fn auth(self) -> Result<Auth, ImportError> {
         let is_enabled = self.value(AUTH, AUTH_ENABLED)?.is_some_and(|value| value.as_ref() == [1]);
         let revision = self.number(AUTH, AUTH_REVISION)?.unwrap_or(0);
-        let (users, roles) = (self.messages(AUTH_USERS)?, self.messages(AUTH_ROLES)?);
+        let users = self.messages(AUTH_USERS)?;
+        let roles = self.messages(AUTH_ROLES)?;
         let auth = Auth::restored(is_enabled, revision, users, roles);
         auth.ok_or_else(|| self.bad_row(AUTH_USERS, "a name is duplicated or not UTF-8"))
     }
@@ -430,11 +443,13 @@ impl<'a> RowReader<'a> {
             }
             membership.members.insert(id, member);
         }
+
         for pair in self.rows(MEMBERS_REMOVED)? {
             let id =
                 hex_id(&pair?.key).ok_or_else(|| self.bad_row(MEMBERS_REMOVED, "not an ID"))?;
             membership.removed.insert(id);
         }
+
         membership.version = self.version(CLUSTER, CLUSTER_VERSION)?;
         if let Some(lines) = self.value(CLUSTER, DEFERRED_LEARNERS)? {
             for line in lines.split(|byte| *byte == b'\n') {
@@ -446,6 +461,7 @@ impl<'a> RowReader<'a> {
                 }
             }
         }
+
         let url =
             self.value(CLUSTER, WITNESS)?.map(|url| String::from_utf8_lossy(&url).into_owned());
         membership.witness = url.map(|url| Witness { url, record: None });

@@ -76,6 +76,7 @@ impl DatabaseRecords {
         let length =
             u32::try_from(length).ok().filter(|length| SegmentLocation::is_valid_length(*length));
         let length = length.ok_or("a record that is too long")?;
+
         // Locations have 32-bit offsets. A database can be larger, so treat each 4 GiB part as a
         // separate segment.
         let number = at >> PART_BITS;
@@ -83,8 +84,10 @@ impl DatabaseRecords {
             let start = number << PART_BITS;
             Arc::new(Segment::of_database(&self.path, Arc::clone(&self.file), start))
         });
+
         // The truncated high bits are the part number.
-        let (offset, packing) = (at as u32, Packing::PLAIN);
+        let offset = at as u32;
+        let packing = Packing::PLAIN;
         let location = SegmentLocation { segment, offset, revision, tombstone, length, packing };
         self.chunks.push(&location);
         Ok(())
@@ -104,6 +107,7 @@ pub(super) fn read_row_key(key: &[u8]) -> Option<KeyChange> {
         18 if key[17] == b't' => true,
         _ => return None,
     };
+
     let main = i64::from_be_bytes(*key.first_chunk()?);
     let sub = u64::from_be_bytes(*key.get(9..)?.first_chunk()?);
     if key[8] != b'_' || !(0..=MAX_REVISION).contains(&main) {

@@ -110,6 +110,7 @@ impl ReceivedDatabase {
     /// previous snapshot.
     pub fn begin(fs: Arc<dyn FileSystem>, dir: &Path) -> Result<Self, ReceiveError> {
         remove_staged_and_spooled(fs.as_ref(), dir)?;
+
         let path = dir.join(RECEIVED);
         let created = fs.create(&path);
         let file = created.map_err(|source| ReceiveError::Io { path: path.clone(), source })?;
@@ -138,6 +139,7 @@ impl ReceivedDatabase {
         // The import reopens the file by path.
         drop(file);
         let outcome = import_and_stage(fs.as_ref(), &dir, &path, announced);
+
         // Remove the temporary file whether or not the import succeeded.
         let removed = fs.remove(&path);
         let loaded = outcome?;
@@ -168,12 +170,19 @@ fn import_and_stage(
     // The temporary file is never synced: after a crash, the leader resends the snapshot.
     let AnnouncedSnapshot { index, term, conf, v2_store, .. } = announced;
     let import = DbImport::read(fs, path)?;
-    let (found, of) = (import.index(), import.term());
+    let found = import.index();
+    let found_term = import.term();
     // The log resumes after the announced entry. A state at any other index would skip entries or
     // apply them twice.
-    if found != *index || of.is_some_and(|of| of != *term) {
-        return Err(ReceiveError::MetadataMismatch { index: *index, term: *term, found, of });
+    if found != *index || found_term.is_some_and(|found_term| found_term != *term) {
+        return Err(ReceiveError::MetadataMismatch {
+            index: *index,
+            term: *term,
+            found,
+            of: found_term,
+        });
     }
+
     let mut loaded = if v2_store.is_empty() {
         import.into_loaded(*term)
     } else {
@@ -181,6 +190,7 @@ fn import_and_stage(
         import.into_loaded_with_cluster(*term, cluster)
     };
     announced.keep_local_v2(&mut loaded.store);
+
     // This copies the records from the database into new segments.
     let written = loaded.store.checkpoint(conf.clone()).write_received(fs, dir)?;
     // This store still references the temporary file, which is about to be removed.

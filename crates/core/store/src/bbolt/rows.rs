@@ -103,10 +103,11 @@ impl DbRows {
                 }
                 self.next = RowPosition::Leases(0);
             }
-            let batch = match self.next {
-                RowPosition::End => return Ok(()),
-                _ => self.next_rows().map_err(ExportError::from)?,
-            };
+
+            if let RowPosition::End = self.next {
+                return Ok(());
+            }
+            let batch = self.next_rows().map_err(ExportError::from)?;
             for row in batch {
                 visit(row.bucket, &row.key, UpdateValue::Bytes(row.value))?;
             }
@@ -117,7 +118,8 @@ impl DbRows {
     pub(super) fn storage_version(&self) -> String {
         let version = self.view.membership().version();
         // etcd 3.6 treats a file without this row as version 3.5, which suits an older cluster.
-        let named = version.filter(|v| (v.major, v.minor) >= (3, STORAGE_VERSION_SINCE));
+        let named =
+            version.filter(|version| (version.major, version.minor) >= (3, STORAGE_VERSION_SINCE));
         named.map(|version| version.to_string()).unwrap_or_default()
     }
 
@@ -128,6 +130,7 @@ impl DbRows {
             alarms.map(|alarm| row(ALARM, alarm.encode_to_vec(), "")).collect();
         // bbolt requires bytewise key order, which differs from the numeric order of the alarms.
         rows.sort_by(|left, right| left.key.cmp(&right.key));
+
         let auth = self.view.auth();
         // etcd has no such row if authentication was never enabled.
         if auth.is_enabled() {
@@ -136,20 +139,23 @@ impl DbRows {
         rows.push(row(AUTH, AUTH_REVISION, auth.revision().to_be_bytes()));
         rows.extend(auth.roles().map(|role| row(AUTH_ROLES, &role.name, role.encode_to_vec())));
         rows.extend(auth.users().map(|user| row(AUTH_USERS, &user.name, user.encode_to_vec())));
+
         if let Some(version) = membership.version() {
             rows.push(row(CLUSTER, CLUSTER_VERSION, version.to_string()));
         }
         if !membership.deferred.is_empty() {
-            let lines: Vec<_> = membership.deferred.iter().map(|it| it.to_json(None)).collect();
+            let lines: Vec<_> =
+                membership.deferred.iter().map(|learner| learner.to_json(None)).collect();
             rows.push(row(CLUSTER, DEFERRED_LEARNERS, lines.join("\n")));
         }
         rows.extend(membership.downgrade().to_json().map(|json| row(CLUSTER, DOWNGRADE, json)));
-        rows.extend(membership.witness().map(|it| row(CLUSTER, WITNESS, it.url.clone())));
+        rows.extend(membership.witness().map(|witness| row(CLUSTER, WITNESS, witness.url.clone())));
         rows
     }
 
     fn records(&mut self, from: Revision) -> Result<Vec<DbRow>, Error> {
-        let (mut rows, mut size) = (Vec::with_capacity(BATCH_ROWS), 0);
+        let mut rows = Vec::with_capacity(BATCH_ROWS);
+        let mut size = 0;
         for record in records(&self.view, from) {
             let Record { revision, tombstone, bytes } = record?;
             if rows.len() == BATCH_ROWS || size >= BATCH_BYTES {
@@ -160,6 +166,7 @@ impl DbRows {
             let key = Bytes::copy_from_slice(revision.row_key(tombstone).as_bytes());
             rows.push(DbRow { bucket: KEY, key, value: bytes });
         }
+
         self.next = RowPosition::Leases(0);
         Ok(rows)
     }
@@ -175,6 +182,7 @@ impl DbRows {
             let lease = leasepb::Lease { id, ttl: ttl_s, remaining_ttl: remaining_ttl_s.max(0) };
             rows.push(row(LEASE, id.to_be_bytes(), lease.encode_to_vec()));
         }
+
         self.next = RowPosition::AfterLeases;
         rows
     }
@@ -183,10 +191,12 @@ impl DbRows {
         let membership = self.view.membership();
         let members = membership.members();
         // IDs are hexadecimal text ("10" sorts before "2"), so the rows are sorted below.
-        let members = members.map(|m| row(MEMBERS, format!("{:x}", m.id), m.to_json(None)));
+        let members =
+            members.map(|member| row(MEMBERS, format!("{:x}", member.id), member.to_json(None)));
         let mut rows: Vec<DbRow> = members.collect();
         let removed = membership.removed();
         rows.extend(removed.map(|id| row(MEMBERS_REMOVED, format!("{id:x}"), "removed")));
+
         rows.extend(self.meta());
         let extra = self.extra_meta.clone();
         rows.extend(extra.map(|(key, value)| DbRow { bucket: META, key: key.into(), value }));
@@ -202,6 +212,7 @@ impl DbRows {
         if !is_old {
             rows.push(row(META, CONF_STATE, self.conf.to_json()));
         }
+
         let (index, term) = self.view.applied();
         // To etcd, index 0 is the same as a missing row.
         if index > 0 {
@@ -210,6 +221,7 @@ impl DbRows {
                 rows.push(row(META, TERM, term.to_be_bytes()));
             }
         }
+
         let compacted = self.view.compact_revision();
         if compacted >= 0 {
             let revision = Revision::first_of(compacted).row_key(false);
@@ -218,6 +230,7 @@ impl DbRows {
             rows.push(row(META, FINISHED_COMPACT, bytes.clone()));
             rows.push(row(META, SCHEDULED_COMPACT, bytes));
         }
+
         let version = self.storage_version();
         if !version.is_empty() {
             rows.push(row(META, STORAGE_VERSION, version));
@@ -237,7 +250,7 @@ fn leases(view: &View, from: u64) -> impl Iterator<Item = Lease> + '_ {
     // The file's big-endian keys sort negative IDs last, but the store's signed order puts them
     // first.
     let from = from as i64;
-    let positive = (from >= 0).then(|| view.leases.iter_from(from));
+    let positive = if from >= 0 { Some(view.leases.iter_from(from)) } else { None };
     let negative = view.leases.iter_from(if from >= 0 { i64::MIN } else { from });
     positive.into_iter().flatten().chain(negative.take_while(|lease| lease.id < 0))
 }

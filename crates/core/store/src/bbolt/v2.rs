@@ -38,6 +38,7 @@ impl SnapFile {
         if data.is_empty() || crc32c::crc32c(&data) != crc {
             return Err("its checksum is wrong".to_owned());
         }
+
         let raftpb::Snapshot { data, metadata } = raftpb::Snapshot::decode(data).map_err(bad)?;
         let metadata = metadata.ok_or("it has no snapshot metadata")?;
         let conf = metadata.conf_state.unwrap_or_default();
@@ -53,11 +54,9 @@ impl SnapFile {
     pub fn encode(&self) -> Vec<u8> {
         let StoredConfState { voters, learners } = self.conf.clone();
         let conf_state = Some(raftpb::ConfState { voters, learners, ..Default::default() });
-        let (index, term) = (self.index, self.term);
-        let snapshot = raftpb::Snapshot {
-            data: self.v2_store.clone(),
-            metadata: Some(raftpb::SnapshotMetadata { conf_state, index, term }),
-        };
+        let metadata = raftpb::SnapshotMetadata { conf_state, index: self.index, term: self.term };
+        let snapshot = raftpb::Snapshot { data: self.v2_store.clone(), metadata: Some(metadata) };
+
         let data = Bytes::from(snapshot.encode_to_vec());
         snappb::Snapshot { crc: crc32c::crc32c(&data), data }.encode_to_vec()
     }

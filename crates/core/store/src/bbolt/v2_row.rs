@@ -60,17 +60,19 @@ impl DbExport {
 
 impl DbRows {
     pub(super) fn with_v2(view: View, conf: &StoredConfState) -> Self {
-        let row = view.v2().is_used().then(|| {
-            let stored = |V2Row { path, created_index, modified_index, expiration_ns, value }| {
-                StoredNode { path, created_index, modified_index, expiration_ns, value }
-            };
-            let nodes = view.v2().rows(None).map(stored).collect();
-            let mut row = row_header(view.applied().0, view.revision());
-            row.extend(Nodes { index: view.v2().index(), nodes }.encode_to_vec());
-            (V2_STORE, row.into())
-        });
+        if !view.v2().is_used() {
+            return Self::new(view, conf);
+        }
+
+        let stored = |V2Row { path, created_index, modified_index, expiration_ns, value }| {
+            StoredNode { path, created_index, modified_index, expiration_ns, value }
+        };
+        let nodes = view.v2().rows(None).map(stored).collect();
+        let mut row = row_header(view.applied().0, view.revision());
+        row.extend(Nodes { index: view.v2().index(), nodes }.encode_to_vec());
+
         let mut rows = Self::new(view, conf);
-        rows.extra_meta = row;
+        rows.extra_meta = Some((V2_STORE, row.into()));
         rows
     }
 }
@@ -86,6 +88,7 @@ pub(super) fn decode(content: Bytes, rest: &V2Store) -> Result<V2Store, String> 
     if content.starts_with(b"{") {
         return V2Store::from_json(&content);
     }
+
     // Decoding from a slice copies the bytes, so a single key cannot pin the whole row in memory.
     let Nodes { index, nodes } = Nodes::decode(&content[..]).map_err(|error| error.to_string())?;
     let row = |StoredNode { path, created_index, modified_index, expiration_ns, value }| V2Row {
@@ -95,6 +98,7 @@ pub(super) fn decode(content: Bytes, rest: &V2Store) -> Result<V2Store, String> 
         expiration_ns,
         value,
     };
+
     let rest = rest.view();
     let history = rest.history().map(|event| V2Event::clone(event)).collect();
     V2Store::restored(index, rest.stats(), nodes.into_iter().map(row), history)

@@ -11,14 +11,19 @@ use crate::file_error::CheckpointError;
 pub(super) fn put(out: &mut BytesMut, auth: &Auth) {
     out.put_u8(u8::from(auth.is_enabled()));
     out.put_u64_le(auth.revision());
-    let (users, roles): (Vec<_>, Vec<_>) = (auth.users().collect(), auth.roles().collect());
+
+    let users: Vec<_> = auth.users().collect();
     put_list(out, &users, |out, user| put_bytes(out, &user.encode_to_vec()));
+    let roles: Vec<_> = auth.roles().collect();
     put_list(out, &roles, |out, role| put_bytes(out, &role.encode_to_vec()));
 }
 
 pub(super) fn read(content: &mut BlockReader) -> Result<Auth, CheckpointError> {
-    let (is_enabled, revision) = (content.bool()?, content.u64()?);
-    let (users, roles) = (content.list(message)?, content.list(message)?);
+    let is_enabled = content.bool()?;
+    let revision = content.u64()?;
+    let users = content.list(message)?;
+    let roles = content.list(message)?;
+
     let auth = Auth::restored(is_enabled, revision, users, roles);
     auth.ok_or_else(|| content.corrupt("a duplicate or non-UTF-8 user or role name"))
 }

@@ -17,6 +17,8 @@ fn block_checksum(offset: u64, payload: &[u8]) -> u32 {
 
 /// Frames `payload` as the block at file offset `offset`.
 pub(super) fn block(offset: u64, payload: &[u8]) -> Bytes {
+    assert!(!payload.is_empty(), "only the trailer block has length 0");
+    assert!(payload.len() <= BLOCK_BYTES, "a payload is at most BLOCK_BYTES long");
     framed(offset, u32::try_from(payload.len()).expect("a payload fits in u32"), payload)
 }
 
@@ -53,8 +55,15 @@ impl BlockReader {
         let io = |source| CheckpointError::Io { path: path.to_owned(), source };
         let file = fs.open(path, OpenMode::Read).map_err(io)?;
         let file_len = file.len().map_err(io)?;
-        let (path, payload) = (path.to_owned(), Vec::new());
-        Ok(Self { path, file, file_len, offset: 0, next_offset: 0, payload, at: 0 })
+        Ok(Self {
+            path: path.to_owned(),
+            file,
+            file_len,
+            offset: 0,
+            next_offset: 0,
+            payload: Vec::new(),
+            at: 0,
+        })
     }
 
     /// Returns a corruption error located at the current block.
@@ -117,10 +126,11 @@ impl BlockReader {
     /// Reads exactly `length` bytes.
     pub(super) fn bytes_of(&mut self, length: u64) -> Result<Bytes, CheckpointError> {
         // Reject lengths larger than the file before allocating the buffer.
-        let bounded_length = usize::try_from(length).ok().filter(|_| length <= self.file_len);
-        let Some(length) = bounded_length else {
-            return Err(self.corrupt("a length that exceeds the file size"));
+        let length = match usize::try_from(length) {
+            Ok(bounded) if length <= self.file_len => bounded,
+            Ok(_) | Err(_) => return Err(self.corrupt("a length that exceeds the file size")),
         };
+
         let mut bytes = vec![0; length];
         self.read(&mut bytes)?;
         Ok(bytes.into())
@@ -166,6 +176,7 @@ impl BlockReader {
             if self.at == self.payload.len() && !self.next_block()? {
                 return Err(self.corrupt("the content ends too early"));
             }
+
             let length = wanted.len().min(self.payload.len() - self.at);
             let (now, later) = wanted.split_at_mut(length);
             now.copy_from_slice(&self.payload[self.at..self.at + length]);
@@ -188,6 +199,7 @@ impl BlockReader {
         if length > BLOCK_BYTES {
             return Err(self.corrupt("a block that is too long"));
         }
+
         let is_last = length == 0;
         let mut payload = std::mem::take(&mut self.payload);
         payload.resize(if is_last { 8 } else { length }, 0);
@@ -195,6 +207,7 @@ impl BlockReader {
         if block_checksum(self.offset, &payload) != checksum {
             return Err(self.corrupt("a wrong checksum"));
         }
+
         self.next_offset = self.offset + (BLOCK_HEAD_BYTES + payload.len()) as u64;
         if is_last {
             let length_matches = payload == self.next_offset.to_le_bytes();
@@ -203,7 +216,9 @@ impl BlockReader {
             }
             return Ok(false);
         }
-        (self.payload, self.at) = (payload, 0);
+
+        self.payload = payload;
+        self.at = 0;
         Ok(true)
     }
 

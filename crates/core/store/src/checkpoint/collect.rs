@@ -40,8 +40,10 @@ pub(super) fn select<'a>(
 ) -> Collection {
     let work_bytes = COPIED_SEGMENTS_MAX * full_segment_bytes;
     let mut limits = CopyLimits { work_bytes, disk_bytes: room_bytes };
+
     let mut short: Vec<_> = listed.collect();
-    let mostly_dead: Vec<_> = short.iter().copied().filter(|it| it.is_mostly_dead()).collect();
+    let mostly_dead: Vec<_> =
+        short.iter().copied().filter(|listed| listed.is_mostly_dead()).collect();
 
     // Ignore the work limit for one, or a segment above it would never be reclaimed.
     let has_garbage = !mostly_dead.is_empty();
@@ -59,6 +61,7 @@ pub(super) fn select<'a>(
         // This checkpoint adds one, so merging three reduces their number.
         segments.extend(limits.take(short, 3));
     }
+
     Collection { segments, is_blocked }
 }
 

@@ -9,8 +9,8 @@ use quoin_vfs::FileSystem;
 
 use super::blocks::BlockReader;
 use super::format::{
-    AUTH_SINCE, DEFERRED_SINCE, DELETE, END, HISTORY_SINCE, LEASE, MAGIC, PUT, V2_SINCE,
-    WITNESS_SINCE,
+    AUTH_SINCE, CheckpointForm, DEFERRED_SINCE, DELETE, END, HISTORY_SINCE, LEASE, MAGIC, PUT,
+    V2_SINCE, WITNESS_SINCE,
 };
 use super::{auth, decode_index, v2};
 use crate::alarm::Alarms;
@@ -55,12 +55,15 @@ pub(crate) fn load_unchecked(
     path: &Path,
 ) -> Result<LoadedStore, CheckpointError> {
     load_with(fs, path, |fs, dir, entry| {
+        let error = match Segment::open(fs, dir, entry) {
+            Ok(segment) => return Ok(segment),
+            Err(error) => error,
+        };
+
         // Record the validation error in the segment, so that it can be reported later.
-        let checked = Segment::open(fs, dir, entry);
-        checked.or_else(|error| {
-            Segment::open_unchecked(fs, dir, entry.number)
-                .inspect(|it| drop(it.record_error(error)))
-        })
+        let segment = Segment::open_unchecked(fs, dir, entry.number)?;
+        segment.record_error(error);
+        Ok(segment)
     })
 }
 
@@ -77,17 +80,23 @@ fn load_with(
     let mut content = BlockReader::open(fs, path)?;
     let file_bytes = content.file_bytes();
     let (mut loaded, version) = head(&mut content)?;
+
     let Store { kv, leases, .. } = &mut loaded.store;
-    let (index_of_keys, history) = if version % 2 == 0 {
-        // Segments are in the same directory as the index file.
-        let dir = path.parent().unwrap_or(Path::new(""));
-        let (newest, compacted) = (kv.revision, kv.compacted);
-        let source = decode_index::IndexFile { fs, dir, version, newest, compacted };
-        decode_index::load(&mut content, source, leases, |entry| open(fs, dir, entry))?
-    } else {
-        let (history, rows) = records(&mut content, kv.revision)?;
-        (build_index(rows, leases), history)
+    let (index_of_keys, history) = match CheckpointForm::of_version(version) {
+        CheckpointForm::Index => {
+            // Segments are in the same directory as the index file.
+            let dir = path.parent().unwrap_or(Path::new(""));
+            let newest = kv.revision;
+            let compacted = kv.compacted;
+            let source = decode_index::IndexFile { fs, dir, version, newest, compacted };
+            decode_index::load(&mut content, source, leases, |entry| open(fs, dir, entry))?
+        }
+        CheckpointForm::WholeState => {
+            let (history, rows) = records(&mut content, kv.revision)?;
+            (build_index(rows, leases), history)
+        }
     };
+
     // Verify the trailer before using any data, because the file may be truncated.
     content.finish()?;
     *kv = Kv::restored(index_of_keys, history, kv.revision, kv.compacted);
@@ -104,16 +113,20 @@ pub(super) fn verify(
 ) -> Result<SegmentList, CheckpointError> {
     let mut content = BlockReader::open(fs, path)?;
     let (LoadedStore { store, .. }, version) = head(&mut content)?;
-    if version % 2 == 1 {
-        return load(fs, path).map(|_| SegmentList::default());
+    if CheckpointForm::of_version(version) == CheckpointForm::WholeState {
+        load(fs, path)?;
+        return Ok(SegmentList::default());
     }
-    let (dir, Kv { revision, compacted, .. }) = (path.parent().unwrap_or(Path::new("")), store.kv);
+
+    let dir = path.parent().unwrap_or(Path::new(""));
+    let Kv { revision, compacted, .. } = store.kv;
     let source = decode_index::IndexFile { fs, dir, version, newest: revision, compacted };
     let open = |entry| Segment::open(fs, dir, entry);
     let sink: &mut decode_index::KeySink<'_> =
         &mut |_, _, locations| pace(CHANGE_BYTES * (1 + locations.len()));
     let segments = decode_index::read(&mut content, source, open, sink)?;
-    content.finish().map(|()| segments)
+    content.finish()?;
+    Ok(segments)
 }
 
 pub(super) fn format(fs: &dyn FileSystem, path: &Path) -> Result<u32, CheckpointError> {
@@ -130,22 +143,28 @@ fn head(content: &mut BlockReader) -> Result<(LoadedStore, u32), CheckpointError
     if !matches!(version, 1..=8 | 10..=14) {
         return Err(CheckpointError::Version { path: content.path().to_owned(), version });
     }
-    let (index, term) = (content.u64()?, content.u64()?);
+
+    let index = content.u64()?;
+    let term = content.u64()?;
     let conf = StoredConfState {
         voters: content.list(BlockReader::u64)?,
         learners: content.list(BlockReader::u64)?,
     };
-    let (revision, compacted) = (content.i64()?, content.i64()?);
+
+    let revision = content.i64()?;
+    let compacted = content.i64()?;
     // Range and compaction code relies on `compacted <= revision`.
     if !(FIRST_REVISION..=MAX_REVISION).contains(&revision)
         || !(NEVER_COMPACTED..=revision).contains(&compacted)
     {
         return Err(content.corrupt("an invalid current or compact revision"));
     }
+
     let mut membership = membership(content)?;
     if version >= DEFERRED_SINCE {
         membership.deferred = content.list(member)?;
     }
+
     let mut history_id = HistoryId::UNKNOWN;
     let mut has_witness = version >= WITNESS_SINCE;
     if version >= HISTORY_SINCE {
@@ -154,18 +173,18 @@ fn head(content: &mut BlockReader) -> Result<(LoadedStore, u32), CheckpointError
         has_witness = content.bool()?;
     }
     if has_witness {
-        let (url, record) = (content.text()?, content.list(BlockReader::u64)?.pop());
+        let url = content.text()?;
+        let record = content.list(BlockReader::u64)?.pop();
         membership.witness = Some(Witness { url, record });
     }
+
     let mut alarms = Alarms::default();
     for alarm in content.list(alarm)? {
         alarms.raise(alarm);
     }
-    let auth = match version {
-        AUTH_SINCE.. => auth::read(content)?,
-        _ => Auth::default(),
-    };
+    let auth = if version >= AUTH_SINCE { auth::read(content)? } else { Auth::default() };
     let leases = leases(content)?;
+
     // The v2 store also lists the members, for v2 API clients. Both copies must exist before any
     // membership entry is applied.
     let cluster = if version >= V2_SINCE {
@@ -173,6 +192,7 @@ fn head(content: &mut BlockReader) -> Result<(LoadedStore, u32), CheckpointError
     } else {
         ClusterMetadata::from_membership(membership)
     };
+
     let kv = Kv::restored(LoadedIndex::default(), History::default(), revision, compacted);
     let mut store = Store::restored(index, term, kv, leases, alarms, auth, cluster);
     store.history_id = history_id;
@@ -185,8 +205,11 @@ fn membership(content: &mut BlockReader) -> Result<Membership, CheckpointError> 
         membership.members.insert(member.id, member);
     }
     membership.removed = content.list(BlockReader::u64)?.into_iter().collect();
+
     if content.bool()? {
-        let (major, minor, patch) = (content.u64()?, content.u64()?, content.u64()?);
+        let major = content.u64()?;
+        let minor = content.u64()?;
+        let patch = content.u64()?;
         membership.version = Some(ClusterVersion { major, minor, patch });
     }
     if content.bool()? {
@@ -249,6 +272,7 @@ fn records(
             return Err(content.corrupt("a record out of order"));
         }
         last = revision;
+
         let bytes = content.bytes()?;
         let Some(pair) = record::decode(&bytes) else {
             return Err(content.corrupt("a record that is not canonical"));
@@ -256,9 +280,14 @@ fn records(
         if !record::is_valid_for(&bytes, &pair, revision.main, tombstone) {
             return Err(content.corrupt("a record that does not match its revision"));
         }
-        let (created, version, lease) = (pair.create_revision, pair.version, pair.lease);
-        let change = KeyChange { revision, tombstone };
-        rows.push(RecordRow { key: pair.key, change, created, version, lease });
+
+        rows.push(RecordRow {
+            key: pair.key,
+            change: KeyChange { revision, tombstone },
+            created: pair.create_revision,
+            version: pair.version,
+            lease: pair.lease,
+        });
         history.append(revision, tombstone, bytes);
     }
 }
@@ -267,12 +296,14 @@ fn records(
 fn build_index(mut rows: Vec<RecordRow>, leases: &mut Leases) -> LoadedIndex {
     // The stable sort keeps each key's changes in revision order.
     rows.sort_by(|left, right| left.key.cmp(&right.key));
+
     let mut builder = IndexBuilder::new();
     for changes in rows.chunk_by(|left, right| left.key == right.key) {
         let mut state = KeyState::default();
         for RecordRow { change, created, version, lease, .. } in changes {
             state.restore(*change, *created, *version, *lease);
         }
+
         let key = &changes[0].key;
         if state.is_live() && state.latest.lease != 0 {
             leases.attach(state.latest.lease, key);

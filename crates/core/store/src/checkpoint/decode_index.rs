@@ -41,14 +41,18 @@ pub(super) fn load(
     open: impl Fn(SegmentEntry) -> Result<Segment, CheckpointError>,
 ) -> Result<(LoadedIndex, History), CheckpointError> {
     // Rows are in key order, but the history needs the locations in revision order.
-    let (mut builder, mut sorter) = (IndexBuilder::new(), ChunkSorter::default());
+    let mut sorter = ChunkSorter::default();
+    let mut builder = IndexBuilder::new();
     let segments = read(content, source, open, &mut |key, state, locations| {
         if state.is_live() && state.latest.lease != 0 {
             leases.attach(state.latest.lease, key);
         }
-        locations.iter().for_each(|location| sorter.push(location));
+        for location in locations {
+            sorter.push(location);
+        }
         builder.push(key.to_vec(), state);
     })?;
+
     let Some(chunks) = sorter.finish() else {
         return Err(content.corrupt("two changes with the same revision"));
     };
@@ -67,13 +71,16 @@ pub(super) fn read(
     if segments.windows(2).any(|pair| pair[0].segment.number() >= pair[1].segment.number()) {
         return Err(content.corrupt("segments out of order"));
     }
+
     let next_number = content.u64()?;
     if segments.last().is_some_and(|last| last.segment.number() >= next_number) {
         return Err(content.corrupt("a segment number that is not below the next number"));
     }
+
     let key_files = if is_current { content.list(key_file)? } else { Vec::new() };
     let opened = key_files.iter().map(|file| open_key_file(source, file, &segments));
     let mut opened = opened.collect::<Result<Vec<_>, _>>()?;
+
     let mut decoders: Vec<_> = opened
         .iter_mut()
         .map(|(content, segments)| RowDecoder::new(content, source.newest, true, segments))
@@ -81,12 +88,14 @@ pub(super) fn read(
     let own: Vec<_> = segments.iter().map(Some).collect();
     decoders.push(RowDecoder::new(content, source.newest, is_current, &own));
     merge(decoders, sink)?;
+
     for ((mut content, _), file) in opened.into_iter().zip(&key_files) {
         if content.u32()? != file.digest {
             return Err(content.corrupt("the file belongs to another checkpoint"));
         }
         content.finish()?;
     }
+
     let by_number = segments.into_iter().map(|listed| (listed.segment.number(), listed)).collect();
     let compacted = source.compacted;
     Ok(SegmentList { by_number, next_number, key_files, compacted, dictionary: None })
@@ -97,9 +106,12 @@ fn listed(
     is_current: bool,
     open: impl Fn(SegmentEntry) -> Result<Segment, CheckpointError>,
 ) -> Result<ListedSegment, CheckpointError> {
-    let (number, length, checksum) = (content.u64()?, content.u64()?, content.u32()?);
-    let (value_bytes, overhead) =
-        if is_current { (content.u64()?, content.u32()?) } else { (0, 0) };
+    let number = content.u64()?;
+    let length = content.u64()?;
+    let checksum = content.u32()?;
+    let value_bytes = if is_current { content.u64()? } else { 0 };
+    let overhead = if is_current { content.u32()? } else { 0 };
+
     let segment = Arc::new(open(SegmentEntry { number, length, checksum, value_bytes })?);
     // The history computes `live_bytes` once it has all locations.
     Ok(ListedSegment {
@@ -131,6 +143,7 @@ fn open_key_file<'a>(
     if content.u64()? != file.number {
         return Err(content.corrupt("the file belongs to another checkpoint"));
     }
+
     let find = |number: u64| {
         let at = segments.binary_search_by_key(&number, |listed| listed.segment.number());
         at.ok().map(|at| &segments[at])
@@ -145,10 +158,16 @@ fn merge(mut decoders: Vec<RowDecoder<'_>>, sink: &mut KeySink<'_>) -> Result<()
     let mut next = BinaryHeap::new();
     for (at, decoder) in decoders.iter_mut().enumerate() {
         let mut key = Vec::new();
-        next.extend(decoder.next_key(&mut key)?.then_some(Reverse((key, at))));
+        if decoder.next_key(&mut key)? {
+            next.push(Reverse((key, at)));
+        }
     }
-    let (mut row, mut key, mut locations) = (KeyRow::default(), Vec::new(), Vec::new());
+
+    let mut row = KeyRow::default();
+    let mut key = Vec::new();
+    let mut locations = Vec::new();
     while let Some(&Reverse((ref lowest, first))) = next.peek() {
+        // Combine the rows of every file that has this key, oldest file first.
         key.clone_from(lowest);
         while let Some(mut head) = next.peek_mut().filter(|head| head.0.0 == key) {
             let Reverse((next_key, at)) = &mut *head;
@@ -157,7 +176,9 @@ fn merge(mut decoders: Vec<RowDecoder<'_>>, sink: &mut KeySink<'_>) -> Result<()
                 PeekMut::pop(head);
             }
         }
-        let state = row.finish(&key, &mut locations).map_err(|it| decoders[first].corrupt(it))?;
+
+        let state =
+            row.finish(&key, &mut locations).map_err(|what| decoders[first].corrupt(what))?;
         sink(&key, state, &locations);
     }
     Ok(())

@@ -26,6 +26,7 @@ impl<'a> KeyRow<'a> {
             self.changes.push((revision, location));
             return true;
         }
+
         match self.changes.binary_search_by_key(&revision, |change| change.0) {
             Ok(at) => self.changes[at].1 = location,
             Err(at) => self.changes.insert(at, (revision, location)),
@@ -42,6 +43,7 @@ impl<'a> KeyRow<'a> {
         locations.clear();
         let numbers = std::mem::take(&mut self.numbers);
         let KeyNumbers { created, version, lease } = numbers;
+
         let mut state = KeyState::default();
         for (revision, location) in self.changes.drain(..) {
             let location = location.ok_or("a record in a segment that is not listed")?;
@@ -49,17 +51,20 @@ impl<'a> KeyRow<'a> {
             let change = KeyChange { revision, tombstone: location.tombstone };
             state.restore(change, created, version, lease);
         }
+
         // `etcdutl snapshot restore --bump-revision` writes a live empty key with no create
         // revision.
         let is_zero = numbers == KeyNumbers::default();
         let modified = state.latest.modified.main;
-        let is_valid = match state.is_live() {
-            true => {
-                (key.is_empty() && is_zero) || ((1..=modified).contains(&created) && version > 0)
-            }
-            false => modified > 0 && is_zero,
+        let is_valid = if state.is_live() {
+            (key.is_empty() && is_zero) || ((1..=modified).contains(&created) && version > 0)
+        } else {
+            modified > 0 && is_zero
         };
-        is_valid.then_some(state).ok_or("a key with an invalid create revision, version or lease")
+        if !is_valid {
+            return Err("a key with an invalid create revision, version or lease");
+        }
+        Ok(state)
     }
 }
 
@@ -96,6 +101,7 @@ impl<'a> RowDecoder<'a> {
             ROW => {}
             _ => return Err(self.corrupt("an unknown tag in the key list")),
         }
+
         let shared = usize::try_from(self.content.varint()?).unwrap_or(usize::MAX);
         let length = self.content.varint()?;
         let suffix = self.content.bytes_of(length)?;
@@ -108,6 +114,7 @@ impl<'a> RowDecoder<'a> {
         if self.has_previous_row && *suffix <= *replaced {
             return Err(self.corrupt("a key out of order"));
         }
+
         key.truncate(shared);
         key.extend_from_slice(&suffix);
         self.has_previous_row = true;
@@ -116,8 +123,10 @@ impl<'a> RowDecoder<'a> {
 
     /// Reads the rest of the current row into `row`, which holds the key's rows of older files.
     pub(super) fn add_row(&mut self, row: &mut KeyRow<'a>) -> Result<(), CheckpointError> {
-        let (created, version) = (self.number()?, self.number()?);
+        let created = self.number()?;
+        let version = self.number()?;
         let lease = self.content.varint()? as i64;
+
         let mut last = Revision::default();
         for _ in 0..self.content.varint()? {
             let (revision, location) = self.change(last)?;
@@ -136,24 +145,30 @@ impl<'a> RowDecoder<'a> {
         let main = last.main.checked_add(self.number()?);
         let sub = self.content.varint()?;
         let word = self.content.varint()?;
-        let (length, tombstone) = (word >> 1, word & 1 == 1);
+        let length = word >> 1;
+        let tombstone = word & 1 == 1;
         let packing = if self.has_packing { self.content.varint()? } else { 0 };
-        let (segment, offset) = (self.content.varint()?, self.content.varint()?);
-        let narrow = [sub, length, packing, segment, offset].map(|it| u32::try_from(it).ok());
+        let segment = self.content.varint()?;
+        let offset = self.content.varint()?;
+
+        let narrow = [sub, length, packing, segment, offset].map(|wide| u32::try_from(wide).ok());
         let (Some(main), [Some(sub), Some(length), Some(packing), Some(segment), Some(offset)]) =
             (main, narrow)
         else {
             return Err(self.corrupt("a number that is too large"));
         };
+
         let revision = Revision { main, sub };
         if revision <= last || main > self.newest || main < 1 {
             return Err(self.corrupt("a change out of order"));
         }
+
         let invalid = || self.corrupt("an invalid record location");
         let Some(listed) = self.segments.get(segment as usize).ok_or_else(invalid)? else {
             return Ok((revision, None));
         };
-        let (segment, packing) = (&listed.segment, Packing(packing));
+        let segment = &listed.segment;
+        let packing = Packing(packing);
         let location = SegmentLocation { segment, offset, revision, tombstone, length, packing };
         // The record itself is verified when it is read. Check its bounds now, so that no read
         // allocates more than the segment's size.

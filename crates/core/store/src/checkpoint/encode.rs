@@ -77,8 +77,9 @@ impl CheckpointStream {
     }
 
     fn put_records(&mut self, from: Revision) -> Result<(), CheckpointError> {
-        let (out, view) = (&mut self.content, &self.checkpoint.view);
-        let records = self.has_records.then(|| view.history.iter_from(from));
+        let out = &mut self.content;
+        let view = &self.checkpoint.view;
+        let records = if self.has_records { Some(view.history.iter_from(from)) } else { None };
         for record in records.into_iter().flatten() {
             let record = record?;
             // The iterator borrows the view and cannot be stored between calls. The next call
@@ -87,6 +88,7 @@ impl CheckpointStream {
                 self.next = StreamSection::Records(record.revision);
                 return Ok(());
             }
+
             // Omit compacted records that have not been collected yet, because loading a checkpoint
             // does not resume garbage collection.
             if view.is_kept(&record) {
@@ -96,6 +98,7 @@ impl CheckpointStream {
                 put_bytes(out, &record.bytes);
             }
         }
+
         out.put_u8(END);
         self.next = StreamSection::Trailer;
         Ok(())
@@ -112,6 +115,7 @@ impl Iterator for CheckpointStream {
             self.content.clear();
             return Some(Err(error));
         }
+
         let length = self.content.len().min(BLOCK_BYTES);
         let payload = self.content.split_to(length);
         let block = match self.next {
@@ -137,27 +141,32 @@ pub(super) fn put_head(out: &mut BytesMut, checkpoint: &Checkpoint, form: Checkp
     out.put_slice(MAGIC);
     let version = form.version(view);
     out.put_u32_le(version);
+
     out.put_u64_le(view.applied.0);
     out.put_u64_le(view.applied.1);
     put_list(out, &checkpoint.conf.voters, |out, id| out.put_u64_le(*id));
     put_list(out, &checkpoint.conf.learners, |out, id| out.put_u64_le(*id));
     out.put_i64_le(view.revision);
     out.put_i64_le(view.compacted);
+
     let members: Vec<_> = view.membership.members().collect();
     put_list(out, &members, |out, member| put_member(out, member));
     let removed: Vec<_> = view.membership.removed().collect();
     put_list(out, &removed, |out, id| out.put_u64_le(*id));
+
     out.put_u8(u8::from(view.membership.version.is_some()));
     if let Some(version) = view.membership.version {
         out.put_u64_le(version.major);
         out.put_u64_le(version.minor);
         out.put_u64_le(version.patch);
     }
+
     out.put_u8(u8::from(view.membership.downgrade.target_version.is_some()));
     if let Some(target) = &view.membership.downgrade.target_version {
         put_bytes(out, target.as_bytes());
     }
     put_list(out, &view.membership.deferred, put_member);
+
     let witness = view.membership.witness();
     if version >= HISTORY_SINCE {
         for part in [view.history_id.origin, view.history_id.name] {
@@ -169,6 +178,7 @@ pub(super) fn put_head(out: &mut BytesMut, checkpoint: &Checkpoint, form: Checkp
         put_bytes(out, witness.url.as_bytes());
         put_list(out, witness.record.as_slice(), |out, name| out.put_u64_le(*name));
     }
+
     put_list(out, &view.alarms.of_kind(0), |out, alarm| {
         out.put_i32_le(alarm.alarm);
         out.put_u64_le(alarm.member_id);
@@ -196,6 +206,7 @@ pub(super) fn put_leases(out: &mut BytesMut, leases: &Leases, from: i64) -> Opti
         out.put_i64_le(lease.ttl_s);
         out.put_i64_le(lease.remaining_ttl_s);
     }
+
     out.put_u8(END);
     None
 }

@@ -30,16 +30,19 @@ pub(super) fn write_checkpoint(
     let IndexSource { checkpoint, segments, .. } = source;
     let mut blocks = BlockWriter::create(fs, path, pace)?;
     put_head(&mut blocks.content, checkpoint, CheckpointForm::Index);
+
     // Flush full blocks as they fill, so that only a few are buffered even for a large store.
     let mut lease = Some(i64::MIN);
     while let Some(from) = lease {
         lease = put_leases(&mut blocks.content, &checkpoint.view.leases, from);
         blocks.flush()?;
     }
+
     let mut v2 = V2Encoder::Head;
     while v2.put(&mut blocks.content, &checkpoint.view.v2) {
         blocks.flush()?;
     }
+
     let listed: Vec<_> = segments.by_number.iter().collect();
     put_list(&mut blocks.content, &listed, |out, (number, listed)| {
         out.put_u64_le(**number);
@@ -48,12 +51,18 @@ pub(super) fn write_checkpoint(
         out.put_u64_le(listed.value_bytes);
         out.put_u32_le(listed.overhead);
     });
+    debug_assert!(
+        listed.last().is_none_or(|(last, _)| **last < segments.next_number),
+        "the next file number is above that of every segment"
+    );
     blocks.content.put_u64_le(segments.next_number);
+
     put_list(&mut blocks.content, &segments.key_files, |out, file| {
         out.put_u64_le(file.number);
         out.put_u64_le(file.length);
         out.put_u32_le(file.digest);
     });
+
     if segments.key_files.is_empty() {
         source.encode_all(&mut |row| blocks.put(row))?;
     }
@@ -77,6 +86,7 @@ pub(super) fn write_key_file(
     blocks.content.put_u64_le(number);
     let numbers: Vec<_> = source.segments.by_number.keys().collect();
     put_list(&mut blocks.content, &numbers, |out, number| out.put_u64_le(**number));
+
     let mut digest = crc32c::crc32c(&blocks.content);
     let put = &mut |row: &[u8]| {
         digest = crc32c::crc32c_append(digest, row);
@@ -86,6 +96,7 @@ pub(super) fn write_key_file(
         Some(changes) => source.encode_changes(changes, put)?,
         None => source.encode_all(put)?,
     }
+
     blocks.content.put_u8(END);
     blocks.content.put_u32_le(digest);
     Ok(KeyFile { number, length: blocks.finish()?, digest })
@@ -137,6 +148,7 @@ impl<'a> BlockWriter<'a> {
             self.write(&block(self.offset, &payload))?;
         }
         self.write(&trailer_block(self.offset))?;
+
         // The content must be durable before the checkpoint gets its final name.
         self.file.sync_all().map_err(io_error(self.path))?;
         Ok(self.offset)
@@ -146,6 +158,7 @@ impl<'a> BlockWriter<'a> {
         self.file.write_at(block, self.offset).map_err(io_error(self.path))?;
         self.offset += block.len() as u64;
         self.unsynced += block.len();
+
         if self.unsynced >= SYNC_BYTES {
             self.file.sync_data().map_err(io_error(self.path))?;
             self.unsynced = 0;

@@ -105,6 +105,7 @@ pub(super) fn remove_old(
 ) {
     let referenced = referenced(dir, segments);
     let Ok(names) = names(fs, dir) else { return };
+
     // A snapshot from another member may have arrived while this checkpoint was written. Its
     // segments are not in `referenced`, so keep all segments until a later checkpoint.
     let is_newer = |name: &String| {
@@ -113,6 +114,7 @@ pub(super) fn remove_old(
     // A listing can miss both names of a file that is being renamed, but two listings cannot.
     let Ok(again) = self::names(fs, dir) else { return };
     let is_newest = !names.iter().chain(&again).any(is_newer);
+
     let is_old = |name: &str| {
         let final_name = name.strip_suffix(TEMP_SUFFIX);
         let unfinished =
@@ -136,5 +138,5 @@ fn parse(name: &str) -> Option<CheckpointId> {
     let id = CheckpointId { index };
     // Accept only the canonical spelling, so that foreign files such as `checkpoint-1` are never
     // removed.
-    (id.to_string() == name).then_some(id)
+    if id.to_string() == name { Some(id) } else { None }
 }

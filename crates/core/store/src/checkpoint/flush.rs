@@ -67,7 +67,8 @@ impl<'a> Flush<'a> {
         pace: &'a mut dyn FnMut(usize),
     ) -> Self {
         let listed = checkpoint.segments.by_number.iter();
-        let present = listed.filter(|(_, it)| it.paths(dir).all(|path| existing.contains(&path)));
+        let present =
+            listed.filter(|(_, listed)| listed.paths(dir).all(|path| existing.contains(&path)));
         Self {
             fs,
             dir,
@@ -92,7 +93,9 @@ impl<'a> Flush<'a> {
         if sealed.is_empty() {
             return Ok(());
         }
-        let (mut candidates, mut unlinked) = (Candidates::of(&self.checkpoint.view.history), 0);
+
+        let mut candidates = Candidates::of(&self.checkpoint.view.history);
+        let mut unlinked = 0;
         for from in sealed.iter().rev() {
             let to = segment::values_path(self.dir, self.segments.next_number);
             let Some(LinkedFile { file, length, links }) = candidates.link(self.fs, log, from, &to)
@@ -103,7 +106,9 @@ impl<'a> Flush<'a> {
                 }
                 continue;
             };
-            let (at, number) = (self.linked.len(), self.next_number()?);
+
+            let at = self.linked.len();
+            let number = self.next_number()?;
             let writer = SegmentWriter::with_values(self.fs, self.dir, number, Some(file), length);
             self.linked.push(writer?);
             self.links.extend(links.into_iter().map(|link| (link.revision, (at, link))));
@@ -119,8 +124,11 @@ impl<'a> Flush<'a> {
     ) -> Result<(HistoryView, Vec<MovedChunk>), CheckpointError> {
         let (rewritten, is_blocked) = self.segments_to_rewrite(room_bytes);
         self.is_collection_blocked = is_blocked;
-        let (mut chunks, mut moved) = (Vec::new(), Vec::new());
-        let (view, cache_budget) = (&self.checkpoint.view.history, self.checkpoint.cache_budget);
+
+        let mut chunks = Vec::new();
+        let mut moved = Vec::new();
+        let view = &self.checkpoint.view.history;
+        let cache_budget = self.checkpoint.cache_budget;
         // Copy new records into the cache here, because the thread that installs the result also
         // applies log entries.
         let cached_from = view.newest_within(cache_budget, Chunk::cached_bytes_once_flushed);
@@ -146,6 +154,7 @@ impl<'a> Flush<'a> {
                     }
                 }
             };
+
             // If the chunk lost records, its slots no longer match the history's per-slot drop
             // marks, so the history rebuilds that chunk itself.
             if after.len == len {
@@ -153,14 +162,19 @@ impl<'a> Flush<'a> {
             }
             chunks.push(after);
         }
+
         self.finish_segment()?;
         for writer in std::mem::take(&mut self.linked) {
             self.finish(writer)?;
         }
+
         for number in rewritten {
-            match self.stranded.get(&number).zip(self.segments.by_number.get(&number)) {
-                Some((bytes, listed)) => listed.segment.set_stranded_bytes(*bytes),
-                None => drop(self.segments.by_number.remove(&number)),
+            if let Some(bytes) = self.stranded.get(&number)
+                && let Some(listed) = self.segments.by_number.get(&number)
+            {
+                listed.segment.set_stranded_bytes(*bytes);
+            } else {
+                self.segments.by_number.remove(&number);
             }
         }
         Ok((HistoryView::new(chunks), moved))
@@ -180,7 +194,8 @@ impl<'a> Flush<'a> {
         let mut rewritten = self.checkpoint.view.history.segment_numbers();
         rewritten.retain(|number| !listed.contains_key(number));
         rewritten.extend(listed.keys().filter(|number| !self.present.contains(number)));
-        let others = listed.values().filter(|it| !rewritten.contains(&it.segment.number()));
+
+        let others = listed.values().filter(|other| !rewritten.contains(&other.segment.number()));
         let collection = collect::select(others, self.full_segment_bytes, room_bytes);
         rewritten.extend(collection.segments);
         (rewritten, collection.is_blocked)
@@ -193,7 +208,8 @@ impl<'a> Flush<'a> {
         is_cached: bool,
     ) -> Result<Option<Chunk>, CheckpointError> {
         let checkpoint = self.checkpoint;
-        let (mut locations, mut kept) = (LocationsBuilder::default(), Vec::new());
+        let mut locations = LocationsBuilder::default();
+        let mut kept = Vec::new();
         for slot in 0..slots.len() {
             let record = filled(slots, slot);
             // During garbage collection the key index still references compacted records, and every
@@ -203,7 +219,8 @@ impl<'a> Flush<'a> {
                 kept.push(Some(record.bytes.clone()));
             }
         }
-        let cached = is_cached.then(|| CachedRecords::of(kept.into_iter())).flatten();
+
+        let cached = if is_cached { CachedRecords::of(kept.into_iter()) } else { None };
         Ok(locations.finish().map(|locations| Chunk::flushed(locations, cached)))
     }
 
@@ -216,24 +233,29 @@ impl<'a> Flush<'a> {
     ) -> Result<Locations, CheckpointError> {
         let checkpoint = self.checkpoint;
         let moves = |location: &SegmentLocation<'_>| rewritten.contains(&location.segment.number());
+
         let mut after = LocationsBuilder::default();
         let mut from = 0;
         while from < before.len() {
             // A flushed chunk can be arbitrarily large, so read it in batches.
-            let (mut end, mut bytes) = (from, 0);
+            let mut end = from;
+            let mut bytes = 0;
             while end < before.len() && bytes < COPY_BYTES {
                 bytes += before.length(end);
                 end += 1;
             }
+
             let old: Vec<_> = (from..end).map(|slot| before.location(slot)).collect();
             let wanted: Vec<_> = old.iter().filter(|location| moves(location)).copied().collect();
             let read = if chunk.is_in_memory() { Vec::new() } else { self.read(&wanted)? };
             let mut read = read.into_iter();
+
             for (slot, location) in (from..end).zip(&old) {
-                let bytes = match moves(location) {
-                    true => chunk.bytes(slot).or_else(|| read.next().flatten()),
-                    false => None,
-                };
+                if !moves(location) {
+                    after.push(location);
+                    continue;
+                }
+                let bytes = chunk.bytes(slot).or_else(|| read.next().flatten());
                 let record = bytes.map(|bytes| location.record(bytes));
                 match record.filter(|record| checkpoint.view.is_kept(record)) {
                     Some(record) => after.push(&self.append(&record)?),
@@ -242,6 +264,7 @@ impl<'a> Flush<'a> {
                     None => after.push(location),
                 }
             }
+            assert!(read.as_slice().is_empty(), "each record that was read belongs to one slot");
             from = end;
         }
         Ok(after.finish().expect("the chunk keeps all its slots"))
@@ -258,11 +281,13 @@ impl<'a> Flush<'a> {
             Err(error) if self.checkpoint.segments.by_number.is_empty() => return Err(error),
             Err(_) => {}
         }
+
         let read_one = |location: &SegmentLocation<'_>| {
             let error = match read_locations(&[*location]) {
                 Ok(mut records) => return Ok(records.pop()),
                 Err(error) => error,
             };
+
             if self.kept.contains(location.revision) {
                 // The record can only stay in a segment that startup will be able to open.
                 let number = location.segment.number();
@@ -286,9 +311,11 @@ impl<'a> Flush<'a> {
         {
             changes.push(WrittenChange::of(record));
         }
+
         if let Some((at, link)) = self.links.remove(&record.revision) {
             return self.linked[at].append_linked(record, link.value, link.offset, &mut *self.pace);
         }
+
         let size = (segment::RECORD_HEADER_BYTES + record.bytes.len()) as u64;
         let is_full =
             |writer: &SegmentWriter| writer.len().saturating_add(size) > self.full_segment_bytes;
@@ -296,6 +323,7 @@ impl<'a> Flush<'a> {
         if self.writer.as_ref().is_some_and(|writer| !writer.is_empty() && is_full(writer)) {
             self.finish_segment()?;
         }
+
         let writer = match self.writer.take() {
             Some(writer) => writer,
             None => SegmentWriter::create(self.fs, self.dir, self.next_number()?)?
@@ -322,7 +350,8 @@ impl<'a> Flush<'a> {
 
     fn finish(&mut self, writer: SegmentWriter) -> Result<(), CheckpointError> {
         let listed = writer.finish(&mut *self.pace)?;
-        self.segments.by_number.insert(listed.segment.number(), listed);
+        let replaced = self.segments.by_number.insert(listed.segment.number(), listed);
+        debug_assert!(replaced.is_none(), "a segment number is not reused");
         Ok(())
     }
 }

@@ -36,14 +36,19 @@ pub(super) const LEASE: u8 = 1;
 pub(super) const ROW: u8 = 1;
 
 /// Whether a checkpoint contains its records or references them.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum CheckpointForm {
     WholeState,
     Index,
 }
 
 impl CheckpointForm {
-    /// Returns the oldest format version that can hold `view`. Whole-state versions are odd.
+    /// Returns the form that a format version has. Whole-state versions are odd.
+    pub(super) fn of_version(version: u32) -> Self {
+        if version.is_multiple_of(2) { Self::Index } else { Self::WholeState }
+    }
+
+    /// Returns the oldest format version that can hold `view`.
     pub(super) fn version(self, view: &View) -> u32 {
         let has_history = view.history_id != HistoryId::UNKNOWN;
         let has_witness = view.membership.witness().is_some();
@@ -60,7 +65,9 @@ impl CheckpointForm {
 
 pub(super) fn put_list<T>(out: &mut BytesMut, list: &[T], mut put: impl FnMut(&mut BytesMut, &T)) {
     out.put_u32_le(u32::try_from(list.len()).expect("a list length fits in u32"));
-    list.iter().for_each(|element| put(out, element));
+    for element in list {
+        put(out, element);
+    }
 }
 
 pub(super) fn put_bytes(out: &mut BytesMut, bytes: &[u8]) {

@@ -100,16 +100,19 @@ pub(super) fn write(
     // Concurrent jobs would allocate the same segment numbers, so the second must fail.
     let lock = fs.lock(dir);
     let _lock = lock.map_err(|source| CheckpointError::Io { path: dir.to_owned(), source })?;
+
     // The directory may contain segments from a crashed job or a received snapshot, which may still
     // be needed. Allocate numbers above all existing files.
     let names = files::names(fs, dir)?;
     let last_number = names.iter().filter_map(|name| files::number_of(name)).max();
     let first_number = last_number.map_or(0, |last| last.saturating_add(1));
     let first_number = first_number.max(checkpoint.segments.next_number);
+
     let existing = names.iter().map(|name| dir.join(name)).collect();
     let segment_bytes = options.segment_bytes.clamp(1, u64::from(u32::MAX));
     let mut flush = Flush::new(fs, dir, checkpoint, &existing, segment_bytes, pace);
     flush.segments.next_number = first_number;
+
     let path = match target {
         WriteTarget::Checkpoint(_) => checkpoint.id().path(dir),
         WriteTarget::Received(id) => id.path(dir),
@@ -119,6 +122,7 @@ pub(super) fn write(
     let built = job.build(&mut flush, &unfinished, options.collection_bytes);
     let is_collection_blocked = flush.is_collection_blocked;
     let segments = flush.segments;
+
     let BuildOutput { view, moved, index_bytes } = match built {
         Ok(built) => built,
         Err(error) => {
@@ -133,6 +137,7 @@ pub(super) fn write(
             return Err(error);
         }
     };
+
     // Do not clean up after errors from here on: the rename may be durable even if the directory
     // sync fails, and startup would then load this checkpoint.
     files::install(fs, dir, &unfinished, path)?;
@@ -141,6 +146,7 @@ pub(super) fn write(
         // Keep the old files: the member restarts from them until the WAL records the snapshot.
         WriteTarget::Received(_) => {}
     }
+
     Ok(WrittenCheckpoint {
         id: checkpoint.id(),
         index_bytes,
@@ -177,15 +183,18 @@ impl CheckpointJob<'_> {
         collection_bytes: u64,
     ) -> Result<BuildOutput, CheckpointError> {
         let Self { fs, dir, checkpoint, .. } = *self;
-        match self.is_incremental() {
-            true => flush.changes = Some(Vec::new()),
-            false => flush.segments.key_files.clear(),
+        if self.is_incremental() {
+            flush.changes = Some(Vec::new());
+        } else {
+            flush.segments.key_files.clear();
         }
         flush.segments.compacted = checkpoint.view.compacted;
+
         if let WriteTarget::Checkpoint(Some(log)) = self.target {
             flush.link_values(log)?;
         }
         let (view, moved) = flush.move_records(collection_bytes)?;
+
         let records: usize = view.chunks().map(|(_, len)| len).sum();
         let needs_key_file = match &flush.changes {
             Some(changes) => !changes.is_empty(),
@@ -194,11 +203,13 @@ impl CheckpointJob<'_> {
             }
         };
         if needs_key_file {
-            let (number, changes) = (flush.next_number()?, flush.changes.take());
+            let number = flush.next_number()?;
+            let changes = flush.changes.take();
             let source = IndexSource { checkpoint, view: &view, segments: &flush.segments };
             let file = encode_index::write_key_file(fs, dir, number, source, changes, flush.pace)?;
             flush.segments.key_files.push(file);
         }
+
         // These directory entries must be durable before the checkpoint's. Otherwise a power loss
         // could leave a checkpoint without its files.
         files::sync(fs, dir)?;

@@ -76,11 +76,14 @@ impl<'a> Candidates<'a> {
         for (chunk, len) in view.chunks() {
             let Records::Unflushed(slots) = &chunk.records else { continue };
             for record in (0..len).map(|slot| filled(slots, slot)) {
-                let (revision, record) = (record.revision, &record.bytes);
-                if is_linkable(record)
-                    && let Some(value) = record::value_span(record)
+                if is_linkable(&record.bytes)
+                    && let Some(value) = record::value_span(&record.bytes)
                 {
-                    all.insert(Candidate { revision, record, value });
+                    all.insert(Candidate {
+                        revision: record.revision,
+                        record: &record.bytes,
+                        value,
+                    });
                 }
             }
         }
@@ -97,7 +100,7 @@ impl<'a> Candidates<'a> {
 
     fn take(&mut self, put: &PutRequest) -> Option<Candidate<'a>> {
         let similar = self.by_fingerprint.get_mut(&fingerprint(put.key.clone(), &put.value)?)?;
-        let found = similar.pop_if(|it| it.record[it.value.clone()] == put.value)?;
+        let found = similar.pop_if(|last| last.record[last.value.clone()] == put.value)?;
         self.bytes -= put.value.len() as u64;
         Some(found)
     }
@@ -115,20 +118,27 @@ impl<'a> Candidates<'a> {
         if self.bytes == 0 || !is_enough(self.bytes, length) {
             return None;
         }
+
         // Link first, so that the search reads the file that the segment will refer to.
         fs.link(from, to).ok()?;
-        let (before, found) = (self.bytes, self.search(log, to));
+        let before = self.bytes;
+        let found = self.search(log, to);
         let is_filled = !found.is_empty() && is_enough(before - self.bytes, length);
-        // The sync makes the link count durable.
-        let file = is_filled.then(|| fs.open(to, OpenMode::Read).ok()).flatten();
-        let Some(file) = file.filter(|file| file.sync_all().is_ok()) else {
-            found.into_iter().for_each(|(candidate, _)| self.insert(candidate));
+
+        let file = if is_filled { open_synced(fs, to) } else { None };
+        let Some(file) = file else {
+            for (candidate, _) in found {
+                self.insert(candidate);
+            }
             fs.remove(to).ok();
             return None;
         };
-        let links = found.into_iter();
-        let links =
-            links.map(|(it, offset)| ValueLink { revision: it.revision, value: it.value, offset });
+
+        let links = found.into_iter().map(|(candidate, offset)| ValueLink {
+            revision: candidate.revision,
+            value: candidate.value,
+            offset,
+        });
         Some(LinkedFile { file, length, links: links.collect() })
     }
 
@@ -140,15 +150,29 @@ impl<'a> Candidates<'a> {
             let mut visit = |put: &PutRequest| {
                 // Decoding does not copy, so the value is a slice of the payload.
                 let start = put.value.as_ptr().addr().wrapping_sub(payload.as_ptr().addr());
-                if start < payload.len() {
-                    found.extend(self.take(put).map(|it| (it, offset + start as u64)));
+                if start < payload.len()
+                    && let Some(candidate) = self.take(put)
+                {
+                    found.push((candidate, offset + start as u64));
                 }
             };
-            request.put.iter().for_each(&mut visit);
-            request.txn.iter().for_each(|txn| visit_puts(txn, &mut visit));
+
+            if let Some(put) = &request.put {
+                visit(put);
+            }
+            if let Some(txn) = &request.txn {
+                visit_puts(txn, &mut visit);
+            }
         });
         found
     }
+}
+
+/// Opens a newly linked file and syncs it, which makes its link count durable.
+fn open_synced(fs: &dyn FileSystem, path: &Path) -> Option<Box<dyn File>> {
+    let file = fs.open(path, OpenMode::Read).ok()?;
+    file.sync_all().ok()?;
+    Some(file)
 }
 
 fn visit_puts(txn: &TxnRequest, visit: &mut dyn FnMut(&PutRequest)) {

@@ -83,5 +83,5 @@ pub(super) fn parse(name: &str) -> Option<ReceivedId> {
     let (index, term) = name.strip_prefix("received-")?.split_once('-')?;
     let number = |digits| u64::from_str_radix(digits, 16).ok();
     let id = ReceivedId { index: number(index)?, term: number(term)? };
-    (id.to_string() == name).then_some(id)
+    if id.to_string() == name { Some(id) } else { None }
 }

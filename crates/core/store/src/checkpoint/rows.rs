@@ -46,10 +46,10 @@ pub(super) struct WrittenChange {
 impl WrittenChange {
     pub(super) fn of(record: &Record) -> Self {
         let pair = record::decode(&record.bytes).expect("stored records are canonical");
-        let (created, version, lease) = (pair.create_revision, pair.version, pair.lease);
         // Copy the key, or it would keep the whole record in memory.
         let key = Box::from(Bytes::as_ref(&pair.key));
-        let numbers = KeyNumbers { created, version, lease };
+        let numbers =
+            KeyNumbers { created: pair.create_revision, version: pair.version, lease: pair.lease };
         Self { key, revision: record.revision, numbers, digit: [0; 8] }
     }
 }
@@ -68,6 +68,7 @@ fn sort(changes: &mut [WrittenChange]) {
             *digit = std::array::from_fn(|at| rest.get(at).copied().unwrap_or(0));
             digit[STEP] = rest.len().min(STEP + 1) as u8;
         }
+
         run.sort_unstable_by_key(|change| (u64::from_be_bytes(change.digit), change.revision));
         let ties = run.chunk_by_mut(|left, right| left.digit == right.digit);
         let open = ties.filter(|tie| tie.len() > 1 && usize::from(tie[0].digit[STEP]) > STEP);
@@ -81,9 +82,11 @@ type RowSink<'a> = dyn FnMut(&[u8]) -> Result<(), CheckpointError> + 'a;
 impl<'a> IndexSource<'a> {
     /// Encodes the row of every key.
     pub(super) fn encode_all(self, sink: &mut RowSink<'_>) -> Result<(), CheckpointError> {
-        let (mut encoder, mut key) = (RowEncoder::new(self), Vec::new());
+        let mut encoder = RowEncoder::new(self);
+        let mut key = Vec::new();
         let mut slots = self.checkpoint.view.index.iter().peekable();
-        let (mut rows, mut revisions) = (Vec::new(), Vec::new());
+        let mut rows = Vec::new();
+        let mut revisions = Vec::new();
         while slots.peek().is_some() {
             revisions.clear();
             while revisions.len() < BATCH_REVISIONS
@@ -91,12 +94,11 @@ impl<'a> IndexSource<'a> {
             {
                 let start = revisions.len();
                 let numbers = self.push_revisions(&slot, &mut revisions);
-                rows.extend((revisions.len() > start).then_some((
-                    slot,
-                    numbers,
-                    start..revisions.len(),
-                )));
+                if revisions.len() > start {
+                    rows.push((slot, numbers, start..revisions.len()));
+                }
             }
+
             let locations = self.locate(&revisions);
             for (slot, numbers, changes) in rows.drain(..) {
                 slot.copy_key(&mut key);
@@ -114,9 +116,11 @@ impl<'a> IndexSource<'a> {
     ) -> Result<(), CheckpointError> {
         sort(&mut changes);
         let mut encoder = RowEncoder::new(self);
-        let mut located = changes
-            .chunks(BATCH_REVISIONS)
-            .flat_map(|batch| self.locate(&batch.iter().map(|it| it.revision).collect::<Vec<_>>()));
+        let mut located = changes.chunks(BATCH_REVISIONS).flat_map(|batch| {
+            let revisions: Vec<_> = batch.iter().map(|change| change.revision).collect();
+            self.locate(&revisions)
+        });
+
         let mut locations = Vec::new();
         for of_key in changes.chunk_by(|left, right| left.key == right.key) {
             let last = &of_key[of_key.len() - 1];
@@ -133,9 +137,11 @@ impl<'a> IndexSource<'a> {
         slot: &Slot<'_, KeyState>,
         revisions: &mut Vec<Revision>,
     ) -> KeyNumbers {
-        let (start, compacted) = (revisions.len(), self.checkpoint.view.compacted);
+        let start = revisions.len();
+        let compacted = self.checkpoint.view.compacted;
         let latest = slot.visit_earlier(|change| revisions.push(change.revision));
         revisions.push(latest.modified);
+
         // Garbage collection may not have reached this key. Omit its compacted revisions anyway,
         // because collection does not resume after a restart.
         if revisions[start].main <= compacted {
@@ -151,13 +157,19 @@ impl<'a> IndexSource<'a> {
     fn locate(self, revisions: &[Revision]) -> Vec<SegmentLocation<'a>> {
         let mut order: Vec<(Revision, usize)> = revisions.iter().copied().zip(0..).collect();
         order.sort_unstable_by_key(|(revision, _)| *revision);
-        let (mut locations, mut previous) = (vec![None; revisions.len()], None);
+
+        let mut locations = vec![None; revisions.len()];
+        let mut previous = None;
         for (revision, at) in order {
             let record = self.view.locate_near(previous, revision);
             previous = Some(record);
             locations[at] = self.view.location_of(record);
         }
-        locations.into_iter().map(|it| it.expect("every live revision is in a segment")).collect()
+
+        locations
+            .into_iter()
+            .map(|location| location.expect("every live revision is in a segment"))
+            .collect()
     }
 }
 
@@ -184,18 +196,28 @@ impl RowEncoder {
         latest: KeyNumbers,
         locations: &[SegmentLocation<'_>],
     ) -> Result<&[u8], CheckpointError> {
+        assert!(!locations.is_empty(), "a row has at least one change");
+        debug_assert!(self.last_key.as_slice() <= key, "rows are in key order");
+        debug_assert!(
+            locations.is_sorted_by_key(|location| location.revision),
+            "the changes of a row are in revision order"
+        );
+
         let out = &mut self.row;
         let shared =
             self.last_key.iter().zip(key).take_while(|(left, right)| left == right).count();
+
         out.clear();
         out.push(ROW);
         put_varint(out, shared as u64);
         put_varint(out, (key.len() - shared) as u64);
         out.extend_from_slice(&key[shared..]);
+
         put_varint(out, latest.created as u64);
         put_varint(out, latest.version as u64);
         put_varint(out, latest.lease as u64);
         put_varint(out, locations.len() as u64);
+
         let mut before = 0;
         for location in locations {
             let SegmentLocation { segment, offset, revision, tombstone, length, packing } =
@@ -207,6 +229,7 @@ impl RowEncoder {
                 return Err(segment
                     .corruption_error(offset.into(), "a record that belongs to a different key"));
             };
+
             put_varint(out, revision.main.abs_diff(before));
             put_varint(out, revision.sub.into());
             put_varint(out, (u64::from(length) << 1) | u64::from(tombstone));
@@ -215,6 +238,7 @@ impl RowEncoder {
             put_varint(out, offset.into());
             before = revision.main;
         }
+
         self.last_key.truncate(shared);
         self.last_key.extend_from_slice(&key[shared..]);
         Ok(&self.row)

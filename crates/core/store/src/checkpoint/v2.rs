@@ -55,6 +55,7 @@ fn put_head(out: &mut BytesMut, view: &V2View) {
     for count in counts(&mut view.stats()) {
         out.put_u64_le(*count);
     }
+
     let events: Vec<_> = view.history().collect();
     put_list(out, &events, |out, event| {
         // Use `ACTIONS`, not the enum discriminant, because the number is part of the file format.
@@ -82,6 +83,7 @@ fn put_rows(out: &mut BytesMut, view: &V2View, from: Option<&[u8]>) -> Option<By
         out.put_u64_le(modified_index);
         out.put_u64_le(created_index);
     }
+
     out.put_u8(END);
     None
 }
@@ -110,6 +112,7 @@ pub(super) fn read(content: &mut BlockReader) -> Result<V2Store, CheckpointError
         *count = content.u64()?;
     }
     let history = content.list(event)?;
+
     // Collect all rows first: `V2Store::restored` validates the nodes and events as a whole.
     let mut rows = Vec::new();
     loop {
@@ -146,6 +149,7 @@ fn event(content: &mut BlockReader) -> Result<V2Event, CheckpointError> {
     let Some(action) = action else {
         return Err(content.corrupt("an unknown v2 action"));
     };
+
     let refresh = content.bool()?;
     let changed = node(content)?;
     let prev_node = option(content, node)?;

@@ -61,16 +61,20 @@ impl Salvage {
         rest: Store,
     ) -> Result<Option<Self>, CheckpointError> {
         // An interrupted checkpoint may have left records of later entries.
-        let known = (index > 0 && rest.applied.0 == index).then(|| rest.revision());
-        let mut records = ScannedRecords::read(fs, dir, known.unwrap_or(MAX_REVISION))?;
+        let is_revision_known = index > 0 && rest.applied.0 == index;
+        let revision_max = if is_revision_known { rest.revision() } else { MAX_REVISION };
+        let mut records = ScannedRecords::read(fs, dir, revision_max)?;
         let Some(&last) = records.revisions.last() else { return Ok(None) };
+
         let revision = last.max(rest.revision());
         let has_record = |main: &i64| records.revisions.binary_search(main).is_ok();
         let missing = (next_main(FIRST_REVISION)..=revision).rev().find(|main| !has_record(main));
-        let certain_after = match records.corrupt.is_empty() {
-            true => missing.unwrap_or(0).max(rest.kv.compacted),
-            false => revision,
+        let certain_after = if records.corrupt.is_empty() {
+            missing.unwrap_or(0).max(rest.kv.compacted)
+        } else {
+            revision
         };
+
         let mut salvage = Self::new(rest);
         salvage.record_loss(
             "no checkpoint is intact; the keys were rebuilt from the segments".to_owned(),
@@ -79,6 +83,7 @@ impl Salvage {
             let path = segment::path(dir, number);
             salvage.record_loss(format!("{} has corrupt records of unknown keys", path.display()));
         }
+
         salvage.replace_keys(records, revision, certain_after);
         salvage.store.applied = (index, term);
         Ok(Some(salvage))
@@ -90,7 +95,9 @@ impl Salvage {
         for lease in leases.iter_from(i64::MIN) {
             self.store.leases.restore(lease.id, lease.ttl_s, lease.remaining_ttl_s);
         }
-        let (mut index, mut locations) = (IndexBuilder::new(), ChunkSorter::default());
+
+        let mut index = IndexBuilder::new();
+        let mut locations = ChunkSorter::default();
         // Segments from a different history could assign one revision to two keys.
         let mut taken = std::collections::BTreeSet::new();
         for (key, NewestRecord { state, segment, offset, length, packing }) in records.newest {
@@ -105,8 +112,10 @@ impl Salvage {
             if revision.main <= certain_after {
                 self.report.keys.insert(key.clone(), KeyLoss::Uncertain);
             }
+
             self.assume_lease(lease);
             self.store.leases.attach(lease, &key);
+
             let mut state = KeyState::default();
             state.restore(KeyChange { revision, tombstone }, created, version, lease);
             index.push(key, state);
@@ -119,6 +128,7 @@ impl Salvage {
                 packing,
             });
         }
+
         let chunks = locations.finish().expect("each revision was pushed once");
         let history = History::from_segments(chunks, SegmentList::default());
         let compacted = self.store.kv.compacted;
@@ -140,12 +150,18 @@ impl ScannedRecords {
                     return;
                 }
                 records.revisions.push(modified.main);
+
                 let known = records.newest.get(&pair.key[..]);
+                let is_newest = known.is_none_or(|known| known.state.modified < modified);
                 // Skip the empty key, which only marks a revision bump from a restore.
-                if !pair.key.is_empty() && known.is_none_or(|it| it.state.modified < modified) {
-                    let (created, version, lease) =
-                        (pair.create_revision, pair.version, pair.lease);
-                    let state = KeyMetadata { modified, tombstone, created, version, lease };
+                if !pair.key.is_empty() && is_newest {
+                    let state = KeyMetadata {
+                        modified,
+                        tombstone,
+                        created: pair.create_revision,
+                        version: pair.version,
+                        lease: pair.lease,
+                    };
                     let newest = NewestRecord {
                         state,
                         segment: Arc::clone(&segment),
@@ -156,8 +172,11 @@ impl ScannedRecords {
                     records.newest.insert(pair.key.to_vec(), newest);
                 }
             });
-            records.corrupt.extend((!is_intact).then_some(number));
+            if !is_intact {
+                records.corrupt.push(number);
+            }
         }
+
         records.revisions.sort_unstable();
         Ok(records)
     }

@@ -32,8 +32,11 @@ impl EntryWrites {
                 || request.alarm.is_some()
                 || request.authenticate.is_some(),
         };
-        request.txn.into_iter().for_each(|txn| writes.add(txn));
-        writes.is_conditional |= writes.puts.iter().any(|it| it.ignore_value || it.ignore_lease);
+
+        if let Some(txn) = request.txn {
+            writes.add(txn);
+        }
+        writes.is_conditional |= writes.puts.iter().any(|put| put.ignore_value || put.ignore_lease);
         Some(writes)
     }
 

@@ -60,16 +60,17 @@ impl FrameEncoder {
         let length = |bytes: usize| u32::try_from(bytes).expect("a frame length fits in u32");
         let payload = &buffer[HEADER_BYTES..];
         let is_bulk = matches!(kind, FrameKind::Records | FrameKind::Head);
-        let (expanded, mut frame) = match is_bulk.then(|| self.compress(payload)).flatten() {
-            Some(compressed) => (payload.len(), compressed),
-            None => (0, buffer),
-        };
+        let compressed = if is_bulk { self.compress(payload) } else { None };
+        let expanded = if compressed.is_some() { payload.len() } else { 0 };
+        let mut frame = compressed.unwrap_or(buffer);
+
         let (header, stored) = frame.split_at_mut(HEADER_BYTES);
         let (checked, checksum) = header.split_at_mut(CHECKED_HEADER_BYTES);
         let mut fields = &mut *checked;
         fields.put_u8(kind as u8);
         fields.put_u32_le(length(stored.len()));
         fields.put_u32_le(length(expanded));
+
         self.checksum = chained(self.checksum, checked, stored);
         checksum.copy_from_slice(&self.checksum.to_le_bytes());
         frame.into()
@@ -84,6 +85,7 @@ impl FrameEncoder {
             self.skip -= 1;
             return None;
         }
+
         if self.compressor.is_none() {
             self.compressor = zstd::bulk::Compressor::new(ZSTD_LEVEL).ok();
         }
@@ -125,21 +127,26 @@ impl FrameDecoder {
     /// Returns the next frame, or `None` if it is incomplete. The error describes the corruption.
     pub(super) fn next_frame(&mut self) -> Result<Option<TransferFrame>, &'static str> {
         let Some(mut header) = self.buffer.get(..HEADER_BYTES) else { return Ok(None) };
-        let (kind, stored) = (header.get_u8(), header.get_u32_le() as usize);
-        let (expanded, checksum) = (header.get_u32_le() as usize, header.get_u32_le());
+        let kind = header.get_u8();
+        let stored = header.get_u32_le() as usize;
+        let expanded = header.get_u32_le() as usize;
+        let checksum = header.get_u32_le();
         if stored > STORED_BYTES_MAX || expanded > COMPRESSED_BYTES_MAX {
             return Err("a frame that is too long");
         }
+
         // The length is not verified yet, so the buffer grows only as bytes arrive.
         if self.buffer.len() < HEADER_BYTES + stored {
             return Ok(None);
         }
+
         let header = self.buffer.split_to(HEADER_BYTES);
         let stored = self.buffer.split_to(stored).freeze();
         if chained(self.checksum, &header[..CHECKED_HEADER_BYTES], &stored) != checksum {
             return Err("a wrong checksum");
         }
         self.checksum = checksum;
+
         let kinds = [FrameKind::Start, FrameKind::Records, FrameKind::Head, FrameKind::End];
         let kind = kinds.into_iter().find(|known| *known as u8 == kind);
         let kind = kind.ok_or("an unknown kind of frame")?;
@@ -151,9 +158,10 @@ impl FrameDecoder {
         if self.decompressor.is_none() {
             self.decompressor = zstd::bulk::Decompressor::new().ok();
         }
+
         let mut payload = Vec::with_capacity(expanded);
         let length = self.decompressor.as_mut()?.decompress_to_buffer(stored, &mut payload).ok()?;
-        (length == expanded).then(|| payload.into())
+        if length == expanded { Some(payload.into()) } else { None }
     }
 }
 

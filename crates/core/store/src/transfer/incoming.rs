@@ -54,7 +54,9 @@ impl IncomingSegments {
     ) -> Result<Self, ReceiveError> {
         let dir = directory(store_dir);
         fs.create_dir_all(&dir).map_err(io_error(&dir))?;
-        let (stale, present) = (file_numbers(fs, &dir)?, file_numbers(fs, store_dir)?);
+
+        let stale = file_numbers(fs, &dir)?;
+        let present = file_numbers(fs, store_dir)?;
         let highest = stale.iter().chain(&present).copied().max().unwrap_or(0);
         let first_number = highest.saturating_add(NUMBER_GAP * (1 + index % GAP_FACTORS));
         Ok(Self {
@@ -78,12 +80,14 @@ impl IncomingSegments {
         if self.writer.as_ref().is_some_and(|writer| writer.len() + size > self.segment_bytes) {
             self.finish_segment()?;
         }
+
         let writer = match self.writer.take() {
             Some(writer) => writer,
             None => self.begin_segment(fs)?,
         };
         // The writer syncs as it goes, which also limits the rate to that of the disk.
-        self.chunks.push(&self.writer.insert(writer).append(record, &mut |_| ())?);
+        let location = self.writer.insert(writer).append(record, &mut |_| ())?;
+        self.chunks.push(&location);
         Ok(())
     }
 
@@ -98,6 +102,7 @@ impl IncomingSegments {
         if let Some(stale) = self.stale.pop_last() {
             fs.remove(&segment::path(&self.dir, stale)).ok();
         }
+
         let number = self.segments.next_number;
         let next = number.checked_add(1).ok_or(io::Error::other("segment numbers are exhausted"));
         self.segments.next_number = next.map_err(io_error(&self.dir))?;
@@ -107,6 +112,7 @@ impl IncomingSegments {
 
     fn finish_segment(&mut self) -> Result<(), ReceiveError> {
         if let Some(writer) = self.writer.take() {
+            debug_assert!(!writer.is_empty(), "an open segment is never empty");
             self.segments.dictionary = writer.dictionary();
             let listed = writer.finish(&mut |_| ())?;
             self.segments.by_number.insert(listed.segment.number(), listed);
@@ -132,6 +138,7 @@ pub(super) fn move_up(
         let path = segment::path(store_dir, taken);
         return Err(ReceiveError::Io { path, source: io::ErrorKind::AlreadyExists.into() });
     }
+
     let dir = directory(store_dir);
     for number in moving.clone() {
         let path = segment::path(store_dir, number);
@@ -145,21 +152,27 @@ pub(super) fn move_up(
 
 /// Removes segments that [`move_up`] moved, and that no staged snapshot references. Best effort.
 pub(super) fn remove_moved(fs: &dyn FileSystem, store_dir: &Path, moved: Range<u64>) {
-    moved.for_each(|number| remove_gently(fs, store_dir, &segment::path(store_dir, number)));
+    for number in moved {
+        remove_gently(fs, store_dir, &segment::path(store_dir, number));
+    }
 }
 
 /// Removes the subdirectory and its files. Best effort: the next transfer or startup tries again.
 pub(super) fn remove(fs: &dyn FileSystem, store_dir: &Path) {
     let dir = directory(store_dir);
     let Ok(names) = fs.list(&dir) else { return };
-    names.iter().for_each(|name| remove_gently(fs, &dir, &dir.join(name)));
+    for name in names {
+        remove_gently(fs, &dir, &dir.join(name));
+    }
     fs.remove(&dir).ok();
 }
 
 /// Removes a file in `dir` and syncs the directory, so that a WAL sync on the same file system
 /// waits for at most one segment to be freed.
 fn remove_gently(fs: &dyn FileSystem, dir: &Path, path: &Path) {
-    fs.remove(path).and_then(|()| fs.sync_dir(dir)).ok();
+    if fs.remove(path).is_ok() {
+        fs.sync_dir(dir).ok();
+    }
 }
 
 pub(super) fn io_error(path: &Path) -> impl FnOnce(io::Error) -> ReceiveError + '_ {

@@ -88,7 +88,11 @@ impl TransferReceiver {
     /// Processes the next chunk of the stream. An error discards everything received so far.
     pub fn push(&mut self, fs: &dyn FileSystem, bytes: &[u8]) -> Result<(), ReceiveError> {
         self.attempt.decoder.push(bytes);
-        self.process_frames(fs).inspect_err(|_| self.discard(fs))
+        let processed = self.process_frames(fs);
+        if processed.is_err() {
+            self.discard(fs);
+        }
+        processed
     }
 
     /// Returns whether the whole stream has arrived.
@@ -116,7 +120,8 @@ impl TransferReceiver {
     /// Forgets an interrupted transfer and removes its files.
     pub fn discard(&mut self, fs: &dyn FileSystem) {
         // Close the files first, so that each removal frees its blocks.
-        (self.records, self.attempt) = (None, TransferAttempt::default());
+        self.records = None;
+        self.attempt = TransferAttempt::default();
         incoming::remove(fs, &self.dir);
     }
 
@@ -124,7 +129,8 @@ impl TransferReceiver {
         use FrameKind::{End, Head, Records, Start};
         while let Some(frame) = self.attempt.decoder.next_frame().map_err(ReceiveError::Stream)? {
             let TransferFrame { kind, payload } = frame;
-            match (self.attempt.last.replace(kind), kind, &mut self.records) {
+            let previous = self.attempt.last.replace(kind);
+            match (previous, kind, &mut self.records) {
                 (None, Start, _) => self.start(fs, &payload)?,
                 (Some(Start | Records), Records, Some(records)) => records.push(fs, payload)?,
                 (Some(Records | Head), Head, _) => self.write_head(fs, &payload)?,
@@ -146,12 +152,16 @@ impl TransferReceiver {
             self.records = Some(ReceivedRecords { start, keys: KeyLoader::default(), segments });
             return Ok(());
         };
+
         // The offer that the sender relied on may be stale, so check the records again.
         let fits = |point: ResumePoint| point.last == after && point.is_valid_for(&start);
-        let records = self.records.as_mut().filter(|it| it.resume_point().is_some_and(fits));
-        let mismatch = ReceiveError::Stream("it does not continue the received records");
-        records.ok_or(mismatch)?.start = start;
-        Ok(())
+        if let Some(records) = &mut self.records
+            && records.resume_point().is_some_and(fits)
+        {
+            records.start = start;
+            return Ok(());
+        }
+        Err(ReceiveError::Stream("it does not continue the received records"))
     }
 
     fn write_head(&mut self, fs: &dyn FileSystem, payload: &[u8]) -> Result<(), ReceiveError> {
@@ -160,9 +170,12 @@ impl TransferReceiver {
             Some(file) => file,
             None => fs.create(&path).map_err(io_error(&path))?,
         };
-        let (file, offset) = (self.attempt.head.insert(file), self.attempt.head_bytes);
+
+        let file = self.attempt.head.insert(file);
+        let offset = self.attempt.head_bytes;
         file.write_at(payload, offset).map_err(io_error(&path))?;
         self.attempt.head_bytes += payload.len() as u64;
+
         if self.attempt.head_bytes / HEAD_SYNC_BYTES > offset / HEAD_SYNC_BYTES {
             file.sync_data().map_err(io_error(&path))?;
         }
@@ -175,10 +188,15 @@ impl TransferReceiver {
         announced: &AnnouncedSnapshot,
         wait: &mut dyn FnMut() -> bool,
     ) -> Result<LoadedStore, ReceiveError> {
-        let records = self.records.take().filter(|_| self.is_complete());
-        let ReceivedRecords { start, keys, segments } =
-            records.ok_or(ReceiveError::Stream("it does not stop at its end frame"))?;
-        let (dir, id) = (&self.dir, ReceivedId { index: announced.index, term: announced.term });
+        let ReceivedRecords { start, keys, segments } = match self.records.take() {
+            Some(records) if self.is_complete() => records,
+            Some(_) | None => {
+                return Err(ReceiveError::Stream("it does not stop at its end frame"));
+            }
+        };
+
+        let dir = &self.dir;
+        let id = ReceivedId { index: announced.index, term: announced.term };
         let mut store = load_head(fs, dir, &start, id)?;
         let (history, numbers) = segments.finish()?;
         // This also repeats any compaction that happened between two attempts.
@@ -187,16 +205,19 @@ impl TransferReceiver {
         if self.attempt.hash.is_some_and(|hash| hash != store.view().state_point().state) {
             return Err(ReceiveError::Stream("the state hash differs from the sender's"));
         }
+
         announced.keep_local_v2(&mut store);
         let checkpoint = store.checkpoint(announced.conf.clone());
         let lock =
             || fs.lock(dir).map_err(|source| CheckpointError::Io { path: dir.clone(), source });
         let lock = when_unlocked(wait, lock)?;
         incoming::move_up(fs, dir, numbers.clone())?;
+
         // The write takes the lock again. If a checkpoint gets it first and removes the segments,
         // the write copies the records from the open files.
         drop(lock);
         let written = when_unlocked(wait, || checkpoint.write_received(fs, dir));
+
         // Free the index before loading it again. Loading proves that a restart could use it.
         drop((checkpoint, store));
         let loaded = written.and_then(|id| id.load(fs, dir));
@@ -217,8 +238,9 @@ impl std::fmt::Debug for TransferReceiver {
 
 impl ReceivedRecords {
     fn resume_point(&self) -> Option<ResumePoint> {
-        let (StreamStart { origin, index, compacted, .. }, last) = (self.start, self.keys.last());
-        (last.main > 0).then_some(ResumePoint { origin, index, compacted, last })
+        let StreamStart { origin, index, compacted, .. } = self.start;
+        let last = self.keys.last();
+        if last.main > 0 { Some(ResumePoint { origin, index, compacted, last }) } else { None }
     }
 
     /// Validates, indexes and writes the records of one frame.
@@ -226,6 +248,7 @@ impl ReceivedRecords {
         while !payload.is_empty() {
             let record = read_record(&mut payload);
             let record = record.ok_or(ReceiveError::Stream("a malformed frame of records"))?;
+
             if record.revision.main > self.start.revision {
                 return Err(ReceiveError::Stream("a record after the current revision"));
             }
@@ -237,17 +260,24 @@ impl ReceivedRecords {
 }
 
 fn read_record(payload: &mut Bytes) -> Option<Record> {
-    let tombstone = payload.try_get_u8().ok().filter(|flag| *flag <= 1)? == 1;
+    let tombstone = match payload.try_get_u8().ok()? {
+        0 => false,
+        1 => true,
+        _ => return None,
+    };
     let revision = read_revision(payload)?;
     let length = payload.try_get_u32_le().ok()? as usize;
-    let bytes = (length <= payload.len()).then(|| payload.split_to(length))?;
-    Some(Record { revision, tombstone, bytes })
+    if length > payload.len() {
+        return None;
+    }
+    Some(Record { revision, tombstone, bytes: payload.split_to(length) })
 }
 
 /// Decodes the end frame. Returns `None` if the sender's hash is not comparable.
 fn read_hash(mut payload: &[u8]) -> Result<Option<u64>, ReceiveError> {
     match (payload.try_get_u32_le(), payload.try_get_u64_le(), payload.is_empty()) {
-        (Ok(version), Ok(hash), true) => Ok((version == STATE_HASH_VERSION).then_some(hash)),
+        (Ok(STATE_HASH_VERSION), Ok(hash), true) => Ok(Some(hash)),
+        (Ok(_), Ok(_), true) => Ok(None),
         _ => Err(ReceiveError::Stream("a malformed end frame")),
     }
 }
@@ -260,14 +290,20 @@ fn load_head(
     id: ReceivedId,
 ) -> Result<Store, ReceiveError> {
     let store = Checkpoint::load(fs, &incoming::directory(dir), HEAD)?.store;
-    let (ReceivedId { index, term }, (found, of)) = (id, store.applied());
+
+    let ReceivedId { index, term } = id;
+    let (found, found_term) = store.applied();
     // The log resumes after the announced entry. A state at any other index would skip entries or
     // apply them twice.
-    if (found, of) != (index, term) {
-        return Err(ReceiveError::MetadataMismatch { index, term, found, of: Some(of) });
+    if found != index || found_term != term {
+        return Err(ReceiveError::MetadataMismatch { index, term, found, of: Some(found_term) });
     }
-    let head = (found, store.kv.revision, store.kv.compacted, store.kv.history.view().last());
-    if head != (start.index, start.revision, start.compacted, None) {
+
+    let matches_start = found == start.index
+        && store.kv.revision == start.revision
+        && store.kv.compacted == start.compacted;
+    let has_records = store.kv.history.view().last().is_some();
+    if !matches_start || has_records {
         return Err(ReceiveError::Stream("a head that contradicts the start frame"));
     }
     Ok(store)

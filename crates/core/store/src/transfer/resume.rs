@@ -89,13 +89,14 @@ impl TransferOffer {
         if bytes.is_empty() {
             return Some(Self { resume: None });
         }
+
         let point = ResumePoint {
             origin: read_origin(&mut bytes)?,
             index: bytes.try_get_u64_le().ok()?,
             compacted: bytes.try_get_i64_le().ok()?,
             last: read_revision(&mut bytes)?,
         };
-        bytes.is_empty().then_some(Self { resume: Some(point) })
+        if bytes.is_empty() { Some(Self { resume: Some(point) }) } else { None }
     }
 }
 
@@ -114,14 +115,18 @@ impl StreamStart {
         if bytes.try_get_u32_le().ok()? != VERSION {
             return None;
         }
-        let start = Self {
-            origin: read_origin(&mut bytes)?,
-            index: bytes.try_get_u64_le().ok()?,
-            revision: bytes.try_get_i64_le().ok()?,
-            compacted: bytes.try_get_i64_le().ok()?,
-            after: Some(read_revision(&mut bytes)?).filter(|after| *after != Revision::default()),
-        };
-        bytes.is_empty().then_some(start)
+
+        let origin = read_origin(&mut bytes)?;
+        let index = bytes.try_get_u64_le().ok()?;
+        let revision = bytes.try_get_i64_le().ok()?;
+        let compacted = bytes.try_get_i64_le().ok()?;
+        let position = read_revision(&mut bytes)?;
+        if !bytes.is_empty() {
+            return None;
+        }
+
+        let after = if position == Revision::default() { None } else { Some(position) };
+        Some(Self { origin, index, revision, compacted, after })
     }
 }
 

@@ -50,9 +50,19 @@ impl Checkpoint {
         batch_bytes: usize,
     ) -> TransferStream<'_> {
         let view = self.view();
-        let (index, revision, compacted) = (view.applied().0, view.revision, view.compacted);
-        let mut start = StreamStart { origin, index, revision, compacted, after: None };
-        start.after = offer.resume.filter(|point| point.is_valid_for(&start)).map(|it| it.last);
+        let mut start = StreamStart {
+            origin,
+            index: view.applied().0,
+            revision: view.revision,
+            compacted: view.compacted,
+            after: None,
+        };
+        if let Some(point) = offer.resume
+            && point.is_valid_for(&start)
+        {
+            start.after = Some(point.last);
+        }
+
         TransferStream {
             view,
             start,
@@ -86,9 +96,12 @@ impl TransferStream<'_> {
         if !std::mem::take(&mut self.is_after_records) {
             return false;
         }
-        let (current, revision) = (current(), self.start.revision);
+
+        let current = current();
+        let revision = self.start.revision;
         let last = self.view.history.last().map_or(0, |last| last.main);
         let can_resume = current.compacted == self.start.compacted || current.compacted <= last;
+
         let newer = current.history.chunks().filter(|(chunk, _)| chunk.first.main > revision);
         let written: u64 = newer.map(|(chunk, len)| record_bytes(chunk, len) as u64).sum();
         can_resume && written > bytes_max && written < self.record_bytes - self.record_bytes / 4
@@ -118,10 +131,13 @@ impl TransferStream<'_> {
 
     fn put_records(&mut self, out: &mut Vec<u8>) -> Result<(), CheckpointError> {
         // Collect the batch first, so that the frame is allocated once and at its exact size.
-        let (mut batch, mut bytes, mut skipped) = (Vec::new(), 0, 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
+        let mut skipped = 0;
         while bytes < self.batch_bytes && skipped < SKIPPED_BYTES_MAX {
             let Some(record) = self.records.next().transpose()? else {
-                (self.next, self.is_after_records) = (Some(FrameKind::Head), true);
+                self.next = Some(FrameKind::Head);
+                self.is_after_records = true;
                 break;
             };
             let size = RECORD_PREFIX_BYTES + record.bytes.len();
@@ -132,6 +148,7 @@ impl TransferStream<'_> {
                 skipped += size;
             }
         }
+
         out.reserve_exact(bytes);
         for record in batch {
             out.put_u8(u8::from(record.tombstone));
