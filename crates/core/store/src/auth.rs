@@ -67,8 +67,12 @@ pub enum Password {
 
 impl Default for Auth {
     fn default() -> Self {
-        let (users, roles) = Default::default();
-        Self { is_enabled: false, revision: FIRST_REVISION, users, roles }
+        Self {
+            is_enabled: false,
+            revision: FIRST_REVISION,
+            users: Arc::default(),
+            roles: Arc::default(),
+        }
     }
 }
 
@@ -84,15 +88,15 @@ impl Auth {
         // 0.
         let revision = revision.max(FIRST_REVISION);
         let mut auth = Self { is_enabled, revision, ..Self::default() };
+
         for role in roles {
             let name = Arc::from(std::str::from_utf8(&role.name).ok()?);
-            if Arc::make_mut(&mut auth.roles)
-                .insert(name, Arc::new(StoredRole::new(role)))
-                .is_some()
-            {
+            let role = Arc::new(StoredRole::new(role));
+            if Arc::make_mut(&mut auth.roles).insert(name, role).is_some() {
                 return None;
             }
         }
+
         for row in users {
             let name = Arc::from(std::str::from_utf8(&row.name).ok()?);
             if Arc::make_mut(&mut auth.users).insert(name, Arc::new(StoredUser { row })).is_some() {
@@ -150,9 +154,8 @@ impl Auth {
 
 impl StoredRole {
     fn new(row: authpb::Role) -> Self {
-        let permissions = || row.key_permission.iter();
-        let (reads, writes) =
-            (PermissionRanges::reads(permissions()), PermissionRanges::writes(permissions()));
+        let reads = PermissionRanges::reads(row.key_permission.iter());
+        let writes = PermissionRanges::writes(row.key_permission.iter());
         Self { row, reads, writes }
     }
 }

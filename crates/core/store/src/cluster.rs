@@ -98,6 +98,7 @@ impl ClusterMetadata {
         if writes && version >= Some(WITHOUT_V2_SINCE) && !self.v2.is_used() {
             self.reset_v2();
         }
+
         self.v2.run(request)
     }
 
@@ -155,8 +156,11 @@ impl ClusterMetadata {
         let voters = membership.conf().voters;
         if let Some((learner, evicted)) = membership.admit_deferred(&read) {
             paths::write_new_member(&mut self.v2, &learner);
-            evicted.into_iter().for_each(|id| paths::write_removed(&mut self.v2, id));
+            for id in evicted {
+                paths::write_removed(&mut self.v2, id);
+            }
         }
+
         // Validate against the membership first. A rejected change must not touch the v2 store,
         // because every write there advances the client-visible index.
         let outcome = membership.apply(&read);
@@ -166,6 +170,7 @@ impl ClusterMetadata {
         if outcome.is_err() {
             return Ok(outcome);
         }
+
         match read {
             MembershipChange::Add { member, .. } => paths::write_new_member(&mut self.v2, &member),
             MembershipChange::Promote { id } | MembershipChange::Update { id, .. } => {
@@ -187,6 +192,7 @@ impl ClusterMetadata {
         let downgrade = self.membership.downgrade().clone();
         let members = members.into_iter().map(|member| (member.id, member)).collect();
         let membership = Membership { members, version, downgrade, ..Membership::default() };
+
         // Write exactly the v2 entries that etcd's restore tool writes, so that the v2 index
         // matches that of an etcd member in the same restored cluster.
         let mut v2 = V2Store::new();

@@ -90,6 +90,7 @@ impl Store {
         if !self.awaits_history_name() {
             return self.history_id;
         }
+
         let hash = Sha1::new_with_prefix(self.history_id.to_string()).chain_update(request);
         HistoryId { name: Some(first_bytes(hash)), ..self.history_id }
     }

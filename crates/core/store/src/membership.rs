@@ -188,8 +188,10 @@ impl Membership {
     /// Read replicas do not count against it.
     pub fn validate_learner(&self, learner: &Member, max_learners: usize) -> Result<(), Error> {
         self.check(&MembershipChange::Add { member: learner.clone(), is_limited: false })?;
+
         // etcd 3.4 has no `--max-learners` and rejects every learner beyond the default limit.
-        let has_setting = self.version.is_none_or(|it| (it.major, it.minor) >= (3, 5));
+        let has_setting =
+            self.version.is_none_or(|version| (version.major, version.minor) >= (3, 5));
         let limit = if has_setting { max_learners } else { max_learners.min(DEFAULT_MAX_LEARNERS) };
         let replicas = self.members().filter(|member| member.is_replica()).count();
         if learner.is_replica() || self.learners() - replicas < limit {
@@ -204,6 +206,7 @@ impl Membership {
         // Repeat the proposer's check: a change committed since then may have taken the ID or a
         // URL.
         self.check(change)?;
+
         match change {
             MembershipChange::Add { member, is_limited } => {
                 if *is_limited && self.learners() >= DEFAULT_MAX_LEARNERS {
@@ -211,7 +214,9 @@ impl Membership {
                     return Err(Error::TooManyLearners);
                 }
                 self.deferred.retain(|learner| learner.id != member.id);
-                self.members.insert(member.id, member.clone());
+                debug_assert!(!self.is_removed(member.id), "a removed ID is never reused");
+                let replaced = self.members.insert(member.id, member.clone());
+                debug_assert!(replaced.is_none(), "a new member has a new ID");
             }
             MembershipChange::Promote { id } => {
                 if let Some(member) = self.members.get_mut(id) {
@@ -238,9 +243,11 @@ impl Membership {
     /// IDs.
     pub(crate) fn set_attributes(&mut self, id: u64, name: String, client_urls: Vec<String>) {
         if let Some(member) = self.members.get_mut(&id) {
-            (member.name, member.client_urls) = (name, client_urls);
+            member.name = name;
+            member.client_urls = client_urls;
         } else if let Some(learner) = self.deferred_mut(id) {
-            (learner.name, learner.client_urls) = (name, client_urls);
+            learner.name = name;
+            learner.client_urls = client_urls;
         }
     }
 
@@ -249,6 +256,7 @@ impl Membership {
         if self.is_removed(change.id()) {
             return Err(Error::MemberNotFound);
         }
+
         let current = self.member(change.id());
         match change {
             MembershipChange::Add { .. } if current.is_some() => Err(Error::MemberExists),
@@ -318,32 +326,35 @@ impl MembershipChange {
         let id = change.node_id;
         let kind = ConfChangeType::try_from(change.r#type);
         let kind = kind.map_err(|_| MalformedConfChange::Kind(change.r#type))?;
+
         let described = || {
             let (member, is_promote) = read_member(&change.context)?;
-            match member.id == id {
-                // Raft uses the change's node ID and the store uses the member's ID, so they must
-                // match.
-                true => Ok((member, is_promote)),
-                false => {
-                    Err(MalformedConfChange::MemberIdMismatch { change: id, described: member.id })
-                }
+            // Raft uses the change's node ID and the store uses the member's ID, so they must
+            // match.
+            if member.id != id {
+                return Err(MalformedConfChange::MemberIdMismatch {
+                    change: id,
+                    described: member.id,
+                });
             }
+            Ok((member, is_promote))
         };
+
         match kind {
             ConfChangeType::ConfChangeAddNode | ConfChangeType::ConfChangeAddLearnerNode => {
+                let (member, is_promote) = described()?;
+                // etcd encodes a promotion as an add with `isPromote` set. It carries no URLs, so
+                // it must not replace the member.
+                if is_promote {
+                    return Ok(Self::Promote { id });
+                }
+
+                // etcd applies the learner limit only if both the change type and the member JSON
+                // specify a learner.
                 let as_learner = kind == ConfChangeType::ConfChangeAddLearnerNode;
-                Ok(match described()? {
-                    // etcd encodes a promotion as an add with `isPromote` set. It carries no URLs,
-                    // so it must not replace the member.
-                    (_, true) => Self::Promote { id },
-                    (member, false) => {
-                        // etcd applies the learner limit only if both the change type and the
-                        // member JSON specify a learner.
-                        let is_learner = as_learner && member.is_learner;
-                        let is_limited = is_learner && !json::is_limit_checked(&change.context);
-                        Self::Add { member, is_limited }
-                    }
-                })
+                let is_learner = as_learner && member.is_learner;
+                let is_limited = is_learner && !json::is_limit_checked(&change.context);
+                Ok(Self::Add { member, is_limited })
             }
             ConfChangeType::ConfChangeRemoveNode => Ok(Self::Remove { id }),
             ConfChangeType::ConfChangeUpdateNode => {

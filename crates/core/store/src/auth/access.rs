@@ -11,7 +11,7 @@ use quoin_api::etcdserverpb::{
     DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest, TxnRequest,
 };
 
-use super::{Auth, AuthOperation, PermissionRanges, StoredUser};
+use super::{Auth, AuthOperation, PermissionRanges};
 use crate::lease::{Lease, Leases};
 
 /// The identity behind a request. An anonymous user has an empty name and auth revision 0.
@@ -55,6 +55,7 @@ impl<'a> PermissionChecker<'a> {
         if self.user.name.is_empty() {
             return Err(Error::UserEmpty);
         }
+
         let user = self.auth.users.get(self.user.name.as_str()).ok_or(Error::UserNotFound)?;
         if user.is_root() { Ok(()) } else { Err(Error::PermissionDenied) }
     }
@@ -105,18 +106,25 @@ impl<'a> PermissionChecker<'a> {
         for compare in &request.compare {
             self.check_read(&compare.key, &compare.range_end)?;
         }
+
         let operations = request.success.iter().chain(&request.failure);
         // Empty operations are no-ops and need no permission.
-        let mut operations = operations.filter_map(|operation| operation.request.as_ref());
-        operations.try_for_each(|operation| match operation {
-            Operation::RequestTxn(txn) => self.check_nested(txn, leases),
-            Operation::RequestPut(put) if put.lease != 0 && !leases.insert(put.lease) => {
-                self.check_put(&PutRequest { lease: 0, ..put.clone() })
+        for operation in operations.filter_map(|operation| operation.request.as_ref()) {
+            match operation {
+                Operation::RequestTxn(txn) => self.check_nested(txn, leases)?,
+                Operation::RequestPut(put) => {
+                    let is_lease_checked = put.lease != 0 && !leases.insert(put.lease);
+                    if is_lease_checked {
+                        self.check_put(&PutRequest { lease: 0, ..put.clone() })?;
+                    } else {
+                        self.check_put(put)?;
+                    }
+                }
+                Operation::RequestRange(range) => self.check_range(range)?,
+                Operation::RequestDeleteRange(delete) => self.check_delete(delete)?,
             }
-            Operation::RequestPut(_)
-            | Operation::RequestRange(_)
-            | Operation::RequestDeleteRange(_) => self.check_operation(operation),
-        })
+        }
+        Ok(())
     }
 
     /// Requires read permission for every key attached to `lease`.
@@ -220,15 +228,13 @@ impl<'a> PermissionChecker<'a> {
             return Err(Error::UserEmpty);
         }
         self.check_revision()?;
-        let user = self.auth.users.get(self.user.name.as_str());
-        let is_permitted = |user: &StoredUser| {
-            let ranges = self.auth.roles_of(user).map(|role| match kind {
-                AccessKind::Read => &role.reads,
-                AccessKind::Write => &role.writes,
-            });
-            user.is_root() || PermissionRanges::cover(&ranges, key, range_end)
-        };
-        let is_allowed = user.is_some_and(|user| is_permitted(user));
+
+        let user = self.auth.users.get(self.user.name.as_str()).ok_or(Error::PermissionDenied)?;
+        let ranges = self.auth.roles_of(user).map(|role| match kind {
+            AccessKind::Read => &role.reads,
+            AccessKind::Write => &role.writes,
+        });
+        let is_allowed = user.is_root() || PermissionRanges::cover(&ranges, key, range_end);
         if is_allowed { Ok(()) } else { Err(Error::PermissionDenied) }
     }
 

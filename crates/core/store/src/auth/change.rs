@@ -129,9 +129,12 @@ impl Auth {
         let hashing = |password: &str, hashed: &str| {
             if password.is_empty() || !hashed.is_empty() { 0 } else { BCRYPT_WORK }
         };
+
         match request {
-            AuthOperation::UserAdd(it) => hashing(&it.password, &it.hashed_password),
-            AuthOperation::UserChangePassword(it) => hashing(&it.password, &it.hashed_password),
+            AuthOperation::UserAdd(user) => hashing(&user.password, &user.hashed_password),
+            AuthOperation::UserChangePassword(user) => {
+                hashing(&user.password, &user.hashed_password)
+            }
             AuthOperation::RoleGrantPermission(request) => permissions(&request.name),
             AuthOperation::RoleRevokePermission(request) => permissions(&request.role),
             AuthOperation::RoleGet(request) => permissions(&request.role),
@@ -169,9 +172,11 @@ impl Auth {
             | AuthOperation::UserList
             | AuthOperation::RoleList => Ok(None),
         }?;
+
         // As in etcd, enabling authentication does not increment the revision.
-        let bumps_revision = change.as_ref().is_some_and(|change| *change != AuthChange::Enabled);
-        self.revision = self.revision.saturating_add(u64::from(bumps_revision));
+        if change.as_ref().is_some_and(|change| *change != AuthChange::Enabled) {
+            self.revision = self.revision.saturating_add(1);
+        }
         Ok((AuthReply::Done, change))
     }
 
@@ -179,11 +184,13 @@ impl Auth {
         if !self.is_enabled {
             return Err(Error::AuthNotEnabled);
         }
+
         // The proposing member has already verified the password.
         match self.password(&request.name) {
             None | Some(Password::None) => return Err(Error::AuthFailed),
             Some(Password::Hash(_)) => {}
         }
+
         let InternalAuthenticateRequest { name: user, simple_token: token_prefix, .. } = request;
         let reply = AuthReply::Authenticated { index, revision: self.revision };
         Ok((reply, Some(AuthChange::Authenticated { user, token_prefix, index })))
@@ -193,17 +200,23 @@ impl Auth {
         if self.is_enabled {
             return Ok(None);
         }
+
         // Without a root user that has the root role, authentication could never be disabled again.
         let root = self.users.get(ROOT).ok_or(Error::RootUserNotExist)?;
         if !root.is_root() {
             return Err(Error::RootRoleNotExist);
         }
+
         self.is_enabled = true;
         Ok(Some(AuthChange::Enabled))
     }
 
     fn disable(&mut self) -> Option<AuthChange> {
-        std::mem::take(&mut self.is_enabled).then_some(AuthChange::Disabled)
+        if !self.is_enabled {
+            return None;
+        }
+        self.is_enabled = false;
+        Some(AuthChange::Disabled)
     }
 
     fn add_user(&mut self, index: u64, request: AuthUserAddRequest) -> AuthChangeResult {
@@ -214,11 +227,14 @@ impl Auth {
         if self.users.contains_key(name.as_str()) {
             return Err(Error::UserAlreadyExists);
         }
+
         let options = options.unwrap_or(UserAddOptions { no_password: false });
-        let password = match options.no_password {
-            true => Bytes::new(),
-            false => password_hash(index, &name, &password, &hashed_password)?,
+        let password = if options.no_password {
+            Bytes::new()
+        } else {
+            password_hash(index, &name, &password, &hashed_password)?
         };
+
         let row = User { name: Bytes::from(name.clone()), password, ..User::default() };
         self.set_user(User { options: Some(options), ..row });
         Ok(Some(AuthChange::UserAdded(name)))
@@ -228,6 +244,7 @@ impl Auth {
         if self.is_enabled && name == ROOT {
             return Err(Error::InvalidAuthManagement);
         }
+
         let user =
             Arc::make_mut(&mut self.users).remove(name.as_str()).ok_or(Error::UserNotFound)?;
         Ok(Some(AuthChange::UserDeleted(name, user.row.roles.clone())))
@@ -240,12 +257,15 @@ impl Auth {
     ) -> AuthChangeResult {
         let AuthUserChangePasswordRequest { name, password, hashed_password } = request;
         let mut row = self.user(&name)?;
+
         // A `no_password` user stays without a password.
         let is_passwordless = row.options.is_some_and(|options| options.no_password);
-        row.password = match is_passwordless {
-            true => Bytes::new(),
-            false => password_hash(index, &name, &password, &hashed_password)?,
+        row.password = if is_passwordless {
+            Bytes::new()
+        } else {
+            password_hash(index, &name, &password, &hashed_password)?
         };
+
         let roles = row.roles.clone();
         self.set_user(row);
         Ok(Some(AuthChange::PasswordChanged(name, roles)))
@@ -261,6 +281,7 @@ impl Auth {
         if row.roles.contains(&role) {
             return Ok(None);
         }
+
         row.roles.push(role.clone());
         row.roles.sort();
         let roles = row.roles.clone();
@@ -273,12 +294,14 @@ impl Auth {
         if self.is_enabled && name == ROOT && role == ROOT {
             return Err(Error::InvalidAuthManagement);
         }
+
         let mut row = self.user(&name)?;
         let before = row.roles.clone();
         row.roles.retain(|granted| *granted != role);
         if row.roles.len() == before.len() {
             return Err(Error::RoleNotGranted);
         }
+
         self.set_user(row);
         Ok(Some(AuthChange::RoleRevoked(name, role, before)))
     }
@@ -290,6 +313,7 @@ impl Auth {
         if self.roles.contains_key(name.as_str()) {
             return Err(Error::RoleAlreadyExists);
         }
+
         self.set_role(&name, Vec::new());
         Ok(Some(AuthChange::RoleAdded(name)))
     }
@@ -298,6 +322,7 @@ impl Auth {
         if self.is_enabled && name == ROOT {
             return Err(Error::InvalidAuthManagement);
         }
+
         Arc::make_mut(&mut self.roles).remove(name.as_str()).ok_or(Error::RoleNotFound)?;
         for mut row in self.users_with(&name) {
             row.roles.retain(|granted| *granted != name);
@@ -312,17 +337,20 @@ impl Auth {
         if !ranges::is_valid(&given.key, &given.range_end) {
             return Err(Error::InvalidAuthManagement);
         }
+
         let mut permissions = self.permissions(&name)?;
         // Like etcd, only consider the first permission with this start key for an in-place update.
-        let at = permissions.partition_point(|it| it.key < given.key);
-        let same = |it: &&mut Permission| it.key == given.key && it.range_end == given.range_end;
-        match permissions.get_mut(at).filter(same) {
-            Some(permission) => permission.perm_type = given.perm_type,
-            None => {
-                let after = permissions.partition_point(|it| it.key <= given.key);
-                permissions.insert(after, given.clone());
-            }
+        let at = permissions.partition_point(|held| held.key < given.key);
+        if let Some(held) = permissions.get_mut(at)
+            && held.key == given.key
+            && held.range_end == given.range_end
+        {
+            held.perm_type = given.perm_type;
+        } else {
+            let after = permissions.partition_point(|held| held.key <= given.key);
+            permissions.insert(after, given.clone());
         }
+
         self.set_role(&name, permissions);
         Ok(Some(AuthChange::PermissionGranted(name, given)))
     }
@@ -331,10 +359,11 @@ impl Auth {
         let AuthRoleRevokePermissionRequest { role, key, range_end } = request;
         let mut permissions = self.permissions(&role)?;
         let before = permissions.len();
-        permissions.retain(|it| it.key != key || it.range_end != range_end);
+        permissions.retain(|held| held.key != key || held.range_end != range_end);
         if permissions.len() == before {
             return Err(Error::PermissionNotGranted);
         }
+
         self.set_role(&role, permissions);
         let revoked = Permission { key, range_end, ..Permission::default() };
         Ok(Some(AuthChange::PermissionRevoked(role, revoked)))
@@ -381,11 +410,13 @@ fn password_hash(index: u64, name: &str, password: &str, hashed: &str) -> Result
     if password.is_empty() || !hashed.is_empty() {
         return STANDARD.decode(hashed).map(Bytes::from).map_err(|_| Error::NoPasswordUser);
     }
+
     // etcd before 3.5 logs the plaintext password, and each member hashes it with its own salt.
     // quoin's apply must be deterministic, so derive a unique salt from the index and user name.
     let digest = Sha1::new().chain_update(index.to_be_bytes()).chain_update(name).finalize();
     let mut salt = [0; 16];
     salt.copy_from_slice(&digest[..16]);
+
     let parts = bcrypt::hash_with_salt(password, BCRYPT_COST, salt);
     let parts = parts.map_err(|_| Error::NoPasswordUser)?;
     Ok(parts.format_for_version(bcrypt::Version::TwoA).into())

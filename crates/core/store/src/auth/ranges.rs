@@ -21,12 +21,12 @@ struct PermissionRange {
 impl PermissionRanges {
     /// Returns the ranges that `permissions` make readable.
     pub(super) fn reads<'a>(permissions: impl Iterator<Item = &'a Permission>) -> Self {
-        Self::of(permissions.filter(|it| grants(it, Type::Read)))
+        Self::of(permissions.filter(|permission| grants(permission, Type::Read)))
     }
 
     /// Returns the ranges that `permissions` make writable.
     pub(super) fn writes<'a>(permissions: impl Iterator<Item = &'a Permission>) -> Self {
-        Self::of(permissions.filter(|it| grants(it, Type::Write)))
+        Self::of(permissions.filter(|permission| grants(permission, Type::Write)))
     }
 
     fn of<'a>(permissions: impl Iterator<Item = &'a Permission>) -> Self {
@@ -72,7 +72,7 @@ impl PermissionRanges {
     fn find(&self, key: &[u8]) -> Option<&PermissionRange> {
         let after = self.0.partition_point(|range| range.begin <= *key);
         let range = &self.0[after.checked_sub(1)?];
-        range.end.as_ref().is_none_or(|end| key < &end[..]).then_some(range)
+        if range.end.as_ref().is_none_or(|end| key < &end[..]) { Some(range) } else { None }
     }
 }
 
@@ -107,6 +107,11 @@ fn merge(mut ranges: Vec<BorrowedRange<'_>>) -> Vec<BorrowedRange<'_>> {
             _ => merged.push((begin, end)),
         }
     }
+
+    debug_assert!(
+        merged.is_sorted_by(|(_, end), (begin, _)| is_before(*end, Some(begin))),
+        "merged ranges neither overlap nor touch"
+    );
     merged
 }
 

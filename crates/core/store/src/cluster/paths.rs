@@ -41,8 +41,10 @@ struct AttributesValue<'a> {
 pub(crate) fn member_of_attributes_path(path: &str) -> Option<u64> {
     let id = path.strip_prefix("/0/members/")?.strip_suffix("/attributes")?;
     // `from_str_radix` would also accept a leading `+`.
-    let is_hex = id.bytes().all(|byte| byte.is_ascii_hexdigit());
-    u64::from_str_radix(id, 16).ok().filter(|_| is_hex)
+    if !id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return None;
+    }
+    u64::from_str_radix(id, 16).ok()
 }
 
 /// Builds a v2 store that contains only the membership. Its index equals the number of files.
@@ -81,7 +83,9 @@ pub(super) fn mirror_members(v2: &mut V2Store, membership: &Membership) {
 pub(super) fn replace_members(v2: &mut V2Store, membership: &Membership) {
     ignore_result(v2.remove(MEMBERS));
     ignore_result(v2.remove(REMOVED));
-    membership.members().for_each(|member| write_new_member(v2, member));
+    for member in membership.members() {
+        write_new_member(v2, member);
+    }
 }
 
 pub(super) fn write_version(v2: &mut V2Store, version: ClusterVersion) {
@@ -147,6 +151,7 @@ pub(super) fn members_of(view: &V2View) -> Result<Membership, String> {
                 .ok_or_else(|| format!("member {id:?} is not readable"))?;
         }
     }
+
     // A member without peer URLs is unreachable. Fail the import instead of counting it as a voter.
     if let Some(unreachable) = membership.members().find(|member| member.peer_urls.is_empty()) {
         return Err(format!("member \"{:x}\" is not readable", unreachable.id));
@@ -167,10 +172,12 @@ fn read_file(membership: &mut Membership, id: &str, name: &str, json: &[u8]) -> 
     let id = u64::from_str_radix(id, 16).ok()?;
     let member = membership.members.entry(id).or_default();
     member.id = id;
+
     match name {
         RAFT_ATTRIBUTES => {
             let (read, _) = read_member(json).ok()?;
-            (member.peer_urls, member.is_learner) = (read.peer_urls, read.is_learner);
+            member.peer_urls = read.peer_urls;
+            member.is_learner = read.is_learner;
         }
         ATTRIBUTES => (member.name, member.client_urls) = read_attributes(json)?,
         // Like etcd, quoin defines no other member files.

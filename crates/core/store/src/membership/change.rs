@@ -82,8 +82,14 @@ impl MemberChange {
                 (ConfChangeType::ConfChangeAddNode, *id, named(*id).to_json(Some(true)))
             }
         };
-        let (kind, context) = (kind.into(), Bytes::from(context));
-        ConfChange { id: request_id, r#type: kind, node_id, context }.encode_to_vec().into()
+
+        let change = ConfChange {
+            id: request_id,
+            r#type: kind.into(),
+            node_id,
+            context: Bytes::from(context),
+        };
+        change.encode_to_vec().into()
     }
 }
 

@@ -10,8 +10,11 @@ pub fn member_id(peer_urls: &[String], token: &str, unix_seconds: Option<i64>) -
     // Each member computes the others' IDs from its own configuration, where the URL order may
     // differ.
     urls.sort_unstable();
+
     let mut hash = Sha1::new();
-    urls.iter().for_each(|url| hash.update(url));
+    for url in urls {
+        hash.update(url);
+    }
     hash.update(token);
     // Removed IDs are never reused, so a member re-added at the same URLs needs a new ID.
     if let Some(seconds) = unix_seconds {
@@ -24,8 +27,11 @@ pub fn member_id(peer_urls: &[String], token: &str, unix_seconds: Option<i64>) -
 pub fn cluster_id(member_ids: &[u64]) -> u64 {
     let mut ids = member_ids.to_vec();
     ids.sort_unstable();
+
     let mut hash = Sha1::new();
-    ids.iter().for_each(|id| hash.update(id.to_be_bytes()));
+    for id in ids {
+        hash.update(id.to_be_bytes());
+    }
     first_bytes(hash)
 }
 

@@ -69,19 +69,24 @@ impl StoredConfState {
         // Go encodes an empty list as `null` or omits it.
         let row: ConfStateRow = serde_json::from_slice(json)
             .map_err(|_| "confState is not valid JSON of the expected form")?;
+
         let is_empty = |ids: &Option<Vec<u64>>| ids.as_ref().is_none_or(Vec::is_empty);
         // A joint configuration requires two majorities. Ignoring one could elect a second leader.
         if !is_empty(&row.voters_outgoing) || !is_empty(&row.learners_next) {
             return Err("confState is a joint configuration, which etcd never writes");
         }
-        let (voters, learners) = (row.voters.unwrap_or_default(), row.learners.unwrap_or_default());
-        Ok(Self { voters, learners })
+
+        Ok(Self {
+            voters: row.voters.unwrap_or_default(),
+            learners: row.learners.unwrap_or_default(),
+        })
     }
 
     /// Encodes the `confState` row of an etcd database.
     pub(crate) fn to_json(&self) -> String {
-        let ids = |ids: &[u64]| Some(ids.to_vec()).filter(|ids| !ids.is_empty());
-        let (voters, learners) = (ids(&self.voters), ids(&self.learners));
+        let ids = |ids: &[u64]| if ids.is_empty() { None } else { Some(ids.to_vec()) };
+        let voters = ids(&self.voters);
+        let learners = ids(&self.learners);
         encode(&ConfStateRow { voters, learners, ..ConfStateRow::default() })
     }
 }
@@ -91,7 +96,8 @@ impl Downgrade {
     pub(crate) fn from_json(json: &[u8]) -> Option<Self> {
         // Canceling a downgrade keeps the row and sets `enabled` to false.
         let row: DowngradeRow = serde_json::from_slice(json).ok()?;
-        Some(Self { target_version: row.enabled.then_some(row.target_version) })
+        let target_version = if row.enabled { Some(row.target_version) } else { None };
+        Some(Self { target_version })
     }
 
     /// Encodes the `downgrade` row of an etcd database, if a downgrade is in progress.
@@ -128,7 +134,7 @@ pub(super) fn write_member(
 ) -> String {
     let Member { id, peer_urls, is_learner, name, client_urls } = member.clone();
     // Go writes `null` for a nil slice, as in the change that promotes a learner.
-    let peer_urls = Some(peer_urls).filter(|urls| !urls.is_empty());
+    let peer_urls = if peer_urls.is_empty() { None } else { Some(peer_urls) };
     let row =
         MemberJsonRow { id, peer_urls, is_learner, name, client_urls, is_promote, limit_checked };
     encode(&row)

@@ -36,9 +36,11 @@ impl Membership {
     }
 
     pub(super) fn defer(&mut self, learner: &Member) {
+        debug_assert!(self.member(learner.id).is_none(), "a deferred learner is not a member");
         if self.deferred.iter().any(|known| known.id == learner.id) {
             return;
         }
+
         if self.deferred.len() >= DEFERRED_MAX {
             self.deferred.remove(0);
         }
@@ -51,7 +53,8 @@ impl Membership {
 
     /// Returns true if a deferred learner other than `id` has started at one of `urls`.
     pub(super) fn is_url_deferred(&self, id: u64, urls: &[String]) -> bool {
-        let mut started = self.deferred.iter().filter(|it| it.id != id && !it.name.is_empty());
+        let mut started =
+            self.deferred.iter().filter(|learner| learner.id != id && !learner.name.is_empty());
         started.any(|learner| shares_url(learner, urls))
     }
 
@@ -72,6 +75,7 @@ impl Membership {
         };
         let position = self.deferred.iter().position(|learner| learner.id == id)?;
         let learner = self.deferred.remove(position);
+
         let unstarted = self.members().filter(|member| member.name.is_empty());
         let conflicting = unstarted.filter(|member| shares_url(member, &learner.peer_urls));
         let evicted: Vec<u64> = conflicting.map(|member| member.id).collect();
@@ -79,6 +83,7 @@ impl Membership {
             self.members.remove(id);
             self.removed.insert(*id);
         }
+
         self.members.insert(id, learner.clone());
         Some((learner, evicted))
     }

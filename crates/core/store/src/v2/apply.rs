@@ -43,7 +43,7 @@ impl<'a> NodeChange<'a> {
             dir: request.dir,
             prev_value: request.prev_value.clone(),
             prev_index: request.prev_index,
-            expiration_ns: (request.expiration != 0).then_some(request.expiration),
+            expiration_ns: if request.expiration == 0 { None } else { Some(request.expiration) },
             refresh: request.refresh == Some(true),
             ..Self::of_file(&request.path, value)
         }
@@ -163,9 +163,13 @@ impl V2Store {
     }
 
     fn create(&mut self, change: NodeChange<'_>) -> NodeChangeResult {
-        let result = self.insert(&change, V2Action::Create);
-        let result = result.map(|event| self.record(event, Vec::new()));
+        let result = self.try_create(&change);
         self.counted(result, |stats| (&mut stats.create_success, &mut stats.create_fail))
+    }
+
+    fn try_create(&mut self, change: &NodeChange<'_>) -> NodeChangeResult {
+        let event = self.insert(change, V2Action::Create)?;
+        Ok(self.record(event, Vec::new()))
     }
 
     fn set(&mut self, change: NodeChange<'_>) -> NodeChangeResult {
@@ -188,6 +192,7 @@ impl V2Store {
         {
             change.value = node.value.clone().unwrap_or_default();
         }
+
         let mut event = self.insert(&change, V2Action::Set)?;
         // etcd reports the previous node under the unnormalized request path.
         let raw_path = Bytes::copy_from_slice(change.raw_path);
@@ -212,6 +217,7 @@ impl V2Store {
                 RejectionCause::Text(Bytes::from_static(b"the path is too long or too deep"));
             return Err(self.state.rejection(V2ErrorCode::InvalidField, cause));
         }
+
         if let Err(file) = self.make_directories(key) {
             // etcd counts this as a failed set, regardless of the operation.
             let fail = &mut self.state.stats.set_fail;
@@ -229,12 +235,13 @@ impl V2Store {
                 return Err(self.rejection(V2ErrorCode::NotFile, change));
             }
         }
+
         let index = self.state.index + 1;
         // etcd treats a time before 2000 as no expiration, because an unset time can become such a
         // time after a JSON round trip.
         let node = V2TreeNode {
             expiration_ns: change.expiration_ns.filter(|time_ns| *time_ns >= MIN_EXPIRATION_NS),
-            value: (!change.dir).then(|| change.value.clone()),
+            value: if change.dir { None } else { Some(change.value.clone()) },
             ..V2TreeNode::directory(index)
         };
         let shown = node.to_v2_node(path.clone());
@@ -254,6 +261,7 @@ impl V2Store {
         if node.is_directory() && !change.value.is_empty() {
             return Err(self.rejection(V2ErrorCode::NotFile, change).counted_as_success());
         }
+
         Ok(self.replace(change, node, V2Action::Update))
     }
 
@@ -273,6 +281,7 @@ impl V2Store {
         if let Err(cause) = change.compare(&node) {
             return Err(self.state.rejection(V2ErrorCode::TestFailed, cause));
         }
+
         Ok(self.replace(change, node, V2Action::CompareAndSwap))
     }
 
@@ -294,6 +303,7 @@ impl V2Store {
                 *value = change.value.clone();
             }
         }
+
         // The event gets the new index even for a directory, because watchers resume from the
         // event's index.
         let shown = V2Node { modified_index: index, ..node.to_v2_node(change.path.clone()) };
@@ -321,6 +331,7 @@ impl V2Store {
                 return Err(self.rejection(V2ErrorCode::DirNotEmpty, change));
             }
         }
+
         Ok(self.remove_node(&change.key, &node, V2Action::Delete))
     }
 
@@ -342,6 +353,7 @@ impl V2Store {
             let rejection = self.state.rejection(V2ErrorCode::TestFailed, cause);
             return Err(rejection.counted_as_success());
         }
+
         Ok(self.remove_node(&change.key, &node, V2Action::CompareAndDelete))
     }
 
@@ -367,6 +379,7 @@ impl V2Store {
             created_index: before.created_index,
             ..V2Node::default()
         };
+
         // Watchers of the removed descendants also receive this event, so keep their paths.
         let removed = self.remove_subtree(key);
         let prev_node = Some(before.to_v2_node(path));
@@ -396,8 +409,10 @@ impl V2Store {
         // The counters are replicated state and appear in snapshots, so they must match etcd's,
         // even where etcd counts a failure as a success.
         let (success, fail) = counts(&mut self.state.stats);
-        let is_success =
-            changed.as_ref().map_or_else(|rejection| rejection.counts_as_success, |_| true);
+        let is_success = match &changed {
+            Ok(_) => true,
+            Err(rejection) => rejection.counts_as_success,
+        };
         count(is_success, success, fail);
         changed
     }

@@ -23,8 +23,10 @@ impl V2View {
         let mut out = Vec::new();
         out.extend_from_slice(b"{\"Root\":");
         self.push_tree(&mut out);
+
         out.extend_from_slice(b",\"WatcherHub\":{\"EventHistory\":{\"Queue\":{\"Events\":[");
         let count = self.history.len();
+        debug_assert!(count <= MAX_EVENTS, "the history fits in the ring");
         let mut comma = "";
         for event in self.history.iter() {
             out.extend_from_slice(comma.as_bytes());
@@ -38,6 +40,7 @@ impl V2View {
             comma = ",";
         }
         out.push(b']');
+
         push_number(&mut out, ",\"Size\":", count as u64);
         push_number(&mut out, ",\"Front\":", 0);
         // In a full ring, `Back` wraps around to `Front`.
@@ -46,6 +49,7 @@ impl V2View {
         push_number(&mut out, "},\"StartIndex\":", self.history.start_index());
         push_number(&mut out, ",\"LastIndex\":", self.history.last_index());
         push_number(&mut out, "}},\"CurrentIndex\":", self.index);
+
         out.extend_from_slice(b",\"Stats\":{");
         for (name, count) in counts(&self.stats) {
             push_number(&mut out, &format!("\"{name}\":"), count);
@@ -67,6 +71,7 @@ impl V2View {
                 out.extend_from_slice(b"}}");
                 open -= 1;
             }
+
             let path = path::decode(&key);
             if depth > 0 {
                 // No comma before a directory's first child.
@@ -76,6 +81,7 @@ impl V2View {
                 push_json_string(out, path::name(&path));
                 out.push(b':');
             }
+
             let node = slot.value();
             push_node(out, &path, &node);
             if node.is_directory() {
@@ -85,6 +91,7 @@ impl V2View {
                 out.extend_from_slice(b"null}");
             }
         }
+
         out.extend_from_slice(&b"}}".repeat(open));
     }
 }
@@ -124,6 +131,7 @@ fn push_event_node(out: &mut Vec<u8>, node: &V2Node) {
     let V2Node { key, value, dir, expiration_ns, modified_index, created_index } = node;
     out.extend_from_slice(b"{");
     let begin = out.len();
+
     if !key.is_empty() {
         out.extend_from_slice(b",\"key\":");
         push_json_string(out, key);
@@ -146,6 +154,7 @@ fn push_event_node(out: &mut Vec<u8>, node: &V2Node) {
     if *created_index != 0 {
         push_number(out, ",\"createdIndex\":", *created_index);
     }
+
     // Every field was written with a leading comma, so remove the first.
     if out.len() > begin {
         out.remove(begin);

@@ -35,7 +35,10 @@ impl V2History {
         if self.len() == MAX_EVENTS {
             self.drop_oldest();
         }
-        self.client_events += client_event_count(&event);
+
+        if is_client_event(&event) {
+            self.client_events += 1;
+        }
         self.tail.push(event);
         if self.tail.len() == CHUNK {
             self.chunks.push_back(Arc::from(std::mem::take(&mut self.tail)));
@@ -44,7 +47,10 @@ impl V2History {
 
     fn drop_oldest(&mut self) {
         let oldest = self.at(0).expect("the history is full");
-        self.client_events -= client_event_count(oldest);
+        if is_client_event(oldest) {
+            self.client_events -= 1;
+        }
+
         // Views share the chunks, so skip the event instead of mutating the chunk, and drop the
         // chunk once all its events are skipped.
         self.skipped += 1;
@@ -99,6 +105,7 @@ impl V2History {
             let cause = format!("the requested history has been cleared [{start}/{since}]");
             return Err(Bytes::from(cause));
         }
+
         let mut position = self.position(since);
         while let Some(event) = self.at(position) {
             // Skip refreshes, as live watchers do, so that both see the same events.
@@ -112,7 +119,8 @@ impl V2History {
 
     /// Returns the position of the first event whose index is at least `index`.
     fn position(&self, index: u64) -> usize {
-        let (mut low, mut high) = (0, self.len());
+        let mut low = 0;
+        let mut high = self.len();
         while low < high {
             let middle = low + (high - low) / 2;
             if self.at(middle).is_some_and(|event| event.index() < index) {
@@ -125,9 +133,9 @@ impl V2History {
     }
 }
 
-/// Returns 1 if the event is outside the cluster's `/0` subtree, and 0 otherwise.
-fn client_event_count(event: &V2Event) -> usize {
-    usize::from(!path::is_cluster_path(&event.node.key))
+/// Returns whether the event is outside the cluster's `/0` subtree.
+fn is_client_event(event: &V2Event) -> bool {
+    !path::is_cluster_path(&event.node.key)
 }
 
 fn matches_watch(event: &V2Event, path: &[u8], recursive: bool) -> bool {
@@ -139,6 +147,6 @@ fn matches_watch(event: &V2Event, path: &[u8], recursive: bool) -> bool {
     // `/1/ab`.
     let contains_path = |node: &super::V2Node| node.dir && path.starts_with(&node.key);
     key == path
-        || recursive && is_below()
-        || is_removal && event.prev_node.as_ref().is_some_and(contains_path)
+        || (recursive && is_below())
+        || (is_removal && event.prev_node.as_ref().is_some_and(contains_path))
 }

@@ -62,11 +62,13 @@ impl V2WatchHub {
         let since = if since == 0 { view_index.saturating_add(1) } else { since };
         let cleared =
             |cause| V2Error { code: V2ErrorCode::EventIndexCleared, cause, index: view_index };
+
         // As in etcd, a match in the history completes the watch immediately, even a streaming
         // watch.
         if let Some(event) = self.history.scan(&path, recursive, since).map_err(cleared)? {
             return Ok(V2Watch::Found(event));
         }
+
         self.last_id += 1;
         let id = self.last_id;
         let key = WatcherKey { path: Bytes::from(path), recursive, id };
@@ -80,6 +82,7 @@ impl V2WatchHub {
         if let Some(key) = self.keys_by_id.remove(&watcher) {
             self.watchers.remove(&key);
         }
+        debug_assert_eq!(self.watchers.len(), self.keys_by_id.len(), "a watcher is in both maps");
     }
 
     /// Records the next event and appends a delivery for each matching watcher. As in etcd, a
@@ -91,6 +94,7 @@ impl V2WatchHub {
             for path in removed {
                 self.notify_at(path, true, event, deliveries);
             }
+
             // Look up each ancestor separately, so that unrelated watchers add no cost.
             let path = &event.node.key;
             // Ancestors above a hidden path component are not notified.
@@ -105,6 +109,7 @@ impl V2WatchHub {
             }
             self.notify_at(path, true, event, deliveries);
         }
+
         // Record the event even without watchers: a client may request it later by index.
         Arc::make_mut(&mut self.history).push(Arc::clone(event));
     }
@@ -124,6 +129,7 @@ impl V2WatchHub {
         let matching = matching.filter(|(_, watcher)| event.index() >= watcher.since);
         let mut matching: Vec<(V2WatcherId, bool)> =
             matching.map(|(key, watcher)| (key.id, watcher.stream)).collect();
+
         // etcd notifies the watchers of a path in registration order.
         matching.sort_unstable();
         for (watcher, stream) in matching {

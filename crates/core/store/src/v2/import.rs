@@ -21,8 +21,12 @@ impl V2Store {
     /// 3.6. The error describes the problem.
     pub fn from_json(json: &[u8]) -> Result<Self, String> {
         let mut reader = JsonReader::new(json, LIMITS)?;
-        let (mut nodes, mut last_index) = (None, 0);
-        let (mut index, mut stats, mut events) = (0, V2Stats::default(), Vec::new());
+        let mut nodes = None;
+        let mut last_index = 0;
+        let mut index = 0;
+        let mut stats = V2Stats::default();
+        let mut events = Vec::new();
+
         reader.begin(b'{')?;
         while let Some(name) = reader.field() {
             match name.as_str() {
@@ -37,11 +41,13 @@ impl V2Store {
                 _ => _ = reader.skip(),
             }
         }
+
         // Validate at the end, because the fields may appear in any order.
         restore::check_index(index)?;
         if last_index > index {
             return Err(format!("a node has index {last_index}, but the store's index is {index}"));
         }
+
         let nodes = nodes.ok_or("the Root field is missing")?;
         let history = V2History::restored(events, index)?;
         Ok(Self::with_nodes(nodes, index, stats, history))
@@ -79,6 +85,7 @@ impl TreeReader {
         let mut tree = Self::default();
         reader.begin(b'{')?;
         tree.open.push(OpenNode::default());
+
         // Loop instead of recursing, because the input controls the nesting depth.
         while let Some(open) = tree.open.last() {
             if open.in_children {
@@ -87,6 +94,7 @@ impl TreeReader {
                 tree.read_field(reader)?;
             }
         }
+
         let root = tree.nodes.get(b"").ok_or("the tree has no root")?;
         // A root that is a file would fail every request, and an expiring root would delete the
         // entire store.
@@ -139,10 +147,13 @@ impl TreeReader {
         if matches!(name.as_slice(), b"" | b"." | b"..") || name.contains(&b'/') {
             return Err(reader.error("an invalid node name"));
         }
-        let (path_length, key_length) = (self.path.len(), self.key.len());
+
+        let path_length = self.path.len();
+        let key_length = self.key.len();
         self.path.push(b'/');
         self.path.extend_from_slice(&name);
         self.key.extend(path::encode(&self.path[path_length..]));
+
         // This limit is looser than the one for requests, because etcd has no limit and its
         // existing data must load.
         if !path::is_loadable(&self.path) {
@@ -152,6 +163,7 @@ impl TreeReader {
             // Distinct non-UTF-8 names can collide after replacement. As in Go, the last one wins.
             self.remove();
         }
+
         reader.begin(b'{')?;
         self.open.push(OpenNode { path_length, key_length, ..OpenNode::default() });
         Ok(())
@@ -177,6 +189,7 @@ impl TreeReader {
         if !has_path {
             return Err(reader.error("a node without a path"));
         }
+
         // etcd writes an empty `Value` for directories too, so only `Children` distinguishes them
         // from files.
         if !has_children {
@@ -185,6 +198,7 @@ impl TreeReader {
         // Checked later against `CurrentIndex`, which may follow the tree in the input.
         self.last_index = self.last_index.max(node.created_index).max(node.modified_index);
         self.nodes.upsert(&self.key, |slot| *slot = node);
+
         self.path.truncate(path_length);
         self.key.truncate(key_length);
         Ok(())
@@ -204,6 +218,7 @@ fn read_stats(reader: &mut JsonReader<'_>) -> ImportResult<V2Stats> {
     if reader.null() {
         return Ok(stats);
     }
+
     reader.begin(b'{')?;
     while let Some(name) = reader.field() {
         match V2Stats::COUNTS.iter().find(|(known, _)| *known == name) {
@@ -221,12 +236,14 @@ fn read_hub(reader: &mut JsonReader<'_>) -> ImportResult<Vec<V2Event>> {
     if reader.null() {
         return Ok(events);
     }
+
     reader.begin(b'{')?;
     while let Some(name) = reader.field() {
         if name != "EventHistory" || reader.peek() == Some(b'n') {
             reader.skip();
             continue;
         }
+
         reader.begin(b'{')?;
         while let Some(name) = reader.field() {
             match name.as_str() {
@@ -240,7 +257,10 @@ fn read_hub(reader: &mut JsonReader<'_>) -> ImportResult<Vec<V2Event>> {
 }
 
 fn read_queue(reader: &mut JsonReader<'_>) -> ImportResult<Vec<V2Event>> {
-    let (mut slots, mut size, mut front) = (Vec::new(), 0, 0);
+    let mut slots = Vec::new();
+    let mut size = 0;
+    let mut front = 0;
+
     reader.begin(b'{')?;
     while let Some(name) = reader.field() {
         match name.as_str() {
@@ -250,11 +270,13 @@ fn read_queue(reader: &mut JsonReader<'_>) -> ImportResult<Vec<V2Event>> {
             _ => _ = reader.skip(),
         }
     }
+
     // Validate the untrusted size and offset before using them as positions.
     let capacity = slots.len() as u64;
     if size > capacity || front > capacity {
         return Err(reader.error("a history size or offset beyond its capacity"));
     }
+
     // Rotate the ring so that the oldest event comes first.
     slots.rotate_left(front as usize);
     let events: Option<Vec<V2Event>> = slots.into_iter().take(size as usize).collect();
@@ -266,6 +288,7 @@ fn read_slots(reader: &mut JsonReader<'_>) -> ImportResult<Vec<Option<V2Event>>>
     if reader.null() {
         return Ok(slots);
     }
+
     reader.begin(b'[')?;
     while reader.has_element() {
         // Enforce the limit while parsing, or a long run of `null` would use many times its size in
@@ -279,7 +302,11 @@ fn read_slots(reader: &mut JsonReader<'_>) -> ImportResult<Vec<Option<V2Event>>>
 }
 
 fn read_event(reader: &mut JsonReader<'_>) -> ImportResult<V2Event> {
-    let (mut action, mut node, mut prev_node, mut refresh) = (None, None, None, false);
+    let mut action = None;
+    let mut node = None;
+    let mut prev_node = None;
+    let mut refresh = false;
+
     reader.begin(b'{')?;
     while let Some(name) = reader.field() {
         match name.as_str() {
@@ -294,6 +321,7 @@ fn read_event(reader: &mut JsonReader<'_>) -> ImportResult<V2Event> {
             _ => _ = reader.skip(),
         }
     }
+
     match (action, node) {
         (Some(action), Some(node)) => Ok(V2Event { action, node, prev_node, refresh }),
         _ => Err(reader.error("an event without an action or a node")),
@@ -304,6 +332,7 @@ fn read_event_node(reader: &mut JsonReader<'_>) -> ImportResult<Option<V2Node>> 
     if reader.null() {
         return Ok(None);
     }
+
     let mut node = V2Node::default();
     reader.begin(b'{')?;
     while let Some(name) = reader.field() {

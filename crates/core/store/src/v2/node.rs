@@ -48,6 +48,7 @@ impl V2TreeNode {
         if self.size(key) == 0 {
             return 0;
         }
+
         let key = crc32c::crc32c(key).into();
         let value = self.value.as_ref().map_or(u64::MAX, |value| crc32c::crc32c(value).into());
         let expiration = self.expiration_ns.unwrap_or(0) as u64;

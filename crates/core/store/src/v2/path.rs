@@ -100,6 +100,7 @@ pub(super) fn decode(key: &[u8]) -> Bytes {
     if key.is_empty() {
         return Bytes::from_static(b"/");
     }
+
     let mut path = Vec::with_capacity(key.len());
     let mut bytes = key.iter();
     while let Some(byte) = bytes.next() {
@@ -118,7 +119,8 @@ pub(super) fn prefix_lengths(key: &[u8]) -> impl Iterator<Item = usize> + '_ {
     // Skip the leading separator, which does not terminate a component.
     let separators = key.iter().enumerate().skip(1);
     let inner = separators.filter(|(_, byte)| **byte == SEPARATOR).map(|(at, _)| at);
-    inner.chain((!key.is_empty()).then_some(key.len()))
+    let own = if key.is_empty() { None } else { Some(key.len()) };
+    inner.chain(own)
 }
 
 /// Returns the length of the prefix of `key` that is its parent directory's key.

@@ -18,6 +18,7 @@ impl V2Store {
         history: Vec<V2Event>,
     ) -> Result<Self, String> {
         check_index(index)?;
+
         let mut nodes = Builder::default();
         let mut order = PreorderCheck::default();
         for row in rows {
@@ -40,11 +41,13 @@ impl V2Store {
             if key.is_empty() && (value.is_some() || expiration_ns.is_some()) {
                 return bad("is not a permanent directory");
             }
+
             nodes.push(key, V2TreeNode { created_index, modified_index, expiration_ns, value });
         }
         if order.last.is_none() {
             return Err("there is no root".to_owned());
         }
+
         let history = V2History::restored(history, index)?;
         Ok(Self::with_nodes(nodes.finish(), index, stats, history))
     }
@@ -64,6 +67,7 @@ impl PreorderCheck {
             if key <= &last[..] {
                 return Err("is out of order");
             }
+
             let above = path::directory_length(key);
             // Rows are in pre-order, so directories deeper than this key's parent are complete.
             while self.directories.last().is_some_and(|length| *length > above) {
@@ -75,6 +79,7 @@ impl PreorderCheck {
         } else if !key.is_empty() {
             return Err("is not the root");
         }
+
         if is_directory {
             self.directories.push(key.len());
         }
@@ -97,9 +102,11 @@ impl V2History {
         if events.len() > MAX_EVENTS {
             return Err(format!("the history has more than {MAX_EVENTS} events"));
         }
+
         let mut history = Self::default();
         for event in events {
-            let (last, this) = (history.last_index(), event.index());
+            let last = history.last_index();
+            let this = event.index();
             // Watches binary-search the history, so the indexes must ascend.
             if this <= last || this > index {
                 return Err(format!(

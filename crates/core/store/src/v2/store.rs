@@ -70,6 +70,7 @@ impl V2Store {
                 expirations.upsert(&expiration_key(time_ns, &slot.key()), |()| ());
             }
         }
+
         let size = nodes.iter().map(|slot| slot.value().size(&slot.key())).sum();
         let sum =
             nodes.iter().map(|slot| slot.value().hash(&slot.key())).fold(0, u64::wrapping_add);
@@ -118,15 +119,24 @@ impl V2Store {
 
     /// Inserts or replaces the node at `key`, and updates the size and the expiration queue.
     pub(super) fn put(&mut self, key: &[u8], node: V2TreeNode) {
+        let parent = || self.state.nodes.get(&key[..path::directory_length(key)]);
+        debug_assert!(
+            parent().is_some_and(|parent| parent.is_directory()),
+            "all ancestors of a node exist and are directories"
+        );
+
         let new_ns = node.expiration_ns;
         self.state.size += node.size(key);
         self.state.sum = self.state.sum.wrapping_add(node.hash(key));
+
         let count = self.state.nodes.count().total;
         let old = self.state.nodes.upsert(key, |slot| std::mem::replace(slot, node));
-        if self.state.nodes.count().total == count {
+        let is_replacement = self.state.nodes.count().total == count;
+        if is_replacement {
             self.state.size -= old.size(key);
             self.state.sum = self.state.sum.wrapping_sub(old.hash(key));
         }
+
         // Most changes keep the expiration time, so the queue needs no update.
         if old.expiration_ns == new_ns {
             return;
@@ -153,6 +163,7 @@ impl V2Store {
         let (from, end) = path::descendant_range(key);
         let mut keys = vec![key.to_vec()];
         keys.extend(self.state.nodes.range(&from, Some(&end)).map(|slot| slot.key()));
+
         for key in &keys {
             if let Some(node) = self.state.nodes.remove(key) {
                 self.state.size -= node.size(key);
@@ -165,7 +176,8 @@ impl V2Store {
 
     fn remove_expiration(&mut self, key: &[u8], time_ns: Option<i64>) {
         if let Some(time_ns) = time_ns {
-            self.expirations.remove(&expiration_key(time_ns, key));
+            let entry = self.expirations.remove(&expiration_key(time_ns, key));
+            debug_assert!(entry.is_some(), "a node with a TTL is in the expiration queue");
         }
     }
 
@@ -174,7 +186,7 @@ impl V2Store {
     pub(super) fn first_expired(&self, time_ns: i64) -> Option<Bytes> {
         let first = self.expirations.iter().next()?.key();
         let (time, key) = first.split_at(TIME_BYTES);
-        (time <= &ordered(time_ns)[..]).then(|| Bytes::copy_from_slice(key))
+        if time <= &ordered(time_ns)[..] { Some(Bytes::copy_from_slice(key)) } else { None }
     }
 
     /// Creates the missing ancestors of `key`, with the index of the current change. If an ancestor
@@ -185,6 +197,7 @@ impl V2Store {
         if self.state.nodes.get(above).is_some_and(|node| node.is_directory()) {
             return Ok(());
         }
+
         let index = self.state.index + 1;
         for length in path::prefix_lengths(above) {
             let step = &above[..length];
@@ -201,7 +214,13 @@ impl V2Store {
     /// Advances the index, adds `event` to the history and queues it for watchers.
     pub(super) fn record(&mut self, event: V2Event, removed: Vec<Bytes>) -> Arc<V2Event> {
         self.state.index += 1;
+        debug_assert_eq!(
+            self.expirations.count().total,
+            self.state.nodes.count().live,
+            "the expiration queue has one entry for each node with a TTL"
+        );
         debug_assert_eq!(event.index(), self.state.index, "every index has one event");
+
         let event = Arc::new(event);
         // Copy-on-write: existing views keep their history, and the copy shares its chunks.
         Arc::make_mut(&mut self.state.history).push(Arc::clone(&event));

@@ -113,7 +113,8 @@ impl V2View {
         let mut cursor = self.nodes.range(&from, Some(&end));
         let mut listed = Vec::new();
         while let Some(slot) = cursor.next() {
-            let (key, node) = (slot.key(), slot.value());
+            let key = slot.key();
+            let node = slot.value();
             let path = path::decode(&key);
             let is_hidden = path::is_hidden(&path);
             // Seek past the subtree, so that the cost does not depend on nodes that are not listed.
@@ -143,6 +144,7 @@ impl V2View {
         if let Some(node) = self.nodes.get(key) {
             return Ok(node);
         }
+
         // etcd walks from the root and reports the first component that fails, not the full path.
         for length in path::prefix_lengths(key) {
             let code = match self.nodes.get(&key[..length]) {
