@@ -219,6 +219,7 @@ impl WatchHub {
         if self.streams.len() == 0 {
             return;
         }
+
         let Some(last) = self.views.back_mut() else {
             // First view: new watchers either start after it, or read earlier events as unsynced
             // watchers.
@@ -226,11 +227,13 @@ impl WatchHub {
             self.views.push_back(view);
             return;
         };
+
         // Views can arrive out of order if a compaction races with the caller's delivery of an
         // earlier view. An older view has no new events.
         if view.revision() < last.revision() {
             return;
         }
+
         // Replace the last view if its events are already dispatched, or if the new view also has
         // them because no compaction came in between.
         if last.compact_revision() == view.compact_revision() || last.revision() <= self.published {
@@ -238,6 +241,7 @@ impl WatchHub {
         } else {
             self.views.push_back(view);
         }
+
         if self.views.len() > VIEWS_MAX {
             self.views.pop_front();
         }
@@ -286,11 +290,14 @@ impl WatchHub {
         let bytes = self.streams[id.0].queue.bytes();
         let limits = &self.options.limits;
         let in_hub = limits.hub_bytes.saturating_sub(self.queued());
-        let stream_bytes = match in_hub > limits.hub_bytes / 2 {
-            true => limits.stream_bytes,
-            false => limits.stream_bytes.min(CONTENDED_STREAM_BYTES),
+        let is_contended = in_hub <= limits.hub_bytes / 2;
+        let stream_bytes = if is_contended {
+            limits.stream_bytes.min(CONTENDED_STREAM_BYTES)
+        } else {
+            limits.stream_bytes
         };
         let in_stream = stream_bytes.saturating_sub(counted);
+
         // Stalled clients can exhaust the hub-wide budget. The per-stream floor guarantees that a
         // client that is reading still receives its events.
         in_stream.min(in_hub).max(limits.floor_bytes.saturating_sub(bytes))

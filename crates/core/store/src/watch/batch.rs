@@ -104,8 +104,8 @@ pub(super) fn split_into_single_events(deliveries: &[WatcherDelivery]) -> Vec<Wa
     let mut single = Vec::with_capacity(deliveries.iter().map(WatcherDelivery::events).sum());
     for same in deliveries.chunk_by(|left, right| left.first == right.first) {
         for event in same[0].first..=same[0].last {
-            single.extend(same.iter().map(|it| WatcherDelivery {
-                to: it.to,
+            single.extend(same.iter().map(|delivery| WatcherDelivery {
+                to: delivery.to,
                 first: event,
                 last: event,
             }));
@@ -184,23 +184,39 @@ impl EventBatch {
         if recipients.is_empty() {
             return Ok(());
         }
+
         // Encode only the forms that are needed. The watchers of a key usually agree: Kubernetes
         // requests the previous value, and most other clients do not.
         let want_previous = recipients.iter().filter(|recipient| recipient.previous).count();
         let want_plain = recipients.len() - want_previous;
-        let plain = (want_plain > 0).then(|| self.plain.append(|out| append(out, event, None)));
+        let plain = if want_plain > 0 {
+            Some(self.plain.append(|out| append(out, event, None)))
+        } else {
+            None
+        };
         let with_previous = if want_previous > 0 {
             let previous = previous(view, event)?;
             Some(self.with_previous.append(|out| append(out, event, previous.as_ref())))
         } else {
             None
         };
+
         for (span, watchers) in [(plain, want_plain), (with_previous, want_previous)] {
             let bytes = span.map_or(0, EncodedSpan::length).saturating_mul(watchers);
             self.delivery_bytes = self.delivery_bytes.saturating_add(bytes);
         }
-        let (revision, before) = (event.revision.main, self.events.last());
-        let revisions = before.map_or(1, |it| it.revisions + usize::from(it.revision < revision));
+
+        let revision = event.revision.main;
+        let before = self.events.last();
+        debug_assert!(
+            before.is_none_or(|before| before.revision <= revision),
+            "events are in revision order"
+        );
+        let revisions = match before {
+            None => 1,
+            Some(before) if before.revision < revision => before.revisions + 1,
+            Some(before) => before.revisions,
+        };
         self.deliver(EncodedEvent { revision, revisions, plain, with_previous }, recipients);
         Ok(())
     }
@@ -213,7 +229,9 @@ impl EventBatch {
         if self.events.last().is_some_and(|before| before.adjoins(&event))
             && last.iter().map(|delivery| &delivery.to).eq(recipients)
         {
-            last.iter_mut().for_each(|delivery| delivery.last = number);
+            for delivery in last {
+                delivery.last = number;
+            }
         } else {
             let completed = self.deliveries[self.last_deliveries..].iter();
             let lengths = completed.map(|delivery| self.length_of(*delivery));
@@ -224,6 +242,7 @@ impl EventBatch {
                 recipients.iter().map(|&to| WatcherDelivery { to, first: number, last: number });
             self.deliveries.extend(new);
         }
+
         self.delivered_events += recipients.len();
         self.events.push(event);
     }
@@ -244,7 +263,9 @@ impl EventBatch {
         let kept = self.events.partition_point(|event| event.revision < revision);
         let kept = u32::try_from(kept).expect("a batch has fewer than 2^32 events");
         self.deliveries.retain(|delivery| delivery.first < kept);
-        self.deliveries.iter_mut().for_each(|delivery| delivery.last = delivery.last.min(kept - 1));
+        for delivery in &mut self.deliveries {
+            delivery.last = delivery.last.min(kept - 1);
+        }
     }
 
     /// Sorts the deliveries by watcher, keeping each watcher's events in order.
@@ -258,7 +279,8 @@ impl EventBatch {
         &mut self,
         is_taken: impl Fn(WatcherSlot) -> bool,
     ) -> Vec<WatcherDelivery> {
-        let mut taken: Vec<_> = self.deliveries.extract_if(.., |it| is_taken(it.slot())).collect();
+        let mut taken: Vec<_> =
+            self.deliveries.extract_if(.., |delivery| is_taken(delivery.slot())).collect();
         taken.sort_unstable_by_key(WatcherDelivery::order);
         taken
     }
@@ -267,7 +289,9 @@ impl EventBatch {
     /// revisions, the common case.
     pub(super) fn sort_each_revision(&mut self) {
         self.deliveries = split_into_single_events(&self.deliveries);
-        let (mut rest, mut end) = (&mut self.deliveries[..], 0);
+
+        let mut rest = &mut self.deliveries[..];
+        let mut end = 0;
         for events in self.events.chunk_by(|left, right| left.revision == right.revision) {
             end += events.len();
             let count = rest.partition_point(|delivery| (delivery.first as usize) < end);
@@ -283,7 +307,9 @@ impl EventBatch {
     pub(super) fn clear_deliveries(&mut self) {
         self.events.clear();
         self.deliveries.clear();
-        (self.last_deliveries, self.delivered_events, self.delivery_bytes) = (0, 0, 0);
+        self.last_deliveries = 0;
+        self.delivered_events = 0;
+        self.delivery_bytes = 0;
         self.copied_bytes = 0;
     }
 
@@ -326,6 +352,7 @@ impl EventBatch {
     /// Writes one watcher's events to `out`, coalescing contiguous deliveries.
     pub(super) fn write(&self, deliveries: &[WatcherDelivery], out: &mut StreamOutput) {
         let Some((first, others)) = deliveries.split_first() else { return };
+
         // A prefix watcher typically gets most of the batch's events consecutively, so they can be
         // shared or copied as one run.
         let mut run = self.run(*first);
@@ -368,6 +395,7 @@ fn append(out: &mut Vec<u8>, event: &HistoryEvent, previous: Option<&KeyValue>) 
     let pair = event.pair.encoded_len();
     let kind = if event.is_delete { 2 } else { 0 };
     let length = kind + field_len(pair) + previous.map_or(0, |old| field_len(old.encoded_len()));
+
     out.reserve(field_len(length));
     out.push(EVENTS);
     encode_varint(length as u64, out);

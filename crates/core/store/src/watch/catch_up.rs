@@ -23,6 +23,7 @@ impl WatchHub {
         if !self.has_capacity(id) {
             return false;
         }
+
         if !self.streams[id.0].unsynced.slots.is_empty() {
             // Use the oldest view: a newer one may follow a compaction that removed events that
             // these watchers still need.
@@ -35,6 +36,7 @@ impl WatchHub {
                 self.move_to_synced(id);
             }
         }
+
         self.send_progress(id);
         !self.streams[id.0].unsynced.slots.is_empty() && self.has_capacity(id)
     }
@@ -42,7 +44,7 @@ impl WatchHub {
     /// Returns the oldest revision that an unsynced watcher of the stream still needs.
     pub fn catch_up_cursor(&self, id: WatchStreamId) -> Option<i64> {
         let unsynced = &self.streams[id.0].unsynced;
-        (!unsynced.slots.is_empty()).then_some(unsynced.cursor)
+        if unsynced.slots.is_empty() { None } else { Some(unsynced.cursor) }
     }
 
     /// Cancels the stream's watchers that need compacted events, as long as its queue has capacity
@@ -51,6 +53,7 @@ impl WatchHub {
         if self.streams[id.0].unsynced.cursor >= compacted {
             return;
         }
+
         // As in etcd, events at the compacted revision itself are still available.
         for slot in self.unsynced(id) {
             if self.watchers[slot as usize].next < compacted && self.has_capacity(id) {
@@ -65,6 +68,7 @@ impl WatchHub {
         if let Some(large) = self.streams[id.0].unsynced.large.take() {
             return self.catch_up_large(id, large, view);
         }
+
         let unsynced = &self.streams[id.0].unsynced;
         let from = unsynced.cursor;
         // Collect at most 3/4 of the queue's capacity, because events that do not fit are encoded
@@ -73,6 +77,7 @@ impl WatchHub {
         let wanted = CollectParams { matcher: &unsynced.matcher, to: self.dispatched(), bytes };
         let (mut batch, covered) = self.collect(view, from, wanted);
         batch.sort();
+
         let end = match covered {
             Ok(Covered::UpTo(end)) => end,
             Ok(Covered::Within(next)) => {
@@ -84,6 +89,7 @@ impl WatchHub {
             }
             Err(error) => return self.cancel_unreadable(id, from, error),
         };
+
         let mut blocked = BTreeSet::new();
         let grouping = Grouping::CatchUp { newest: view.revision() };
         // Serve the watchers that are furthest behind first. Otherwise the same watchers would
@@ -97,6 +103,7 @@ impl WatchHub {
                 blocked.insert(slot);
             }
         }
+
         // Also advance the watchers that matched no event, or the next slice would scan the same
         // events again.
         for slot in self.unsynced(id) {
@@ -115,7 +122,7 @@ impl WatchHub {
             Ok(SliceOutcome::More | SliceOutcome::StreamFull(_)) => {
                 // Drop the revision if the stream's last unsynced watcher was canceled.
                 let unsynced = &mut self.streams[id.0].unsynced;
-                unsynced.large = Some(large).filter(|_| !unsynced.slots.is_empty());
+                unsynced.large = if unsynced.slots.is_empty() { None } else { Some(large) };
             }
             Ok(SliceOutcome::Done) => {
                 // Also advance the watchers that matched no event of the revision.
@@ -144,6 +151,10 @@ impl WatchHub {
     /// Moves the stream's unsynced watchers, which have caught up, to the synced set.
     fn move_to_synced(&mut self, id: WatchStreamId) {
         for slot in self.unsynced(id) {
+            debug_assert!(
+                self.watchers[slot as usize].next > self.dispatched(),
+                "a synced watcher has processed every dispatched event"
+            );
             let watcher = &mut self.watchers[slot as usize];
             self.streams[id.0].unsynced.remove(watcher, slot);
             watcher.is_unsynced = false;
@@ -159,6 +170,7 @@ impl WatchHub {
         // later events.
         watcher.next = watcher.next.max(next);
         watcher.is_unsynced = true;
+
         let stream = watcher.stream;
         self.streams[stream.0].unsynced.insert(watcher, slot);
         self.set_ready(stream);

@@ -23,7 +23,8 @@ impl WatchHub {
         while let Some(view) = self.views.front().cloned() {
             if self.published < view.revision() {
                 if self.synced.is_empty() {
-                    (self.large_revision, self.published) = (None, view.revision());
+                    self.large_revision = None;
+                    self.published = view.revision();
                 } else if self.published.saturating_add(1) < view.compact_revision() {
                     // Undispatched events were compacted because the view queue overflowed.
                     // Catch-up determines which watchers are affected.
@@ -36,6 +37,7 @@ impl WatchHub {
                     return true;
                 }
             }
+
             // Keep the newest view for requests and for catch-up.
             if self.views.len() == 1 {
                 return false;
@@ -50,6 +52,7 @@ impl WatchHub {
         if let Some(large) = self.large_revision.take() {
             return self.dispatch_large(large, view);
         }
+
         let from = next_main(self.published);
         let (mut batch, covered) =
             self.collect(view, from, CollectParams::all(&self.synced, view.revision()));
@@ -61,6 +64,7 @@ impl WatchHub {
                 // header.
                 batch.sort_each_revision();
                 self.offer(Grouping::EachRevision, &batch, batch.deliveries());
+                debug_assert!(end > self.published, "a complete slice covers a new revision");
                 self.published = end;
             }
             Ok(Covered::Within(next)) => {
@@ -81,16 +85,23 @@ impl WatchHub {
         if batch.delivered_events() <= limit {
             return Vec::new();
         }
+
         for delivery in batch.deliveries() {
             self.streams[self.watchers[delivery.slot() as usize].stream.0].due_responses = 0;
         }
+
         // Count revisions, not events: a large transaction is a single response.
         for &delivery in batch.deliveries() {
             let watcher = &mut self.watchers[delivery.slot() as usize];
-            let again = usize::from(watcher.last_due == batch.first_revision(delivery));
+            let mut responses = batch.revisions(delivery);
+            // The watcher's previous delivery has already counted a revision that both share.
+            if watcher.last_due == batch.first_revision(delivery) {
+                responses -= 1;
+            }
             watcher.last_due = batch.last_revision(delivery);
-            self.streams[watcher.stream.0].due_responses += batch.revisions(delivery) - again;
+            self.streams[watcher.stream.0].due_responses += responses;
         }
+
         let stream_of = |slot: WatcherSlot| &self.streams[self.watchers[slot as usize].stream.0];
         batch.take_sorted(|slot| stream_of(slot).due_responses > limit)
     }
@@ -100,7 +111,7 @@ impl WatchHub {
     fn offer(&mut self, grouping: Grouping, batch: &EventBatch, deliveries: &[WatcherDelivery]) {
         for (slot, deliveries) in by_watcher(deliveries) {
             // An earlier revision of this batch may have canceled or unsynced the watcher.
-            if self.watchers.get_mut(slot as usize).is_none_or(|it| it.is_unsynced) {
+            if self.watchers.get_mut(slot as usize).is_none_or(|watcher| watcher.is_unsynced) {
                 continue;
             }
             // A full stream must not block the others. Its watcher catches up from the history
@@ -162,50 +173,41 @@ impl WatchHub {
         from: Revision,
         wanted: CollectParams<'_>,
     ) -> Result<Covered, Error> {
-        let CollectParams { matcher: among, to, bytes } = wanted;
+        let CollectParams { matcher, to, bytes } = wanted;
         // The revision of the last event added. All earlier revisions are complete.
-        let (mut last, mut scanned) = (from.main, 0);
-        let mut recipients = Recipients::new(among, &self.watchers);
+        let mut last = from.main;
+        let mut scanned_bytes = 0;
+        let mut recipients = Recipients::new(matcher, &self.watchers);
         for (number, event) in view.events_at(from)?.enumerate() {
-            let added = event.and_then(|event| {
-                let revision = event.revision.main;
-                if revision > to {
-                    return Ok(Some(Covered::UpTo(to)));
+            let event = match event {
+                Ok(event) => event,
+                Err(error) => return end_before_unreadable(batch, from, last, error),
+            };
+            let revision = event.revision.main;
+            if revision > to {
+                return Ok(Covered::UpTo(to));
+            }
+
+            let is_new_revision = revision > last;
+            let has_enough = is_new_revision
+                && (batch.memory_bytes() >= bytes || scanned_bytes >= SCANNED_BYTES_MAX);
+            scanned_bytes += event.pair.value.len();
+            if number > 0 && (has_enough || self.is_slice_full(batch, number)) {
+                if is_new_revision {
+                    return Ok(Covered::UpTo(last));
                 }
-                let has_enough = revision > last
-                    && (batch.memory_bytes() >= bytes || scanned >= SCANNED_BYTES_MAX);
-                scanned += event.pair.value.len();
-                if number > 0 && (has_enough || self.is_slice_full(batch, number)) {
-                    return Ok(Some(match revision > last {
-                        true => Covered::UpTo(last),
-                        false => end_within(batch, from, event.revision),
-                    }));
-                }
-                last = revision;
-                batch.add(view, &event, recipients.of(&event))?;
-                // End the slice right after an event with very many recipients, or the next event
-                // could double the overshoot.
-                if batch.delivered_events() < self.options.limits.slice_deliveries.saturating_mul(2)
-                {
-                    return Ok(None);
-                }
-                let next = event.revision.next();
-                Ok(Some(end_within(batch, from, next)))
-            });
-            match added {
-                Ok(None) => {}
-                Ok(Some(covered)) => return Ok(covered),
-                Err(error) => {
-                    // The unreadable event's revision is unknown and may be `last`, so deliver only
-                    // the revisions before `last`.
-                    batch.truncate(last);
-                    let is_later = last > from.main;
-                    return if is_later {
-                        Ok(Covered::UpTo(previous_main(last)))
-                    } else {
-                        Err(error)
-                    };
-                }
+                return Ok(end_within(batch, from, event.revision));
+            }
+
+            last = revision;
+            if let Err(error) = batch.add(view, &event, recipients.of(&event)) {
+                return end_before_unreadable(batch, from, last, error);
+            }
+
+            // End the slice right after an event with very many recipients, or the next event could
+            // double the overshoot.
+            if batch.delivered_events() >= self.options.limits.slice_deliveries.saturating_mul(2) {
+                return Ok(end_within(batch, from, event.revision.next()));
             }
         }
         Ok(Covered::UpTo(to))
@@ -230,13 +232,16 @@ impl WatchHub {
     ) -> Result<(), i64> {
         let is_grouped = grouping != Grouping::EachRevision;
         let limit = if is_grouped { self.options.limits.response_bytes } else { 0 };
-        let is_one = is_grouped && batch.length(deliveries) <= limit;
+        let all_fit = is_grouped && batch.length(deliveries) <= limit;
         // Responses are split at revision boundaries, which may fall inside a delivery.
-        let single = (is_grouped && !is_one).then(|| split_into_single_events(deliveries));
+        let single =
+            if is_grouped && !all_fit { Some(split_into_single_events(deliveries)) } else { None };
         let mut rest = single.as_deref().unwrap_or(deliveries);
+
         while let Some(first) = rest.first() {
             let watcher = &self.watchers[slot as usize];
-            let (stream, watch_id) = (watcher.stream, watcher.id);
+            let stream = watcher.stream;
+            let watch_id = watcher.id;
             let has_capacity = match grouping {
                 Grouping::CatchUp { .. } => self.has_capacity_for_copies(stream),
                 Grouping::EachRevision | Grouping::Burst => self.has_capacity(stream),
@@ -244,7 +249,8 @@ impl WatchHub {
             if !has_capacity {
                 return Err(batch.first_revision(*first));
             }
-            let count = if is_one { rest.len() } else { response_len(batch, rest, limit) };
+
+            let count = if all_fit { rest.len() } else { response_len(batch, rest, limit) };
             let (response, others) = rest.split_at(count);
             let last = batch.last_revision(response[count - 1]);
             let revision = if let Grouping::CatchUp { newest } = grouping { newest } else { last };
@@ -259,6 +265,7 @@ impl WatchHub {
             } else {
                 self.send_one(stream, head, batch, response);
             }
+
             let watcher = &mut self.watchers[slot as usize];
             assert!(watcher.next <= last, "no event is sent twice");
             watcher.next = next_main(last);
@@ -280,8 +287,8 @@ impl WatchHub {
         let limit = self.options.fragment_bytes;
         let mut rest = deliveries;
         while !rest.is_empty() {
-            let empty = self.encoder.length(WatchResponseHead { fragment: true, ..head }, 0);
-            let (mut length, mut count) = (empty, 0);
+            let mut length = self.encoder.length(WatchResponseHead { fragment: true, ..head }, 0);
+            let mut count = 0;
             for delivery in rest {
                 length += batch.length(std::slice::from_ref(delivery));
                 if count > 0 && length >= limit {
@@ -289,6 +296,7 @@ impl WatchHub {
                 }
                 count += 1;
             }
+
             let (part, others) = rest.split_at(count);
             let head = WatchResponseHead { fragment: !others.is_empty(), ..head };
             self.send_one(stream, head, batch, part);
@@ -328,9 +336,23 @@ fn end_within(batch: &mut EventBatch, from: Revision, next: Revision) -> Covered
     if next.main == from.main {
         return Covered::Within(next);
     }
+
     // Send only the complete revisions. The partial one starts the next slice.
     batch.truncate(next.main);
     Covered::UpTo(previous_main(next.main))
+}
+
+/// Computes the coverage of a slice that started at `from` and met an unreadable event. That
+/// event's revision is unknown and may be `last`, so only earlier revisions are delivered. Returns
+/// `error` if there are none.
+fn end_before_unreadable(
+    batch: &mut EventBatch,
+    from: Revision,
+    last: i64,
+    error: Error,
+) -> Result<Covered, Error> {
+    batch.truncate(last);
+    if last > from.main { Ok(Covered::UpTo(previous_main(last))) } else { Err(error) }
 }
 
 /// Returns how many of a watcher's single-event deliveries go into its next response: as many whole
@@ -339,7 +361,9 @@ fn response_len(batch: &EventBatch, deliveries: &[WatcherDelivery], limit: usize
     if deliveries.len() == 1 {
         return 1;
     }
-    let (mut count, mut bytes) = (0, 0);
+
+    let mut count = 0;
+    let mut bytes = 0;
     let is_same = |left: &WatcherDelivery, right: &WatcherDelivery| {
         batch.last_revision(*left) == batch.first_revision(*right)
     };

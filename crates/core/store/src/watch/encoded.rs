@@ -57,6 +57,7 @@ impl EncodedSpan {
     /// Returns the span from the start of `self` to the end of `last`, which must be in the same
     /// chunk.
     pub(super) fn through(self, last: Self) -> Self {
+        debug_assert_eq!(self.chunk, last.chunk, "a span lies within one chunk");
         Self { end: last.end, ..self }
     }
 
@@ -85,6 +86,7 @@ impl EncodedEvents {
         if self.last.len() >= CHUNK_BYTES {
             self.finish();
         }
+
         // An event is never split, so the chunk may exceed `CHUNK_BYTES`.
         let start = self.last.len();
         write(&mut self.last);

@@ -66,6 +66,7 @@ impl Intervals {
         if let Some(node) = find(&mut self.root, from, end) {
             return node.slots.insert(slot);
         }
+
         let node = IntervalNode {
             from: from.clone(),
             end: end.clone(),
@@ -111,7 +112,14 @@ impl IntervalNode {
 
     /// Recomputes `max_end` after a change to the node's children.
     fn update(&mut self) {
-        let below = [&self.left, &self.right].into_iter().flatten().map(|child| &child.max_end);
+        let children = [&self.left, &self.right].into_iter().flatten();
+        debug_assert!(
+            children.clone().all(|child| child.priority <= self.priority),
+            "a node's priority is at least that of its children"
+        );
+        debug_assert!(!self.slots.is_empty(), "every node has at least one watcher");
+
+        let below = children.map(|child| &child.max_end);
         let max_end =
             below.chain([&self.end]).max().expect("the iterator includes the node's own end");
         // Skip the clone if unchanged, the common case, to avoid an atomic reference count update.
@@ -136,6 +144,7 @@ fn find<'a>(
 
 fn insert_node(link: IntervalLink, mut node: Box<IntervalNode>) -> Box<IntervalNode> {
     let Some(mut top) = link else { return node };
+
     // Insert the node at the depth that its priority dictates, splitting the subtree there. The
     // shape then depends only on the random priorities, so no order of client requests can
     // unbalance the tree.
@@ -144,6 +153,7 @@ fn insert_node(link: IntervalLink, mut node: Box<IntervalNode>) -> Box<IntervalN
         node.update();
         return node;
     }
+
     if top.compare(&node.from, &node.end) == Ordering::Less {
         top.left = Some(insert_node(top.left.take(), node));
     } else {
@@ -210,6 +220,7 @@ fn visit<'a>(
     if !node.max_end.is_after(key) {
         return;
     }
+
     visit(&node.left, key, found);
     // Ranges in the right subtree start at or after `node.from`, so skip them if that is past the
     // key.
@@ -224,6 +235,8 @@ fn visit<'a>(
 fn for_each(link: &IntervalLink, found: &mut impl FnMut(WatcherSlot)) {
     let Some(node) = link.as_deref() else { return };
     for_each(&node.left, found);
-    node.slots.iter().for_each(|slot| found(*slot));
+    for slot in &node.slots {
+        found(*slot);
+    }
     for_each(&node.right, found);
 }

@@ -157,6 +157,7 @@ impl WatchHub {
         unsynced: Option<WatchStreamId>,
     ) -> Result<SliceOutcome, Error> {
         let Some(next) = large.next else { return Ok(self.send_large(large)) };
+
         let matcher = match unsynced {
             Some(id) => &self.streams[id.0].unsynced.matcher,
             None => &self.synced,
@@ -166,9 +167,11 @@ impl WatchHub {
             Covered::Within(next) => Some(next),
             Covered::UpTo(_) => None,
         };
+
         large.batch.sort();
         self.assign_events(large);
         self.cancel_too_large(large);
+
         // All events are collected, so streams can share the bytes instead of copying them.
         if large.next.is_none() {
             large.batch.seal();
@@ -184,6 +187,7 @@ impl WatchHub {
         if large.batch.encoded_bytes() <= message_bytes {
             return;
         }
+
         let is_too_large = |slot: WatcherSlot, pending: &PendingEvents| {
             let may_split = self.watchers[slot as usize].options.fragments;
             !may_split && pending.fragments.iter().any(|part| part.size.bytes > message_bytes)
@@ -198,13 +202,16 @@ impl WatchHub {
 
     /// Queues the complete revision for as many pending watchers as one slice allows.
     fn send_large(&mut self, large: &mut LargeRevision) -> SliceOutcome {
+        debug_assert!(large.next.is_none(), "nothing is sent until all events are collected");
         let limits = self.options.limits;
-        let (mut work, own_before) = (0, self.own_queued);
+        let own_before = self.own_queued;
+        let mut work = 0;
         while let Some(entry) = large.pending.first_entry() {
             let slot = *entry.key();
             if !self.has_capacity(self.watchers[slot as usize].stream) {
                 return SliceOutcome::StreamFull(slot);
             }
+
             let pending = entry.remove();
             // A shared run has constant cost regardless of its size. Copied runs also count against
             // `slice_bytes`.
@@ -223,21 +230,27 @@ impl WatchHub {
         assert!(watcher.next <= large.revision, "no event is sent twice");
         watcher.next = next_main(large.revision);
         watcher.is_idle = false;
-        let (id, watch_id) = (watcher.stream, watcher.id);
+
+        let id = watcher.stream;
+        let watch_id = watcher.id;
         let head = WatchResponseHead { revision: large.header_revision, watch_id, fragment: false };
         let bytes = pending.fragments.iter().map(|part| part.size.bytes).sum();
         let length = self.encoder.length(head, bytes);
         if length > self.options.limits.message_bytes && pending.fragments.len() == 1 {
             return self.cancel_watcher(slot, CancelReason::Failed(TOO_LARGE));
         }
+
         if length < self.options.fragment_bytes {
             // The split assumed the two-byte `fragment` field. Without it, all events fit into one
             // response.
             let events = pending.fragments.iter().map(|part| part.size.events).sum();
             return self.queue_events(id, head, EventsSize { bytes, events }, |out| {
-                pending.fragments.iter().for_each(|part| part.write(&large.batch, out));
+                for part in &pending.fragments {
+                    part.write(&large.batch, out);
+                }
             });
         }
+
         let last = pending.fragments.len().saturating_sub(1);
         for (number, part) in pending.fragments.iter().enumerate() {
             let head = WatchResponseHead { fragment: number < last, ..head };

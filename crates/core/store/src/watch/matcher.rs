@@ -79,20 +79,22 @@ impl Matcher {
 
     pub(super) fn remove(&mut self, keys: &WatchedKeys, slot: WatcherSlot) {
         let found = match keys {
-            WatchedKeys::One(key) => {
-                let slots = self.keys.get_mut(key);
-                let (found, is_empty) =
-                    slots.map_or((false, false), |slots| (slots.remove(&slot), slots.is_empty()));
-                // Remove empty entries, or clients that keep watching new keys would leak memory.
-                if is_empty {
-                    self.keys.remove(key);
-                }
-                found
-            }
+            WatchedKeys::One(key) => self.remove_from_key(key, slot),
             WatchedKeys::Range(from, end) => self.ranges.remove(from, end, slot),
         };
         assert!(found, "the removed watcher is in the matcher");
         self.watchers -= 1;
+    }
+
+    /// Removes a watcher of the single key `key`. Returns `false` if it was not present.
+    fn remove_from_key(&mut self, key: &Bytes, slot: WatcherSlot) -> bool {
+        let Some(slots) = self.keys.get_mut(key) else { return false };
+        let found = slots.remove(&slot);
+        // Remove empty entries, or clients that keep watching new keys would leak memory.
+        if slots.is_empty() {
+            self.keys.remove(key);
+        }
+        found
     }
 
     /// Calls `found` with the watchers of `key`, and with those of each range that contains it.

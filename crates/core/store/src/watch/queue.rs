@@ -82,7 +82,9 @@ impl StreamQueue {
         let length_prefix =
             u32::try_from(size.bytes).expect("oversized responses are rejected earlier");
         let output = &mut self.output;
-        let (before, own_before) = (output.bytes, output.own_bytes);
+        let before = output.bytes;
+        let own_before = output.own_bytes;
+
         // Start a new chunk, because growing the buffer would copy a full chunk for one message.
         if output.tail.len() + PREFIX_BYTES + size.bytes > CHUNK_BYTES {
             output.flush_tail();
@@ -92,11 +94,13 @@ impl StreamQueue {
         if output.tail.is_empty() {
             output.tail.reserve_exact(output.expected_bytes.max(HEAD_BYTES).next_power_of_two());
         }
+
         let [a, b, c, d] = length_prefix.to_be_bytes();
         output.copy(&[0, a, b, c, d]);
         // A message may span chunks. Count its events in the chunk where it starts.
         output.tail_events += size.events;
         write(output);
+
         let written = output.bytes - before;
         // A wrong length prefix would corrupt the framing of all later messages.
         assert_eq!(written, PREFIX_BYTES + size.bytes, "the message length matches its prefix");
@@ -110,6 +114,7 @@ impl StreamQueue {
         if self.output.chunks.is_empty() {
             self.output.flush_tail();
         }
+
         let chunk = self.output.chunks.pop_front()?;
         self.output.bytes -= chunk.bytes.len();
         self.output.own_bytes -= chunk.own_bytes;
@@ -145,8 +150,10 @@ impl StreamOutput {
         if self.tail.is_empty() {
             return;
         }
+
         let bytes = Bytes::from(std::mem::take(&mut self.tail));
-        let (own_bytes, events) = (bytes.len(), std::mem::take(&mut self.tail_events));
+        let own_bytes = bytes.len();
+        let events = std::mem::take(&mut self.tail_events);
         self.expected_bytes = own_bytes.min(CHUNK_BYTES);
         self.chunks.push_back(OutputChunk { bytes, own_bytes, events });
     }

@@ -29,8 +29,14 @@ pub(super) struct Recipients<'a> {
 
 impl<'a> Recipients<'a> {
     pub(super) fn new(matcher: &'a Matcher, watchers: &'a Slab<WatcherState>) -> Self {
-        let (matched, list) = (Vec::new(), Vec::new());
-        Self { matcher, watchers, matched, is_delete: false, next_start_revision: i64::MAX, list }
+        Self {
+            matcher,
+            watchers,
+            matched: Vec::new(),
+            is_delete: false,
+            next_start_revision: i64::MAX,
+            list: Vec::new(),
+        }
     }
 
     /// Returns the watchers whose keys and filters match `event` and that have not yet processed
@@ -42,7 +48,9 @@ impl<'a> Recipients<'a> {
         {
             return &self.list;
         }
-        (self.is_delete, self.next_start_revision) = (event.is_delete, i64::MAX);
+
+        self.is_delete = event.is_delete;
+        self.next_start_revision = i64::MAX;
         self.list.clear();
         for &slot in self.matched.iter().copied().flatten() {
             let watcher = &self.watchers[slot as usize];

@@ -1,7 +1,5 @@
 //! Handles the create, cancel and progress requests of a watch stream.
 
-use std::ops::Not as _;
-
 use bytes::Bytes;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::watch_create_request::FilterType;
@@ -79,6 +77,7 @@ impl WatchHub {
                 let response =
                     WatchResponse { watch_id, created: true, ..WatchResponse::default() };
                 self.send_control(id, revision, response);
+
                 // As in etcd, confirm the creation before canceling: clients wait for the created
                 // response first.
                 let compacted = self.newest().compact_revision();
@@ -119,13 +118,16 @@ impl WatchHub {
             return Err(WatchRejection::Compacted);
         }
         let keys = keys_of(request)?;
-        let (revision, dispatched) = (self.newest().revision(), self.dispatched());
+
+        let revision = self.newest().revision();
+        let dispatched = self.dispatched();
         let limits = &self.options.limits;
         let below_hub_limit = self.watchers.len() < limits.watchers;
         let stream = &mut self.streams[id.0];
         if stream.watchers.len() >= limits.stream_watchers || !below_hub_limit {
             return Err(WatchRejection::TooManyWatchers);
         }
+
         let watch_id = if request.watch_id == ANY_ID {
             // Skip IDs that the client assigned itself.
             let mut unused =
@@ -138,6 +140,7 @@ impl WatchHub {
         } else {
             request.watch_id
         };
+
         if start > revision {
             stream.future.insert((start, watch_id));
         }
@@ -153,6 +156,7 @@ impl WatchHub {
             is_idle: true,
             options: options_of(request),
         };
+
         let slot = WatcherSlot::try_from(self.watchers.insert(watcher))
             .expect("the number of watchers is limited");
         stream.watchers.insert(watch_id, IdState::Active(slot));
@@ -171,6 +175,7 @@ impl WatchHub {
             Some(IdState::Canceled) => {}
             None => return,
         }
+
         let revision = self.newest().revision();
         let response = WatchResponse { watch_id, canceled: true, ..WatchResponse::default() };
         self.send_control(id, revision, response);
@@ -197,8 +202,8 @@ fn keys_of(request: &WatchCreateRequest) -> Result<WatchedKeys, WatchRejection> 
 fn options_of(request: &WatchCreateRequest) -> WatcherOptions {
     let filters = |filter: FilterType| request.filters.contains(&(filter as i32));
     WatcherOptions {
-        puts: filters(FilterType::Noput).not(),
-        deletes: filters(FilterType::Nodelete).not(),
+        puts: !filters(FilterType::Noput),
+        deletes: !filters(FilterType::Nodelete),
         previous: request.prev_kv,
         fragments: request.fragment,
         progress: request.progress_notify,

@@ -61,6 +61,7 @@ impl Unsynced {
             // collection. No pending watcher has received any of its events.
             self.large = None;
         }
+
         self.cursor = self.cursor.min(watcher.next);
         self.matcher.insert(&watcher.keys, slot);
         self.slots.insert(slot);
@@ -73,7 +74,8 @@ impl Unsynced {
             large.remove(slot);
         }
         if self.slots.is_empty() {
-            (self.cursor, self.large) = (i64::MAX, None);
+            self.cursor = i64::MAX;
+            self.large = None;
         }
     }
 }
@@ -97,6 +99,7 @@ impl WatchHub {
             due_responses: 0,
             is_ready: false,
         };
+
         let id = WatchStreamId(self.streams.insert(stream));
         self.publish(view);
         id
@@ -110,10 +113,14 @@ impl WatchHub {
                 self.remove_watcher(slot);
             }
         }
+
         let stream = self.streams.remove(id.0);
         self.own_queued -= stream.queue.own_bytes();
         self.progress_waiting.remove(&id);
+
         if self.streams.len() == 0 {
+            debug_assert_eq!(self.watchers.len(), 0, "every watcher belongs to an open stream");
+            debug_assert_eq!(self.own_queued, 0, "every queued byte belongs to an open stream");
             // Release the views, which pin memory. The next `open` supplies a new one.
             self.views.clear();
             self.large_revision = None;
@@ -124,6 +131,7 @@ impl WatchHub {
     /// synced, and has received no events since the previous call.
     pub fn notify_progress(&mut self, id: WatchStreamId) {
         self.start_future_watchers(id);
+
         let states: Vec<IdState> = self.streams[id.0].watchers.values().copied().collect();
         for state in states {
             let IdState::Active(slot) = state else { continue };
@@ -131,9 +139,11 @@ impl WatchHub {
             if !watcher.options.progress {
                 continue;
             }
+
             // A watcher that recently received events already knows the revision.
             let was_idle = std::mem::replace(&mut watcher.is_idle, true);
-            let (watch_id, next) = (watcher.id, watcher.next);
+            let watch_id = watcher.id;
+            let next = watcher.next;
             let is_synced = !watcher.is_unsynced && next <= self.published.saturating_add(1);
             let has_started = !self.streams[id.0].future.contains(&(next, watch_id));
             if was_idle && is_synced && has_started && self.has_capacity(id) {
@@ -155,9 +165,11 @@ impl WatchHub {
     /// the published revision and that revision is at least the one at request time.
     pub(super) fn send_progress(&mut self, id: WatchStreamId) {
         self.start_future_watchers(id);
-        let (published, has_capacity) = (self.published, self.has_capacity(id));
+        let published = self.published;
+        let has_capacity = self.has_capacity(id);
         let stream = &mut self.streams[id.0];
         let Some(since) = stream.progress_since else { return };
+
         let is_synced = stream.unsynced.slots.is_empty() && stream.future.is_empty();
         // While a large revision is being dispatched, some watchers may already have received it.
         // Wait until it completes, so that the reported revision does not go backward.
@@ -172,7 +184,8 @@ impl WatchHub {
 
     /// Removes from the stream's `future` set the watchers whose start revision has been published.
     fn start_future_watchers(&mut self, id: WatchStreamId) {
-        let (published, future) = (self.published, &mut self.streams[id.0].future);
+        let published = self.published;
+        let future = &mut self.streams[id.0].future;
         while future.first().is_some_and(|(start, _)| *start <= published) {
             future.pop_first();
         }
@@ -183,6 +196,7 @@ impl WatchHub {
         let watcher = self.remove_watcher(slot);
         let stream = &mut self.streams[watcher.stream.0];
         stream.watchers.insert(watcher.id, IdState::Canceled);
+
         let (compact_revision, cancel_reason) = match reason {
             CancelReason::Compacted(revision) => (revision, String::new()),
             CancelReason::Failed(reason) => (0, reason.to_owned()),
