@@ -47,11 +47,14 @@ pub fn summarize_corrupt_log(fs: &dyn FileSystem, dir: &Path) -> CorruptLogSumma
 /// Returns the log's owner, from the first segment with an intact header.
 #[must_use]
 pub fn metadata(fs: &dyn FileSystem, dir: &Path) -> Option<WalMetadata> {
-    segment::list(fs, dir).ok()?.into_iter().find_map(|name| {
+    for name in segment::list(fs, dir).ok()? {
         let mut found = CorruptLogSummary::default();
         read(fs, dir, name, &mut found, |found| found.metadata.is_some()).ok();
-        found.metadata
-    })
+        if found.metadata.is_some() {
+            return found.metadata;
+        }
+    }
+    None
 }
 
 fn read(
@@ -64,6 +67,7 @@ fn read(
     let path = name.path(dir);
     let io = |source| WalError::Io { action: "open", path: path.clone(), source };
     let file = fs.open(&path, OpenMode::Read).map_err(io)?;
+
     // Do not chain the checksum from earlier segments, which may be corrupt.
     let mut reader = WalSegmentReader::new(&*file, &path, None)?;
     while !is_enough(found)

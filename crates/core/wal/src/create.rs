@@ -48,6 +48,7 @@ impl Wal {
         if Self::exists(&*fs, dir)? {
             return Err(WalError::Exists { dir: dir.to_owned() });
         }
+
         let mut wal = if Self::is_vacant(&*fs, dir)? {
             Self::create_in_place(fs, dir, metadata, options)?
         } else if fs.exists(dir).context("look for", dir)? {
@@ -56,10 +57,12 @@ impl Wal {
         } else {
             Self::create_via_temp_dir(fs, dir, metadata, options)?
         };
+
         // The parent of a single-component relative path is "", which cannot be opened.
         let parent = dir.parent().filter(|parent| *parent != Path::new(""));
         let parent = parent.unwrap_or(Path::new("."));
         wal.fs.sync_dir(parent).context("sync", parent)?;
+
         dir.clone_into(&mut wal.dir);
         wal.tail.path = FIRST.path(dir);
         Ok(wal)
@@ -77,16 +80,19 @@ impl Wal {
         let temp_path = PathBuf::from(temp_path);
         fs.create_dir_all(&temp_path).context("create", &temp_path)?;
         let lock = lock_dir(&*fs, &temp_path)?;
+
         // Files from an earlier attempt were never acknowledged. Remove them only under the lock,
         // because another process may be creating its log here.
         for name in fs.list(&temp_path).context("list", &temp_path)? {
             let path = temp_path.join(name);
             fs.remove(&path).context("remove", &path)?;
         }
+
         let mark = MarkFile::create(&*fs, &temp_path)?;
         let mut wal = Self::begin(fs, FIRST.path(&temp_path), lock, metadata, options)?;
         wal.mark = Some(mark);
         wal.sync()?;
+
         // Sync before the rename, or a crash could leave a log directory without its segment.
         wal.fs.sync_dir(&temp_path).context("sync", &temp_path)?;
         wal.fs.rename(&temp_path, dir).context("rename", &temp_path)?;
@@ -104,14 +110,17 @@ impl Wal {
         if Self::exists(&*fs, dir)? {
             return Err(WalError::Exists { dir: dir.to_owned() });
         }
+
         let temp_path = dir.join(TEMP_SEGMENT_NAME);
         if fs.exists(&temp_path).context("look for", &temp_path)? {
             fs.remove(&temp_path).context("remove", &temp_path)?;
         }
+
         let mut wal = Self::begin(fs, temp_path.clone(), lock, metadata, options)?;
         wal.sync()?;
         wal.fs.rename(&temp_path, &FIRST.path(dir)).context("rename", &temp_path)?;
         wal.fs.sync_dir(dir).context("sync", dir)?;
+
         // Create the synced mark last, because a mark without a segment indicates a lost log.
         wal.mark = Some(MarkFile::create(&*wal.fs, dir)?);
         wal.write_mark()?;
@@ -129,6 +138,7 @@ impl Wal {
     ) -> Result<Self, WalError> {
         let file = fs.create(&path).context("create", &path)?;
         let tail_lock = fs.lock(&path).context("lock", &path)?;
+
         let mut wal = Self {
             fs,
             dir: path.parent().unwrap_or(&path).to_owned(),
@@ -153,6 +163,7 @@ impl Wal {
             written: 0,
             spare: SpareState::default(),
         };
+
         // etcd requires a record for the snapshot that it starts from. A member without a snapshot
         // starts from this empty one.
         wal.encoder.put_checksum();

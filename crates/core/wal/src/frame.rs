@@ -33,7 +33,7 @@ impl FrameSize {
     pub(crate) fn from_word(word: u64) -> Option<Self> {
         // No checksum covers the word, so require the exact canonical encoding.
         let size = Self::of_record(word & LENGTH_MASK);
-        (size.record > 0 && size.to_word() == word).then_some(size)
+        if size.record > 0 && size.to_word() == word { Some(size) } else { None }
     }
 
     /// Returns the number of bytes after the length word.

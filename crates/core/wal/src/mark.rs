@@ -52,6 +52,7 @@ impl SyncedMark {
         bytes[16..24].copy_from_slice(&self.offset.to_le_bytes());
         let checksum = crc32c::crc32c(&bytes[..24]);
         bytes[24..28].copy_from_slice(&checksum.to_le_bytes());
+
         if let Some(running) = self.checksum.map(u32::to_le_bytes) {
             bytes[28..32].copy_from_slice(&running);
             bytes[32..].copy_from_slice(&crc32c::crc32c_append(checksum, &running).to_le_bytes());
@@ -67,10 +68,16 @@ impl SyncedMark {
         };
         let checksum = bytes[28..].first_chunk().copied().map(u32::from_le_bytes);
         let mark = Self { sequence: number(8), offset: number(16), checksum };
+
         // Re-encoding verifies the magic bytes and both CRCs in one step.
         let encoded = mark.encode();
-        let checksum = checksum.filter(|_| encoded == *bytes);
-        (encoded[..SHORT_LEN] == bytes[..SHORT_LEN]).then_some(Self { checksum, ..mark })
+        if encoded == *bytes {
+            Some(mark)
+        } else if encoded[..SHORT_LEN] == bytes[..SHORT_LEN] {
+            Some(Self { checksum: None, ..mark })
+        } else {
+            None
+        }
     }
 
     /// Reads the synced mark in `dir`. Returns `None` if it is missing or corrupt.
@@ -80,6 +87,7 @@ impl SyncedMark {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             other => other.context("open", &path)?,
         };
+
         let mut bytes = [0; LEN];
         // The file is empty after a crash between its creation and the first write.
         let len = file.len().context("measure", &path)?;

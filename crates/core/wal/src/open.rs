@@ -68,20 +68,23 @@ impl Wal {
         options: &WalOptions,
     ) -> Result<(Self, Replay), WalError> {
         ensure_exists(&*fs, dir, from)?;
+
         // Lock before reading. Otherwise records that another process appends in between would be
         // erased as a torn tail.
         let lock = lock_dir(&*fs, dir)?;
         let tail_lock = lock_tail(&*fs, dir)?;
         let reader = LogReader::new(&*fs, dir);
         let opened = ValidatedLog::read(reader, from, OpenMode::ReadWrite, &|_| true)?;
+
         // This is the first modification, so a rejected log is left untouched.
         opened.make_durable(&*fs, dir)?;
-        let ValidatedLog { segments, payload, end, replay, mark: _ } = opened;
+        let ValidatedLog { segments, raw_metadata, end, replay, mark: _ } = opened;
         let mark = match MarkFile::open(&*fs, dir) {
             // The mark is optional, and a full disk must not prevent startup.
             Err(WalError::Io { source, .. }) if quoin_vfs::is_full(&source) => None,
             other => Some(other?),
         };
+
         let start = from.map_or(Index::ZERO, |from| from.index);
         let wal = Self {
             fs,
@@ -90,7 +93,7 @@ impl Wal {
             tail_lock,
             previous_lock: None,
             growth: options.into(),
-            metadata: payload,
+            metadata: raw_metadata,
             segments,
             tail: Tail { path: end.path, file: end.file, end: end.offset, zeroed: end.len },
             encoder: WalRecordEncoder::new(end.checksum),
@@ -107,6 +110,7 @@ impl Wal {
             written: 0,
             spare: SpareState::default(),
         };
+
         // The whole log was just synced, so advance the mark to its end.
         wal.write_mark()?;
         Ok((wal, replay))
@@ -198,6 +202,7 @@ impl<'a> LogReader<'a> {
         let segments = segment::list(fs, dir)?;
         let first = segment::position_of(&segments, index).unwrap_or(0);
         let scan = LogScan { fs, dir, segments: &segments[first..], mark, mode: OpenMode::Read };
+
         let mut found = Vec::new();
         let mut commit = Index::ZERO;
         scan.run(&mut |record, location| {
@@ -214,6 +219,7 @@ impl<'a> LogReader<'a> {
             }
             Ok(())
         })?;
+
         // As in etcd, a snapshot record is valid only if the hard state commits its index, because
         // a crash may occur between the two writes.
         found.retain(|snapshot| snapshot.index <= commit);
@@ -224,7 +230,7 @@ impl<'a> LogReader<'a> {
 /// A log that has been read and validated, but not yet repaired.
 struct ValidatedLog {
     segments: Vec<SegmentName>,
-    payload: Vec<u8>,
+    raw_metadata: Vec<u8>,
     end: LogEnd,
     mark: Option<SyncedMark>,
     replay: Replay,
@@ -241,26 +247,27 @@ impl ValidatedLog {
         let LogReader { fs, dir, .. } = reader;
         let mark = reader.mark()?;
         let segments = segment::list(fs, dir)?;
-        let no_segment = || WalError::NoSegment { dir: dir.to_owned(), index: from.index };
+
         // Skip earlier segments, so that corruption in them does not prevent startup.
+        let no_segment = || WalError::NoSegment { dir: dir.to_owned(), index: from.index };
         let position = segment::position_of(&segments, from.index).ok_or_else(no_segment)?;
         let scan = LogScan { fs, dir, segments: &segments[position..], mark, mode };
         let mut replayer = Replayer::new(from.clone(), wanted);
         let end = scan.run(&mut |record, location| replayer.record(record, location))?;
+
         // Keep the raw bytes: etcd rejects a log whose segments have different metadata bytes.
-        let payload = replayer.metadata.take().expect("a segment header contains metadata");
-        let metadata = record::decode_metadata(&payload).map_err(|error| WalError::Corrupt {
-            path: end.path.clone(),
-            offset: 0,
-            reason: error.0,
+        let raw_metadata = replayer.metadata.take().expect("a segment header contains metadata");
+        let metadata = record::decode_metadata(&raw_metadata).map_err(|error| {
+            WalError::Corrupt { path: end.path.clone(), offset: 0, reason: error.0 }
         })?;
+
         let mut replay = replayer.finish(metadata)?;
         replay.repaired = end.leftover.map(|leftover| Repair {
             file: end.path.clone(),
             offset: end.offset,
             dropped_bytes: leftover - end.offset,
         });
-        Ok(Self { segments, payload, end, mark, replay })
+        Ok(Self { segments, raw_metadata, end, mark, replay })
     }
 
     /// Zeroes any torn tail, so that it cannot be mistaken for records after later appends, and
@@ -274,11 +281,13 @@ impl ValidatedLog {
         if let Some(leftover) = leftover {
             write_zeros(&**file, *offset, *leftover).context("clear the end of", path)?;
         }
+
         // A mark in an earlier segment needs no rewrite. Either the process crashed before moving
         // the mark, and this segment has only its synced header, or the machine crashed, and all
         // data was read from disk.
-        let mark = self.mark.filter(|mark| mark.sequence == self.end.name.sequence);
-        if let Some(mark) = mark {
+        if let Some(mark) = self.mark
+            && mark.sequence == self.end.name.sequence
+        {
             let mut window = vec![0; 256 * 1024];
             let mut at = mark.offset;
             while at < *offset {
@@ -290,6 +299,7 @@ impl ValidatedLog {
                 at += count;
             }
         }
+
         file.sync_data().context("sync", path)?;
         // The last segment's directory entry may not be durable either.
         fs.sync_dir(dir).context("sync", dir)

@@ -42,7 +42,12 @@ impl DurablePosition {
     }
 
     pub(crate) fn set(&self, position: WalPosition) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = position;
+        let mut durable = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        debug_assert!(
+            (position.sequence, position.offset) >= (durable.sequence, durable.offset),
+            "the durable position never moves back"
+        );
+        *durable = position;
     }
 }
 
@@ -77,6 +82,7 @@ impl Wal {
         if self.failed {
             return Err(WalError::Failed);
         }
+
         self.encoder.put_restored(snapshot, digest);
         self.last = self.last.max(snapshot.index);
         Ok(())
@@ -155,22 +161,24 @@ impl LogReader<'_> {
         let first = first.ok_or_else(|| missing(dir, position))?;
         let path = segments[first].path(dir);
         let scan = LogScan { fs, dir, segments: &segments[first..], mark, mode: OpenMode::Read };
-        let mut found = None;
+
+        let mut checksum_at_position = None;
         let mut is_replaced = false;
         let end = scan.run(&mut |record, location| {
             if location.offset < offset && location.path.as_os_str() == path.as_os_str() {
-                found = Some(record.checksum);
+                checksum_at_position = Some(record.checksum);
             } else if record.kind == WalRecordKind::Entry {
                 // etcd's `--force-new-cluster` overwrites entries without a new term.
                 let entry = decode_entry(&Bytes::copy_from_slice(record.payload));
-                is_replaced |= entry.map_err(|error| location.corrupt(error.0))?.index <= index;
+                let entry = entry.map_err(|error| location.corrupt(error.0))?;
+                is_replaced |= entry.index <= index;
             }
             Ok(())
         })?;
 
         if end.name.sequence == sequence && end.offset < offset {
             Ok(Passage::EndsInSegment)
-        } else if found == Some(checksum) && !is_replaced {
+        } else if checksum_at_position == Some(checksum) && !is_replaced {
             Ok(Passage::Through)
         } else {
             Ok(Passage::Elsewhere)

@@ -68,6 +68,7 @@ impl<'a> WalSegmentReader<'a> {
 
     /// Positions the reader at `offset`, which must be a frame boundary.
     pub(crate) fn starting_at(self, offset: u64) -> Self {
+        debug_assert!(offset.is_multiple_of(WORD as u64), "frames are aligned");
         Self { offset, ..self }
     }
 
@@ -91,12 +92,14 @@ impl<'a> WalSegmentReader<'a> {
         if rest < WORD as u64 {
             return Ok(ReadStep::Stop(Stop::End));
         }
+
         let mut word = [0; WORD];
         word.copy_from_slice(self.bytes(self.offset, WORD)?);
         let word = u64::from_le_bytes(word);
         if word == 0 {
             return Ok(ReadStep::Stop(Stop::End));
         }
+
         let Some(size) = FrameSize::from_word(word) else {
             return Ok(ReadStep::Stop(Stop::Corrupt("a record has an invalid length word")));
         };
@@ -108,6 +111,7 @@ impl<'a> WalSegmentReader<'a> {
         if size.record > MAX_RECORD {
             return Ok(ReadStep::Stop(Stop::Corrupt("a record is longer than 512 MiB")));
         }
+
         self.next_body(size)
     }
 
@@ -120,6 +124,7 @@ impl<'a> WalSegmentReader<'a> {
             let torn = has_empty_sector(body, start);
             return Ok(ReadStep::Stop(if torn { Stop::Torn } else { Stop::Corrupt(reason) }));
         }
+
         // Advance only after all checks pass: the writer resumes at the offset where reading stops.
         self.offset = start + size.body();
         let range = self.range(start, size.record as usize);
@@ -132,16 +137,21 @@ impl<'a> WalSegmentReader<'a> {
 
     /// Returns `len` bytes at offset `start`. The caller must ensure that they are within the file.
     fn bytes(&mut self, start: u64, len: usize) -> Result<&[u8], WalError> {
+        debug_assert!(start + len as u64 <= self.len, "a read stays within the file");
+
         let window_end = self.window_start + self.window.len() as u64;
         if start < self.window_start || start + len as u64 > window_end {
             // Read a full window, to avoid one system call per small record.
             let rest = usize::try_from(self.len - start).unwrap_or(usize::MAX);
             self.window.resize(len.max(WINDOW).min(rest), 0);
             self.window_start = start;
-            let read = self.file.read_exact_at(&mut self.window, start);
-            // After a failed read, the window still has bytes from its previous position.
-            read.inspect_err(|_| self.window.clear()).context("read", self.path)?;
+            if let Err(error) = self.file.read_exact_at(&mut self.window, start) {
+                // The window still has bytes from its previous position.
+                self.window.clear();
+                return Err(error).context("read", self.path);
+            }
         }
+
         let range = self.range(start, len);
         Ok(&self.window[range])
     }
@@ -164,6 +174,7 @@ fn check(
     if padding.iter().any(|byte| *byte != 0) {
         return Err("a record has nonzero padding");
     }
+
     let record = WalRecord::parse(record, offset).map_err(|error| error.0)?;
     let expected = match (record.kind, checksum) {
         // When reading starts in the middle of the log, the segment's first record seeds the
@@ -202,6 +213,7 @@ pub(crate) fn end_of_nonzero_bytes(
     let mut found = None;
     let mut offset = from;
     let mut window = vec![0; len.saturating_sub(from).min(WINDOW as u64) as usize];
+
     // Scan to the end: sectors of an interrupted write reach the disk in any order, so data may
     // follow a run of zeros.
     while offset < len {

@@ -37,7 +37,9 @@ impl<'a> WalRecord<'a> {
     /// Parses the record whose frame starts at `offset` of its segment. The checksum covers only
     /// the payload, so the other fields are validated strictly.
     pub(crate) fn parse(bytes: &'a [u8], offset: u64) -> Result<Self, DecodeError> {
-        let (mut kind, mut checksum, mut payload) = (0, None, None);
+        let mut kind = 0;
+        let mut checksum = None;
+        let mut payload = None;
         let mut fields = WireFields::new(bytes);
         while let Some((field, value)) = fields.next()? {
             match field {
@@ -47,6 +49,7 @@ impl<'a> WalRecord<'a> {
                 _ => return Err(DecodeError("a record has an unknown field")),
             }
         }
+
         let kind = match kind {
             1 => WalRecordKind::Metadata,
             2 => WalRecordKind::Entry,
@@ -58,9 +61,11 @@ impl<'a> WalRecord<'a> {
         if kind == WalRecordKind::Checksum && payload.is_some() {
             return Err(DecodeError("a checksum record has a payload"));
         }
+
         // etcd always writes the checksum, even if it is 0, so a record without one is corrupt.
         let checksum = checksum.and_then(|checksum| u32::try_from(checksum).ok());
         let checksum = checksum.ok_or(DecodeError("a record has no checksum"))?;
+
         let payload = payload.unwrap_or(&bytes[..0]);
         check_position(kind, offset)?;
         check_fields(kind, payload)?;
@@ -183,12 +188,15 @@ impl WalRecordEncoder {
             self.checksum = crc32c::crc32c_append(self.checksum, &self.scratch);
             self.checksum = crc32c::crc32c_append(self.checksum, payload);
         }
+
         let payload_len = payload.map(|payload| self.scratch.len() + payload.len());
+        // Each field has a one-byte tag, and the kind takes one more byte.
         let mut len = 2 + 1 + wire::varint_len(self.checksum.into());
         if let Some(payload_len) = payload_len {
             len += 1 + wire::varint_len(payload_len as u64) + payload_len;
         }
         let size = FrameSize::of_record(len as u64);
+
         let buffer = &mut self.buffer;
         buffer.extend_from_slice(&size.to_word().to_le_bytes());
         let body = buffer.len();
@@ -199,6 +207,7 @@ impl WalRecordEncoder {
             buffer.extend_from_slice(&self.scratch);
             buffer.extend_from_slice(payload);
         }
+
         // A wrong length would make all later records unreadable, so it must never reach the disk.
         assert_eq!(buffer.len() - body, len, "the frame length matches the record");
         buffer.resize(body + size.body() as usize, 0);
@@ -239,6 +248,7 @@ pub(crate) fn decode_state(payload: &[u8]) -> Result<HardState, DecodeError> {
             _ => return Err(DecodeError("a hard state has an unknown field")),
         }
     }
+
     state.term = term.ok_or(DecodeError("a hard state has no term"))?;
     Ok(state)
 }
@@ -250,6 +260,7 @@ fn put_snapshot_payload(buffer: &mut Vec<u8>, snapshot: &SnapshotMeta) {
     if snapshot.index == Index::ZERO {
         return;
     }
+
     let nodes = || {
         let voters = snapshot.conf.voters.iter().map(|node| (1, node.0));
         voters.chain(snapshot.conf.learners.iter().map(|node| (2, node.0)))
@@ -286,6 +297,7 @@ fn decode_conf(message: &[u8]) -> Result<ConfState, DecodeError> {
             3 | 4 => return Err(DecodeError("a snapshot has a joint configuration")),
             _ => continue,
         };
+
         match value {
             // etcd writes repeated fields unpacked, but protobuf decoders must also accept packed
             // ones.
@@ -299,6 +311,7 @@ fn decode_conf(message: &[u8]) -> Result<ConfState, DecodeError> {
             }
         }
     }
+
     conf.voters.sort_unstable();
     conf.learners.sort_unstable();
     Ok(conf)

@@ -97,12 +97,15 @@ impl<'a> Replayer<'a> {
         if entry.index == Index::ZERO || entry.term == Term::ZERO {
             return Err(location.corrupt("an entry has no index or no term"));
         }
+
         // This entry overwrites the log at or before the start, so discard all collected entries.
         if entry.index <= self.from.index {
             self.entries.clear();
-            self.term_at_start = (entry.index == self.from.index).then_some(entry.term);
+            self.term_at_start =
+                if entry.index == self.from.index { Some(entry.term) } else { None };
             return Ok(());
         }
+
         let position = entry.index - self.from.index - 1;
         if position > self.entries.len() as u64 {
             let last = self.last();
@@ -118,7 +121,9 @@ impl<'a> Replayer<'a> {
                 found: entry.index,
             });
         }
+
         self.entries.truncate(position as usize);
+        debug_assert_eq!(entry.index, self.last().next(), "replayed entries are contiguous");
         if !(self.wanted)(&entry) {
             entry.data = Bytes::new();
         }
@@ -156,10 +161,12 @@ impl<'a> Replayer<'a> {
     /// Validates the accumulated state and returns it. The caller fills in `repaired`.
     pub(crate) fn finish(mut self, metadata: WalMetadata) -> Result<Replay, WalError> {
         self.check_start()?;
+
         // A commit-only update is not synced, so after a power loss the commit index can be behind
         // the snapshot.
         self.hard_state.commit = self.hard_state.commit.max(self.from.index);
         let commit = self.hard_state.commit;
+
         // Drop uncommitted snapshots before the next check: an interrupted install replaced
         // nothing.
         self.snapshots.retain(|snapshot| snapshot.index <= commit);
@@ -169,6 +176,7 @@ impl<'a> Replayer<'a> {
         if commit > self.last() {
             return Err(WalError::CommitBeyondLog { commit, last: self.last() });
         }
+
         Ok(Replay {
             metadata,
             hard_state: self.hard_state,

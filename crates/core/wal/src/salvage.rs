@@ -49,6 +49,7 @@ pub fn salvage(fs: &dyn FileSystem, dir: &Path) -> Result<SalvagedLog, WalError>
     if !fs.exists(dir).context("look for", dir)? {
         return Ok(log);
     }
+
     for name in segment::list(fs, dir)? {
         match read_sectors(fs, &name.path(dir)) {
             Ok(bytes) => log.scan(&bytes),
@@ -65,7 +66,9 @@ fn read_sectors(fs: &dyn FileSystem, path: &Path) -> Result<Vec<u8>, WalError> {
     let mut bytes = vec![0; file.len().context("read the length of", path)? as usize];
     if file.read_exact_at(&mut bytes, 0).is_err() {
         for (offset, sector) in (0..).step_by(SECTOR).zip(bytes.chunks_mut(SECTOR)) {
-            file.read_exact_at(sector, offset).unwrap_or_else(|_| sector.fill(0));
+            if file.read_exact_at(sector, offset).is_err() {
+                sector.fill(0);
+            }
         }
     }
     Ok(bytes)
@@ -75,15 +78,18 @@ impl SalvagedLog {
     fn scan(&mut self, bytes: &[u8]) {
         // Candidates for the running checksum. There are several after a corrupt record.
         let mut running: Vec<u32> = Vec::new();
-        let (mut at, mut follows_record) = (0, true);
+        let mut at = 0;
+        let mut follows_record = true;
         while at + WORD <= bytes.len() {
             let Some((record, length)) = frame(bytes, at) else {
-                if std::mem::take(&mut follows_record) {
+                if follows_record {
                     running = checksums_after(&bytes[at..], running.first().copied());
                 }
                 at += WORD;
+                follows_record = false;
                 continue;
             };
+
             let append = |sum: &u32| crc32c::crc32c_append(*sum, record.payload);
             if running.iter().any(|sum| append(sum) == record.checksum) {
                 self.add(&record);
@@ -92,10 +98,13 @@ impl SalvagedLog {
                 if let Some(entry) = entry_of(&record) {
                     self.unverified.insert(entry.index, entry.data);
                 }
-                running =
-                    [record.checksum].into_iter().chain(running.first().map(append)).collect();
+                // Either the payload or the stored checksum is wrong.
+                let computed = running.first().map(append);
+                running = vec![record.checksum];
+                running.extend(computed);
             }
-            (at, follows_record) = (at + length, true);
+            at += length;
+            follows_record = true;
         }
     }
 
@@ -125,31 +134,39 @@ impl SalvagedLog {
 }
 
 fn entry_of(record: &WalRecord<'_>) -> Option<Entry> {
-    let payload =
-        (record.kind == WalRecordKind::Entry).then(|| Bytes::copy_from_slice(record.payload))?;
-    decode_entry(&payload).ok()
+    if record.kind != WalRecordKind::Entry {
+        return None;
+    }
+    decode_entry(&Bytes::copy_from_slice(record.payload)).ok()
 }
 
 /// Parses the frame at `at` in a segment, without verifying its checksum. Returns the record and
 /// the frame length.
 fn frame(segment: &[u8], at: usize) -> Option<(WalRecord<'_>, usize)> {
-    let (word, body) = segment[at..].split_first_chunk()?;
-    let size = FrameSize::from_word(u64::from_le_bytes(*word))?;
-    let bytes = body.get(..usize::try_from(size.record).ok()?)?;
+    let (bytes, size) = record_bytes(&segment[at..])?;
     let record = WalRecord::parse(bytes, at as u64).ok()?;
     Some((record, WORD + size.body() as usize))
+}
+
+/// Returns the unparsed record of the frame that `frame` starts with, and the frame's size.
+fn record_bytes(frame: &[u8]) -> Option<(&[u8], FrameSize)> {
+    let (word, body) = frame.split_first_chunk()?;
+    let size = FrameSize::from_word(u64::from_le_bytes(*word))?;
+    let bytes = body.get(..usize::try_from(size.record).ok()?)?;
+    Some((bytes, size))
 }
 
 /// Returns the candidates for the running checksum after a malformed frame: the stored checksum,
 /// and one computed from `before` for each possible payload offset.
 fn checksums_after(frame: &[u8], before: Option<u32>) -> Vec<u32> {
-    let record = || {
-        let (word, body) = frame.split_first_chunk()?;
-        body.get(..usize::try_from(FrameSize::from_word(u64::from_le_bytes(*word))?.record).ok()?)
-    };
-    let computed =
-        PAYLOAD_AT.filter_map(|at| Some(crc32c::crc32c_append(before?, record()?.get(at..)?)));
-    stored_checksum(frame).into_iter().chain(computed).collect()
+    let mut candidates = Vec::from_iter(stored_checksum(frame));
+    if let Some(before) = before
+        && let Some((record, _)) = record_bytes(frame)
+    {
+        let payloads = PAYLOAD_AT.filter_map(|at| record.get(at..));
+        candidates.extend(payloads.map(|payload| crc32c::crc32c_append(before, payload)));
+    }
+    candidates
 }
 
 /// Reads the checksum field of a malformed frame from its fixed offset.

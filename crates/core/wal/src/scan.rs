@@ -74,8 +74,9 @@ impl LogScan<'_> {
     pub(crate) fn run(&self, visit: &mut Visit<'_>) -> Result<LogEnd, WalError> {
         self.check_sequence()?;
         let (last, earlier) = self.segments.split_last().expect("there is a segment to read");
+
         // The running checksum is 0 at the start of segment 0, and unknown for later segments.
-        let mut checksum = (self.segments[0].sequence == 0).then_some(0);
+        let mut checksum = if self.segments[0].sequence == 0 { Some(0) } else { None };
         for name in earlier {
             let path = name.path(self.dir);
             let file = self.fs.open(&path, OpenMode::Read).context("open", &path)?;
@@ -85,13 +86,16 @@ impl LogScan<'_> {
             }
             checksum = read.reader.checksum();
         }
+
         let path = last.path(self.dir);
         let file = self.fs.open(&path, self.mode).context("open", &path)?;
         let read = read_segment(&*file, &path, checksum, visit)?;
         if let Some(reason) = self.corruption_in_last_segment(&read) {
             return Err(read.location().corrupt(reason));
         }
-        let (offset, len) = (read.reader.offset(), read.reader.len());
+
+        let offset = read.reader.offset();
+        let len = read.reader.len();
         let leftover = reader::end_of_nonzero_bytes(&*file, &path, offset, len)?;
         let checksum = read.reader.checksum().expect("a segment header contains a checksum");
         Ok(LogEnd { name: *last, len, offset, leftover, checksum, path, file })
@@ -104,6 +108,7 @@ impl LogScan<'_> {
                 return Err(missing(pair[0].sequence.saturating_add(1)));
             }
         }
+
         match (self.mark, self.segments.last()) {
             // The mark only advances to a segment whose name is durable, so that segment existed
             // and was removed.
@@ -121,11 +126,15 @@ impl LogScan<'_> {
         if let Stop::Corrupt(reason) = read.stop {
             return Some(reason);
         }
-        let last = self.segments.last()?;
+
         // The end looks like a clean end or a torn write. Only the mark can show that synced
         // records are missing.
-        let mark = self.mark.filter(|mark| mark.sequence == last.sequence)?;
-        (read.reader.offset() < mark.offset).then_some(SHORTER_THAN_MARK)
+        let last = self.segments.last()?;
+        let mark = self.mark?;
+        if mark.sequence == last.sequence && read.reader.offset() < mark.offset {
+            return Some(SHORTER_THAN_MARK);
+        }
+        None
     }
 }
 
@@ -169,13 +178,20 @@ impl SegmentRead<'_> {
     /// Checks a segment that is not the last, and so must be complete. Returns the reason if it is
     /// corrupt.
     fn corruption_in_sealed_segment(&self) -> Result<Option<&'static str>, WalError> {
-        let (offset, len) = (self.reader.offset(), self.reader.len());
+        let offset = self.reader.offset();
+        let len = self.reader.len();
         Ok(match self.stop {
             Stop::Corrupt(reason) => Some(reason),
             Stop::Torn => Some("a record is incomplete, and another segment follows"),
             Stop::End if !self.has_header => Some("the segment header is incomplete"),
-            Stop::End => reader::end_of_nonzero_bytes(self.file, self.path, offset, len)?
-                .map(|_| "a record is missing, and others follow"),
+            Stop::End => {
+                let leftover = reader::end_of_nonzero_bytes(self.file, self.path, offset, len)?;
+                if leftover.is_some() {
+                    Some("a record is missing, and others follow")
+                } else {
+                    None
+                }
+            }
         })
     }
 }

@@ -46,8 +46,11 @@ pub fn visit_payloads(
         if record.kind != WalRecordKind::Entry {
             continue;
         }
+
         let message = Bytes::copy_from_slice(record.payload);
-        if let Some(entry) = decode_entry(&message).ok().filter(|entry| !entry.data.is_empty()) {
+        if let Ok(entry) = decode_entry(&message)
+            && !entry.data.is_empty()
+        {
             let in_message = entry.data.as_ptr().addr() - message.as_ptr().addr();
             visit(body + (record.payload_at + in_message) as u64, &entry.data);
         }

@@ -112,6 +112,7 @@ impl Tail {
                 other => other?,
             }
         }
+        debug_assert!(end <= self.zeroed, "records are written only over zeros");
 
         // The device writes each piece of a large batch while the next one is copied.
         let mut offset = self.end;
@@ -130,6 +131,7 @@ impl Tail {
         // Do not preallocate beyond the segment size: later records go to the next segment.
         let ahead = self.zeroed.saturating_add(growth.fill_bytes).min(growth.segment_bytes);
         let target = ahead.max(needed).next_multiple_of(PAGE);
+
         if growth.is_bulk() {
             self.file.set_len(target).repeatable("extend", &self.path)?;
         } else {

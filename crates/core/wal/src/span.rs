@@ -23,14 +23,16 @@ impl EntrySpan {
     /// them is unavailable, since a checkpoint may release a segment at any time.
     pub fn read(self, fs: &dyn FileSystem, dir: &Path) -> Option<Vec<Entry>> {
         let mut tailer = Tailer::open(fs, dir, self.first.prev()).ok()?;
-        let (mut entries, mut budget) = (Vec::new(), self.max_bytes);
+        let mut entries = Vec::new();
+        let mut budget = self.max_bytes;
         for _ in self.first.0..=self.last.index.0 {
             // Trust only the log's own commit index: `--force-new-cluster` writes different entries
             // with the same indexes and terms as those that it drops.
-            let tailed = tailer.next(fs, EntryId::default()).ok()??;
+            let Ok(Some(tailed)) = tailer.next(fs, EntryId::default()) else { return None };
             budget = budget.checked_sub(tailed.bytes())?;
             entries.push(tailed.entry);
         }
-        (entries.last()?.id() == self.last).then_some(entries)
+
+        if entries.last()?.id() == self.last { Some(entries) } else { None }
     }
 }

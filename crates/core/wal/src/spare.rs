@@ -53,13 +53,19 @@ impl SpareJob {
     /// next segment on demand and issues another job later.
     pub fn run(self, fits: &dyn Fn(u64) -> bool) -> Result<Spare, WalError> {
         let path = self.dir.join(FILE_NAME);
-        let file = self.fill(&path, fits).inspect_err(|_| drop(self.fs.remove(&path)))?;
-        Ok(Spare { path, file, len: self.bytes, token: self.token })
+        match self.fill(&path, fits) {
+            Ok(file) => Ok(Spare { path, file, len: self.bytes, token: self.token }),
+            Err(error) => {
+                self.fs.remove(&path).ok();
+                Err(error)
+            }
+        }
     }
 
     fn fill(&self, path: &Path, fits: &dyn Fn(u64) -> bool) -> Result<Box<dyn File>, WalError> {
         // Truncate any old spare file, because it is unknown how much of it is durably zeroed.
         let file = self.fs.create(path).context("create", path)?;
+
         let mut offset = 0;
         while offset < self.bytes {
             // Check at each step, because other files grow too.
@@ -67,6 +73,7 @@ impl SpareJob {
                 let full = io::Error::new(io::ErrorKind::StorageFull, "too little free disk space");
                 return Err(full).context("extend", path);
             }
+
             let end = self.bytes.min(offset + SYNC_BYTES);
             write_zeros(&*file, offset, end).context("extend", path)?;
             file.sync_data().context("sync", path)?;

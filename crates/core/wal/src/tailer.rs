@@ -91,6 +91,7 @@ impl Tailer {
         let segments = segment::list(fs, dir)?;
         let position = segment::position_of(&segments, after.next());
         let position = position.ok_or(TailError::Lost { after, reason: REMOVED })?;
+
         let mut tailer = Self {
             dir: dir.to_owned(),
             segment: segments[position],
@@ -129,13 +130,16 @@ impl Tailer {
             if self.is_pending(committed) {
                 self.commit = self.commit.max(committed.index);
             }
+
             if self.returned < self.commit
                 && let Some(tailed) = self.pending.pop_front()
             {
+                debug_assert_eq!(tailed.entry.index, self.returned.next(), "no entry is skipped");
                 self.pending_bytes -= tailed.bytes();
                 self.returned = tailed.entry.index;
                 return Ok(Some(tailed));
             }
+
             if !self.read_ahead(fs)? {
                 return Ok(None);
             }
@@ -150,6 +154,7 @@ impl Tailer {
         if !segment::list(fs, &self.dir)?.contains(&self.segment) {
             return Err(self.lost(REMOVED));
         }
+
         let Some(previous) = self.previous else { return Ok(()) };
         let path = self.segment.path(&self.dir);
         let file = fs.open(&path, OpenMode::Read).context("open", &path)?;
@@ -165,6 +170,7 @@ impl Tailer {
     /// Reads the next batch of records. Returns false at the end of the log.
     fn read_ahead(&mut self, fs: &dyn FileSystem) -> Result<bool, TailError> {
         self.check(fs)?;
+
         // List before reading: a segment is only known to be complete once its successor exists.
         let successor = segment::list(fs, &self.dir)?.into_iter().find(|it| *it > self.segment);
         let path = self.segment.path(&self.dir);
@@ -172,24 +178,28 @@ impl Tailer {
         let start_offset = self.next.offset;
         let mut reader =
             WalSegmentReader::new(&*file, &path, self.next.checksum)?.starting_at(start_offset);
+
         while self.next.offset - start_offset < READ_AHEAD_BYTES {
-            let taken = match (reader.next()?, successor) {
+            let processed = match (reader.next()?, successor) {
                 (ReadStep::Record(record), _) => self.process_record(&record),
                 // In the last segment, a record that is being written can look torn or corrupt.
                 (ReadStep::Stop(_), None) => break,
                 (ReadStep::Stop(Stop::End), Some(successor)) => {
                     // Keep the running checksum, so that a missing segment is detected.
-                    (self.segment, self.previous, self.next.offset) = (successor, None, 0);
+                    self.segment = successor;
+                    self.previous = None;
+                    self.next.offset = 0;
                     return Ok(true);
                 }
                 (ReadStep::Stop(_), Some(_)) => Err(DecodeError("a record is corrupt")),
             };
-            match taken {
+            match processed {
                 Ok(()) => {}
                 // Return the preceding entries first. The next call reports this error.
                 Err(_) if self.next.offset > start_offset => break,
                 Err(DecodeError(reason)) => return Err(self.lost(reason)),
             }
+
             self.previous = Some(self.next);
             self.next = TailerPosition { offset: reader.offset(), checksum: reader.checksum() };
         }
@@ -237,10 +247,12 @@ impl Tailer {
         if self.pending_bytes > UNCOMMITTED_BYTES_MAX {
             return Err(DecodeError("more than 512 MiB of entries are not committed"));
         }
+
         // An entry overwrites the log from its index on.
         let kept = self.pending.partition_point(|it| it.entry.index < index);
         let replaced_bytes: usize = self.pending.drain(kept..).map(|it| it.bytes()).sum();
         self.pending_bytes -= replaced_bytes;
+
         if index > self.returned {
             self.pending_bytes += tailed.bytes();
             self.pending.push_back(tailed);

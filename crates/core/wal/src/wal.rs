@@ -134,6 +134,7 @@ impl Wal {
         entries: &[Entry],
     ) -> Result<(), WalError> {
         self.check_usable()?;
+
         // Validate the whole batch first, because a partly encoded batch cannot be rolled back.
         for entry in entries {
             let bytes = entry.data.len();
@@ -141,19 +142,22 @@ impl Wal {
                 return Err(WalError::TooLarge { index: entry.index, bytes });
             }
         }
+
         if !entries.is_empty() {
             self.seal_if_short()?;
         }
         for (position, entry) in entries.iter().enumerate() {
             // The first entry may overlap the log: this is how a follower overwrites a failed
             // leader's entries. On replay, the later record wins.
-            let (index, last) = (entry.index, self.last);
+            let index = entry.index;
+            let last = self.last;
             let follows = if position == 0 { index <= last.next() } else { index == last.next() };
             assert!(follows && index > Index::ZERO, "entry {index} cannot follow {last}");
             self.encoder.put_entry(entry);
             self.last = index;
             self.write_if_large()?;
         }
+
         // As in etcd, write the hard state last: a crash may keep only a prefix of the write, and a
         // commit index must not survive without its entries.
         if let Some(hard_state) = hard_state {
@@ -203,6 +207,7 @@ impl Wal {
             if wal.unsynced > 0 {
                 wal.sync_tail()?;
             }
+
             // Rotate only after the sync. Recovery treats any invalid record in a non-final segment
             // as corruption, so this segment must be durable before the next one gets its name.
             if wal.tail.end >= wal.growth.segment_bytes { wal.cut() } else { Ok(()) }
@@ -217,7 +222,10 @@ impl Wal {
         self.sync()?;
         self.poison_on_error(|wal| {
             wal.write_mark()?;
-            wal.mark.as_ref().map_or(Ok(()), MarkFile::sync)
+            match &wal.mark {
+                Some(mark) => mark.sync(),
+                None => Ok(()),
+            }
         })
     }
 
@@ -242,18 +250,24 @@ impl Wal {
     /// Fails if a file cannot be removed, or if an earlier write or sync failed.
     pub fn release_to(&mut self, index: Index) -> Result<ReleasedSegments, WalError> {
         self.check_usable()?;
+
         let mut released = ReleasedSegments::default();
-        let needed = segment::position_of(&self.segments, index).unwrap_or(0);
-        let needed = needed.min(self.segments.len().saturating_sub(self.kept_segments()));
-        if needed == 0 {
+        let first_needed = segment::position_of(&self.segments, index).unwrap_or(0);
+        let first_kept = self.segments.len().saturating_sub(self.kept_segments());
+        let count = first_needed.min(first_kept);
+        assert!(count < self.segments.len(), "the tail is never released");
+        if count == 0 {
             return Ok(released);
         }
+
         // Remove the oldest first, so that a crash leaves no gap.
-        for _ in 0..needed {
+        for _ in 0..count {
             let path = self.segments[0].path(&self.dir);
             // If the open fails, `remove` frees the space synchronously, which is only slower.
-            if released.0.len() < RELEASED_MAX {
-                released.0.extend(self.fs.open(&path, OpenMode::Read).ok());
+            if released.0.len() < RELEASED_MAX
+                && let Ok(file) = self.fs.open(&path, OpenMode::Read)
+            {
+                released.0.push(file);
             }
             // Not wrapped in `poison_on_error`: a failed removal wastes space, but the log stays
             // usable.
@@ -263,6 +277,7 @@ impl Wal {
             }
             self.segments.remove(0);
         }
+
         if self.segments.len() == 1 {
             // The lock would keep the space of the removed segment allocated.
             self.previous_lock = None;
@@ -283,11 +298,16 @@ impl Wal {
         if self.failed || self.spare.job.strong_count() > 0 || too_soon || self.growth.is_bulk() {
             return None;
         }
+
         let token = Arc::new(SpareToken { _lock: Arc::clone(&self.lock) });
         self.spare.job = Arc::downgrade(&token);
         self.spare.requested_at = Some(end);
-        let (fs, dir) = (Arc::clone(&self.fs), self.dir.clone());
-        Some(SpareJob { fs, dir, bytes: self.growth.segment_bytes, token })
+        Some(SpareJob {
+            fs: Arc::clone(&self.fs),
+            dir: self.dir.clone(),
+            bytes: self.growth.segment_bytes,
+            token,
+        })
     }
 
     /// Returns true if the tail's file, including its preallocated part, has less than a quarter of
@@ -319,6 +339,7 @@ impl Wal {
         if space == LogSpace::Ample {
             return;
         }
+
         self.spare.ready = None;
         if self.spare.job.strong_count() == 0 {
             // An earlier process may have left the file. An error only wastes space.
@@ -374,6 +395,7 @@ impl Wal {
         if !is_due || !self.encoder.buffer.is_empty() {
             return Ok(());
         }
+
         self.poison_on_error(|wal| {
             if wal.unsynced > 0 {
                 wal.sync_tail()?;
@@ -393,6 +415,8 @@ impl Wal {
         &mut self,
         work: impl FnOnce(&mut Self) -> Result<(), WalError>,
     ) -> Result<(), WalError> {
+        assert!(!self.failed, "a failed write or sync is never retried");
+
         self.failed = true;
         let result = work(self);
         self.failed = !matches!(result, Ok(()) | Err(WalError::Full { .. }));
@@ -415,6 +439,7 @@ impl Wal {
         if buffer.is_empty() {
             return Ok(());
         }
+
         self.tail.write(buffer, self.growth)?;
         self.written = self.written.saturating_add(buffer.len() as u64);
         self.unsynced += buffer.len() as u64;
@@ -426,13 +451,16 @@ impl Wal {
 
     fn sync_tail(&mut self) -> Result<(), WalError> {
         self.tail.file.sync_data().context("sync", &self.tail.path)?;
-        self.growth.synced(std::mem::take(&mut self.unsynced));
+        self.growth.synced(self.unsynced);
+        self.unsynced = 0;
         self.write_mark()
     }
 
     /// Publishes the position of a sync, in memory and in the mark.
     pub(crate) fn write_mark(&self) -> Result<(), WalError> {
         assert!(self.encoder.buffer.is_empty(), "a sync writes all buffered records");
+        assert_eq!(self.unsynced, 0, "the mark is never ahead of the disk");
+
         let position = self.position();
         self.durable.set(position);
 
@@ -450,8 +478,11 @@ impl Wal {
     /// Rotates to a new segment. The file gets its final name only after its header is durable, so
     /// a crash leaves either no new segment or a valid one.
     fn cut(&mut self) -> Result<(), WalError> {
+        assert_eq!(self.unsynced, 0, "a segment is durable before the next one gets its name");
+
         let sequence = self.tail_name().sequence.checked_add(1).expect("sequences are exhausted");
         let name = SegmentName { sequence, first: self.last.next() };
+
         // Until the rename below, a crash only leaves a temporary file, which readers ignore.
         let mut tail = match self.next_tail().and_then(|tail| self.write_header(tail)) {
             // The current segment grows beyond its size instead, and the next sync tries again.
@@ -462,6 +493,7 @@ impl Wal {
             other => other?,
         };
         tail.file.sync_data().context("sync", &tail.path)?;
+
         let path = name.path(&self.dir);
         // Lock before the rename, so that the last segment is never unlocked.
         let lock = self.fs.lock(&tail.path).context("lock", &tail.path)?;
@@ -470,6 +502,7 @@ impl Wal {
         // The directory entry must be durable before any entry is appended, or a power loss could
         // drop the file along with acknowledged entries.
         self.fs.sync_dir(&self.dir).context("sync", &self.dir)?;
+
         tail.path = path;
         let previous_bytes = self.tail.zeroed.max(self.tail.end);
         self.is_previous_small = previous_bytes < self.growth.segment_bytes / 2;
@@ -482,6 +515,7 @@ impl Wal {
     /// After an error, the running checksum is unchanged.
     fn write_header(&mut self, mut tail: Tail) -> Result<Tail, WalError> {
         assert!(self.encoder.buffer.is_empty(), "a segment is cut only after a sync");
+
         let mut header = WalRecordEncoder::new(self.encoder.checksum());
         header.put_checksum();
         header.put_metadata(&self.metadata);
@@ -492,6 +526,8 @@ impl Wal {
 
         tail.write(&header.buffer, self.growth)?;
         self.written = self.written.saturating_add(header.buffer.len() as u64);
+
+        // Continue from the header's checksum, but keep the allocation of the empty buffer.
         header.buffer = std::mem::take(&mut self.encoder.buffer);
         self.encoder = header;
         Ok(tail)
@@ -504,6 +540,7 @@ impl Wal {
         if let Some(Spare { path, file, len, token: _ }) = self.spare.ready.take() {
             return Ok(Tail { path, file, end: 0, zeroed: len });
         }
+
         // No spare is ready. Writers will wait for zero-filling as the file grows, which is slower
         // but equally safe.
         let path = self.dir.join(NEXT_FILE_NAME);
@@ -526,7 +563,10 @@ impl fmt::Debug for Wal {
 
 impl From<&WalOptions> for Growth {
     fn from(options: &WalOptions) -> Self {
-        let (segment_bytes, fill_bytes) = (options.segment_bytes.max(1), options.fill_bytes.max(1));
-        Self { segment_bytes, fill_bytes, batch_bytes: 0 }
+        Self {
+            segment_bytes: options.segment_bytes.max(1),
+            fill_bytes: options.fill_bytes.max(1),
+            batch_bytes: 0,
+        }
     }
 }

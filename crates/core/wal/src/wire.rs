@@ -48,6 +48,7 @@ impl<'a> WireFields<'a> {
         if self.rest.is_empty() {
             return Ok(None);
         }
+
         let tag = take_varint(&mut self.rest)?;
         let value = match tag & 7 {
             0 => WalFieldValue::Number(take_varint(&mut self.rest)?),
@@ -60,6 +61,7 @@ impl<'a> WireFields<'a> {
             // Wire types 3 and 4 are groups, which etcd does not use.
             _ => return Err(DecodeError("a field has an unknown type")),
         };
+
         match tag >> 3 {
             0 => Err(DecodeError("a field has the number 0")),
             field => Ok(Some((field, value))),
@@ -67,8 +69,8 @@ impl<'a> WireFields<'a> {
     }
 
     fn take(&mut self, len: u64) -> Result<&'a [u8], DecodeError> {
-        let len = usize::try_from(len).ok().filter(|len| *len <= self.rest.len());
-        let (taken, rest) = self.rest.split_at(len.ok_or(TRUNCATED)?);
+        let len = usize::try_from(len).map_err(|_| TRUNCATED)?;
+        let (taken, rest) = self.rest.split_at_checked(len).ok_or(TRUNCATED)?;
         self.rest = rest;
         Ok(taken)
     }
