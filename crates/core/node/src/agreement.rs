@@ -127,7 +127,13 @@ impl StateReport {
     fn with_peers<'a>(&'a self, others: &'a [Self]) -> Vec<&'a Self> {
         let mut seen = BTreeSet::new();
         let peers = others.iter().filter(|other| self.relation(other) == Relation::Peer);
-        peers.chain([self]).filter(|report| seen.insert(report.member)).collect()
+        let mut reports = Vec::new();
+        for report in peers.chain([self]) {
+            if seen.insert(report.member) {
+                reports.push(report);
+            }
+        }
+        reports
     }
 }
 
@@ -139,6 +145,10 @@ impl Agreement {
         let index = newest_common(&reports);
         let mut groups = HashGroups::new();
         for report in reports {
+            debug_assert!(
+                !report.history.conflicts_with(own.history),
+                "a member of another history is never compared"
+            );
             if let Some(point) = report.point(index) {
                 groups.entry((point.state, point.v2)).or_default().push(report);
             }
@@ -170,6 +180,7 @@ impl Agreement {
         if !is_needed || !is_proved || histories.len() > 1 {
             return None;
         }
+
         Some(match histories.first() {
             Some(known) => HistoryChange::Adopt { origin: known.origin?, name: known.name? },
             None => HistoryChange::Adopt { origin: HistoryId::DECLARED_ORIGIN, name: new_name },

@@ -4,7 +4,7 @@
 use quoin_api::raftpb::{ConfChange, ConfChangeType};
 use quoin_datadir::FORCED_REQUEST_ID;
 use quoin_raft::{ConfChangeKind, Entry, EntryKind, Term};
-use quoin_store::{EntryData, HistoryChange, V2Changes};
+use quoin_store::{EntryData, HistoryChange, V2Changes, Witness};
 
 use crate::leases::ReadIndexWaiter;
 use crate::node::Node;
@@ -14,7 +14,7 @@ impl<C: ClientWaiters> Node<C> {
     /// Applies committed entries in order, then completes the writes and reads that waited for
     /// them.
     pub(crate) fn apply_turn(&mut self, committed: Vec<Entry>, turn: &mut Turn<C>) {
-        let moved = !committed.is_empty();
+        let has_entries = !committed.is_empty();
         // Reserve up front: repeated reallocation costs more than building the results.
         turn.completions.reserve(committed.len().min(self.writes.waiting()));
         for entry in committed {
@@ -26,27 +26,34 @@ impl<C: ClientWaiters> Node<C> {
             self.retention.applied(entry.data.len());
             self.counts.applied += 1;
         }
+
         let applied = self.applied();
-        if moved {
+        if has_entries {
             // Collect changes once per turn, so that readers and watchers are woken only once.
             turn.pre_compaction_views.extend(self.store.take_pre_compaction_views());
             let V2Changes { replaced, notices } = self.store.take_v2_changes();
-            turn.v2.replaced = replaced.or(turn.v2.replaced.take());
+            if replaced.is_some() {
+                turn.v2.replaced = replaced;
+            }
             turn.v2.notices.extend(notices);
             turn.events.extend(self.store.take_auth_changes().into_iter().map(NodeEvent::Auth));
+
             // Collect garbage at the rate at which applying entries creates it.
             let backlog_factor = self.backlog().factor();
             self.housekeeping.slice(&mut self.store, backlog_factor);
+
             // Update Raft after the store, because Raft may discard applied entries.
             self.raft.set_applied(applied);
             turn.view = Some(self.store.view());
-            let forgotten = self.retention.trim(&self.raft, applied);
-            self.raft.compact(forgotten);
+            let compact_to = self.retention.trim(&self.raft, applied);
+            self.raft.compact(compact_to);
         } else if self.wants_turn() {
             let backlog_factor = self.backlog().factor();
             self.housekeeping.idle_slice(&mut self.store, backlog_factor);
         }
+
         self.check_checkpoint(turn);
+
         // An applied entry may have changed the leader, and only the leader may serve lease
         // requests.
         self.check_leadership();
@@ -67,7 +74,9 @@ impl<C: ClientWaiters> Node<C> {
     /// Applies one entry. An error is fatal, and the member must stop.
     fn apply(&mut self, entry: &Entry, turn: &mut Turn<C>) -> Result<(), String> {
         assert_eq!(entry.index, self.applied().next(), "entries are applied in order, each once");
+        debug_assert!(entry.index <= self.raft.commit(), "only committed entries are applied");
         self.checkpoints.applied(entry.data.len());
+
         let data = match entry.kind {
             EntryKind::Normal => EntryData::Normal(&entry.data),
             EntryKind::ConfChange => EntryData::ConfChange(&entry.data),
@@ -78,23 +87,32 @@ impl<C: ClientWaiters> Node<C> {
                 ));
             }
         };
-        let previous = Term(self.store.applied().1);
-        let before = (entry.kind == EntryKind::ConfChange).then(|| self.store.view().conf());
-        let witness = before.as_ref().and_then(|_| self.store.membership().witness().cloned());
-        let version = self.store.membership().version();
+
+        let previous_term = Term(self.store.applied().1);
+        let previous_version = self.store.membership().version();
+        let mut previous_members = Vec::new();
+        let mut previous_witness = None;
+        if entry.kind == EntryKind::ConfChange {
+            let conf = self.store.view().conf();
+            previous_members = [conf.voters, conf.learners].concat();
+            previous_witness = self.store.membership().witness().cloned();
+        }
+
         // Retain response data only for awaited requests. Otherwise replay would retain it for
         // every entry.
         let is_awaited = |id| self.writes.is_awaited(id);
         let applied = self.store.apply_for(entry.index.0, entry.term.0, data, is_awaited);
         let mut applied = applied.map_err(|fatal| fatal.to_string())?;
+
         if applied.is_v2 {
             self.checkpoints.applied_v2(entry.index);
         }
-        if self.store.membership().version() < version {
+        if self.store.membership().version() < previous_version {
             self.checkpoints.applied_downgrade(entry.index);
         }
         turn.events.extend(self.store.take_compaction().map(NodeEvent::Compacted));
         turn.events.extend(self.store.take_state_point().map(NodeEvent::StateHashed));
+
         // Pass rejected changes to Raft too: it tracks pending changes and must see each one
         // complete.
         if let Some(change) = applied.conf_change.take() {
@@ -104,23 +122,12 @@ impl<C: ClientWaiters> Node<C> {
                 self.retention.clear();
             }
             self.apply_conf_change(&change, turn);
-            // Admitting a deferred learner can evict other members, and Raft must drop them too.
-            for id in before.into_iter().flat_map(|conf| [conf.voters, conf.learners].concat()) {
-                if id != change.node_id && self.store.membership().member(id).is_none() {
-                    let r#type = ConfChangeType::ConfChangeRemoveNode.into();
-                    let removal = ConfChange { r#type, node_id: id, ..ConfChange::default() };
-                    self.apply_conf_change(&removal, turn);
-                }
-            }
-            let record = self.store.membership().witness_record();
-            self.raft.set_witness(record, wire::decode_conf_change);
-            if let Some(witness) = witness.filter(|it| it.record.is_some() && it.record != record) {
-                let is_forced = change.id == FORCED_REQUEST_ID;
-                turn.events.push(NodeEvent::WitnessRetired(RetiredRecord { witness, is_forced }));
-            }
+            self.remove_evicted(&change, &previous_members, turn);
+            self.update_witness(&change, previous_witness, turn);
         }
-        self.applied_to_leases(entry, previous, &applied);
-        if entry.term > previous {
+
+        self.applied_to_leases(entry, previous_term, &applied);
+        if entry.term > previous_term {
             let lost = self.writes.retry_before(entry.term);
             self.counts.retried_writes += lost.queued;
             self.fail_unproposed(lost.overtaken);
@@ -135,13 +142,44 @@ impl<C: ClientWaiters> Node<C> {
         let change = wire::conf_change(change);
         self.raft.apply_conf_change(change);
         turn.events.push(NodeEvent::Members);
-        let removed = change.kind == ConfChangeKind::Remove;
-        // A removed member may not know of its removal and would keep requesting votes.
-        if removed {
+
+        if change.kind == ConfChangeKind::Remove {
+            // A removed member may not know of its removal and would keep requesting votes.
             self.senders.forget(change.node);
+            if change.node == self.options.id {
+                turn.events.push(NodeEvent::Removed);
+            }
         }
-        if removed && change.node == self.options.id {
-            turn.events.push(NodeEvent::Removed);
+    }
+
+    /// Removes from Raft the `previous` members that `change` evicted, which admitting a deferred
+    /// learner can do.
+    fn remove_evicted(&mut self, change: &ConfChange, previous: &[u64], turn: &mut Turn<C>) {
+        for &id in previous {
+            if id != change.node_id && self.store.membership().member(id).is_none() {
+                let r#type = ConfChangeType::ConfChangeRemoveNode.into();
+                let removal = ConfChange { r#type, node_id: id, ..ConfChange::default() };
+                self.apply_conf_change(&removal, turn);
+            }
+        }
+    }
+
+    /// Gives Raft the current witness record, and retires the previous one if `change` replaced it.
+    fn update_witness(
+        &mut self,
+        change: &ConfChange,
+        previous: Option<Witness>,
+        turn: &mut Turn<C>,
+    ) {
+        let record = self.store.membership().witness_record();
+        self.raft.set_witness(record, wire::decode_conf_change);
+
+        if let Some(witness) = previous
+            && witness.record.is_some()
+            && witness.record != record
+        {
+            let is_forced = change.id == FORCED_REQUEST_ID;
+            turn.events.push(NodeEvent::WitnessRetired(RetiredRecord { witness, is_forced }));
         }
     }
 
@@ -159,9 +197,13 @@ impl<C: ClientWaiters> Node<C> {
     fn check_checkpoint(&mut self, turn: &mut Turn<C>) {
         // A checkpoint based on an installed snapshot must not become durable before the WAL
         // records that snapshot.
-        if self.received_snapshots.is_installing() || !self.checkpoints.start_if_due(&self.store) {
+        if self.received_snapshots.is_installing() {
             return;
         }
+        if !self.checkpoints.start_if_due(&self.store) {
+            return;
+        }
+
         let meta = self.snapshot_meta();
         let mut checkpoint = self.checkpoint_at(&meta);
         if self.checkpoints.is_repairing() {

@@ -54,6 +54,7 @@ impl Attempts {
     /// Records that request `id` was proposed with the fence `term`.
     pub(crate) fn insert(&mut self, id: u64, term: Term, data: Bytes) {
         assert!(!self.has_before(term), "attempts of earlier terms are resolved first");
+        debug_assert!(self.by_id.len() == 0 || self.fence == term, "all attempts share one fence");
         if self.bytes >= BYTES_MAX {
             return;
         }

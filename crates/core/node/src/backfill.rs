@@ -34,6 +34,7 @@ impl<C: ClientWaiters> Node<C> {
     pub fn backfilled(&mut self, entries: Option<Vec<Entry>>) {
         self.backfill.is_reading = false;
         let Some(entries) = entries else { return };
+
         // The follower already has the first entry, so Raft keeps only its term.
         let sizes: Vec<usize> = entries.iter().skip(1).map(|entry| entry.data.len()).collect();
         // This fails if the in-memory log was compacted further in the meantime, leaving a gap.
@@ -50,12 +51,14 @@ impl<C: ClientWaiters> Node<C> {
             if self.backfill.tried.get(&to).is_some_and(|tried| span.first < *tried) {
                 return false;
             }
+
             self.backfill.is_reading = true;
             self.backfill.tried.retain(|node, _| self.raft.conf().contains(*node));
             self.backfill.tried.insert(to, span.last.index);
             self.retention.hold_after(to, span.first, self.now);
             turn.events.push(NodeEvent::Backfill(span));
         }
+
         self.raft.defer_snapshot(to);
         true
     }
@@ -66,10 +69,14 @@ impl<C: ClientWaiters> Node<C> {
         // A follower with an empty log always needs a snapshot, because the state of a restored
         // cluster cannot be derived from its entries.
         let first = self.raft.stalled_at(follower).filter(|index| *index > Index::ZERO)?;
+
         // Sending a store that fits in the memory budget is faster than scanning a WAL segment.
         let state_bytes = self.store.view().size();
+        if state_bytes <= self.options.memory_budget {
+            return None;
+        }
+
         let max_bytes = state_bytes.min(self.retention.backfill_bytes());
-        let span = EntrySpan { first, last: self.raft.last_compacted(), max_bytes };
-        (state_bytes > self.options.memory_budget).then_some(span)
+        Some(EntrySpan { first, last: self.raft.last_compacted(), max_bytes })
     }
 }

@@ -42,7 +42,10 @@ impl<T> ById<T> {
                 None
             }
         };
-        self.len += usize::from(old.is_none());
+
+        if old.is_none() {
+            self.len += 1;
+        }
         old
     }
 
@@ -59,6 +62,7 @@ impl<T> ById<T> {
         let at = self.find(id).ok()?;
         let value = self.slots[at].1.take()?;
         self.len -= 1;
+
         while self.slots.front().is_some_and(|(_, value)| value.is_none()) {
             self.slots.pop_front();
         }
@@ -73,6 +77,7 @@ impl<T> ById<T> {
     /// Returns the oldest ID and its value.
     pub(crate) fn first(&self) -> Option<(u64, &T)> {
         let (id, value) = self.slots.front()?;
+        debug_assert!(value.is_some(), "the first slot is occupied");
         value.as_ref().map(|value| (*id, value))
     }
 
@@ -93,6 +98,7 @@ impl<T> ById<T> {
 
     /// Removes and returns all IDs and values, oldest first. Keeps the allocation.
     pub(crate) fn drain(&mut self) -> impl Iterator<Item = (u64, T)> {
+        debug_assert!(self.ids().is_sorted(), "IDs are in ascending order");
         self.len = 0;
         self.slots.shrink_to(VACANT_MAX);
         self.slots.drain(..).filter_map(|(id, value)| Some((id, value?)))

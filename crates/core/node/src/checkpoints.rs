@@ -202,7 +202,8 @@ impl CheckpointScheduler {
     /// Makes a checkpoint due immediately, because the cluster version was lowered. An older etcd
     /// panics if it replays the entry that set the higher version.
     pub(crate) fn applied_downgrade(&mut self, index: Index) {
-        (self.last_downgrade, self.last_unreplayable) = (index, index);
+        self.last_downgrade = index;
+        self.last_unreplayable = index;
     }
 
     /// Makes a checkpoint due that repairs corrupt files. An empty store has no files.
@@ -233,7 +234,9 @@ impl CheckpointScheduler {
     /// Records that a snapshot from the leader was installed at `index`. The installation writes
     /// its own WAL record.
     pub(crate) fn installed(&mut self, index: Index) {
-        (self.last_index, self.logged, self.last_work) = (index, index, 0);
+        self.last_index = index;
+        self.logged = index;
+        self.last_work = 0;
         self.uncovered_bytes = 0;
     }
 
@@ -249,6 +252,7 @@ impl CheckpointScheduler {
     /// byte count.
     pub(crate) fn tick(&mut self, now: u64, store: &Store, is_collecting: bool) {
         self.now = now;
+
         // The cost of a rewrite is proportional to the live bytes, so a large store waits until a
         // significant fraction is dead.
         let (all, dead) = store.file_bytes();
@@ -268,21 +272,26 @@ impl CheckpointScheduler {
     pub(crate) fn finished(&mut self, now: u64, index_bytes: Option<u64>) {
         self.in_progress = false;
         self.has_failed = index_bytes.is_none();
-        if !self.has_failed {
+
+        if let Some(index_bytes) = index_bytes {
+            self.last_bytes = index_bytes;
             self.uncovered_bytes = 0;
+            if !self.is_behind {
+                self.cooldown_until = now.saturating_add(COOLDOWN_TICKS);
+            }
+            // Memory pressure waits only for the cooldown, because memory keeps filling.
+            self.memory_not_before = now;
+            self.files_not_before = now.saturating_add(REWRITE_TICKS);
+        } else {
+            // The next checkpoint inherits this one's tasks.
+            self.has_unused_files |= self.removes_unused_files;
+            self.needs_repair |= self.is_repairing;
+            self.memory_not_before = now.saturating_add(RETRY_TICKS);
+            self.files_not_before = now.saturating_add(RETRY_TICKS);
         }
-        self.has_unused_files |= self.removes_unused_files && index_bytes.is_none();
-        self.needs_repair |= std::mem::take(&mut self.is_repairing) && index_bytes.is_none();
-        if !std::mem::take(&mut self.is_behind) && index_bytes.is_some() {
-            self.cooldown_until = now.saturating_add(COOLDOWN_TICKS);
-        }
-        // After a success, memory pressure waits only for the cooldown, because memory keeps
-        // filling.
-        let (memory_pause, files_pause) =
-            if index_bytes.is_some() { (0, REWRITE_TICKS) } else { (RETRY_TICKS, RETRY_TICKS) };
-        self.memory_not_before = now.saturating_add(memory_pause);
-        self.files_not_before = now.saturating_add(files_pause);
-        self.last_bytes = index_bytes.unwrap_or(self.last_bytes);
+
+        self.is_repairing = false;
+        self.is_behind = false;
         self.rewrites = false;
     }
 
@@ -316,48 +325,82 @@ impl CheckpointScheduler {
 
     /// Returns true if a checkpoint should start now, and marks it as in progress.
     pub(crate) fn start_if_due(&mut self, store: &Store) -> bool {
+        let is_full = store.unflushed_bytes() > self.due_bytes(store);
+        let awaits_seal = self.awaits_seal(store, is_full);
+        let is_due = self.is_required() || (self.is_worthwhile(store, is_full) && !awaits_seal);
+
+        if self.in_progress {
+            self.is_behind |= self.backlog(store).bulk_headroom().is_some();
+            return false;
+        }
+        // Until the store has absorbed the previous checkpoint's record locations, it cannot tell
+        // which records are already on disk.
+        if !is_due || self.is_cooling_down(store) || store.is_installing_checkpoint() {
+            return false;
+        }
+
+        self.start(store);
+        true
+    }
+
+    /// Returns true if a repair, a downgrade or the shutdown needs a checkpoint.
+    fn is_required(&self) -> bool {
+        (self.now >= self.memory_not_before && self.needs_repair)
+            || self.last_downgrade > self.last_index
+            || (self.is_stopping && self.last_unreplayable > self.last_index)
+    }
+
+    /// Returns true if a checkpoint would save enough replay time, memory or disk space. `is_full`
+    /// is whether the unflushed bytes exceed their threshold.
+    fn is_worthwhile(&self, store: &Store, is_full: bool) -> bool {
         let applied = Index(store.applied().0);
         let entries = applied.0.saturating_sub(self.last_index.0);
+
         // With many keys and few changes, a trigger based on the entry count alone would write far
         // more bytes than the changes.
         let cost = self.index_cost(store);
-        let long_log = entries >= self.snapshot_count && self.log_bytes >= cost / 2;
+        let is_long = entries >= self.snapshot_count && self.log_bytes >= cost / 2;
         let work = store.replay_work().saturating_sub(self.last_work).saturating_sub(entries);
         let is_expensive = work >= REPLAY_WORK_MIN.max(cost / INDEX_BYTES_PER_WORK);
-        let is_full = store.unflushed_bytes() > self.due_bytes(store);
-        let awaits_seal = self.awaits_seal(store, is_full);
         let is_large = self.log_bytes >= self.log_bytes_max(store);
+
         let frees_log = self.is_short_of_space && self.frees_log(applied);
         let has_unused_files = self.has_unused_files && applied > Index::ZERO;
         let frees_files = self.rewrites || frees_log || has_unused_files;
-        let is_worthwhile = long_log
+
+        is_long
             || is_expensive
             || (self.now >= self.memory_not_before && (is_full || is_large || self.has_failed))
-            || (self.now >= self.files_not_before && frees_files);
-        let due = (is_worthwhile && !awaits_seal)
-            || (self.now >= self.memory_not_before && self.needs_repair)
-            || self.last_downgrade > self.last_index
-            || (self.is_stopping && self.last_unreplayable > self.last_index);
-        self.is_behind |= self.in_progress && self.backlog(store).bulk_headroom().is_some();
-        let is_cooling_down = self.now < self.cooldown_until
+            || (self.now >= self.files_not_before && frees_files)
+    }
+
+    fn is_cooling_down(&self, store: &Store) -> bool {
+        self.now < self.cooldown_until
             && !self.needs_repair
-            && cost > COOLDOWN_INDEX_BYTES
-            && self.backlog(store).factor() < COOLDOWN_MULTIPLE;
-        // Until the store has absorbed the previous checkpoint's record locations, it cannot tell
-        // which records are already on disk.
-        if !due || is_cooling_down || self.in_progress || store.is_installing_checkpoint() {
-            return false;
-        }
+            && self.index_cost(store) > COOLDOWN_INDEX_BYTES
+            && self.backlog(store).factor() < COOLDOWN_MULTIPLE
+    }
+
+    /// Marks a checkpoint of the applied state as in progress, and resets the triggers.
+    fn start(&mut self, store: &Store) {
         self.in_progress = true;
         self.removes_unused_files = std::mem::take(&mut self.has_unused_files);
         self.is_repairing = std::mem::take(&mut self.needs_repair);
+
+        let applied = Index(store.applied().0);
         self.last_index = applied;
-        self.is_shortage_new &= self.log_bytes == 0;
-        self.unreleased.take_if(|sealed| applied > *sealed);
-        self.uncovered_bytes += self.log_bytes;
-        (self.log_bytes, self.log_bytes_at_seal, self.awaits_seal_since) = (0, None, None);
         self.last_work = store.replay_work();
-        true
+        if self.log_bytes > 0 {
+            self.is_shortage_new = false;
+        }
+        if self.unreleased.is_some_and(|sealed| applied > sealed) {
+            self.unreleased = None;
+        }
+
+        self.uncovered_bytes += self.log_bytes;
+        self.log_bytes = 0;
+        self.log_bytes_at_seal = None;
+        self.awaits_seal_since = None;
     }
 
     /// Returns true if a checkpoint may let the WAL release segments, which needs a new entry.
@@ -369,13 +412,16 @@ impl CheckpointScheduler {
 
     /// Returns true if the checkpoint should wait until the WAL seals its next segment.
     fn awaits_seal(&mut self, store: &Store, is_full: bool) -> bool {
-        if self.sealed.take_if(|sealed| sealed.0 <= store.applied().0).is_some() {
+        if self.sealed.is_some_and(|sealed| sealed.0 <= store.applied().0) {
+            self.sealed = None;
             self.log_bytes_at_seal = Some(self.log_bytes);
         }
+
         let is_linkable = store.linkable_bytes() as u64 > self.log_bytes / 8 * 7;
         if !is_full || !is_linkable || self.in_progress {
             return false;
         }
+
         let since = *self.awaits_seal_since.get_or_insert(self.now);
         self.log_bytes_at_seal.is_none_or(|at| self.log_bytes - at > SEAL_SLACK_BYTES)
             && self.now < since.saturating_add(SEAL_WAIT_TICKS)
@@ -413,11 +459,14 @@ impl CheckpointScheduler {
     /// Returns what the next checkpoints need from the disk budget.
     pub(crate) fn demand(&self, store: &Store) -> Demand {
         let bound = LOG_BACKLOG_MULTIPLE.saturating_mul(self.log_bytes_max(store));
-        let log = match (self.uncovered_log_bytes() > bound, self.has_failed) {
-            (false, _) => LogBacklog::Bounded,
-            (true, false) => LogBacklog::Large,
-            (true, true) => LogBacklog::Stuck,
+        let log = if self.uncovered_log_bytes() <= bound {
+            LogBacklog::Bounded
+        } else if self.has_failed {
+            LogBacklog::Stuck
+        } else {
+            LogBacklog::Large
         };
+
         let view = store.view();
         // The leases and the v2 store may have grown since the last checkpoint.
         let head_bytes = (view.lease_bytes() + view.v2().size()) as u64;
@@ -432,7 +481,8 @@ impl CheckpointScheduler {
 
     /// Returns the unflushed bytes and the thresholds that apply to them.
     pub(crate) fn backlog(&self, store: &Store) -> Backlog {
-        let (bytes, due_bytes) = (store.unflushed_bytes(), self.due_bytes(store));
+        let bytes = store.unflushed_bytes();
+        let due_bytes = self.due_bytes(store);
         let max_bytes = backlog_limit(due_bytes, store.key_files().0);
         let is_flushing = self.in_progress || store.is_installing_checkpoint();
         Backlog { bytes, due_bytes, max_bytes, is_flushing }
@@ -468,8 +518,11 @@ impl Backlog {
     #[must_use]
     pub fn bulk_headroom(self) -> Option<usize> {
         let eighth = self.max_bytes / 8;
-        (self.is_flushing && self.bytes > 5 * eighth)
-            .then(|| (7 * eighth).saturating_sub(self.bytes))
+        if self.is_flushing && self.bytes > 5 * eighth {
+            Some((7 * eighth).saturating_sub(self.bytes))
+        } else {
+            None
+        }
     }
 
     /// Returns the backlog as a multiple of the checkpoint threshold. Background work speeds up by

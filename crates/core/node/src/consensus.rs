@@ -2,9 +2,7 @@
 //! WAL, the peers and the apply phase.
 
 use bytes::Bytes;
-use quoin_raft::{
-    Body, Entry, Message, NodeId, ProgressState, Raft, RaftSnapshot, Ready, SnapshotMeta,
-};
+use quoin_raft::{Body, Entry, Message, NodeId, ProgressState, RaftSnapshot, Ready, SnapshotMeta};
 use quoin_store::{Checkpoint, StoredConfState};
 
 use crate::leases::ReadIndexWaiter;
@@ -21,10 +19,11 @@ impl<C: ClientWaiters> Node<C> {
             self.submit_writes(can_propose);
         }
 
-        let led_term = (leader == self.options.id).then(|| self.raft.term());
+        let led_term = if leader == self.options.id { Some(self.raft.term()) } else { None };
         let propose = |batch: &[Bytes]| can_propose && self.raft.propose(batch.to_vec()).is_ok();
         self.forwarded.offer(self.now, led_term, propose);
         self.propose_for_leases();
+
         // Start the read round after the lease proposals, so that it can also confirm leadership
         // for the lessor.
         let retry_at = self.now.saturating_add(self.options.read_retry_ticks);
@@ -41,9 +40,12 @@ impl<C: ClientWaiters> Node<C> {
         // Backpressure: unflushed records stay in memory, and clients can write faster than
         // checkpoints flush.
         let is_throttled = self.backlog().throttles_proposals();
-        self.counts.held_turns += u64::from(is_throttled);
+        if is_throttled {
+            self.counts.held_turns += 1;
+        }
         if !can_propose || is_throttled || self.writes.may_retry_before(self.raft.term()) {
-            return self.writes.hold();
+            self.writes.hold();
+            return;
         }
 
         let abandoned = self.writes.take_abandoned(C::is_abandoned);
@@ -52,10 +54,12 @@ impl<C: ClientWaiters> Node<C> {
             return;
         }
 
-        let is_fenced = self.leadership.accepts_fence(self.raft.leader(), self.options.id);
-        let propose = if is_fenced { Raft::propose_fenced } else { Raft::propose };
-        let fence = is_fenced.then(|| self.raft.term());
-        self.writes.offer(fence, |batch| propose(&mut self.raft, batch).is_ok());
+        if self.leadership.accepts_fence(self.raft.leader(), self.options.id) {
+            let fence = self.raft.term();
+            self.writes.offer(Some(fence), |batch| self.raft.propose_fenced(batch).is_ok());
+        } else {
+            self.writes.offer(None, |batch| self.raft.propose(batch).is_ok());
+        }
     }
 
     /// Fails writes whose proposals were dropped and can never commit.
@@ -69,37 +73,46 @@ impl<C: ClientWaiters> Node<C> {
     pub(crate) fn consensus_turn(&mut self, turn: &mut Turn<C>) -> Vec<Entry> {
         let ready = self.raft.ready();
         self.check_leader_change(turn);
+
         // Once the WAL records a checkpoint, the segments before it can be released.
         turn.log.snapshot = self.checkpoints.take_for_log();
         turn.log.release = turn.log.snapshot.as_ref().map(|meta| meta.index);
         turn.log.holds_segments = self.holds_log;
         turn.log.must_sync = turn.log.snapshot.is_some();
+
         let Some(mut ready) = ready else {
             self.discard_rejected(turn);
             return Vec::new();
         };
         turn.idle = false;
+
         // Evaluate this before taking the snapshot out of `ready`.
-        let writes = ready.needs_write();
+        if ready.needs_write() {
+            turn.log.ready = Some(ready.number);
+        }
         if let Some(snapshot) = ready.snapshot.take() {
             self.install(snapshot, ready.number, turn);
         }
         self.discard_rejected(turn);
-        let Ready { number, hard_state, entries, must_sync, committed, .. } = ready;
-        turn.log.ready = writes.then_some(number);
+
+        let Ready { hard_state, entries, must_sync, committed, .. } = ready;
+        debug_assert!(entries.is_empty() || must_sync, "appended entries are synced");
         turn.log.hard_state = hard_state;
         turn.log.entries = entries;
         turn.log.must_sync |= must_sync;
+
         // Votes and acknowledgments assert that data is on disk, so they wait for the sync.
         turn.log.messages = ready.messages_after_sync;
         for message in ready.messages {
             self.send(message, turn);
         }
         turn.events.extend(ready.witness.into_iter().map(NodeEvent::Witness));
+
         // A confirmation that matches no round arrived after that of a retry, or after a timeout.
         for read in ready.read_states {
-            let known = self.reads.confirm(&read.context, read.index);
-            self.counts.slow_reads += u64::from(!known);
+            if !self.reads.confirm(&read.context, read.index) {
+                self.counts.slow_reads += 1;
+            }
         }
         committed
     }
@@ -124,9 +137,12 @@ impl<C: ClientWaiters> Node<C> {
             // Keep the reads pending: a new leader may be elected before their deadlines.
             return;
         }
+
         // Lease requests belong on the leader, so their callers must route them again.
         let lost = self.reads.restart(|reader| matches!(reader, ReadIndexWaiter::Client(_)));
-        self.counts.failed_reads += u64::from(!lost.is_empty());
+        if !lost.is_empty() {
+            self.counts.failed_reads += 1;
+        }
         for reader in lost {
             self.fail_read(reader, RequestFailure::LeaderChanged);
         }
@@ -137,10 +153,19 @@ impl<C: ClientWaiters> Node<C> {
     /// A snapshot message gets the current state, which is never older than the state Raft
     /// requested.
     fn send(&mut self, message: Message, turn: &mut Turn<C>) {
+        debug_assert!(
+            !matches!(
+                message.body,
+                Body::VoteResponse { .. } | Body::AppendResponse { reject: None, .. }
+            ),
+            "votes and acknowledgments wait for the sync"
+        );
+
         let Body::Snapshot(_) = &message.body else {
             turn.messages.push(message);
             return;
         };
+
         // A later message in this turn may have shown that the follower no longer needs a snapshot.
         let progress = self.raft.status().progress;
         if progress.get(&message.to).is_none_or(|peer| peer.state != ProgressState::Snapshot) {
@@ -149,6 +174,7 @@ impl<C: ClientWaiters> Node<C> {
         if self.try_backfill(message.to, turn) {
             return;
         }
+
         let meta = self.snapshot_meta();
         let checkpoint = self.checkpoint_at(&meta);
         self.retention.hold_after(message.to, meta.index, self.now);
@@ -159,7 +185,8 @@ impl<C: ClientWaiters> Node<C> {
 
     pub(crate) fn checkpoint_at(&mut self, meta: &SnapshotMeta) -> Checkpoint {
         let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
-        let (voters, learners) = (ids(&meta.conf.voters), ids(&meta.conf.learners));
+        let voters = ids(&meta.conf.voters);
+        let learners = ids(&meta.conf.learners);
         self.store.checkpoint(StoredConfState { voters, learners })
     }
 
@@ -172,19 +199,23 @@ impl<C: ClientWaiters> Node<C> {
             store.applied().0,
             "the received store is at the snapshot's index"
         );
+
         // The snapshot carries the current membership, which supersedes the confirmed senders.
         self.senders.clear();
         self.writes.forget_attempts();
+
         self.store = store;
         self.store.mark_installed();
         self.raft.set_witness(self.store.membership().witness_record(), wire::decode_conf_change);
         self.store.set_memory_budget(self.options.memory_budget);
         self.retention.clear();
         self.checkpoints.installed(meta.index);
+
         turn.log.adopt = Some(received_id(&meta));
         turn.log.installed = Some(self.store.view());
         turn.log.snapshot = Some(meta);
         turn.log.must_sync = true;
+
         turn.view = Some(self.store.view());
         turn.v2.replaced = Some(Box::new(self.store.v2().clone()));
         turn.events.push(NodeEvent::Members);

@@ -244,16 +244,19 @@ pub fn turn<E: Environment>(environment: &mut E) -> Result<bool, E::StopReason> 
     // Report finished syncs first, so that this turn counts the member's own entries and vote.
     let durable = environment.durable();
     environment.node().persisted(durable);
+
     let leader = environment.node().raft().leader();
     let is_remote_leader = !leader.is_none() && leader != environment.node().options().id;
     if is_remote_leader {
         let link = environment.leader_link(leader);
         environment.node().set_leader_link(link);
     }
+
     environment.begin_turn()?;
     // Computing the turn has no external effects. They all happen in `execute`.
     let mut turn = environment.node().turn();
     environment.end_turn(std::mem::take(&mut turn.counts), &turn.events);
+
     let idle = turn.idle;
     execute(environment, turn)?;
     Ok(idle)
@@ -264,6 +267,7 @@ fn execute<E: Environment>(
     turn: Turn<E::Clients>,
 ) -> Result<(), E::StopReason> {
     environment.log_notices(&turn.notices);
+
     // Send first, so that followers write the entries in parallel with this member's WAL write.
     if !turn.messages.is_empty() {
         environment.send(turn.messages)?;
@@ -271,6 +275,7 @@ fn execute<E: Environment>(
     if !turn.log.is_empty() {
         environment.write_log(turn.log)?;
     }
+
     // Publish v2 changes before the view, so that a client that sees the view cannot miss them.
     environment.publish_v2(turn.v2)?;
     if let Some(view) = turn.view {
@@ -282,10 +287,12 @@ fn execute<E: Environment>(
         })?;
     }
     environment.publish_status(turn.status);
+
     // Handle events before responding, because a client may immediately check for their effects.
     for event in turn.events {
         environment.handle(event)?;
     }
+
     // A fatal error also suppresses the responses for earlier entries of this turn. Those clients
     // retry on another member.
     if let Some(fatal) = turn.fatal {

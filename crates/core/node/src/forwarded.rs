@@ -49,12 +49,16 @@ impl Forwarded {
         mut propose: impl FnMut(&[Bytes]) -> bool,
     ) {
         let is_fenced_off = |fence: Term| fence != Term::ZERO && Some(fence) != led_term;
-        while let Some(batch) = self.batches.front()
-            && (batch.deadline <= now || is_fenced_off(batch.fence) || propose(&batch.proposals))
-        {
+        while let Some(batch) = self.batches.front() {
+            let is_dropped = batch.deadline <= now || is_fenced_off(batch.fence);
+            if !is_dropped && !propose(&batch.proposals) {
+                break;
+            }
+
             self.bytes -= batch.proposals.iter().map(Bytes::len).sum::<usize>();
             self.batches.pop_front();
         }
+        debug_assert!(!self.batches.is_empty() || self.bytes == 0, "only buffered batches count");
     }
 }
 

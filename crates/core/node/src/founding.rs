@@ -128,6 +128,7 @@ impl ExistingCluster {
         if self.members.iter().any(|member| member.id == id && !member.client_urls.is_empty()) {
             return Some(format!("member {id:x} has already been bootstrapped"));
         }
+
         if self.id == own.cluster && self.history.conflicts_with(HistoryId::FOUNDING) {
             return Some(format!(
                 "cluster {:x} already has data on another member; start this member with \

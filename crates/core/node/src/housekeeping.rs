@@ -45,6 +45,7 @@ impl Housekeeping {
 
     /// Runs one slice and charges it to the budget for idle turns.
     pub(crate) fn idle_slice(&mut self, store: &mut Store, backlog_factor: usize) {
+        debug_assert!(self.wants_turn(), "an idle slice needs pending work and budget");
         self.idle_slices -= 1;
         self.slice(store, backlog_factor);
     }
@@ -52,13 +53,17 @@ impl Housekeeping {
     /// Runs one slice. `backlog_factor` is the unflushed bytes as a multiple of the checkpoint
     /// threshold.
     pub(crate) fn slice(&mut self, store: &mut Store, backlog_factor: usize) {
-        let collects = store.collect(GARBAGE_PER_SLICE);
+        let has_garbage = store.collect(GARBAGE_PER_SLICE);
         // Records can be evicted only once their file location is known, so scale with the backlog.
         let chunks = RELOCATED_PER_SLICE.saturating_mul(backlog_factor.saturating_add(1));
-        let is_pending = store.continue_install(chunks) || collects;
+        let is_installing = store.continue_install(chunks);
+        let is_pending = has_garbage || is_installing;
+
         // The last published view still references everything freed since. An idle store would
         // never replace that view, so request a new one.
-        self.has_stale_view |= self.is_pending && !is_pending;
+        if self.is_pending && !is_pending {
+            self.has_stale_view = true;
+        }
         self.is_pending = is_pending;
     }
 

@@ -34,6 +34,7 @@ impl Leadership {
         if leader == self.leader {
             return false;
         }
+
         self.leader = leader;
         if !leader.is_none() {
             self.since = now;

@@ -116,12 +116,17 @@ impl<C: ClientWaiters> LeaseState<C> {
         let mut taken = std::mem::take(&mut self.to_clear);
         taken.extend(std::mem::take(&mut self.clearing).into_iter().flat_map(|(_, them)| them));
         taken.extend(std::mem::take(&mut self.awaiting_revoke).into_values().flatten());
+        debug_assert_eq!(taken.len(), self.parked, "every parked renewal is counted");
         self.parked = 0;
-        let lists = std::mem::take(&mut self.lists);
-        let times = taken.into_iter().map(|parked| Completion::Lease(parked.waiter, Err(failure)));
-        times
-            .chain(lists.into_iter().map(|waiter| Completion::LeaseList(waiter, Err(failure))))
-            .collect()
+
+        let mut completions = Vec::new();
+        for parked in taken {
+            completions.push(Completion::Lease(parked.waiter, Err(failure)));
+        }
+        for waiter in std::mem::take(&mut self.lists) {
+            completions.push(Completion::LeaseList(waiter, Err(failure)));
+        }
+        completions
     }
 
     /// Removes and returns the parked renewals that have timed out.
@@ -135,6 +140,7 @@ impl<C: ClientWaiters> LeaseState<C> {
             taken.extend(parked.extract_if(.., late));
         }
         self.awaiting_revoke.retain(|_, parked| !parked.is_empty());
+
         self.parked -= taken.len();
         taken.into_iter().map(|parked| parked.waiter).collect()
     }
@@ -164,10 +170,10 @@ impl<C: ClientWaiters> Node<C> {
     /// node is the leader.
     pub fn lease(&mut self, call: LeaseCall, waiter: C::Lease) {
         if self.leases.lessor.is_none() {
-            return self
-                .completions
-                .push(Completion::Lease(waiter, Err(RequestFailure::NotLeader)));
+            self.completions.push(Completion::Lease(waiter, Err(RequestFailure::NotLeader)));
+            return;
         }
+
         // Confirm leadership first: a newer leader may already have revoked the lease.
         self.push_read(ReadIndexWaiter::Lease(call, waiter));
     }
@@ -176,9 +182,8 @@ impl<C: ClientWaiters> Node<C> {
     /// other nodes fail the request.
     pub fn list_leases(&mut self, waiter: C::LeaseList) {
         if self.leases.lessor.is_none() {
-            return self
-                .completions
-                .push(Completion::LeaseList(waiter, Err(RequestFailure::NotLeader)));
+            self.completions.push(Completion::LeaseList(waiter, Err(RequestFailure::NotLeader)));
+            return;
         }
         self.leases.lists.push(waiter);
     }
@@ -189,23 +194,24 @@ impl<C: ClientWaiters> Node<C> {
         if self.leases.lists.is_empty() {
             return;
         }
-        let lists = std::mem::take(&mut self.leases.lists);
-        let lessor = self.leases.lessor.as_ref();
-        let leases: Result<Arc<[i64]>, RequestFailure> =
-            lessor.map(|(_, lessor)| lessor.by_deadline().into()).ok_or(RequestFailure::NotLeader);
-        let completions =
-            lists.into_iter().map(|waiter| Completion::LeaseList(waiter, leases.clone()));
-        self.completions.extend(completions);
+
+        let leases: Result<Arc<[i64]>, RequestFailure> = match &self.leases.lessor {
+            Some((_, lessor)) => Ok(lessor.by_deadline().into()),
+            None => Err(RequestFailure::NotLeader),
+        };
+        for waiter in std::mem::take(&mut self.leases.lists) {
+            self.completions.push(Completion::LeaseList(waiter, leases.clone()));
+        }
     }
 
     /// Serves a lease request whose read index round has confirmed leadership.
     pub(crate) fn serve_lease(&mut self, call: LeaseCall, waiter: C::Lease) {
         let now = self.now;
         let Some((_, lessor)) = &mut self.leases.lessor else {
-            return self
-                .completions
-                .push(Completion::Lease(waiter, Err(RequestFailure::NotLeader)));
+            self.completions.push(Completion::Lease(waiter, Err(RequestFailure::NotLeader)));
+            return;
         };
+
         match call {
             LeaseCall::Time(id) => {
                 let time = lessor.time(id, now);
@@ -276,6 +282,7 @@ impl<C: ClientWaiters> Node<C> {
         if self.raft.role() == Role::Leader && self.raft.term() == term {
             return;
         }
+
         let completions = self.leases.step_down();
         self.completions.extend(completions);
     }
@@ -299,6 +306,7 @@ impl<C: ClientWaiters> Node<C> {
         if self.raft.role() != Role::Leader || entry.term != term {
             return;
         }
+
         // Clients could not renew without a leader. Give them one election timeout to find this
         // one.
         let extension = u64::from(self.options.election_ticks);

@@ -96,16 +96,18 @@ impl Lessor {
             let has_checkpoint = lease.remaining_s > 0;
             let remaining_s = if has_checkpoint { lease.remaining_s.min(ttl_s) } else { ttl_s };
             let deadline = clock.deadline(now.saturating_add(extension), remaining_s);
+
             // The next leader trusts only checkpoints from this term, so rewrite inherited ones
             // now.
             let checkpoint_at =
                 if has_checkpoint { now } else { clock.next_checkpoint(now, ttl_s, deadline) };
-            let checkpoint_index = has_checkpoint.then_some(0);
+            let checkpoint_index = if has_checkpoint { Some(0) } else { None };
             (
                 lease.id,
                 LeaseTimer { ttl_s, deadline, due_at: deadline, checkpoint_at, checkpoint_index },
             )
         };
+
         // Leases arrive sorted by ID, and collecting sorted pairs is much faster than inserting
         // them.
         let timers: BTreeMap<i64, LeaseTimer> = leases.map(timer).collect();
@@ -118,6 +120,7 @@ impl Lessor {
     /// Starts tracking a newly granted lease.
     pub(crate) fn granted(&mut self, id: i64, ttl_s: i64, now: u64) {
         self.forget(id);
+
         let ttl_s = self.clock.granted(ttl_s);
         let deadline = self.clock.deadline(now, ttl_s);
         let mut timer = LeaseTimer {
@@ -127,6 +130,7 @@ impl Lessor {
             checkpoint_at: NEVER,
             checkpoint_index: None,
         };
+
         queue(&mut self.due, &mut timer.due_at, deadline, id);
         let first = self.clock.next_checkpoint(now, ttl_s, deadline);
         queue(&mut self.checkpoints, &mut timer.checkpoint_at, first, id);
@@ -157,6 +161,7 @@ impl Lessor {
             }
             return;
         }
+
         timer.checkpoint_index = timer.checkpoint_index.max(Some(index));
         if self.clock.remaining_ceil_s(timer.deadline, now) > remaining_s.saturating_add(1) {
             queue(&mut self.checkpoints, &mut timer.checkpoint_at, now, id);
@@ -171,10 +176,12 @@ impl Lessor {
         if timer.is_expired(now) {
             return Renewal::Expired;
         }
+
         timer.deadline = self.clock.deadline(now, timer.ttl_s);
         queue(&mut self.due, &mut timer.due_at, timer.deadline, id);
         let next = self.clock.checkpoint_after_renewal(now, timer.ttl_s, timer.deadline);
         queue(&mut self.checkpoints, &mut timer.checkpoint_at, next, id);
+
         if timer.checkpoint_index.is_some() {
             Renewal::MustClear
         } else {
@@ -229,6 +236,7 @@ impl Lessor {
             self.checkpoints.pop_first();
             let timer = self.timers.get_mut(&id).expect("every queued lease has a timer");
             timer.checkpoint_at = NEVER;
+
             // An expired lease is about to be revoked and needs no checkpoint.
             if timer.is_expired(now) {
                 continue;
@@ -243,6 +251,7 @@ impl Lessor {
             } else if remaining_s > 0 {
                 taken.push((id, remaining_s));
             }
+
             let next = self.clock.next_checkpoint(now, timer.ttl_s, timer.deadline);
             queue(&mut self.checkpoints, &mut timer.checkpoint_at, next, id);
         }
@@ -274,11 +283,12 @@ impl LeaseTimer {
     }
 }
 
-/// Reschedules lease `id` in `queue` from tick `*place` to tick `to`, and updates `queued_at`.
+/// Reschedules lease `id` in `queue` from tick `queued_at` to tick `to`, and updates `queued_at`.
 /// Either tick may be `NEVER`, meaning not queued.
 fn queue(queue: &mut BTreeSet<(u64, i64)>, queued_at: &mut u64, to: u64, id: i64) {
     if *queued_at != NEVER {
-        queue.remove(&(*queued_at, id));
+        let was_queued = queue.remove(&(*queued_at, id));
+        debug_assert!(was_queued, "a lease is queued at the tick that its timer records");
     }
     if to != NEVER {
         queue.insert((to, id));

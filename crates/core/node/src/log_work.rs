@@ -68,6 +68,7 @@ impl LogWork {
     /// member must stop without sending anything more.
     pub fn append_to(&self, wal: &mut Wal) -> Result<(), WalError> {
         wal.hold_segments(if self.holds_segments { HELD_SEGMENTS } else { 0 });
+
         // Write the snapshot record before the hard state, whose commit index may refer to it.
         if let Some(snapshot) = &self.snapshot {
             wal.append_snapshot(snapshot)?;
@@ -91,20 +92,26 @@ impl LogWork {
         dir: &Path,
     ) -> Result<usize, CheckpointError> {
         self.record_lineage(fs, dir);
+
         // Adopt before discarding. After a crash in between, recovery discards the rest.
-        if let Some(taken) = self.adopt {
-            taken.adopt(fs, dir)?;
+        let mut resolved = self.discard.len();
+        if let Some(adopted) = self.adopt {
+            adopted.adopt(fs, dir)?;
+            resolved += 1;
         }
-        for refused in &self.discard {
-            refused.discard(fs, dir);
+        for rejected in &self.discard {
+            rejected.discard(fs, dir);
         }
-        Ok(usize::from(self.adopt.is_some()) + self.discard.len())
+
+        Ok(resolved)
     }
 
     /// Writes the lineage file of an adopted snapshot and removes older lineage files. Errors are
     /// ignored, because the next startup does both again.
     fn record_lineage(&self, fs: &dyn FileSystem, dir: &Path) {
-        if let (Some(adopted), Some(&position)) = (self.adopt, self.position.get()) {
+        if let Some(adopted) = self.adopt
+            && let Some(&position) = self.position.get()
+        {
             lineage::write(fs, dir, Index(adopted.index), position).ok();
         }
         if let Some(snapshot) = &self.snapshot {

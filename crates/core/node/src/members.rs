@@ -32,6 +32,7 @@ impl<C: ClientWaiters> Node<C> {
             self.completions.push(Completion::Write(waiter, Err(failure)));
             return;
         }
+
         let deadline = self.now.saturating_add(self.options.request_timeout_ticks);
         if let Some(old) = self.writes.wait(id, deadline, waiter) {
             self.completions.push(Completion::Write(old, Err(RequestFailure::Timeout)));
@@ -49,6 +50,7 @@ impl<C: ClientWaiters> Node<C> {
         if let Some(learner) = promotes {
             self.check_ready(learner)?;
         }
+
         let has_leader = self.leadership.accepts_proposals(self.raft.leader(), self.options.id);
         if !has_leader || self.raft.is_conf_change_pending() {
             return Err(RequestFailure::ProposalDropped);
@@ -62,12 +64,14 @@ impl<C: ClientWaiters> Node<C> {
         if self.raft.role() != Role::Leader {
             return Err(RequestFailure::NotLeader);
         }
+
         let progress = self.raft.status().progress;
         let match_index = |id| progress.get(&id).map(|peer| peer.match_index.0);
         // Apply rejects the promotion of an unknown member.
-        let Some(held) = match_index(learner) else { return Ok(()) };
-        let whole = match_index(self.options.id).unwrap_or_default();
-        let is_ready = held.saturating_mul(100) >= whole.saturating_mul(READY_PERCENT);
+        let Some(learner_index) = match_index(learner) else { return Ok(()) };
+        let leader_index = match_index(self.options.id).unwrap_or_default();
+        let is_ready =
+            learner_index.saturating_mul(100) >= leader_index.saturating_mul(READY_PERCENT);
         if is_ready { Ok(()) } else { Err(RequestFailure::LearnerNotReady) }
     }
 }

@@ -98,6 +98,7 @@ impl<C: ClientWaiters> Node<C> {
         raft.set_witness(store.membership().witness_record(), wire::decode_conf_change);
         raft.set_replica(is_replica_id(options.id.0));
         store.set_memory_budget(options.memory_budget);
+
         let clock = LeaseClock::new(
             options.tick_ms,
             options.min_lease_ttl_s(),
@@ -106,6 +107,7 @@ impl<C: ClientWaiters> Node<C> {
         // A request ID is unique to this member and startup time, so a late confirmation from
         // another member or an earlier run cannot match one of this node's read rounds.
         let first_context = RequestIds::new(options.id, options.start_ms).next();
+
         Self {
             now: 0,
             settled_at: None,
@@ -144,10 +146,12 @@ impl<C: ClientWaiters> Node<C> {
             self.completions.push(Completion::Write(waiter, Err(RequestFailure::Overloaded)));
             return;
         }
+
         if let Some(refused) = self.store.reject_if_unreadable(&data) {
             self.completions.push(Completion::Write(waiter, Ok(refused)));
             return;
         }
+
         let deadline = self.now.saturating_add(self.options.request_timeout_ticks);
         if let Some(old) = self.writes.push(id, data, deadline, waiter) {
             self.completions.push(Completion::Write(old, Err(RequestFailure::Timeout)));
@@ -164,6 +168,7 @@ impl<C: ClientWaiters> Node<C> {
             self.fail_read(reader, RequestFailure::Overloaded);
             return;
         }
+
         let deadline = self.now.saturating_add(self.options.request_timeout_ticks);
         self.reads.push(deadline, reader);
     }
@@ -200,6 +205,7 @@ impl<C: ClientWaiters> Node<C> {
         {
             return Err(StepError::Malformed("a proposal that no member could apply"));
         }
+
         // Buffer the entries and propose them later as this node's own. Raft would drop them while
         // there is no leader, and an older quoin rejects those that return to their sender.
         if let Body::Propose { entries } = &message.body
@@ -211,6 +217,7 @@ impl<C: ClientWaiters> Node<C> {
             self.forwarded.push(ForwardedBatch { proposals, fence: message.term, deadline });
             return Ok(());
         }
+
         self.raft.step(message)
     }
 
@@ -226,6 +233,7 @@ impl<C: ClientWaiters> Node<C> {
         if let Body::Snapshot(snapshot) = &message.body {
             self.received_snapshots.push(snapshot.meta.clone(), store);
         }
+
         // Check the sender only after registering the snapshot, so that the next turn deletes the
         // files of a rejected snapshot.
         if !self.senders.accepts(&self.raft, message.from) {
@@ -245,10 +253,12 @@ impl<C: ClientWaiters> Node<C> {
         self.now += 1;
         self.raft.tick();
         self.retention.tick(&self.raft, self.applied(), self.now);
+
         self.housekeeping.tick();
         let backlog_factor = self.backlog().factor();
         self.housekeeping.slice(&mut self.store, backlog_factor);
         self.checkpoints.tick(self.now, &self.store, self.housekeeping.is_pending());
+
         while let Some(expired) = self.writes.take_expired(self.now) {
             let failure = self.timeout_reason(&expired);
             if expired.was_proposed
@@ -258,13 +268,17 @@ impl<C: ClientWaiters> Node<C> {
             }
             self.completions.push(Completion::Write(expired.waiter, Err(failure)));
         }
+
         let expired = self.reads.take_expired(self.now);
-        self.counts.slow_reads += u64::from(!expired.is_empty());
+        if !expired.is_empty() {
+            self.counts.slow_reads += 1;
+        }
         for reader in expired {
             self.fail_read(reader, RequestFailure::Timeout);
         }
+
         self.tick_leases();
-        self.settled_at = (!self.has_timers()).then(|| self.applied());
+        self.settled_at = if self.has_timers() { None } else { Some(self.applied()) };
     }
 
     /// Returns false if ticks have no effect until the next input, so that the caller may skip
@@ -302,6 +316,7 @@ impl<C: ClientWaiters> Node<C> {
         if ready <= self.persisted {
             return;
         }
+
         self.persisted = ready;
         self.raft.persisted(ready);
         self.received_snapshots.persisted(ready);
@@ -332,6 +347,7 @@ impl<C: ClientWaiters> Node<C> {
     pub fn checkpointed(&mut self, written: Option<(SnapshotMeta, WrittenCheckpoint)>) {
         let index_bytes = written.as_ref().map(|(_, written)| written.index_bytes);
         self.checkpoints.finished(self.now, index_bytes);
+
         if let Some((meta, written)) = written {
             if written.is_collection_blocked {
                 self.checkpoints.collection_blocked();
@@ -385,10 +401,11 @@ impl<C: ClientWaiters> Node<C> {
         for reader in self.reads.take_all() {
             self.fail_read(reader, RequestFailure::Stopped);
         }
+
         let mut completions = std::mem::take(&mut self.completions);
-        let writes = self.writes.drain();
-        completions
-            .extend(writes.map(|waiter| Completion::Write(waiter, Err(RequestFailure::Stopped))));
+        for waiter in self.writes.drain() {
+            completions.push(Completion::Write(waiter, Err(RequestFailure::Stopped)));
+        }
         completions.extend(self.leases.fail_all(RequestFailure::Stopped));
         completions
     }
@@ -411,7 +428,8 @@ impl<C: ClientWaiters> Node<C> {
     /// See [`NodeStatus::is_sole_and_current`]. The turn that applies an addition makes this false,
     /// and only later turns send messages to the new member.
     fn is_sole_and_current(&self) -> bool {
-        let (conf, commit) = (self.raft.conf(), self.raft.commit());
+        let conf = self.raft.conf();
+        let commit = self.raft.commit();
         // A learner may apply a write, and respond to its client, before the leader does.
         conf.voters == [self.options.id]
             && conf.learners.is_empty()
@@ -429,6 +447,7 @@ impl<C: ClientWaiters> Node<C> {
         if self.raft.last_entry().index == Index::ZERO {
             return HistoryId::UNKNOWN.into();
         }
+
         let applied = self.store.history_id();
         if !self.store.awaits_history_name() || self.raft.role() != Role::Leader {
             return applied.into();
@@ -499,20 +518,24 @@ impl<C: ClientWaiters> Node<C> {
             counts: TurnCounts::default(),
             idle: true,
         };
+
         self.submit_pending();
         let committed = self.consensus_turn(&mut turn);
         self.apply_turn(committed, &mut turn);
+
         turn.completions.append(&mut self.completions);
         turn.notices = self.raft.take_notices();
         if self.is_refilling && !self.raft.is_refilling() {
             self.is_refilling = false;
             turn.events.push(NodeEvent::Refilled);
         }
-        turn.counts =
-            TurnCounts { store: self.store.take_tally(), ..std::mem::take(&mut self.counts) };
-        if self.housekeeping.take_stale_view() && turn.view.is_none() {
+        turn.counts = std::mem::take(&mut self.counts);
+        turn.counts.store = self.store.take_tally();
+        let is_view_stale = self.housekeeping.take_stale_view();
+        if is_view_stale && turn.view.is_none() {
             turn.view = Some(self.store.view());
         }
+
         turn.status = self.status();
         turn.idle &= turn.completions.is_empty() && turn.events.is_empty() && turn.fatal.is_none();
         turn

@@ -75,6 +75,7 @@ impl<W> PendingReads<W> {
         if self.arrived.is_empty() || self.rounds.len() >= ROUNDS_MAX {
             return None;
         }
+
         let reads = std::mem::take(&mut self.arrived);
         self.rounds.push_back(ReadIndexRound { number: self.started, retry_at, reads });
         Some(self.next_context())
@@ -86,6 +87,7 @@ impl<W> PendingReads<W> {
         if self.rounds.front()?.retry_at > now {
             return None;
         }
+
         for round in &mut self.rounds {
             round.retry_at = retry_at;
         }
@@ -108,6 +110,10 @@ impl<W> PendingReads<W> {
             return false;
         }
 
+        debug_assert!(
+            self.rounds.iter().is_sorted_by_key(|round| round.number),
+            "rounds are in the order in which they started"
+        );
         let count = self.rounds.partition_point(|round| round.number <= number);
         let reads = self.rounds.drain(..count).flat_map(|round| round.reads);
         self.confirmed.extend(reads.map(|read| (index, read)));
@@ -145,6 +151,7 @@ impl<W> PendingReads<W> {
         }
         // Drop empty rounds, which would count against the limit.
         self.rounds.retain(|round| !round.reads.is_empty());
+
         let confirmed = self.confirmed.extract_if(.., |(_, read)| read.deadline <= now);
         taken.extend(confirmed.map(|(_, read)| read));
         taken.into_iter().map(|read| read.waiter).collect()

@@ -42,7 +42,9 @@ impl ReceivedSnapshots {
 
     /// Records that all log work up to sequence number `work` is durable.
     pub(crate) fn persisted(&mut self, work: u64) {
-        self.installing.take_if(|installing| *installing <= work);
+        if self.installing.is_some_and(|installing| installing <= work) {
+            self.installing = None;
+        }
     }
 
     /// Returns true until the WAL durably records the last installed snapshot.

@@ -94,10 +94,13 @@ pub fn recover_with<C: ClientWaiters>(
         // must not block startup. The server retries and reports it.
         etcd_db::write_snap_file(fs.as_ref(), dir, &node.store().view()).ok();
     }
-    if !node.raft().is_refilling() && rebuild.take().is_some() {
+
+    if rebuild.is_some() && !node.raft().is_refilling() {
         // The member stopped after its log was restored but before the rebuild was marked finished.
         rebuild::finish(fs.as_ref(), dir)?;
+        rebuild = None;
     }
+
     Ok(Recovered {
         node,
         wal,
@@ -133,10 +136,13 @@ fn build_node<C: ClientWaiters>(
         check_quorum: true,
         seed: options.seed,
     };
+
     let first = EntryId { index: meta.index, term: meta.term };
-    let (conf, applied) = (meta.conf.clone(), meta.index);
+    let conf = meta.conf.clone();
+    let applied = meta.index;
     let restored = Restored { hard_state, conf, first, entries, applied, lost_log };
     let mut node = Node::new(options, Raft::new(config, restored)?, store);
+
     let logged = snapshots.iter().map(|it| it.index).filter(|index| *index <= applied).max();
     node.checkpoints.resume(meta, logged.unwrap_or_default());
     Ok(node)

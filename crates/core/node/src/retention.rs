@@ -73,7 +73,9 @@ impl Retention {
 
     /// Records that backfilled entries with these sizes were prepended to the in-memory log.
     pub(crate) fn prepended(&mut self, sizes: &[usize]) {
-        sizes.iter().rev().for_each(|size| self.sizes.push_front(*size));
+        for &size in sizes.iter().rev() {
+            self.sizes.push_front(size);
+        }
         self.bytes += sizes.iter().sum::<usize>();
     }
 
@@ -90,7 +92,7 @@ impl Retention {
         if self.receivers.is_empty() {
             return;
         }
-        let (catchup, held) = (self.catchup_entries, self.held_ticks);
+
         let progress = raft.status().progress;
         self.receivers.retain(|node, receiver| {
             let Some(peer) = progress.get(node) else { return false };
@@ -98,10 +100,11 @@ impl Retention {
             let is_in_flight = peer.state == ProgressState::Snapshot;
             if is_in_flight || peer.match_index > receiver.retain_after {
                 receiver.retain_after = receiver.retain_after.max(peer.match_index);
-                receiver.until = now.saturating_add(held);
+                receiver.until = now.saturating_add(self.held_ticks);
             }
-            let is_behind =
-                is_in_flight || receiver.retain_after.0.saturating_add(catchup) < applied.0;
+
+            let is_behind = is_in_flight
+                || receiver.retain_after.0.saturating_add(self.catchup_entries) < applied.0;
             // A follower that has installed the snapshot and is within the catch-up window needs no
             // extra retention.
             let has_arrived = peer.match_index >= receiver.retain_after;
@@ -117,11 +120,13 @@ impl Retention {
         let kept = if is_sole_member { 0 } else { self.catchup_entries };
         let needed = self.receivers.values().map(|receiver| receiver.retain_after.0).min();
         let wanted = applied.0.saturating_sub(kept).min(needed.unwrap_or(u64::MAX));
+
         // The byte limit overrides the followers' needs. A follower beyond it receives a snapshot.
         while applied.0 - (self.sizes.len() as u64) < wanted || self.bytes > RETAINED_BYTES_MAX {
             let Some(bytes) = self.sizes.pop_front() else { break };
             self.bytes -= bytes;
         }
+        debug_assert!(!self.sizes.is_empty() || self.bytes == 0, "only retained entries count");
         Index(applied.0 - self.sizes.len() as u64)
     }
 }

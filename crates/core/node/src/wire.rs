@@ -52,21 +52,14 @@ pub fn encode(message: Message) -> raftpb::Message {
 fn encode_body(body: Body, wire: &mut raftpb::Message) -> i32 {
     let kind = match body {
         Body::Append { prev_index, prev_term, entries, commit } => {
-            (wire.index, wire.log_term, wire.commit) = (prev_index.0, prev_term.0, commit.0);
-            wire.entries = entries.into_iter().map(encode_entry).collect();
+            encode_entries(prev_index, prev_term, entries, wire);
+            wire.commit = commit.0;
             Type::MsgApp
         }
-        Body::AppendResponse { index, reject } => {
-            wire.index = index.0;
-            // A rejection carries its hint term in `log_term`.
-            if let Some(Rejection { hint_index, hint_term }) = reject {
-                wire.reject = true;
-                (wire.reject_hint, wire.log_term) = (hint_index.0, hint_term.0);
-            }
-            Type::MsgAppResp
-        }
+        Body::AppendResponse { index, reject } => append_response(index, reject, wire),
         Body::Heartbeat { commit, context } => {
-            (wire.commit, wire.context) = (commit.0, context);
+            wire.commit = commit.0;
+            wire.context = context;
             Type::MsgHeartbeat
         }
         Body::HeartbeatResponse { context } => {
@@ -74,7 +67,8 @@ fn encode_body(body: Body, wire: &mut raftpb::Message) -> i32 {
             Type::MsgHeartbeatResp
         }
         Body::Vote { last_index, last_term, transfer } => {
-            (wire.index, wire.log_term) = (last_index.0, last_term.0);
+            wire.index = last_index.0;
+            wire.log_term = last_term.0;
             // Voters ignore vote requests while they have a live leader, unless this flag is set.
             if transfer {
                 wire.context = Bytes::from_static(CAMPAIGN_TRANSFER);
@@ -85,7 +79,8 @@ fn encode_body(body: Body, wire: &mut raftpb::Message) -> i32 {
             vote_response(Type::MsgVoteResp, reject, is_blank, wire)
         }
         Body::PreVote { last_index, last_term } => {
-            (wire.index, wire.log_term) = (last_index.0, last_term.0);
+            wire.index = last_index.0;
+            wire.log_term = last_term.0;
             Type::MsgPreVote
         }
         Body::PreVoteResponse { reject, is_blank } => {
@@ -112,15 +107,38 @@ fn encode_body(body: Body, wire: &mut raftpb::Message) -> i32 {
             Type::MsgReadIndexResp
         }
         Body::Subscribe { source, commit } => {
-            (wire.index, wire.commit) = (source.0, commit.0);
+            wire.index = source.0;
+            wire.commit = commit.0;
             return SUBSCRIBE;
         }
         Body::Feed { prev_index, prev_term, entries } => {
-            encode_body(Body::Append { prev_index, prev_term, entries, commit: Index::ZERO }, wire);
+            encode_entries(prev_index, prev_term, entries, wire);
             return FEED;
         }
     };
     kind.into()
+}
+
+fn encode_entries(
+    prev_index: Index,
+    prev_term: Term,
+    entries: Vec<Entry>,
+    wire: &mut raftpb::Message,
+) {
+    wire.index = prev_index.0;
+    wire.log_term = prev_term.0;
+    wire.entries = entries.into_iter().map(encode_entry).collect();
+}
+
+fn append_response(index: Index, reject: Option<Rejection>, wire: &mut raftpb::Message) -> Type {
+    wire.index = index.0;
+    // A rejection carries its hint term in `log_term`.
+    if let Some(Rejection { hint_index, hint_term }) = reject {
+        wire.reject = true;
+        wire.reject_hint = hint_index.0;
+        wire.log_term = hint_term.0;
+    }
+    Type::MsgAppResp
 }
 
 fn encode_proposals(entries: Vec<Proposal>, wire: &mut raftpb::Message) -> i32 {
@@ -146,7 +164,10 @@ fn context_entries(context: Bytes) -> Vec<raftpb::Entry> {
 /// # Errors
 /// Fails if the message is malformed, or of a type that peers may not send.
 pub fn decode(wire: raftpb::Message) -> Result<Message, WireError> {
-    let (to, from, term) = (NodeId(wire.to), NodeId(wire.from), Term(wire.term));
+    let to = NodeId(wire.to);
+    let from = NodeId(wire.from);
+    let term = Term(wire.term);
+
     let body = match wire.r#type {
         FENCED_PROPOSAL if term != Term::ZERO => decode_body(Type::MsgProp, wire)?,
         SUBSCRIBE => Body::Subscribe { source: NodeId(wire.index), commit: Index(wire.commit) },
@@ -161,8 +182,10 @@ pub fn decode(wire: raftpb::Message) -> Result<Message, WireError> {
 }
 
 fn decode_body(kind: Type, wire: raftpb::Message) -> Result<Body, WireError> {
-    let (index, log_term) = (Index(wire.index), Term(wire.log_term));
+    let index = Index(wire.index);
+    let log_term = Term(wire.log_term);
     let is_blank = wire.context == BLANK_VOTER;
+
     Ok(match kind {
         Type::MsgApp => Body::Append {
             prev_index: index,
@@ -172,7 +195,8 @@ fn decode_body(kind: Type, wire: raftpb::Message) -> Result<Body, WireError> {
         },
         Type::MsgAppResp => {
             let hint = Rejection { hint_index: Index(wire.reject_hint), hint_term: log_term };
-            Body::AppendResponse { index, reject: wire.reject.then_some(hint) }
+            let reject = if wire.reject { Some(hint) } else { None };
+            Body::AppendResponse { index, reject }
         }
         Type::MsgHeartbeat => Body::Heartbeat { commit: Index(wire.commit), context: wire.context },
         Type::MsgHeartbeatResp => Body::HeartbeatResponse { context: wire.context },
@@ -225,7 +249,8 @@ fn encode_entry(entry: Entry) -> raftpb::Entry {
 }
 
 fn decode_entry(wire: raftpb::Entry) -> Result<Entry, WireError> {
-    let (term, index) = (Term(wire.term), Index(wire.index));
+    let term = Term(wire.term);
+    let index = Index(wire.index);
     let Proposal { kind, data } = decode_proposal(wire)?;
     Ok(Entry { kind, term, index, data })
 }
@@ -251,7 +276,8 @@ fn decode_proposal(wire: raftpb::Entry) -> Result<Proposal, WireError> {
 pub fn announced(snapshot: &RaftSnapshot) -> AnnouncedSnapshot {
     let RaftSnapshot { meta: SnapshotMeta { index, term, conf }, data } = snapshot;
     let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
-    let (voters, learners) = (ids(&conf.voters), ids(&conf.learners));
+    let voters = ids(&conf.voters);
+    let learners = ids(&conf.learners);
     let conf = quoin_store::StoredConfState { voters, learners };
     AnnouncedSnapshot { index: index.0, term: term.0, conf, v2_store: data.clone(), local_v2: None }
 }
@@ -277,6 +303,7 @@ fn decode_snapshot(wire: raftpb::Snapshot) -> Result<RaftSnapshot, WireError> {
     if !conf.voters_outgoing.is_empty() || !conf.learners_next.is_empty() || conf.auto_leave {
         return Err(WireError::JointConfiguration);
     }
+
     // Peers may list members in any order. Sort them so that configurations can be compared.
     let sorted = |mut ids: Vec<u64>| -> Vec<NodeId> {
         ids.sort_unstable();
@@ -287,6 +314,7 @@ fn decode_snapshot(wire: raftpb::Snapshot) -> Result<RaftSnapshot, WireError> {
     if conf.learners.iter().any(|learner| conf.voters.contains(learner)) {
         return Err(WireError::JointConfiguration);
     }
+
     let meta = SnapshotMeta { index: Index(metadata.index), term: Term(metadata.term), conf };
     Ok(RaftSnapshot { meta, data: wire.data })
 }

@@ -146,9 +146,10 @@ impl<W> PendingWrites<W> {
     /// Drops the queued proposals whose clients have left, and returns their waiters. Does nothing
     /// unless a proposal has waited, which keeps `is_abandoned` off the hot path.
     pub(crate) fn take_abandoned(&mut self, is_abandoned: impl Fn(&W) -> bool) -> Vec<W> {
-        if !std::mem::take(&mut self.has_waited) {
+        if !self.has_waited {
             return Vec::new();
         }
+        self.has_waited = false;
 
         let has_left = |id: &u64| self.waiters.get(*id).is_some_and(&is_abandoned);
         let ids: Vec<u64> = self.proposals.ids().filter(has_left).collect();
@@ -193,9 +194,15 @@ impl<W> PendingWrites<W> {
         // Raft rejects the whole batch during a leadership transfer or when too many bytes are
         // uncommitted. The batch is then retried every turn until its waiters time out.
         if !propose(self.proposals.values().cloned().collect()) {
-            return self.hold();
+            self.hold();
+            return;
         }
 
+        debug_assert_eq!(
+            self.proposals.values().map(Bytes::len).sum::<usize>(),
+            self.proposals_bytes,
+            "only queued proposals count against the limit"
+        );
         for (id, data) in self.proposals.drain() {
             if let Some(term) = fence {
                 self.attempts.insert(id, term, data);

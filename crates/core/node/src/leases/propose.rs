@@ -33,9 +33,11 @@ impl<C: ClientWaiters> Node<C> {
         if self.leases.lessor.is_none() || self.now < self.leases.pause_until {
             return;
         }
+
         // Clears go first, because clients wait for them.
         self.propose_clearing();
         self.propose_checkpoint();
+
         match self.leases.confirmation {
             Confirmation::None => self.request_confirmation(),
             Confirmation::Requested => {}
@@ -57,6 +59,7 @@ impl<C: ClientWaiters> Node<C> {
         if !self.has_capacity_for(self.key_count(first)) {
             return;
         }
+
         self.leases.confirmation = Confirmation::Requested;
         self.push_read(ReadIndexWaiter::Lessor(*term));
     }
@@ -80,21 +83,23 @@ impl<C: ClientWaiters> Node<C> {
         let mut keys = self.leases.revoking_keys;
         let mut batch = Vec::new();
         for id in lessor.expired(self.now).take(capacity) {
-            let more = self.key_count(id);
+            let lease_keys = self.key_count(id);
             // One entry deletes all of a lease's keys, and puts wait while it is applied.
             let is_first = batch.is_empty() && self.leases.revokes.is_empty();
-            if !is_first && keys.saturating_add(more) > REVOKING_KEYS_MAX {
+            if !is_first && keys.saturating_add(lease_keys) > REVOKING_KEYS_MAX {
                 break;
             }
-            keys = keys.saturating_add(more);
-            batch.push((id, more));
+            keys = keys.saturating_add(lease_keys);
+            batch.push((id, lease_keys));
         }
+
         // Revoke as root, because the keys may belong to any user. If the auth revision changes
         // first, apply rejects the entry and the revocation is retried.
         let auth = self.store.auth();
-        let header = match auth.is_enabled() {
-            true => RequestHeader { id: 0, username: ROOT.into(), auth_revision: auth.revision() },
-            false => RequestHeader::default(),
+        let header = if auth.is_enabled() {
+            RequestHeader { id: 0, username: ROOT.into(), auth_revision: auth.revision() }
+        } else {
+            RequestHeader::default()
         };
         let entries = batch.iter().map(|(id, _)| {
             let lease_revoke = Some(LeaseRevokeRequest { id: *id });
@@ -103,12 +108,17 @@ impl<C: ClientWaiters> Node<C> {
             Bytes::from(request.encode_to_vec())
         });
         let Some(first) = self.propose_locally(entries.collect()) else { return };
+
         self.leases.revoking_keys = keys;
         let Some((_, lessor)) = &mut self.leases.lessor else { return };
         for (offset, (id, keys)) in (0..).zip(batch) {
             lessor.revoking(id);
             self.leases.revokes.push_back((first + offset, id, keys));
         }
+        debug_assert!(
+            self.leases.revokes.len() <= 1 || self.leases.revoking_keys <= REVOKING_KEYS_MAX,
+            "only a lease that is revoked on its own exceeds the limit of keys"
+        );
     }
 
     /// Proposes a checkpoint of the remaining TTLs that are due. Only one checkpoint is in flight
@@ -117,12 +127,14 @@ impl<C: ClientWaiters> Node<C> {
         if !self.options.lease_checkpoints {
             return;
         }
-        let known = self.store.membership().version();
+
+        let version = self.store.membership().version();
         // An older etcd crashes on an unknown entry, so the cluster version must support
         // checkpoints.
-        if self.leases.checkpoint.is_some() || known.is_none_or(|at| at < CHECKPOINTS_SINCE) {
+        if self.leases.checkpoint.is_some() || version.is_none_or(|it| it < CHECKPOINTS_SINCE) {
             return;
         }
+
         let Some((_, lessor)) = &mut self.leases.lessor else { return };
         if !lessor.wants_checkpoint(self.now) {
             return;
@@ -131,9 +143,12 @@ impl<C: ClientWaiters> Node<C> {
         if taken.is_empty() {
             return;
         }
+
         let proposed = self.propose_locally(vec![checkpoint_entry(&taken, self.raft.term())]);
         self.leases.checkpoint = proposed;
-        if let (Some(index), Some((_, lessor))) = (proposed, &mut self.leases.lessor) {
+        if let Some(index) = proposed
+            && let Some((_, lessor)) = &mut self.leases.lessor
+        {
             lessor.checkpoint_proposed(&taken, index.0);
         }
     }
@@ -143,16 +158,18 @@ impl<C: ClientWaiters> Node<C> {
         if self.leases.to_clear.is_empty() {
             return;
         }
+
         let mut ids: Vec<_> = self.leases.to_clear.iter().map(|parked| (parked.id, 0)).collect();
         // A client may have retried its renewal. One clear per lease serves all of its waiters.
         ids.sort_unstable();
         ids.dedup();
+
         let entry = |ids| checkpoint_entry(ids, self.raft.term());
         let entries: Vec<Bytes> = ids.chunks(CHECKPOINT_LEASES_MAX).map(entry).collect();
-        let last = entries.len() as u64 - 1;
+        let last_offset = entries.len() as u64 - 1;
         if let Some(first) = self.propose_locally(entries) {
             let parked = std::mem::take(&mut self.leases.to_clear);
-            self.leases.clearing.push_back((first + last, parked));
+            self.leases.clearing.push_back((first + last_offset, parked));
         }
     }
 
@@ -164,30 +181,41 @@ impl<C: ClientWaiters> Node<C> {
         // The term may have changed since the caller checked. A follower would forward the entries
         // to a leader that may know of later renewals.
         self.check_leadership();
-        self.leases.lessor.as_ref()?;
+        let &(term, _) = self.leases.lessor.as_ref()?;
         if count == 0 {
             return None;
         }
+
         if self.raft.propose(entries).is_err() {
             self.leases.pause_until = self.now.saturating_add(1);
             return None;
         }
+
         // A leader appends proposals immediately and in order, so these are the last entries in its
         // log.
-        Some(Index(self.raft.last_entry().index.next().0 - count))
+        let last = self.raft.last_entry();
+        debug_assert_eq!(last.term, term, "a lessor's proposals are appended in its term");
+        Some(Index(last.index.next().0 - count))
     }
 
     /// Completes the checkpoint, revocation or clear that this leader proposed at `index`, if any.
     pub(super) fn complete_proposal(&mut self, index: Index, applied: &Applied) {
+        debug_assert!(
+            self.leases.revokes.front().is_none_or(|(at, _, _)| *at >= index),
+            "a revocation is in flight only until its entry is applied"
+        );
+
         if self.leases.checkpoint == Some(index) {
             self.leases.checkpoint = None;
         }
+
         if self.leases.revokes.front().is_some_and(|(at, _, _)| *at == index)
             && let Some((_, id, keys)) = self.leases.revokes.pop_front()
         {
             self.leases.revoking_keys -= keys;
             self.complete_revoke(id, applied);
         }
+
         if self.leases.clearing.front().is_some_and(|(at, _)| *at == index)
             && let Some((_, parked)) = self.leases.clearing.pop_front()
         {

@@ -22,10 +22,10 @@ const TERM_MASK: u64 = (1 << (63 - LEASE_SECONDS_BITS)) - 1;
 /// Encodes `left_s` as a checkpoint value for the leader of `term`. Zero seconds clears the
 /// checkpoint.
 pub(super) fn encode(left_s: i64, term: Term) -> i64 {
-    match left_s {
-        ..=0 => 0,
-        _ => -(tag(term) << LEASE_SECONDS_BITS | left_s.min(SECONDS_MASK)),
+    if left_s <= 0 {
+        return 0;
     }
+    -(tag(term) << LEASE_SECONDS_BITS | left_s.min(SECONDS_MASK))
 }
 
 /// Decodes the remaining seconds from a checkpoint value, regardless of which leader wrote it.
@@ -38,11 +38,12 @@ pub(super) fn seconds(value: i64) -> i64 {
 /// A positive value comes from etcd or an older release and may be stale. It yields `i64::MAX`: the
 /// lease gets its full TTL, and the leader clears the value because etcd members would obey it.
 pub(super) fn inherited(value: i64, previous: Term) -> i64 {
-    match value {
-        1.. => i64::MAX,
-        _ if value.wrapping_neg() >> LEASE_SECONDS_BITS == tag(previous) => seconds(value),
-        _ => 0,
+    if value > 0 {
+        return i64::MAX;
     }
+
+    let written_tag = value.wrapping_neg() >> LEASE_SECONDS_BITS;
+    if written_tag == tag(previous) { seconds(value) } else { 0 }
 }
 
 fn tag(term: Term) -> i64 {
