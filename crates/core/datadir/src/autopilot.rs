@@ -26,9 +26,12 @@ use crate::{DataDir, Marker};
 /// Fails if the file is corrupt or unreadable.
 pub fn load_newcomer(fs: &dyn FileSystem, dir: &DataDir) -> Result<Option<String>, RecoverError> {
     let path = Marker::Newcomer.path(dir);
-    let corrupt = || io::Error::other("the checksum is wrong; delete this file");
-    let text = |bytes: Vec<u8>| checked(&bytes).map(str::to_owned).ok_or_else(corrupt);
-    read_text(fs, &path).and_then(|bytes| bytes.map(text).transpose()).map_err(io_error(&path))
+    let Some(bytes) = read_text(fs, &path).map_err(io_error(&path))? else { return Ok(None) };
+    let Some(text) = checked(&bytes) else {
+        let source = io::Error::other("the checksum is wrong; delete this file");
+        return Err(RecoverError::Io { path, source });
+    };
+    Ok(Some(text.to_owned()))
 }
 
 /// Stores a blank node's future identity durably.
@@ -37,7 +40,9 @@ pub fn load_newcomer(fs: &dyn FileSystem, dir: &DataDir) -> Result<Option<String
 /// Fails on an I/O error.
 pub fn save_newcomer(fs: &dyn FileSystem, dir: &DataDir, text: &str) -> Result<(), RecoverError> {
     let path = Marker::Newcomer.path(dir);
-    path.parent().map_or(Ok(()), |parent| create_durably(fs, parent)).map_err(io_error(&path))?;
+    if let Some(parent) = path.parent() {
+        create_durably(fs, parent).map_err(io_error(&path))?;
+    }
     Marker::Newcomer.write(fs, dir, text).map_err(io_error(&path))
 }
 

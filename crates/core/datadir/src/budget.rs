@@ -112,7 +112,7 @@ impl Budget {
         };
         let store = volume(&dir.store());
         let log = volume(&dir.wal());
-        let log = (fs.volume(&log.path) != fs.volume(&store.path)).then_some(log);
+        let log = if fs.volume(&log.path) == fs.volume(&store.path) { None } else { Some(log) };
 
         Arc::new(Self {
             fs: Arc::clone(fs),
@@ -161,10 +161,10 @@ impl Budget {
     pub fn optional_floor(&self, dir: &Path) -> u64 {
         let id = self.fs.volume(dir);
         let volume = self.volumes().find(|volume| self.fs.volume(&volume.path) == id);
-        volume.map_or(0, |volume| {
-            let floor = self.space(volume).floor(Writer::Optional);
-            floor.saturating_sub(locked(&volume.reserve).bytes)
-        })
+        let Some(volume) = volume else { return 0 };
+
+        let floor = self.space(volume).floor(Writer::Optional);
+        floor.saturating_sub(locked(&volume.reserve).bytes)
     }
 
     /// Returns the options of the next checkpoint, which grant its garbage collection the space
@@ -179,6 +179,7 @@ impl Budget {
         // The data since the last checkpoint is only in the WAL, and fills about a segment at most.
         let logged_bytes = bytes(&self.dir.wal()).min(self.log_segment_bytes);
         let data_bytes = bytes(&self.dir.store()) + logged_bytes;
+
         let of_log = self.log.as_ref().map_or(0, |log| self.space(log).rebuild_shortfall(0));
         self.store_space().rebuild_shortfall(data_bytes) + of_log
     }
@@ -201,7 +202,9 @@ impl Budget {
 
     /// Adjusts the held space to the demand, and takes a sample. Call this periodically.
     pub fn poll(&self) -> Pressure {
-        self.volumes().for_each(|volume| self.hold_reserve(volume));
+        for volume in self.volumes() {
+            self.hold_reserve(volume);
+        }
         self.sample()
     }
 
@@ -210,6 +213,7 @@ impl Budget {
         if space.free_bytes == u64::MAX {
             return;
         }
+
         let step = self.step_bytes();
         let wanted = space.reserve_bytes().next_multiple_of(step);
         let bytes = wanted.min(space.free_bytes / step * step);
@@ -219,6 +223,7 @@ impl Budget {
         if reserve.bytes >= bytes && reserve.bytes <= 2 * wanted {
             return;
         }
+
         if reserve.holder.is_none() {
             reserve.holder = self.fs.hold_space(&volume.path).ok();
         }
@@ -239,6 +244,7 @@ impl Budget {
             let reason = "no space left on device; the rest is reserved for the WAL";
             return Err(io::Error::new(io::ErrorKind::StorageFull, reason));
         }
+
         let mut result = write();
         if !result.as_ref().is_err_and(is_full) {
             return result;
@@ -260,6 +266,7 @@ impl Budget {
     fn space(&self, volume: &Volume) -> Space {
         let has_store = std::ptr::eq(volume, &self.store);
         let demand = if has_store { self.gauge.demand() } else { Demand::default() };
+
         // Measure under the lock, so that no space is counted twice or missed.
         let reserve = locked(&volume.reserve);
         Space {
@@ -275,7 +282,10 @@ impl Budget {
     }
 
     fn volume_of(&self, writer: Writer) -> &Volume {
-        self.log.as_ref().filter(|_| writer == Writer::Log).unwrap_or(&self.store)
+        match writer {
+            Writer::Log => self.log.as_ref().unwrap_or(&self.store),
+            Writer::Store | Writer::Optional => &self.store,
+        }
     }
 
     fn volumes(&self) -> impl Iterator<Item = &Volume> {
@@ -286,7 +296,8 @@ impl Budget {
 impl Reserve {
     /// Returns false, and changes nothing, if the space cannot be held.
     fn resize(&mut self, bytes: u64) -> bool {
-        let is_resized = self.holder.as_mut().is_some_and(|holder| holder.resize(bytes).is_ok());
+        let Some(holder) = &mut self.holder else { return false };
+        let is_resized = holder.resize(bytes).is_ok();
         if is_resized {
             self.bytes = bytes;
         }

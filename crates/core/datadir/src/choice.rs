@@ -17,7 +17,9 @@ use crate::{DataDir, Marker};
 /// Fails on an I/O error.
 pub fn permit_founding(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
     let path = Marker::Founding.path(dir);
-    path.parent().map_or(Ok(()), |parent| create_durably(fs, parent))?;
+    if let Some(parent) = path.parent() {
+        create_durably(fs, parent)?;
+    }
     Marker::Founding.set(fs, dir)
 }
 

@@ -28,7 +28,10 @@ impl DataDir {
     /// Returns the data directory of which `path` would be `member/snap/db`.
     #[must_use]
     pub fn of_database(path: &Path) -> Option<Self> {
-        let root = path.ancestors().nth(3).filter(|_| path.ends_with("member/snap/db"))?;
+        if !path.ends_with("member/snap/db") {
+            return None;
+        }
+        let root = path.ancestors().nth(3)?;
         Some(Self::new(if root.as_os_str().is_empty() { Path::new(".") } else { root }))
     }
 

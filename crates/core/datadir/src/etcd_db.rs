@@ -99,6 +99,7 @@ impl EtcdDb {
             written: None,
             quota_bytes: u64::MAX,
         };
+
         let has_log = Wal::lock(fs.as_ref(), &dir.wal())?.is_some();
         let is_rebuilding = !matches!(Rebuild::read(fs.as_ref(), dir), Ok(None));
         let is_new = !has_log && !is_rebuilding && !db.exists(&dir.store())?;
@@ -107,6 +108,7 @@ impl EtcdDb {
         } else if !db.exists(&db.path())? {
             return Ok(db);
         }
+
         db.lock = Some(lock_file(fs.as_ref(), &db.path())?);
         if is_new && db.bytes() == 0 {
             db.refresh(&quoin_store::Store::new().view(), 0, &mut |_| Ok(()))?;
@@ -124,6 +126,7 @@ impl EtcdDb {
         if !self.exists(&self.path())? {
             return self.mark(MarkerReason::Pending);
         }
+
         for name in self.fs.list(&snap).map_err(failed(&snap))? {
             if name.starts_with(TEMP_PREFIX) {
                 self.fs.remove(&snap.join(name)).map_err(failed(&snap))?;
@@ -185,17 +188,22 @@ impl EtcdDb {
         &mut self,
         fill: impl FnOnce(&dyn File, &Path) -> Result<(), EtcdDbError>,
     ) -> Result<(), EtcdDbError> {
-        let (fs, snap) = (self.fs.as_ref(), self.dir.snap());
+        let fs = self.fs.as_ref();
+        let snap = self.dir.snap();
         create_snap_dir(fs, &self.dir)?;
+
         let path = self.path();
         let lock = publish(fs, &snap.join(TEMP_PREFIX), &path, &mut self.lock, fill)?;
-        let old = self.lock.replace(lock);
+        let old_lock = self.lock.replace(lock);
         self.written = None;
         fs.sync_dir(&snap).map_err(failed(&snap))?;
+
         // A waiting etcd has the old file open and acquires its lock next, so invalidate that file.
         // This must follow the sync, because until then a crash can restore the old file.
-        let invalidated = old.map(|old| old.invalidate_if_unlinked(&Origin::marker("Replaced.")));
-        invalidated.unwrap_or(Ok(())).map_err(failed(&snap))
+        if let Some(old_lock) = old_lock {
+            old_lock.invalidate_if_unlinked(&Origin::marker("Replaced.")).map_err(failed(&snap))?;
+        }
+        Ok(())
     }
 
     fn exists(&self, path: &Path) -> Result<bool, EtcdDbError> {
@@ -211,6 +219,7 @@ pub fn lock_new(fs: &dyn FileSystem, dir: &DataDir) -> Result<Box<dyn Lock>, Etc
     let path = dir.snap().join("db");
     create_snap_dir(fs, dir)?;
     let lock = lock_file(fs, &path)?;
+
     let is_empty = fs.open(&path, OpenMode::Read).and_then(|file| file.is_empty());
     if is_empty.map_err(failed(&path))? { Ok(lock) } else { Err(EtcdDbError::InUse { path }) }
 }
@@ -227,7 +236,9 @@ pub fn write_new(
     now_ms: u64,
 ) -> Result<(), EtcdDbError> {
     write_snap_file(fs, dir, view)?;
-    let (snap, (index, term)) = (dir.snap(), view.applied());
+
+    let snap = dir.snap();
+    let (index, term) = view.applied();
     let stamp = Stamp { index, term, written_ms: now_ms };
     publish(fs, &snap.join(TEMP_PREFIX), &snap.join("db"), &mut None, |file, path| {
         refresh::write_whole(file, path, &DbUpdate::new(view), stamp, &mut |_| Ok(())).map(drop)
@@ -251,8 +262,12 @@ fn publish(
         file.sync_all().map_err(failed(draft))?;
         rename_over_locked(fs, draft, path, old_lock).map_err(failed(path))
     };
-    // If the removal also fails, the next startup removes the temporary file.
-    write().inspect_err(|_| drop(fs.remove(draft)))?;
+
+    if let Err(error) = write() {
+        // If the removal also fails, the next startup removes the temporary file.
+        fs.remove(draft).ok();
+        return Err(error);
+    }
     Ok(lock)
 }
 
@@ -269,8 +284,13 @@ fn rename_over_locked(
         }
         other => return other,
     }
+
     *lock = None;
-    fs.rename(draft, path).inspect_err(|_| *lock = fs.lock(path).ok())
+    let renamed = fs.rename(draft, path);
+    if renamed.is_err() {
+        *lock = fs.lock(path).ok();
+    }
+    renamed
 }
 
 fn lock_file(fs: &dyn FileSystem, path: &Path) -> Result<Box<dyn Lock>, EtcdDbError> {
@@ -288,6 +308,7 @@ fn create_snap_dir(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), EtcdDbError
     if fs.exists(&snap).map_err(failed(&snap))? {
         return Ok(());
     }
+
     fs.create_dir_all(&snap).map_err(failed(&snap))?;
     let member = snap.parent().expect("the directory is below `member`");
     fs.sync_dir(member).map_err(failed(member))

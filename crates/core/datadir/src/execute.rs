@@ -72,6 +72,8 @@ impl<'a> Executor<'a> {
         scan: &mut Scan,
         mut lock: Option<Arc<dyn Lock>>,
     ) -> Result<(), RecoverError> {
+        assert!(self.log.is_none(), "no plan changes the files of an open log");
+
         self.torn = self.torn.or(plan.torn);
         for step in &plan.steps {
             // An open log takes the lock itself.
@@ -111,6 +113,7 @@ impl<'a> Executor<'a> {
         let dir = &self.dir;
         let store = dir.store();
         let wal = dir.wal();
+
         match step {
             Step::Set(marker) => marker.set(fs, dir).map_err(io_error(&marker.path(dir)))?,
             Step::Clear(marker) => marker.clear(fs, dir).map_err(io_error(&marker.path(dir)))?,
@@ -142,9 +145,8 @@ impl<'a> Executor<'a> {
             }
             Step::KeepStore => {
                 scan.checkpoint = None;
-                keep(fs, &store, &store)
-                    .and_then(|()| create_durably(fs, &store))
-                    .map_err(io_error(&store))?;
+                keep(fs, &store, &store).map_err(io_error(&store))?;
+                create_durably(fs, &store).map_err(io_error(&store))?;
             }
             Step::KeepLog => keep_copy(fs, &wal).map_err(io_error(&wal))?,
             Step::RemoveLeftovers => Store::new().remove_unused_files(fs, &store),
@@ -170,11 +172,14 @@ impl<'a> Executor<'a> {
 
     /// Writes the database as a checkpoint, and loads that in its place.
     fn import(&mut self, scan: &mut Scan) -> Result<(), RecoverError> {
+        assert!(scan.checkpoint.is_none(), "a store with a checkpoint is kept before an import");
+
         let fs = self.fs.as_ref();
         let store = self.dir.store();
         let (database, mut loaded) = scan.database.take().expect("the plan chose the database");
         let index = loaded.index;
         let revision = loaded.store.revision();
+
         let checkpoint = loaded.store.checkpoint(loaded.conf);
         let id = checkpoint.write(fs, &store).map_err(TakeoverError::from)?.id;
         drop((checkpoint, loaded.store));
@@ -196,6 +201,7 @@ impl<'a> Executor<'a> {
             Base::Checkpoint | Base::Empty => scan.checkpoint.take(),
         };
         let (mut store, meta) = state.expect("the plan chose a state that is loaded");
+
         // The `.snap` file is what `etcdctl backup` saves of the v2 store. One that cannot be read
         // leaves the keys of the base, and the loss is reported either way.
         if base == Base::Database
@@ -222,6 +228,7 @@ impl<'a> Executor<'a> {
         scan.database = None;
         let state = scan.checkpoint.take();
         assert_eq!(state.is_none(), base == Base::Empty, "any other base is a checkpoint by now");
+
         let from = state.as_ref().map(|(_, meta)| meta);
         let (wal, replay) =
             Wal::open(self.budget.fs(Writer::Log), &self.dir.wal(), from, self.wal_options)?;
@@ -233,12 +240,15 @@ impl<'a> Executor<'a> {
         let fs = self.fs.as_ref();
         let path = self.dir.store();
         let OpenLog { wal, replay, state } = self.log.as_mut().expect("the log is open");
+
         ReceivedDatabase::remove_unfinished(fs, &path);
         TransferReceiver::remove_unfinished(fs, &path);
+
         // Remove lineage files left by interrupted checkpoints. A later checkpoint at the same
         // index could belong to a different history.
         let index = state.as_ref().map(|(_, meta)| meta.index);
         lineage::remove(fs, &path, |of| Some(of) != index).map_err(io_error(&path))?;
+
         let Some((store, meta)) = state else { return Ok(()) };
         store.remove_unused_files(fs, &path);
 
@@ -266,7 +276,10 @@ impl<'a> Executor<'a> {
 
 /// Ignores a full disk, which must not keep a member from starting.
 fn unless_full(written: io::Result<()>) -> io::Result<()> {
-    written.or_else(|error| if quoin_vfs::is_full(&error) { Ok(()) } else { Err(error) })
+    match written {
+        Err(error) if quoin_vfs::is_full(&error) => Ok(()),
+        other => other,
+    }
 }
 
 /// Writes the member list that a later rebuild uses to find its peers. A full disk is ignored:
@@ -278,12 +291,14 @@ fn save_member_list(
     store: &Store,
     initial_members: &[Member],
 ) -> Result<(), RecoverError> {
-    // In a new cluster, the initial members are in the log but not yet applied.
     let membership = store.membership();
-    let initial_members = initial_members.iter().filter(|_| membership.members().next().is_none());
-    let members = membership.members().chain(initial_members);
-    unless_full(rebuild::save_member_list(fs, dir, metadata, members))
-        .map_err(io_error(&dir.store()))
+    let saved = if membership.members().next().is_some() {
+        rebuild::save_member_list(fs, dir, metadata, membership.members())
+    } else {
+        // In a new cluster, the initial members are in the log but not yet applied.
+        rebuild::save_member_list(fs, dir, metadata, initial_members.iter())
+    };
+    unless_full(saved).map_err(io_error(&dir.store()))
 }
 
 /// Writes the initial entries of a new cluster, which are identical on every member.

@@ -116,13 +116,15 @@ pub fn export(
     version: Option<ClusterVersion>,
 ) -> Result<Exported, ExportDirError> {
     let _lock = lock(fs.as_ref(), &source.wal())?;
-    let (member, draft) = (target.join("member"), target.join("member.unfinished"));
+    let member = target.join("member");
+    let draft = target.join("member.unfinished");
     // Writing over an earlier export could mix the files of two states.
     for path in [&member, &draft] {
         if fs.exists(path).map_err(io_error("look for", path))? {
             return Err(ExportDirError::Exists { path: path.clone() });
         }
     }
+
     let state = ExportSource::read(fs, source, version)?;
     let ExportSource {
         metadata,
@@ -135,23 +137,28 @@ pub fn export(
         is_v2_used,
         dropped_witness,
     } = state;
+
     // Write under a temporary name and rename last, so etcd finds a complete directory or none.
     let snap = draft.join("snap");
     fs.create_dir_all(&snap).map_err(io_error("create", &snap))?;
     let database = snap.join("db");
     // Blocks a concurrent export to this target, and a member starting there before the final sync.
     let _target_lock = fs.lock(&database).map_err(io_error("lock", &database))?;
+
     write_database(fs.as_ref(), &database, &checkpoint)?;
     let snap_file = checkpoint.snap_file();
     let name = SnapFile::name(snap_file.index, snap_file.term);
     write_file(fs.as_ref(), &snap.join(name), [Ok(snap_file.encode())])?;
     fs.sync_dir(&snap).map_err(io_error("sync", &snap))?;
     write_log(fs, &draft.join("wal"), &metadata, &meta, &hard_state, &entries)?;
+
     // The contents must be durable before the rename.
     fs.sync_dir(&draft).map_err(io_error("sync", &draft))?;
     fs.rename(&draft, &member).map_err(io_error("rename", &draft))?;
     fs.sync_dir(target).map_err(io_error("sync", target))?;
-    let (index, term) = (meta.index.0, meta.term.0);
+
+    let Index(index) = meta.index;
+    let Term(term) = meta.term;
     let entries = entries.len();
     Ok(Exported { metadata, index, term, revision, entries, version, is_v2_used, dropped_witness })
 }
@@ -233,7 +240,8 @@ struct ExportSource {
 
 impl ExportSource {
     fn committed_state(self, lock: Option<Arc<dyn Lock>>) -> CommittedState {
-        let (view, snap_file) = (self.checkpoint.view().clone(), self.checkpoint.snap_file());
+        let view = self.checkpoint.view().clone();
+        let snap_file = self.checkpoint.snap_file();
         CommittedState { hard_state: self.hard_state, view, snap_file, _lock: lock }
     }
 
@@ -246,6 +254,7 @@ impl ExportSource {
         let from = loaded.as_ref().map(|(_, meta)| meta);
         let replay = quoin_wal::read(fs.as_ref(), &source.wal(), from)?;
         let Replay { metadata, mut hard_state, mut entries, .. } = replay;
+
         let mut store = loaded.map_or_else(Store::new, |(store, _)| store);
         let mut applied = 0;
         for entry in &entries {
@@ -259,26 +268,35 @@ impl ExportSource {
             applied += 1;
         }
         entries.drain(..applied);
+
         let dropped_witness = store.take_witness().map(|witness| witness.url);
         let (index, term) = store.applied();
         if index == 0 {
             return Err(ExportDirError::Empty { path: source.wal() });
         }
+        debug_assert!(
+            entries.first().is_none_or(|first| first.index == Index(index).next()),
+            "every entry is either in the exported state or in the exported log"
+        );
+
         // A sole voter's entries are committed even if its stored commit index lags.
         hard_state.commit = Index(index);
         if let Some(target) = target {
             lower_to(&mut store, target, &entries)?;
         }
+
         let view = store.view();
         let conf = view.conf();
         let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect();
-        let (voters, learners) = (ids(&conf.voters), ids(&conf.learners));
+        let voters = ids(&conf.voters);
+        let learners = ids(&conf.learners);
         let meta = SnapshotMeta {
             index: Index(index),
             term: Term(term),
             conf: ConfState { voters, learners },
         };
-        let (revision, version) = (view.revision(), view.membership().version());
+        let revision = view.revision();
+        let version = view.membership().version();
         Ok(Self {
             metadata,
             checkpoint: store.checkpoint(conf),
@@ -300,14 +318,17 @@ fn lower_to(
     target: ClusterVersion,
     entries: &[Entry],
 ) -> Result<(), ExportDirError> {
-    let mut newer = 0;
+    let mut unsupported = 0;
     for entry in entries {
         // An unknown entry would crash the older etcd on every startup.
-        newer += usize::from(!Store::is_supported_by(data_of(entry)?, target));
+        if !Store::is_supported_by(data_of(entry)?, target) {
+            unsupported += 1;
+        }
     }
-    if newer > 0 {
-        return Err(ExportDirError::UnsupportedEntries { entries: newer });
+    if unsupported > 0 {
+        return Err(ExportDirError::UnsupportedEntries { entries: unsupported });
     }
+
     if store.membership().version().is_some_and(|current| current > target) {
         store.lower_version(target);
     }

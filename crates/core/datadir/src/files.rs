@@ -41,6 +41,7 @@ pub(crate) fn keep(fs: &dyn FileSystem, from: &Path, name: &Path) -> io::Result<
 pub(crate) fn keep_copy(fs: &dyn FileSystem, dir: &Path) -> io::Result<()> {
     let kept = free_kept_name(fs, dir)?;
     create_durably(fs, &kept)?;
+
     let mut buffer = vec![0; COPY_BYTES];
     for name in fs.list(dir)?.iter().filter(|name| name.ends_with(".wal")) {
         let from = fs.open(&dir.join(name), OpenMode::Read)?;
@@ -74,7 +75,8 @@ pub(crate) fn with_checksum(text: &str) -> String {
 /// corrupt.
 pub(crate) fn checked(bytes: &[u8]) -> Option<&str> {
     let (checksum, text) = std::str::from_utf8(bytes).ok()?.split_once('\n')?;
-    (u32::from_str_radix(checksum, 16).ok()? == crc32c::crc32c(text.as_bytes())).then_some(text)
+    let checksum = u32::from_str_radix(checksum, 16).ok()?;
+    if checksum == crc32c::crc32c(text.as_bytes()) { Some(text) } else { None }
 }
 
 /// Reads a small file, if it exists.
@@ -83,6 +85,7 @@ pub(crate) fn read_text(fs: &dyn FileSystem, path: &Path) -> io::Result<Option<V
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         other => other?,
     };
+
     let len = file.len()?.min(TEXT_BYTES_MAX);
     let mut bytes = vec![0; usize::try_from(len).unwrap_or(0)];
     file.read_exact_at(&mut bytes, 0)?;
@@ -94,7 +97,11 @@ pub(crate) fn write_text(fs: &dyn FileSystem, path: &Path, text: &str) -> io::Re
     let unfinished = with_suffix(path, ".tmp");
     let file = fs.create(&unfinished)?;
     let written = file.write_at(text.as_bytes(), 0).and_then(|()| file.sync_all());
-    written.inspect_err(|_| drop(fs.remove(&unfinished)))?;
+    if let Err(error) = written {
+        fs.remove(&unfinished).ok();
+        return Err(error);
+    }
+
     fs.rename(&unfinished, path)?;
     sync_parent(fs, path)
 }
@@ -126,11 +133,17 @@ pub(crate) fn create_durably(fs: &dyn FileSystem, path: &Path) -> io::Result<()>
         if depth >= 2 && fs.exists(dir)? {
             break;
         }
-        unsynced.extend(dir.parent().map(|_| dir));
+        if dir.parent().is_some() {
+            unsynced.push(dir);
+        }
     }
+
     fs.create_dir_all(path)?;
     // Sync top down, because an entry is durable only if its parent directory is.
-    unsynced.into_iter().rev().try_for_each(|dir| sync_parent(fs, dir))
+    for dir in unsynced.into_iter().rev() {
+        sync_parent(fs, dir)?;
+    }
+    Ok(())
 }
 
 /// Returns the total size of the files in `dir`. Ignores files that cannot be measured.

@@ -54,6 +54,7 @@ pub(crate) fn remove_others(
     let own = replay.metadata.node;
     let members = members(&start, &replay.entries);
     let last = replay.entries.last().map_or(start.id(), |entry| entry.id());
+
     // Make this member a voter first, because the cluster must always have one.
     let mut changes = match members.get(&own) {
         Some(MemberRole::Voter) => Vec::new(),
@@ -66,6 +67,7 @@ pub(crate) fn remove_others(
     let others = members.keys().filter(|id| **id != own);
     changes.extend(others.map(|id| MemberChange::Remove(id.0)));
     changes.push(MemberChange::History(HistoryChange::Begin(history_name)));
+
     let term = replay.hard_state.term.max(last.term).max(Term(1));
     let entry = |(index, change): (Index, MemberChange)| Entry {
         kind: EntryKind::ConfChange,
@@ -75,6 +77,7 @@ pub(crate) fn remove_others(
     };
     let indexes = (1..).map(|offset| last.index + offset);
     let entries: Vec<Entry> = indexes.zip(changes).map(entry).collect();
+
     replay.hard_state.term = term;
     replay.hard_state.commit = entries.last().map_or(last.index, |entry| entry.index);
     // Use one sync: with only some of the removals, the next startup would still lack a quorum.
@@ -96,6 +99,7 @@ fn members(start: &SnapshotMeta, entries: &[Entry]) -> BTreeMap<NodeId, MemberRo
     let voters = start.conf.voters.iter().map(|id| (*id, MemberRole::Voter));
     let learners = start.conf.learners.iter().map(|id| (*id, MemberRole::Learner));
     let mut members: BTreeMap<NodeId, MemberRole> = voters.chain(learners).collect();
+
     for entry in entries.iter().filter(|entry| entry.kind == EntryKind::ConfChange) {
         // Apply reports entries that cannot be decoded.
         let Ok(change) = ConfChange::decode(entry.data.clone()) else { continue };

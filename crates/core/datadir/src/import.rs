@@ -127,7 +127,7 @@ pub(crate) fn replay_v2(
 ) -> Result<Option<ClusterReplay>, TakeoverError> {
     let takeover = Takeover { fs, dir };
     let Some(mut replay) = takeover.snap_file(from)? else { return Ok(None) };
-    for entry in &takeover.start(from.clone())?.entries {
+    for entry in &takeover.suffix_after(from.clone())?.entries {
         replay.apply(entry.index.0, data_of(entry)?)?;
     }
     Ok(Some(replay))
@@ -152,6 +152,7 @@ impl Takeover<'_> {
                 Err(TakeoverError::NoLog { path, wal })
             };
         }
+
         let snapshots = quoin_wal::snapshots(self.fs, &wal)?;
         let newest = snapshots.last().map_or(Index::ZERO, |snapshot| snapshot.index);
         // etcd records a received snapshot in its WAL before renaming the snapshot's database into
@@ -159,8 +160,11 @@ impl Takeover<'_> {
         if newest.0 > import.index() {
             let received = self.dir.snap().join(format!("{:016x}.snap.db", newest.0));
             if !self.fs.exists(&received).map_err(io_error("look for", &received))? {
-                let (index, needed) = (import.index(), newest.0);
-                return Err(TakeoverError::Behind { path, index, needed });
+                return Err(TakeoverError::Behind {
+                    path,
+                    index: import.index(),
+                    needed: newest.0,
+                });
             }
             import = DbImport::read(self.fs, &received)?;
             path = received;
@@ -168,20 +172,22 @@ impl Takeover<'_> {
         if import.index() == 0 && import.is_empty() {
             return Ok(None);
         }
+
         let index = Index(import.index());
         let outside = || TakeoverError::OutsideLog { path: path.clone(), index: index.0, wal };
         // Ignore later snapshots, because replay starts at the database's index.
         let snapshots: Vec<_> = snapshots.into_iter().filter(|meta| meta.index <= index).collect();
-        let start = self.start(snapshots.last().cloned().unwrap_or_default())?;
-        let term = start.term_at(index).ok_or_else(outside)?;
-        let has_had_leader = start.entries.last().map_or(term, |entry| entry.term) > Term(1);
-        let found = self.cluster_at(index, start, &snapshots)?;
+        let suffix = self.suffix_after(snapshots.last().cloned().unwrap_or_default())?;
+        let term = suffix.term_at(index).ok_or_else(outside)?;
+        let has_had_leader = suffix.entries.last().map_or(term, |entry| entry.term) > Term(1);
+        let cluster = self.cluster_at(index, suffix, &snapshots)?;
+
         // etcd 3.6 keeps the membership in the database and needs nothing else, but a directory
         // exported by quoin can have v2 keys in its `.snap` file.
-        let mut loaded = if import.has_authoritative_members(term.0) && !found.is_v2_used() {
+        let mut loaded = if import.has_authoritative_members(term.0) && !cluster.is_v2_used() {
             import.into_loaded(term.0)
         } else {
-            import.into_loaded_with(term.0, found)
+            import.into_loaded_with(term.0, cluster)
         };
         if !has_had_leader {
             // etcd's own tool has restored this state.
@@ -192,8 +198,8 @@ impl Takeover<'_> {
 
     /// Reads the WAL entries after the snapshot `meta`. Loads payloads only for entries that affect
     /// the membership or the v2 store.
-    fn start(&self, meta: SnapshotMeta) -> Result<WalSuffix, TakeoverError> {
-        let from = (meta.index > Index::ZERO).then_some(&meta);
+    fn suffix_after(&self, meta: SnapshotMeta) -> Result<WalSuffix, TakeoverError> {
+        let from = if meta.index > Index::ZERO { Some(&meta) } else { None };
         let wanted = |entry: &Entry| data_of(entry).is_ok_and(ClusterReplay::is_relevant);
         let replay = quoin_wal::read_filtered(self.fs, &self.dir.wal(), from, &wanted)?;
         Ok(WalSuffix { meta, entries: replay.entries })
@@ -207,18 +213,20 @@ impl Takeover<'_> {
         newest: WalSuffix,
         snapshots: &[SnapshotMeta],
     ) -> Result<ClusterReplay, TakeoverError> {
-        let mut base = (SnapshotMeta::default(), ClusterReplay::default());
+        let mut base = SnapshotMeta::default();
+        let mut replay = ClusterReplay::default();
         // The newest file needs the least replay, but etcd purges old files and can crash before
         // writing the newest. An older file yields the same result with more replay.
         for meta in snapshots.iter().rev().filter(|meta| meta.index > Index::ZERO) {
-            if let Some(replay) = self.snap_file(meta)? {
-                base = (meta.clone(), replay);
+            if let Some(from_file) = self.snap_file(meta)? {
+                base = meta.clone();
+                replay = from_file;
                 break;
             }
         }
-        let (meta, mut replay) = base;
-        let start = if newest.meta == meta { newest } else { self.start(meta)? };
-        for entry in start.entries.iter().take_while(|entry| entry.index <= index) {
+
+        let suffix = if newest.meta == base { newest } else { self.suffix_after(base)? };
+        for entry in suffix.entries.iter().take_while(|entry| entry.index <= index) {
             replay.apply(entry.index.0, data_of(entry)?)?;
         }
         Ok(replay)
@@ -231,16 +239,21 @@ impl Takeover<'_> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             other => other.map_err(io_error("open", &path))?,
         };
+
         let length = file.len().map_err(io_error("measure", &path))?;
         let bad = |reason: String| TakeoverError::SnapFile { path: path.clone(), reason };
         // Bound the allocation, because the length comes from a possibly corrupt disk.
         if length > SNAP_FILE_BYTES_MAX {
             return Err(bad("it is too large".to_owned()));
         }
+
         let length = usize::try_from(length).expect("the length was checked");
         let mut bytes = vec![0; length];
         file.read_exact_at(&mut bytes, 0).map_err(io_error("read", &path))?;
-        SnapFile::read(&bytes).and_then(|file| ClusterReplay::new(&file)).map(Some).map_err(bad)
+
+        let snap_file = SnapFile::read(&bytes).map_err(bad)?;
+        let replay = ClusterReplay::new(&snap_file).map_err(bad)?;
+        Ok(Some(replay))
     }
 }
 

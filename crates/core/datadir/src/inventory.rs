@@ -197,7 +197,7 @@ impl Inventory {
     /// Returns the last entry of `member/snap/db` if it is intact and etcd may have written it.
     #[must_use]
     pub fn etcd_index(&self) -> Option<Index> {
-        let database = self.database.as_ref()?.as_ref().ok()?;
-        (self.overview.origin == Some(Origin::Other)).then_some(database.index)
+        let Some(Ok(database)) = &self.database else { return None };
+        if self.overview.origin == Some(Origin::Other) { Some(database.index) } else { None }
     }
 }

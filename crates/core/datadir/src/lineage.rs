@@ -53,7 +53,8 @@ pub fn write_checkpoint(
     options: &WriteOptions,
     pace: &mut dyn FnMut(usize),
 ) -> Result<WrittenCheckpoint, CheckpointError> {
-    let (store, index) = (dir.store(), Index(checkpoint.id().index));
+    let store = dir.store();
+    let index = Index(checkpoint.id().index);
     let failed = |source| CheckpointError::Io { path: path(&store, index), source };
     restore_store_directory(fs, dir).map_err(failed)?;
     write(fs, &store, index, log_position).map_err(failed)?;
@@ -65,6 +66,7 @@ pub fn write_checkpoint(
         let options = WriteOptions { collection_bytes: 0, ..*options };
         written = checkpoint.write_linked(fs, &store, &log, &options, pace);
     }
+
     if written.is_err() && matches!(fs.exists(&checkpoint.id().path(&store)), Ok(false)) {
         // Otherwise each failed attempt would leave a file.
         remove(fs, &store, |of| of == index).ok();
@@ -80,6 +82,7 @@ fn restore_store_directory(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()>
     if fs.exists(&store)? || !fs.exists(member)? {
         return Ok(());
     }
+
     create_durably(fs, &store)?;
     Marker::LogBegun.set(fs, dir)
 }

@@ -90,9 +90,10 @@ impl Marker {
     /// Returns the marker's path. A marker in the store directory is quarantined with it.
     #[must_use]
     pub fn path(self, dir: &DataDir) -> PathBuf {
-        match matches!(self, Self::LogBegun | Self::Corrupt) {
-            true => dir.store().join(self.name()),
-            false => dir.store().with_file_name(self.name()),
+        if matches!(self, Self::LogBegun | Self::Corrupt) {
+            dir.store().join(self.name())
+        } else {
+            dir.store().with_file_name(self.name())
         }
     }
 
@@ -165,6 +166,6 @@ impl Marker {
 
     /// Returns the path that a preallocated marker has while it is not set.
     fn spare_path(self, dir: &DataDir) -> Option<PathBuf> {
-        (self == Self::NoSpace).then(|| self.path(dir).with_extension("spare"))
+        if self == Self::NoSpace { Some(self.path(dir).with_extension("spare")) } else { None }
     }
 }

@@ -118,7 +118,10 @@ pub fn newest_state(
     dir: &DataDir,
 ) -> Result<Option<(Store, SnapshotMeta)>, RecoverError> {
     let scan = scan(fs.as_ref(), dir)?;
-    match plan(&scan.inventory, &Purpose::Read).outcome {
+    let plan = plan(&scan.inventory, &Purpose::Read);
+    debug_assert!(plan.steps.is_empty(), "a plan for reading has no steps");
+
+    match plan.outcome {
         Outcome::Use(Base::Empty) => Ok(None),
         Outcome::Use(Base::Checkpoint) => Ok(scan.checkpoint),
         Outcome::Use(Base::Database) => Ok(scan.database.map(|(_, loaded)| with_meta(loaded))),
@@ -141,10 +144,13 @@ pub fn set_aside_if_removed(
     if overview.phase != Phase::Removed {
         return Ok(false);
     }
+
     let step = unfinished_move(&overview, &StartFlags { rejoins, ..StartFlags::default() })?;
     assert!(matches!(step, Some(Step::SetAside)), "a removed member is set aside or refused");
+
     let _lock = Wal::lock(fs, &dir.wal())?;
-    autopilot::set_aside(fs, dir).map(|()| true)
+    autopilot::set_aside(fs, dir)?;
+    Ok(true)
 }
 
 fn into_error(cause: FileFault, scan: Scan) -> RecoverError {

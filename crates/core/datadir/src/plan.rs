@@ -163,8 +163,10 @@ pub enum Remedy {
 #[must_use]
 pub fn plan(inventory: &Inventory, purpose: &Purpose) -> StartupPlan {
     let Purpose::Start(flags) = purpose else {
-        let outcome =
-            plan_read(inventory).map_or_else(|cause| refuse(inventory, cause), Outcome::Use);
+        let outcome = match plan_read(inventory) {
+            Ok(base) => Outcome::Use(base),
+            Err(cause) => refuse(inventory, cause),
+        };
         return StartupPlan { steps: Vec::new(), outcome, torn: None };
     };
 
@@ -173,7 +175,10 @@ pub fn plan(inventory: &Inventory, purpose: &Purpose) -> StartupPlan {
     if !flags.force_new_cluster && inventory.overview.has(Marker::Forced) {
         plan.steps.push(Step::Clear(Marker::Forced));
     }
+
+    let steps_before = plan.steps.len();
     if let Err(cause) = plan.add_start(inventory, flags) {
+        assert_eq!(plan.steps.len(), steps_before, "a refusal changes no data");
         plan.outcome = refuse(inventory, cause);
     }
     plan
@@ -200,6 +205,7 @@ pub fn unfinished_move(
     if overview.rebuild().is_some() && flags.is_forced(overview) {
         return Err(rebuild_in_progress(overview));
     }
+
     Ok(match &overview.phase {
         Phase::Removed if flags.rejoins || overview.has(Marker::Discarded) => Some(Step::SetAside),
         // On an empty directory, the other flags could bootstrap a second cluster.
@@ -246,10 +252,12 @@ impl StartupPlan {
         let is_forced = flags.is_forced(overview);
         check_same_member(overview, log)?;
         check_not_marked(overview, log, is_forced)?;
+
         match base::choose(inventory, log) {
             Ok(choice) => self.add_open(inventory, flags, choice),
+            Err(cause) if !is_forced => return Err(cause),
             Err(cause) => {
-                let torn = torn::accept(inventory, log).filter(|_| is_forced).ok_or(cause)?;
+                let torn = torn::accept(inventory, log).ok_or(cause)?;
                 self.add_torn(inventory, flags, torn);
             }
         }
@@ -264,20 +272,25 @@ impl StartupPlan {
                 database?.replay?;
             }
         }
+
         self.steps.extend([Step::CreateDirectories, Step::CreateLog]);
         Ok(())
     }
 
     fn add_torn(&mut self, inventory: &Inventory, flags: &StartFlags, torn: torn::Acceptance) {
+        assert!(flags.force_new_cluster, "only a forced start accepts a torn copy");
+
         self.torn = Some(torn.report);
         if torn.report.is_log_short {
             self.steps.push(Step::ForgetSyncedMark);
         }
+
         match torn.link {
             torn::Link::Replay(replay) => {
                 self.add_open(inventory, flags, Choice { base: torn.base, replay })
             }
             torn::Link::Gap(log) => {
+                assert!(torn.report.known >= log.last, "a rebased state follows the whole log");
                 self.steps.push(Step::KeepLog);
                 self.add_store_for(inventory, torn.base);
                 self.steps.push(Step::Rebase {
@@ -305,7 +318,8 @@ impl StartupPlan {
             }
             Base::Database if may_hold_data => self.steps.push(Step::KeepStore),
             Base::Database | Base::Empty if overview.has_segments => {
-                self.steps.push(Step::RemoveLeftovers)
+                assert!(inventory.checkpoint.is_none(), "a checkpoint's segments are kept");
+                self.steps.push(Step::RemoveLeftovers);
             }
             Base::Database | Base::Empty => {}
         }
@@ -341,6 +355,7 @@ impl StartupPlan {
             // start would remove the other members.
             self.steps.extend([Step::Clear(Marker::Corrupt), Step::Set(Marker::Forced)]);
         }
+
         // These apply only to a blank node.
         for marker in [Marker::Newcomer, Marker::Founding, Marker::Discarded] {
             if overview.has(marker) {
@@ -356,6 +371,7 @@ fn plan_read(inventory: &Inventory) -> Result<Base, FileFault> {
     if overview.rebuild().is_some() {
         return Err(Arc::new(rebuild_in_progress(overview)));
     }
+
     let no_log = || RecoverError::NoLog { store: overview.dir.store(), wal: overview.dir.wal() };
     let log = inventory.log.as_ref().ok_or_else(no_log)?;
     check_same_member(overview, log)?;
@@ -380,18 +396,21 @@ fn check_not_marked(
     is_forced: bool,
 ) -> Result<(), RecoverError> {
     // A forced start has no peers to rebuild from, so it serves the data that is intact.
-    if let Some(reason) = overview.corruption.clone().filter(|_| !is_forced) {
+    if !is_forced && let Some(reason) = &overview.corruption {
         return Err(RecoverError::MarkedCorrupt {
             path: Marker::Corrupt.path(&overview.dir),
-            reason,
+            reason: reason.clone(),
         });
     }
 
     // A WAL from before the rebuild would be mistaken for a complete refill, which always has a
     // later term. A replica's may not, so Raft has the leader check that log again.
     let term = log.refilled_term;
-    let rebuild = overview.rebuild().filter(|rebuild| !is_replica_id(rebuild.metadata.node.0));
-    if rebuild.is_some_and(|rebuild| Term::ZERO < term && term <= rebuild.term) {
+    if let Some(rebuild) = overview.rebuild()
+        && !is_replica_id(rebuild.metadata.node.0)
+        && Term::ZERO < term
+        && term <= rebuild.term
+    {
         let reason = "the log of this rebuild was replaced by an older one".to_owned();
         return Err(RecoverError::MarkedCorrupt { path: overview.dir.wal(), reason });
     }
@@ -412,6 +431,7 @@ fn refuse(inventory: &Inventory, cause: FileFault) -> Outcome {
             base::choose(inventory, log).is_err() && torn::accept(inventory, log).is_some()
         })
     };
+
     let remedy = match &*cause {
         RecoverError::Removed { .. } => Remedy::Rejoin,
         RecoverError::RebuildInProgress { .. } => Remedy::FinishRebuild,
@@ -428,14 +448,17 @@ fn refuse(inventory: &Inventory, cause: FileFault) -> Outcome {
         | RecoverError::MarkedCorrupt { .. }
         | RecoverError::Rebuild(_)
         | RecoverError::Restore(_)
-        | RecoverError::Io { .. } => match cause.is_corruption() {
-            true if may_force && is_torn() => match overview.has(Marker::Forced) {
-                true => Remedy::ForceAgain,
-                false => Remedy::ForceNewCluster,
-            },
-            true => Remedy::Salvage,
-            false => Remedy::FixAccess,
-        },
+        | RecoverError::Io { .. } => {
+            if !cause.is_corruption() {
+                Remedy::FixAccess
+            } else if !may_force || !is_torn() {
+                Remedy::Salvage
+            } else if overview.has(Marker::Forced) {
+                Remedy::ForceAgain
+            } else {
+                Remedy::ForceNewCluster
+            }
+        }
     };
     Outcome::Refuse(Refusal { cause, remedy })
 }

@@ -97,8 +97,9 @@ impl SurvivingState {
         let log = quoin_wal::summarize_corrupt_log(fs, &dir.wal());
         // Distrust a WAL with mixed IDs: a rebuild under another member's ID would give it two
         // votes.
-        let metadata = log.metadata.filter(|_| !log.is_mixed);
+        let metadata = if log.is_mixed { None } else { log.metadata };
         let mut remains = Self { metadata, term: log.term, ..Self::default() };
+
         // Start with the member list, which may be the oldest source, and let newer sources
         // override it. Any source can be partial, such as a WAL that is corrupt among its initial
         // entries.
@@ -106,6 +107,7 @@ impl SurvivingState {
             remains.metadata = Some(metadata);
             remains.members = members;
         }
+
         let checkpoints = Checkpoint::list(fs, &dir.store()).unwrap_or_default();
         let mut newest_first = checkpoints.into_iter().rev();
         let loaded = newest_first.find_map(|id| Checkpoint::load(fs, &dir.store(), id).ok());
@@ -113,6 +115,7 @@ impl SurvivingState {
             remains.term = remains.term.max(Term(loaded.term));
             remains.add_members(&loaded.store);
         }
+
         // The WAL may have changes newer than any checkpoint. Skip those that fail to apply because
         // the start of the log is missing.
         let mut store = Store::new();
@@ -152,6 +155,7 @@ impl Rebuild {
         if bytes.is_none() && !is_marker_lost(fs, dir).map_err(failed)? {
             return Ok(None);
         }
+
         // The old WAL may or may not have been quarantined yet.
         let logs = [quarantine_path(&dir.wal()), dir.wal()]
             .map(|wal| quoin_wal::summarize_corrupt_log(fs, &wal));
@@ -182,6 +186,7 @@ impl Rebuild {
             }
             return Ok(());
         }
+
         clean_up(fs, dir)?;
         // Directories of unknown origin may already have the quarantine names. Preserve them.
         keep_quarantined(fs, dir)?;
@@ -192,10 +197,12 @@ impl Rebuild {
     /// Completes a start of this rebuild that a crash interrupted.
     pub(crate) fn resume(&self, fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
         clean_up(fs, dir)?;
+
         let marker = Marker::Rebuild.path(dir);
         if !fs.exists(&marker).map_err(|source| failed(&marker, source))? {
             self.write_marker(fs, &marker).map_err(|source| failed(&marker, source))?;
         }
+
         // Write this before the refill completes, because completion may be detected only after
         // another restart.
         Marker::Rebuilt
@@ -222,7 +229,8 @@ impl Rebuild {
         let number = |digits| u64::from_str_radix(digits, 16).ok();
         let mut lines = checked(bytes)?.lines();
         let mut ids = lines.next()?.split(' ').map(number);
-        let (node, cluster) = (NodeId(ids.next()??), ids.next()??);
+        let node = NodeId(ids.next()??);
+        let cluster = ids.next()??;
         let term = Term(ids.next()??);
         let contacts = lines.map(str::to_owned).collect();
         Some(Self { metadata: WalMetadata { node, cluster }, term, contacts })
@@ -245,6 +253,7 @@ pub fn save_member_list<'a>(
         members.flat_map(|member| member.peer_urls.iter().map(move |url| line(member, url)));
     // The member list does not use the term.
     let list = Rebuild { metadata, term: Term::ZERO, contacts: lines.collect() };
+
     let path = dir.store().join(MEMBERS);
     let is_known =
         read_text(fs, &path).is_ok_and(|bytes| bytes == Some(list.encode().into_bytes()));
@@ -270,11 +279,17 @@ pub(crate) fn phase(
     dir: &DataDir,
     markers: &BTreeSet<Marker>,
 ) -> Result<Phase, RebuildError> {
-    let count = |suffix| {
-        let paths = directories(dir).map(|path| with_suffix(&path, suffix));
-        let exists = |path: &PathBuf| fs.exists(path).map_err(|source| failed(path, source));
-        paths.iter().map(|path| exists(path).map(usize::from)).sum::<Result<usize, _>>()
+    let count = |suffix| -> Result<usize, RebuildError> {
+        let mut existing = 0;
+        for name in directories(dir) {
+            let path = with_suffix(&name, suffix);
+            if fs.exists(&path).map_err(|source| failed(&path, source))? {
+                existing += 1;
+            }
+        }
+        Ok(existing)
     };
+
     let has_leftovers = markers.contains(&Marker::RebuildDone)
         || markers.contains(&Marker::RebuildKeep)
         || count(REMOVED)? > 0;
@@ -285,22 +300,29 @@ pub(crate) fn phase(
     let is_quarantined = markers.contains(&Marker::Rebuild)
         && markers.contains(&Marker::Rebuilt)
         && count(QUARANTINED)? == directories(dir).len();
-    Ok(match is_quarantined && !has_leftovers {
-        true => Phase::Refilling(rebuild),
-        false => Phase::Quarantining(rebuild),
-    })
+    if is_quarantined && !has_leftovers {
+        Ok(Phase::Refilling(rebuild))
+    } else {
+        Ok(Phase::Quarantining(rebuild))
+    }
 }
 
 /// Returns true if a rebuild is unfinished although its marker is missing. An operator might use
 /// one of these names by chance, so three of the four paths that a rebuild creates must exist.
 fn is_marker_lost(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<bool> {
-    let mut signs = usize::from(fs.exists(&Marker::Rebuilt.path(dir))?);
+    let mut signs = 0;
+    if Marker::Rebuilt.is_set(fs, dir)? {
+        signs += 1;
+    }
     for path in directories(dir) {
-        signs += usize::from(fs.exists(&quarantine_path(&path))?);
+        if fs.exists(&quarantine_path(&path))? {
+            signs += 1;
+        }
     }
     if signs < 3 {
         return Ok(false);
     }
+
     Ok(!Marker::RebuildDone.is_set(fs, dir)? && !Marker::RebuildKeep.is_set(fs, dir)?)
 }
 
@@ -311,10 +333,11 @@ fn is_marker_lost(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<bool> {
 pub fn finish(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
     let path = Marker::Rebuild.path(dir);
     let outcome = if is_superseded(fs, dir) { Marker::RebuildDone } else { Marker::RebuildKeep };
+
     // Durably rename the marker first. While it exists, startup would quarantine the current files
     // once the old ones are gone.
-    let renamed = fs.rename(&path, &outcome.path(dir)).and_then(|()| sync_parent(fs, &path));
-    renamed.map_err(|source| failed(&path, source))?;
+    fs.rename(&path, &outcome.path(dir)).map_err(|source| failed(&path, source))?;
+    sync_parent(fs, &path).map_err(|source| failed(&path, source))?;
     clean_up(fs, dir)
 }
 
@@ -322,8 +345,11 @@ pub fn finish(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
 pub(crate) fn abandon(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
     clean_up(fs, dir)?;
     keep_quarantined(fs, dir)?;
-    let markers = [Marker::Rebuilt.path(dir), Marker::Rebuild.path(dir)];
-    markers.iter().try_for_each(|path| remove_file(fs, path).map_err(|source| failed(path, source)))
+
+    for path in [Marker::Rebuilt.path(dir), Marker::Rebuild.path(dir)] {
+        remove_file(fs, &path).map_err(|source| failed(&path, source))?;
+    }
+    Ok(())
 }
 
 /// Returns true if the quarantined files are safe to delete: they did not diverge, and the refilled
@@ -331,12 +357,14 @@ pub(crate) fn abandon(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildE
 fn is_superseded(fs: &dyn FileSystem, dir: &DataDir) -> bool {
     let store = quarantine_path(&dir.store());
     let Ok(reason) = read_text(fs, &store.join(Marker::Corrupt.name())) else { return false };
+
     let checkpoints = Checkpoint::list(fs, &store).unwrap_or_default();
     let applied = checkpoints.last().map_or(Index::ZERO, |id| Index(id.index));
     let committed =
         quoin_wal::summarize_corrupt_log(fs, &quarantine_path(&dir.wal())).commit.max(applied);
-    !reason.is_some_and(|reason| reason.ends_with(DIVERGED.as_bytes()))
-        && committed <= quoin_wal::summarize_corrupt_log(fs, &dir.wal()).last
+
+    let has_diverged = reason.is_some_and(|reason| reason.ends_with(DIVERGED.as_bytes()));
+    !has_diverged && committed <= quoin_wal::summarize_corrupt_log(fs, &dir.wal()).last
 }
 
 /// Writes the corruption marker, so that the next startup rebuilds this member.
@@ -389,6 +417,7 @@ fn quarantine(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
             if fs.exists(&to)? {
                 return Ok(());
             }
+
             // For a missing directory, create an empty placeholder. Otherwise the next startup
             // would quarantine the files that this one creates.
             if fs.exists(&path)? {
@@ -405,8 +434,10 @@ fn quarantine(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
 
 /// Deletes or keeps the quarantined directories, if [`finish`] has recorded a decision.
 pub(crate) fn clean_up(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
-    let [done, kept] = [Marker::RebuildDone, Marker::RebuildKeep].map(|marker| marker.path(dir));
+    let done = Marker::RebuildDone.path(dir);
+    let kept = Marker::RebuildKeep.path(dir);
     let exists = |path: &Path| fs.exists(path).map_err(|source| failed(path, source));
+
     // A new rebuild marker overrides an earlier decision.
     if !exists(&Marker::Rebuild.path(dir))? {
         if exists(&kept)? {
@@ -418,19 +449,25 @@ pub(crate) fn clean_up(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), Rebuild
             }
         }
     }
+
     for name in directories(dir) {
         let path = with_suffix(&name, REMOVED);
         remove_directory(fs, &path, &name).map_err(|source| failed(&path, source))?;
     }
-    [done, kept].iter().try_for_each(|path| remove_file(fs, path).map_err(|why| failed(path, why)))
+
+    for path in [done, kept] {
+        remove_file(fs, &path).map_err(|source| failed(&path, source))?;
+    }
+    Ok(())
 }
 
 /// Renames the quarantined directories to `*.kept-<n>`, which quoin never deletes.
 fn keep_quarantined(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
     for path in directories(dir) {
         let from = quarantine_path(&path);
-        let kept = || if fs.exists(&from)? { keep(fs, &from, &path) } else { Ok(()) };
-        kept().map_err(|source| failed(&from, source))?;
+        if fs.exists(&from).map_err(|source| failed(&from, source))? {
+            keep(fs, &from, &path).map_err(|source| failed(&from, source))?;
+        }
     }
     Ok(())
 }
@@ -455,6 +492,7 @@ fn remove_directory(fs: &dyn FileSystem, path: &Path, name: &Path) -> io::Result
     if !fs.exists(path)? {
         return Ok(());
     }
+
     // A store directory has a subdirectory if the member stopped during a state transfer.
     quoin_store::TransferReceiver::remove_unfinished(fs, path);
     let (own, others): (Vec<_>, Vec<_>) =
@@ -495,9 +533,13 @@ fn is_own_file(name: &str) -> bool {
         "#-#.snap",
         "#.snap.db",
     ];
+
     let is_number = |part: &str| part.len() == 16 && part.bytes().all(|it| it.is_ascii_hexdigit());
-    let numbers = name.split(['-', '.']).filter(|part| is_number(part));
-    let pattern = numbers.fold(name.to_owned(), |pattern, number| pattern.replacen(number, "#", 1));
+    let mut pattern = name.to_owned();
+    for number in name.split(['-', '.']).filter(|part| is_number(part)) {
+        pattern = pattern.replacen(number, "#", 1);
+    }
+
     name == "db"
         || name.starts_with("db.tmp")
         || PATTERNS.contains(&pattern.trim_end_matches(".tmp"))

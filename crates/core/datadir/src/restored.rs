@@ -51,15 +51,17 @@ pub fn write_log(
     metadata: WalMetadata,
     members: &[Member],
 ) -> Result<(), RecoverError> {
-    let (store, parent) = (dir.store(), dir.wal().parent().map(Path::to_owned).unwrap_or_default());
     let (state, entries) = first_entries(members);
     let voters = members.iter().map(|member| NodeId(member.id)).collect();
     let conf = ConfState { voters, learners: Vec::new() };
     let meta = SnapshotMeta { index: state.commit, term: state.term, conf };
-    let Index(index) = meta.index;
+
     // The checkpoint holds the checksums of its segments, so this covers the values too.
-    let checkpoint = CheckpointId { index }.path(&store);
+    let store = dir.store();
+    let checkpoint = CheckpointId { index: meta.index.0 }.path(&store);
     let digest = checksum(fs.as_ref(), &checkpoint).map_err(io_error(&checkpoint))?;
+
+    let parent = dir.wal().parent().map(Path::to_owned).unwrap_or_default();
     create_durably(fs.as_ref(), &parent).map_err(io_error(&parent))?;
     let mut wal = Wal::create(Arc::clone(fs), &dir.wal(), &metadata, options)?;
     wal.append(None, &entries)?;
@@ -67,6 +69,7 @@ pub fn write_log(
     wal.append_restored(&meta, digest)?;
     wal.append(Some(&state), &[])?;
     wal.sync()?;
+
     lineage::write(fs.as_ref(), &store, meta.index, wal.position()).map_err(io_error(&store))
 }
 
@@ -77,6 +80,7 @@ pub(crate) fn first_entries(members: &[Member]) -> (HardState, Vec<Entry>) {
     // start with the same entries.
     let mut members: Vec<&Member> = members.iter().collect();
     members.sort_by_key(|member| member.id);
+
     let commit = Index(members.len() as u64);
     let entries = (1..).zip(members).map(|(index, member)| addition(index, member));
     (HardState { term: Term(1), vote: NodeId::NONE, commit }, entries.collect())
@@ -91,7 +95,10 @@ pub fn addition(index: u64, member: &Member) -> Entry {
 
 fn checksum(fs: &dyn FileSystem, path: &Path) -> io::Result<u32> {
     let file = fs.open(path, OpenMode::Read)?;
-    let (len, mut buffer, mut sum) = (file.len()?, vec![0; READ_BYTES], 0);
+    let len = file.len()?;
+
+    let mut buffer = vec![0; READ_BYTES];
+    let mut sum = 0;
     for offset in (0..len).step_by(READ_BYTES) {
         let rest = usize::try_from(len - offset).unwrap_or(usize::MAX);
         let part = &mut buffer[..rest.min(READ_BYTES)];

@@ -79,6 +79,7 @@ pub fn salvage(fs: &dyn FileSystem, dir: &DataDir) -> Result<Salvaged, SalvageEr
     if salvaged.store.applied().0 == 0 && salvaged.store.view().keys() == 0 {
         return Err(SalvageError::NoIntactData { store: dir.store(), wal: dir.wal() });
     }
+
     salvaged.report.notes.splice(..0, source.notes);
     let quarantined = dir.store().with_extension("damaged");
     if fs.exists(&quarantined).unwrap_or(false) {
@@ -108,7 +109,8 @@ struct SalvageSource<'a> {
 
 impl<'a> SalvageSource<'a> {
     fn read(fs: &'a dyn FileSystem, dir: &'a DataDir) -> Result<Self, SalvageError> {
-        let (log, store) = (quoin_wal::salvage(fs, &dir.wal())?, dir.store());
+        let log = quoin_wal::salvage(fs, &dir.wal())?;
+        let store = dir.store();
         let mut source = Self {
             fs,
             dir,
@@ -119,47 +121,63 @@ impl<'a> SalvageSource<'a> {
             is_log_foreign: false,
             unverified_until: None,
         };
+
         let own = source.unless_corrupt(Checkpoint::list(fs, &store))?;
         let Some(own) = own else { return Ok(source) };
         source.checkpoints.extend(own.into_iter().map(|id| (id.index, id.path(&store))));
+
         // A received snapshot counts as a checkpoint once the WAL records it.
         for id in ReceivedId::list(fs, &store)? {
-            let names = |it: &SnapshotMeta| (it.index.0, it.term.0) == (id.index, id.term);
-            if source.log.snapshots.iter().any(names) {
+            let is_record = |it: &SnapshotMeta| (it.index.0, it.term.0) == (id.index, id.term);
+            if source.log.snapshots.iter().any(is_record) {
                 source.checkpoints.push((id.index, store.join(id.to_string())));
             }
         }
+
         source.checkpoints.sort_unstable_by(|left, right| right.cmp(left));
         Ok(source)
     }
 
+    /// Returns the most complete state, from the sources in the order of the module docs.
     fn best(&mut self) -> Result<Salvaged, SalvageError> {
         let newest = self.checkpoints.first().cloned();
-        let loaded = newest.as_ref().map(|(_, path)| Salvage::from_checkpoint(self.fs, path));
-        if let Some(base) = self.unless_corrupt(loaded.transpose())?.flatten() {
+        if let Some((_, path)) = &newest
+            && let Some(base) = self.unless_corrupt(Salvage::from_checkpoint(self.fs, path))?
+        {
             let point = base.store().view().state_point();
             self.check_history(Index(point.index))?;
             return Ok(self.improve(self.replay(base), Some(point)));
         }
+
         let logged = self.log.snapshots.iter().map(|it| it.index.0).max().unwrap_or(0);
         if newest.is_none() && logged > 0 {
             let store = self.dir.store();
             self.notes.push(format!("the checkpoint of entry {logged} is missing in {store:?}"));
         }
+
         let mut index = newest.as_ref().map_or(logged, |(index, _)| *index);
         let has_first_entry = self.log.entries.contains_key(&Index(1));
         if index == 0 && !has_first_entry {
             index = self.snap_file(|_| true).map_or(0, |file| file.index);
         }
+
         let head = newest.and_then(|(_, path)| Salvage::load_header(self.fs, &path));
-        let v2 = head.as_ref().map(|head| head.view().v2().to_json().into());
-        let v2 = v2.or_else(|| Some(self.snap_file(|it| it.index == index && index > 0)?.v2_store));
+        let v2_json = match &head {
+            Some(head) => Some(head.view().v2().to_json().into()),
+            None => self.snap_file(|it| it.index == index && index > 0).map(|file| file.v2_store),
+        };
+
         let mut base = self.without_checkpoint(index, head)?;
         let is_from_start = index == 0 && has_first_entry && base.store().applied().0 == 0;
-        self.lacks_v2 = !is_from_start && !v2.is_some_and(|json| base.restore_v2(&json, index));
+        let mut has_v2 = is_from_start;
+        if !has_v2 && let Some(json) = v2_json {
+            has_v2 = base.restore_v2(&json, index);
+        }
+        self.lacks_v2 = !has_v2;
         if self.lacks_v2 {
             base.record_loss(NO_V2.to_owned());
         }
+
         let mut partial = self.replay(base);
         if let Some(revision) = self.unverified_until {
             partial.mark_uncertain_until(revision, None);
@@ -176,6 +194,7 @@ impl<'a> SalvageSource<'a> {
             file.read_exact_at(&mut bytes, 0).ok()?;
             SnapFile::read(&bytes).ok()
         };
+
         let names = self.fs.list(&self.dir.snap()).ok()?;
         names.iter().rev().filter(|name| name.ends_with(".snap")).filter_map(read).find(is_wanted)
     }
@@ -183,16 +202,23 @@ impl<'a> SalvageSource<'a> {
     /// Checks that the log continues the checkpoint at `index`. Fails if that is uncertain and etcd
     /// wrote the database, because etcd may have served a different history since.
     fn check_history(&mut self, index: Index) -> Result<(), SalvageError> {
-        let position = match lineage::read(self.fs, &self.dir.store(), index) {
-            Ok(Lineage::Known(position)) => Some(position),
+        let proof = match lineage::read(self.fs, &self.dir.store(), index) {
+            Ok(Lineage::Known(position)) => {
+                Some(quoin_wal::continues(self.fs, &self.dir.wal(), position, index))
+            }
             Ok(Lineage::Missing | Lineage::Corrupt) | Err(_) => None,
         };
-        let proof = position.map(|at| quoin_wal::continues(self.fs, &self.dir.wal(), at, index));
         self.is_log_foreign = matches!(proof, Some(Ok(false)));
-        let continues = proof.map_or(self.last_logged() >= index, |it| matches!(it, Ok(true)));
+
+        let continues = match proof {
+            Some(Ok(continues)) => continues,
+            Some(Err(_)) => false,
+            None => self.last_logged() >= index,
+        };
         let is_etcds = || self.origin() == Some(Origin::Other) && self.database().is_some();
         if !continues && !self.log.entries.is_empty() && is_etcds() {
-            let (database, store) = (self.dir.snap().join("db"), self.dir.store());
+            let database = self.dir.database();
+            let store = self.dir.store();
             return Err(SalvageError::TwoHistories { database, store });
         }
         Ok(())
@@ -210,6 +236,7 @@ impl<'a> SalvageSource<'a> {
         if has_no_checkpoint && self.intact_log(&Store::new()).is_ok() {
             return Ok(Salvage::new(Store::new()));
         }
+
         let has_head = head.is_some();
         let rest = head.or_else(|| self.database()).unwrap_or_default();
         let rest_index = rest.applied().0;
@@ -218,16 +245,17 @@ impl<'a> SalvageSource<'a> {
             let term = self.logged_term(index).unwrap_or(rest.applied().1);
             let base = Salvage::from_segments(self.fs, &self.dir.store(), index, term, rest);
             if let Some(mut base) = self.unless_corrupt(base)?.flatten() {
-                match (has_head, rest_index) {
-                    (true, _) => {}
-                    (false, 0) => base.record_loss(NO_USERS.to_owned()),
-                    (false, _) => base.record_loss(format!(
+                if !has_head && rest_index == 0 {
+                    base.record_loss(NO_USERS.to_owned());
+                } else if !has_head {
+                    base.record_loss(format!(
                         "users, roles and leases are those of {DATABASE}, at entry {rest_index}"
-                    )),
+                    ));
                 }
                 return Ok(base);
             }
         }
+
         Ok(match self.database() {
             Some(database) => {
                 self.unverified_until = Some(database.revision());
@@ -254,7 +282,8 @@ impl<'a> SalvageSource<'a> {
     /// identifies the state of the newest checkpoint, if known.
     fn improve(&self, mut partial: Salvaged, newest: Option<StatePoint>) -> Salvaged {
         // A rolled-back log looks intact. Only the database reveals that later entries existed.
-        let (database, reached) = (self.database(), partial.store.applied().0);
+        let database = self.database();
+        let reached = partial.store.applied().0;
         let mut needed = reached.max(database.as_ref().map_or(0, |it| it.applied().0));
         if let Some(Origin::Copy(stamp)) = self.origin() {
             needed = needed.max(stamp.index);
@@ -266,33 +295,40 @@ impl<'a> SalvageSource<'a> {
         if partial.report.is_complete() {
             return partial;
         }
+
         let older = self.checkpoints.iter().skip(1).filter_map(|(_, path)| {
             Some((path.display().to_string(), Salvage::from_checkpoint(self.fs, path).ok()?))
         });
-        let empty = self.starts_empty().then(Store::new);
-        let empty = empty.map(|store| ("the first entry".to_owned(), Salvage::new(store)));
+        let empty = if self.starts_empty() {
+            Some(("the first entry".to_owned(), Salvage::new(Store::new())))
+        } else {
+            None
+        };
         // Try the database last, because it has no checksums.
         let database = database.map(|store| (DATABASE.to_owned(), Salvage::new(store)));
+
         for (name, base) in older.chain(empty).chain(database) {
-            let (index, revision) = (base.store().applied().0, base.store().revision());
-            let result = match index > newest.map_or(reached, |point| point.index) {
-                true => Some(self.replay(base)),
-                false => self.replay_through(base, newest),
-            };
-            let is_better = |it: &Salvaged| {
-                let reaches = it.store.applied().0 >= needed;
-                reaches && it.report.keys.len() <= partial.report.keys.len()
-            };
-            let Some(mut result) = result.filter(|it| is_better(it) && it.agrees_with(&partial))
-            else {
+            let index = base.store().applied().0;
+            let revision = base.store().revision();
+            let is_newer = index > newest.map_or(reached, |point| point.index);
+            let result =
+                if is_newer { Some(self.replay(base)) } else { self.replay_through(base, newest) };
+            let Some(mut result) = result else { continue };
+
+            let is_better = result.store.applied().0 >= needed
+                && result.report.keys.len() <= partial.report.keys.len();
+            if !is_better || !result.agrees_with(&partial) {
                 continue;
-            };
+            }
+
             // The corruption that was worked around is still worth reporting.
             result.report.notes.retain(|note| !partial.report.notes.contains(note));
             result.report.notes.splice(..0, partial.report.notes.clone());
             result.report.notes.push(format!("replayed the log from {name}"));
             if name == DATABASE {
-                result.report.losses.extend(self.lacks_v2.then(|| NO_V2.to_owned()));
+                if self.lacks_v2 {
+                    result.report.losses.push(NO_V2.to_owned());
+                }
                 result.mark_uncertain_until(revision, Some(&partial));
                 result.take_v2_from(partial);
             }
@@ -304,14 +340,24 @@ impl<'a> SalvageSource<'a> {
     /// Replays an intact log on `base`. Returns `None` unless the replay passes through the state
     /// `point` and loses no data.
     fn replay_through(&self, mut base: Salvage, point: Option<StatePoint>) -> Option<Salvaged> {
-        let entries = self.intact_log(base.store()).ok().filter(|_| !self.is_log_foreign)?;
+        let entries = self.intact_log(base.store()).ok()?;
+        if self.is_log_foreign {
+            return None;
+        }
+
         let before = point.map_or(0, |it| entries.partition_point(|e| e.index.0 <= it.index));
-        entries[..before].iter().for_each(|entry| apply(&mut base, entry));
+        for entry in &entries[..before] {
+            apply(&mut base, entry);
+        }
         if point.is_some_and(|point| point != base.store().view().state_point()) {
             return None;
         }
-        entries[before..].iter().for_each(|entry| apply(&mut base, entry));
-        Some(base.finish()).filter(|it| it.report.is_complete())
+
+        for entry in &entries[before..] {
+            apply(&mut base, entry);
+        }
+        let salvaged = base.finish();
+        if salvaged.report.is_complete() { Some(salvaged) } else { None }
     }
 
     /// Returns true if the log can be replayed from the empty state. A restored cluster's log
@@ -327,7 +373,7 @@ impl<'a> SalvageSource<'a> {
     fn database(&self) -> Option<Store> {
         let import = DbImport::read(self.fs, &self.dir.snap().join("db")).ok()?;
         let term = import.term().or(self.logged_term(import.index())).unwrap_or(0);
-        (import.index() > 0).then(|| import.into_loaded(term).store)
+        if import.index() > 0 { Some(import.into_loaded(term).store) } else { None }
     }
 
     fn origin(&self) -> Option<Origin> {
@@ -350,8 +396,9 @@ impl<'a> SalvageSource<'a> {
     fn intact_log(&self, store: &Store) -> Result<Vec<Entry>, WalError> {
         let (index, term) = store.applied();
         let from = SnapshotMeta { index: Index(index), term: Term(term), ..Default::default() };
-        let from = Some(&from).filter(|_| index > 0);
+        let from = if index > 0 { Some(&from) } else { None };
         let Replay { entries, repaired, .. } = quoin_wal::read(self.fs, &self.dir.wal(), from)?;
+
         let last = entries.last().map_or(Index(index), |entry| entry.index);
         match repaired {
             // Corruption after the synced mark looks like a torn write.
@@ -368,9 +415,12 @@ impl<'a> SalvageSource<'a> {
             base.record_loss(FOREIGN_LOG.to_owned());
             return base.finish();
         }
+
         let error = match self.intact_log(base.store()) {
             Ok(entries) => {
-                entries.iter().for_each(|entry| apply(&mut base, entry));
+                for entry in &entries {
+                    apply(&mut base, entry);
+                }
                 return base.finish();
             }
             Err(error @ WalError::SnapshotMismatch { .. }) => {
@@ -379,12 +429,14 @@ impl<'a> SalvageSource<'a> {
             }
             Err(error) => error.to_string(),
         };
+
         let start = Index(base.store().applied().0);
         for entry in self.log.entries.range(start.next()..).map(|(_, entry)| entry) {
             self.skip_to(&mut base, entry.index.0 - 1);
             apply(&mut base, entry);
         }
         self.skip_to(&mut base, self.log.commit.0);
+
         let last = base.store().applied().0;
         // Keep only the cause. The advice after it is meant for a member that cannot start.
         let cause = error.split("; ").next().unwrap_or_default();

@@ -52,9 +52,10 @@ impl Overview {
                 markers.insert(marker);
             }
         }
-        let phase = match markers.contains(&Marker::Removed) {
-            true => Phase::Removed,
-            false => rebuild::phase(fs, dir, &markers)?,
+        let phase = if markers.contains(&Marker::Removed) {
+            Phase::Removed
+        } else {
+            rebuild::phase(fs, dir, &markers)?
         };
 
         let names = match fs.list(&dir.store()) {
@@ -68,7 +69,11 @@ impl Overview {
         // An unreadable database counts as etcd's, so that the attempt to import it reports why.
         let database = dir.database();
         let has_database = fs.exists(&database).map_err(io_error(&database))?;
-        let origin = has_database.then(|| Origin::read(fs, &database).unwrap_or(Origin::Other));
+        let origin = if has_database {
+            Some(Origin::read(fs, &database).unwrap_or(Origin::Other))
+        } else {
+            None
+        };
 
         Ok(Self {
             dir: dir.clone(),
@@ -93,6 +98,7 @@ pub fn is_quoin_member(fs: &dyn FileSystem, dir: &DataDir) -> Result<bool, Recov
     if !fs.exists(&store).map_err(io_error(&store))? {
         return Ok(false);
     }
+
     // Without a checkpoint, all of quoin's data is in the WAL, unless etcd has run since.
     let has_checkpoint = !Checkpoint::list(fs, &store)?.is_empty();
     Ok(has_checkpoint || Overview::read(fs, dir)?.origin != Some(Origin::Other))
@@ -148,7 +154,7 @@ impl Scanner<'_> {
 
         self.read_checkpoint(scan)?;
         let checkpoint = scan.inventory.checkpoint.as_ref();
-        let from_start = checkpoint.is_none().then(|| self.replay_from_start());
+        let from_start = if checkpoint.is_none() { Some(self.replay_from_start()) } else { None };
         let replay = match checkpoint.map(|checkpoint| &checkpoint.state) {
             Some(Ok(Continuity {
                 lineage: LineageProof::Continued | LineageProof::Unneeded,
@@ -167,7 +173,7 @@ impl Scanner<'_> {
             owner: quoin_wal::metadata(self.fs, &wal),
             synced,
             refilled_term,
-            suffix: (!is_enough).then(|| self.suffix()),
+            suffix: if is_enough { None } else { Some(self.suffix()) },
             from_start,
         });
         Ok(())
@@ -201,6 +207,7 @@ impl Scanner<'_> {
         if !fs.exists(&store).map_err(io_error(&store))? {
             return Ok(());
         }
+
         let newest = Checkpoint::list(fs, &store)?.pop();
         let mut unrecorded = ReceivedId::list(fs, &store)?;
         let received = self.find_recorded(&unrecorded, newest)?;
@@ -212,12 +219,18 @@ impl Scanner<'_> {
             (None, Some(id)) => (id.index, Checkpoint::load(fs, &store, id)),
             (None, None) => return Ok(()),
         };
-        let state = loaded.map_err(fault).map(|loaded| {
-            let (_, meta) = scan.checkpoint.insert(with_meta(loaded));
-            let lineage = self.lineage_proof(meta, received.is_some());
-            let lineage = lineage.unwrap_or_else(|error| LineageProof::Unverifiable(fault(error)));
-            Continuity { lineage, replay: self.replay(Some(meta)) }
-        });
+
+        let state = match loaded {
+            Ok(loaded) => {
+                let (_, meta) = scan.checkpoint.insert(with_meta(loaded));
+                let lineage = match self.lineage_proof(meta, received.is_some()) {
+                    Ok(proof) => proof,
+                    Err(error) => LineageProof::Unverifiable(fault(error)),
+                };
+                Ok(Continuity { lineage, replay: self.replay(Some(meta)) })
+            }
+            Err(error) => Err(fault(error)),
+        };
         scan.inventory.checkpoint = Some(CheckpointFacts { index: Index(index), received, state });
         Ok(())
     }
@@ -236,6 +249,7 @@ impl Scanner<'_> {
         if newer.peek().is_none() {
             return Ok(None);
         }
+
         let recorded = self.log.snapshots(Index(newest))?;
         let is_recorded = |id: &&ReceivedId| {
             recorded.iter().any(|meta| (meta.index.0, meta.term.0) == (id.index, id.term))
@@ -300,6 +314,7 @@ impl Scanner<'_> {
         let records = quoin_wal::salvage(self.fs, &self.dir.wal()).map_err(fault)?;
         let committed = records.snapshots.into_iter().filter(|it| it.index <= records.commit);
         let from = committed.max_by_key(|record| record.index).unwrap_or_default();
+
         let replay = self.log.read(Some(&from), &|_| false).map_err(fault)?;
         let last = from.index + replay.entries.len() as u64;
         Ok(LogSuffix { last, term: replay.hard_state.term.max(from.term), from })
@@ -308,14 +323,16 @@ impl Scanner<'_> {
     fn read_etcd_database(&self, scan: &mut Scan) -> Result<DatabaseFacts, FileFault> {
         let import = self.read_database()?;
         let index = Index(import.index());
-        let replay =
-            import::match_log(self.fs, self.dir, import).map_err(fault).and_then(|matched| {
-                scan.database = matched;
-                scan.database
-                    .as_ref()
-                    .map(|(_, loaded)| self.replay(Some(&meta_of(loaded))))
-                    .transpose()
-            });
+
+        let replay = match import::match_log(self.fs, self.dir, import) {
+            Ok(Some((path, loaded))) => {
+                let meta = meta_of(&loaded);
+                scan.database = Some((path, loaded));
+                self.replay(Some(&meta)).map(Some)
+            }
+            Ok(None) => Ok(None),
+            Err(error) => Err(fault(error)),
+        };
         Ok(DatabaseFacts { index, replay })
     }
 
@@ -324,6 +341,7 @@ impl Scanner<'_> {
         let loaded = self.read_database()?.into_loaded_with_v2(term);
         let loaded = loaded
             .map_err(|reason| fault(TakeoverError::SnapFile { path: path.clone(), reason }))?;
+
         let meta = meta_of(&loaded);
         scan.database = Some((path, loaded));
         Ok(DatabaseFacts { index: meta.index, replay: self.replay(Some(&meta)).map(Some) })

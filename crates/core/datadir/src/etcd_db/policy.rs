@@ -144,6 +144,7 @@ impl RefreshPolicy {
         // start.
         let is_recent = matches!(facts.origin, Some(Origin::Copy(stamp)) if stamp.index > 0);
         let is_urgent = !is_recent || facts.version != self.version;
+
         let write = if now_ms < self.cooldown_until_ms {
             RefreshAction::Keep
         } else if now_ms >= self.reuse_until_ms && (self.has_old_pages || !facts.is_current()) {
@@ -160,12 +161,13 @@ impl RefreshPolicy {
     /// that is quick, because etcd may start from the file next.
     #[must_use]
     pub fn decide_at_stop(&self, facts: &RefreshInputs) -> RefreshAction {
-        let write = match facts.is_current() {
-            false if self.busy_ms < Self::STOP_MS => RefreshAction::Refresh,
-            true if self.has_old_pages && self.rewrite_busy_ms < Self::STOP_MS => {
-                RefreshAction::Rewrite
-            }
-            true | false => RefreshAction::Keep,
+        let is_current = facts.is_current();
+        let write = if !is_current && self.busy_ms < Self::STOP_MS {
+            RefreshAction::Refresh
+        } else if is_current && self.has_old_pages && self.rewrite_busy_ms < Self::STOP_MS {
+            RefreshAction::Rewrite
+        } else {
+            RefreshAction::Keep
         };
         self.unless_marked(facts, write)
     }
@@ -214,7 +216,8 @@ impl RefreshPolicy {
         outcome: Refreshed,
     ) {
         let is_append = outcome.written_bytes < outcome.file_bytes;
-        (self.version, self.busy_ms) = (facts.version, busy_ms);
+        self.version = facts.version;
+        self.busy_ms = busy_ms;
         self.cooldown_until_ms = started_ms + busy_ms * DUTY_DIVISOR;
         self.has_old_pages = is_append;
         if !is_append {
@@ -226,6 +229,7 @@ impl RefreshPolicy {
         // the next refresh writes the whole file and takes twice as long.
         let took_ms = finished_ms - started_ms;
         self.rewrite_ms = if is_append { self.rewrite_ms.max(took_ms) } else { took_ms };
+
         // Appends may have made the file much larger than it was at the last rewrite.
         let expected_ms = self.rewrite_ms.max(outcome.file_bytes / REWRITE_BYTES_PER_MS);
         let lead_ms = 2 * expected_ms + MARGIN_MS;

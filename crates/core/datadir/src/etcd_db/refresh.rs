@@ -113,6 +113,7 @@ impl EtcdDb {
     ) -> Result<Refreshed, EtcdDbError> {
         let mut step = |written| proceed(RefreshProgress { written, total: compact_bytes });
         step(0)?;
+
         let mut index = PageIndex::default();
         self.replace(|file, path| {
             index = write_whole(file, path, update, stamp, &mut step)?;
@@ -128,7 +129,7 @@ impl EtcdDb {
         let is_untouched = self.has_one_link()
             && self.origin() == Some(Origin::Copy(old.stamp))
             && self.bytes() >= old.index.file_bytes();
-        (is_untouched && view.continues(old.stamp.index)).then_some(old)
+        if is_untouched && view.continues(old.stamp.index) { Some(old) } else { None }
     }
 
     fn has_one_link(&self) -> bool {
@@ -141,9 +142,11 @@ impl EtcdDb {
         stamp: Stamp,
         step: StepObserver<'_>,
     ) -> Result<(), EtcdDbError> {
+        debug_assert!(self.lock.is_some(), "the database changes in place only under its lock");
         let old = self.written.as_ref().expect("the database is appendable");
         let path = self.path();
         step(0)?;
+
         let file = self.fs.open(&path, OpenMode::ReadWrite).map_err(failed(&path))?;
         let index = write_pages(file.as_ref(), &path, update, &old.index, step)?;
         file.sync_data().map_err(failed(&path))?;

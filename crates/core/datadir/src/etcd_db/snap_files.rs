@@ -25,13 +25,17 @@ pub fn write_snap_file(fs: &dyn FileSystem, dir: &DataDir, view: &View) -> Resul
         return Ok(());
     }
     write(fs, dir, view, index, term)?;
+
     let snap = dir.snap();
     let names = fs.list(&snap).map_err(failed(&snap))?;
     // Names sort by term and index. Skip newer files, which another thread may have written.
-    let (guard, newest) = (SnapFile::name(0, 0), SnapFile::name(index, term));
+    let guard = SnapFile::name(0, 0);
+    let newest = SnapFile::name(index, term);
     let is_old = |name: &&String| name.ends_with(".snap") && guard < **name && **name <= newest;
-    let mut obsolete = names.iter().filter(is_old).rev().skip(SNAP_FILES_MAX);
-    obsolete.try_for_each(|name| fs.remove(&snap.join(name)).map_err(failed(&snap)))
+    for name in names.iter().filter(is_old).rev().skip(SNAP_FILES_MAX) {
+        fs.remove(&snap.join(name)).map_err(failed(&snap))?;
+    }
+    Ok(())
 }
 
 /// Writes a guard file that makes etcd 3.4 refuse to start on a 3.7 cluster, or removes the guard
@@ -47,13 +51,15 @@ pub fn guard_version(fs: &dyn FileSystem, dir: &DataDir, view: &View) -> Result<
     let version = view.membership().version();
     let is_needed = version.is_some_and(|version| (version.major, version.minor) >= UNREAD_SINCE);
     let path = dir.snap().join(SnapFile::name(0, 0));
-    match (is_needed, fs.exists(&path).map_err(failed(&path))?) {
-        (true, false) => write(fs, dir, view, 0, 0),
-        (false, true) => {
-            fs.remove(&path).and_then(|()| fs.sync_dir(&dir.snap())).map_err(failed(&path))
-        }
-        (true, true) | (false, false) => Ok(()),
+    let exists = fs.exists(&path).map_err(failed(&path))?;
+
+    if is_needed && !exists {
+        write(fs, dir, view, 0, 0)?;
+    } else if !is_needed && exists {
+        fs.remove(&path).map_err(failed(&path))?;
+        fs.sync_dir(&dir.snap()).map_err(failed(&path))?;
     }
+    Ok(())
 }
 
 fn write(
@@ -64,11 +70,13 @@ fn write(
     term: u64,
 ) -> Result<(), EtcdDbError> {
     let file = SnapFile { index, term, conf: view.conf(), v2_store: view.v2().to_json().into() };
-    let (bytes, snap) = (file.encode(), dir.snap());
+    let bytes = file.encode();
+
     create_snap_dir(fs, dir)?;
-    let (draft, path) =
-        (snap.join(format!("{TEMP_PREFIX}.{index:x}")), SnapFile::name(index, term));
-    publish(fs, &draft, &snap.join(path), &mut None, |file, path| {
+    let snap = dir.snap();
+    let draft = snap.join(format!("{TEMP_PREFIX}.{index:x}"));
+    let path = snap.join(SnapFile::name(index, term));
+    publish(fs, &draft, &path, &mut None, |file, path| {
         file.write_at(&bytes, 0).map_err(failed(path))
     })?;
     fs.sync_dir(&snap).map_err(failed(&snap))

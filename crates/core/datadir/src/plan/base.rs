@@ -89,12 +89,13 @@ fn with_checkpoint(
     let Some(index) = inventory.etcd_index().filter(|index| *index >= checkpoint.index) else {
         return own;
     };
+
     let is_proven = matches!(continuity.lineage, LineageProof::Continued);
     match own {
         Ok(choice) if is_proven || index == checkpoint.index => Ok(choice),
         Ok(choice) => Ok(database(inventory)?.unwrap_or(choice)),
         // Prefer the corruption to an error of the import, because the peers can repair corruption.
-        Err(cause) if cause.is_corruption() => database(inventory).ok().flatten().ok_or(cause),
+        Err(cause) if cause.is_corruption() => database_or(inventory, cause),
         Err(cause) => Err(cause),
     }
 }
@@ -126,10 +127,13 @@ fn without_checkpoint(inventory: &Inventory, log: &LogFacts) -> Result<Choice, F
     let replay =
         log.from_start.clone().expect("without a checkpoint, the log is read from its start");
     let empty = replay.map(|replay| Choice { base: Base::Empty, replay });
+
     let has_run = inventory.overview.has(Marker::LogBegun);
     if inventory.overview.origin != Some(Origin::Other) {
-        return empty
-            .or_else(|cause| database(inventory).ok().flatten().filter(|_| !has_run).ok_or(cause));
+        return match empty {
+            Err(cause) if !has_run => database_or(inventory, cause),
+            other => other,
+        };
     }
 
     match database(inventory) {
@@ -138,6 +142,14 @@ fn without_checkpoint(inventory: &Inventory, log: &LogFacts) -> Result<Choice, F
         // The corrupt file was quoin's own copy, and the log contains all of its data.
         Err(cause) if has_run && is_corrupt_database(&cause) => empty.or(Err(cause)),
         Err(cause) => Err(cause),
+    }
+}
+
+/// Returns the database as a choice if it is usable, and fails with `cause` otherwise.
+fn database_or(inventory: &Inventory, cause: FileFault) -> Result<Choice, FileFault> {
+    match database(inventory) {
+        Ok(Some(choice)) => Ok(choice),
+        Ok(None) | Err(_) => Err(cause),
     }
 }
 

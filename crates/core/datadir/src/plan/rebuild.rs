@@ -54,11 +54,13 @@ pub fn plan_rebuild(
     if known.iter().any(|url| site.advertised_urls.contains(url)) {
         return Err(RebuildObstacle::AnotherMember);
     }
+
     // The flags may list removed members, so use them only if the files have no membership.
     let contacts = if remains.members.is_empty() { site.seed_urls } else { known };
     if contacts.is_empty() {
         return Err(RebuildObstacle::NoPeers);
     }
+
     if let Some(reason) = site.immovable {
         return Err(RebuildObstacle::Immovable(reason));
     }

@@ -14,6 +14,7 @@ impl Remedy {
         let wal = dir.wal();
         let store = dir.store();
         let flags = path_flags(dir);
+
         match self {
             Self::ForceNewCluster => format!(
                 "if this is a copy of a running member and its cluster is gone, start once with \

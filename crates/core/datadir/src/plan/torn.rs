@@ -64,6 +64,7 @@ pub(super) fn accept(inventory: &Inventory, log: &LogFacts) -> Option<Acceptance
     {
         return None;
     }
+
     let suffix = log.suffix.clone().transpose().ok()?;
     let own = match (&inventory.checkpoint, &log.from_start) {
         (Some(checkpoint), _) => checkpoint_candidate(checkpoint).ok()?,
@@ -104,6 +105,7 @@ fn checkpoint_candidate(checkpoint: &CheckpointFacts) -> Result<Option<Candidate
         Err(cause) if is_missing_file(cause) => return Ok(None),
         Err(_) => return Err(NotTorn),
     };
+
     let replay = unless_gap(replay.clone())?;
     let replay = match lineage {
         LineageProof::Continued | LineageProof::Unneeded => replay,
