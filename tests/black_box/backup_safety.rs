@@ -1,5 +1,5 @@
 //! Backups under operator mistakes and awkward object stores, and every procedure of
-//! `docs/guides/backups.md` with TLS and passwords.
+//! `docs/guides/backups.md` and `restore.md` with TLS and passwords.
 
 #![expect(clippy::unwrap_used, reason = "a failure in a helper is a failure of its test")]
 

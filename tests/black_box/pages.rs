@@ -5,7 +5,7 @@
 //! what etcd users expect.
 
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use quoin_tests::install::from_pypi;
 use quoin_tests::pages::{self, Programs};
@@ -27,31 +27,57 @@ esac
 exec ETCD --enable-v2 --logger=zap "$@"
 "#;
 
-fn page(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(name)
-}
+/// The example on the cluster that `etcdutl cluster init` generates.
+const GENERATED_CLUSTER: &[&str] = &[
+    "secure-cluster.md#Generate a cluster",
+    "secure-cluster.md#Renew certificates",
+    "operations.md#Change a setting",
+    "operations.md#See the cluster",
+    "moving-keys.md",
+    "tenants.md",
+    "members.md#Replace a member",
+];
 
-/// Runs a page with the given `etcd` and `etcdctl` binaries.
-fn check(name: &str, label: &str, etcd: PathBuf, etcdctl: PathBuf) {
+/// The example on the cluster whose certificates come from OpenSSL.
+pub(crate) const OWN_CA_CLUSTER: &[&str] = &[
+    "secure-cluster.md#Use your own CA",
+    "secure-cluster.md#Users",
+    "backups.md",
+    "restore.md",
+    "corruption.md",
+    "operations.md#NOSPACE",
+    "moving.md",
+];
+
+/// The membership procedures that etcd has too.
+const MEMBERS: &[&str] = &[
+    "members.md#Grow",
+    "members.md#With etcd's `etcdctl`",
+    "members.md#Shrink",
+    "disaster-recovery.md#With `--force-new-cluster`",
+];
+
+/// Runs pages or sections with the given `etcd` and `etcdctl` binaries.
+fn check(parts: &[&str], label: &str, etcd: PathBuf, etcdctl: PathBuf) {
     let built = [("etcd", etcd), ("etcdctl", etcdctl), ("etcdutl", programs::subject_etcdutl())];
     let programs = Programs {
         name: label.to_owned(),
         built: built.map(|(name, program)| (name.to_owned(), program)).into(),
         installed: vec![from_pypi("python")],
     };
-    pages::run(&page(name), &programs).unwrap_or_else(|text| panic!("{text}"));
+    pages::run(parts, &programs).unwrap_or_else(|text| panic!("{text}"));
 }
 
-fn check_ours(name: &str) {
-    check(name, "quoin", programs::subject_etcd(), programs::subject_etcdctl());
+fn check_ours(parts: &[&str]) {
+    check(parts, "quoin", programs::subject_etcd(), programs::subject_etcdctl());
 }
 
-fn check_official_tool(name: &str) {
+fn check_official_tool(parts: &[&str]) {
     let (etcd, etcdctl) = (programs::subject_etcd(), programs::reference_v2_etcdctl());
-    check(name, "quoin with the official etcdctl", etcd, etcdctl);
+    check(parts, "quoin with the official etcdctl", etcd, etcdctl);
 }
 
-fn check_reference(name: &str) {
+fn check_reference(parts: &[&str]) {
     let dir = TempDir::new("reference");
     let etcd = dir.join("etcd");
     let program = programs::reference_v2_etcd();
@@ -59,109 +85,114 @@ fn check_reference(name: &str) {
     std::fs::write(&etcd, script).expect("the directory exists");
     let executable = std::fs::Permissions::from_mode(0o755);
     std::fs::set_permissions(&etcd, executable).expect("the file exists");
-    check(name, "etcd", etcd, programs::reference_v2_etcdctl());
+    check(parts, "etcd", etcd, programs::reference_v2_etcdctl());
 }
 
 /// The README runs only with quoin's `etcdctl`: the official one would need `ETCDCTL_API`.
 /// `first-steps.md` has that variant.
 #[test]
 fn readme_with_quoin() {
-    check_ours("README.md");
+    check_ours(&["../../README.md"]);
 }
 
 #[test]
 fn first_steps_with_quoin() {
-    check_ours("docs/guides/first-steps.md");
+    check_ours(&["first-steps.md"]);
 }
 
 #[test]
 fn first_steps_with_official_etcdctl() {
-    check_official_tool("docs/guides/first-steps.md");
+    check_official_tool(&["first-steps.md"]);
 }
 
 #[test]
 fn first_steps_with_etcd() {
-    check_reference("docs/guides/first-steps.md");
+    check_reference(&["first-steps.md"]);
 }
 
 #[test]
 fn recipes_with_quoin() {
-    check_ours("docs/guides/recipes.md");
+    check_ours(&["recipes.md"]);
 }
 
 #[test]
 fn recipes_with_official_etcdctl() {
-    check_official_tool("docs/guides/recipes.md");
+    check_official_tool(&["recipes.md"]);
 }
 
 #[test]
 fn recipes_with_etcd() {
-    check_reference("docs/guides/recipes.md");
+    check_reference(&["recipes.md"]);
 }
 
 #[test]
 fn members_with_quoin() {
-    check_ours("docs/guides/members.md");
+    check_ours(MEMBERS);
 }
 
 #[test]
 fn members_with_official_etcdctl() {
-    check_official_tool("docs/guides/members.md");
+    check_official_tool(MEMBERS);
 }
 
 #[test]
 fn members_with_etcd() {
-    check_reference("docs/guides/members.md");
+    check_reference(MEMBERS);
 }
 
 #[test]
 fn autopilot_with_quoin() {
-    check_ours("docs/guides/autopilot.md");
+    check_ours(&["autopilot.md"]);
 }
 
 #[test]
-fn day_two_with_quoin() {
-    check_ours("docs/guides/day-two.md");
+fn generated_cluster_with_quoin() {
+    check_ours(GENERATED_CLUSTER);
 }
 
 #[test]
 fn disaster_recovery() {
-    check_ours("docs/guides/disaster-recovery.md");
+    check_ours(&["disaster-recovery.md#Recover"]);
+}
+
+#[test]
+fn witness_with_quoin() {
+    check_ours(&["witness.md"]);
 }
 
 #[test]
 fn undo_with_quoin() {
-    check_ours("docs/guides/undo.md");
+    check_ours(&["undo.md"]);
 }
 
 /// This page uses quoin-only commands, so the official `etcdctl` cannot run it.
 #[test]
 fn etcdctl_page_with_quoin() {
-    check_ours("docs/reference/etcdctl.md");
+    check_ours(&["../reference/etcdctl.md"]);
 }
 
 #[test]
-fn operations_with_quoin() {
-    check_ours("docs/guides/operations.md");
+fn own_ca_cluster_with_quoin() {
+    check_ours(OWN_CA_CLUSTER);
 }
 
 #[test]
-fn operations_with_official_etcdctl() {
-    check_official_tool("docs/guides/operations.md");
+fn own_ca_cluster_with_official_etcdctl() {
+    check_official_tool(OWN_CA_CLUSTER);
 }
 
-/// An operator whose member has exited looks up its last log line in `docs/guides/operations.md`.
+/// An operator whose member has exited looks up its last log line in one table.
 #[test]
 fn every_fatal_line_has_a_remedy() {
-    let read = |name| std::fs::read_to_string(page(name)).expect("the page exists");
-    let (logs, operations) = (read("docs/appendix/logs.md"), read("docs/guides/operations.md"));
-    let fatal: Vec<&str> = logs
-        .lines()
-        .filter(|row| row.contains("` | fatal"))
-        .filter_map(|row| row.split('`').nth(1))
-        .collect();
-    assert!(fatal.contains(&"failed to save the Raft log"), "{fatal:?}");
-    for line in fatal {
-        assert!(operations.contains(&format!("\n| `{line}` |")), "no remedy for {line:?}");
+    let logs = include_str!("../../docs/appendix/logs.md");
+    let misplaced = logs.lines().find(|row| row.contains("` | fatal"));
+    assert_eq!(misplaced, None, "list it under \"Fatal errors\", with its remedy");
+
+    let section = logs.split("\n## ").find(|section| section.starts_with("Fatal errors"));
+    let section = section.expect("the page has the section");
+    assert!(section.contains("\n| `failed to save the Raft log` |"), "{section}");
+    for row in section.lines().filter(|row| row.starts_with("| `")) {
+        let remedy = row.split('|').nth(2).unwrap_or_default();
+        assert!(!remedy.trim().is_empty(), "no remedy in {row:?}");
     }
 }

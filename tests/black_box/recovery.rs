@@ -1,4 +1,4 @@
-//! Tests the recovery procedures of `docs/guides/members.md`, and common mistakes in them. All
+//! Tests the guides' procedures for lost members and quorums, and common mistakes in them. All
 //! connections use TLS, and all requests need a password.
 
 use std::os::unix::fs::FileExt as _;

@@ -1,12 +1,11 @@
-//! Tests the recovery procedures of `docs/guides/operations.md` under real faults, with TLS and
-//! passwords.
+//! Tests the guides' recovery procedures under real faults, with TLS and passwords.
 //!
-//! `pages.rs` runs that page on a healthy cluster. Each test here sets up the cluster with the
-//! page's own commands, injects a fault, and then follows the page.
+//! `pages.rs` runs their example on a healthy cluster. Each test here sets up the cluster with the
+//! example's own commands, injects a fault, and then follows the example.
 
 use std::path::Path;
 
-use quoin_tests::pages::{Page, Programs, Session, matches};
+use quoin_tests::pages::{self, Programs, Session, Step, matches};
 use quoin_tests::programs;
 
 /// Shell functions that inject faults and wait for their effects.
@@ -29,18 +28,18 @@ add() {
 }
 "#;
 
-/// A shell session that has followed the page up to and including its backup step.
+/// A shell session that has followed the example up to and including its backup step.
 struct Operator {
     session: Session,
-    page: Page,
+    steps: Vec<Step>,
 }
 
 impl Operator {
     /// Sets up the cluster. `environment` is shell code that exports extra variables for the
     /// members.
     fn start(environment: &str) -> Self {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/guides/operations.md");
-        let text = std::fs::read_to_string(path).expect("the page exists");
+        let steps = pages::read(crate::pages::OWN_CA_CLUSTER).expect("the pages are valid");
+        let steps = steps.into_iter().map(|(_, step)| step).collect();
         let built = [
             ("etcd", programs::subject_etcd()),
             ("etcdctl", programs::subject_etcdctl()),
@@ -49,17 +48,17 @@ impl Operator {
         let built = built.map(|(name, program)| (name.to_owned(), program)).into();
         let programs = Programs { name: "quoin".to_owned(), built, installed: Vec::new() };
         let session = Session::start(&programs).expect("bash is installed");
-        let mut operator = Self { session, page: Page::parse(&text).expect("the page is valid") };
+        let mut operator = Self { session, steps };
         operator.run(&format!("{HELPERS}{environment}\n"), "");
-        for step in ["mkdir -p target", "openssl", "tls.env", "member()", "auth enable", "save"] {
+        for step in ["openssl", "member()", "auth enable", "save"] {
             operator.follow(step);
         }
         operator
     }
 
-    /// Runs the first block of the page that contains `text`, and expects the page's output.
+    /// Runs the first block of the example that contains `text`, and expects its output.
     fn follow(&mut self, text: &str) {
-        let step = self.page.steps.iter().find(|step| step.commands.contains(text));
+        let step = self.steps.iter().find(|step| step.commands.contains(text));
         let step = step.unwrap_or_else(|| panic!("no block has {text:?}")).clone();
         self.run(&step.commands, &step.expected);
     }
@@ -193,7 +192,7 @@ fn nospace_alarm_clears_after_compaction() {
         "database space exceeded",
     );
     operator.run("retry etcdctl del large", "");
-    let step = operator.page.steps.iter().find(|step| step.commands.contains("alarm disarm"));
+    let step = operator.steps.iter().find(|step| step.commands.contains("alarm disarm"));
     let commands = step.expect("the page has the remedy").commands.clone();
     operator.run(&commands, "compacted revision ~\n~alarm:NOSPACE\n~");
     operator.check_serves();

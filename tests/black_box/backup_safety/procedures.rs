@@ -1,4 +1,4 @@
-//! The procedures of `docs/guides/backups.md`, with TLS for clients and peers, passwords and
+//! The guides' backup and restore procedures, with TLS for clients and peers, passwords and
 //! encryption.
 
 use std::fs;

@@ -1,5 +1,5 @@
 //! Steps that lose the cluster and restore it: from a snapshot, from a copy of `member/snap/db`, or
-//! from a continuous backup (`docs/guides/operations.md`, `docs/guides/backups.md`).
+//! from a continuous backup (`docs/guides/restore.md`).
 
 use std::path::{Path, PathBuf};
 
