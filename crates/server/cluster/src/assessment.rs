@@ -62,7 +62,7 @@ impl HealthMonitor {
         loop {
             next_period(REFRESH_PERIOD).await;
             let is_leader = self.sources.member.is_leader();
-            let reports = self.ask(|_| is_leader).await;
+            let reports = if is_leader { self.ask(|_| true).await } else { PeerReports::new() };
             *self.recent_reports() = reports;
         }
     }
@@ -71,7 +71,9 @@ impl HealthMonitor {
     pub fn recent(&self) -> Assessment {
         let mut reports = self.recent_reports().clone();
         // The leader's own evidence shows more recently who follows it.
-        reports.values_mut().for_each(|report| report.leader = None);
+        for report in reports.values_mut() {
+            report.leader = None;
+        }
         self.assess_with(reports)
     }
 

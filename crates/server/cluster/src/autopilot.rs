@@ -57,10 +57,13 @@ impl WaitLog {
     /// Records a round's reason, and returns the one that was last logged and still applies.
     fn update(&mut self, reason: Option<String>) -> Option<String> {
         if reason == self.previous && reason != self.logged {
-            reason.iter().for_each(|it| log::warn!("autopilot is waiting", "reason" => it));
+            if let Some(reason) = &reason {
+                log::warn!("autopilot is waiting", "reason" => reason);
+            }
             self.logged.clone_from(&reason);
         }
+
         self.previous = reason;
-        self.previous.as_ref().and(self.logged.clone())
+        if self.previous.is_some() { self.logged.clone() } else { None }
     }
 }

@@ -128,6 +128,7 @@ impl MemberChanges {
         let id = if role == SeatRole::Replica { replica_id(id) } else { id };
         let is_learner = role != SeatRole::Voter;
         let new = store::Member { id, peer_urls, is_learner, ..store::Member::default() };
+
         if self.is_strict {
             let safe = quorum::check_add(&self.voters(), is_learner);
             safe.inspect_err(|error| self.log_rejection(&ADD_REJECTED, id, *error))?;
@@ -135,21 +136,25 @@ impl MemberChanges {
                 self.check_health(id, |it| it.survives_addition(Some(Impairment::Down))).await?;
             }
         }
+
         if is_learner {
             self.member.linearize().await?;
             self.member.view().membership().validate_learner(&new, self.max_learners)?;
         }
+
         let has_replicas = self.member.view().membership().members().any(store::Member::is_replica);
         let needs_replica_support = new.is_replica() || (is_learner && has_replicas);
         if needs_replica_support {
             self.check_replica_support(role)?;
         }
+
         let needs_mark = self.max_learners > DEFAULT_MAX_LEARNERS || needs_replica_support;
         let change = if is_learner && needs_mark {
             MemberChange::AddCheckedLearner(new.clone())
         } else {
             MemberChange::Add(new.clone())
         };
+
         Ok((new, self.propose(&change).await?))
     }
 
@@ -157,6 +162,7 @@ impl MemberChanges {
     /// `--max-learners`, and could reject an addition that the others accept.
     fn check_replica_support(&self, role: SeatRole) -> Result<(), Error> {
         let Some(other) = self.member_without_extensions() else { return Ok(()) };
+
         if role == SeatRole::Replica {
             log::warn!("rejecting read replica; a member is not known to support replicas",
                 "member-id" => format!("{other:x}"));
@@ -185,13 +191,13 @@ impl MemberChanges {
         survives: impl Fn(&Assessment) -> bool,
     ) -> Result<(), Error> {
         let mut health = self.health.current().await;
-        if !survives(&health) && health.impaired().any(|it| it.1 != Impairment::Down) {
+        if !survives(&health) && health.impaired().any(|(_, cause)| cause != Impairment::Down) {
             // During an election, no voter stores entries.
             self.member.linearize().await?;
             health = self.health.current().await;
         }
 
-        let cause = health.impaired().find(|it| it.1 != Impairment::Down);
+        let cause = health.impaired().find(|(_, cause)| *cause != Impairment::Down);
         match cause {
             Some((voter, impairment)) if !survives(&health) => {
                 log::warn!("rejecting membership change; too few voters would store entries",
@@ -240,6 +246,7 @@ impl MemberChanges {
         loop {
             let has_deferred = !self.member.peek().membership().deferred_learners().is_empty();
             poller.next(has_deferred).await;
+
             let deferred = self.member.view().membership().deferred_learners().to_vec();
             evaluated.retain(|(id, _)| deferred.iter().any(|learner| learner.id == *id));
             for learner in deferred {
@@ -258,6 +265,7 @@ impl MemberChanges {
         if limit <= DEFAULT_MAX_LEARNERS {
             return Ok(());
         }
+
         self.member.linearize().await?;
         if self.member.view().membership().validate_learner(&learner, limit).is_ok() {
             self.propose(&MemberChange::AddCheckedLearner(learner)).await?;
@@ -281,6 +289,7 @@ impl MemberChanges {
             safe.inspect_err(|error| self.log_rejection(&REMOVE_REJECTED, id, *error))?;
             self.check_health(id, |it| it.survives_removal(id)).await?;
         }
+
         if id == self.member.leader() {
             self.transfer_leadership().await;
         }
@@ -313,6 +322,7 @@ impl MemberChanges {
                 Err(Error::NotLeader) => {}
                 outcome => return outcome,
             }
+
             let view = self.member.view();
             let leader = view.membership().member(self.member.leader());
             for url in leader.iter().flat_map(|leader| &leader.peer_urls) {
@@ -322,6 +332,7 @@ impl MemberChanges {
                     return outcome;
                 }
             }
+
             if Instant::now() >= deadline {
                 return Err(Error::Timeout);
             }
@@ -337,6 +348,7 @@ impl MemberChanges {
             if !self.member.is_leader() || quorum::check_promote(&self.voters()).is_err() {
                 continue;
             }
+
             for id in self.connected_learners() {
                 if self.promotion_obstacle(id).await.is_some() {
                     continue;
@@ -367,6 +379,7 @@ impl MemberChanges {
         if !self.member.is_leader() {
             return Err(Error::NotLeader);
         }
+
         let outcome = self.promote_as_leader(id).await;
         let metrics = &self.member.metrics.consensus;
         match &outcome {
@@ -380,11 +393,13 @@ impl MemberChanges {
         if self.member.view().membership().is_replica(id) {
             return Err(Error::MemberNotLearner);
         }
+
         if self.is_strict {
             let safe = quorum::check_promote(&self.voters());
             safe.inspect_err(|error| self.log_rejection(&PROMOTE_REJECTED, id, *error))?;
-            let learner = self.transport.active_since(id).is_none().then_some(Impairment::Down);
-            self.check_health(id, |it| it.survives_addition(learner)).await?;
+            let is_down = self.transport.active_since(id).is_none();
+            let impairment = if is_down { Some(Impairment::Down) } else { None };
+            self.check_health(id, |it| it.survives_addition(impairment)).await?;
         }
 
         match self.promotion_obstacle(id).await {
@@ -411,6 +426,7 @@ impl MemberChanges {
         // A new leader rejects membership changes until it has applied an entry of its own term. A
         // linearizable read waits for that, which takes little time after an election.
         self.member.linearize().await?;
+
         let applied =
             self.member.change_members(change).await.map_err(|failure| match failure {
                 RequestFailure::NotLeader => Error::NotLeader,
@@ -428,6 +444,7 @@ impl MemberChanges {
     async fn transfer_leadership(&self) {
         let target = if self.member.is_leader() { self.successor() } else { Some(self.member.id) };
         let Some(target) = target else { return };
+
         let moved = async {
             // Best effort: if the input queue is full, the leader transfers leadership when it is
             // removed.

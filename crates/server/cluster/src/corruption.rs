@@ -63,10 +63,12 @@ impl CorruptionChecker {
         let local = format!("{:x}", self.id);
         log::info!("starting initial corruption check", "local-member-id" => &local,
             "timeout" => self.timeout);
+
         let membership = view.membership().clone();
         let hash = tokio::task::spawn_blocking(move || view.hash_kv(0)).await;
         let hash = hash.map_err(|error| error.to_string())?;
         let hash = hash.map_err(|error| format!("{local} failed to fetch hash ({error})"))?;
+
         let mut is_different = false;
         for (id, response) in self.fetch_peer_hashes(&membership, hash.hash_revision).await {
             let text = match response {
@@ -90,6 +92,7 @@ impl CorruptionChecker {
                 "local-member-hash" => u64::from(hash.hash),
                 "remote-peer-id" => format!("{id:x}")));
         }
+
         if is_different {
             return Err(format!("{local} found data inconsistency with peers"));
         }
@@ -114,12 +117,14 @@ impl CorruptionChecker {
         let (before, view) = member.hash_kv(0).await?;
         let responses = self.fetch_peer_hashes(view.membership(), before.hash_revision).await;
         drop(view);
+
         // After a linearizable read, this member has applied every revision that a peer can have
         // reported.
         member.linearize().await?;
         let view = member.view();
         let compacted = view.compact_revision();
         let checked = responses.iter().filter(|(_, response)| response.is_ok()).count();
+
         if let Some((id, text)) =
             first_inconsistent_peer(before, compacted, view.revision(), &responses)
         {
@@ -128,6 +133,7 @@ impl CorruptionChecker {
                 "leader-hash" => u64::from(before.hash), "follower-peer-id" => format!("{id:x}")));
             raise_alarm(member, id).await;
         }
+
         log::info!("finished peer corruption check", "number-of-peers-checked" => checked);
         Ok(())
     }
@@ -149,15 +155,18 @@ impl CorruptionChecker {
     async fn check_compactions(&self, member: &NodeHandle, last_checked: i64) -> i64 {
         log::info!("starting compact hash check", "local-member-id" => format!("{:x}", self.id),
             "timeout" => self.timeout);
+
         let mut checked = 0;
         let mut newest = last_checked;
         for hash in member.hashes.newest_first() {
             if hash.hash_revision <= last_checked {
                 break;
             }
+
             let view = member.view();
             let responses = self.fetch_peer_hashes(view.membership(), hash.hash_revision).await;
             checked += 1;
+
             match compare(self.id, hash, &responses) {
                 HashComparison::Same => {
                     log::info!("successfully checked hash on whole cluster",
@@ -185,6 +194,7 @@ impl CorruptionChecker {
                 }
             }
         }
+
         log::info!("finished compaction hash check", "number-of-hashes-checked" => checked);
         newest
     }
@@ -220,8 +230,8 @@ async fn change_alarm(
     member_id: u64,
     action: AlarmAction,
 ) -> Result<(), Error> {
-    let (action, alarm) = (action.into(), AlarmType::Corrupt.into());
-    let alarm = Some(AlarmRequest { action, member_id, alarm });
+    let alarm =
+        Some(AlarmRequest { action: action.into(), member_id, alarm: AlarmType::Corrupt.into() });
     let request = InternalRaftRequest { alarm, ..InternalRaftRequest::default() };
     member.propose(request).await.map(drop)
 }
@@ -273,9 +283,12 @@ fn compare(local_id: u64, hash: HashKv, responses: &PeerHashes) -> HashCompariso
             Ok(_) | Err(_) => is_complete = false,
         }
     }
+
     if members.len() == 1 {
         return if is_complete { HashComparison::Same } else { HashComparison::Unknown };
     }
+
+    // A majority of the peers and this member.
     let quorum = responses.len().div_ceil(2) + 1;
     let majority_hash = members.iter().find(|(_, ids)| ids.len() >= quorum).map(|(hash, _)| *hash);
     let Some(majority_hash) = majority_hash else { return HashComparison::Different(vec![0]) };

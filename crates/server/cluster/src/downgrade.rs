@@ -97,6 +97,7 @@ async fn check(member: &NodeHandle, wanted: ClusterVersion) -> Result<String, Er
     if member.view().membership().version().is_none() {
         return Err(Error::ClusterVersionUnavailable);
     }
+
     // Catch up first: another member may have just started a downgrade.
     member.linearize().await?;
     let view = member.view();
@@ -104,6 +105,7 @@ async fn check(member: &NodeHandle, wanted: ClusterVersion) -> Result<String, Er
     if !is_one_below(wanted, version) || version < MIN_DOWNGRADE_VERSION {
         return Err(Error::InvalidDowngradeTarget);
     }
+
     match target(view.membership()) {
         Some(_) => Err(Error::DowngradeInProgress),
         None => Ok(text(version)),
@@ -131,6 +133,7 @@ pub async fn monitor(peer_versions: Arc<PeerVersions>, period: Duration) {
     loop {
         let is_downgrading = target(member.peek().membership()).is_some();
         poller.next(is_downgrading).await;
+
         let (target, version) = {
             let view = member.peek();
             (target(view.membership()), view.membership().version())
@@ -143,10 +146,12 @@ pub async fn monitor(peer_versions: Arc<PeerVersions>, period: Duration) {
                 "server-version" => version::ETCD_VERSION);
         }
         announced = reached;
+
         if period.is_zero() || Instant::now() < next_check {
             continue;
         }
         next_check = Instant::now() + period;
+
         if let Some(target) = target
             && member.is_leader()
             && is_complete(
@@ -178,12 +183,12 @@ pub(crate) async fn reply(member: &NodeHandle, method: &Method) -> Response<Stri
     if method != Method::GET {
         return wrong_method(Method::GET);
     }
-    let confirmed = match member.is_intact() {
-        true => member.linearize().await,
-        // `rebuild` uses this endpoint as a health check, so a member that is rebuilding, or about
-        // to, must fail it.
-        false => Err(Error::Unhealthy),
-    };
+
+    // `rebuild` uses this endpoint as a health check, so a member that is rebuilding, or about to,
+    // must fail it.
+    let confirmed =
+        if member.is_intact() { member.linearize().await } else { Err(Error::Unhealthy) };
+
     let mut response = match confirmed {
         Ok(()) => {
             let is_enabled = target(member.view().membership()).is_some();
@@ -196,6 +201,7 @@ pub(crate) async fn reply(member: &NodeHandle, method: &Method) -> Response<Stri
             plain_text(StatusCode::INTERNAL_SERVER_ERROR, &text)
         }
     };
+
     peer_http::set_id(&mut response, CLUSTER_ID, member.cluster_id);
     response
 }

@@ -67,7 +67,7 @@ pub fn handler(node: &BlankNode, callers: Arc<PeerCallers>) -> StartupHandler {
         let mut response = Response::new(String::new());
         peer_http::set_id(&mut response, CLUSTER_ID, own.cluster);
         let is_served = request.uri().path() == PATH;
-        Box::pin(async move { is_served.then_some(response) })
+        Box::pin(async move { if is_served { Some(response) } else { None } })
     })
 }
 
@@ -104,11 +104,13 @@ async fn confirm(dialer: &Dialer, node: &BlankNode, answers: &[PeerAnswer]) -> B
     if let PeerAnswer::Member(_) = ask(dialer, node, &node.peer_urls).await {
         return BlankStep::Wait("another process responds at this node's peer URL");
     }
+
     for cluster in answers.iter().filter_map(PeerAnswer::cluster) {
         if has_peer_quorum(dialer, cluster, &metadata).await {
             return step;
         }
     }
+
     BlankStep::Wait(
         "this member has lost its data, and the others have no quorum without it; start them, or \
          run `etcdutl recover` on one",

@@ -79,18 +79,18 @@ pub(crate) async fn fetch(
     revision: i64,
     timeout: Duration,
 ) -> Result<PeerHash, Error> {
-    let mut last = Error::Unhealthy;
+    let mut last_error = Error::Unhealthy;
     for url in &member.peer_urls {
         match fetch_from(dialer, cluster_id, url, revision, timeout).await {
             Ok(hash) => return Ok(hash),
             Err((error, reason)) => {
                 log::warn!("failed hash kv request", "requested-revision" => revision,
                     "remote-peer-endpoint" => url, "error" => reason);
-                last = error;
+                last_error = error;
             }
         }
     }
-    Err(last)
+    Err(last_error)
 }
 
 async fn fetch_from(
@@ -105,6 +105,7 @@ async fn fetch_from(
     let request = Request::get(PATH).header(CONTENT_TYPE, "application/json");
     let request = request.header(CLUSTER_ID, format!("{cluster_id:x}"));
     let request = request.body(Full::from(request_body)).expect("the header values are ASCII");
+
     let unknown = |reason: String| (Error::Unhealthy, reason);
     let (status, body) = peer_http::send(dialer, url, request, timeout).await.map_err(unknown)?;
     if status == StatusCode::OK {
@@ -113,6 +114,7 @@ async fn fetch_from(
         let HashKvPeerResponse { header, hash, compact_revision, hash_revision: _ } = reply;
         return Ok(PeerHash { hash, compact_revision, revision: header.revision });
     }
+
     let text = String::from_utf8_lossy(&body).trim_end().to_owned();
     let known = [
         (COMPACTED, Error::Compacted),
@@ -132,11 +134,13 @@ where
     if request.method() != Method::GET {
         return wrong_method(Method::GET);
     }
+
     let cluster_id = format!("{:x}", member.cluster_id);
     let stated = request.headers().get(&CLUSTER_ID).map(HeaderValue::as_bytes).unwrap_or_default();
     if !stated.is_empty() && stated != cluster_id.as_bytes() {
         return plain_text(StatusCode::PRECONDITION_FAILED, MISMATCH);
     }
+
     let body = Limited::new(request.into_body(), REQUEST_BYTES_MAX).collect();
     // Without a timeout, an unfinished request body would hold a peer connection permit forever.
     let Ok(Ok(body)) = tokio::time::timeout(limits::IO_DEADLINE, body).await else {
@@ -145,6 +149,7 @@ where
     let Ok(HashKvPeerRequest { revision }) = serde_json::from_slice(&body.to_bytes()) else {
         return plain_text(StatusCode::BAD_REQUEST, "error unmarshalling request");
     };
+
     let (hash, view) = match member.hash_kv(revision).await {
         Ok(hashed) => hashed,
         Err(error) => {
@@ -158,6 +163,7 @@ where
             return plain_text(StatusCode::BAD_REQUEST, text);
         }
     };
+
     let mut response = Response::new(write(hash, view.revision()));
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));

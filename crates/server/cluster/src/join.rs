@@ -42,6 +42,7 @@ pub async fn identify(
     let existing = existing_cluster(dialer, &seed_urls(config)).await;
     let existing =
         existing.map_err(|error| format!("cannot fetch cluster info from peer urls: {error}"))?;
+
     let local_id = find_local_id(&cluster, &config.name, &existing.members, resolve)
         .map_err(|reason| format!("error validating peerURLs {}: {reason}", describe(&existing)))?;
     if config.read_replica && !is_replica_id(local_id) {
@@ -50,14 +51,17 @@ pub async fn identify(
              'etcdctl member add --read-replica'"
         ));
     }
+
     let others = existing.members.iter().filter(|member| member.id != local_id);
     if !is_compatible(dialer, others).await {
         return Err("incompatible with current running cluster".to_owned());
     }
+
     let learners = existing.members.iter().filter(|it| it.is_learner && !it.is_replica()).count();
     if learners > usize::try_from(config.max_learners).unwrap_or(0) {
         return Err(Error::TooManyLearners.message().replace("etcdserver", "membership"));
     }
+
     Ok(WalMetadata { node: NodeId(local_id), cluster: existing.id })
 }
 
@@ -97,6 +101,7 @@ async fn existing_cluster(
 pub async fn fetch_cluster(dialer: &Dialer, url: &str) -> Result<ExistingCluster, String> {
     let response = peer_http::try_get(dialer, url, "/members").await?;
     let members = read_members(&response.body).map_err(|error| error.to_string())?;
+
     let id = response.headers.get(CLUSTER_ID).and_then(|id| id.to_str().ok());
     let id = id.and_then(|id| u64::from_str_radix(id, 16).ok());
     let id = id.ok_or("the response has no valid cluster ID header")?;
@@ -114,6 +119,7 @@ fn find_local_id(
     if members.len() != cluster.0.len() {
         return Err("member count is unequal".to_owned());
     }
+
     let mut local_id = None;
     for member in members {
         let found = cluster.name_at(&member.peer_urls, &mut resolve).map_err(|reason| {
@@ -128,6 +134,7 @@ fn find_local_id(
             local_id = Some(member.id);
         }
     }
+
     local_id.ok_or_else(|| format!("no member has the URLs of {name}"))
 }
 
@@ -156,14 +163,16 @@ async fn is_compatible(dialer: &Dialer, others: impl Iterator<Item = &Member>) -
         // version.
         newest = newest.map(|newest| ClusterVersion { minor: newest.minor + 1, ..newest });
     }
+
     let mut is_known = false;
     for member in others {
         // The peer may be down, or the cluster version may not be decided yet.
         let Some(version) = cluster_version(dialer, member).await else { continue };
         if version < UNDECIDED || newest < Some(version) {
-            let text = match version < UNDECIDED {
-                true => "cluster version of remote member is not compatible; too low",
-                false => "cluster version of remote member is not compatible; too high",
+            let text = if version < UNDECIDED {
+                "cluster version of remote member is not compatible; too low"
+            } else {
+                "cluster version of remote member is not compatible; too high"
             };
             log::write(&record!(Warn, text, "remote-member-id" => format!("{:x}", member.id),
                 "remote-member-cluster-version" => version.to_string()));

@@ -67,6 +67,7 @@ impl LeaseRouter {
                     () = self.replaced(leader) => {}
                 }
             }
+
             if Instant::now() >= deadline {
                 return Err(if self.member.leader() == 0 {
                     Error::NoLeader
@@ -114,6 +115,7 @@ async fn reply(
         LeaseRequest::Time { id, keys } => (LeaseCall::Time(id), id, keys),
     };
     let Some(time) = member.lease(call).await? else { return Ok(None) };
+
     let ttl = match request {
         LeaseRequest::Renew(_) => {
             member.metrics.store.leases_renewed.add(1);
@@ -121,6 +123,7 @@ async fn reply(
         }
         LeaseRequest::Time { .. } => time.remaining_s,
     };
+
     let keys = if wants_keys {
         // The view can be newer than the TTL lookup above, so the lease may have expired since.
         let Some(lease) = member.view().lease(id) else { return Ok(None) };

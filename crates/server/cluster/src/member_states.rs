@@ -128,10 +128,12 @@ impl MemberStates {
 
     /// Returns this member's report.
     pub fn local(&self) -> MemberReport {
-        let (member, view) = (&self.member, self.member.view());
+        let member = &self.member;
+        let view = self.member.view();
         let (commit_index, applied_index) = member.indexes();
         let (last_log_term, last_log_index) = member.last_entry();
         let db_size = i64::try_from(store_bytes(&view)).unwrap_or(i64::MAX);
+
         let state = MemberState {
             version: version::ETCD_VERSION.to_owned(),
             quoin_version: version::QUOIN_VERSION.to_owned(),
@@ -165,11 +167,13 @@ impl MemberStates {
             }
             sleep_until(round.started_at + ROUND_INTERVAL_MIN).await;
         }
+
         let started_at = Instant::now();
         let members: Vec<Member> = self.member.view().membership().members().cloned().collect();
         // Sample the local state within the round, so that all indexes are comparable.
         let states = join_all(members.iter().map(|member| self.state_of(member))).await;
         let states: Vec<_> = members.into_iter().zip(states).collect();
+
         let completed_at = Instant::now();
         *last_round = Some(StatesRound { started_at, completed_at, states: states.clone() });
         states
@@ -188,6 +192,7 @@ impl MemberStates {
         if method != Method::GET {
             return wrong_method(Method::GET);
         }
+
         let mut response = respond(self.member.cluster_id, self.member.id, self.local());
         if self.member.space.pressure() != Pressure::Ample {
             response.headers_mut().insert(LACKS_SPACE, HeaderValue::from_static("true"));
@@ -244,6 +249,7 @@ pub(crate) async fn fetch(
     if peer.peer_urls.is_empty() {
         return Err("the member has no peer URL".to_owned());
     }
+
     let requests = peer.peer_urls.iter().map(|url| {
         Box::pin(async move {
             let state = timeout(PEER_TIMEOUT, fetch_at(dialer, url, cluster_id, peer.id)).await;
@@ -263,6 +269,7 @@ async fn fetch_at(
     let Some(response) = get(dialer, url, PATH).await? else {
         return fetch_version_at(dialer, url, cluster_id).await;
     };
+
     check_cluster(&response, cluster_id)?;
     if !response.has_id(&SERVER_FROM, member_id) {
         return Err("another member responds at this URL".to_owned());
@@ -281,6 +288,7 @@ async fn fetch_version_at(
         join(get(dialer, url, "/version"), get(dialer, url, "/members")).await;
     let (versions, members) = versions?.zip(members?).ok_or("this is not an etcd peer port")?;
     check_cluster(&members, cluster_id)?;
+
     let body: ServerVersionResponse = serde_json::from_slice(&versions.body).map_err(malformed)?;
     let quoin_version = versions.headers.get(QUOIN_VERSION).and_then(|it| it.to_str().ok());
     let quoin_version = quoin_version.unwrap_or_default().to_owned();

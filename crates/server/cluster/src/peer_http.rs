@@ -72,10 +72,11 @@ pub(crate) async fn try_get_at(
 ) -> Result<PeerResponse, String> {
     let request = empty_request(Method::GET, path);
     let reply = exchange_with_timeout(dialer, url, address, request, REQUEST_TIMEOUT).await;
-    let reply = reply.and_then(|(status, reply)| match status.is_success() {
-        true => Ok(reply),
-        false => Err(format!("unexpected status {status}")),
-    });
+    let reply = match reply {
+        Ok((status, reply)) if status.is_success() => Ok(reply),
+        Ok((status, _)) => Err(format!("unexpected status {status}")),
+        Err(reason) => Err(reason),
+    };
     reply.map_err(|reason| format!("Get \"{url}{path}\": {reason}"))
 }
 
@@ -84,6 +85,7 @@ pub(crate) async fn addresses(url: &str, within: Duration) -> Result<BTreeSet<So
     if !url.starts_with("http") {
         return Ok(BTreeSet::new());
     }
+
     match tokio::time::timeout(within, lookup_host(Url::parse(url)?.address())).await {
         Ok(Ok(addresses)) => Ok(addresses.take(ADDRESSES_MAX).collect()),
         Ok(Err(_)) | Err(_) => Err("its host name does not resolve".to_owned()),

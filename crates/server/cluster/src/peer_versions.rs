@@ -113,10 +113,15 @@ impl PeerVersions {
         let responses =
             others.map(async |other| (other.id, fetch_version(&self.dialer, other, &warn).await));
         let responses: VersionsByPeer = join_all(responses).await.into_iter().collect();
+
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         // Forget removed members, but keep the last version of unreachable ones.
         known.retain(|id, _| responses.contains_key(id));
-        known.extend(responses.iter().filter_map(|(id, program)| Some((*id, (*program)?))));
+        for (id, response) in &responses {
+            if let Some(version) = response {
+                known.insert(*id, *version);
+            }
+        }
         responses
     }
 
@@ -174,9 +179,7 @@ impl PeerVersions {
 
 /// Returns the entry type that all members can apply, if the cluster version alone determines it.
 pub(crate) fn form_by_version(version: Option<ClusterVersion>) -> Option<PublishFormat> {
-    version
-        .is_some_and(|version| version >= RAFT_REQUESTS_SINCE)
-        .then_some(PublishFormat::RaftRequest)
+    if version? >= RAFT_REQUESTS_SINCE { Some(PublishFormat::RaftRequest) } else { None }
 }
 
 /// Returns the entry type that all members can apply. Returns `None` if that is unknown until the
@@ -188,6 +191,7 @@ pub(crate) fn form(
     if let Some(form) = form_by_version(version) {
         return Some(form);
     }
+
     let mut known = others.values().flatten().filter(|program| !program.is_quoin);
     if known.clone().any(|program| program.version >= V2_REQUESTS_UNTIL) {
         return Some(PublishFormat::RaftRequest);
@@ -195,13 +199,15 @@ pub(crate) fn form(
     if known.any(|program| program.version < RAFT_REQUESTS_SINCE) {
         return Some(PublishFormat::V2Request);
     }
+
     match version {
         // The cluster version was held below 3.5 by a member that needs v2 requests and may return.
         Some(version) if version > UNDECIDED => Some(PublishFormat::V2Request),
         // The cluster is bootstrapping. No known member needs v2 requests, and a missing member
         // could be etcd 3.7, which crashes on them.
         Some(_) => Some(PublishFormat::RaftRequest),
-        None => others.values().all(Option::is_some).then_some(PublishFormat::RaftRequest),
+        None if others.values().all(Option::is_some) => Some(PublishFormat::RaftRequest),
+        None => None,
     }
 }
 
@@ -220,6 +226,7 @@ pub(crate) fn v2_rejection(
             "etcdserver: v2 requests are refused while member {id:x} ({what}) cannot apply them"
         )
     };
+
     let mut unknown_peer = None;
     for (id, program) in others {
         match program {
@@ -235,6 +242,7 @@ pub(crate) fn v2_rejection(
             None => unknown_peer = unknown_peer.or(Some(*id)),
         }
     }
+
     let reason = refused(unknown_peer?, &"of unknown version");
     Some(V2Rejection { reason, is_version_unknown: true })
 }
@@ -259,10 +267,10 @@ async fn fetch_version(
     warn: impl Fn(LogRecord),
 ) -> Option<PeerVersion> {
     let id = format!("{:x}", other.id);
-    let poll_peers =
-        async |url: &String| (url.clone(), peer_http::try_get(dialer, url, "/version").await);
-    let mut responses: FuturesUnordered<_> = other.peer_urls.iter().map(poll_peers).collect();
-    let mut last = None;
+    let ask = async |url: &String| (url.clone(), peer_http::try_get(dialer, url, "/version").await);
+    let mut responses: FuturesUnordered<_> = other.peer_urls.iter().map(ask).collect();
+
+    let mut last_error = None;
     while let Some((url, response)) = responses.next().await {
         match response {
             Ok(response) => {
@@ -275,11 +283,12 @@ async fn fetch_version(
                 warn(record!(Warn, "failed to reach the peer URL",
                     "address" => format!("{url}/version"),
                     "remote-member-id" => &id, "error" => &error));
-                last = Some(error);
+                last_error = Some(error);
             }
         }
     }
-    let error = last.unwrap_or_else(|| "the member has no peer URLs".to_owned());
+
+    let error = last_error.unwrap_or_else(|| "the member has no peer URLs".to_owned());
     warn(record!(Warn, "failed to get version", "remote-member-id" => id, "error" => error));
     None
 }
@@ -311,7 +320,8 @@ pub fn storage_version(view: &View) -> Option<String> {
         Some(version) if version >= WRITTEN_SINCE => {
             Some(format!("{}.{}.0", version.major, version.minor))
         }
-        Some(_) | None => (view.applied() != (0, 0)).then(|| "3.5.0".to_owned()),
+        Some(_) | None if view.applied() == (0, 0) => None,
+        Some(_) | None => Some("3.5.0".to_owned()),
     }
 }
 

@@ -115,7 +115,9 @@ impl Peers {
     pub fn disconnect(&self) {
         let changes = self.changes.lock().unwrap_or_else(PoisonError::into_inner).take();
         let transport = self.transport.lock().unwrap_or_else(PoisonError::into_inner).take();
-        transport.inspect(|transport| transport.stop());
+        if let Some(transport) = transport {
+            transport.stop();
+        }
         drop(changes);
     }
 
@@ -149,6 +151,7 @@ impl PilotEffects for Peers {
             self.unknown_senders.confirm(&self.member, id);
             transport.add_remote(id, urls).ok();
         }
+
         // The URLs are valid, because one of them has just responded.
         transport.update_peer(id, urls).ok();
     }
@@ -179,8 +182,10 @@ impl PeerNetwork for Peers {
 
     fn send_snapshot(&self, snapshot: SnapshotToSend) {
         let Some(transport) = self.transport() else { return };
-        let (member, runtime) = (Arc::clone(&self.member), self.runtime.clone());
-        let (rate, run_id) = (self.snapshot_rate, self.run_id);
+        let member = Arc::clone(&self.member);
+        let runtime = self.runtime.clone();
+        let rate = self.snapshot_rate;
+        let run_id = self.run_id;
         SnapshotSender { member, transport, runtime, rate, run_id }.start(snapshot);
     }
 
@@ -193,7 +198,9 @@ impl PeerNetwork for Peers {
     }
 
     fn leader_changed(&self, leader: NodeId) {
-        self.member.metrics.consensus.leader_changes.add(u64::from(!leader.is_none()));
+        if !leader.is_none() {
+            self.member.metrics.consensus.leader_changes.add(1);
+        }
         if leader.0 == self.member.id {
             self.member.metrics.appends.elected(self.member.id);
         }
@@ -210,6 +217,7 @@ impl PeerNetwork for Peers {
         let view = self.member.view();
         let wanted: Vec<_> =
             view.membership().members().filter(|other| other.id != self.member.id).collect();
+
         for id in transport.peers() {
             if !wanted.iter().any(|other| other.id == id) {
                 // Delay the disconnect: the messages that inform the peer of its removal may still
@@ -221,6 +229,7 @@ impl PeerNetwork for Peers {
                 });
             }
         }
+
         for other in wanted {
             let known = transport.add_peer(other.id, &other.peer_urls);
             let known = known.and_then(|()| transport.update_peer(other.id, &other.peer_urls));
@@ -307,6 +316,7 @@ impl Inbound for Peers {
         if self.autopilot.get().is_some_and(|autopilot| autopilot.is_enabled) {
             return;
         }
+
         log::warn!("this member was removed from the cluster",
             "local-member-id" => format!("{:x}", self.member.id),
             "reported-by" => format!("{peer:x}"));
@@ -322,9 +332,12 @@ impl Inbound for Peers {
     }
 
     fn request(&self, request: Request<Incoming>) -> BoxFuture<Option<Response<String>>> {
-        let (changes, member) = (self.changes(), Arc::clone(&self.member));
-        let (pilot, states) = (self.autopilot.get().cloned(), self.states.get().cloned());
+        let changes = self.changes();
+        let member = Arc::clone(&self.member);
+        let pilot = self.autopilot.get().cloned();
+        let states = self.states.get().cloned();
         let monitor = Arc::clone(&self.monitor);
+
         Box::pin(async move {
             match request.uri().path() {
                 autopilot::PATH => Some(pilot?.reply(request).await),

@@ -35,6 +35,7 @@ pub(crate) async fn forward(
     if let Some(Ok(token)) = token.map(HeaderValue::from_str) {
         request.headers_mut().insert(AUTHORIZATION, token);
     }
+
     let (status, body) = peer_http::send(dialer, url, request, timeout).await.ok()?;
     let text = String::from_utf8_lossy(&body);
     match status {
@@ -63,6 +64,7 @@ pub(crate) async fn reply<B>(
     if request.method() != Method::POST {
         return Some(wrong_method(Method::POST));
     }
+
     let mut response = match (id.parse(), changes) {
         (Ok(id), Some(changes)) => promote(&changes, id).await,
         (Ok(_), None) => internal_error(),
@@ -81,6 +83,7 @@ async fn promote(changes: &MemberChanges, id: u64) -> Response<String> {
         Ok(members) => return json(member_list::write(&members) + "\n"),
         Err(error) => error,
     };
+
     log::warn!("failed to promote a member", "member-id" => format!("{id:x}"),
         "error" => error.to_string());
     match error {

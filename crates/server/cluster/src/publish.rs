@@ -46,6 +46,7 @@ pub async fn attributes(
             .with("local-member-id", format!("{:x}", member.id))
             .with("local-member-attributes", attributes_text(name, client_urls))
     };
+
     wait_until_added(member).await;
     loop {
         let form = form(peer_versions).await;
@@ -62,6 +63,7 @@ pub async fn attributes(
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }
+
     let published =
         with_member_fields(record!(Info, "published local member to cluster through raft"));
     let published = published.with("cluster-id", format!("{:x}", member.cluster_id));
@@ -86,6 +88,7 @@ async fn form(peer_versions: &PeerVersions) -> Option<PublishFormat> {
     if let Some(form) = peer_versions::form_by_version(version()) {
         return Some(form);
     }
+
     let others = peer_versions.poll_peers(false).await;
     if peer_versions::form(version(), &others).is_none() {
         // A cluster that bootstraps with an unreachable member decides its version soon. Wait for
@@ -175,12 +178,14 @@ async fn raise_version(member: &NodeHandle, others: &VersionsByPeer) {
         (view.membership().version(), downgrade::target(view.membership()))
     };
     let Some(wanted) = wanted_version(current, lowest_version(others), target) else { return };
+
     // A new cluster cannot wait for members that have not started, so fall back to the v3 entry
     // type.
     let form =
         peer_versions::form(current.or(Some(wanted)), others).unwrap_or(PublishFormat::RaftRequest);
     let text = format!("{}.{}", wanted.major, wanted.minor);
     log_intent(form, current, &text);
+
     let proposed = propose_version(member, form, wanted).await;
     match proposed.map(|applied| applied.reply()) {
         Ok(Ok(EntryReply::None)) => {
@@ -210,6 +215,7 @@ fn log_intent(form: PublishFormat, current: Option<ClusterVersion>, wanted: &str
             record!(Info, "updating cluster version using v3 API")
         }
     };
+
     log::write(&match current {
         None => record.with("cluster-version", wanted.to_owned()),
         Some(current) => {
@@ -243,18 +249,18 @@ fn wanted_version(
     lowest: Option<ClusterVersion>,
     target: Option<ClusterVersion>,
 ) -> Option<ClusterVersion> {
-    let (current, lowest) = match (current, lowest) {
-        (None, lowest) => return Some(lowest.unwrap_or(UNDECIDED)),
-        (Some(current), lowest) => (current, lowest?),
-    };
+    let Some(current) = current else { return Some(lowest.unwrap_or(UNDECIDED)) };
+    let lowest = lowest?;
+
     match target {
         // If a member already runs the older version, the cluster version was lowered before it
         // joined.
         Some(target) => {
             let is_next = |newer| downgrade::is_one_below(target, newer);
-            (is_next(current) && is_next(lowest)).then_some(target)
+            if is_next(current) && is_next(lowest) { Some(target) } else { None }
         }
-        None => (lowest > current).then_some(lowest),
+        None if lowest > current => Some(lowest),
+        None => None,
     }
 }
 

@@ -35,6 +35,7 @@ pub(crate) fn check_add(voters: &[Voter], is_learner: bool) -> Result<(), Error>
     let after = quorum(voters.len() + 1);
     // Exempt single-member clusters, which otherwise could never grow.
     let is_alone = voters.len() == 1;
+
     let has_started = started(voters) >= after || (is_alone && started(voters) == 1);
     if !is_learner && !has_started {
         return Err(Error::MemberNotEnoughStarted);
@@ -52,6 +53,7 @@ pub(crate) fn check_remove(voters: &[Voter], id: u64, is_down: bool) -> Result<(
     if started(others.iter().copied()) < quorum(others.len()) {
         return Err(Error::MemberNotEnoughStarted);
     }
+
     let after = quorum(voters.len().saturating_sub(1));
     if !is_down && connected(voters) <= after {
         return Err(Error::Unhealthy);

@@ -62,6 +62,7 @@ pub async fn wait_for_peer_quorum(
                 }
                 continue;
             }
+
             let voters: Vec<&StoredMember> = voters(&existing.members).collect();
             let others = voters.iter().filter(|voter| voter.id != local.node.0).count();
             if others <= voters.len() / 2 {
@@ -76,6 +77,7 @@ pub async fn wait_for_peer_quorum(
             // One response is enough, because it lists all members.
             break;
         }
+
         if !has_logged {
             has_logged = true;
             log::warn!("waiting to rebuild: the other members have no quorum without this member",
@@ -106,19 +108,23 @@ pub(crate) async fn has_peer_quorum(
 pub async fn monitor(peers: Arc<Peers>, dialer: Dialer, can_rebuild: bool) {
     let Peers { member, fs, dir, .. } = &*peers;
     let local = WalMetadata { node: NodeId(member.id), cluster: member.cluster_id };
-    let (mut has_logged, mut transfers) = (false, TransferBackoff::default());
+    let mut has_logged = false;
+    let mut transfers = TransferBackoff::default();
     // Clear the alarm only once after a rebuild: any later alarm has a different cause.
     let mut may_have_alarm = true;
+
     loop {
         next_period(CHECK_INTERVAL).await;
         if may_have_alarm && member.corruption.was_rebuilt() {
             may_have_alarm = !clear_rebuild_alarm(&peers).await;
         }
+
         let Some(reason) = member.corruption.unrepairable() else { continue };
         let view = member.view();
         let voters: Vec<&StoredMember> = voters(view.membership().members()).collect();
         let shortfall = peers.budget.rebuild_shortfall();
         let fits = can_rebuild && shortfall == 0;
+
         let mut healthy = healthy_peers(&dialer, &voters, &local).await;
         if fits && healthy.len() > voters.len() / 2 {
             // Announce the rebuild, then check again: a peer may be running the same check and must
@@ -128,6 +134,7 @@ pub async fn monitor(peers: Arc<Peers>, dialer: Dialer, can_rebuild: bool) {
             member.corruption.set_leaving(true);
             healthy = healthy_peers(&dialer, &voters, &local).await;
         }
+
         match healthy.first() {
             // Transfer leadership first: a corrupted leader cannot send a snapshot, so no other
             // member could be rebuilt. Repeat as needed, because a transfer can fail or this member
@@ -156,6 +163,7 @@ pub async fn monitor(peers: Arc<Peers>, dialer: Dialer, can_rebuild: bool) {
                     members have no quorum without this member", "error" => reason);
             }
         }
+
         member.corruption.set_leaving(false);
         sleep(CHECK_INTERVAL * u32::try_from(member.id % BACKOFF_SLOTS).unwrap_or(0)).await;
     }
@@ -195,6 +203,7 @@ async fn clear_rebuild_alarm(peers: &Peers) -> bool {
     if has_alarm(member, member.id) && !clear_alarm(member, member.id).await {
         return false;
     }
+
     if let Err(error) = Marker::Rebuilt.clear(fs.as_ref(), dir) {
         log::warn!("failed to remove the rebuild marker", "error" => error.to_string());
     }
@@ -242,6 +251,7 @@ fn check_listed(existing: &ExistingCluster, local: &WalMetadata) -> Result<(), S
             existing.id, local.cluster
         ));
     }
+
     let is_listed = existing.members.iter().any(|member| member.id == local.node.0);
     if is_listed { Ok(()) } else { Err("this member was removed from the cluster".to_owned()) }
 }

@@ -20,7 +20,10 @@ pub struct SendRate {
 impl SendRate {
     /// Creates a limiter for the given rate. Zero means unlimited.
     pub fn new(bytes_per_second: u64) -> Self {
-        let limit = (bytes_per_second > 0).then(|| bytes_per_second.max(PIECE_BYTES as u64));
+        let limit = match bytes_per_second {
+            0 => None,
+            rate => Some(rate.max(PIECE_BYTES as u64)),
+        };
         Self { bytes_per_second: limit, next: Instant::now() }
     }
 
@@ -28,6 +31,7 @@ impl SendRate {
     pub(crate) fn take(&mut self, chunk: &mut Bytes) -> Bytes {
         let Some(rate) = self.bytes_per_second else { return std::mem::take(chunk) };
         let piece = chunk.split_to(chunk.len().min(PIECE_BYTES));
+
         let now = Instant::now();
         thread::sleep(self.next.saturating_duration_since(now));
         // Idle time does not accumulate credit for a later burst.

@@ -65,7 +65,8 @@ impl SnapshotReceiver {
         let fs = budget.fs(Writer::Store);
         let dir = budget.dir().store();
         let transfer = TransferReceiver::new(&dir, WriteOptions::default().segment_bytes);
-        let (permit, transfer) = (Arc::new(Semaphore::new(1)), Mutex::new(transfer));
+        let permit = Arc::new(Semaphore::new(1));
+        let transfer = Mutex::new(transfer);
         Self { budget, fs, dir, permit, transfer, expiry: Mutex::new(None), full: Mutex::new(None) }
     }
 
@@ -97,18 +98,22 @@ impl SnapshotReceiver {
         if self.lacks_space() {
             return Err("the disk has no space for a snapshot".to_owned());
         }
+
         let message = wire::decode(header).map_err(|error| error.to_string())?;
         let Body::Snapshot(snapshot) = &message.body else {
             return Err("the snapshot transfer has no snapshot message".to_owned());
         };
         let local_v2 = Some(member.view().v2().clone());
         let announced = AnnouncedSnapshot { local_v2, ..wire::announced(snapshot) };
-        let (peers, from) = (&member.metrics.peers, message.from.0);
+
+        let peers = &member.metrics.peers;
+        let from = message.from.0;
         let started = Instant::now();
         peers.snapshot_started(from, Direction::Received);
         let id = ReceivedId { index: announced.index, term: announced.term };
         let received = Arc::clone(&self).stage(body, announced, permit).await;
         peers.snapshot_finished(from, Direction::Received, received.is_ok());
+
         let (store, permit) = received?;
         member.metrics.disk.received_save.observe(started.elapsed());
         if let Err(error) = member.input(Input::Snapshot(message, Box::new(store))) {
@@ -130,7 +135,8 @@ impl SnapshotReceiver {
         announced: AnnouncedSnapshot,
         permit: OwnedSemaphorePermit,
     ) -> Result<(Store, OwnedSemaphorePermit), String> {
-        let ((sender, items), form) = (mpsc::channel(QUEUED_CHUNKS), body.form());
+        let (sender, items) = mpsc::channel(QUEUED_CHUNKS);
+        let form = body.form();
         let writer = spawn_blocking(move || {
             let written = match form {
                 SnapshotForm::Database => self.write_database(items, &announced),
@@ -142,6 +148,7 @@ impl SnapshotReceiver {
             self.schedule_expiry();
             written.map(|loaded| loaded.map(|loaded| (loaded.store, permit)))
         });
+
         while let Some(chunk) = body.next_chunk().await.map_err(|error| error.to_string())? {
             // The writer failed. Its error is returned below.
             if sender.send(SnapshotItem::Chunk(chunk)).await.is_err() {
@@ -149,6 +156,7 @@ impl SnapshotReceiver {
             }
         }
         sender.send(SnapshotItem::End).await.ok();
+
         let written = writer.await.map_err(|error| error.to_string())?;
         let store = written.map_err(|error| error.to_string())?;
         store.ok_or_else(|| "the snapshot transfer was aborted".to_owned())
@@ -163,6 +171,7 @@ impl SnapshotReceiver {
     ) -> Result<Option<LoadedStore>, ReceiveError> {
         locked(&self.transfer).discard(self.fs.as_ref());
         let mut received = ReceivedDatabase::begin(Arc::clone(&self.fs), &self.dir)?;
+
         while let Some(item) = items.blocking_recv() {
             match item {
                 SnapshotItem::Chunk(chunk) => received.push(&chunk)?,
@@ -179,8 +188,10 @@ impl SnapshotReceiver {
         mut items: mpsc::Receiver<SnapshotItem>,
         announced: &AnnouncedSnapshot,
     ) -> Result<Option<LoadedStore>, ReceiveError> {
-        let (fs, mut transfer) = (self.fs.as_ref(), locked(&self.transfer));
+        let fs = self.fs.as_ref();
+        let mut transfer = locked(&self.transfer);
         transfer.begin(fs)?;
+
         while let Some(item) = items.blocking_recv() {
             match item {
                 SnapshotItem::Chunk(chunk) => transfer.push(fs, &chunk)?,
@@ -228,6 +239,7 @@ impl SnapshotReceiver {
                 drop(permit);
             });
         });
+
         if let Some(earlier) = locked(&self.expiry).replace(expiry.abort_handle()) {
             earlier.abort();
         }

@@ -45,14 +45,18 @@ pub(crate) struct SnapshotSender {
 impl SnapshotSender {
     /// Starts sending `snapshot` in the background. The outcome is always reported to Raft.
     pub(crate) fn start(self, snapshot: SnapshotToSend) {
-        let (member, runtime, to) = (Arc::clone(&self.member), self.runtime.clone(), snapshot.to.0);
+        let member = Arc::clone(&self.member);
+        let runtime = self.runtime.clone();
+        let to = snapshot.to.0;
         member.metrics.peers.snapshot_started(to, Direction::Sent);
+
         self.runtime.clone().spawn(async move {
             let offer = match self.transport.snapshot_offer(to).await {
                 SnapshotOffer::Transfer(bytes) => TransferOffer::decode(&bytes),
                 SnapshotOffer::DatabaseOnly => None,
                 SnapshotOffer::Unavailable => return report_snapshot(&runtime, member, to, false),
             };
+
             // Use a new thread, because a pool thread could not regain its priority.
             let spawned = spawn_thread("snapshot-send", move || {
                 yield_to_requests();
@@ -84,20 +88,28 @@ impl SnapshotSender {
                 );
             }
         };
-        let (member, started) = (Arc::clone(&self.member), Instant::now());
+
+        let member = Arc::clone(&self.member);
+        let started = Instant::now();
         let mut upload = self.upload(message, SnapshotForm::Database);
-        if export.all(|chunk| upload.send(chunk)) {
-            member.metrics.disk.backup.observe(started.elapsed());
+        for chunk in &mut export {
+            if !upload.send(chunk) {
+                return;
+            }
         }
+        member.metrics.disk.backup.observe(started.elapsed());
     }
 
     fn send_transfer(self, message: Message, checkpoint: &Checkpoint, offer: TransferOffer) {
         let origin = TransferOrigin { process: self.run_id, term: message.term.0 };
         let mut stream = checkpoint.transfer(origin, offer, TRANSFER_BATCH_BYTES);
-        let (member, started) = (Arc::clone(&self.member), Instant::now());
+
+        let member = Arc::clone(&self.member);
+        let started = Instant::now();
         let peer = format!("{:x}", message.to.0);
         log::info!("sending the snapshot as a state transfer", "remote-peer-id" => peer.clone(),
             "resumed-after-revision" => stream.resumed_after().map_or(0, |after| after.main));
+
         let mut upload = self.upload(message, SnapshotForm::Transfer);
         while let Some(frame) = stream.next() {
             if !upload.send(frame) {
@@ -106,17 +118,20 @@ impl SnapshotSender {
             if stream.needs_renewal(|| member.view(), RENEWAL_BYTES) {
                 // The receiver keeps the records and reports a failure. Raft then requests a
                 // snapshot of the current state, which resumes this one.
-                return log::info!("restarting a state transfer to add the newer writes",
+                log::info!("restarting a state transfer to add the newer writes",
                     "remote-peer-id" => peer);
+                return;
             }
         }
+
         member.metrics.disk.backup.observe(started.elapsed());
     }
 
     /// Starts the upload. From here on, the transport reports the outcome.
     fn upload(self, message: Message, form: SnapshotForm) -> SnapshotUpload {
         let (chunks, receiver) = mpsc::channel(QUEUED_CHUNKS);
-        let (to, source) = (message.to.0, Box::pin(ReceiverStream::new(receiver)));
+        let to = message.to.0;
+        let source = Box::pin(ReceiverStream::new(receiver));
         self.transport.send_snapshot(to, wire::encode(message), form, source);
         SnapshotUpload { chunks, rate: self.rate, schedule: Arc::clone(&self.member.background) }
     }
@@ -141,6 +156,7 @@ impl SnapshotUpload {
                 return false;
             }
         };
+
         self.schedule.snapshot_sent(chunk.len(), Instant::now());
         while !chunk.is_empty() {
             if self.chunks.blocking_send(Ok(self.rate.take(&mut chunk))).is_err() {

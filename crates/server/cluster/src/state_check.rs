@@ -114,6 +114,7 @@ impl StateMonitor {
         if self.member.peek().history_id() != HistoryId::UNKNOWN {
             return false;
         }
+
         let _turn = self.v2_check.lock().await;
         let is_compared =
             self.findings().v2_compared_at == Some(self.member.state_points.snapshots());
@@ -123,6 +124,7 @@ impl StateMonitor {
             self.compare(BTreeSet::new()).await;
             self.findings().v2_compared_at = Some(snapshots);
         }
+
         self.findings().has_stale_v2
     }
 

@@ -84,8 +84,11 @@ impl UnknownSenders {
             NextLookup::Now | NextLookup::NotBefore(_) => state.next = NextLookup::InFlight,
         }
         drop(state);
-        let (state, member) = (Arc::clone(&self.state), Arc::clone(member));
-        let (seed_urls, dialer) = (Arc::clone(&self.seed_urls), self.dialer.clone());
+
+        let state = Arc::clone(&self.state);
+        let member = Arc::clone(member);
+        let seed_urls = Arc::clone(&self.seed_urls);
+        let dialer = self.dialer.clone();
         self.runtime.spawn(async move {
             let is_listed = is_listed(&member, &dialer, &seed_urls, sender).await;
             let id = format!("{sender:x}");
@@ -94,6 +97,7 @@ impl UnknownSenders {
             } else {
                 log::warn!("ignored messages from a non-member sender", "sender-id" => id);
             }
+
             let mut state = locked(&state);
             state.next = NextLookup::NotBefore(Instant::now() + LOOKUP_INTERVAL);
             if is_listed {
@@ -131,6 +135,7 @@ async fn is_listed(
             return true;
         }
     }
+
     if membership.member(member.id).is_some() {
         return false;
     }
@@ -158,6 +163,7 @@ async fn any_lists(
     if addresses.len() > 1 {
         targets.extend(addresses.iter().copied().map(Some));
     }
+
     let lookups = targets.into_iter().map(|address| lists(dialer, url, address, sender));
     lookups.collect::<FuturesUnordered<_>>().any(std::future::ready).await
 }

@@ -48,7 +48,8 @@ impl WitnessClient {
     /// Creates a client. `dialer` connects to an `etcd witness` server.
     pub fn new(member: Arc<NodeHandle>, dialer: Dialer, runtime: Handle) -> Self {
         let permits = Arc::new(Semaphore::new(REQUESTS_MAX));
-        let (store, observations) = (Mutex::default(), Mutex::default());
+        let store = Mutex::default();
+        let observations = Mutex::default();
         Self { member, dialer, runtime, permits, store, observations }
     }
 
@@ -58,7 +59,9 @@ impl WitnessClient {
         let witness = view.membership().witness().filter(|it| it.record == Some(request.name));
         let permit = Arc::clone(&self.permits).try_acquire_owned();
         let (Some(witness), Ok(permit)) = (witness, permit) else { return };
-        let (this, url) = (Arc::clone(self), witness.url.clone());
+
+        let this = Arc::clone(self);
+        let url = witness.url.clone();
         self.runtime.spawn(async move {
             let outcome = this.execute(&url, &request).await;
             this.observe(&url, request.name, |seen| seen.observe_request(&request, &outcome));
@@ -76,15 +79,18 @@ impl WitnessClient {
         url: &str,
         request: &WitnessRequest,
     ) -> Result<Option<WitnessResponse>, String> {
-        let (store, name) = (self.store(url)?, self.record_name(request.name));
+        let store = self.store(url)?;
+        let name = self.record_name(request.name);
         for _ in 0..ATTEMPTS_MAX {
             let stored = store.read(&name).await.map_err(|error| error.to_string())?;
             let Some((bytes, version)) = stored else { return Ok(None) };
             let Some(before) = record::decode(&bytes)? else { return Ok(None) };
+
             let response = before.respond(request.clone());
             if response.record == before {
                 return Ok(Some(response));
             }
+
             let written = store.write(&name, record::encode(&response.record), Some(&version));
             if written.await.map_err(|error| error.to_string())? {
                 return Ok(Some(response));
@@ -98,6 +104,7 @@ impl WitnessClient {
         if let Some((_, store)) = cached.as_ref().filter(|(cached, _)| cached == url) {
             return Ok(store.clone());
         }
+
         let store = Store::open(url, self.dialer.clone()).map_err(|error| error.to_string())?;
         *cached = Some((url.to_owned(), store.clone()));
         Ok(store)

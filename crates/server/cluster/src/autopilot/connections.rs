@@ -74,6 +74,7 @@ impl ProbeConnections {
             slot.is_used = true;
             Arc::clone(&slot.kept)
         };
+
         let task = self.start(target, kept.lock_owned().await, request);
         task.await.map_err(|error| error.to_string())?
     }
@@ -131,6 +132,7 @@ async fn exchange(
 
     let mut connection = RequestConnection::open(dialer, &target.url, target.address).await?;
     let report = fetch_report(&mut connection, request).await?;
+
     // Another URL may be that of a load balancer, where the next connection finds another node.
     if target.address.is_some() || report.profile.peer_urls.contains(&target.url) {
         *kept = Some(KeptConnection { connection, opened: Instant::now() });
@@ -149,6 +151,7 @@ async fn fetch_report(
     if !status.is_success() {
         return Err(format!("unexpected status {status}"));
     }
+
     serde_json::from_slice(&response.body).map_err(|error| error.to_string())
 }
 

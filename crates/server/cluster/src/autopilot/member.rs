@@ -72,22 +72,30 @@ impl Autopilot {
         loop {
             let has_peers = self.member.peek().membership().members().count() > 1;
             poller.next(self.is_enabled || has_peers).await;
+
             let state = self.state();
             let ids = state.seats.iter().map(|seat| seat.id);
             let connected: BTreeSet<u64> =
                 ids.filter(|id| transport.active_since(*id).is_some()).collect();
+
             let (hello, urls) = self.pilot().probes(&state, &connected, ms_since(self.started));
             let probing = self.prober.probe(&hello, urls);
             let probes = self.prober.while_probing(&hello, self.pause, probing).await;
+
             let step = self.pilot().round(&state, &connected, &probes, ms_since(self.started));
             if step.is_removed {
                 log::warn!("this member was removed from the cluster",
                     "local-member-id" => format!("{:x}", self.member.id));
                 return effects.stop_as_removed();
             }
-            let others = step.routes.iter().filter(|(id, _)| **id != self.member.id);
-            others.for_each(|(id, urls)| effects.route(*id, urls));
+
+            for (id, urls) in &step.routes {
+                if *id != self.member.id {
+                    effects.route(*id, urls);
+                }
+            }
             self.member.metrics.autopilot.set_waiting(waits.update(step.waiting));
+
             let Some(decision) = step.decision else { continue };
             let change = self.carry_out(&decision, &state);
             match self.prober.while_probing(&hello, self.pause, change).await {
@@ -113,6 +121,7 @@ impl Autopilot {
         if state.term != basis.term || roles(&state) != roles(basis) {
             return Err(Error::LeaderChanged);
         }
+
         let id = decision.member;
         let change = match decision.action.clone() {
             Action::Add(peer_urls) => {
@@ -126,11 +135,13 @@ impl Autopilot {
                 return self.member.input(Input::TransferLeader(NodeId(id)));
             }
         };
+
         self.member.change_as_leader(&change).await.map_err(error_of)?.reply().map(drop)
     }
 
     fn state(&self) -> MemberState {
-        let (member, view) = (&self.member, self.member.view());
+        let member = &self.member;
+        let view = self.member.view();
         MemberState {
             cluster: member.cluster_id,
             leader: member.leader(),
@@ -156,6 +167,7 @@ fn seat(member: &Member) -> Seat {
         (true, false) => SeatRole::Learner,
         (true, true) => SeatRole::Replica,
     };
-    let (name, peer_urls) = (member.name.clone(), member.peer_urls.clone());
+    let name = member.name.clone();
+    let peer_urls = member.peer_urls.clone();
     Seat { id: member.id, name, peer_urls, role, is_started: !member.client_urls.is_empty() }
 }

@@ -76,6 +76,7 @@ impl<'a> NewcomerRounds<'a> {
         let stored =
             stored.unwrap_or_else(|| StoredIdentity { nonce: new_nonce(), ..Default::default() });
         save(fs, dir, &stored)?;
+
         // Kept directories prove that a cluster has existed.
         let may_found =
             is_permitted && !stored.has_seen_cluster && kept_directories(fs, dir).is_empty();
@@ -86,7 +87,8 @@ impl<'a> NewcomerRounds<'a> {
 
     /// Returns the handler of other nodes' probes, which must be served during [`Self::run`].
     pub fn handler(&self) -> StartupHandler {
-        let (newcomer, started) = (Arc::clone(&self.newcomer), self.started);
+        let newcomer = Arc::clone(&self.newcomer);
+        let started = self.started;
         Arc::new(move |request| {
             let newcomer = Arc::clone(&newcomer);
             Box::pin(async move {
@@ -104,19 +106,26 @@ impl<'a> NewcomerRounds<'a> {
     /// # Errors
     /// Fails if the decision cannot be stored.
     pub async fn run(mut self, dialer: &Dialer) -> Result<Bootstrap, RecoverError> {
-        let (prober, mut waits) = (Prober::new(self.config, dialer), WaitLog::default());
+        let prober = Prober::new(self.config, dialer);
+        let mut waits = WaitLog::default();
         let pause = Duration::from_millis(settings(self.config).round_ms());
         let mut could_found = locked(&self.newcomer).may_found();
+
         let (cluster, founders) = loop {
             let (hello, urls) = locked(&self.newcomer).probes();
             let probes = prober.probe(&hello, urls).await;
             let step = locked(&self.newcomer).round(&probes, ms_since(self.started));
+
             if could_found && !locked(&self.newcomer).may_found() {
-                (could_found, self.stored.has_seen_cluster) = (false, true);
+                could_found = false;
+                self.stored.has_seen_cluster = true;
                 save(self.fs, self.dir, &self.stored)?;
             }
+
             match step {
-                NewcomerStep::Wait(reason) => drop(waits.update(Some(reason))),
+                NewcomerStep::Wait(reason) => {
+                    waits.update(Some(reason));
+                }
                 NewcomerStep::RenewId => {
                     self.stored.nonce = new_nonce();
                     save(self.fs, self.dir, &self.stored)?;
@@ -130,16 +139,20 @@ impl<'a> NewcomerRounds<'a> {
                 NewcomerStep::Join { cluster, .. } => break (cluster, Vec::new()),
                 NewcomerStep::Found(seats) => break (founded_id(&seats), seats),
             }
+
             tokio::time::sleep(pause).await;
         };
+
         let names: Vec<String> = founders.iter().map(|seat| seat.name.clone()).collect();
         let cluster_text = format!("{cluster:x}");
-        match names.is_empty() {
-            true => log::info!("autopilot joins a cluster that has added this node",
-                "cluster-id" => cluster_text),
-            false => log::info!("autopilot founds a cluster; all known nodes are blank and agree",
-                "cluster-id" => cluster_text, "founders" => names),
+        if names.is_empty() {
+            log::info!("autopilot joins a cluster that has added this node",
+                "cluster-id" => cluster_text);
+        } else {
+            log::info!("autopilot founds a cluster; all known nodes are blank and agree",
+                "cluster-id" => cluster_text, "founders" => names);
         }
+
         let start = StoredStart { id: id(self.config, self.stored.nonce), cluster, founders };
         self.stored.start = Some(start.clone());
         save(self.fs, self.dir, &self.stored)?;

@@ -49,12 +49,14 @@ impl Prober {
         let body = encode(hello);
         let probes = urls.iter().map(|url| self.probe_url(url, &body));
         let probes = join_all(probes).await;
+
         if hello.cluster.is_some() {
             self.connections.end_round();
         } else {
             // A blank node must not found a cluster if a name has just moved to a member.
             self.connections.close_all();
         }
+
         probes.into_iter().flatten().collect()
     }
 
@@ -84,8 +86,10 @@ impl Prober {
         if addresses.len() < 2 {
             return vec![probe(self.exchange(url, None, body).await)];
         }
+
         let exchanges = addresses.iter().map(|at| self.exchange(url, Some(*at), body));
         let results: Vec<_> = addresses.iter().zip(join_all(exchanges).await).collect();
+
         // Nodes often listen on only one of their IPv4 and IPv6 addresses, so ignore a family in
         // which every address refuses the connection.
         let is_used = |address: &SocketAddr| {
@@ -133,6 +137,7 @@ pub(super) async fn reply(
     if request.method() != Method::POST {
         return wrong_method(Method::POST);
     }
+
     let body = timeout(HELLO_TIMEOUT, Limited::new(request.into_body(), HELLO_BYTES_MAX).collect());
     let body = body.await.ok().and_then(Result::ok).map(|body| body.to_bytes());
     match body.and_then(|body| serde_json::from_slice::<Hello>(&body).ok()) {

@@ -55,8 +55,9 @@ impl StateMonitor {
         let states: Vec<StateReport> = others.iter().map(NodeReport::state).collect();
         let mut conflicts = Vec::new();
         let mut seen = BTreeSet::new();
-        for other in others.iter().filter(|other| seen.insert(other.process)) {
-            if let Some(relation) = own.conflict(&other.state(), &states) {
+        for other in others {
+            let is_first_report = seen.insert(other.process);
+            if is_first_report && let Some(relation) = own.conflict(&other.state(), &states) {
                 self.log_if_new(relation, other);
                 conflicts.push(other.clone());
             }
@@ -78,6 +79,7 @@ impl StateMonitor {
         if self.findings().conflicts.iter().any(|known| known.process == other.process) {
             return;
         }
+
         let record = if relation == Relation::Twin {
             record!(Error, "two nodes have the same member ID; stop the copy")
         } else {
@@ -104,6 +106,7 @@ impl StateMonitor {
         if conflicts.is_empty() && self.findings().discards.is_empty() {
             return false;
         }
+
         let fs = self.fs.as_ref();
         let mut discards = requested_discard(fs, &self.dir).unwrap_or_else(|error| {
             log::warn!("failed to follow the choice of a history", "error" => error.to_string());

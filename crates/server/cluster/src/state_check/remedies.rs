@@ -81,6 +81,7 @@ impl StateMonitor {
         if has_alarm(member, id) {
             return;
         }
+
         log::error!("found a member whose state differs from the majority",
             "local-member-id" => format!("{:x}", member.id),
             "differing-member-id" => format!("{id:x}"), "applied-index" => index);

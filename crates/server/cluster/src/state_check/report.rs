@@ -75,6 +75,7 @@ impl StateMonitor {
         if method != Method::GET {
             return wrong_method(Method::GET);
         }
+
         let report = self.report();
         let mut response = if path == HASHES_PATH {
             let lines =
@@ -83,6 +84,7 @@ impl StateMonitor {
         } else {
             Response::new(serde_json::to_string(&report).expect("a report serializes to JSON"))
         };
+
         peer_http::set_id(&mut response, CLUSTER_ID, report.cluster);
         peer_http::set_id(&mut response, SERVER_FROM, report.member);
         response
@@ -119,6 +121,7 @@ impl StateMonitor {
         {
             targets = addresses.into_iter().map(Some).collect();
         }
+
         let cluster = self.member.cluster_id;
         let fetches = targets.into_iter().map(|address| fetch(&self.dialer, url, address, cluster));
         join_all(fetches).await.into_iter().flatten().collect()

@@ -46,8 +46,8 @@ pub(super) fn encode(record: &WitnessRecord) -> Bytes {
         return Bytes::from_static(TOMBSTONE);
     }
 
-    let (WitnessPosition { term, serial }, committed) =
-        (position, [committed.term.0, committed.index.0]);
+    let WitnessPosition { term, serial } = position;
+    let committed = [committed.term.0, committed.index.0];
     let grant = grant
         .map(|it| GrantJson { term: it.term.0, half: it.half.iter().map(|id| id.0).collect() });
     let json =
@@ -65,6 +65,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Option<WitnessRecord>, String> {
     {
         return Err(format!("the record has the unknown version {version}"));
     }
+
     let Ok(json) = serde_json::from_slice::<RecordJson>(bytes) else { return Ok(None) };
     let grant = json
         .grant

@@ -104,6 +104,7 @@ async fn write_tombstone(url: &str, name: &str, dialer: Dialer) -> Result<bool, 
         let version = store.read(name).await?.map(|(_, version)| version);
         store.write(name, record::encode(&WitnessRecord::tombstone()), version.as_ref()).await
     };
+
     if attempt().await == Ok(true) {
         return Ok(true);
     }

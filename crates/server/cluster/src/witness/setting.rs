@@ -59,15 +59,16 @@ impl WitnessClient {
     /// Fails if there is none, or if the cluster has no quorum without it.
     pub async fn remove(&self, changes: &MemberChanges) -> Result<(), WitnessError> {
         self.member.linearize().await.map_err(WitnessError::Cluster)?;
-        let reason = if self.member.view().membership().witness().is_none() {
-            "the cluster has no witness"
-        } else if !changes.has_healthy_majority().await {
-            "the cluster has no quorum without its witness; start or remove the missing member \
-             first"
-        } else {
-            return self.propose(changes, WitnessChange { to: None, if_url: None }).await;
-        };
-        Err(WitnessError::Rejected(reason.to_owned()))
+        if self.member.view().membership().witness().is_none() {
+            return Err(WitnessError::Rejected("the cluster has no witness".to_owned()));
+        }
+        if !changes.has_healthy_majority().await {
+            let reason = "the cluster has no quorum without its witness; start or remove the \
+                          missing member first";
+            return Err(WitnessError::Rejected(reason.to_owned()));
+        }
+
+        self.propose(changes, WitnessChange { to: None, if_url: None }).await
     }
 
     async fn install(
@@ -78,23 +79,29 @@ impl WitnessClient {
     ) -> Result<(), WitnessError> {
         quoin_witness::check_url(url).map_err(|it| WitnessError::Rejected(it.to_string()))?;
         self.member.linearize().await.map_err(WitnessError::Cluster)?;
+
         let view = self.member.view();
         // The caller's view may have been stale, and a change that does not apply drops the record.
         let current = view.membership().witness().map_or("", |witness| &witness.url);
         if if_url.as_deref().is_some_and(|expected| expected != current) {
             return Ok(());
         }
+
         // The voters of a record have already been checked, and one of them may be down now.
-        let unsupported = changes.member_without_extensions();
-        if let Some(id) = unsupported.filter(|_| view.membership().witness_record().is_none()) {
+        let has_record = view.membership().witness_record().is_some();
+        if let Some(id) = changes.member_without_extensions()
+            && !has_record
+        {
             let reason = format!("member {id:x} is down or is not a quoin that supports a witness");
             return Err(WitnessError::Rejected(reason));
         }
-        let is_first = view.membership().can_tie() && view.membership().witness_record().is_none();
+
+        let is_first = view.membership().can_tie() && !has_record;
         if is_first && !changes.health().current().await.admits_witness() {
             let reason = "every voter must be up and have caught up; see the `status` command";
             return Err(WitnessError::Rejected(reason.to_owned()));
         }
+
         let is_renewal = if_url.as_deref() == Some(url);
         if is_renewal && !changes.has_healthy_majority().await {
             let reason = "a new record needs a majority of the voters";
@@ -112,6 +119,7 @@ impl WitnessClient {
         };
         let record = with_timeout(SETUP_TIMEOUT, created).await;
         let record = record.map_err(|it| WitnessError::Rejected(format!("{UNUSABLE}: {it}")))?;
+
         let to = Some(Witness { url: url.to_owned(), record });
         self.propose(changes, WitnessChange { to, if_url }).await
     }
@@ -125,9 +133,10 @@ impl WitnessClient {
         let store = self.store(url)?;
         let id = RandomState::new().hash_one(self.member.id);
         let name = self.record_name(id);
+
         let created = store.write(&name, record::encode(&WitnessRecord::default()), None).await;
         let created = created.map_err(|error| error.to_string())?;
-        created.then_some(id).ok_or_else(|| format!("the record {name} already exists"))
+        if created { Ok(id) } else { Err(format!("the record {name} already exists")) }
     }
 
     async fn propose(
@@ -142,9 +151,11 @@ impl WitnessClient {
     /// Keeps the witness usable, and never returns. `flag` is the value of `--witness`, which
     /// applies until this process has seen a witness.
     pub async fn maintain(self: Arc<Self>, changes: MemberChanges, flag: String) {
-        let mut flag = Some(flag).filter(|url| !url.is_empty());
-        let (mut known, mut due_checks) = (None, 0);
+        let mut flag = if flag.is_empty() { None } else { Some(flag) };
+        let mut known = None;
+        let mut due_checks = 0;
         let mut poller = self.member.view_changes.poller(CHECK_PERIOD);
+
         loop {
             poller.next(flag.is_some() || known.is_some()).await;
             let membership = self.member.view().membership().clone();
@@ -152,22 +163,30 @@ impl WitnessClient {
                 known = membership.witness().cloned();
                 self.log_change(known.as_ref());
             }
+
             if let Some(witness) = &known
-                && let Some(unused) = flag.take().filter(|url| *url != witness.url)
+                && let Some(unused) = flag.take()
+                && unused != witness.url
             {
                 log::warn!("ignoring --witness; the cluster already has another witness",
                     "flag" => unused, "url" => witness.url.clone());
             }
+
             let due = self.due_url(&membership).or(flag.as_deref());
             due_checks =
                 if due.is_some() && self.member.leader() != 0 { due_checks + 1 } else { 0 };
             let checks_min = if self.member.is_leader() { 1 } else { FOLLOWER_CHECKS };
-            let Some(url) = due.filter(|_| due_checks >= checks_min) else { continue };
+            let Some(url) = due else { continue };
+            if due_checks < checks_min {
+                continue;
+            }
+
             let if_url = known.as_ref().map(|witness| witness.url.clone()).unwrap_or_default();
             let error = self.install(&changes, url, Some(if_url)).await.err();
             let error = error.map(|error| error.to_string());
             let before = std::mem::replace(&mut self.observations().setup_error, error.clone());
             due_checks = 0;
+
             if let Some(error) = error {
                 if before.as_ref() != Some(&error) {
                     log::warn!("failed to set up the witness; retrying",
@@ -180,9 +199,13 @@ impl WitnessClient {
 
     /// Returns the witness's URL if it needs a new record.
     fn due_url<'a>(&self, membership: &'a Membership) -> Option<&'a str> {
-        let witness = membership.witness().filter(|_| membership.can_tie())?;
+        let witness = membership.witness()?;
+        if !membership.can_tie() {
+            return None;
+        }
+
         let is_due = witness.record.is_none_or(|name| self.observations().is_lost(name));
-        (is_due && !self.member.is_learner()).then_some(&witness.url)
+        if is_due && !self.member.is_learner() { Some(&witness.url) } else { None }
     }
 
     fn log_change(&self, now: Option<&Witness>) {

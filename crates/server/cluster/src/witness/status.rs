@@ -68,6 +68,7 @@ impl Observations {
             let fence_error = self.fence_error.take();
             *self = Self { name: Some(name), url: url.to_owned(), fence_error, ..Self::default() };
         }
+
         let was_reachable = self.error().is_none();
         update(self);
 
@@ -146,7 +147,9 @@ impl Observations {
         if self.record.as_ref().is_some_and(|known| known.position > record.position) {
             return;
         }
-        self.has_logged_refusal &= self.record.as_ref() == Some(record);
+        if self.record.as_ref() != Some(record) {
+            self.has_logged_refusal = false;
+        }
 
         let half = |record: &WitnessRecord| Some(record.grant.as_ref()?.half.clone());
         let before = self.record.replace(record.clone()).as_ref().and_then(half);
@@ -169,8 +172,9 @@ impl Observations {
     pub(super) fn status(&self, membership: &Membership) -> Option<WitnessStatus> {
         let witness = membership.witness()?;
         let is_current = witness.record.is_some() && witness.record == self.name;
-        let loss = self.loss.filter(|_| is_current);
+        let loss = if is_current { self.loss } else { None };
         let has_written = is_current && self.last_write.is_some();
+
         let (state, error) = match (self.error(), &self.setup_error) {
             _ if !membership.can_tie() => (WitnessState::Unused, "the number of voters is odd"),
             (Some(error), _) if is_current => (WitnessState::Unreachable, error.as_str()),
@@ -184,7 +188,8 @@ impl Observations {
             None => (state, error),
         };
 
-        let grant = self.record.as_ref().filter(|_| is_current).and_then(|it| it.grant.as_ref());
+        let record = if is_current { self.record.as_ref() } else { None };
+        let grant = record.and_then(|it| it.grant.as_ref());
         let is_excluded = |id: &u64| grant.is_some_and(|it| it.half.iter().all(|it| it.0 != *id));
         let voters = membership.members().filter(|member| !member.is_learner);
         let excluded = voters.map(|member| member.id).filter(is_excluded).collect();

@@ -22,12 +22,14 @@ impl WitnessClient {
         let mut checked = None;
         let mut checked_at = Instant::now();
         let mut poller = self.member.view_changes.poller(CHECK_PERIOD);
+
         loop {
             let has_failed = self.observations().has_failed_write();
             // In some stores a check changes the version, so it would delay the vote and the grant.
             if self.member.leader() == 0 && !has_failed {
                 checked_at = Instant::now();
             }
+
             let pause = if has_failed { RETRY_DELAY } else { WRITE_PERIOD };
             let witness = self.member.view().membership().witness().cloned();
             if let Some(Witness { url, record: Some(name) }) = witness
@@ -39,6 +41,7 @@ impl WitnessClient {
                 checked_at = Instant::now();
                 self.observe(&url, name, |seen| seen.observe_write(result));
             }
+
             let has_witness = self.member.peek().membership().witness().is_some();
             poller.next(has_witness).await;
         }
