@@ -49,6 +49,7 @@ impl Services {
         if !self.member.peek().auth().is_enabled() {
             return Ok(());
         }
+
         self.await_token(caller).await;
         match privilege {
             Privilege::Anyone | Privilege::PerRequest => Ok(()),
@@ -80,15 +81,18 @@ impl Services {
         if !view.auth().is_enabled() {
             return Ok(caller);
         }
+
         let metadata = MetadataMap::from_headers(headers.clone());
         let text = |name| String::from_utf8(metadata.get_bin(name)?.to_bytes().ok()?.into()).ok();
         let (name, password) = text(STATUS_USER).zip(text(STATUS_PASSWORD)).unwrap_or_default();
+
         let checked = self.auth.check_password(view.auth(), &name, &password).await;
         let checked = checked.map_err(|error| {
             log::warn!("invalid authentication was requested",
                 "user" => name.clone(), "error" => error.to_string());
             error.into()
         });
+
         RpcAudit::for_password(&caller, &name).end(&checked);
         checked.map(|_| Caller { token: None, password_user: Some(name.into()), ..caller })
     }
@@ -100,6 +104,7 @@ impl Services {
         if member.leader() == 0 {
             return Ok(TokenScope::LocalReads);
         }
+
         let leader_lost = async {
             while member.leader() != 0 {
                 tokio::time::sleep(LEADER_POLL).await;
@@ -115,6 +120,7 @@ impl Services {
                 Error::Timeout
             }
         };
+
         // A learner never campaigns, so it can remember a leader that is long gone.
         let has_no_leader = member.leader() == 0 || member.is_learner();
         if has_no_leader { Ok(TokenScope::LocalReads) } else { Err(error) }
@@ -159,6 +165,7 @@ impl Services {
         if !auth.is_enabled() {
             return Ok(RequestUser::default());
         }
+
         let user =
             match (&caller.token, caller.password_user.as_ref().or(caller.common_name.as_ref())) {
                 (Some(token), _) => self.user_of_token(caller, token, auth),
@@ -167,6 +174,7 @@ impl Services {
                 }
                 (None, None) => Ok(RequestUser::default()),
             }?;
+
         // The audit record names the user that the call was authorized as.
         quoin_runtime::audit::update(|record| record.user(&user.name));
         Ok(user)
@@ -197,6 +205,7 @@ impl Services {
         if !view.auth().is_enabled() {
             return Ok(());
         }
+
         let user = self.user_of(caller, view.auth())?;
         check(view.access(&user))?;
         // A signed token may carry an auth revision that this member has not applied yet.
@@ -241,7 +250,8 @@ impl Services {
         while !self.auth.can_validate(token) && !was_applied && started.elapsed() < TOKEN_WAIT_MAX {
             // The authenticator learns of a token slightly after the applied index advances, so
             // sleep once more after the entry is applied.
-            was_applied = self.member.indexes().1 >= entry;
+            let (_, applied_index) = self.member.indexes();
+            was_applied = applied_index >= entry;
             tokio::time::sleep(TOKEN_POLL).await;
         }
     }

@@ -43,11 +43,10 @@ pub(super) struct RpcAudit(Option<AuditRecord>);
 
 impl RpcAudit {
     fn begin(name: &str, caller: &Caller, describe: impl FnOnce(&mut AuditRecord)) -> Self {
-        Self(quoin_audit::begin(name, caller.remote).map(|mut record| {
-            record.text("cert", caller.common_name.as_deref().unwrap_or_default());
-            describe(&mut record);
-            record
-        }))
+        let Some(mut record) = quoin_audit::begin(name, caller.remote) else { return Self(None) };
+        record.text("cert", caller.common_name.as_deref().unwrap_or_default());
+        describe(&mut record);
+        Self(Some(record))
     }
 
     /// Opens the record of an RPC with a single request.
@@ -60,6 +59,7 @@ impl RpcAudit {
         if !rpc.is_audited() {
             return Self::default();
         }
+
         let mut audit = Self::begin(rpc.name(), caller, describe);
         if audit.0.is_some() && services.waits_for_token(caller) {
             services.await_token(caller).await;
@@ -194,6 +194,7 @@ impl RpcAudit {
         {
             message.observer = Some(Box::new(self.sequel()));
         }
+
         if let (Some(record), Ok(kv_response)) = (&mut self.0, &*result) {
             match &kv_response.response {
                 Response::ResponseRange(range) => {
@@ -212,6 +213,7 @@ impl RpcAudit {
     pub(super) fn end_watch(&mut self, rejection: Option<WatchRejection>) {
         let Some(mut record) = self.0.take() else { return };
         let Some(rejection) = rejection else { return record.end("OK") };
+
         let code = match rejection {
             WatchRejection::Compacted => Code::OutOfRange,
             WatchRejection::EmptyRange | WatchRejection::DuplicateId => Code::InvalidArgument,
@@ -240,6 +242,7 @@ impl RpcAudit {
     pub(super) fn end<T>(&mut self, result: &Reply<T>) {
         let Some(mut record) = self.0.take() else { return };
         let Err(status) = result else { return record.end("OK") };
+
         // Record only messages from the error table, because other messages may quote the request.
         if let Some(error) = Error::from_message(status.message()) {
             record.text("error", error.message());

@@ -70,8 +70,10 @@ pub(super) async fn authenticate(
                     "user" => name.clone(), "error" => error.to_string());
             }
         })?;
+
         // The password was verified above and is kept out of the log entry.
-        let (user, prefix) = (name.clone(), services.auth.new_prefix()?);
+        let user = name.clone();
+        let prefix = services.auth.new_prefix()?;
         let request = InternalAuthenticateRequest {
             name: user,
             simple_token: prefix.clone(),
@@ -82,6 +84,7 @@ pub(super) async fn authenticate(
         let AuthReply::Authenticated { index, revision } = reply else {
             return Err(super::unexpected(&EntryReply::Auth(0, reply)));
         };
+
         // Retry if the auth revision moved: the password may have changed before the entry was
         // applied.
         if revision == checked {
@@ -102,6 +105,7 @@ pub(super) async fn add_user(
         let password = std::mem::take(&mut request.password);
         request.hashed_password = hash(services, &caller, &password).await?;
     }
+
     let entry = InternalRaftRequest { auth_user_add: Some(request), ..Default::default() };
     let (header, _) = propose_as(services, &caller, entry).await?;
     Ok(AuthUserAddResponse { header })
@@ -116,6 +120,7 @@ pub(super) async fn change_password(
         let password = std::mem::take(&mut request.password);
         request.hashed_password = hash(services, &caller, &password).await?;
     }
+
     let auth_user_change_password = Some(request);
     let entry = InternalRaftRequest { auth_user_change_password, ..Default::default() };
     let (header, _) = propose_as(services, &caller, entry).await?;
@@ -181,6 +186,7 @@ async fn hash(services: &Arc<Services>, caller: &Caller, password: &str) -> Repl
         let view = services.member.view();
         view.access(&services.user_of(caller, view.auth())?).check_root()
     };
+
     if check().is_err() {
         // Charge the rate limit here, because a rejected request never reaches `propose_as`.
         services.allow_user(caller)?;

@@ -85,7 +85,7 @@ pub fn fast_path_timeout(method: &HttpMethod, headers: &HeaderMap) -> Option<Opt
     let is_eligible = *method == HttpMethod::POST
         && is_grpc_type(headers)
         && matches!(Encoding::of(headers), Ok(Encoding::Identity));
-    deadline(headers).ok().filter(|_| is_eligible)
+    if is_eligible { deadline(headers).ok() } else { None }
 }
 
 /// Returns the request decoder of an RPC that the KV pipeline serves.
@@ -112,9 +112,11 @@ where
     if let Some(counted) = &counted {
         metrics.clients.count(request.headers(), counted.is_stream());
     }
+
     let ready = |counted, response| -> ResponseFuture {
         Box::pin(std::future::ready(rpc_metrics::count(counted, response)))
     };
+
     let preflight = Preflight::new(rpc, request.headers()).check(&services.member);
     let preflight = preflight.map_err(|error| (StatusCode::OK, Status::from(error)));
     let options = match preflight.and_then(|()| check(&request)) {
@@ -126,10 +128,12 @@ where
         }
     };
     let Some(rpc) = rpc else { return ready(None, unknown_path(request.uri().path()).into_http()) };
+
     let received = counted.as_ref().map(CallMetrics::received);
     if rpc == Rpc::Watch {
         return ready(counted, watch::open(services, request, limit, options, received));
     }
+
     let RpcOptions { deadline, encoding } = options;
     let expires_at = deadline.and_then(|deadline| Instant::now().checked_add(deadline));
     let may_commit = rpc.must_not_repeat() && request.extensions().get::<FromGateway>().is_none();
@@ -169,6 +173,7 @@ where
     if rpc.is_served_early() {
         caller = services.with_password(caller, &head.headers).await?;
     }
+
     let terms = StreamTerms { deadline, requires_leader: requires_leader(&head.headers) };
     let handler = Handler::of(rpc);
     if let Handler::LeaseKeepAlive = handler {
@@ -177,10 +182,12 @@ where
         let renewals = Renewals::new(&services, requests, terms.requires_leader, caller);
         return Ok(encoded::respond(encoded::stream(renewals, deadline)));
     }
+
     let messages = MessageFramer::new(body, limit).encoded(encoding).counted_by(received.clone());
     let messages = messages.charged_to(connection).unary();
     let message =
         read_single_message(&mut Inflated::new(messages, encoding, limit, received)).await?;
+
     match handler {
         Handler::Kv(decode) => {
             let started = pipeline::start(&services, decode(message)?, caller);
@@ -246,6 +253,7 @@ where
         if complete.is_some() {
             continue;
         }
+
         if chunks.is_empty() && message_bytes(&data).is_some_and(|bytes| bytes <= data.len()) {
             complete = Some(data);
         } else {
@@ -259,6 +267,7 @@ where
             }
         }
     }
+
     let mut message = complete.ok_or_else(|| Status::internal("Missing request message."))?;
     let end = message_bytes(&message).unwrap_or_default();
     message.truncate(end);
@@ -286,6 +295,7 @@ pub(super) fn check<B>(request: &Request<B>) -> Result<RpcOptions, (StatusCode, 
         let text = format!("Received a HEADERS frame with :method {method:?} which should be POST");
         return Err((StatusCode::METHOD_NOT_ALLOWED, Status::internal(text)));
     }
+
     let deadline = deadline(request.headers()).map_err(|reason| {
         let text = format!("malformed grpc-timeout: transport: {reason}");
         (StatusCode::BAD_REQUEST, Status::internal(text))
@@ -304,11 +314,15 @@ pub fn deadline(headers: &HeaderMap) -> Result<Option<Duration>, String> {
     if text.len() > 9 {
         return Err(format!("timeout string is too long: {text:?}"));
     }
+
     let unknown_unit = || format!("timeout unit is not recognized: {text:?}");
     let unit = text.chars().next_back().filter(char::is_ascii).ok_or_else(unknown_unit)?;
     let digits = &text[..text.len() - 1];
-    let count: Option<u64> = digits.parse().ok().filter(|_| !digits.starts_with('+'));
-    let count = count.ok_or_else(|| format!("timeout is not a number: {text:?}"))?;
+    let count = match digits.parse::<u64>() {
+        Ok(count) if !digits.starts_with('+') => count,
+        Ok(_) | Err(_) => return Err(format!("timeout is not a number: {text:?}")),
+    };
+
     Ok(Some(match unit {
         'H' => Duration::from_secs(count * 60 * 60),
         'M' => Duration::from_secs(count * 60),
@@ -329,7 +343,7 @@ pub fn lifetime(path: &str, headers: &HeaderMap) -> Option<Duration> {
     const DEADLINE_GRACE: Duration = Duration::from_secs(1);
     let deadline = deadline(headers).ok()??;
     let is_rpc = path.starts_with("/v3") || is_grpc_type(headers);
-    is_rpc.then(|| deadline.saturating_add(DEADLINE_GRACE))
+    if is_rpc { Some(deadline.saturating_add(DEADLINE_GRACE)) } else { None }
 }
 
 #[cfg(test)]

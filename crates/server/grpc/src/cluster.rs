@@ -36,13 +36,15 @@ pub(super) async fn add(
     // Report invalid URLs before checking permissions, as etcd does.
     let urls = url_strings(&peer_urls(&request.peer_ur_ls)?);
     services.admit(&caller, Privilege::Root).await?;
+
     let role = match (request.is_learner, caller.adds_replica) {
         (true, true) => SeatRole::Replica,
         (true, false) => SeatRole::Learner,
         (false, _) => SeatRole::Voter,
     };
     let (member, members) = services.changes.add(urls, role).await?;
-    let (member, members) = (Some(to_proto(&member)), members.iter().map(to_proto).collect());
+    let member = Some(to_proto(&member));
+    let members = members.iter().map(to_proto).collect();
     Ok(MemberAddResponse { header: header(services), member, members })
 }
 

@@ -92,7 +92,7 @@ impl<M> Inflated<M> {
     /// Removes the next message, including its prefix, from the buffer if it is complete.
     fn next_buffered(&mut self) -> Option<BytesMut> {
         let whole = message_bytes(&self.buffered)?;
-        (self.buffered.len() >= whole).then(|| self.buffered.split_to(whole))
+        if self.buffered.len() >= whole { Some(self.buffered.split_to(whole)) } else { None }
     }
 
     /// Decompresses a prefixed message if it is compressed, and returns it with a matching prefix.
@@ -100,6 +100,7 @@ impl<M> Inflated<M> {
         if message.first() != Some(&COMPRESSED) {
             return Ok(message.freeze());
         }
+
         let mut message = inflate(&message[PREFIX_BYTES..], self.limit)?;
         if let Some(received) = &self.received {
             received.message(message.len() - PREFIX_BYTES);
@@ -124,6 +125,7 @@ fn inflate(compressed: &[u8], limit: usize) -> Result<Vec<u8>, Status> {
     if !compressed.starts_with(&GZIP_MAGIC) {
         return Err(decompress_error("gzip: invalid header"));
     }
+
     let mut message = vec![0; PREFIX_BYTES];
     // Read one extra byte to distinguish an oversized message from one that fits exactly.
     let read_limit = u64::try_from(limit).unwrap_or(u64::MAX).saturating_add(1);
@@ -132,6 +134,7 @@ fn inflate(compressed: &[u8], limit: usize) -> Result<Vec<u8>, Status> {
         let reason = reason(&error);
         Status::internal(format!("grpc: failed to read decompressed data: {reason}"))
     })?;
+
     if bytes > limit {
         let text = format!("grpc: received message after decompression larger than max {limit}");
         return Err(Status::resource_exhausted(text));
@@ -178,12 +181,14 @@ where
         if this.encoding == Encoding::Identity {
             return Pin::new(&mut this.messages).poll_frame(context);
         }
+
         loop {
             if let Some(message) = this.next_buffered() {
                 let decompress =
                     this.decompress(message).map(Frame::data).map_err(BoxedError::from);
                 return Poll::Ready(Some(decompress));
             }
+
             match ready!(Pin::new(&mut this.messages).poll_frame(context)) {
                 Some(Ok(frame)) => match frame.into_data() {
                     Ok(data) => this.buffered.extend_from_slice(&data),
@@ -201,6 +206,7 @@ pub(super) fn deflate(encoding: Encoding, mut response: Response<Body>) -> Respo
     if encoding == Encoding::Identity || response.headers().contains_key("grpc-status") {
         return response;
     }
+
     response.headers_mut().insert(ENCODING, HeaderValue::from_static("gzip"));
     response.map(|body| {
         Body::new(Deflated {
@@ -262,6 +268,7 @@ impl DeflateState {
         if self.remaining > 0 {
             return Ok(None);
         }
+
         let mut message = std::mem::take(self).encoder.finish().map_err(failed)?;
         write_prefix(&mut message, COMPRESSED)?;
         Ok(Some(message.into()))
@@ -291,6 +298,7 @@ impl HttpBody for Deflated {
                 this.plain_bytes = std::mem::take(&mut this.state.remaining);
                 return Poll::Ready(Some(Ok(Frame::data(this.state.prefix.split().freeze()))));
             }
+
             // An empty message is complete as soon as its prefix has been read.
             if has_prefix && (this.state.remaining == 0 || !this.input.is_empty()) {
                 return match this.state.step(&mut this.input) {
@@ -299,6 +307,7 @@ impl HttpBody for Deflated {
                     Err(status) => Poll::Ready(Some(Err(status))),
                 };
             }
+
             match ready!(Pin::new(&mut this.body).poll_frame(context)) {
                 Some(Ok(frame)) => match frame.into_data() {
                     Ok(data) => this.input = data,

@@ -27,8 +27,12 @@ pub(super) async fn campaign(
     let CampaignRequest { name, lease, value } = request;
     let client = LocalClient::new(services, caller);
     let acquired = ownership::acquire(client, name.clone(), lease, Some(value)).await?;
-    let (header, claim) = (acquired.header, &acquired.claim);
-    let (key, rev, lease) = (claim.key.clone(), claim.created, claim.lease);
+    let header = acquired.header;
+    let claim = &acquired.claim;
+    let key = claim.key.clone();
+    let rev = claim.created;
+    let lease = claim.lease;
+
     // If the lease expires during the wait, report the same error as for an already expired lease.
     acquired.wait(Error::LeaseNotFound).await?;
     acquired.claim.keep();

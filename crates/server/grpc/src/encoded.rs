@@ -80,7 +80,9 @@ impl KvResponse {
     pub fn write(&self, out: &mut Vec<u8>) {
         let Some(message) = &self.streamed else { return write_response(&self.response, out) };
         assert!(!message.has_unread_records(), "a small response is one batch");
-        message.first_batch.iter().for_each(|chunk| out.extend_from_slice(chunk));
+        for chunk in &message.first_batch {
+            out.extend_from_slice(chunk);
+        }
     }
 
     /// Builds the HTTP response. Any budget reservation is carried in its extensions.
@@ -96,6 +98,7 @@ impl KvResponse {
         let reservation = message.reservation.clone();
         let chunks = stream::iter([Ok(Bytes::from(prefix))]).chain(message.into_chunks());
         let chunks = chunks.try_filter(|chunk| std::future::ready(!chunk.is_empty()));
+
         let mut response = respond(chunks);
         if let Some(reservation) = reservation {
             response.extensions_mut().insert(reservation);
@@ -225,6 +228,7 @@ pub(super) fn stream<T: Message + 'static>(
 ) -> MessageStream {
     let mut responses = Box::pin(responses);
     let mut deadline = deadline.map(|deadline| Box::pin(sleep_until(deadline)));
+
     Box::pin(stream::poll_fn(move |context| {
         // Check the deadline first, so that a stream that is always ready also times out.
         if deadline.as_mut().is_some_and(|it| it.as_mut().poll(context).is_ready()) {
@@ -242,14 +246,15 @@ pub(super) fn respond(
     let mut chunks = Some(Box::pin(chunks));
     let frames = stream::poll_fn(move |context| {
         let Some(stream) = &mut chunks else { return Poll::Ready(None) };
-        Poll::Ready(Some(match ready!(stream.as_mut().poll_next(context)) {
-            Some(Ok(bytes)) => Ok(Frame::data(bytes)),
-            end => {
-                chunks = None;
-                trailers(&end.and_then(Result::err).unwrap_or_else(|| Status::ok("")))
-            }
-        }))
+        let status = match ready!(stream.as_mut().poll_next(context)) {
+            Some(Ok(bytes)) => return Poll::Ready(Some(Ok(Frame::data(bytes)))),
+            Some(Err(status)) => status,
+            None => Status::ok(""),
+        };
+        chunks = None;
+        Poll::Ready(Some(trailers(&status)))
     });
+
     let mut response = Response::new(Body::new(StreamBody::new(frames)));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     response

@@ -52,9 +52,11 @@ pub(super) async fn usage(
         let message = format!("the separator must have 1 to {SEPARATOR_BYTES_MAX} bytes");
         return Err(Status::invalid_argument(message));
     }
+
     let allowance = allow_prefix(services, &caller, &request.prefix)?;
     services.member.linearize().await?;
     let view = check_prefix(services, &caller, &request.prefix)?;
+
     let mut response =
         services.response_budget.off_thread(move || usage_page(&view, &request)).await?;
     services.member.fill(&mut response.header);
@@ -80,12 +82,15 @@ fn check_prefix(services: &Services, caller: &Caller, prefix: &[u8]) -> Reply<Ar
 fn usage_page(view: &View, request: &UsageRequest) -> UsageResponse {
     let UsageRequest { prefix, separator, depth, start } = request;
     let (first, range_end) = prefix_range(prefix);
-    let end = (range_end != "\0").then_some(&range_end[..]);
+    let end = if range_end == "\0" { None } else { Some(&range_end[..]) };
     let mut page = UsageResponse::default();
     page.header.get_or_insert_default().revision = view.revision();
+
     // Only the prefix was authorized, so `start` must not move the scan outside it.
     let mut from = first.max(start.clone());
-    let (mut page_entries, mut page_bytes, mut page_keys) = (0, 0, 0);
+    let mut page_entries = 0;
+    let mut page_bytes = 0;
+    let mut page_keys = 0;
     while let Some(key) = view.first_stored_key(&from, end).map(Bytes::from) {
         if page_entries == PAGE_ENTRIES_MAX
             || page_bytes >= PAGE_BYTES_MAX
@@ -94,16 +99,19 @@ fn usage_page(view: &View, request: &UsageRequest) -> UsageResponse {
             page.next = from;
             break;
         }
+
         let level = depth.saturating_sub(1) as usize;
         let (path, path_end) = match directory_ends(&key, prefix.len(), separator).nth(level) {
             Some(length) => (key.slice(..length), prefix_end(&key[..length])),
             None => (key.clone(), [&key[..], b"\0"].concat().into()),
         };
+
         let RangeUsage { keys, key_bytes, value_bytes, history_bytes } =
             view.usage(&path, &path_end);
         if keys > 0 || history_bytes > 0 {
             page.entries.push(UsageEntry { path, keys, key_bytes, value_bytes, history_bytes });
         }
+
         page_entries += 1;
         page_bytes += key.len();
         page_keys += keys;
@@ -139,6 +147,7 @@ fn most_watched(shards: &[Arc<WatchShard>], prefix: &[u8]) -> WatchedResponse {
             *counts.entry((key, end)).or_default() += 1;
         }
     }
+
     let range = |((key, range_end), watchers)| WatchedRange { key, range_end, watchers };
     let mut ranges: Vec<WatchedRange> = counts.into_iter().map(range).collect();
     ranges.sort_by_key(|range| Reverse(range.watchers));

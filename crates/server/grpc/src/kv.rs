@@ -43,6 +43,7 @@ pub(super) async fn compact(
     let physical = request.physical;
     let internal = InternalRaftRequest { compaction: Some(request), ..Default::default() };
     let response = services.propose(services.with_auth_header(&caller, internal)?).await?;
+
     let member = &services.member;
     let is_done = || !member.view().has_garbage() && member.hashes.is_idle();
     while physical && !is_done() {

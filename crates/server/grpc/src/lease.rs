@@ -25,12 +25,14 @@ pub(super) async fn grant(
     caller: Caller,
 ) -> Reply<LeaseGrantResponse> {
     services.allow_user(&caller)?;
+
     let member = &services.member;
     if request.id == 0 {
         request.id = member.new_lease_id();
     }
     // Apply the minimum TTL before proposing, so that every member stores the same TTL.
     request.ttl = request.ttl.max(member.limits.min_lease_ttl_s);
+
     let _charge = services.charge(LEASE_COST).await?;
     let lease_grant = Some(request);
     let request = InternalRaftRequest { lease_grant, ..Default::default() };
@@ -42,9 +44,11 @@ pub(super) async fn revoke(
     request: LeaseRevokeRequest,
     caller: Caller,
 ) -> Reply<LeaseRevokeResponse> {
-    let (id, lease_revoke) = (request.id, Some(request));
+    let id = request.id;
+    let lease_revoke = Some(request);
     let request = InternalRaftRequest { lease_revoke, ..Default::default() };
     let request = services.with_auth_header(&caller, request)?;
+
     let is_exempt = services.allow_revoke(&caller, id)?;
     let response = services.propose(request).await;
     // This is not a drop guard, because the entry stays in flight if the RPC is canceled.
@@ -64,12 +68,14 @@ pub(super) async fn time_to_live(
     let time = services.leases.call_leader(LeaseRequest::Time { id, keys }).await?;
     let unknown = || LeaseTimeToLiveResponse { id, ttl: -1, ..Default::default() };
     let time = time.unwrap_or_else(unknown);
+
     let view = services.member.view();
     // Authorize the keys returned by the leader, because those are the keys in the response.
     services.check_read(&caller, &view, |access| match access.check_root() {
         Ok(()) => Ok(()),
         Err(_) => time.keys.iter().try_for_each(|key| access.check_read(key, &[])),
     })?;
+
     let header = Some(services.member.header(view.revision()));
     Ok(LeaseTimeToLiveResponse { header, ..time })
 }
@@ -81,11 +87,13 @@ pub(super) async fn list(
 ) -> Reply<LeaseLeasesResponse> {
     services.allow_user(&caller)?;
     let leases = services.leases.list().await?;
+
     let view = services.member.view();
     services.check_read(&caller, &view, |access| {
         let mut known = leases.iter().filter_map(|id| view.lease(*id));
         known.try_for_each(|lease| access.check_lease_read(&lease))
     })?;
+
     let leases = leases.into_iter().map(|id| LeaseStatus { id }).collect();
     let header = Some(services.member.header(view.revision()));
     Ok(LeaseLeasesResponse { header, leases })

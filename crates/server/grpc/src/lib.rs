@@ -144,9 +144,11 @@ impl Caller {
             let text = String::from_utf8_lossy(value.as_bytes());
             Arc::from(text.strip_prefix(BEARER).unwrap_or(&text))
         });
+
         // A gateway presents its own certificate, which must not authenticate the gateway's
         // clients.
-        let common_name = self.common_name.clone().filter(|_| !headers.contains_key(GATEWAY));
+        let common_name =
+            if headers.contains_key(GATEWAY) { None } else { self.common_name.clone() };
         let adds_replica = headers.contains_key(quoin_api::replica::READ_REPLICA);
         Self { remote: self.remote, token, common_name, adds_replica, ..Self::default() }
     }
@@ -209,17 +211,21 @@ impl Services {
         if cost == 0 {
             return Ok(());
         }
-        let mut charged = match self.member.peek().has_no_space_alarm() {
-            true => Err(QuotaShortage::Alarm),
-            false => self.quota.charge(cost, request_bytes, size).await,
+
+        let mut charged = if self.member.peek().has_no_space_alarm() {
+            Err(QuotaShortage::Alarm)
+        } else {
+            self.quota.charge(cost, request_bytes, size).await
         };
+
         // Catch up first: this member may not have applied a compaction that freed space, or the
         // entry that disarmed the alarm.
         let is_refused = matches!(charged, Err(QuotaShortage::Full | QuotaShortage::Alarm));
         if is_refused && self.member.linearize().await.is_ok() {
-            charged = match self.has_no_space_alarm() {
-                true => Err(QuotaShortage::Alarm),
-                false => self.quota.charge(cost, request_bytes, size).await,
+            charged = if self.has_no_space_alarm() {
+                Err(QuotaShortage::Alarm)
+            } else {
+                self.quota.charge(cost, request_bytes, size).await
             };
             if charged == Err(QuotaShortage::Full) {
                 self.raise_no_space().await;
@@ -238,9 +244,12 @@ impl Services {
         if self.has_no_space_alarm() {
             return;
         }
-        let (member_id, alarm) = (self.member.id, AlarmType::Nospace.into());
-        let action = AlarmAction::Activate.into();
-        let alarm = Some(AlarmRequest { action, member_id, alarm });
+
+        let alarm = Some(AlarmRequest {
+            action: AlarmAction::Activate.into(),
+            member_id: self.member.id,
+            alarm: AlarmType::Nospace.into(),
+        });
         let request = InternalRaftRequest { alarm, ..Default::default() };
         // The write is rejected even if this proposal fails, and the next write retries it. The
         // alarm is not the RPC's outcome, so keep it out of the RPC's audit record.

@@ -42,10 +42,12 @@ impl Services {
     /// Checks a KV request against the rate limits, and validates any change to the keys that store
     /// the rules.
     pub(super) fn allow(&self, caller: &Caller, request: &Request) -> Reply<Allowance> {
-        let (table, changes_rules) = (self.limiter.table(), self.changes_rules(request));
+        let table = self.limiter.table();
+        let changes_rules = self.changes_rules(request);
         if table.accounts().is_empty() && !changes_rules {
             return Ok(Allowance::default());
         }
+
         let view = self.member.peek();
         let user = self.user_of(caller, view.auth())?;
         let access = view.access(&user);
@@ -53,6 +55,7 @@ impl Services {
             access.check_root()?;
             check_rules(&view, request)?;
         }
+
         let permit =
             if caller.is_unlimited || (is_for_rules(request) && access.check_root().is_ok()) {
                 LimitPermit::default()
@@ -62,6 +65,7 @@ impl Services {
         if permit.is_unlimited() && !is_proposed(request) {
             return Ok(Allowance::default());
         }
+
         // Check the rates first, because the permission check can scan all keys of a lease.
         let now = Instant::now();
         permit.check(now)?;
@@ -73,6 +77,7 @@ impl Services {
         // Reject anonymous callers: a transaction without keys needs no permission and would bypass
         // every limit.
         self.require_user(caller)?;
+
         if permit.is_unlimited() && !changes_rules {
             return Ok(Allowance::default());
         }
@@ -86,6 +91,7 @@ impl Services {
         if table.accounts().is_empty() || caller.is_unlimited {
             return Ok(());
         }
+
         let user = self.user_of(caller, self.member.peek().auth())?;
         table.user_permit(&user.name).charge(Instant::now())
     }
@@ -99,6 +105,7 @@ impl Services {
         if self.limiter.table().accounts().is_empty() {
             return Ok(false);
         }
+
         let view = self.member.peek();
         let user = self.user_of(caller, view.auth())?;
         let access = view.access(&user);
@@ -106,7 +113,8 @@ impl Services {
         if is_permitted && self.limiter.begin_revoke(id) {
             return Ok(true);
         }
-        self.allow_user(caller).map(|()| false)
+        self.allow_user(caller)?;
+        Ok(false)
     }
 
     /// Charges an Auth request to its user's rate limit, unless the user is root, and rejects a
@@ -115,12 +123,14 @@ impl Services {
         if self.limiter.table().accounts().is_empty() {
             return Ok(());
         }
+
         let view = self.member.peek();
         let user = self.user_of(caller, view.auth())?;
         let access = view.access(&user);
         if access.check_root().is_ok() {
             return Ok(());
         }
+
         self.allow_user(caller)?;
         Ok(access.check_auth_entry(entry).map_err(|error| permission_error(&view, &user, error))?)
     }
@@ -159,9 +169,11 @@ impl Allowance {
         let deadline = Instant::now() + WAIT_MAX;
         loop {
             let waited = services.limiter.await_measurement(request.encoded_len(), deadline).await;
-            let (table, view) = (services.limiter.table(), services.member.peek());
+            let table = services.limiter.table();
+            let view = services.member.peek();
             let newer = table.permit(&limited.user, request, &|key| view.value_bytes(key));
             limited.permit.renew(newer);
+
             if limited.permit.reserve() {
                 return true;
             }
@@ -230,7 +242,9 @@ fn check_rules(view: &View, request: &Request) -> Reply<()> {
             && put.key.starts_with(RULES_PREFIX)
         {
             let is_new = view.value_bytes(&put.key).is_none();
-            rules += i64::from(is_new);
+            if is_new {
+                rules += 1;
+            }
             problem = if put.lease != 0 {
                 Some("a limit cannot be attached to a lease".to_owned())
             } else if is_new && rules > i64::from(RULES_MAX) {
@@ -241,6 +255,7 @@ fn check_rules(view: &View, request: &Request) -> Reply<()> {
         }
         problem.is_some()
     });
+
     let Some(problem) = problem else { return Ok(()) };
     Err(Status::invalid_argument(format!("etcdserver: invalid limit: {problem}")))
 }
@@ -256,7 +271,8 @@ fn any_operation(request: &Request, test: &mut impl FnMut(&Request) -> bool) -> 
 }
 
 fn count(view: &View, from: &[u8], end: &[u8]) -> i64 {
-    let [key, range_end] = [from, end].map(Bytes::copy_from_slice);
+    let key = Bytes::copy_from_slice(from);
+    let range_end = Bytes::copy_from_slice(end);
     let request = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
     // Counting at the latest revision reads no files, so it cannot fail.
     view.range(&request).map_or(0, |response| response.count)

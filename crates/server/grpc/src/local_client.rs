@@ -72,6 +72,7 @@ impl LocalClient {
     pub(super) async fn grant(&self, ttl: i64) -> Reply<i64> {
         // Require a user, as the `LeaseGrant` RPC does, because apply does not check for one.
         self.services.require_user(&self.caller).map_err(|error| as_unknown(error.into()))?;
+
         let request = LeaseGrantRequest { ttl, id: 0 };
         let mut audit = RpcAudit::for_lease(&self.services, &self.caller, "LeaseGrant", 0);
         let granted = audit.track(lease::grant(&self.services, request, self.caller())).await;

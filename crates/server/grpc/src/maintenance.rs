@@ -39,6 +39,7 @@ pub(super) async fn alarm(
     if AlarmAction::try_from(request.action).is_err() {
         return Err(Status::invalid_argument("etcdserver: unknown alarm action"));
     }
+
     // Even a GET goes through the log, as in etcd, because a lagging member may not know of an
     // alarm yet.
     let alarm = Some(request);
@@ -55,9 +56,13 @@ pub(super) async fn status(
     let view = member.view();
     let (raft_index, raft_applied_index) = member.indexes();
     let leader = member.leader();
-    let no_leader = (leader == 0).then(|| Error::NoLeader.message().to_owned());
-    let alarms = view.alarms(AlarmType::None);
-    let errors = no_leader.into_iter().chain(alarms.iter().map(alarm_text)).collect();
+
+    let mut errors = Vec::new();
+    if leader == 0 {
+        errors.push(Error::NoLeader.message().to_owned());
+    }
+    errors.extend(view.alarms(AlarmType::None).iter().map(alarm_text));
+
     let bytes = i64::try_from(store_bytes(&view)).unwrap_or(i64::MAX);
     Ok(StatusResponse {
         header: Some(member.header(view.revision())),
@@ -96,7 +101,8 @@ pub(super) async fn move_leader(
     request: MoveLeaderRequest,
     _: Caller,
 ) -> Reply<MoveLeaderResponse> {
-    let (member, target) = (&services.member, request.target_id);
+    let member = &services.member;
+    let target = request.target_id;
     if !member.is_leader() {
         return Err(Error::NotLeader.into());
     }
@@ -104,6 +110,7 @@ pub(super) async fn move_leader(
     if view.membership().member(target).is_none_or(|member| member.is_learner) {
         return Err(Error::BadLeaderTransferee.into());
     }
+
     member.input(Input::TransferLeader(NodeId(target)))?;
     let moved = async {
         while member.leader() != target {
@@ -122,7 +129,8 @@ pub(super) async fn defragment(
 ) -> Reply<DefragmentResponse> {
     // Space is reclaimed in the background, also in `member/snap/db`.
     services.member.wants_defragment.store(true, Ordering::Relaxed);
-    let (disk, started) = (&services.member.metrics.disk, Instant::now());
+    let disk = &services.member.metrics.disk;
+    let started = Instant::now();
     let _in_flight = disk.defragmenting.enter();
     disk.defragment.observe(started.elapsed());
     Ok(DefragmentResponse { header: None })
@@ -135,7 +143,8 @@ pub(super) async fn hash(
 ) -> Reply<HashResponse> {
     let member = &services.member;
     let (hash, view) = member.hash().await?;
-    let (header, hash) = (Some(member.header(view.revision())), hash.hash);
+    let header = Some(member.header(view.revision()));
+    let hash = hash.hash;
     Ok(HashResponse { header, hash })
 }
 

@@ -95,6 +95,7 @@ impl<B> MessageFramer<B> {
         if !self.is_unary && self.buffered.is_empty() {
             return Poll::Pending;
         }
+
         if !self.receive_timeout.is_running()
             && let Some(charge) = &mut self.charge
             && let Err(rejected) = charge.add_rpc_overhead()
@@ -107,12 +108,17 @@ impl<B> MessageFramer<B> {
     /// Stops the timeout and releases the budget, because no incomplete message is buffered.
     fn finished(&mut self) {
         self.receive_timeout.clear();
-        self.charge.iter_mut().for_each(RequestCharge::clear);
+        if let Some(charge) = &mut self.charge {
+            charge.clear();
+        }
     }
 
     /// Buffers a received chunk, which may start and end anywhere within a message.
     fn push_chunk(&mut self, mut data: Bytes) -> Result<(), Status> {
-        self.is_empty &= data.is_empty();
+        if !data.is_empty() {
+            self.is_empty = false;
+        }
+
         let complete_bytes = self.scan(&data)?;
         if complete_bytes > 0 {
             self.buffered.push_back(data.split_to(complete_bytes));
@@ -121,6 +127,7 @@ impl<B> MessageFramer<B> {
                 self.finished();
             }
         }
+
         if !data.is_empty() {
             if !self.is_unary {
                 self.charge(data.len())?;
@@ -133,7 +140,8 @@ impl<B> MessageFramer<B> {
     /// Advances the parser over `data`. Returns the end offset of the last message that it
     /// completes, or 0 if it completes none.
     fn scan(&mut self, data: &[u8]) -> Result<usize, Status> {
-        let (mut at, mut complete_bytes) = (0, 0);
+        let mut at = 0;
+        let mut complete_bytes = 0;
         while at < data.len() {
             if self.remaining > 0 {
                 let arrived = self.remaining.min(data.len() - at);
@@ -154,6 +162,7 @@ impl<B> MessageFramer<B> {
                     received.message(self.remaining);
                 }
             }
+
             if self.remaining == 0 && self.prefix_bytes == 0 {
                 complete_bytes = at;
             }
@@ -172,6 +181,7 @@ impl<B> MessageFramer<B> {
             let text = "grpc: compressed flag set with identity or empty encoding";
             return Err(Status::internal(text));
         }
+
         let length = u32::from_be_bytes(length);
         let fits = usize::try_from(length).ok().filter(|&length| length <= self.limit);
         fits.ok_or_else(|| {
@@ -212,6 +222,7 @@ where
             if this.is_finished {
                 return Poll::Ready(this.at_end().err().map(|status| Err(status.into())));
             }
+
             let Poll::Ready(next) = Pin::new(&mut this.body).poll_frame(context) else {
                 return this.poll_rest(context).map(|status| Some(Err(status.into())));
             };
@@ -224,6 +235,7 @@ where
                     continue;
                 }
             };
+
             match frame.into_data() {
                 Ok(data) => {
                     let waits_for_end = this.is_unary && !this.body.is_end_stream();

@@ -87,9 +87,11 @@ async fn claim(
 ) -> Reply<NewClaim> {
     let has_own_lease = lease == 0;
     let lease = lease_or_grant(&client, lease).await?;
+
     let prefix = prefix_of(name);
     let key = Bytes::from([&prefix, hexadecimal(lease).as_bytes()].concat());
-    let mut cleanup = KeyCleanup::new(&client, key.clone(), has_own_lease.then_some(lease));
+    let own_lease = if has_own_lease { Some(lease) } else { None };
+    let mut cleanup = KeyCleanup::new(&client, key.clone(), own_lease);
 
     let ignore_value = value.is_none();
     let value = value.unwrap_or_default();
@@ -131,6 +133,7 @@ async fn claim(
         if !rewritten.succeeded {
             continue;
         }
+
         let is_first = ahead.is_none();
         let written = rewritten.header.map_or(0, |header| header.revision);
         let claim = Claim { client, prefix, key, created, lease, cleanup };
@@ -148,6 +151,7 @@ impl NewClaim {
         if self.is_first {
             return Ok(self.header);
         }
+
         let claim = &self.claim;
         loop {
             let before = predecessor(&claim.client, &claim.prefix, claim.created).await?;
@@ -157,6 +161,7 @@ impl NewClaim {
                 break;
             }
         }
+
         let own = RangeRequest { key: claim.key.clone(), ..RangeRequest::default() };
         let own = claim.client.range(own).await?;
         match own.kvs.first().filter(|pair| pair.create_revision == claim.created) {
@@ -188,6 +193,7 @@ impl Claim {
     async fn wait_for_deletion(&self, other: &[u8], revision: i64) -> Reply<bool> {
         let end = |key| WatchTarget { key, end: &[], from: revision + 1, deletions_only: true };
         let mut changes = self.client.watch(&[end(other), end(&self.key)], false)?;
+
         loop {
             let response = changes.next().await?;
             let mut deleted = response.events.iter().filter_map(|event| event.kv.as_ref());

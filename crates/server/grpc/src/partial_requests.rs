@@ -109,6 +109,7 @@ impl RequestCharge {
         self.bytes += bytes;
         let connection_total = connection_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
         let process_total = process.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
+
         if connection_total <= process.connection_bytes_max
             && process_total <= process.process_bytes_max
         {
@@ -212,6 +213,7 @@ where
             let timed_out = ready!(this.receive_timeout.poll(context));
             return Poll::Ready(Some(Err(timed_out.message().into())));
         };
+
         if let Some(Ok(frame)) = &next
             && let Some(data) = frame.data_ref()
             && let Some(charge) = &mut this.charge

@@ -111,6 +111,7 @@ impl StoreSize {
         } else {
             Some(member.space.headroom())
         };
+
         Self {
             bytes: view.size(),
             lease_bytes: view.lease_bytes(),
@@ -146,7 +147,7 @@ impl Quota {
     /// Creates a quota of `bytes`. A negative value disables the quota.
     pub fn new(bytes: i64) -> Self {
         Self {
-            limit: (bytes >= 0).then_some(bytes),
+            limit: if bytes >= 0 { Some(bytes) } else { None },
             pending: AtomicI64::new(0),
             warned: AtomicUsize::new(0),
             waiting: Semaphore::new(WAITING_BYTES_MAX),
@@ -193,7 +194,11 @@ impl Quota {
         }
         // Read the size after `pending`, so that a write that completes in between is counted twice
         // instead of being missed.
-        self.check(cost, in_flight, size()).inspect_err(|_| self.release(cost))
+        let checked = self.check(cost, in_flight, size());
+        if checked.is_err() {
+            self.release(cost);
+        }
+        checked
     }
 
     fn check(&self, cost: i64, in_flight: i64, size: StoreSize) -> Result<(), QuotaShortage> {
@@ -201,13 +206,13 @@ impl Quota {
         let stored = self.without_free_leases(size.bytes, size.lease_bytes);
         let stored = i64::try_from(stored).unwrap_or(i64::MAX);
         self.warn(stored, limit);
+
         let size_after = stored.saturating_add(cost);
         let fits = |size: i64| self.limit.is_none_or(|limit| size < limit);
         if !fits(size_after) {
-            return Err(match size.is_shrinking {
-                true => QuotaShortage::Compacting,
-                false => QuotaShortage::Full,
-            });
+            let shortage =
+                if size.is_shrinking { QuotaShortage::Compacting } else { QuotaShortage::Full };
+            return Err(shortage);
         }
 
         // The budget's slack covers one write, so only a burst must fit into the headroom.
@@ -230,10 +235,12 @@ impl Quota {
         let attempt = || self.try_charge(cost, &size);
         let is_final =
             |result| !matches!(result, Err(QuotaShortage::InFlight | QuotaShortage::Compacting));
+
         let mut result = attempt();
         if is_final(result) {
             return result;
         }
+
         let bytes = u32::try_from(request_bytes + RPC_OVERHEAD_BYTES).unwrap_or(u32::MAX);
         let Ok(_permit) = self.waiting.try_acquire_many(bytes) else { return result };
         let retry = async {

@@ -52,6 +52,7 @@ where
             if let Some(request) = self.next() {
                 return Poll::Ready(Some(request));
             }
+
             match ready!(Pin::new(&mut self.messages).poll_frame(context)) {
                 Some(Ok(frame)) => {
                     if let Ok(bytes) = frame.into_data() {
@@ -72,6 +73,7 @@ where
         if self.buffered.len() - PREFIX_BYTES < length {
             return None;
         }
+
         self.buffered.advance(PREFIX_BYTES);
         let message = self.buffered.split_to(length);
         Some(T::decode(message).map_err(|error| {

@@ -26,6 +26,7 @@ pub fn count(call: Option<CallMetrics>, response: Response<Body>) -> Response<Bo
         call.end(Some(code.as_bytes()));
         return response;
     }
+
     response.map(|body| {
         Body::new(MeteredBody { body, call: Some(call), messages: MessageCounter::default() })
     })
@@ -90,21 +91,25 @@ struct MessageCounter {
 impl MessageCounter {
     /// Returns the number and total length of the messages whose prefix completes in `data`.
     fn feed(&mut self, mut data: &[u8]) -> (u64, u64) {
-        let (mut messages, mut bytes) = (0, 0);
+        let mut messages = 0;
+        let mut bytes = 0;
         while !data.is_empty() {
             let skipped = self.remaining.min(data.len());
             self.remaining -= skipped;
             data = &data[skipped..];
+
             // Fast path for an unsplit prefix. A watch on all keys can send millions of messages.
             if self.prefix_bytes == 0
                 && let Some(([_, length @ ..], rest)) = data.split_first_chunk::<PREFIX_BYTES>()
             {
                 let length = u32::from_be_bytes(*length);
-                (self.remaining, data) = (length as usize, rest);
+                self.remaining = length as usize;
+                data = rest;
                 messages += 1;
                 bytes += u64::from(length);
                 continue;
             }
+
             let wanted = (PREFIX_BYTES - self.prefix_bytes).min(data.len());
             let (part, rest) = data.split_at(wanted);
             self.prefix[self.prefix_bytes..self.prefix_bytes + wanted].copy_from_slice(part);
@@ -113,7 +118,8 @@ impl MessageCounter {
             if self.prefix_bytes == PREFIX_BYTES {
                 let [_, length @ ..] = self.prefix;
                 let length = u32::from_be_bytes(length);
-                (self.prefix_bytes, self.remaining) = (0, length as usize);
+                self.prefix_bytes = 0;
+                self.remaining = length as usize;
                 messages += 1;
                 bytes += u64::from(length);
             }

@@ -40,6 +40,7 @@ impl SlowRead {
         let mut text = format!("compare_count:{} ", request.compare.len());
         operations(&mut text, "success", request.success.iter().map(|it| &it.request));
         operations(&mut text, "failure", request.failure.iter().map(|it| &it.request));
+
         let response = response.map(|response| {
             let lengths = response.range_lengths().into_iter().take(OPERATIONS_SHOWN);
             let counts = lengths.map(|length| match length {
@@ -86,31 +87,45 @@ fn operations<'a>(
 pub(super) fn range_text(text: &mut String, request: &RangeRequest) {
     bytes_text(text, "key", &request.key);
     bytes_text(text, "range_end", &request.range_end);
+
     let mut put = |name: &str, value: &dyn std::fmt::Display| {
         write!(text, "{name}:{value} ").expect("writing to a string cannot fail");
     };
-    let (order, target) = (request.sort_order(), request.sort_target());
-    let numbers = [("limit", request.limit), ("revision", request.revision)];
-    numbers.iter().filter(|it| it.1 != 0).for_each(|it| put(it.0, &it.1));
+    if request.limit != 0 {
+        put("limit", &request.limit);
+    }
+    if request.revision != 0 {
+        put("revision", &request.revision);
+    }
     if request.sort_order != 0 {
-        put("sort_order", &order.as_str_name());
+        put("sort_order", &request.sort_order().as_str_name());
     }
     if request.sort_target != 0 {
-        put("sort_target", &target.as_str_name());
+        put("sort_target", &request.sort_target().as_str_name());
     }
+
     let flags = [
         ("serializable", request.serializable),
         ("keys_only", request.keys_only),
         ("count_only", request.count_only),
     ];
-    flags.iter().filter(|it| it.1).for_each(|it| put(it.0, &it.1));
+    for (name, is_set) in flags {
+        if is_set {
+            put(name, &is_set);
+        }
+    }
+
     let revisions = [
         ("min_mod_revision", request.min_mod_revision),
         ("max_mod_revision", request.max_mod_revision),
         ("min_create_revision", request.min_create_revision),
         ("max_create_revision", request.max_create_revision),
     ];
-    revisions.iter().filter(|it| it.1 != 0).for_each(|it| put(it.0, &it.1));
+    for (name, revision) in revisions {
+        if revision != 0 {
+            put(name, &revision);
+        }
+    }
 }
 
 /// Appends a bytes field in protobuf text format, truncated to `KEY_BYTES_SHOWN`.
@@ -118,6 +133,7 @@ pub(super) fn bytes_text(text: &mut String, name: &str, bytes: &[u8]) {
     if bytes.is_empty() {
         return;
     }
+
     text.push_str(name);
     text.push_str(":\"");
     for &byte in bytes.iter().take(KEY_BYTES_SHOWN) {

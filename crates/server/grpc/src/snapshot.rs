@@ -66,8 +66,10 @@ pub(super) async fn send(
     member: &NodeHandle,
     flusher: Option<VolumeFlusher>,
 ) -> Result<SnapshotMessages, Status> {
-    let (view, metrics) = (|| View::clone(&member.view()), Arc::clone(&member.metrics));
+    let view = || View::clone(&member.view());
+    let metrics = Arc::clone(&member.metrics);
     let messages = send_within(&TRANSFERS, view, metrics).await?;
+
     let schedule = Arc::clone(&member.background);
     let messages =
         messages.inspect(move |_| schedule.snapshot_sent(BLOB_BYTES, Instant::now().into()));
@@ -86,6 +88,7 @@ async fn send_within(
 ) -> Result<SnapshotMessages, Status> {
     let timer = TransferTimer { metrics, started: Instant::now() };
     let permit = limiter.acquire().await?;
+
     // Take the view after the permit, so that a waiting request does not pin one.
     let view = view();
     let conf = view.conf();
@@ -93,6 +96,7 @@ async fn send_within(
     log::info!("sending database snapshot to client",
         "total-bytes" => export.file_bytes(),
         "storage-version" => export.storage_version().to_owned());
+
     let encoder = Box::new((SnapshotEncoder::new(export, timer), permit));
     let slot = Arc::new(Mutex::new(TransferSlot { encoder: Some(encoder), taken: Instant::now() }));
     tokio::spawn(abort_if_stalled(limiter, Arc::downgrade(&slot)));
@@ -101,14 +105,15 @@ async fn send_within(
 }
 
 impl TransferLimiter {
-    const fn new(limiter: usize) -> Self {
-        Self { free: Semaphore::const_new(limiter), waiting: AtomicUsize::new(0) }
+    const fn new(permits: usize) -> Self {
+        Self { free: Semaphore::const_new(permits), waiting: AtomicUsize::new(0) }
     }
 
     async fn acquire(&'static self) -> Result<SemaphorePermit<'static>, Error> {
         if let Ok(permit) = self.free.try_acquire() {
             return Ok(permit);
         }
+
         let guard = WaiterGuard::begin(&self.waiting);
         let permit = tokio::time::timeout(WAIT_MAX, self.free.acquire()).await;
         drop(guard);
@@ -154,6 +159,7 @@ async fn abort_if_stalled(limiter: &'static TransferLimiter, slot: Weak<Mutex<Tr
     loop {
         tokio::time::sleep(STALL_POLL).await;
         let Some(slot) = slot.upgrade() else { return };
+
         let has_waiters = limiter.waiting.load(Ordering::Relaxed) > 0;
         let mut slot = lock(&slot);
         let stalled_max = if has_waiters { STALL_MAX } else { IDLE_MAX };
@@ -174,6 +180,7 @@ async fn next_batch(state: TransferState) -> Option<(SnapshotBatch, TransferStat
         let text = "etcdserver: snapshot aborted because the client stopped reading";
         return Some((vec![Err(Status::resource_exhausted(text))], None));
     };
+
     let encoded = off_thread(move || {
         let batch = transfer.0.batch();
         (transfer, batch)
@@ -237,7 +244,8 @@ impl Drop for TransferTimer {
 impl SnapshotEncoder {
     fn new(export: DbExport, timer: TransferTimer) -> Self {
         let storage_version = export.storage_version().to_owned();
-        let (waiting, hash) = (BytesMut::new(), digest::Context::new(&SHA256));
+        let waiting = BytesMut::new();
+        let hash = digest::Context::new(&SHA256);
         let is_finished = false;
         Self { export, waiting, sent: 0, storage_version, hash, is_finished, _timer: timer }
     }
@@ -258,12 +266,14 @@ impl SnapshotEncoder {
                 None => break,
             }
         }
+
         let blob = self.waiting.split_to(self.waiting.len().min(BLOB_BYTES)).freeze();
         if blob.is_empty() {
             self.is_finished = true;
             let hash = self.hash.clone().finish();
             return Ok(self.response(0, Bytes::copy_from_slice(hash.as_ref())));
         }
+
         self.hash.update(&blob);
         self.sent += blob.len() as u64;
         let remaining = self.export.file_bytes().saturating_sub(self.sent);

@@ -84,8 +84,12 @@ struct ResponseSummary {
 
 impl RpcStats {
     pub(super) fn begin(caller: &Caller) -> Self {
-        let (audit, allowance) = Default::default();
-        Self { started: Instant::now(), remote: caller.remote, audit, allowance }
+        Self {
+            started: Instant::now(),
+            remote: caller.remote,
+            audit: RpcAudit::default(),
+            allowance: Allowance::default(),
+        }
     }
 
     /// Starts the timer and the audit record of a KV RPC.
@@ -135,11 +139,13 @@ impl RpcStats {
     ) -> KvResult {
         self.audit.end_kv(&mut result);
         self.allowance.charge_response(|| result.as_ref().map_or(0, |it| it.encoded_len()));
+
         if let Some(level) = level(&services.config, took)
             && let Some(request) = request()
         {
             let response = result.as_ref().ok().map(|kv_response| &kv_response.response);
-            let (method, summary) = (Rpc::of_kv(&request).path(), describe(&request, response));
+            let method = Rpc::of_kv(&request).path();
+            let summary = describe(&request, response);
             // etcd logs 0 if the response has no count.
             let count = match response {
                 Some(Response::ResponseRange(response)) => response.count,
@@ -184,15 +190,15 @@ fn level(config: &Config, took: Duration) -> Option<Level> {
     let is_slow = took > config.warning_unary_request_duration.std();
     let warns = is_slow && SAMPLER.with_borrow_mut(|sampler| sampler.should_log(Instant::now()));
     let level = if warns { Level::Warn } else { Level::Debug };
-    log::enabled(level).then_some(level)
+    if log::enabled(level) { Some(level) } else { None }
 }
 
 fn number(count: usize) -> i64 {
     i64::try_from(count).unwrap_or(i64::MAX)
 }
 
-/// Returns the gRPC path and the log summary of a KV request. For a transaction, the count and size
-/// cover only the branch that was taken.
+/// Returns the log summary of a KV request. For a transaction, the count and size cover only the
+/// branch that was taken.
 fn describe(request: &Operation, response: Option<&Response>) -> RequestSummary {
     let mut content = String::new();
     match request {

@@ -64,14 +64,19 @@ where
         Ok(id) => id,
         Err(status) => return status.into_http(),
     };
+
     let period = shard.progress_period();
     let connection = request.extensions().get::<Arc<ConnectionBudget>>().cloned();
     let caller = request.extensions().get::<Caller>().cloned().unwrap_or_default();
     let caller = caller.with_token_of(request.headers());
-    let token_wait = services.waits_for_token(&caller).then(|| {
-        let (services, caller) = (Arc::clone(services), caller.clone());
-        Box::pin(async move { services.await_token(&caller).await }) as TokenWait
-    });
+    let token_wait: Option<TokenWait> = if services.waits_for_token(&caller) {
+        let services = Arc::clone(services);
+        let caller = caller.clone();
+        Some(Box::pin(async move { services.await_token(&caller).await }))
+    } else {
+        None
+    };
+
     let requests = RequestStream::new(request.into_body(), limit, encoding, received, connection);
     let body = WatchBody {
         id,
@@ -85,6 +90,7 @@ where
         is_done: false,
         shard: Arc::clone(shard),
     };
+
     let mut response = Response::new(Body::new(body));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     let history = HeaderValue::try_from(services.member.peek().history_id().to_string());
@@ -123,6 +129,7 @@ where
         {
             return Poll::Ready(Err(Error::ContextDeadlineExceeded.into()));
         }
+
         self.take_requests(context)?;
         while self.progress_due.as_mut().poll(context).is_ready() {
             self.shard.notify_progress(self.id);
@@ -140,6 +147,7 @@ where
             }
             self.token_wait = None;
         }
+
         let Some(requests) = &mut self.requests else { return Ok(()) };
         for _ in 0..REQUESTS_PER_TURN {
             if !self.shard.has_capacity(self.id) {
@@ -168,6 +176,7 @@ where
                 Poll::Pending => return Ok(()),
             }
         }
+
         // Schedule another poll for the remaining requests, but still send the queued responses
         // now.
         let _pending: Poll<()> = yield_to_sockets(context);
@@ -183,6 +192,7 @@ fn permission_error(services: &Services, caller: &Caller, request: &WatchRequest
     if create.start_revision < 0 {
         return None;
     }
+
     // An empty key means the smallest possible key.
     let key = if create.key.is_empty() { &[0][..] } else { &create.key };
     let check = |access: PermissionChecker<'_>| access.check_read(key, &create.range_end);

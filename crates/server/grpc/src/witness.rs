@@ -24,12 +24,14 @@ pub(super) async fn status(
     else {
         return Ok(WitnessStatusResponse { header, ..WitnessStatusResponse::default() });
     };
+
     let state = match state {
         WitnessState::Unused => State::Unused,
         WitnessState::Pending => State::Pending,
         WitnessState::Ready => State::Ready,
         WitnessState::Unreachable => State::Unreachable,
     };
+
     let view = services.member.view();
     let excluded = excluded.iter().filter_map(|id| view.membership().member(*id));
     let excluded = excluded.map(to_proto).collect();

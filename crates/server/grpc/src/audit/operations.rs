@@ -41,6 +41,7 @@ pub(crate) fn describe_kv(record: &mut AuditRecord, request: &Request) {
     if reads.bytes <= LISTED_READS_BYTES_MAX {
         return describe(record, request, ListedOps::All);
     }
+
     record.list("reads", &[reads], |record, reads| {
         keys(record, reads.first, &reads.range_end()).number("omitted", reads.count);
     });
@@ -79,6 +80,7 @@ fn describe(record: &mut AuditRecord, request: &Request, listed: ListedOps) {
     };
     let item =
         |record: &mut AuditRecord, request: &&Request| describe_item(record, request, listed);
+
     match request {
         Request::RequestRange(range) => {
             keys(record, &range.key, &range.range_end).number("at", range.revision)
@@ -121,7 +123,9 @@ impl ListedOps {
 
 impl<'a> ReadSummary<'a> {
     fn add_txn(&mut self, txn: &'a TxnRequest) {
-        txn.compare.iter().for_each(|compare| self.add(&compare.key, &compare.range_end));
+        for compare in &txn.compare {
+            self.add(&compare.key, &compare.range_end);
+        }
         for request in requests(&txn.success).chain(requests(&txn.failure)) {
             match request {
                 Request::RequestRange(range) => self.add(&range.key, &range.range_end),

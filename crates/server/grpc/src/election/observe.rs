@@ -34,11 +34,12 @@ pub(crate) fn observe(
         sent: 0,
         queued: VecDeque::new(),
     };
+
     stream::unfold(Some(observer), |observer| async {
         let mut observer = observer?;
         let next = observer.next().await;
-        let is_open = next.is_ok();
-        Some((next, is_open.then_some(observer)))
+        let rest = if next.is_ok() { Some(observer) } else { None };
+        Some((next, rest))
     })
 }
 
@@ -69,6 +70,7 @@ impl ElectionObserver {
             if let Some(next) = self.queued.pop_front() {
                 return Ok(next);
             }
+
             match &mut self.state {
                 ObserverState::Idle => self.find_leader().await?,
                 ObserverState::Election(changes) => {
@@ -92,6 +94,7 @@ impl ElectionObserver {
         if let Some(kv) = found.kvs.into_iter().next() {
             return self.follow_leader(found.header, kv, revision);
         }
+
         let changes = self.changes(&prefix, &ownership::range_end_of(&prefix), revision)?;
         self.state = ObserverState::Election(changes);
         Ok(())
@@ -128,6 +131,7 @@ impl ElectionObserver {
         if self.handle_cancellation(&response)? {
             return Ok(());
         }
+
         let puts = response.events.into_iter().filter(|event| event.r#type() == EventType::Put);
         // Later events can be dropped, because the new watch resumes after this revision.
         if let Some(kv) = puts.filter_map(|event| event.kv).next() {
@@ -143,10 +147,13 @@ impl ElectionObserver {
         if self.handle_cancellation(&response)? {
             return Ok(());
         }
+
         for event in response.events {
             match event.r#type() {
                 EventType::Put => {
-                    event.kv.into_iter().for_each(|kv| self.send(response.header, kv))
+                    if let Some(kv) = event.kv {
+                        self.send(response.header, kv);
+                    }
                 }
                 EventType::Delete => {
                     self.state = ObserverState::Idle;

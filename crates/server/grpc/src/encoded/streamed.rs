@@ -101,6 +101,7 @@ impl StreamedMessage {
             drop(reservation);
             result
         });
+
         let failure = stream::once(reader).filter_map(|joined| {
             let result = joined.unwrap_or_else(|_| Err(Error::Stopped.into()));
             std::future::ready(result.err().map(Err))

@@ -30,6 +30,7 @@ pub(crate) async fn browse(
 ) -> Reply<BrowseResponse> {
     let allowance = allow_prefix(services, &caller, &request.prefix)?;
     let view = check_prefix(services, &caller, &request.prefix)?;
+
     let mut response =
         services.response_budget.off_thread(move || browse_page(&view, &request)).await?;
     services.member.fill(&mut response.header);
@@ -44,6 +45,7 @@ pub(crate) async fn search(
 ) -> Reply<SearchResponse> {
     let allowance = allow_prefix(services, &caller, &request.prefix)?;
     let view = check_prefix(services, &caller, &request.prefix)?;
+
     let mut response =
         services.response_budget.off_thread(move || search_page(&view, &request)).await?;
     services.member.fill(&mut response.header);
@@ -57,14 +59,17 @@ fn browse_page(view: &View, request: &BrowseRequest) -> BrowseResponse {
     let mut page = BrowseResponse::default();
     page.header.get_or_insert_default().revision = view.revision();
     page.keys = view.live_keys(&first, bound(&range_end));
+
     // Only the prefix was authorized, so `start` must not move the scan outside it.
     let mut from = first.max(start.clone());
-    let (mut ranges, mut page_bytes) = (Vec::new(), 0);
+    let mut ranges = Vec::new();
+    let mut page_bytes = 0;
     while let Some(key) = view.first_live_key(&from, bound(&range_end)) {
         if ranges.len() == page_limit(*limit) || page_bytes >= PAGE_BYTES_MAX {
             page.next = from;
             break;
         }
+
         page_bytes += key.len();
         let name_start = prefix.len() + 1;
         let slash = key.get(name_start..).and_then(|name| memchr::memchr(b'/', name));
@@ -73,6 +78,7 @@ fn browse_page(view: &View, request: &BrowseRequest) -> BrowseResponse {
         from = if slash.is_some() { prefix_end(&path) } else { [&key[..], b"\0"].concat().into() };
         ranges.push((path, from.clone(), slash.is_some()));
     }
+
     let directories = ranges.iter().filter(|(_, _, is_directory)| *is_directory).count();
     let samples = PAGE_SAMPLES / directories.max(1);
     for (path, end, is_directory) in ranges {
@@ -89,9 +95,11 @@ fn search_page(view: &View, request: &SearchRequest) -> SearchResponse {
     let status = if *deleted { KeyStatus::Deleted } else { KeyStatus::Live };
     let text = text.to_ascii_lowercase();
     let finder = memchr::memmem::Finder::new(&text);
+
     let mut page = SearchResponse::default();
     page.header.get_or_insert_default().revision = view.revision();
-    let (mut examined_bytes, mut page_bytes) = (0, 0);
+    let mut examined_bytes = 0;
+    let mut page_bytes = 0;
     let mut lowercase = Vec::new();
     view.scan_names(&first.max(start.clone()), bound(&range_end), status, |key, revision| {
         if page.matches.len() == page_limit(*limit)
@@ -101,6 +109,7 @@ fn search_page(view: &View, request: &SearchRequest) -> SearchResponse {
             page.next = Bytes::copy_from_slice(key);
             return false;
         }
+
         examined_bytes += key.len().max(SEARCH_KEY_BYTES_MIN);
         if let Some(mod_revision) = revision {
             lowercase.clear();
@@ -116,10 +125,10 @@ fn search_page(view: &View, request: &SearchRequest) -> SearchResponse {
 }
 
 fn page_limit(limit: u32) -> usize {
-    Some(limit as usize).filter(|limit| *limit > 0).unwrap_or(usize::MAX).min(PAGE_ENTRIES_MAX)
+    if limit == 0 { PAGE_ENTRIES_MAX } else { PAGE_ENTRIES_MAX.min(limit as usize) }
 }
 
 /// Converts a `range_end` to an exclusive upper bound.
 fn bound(range_end: &[u8]) -> Option<&[u8]> {
-    (range_end != b"\0").then_some(range_end)
+    if range_end == b"\0" { None } else { Some(range_end) }
 }

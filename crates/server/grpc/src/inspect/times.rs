@@ -64,10 +64,12 @@ pub(crate) async fn revision_at(
         0 => now_ms().saturating_sub(request.ago_ms),
         unix_ms => unix_ms,
     };
+
     let confirmed_ms = services.times.observe().confirmed_ms();
     if unix_ms > confirmed_ms {
         services.times.confirm().await;
     }
+
     let (revision, complete_unix_ms) = services.times.observe().revision_at(unix_ms);
     let header = Some(services.member.header(services.member.peek().revision()));
     Ok(RevisionAtResponse { header, unix_ms, revision, complete_unix_ms })
@@ -81,6 +83,7 @@ pub(crate) async fn revision_times(
     if request.revisions.len() > REVISIONS_MAX {
         return Err(Status::invalid_argument(format!("more than {REVISIONS_MAX} revisions")));
     }
+
     let timeline = services.times.observe();
     let marks = request.revisions.iter().map(|revision| timeline.mark_of(*revision));
     let times = marks

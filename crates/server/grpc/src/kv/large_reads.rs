@@ -50,12 +50,16 @@ pub(super) fn read_planned_range(
 pub(super) fn count_txn(member: &NodeHandle, ranges: u64) {
     let metrics = &member.metrics.store;
     metrics.ranges.add(ranges);
-    metrics.txns.add(u64::from(ranges > 1));
+    if ranges > 1 {
+        metrics.txns.add(1);
+    }
 }
 
 fn record_range(member: &NodeHandle, started: Instant, is_ok: bool) {
     member.metrics.store.ranges.add(1);
-    member.metrics.requests.range_execution[usize::from(is_ok)].observe(started.elapsed());
+    let [failed, succeeded] = &member.metrics.requests.range_execution;
+    let histogram = if is_ok { succeeded } else { failed };
+    histogram.observe(started.elapsed());
 }
 
 /// The state and the request from which a worker thread plans a response.

@@ -166,6 +166,7 @@ fn admit(services: &Arc<Services>, request: Request, caller: Caller) -> KvStep {
         stats.audit.identify(services, &caller);
         return KvStep::Done(stats.reject(services, request, error));
     }
+
     if services.waits_for_token(&caller) {
         let services = Arc::clone(services);
         return KvStep::Wait(Box::pin(async move {
@@ -202,9 +203,11 @@ fn enforce_limits(
             return KvStep::Done(stats.reject(services, request, status));
         }
     };
+
     if stats.allowance.reserve() {
         return route(services, stats, request, caller);
     }
+
     let services = Arc::clone(services);
     KvStep::Wait(Box::pin(async move {
         if stats.allowance.reserve_later(&services, &request).await {
@@ -228,6 +231,7 @@ fn route(
         Request::RequestTxn(txn) if is_txn_readonly(&txn) => ReadRequest::Txn(txn),
         write => return charge_quota(services, stats, write, caller),
     };
+
     stats.audit.identify(services, &caller);
     let read = KvRead { stats, caller, request };
     if read.request.is_serializable() || services.member.is_sole_and_current() {
@@ -249,6 +253,7 @@ fn charge_quota(
         Err(error) => return KvStep::Done(stats.reject(services, request, error)),
     };
     stats.audit.set_user(&user.name);
+
     let cost = match &request {
         // Apply rejects unauthenticated writes. Charging them would let an anonymous client block
         // all writers.
@@ -258,9 +263,11 @@ fn charge_quota(
         // Deletes are exempt from the quota.
         Request::RequestDeleteRange(_) | Request::RequestRange(_) => 0,
     };
+
     if services.quota.try_charge(cost, || StoreSize::of(&services.member)).is_ok() {
         return propose(services, stats, request, user, &caller, cost);
     }
+
     let services = Arc::clone(services);
     KvStep::Wait(Box::pin(async move {
         if let Err(error) = services.await_space(cost, request.encoded_len()).await {
@@ -296,10 +303,12 @@ pub(super) async fn open_view(
 ) -> Reply<(Arc<View>, Allowance)> {
     check_range_stream(range)?;
     let allowance = services.allow(caller, &Request::RequestRange(range.clone()))?;
+
     let request = ReadRequest::Range(range.clone());
     if !request.is_serializable() {
         services.member.linearize().await?;
     }
+
     let view = services.member.view();
     request.authorize(services, caller, &view)?;
     Ok((view, allowance))

@@ -47,6 +47,7 @@ impl RangeChunks {
         if request.revision <= 0 {
             request.revision = revision;
         }
+
         let remaining = if request.limit > 0 { request.limit } else { i64::MAX };
         Self {
             member,
@@ -72,6 +73,7 @@ impl RangeChunks {
         if self.done {
             return None;
         }
+
         // A chunk already limits its bytes, but not the number of keys that it skips or counts.
         let mut bound = ReadBudget { bytes: usize::MAX, ..INLINE };
         let mut chunk = self.chunk(&mut bound);
@@ -82,10 +84,14 @@ impl RangeChunks {
                 (self, chunk)
             });
             match built.await {
-                Ok((chunks, built)) => (self, chunk) = (chunks, built),
+                Ok((chunks, built)) => {
+                    self = chunks;
+                    chunk = built;
+                }
                 Err(error) => return Some((Err(error.into()), None)),
             }
         }
+
         let response = match chunk {
             Ok(chunk) => chunk.unwrap_or_default(),
             Err(error) => return Some((Err(error.into()), None)),
@@ -103,22 +109,24 @@ impl RangeChunks {
             let counted = timed_range(&self.member, || view.range_within(request, bound))?;
             return Ok(counted.map(|counted| self.last(counted)));
         }
+
         request.limit = self.chunk_keys.min(self.remaining);
         let bytes_max = self.member.limits.request_bytes.saturating_mul(2);
         let page = timed_range(&self.member, || view.range_page_within(request, bytes_max, bound))?;
         let Some(mut page) = page else { return Ok(None) };
+
         let keys = keys_of(&page);
         if page.more && keys < self.remaining {
             return Ok(Some(RangeResponse { kvs: page.kvs, ..RangeResponse::default() }));
         }
+
         // `count` includes the keys beyond the request's limit.
         let count = RangeRequest { count_only: true, ..request.clone() };
-        page.count = match page.more {
-            false => keys,
-            true => match view.range_within(&count, bound)? {
-                Some(counted) => counted.count,
-                None => return Ok(None),
-            },
+        page.count = if page.more {
+            let Some(counted) = view.range_within(&count, bound)? else { return Ok(None) };
+            counted.count
+        } else {
+            keys
         };
         Ok(Some(self.last(page)))
     }
@@ -140,10 +148,13 @@ impl RangeChunks {
         let Some(last) = response.kvs.last() else { return };
         self.sent += keys_of(response);
         self.remaining -= keys_of(response);
+
         let mut start = last.key.to_vec();
         start.push(0);
         self.request.key = Bytes::from(start);
-        let (bytes, target) = (response.encoded_len(), self.member.limits.request_bytes);
+
+        let bytes = response.encoded_len();
+        let target = self.member.limits.request_bytes;
         if bytes < target / 2 {
             self.chunk_keys = self.chunk_keys.saturating_mul(2);
         } else if bytes > target.saturating_mul(2) {

@@ -67,6 +67,7 @@ impl KvRead {
     ) -> InlineOutcome {
         // A lagging member may have learned the token only while waiting for the read index.
         self.stats.audit.identify(services, &self.caller);
+
         let member = &services.member;
         let mut bound = INLINE;
         let mut planned = None;
@@ -97,6 +98,7 @@ impl KvRead {
                 }
             }
         });
+
         match (read, planned) {
             (Ok(Some(response)), _) => {
                 InlineOutcome::Done(self.end(services, Ok(KvResponse::new(response, member))))
@@ -148,6 +150,7 @@ impl KvRead {
         if let Err(error) = self.request.authorize(&services, &self.caller, &view) {
             return self.end(&services, Err(error.into()));
         }
+
         let source = match &self.request {
             ReadRequest::Range(range) => ResponseSource::Range(view, range.clone()),
             ReadRequest::Txn(txn) => ResponseSource::ReadOnlyTxn(view, txn.clone()),
@@ -172,6 +175,7 @@ impl KvRead {
                 ReadRequest::Txn(txn) => slow.log_txn(txn, kv_response),
             }
         }
+
         let request = || {
             Some(match request {
                 ReadRequest::Range(range) => Request::RequestRange(range),
@@ -189,9 +193,14 @@ fn record_read(
     took: Duration,
     success: bool,
 ) -> Option<SlowRead> {
+    let [failed, succeeded] = histograms;
+    let histogram = if success { succeeded } else { failed };
+    histogram.observe(took);
+
     let expected = services.config.warning_apply_duration.std();
-    histograms[usize::from(success)].observe(took);
-    let is_slow = took > expected;
-    services.member.metrics.consensus.slow_applies.add(u64::from(is_slow));
-    is_slow.then_some(SlowRead { took, expected })
+    if took <= expected {
+        return None;
+    }
+    services.member.metrics.consensus.slow_applies.add(1);
+    Some(SlowRead { took, expected })
 }

@@ -70,6 +70,7 @@ impl CompletedWrite {
             Ok(pending) => pending,
             Err(error) => return InlineOutcome::Done(write.end(services, Err(error.into()))),
         };
+
         let mut bound = INLINE;
         match pending.build_within(&mut bound) {
             Ok(Some(reply)) => {

@@ -68,8 +68,11 @@ where
     ) -> Self {
         let election = Duration::from_millis(services.config.election_timeout as u64);
         let member = Arc::clone(&services.member);
-        let leader_lost = needs_leader.then(|| leader_lost(member, election).fuse().boxed());
-        let (services, state) = (Arc::clone(services), Mutex::default());
+        let leader_lost =
+            if needs_leader { Some(leader_lost(member, election).fuse().boxed()) } else { None };
+
+        let services = Arc::clone(services);
+        let state = Mutex::default();
         Self {
             requests: Some(requests),
             queue: Arc::new(RenewalQueue { services, caller, state }),
@@ -113,6 +116,7 @@ where
         {
             return Poll::Ready(Some(Err(Error::NoLeader.into())));
         }
+
         self.take_requests(context);
         let mut state = self.queue.lock();
         // Only the front slot can be sent. The waker is stored under the same lock that `complete`
@@ -144,11 +148,13 @@ impl RenewalQueue {
         state.slots.push_back(None);
         // Unlock first, because a rejected renewal calls `complete` synchronously.
         drop(state);
+
         let member = &self.services.member;
         let audit = RpcAudit::for_lease(&self.services, &self.caller, "LeaseKeepAlive", id);
         if let Err(error) = self.authorize(id) {
             return self.complete(sequence, audit, Err(error.into()));
         }
+
         // Build the header first, so that its revision is never newer than the renewal. Otherwise a
         // lease could appear to be renewed after the revision that revoked it.
         let header = Some(member.header(member.peek().revision()));
@@ -156,8 +162,9 @@ impl RenewalQueue {
         let queue = Arc::clone(self);
         member.lease_then(LeaseCall::Renew(id), move |renewed| match renewed {
             Ok(time) => {
-                let metrics = &queue.services.member.metrics;
-                metrics.store.leases_renewed.add(u64::from(time.is_some()));
+                if time.is_some() {
+                    queue.services.member.metrics.store.leases_renewed.add(1);
+                }
                 let ttl = time.map_or(0, |time| time.granted_s);
                 queue.complete(sequence, audit, Ok(LeaseKeepAliveResponse { ttl, ..response }));
             }
@@ -183,6 +190,7 @@ impl RenewalQueue {
         if !view.auth().is_enabled() {
             return Ok(());
         }
+
         self.services.require_user(&self.caller)?;
         self.services.check_read(&self.caller, &view, |access| match view.lease(id) {
             Some(lease) => access.check_lease_write(&lease),

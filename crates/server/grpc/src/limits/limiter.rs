@@ -84,17 +84,21 @@ impl Limiter {
 
     /// Periodically reloads the rules and measures sizes. Never returns.
     pub async fn run(self: Arc<Self>) {
-        let (mut measured_entry, mut pause_end) = (None, Instant::now());
+        let mut measured_entry = None;
+        let mut pause_end = Instant::now();
         let mut poller = self.member.view_changes.poller(POLL_INTERVAL);
         loop {
             let is_active = !self.table().accounts().is_empty()
                 || !self.revoking().is_empty()
                 || self.measured.receiver_count() > 0;
             poller.next(is_active).await;
+
             let started = Instant::now();
             self.revoking().retain(|_, since| since.elapsed() < REVOKE_TIME_MAX);
             self.load_rules();
-            let (table, entry) = (self.table.load_full(), Some(self.member.peek().applied()));
+
+            let table = self.table.load_full();
+            let entry = Some(self.member.peek().applied());
             let accounts = table.accounts();
             // A new size limit rejects all growth until it is measured, so it skips the pause.
             let mut reports = accounts.iter().map(|account| account.report());
@@ -102,12 +106,14 @@ impl Limiter {
             if started < pause_end && !has_new {
                 continue;
             }
+
             if accounts.iter().any(|account| entry != measured_entry || account.is_stale()) {
                 let member = Arc::clone(&self.member);
                 let took = tokio::task::spawn_blocking(move || measure(&member, &table)).await;
                 pause_end = Instant::now() + took.unwrap_or_default() * PAUSE_FACTOR;
                 measured_entry = entry;
             }
+
             // Publish the start time, because changes made during the measurement may be missing
             // from it.
             self.measured.send_replace(started);
@@ -119,7 +125,9 @@ impl Limiter {
         // Take the view under the lock, so that older rules never replace newer ones.
         let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
         let view = self.member.view();
-        let (key, range_end, limit) = (RULES_PREFIX.into(), RULES_END.into(), RULES_MAX.into());
+        let key = RULES_PREFIX.into();
+        let range_end = RULES_END.into();
+        let limit = RULES_MAX.into();
         let request = RangeRequest { key, range_end, limit, keys_only: true, ..Default::default() };
         // The store reports corruption itself. Keep the current rules until it is repaired.
         let Ok(listed) = view.range(&request) else { return };
@@ -127,6 +135,7 @@ impl Limiter {
         if keys == *loaded {
             return;
         }
+
         warn_of_removed(&loaded, &keys, view.revision());
         let table = self.table().with_rules(keys.iter().filter_map(|(key, _)| read(&view, key)));
         let count = table.accounts().len();
@@ -135,6 +144,7 @@ impl Limiter {
         if ignored > 0 {
             log::warn!("ignored invalid or excess limits", "limits" => ignored);
         }
+
         self.table.store(Arc::new(table));
         *loaded = keys;
     }
@@ -144,7 +154,9 @@ impl Limiter {
     pub(super) async fn await_measurement(&self, request_bytes: usize, deadline: Instant) -> bool {
         let bytes = u32::try_from(request_bytes + RPC_OVERHEAD_BYTES).unwrap_or(u32::MAX);
         let Ok(_waiting) = self.waiting.try_acquire_many(bytes) else { return false };
-        let (requested_at, mut measured) = (Instant::now(), self.measured.subscribe());
+
+        let requested_at = Instant::now();
+        let mut measured = self.measured.subscribe();
         let next = measured.wait_for(|started| *started >= requested_at);
         matches!(tokio::time::timeout_at(deadline.into(), next).await, Ok(Ok(_)))
     }
@@ -157,6 +169,7 @@ impl Limiter {
         if reports.is_empty() {
             return;
         }
+
         let mut family = page.family(
             MetricKind::Gauge,
             "quoin_limit",
@@ -167,6 +180,7 @@ impl Limiter {
                 family.sample(&[("resource", resource), ("subject", subject)], amount as f64);
             }
         }
+
         let mut family = page.family(
             MetricKind::Gauge,
             "quoin_limit_used",
@@ -177,6 +191,7 @@ impl Limiter {
             family.sample(&[("resource", "bytes"), ("subject", subject)], bytes as f64);
             family.sample(&[("resource", "keys"), ("subject", subject)], keys as f64);
         }
+
         let help = "The total number of requests rejected by a limit.";
         let mut family = page.family(MetricKind::Counter, "quoin_limit_refused_total", help);
         for (subject, report) in &reports {
@@ -204,7 +219,9 @@ fn warn_of_removed(before: &[(Bytes, i64)], now: &[(Bytes, i64)], revision: i64)
 /// Reads and parses a rule. The value may be invalid if it was written through an etcd member,
 /// which does not validate rules.
 fn read(view: &View, key: &[u8]) -> Option<Rule> {
-    view.value_bytes(key).filter(|bytes| *bytes <= RULE_BYTES_MAX)?;
+    if view.value_bytes(key)? > RULE_BYTES_MAX {
+        return None;
+    }
     let pair = view.value_at(key, view.revision()).ok()??;
     Rule::parse(key, &pair.value).ok()
 }
@@ -224,10 +241,13 @@ fn stored(view: &View, subject: &Subject) -> StoredSize {
         let usage = view.usage(key, range_end);
         size += StoredSize { keys: usage.keys, bytes: usage.live_bytes() };
     };
+
     match subject {
         Subject::Prefix(prefix) => add(prefix, &prefix_end(prefix)),
         Subject::User(name) => {
-            view.auth().writable_ranges(name).into_iter().for_each(|(key, end)| add(key, end));
+            for (key, end) in view.auth().writable_ranges(name) {
+                add(key, end);
+            }
         }
     }
     size

@@ -58,6 +58,7 @@ impl TimesFile {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Default::default()),
             opened => opened?,
         };
+
         let mut bytes = vec![0; file.len()?.min(FILE_BYTES_MAX) as usize];
         file.read_exact_at(&mut bytes, 0)?;
         let records = bytes.strip_prefix(&self.header).unwrap_or_default();
@@ -75,6 +76,7 @@ impl TimesFile {
         if update.replaces {
             return self.replace(&self.header.into_iter().chain(records).collect::<Vec<u8>>());
         }
+
         let (file, length) = self.open.as_mut().ok_or(io::ErrorKind::NotFound)?;
         let bytes: Vec<u8> = records.collect();
         file.write_at(&bytes, *length)?;
@@ -89,9 +91,11 @@ impl TimesFile {
         if self.fs.exists(&temporary)? {
             self.fs.remove(&temporary)?;
         }
+
         let file = self.fs.create(&temporary)?;
         file.write_at(bytes, 0)?;
         file.sync_data()?;
+
         self.fs.rename(&temporary, &self.dir.join(NAME))?;
         self.fs.sync_dir(&self.dir)?;
         self.open = Some((file, bytes.len() as u64));
@@ -112,5 +116,5 @@ fn decode(record: &[u8; RECORD_BYTES]) -> Option<RevisionMark> {
     let numbers = [0, 1, 2].map(|at| u64::from_le_bytes(words[at]));
     let [revision, earliest_ms, latest_ms] = numbers;
     let mark = RevisionMark { revision: revision.cast_signed(), earliest_ms, latest_ms };
-    (encode(numbers) == *record).then_some(mark)
+    if encode(numbers) == *record { Some(mark) } else { None }
 }

@@ -65,10 +65,12 @@ impl RevisionTimeline {
         if !self.is_current || now_ms < CLOCK_MIN_MS {
             return;
         }
+
         if now_ms < self.last().latest_ms.max(self.confirmed_ms) {
             // The clock was set back. The later marks no longer fit on its scale.
             self.truncate(self.marks.partition_point(|mark| mark.latest_ms <= now_ms));
         }
+
         if revision > self.last().revision {
             let earliest_ms = self.confirmed_ms;
             self.marks.push(RevisionMark { revision, earliest_ms, latest_ms: now_ms });
@@ -85,10 +87,12 @@ impl RevisionTimeline {
         if !(CLOCK_MIN_MS..=now_ms).contains(&started_ms) {
             return;
         }
+
         if revision < self.last().revision {
             // The data was rolled back, so these revisions will be assigned again.
             self.truncate(self.marks.partition_point(|mark| mark.revision <= revision));
         }
+
         self.is_current = true;
         self.observe(revision, now_ms);
         self.confirmed_ms = self.confirmed_ms.max(started_ms);
@@ -110,8 +114,11 @@ impl RevisionTimeline {
 
     /// Returns the mark that covers `revision`. Its bounds are 0 if there is none.
     pub fn mark_of(&self, revision: i64) -> RevisionMark {
+        if revision <= 0 {
+            return RevisionMark::default();
+        }
         let at = self.marks.partition_point(|mark| mark.revision < revision);
-        self.marks.get(at).filter(|_| revision > 0).copied().unwrap_or_default()
+        self.marks.get(at).copied().unwrap_or_default()
     }
 
     /// Returns the changes that the file lacks, and treats them as saved.
@@ -119,15 +126,21 @@ impl RevisionTimeline {
         if !self.is_current {
             return None;
         }
+
         let saved = self.saved.replace(self.marks.len());
         let mut records = self.marks[saved.unwrap_or(0)..].to_vec();
         if saved.is_none() || self.confirmed_ms >= self.saved_confirmed_ms + CONFIRMATION_SAVE_MS {
             self.saved_confirmed_ms = self.confirmed_ms;
             self.records += 1;
-            let (revision, earliest_ms) = (self.last().revision, self.confirmed_ms);
+            let revision = self.last().revision;
+            let earliest_ms = self.confirmed_ms;
             records.push(RevisionMark { revision, earliest_ms, latest_ms: 0 });
         }
-        (!records.is_empty()).then_some(TimesUpdate { records, replaces: saved.is_none() })
+
+        if records.is_empty() {
+            return None;
+        }
+        Some(TimesUpdate { records, replaces: saved.is_none() })
     }
 
     /// Makes the next update replace the file. Call this after a failed write.
@@ -155,10 +168,12 @@ impl RevisionTimeline {
             let bits = span_ms.checked_ilog2().unwrap_or(0);
             let merges = kept.revision > first && next.latest_ms >> bits == kept.latest_ms >> bits;
             if merges {
-                (kept.revision, kept.latest_ms) = (next.revision, next.latest_ms);
+                kept.revision = next.revision;
+                kept.latest_ms = next.latest_ms;
             }
             merges
         });
+
         self.records = 0;
         self.saved = None;
     }

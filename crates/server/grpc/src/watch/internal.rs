@@ -47,13 +47,14 @@ impl InternalWatch {
     ) -> Reply<Self> {
         let id = shard.open(requires_leader)?;
         let changes = Self { shard: Arc::clone(shard), id, buffered: BytesMut::new() };
+
         for WatchTarget { key, end, from, deletions_only } in targets {
-            let noput = deletions_only.then_some(FilterType::Noput.into());
+            let filters = if *deletions_only { vec![FilterType::Noput.into()] } else { Vec::new() };
             let create = WatchCreateRequest {
                 key: key.to_vec().into(),
                 range_end: end.to_vec().into(),
                 start_revision: *from,
-                filters: noput.into_iter().collect(),
+                filters,
                 ..WatchCreateRequest::default()
             };
             let request_union = Some(RequestUnion::CreateRequest(create));
@@ -73,6 +74,7 @@ impl InternalWatch {
                 let decoded = WatchResponse::decode(message.freeze());
                 return decoded.map_err(|error| Status::internal(error.to_string()));
             }
+
             let next = poll_fn(|context| self.shard.poll_responses(self.id, context)).await?;
             self.buffered.extend_from_slice(&next);
         }

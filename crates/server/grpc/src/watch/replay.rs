@@ -46,10 +46,13 @@ impl Replay {
         if self.pause.as_mut().is_some_and(|pause| pause.as_mut().poll(context).is_pending()) {
             return false;
         }
-        let (started, more) = (Instant::now(), slice());
+
+        let started = Instant::now();
+        let more = slice();
         let pause = schedule.replay_pause_after(started.elapsed() * COST_MULTIPLE, Instant::now());
         // Timers have a resolution of 1 ms. A shorter pause stays in the schedule and adds up.
-        self.pause = (pause >= Duration::from_millis(1)).then(|| Box::pin(sleep(pause)));
+        self.pause =
+            if pause >= Duration::from_millis(1) { Some(Box::pin(sleep(pause))) } else { None };
         more
     }
 }

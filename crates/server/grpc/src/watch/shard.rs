@@ -94,12 +94,14 @@ impl WatchShard {
             seed: random(),
             limits: Self::limits(config),
         };
+
         let configured = config.watch_progress_notify_interval.std();
         let progress_period = if configured.is_zero() {
             PROGRESS_PERIOD_DEFAULT
         } else {
             configured.max(PROGRESS_PERIOD_MIN)
         };
+
         let hub = WatchHub::new(options);
         Self {
             member: Arc::clone(member),
@@ -174,6 +176,7 @@ impl WatchShard {
                 _ = stopped.changed() => break,
             }
         }
+
         let mut streams = self.lock();
         streams.is_stopped = true;
         streams.end(&Error::Stopped.into(), |_| true);
@@ -216,14 +219,15 @@ impl WatchShard {
     async fn wake_next_catch_up(&self) {
         let is_last = {
             let mut streams = self.lock();
-            if let Some(stream) =
-                streams.catch_up_queue.pop_front().and_then(|id| streams.registered.get_mut(&id))
+            if let Some(id) = streams.catch_up_queue.pop_front()
+                && let Some(stream) = streams.registered.get_mut(&id)
             {
                 stream.waits_to_catch_up = false;
-                stream.waker.take().into_iter().for_each(Waker::wake);
+                stream.wake();
             }
             streams.catch_up_queue.is_empty()
         };
+
         tokio::task::yield_now().await;
         if !is_last {
             self.catch_up_wanted.notify_one();
@@ -236,6 +240,7 @@ impl WatchShard {
             if streams.is_stopped {
                 return Err(Status::from(Error::Stopped));
             }
+
             // Activate the notifier before loading the view, so that no later view is missed.
             self.notifier.set_active(true);
             let stream = streams.hub.open((*self.member.view()).clone());
@@ -256,6 +261,7 @@ impl WatchShard {
     /// Closes a stream and removes its watchers.
     pub(super) fn close(&self, id: StreamId) {
         self.on_stream(id, |streams, stream| streams.hub.close(stream));
+
         let mut streams = self.lock();
         if streams.registered.remove(&id).is_some_and(|stream| stream.waits_to_catch_up) {
             streams.catch_up_queue.retain(|waiting| *waiting != id);
@@ -312,12 +318,15 @@ impl WatchShard {
             if let Some(bytes) = streams.hub.take(stream) {
                 return (Some(bytes), false);
             }
+
             let ShardState { hub, registered, .. } = streams;
             let replay = &mut registered.get_mut(&id).expect("the stream is open").replay;
-            let (cursor, schedule) = (hub.catch_up_cursor(stream), &self.member.background);
+            let cursor = hub.catch_up_cursor(stream);
+            let schedule = &self.member.background;
             let more = replay.run(cursor, schedule, context, || hub.catch_up(stream));
             (streams.hub.take(stream), more)
         });
+
         let mut streams = self.lock();
         let ShardState { registered, catch_up_queue, .. } = &mut *streams;
         let stream = registered.get_mut(&id).expect("a stream stays registered until it is closed");
@@ -328,6 +337,7 @@ impl WatchShard {
         if let Some(bytes) = bytes {
             return Poll::Ready(Ok(bytes));
         }
+
         stream.waker = Some(context.waker().clone());
         // Queue the stream instead of waking it, so that unsynced streams take turns.
         if more && !stream.waits_to_catch_up {
@@ -345,7 +355,7 @@ impl WatchShard {
         work: impl FnOnce(&mut ShardState, WatchStreamId) -> T,
     ) -> Option<T> {
         self.with_hub(|streams| {
-            (id.generation == streams.generation).then(|| work(streams, id.stream))
+            if id.generation == streams.generation { Some(work(streams, id.stream)) } else { None }
         })?
     }
 
@@ -389,8 +399,9 @@ impl ShardState {
     fn wake_ready(&mut self) {
         for stream in self.hub.take_ready() {
             let id = StreamId { generation: self.generation, stream };
-            let waker = self.registered.get_mut(&id).and_then(|stream| stream.waker.take());
-            waker.into_iter().for_each(Waker::wake);
+            if let Some(stream) = self.registered.get_mut(&id) {
+                stream.wake();
+            }
         }
     }
 
@@ -405,7 +416,15 @@ impl ShardState {
     fn end(&mut self, status: &Status, which: impl Fn(&ShardStream) -> bool) {
         for stream in self.registered.values_mut().filter(|stream| which(stream)) {
             stream.final_status.get_or_insert_with(|| status.clone());
-            stream.waker.take().into_iter().for_each(Waker::wake);
+            stream.wake();
+        }
+    }
+}
+
+impl ShardStream {
+    fn wake(&mut self) {
+        if let Some(waker) = self.waker.take() {
+            waker.wake();
         }
     }
 }
