@@ -12,7 +12,7 @@
 //! - A request that waits for a concurrency permit is charged to the budget for partially received
 //!   requests.
 //!
-//! See the `gateway` crate for the mapping of paths to RPCs and the JSON encoding.
+//! See `quoin_json_gateway` for the mapping of paths to RPCs and the JSON encoding.
 
 mod requests;
 mod responses;
@@ -75,13 +75,13 @@ where
     if *request.method() != HttpMethod::POST {
         return error_response(&Status::unimplemented("Method Not Allowed"));
     }
-    match to_grpc_request(method, request, backend).await {
-        Ok((mut call, charge)) => {
-            match acquire_permit(backend.permits(), call.headers_mut(), charge).await {
-                Ok(permit) => responses::convert(method, backend.call(call).await, permit).await,
-                Err(status) => error_response(&status),
-            }
-        }
+
+    let (mut call, charge) = match to_grpc_request(method, request, backend).await {
+        Ok(converted) => converted,
+        Err(status) => return error_response(&status),
+    };
+    match acquire_permit(backend.permits(), call.headers_mut(), charge).await {
+        Ok(permit) => responses::convert(method, backend.call(call).await, permit).await,
         Err(status) => error_response(&status),
     }
 }
@@ -96,15 +96,21 @@ async fn acquire_permit(
     if let Ok(permit) = Arc::clone(permits).try_acquire_owned() {
         return Ok(Some(permit));
     }
+
     // Charge the fixed overhead too, because any number of small requests may be waiting.
-    charge.as_mut().map_or(Ok(()), RequestCharge::add_rpc_overhead)?;
-    let (deadline, started) = (call::deadline(headers).unwrap_or_default(), Instant::now());
+    if let Some(charge) = &mut charge {
+        charge.add_rpc_overhead()?;
+    }
+    let deadline = call::deadline(headers).unwrap_or_default();
+    let started = Instant::now();
     let permit = call::with_timeout(deadline, Arc::clone(permits).acquire_owned()).await?;
+
     if let Some(left) = deadline.map(|deadline| deadline.saturating_sub(started.elapsed())) {
         // The header allows at most eight digits, which is more than a day in milliseconds.
         let text = format!("{}m", left.as_nanos().div_ceil(1_000_000).min(99_999_999));
         headers.insert(TIMEOUT, HeaderValue::try_from(text).expect("digits and a unit are valid"));
     }
+
     // The semaphore is never closed, so this is always `Some`.
     Ok(permit.ok())
 }
@@ -125,6 +131,7 @@ where
     let headers = metadata(&head.headers)?;
     let connection = head.extensions.get::<Arc<ConnectionBudget>>().cloned();
     let bytes_max = backend.message_bytes_max();
+
     let (body, held) = match method.streaming() {
         Streaming::Bidi => {
             let body = JsonRequestStream::new(method, body, bytes_max, connection.as_ref());
@@ -136,11 +143,13 @@ where
             (Body::new(Full::new(request)), body.into_charge())
         }
     };
+
     let mut call = Request::new(body);
     *call.method_mut() = HttpMethod::POST;
     *call.uri_mut() = Uri::from_static(method.grpc_path());
     *call.version_mut() = Version::HTTP_2;
     *call.headers_mut() = headers;
+
     let remote = head.extensions.get::<Caller>().and_then(|caller| caller.remote);
     call.extensions_mut().insert(Caller { remote, ..Caller::default() });
     call.extensions_mut().insert(call::FromGateway);
@@ -154,6 +163,7 @@ where
 fn metadata(given: &HeaderMap) -> Result<HeaderMap, Status> {
     let mut headers = HeaderMap::new();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+
     for (name, value) in given {
         if name == AUTHORIZATION {
             headers.append(AUTHORIZATION, value.clone());
@@ -166,6 +176,7 @@ fn metadata(given: &HeaderMap) -> Result<HeaderMap, Status> {
             headers.append(name, value.clone());
         }
     }
+
     if let Some(timeout) = given.get(TIMEOUT) {
         headers.insert(TIMEOUT, timeout.clone());
         call::deadline(&headers).map_err(|_| {

@@ -80,6 +80,7 @@ where
     if let Some(rejection) = reject_cross_site(exporter, &request) {
         return rejection.map(Body::new);
     }
+
     let origin = request.headers().get(ORIGIN).cloned();
     let Some(path) = v2::decode_path(request.uri().path()) else { return v2::bad_request() };
     let path = without_beta(path);
@@ -88,6 +89,7 @@ where
     {
         return rejection.map(Body::new);
     }
+
     let method = request.method();
     let mut response = if *method == Method::OPTIONS {
         // `OPTIONS *` refers to the whole server, so it gets no CORS headers.
@@ -136,6 +138,7 @@ where
             },
         }
     };
+
     v2::allow_origins(config, origin.as_ref(), response.headers_mut());
     response
 }
@@ -176,6 +179,7 @@ pub(crate) async fn try_v2_fast_path(
     if !is_eligible {
         return None;
     }
+
     let guards = V2Guards(services);
     let mut result =
         v2.try_fast_path(&guards, caller.remote, method, target, headers, body).await?;
@@ -240,7 +244,8 @@ fn reject_cross_site<B>(
     exporter: &Exporter,
     request: &Request<B>,
 ) -> Option<Response<Full<Bytes>>> {
-    let (target, headers) = (request.uri(), request.headers());
+    let target = request.uri();
+    let headers = request.headers();
     let rejection = reject_host(exporter, target, headers);
     if request.method().is_safe() {
         return rejection;
@@ -259,6 +264,7 @@ pub(crate) fn reject_host(
     if !exporter.checks_host || exporter.config.host_whitelist.allows(host) {
         return None;
     }
+
     let host = host.to_owned();
     let body = format!("etcd: the Host {host:?} of this request is not in --host-whitelist\n");
     log::warn!("rejecting HTTP request to prevent DNS rebinding attacks", "host" => host);
@@ -281,6 +287,7 @@ pub(crate) fn reject_origin(
     if is_same_origin || config.cors.allows_all() || config.cors.0.contains(origin) {
         return None;
     }
+
     let body = format!("etcd: the Origin {origin:?} of this request is not in --cors\n");
     Some(failure(StatusCode::FORBIDDEN, &body))
 }
@@ -297,7 +304,7 @@ pub(crate) fn reject_common_name(
     let is_rejected = exporter.config.enable_grpc_gateway
         && is_named
         && exporter.member.peek().auth().is_enabled();
-    is_rejected.then(|| failure(StatusCode::BAD_REQUEST, MESSAGE))
+    if is_rejected { Some(failure(StatusCode::BAD_REQUEST, MESSAGE)) } else { None }
 }
 
 /// Returns whether the client accepts a gzip-compressed response.
@@ -333,6 +340,7 @@ async fn metrics(
         Ok(Err(error)) => return failure(StatusCode::INTERNAL_SERVER_ERROR, &format!("{error}\n")),
         Err(error) => return failure(StatusCode::INTERNAL_SERVER_ERROR, &format!("{error}\n")),
     };
+
     let mut response = Response::new(Full::new(Bytes::from(page)));
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
@@ -352,6 +360,7 @@ fn version(member: &NodeHandle, method: &Method) -> Response<Full<Bytes>> {
     if method != Method::GET {
         return method_not_allowed();
     }
+
     let mut response = json(StatusCode::OK, versions(member));
     let version = HeaderValue::from_static(version::QUOIN_VERSION);
     response.headers_mut().insert(QUOIN_VERSION, version);
@@ -364,9 +373,11 @@ async fn health(exporter: &Exporter, method: &Method, query: &str) -> Response<F
         log::warn!("/health error", "status-code" => 405);
         return method_not_allowed();
     }
+
     let serializable = parameters(query, "serializable").first().is_some_and(|it| it == "true");
     let reason = unhealthy(member, &parameters(query, "exclude"), serializable).await;
     let body = health_body(reason.clone(), exporter.witness.status());
+
     // etcd sends this JSON as plain text.
     if reason.is_empty() {
         member.metrics.http.healthy.add(1);
@@ -404,6 +415,7 @@ async fn unhealthy(member: &NodeHandle, excluded: &[String], serializable: bool)
             return reason.to_owned();
         }
     }
+
     if serializable {
         let read = checks::serializable_read(member);
         return read.err().map(|error| format!("RANGE ERROR:{error}")).unwrap_or_default();

@@ -62,18 +62,20 @@ impl NetworkThreads {
     ) -> io::Result<Self> {
         let stopped = stop.subscribe();
         let limits = ConnectionLimiter::new(&router.member.metrics, &router.config);
+
         let mut queues = Vec::new();
         let mut handles = Vec::new();
         for number in 0..threads.max(1) {
             let (sender, assigned) = mpsc::channel(ACCEPT_QUEUE_MAX);
             queues.push(sender);
-            let (router, stopped) = (router.for_thread(), stopped.clone());
+            let router = router.for_thread();
+            let stopped = stopped.clone();
             handles.push(spawn(&format!("network-{number}"), move || {
                 run_network_thread(assigned, router, stopped)
             })?);
         }
-        let (next, stopped) = (queues, stopped);
-        handles.push(spawn("accept", move || accept_all(listeners, next, limits, stopped))?);
+
+        handles.push(spawn("accept", move || accept_all(listeners, queues, limits, stopped))?);
         Ok(Self { threads: handles, stop })
     }
 
@@ -116,7 +118,9 @@ async fn accept_all(
 ) {
     let mut accepting = tokio::task::JoinSet::new();
     for listener in listeners {
-        let (queues, limits, stopped) = (queues.clone(), limits.clone(), stopped.clone());
+        let queues = queues.clone();
+        let limits = limits.clone();
+        let stopped = stopped.clone();
         accepting.spawn(async move {
             let _abort = AbortOnPanic;
             let address = listener.socket.address();
@@ -126,6 +130,7 @@ async fn accept_all(
             }
         });
     }
+
     while accepting.join_next().await.is_some() {}
 }
 
@@ -139,22 +144,26 @@ async fn accept(
     let listener = socket.attach()?;
     let mut next_thread = 0;
     let mut backoff = ACCEPT_BACKOFF_MIN;
+
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
             _ = stopped.changed() => return Ok(()),
         };
+
         match accepted {
             Ok(stream) => {
                 backoff = ACCEPT_BACKOFF_MIN;
                 // At the limit, accept and close the connection so that the client fails over
                 // immediately. In the listen backlog it would just wait.
                 let Some(permit) = limits.try_acquire(stream.as_fd().as_raw_fd()) else { continue };
+
                 next_thread = (next_thread + 1) % queues.len();
-                // The send fails only during shutdown, and dropping the connection is then correct.
-                let (stream, tls) = (stream.detach()?, tls.clone());
+                let stream = stream.detach()?;
+                let tls = tls.clone();
                 let assigned =
                     AcceptedConnection { stream, tls, accepts_plaintext, traffic, permit };
+                // The send fails only during shutdown, and dropping the connection is then correct.
                 drop(queues[next_thread].send(assigned).await);
             }
             Err(error) if is_transient(&error) => {
@@ -192,6 +201,7 @@ struct AcceptedConnection {
 fn router_of(router: &Router, is_tls: bool, traffic: ListenerTraffic) -> Router {
     let checks_host = router.exporter.checks_host && !is_tls;
     let exporter = Exporter { checks_host, ..Exporter::clone(&router.exporter) };
+
     let mut keep_alive = router.keep_alive;
     // etcd serves a shared TLS port through net/http, which has no ping policy.
     if is_tls && traffic == ListenerTraffic::All {
@@ -210,10 +220,12 @@ async fn run_network_thread(
     let mut routers = BTreeMap::new();
     let mut connections = tokio::task::JoinSet::new();
     let mut stop = stopped.clone();
+
     quoin_critical_task::spawn(Arc::clone(&router.services.watch).run(stopped.clone()));
     // Install the queue before serving any request, so that completion callbacks run on this thread
     // instead of the consensus thread.
     quoin_critical_task::spawn(ResponseQueue::install_for_current_thread().run());
+
     loop {
         let next = tokio::select! {
             next = assigned.recv() => next,
@@ -223,6 +235,7 @@ async fn run_network_thread(
         else {
             break;
         };
+
         let attached = stream.attach().and_then(|stream| stream.set_nodelay().map(|()| stream));
         match attached {
             Ok(stream) => {
@@ -233,11 +246,12 @@ async fn run_network_thread(
                 };
                 match tls {
                     None => {
-                        let (stream, router) = (MaybeTlsStream::Plain(stream), router_for(false));
+                        let stream = MaybeTlsStream::Plain(stream);
+                        let router = router_for(false);
                         connections.spawn(connection::serve(stream, permit, router, stopped))
                     }
                     Some(tls) => {
-                        let plain = accepts_plaintext.then(|| router_for(false));
+                        let plain = if accepts_plaintext { Some(router_for(false)) } else { None };
                         let router = router_for(true);
                         let served =
                             connection::serve_over_tls(stream, tls, permit, router, plain, stopped);
@@ -247,7 +261,9 @@ async fn run_network_thread(
             }
             Err(error) => log::debug!("lost a client connection", "error" => error.to_string()),
         }
+
         while connections.try_join_next().is_some() {}
     }
+
     while connections.join_next().await.is_some() {}
 }

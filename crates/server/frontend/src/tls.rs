@@ -69,6 +69,7 @@ pub fn settings(config: &Config) -> Result<Option<TlsOptions>, String> {
     if !has_pair {
         return Ok(None);
     }
+
     let settings = TlsOptions {
         cert_file: pair.cert_file,
         key_file: pair.key_file,
@@ -83,7 +84,9 @@ pub fn settings(config: &Config) -> Result<Option<TlsOptions>, String> {
         versions: versions(config),
         cipher_suites,
     };
-    let (cert_file, key_file) = (config.client_cert_file.clone(), config.client_key_file.clone());
+
+    let cert_file = config.client_cert_file.clone();
+    let key_file = config.client_key_file.clone();
     let client = CertKeyPaths { cert_file, key_file };
     log::info!("starting with client TLS",
         "tls-info" => describe(&settings, &client),
@@ -100,9 +103,13 @@ pub fn acceptor(
     urls: &[Url],
     protocols: AlpnProtocols,
 ) -> Result<Option<Arc<Acceptor>>, String> {
-    let settings = settings.filter(|_| urls.iter().any(Url::is_tls));
-    let settings = settings.map(|settings| TlsOptions { protocols, ..settings.clone() });
-    settings.map(|settings| Acceptor::new(settings).map(Arc::new)).transpose()
+    let Some(settings) = settings else { return Ok(None) };
+    if !urls.iter().any(Url::is_tls) {
+        return Ok(None);
+    }
+
+    let acceptor = Acceptor::new(TlsOptions { protocols, ..settings.clone() })?;
+    Ok(Some(Arc::new(acceptor)))
 }
 
 /// Returns the certificate files in use, each with the flag that names or generates it.
@@ -137,6 +144,7 @@ fn pair(config: &Config) -> Result<CertKeyPaths, String> {
         log::warn!("ignoring client auto TLS since certs given");
         return Ok(given);
     }
+
     let urls = config.listen_client_urls.iter().chain(&config.listen_client_http_urls);
     let hosts: Vec<&str> = urls.map(Url::host).collect();
     let dir = Path::new(&config.data_dir).join(SELF_SIGNED);
@@ -153,6 +161,7 @@ fn check(url: &Url, has_pair: bool, client_cert_auth: bool) -> Result<(), String
              HTTPS scheme"
         ));
     }
+
     if !url.is_tls() && has_pair {
         log::warn!("scheme is http or unix while key and cert files are present; ignoring key and \
                     cert files", "client-url" => url.to_string());

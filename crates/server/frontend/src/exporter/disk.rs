@@ -39,6 +39,7 @@ impl Exporter {
         ] {
             page.histogram(name, histogram, help);
         }
+
         let help = "The total number of record bytes written to the WAL.";
         let bytes = disk.log_bytes.load(Ordering::Relaxed) as f64;
         page.gauge("etcd_disk_wal_write_bytes_total", bytes, help);

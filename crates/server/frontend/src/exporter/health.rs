@@ -3,9 +3,11 @@
 use quoin_cluster::HealthMonitor;
 use quoin_metrics::MetricsPage;
 
+use super::flag;
+
 pub(super) fn write(page: &mut MetricsPage, health: &HealthMonitor, is_leader: bool) {
     let help = "Whether a write to this member's log has taken more than 1.5 election timeouts.";
-    page.gauge("quoin_disk_stalled", f64::from(health.evidence().is_disk_stalled), help);
+    page.gauge("quoin_disk_stalled", flag(health.evidence().is_disk_stalled), help);
 
     // Only the leader has the evidence.
     let mut tolerance = 0;
@@ -15,6 +17,7 @@ pub(super) fn write(page: &mut MetricsPage, health: &HealthMonitor, is_leader: b
         tolerance = assessment.tolerance().unwrap_or(0);
         impaired = assessment.impaired().count();
     }
+
     let help = "On the leader, the number of further voters that may fail. 0 on other members.";
     page.gauge("quoin_failure_tolerance", tolerance as f64, help);
     let help = "On the leader, the number of voters that cannot take over. 0 on other members.";

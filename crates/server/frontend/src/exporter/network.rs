@@ -14,16 +14,19 @@ impl Exporter {
             let remote = id_text(member.id);
             family.sample(&[("Local", &local), ("Remote", &remote)], 1.0);
         }
+
         let reports = self.transport.reports();
         if reports.is_empty() {
             return;
         }
+
         let help = "Whether the peer is reachable.";
         let mut family = page.family(MetricKind::Gauge, "etcd_network_active_peers", help);
         for report in &reports {
             let labels = [("Local", local.as_str()), ("Remote", &id_text(report.id))];
             family.sample(&labels, flag(report.active_since.is_some()));
         }
+
         let help = "The total number of disconnections from the peer.";
         let name = "etcd_network_disconnected_peers_total";
         let mut family = page.family(MetricKind::Counter, name, help);
@@ -31,6 +34,7 @@ impl Exporter {
             let labels = [("Local", local.as_str()), ("Remote", &id_text(report.id))];
             family.sample(&labels, report.disconnected as f64);
         }
+
         write_traffic(page, &reports);
         let wanted: Vec<_> = reports.iter().map(|report| (report.id, id_text(report.id))).collect();
         self.member.metrics.peers.write(page, &wanted);
@@ -59,6 +63,7 @@ fn write_traffic(page: &mut MetricsPage, reports: &[PeerReport]) {
             |it| it.received_failures,
         ),
     ];
+
     for (name, label, help, count) in families {
         let mut family = page.family(MetricKind::Counter, name, help);
         for report in reports {

@@ -13,8 +13,10 @@ impl Exporter {
         let help = "The version of quoin, and the commit it was built from.";
         page.family(MetricKind::Gauge, "quoin_build_info", help)
             .sample(&[("revision", version::GIT_SHA), ("version", version::QUOIN_VERSION)], 1.0);
+
         self.write_quota(page, sample);
         self.write_cluster(page);
+
         let audit = quoin_audit::counts();
         page.counter(
             "quoin_audit_records_total",
@@ -23,12 +25,15 @@ impl Exporter {
         );
         let help = "The total number of audit records that were lost.";
         page.counter("quoin_audit_records_lost_total", audit.lost, help);
+
         self.write_disk_space(page);
         self.write_checkpoints(page);
+
         let help = "Seconds for which member/snap/db has been stale; 0 if it is current.";
         page.gauge("quoin_snap_db_age_seconds", self.db.age(&sample.view).as_secs_f64(), help);
         let help = "Whether member/snap/db is a marker instead of a database.";
         page.gauge("quoin_snap_db_is_marker", flag(self.db.is_marker()), help);
+
         self.write_bounds(page);
         self.write_client_port(page);
         self.write_watch_bounds(page, sample);
@@ -51,6 +56,7 @@ impl Exporter {
         page.gauge("quoin_is_read_replica", flag(self.member.is_replica()), help);
         let help = "The number of voters that autopilot maintains; 0 if it is disabled.";
         page.gauge("quoin_autopilot_size", self.config.autopilot_size as f64, help);
+
         let activity = metrics.autopilot.activity();
         if let Some(reason) = &activity.waiting {
             let help = "The reason why autopilot cannot make a necessary change.";
@@ -104,6 +110,7 @@ impl Exporter {
         page.gauge("quoin_writes_queued_bytes", consensus.writes_queued_bytes.load() as f64, help);
         let help = "The total number of writes rejected because the queue was full or timed out.";
         page.counter("quoin_writes_shed_total", consensus.writes_shed.load(), help);
+
         let waiting = self.member.queue_stats();
         for (name, value, help) in [
             (
@@ -155,6 +162,7 @@ impl Exporter {
         let metrics = &self.member.metrics;
         let client_port = &metrics.client_port;
         let partial_requests = self.client_port_sources.partial_requests.get();
+
         for (name, value, help) in [
             (
                 "quoin_client_connections",
@@ -189,6 +197,7 @@ impl Exporter {
         ] {
             page.gauge(name, value as f64, help);
         }
+
         for (name, value, help) in [
             (
                 "quoin_client_connections_refused_total",
@@ -240,9 +249,11 @@ impl Exporter {
     }
 
     fn write_values(&self, page: &mut MetricsPage, sample: &ScrapeSample) {
-        let (metrics, disk) = (&self.member.metrics.store, &self.member.metrics.disk);
+        let metrics = &self.member.metrics.store;
+        let disk = &self.member.metrics.disk;
         let bytes = metrics.segment_bytes.load(Ordering::Relaxed);
         let live = metrics.segment_live_bytes.load(Ordering::Relaxed);
+
         for (name, value, help) in [
             (
                 "quoin_cached_values_bytes",
@@ -278,6 +289,7 @@ impl Exporter {
         ] {
             page.gauge(name, value as f64, help);
         }
+
         let help = "The total number of consensus turns in which writes waited for a checkpoint.";
         page.counter("quoin_held_turns_total", metrics.held_turns.load(), help);
         let help = "The total number of bytes written by checkpoints and segment rewrites.";

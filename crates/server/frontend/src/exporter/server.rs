@@ -20,11 +20,13 @@ impl Exporter {
         self.write_requests(page);
         self.write_apply(page);
         self.member.metrics.clients.write(page);
+
         let help = "The backend quota in bytes; negative if it is disabled.";
         page.gauge("etcd_server_quota_backend_bytes", self.config.quota_bytes() as f64, help);
         let auth_revision = sample.view.auth().revision() as f64;
         let help = "The current auth revision.";
         page.gauge("etcd_debugging_auth_revision", auth_revision, help);
+
         self.write_alarms(page, sample);
     }
 
@@ -32,6 +34,7 @@ impl Exporter {
         let mut labeled = |name, help, label: &str, value: &str| {
             page.family(MetricKind::Gauge, name, help).sample(&[(label, value)], 1.0);
         };
+
         let version = version::ETCD_VERSION;
         let help = "The etcd version that this member implements.";
         labeled("etcd_server_version", help, "server_version", version);
@@ -39,6 +42,7 @@ impl Exporter {
         labeled("etcd_server_go_version", help, "server_go_version", version::GO_VERSION);
         let help = "The ID of this member.";
         labeled("etcd_server_id", help, "server_id", &id_text(self.member.id));
+
         let cluster = sample.view.membership().version();
         if let Some(cluster) = cluster {
             let text = format!("{}.{}", cluster.major, cluster.minor);
@@ -48,24 +52,28 @@ impl Exporter {
     }
 
     fn write_consensus(&self, page: &mut MetricsPage) {
-        let (member, metrics) = (&self.member, &self.member.metrics.consensus);
+        let member = &self.member;
+        let metrics = &self.member.metrics.consensus;
         let has_leader = flag(member.leader() != 0);
         page.gauge("etcd_server_has_leader", has_leader, "Whether this member has a leader.");
         let is_leader = flag(member.is_leader());
         page.gauge("etcd_server_is_leader", is_leader, "Whether this member is the leader.");
         let is_learner = flag(member.is_learner());
         page.gauge("etcd_server_is_learner", is_learner, "Whether this member is a learner.");
+
         let (committed, applied) = member.indexes();
         let help = "The index of the last entry known to be committed.";
         page.gauge("etcd_server_proposals_committed_total", committed as f64, help);
         let help = "The index of the last applied entry.";
         page.gauge("etcd_server_proposals_applied_total", applied as f64, help);
+
         let help = "The number of proposals waiting to be applied.";
         let pending = metrics.proposals_pending.load() as f64;
         page.gauge("etcd_server_proposals_pending", pending, help);
         let help = "The number of snapshots from the leader that are being installed.";
         let installing = metrics.snapshot_apply_in_progress.load() as f64;
         page.gauge("etcd_server_snapshot_apply_in_progress_total", installing, help);
+
         for (name, counter, help) in [
             (
                 "etcd_server_leader_changes_seen_total",
@@ -105,6 +113,7 @@ impl Exporter {
         ] {
             page.counter(name, counter.load(), help);
         }
+
         let failed = metrics.promotions_failed();
         if !failed.is_empty() {
             let help =
@@ -130,12 +139,14 @@ impl Exporter {
                 family.histogram_if_any(&[("success", success), ("type", kind)], histogram);
             }
         }
+
         let help = "The latency of executing a range in the store.";
         let name = "etcd_server_range_duration_seconds";
         let mut family = page.family(MetricKind::Histogram, name, help);
         for (success, histogram) in SUCCESS.into_iter().zip(&metrics.range_execution) {
             family.histogram_if_any(&[("success", success)], histogram);
         }
+
         let help = "The total number of client stream failures.";
         let name = "etcd_network_server_stream_failures_total";
         let mut family = page.family(MetricKind::Counter, name, help);
@@ -181,6 +192,7 @@ impl Exporter {
         page.counter("etcd_server_health_success", http.healthy.load(), help);
         let help = "The total number of failed /health checks.";
         page.counter("etcd_server_health_failures", http.unhealthy.load(), help);
+
         let checks = http.checks();
         // Omit checks that have never run, because a gauge of 0 would look like a failure.
         if !checks.is_empty() {
@@ -189,6 +201,7 @@ impl Exporter {
             for ((probe, name), checked) in &checks {
                 family.sample(&[("name", *name), ("type", *probe)], flag(checked.is_healthy));
             }
+
             let help = "The total number of health checks, by result.";
             let mut family =
                 page.family(MetricKind::Counter, "etcd_server_healthchecks_total", help);
@@ -201,6 +214,7 @@ impl Exporter {
                 }
             }
         }
+
         let help = "The number of scrapes in flight.";
         let now = http.scrapes_in_flight.load() as f64;
         page.gauge("promhttp_metric_handler_requests_in_flight", now, help);

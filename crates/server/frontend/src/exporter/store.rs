@@ -10,7 +10,8 @@ use super::{Exporter, ScrapeSample};
 
 impl Exporter {
     pub(super) fn write_store(&self, page: &mut MetricsPage, sample: &ScrapeSample) {
-        let (view, metrics) = (&sample.view, &self.member.metrics.store);
+        let view = &sample.view;
+        let metrics = &self.member.metrics.store;
         let bytes = store_bytes(view) as f64;
         let help = "The database size, as reported in this member's status.";
         page.gauge("etcd_mvcc_db_total_size_in_bytes", bytes, help);
@@ -20,6 +21,7 @@ impl Exporter {
         let help = "The total size of the keys and values put since this process started.";
         let put_bytes = metrics.put_bytes.load() as f64;
         page.gauge("etcd_debugging_mvcc_total_put_size_in_bytes", put_bytes, help);
+
         for (name, counter, help) in [
             ("etcd_mvcc_put_total", &metrics.puts, "The total number of puts."),
             ("etcd_mvcc_delete_total", &metrics.deletes, "The total number of deletes."),
@@ -37,6 +39,7 @@ impl Exporter {
         ] {
             page.counter(name, counter.load(), help);
         }
+
         let expired = view.v2().stats().expire_count;
         let help = "The total number of expired v2 keys.";
         page.counter("etcd_debugging_store_expires_total", expired, help);
@@ -45,16 +48,19 @@ impl Exporter {
             view.keys() as f64,
             "The number of live keys.",
         );
+
         let revision = view.revision() as f64;
         page.gauge("etcd_debugging_mvcc_current_revision", revision, "The current revision.");
         let help = "The revision of the last compaction.";
         page.gauge("etcd_debugging_mvcc_compact_revision", view.compact_revision() as f64, help);
+
         let help = "The Unix time of the last compaction, in seconds.";
         let last = metrics.compacted_at_s.load(Ordering::Relaxed) as f64;
         page.gauge("etcd_debugging_mvcc_db_compaction_last", last, help);
         let help = "The duration of a compaction, including its background work.";
         let name = "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds";
         page.histogram(name, &metrics.compaction, help);
+
         let help = "The latency of hashing all keys.";
         page.histogram("etcd_mvcc_hash_duration_seconds", &metrics.hash, help);
         let help = "The latency of hashing the keys up to a revision.";
@@ -99,6 +105,7 @@ impl Exporter {
         ] {
             page.counter(name, counter.load(), help);
         }
+
         let help = "The TTLs of granted leases, in seconds.";
         page.histogram("etcd_debugging_lease_ttl_total", &metrics.lease_ttl, help);
     }

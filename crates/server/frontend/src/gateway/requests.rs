@@ -39,10 +39,10 @@ where
             check_length(&reader, message_bytes_max)?;
         }
     }
-    let request = match request {
-        Some(request) => Some(request),
-        None => reader.last_request().map_err(invalid)?,
-    };
+
+    if request.is_none() {
+        request = reader.last_request().map_err(invalid)?;
+    }
     // The prefix of an empty message is all zeros.
     Ok(request.map_or_else(|| Bytes::from_static(&[0; 5]), Bytes::from))
 }
@@ -87,6 +87,7 @@ impl<B> JsonRequestStream<B> {
                 self.receive_timeout.clear();
                 return Poll::Ready(Some(request));
             }
+
             match Pin::new(body).poll_frame(context) {
                 Poll::Ready(Some(Ok(frame))) => {
                     if let Some(text) = frame.data_ref() {

@@ -37,6 +37,7 @@ pub(super) async fn convert(
     {
         return if is_stream { stream_error_response(&status) } else { error_response(&status) };
     }
+
     let mut rest = JsonResponseBody {
         body: response.into_body(),
         writer: ResponseWriter::new(method),
@@ -46,6 +47,7 @@ pub(super) async fn convert(
         is_finished: false,
         _permit: permit,
     };
+
     // Do not buffer a stream, because it may be idle for a long time after its first message.
     let bytes_max = if is_stream { 0 } else { UNARY_BUFFER_BYTES };
     let mut buffered = Vec::new();
@@ -65,6 +67,7 @@ pub(super) async fn convert(
     if is_stream && buffered.is_empty() {
         return Response::new(Body::new(rest));
     }
+
     let has_length = rest.is_finished && !is_stream;
     let mut converted = if has_length {
         json(Code::Ok, buffered)
@@ -72,6 +75,7 @@ pub(super) async fn convert(
         rest.enqueue(buffered);
         json(Code::Ok, Bytes::new()).map(|_| Body::new(rest))
     };
+
     let grpc = HeaderValue::from_static("application/grpc");
     converted.headers_mut().insert(CONTENT, grpc);
     converted
@@ -137,8 +141,9 @@ impl JsonResponseBody {
         let Some(frame) = frame.transpose()? else {
             self.is_finished = true;
             let is_complete = self.writer.is_complete();
-            return is_complete.then_some(()).ok_or_else(|| malformed(MalformedResponse));
+            return if is_complete { Ok(()) } else { Err(malformed(MalformedResponse)) };
         };
+
         match frame.into_data() {
             Ok(data) => self.writer.write(&data, out).map_err(malformed),
             Err(frame) => {
@@ -169,6 +174,7 @@ impl HttpBody for JsonResponseBody {
             if this.is_finished {
                 return Poll::Ready(None);
             }
+
             let frame = ready!(Pin::new(&mut this.body).poll_frame(context));
             let mut out = std::mem::take(&mut this.buffered);
             if let Err(status) = this.write(frame, &mut out) {

@@ -119,6 +119,7 @@ pub(super) async fn handle(
         None => (path.strip_prefix('/')?, None),
     };
     let probe = HealthProbe::ALL.into_iter().find(|probe| probe.name() == name)?;
+
     let mut checks = probe.checks().to_vec();
     if let Some(wanted) = check {
         checks.retain(|check| check.name() == wanted);
@@ -126,10 +127,12 @@ pub(super) async fn handle(
             return None;
         }
     }
+
     if method != Method::GET {
         log::warn!("Health request error", "path" => path.to_owned(), "status-code" => 405);
         return Some(method_not_allowed());
     }
+
     let query = target.query().unwrap_or_default();
     if check.is_none() {
         exclude_checks(&mut checks, parameters(query, "exclude"));
@@ -172,14 +175,16 @@ async fn run_probe(
             }
         }
     }
+
     if !is_healthy {
         log::error!("Health check error",
             "path" => path.to_owned(), "reason" => reason.clone(), "status-code" => 503);
         return failure(StatusCode::SERVICE_UNAVAILABLE, &format!("{reason}\n"));
     }
+
     let is_verbose = query.split('&').any(|pair| pair == "verbose" || pair.starts_with("verbose="));
-    let mut response =
-        text(StatusCode::OK, &if is_verbose { reason + "ok\n" } else { "ok\n".into() });
+    let body = if is_verbose { reason + "ok\n" } else { "ok\n".into() };
+    let mut response = text(StatusCode::OK, &body);
     response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response
 }

@@ -43,6 +43,7 @@ impl MetricsServer {
         if listeners.is_empty() {
             return Ok(None);
         }
+
         let runtime = quoin_critical_task::runtime()?;
         let (stop, stopped) = watch::channel(false);
         let exporter = Arc::new(exporter.clone());
@@ -76,6 +77,7 @@ async fn serve_all(
             }
         });
     }
+
     // Returning drops the runtime, which cancels any requests in flight.
     drop(stopped.wait_for(|stopped| *stopped).await);
 }
@@ -89,9 +91,11 @@ async fn serve(listener: ClientListener, exporter: Arc<Exporter>) -> io::Result<
             Some(_) = connections.join_next() => continue,
             accepted = listener.accept() => accepted,
         };
+
         match accepted {
             Ok(stream) if connections.len() < CONNECTIONS_MAX => {
-                let (exporter, tls) = (Arc::clone(&exporter), tls.clone());
+                let exporter = Arc::clone(&exporter);
+                let tls = tls.clone();
                 connections.spawn(async move {
                     let Some(stream) = tls::open(stream, tls.as_deref()).await else { return };
                     let service = service_fn(|request| {

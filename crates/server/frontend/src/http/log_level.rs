@@ -31,10 +31,12 @@ where
         response.headers_mut().insert(ALLOW, HeaderValue::from_static("PUT"));
         return response;
     }
+
     let caller = head.extensions.get::<Caller>().cloned().unwrap_or_default();
     let caller = caller.with_token_of(&head.headers);
     let record = quoin_audit::begin("LogLevel", caller.remote);
     let user = services.authenticated(&caller).await.unwrap_or_default();
+
     let response = change(services, &caller, body).await;
     if let Some(mut record) = record {
         let status = response.status();
@@ -52,12 +54,14 @@ where
     if let Err(error) = services.admit_root(caller).await {
         return failure(StatusCode::FORBIDDEN, &format!("{error}\n"));
     }
+
     let body = Limited::new(body, BODY_BYTES_MAX).collect().await.ok();
     let Some(level) = body.and_then(|body| level_of(&body.to_bytes())) else {
         let usage =
             "the body must be {\"Level\":\"debug\"}, with a level of debug, info, warn or error\n";
         return failure(StatusCode::BAD_REQUEST, usage);
     };
+
     // Log first, because the new level may suppress this line.
     log::warn!("changing the log level", "log-level" => level.name(),
         "remote" => caller.remote.map(|remote| remote.to_string()).unwrap_or_default());

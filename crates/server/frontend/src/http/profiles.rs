@@ -28,6 +28,7 @@ pub(super) async fn handle(name: String, query: String) -> Response<Full<Bytes>>
     let Ok(permit) = PROFILES.try_acquire() else {
         return empty_response(StatusCode::TOO_MANY_REQUESTS);
     };
+
     let rendered = tokio::task::spawn_blocking(move || {
         let _permit = permit;
         quoin_telemetry::profile::page(&name, &query)
@@ -35,6 +36,7 @@ pub(super) async fn handle(name: String, query: String) -> Response<Full<Bytes>>
     let Ok(ProfileResponse { status, content_type, body }) = rendered.await else {
         return empty_response(StatusCode::INTERNAL_SERVER_ERROR);
     };
+
     let mut response = Response::new(Full::new(Bytes::from(body)));
     *response.status_mut() = StatusCode::from_u16(status).unwrap_or(StatusCode::OK);
     let headers = response.headers_mut();

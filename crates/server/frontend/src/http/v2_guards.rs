@@ -21,6 +21,7 @@ impl RequestGuards for V2Guards<'_> {
                 let checked = services.auth.check_password(view.auth(), &name, &password).await;
                 return checked.map(|auth_revision| RequestUser { name, auth_revision });
             }
+
             let caller = request.extensions.get::<Caller>().cloned().unwrap_or_default();
             services.authenticated(&caller.with_token_of(&request.headers)).await
         })

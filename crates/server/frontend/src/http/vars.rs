@@ -14,6 +14,7 @@ pub(super) fn handle(member: &NodeHandle, method: &Method) -> Response<Full<Byte
     if method != Method::GET {
         return method_not_allowed();
     }
+
     let arguments: Vec<String> =
         std::env::args_os().map(|argument| argument.to_string_lossy().into_owned()).collect();
     let (commit, applied) = member.indexes();
@@ -31,6 +32,7 @@ pub(super) fn handle(member: &NodeHandle, method: &Method) -> Response<Full<Byte
             "raftState": state,
         },
     });
+
     let mut response = text(StatusCode::OK, &format!("{vars}\n"));
     let json = HeaderValue::from_static("application/json; charset=utf-8");
     response.headers_mut().insert(CONTENT_TYPE, json);

@@ -66,13 +66,15 @@ impl ClientSocket {
         let negotiated = negotiated(&stream);
         loop {
             let protocol = match negotiated {
-                Some(protocol) => (length > 0).then_some(protocol),
+                Some(_) if length == 0 => None,
+                Some(protocol) => Some(protocol),
                 None => protocol(&first_bytes[..length]),
             };
             if let Some(protocol) = protocol {
                 let opened = Self { stream, read: first_bytes, read_length: length };
                 return Ok(Some((opened, protocol)));
             }
+
             match stream.read(&mut first_bytes[length..]).await? {
                 0 => return Ok(None),
                 count => length += count,
@@ -83,7 +85,7 @@ impl ClientSocket {
     /// Returns the connection's caller. If `uses_cert_auth` is set, the common name of the client
     /// certificate identifies the user.
     pub(super) fn caller(&self, uses_cert_auth: bool) -> Caller {
-        let name = uses_cert_auth.then(|| self.stream.client_name()).flatten();
+        let name = if uses_cert_auth { self.stream.client_name() } else { None };
         let remote = self.stream.peer_addr().ok();
         Caller { remote, common_name: name.map(Arc::from), ..Caller::default() }
     }
@@ -100,6 +102,7 @@ impl ClientSocket {
                 scratch[..length].copy_from_slice(&self.read[..length]);
                 return Poll::Ready(Ok(length));
             }
+
             let mut buffer = ReadBuf::new(scratch);
             ready!(Pin::new(&mut self.stream).poll_read(context, &mut buffer))?;
             Poll::Ready(Ok(buffer.filled().len()))

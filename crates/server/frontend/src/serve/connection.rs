@@ -49,6 +49,7 @@ pub(super) async fn serve_over_tls(
             Ok(Ok(0) | Err(_)) | Err(_) => return log_closed("the client sent no data"),
         }
     }
+
     // Box the handshake so that its state is freed as soon as it completes.
     let handshake = Box::pin(tls::open(socket, Some(&acceptor)));
     let stream = tokio::select! {
@@ -84,6 +85,7 @@ pub(super) async fn serve(
         _ = stopped.changed() => return,
     };
     let Ok(detected) = detected else { return log_closed("the client sent no data") };
+
     match detected {
         // Close the connection, as etcd's gRPC-only server does for another protocol.
         Ok(Some((_, HttpVersion::Http1))) if router.traffic == ListenerTraffic::Grpc => {
@@ -118,6 +120,7 @@ async fn serve_http2(opened: ClientSocket, router: Arc<Router>, mut stopped: Sto
         end = served => Some(end),
         _ = stopped.changed() => None,
     };
+
     let end = match end {
         Some(end) => end,
         None => {
@@ -132,6 +135,7 @@ async fn serve_http2(opened: ClientSocket, router: Arc<Router>, mut stopped: Sto
             end
         }
     };
+
     if let Err(error) = end {
         log_closed(&error.to_string());
     }
@@ -162,6 +166,7 @@ async fn shutdown_drained(stopped: &mut StopSignal, router: &Router) {
 async fn drained(router: &Router) {
     let limit = Instant::now() + request_timeout(&router.config);
     tokio::time::sleep(STOP_GRACE).await;
+
     let is_idle = || router.member.metrics.consensus.proposals_pending.load() <= 0;
     while Instant::now() < limit {
         let was_idle = is_idle();

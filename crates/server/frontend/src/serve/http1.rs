@@ -119,11 +119,13 @@ impl Http1Connection {
             let stray = first.take_while(|byte| matches!(byte, b'\r' | b'\n')).count();
             self.input.drain(..stray);
             skippable -= stray;
+
             // Reject a TLS handshake at once. Otherwise the client would wait for a ServerHello
             // while the server waits for the end of the head.
             if self.input.first() == Some(&TLS_HANDSHAKE_BYTE) {
                 return Ok(Some(Err(http1::MALFORMED)));
             }
+
             let length = http1::head_length(&self.input, searched);
             if length.unwrap_or(self.input.len()) > http1::HEAD_BYTES_MAX {
                 return Ok(Some(Err(HeadError::TooLarge)));
@@ -133,12 +135,14 @@ impl Http1Connection {
                 self.input.drain(..length);
                 return Ok(Some(RequestHead::parse(&head)));
             }
+
             // Charge incomplete heads to the shared budget, so that many connections cannot exhaust
             // memory.
             if charge.add(self.input.len() - searched).is_err() {
                 return Ok(None);
             }
             searched = self.input.len();
+
             let count = if searched == 0 {
                 // Free the buffers, so that an idle connection holds only its socket.
                 self.input = Vec::new();
@@ -163,7 +167,9 @@ impl Http1Connection {
 
     /// Serves one request. Returns whether the connection can be reused.
     async fn serve_request(&mut self, head: RequestHead) -> io::Result<bool> {
-        let (method, version, keeps_alive) = (head.method.clone(), head.version, head.keeps_alive);
+        let method = head.method.clone();
+        let version = head.version;
+        let keeps_alive = head.keeps_alive;
         if head.expectation == Expectation::Unknown {
             let mut response = Response::new(Body::empty());
             *response.status_mut() = StatusCode::EXPECTATION_FAILED;
@@ -173,6 +179,7 @@ impl Http1Connection {
         if self.is_for_websocket(&head) {
             return self.serve_websocket(head).await;
         }
+
         let lifetime = quoin_grpc::call::lifetime(head.target.path(), &head.headers);
         let cutoff = lifetime.and_then(|lifetime| Instant::now().checked_add(lifetime));
         let (response, is_body_read) = match self.handle(head).await? {
@@ -185,6 +192,7 @@ impl Http1Connection {
                 return Ok(true);
             }
         };
+
         let is_closing = response.headers().contains_key(http::header::CONNECTION);
         let keeps_alive = keeps_alive && is_body_read && !is_closing;
         let responded = self.respond(response, &method, version, keeps_alive);
@@ -207,6 +215,7 @@ impl Http1Connection {
         let decoded = decoder.decode(&self.input, &mut first);
         self.input.drain(..*decoded.as_ref().unwrap_or(&0));
         let is_complete = decoder.is_end() && !expects_continue;
+
         if is_complete && keeps_alive && version == http::Version::HTTP_11 && self.router.is_ready()
         {
             match self.try_v2_fast_path(&method, &target, &headers, &first).await {
@@ -217,18 +226,21 @@ impl Http1Connection {
                 None => {}
             }
         }
+
         let (body, incoming) = if is_complete {
             (Http1RequestBody::complete(first), None)
         } else {
             let incoming = IncomingBody::new(decoder, first, decoded.err(), expects_continue);
             (Http1RequestBody::incoming(&incoming), Some(incoming))
         };
+
         // Cancel a gateway call if its client disconnects, because a call such as Lock can block
         // indefinitely.
         let cancels_on_disconnect = target.path().starts_with("/v3");
         // Any other handler runs to its end, as in etcd, but its writes are abandoned.
-        let mut presence =
-            (!cancels_on_disconnect && method != Method::GET).then(ClientPresence::default);
+        let abandons_writes = !cancels_on_disconnect && method != Method::GET;
+        let mut presence = if abandons_writes { Some(ClientPresence::default()) } else { None };
+
         let mut request = Request::new(body);
         *request.method_mut() = method;
         *request.uri_mut() = target;
@@ -240,10 +252,12 @@ impl Http1Connection {
         if !is_complete || cancels_on_disconnect {
             request.extensions_mut().insert(Arc::clone(&self.request_budget));
         }
+
         let mut reply = self.router.dispatch(request);
         if let Some(presence) = &presence {
             reply = Box::pin(presence.scope(reply));
         }
+
         // The handler and the socket share this task. Poll the handler first, and read from the
         // socket only when the handler is waiting for its body or a disconnect must be detected.
         let response = poll_fn(|context| {
@@ -263,6 +277,7 @@ impl Http1Connection {
             }
         });
         let response = response.await?;
+
         let is_read = match &incoming {
             Some(incoming) => self.drain(incoming).await?,
             None => true,
@@ -301,6 +316,7 @@ impl Http1Connection {
         if incoming.wake_if_ready() {
             return Poll::Ready(Ok(()));
         }
+
         let count = ready!(self.poll_read(context))?;
         let used = incoming.feed(&self.input, count == 0);
         self.input.drain(..used);
@@ -350,14 +366,17 @@ impl Http1Connection {
             None => BodyFraming::Chunked,
         };
         let keeps_alive = keeps_alive && framing != BodyFraming::UntilClose;
+
         let body_bytes = usize::try_from(body.size_hint().lower()).unwrap_or(OUTPUT_BYTES);
         self.output.reserve(HEAD_BYTES + body_bytes.min(OUTPUT_BYTES));
         with_date(|date| {
-            let (status, headers) = (head.status, &head.headers);
+            let status = head.status;
+            let headers = &head.headers;
             let head = ResponseHead { version, status, headers, date, body: framing, keeps_alive };
             head.write(&mut self.output);
         });
         drop(head);
+
         if has_body && *method != Method::HEAD {
             let is_chunked = framing == BodyFraming::Chunked;
             while let Some(chunk) = poll_fn(|context| self.poll_chunk(context, &mut body)).await? {
@@ -367,6 +386,7 @@ impl Http1Connection {
                 self.output.extend_from_slice(b"0\r\n\r\n");
             }
         }
+
         self.flush().await?;
         Ok(keeps_alive)
     }
@@ -391,6 +411,7 @@ impl Http1Connection {
                 Poll::Ready(None) => return Poll::Ready(Ok(None)),
                 Poll::Pending => {}
             }
+
             ready!(self.poll_flush(context))?;
             self.output = Vec::new();
             return self.poll_disconnect(context);
@@ -406,6 +427,7 @@ impl Http1Connection {
         if is_chunked {
             self.output.extend_from_slice(format!("{:x}\r\n", chunk.len()).as_bytes());
         }
+
         if chunk.len() < OUTPUT_BYTES {
             self.output.extend_from_slice(chunk);
         } else {
@@ -421,6 +443,7 @@ impl Http1Connection {
                 }
             }
         }
+
         if is_chunked {
             self.output.extend_from_slice(b"\r\n");
         }
@@ -479,7 +502,9 @@ fn watch_presence(
     presence: &mut Option<ClientPresence>,
     context: &mut Context<'_>,
 ) {
-    presence.take_if(|_| poll_disconnect(socket, input, context).is_ready());
+    if presence.is_some() && poll_disconnect(socket, input, context).is_ready() {
+        *presence = None;
+    }
 }
 
 /// Resolves when the client disconnects. Appends the bytes that arrive meanwhile to `input`.
@@ -514,11 +539,13 @@ fn with_date(write: impl FnOnce(&str)) {
     thread_local! {
         static DATE: RefCell<(u64, String)> = RefCell::default();
     }
+
     let now = SystemTime::now();
     let second = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     DATE.with_borrow_mut(|(written, date)| {
         if *written != second {
-            (*written, *date) = (second, httpdate::fmt_http_date(now));
+            *written = second;
+            *date = httpdate::fmt_http_date(now);
         }
         write(date);
     });

@@ -143,12 +143,14 @@ impl Http2Connection {
             waiting_bytes: UNSENT_BYTES_MAX,
             partial_input_timeout_ms: RECEIVE_TIMEOUT_MS,
         };
+
         let started = Instant::now();
         let connection = Http2ServerConnection::new(limits, router.keep_alive, 0);
         let timer = Box::pin(tokio::time::sleep_until(started));
         let unsent = UnsentBytes::new(&router.rpc_limiter);
         let request_budget = router.partial_requests.connection();
         let caller = socket.caller(router.config.client_cert_auth);
+
         Self {
             socket,
             shared: Arc::new(SharedConnection::new(connection, Arc::clone(&router), caller)),
@@ -247,14 +249,17 @@ impl Http2Connection {
             if matches!(read, ReadProgress::End) {
                 return Poll::Ready(Ok(()));
             }
+
             // Take these after reading, because the read may have moved RPCs off the fast path.
             self.calls.extend(self.shared.take_deferred());
             // Poll the woken RPCs until all of them are pending.
             while let Poll::Ready(Some(())) = self.calls.poll_next_unpin(context) {}
+
             // Count the new responses before the client sees their headers. Its next connection
             // could otherwise get the same share of the budget.
             self.update_unsent();
             let wrote = self.poll_write(context)?;
+
             let (is_closed, has_output) = {
                 let state = self.shared.lock();
                 (state.connection.is_closed(), !state.connection.output().is_empty())
@@ -263,6 +268,7 @@ impl Http2Connection {
                 // Flush before closing, because the TLS layer may still hold buffered data.
                 return Pin::new(&mut self.socket).poll_flush(context).map_err(Http2Error::Socket);
             }
+
             // Sleep only after a turn with no I/O: a write can wake RPCs, and a read can be
             // followed by more.
             if !wrote && matches!(read, ReadProgress::Nothing) {
@@ -283,12 +289,14 @@ impl Http2Connection {
             state.connection.deadline_ms().into_iter().chain(state.deadline_ms()).min()
         };
         let Some(due_ms) = due(&state) else { return Poll::Pending };
+
         // Reset the timer now only if it would fire too late. If it fires too early, the loop below
         // rearms it.
         if due_ms < self.timer_ms || self.timer_ms == 0 {
             self.timer_ms = due_ms;
             self.timer.as_mut().reset(at(self.started, due_ms));
         }
+
         while self.timer.as_mut().poll(context).is_ready() {
             let now_ms = now_ms(self.started);
             state.connection.tick(now_ms)?;
@@ -297,6 +305,7 @@ impl Http2Connection {
                 // Schedule another turn to write the new output, such as a ping or a timeout error.
                 context.waker().wake_by_ref();
             }
+
             let Some(due_ms) = due(&state) else { break };
             self.timer_ms = due_ms;
             self.timer.as_mut().reset(at(self.started, due_ms));
@@ -315,6 +324,7 @@ impl Http2Connection {
             self.unprocessed = self.process_frames(&input)?.to_vec();
             return Ok(ReadProgress::Some);
         }
+
         // Throttle input that produces no events. The codec cannot limit window updates, because
         // any number of them is valid.
         if self.idle_bytes >= READ_BYTES {
@@ -323,8 +333,10 @@ impl Http2Connection {
             if throttle.as_mut().poll(context).is_pending() {
                 return Ok(ReadProgress::Nothing);
             }
-            (self.idle_bytes, self.throttle) = (0, None);
+            self.idle_bytes = 0;
+            self.throttle = None;
         }
+
         let Poll::Ready(read) = self.socket.poll_read(context) else {
             return Ok(ReadProgress::Nothing);
         };
@@ -332,6 +344,7 @@ impl Http2Connection {
         if length == 0 {
             return Ok(ReadProgress::End);
         }
+
         self.idle_bytes += length;
         let partial = std::mem::take(&mut self.unprocessed);
         with_read_after(&partial, length, |input| {
@@ -347,6 +360,7 @@ impl Http2Connection {
         let mut rest = input;
         let mut resets = None;
         self.has_complete_frames = false;
+
         loop {
             let mut state = self.shared.lock();
             if state.connection.is_output_full() && !rest.is_empty() {
@@ -355,6 +369,7 @@ impl Http2Connection {
             }
             let Some(event) = state.connection.next(&mut rest, now_ms)? else { break };
             self.idle_bytes = 0;
+
             match event {
                 Http2Event::Request { stream, head, is_end } => {
                     self.is_muted = false;
@@ -382,11 +397,8 @@ impl Http2Connection {
                     }
                 }
                 Http2Event::Data { stream, bytes, is_end } => {
-                    if self
-                        .pending_kv
-                        .as_ref()
-                        .is_some_and(|pending_kv| pending_kv.slot.stream == stream)
-                    {
+                    let pending_stream = self.pending_kv.as_ref().map(|rpc| rpc.slot.stream);
+                    if pending_stream == Some(stream) {
                         drop(state);
                         self.on_kv_data(bytes, is_end, now_ms);
                     } else {
@@ -400,6 +412,7 @@ impl Http2Connection {
                 }
             }
         }
+
         // The rest of a pending KV request will come in a later read, so move it to the slow path.
         self.demote_pending_kv();
         Ok(rest)
@@ -408,13 +421,11 @@ impl Http2Connection {
     /// Starts an RPC whose headers have arrived, on the KV fast path if it qualifies.
     fn start_rpc(&mut self, stream: u32, head: Arc<Http2Head>, is_end: bool) {
         let slot = RpcSlot::new(&self.shared, stream);
-        let keys = self.heads.read(&head, &self.router, &self.shared.caller);
-        let keys = keys.filter(|keys| keys.is_admitted(&self.router));
-        match keys.filter(|_| !is_end) {
-            Some(keys) => {
+        match self.heads.read(&head, &self.router, &self.shared.caller) {
+            Some(keys) if keys.is_admitted(&self.router) && !is_end => {
                 self.pending_kv = Some(PendingKvRpc { slot, head, keys, body: Vec::new() })
             }
-            None => self.start_slow_path(slot, &head, is_end),
+            Some(_) | None => self.start_slow_path(slot, &head, is_end),
         }
     }
 
@@ -424,29 +435,32 @@ impl Http2Connection {
         let stream = pending_kv.slot.stream;
         let has_body = !pending_kv.body.is_empty();
         let body = if has_body { &pending_kv.body[..] } else { bytes };
+
         // After a complete message, only an empty frame keeps the RPC on the fast path.
         let is_complete = is_single_message(body, self.router.message_bytes);
-        match is_complete && (!has_body || bytes.is_empty()) {
-            true if is_end => {
-                let count = u32::try_from(body.len()).expect("a frame's length fits in u32");
-                // The message is consumed here, so return its bytes to the flow-control window.
-                self.shared.lock().connection.release(stream, count);
-                let due_ms = pending_kv.keys.deadline.map(|timeout| due_ms(now_ms, timeout));
-                let slot = pending_kv.slot.with_deadline(due_ms, pending_kv.keys.deadline_error());
-                FastPathRpc::start(slot, &pending_kv.keys, body);
-            }
-            true => {
-                if !has_body {
-                    pending_kv.body = bytes.to_vec();
-                }
-                self.pending_kv = Some(pending_kv);
-            }
-            false => {
-                self.pending_kv = Some(pending_kv);
-                self.demote_pending_kv();
-                self.shared.lock().push_data(stream, bytes, is_end);
-            }
+        let stays_on_fast_path = is_complete && (!has_body || bytes.is_empty());
+        if !stays_on_fast_path {
+            self.pending_kv = Some(pending_kv);
+            self.demote_pending_kv();
+            self.shared.lock().push_data(stream, bytes, is_end);
+            return;
         }
+
+        if !is_end {
+            if !has_body {
+                pending_kv.body = bytes.to_vec();
+            }
+            self.pending_kv = Some(pending_kv);
+            return;
+        }
+
+        // The message is consumed here, so return its bytes to the flow-control window.
+        let count = u32::try_from(body.len()).expect("a frame's length fits in u32");
+        self.shared.lock().connection.release(stream, count);
+
+        let due_ms = pending_kv.keys.deadline.map(|timeout| due_ms(now_ms, timeout));
+        let slot = pending_kv.slot.with_deadline(due_ms, pending_kv.keys.deadline_error());
+        FastPathRpc::start(slot, &pending_kv.keys, body);
     }
 
     /// Moves the pending KV RPC, if any, to the slow path, because its complete message did not
@@ -464,6 +478,7 @@ impl Http2Connection {
         if let Some(lifetime) = quoin_grpc::call::lifetime(head.path.path(), &head.headers) {
             slot.cut_off_at(due_ms(now_ms(self.started), lifetime));
         }
+
         let mut state = self.shared.lock();
         state.inbound.insert(slot.stream, call::InboundStream::new(is_end));
         // Watch events are encoded once, and all streams share the buffer.
@@ -471,9 +486,11 @@ impl Http2Connection {
             state.connection.set_shared(slot.stream);
         }
         drop(state);
+
         let mut request = call::request(Http2RequestBody::new(&self.shared, slot.stream), head);
         request.extensions_mut().insert(Arc::clone(&self.request_budget));
         request.extensions_mut().insert(self.shared.caller.clone());
+
         let mut response_future = self.router.dispatch(request);
         if !is_end && !is_grpc_type(&head.headers) {
             response_future = Box::pin(after_request(
@@ -489,7 +506,8 @@ impl Http2Connection {
         let mut wrote = false;
         let mut state = self.shared.lock();
         while !self.is_muted && !state.connection.output().is_empty() {
-            let (socket, output) = (Pin::new(&mut self.socket), state.connection.output());
+            let socket = Pin::new(&mut self.socket);
+            let output = state.connection.output();
             let written = match output.as_slice() {
                 Some(bytes) => socket.poll_write(context, bytes),
                 None => {
@@ -504,6 +522,7 @@ impl Http2Connection {
             }
             wrote = true;
         }
+
         if wrote {
             state.wake_waiting();
         }

@@ -105,20 +105,19 @@ impl ConnectionLimiter {
         let client_port = &self.metrics.client_port;
         // The kernel assigns the lowest free descriptor, so all lower ones are in use.
         let has_spare = usize::try_from(descriptor).is_ok_and(|it| it + SPARE_FILES < self.files);
-        match Arc::clone(&self.free).try_acquire_owned().ok().filter(|_| has_spare) {
-            Some(permit) => {
-                client_port.connections.fetch_add(1, Ordering::Relaxed);
-                Some(ConnectionPermit { _permit: permit, metrics: Arc::clone(&self.metrics) })
-            }
-            None => {
-                client_port.connections_rejected.add(1);
-                if self.rejections.is_log_due() {
-                    log::warn!("rejected client connections: too many are open",
-                        "max-connections" => client_port.connections_max.load(Ordering::Relaxed));
-                }
-                None
-            }
+        if let Ok(permit) = Arc::clone(&self.free).try_acquire_owned()
+            && has_spare
+        {
+            client_port.connections.fetch_add(1, Ordering::Relaxed);
+            return Some(ConnectionPermit { _permit: permit, metrics: Arc::clone(&self.metrics) });
         }
+
+        client_port.connections_rejected.add(1);
+        if self.rejections.is_log_due() {
+            log::warn!("rejected client connections: too many are open",
+                "max-connections" => client_port.connections_max.load(Ordering::Relaxed));
+        }
+        None
     }
 }
 
@@ -141,7 +140,8 @@ impl RpcLimiter {
 
     fn with(max: u64, reserved: u64, metrics: &Arc<Metrics>) -> Self {
         metrics.client_port.calls_max.store(max, Ordering::Relaxed);
-        let (metrics, rejections) = (Arc::clone(metrics), RejectionLog::default());
+        let metrics = Arc::clone(metrics);
+        let rejections = RejectionLog::default();
         Self { max, reserved, metrics, rejections, unsent: AtomicUsize::new(0) }
     }
 
@@ -155,6 +155,7 @@ impl RpcLimiter {
         if client_port.calls.fetch_add(1, Ordering::Relaxed) < self.max - reserved {
             return true;
         }
+
         self.release();
         client_port.calls_rejected.add(1);
         if self.rejections.is_log_due() {
@@ -183,6 +184,7 @@ impl UnsentBytes {
             all.fetch_add(bytes.wrapping_sub(self.bytes), Ordering::Relaxed);
             self.bytes = bytes;
         }
+
         // This connection may use the part of the budget that the others have not used.
         let others = all.load(Ordering::Relaxed).saturating_sub(bytes);
         TOTAL_UNSENT_BYTES_MAX.saturating_sub(others).clamp(UNSENT_BYTES_MIN, UNSENT_BYTES_MAX)

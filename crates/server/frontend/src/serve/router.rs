@@ -72,6 +72,7 @@ impl Router {
         exporter.client_port_sources.register_partial_requests(&partial_requests);
         let rpc_limiter = Arc::new(RpcLimiter::new(&services.member.metrics, &services.config));
         let streams_max = config.max_concurrent_streams.min(config.max_client_rpcs);
+
         Self {
             exporter: Arc::new(exporter),
             v2,
@@ -105,6 +106,7 @@ impl Router {
         if self.is_ready() {
             return false;
         }
+
         let path = request.uri().path();
         // The console's own routes read no state.
         let is_console = self.config.enable_console && quoin_console::owns(path.as_bytes());
@@ -129,11 +131,13 @@ impl Router {
         if call::is_grpc(&request) && self.traffic != ListenerTraffic::Http {
             return self.serve_grpc(request);
         }
+
         if self.must_wait(&request) {
             if self.member.leader() == 0 && gate::fails_without_leader(request.headers()) {
                 let rejection = gateway::error_response(&Error::NoLeader.into());
                 return Box::pin(async move { rejection });
             }
+
             let router = Arc::clone(self);
             return Box::pin(async move {
                 // Bound the wait, so that a write does not run long after its client has
@@ -148,10 +152,12 @@ impl Router {
                 }
             });
         }
+
         if self.traffic == ListenerTraffic::Grpc {
             let rejection = reject_content_type(request.headers());
             return Box::pin(async move { rejection });
         }
+
         // Each thread has its own router, so this reference count is not contended.
         let router = Arc::clone(self);
         Box::pin(async move {
@@ -170,14 +176,17 @@ impl Router {
             if preflight::requires_leader(request.headers()) && self.member.leader() == 0 {
                 return Box::pin(async { Status::from(Error::NoLeader).into_http() });
             }
+
             let router = Arc::clone(self);
             return Box::pin(async move {
                 router.gate.wait().await;
                 router.serve_grpc(request).await
             });
         }
+
         let spans = self.tracing.as_ref().and_then(|tracing| traced::start_span(tracing, &request));
-        let (services, limit) = (&self.services, self.message_bytes);
+        let services = &self.services;
+        let limit = self.message_bytes;
         let Some(spans) = spans else { return call::serve(services, request, limit) };
         let dispatch = call::serve(services, traced::wrap_request(request, &spans), limit);
         Box::pin(async move { traced::wrap_response(dispatch.await, spans) })
@@ -215,8 +224,9 @@ fn keep_alive_times(config: &Config) -> KeepAliveTimes {
     let sends_pings = !interval.is_zero() && !timeout.is_zero();
     let min_time = config.grpc_keepalive_min_time.std();
     let min_time = if min_time.is_zero() { PING_TIME_MIN_DEFAULT } else { min_time };
+
     KeepAliveTimes {
-        interval_ms: sends_pings.then(|| millis(interval)),
+        interval_ms: if sends_pings { Some(millis(interval)) } else { None },
         timeout_ms: millis(timeout),
         min_time_ms: millis(min_time),
     }

@@ -92,6 +92,7 @@ impl<B> TracedRequestBody<B> {
         {
             let mut message = self.pending.split_to(end).freeze();
             message.advance(PREFIX_BYTES);
+
             let path = &self.path;
             with(&self.spans, |spans| {
                 let request = spans.call.as_ref().and_then(|call| call.request(path, &message));

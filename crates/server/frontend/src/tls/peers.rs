@@ -37,6 +37,7 @@ pub fn peers(config: &Config) -> Result<PeerTls, String> {
     if config.peer_verify_sender && config.peer_trusted_ca_file.is_empty() {
         return Err("--peer-verify-sender needs --peer-trusted-ca-file".to_owned());
     }
+
     let settings = TlsOptions {
         cert_file: pair.cert_file,
         key_file: pair.key_file,
@@ -55,15 +56,18 @@ pub fn peers(config: &Config) -> Result<PeerTls, String> {
         log::info!("starting with peer TLS", "tls-info" => describe(&settings, &client),
             "cipher-suites" => config.cipher_suites.as_slice());
     }
+
     for url in &config.listen_peer_urls {
         check(url, has_pair, config.peer_client_cert_auth)?;
     }
+
     let listens = config.listen_peer_urls.iter().any(Url::is_tls);
-    let acceptor = listens.then(|| Acceptor::new(settings.clone())).transpose()?.map(Arc::new);
+    let acceptor = if listens { Some(Arc::new(Acceptor::new(settings.clone())?)) } else { None };
+
     let uses_tls = has_pair || !settings.trusted_ca_file.is_empty();
     let CertKeyPaths { cert_file, key_file } = client;
     let settings = TlsOptions { cert_file, key_file, ..settings };
-    let connector = uses_tls.then(|| Connector::new(settings)).transpose()?;
+    let connector = if uses_tls { Some(Connector::new(settings)?) } else { None };
     Ok(PeerTls { dialer: Dialer::new(connector, local_address(config)), acceptor })
 }
 
@@ -84,6 +88,7 @@ fn pair(config: &Config) -> Result<(CertKeyPaths, bool), String> {
              --peer-trusted-ca-file"
             .to_owned());
     }
+
     let hosts: Vec<&str> = config.listen_peer_urls.iter().map(Url::host).collect();
     let dir = Path::new(&config.data_dir).join(SELF_SIGNED);
     let generated = self_signed(&dir, &hosts, config.self_signed_cert_validity);
@@ -94,7 +99,8 @@ fn pair(config: &Config) -> Result<(CertKeyPaths, bool), String> {
 
 /// Returns the client certificate and key that this member presents when it dials a peer.
 fn client_pair(config: &Config, pair: &CertKeyPaths) -> Result<CertKeyPaths, String> {
-    let (cert, key) = (&config.peer_client_cert_file, &config.peer_client_key_file);
+    let cert = &config.peer_client_cert_file;
+    let key = &config.peer_client_key_file;
     match (cert.is_empty(), key.is_empty()) {
         (true, true) => Ok(pair.clone()),
         (false, false) => Ok(CertKeyPaths { cert_file: cert.clone(), key_file: key.clone() }),
@@ -114,6 +120,7 @@ fn check(url: &Url, has_pair: bool, client_cert_auth: bool) -> Result<(), String
             url.host_port()
         ));
     }
+
     if !url.is_tls() && has_pair {
         log::warn!("scheme is HTTP while key and cert files are present; ignoring key and cert \
                     files", "peer-url" => url.to_string());
@@ -131,9 +138,11 @@ fn local_address(config: &Config) -> Option<std::net::IpAddr> {
     if !config.feature_gates.enabled(Feature::SetMemberLocalAddr) {
         return None;
     }
+
     let urls = url_strings(&config.initial_advertise_peer_urls);
     log::info!("searching for a suitable member local address in AdvertisePeerURLs",
         "advertise-peer-urls" => urls.as_slice());
+
     let found = config.local_address();
     match found {
         Some(address) => {

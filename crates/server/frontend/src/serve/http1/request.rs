@@ -57,6 +57,7 @@ impl HttpBody for Http1RequestBody {
         if !self.complete.is_empty() {
             return Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut self.complete)))));
         }
+
         let Some(rest) = &self.rest else { return Poll::Ready(None) };
         let mut state = rest.lock();
         if state.waits_for_continue {
@@ -73,6 +74,7 @@ impl HttpBody for Http1RequestBody {
         if state.decoder.is_end() {
             return Poll::Ready(None);
         }
+
         state.reader = Some(context.waker().clone());
         Poll::Pending
     }
@@ -117,7 +119,7 @@ impl IncomingBody {
     pub(super) fn wake_if_ready(&self) -> bool {
         let mut state = self.lock();
         let is_ready = !state.ready.is_empty() || state.error.is_some() || state.decoder.is_end();
-        if let Some(reader) = state.reader.take_if(|_| is_ready) {
+        if is_ready && let Some(reader) = state.reader.take() {
             reader.wake();
         }
         is_ready
@@ -137,6 +139,7 @@ impl IncomingBody {
         if is_end && !decoder.is_end() {
             error.get_or_insert(TRUNCATED);
         }
+
         if let Some(reader) = state.reader.take() {
             reader.wake();
         }

@@ -16,19 +16,22 @@ const CORS_HEADERS: &str = "Access-Control-Allow-Methods: POST, GET, OPTIONS, PU
 pub(super) fn write(response: &V2KeyResponse, cluster_id: u64, date: &str, out: &mut Vec<u8>) {
     let V2KeyResponse { status, etcd_index, raft_index, raft_term, body } = response;
     let reason = status.canonical_reason().unwrap_or_default();
-    let (status, length) = (status.as_u16(), body.len());
+    let status = status.as_u16();
+    let length = body.len();
     let head = write!(
         out,
         "HTTP/1.1 {status} {reason}\r\nContent-Type: application/json\r\n\
          X-Etcd-Index: {etcd_index}\r\nX-Raft-Index: {raft_index}\r\nX-Raft-Term: {raft_term}\r\n\
          X-Etcd-Cluster-Id: {cluster_id:x}\r\n{CORS_HEADERS}Date: {date}\r\n"
     );
+
     let body_head = if response.has_content_length() {
         write!(out, "Content-Length: {length}\r\n\r\n")
     } else {
         write!(out, "Transfer-Encoding: chunked\r\n\r\n{length:x}\r\n")
     };
     head.and(body_head).expect("writing to a Vec cannot fail");
+
     out.extend_from_slice(body);
     if !response.has_content_length() {
         out.extend_from_slice(b"\r\n0\r\n\r\n");

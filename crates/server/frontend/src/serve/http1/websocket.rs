@@ -83,6 +83,7 @@ fn accept(method: &HttpMethod, headers: &HeaderMap) -> Result<String, StatusCode
     if !is_key || !has_version {
         return Err(StatusCode::BAD_REQUEST);
     }
+
     let hash = Sha1::new().chain_update(key).chain_update(WEBSOCKET_GUID).finalize();
     Ok(BASE64_STANDARD.encode(hash))
 }
@@ -116,6 +117,7 @@ impl Http1Connection {
         if let Some(rejection) = rejection {
             return self.respond(rejection.map(Body::new), &head.method, head.version, false).await;
         }
+
         let accepted = match accept(&head.method, &head.headers) {
             Ok(accepted) => accepted,
             Err(status) => {
@@ -125,6 +127,7 @@ impl Http1Connection {
                 return self.respond(rejection, &head.method, head.version, false).await;
             }
         };
+
         let protocols = head.headers.get(SEC_WEBSOCKET_PROTOCOL);
         let is_bearer = protocols.is_some_and(|it| it.as_bytes().starts_with(BEARER.as_bytes()));
         let protocol = if is_bearer { "Sec-WebSocket-Protocol: Bearer\r\n" } else { "" };
@@ -140,12 +143,14 @@ impl Http1Connection {
         let (chunks, received) = mpsc::channel(QUEUED_MESSAGES_MAX);
         let request = self.websocket_request(&head, received);
         let response = self.router.dispatch(request);
+
         let bytes_max = self.router.message_bytes * 2;
         let config = WebSocketConfig::default().read_buffer_size(READ_BYTES);
         let config = config.max_message_size(Some(bytes_max)).max_frame_size(Some(bytes_max));
         let stream = UpgradedStream { socket: &mut self.socket, input: &mut self.input };
         let stream = ChargedStream::new(stream, &self.request_budget);
         let socket = WebSocketStream::from_raw_socket(stream, Role::Server, Some(config)).await;
+
         let method = GatewayMethod::at(&without_beta(head.target.path().as_bytes().to_vec()));
         let is_bidirectional = method.is_some_and(|method| method.streaming() == Streaming::Bidi);
         // A disconnect or protocol error drops the response future, which cancels the RPC.
@@ -164,12 +169,14 @@ impl Http1Connection {
         let mut request = Request::new(StreamBody::new(ReceiverStream::new(chunks).map(frame)));
         *request.method_mut() = HttpMethod::POST;
         *request.uri_mut() = head.target.clone();
+
         let kept = [HOST, ORIGIN].into_iter().filter_map(|name| {
             let value = head.headers.get(&name).cloned();
             value.map(|value| (name, value))
         });
         let token = authorization(&head.headers).map(|token| (AUTHORIZATION, token));
         request.headers_mut().extend(kept.chain(token));
+
         request.extensions_mut().insert(self.caller.clone());
         // Charge partial requests to the connection's budget, as for plain HTTP.
         request.extensions_mut().insert(Arc::clone(&self.request_budget));
@@ -202,6 +209,7 @@ async fn relay(
             };
             (slot, next_message(&mut socket).await)
         };
+
         tokio::select! {
             line = poll_fn(|context| lines.poll(context)) => match line? {
                 Some(line) => socket.send(line).await.map_err(io::Error::other)?,
@@ -255,6 +263,7 @@ impl ResponseLines {
                 self.body = Some(ready!(response.as_mut().poll(context)).into_body());
                 self.response = None;
             }
+
             if let Some(length) = memchr::memchr(b'\n', &self.text[self.searched..]) {
                 let frame = self.take_frame(self.searched + length, true);
                 self.text.advance(1);
@@ -264,6 +273,7 @@ impl ResponseLines {
             if self.searched > FRAME_BYTES_MAX {
                 return Poll::Ready(Ok(Some(self.take_frame(self.searched, false))));
             }
+
             let Some(body) = &mut self.body else {
                 if self.text.is_empty() && !self.is_in_line {
                     return Poll::Ready(Ok(None));
@@ -309,6 +319,7 @@ impl AsyncRead for UpgradedStream<'_> {
             let length = ready!(this.socket.poll_read(context))?;
             with_read(length, |bytes| this.input.extend_from_slice(bytes));
         }
+
         let length = this.input.len().min(buffer.remaining());
         buffer.put_slice(&this.input[..length]);
         this.input.drain(..length);

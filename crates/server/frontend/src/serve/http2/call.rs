@@ -155,8 +155,12 @@ impl Http2State {
     pub(super) fn cancel(&mut self, stream: u32) {
         let Some(inbound) = self.inbound.get_mut(&stream) else { return };
         inbound.is_canceled = true;
-        let (reader, call) = (inbound.reader.take(), inbound.call.take());
-        reader.into_iter().chain(call).for_each(Waker::wake);
+        if let Some(reader) = inbound.reader.take() {
+            reader.wake();
+        }
+        if let Some(call) = inbound.call.take() {
+            call.wake();
+        }
     }
 
     /// Wakes the RPCs whose streams have regained send capacity after a write.
@@ -200,6 +204,7 @@ impl Http2State {
                 self.cancel(stream);
             }
         }
+
         while let Some(&(due_ms, stream)) = self.cutoffs.first()
             && due_ms <= now_ms
         {
@@ -253,6 +258,7 @@ impl HttpBody for Http2RequestBody {
         let Some(inbound) = state.inbound.get_mut(&self.stream) else {
             return Poll::Ready(Some(Err(Status::cancelled("context canceled"))));
         };
+
         if !inbound.bytes.is_empty() {
             let bytes = Bytes::from(std::mem::take(&mut inbound.bytes));
             // Return the consumed bytes to the flow-control window, so that the client can send
@@ -262,6 +268,7 @@ impl HttpBody for Http2RequestBody {
             state.wake_task();
             return Poll::Ready(Some(Ok(Frame::data(bytes))));
         }
+
         if inbound.is_canceled {
             return Poll::Ready(Some(Err(Status::cancelled("context canceled"))));
         }
@@ -303,7 +310,7 @@ pub(super) struct RpcSlot {
 pub(super) type DeferredStep = Box<dyn FnOnce(&Arc<Services>) -> KvStep + Send>;
 
 impl RpcSlot {
-    /// Takes ownership of a slot that the caller has already acquired with `RpcLimiter::enter`.
+    /// Takes ownership of a slot that the caller has acquired with `RpcLimiter::try_acquire`.
     pub(super) fn new(shared: &Arc<SharedConnection>, stream: u32) -> Self {
         Self { shared: Arc::clone(shared), stream, due_ms: None, cutoff_ms: None }
     }
@@ -338,11 +345,13 @@ impl RpcSlot {
     pub(super) fn reject(&self, status: Status) -> GrpcCode {
         let code = status.code();
         let rejection = status.into_http::<()>();
+
         let mut state = self.shared.lock();
         if !state.connection.awaits_response(self.stream) {
             drop(state);
             return self.abort_code();
         }
+
         state.connection.send_head(self.stream, 200, rejection.headers(), true);
         state.wake_task();
         code
@@ -363,14 +372,18 @@ impl RpcSlot {
     /// Moves a fast-path RPC to the connection's task, which runs `step` once the stream has send
     /// capacity.
     pub(super) fn defer(self, step: DeferredStep, rpc: CallMetrics) {
-        let (shared, stream) = (Arc::clone(&self.shared), self.stream);
+        let shared = Arc::clone(&self.shared);
+        let stream = self.stream;
         let running = RunningRpc { slot: self, phase: RpcPhase::DeferredStep(Some((step, rpc))) };
+
         let mut state = shared.lock();
         // Drop the RPC if its stream is already closed, because nothing would ever wake it.
         if state.is_closed || !state.connection.awaits_response(stream) {
             drop(state);
-            return drop(running);
+            drop(running);
+            return;
         }
+
         // The body is already consumed, but this entry lets a reset cancel the RPC.
         state.inbound.insert(stream, InboundStream::new(true));
         state.deferred.push(running);
@@ -441,30 +454,32 @@ impl RunningRpc {
     fn start_response(&mut self, response: Response<Body>) -> bool {
         let (head, body) = response.into_parts();
         let is_end = body.is_end_stream();
+
         // Like etcd, delay gRPC headers until the first message, because clients do not wait for
         // them. Send other headers now, because they tell an HTTP client that the response has
         // started.
         let waits = !is_end && head.headers.get(CONTENT_TYPE) == SUCCESS.head.get(CONTENT_TYPE);
-        let head = Some(Box::new(head));
-        let head = if waits { head } else { self.send_head(head, None, is_end) };
+        let mut head = Some(Box::new(head));
+        if !waits {
+            self.send_head(head.take(), None, is_end);
+        }
         self.phase = RpcPhase::Sending { head, body };
         is_end
     }
 
     /// Sends the headers if they are still pending, merged with `trailers` for a response without a
-    /// body. Always returns `None`.
+    /// body.
     fn send_head(
         &self,
         head: Option<Box<response::Parts>>,
         trailers: Option<HeaderMap>,
         is_end: bool,
-    ) -> Option<Box<response::Parts>> {
-        if let Some(mut head) = head {
-            head.headers.extend(trailers.into_iter().flatten());
-            let (status, stream) = (head.status.as_u16(), self.slot.stream);
-            self.slot.shared.lock().connection.send_head(stream, status, &head.headers, is_end);
-        }
-        None
+    ) {
+        let Some(mut head) = head else { return };
+        head.headers.extend(trailers.into_iter().flatten());
+        let status = head.status.as_u16();
+        let stream = self.slot.stream;
+        self.slot.shared.lock().connection.send_head(stream, status, &head.headers, is_end);
     }
 
     /// Advances the RPC through its phases. Resolves once the whole response is queued.
@@ -475,6 +490,7 @@ impl RunningRpc {
             if !matches!(self.phase, RpcPhase::Handling(_)) {
                 ready!(self.poll_capacity(context));
             }
+
             match &mut self.phase {
                 RpcPhase::DeferredStep(step) => {
                     let Some((step, rpc)) = step.take() else { return Poll::Ready(()) };
@@ -505,6 +521,7 @@ impl RunningRpc {
             RpcPhase::Sending { head, .. } => head.take(),
             RpcPhase::DeferredStep(_) | RpcPhase::Handling(_) => None,
         };
+
         let next_frame = next_frame.map(|next_frame| next_frame.map(Frame::into_data));
         match next_frame {
             // No data was sent, so this becomes a trailers-only response.
@@ -517,7 +534,8 @@ impl RunningRpc {
                 return true;
             }
             _ => self.send_head(head, None, false),
-        };
+        }
+
         let mut state = self.slot.shared.lock();
         let connection = &mut state.connection;
         match next_frame {
@@ -548,9 +566,11 @@ impl Future for RunningRpc {
         if is_canceled(&self.slot.shared.lock()) {
             return Poll::Ready(());
         }
+
         if self.poll_phases(context).is_ready() {
             return Poll::Ready(());
         }
+
         // Register for cancellation, so that a reset wakes the RPC whatever it is waiting for.
         let mut state = self.slot.shared.lock();
         if let Some(inbound) = state.inbound.get_mut(&stream) {

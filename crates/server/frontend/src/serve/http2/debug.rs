@@ -23,9 +23,11 @@ pub(super) fn log_headers(head: &Http2Head) {
         let name = if name == HOST { ":authority" } else { name.as_str() };
         (name, value.as_bytes())
     });
+
     let mut text = String::new();
     for (name, value) in [method, path].into_iter().chain(fields) {
-        let (name, value) = (quote(name), quote(value));
+        let name = quote(name);
+        let value = quote(value);
         text += &format!("http2: decoded hpack field header field {name} = {value}\n");
     }
     // Ignore the error if stderr is closed.

@@ -59,6 +59,7 @@ impl KvHeaderCache {
         if let Some((_, cached)) = self.0.iter().find(|(cached, _)| Arc::ptr_eq(cached, head)) {
             return cached.clone();
         }
+
         let read = KvHeaders::read(head, router, caller);
         // Cache only header blocks that the HPACK decoder also caches. Any other pointer never
         // recurs.
@@ -84,6 +85,7 @@ impl KvHeaders {
         {
             return None;
         }
+
         Some(Self {
             rpc,
             decode,
@@ -128,9 +130,11 @@ impl FastPathRpc {
         // than in its entry, which makes the next copy 20 times slower on AMD Zen 3.
         let mut message = Bytes::copy_from_slice(body);
         message.advance(PREFIX_BYTES);
+
         let router = Arc::clone(&slot.shared.router);
         head.version.count(false);
         let counted = router.member.metrics.rpcs.begin(head.rpc, message.len());
+
         let next = match (head.decode)(message) {
             Ok(request) => pipeline::start(&router.services, request, head.caller.clone()),
             Err(status) => KvStep::Done(Err(status)),
@@ -175,18 +179,21 @@ impl FastPathRpc {
         let Self { slot, counted } = self;
         let rpcs = &slot.shared.router.member.metrics.rpcs;
         let length = response.encoded_len();
+
         let mut state = slot.shared.lock();
         // The stream may have been reset or expired while the RPC waited for consensus.
         if !state.connection.awaits_response(slot.stream) {
             drop(state);
             return rpcs.fail(counted, slot.abort_code() as usize);
         }
+
         state.connection.send_unary(slot.stream, &SUCCESS, PREFIX_BYTES + length, |out| {
             write_prefix(length, out).expect("a small response fits the length prefix");
             response.write(out);
         });
         state.wake_task();
         drop(state);
+
         rpcs.end(counted, length);
     }
 }

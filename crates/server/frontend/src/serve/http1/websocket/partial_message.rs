@@ -51,6 +51,7 @@ where
         Message::Ping(content) | Message::Pong(content) => CONTROL_BYTES + content.len(),
         Message::Close(_) | Message::Frame(_) => 0,
     };
+
     let charged = socket.get_mut();
     let charge = charged.charge.split(bytes);
     if charged.charge.is_empty() {
@@ -71,6 +72,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for ChargedStream<S> {
             let added = this.charge.add(buffer.filled().len() - before);
             return Poll::Ready(read.and(added.map_err(io::Error::other)));
         }
+
         // A client may idle between messages indefinitely.
         if this.charge.is_empty() {
             return Poll::Pending;
