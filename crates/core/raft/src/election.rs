@@ -46,7 +46,7 @@ impl Raft {
         if !self.is_storing_vote() {
             self.timer.tick();
         }
-        self.tick_feeds();
+        self.tick_relay();
         self.tick_failover();
         if !self.timer.is_timed_out() {
             return;
@@ -378,7 +378,7 @@ impl Raft {
         self.role.become_leader(self.membership.conf(), next, max_inflight);
         if let Some(mut leader) = self.as_leader() {
             leader.begin_term();
-            leader.reset_halves();
+            leader.reset_grants();
             for &voter in &leader.conf.voters {
                 if half.is_some_and(|half| !half.contains(&voter)) {
                     leader.handle_down(voter);

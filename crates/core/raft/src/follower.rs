@@ -80,7 +80,7 @@ impl Raft {
             return Err(StepError::LogLost { commit, last_index });
         }
         self.log.commit_to(commit);
-        self.report_feed(from);
+        self.report_relay(from);
         let (term, body) = (self.ballot.term(), Body::HeartbeatResponse { context });
         // Persist a commit index that covers a membership change before responding. A removed
         // leader exits once a majority responds, and a follower that lost the commit in a crash
@@ -128,7 +128,7 @@ impl Raft {
     /// leader.
     pub(crate) fn start_refilling(&mut self, known: Term, from: NodeId, term: Term, body: &Body) {
         let is_confirmation = matches!(body, Body::Feed { prev_index: Index::ZERO, .. });
-        if is_confirmation && term >= known && self.feeds.reset_ticks.take().is_some() {
+        if is_confirmation && term >= known && self.relay.reset_ticks.take().is_some() {
             self.lost_log = LostLog::Refilling;
             self.become_follower(term, NodeId::NONE);
             return self.finish_refilling_if_caught_up();

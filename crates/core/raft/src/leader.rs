@@ -10,21 +10,21 @@
 //! - `replication` sends and commits them.
 //! - `reads` confirms read index requests.
 //! - `transfer` transfers leadership.
-//! - `halves` uses half of the voters as a quorum, with a witness.
+//! - `witness_grants` asks the witness to let half of the voters act as a quorum.
 //! - `members` reacts to membership changes.
 
-mod halves;
 mod members;
 mod proposals;
 mod reads;
 mod removal;
 mod replication;
 mod transfer;
+mod witness_grants;
 
 use std::collections::BTreeMap;
 
-use self::halves::Halves;
 use self::removal::LeaderRemoval;
+use self::witness_grants::GrantState;
 use crate::config::Config;
 use crate::log::Log;
 use crate::message::Body;
@@ -44,7 +44,7 @@ pub(crate) struct LeaderState {
     /// Replication progress of every member, including this node.
     progress: BTreeMap<NodeId, Progress>,
     reads: ReadOnly,
-    halves: Halves,
+    grants: GrantState,
     /// Ticks since the last quorum check.
     check_elapsed: u32,
     heartbeat_elapsed: u32,
@@ -72,7 +72,7 @@ impl LeaderState {
         Self {
             progress: voters.chain(learners).map(|(node, learns)| (node, new(learns))).collect(),
             reads: ReadOnly::new(last_round),
-            halves: Halves::default(),
+            grants: GrantState::default(),
             check_elapsed: 0,
             heartbeat_elapsed: 0,
             checked_commits: [Index::ZERO; 2],
@@ -90,7 +90,7 @@ impl LeaderState {
 
     /// Returns the voters that a grant of this term may exclude.
     pub(crate) fn excluded(&self) -> &[NodeId] {
-        &self.halves.excluded
+        &self.grants.excluded
     }
 
     /// Returns the number of the latest read round.
@@ -162,7 +162,7 @@ impl Leader<'_> {
         for progress in self.state.progress.values_mut() {
             progress.tick(self.log.last_index());
         }
-        self.tick_halves();
+        self.tick_grants();
         if self.state.check_elapsed >= self.config.election_ticks {
             self.state.check_elapsed = 0;
             self.state.checked_commits = [self.state.checked_commits[1], self.log.commit()];

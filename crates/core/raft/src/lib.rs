@@ -74,16 +74,15 @@
 //! | leader state | `leader` | cannot change the term, vote or role |
 //!
 //! The protocol logic is in `election`, `failover` and `tiebreak` (elections), `follower` (handling
-//! a leader's messages), `feed` (read replicas) and the submodules of `leader` (replication, reads,
-//! transfer and the leader's own removal). The logic modules depend on the state modules, never the
-//! reverse.
+//! a leader's messages), `replica_relay` (read replicas) and the submodules of `leader`
+//! (replication, reads, transfer and the leader's own removal). The logic modules depend on the
+//! state modules, never the reverse.
 
 mod ballot;
 mod config;
 mod election;
 mod error;
 mod failover;
-mod feed;
 mod follower;
 mod inspect;
 mod leader;
@@ -100,6 +99,7 @@ mod quorum;
 mod raft;
 mod read_only;
 mod ready;
+mod replica_relay;
 mod replica_reset;
 mod role;
 mod status;

@@ -14,11 +14,11 @@ impl Raft {
         // Build appends only now, so that all proposals and commits since the last `Ready` share
         // one message per follower, and all reads share one heartbeat round.
         if let Some(mut leader) = self.as_leader() {
-            leader.update_halves();
+            leader.update_grants();
             leader.send_appends();
             leader.send_due_round();
         }
-        self.send_feeds();
+        self.relay_entries();
         let (term, vote) = (self.ballot.term(), self.ballot.vote());
         let hard_state = HardState { term, vote, commit: self.log.commit() };
         let soft_state = SoftState { leader: self.leader(), role: self.role() };

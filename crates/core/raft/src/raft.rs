@@ -25,7 +25,7 @@ use crate::notice::{Notice, VoteDecision, VoteKind};
 use crate::outbox::Outbox;
 use crate::ready::SoftState;
 use crate::role::{Failover, RoleState};
-use crate::subscription::Feeds;
+use crate::subscription::RelayState;
 use crate::timer::ElectionTimer;
 use crate::types::{ConfChange, ConfState, Entry, EntryId, EntryKind, Index, NodeId, Term};
 use crate::validate;
@@ -51,7 +51,7 @@ pub struct Raft {
     pub(crate) lost_log: LostLog,
     /// The election in progress because the leader is down, if any.
     pub(crate) failover: Option<Failover>,
-    pub(crate) feeds: Feeds,
+    pub(crate) relay: RelayState,
     pub(crate) witness: Option<WitnessLink>,
     /// Storage writes in flight.
     pub(crate) writes: WriteQueue,
@@ -95,7 +95,7 @@ impl Raft {
             membership: ActiveConf::new(conf),
             lost_log: LostLog::restored(lost_log, hard_state.term),
             failover: None,
-            feeds: Feeds::default(),
+            relay: RelayState::default(),
             witness: None,
             writes: WriteQueue::new(hard_state, config.election_ticks),
             outbox: Outbox::new(config.id),

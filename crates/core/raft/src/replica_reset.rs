@@ -21,7 +21,7 @@ impl Raft {
         if !self.is_replica() {
             return false;
         }
-        let waited = *self.feeds.reset_ticks.get_or_insert(0);
+        let waited = *self.relay.reset_ticks.get_or_insert(0);
         if waited / RESET_TIMEOUTS >= self.config.election_ticks {
             return false;
         }
@@ -37,7 +37,7 @@ impl Raft {
         let term = self.ballot.term();
         let is_matched = self.log.last().term == term && commit <= self.log.last_index();
         if commit <= self.log.commit() || is_matched {
-            self.feeds.reset_ticks = None;
+            self.relay.reset_ticks = None;
             return commit;
         }
         if self.request_reset(leader, term) { self.log.commit() } else { commit }

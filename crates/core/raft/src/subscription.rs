@@ -1,4 +1,4 @@
-//! The state of the subscriptions that `feed` maintains, and the batches that a source sends.
+//! The subscriptions that `replica_relay` maintains, and the batches that a source sends.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -15,7 +15,7 @@ const INFLIGHT_MAX: usize = 16;
 
 /// A node's state as a read replica and as a source.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Feeds {
+pub(crate) struct RelayState {
     pub(crate) is_replica: bool,
     /// The follower that this replica subscribes to, or `NodeId::NONE`.
     pub(crate) source: NodeId,
@@ -46,7 +46,7 @@ pub(crate) struct Subscriber {
 }
 
 /// Returns the ticks after which a silent feed counts as broken.
-pub(crate) fn feed_timeout(config: &Config) -> u32 {
+pub(crate) fn relay_timeout(config: &Config) -> u32 {
     config.election_ticks / 2 + 1
 }
 

@@ -30,7 +30,7 @@ impl Raft {
 
         self.witness = name.map(|name| WitnessLink::new(self.config.id, name, decode));
         if let Some(mut leader) = self.as_leader() {
-            leader.reset_halves();
+            leader.reset_grants();
         }
     }
 

@@ -1,7 +1,8 @@
 //! The witness's record, and the requests that it accepts.
 //!
 //! A witness lets one half of an even number of voters act as a quorum. `docs/internals/witness.md`
-//! specifies the protocol. `tiebreak` has a candidate's side, and `leader::halves` the leader's.
+//! specifies the protocol. `tiebreak` has a candidate's side, and `leader::witness_grants` the
+//! leader's.
 //!
 //! Invariant: the half in the record, or a majority if there is no grant, has every committed
 //! entry.

@@ -12,7 +12,7 @@ use super::{Leader, LeaderOutcome};
 use crate::message::{Body, Rejection};
 use crate::progress::{Progress, ProgressState};
 use crate::quorum;
-use crate::subscription::feed_timeout;
+use crate::subscription::relay_timeout;
 use crate::types::{Index, NodeId, RaftSnapshot, SnapshotMeta, Term};
 
 impl Leader<'_> {
@@ -105,8 +105,8 @@ impl Leader<'_> {
     }
 
     /// Handles a read replica's report that a follower has fed it the log up to `commit`.
-    pub(crate) fn handle_feed_report(&mut self, from: NodeId, commit: Index) {
-        let (available, timeout) = (self.log.first_index(), feed_timeout(self.config));
+    pub(crate) fn handle_relay_report(&mut self, from: NodeId, commit: Index) {
+        let (available, timeout) = (self.log.first_index(), relay_timeout(self.config));
         // A replica that lags by more than an election timeout has a slow source.
         let is_current = commit >= self.state.checked_commits[0];
         if commit > self.log.last_index() {

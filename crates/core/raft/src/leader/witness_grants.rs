@@ -30,13 +30,13 @@ const SLOW_CONFIRMATIONS_MAX: u32 = 3;
 
 /// The leader's choice of a quorum, and the witness's view of it.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Halves {
+pub(super) struct GrantState {
     /// The serial of the last grant or release in this term.
     serial: u64,
     /// The commit index in that request, and the ticks since then.
     reported: Index,
     reported_ticks: u32,
-    choice: Choice,
+    choice: QuorumChoice,
     /// The voters outside any grant that the record has or may still accept.
     pub(super) excluded: Vec<NodeId>,
     /// The latest read round that the witness has confirmed.
@@ -49,7 +49,7 @@ pub(super) struct Halves {
 
 /// A quorum that the leader wants the witness to record.
 #[derive(Clone, Debug, Default)]
-struct Choice {
+struct QuorumChoice {
     /// The half, or `None` for a majority.
     half: Option<Vec<NodeId>>,
     /// Requests with a higher serial are for this choice.
@@ -62,18 +62,20 @@ struct Choice {
     silent_ticks: u32,
 }
 
-impl Halves {
+impl GrantState {
     fn choose(&mut self, half: Option<Vec<NodeId>>) {
         let after_serial = self.serial;
-        self.choice = Choice { half, after_serial, request_ticks: Some(0), ..Choice::default() };
+        self.choice =
+            QuorumChoice { half, after_serial, request_ticks: Some(0), ..QuorumChoice::default() };
     }
 }
 
 impl Leader<'_> {
     /// Starts over with the current witness.
-    pub(crate) fn reset_halves(&mut self) {
-        self.state.halves = Halves { serial: self.state.halves.serial, ..Halves::default() };
-        self.state.halves.choose(None);
+    pub(crate) fn reset_grants(&mut self) {
+        self.state.grants =
+            GrantState { serial: self.state.grants.serial, ..GrantState::default() };
+        self.state.grants.choose(None);
     }
 
     /// Stops counting on a follower whose process is gone.
@@ -83,8 +85,9 @@ impl Leader<'_> {
         }
     }
 
-    pub(super) fn tick_halves(&mut self) {
-        let Halves { choice, reported, reported_ticks, confirm_ticks, .. } = &mut self.state.halves;
+    pub(super) fn tick_grants(&mut self) {
+        let GrantState { choice, reported, reported_ticks, confirm_ticks, .. } =
+            &mut self.state.grants;
         choice.request_ticks = choice.request_ticks.map(|ticks| ticks.saturating_sub(1));
         choice.silent_ticks = choice.silent_ticks.saturating_add(1);
         *confirm_ticks = confirm_ticks.saturating_sub(1);
@@ -97,57 +100,57 @@ impl Leader<'_> {
     }
 
     /// Chooses a quorum of the voters that keep up, and sends the witness the due requests.
-    pub(crate) fn update_halves(&mut self) {
+    pub(crate) fn update_grants(&mut self) {
         if self.witness.is_none() {
             return;
         }
 
         let count = self.current_voters().count();
-        let chosen = self.state.halves.choice.half.as_deref();
+        let chosen = self.state.grants.choice.half.as_deref();
         if self.is_half(count) {
             let half: Vec<NodeId> = self.current_voters().collect();
             let would_commit = self.reached_by_all(&half) > Some(self.log.commit());
-            let is_slow = self.state.halves.slow_confirmations >= SLOW_CONFIRMATIONS_MAX;
+            let is_slow = self.state.grants.slow_confirmations >= SLOW_CONFIRMATIONS_MAX;
             if (would_commit || is_slow) && chosen != Some(&half) {
-                self.state.halves.choose(Some(half));
+                self.state.grants.choose(Some(half));
             } else if self.granted_half() != Some(&half) {
                 self.request_confirmation();
             }
         } else if count >= quorum::majority(self.conf.voters.len()) {
             if chosen.is_some() {
-                self.state.halves.choose(None);
+                self.state.grants.choose(None);
             }
-            self.state.halves.slow_confirmations = 0;
+            self.state.grants.slow_confirmations = 0;
         }
 
-        if self.state.halves.choice.request_ticks == Some(0) && self.is_choice_complete() {
+        if self.state.grants.choice.request_ticks == Some(0) && self.is_choice_complete() {
             self.request_choice();
         }
     }
 
     fn request_choice(&mut self) {
         let interval = self.request_interval();
-        let halves = &mut self.state.halves;
-        halves.serial += 1;
-        halves.reported = self.log.commit();
-        halves.reported_ticks = 0;
-        halves.choice.request_ticks = Some(interval);
+        let grants = &mut self.state.grants;
+        grants.serial += 1;
+        grants.reported = self.log.commit();
+        grants.reported_ticks = 0;
+        grants.choice.request_ticks = Some(interval);
 
-        if let Some(half) = &halves.choice.half {
-            let is_excluded = |it: &NodeId| !half.contains(it) || halves.excluded.contains(it);
-            halves.excluded = self.conf.voters.iter().copied().filter(is_excluded).collect();
+        if let Some(half) = &grants.choice.half {
+            let is_excluded = |it: &NodeId| !half.contains(it) || grants.excluded.contains(it);
+            grants.excluded = self.conf.voters.iter().copied().filter(is_excluded).collect();
         }
 
-        let call = halves.choice.half.clone().map_or(WitnessCall::Release, WitnessCall::Grant);
-        self.ask_witness(self.state.halves.serial, call);
+        let call = grants.choice.half.clone().map_or(WitnessCall::Release, WitnessCall::Grant);
+        self.ask_witness(self.state.grants.serial, call);
     }
 
     fn request_confirmation(&mut self) {
         let round = self.state.reads.round();
-        let halves = &mut self.state.halves;
-        let is_needed = self.state.reads.is_waiting() && halves.confirmed_round < round;
-        if is_needed && halves.confirm_ticks == 0 {
-            halves.confirm_ticks = self.config.election_ticks;
+        let grants = &mut self.state.grants;
+        let is_needed = self.state.reads.is_waiting() && grants.confirmed_round < round;
+        if is_needed && grants.confirm_ticks == 0 {
+            grants.confirm_ticks = self.config.election_ticks;
             self.ask_witness(0, WitnessCall::Confirm(round));
         }
     }
@@ -171,8 +174,8 @@ impl Leader<'_> {
 
     /// Handles a response whose record has no later term than this leader's.
     pub(crate) fn handle_witness_response(&mut self, response: &WitnessResponse) {
-        let Halves { choice, excluded, confirmed_round, confirm_ticks, .. } =
-            &mut self.state.halves;
+        let GrantState { choice, excluded, confirmed_round, confirm_ticks, .. } =
+            &mut self.state.grants;
         let asked = response.request.position;
         let is_accepted = response.accepted && asked.term == self.term;
         if is_accepted && asked.serial > choice.after_serial {
@@ -194,7 +197,7 @@ impl Leader<'_> {
             *confirmed_round = round.max(*confirmed_round);
             *confirm_ticks = 0;
             let took = self.witness.map_or(0, |link| link.read_ticks);
-            let count = &mut self.state.halves.slow_confirmations;
+            let count = &mut self.state.grants.slow_confirmations;
             *count =
                 if took > self.config.election_ticks / 2 { count.saturating_add(1) } else { 0 };
         }
@@ -208,7 +211,7 @@ impl Leader<'_> {
 
     /// Returns true if the witness counts toward the quorum check.
     pub(super) fn is_witness_active(&self) -> bool {
-        let silent_ticks = self.state.halves.choice.silent_ticks;
+        let silent_ticks = self.state.grants.choice.silent_ticks;
         self.witness.is_some() && silent_ticks / SILENT_INTERVALS_MAX < self.request_interval()
     }
 
@@ -222,7 +225,7 @@ impl Leader<'_> {
         let acked = |node| self.acked_round(node);
         let by_grant = self.granted_half().and_then(|half| half.iter().copied().map(acked).min());
         let by_any = quorum::reached_by(self.conf.voters.len() / 2, &self.conf.voters, acked);
-        by_any.min(Some(self.state.halves.confirmed_round)).max(by_grant)
+        by_any.min(Some(self.state.grants.confirmed_round)).max(by_grant)
     }
 
     /// Returns the highest index that the granted half may commit. The half has an entry of this
@@ -253,7 +256,7 @@ impl Leader<'_> {
     }
 
     fn granted_half(&self) -> Option<&[NodeId]> {
-        let choice = &self.state.halves.choice;
+        let choice = &self.state.grants.choice;
         if choice.accepted.is_none() || !self.is_witness_active() {
             return None;
         }
@@ -262,7 +265,7 @@ impl Leader<'_> {
 
     /// Returns true if the chosen quorum has every committed entry and an entry of this term.
     fn is_choice_complete(&self) -> bool {
-        let reached = match &self.state.halves.choice.half {
+        let reached = match &self.state.grants.choice.half {
             Some(half) => self.reached_by_all(half),
             None => quorum::reached_by_majority(&self.conf.voters, |node| self.match_index(node)),
         };

@@ -15,25 +15,25 @@ use crate::log::AppendOutcome;
 use crate::message::Body;
 use crate::raft::Raft;
 use crate::status::Role;
-use crate::subscription::{Feeds, feed_timeout};
+use crate::subscription::{RelayState, relay_timeout};
 use crate::types::{Entry, EntryId, Index, NodeId};
 
 impl Raft {
     /// Sets whether this node gets its entries from a follower when it can. Voters never do.
     pub fn set_replica(&mut self, is_replica: bool) {
-        self.feeds.is_replica = is_replica;
+        self.relay.is_replica = is_replica;
     }
 
-    pub(crate) fn tick_feeds(&mut self) {
-        let timeout = feed_timeout(&self.config);
-        self.feeds.subscribers.retain(|_, subscriber| subscriber.tick(timeout));
+    pub(crate) fn tick_relay(&mut self) {
+        let timeout = relay_timeout(&self.config);
+        self.relay.subscribers.retain(|_, subscriber| subscriber.tick(timeout));
         if !self.is_replica() {
             return;
         }
-        self.feeds.reset_ticks = self.feeds.reset_ticks.map(|ticks| ticks.saturating_add(1));
-        self.feeds.silent_ticks = self.feeds.silent_ticks.saturating_add(1);
-        let (source, leader) = (self.feeds.source, self.leader());
-        if self.feeds.silent_ticks > timeout || source == leader || !self.conf().is_voter(source) {
+        self.relay.reset_ticks = self.relay.reset_ticks.map(|ticks| ticks.saturating_add(1));
+        self.relay.silent_ticks = self.relay.silent_ticks.saturating_add(1);
+        let (source, leader) = (self.relay.source, self.leader());
+        if self.relay.silent_ticks > timeout || source == leader || !self.conf().is_voter(source) {
             self.change_source();
             return;
         }
@@ -42,8 +42,8 @@ impl Raft {
 
     /// Reports this replica's position to `leader` if a follower feeds it. The report does not wait
     /// for a sync, so that it travels with the heartbeat response and wakes the leader only once.
-    pub(crate) fn report_feed(&mut self, leader: NodeId) {
-        let Feeds { source, has_responded, .. } = self.feeds;
+    pub(crate) fn report_relay(&mut self, leader: NodeId) {
+        let RelayState { source, has_responded, .. } = self.relay;
         if self.is_replica() && has_responded && source != leader && !self.log.is_installing() {
             let commit = self.log.commit().min(self.log.persisted());
             self.outbox.send(leader, self.ballot.term(), Body::Subscribe { source, commit });
@@ -55,7 +55,7 @@ impl Raft {
 
     /// Switches to another source if `down` is the current one.
     pub(crate) fn change_source_if(&mut self, down: NodeId) {
-        if self.is_replica() && self.feeds.source == down {
+        if self.is_replica() && self.relay.source == down {
             self.change_source();
         }
     }
@@ -65,20 +65,20 @@ impl Raft {
         let is_source = source == self.config.id;
         if let Some(mut leader) = self.as_leader() {
             if !is_source {
-                leader.handle_feed_report(from, commit);
+                leader.handle_relay_report(from, commit);
             }
         } else if is_source && !self.conf().is_voter(from) {
-            self.feeds.subscribers.entry(from).or_default().acknowledge(commit);
+            self.relay.subscribers.entry(from).or_default().acknowledge(commit);
         }
     }
 
     /// Sends each subscriber the batches that are due. Only a follower with a leader is a source,
     /// because any other node may be stale.
-    pub(crate) fn send_feeds(&mut self) {
+    pub(crate) fn relay_entries(&mut self) {
         if self.role() != Role::Follower || self.leader().is_none() {
-            self.feeds.subscribers.clear();
+            self.relay.subscribers.clear();
         }
-        for (&to, subscriber) in &mut self.feeds.subscribers {
+        for (&to, subscriber) in &mut self.relay.subscribers {
             while let Some(body) = subscriber.next_batch(&self.log, &self.config) {
                 self.outbox.send(to, self.ballot.term(), body);
             }
@@ -92,7 +92,7 @@ impl Raft {
         mut prev: EntryId,
         mut entries: Vec<Entry>,
     ) -> Result<(), StepError> {
-        if !self.is_replica() || from != self.feeds.source || self.log.is_installing() {
+        if !self.is_replica() || from != self.relay.source || self.log.is_installing() {
             return Ok(());
         }
         let has_entries = !entries.is_empty();
@@ -109,7 +109,7 @@ impl Raft {
                 }
             }
         }
-        (self.feeds.silent_ticks, self.feeds.has_responded) = (0, true);
+        (self.relay.silent_ticks, self.relay.has_responded) = (0, true);
         // Only a follower that has a leader is a source.
         self.timer.restart();
         if has_entries {
@@ -119,7 +119,7 @@ impl Raft {
     }
 
     pub(crate) fn is_replica(&self) -> bool {
-        self.feeds.is_replica && !self.conf().is_voter(self.config.id)
+        self.relay.is_replica && !self.conf().is_voter(self.config.id)
     }
 
     /// Subscribes to the next follower. The replica's ID spreads the replicas over the followers.
@@ -127,20 +127,20 @@ impl Raft {
         let leader = self.leader();
         let mut followers = self.conf().voters.clone();
         followers.retain(|voter| *voter != leader);
-        let feeds = &mut self.feeds;
-        feeds.attempts = feeds.attempts.wrapping_add(1);
-        let turn = self.config.id.0.wrapping_add(feeds.attempts);
+        let relay = &mut self.relay;
+        relay.attempts = relay.attempts.wrapping_add(1);
+        let turn = self.config.id.0.wrapping_add(relay.attempts);
         let position = turn.checked_rem(followers.len() as u64);
         let source = position.and_then(|at| followers.get(usize::try_from(at).ok()?));
-        (feeds.source, feeds.silent_ticks) = (source.copied().unwrap_or(NodeId::NONE), 0);
-        feeds.has_responded = false;
-        self.subscribe(self.feeds.source);
+        (relay.source, relay.silent_ticks) = (source.copied().unwrap_or(NodeId::NONE), 0);
+        relay.has_responded = false;
+        self.subscribe(self.relay.source);
     }
 
     fn subscribe(&mut self, to: NodeId) {
         // Without a leader, this node's term may be one that would depose the leader.
         if !to.is_none() && !self.leader().is_none() {
-            let body = Body::Subscribe { source: self.feeds.source, commit: self.log.commit() };
+            let body = Body::Subscribe { source: self.relay.source, commit: self.log.commit() };
             self.outbox.send_after_sync(to, self.ballot.term(), body);
         }
     }
