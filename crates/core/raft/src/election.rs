@@ -16,7 +16,7 @@ use crate::leader::{LeaderOutcome, LeaderState};
 use crate::lost_log::LostLog;
 use crate::message::Body;
 use crate::notice::{Notice, VoteDecision, VoteKind};
-use crate::quorum::VoteResult;
+use crate::quorum::ElectionStep;
 use crate::raft::Raft;
 use crate::status::Role;
 use crate::types::{EntryId, NodeId, Term};
@@ -336,6 +336,19 @@ impl Raft {
         // The candidate's own vote counts only once it is durable. See `count_durable_vote`.
     }
 
+    /// Returns whether the response of `voter` counts as a vote for this candidate.
+    fn is_valid_vote(&mut self, voter: NodeId, reject: bool, is_blank: bool) -> bool {
+        if reject {
+            return false;
+        }
+
+        let is_trusted = self.quorum().trusts_vote(is_blank);
+        if !is_trusted {
+            self.outbox.notice(Notice::VoteDiscounted { voter });
+        }
+        is_trusted
+    }
+
     /// Records a node's vote, and changes role if that decides the election.
     fn count_vote(&mut self, from: NodeId, granted: bool) {
         let (role, term) = (self.role(), self.ballot.term());
@@ -345,31 +358,26 @@ impl Raft {
         self.outbox.notice(Notice::VoteReceived { poll, from, granted, term });
         let (granted, rejected) = (votes.granted(), votes.rejected());
         self.outbox.notice(Notice::VotesCounted { poll, granted, rejected });
-        match votes.result(&self.membership.conf().voters) {
-            VoteResult::Pending | VoteResult::Lost if self.can_win_with_witness() => {
-                if new_vote == Some(true) {
-                    self.ask_witness_if_tied();
-                } else if new_vote == Some(false) {
-                    // Wait as long as after a lost election, or a candidate that cannot win would
-                    // keep timing out first.
-                    self.timer.reset();
-                    self.wait_for_witness();
-                }
+        let votes = self.role.votes().expect("recording a vote does not change the role");
+        match self.quorum().election_step(self.config.id, votes, new_vote) {
+            ElectionStep::Wait => {}
+            ElectionStep::BackOff => {
+                self.timer.reset();
+                self.wait_for_witness();
             }
-            VoteResult::Pending => {}
-            VoteResult::Lost => {
+            ElectionStep::BreakTie(candidacy) => self.request_tiebreak(poll, candidacy),
+            ElectionStep::Concede => {
                 self.become_follower(term, NodeId::NONE);
                 if role == Role::Candidate {
                     self.retry_failover();
                 }
             }
-            VoteResult::Won if role == Role::PreCandidate => self.request_votes(false),
-            VoteResult::Won => self.become_leader(None),
+            ElectionStep::Win if role == Role::PreCandidate => self.request_votes(false),
+            ElectionStep::Win => self.become_leader(),
         }
     }
 
-    /// `half` is the voters that elected this node, if the witness decided the election.
-    pub(crate) fn become_leader(&mut self, half: Option<&[NodeId]>) {
+    pub(crate) fn become_leader(&mut self) {
         self.failover = None;
         // Draw a new timeout for use after this leader steps down.
         self.timer.reset();
@@ -379,11 +387,6 @@ impl Raft {
         if let Some(mut leader) = self.as_leader() {
             leader.begin_term();
             leader.reset_grants();
-            for &voter in &leader.conf.voters {
-                if half.is_some_and(|half| !half.contains(&voter)) {
-                    leader.handle_down(voter);
-                }
-            }
         }
         let term = self.ballot.term();
         self.outbox.notice(Notice::Became { role: Role::Leader, term });

@@ -31,7 +31,7 @@ use crate::message::Body;
 use crate::notice::Notice;
 use crate::outbox::Outbox;
 use crate::progress::Progress;
-use crate::quorum;
+use crate::quorum::Quorum;
 use crate::read_only::ReadOnly;
 use crate::types::{ConfState, Index, NodeId, Term};
 use crate::witness_link::WitnessLink;
@@ -193,12 +193,9 @@ impl Leader<'_> {
     fn check_quorum(&mut self) -> LeaderOutcome {
         let id = self.config.id;
         let progress = &self.state.progress;
-        let is_active = |node: &&NodeId| {
-            **node == id || progress.get(node).is_some_and(Progress::is_recently_active)
-        };
-        let active = self.conf.voters.iter().filter(is_active).count();
-        let is_tie_won = self.is_half(active) && self.is_witness_active();
-        if active < quorum::majority(self.conf.voters.len()) && !is_tie_won {
+        let is_active =
+            |node| node == id || progress.get(&node).is_some_and(Progress::is_recently_active);
+        if !self.quorum().is_active(is_active) {
             self.outbox.notice(Notice::QuorumLost);
             return LeaderOutcome::StepDown;
         }
@@ -207,6 +204,10 @@ impl Leader<'_> {
             progress.set_recently_active(node == id);
         }
         LeaderOutcome::Continue
+    }
+
+    fn quorum(&self) -> Quorum<'_> {
+        Quorum::new(&self.conf.voters, self.log, self.witness).with_support(self.witness_support())
     }
 
     fn send(&mut self, to: NodeId, body: Body) {

@@ -77,6 +77,8 @@
 //! a leader's messages), `replica_relay` (read replicas) and the submodules of `leader`
 //! (replication, reads, transfer and the leader's own removal). The logic modules depend on the
 //! state modules, never the reverse.
+//!
+//! `quorum` decides which voters are enough to elect, commit or confirm, with or without a witness.
 
 mod ballot;
 mod config;

@@ -23,6 +23,7 @@ use crate::membership::ActiveConf;
 use crate::message::{Body, Message, Proposal};
 use crate::notice::{Notice, VoteDecision, VoteKind};
 use crate::outbox::Outbox;
+use crate::quorum::Quorum;
 use crate::ready::SoftState;
 use crate::role::{Failover, RoleState};
 use crate::subscription::RelayState;
@@ -266,6 +267,11 @@ impl Raft {
         if let Some(mut leader) = self.as_leader() {
             leader.handle_deferred_snapshot(id);
         }
+    }
+
+    /// Returns the quorum rules for elections. A leader uses `Leader::quorum`.
+    pub(crate) fn quorum(&self) -> Quorum<'_> {
+        Quorum::new(&self.conf().voters, &self.log, self.witness.as_ref())
     }
 
     /// Borrows this node as a `Leader`, or returns `None` if it is not the leader.

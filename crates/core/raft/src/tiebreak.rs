@@ -1,14 +1,10 @@
 //! Asks the witness to decide an election in which a candidate has half of the votes, and probes
 //! the witness.
 //!
-//! Invariants:
-//! - A node does not use the witness's vote while its log has an unapplied membership change,
-//!   because a half of the old voters may be disjoint from a majority of the new ones.
-//! - A candidate does not win, even with a majority, if it lacks the record's committed entry.
-//! - The vote of a blank node does not count. That node may have had the only copy of an entry.
+//! `quorum` decides when a candidate may use the witness's vote.
 
 use crate::lost_log::LostLog;
-use crate::notice::Notice;
+use crate::notice::VoteKind;
 use crate::raft::Raft;
 use crate::status::Role;
 use crate::types::NodeId;
@@ -23,7 +19,7 @@ impl Raft {
     /// [`Raft::set_applied`]. Only a membership change may introduce a name, and one that changes
     /// the voters must drop it.
     pub fn set_witness(&mut self, name: Option<u64>, decode: ConfChangeDecoder) {
-        let name = name.filter(|_| self.conf().voters.len().is_multiple_of(2));
+        let name = if self.quorum().can_tie() { name } else { None };
         if name == self.witness.as_ref().map(|link| link.name) {
             return;
         }
@@ -50,13 +46,13 @@ impl Raft {
             self.wait_for_witness();
         } else if let Some(mut leader) = self.as_leader() {
             leader.handle_witness_response(response);
-        } else if *accepted && self.may_use_witness() {
+        } else if *accepted && self.quorum().can_break_tie() {
             match (&request.call, self.role()) {
                 (WitnessCall::PreVote(_), Role::PreCandidate) if asked == term.next() => {
                     self.request_votes(false);
                 }
                 (WitnessCall::Vote(candidacy), Role::Candidate) if asked == term => {
-                    self.become_leader(Some(&candidacy.half));
+                    self.become_leader_of_half(&candidacy.half);
                 }
                 _ => {}
             }
@@ -80,44 +76,26 @@ impl Raft {
         }
     }
 
-    /// Returns whether the response of `voter` counts as a vote for this candidate.
-    pub(crate) fn is_valid_vote(&mut self, voter: NodeId, reject: bool, is_blank: bool) -> bool {
-        let Some(link) = &self.witness else { return !reject };
-        let is_doubtful = is_blank || self.log.is_behind(link.committed);
-        if is_doubtful && !reject {
-            self.outbox.notice(Notice::VoteDiscounted { voter });
-        }
-        !reject && !is_doubtful
-    }
-
-    /// Returns true if this candidate can still get half of the votes, and may use the witness.
-    pub(crate) fn can_win_with_witness(&self) -> bool {
-        let voters = &self.conf().voters;
-        let rejected = self.role.votes().map_or(0, |votes| votes.cast_by(voters, false).len());
-        self.may_use_witness() && 2 * rejected <= voters.len()
-    }
-
-    /// Asks for the witness's vote if this candidate has the votes of a half, including its own.
-    pub(crate) fn ask_witness_if_tied(&mut self) {
-        let (Some(link), Some(votes)) = (&self.witness, self.role.votes()) else { return };
-        let voters = &self.conf().voters;
-        let half = votes.cast_by(voters, true);
-        let is_tied = 2 * half.len() == voters.len() && half.contains(&self.config.id);
-        if !is_tied || !self.may_use_witness() {
-            return;
-        }
-
-        let candidacy = Candidacy { half, seen: link.seen };
-        let (term, call) = match self.role() == Role::PreCandidate {
-            true => (self.ballot.term().next(), WitnessCall::PreVote(candidacy)),
-            false => (self.ballot.term(), WitnessCall::Vote(candidacy)),
+    /// Asks for the witness's vote or pre-vote.
+    pub(crate) fn request_tiebreak(&mut self, poll: VoteKind, candidacy: Candidacy) {
+        let link = self.witness.as_ref().expect("only a quorum with a witness reports a tie");
+        let (term, call) = match poll {
+            VoteKind::Pre => (self.ballot.term().next(), WitnessCall::PreVote(candidacy)),
+            VoteKind::Real => (self.ballot.term(), WitnessCall::Vote(candidacy)),
         };
         let position = WitnessPosition { term, serial: 0 };
         self.outbox.ask_witness(link.request(position, self.log.last(), call));
     }
 
-    fn may_use_witness(&self) -> bool {
-        let has_record = self.witness.as_ref().is_some_and(|link| !link.is_retired);
-        has_record && self.log.next_conf_change().is_none()
+    /// Becomes the leader with the votes of `half`, and assumes that the other voters are down.
+    fn become_leader_of_half(&mut self, half: &[NodeId]) {
+        self.become_leader();
+
+        let mut leader = self.as_leader().expect("the node has just become the leader");
+        for &voter in &leader.conf.voters {
+            if !half.contains(&voter) {
+                leader.handle_down(voter);
+            }
+        }
     }
 }

@@ -13,7 +13,6 @@ use super::removal::LeaderRemoval;
 use super::{Leader, LeaderOutcome};
 use crate::message::Body;
 use crate::progress::Progress;
-use crate::quorum::{self, VoteResult};
 use crate::types::NodeId;
 
 impl Leader<'_> {
@@ -58,13 +57,16 @@ impl Leader<'_> {
     /// Records that `from` acknowledged heartbeat `round`, and resigns if a majority now knows of
     /// this leader's removal.
     pub(super) fn resign_if_removal_is_known(&mut self, from: NodeId, round: u64) -> LeaderOutcome {
-        let Some(removal) = &mut self.state.removal else { return LeaderOutcome::Continue };
-        removal.record_ack(from, round);
-        let is_known = |node: NodeId| Some(removal.is_known_by(node));
-        if quorum::vote_result(&self.conf.voters, is_known) != VoteResult::Won {
-            return LeaderOutcome::Continue;
+        if let Some(removal) = &mut self.state.removal {
+            removal.record_ack(from, round);
         }
-        self.resign()
+
+        if let Some(removal) = &self.state.removal
+            && self.quorum().is_majority(|node| removal.is_known_by(node))
+        {
+            return self.resign();
+        }
+        LeaderOutcome::Continue
     }
 
     /// Sends `TimeoutNow` to the most up-to-date voter and steps down.

@@ -31,7 +31,7 @@ impl Leader<'_> {
         if self.state.transfer.is_some() {
             return Err(ProposalDropped::Transferring);
         }
-        if proposals.iter().any(|it| it.kind == EntryKind::ConfChange && self.strands(&it.data)) {
+        if proposals.iter().any(|proposal| self.removes_needed_voter(proposal)) {
             return Err(ProposalDropped::Needed);
         }
         let bytes: u64 = proposals.iter().map(|it| it.data.len() as u64).sum();
@@ -47,6 +47,11 @@ impl Leader<'_> {
             self.append(proposal);
         }
         Ok(())
+    }
+
+    fn removes_needed_voter(&self, proposal: &Proposal) -> bool {
+        proposal.kind == EntryKind::ConfChange
+            && self.quorum().removes_needed_voter(&proposal.data, |node| self.keeps_up(node))
     }
 
     /// Subtracts newly committed entries from the uncommitted byte count.

@@ -14,7 +14,6 @@ use super::Leader;
 use crate::error::ReadDropped;
 use crate::message::Body;
 use crate::progress::{Progress, ProgressState};
-use crate::quorum::{VoteResult, reached_by_majority, vote_result};
 use crate::read_only::ReadIndexRequest;
 use crate::ready::ReadState;
 use crate::types::{Index, NodeId};
@@ -39,17 +38,16 @@ impl Leader<'_> {
     /// Returns true if the leader and the requesting follower are a majority.
     fn confirms_own_read(&self, from: NodeId) -> bool {
         let id = self.config.id;
-        let votes = |voter| Some(voter == id || voter == from);
         // A follower that is being probed needs the heartbeat, because it resumes the appends.
         let is_replicating = |it: &Progress| it.state() == ProgressState::Replicate;
         from != id
-            && vote_result(&self.conf.voters, votes) == VoteResult::Won
+            && self.quorum().is_majority(|voter| voter == id || voter == from)
             && self.state.progress.get(&from).is_some_and(is_replicating)
     }
 
     /// Returns the commit index, once the leader has committed an entry in its term. Until then it
     /// may lag behind its predecessor's, and a read could miss an acknowledged write.
-    pub(super) fn read_index(&self) -> Option<Index> {
+    fn read_index(&self) -> Option<Index> {
         Some(self.log.commit()).filter(|index| self.log.term(*index) == Some(self.term))
     }
 
@@ -75,15 +73,14 @@ impl Leader<'_> {
     }
 
     /// Returns the latest round that `node` has acknowledged. The leader acknowledges every round.
-    pub(super) fn acked_round(&self, node: NodeId) -> u64 {
+    fn acked_round(&self, node: NodeId) -> u64 {
         let reads = &self.state.reads;
         if node == self.config.id { reads.round() } else { reads.acked_by(node) }
     }
 
     /// Responds to the reads whose round a quorum has acknowledged.
     pub(crate) fn confirm_reads(&mut self) {
-        let by_majority = reached_by_majority(&self.conf.voters, |node| self.acked_round(node));
-        let confirmed = by_majority.max(self.confirmed_by_half()).unwrap_or(0);
+        let confirmed = self.quorum().confirmed_round(|node| self.acked_round(node));
         for read in self.state.reads.take_confirmed(confirmed) {
             let (index, ReadIndexRequest { from, context }) = (read.index, read.request);
             if from == self.config.id {

@@ -11,7 +11,6 @@ use bytes::Bytes;
 use super::{Leader, LeaderOutcome};
 use crate::message::{Body, Rejection};
 use crate::progress::{Progress, ProgressState};
-use crate::quorum;
 use crate::subscription::relay_timeout;
 use crate::types::{Index, NodeId, RaftSnapshot, SnapshotMeta, Term};
 
@@ -72,14 +71,15 @@ impl Leader<'_> {
             return self.reset_learner(from);
         }
 
-        let is_emptied = reject.is_some_and(|it| it.hint_term.is_blank()) && self.holds_back(from);
+        let is_blank = reject.is_some_and(|rejection| rejection.hint_term.is_blank());
+        let is_held_back = is_blank && self.quorum().holds_back_blank(from, self.term);
         let hint = reject.map(|it| self.probe_hint(it));
         let available = self.log.first_index();
         let Some(progress) = self.follower_mut(from) else { return };
         // Any response shows that the follower is active, even a stale rejection.
         progress.set_recently_active(true);
         progress.pace.record_response();
-        if is_emptied {
+        if is_held_back {
             return;
         }
 
@@ -174,11 +174,7 @@ impl Leader<'_> {
 
     /// Commits up to the highest index replicated on a quorum, if that entry is from this term.
     pub(crate) fn advance_commit(&mut self) {
-        let reached = quorum::reached_by_majority(&self.conf.voters, |node| self.match_index(node));
-        // An entry from an earlier term can be on a majority and still be overwritten by a leader
-        // whose last entry has a higher term (Raft paper, figure 8).
-        let reached = reached.filter(|&index| self.log.term(index) == Some(self.term));
-        let index = reached.max(self.reached_by_half()).unwrap_or(Index::ZERO);
+        let index = self.quorum().committable_index(self.term, |node| self.match_index(node));
         if index > self.log.commit() {
             self.log.commit_to(index);
             self.start_postponed_reads();

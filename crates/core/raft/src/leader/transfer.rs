@@ -78,8 +78,7 @@ impl Leader<'_> {
         };
         // If only a minority is ahead, the other disks are stalled too, and a new leader would not
         // help.
-        let ahead = self.conf.voters.iter().filter(|&&voter| held_by(voter).is_some()).count();
-        if 2 * ahead + usize::from(self.witness.is_some()) <= self.conf.voters.len() {
+        if !self.quorum().could_elect(|voter| held_by(voter).is_some()) {
             return None;
         }
         // The most up-to-date voter catches up soonest.

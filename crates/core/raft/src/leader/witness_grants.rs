@@ -1,4 +1,4 @@
-//! Lets the leader continue with half of the voters and the witness.
+//! Obtains the witness's grants and confirmations, so that the leader can continue with a half.
 //!
 //! A half commits only under a grant, which excludes the other voters from elections. So the leader
 //! asks for one only when there is something to commit. Until then the witness confirms each read
@@ -9,11 +9,11 @@
 //!   asked for anything else.
 //! - A grant or release is requested only when the new quorum has every committed entry and an
 //!   entry of this term.
-//! - A half commits nothing after an unapplied membership change, and confirms no read while there
-//!   is one. It never commits the removal of one of its own voters.
+//!
+//! `quorum` decides what a half may do with that support.
 
 use super::Leader;
-use crate::quorum;
+use crate::quorum::{VoterShare, WitnessSupport, reached_by_all};
 use crate::types::{EntryId, Index, NodeId};
 use crate::witness::{WitnessCall, WitnessPosition, WitnessResponse};
 
@@ -105,26 +105,38 @@ impl Leader<'_> {
             return;
         }
 
-        let count = self.current_voters().count();
-        let chosen = self.state.grants.choice.half.as_deref();
-        if self.is_half(count) {
-            let half: Vec<NodeId> = self.current_voters().collect();
-            let would_commit = self.reached_by_all(&half) > Some(self.log.commit());
-            let is_slow = self.state.grants.slow_confirmations >= SLOW_CONFIRMATIONS_MAX;
-            if (would_commit || is_slow) && chosen != Some(&half) {
-                self.state.grants.choose(Some(half));
-            } else if self.granted_half() != Some(&half) {
-                self.request_confirmation();
+        match self.quorum().share(|node| self.keeps_up(node)) {
+            VoterShare::Minority => {}
+            VoterShare::Half => self.continue_with_half(),
+            VoterShare::Majority => {
+                if self.state.grants.choice.half.is_some() {
+                    self.state.grants.choose(None);
+                }
+                self.state.grants.slow_confirmations = 0;
             }
-        } else if count >= quorum::majority(self.conf.voters.len()) {
-            if chosen.is_some() {
-                self.state.grants.choose(None);
-            }
-            self.state.grants.slow_confirmations = 0;
         }
 
-        if self.state.grants.choice.request_ticks == Some(0) && self.is_choice_complete() {
+        let choice = &self.state.grants.choice;
+        let is_due = choice.request_ticks == Some(0);
+        let match_index = |node| self.match_index(node);
+        if is_due && self.quorum().may_record(choice.half.as_deref(), self.term, match_index) {
             self.request_choice();
+        }
+    }
+
+    /// Chooses the half that keeps up if it needs a grant. Until it has one, the witness confirms
+    /// its reads.
+    fn continue_with_half(&mut self) {
+        let half = self.quorum().select(|node| self.keeps_up(node));
+        let stored = reached_by_all(&half, |node| self.match_index(node));
+        let would_commit = stored.is_some_and(|index| index > self.log.commit());
+        let is_slow = self.state.grants.slow_confirmations >= SLOW_CONFIRMATIONS_MAX;
+        let is_chosen = self.state.grants.choice.half.as_ref() == Some(&half);
+
+        if (would_commit || is_slow) && !is_chosen {
+            self.state.grants.choose(Some(half));
+        } else if self.witness_support().granted_half != Some(&half) {
+            self.request_confirmation();
         }
     }
 
@@ -204,87 +216,26 @@ impl Leader<'_> {
         self.use_witness();
     }
 
-    /// Returns true if `count` is exactly half of the voters.
-    pub(super) fn is_half(&self, count: usize) -> bool {
-        2 * count == self.conf.voters.len()
-    }
-
-    /// Returns true if the witness counts toward the quorum check.
-    pub(super) fn is_witness_active(&self) -> bool {
-        let silent_ticks = self.state.grants.choice.silent_ticks;
-        self.witness.is_some() && silent_ticks / SILENT_INTERVALS_MAX < self.request_interval()
-    }
-
-    /// Returns the latest read round that the granted half has confirmed, or any half together with
-    /// the witness.
-    pub(super) fn confirmed_by_half(&self) -> Option<u64> {
-        if self.witness.is_none() || self.log.next_conf_change().is_some() {
-            return None;
+    /// Returns the support that this leader currently has from the witness.
+    pub(super) fn witness_support(&self) -> WitnessSupport<'_> {
+        if self.witness.is_none() {
+            return WitnessSupport::default();
         }
 
-        let acked = |node| self.acked_round(node);
-        let by_grant = self.granted_half().and_then(|half| half.iter().copied().map(acked).min());
-        let by_any = quorum::reached_by(self.conf.voters.len() / 2, &self.conf.voters, acked);
-        by_any.min(Some(self.state.grants.confirmed_round)).max(by_grant)
+        let GrantState { choice, confirmed_round, .. } = &self.state.grants;
+        let is_active = choice.silent_ticks / SILENT_INTERVALS_MAX < self.request_interval();
+        let is_usable = is_active && choice.accepted.is_some();
+        let granted_half = if is_usable { choice.half.as_deref() } else { None };
+        WitnessSupport { is_active, granted_half, confirmed_round: *confirmed_round }
     }
 
-    /// Returns the highest index that the granted half may commit. The half has an entry of this
-    /// term, so that index may be from an earlier one.
-    pub(super) fn reached_by_half(&self) -> Option<Index> {
-        let half = self.granted_half()?;
-        let reached = self.reached_by_all(half)?;
-        let Some(change) = self.log.next_conf_change() else { return Some(reached) };
-
-        let removes_own = half.contains(&self.witness?.removed_by(&change.data));
-        let limit = if removes_own { change.index.prev() } else { change.index };
-        Some(reached.min(limit))
-    }
-
-    /// Returns true if `change` removes a voter that keeps up while no majority does. It could not
-    /// be committed, and would block all later entries.
-    pub(super) fn strands(&self, change: &[u8]) -> bool {
-        let Some(link) = self.witness else { return false };
-        let removed = link.removed_by(change);
-        self.current_voters().count() < quorum::majority(self.conf.voters.len())
-            && self.current_voters().any(|node| node == removed)
-    }
-
-    /// Returns true if `node`, whose log is blank, must get no entries yet. With only some of them,
-    /// it could win the witness's vote until this leader has committed without it.
-    pub(super) fn holds_back(&self, node: NodeId) -> bool {
-        self.witness.is_some() && self.conf.is_voter(node) && self.read_index().is_none()
-    }
-
-    fn granted_half(&self) -> Option<&[NodeId]> {
-        let choice = &self.state.grants.choice;
-        if choice.accepted.is_none() || !self.is_witness_active() {
-            return None;
-        }
-        choice.half.as_deref()
-    }
-
-    /// Returns true if the chosen quorum has every committed entry and an entry of this term.
-    fn is_choice_complete(&self) -> bool {
-        let reached = match &self.state.grants.choice.half {
-            Some(half) => self.reached_by_all(half),
-            None => quorum::reached_by_majority(&self.conf.voters, |node| self.match_index(node)),
-        };
-        reached.is_some_and(|at| at >= self.log.commit() && self.log.term(at) == Some(self.term))
-    }
-
-    fn reached_by_all(&self, half: &[NodeId]) -> Option<Index> {
-        half.iter().map(|&node| self.match_index(node)).min()
-    }
-
-    /// Returns this node and the voters that keep up with it. Their time limit is shorter than an
+    /// Returns true if `node` is this node or keeps up with it. The time limit is shorter than an
     /// election timeout, so that the leader reaches the witness before a follower that is cut off.
-    fn current_voters(&self) -> impl Iterator<Item = NodeId> {
+    pub(super) fn keeps_up(&self, node: NodeId) -> bool {
         let limit =
             self.config.heartbeat_ticks.saturating_mul(2).max(self.config.election_ticks / 2);
-        self.conf.voters.iter().copied().filter(move |node| {
-            let progress = self.state.progress.get(node);
-            *node == self.config.id || progress.is_some_and(|it| it.pace.is_within(limit))
-        })
+        let progress = self.state.progress.get(&node);
+        node == self.config.id || progress.is_some_and(|progress| progress.pace.is_within(limit))
     }
 
     /// Returns the ticks after which a request counts as lost.
