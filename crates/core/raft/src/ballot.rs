@@ -33,6 +33,7 @@ impl Ballot {
     /// Advances to `term` and clears the vote. Does nothing if `term` is the current term.
     pub(crate) fn enter(&mut self, term: Term) {
         assert!(term >= self.term, "term {term} is older than the current term {}", self.term);
+
         // A candidate that loses stays in the term and must keep its vote. A second vote could
         // elect a second leader in that term.
         if term > self.term {

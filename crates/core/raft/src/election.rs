@@ -43,6 +43,7 @@ impl Raft {
             self.step_down_if_due(outcome);
             return;
         }
+
         if !self.is_storing_vote() {
             self.timer.tick();
         }
@@ -151,6 +152,7 @@ impl Raft {
             self.wait_for_witness();
             self.ballot.vote_for(from);
         }
+
         let body = Body::VoteResponse { reject: !grant, is_blank: self.is_blank() };
         self.outbox.send_after_sync(from, self.ballot.term(), body);
     }
@@ -164,6 +166,7 @@ impl Raft {
         let outranks = self.outranks(from, last);
         let grant = self.can_vote() && is_free && self.log.is_up_to_date(last) && !outranks;
         self.notice_vote(VoteKind::Pre, from, last, decision_of(grant));
+
         // Two simultaneous pre-candidates would both succeed and then split the real vote, so the
         // lower ID yields. Its timer keeps running in case the other never wins.
         let yields = from > self.config.id || self.is_failing_over();
@@ -171,6 +174,7 @@ impl Raft {
             self.role.become_follower(NodeId::NONE);
             self.outbox.notice(Notice::Became { role: Role::Follower, term: own_term });
         }
+
         // A grant echoes the requested term. A rejection carries this node's term, so that a
         // lagging candidate catches up.
         let term = if grant { term } else { own_term };
@@ -198,6 +202,7 @@ impl Raft {
         is_blank: bool,
     ) {
         self.stop_failover_if_alive(from);
+
         // Ignore responses to an earlier pre-vote.
         let own_term = self.ballot.term();
         let asked = if reject { own_term } else { own_term.next() };
@@ -292,6 +297,7 @@ impl Raft {
         if !self.can_campaign() {
             return;
         }
+
         self.outbox.notice(Notice::ElectionStarted { term: self.ballot.term() });
         match campaign {
             Campaign::Pre => self.start_pre_vote(),
@@ -307,17 +313,21 @@ impl Raft {
         self.role.become_pre_candidate();
         self.timer.draw_timeout();
         self.outbox.notice(Notice::Became { role: Role::PreCandidate, term });
+
         let last = self.log.last();
         let EntryId { index: last_index, term: last_term } = last;
         for to in self.other_voters() {
             self.outbox.notice(Notice::VoteRequested { poll: VoteKind::Pre, to, last, term });
             self.outbox.send(to, term.next(), Body::PreVote { last_index, last_term });
         }
+
         // A pre-vote needs no storage, so this node's own counts immediately.
         self.count_vote(self.config.id, true);
     }
 
     pub(crate) fn request_votes(&mut self, transfer: bool) {
+        assert!(self.can_vote(), "a node that lost its log does not campaign");
+
         let term = self.ballot.term().next();
         self.ballot.enter(term);
         self.ballot.vote_for(self.config.id);
@@ -326,6 +336,7 @@ impl Raft {
         self.role.become_candidate();
         self.discount_down_leader();
         self.outbox.notice(Notice::Became { role: Role::Candidate, term });
+
         let last = self.log.last();
         let EntryId { index: last_index, term: last_term } = last;
         for to in self.other_voters() {
@@ -351,13 +362,18 @@ impl Raft {
 
     /// Records a node's vote, and changes role if that decides the election.
     fn count_vote(&mut self, from: NodeId, granted: bool) {
-        let (role, term) = (self.role(), self.ballot.term());
+        let role = self.role();
+        let term = self.ballot.term();
         let poll = if role == Role::PreCandidate { VoteKind::Pre } else { VoteKind::Real };
         let Some(votes) = self.role.votes_mut() else { return };
-        let new_vote = votes.record(from, granted).then_some(granted);
+
+        let is_first_response = votes.record(from, granted);
+        let new_vote = if is_first_response { Some(granted) } else { None };
         self.outbox.notice(Notice::VoteReceived { poll, from, granted, term });
-        let (granted, rejected) = (votes.granted(), votes.rejected());
+        let granted = votes.granted();
+        let rejected = votes.rejected();
         self.outbox.notice(Notice::VotesCounted { poll, granted, rejected });
+
         let votes = self.role.votes().expect("recording a vote does not change the role");
         match self.quorum().election_step(self.config.id, votes, new_vote) {
             ElectionStep::Wait => {}
@@ -378,9 +394,12 @@ impl Raft {
     }
 
     pub(crate) fn become_leader(&mut self) {
+        assert_eq!(self.ballot.vote(), self.config.id, "a leader has voted for itself");
+
         self.failover = None;
         // Draw a new timeout for use after this leader steps down.
         self.timer.reset();
+
         let next = self.log.last_index().next();
         let max_inflight = self.config.max_inflight_messages;
         self.role.become_leader(self.membership.conf(), next, max_inflight);
@@ -388,6 +407,7 @@ impl Raft {
             leader.begin_term();
             leader.reset_grants();
         }
+
         let term = self.ballot.term();
         self.outbox.notice(Notice::Became { role: Role::Leader, term });
     }

@@ -24,11 +24,14 @@ impl Raft {
         if let Some(mut leader) = self.as_leader() {
             leader.handle_down(id);
         }
+
         let is_own_leader = self.role() == Role::Follower && !id.is_none() && self.leader() == id;
         if !is_own_leader || !self.conf().is_voter(self.config.id) {
             return;
         }
-        let (term, ticks_left) = (self.ballot.term(), self.config.election_ticks);
+
+        let term = self.ballot.term();
+        let ticks_left = self.config.election_ticks;
         self.outbox.notice(Notice::LeaderDown { leader: id, term });
         self.failover = Some(Failover { down: id, term, ticks_left, may_retry: true });
         self.role.become_follower(NodeId::NONE);
@@ -38,10 +41,13 @@ impl Raft {
 
     /// Repeats the pre-vote on every tick, because requests may be lost.
     pub(crate) fn tick_failover(&mut self) {
-        self.failover.take_if(|failover| {
+        if let Some(failover) = &mut self.failover {
             failover.ticks_left -= 1;
-            failover.ticks_left == 0
-        });
+            if failover.ticks_left == 0 {
+                self.failover = None;
+            }
+        }
+
         if self.is_failing_over() {
             self.start_campaign(Campaign::Pre);
         }
@@ -78,16 +84,20 @@ impl Raft {
 
     /// Counts the former leader as a rejection, so that a new candidate detects a split vote.
     pub(crate) fn discount_down_leader(&mut self) {
-        if let (Some(failover), Some(votes)) = (self.failover, self.role.votes_mut()) {
+        if let Some(failover) = self.failover
+            && let Some(votes) = self.role.votes_mut()
+        {
             votes.record(failover.down, false);
         }
     }
 
     /// Starts one more pre-vote after a lost election.
     pub(crate) fn retry_failover(&mut self) {
-        let term = self.ballot.term();
-        if let Some(failover) = self.failover.as_mut().filter(|failover| failover.may_retry) {
-            (failover.term, failover.may_retry) = (term, false);
+        if let Some(failover) = &mut self.failover
+            && failover.may_retry
+        {
+            failover.term = self.ballot.term();
+            failover.may_retry = false;
             self.start_campaign(Campaign::Pre);
         }
     }

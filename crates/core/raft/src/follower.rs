@@ -31,6 +31,7 @@ impl Raft {
         if prev.index <= committed && self.log.term(prev.index).is_some_and(|it| it != prev.term) {
             return Err(StepError::CommittedConflict { index: prev.index });
         }
+
         // The append is stale, or the leader does not know this log yet. All committed entries
         // match the leader's, so acknowledge the commit index.
         if prev.index < committed {
@@ -41,6 +42,7 @@ impl Raft {
         if self.log.is_installing() && !entries.is_empty() {
             return Ok(());
         }
+
         match self.log.try_append(prev, entries) {
             AppendOutcome::Matched(last) => {
                 // Entries after `last` may be from an earlier leader and must not be committed
@@ -79,9 +81,12 @@ impl Raft {
         if commit > last_index {
             return Err(StepError::LogLost { commit, last_index });
         }
+
         self.log.commit_to(commit);
         self.report_relay(from);
-        let (term, body) = (self.ballot.term(), Body::HeartbeatResponse { context });
+
+        let term = self.ballot.term();
+        let body = Body::HeartbeatResponse { context };
         // Persist a commit index that covers a membership change before responding. A removed
         // leader exits once a majority responds, and a follower that lost the commit in a crash
         // would wait for that leader's vote forever.
@@ -102,7 +107,9 @@ impl Raft {
         let is_usable = meta.index > self.log.commit()
             && meta.conf.contains(self.config.id)
             && !self.log.is_installing();
-        let (id, accepted) = (meta.id(), is_usable && !self.log.match_term(meta.id()));
+        let id = meta.id();
+        let accepted = is_usable && !self.log.match_term(id);
+
         if accepted {
             self.membership.install(meta.conf.clone());
             self.log.install(snapshot);
@@ -112,6 +119,7 @@ impl Raft {
             // committed.
             self.log.commit_to(id.index);
         }
+
         let commit = self.log.commit();
         self.outbox.notice(Notice::SnapshotReceived { accepted, id, commit });
         self.acknowledge(from, commit);
@@ -128,7 +136,8 @@ impl Raft {
     /// leader.
     pub(crate) fn start_refilling(&mut self, known: Term, from: NodeId, term: Term, body: &Body) {
         let is_confirmation = matches!(body, Body::Feed { prev_index: Index::ZERO, .. });
-        if is_confirmation && term >= known && self.relay.reset_ticks.take().is_some() {
+        if is_confirmation && term >= known && self.relay.reset_ticks.is_some() {
+            self.relay.reset_ticks = None;
             self.lost_log = LostLog::Refilling;
             self.become_follower(term, NodeId::NONE);
             return self.finish_refilling_if_caught_up();
@@ -157,9 +166,10 @@ impl Raft {
         let is_durable = self.writes.durable().term == self.ballot.term();
         // An entry of the current term comes from a leader elected without this node, and follows
         // all entries that the leader had at its election.
-        let reaches = self.log.term(self.log.persisted()) == Some(self.ballot.term());
-        if self.lost_log == LostLog::Refilling && is_durable && reaches && !self.log.is_installing()
-        {
+        let has_current_entry = self.log.term(self.log.persisted()) == Some(self.ballot.term());
+        let is_caught_up = is_durable && has_current_entry && !self.log.is_installing();
+
+        if self.lost_log == LostLog::Refilling && is_caught_up {
             self.lost_log = LostLog::Intact;
             self.outbox.notice(Notice::Refilled { last: self.log.last() });
         }
@@ -168,11 +178,13 @@ impl Raft {
     /// Emits a notice with the current membership.
     pub(crate) fn notice_members(&mut self) {
         let conf = self.membership.conf();
-        let (voters, learners) = (conf.voters.clone(), conf.learners.clone());
+        let voters = conf.voters.clone();
+        let learners = conf.learners.clone();
         self.outbox.notice(Notice::Configured { voters, learners });
     }
 
     fn acknowledge(&mut self, to: NodeId, index: Index) {
+        assert!(index <= self.log.last_index(), "a node acknowledges only entries that it has");
         let body = Body::AppendResponse { index, reject: None };
         self.outbox.send_after_sync(to, self.ballot.term(), body);
     }

@@ -133,14 +133,15 @@ impl Raft {
     /// Returns a copy of the node's current status.
     #[must_use]
     pub fn status(&self) -> RaftStatus {
-        let (transferee, progress) = match self.role.leadership() {
-            Some(leader_state) => {
-                let peers =
-                    leader_state.progress().iter().map(|(&node, it)| (node, peer_status(it)));
-                (leader_state.transferee(), peers.collect())
+        let mut transferee = NodeId::NONE;
+        let mut progress = BTreeMap::new();
+        if let Some(leader_state) = self.role.leadership() {
+            transferee = leader_state.transferee();
+            for (&node, peer) in leader_state.progress() {
+                progress.insert(node, peer_status(peer));
             }
-            None => (NodeId::NONE, BTreeMap::new()),
-        };
+        }
+
         RaftStatus {
             id: self.config.id,
             term: self.ballot.term(),

@@ -3,7 +3,7 @@
 //! [`LeaderState`] holds the state, which is created on election and dropped on stepping down.
 //! [`Leader`] borrows that state together with the few parts of the node that a leader may use. It
 //! can append to the log and send messages, but cannot change the term, the vote or the role. To
-//! step down, it returns an [`LeaderOutcome`] for `raft::election` to act on.
+//! step down, it returns a [`LeaderOutcome`] for `raft::election` to act on.
 //!
 //! Submodules:
 //! - `proposals` appends entries.
@@ -64,13 +64,16 @@ impl LeaderState {
     /// Creates the state of a new leader, which starts by probing every member in `conf` at index
     /// `next`.
     pub(crate) fn new(conf: &ConfState, next: Index, max_inflight: usize, last_round: u64) -> Self {
-        let voters = conf.voters.iter().map(|&node| (node, false));
-        let learners = conf.learners.iter().map(|&node| (node, true));
         // Assume that every follower has the leader's whole log. That holds for most followers, and
         // the others reject the first append with a hint.
-        let new = |is_learner| Progress::new(next, is_learner, max_inflight);
+        let mut progress = BTreeMap::new();
+        for &node in conf.voters.iter().chain(&conf.learners) {
+            let is_learner = !conf.is_voter(node);
+            progress.insert(node, Progress::new(next, is_learner, max_inflight));
+        }
+
         Self {
-            progress: voters.chain(learners).map(|(node, learns)| (node, new(learns))).collect(),
+            progress,
             reads: ReadOnly::new(last_round),
             grants: GrantState::default(),
             check_elapsed: 0,
@@ -163,12 +166,14 @@ impl Leader<'_> {
             progress.tick(self.log.last_index());
         }
         self.tick_grants();
+
         if self.state.check_elapsed >= self.config.election_ticks {
             self.state.check_elapsed = 0;
             self.state.checked_commits = [self.state.checked_commits[1], self.log.commit()];
             // Abort a transfer that did not finish within an election timeout, so that this leader
             // accepts proposals again.
             self.state.transfer = None;
+
             // The voters had an election timeout to learn of the removal. The rest are down or
             // partitioned, and a removed leader must not lead indefinitely.
             if self.state.removal.is_some() {
@@ -178,6 +183,7 @@ impl Leader<'_> {
                 return LeaderOutcome::StepDown;
             }
         }
+
         self.transfer_if_stalled();
         if self.state.heartbeat_elapsed >= self.config.heartbeat_ticks {
             self.state.heartbeat_elapsed = 0;
@@ -199,6 +205,7 @@ impl Leader<'_> {
             self.outbox.notice(Notice::QuorumLost);
             return LeaderOutcome::StepDown;
         }
+
         // Reset the flags, so that the next check requires new activity.
         for (&node, progress) in &mut self.state.progress {
             progress.set_recently_active(node == id);
@@ -225,6 +232,9 @@ impl Leader<'_> {
 
     /// Returns the progress of `node`, or `None` if it is this node or not a member.
     fn follower_mut(&mut self, node: NodeId) -> Option<&mut Progress> {
-        self.state.progress.get_mut(&node).filter(|_| node != self.config.id)
+        if node == self.config.id {
+            return None;
+        }
+        self.state.progress.get_mut(&node)
     }
 }

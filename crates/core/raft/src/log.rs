@@ -7,8 +7,8 @@
 //! durable, even if the original entries are later restored.
 //!
 //! Invariants:
-//! - `base <= applied <= applying <= commit <= last`, and `applying <= persisted` unless a snapshot
-//!   is being installed.
+//! - `applied <= applying <= commit <= last`.
+//! - `base <= applied` and `applying <= persisted`, unless a snapshot is being installed.
 //! - `persisted <= writing <= last`.
 //! - Entries up to `commit` never change.
 //!
@@ -76,7 +76,11 @@ impl Log {
     /// Creates a log from durable entries that the caller has validated.
     pub(crate) fn new(base: EntryId, entries: Vec<Entry>, commit: Index, applied: Index) -> Self {
         let last = base.index + entries.len() as u64;
-        assert!(base.index <= applied && applied <= commit && commit <= last);
+        assert!(
+            base.index <= applied && applied <= commit && commit <= last,
+            "the applied and commit indexes are in order and within the log"
+        );
+
         Self {
             base,
             entries: entries.into(),
@@ -187,6 +191,7 @@ impl Log {
     /// Appends an entry created by this node as the leader.
     pub(crate) fn push(&mut self, entry: Entry) {
         assert_eq!(entry.index, self.last_index().next(), "a log has no gaps");
+        debug_assert!(entry.term >= self.last().term, "terms never decrease along a log");
         self.entries.push_back(entry);
     }
 
@@ -198,20 +203,24 @@ impl Log {
         if !self.match_term(prev) {
             return AppendOutcome::Mismatch;
         }
+
         let last = prev.index + entries.len() as u64;
         // Truncate only on a real conflict. Appends can be delayed or duplicated, and truncating at
         // `prev` for a stale one would drop entries that this node has since acknowledged.
         let Some(known) = entries.iter().position(|entry| !self.match_term(entry.id())) else {
             return AppendOutcome::Matched(last);
         };
+
         let from = prev.index + known as u64 + 1;
         // A correct leader has every committed entry. A conflict here means that a disk lost or
         // changed data, and obeying the leader would spread the corruption.
         if from <= self.commit {
             return AppendOutcome::CommittedConflict(from);
         }
+
         self.truncate(from);
         self.entries.extend(entries.drain(known..));
+        self.debug_assert_cursors();
         AppendOutcome::Matched(last)
     }
 
@@ -224,17 +233,20 @@ impl Log {
     /// Replaces the whole log with a snapshot, which the next `Ready` delivers for installation.
     pub(crate) fn install(&mut self, snapshot: RaftSnapshot) {
         assert!(snapshot.meta.index > self.commit, "a snapshot must not lose committed entries");
+
         // The old log is a prefix of the snapshot only up to the commit index. Later entries,
         // including those in in-flight writes, may conflict with it.
         self.persisted = self.persisted.min(self.commit);
         for write in &mut self.writes {
             write.durable_to = Index::ZERO;
         }
+
         self.base = snapshot.meta.id();
         self.entries.clear();
         self.writing = self.base.index;
         self.commit = self.base.index;
         self.install = Some(PendingSnapshot { snapshot, is_issued: false });
+        self.debug_assert_cursors();
     }
 
     /// Returns true if there are entries or a snapshot that have not been issued for writing.
@@ -245,13 +257,18 @@ impl Log {
     /// Issues write `number` and returns its contents: the pending snapshot, if any, and the
     /// unwritten entries.
     pub(crate) fn next_unwritten(&mut self, number: u64) -> (Option<RaftSnapshot>, Vec<Entry>) {
-        let snapshot = self.install.as_mut().filter(|it| !it.is_issued).map(|it| {
-            it.is_issued = true;
-            it.snapshot.clone()
-        });
+        let mut snapshot = None;
+        if let Some(pending) = &mut self.install
+            && !pending.is_issued
+        {
+            pending.is_issued = true;
+            snapshot = Some(pending.snapshot.clone());
+        }
+
         let entries: Vec<Entry> =
             self.range(self.writing.next(), self.last_index()).cloned().collect();
         self.writing = self.last_index();
+
         let installs_snapshot = snapshot.is_some();
         self.writes.push_back(Write { number, durable_to: self.writing, installs_snapshot });
         (snapshot, entries)
@@ -259,7 +276,9 @@ impl Log {
 
     /// Records that all writes up to `number` are durable.
     pub(crate) fn written_to(&mut self, number: u64) {
-        while let Some(write) = self.writes.front().copied().filter(|it| it.number <= number) {
+        while let Some(&write) = self.writes.front()
+            && write.number <= number
+        {
             self.writes.pop_front();
             self.persisted = self.persisted.max(write.durable_to);
             // The state machine has now installed the snapshot, which supersedes all entries
@@ -271,6 +290,7 @@ impl Log {
                 self.batches.clear();
             }
         }
+        self.debug_assert_cursors();
     }
 
     /// Returns the next entries to apply, which are both committed and locally durable. Each entry
@@ -278,8 +298,10 @@ impl Log {
     pub(crate) fn next_committed(&mut self, max_bytes: u64) -> Vec<Entry> {
         let Some(batch) = self.next_batch(max_bytes) else { return Vec::new() };
         let entries = self.range(self.applying.next(), batch.last).cloned().collect();
+
         self.applying = batch.last;
         self.batches.push_back(batch);
+        self.debug_assert_cursors();
         entries
     }
 
@@ -290,6 +312,7 @@ impl Log {
             return;
         }
         assert!(index <= self.applying, "index {index} was applied but never delivered");
+
         self.applied = index;
         while self.batches.front().is_some_and(|it| it.last <= index) {
             self.batches.pop_front();
@@ -332,6 +355,7 @@ impl Log {
             return;
         }
         assert!(to <= self.applied, "compaction to {to} beyond applied index {}", self.applied);
+
         // Keep the last compacted entry's term for the consistency check of the next append.
         let term = self.term(to).expect("an applied entry after the base is in the log");
         self.entries.drain(..self.offset(to.next()));
@@ -349,10 +373,26 @@ impl Log {
         if !is_consecutive || !joins || self.is_installing() {
             return false;
         }
+
         self.base = entries[0].id();
         self.entries.reserve(entries.len());
-        entries.into_iter().skip(1).rev().for_each(|entry| self.entries.push_front(entry));
+        for entry in entries.into_iter().skip(1).rev() {
+            self.entries.push_front(entry);
+        }
         true
+    }
+
+    /// Checks the order of the cursors, as the module's invariants state it.
+    fn debug_assert_cursors(&self) {
+        debug_assert!(self.applied <= self.applying, "only delivered entries are applied");
+        debug_assert!(self.applying <= self.commit, "only committed entries are delivered");
+        debug_assert!(self.commit <= self.last_index(), "the commit index is within the log");
+        debug_assert!(self.persisted <= self.writing, "only issued entries are durable");
+        debug_assert!(self.writing <= self.last_index(), "issued entries are within the log");
+        if !self.is_installing() {
+            debug_assert!(self.base.index <= self.applied, "only applied entries are compacted");
+            debug_assert!(self.applying <= self.persisted, "only durable entries are delivered");
+        }
     }
 
     fn get(&self, index: Index) -> Option<&Entry> {
@@ -371,10 +411,13 @@ impl Log {
     }
 
     fn truncate(&mut self, from: Index) {
+        assert!(from > self.commit, "committed entries never change");
+
         let kept = from.prev();
         self.entries.truncate(self.offset(from));
         self.writing = self.writing.min(kept);
         self.persisted = self.persisted.min(kept);
+
         // In-flight writes contain the truncated entries. Their completion must not mark the
         // replacements as durable, or this node would acknowledge entries that it can still lose.
         for write in &mut self.writes {
@@ -389,6 +432,7 @@ impl Log {
         if self.is_installing() || end <= self.applying {
             return None;
         }
+
         let waiting: u64 = self.batches.iter().map(|it| it.bytes).sum();
         let mut batch = Batch { last: self.applying, bytes: 0 };
         for entry in self.range(self.applying.next(), end) {
@@ -401,7 +445,7 @@ impl Log {
             }
             batch = Batch { last: entry.index, bytes };
         }
-        (batch.bytes > 0).then_some(batch)
+        if batch.bytes > 0 { Some(batch) } else { None }
     }
 }
 

@@ -39,6 +39,8 @@ impl ActiveConf {
 
     /// Adopts the membership of a snapshot that is about to be installed.
     pub(crate) fn install(&mut self, conf: ConfState) {
+        debug_assert!(!self.is_superseded(), "one snapshot is installed at a time");
+
         // The snapshot's membership takes effect immediately, because the leader already uses it.
         // Entries delivered earlier are still applied, so keep the old membership for them.
         self.superseded = Some(std::mem::replace(&mut self.conf, conf));
@@ -57,6 +59,7 @@ fn changed(conf: &ConfState, change: ConfChange) -> ConfState {
     if node.is_none() || kind == ConfChangeKind::Update {
         return after;
     }
+
     // Remove the node from both lists first, so that promotion and demotion work like an addition.
     after.voters.retain(|&voter| voter != node);
     after.learners.retain(|&learner| learner != node);
@@ -66,6 +69,7 @@ fn changed(conf: &ConfState, change: ConfChange) -> ConfState {
         ConfChangeKind::Remove | ConfChangeKind::Update => {}
     }
     after.normalize();
+
     // Ignore a change that removes the last voter: the group could never commit again, not even a
     // change that undoes it.
     if after.voters.is_empty() && !conf.voters.is_empty() { conf.clone() } else { after }

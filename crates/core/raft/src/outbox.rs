@@ -39,6 +39,7 @@ impl Outbox {
 
     /// Queues a message that can be sent without waiting for storage.
     pub(crate) fn send(&mut self, to: NodeId, term: Term, body: Body) {
+        debug_assert!(!vouches_for_storage(&body), "votes and acknowledgments wait for the sync");
         self.messages.push(Message { to, from: self.id, term, body });
     }
 
@@ -82,4 +83,12 @@ impl Outbox {
     pub(crate) fn take_notices(&mut self) -> Vec<Notice> {
         mem::take(&mut self.notices)
     }
+}
+
+/// Returns true if the receiver of `body` relies on the sender's vote or entries being durable.
+fn vouches_for_storage(body: &Body) -> bool {
+    matches!(
+        body,
+        Body::Vote { .. } | Body::VoteResponse { .. } | Body::AppendResponse { reject: None, .. }
+    )
 }

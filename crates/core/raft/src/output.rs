@@ -19,18 +19,24 @@ impl Raft {
             leader.send_due_round();
         }
         self.relay_entries();
-        let (term, vote) = (self.ballot.term(), self.ballot.vote());
+
+        let term = self.ballot.term();
+        let vote = self.ballot.vote();
         let hard_state = HardState { term, vote, commit: self.log.commit() };
         let soft_state = SoftState { leader: self.leader(), role: self.role() };
-        let (number, previous) = (self.writes.next_number(), self.writes.last());
-        let mut ready = Ready {
-            number,
-            hard_state: (hard_state != previous).then_some(hard_state),
-            committed: self.log.next_committed(self.config.max_committed_bytes_per_ready),
-            soft_state: (soft_state != self.last_soft_state).then_some(soft_state),
-            ..Ready::default()
-        };
+        let number = self.writes.next_number();
+        let previous = self.writes.last();
+
+        let committed = self.log.next_committed(self.config.max_committed_bytes_per_ready);
+        let mut ready = Ready { number, committed, ..Ready::default() };
+        if hard_state != previous {
+            ready.hard_state = Some(hard_state);
+        }
+        if soft_state != self.last_soft_state {
+            ready.soft_state = Some(soft_state);
+        }
         self.outbox.empty_into(&mut ready);
+
         if ready.hard_state.is_some() || self.log.has_unwritten() {
             (ready.snapshot, ready.entries) = self.log.next_unwritten(number);
             self.writes.push(hard_state);
@@ -38,12 +44,15 @@ impl Raft {
         if ready.is_empty() {
             return None;
         }
+
         // A commit index lost in a crash is relearned from the leader, so it needs no sync. See
         // `Ready::must_sync` for the one exception.
         ready.must_sync = !ready.entries.is_empty()
             || ready.snapshot.is_some()
-            || (term, vote) != (previous.term, previous.vote)
+            || term != previous.term
+            || vote != previous.vote
             || self.log.has_conf_change(previous.commit, hard_state.commit);
+
         if let Some(mut leader) = self.as_leader() {
             leader.release_uncommitted(&ready.committed);
         }
@@ -65,8 +74,10 @@ impl Raft {
         if !self.log.is_installing() {
             self.membership.installed();
         }
+
         self.finish_refilling_if_caught_up();
         self.count_durable_vote();
+
         // Do this after counting the vote, which may have just made this node the leader.
         if let Some(mut leader) = self.as_leader() {
             leader.abort_transfer_if_recovered();

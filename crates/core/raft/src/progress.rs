@@ -222,11 +222,18 @@ impl Progress {
 
     /// Records that an append with `count` entries and the commit index `commit` was sent.
     pub(crate) fn sent_append(&mut self, count: u64, commit: Index) {
+        debug_assert!(self.match_index < self.next_index, "appends start after the match index");
+        debug_assert!(count == 0 || self.can_send_entries(), "entries fit the in-flight window");
+
         self.sent_commit = commit;
         match &mut self.flow {
             // Wait for the response: if the probe position is wrong, further entries would be
             // wasted.
-            Flow::Probe => self.paused |= count > 0,
+            Flow::Probe => {
+                if count > 0 {
+                    self.paused = true;
+                }
+            }
             Flow::Replicate { inflight } => {
                 if count > 0 {
                     self.next_index = self.next_index + count;
@@ -265,6 +272,7 @@ impl Progress {
             self.next_index = self.next_index.max(index.next());
             self.paused = false;
         }
+
         match &mut self.flow {
             Flow::Probe if advanced || probe_succeeded => self.become_replicate(),
             // Resume if the log can continue from `index`, regardless of how the follower got
@@ -300,6 +308,7 @@ impl Progress {
                 if self.next_index.prev() != rejected {
                     return false;
                 }
+
                 // Move back at least one entry regardless of the hint, so that probing terminates.
                 let guess = Index(hint.0.saturating_add(1)).min(rejected);
                 self.next_index = guess.max(self.match_index.next());

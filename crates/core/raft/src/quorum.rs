@@ -299,7 +299,8 @@ fn majority(count: usize) -> usize {
 
 /// Tallies the votes of `voters`. `vote` returns `None` for a voter that has not responded.
 fn vote_result(voters: &[NodeId], vote: impl Fn(NodeId) -> Option<bool>) -> VoteResult {
-    let (mut granted, mut missing) = (0, 0);
+    let mut granted = 0;
+    let mut missing = 0;
     for &voter in voters {
         match vote(voter) {
             Some(true) => granted += 1,
@@ -307,6 +308,7 @@ fn vote_result(voters: &[NodeId], vote: impl Fn(NodeId) -> Option<bool>) -> Vote
             None => missing += 1,
         }
     }
+
     // Decide as early as possible, so that a candidate that can no longer win does not wait for a
     // node that is down.
     let needed = majority(voters.len());

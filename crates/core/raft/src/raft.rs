@@ -78,16 +78,17 @@ impl Raft {
         let Restored { hard_state, conf, first, entries, applied, lost_log } = restored;
         validate::config(&config)?;
         validate::restored(&hard_state, first, &entries, applied)?;
+
         // Entries are written before the hard state of the same batch, so the stored commit index
         // may lag. Applied and compacted entries were committed regardless.
         let commit = hard_state.commit.max(applied).max(first.index).max(proven_commit(&entries));
         let log = Log::new(first, entries, commit, applied);
+
         // Clearing the vote is safe: votes are sent only after their hard state is durable, so no
         // other node saw a vote from a lost hard state.
-        let (term, vote) = match log.last().term {
-            last_term if last_term > hard_state.term => (last_term, NodeId::NONE),
-            _ => (hard_state.term, hard_state.vote),
-        };
+        let term = hard_state.term.max(log.last().term);
+        let vote = if term > hard_state.term { NodeId::NONE } else { hard_state.vote };
+
         let mut raft = Self {
             ballot: Ballot::new(term, vote),
             timer: ElectionTimer::new(&config),
@@ -103,9 +104,12 @@ impl Raft {
             last_soft_state: SoftState::default(),
             config,
         };
+
         raft.become_follower(term, NodeId::NONE);
-        let (peers, last) = (raft.conf().members(), raft.log.last());
+        let peers = raft.conf().members();
+        let last = raft.log.last();
         raft.outbox.notice(Notice::Started { peers, term, commit, applied, last });
+
         // The node may have crashed after the refill completed but before the driver recorded that.
         raft.finish_refilling_if_caught_up();
         Ok(raft)
@@ -124,6 +128,7 @@ impl Raft {
             self.start_refilling(known, from, term, &body);
             return Ok(());
         }
+
         // Accept requests from non-members, because a new member can hear from a leader before
         // applying the entry that adds either of them. Responses count toward quorums, so they must
         // come from members.
@@ -159,6 +164,7 @@ impl Raft {
         if leader.is_none() || payloads.is_empty() {
             return self.propose(payloads);
         }
+
         let body = Body::Propose { entries: normal_proposals(payloads) };
         self.outbox.send(leader, self.ballot.term(), body);
         Ok(())
@@ -186,6 +192,7 @@ impl Raft {
         if self.membership.is_superseded() {
             return self.membership.apply(change).clone();
         }
+
         let before = self.conf().clone();
         let after = self.membership.apply(change).clone();
         if after != before
@@ -299,6 +306,7 @@ impl Raft {
         if let Some(mut leader) = self.as_leader() {
             return leader.propose(proposals);
         }
+
         let leader = self.leader();
         if leader.is_none() {
             return Err(ProposalDropped::NoLeader);
@@ -311,6 +319,7 @@ impl Raft {
         if let Some(mut leader) = self.as_leader() {
             return leader.request_read(from, context);
         }
+
         let leader = self.leader();
         if leader.is_none() {
             return Err(ReadDropped::NoLeader);
@@ -329,6 +338,7 @@ impl Raft {
         if message_term == term {
             return true;
         }
+
         match body {
             // Respond so that the stale leader learns the new term. Otherwise a node that rejoins
             // with a higher term could neither win an election nor follow that leader. A node that
@@ -400,7 +410,9 @@ impl Raft {
             | Body::Feed { .. }
             | Body::ReadIndexResponse { .. } => NodeId::NONE,
         };
-        let (kind, term) = (body.etcd_name(), self.ballot.term());
+
+        let kind = body.etcd_name();
+        let term = self.ballot.term();
         self.outbox.notice(Notice::LaterTerm { kind, from, message_term, term });
         self.become_follower(message_term, leader);
         true

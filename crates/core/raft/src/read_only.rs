@@ -97,6 +97,7 @@ impl ReadOnly {
         if round > self.round {
             return None;
         }
+
         // Responses can be reordered. The highest round also acknowledges all earlier rounds.
         let latest = self.acked.entry(from).or_default();
         *latest = round.max(*latest);
@@ -120,6 +121,11 @@ impl ReadOnly {
 
     /// Starts one round for all postponed requests, with `index` as their read index.
     pub(crate) fn start_postponed(&mut self, index: Index) {
+        debug_assert!(
+            self.unconfirmed.back().is_none_or(|read| read.index <= index),
+            "read indexes never decrease"
+        );
+
         self.start_round();
         let round = self.round;
         let requests = mem::take(&mut self.postponed);
@@ -137,6 +143,8 @@ impl ReadOnly {
 
     /// Removes and returns the reads up to the round `confirmed`.
     pub(crate) fn take_confirmed(&mut self, confirmed: u64) -> Vec<QueuedReadIndex> {
+        assert!(confirmed <= self.round, "a round is confirmed only after it has started");
+
         // Rounds start at 1 and only increase, so the confirmed reads form a prefix.
         let count = self.unconfirmed.partition_point(|read| read.round <= confirmed);
         self.unconfirmed.drain(..count).collect()

@@ -30,9 +30,12 @@ impl Raft {
         if !self.is_replica() {
             return;
         }
+
         self.relay.reset_ticks = self.relay.reset_ticks.map(|ticks| ticks.saturating_add(1));
         self.relay.silent_ticks = self.relay.silent_ticks.saturating_add(1);
-        let (source, leader) = (self.relay.source, self.leader());
+
+        let source = self.relay.source;
+        let leader = self.leader();
         if self.relay.silent_ticks > timeout || source == leader || !self.conf().is_voter(source) {
             self.change_source();
             return;
@@ -78,6 +81,7 @@ impl Raft {
         if self.role() != Role::Follower || self.leader().is_none() {
             self.relay.subscribers.clear();
         }
+
         for (&to, subscriber) in &mut self.relay.subscribers {
             while let Some(body) = subscriber.next_batch(&self.log, &self.config) {
                 self.outbox.send(to, self.ballot.term(), body);
@@ -95,10 +99,13 @@ impl Raft {
         if !self.is_replica() || from != self.relay.source || self.log.is_installing() {
             return Ok(());
         }
+
         let has_entries = !entries.is_empty();
         // The leader may have sent the same entries, and they may be compacted already.
         let known = entries.partition_point(|entry| entry.index <= self.log.commit());
-        prev = entries.drain(..known).next_back().map_or(prev, |entry| entry.id());
+        if let Some(last_known) = entries.drain(..known).next_back() {
+            prev = last_known.id();
+        }
         if !entries.is_empty() {
             match self.log.try_append(prev, entries) {
                 AppendOutcome::Matched(last) => self.log.commit_to(last),
@@ -109,7 +116,9 @@ impl Raft {
                 }
             }
         }
-        (self.relay.silent_ticks, self.relay.has_responded) = (0, true);
+
+        self.relay.silent_ticks = 0;
+        self.relay.has_responded = true;
         // Only a follower that has a leader is a source.
         self.timer.restart();
         if has_entries {
@@ -127,12 +136,18 @@ impl Raft {
         let leader = self.leader();
         let mut followers = self.conf().voters.clone();
         followers.retain(|voter| *voter != leader);
+
         let relay = &mut self.relay;
         relay.attempts = relay.attempts.wrapping_add(1);
         let turn = self.config.id.0.wrapping_add(relay.attempts);
-        let position = turn.checked_rem(followers.len() as u64);
-        let source = position.and_then(|at| followers.get(usize::try_from(at).ok()?));
-        (relay.source, relay.silent_ticks) = (source.copied().unwrap_or(NodeId::NONE), 0);
+        let source = if followers.is_empty() {
+            NodeId::NONE
+        } else {
+            followers[(turn % followers.len() as u64) as usize]
+        };
+
+        relay.source = source;
+        relay.silent_ticks = 0;
         relay.has_responded = false;
         self.subscribe(self.relay.source);
     }

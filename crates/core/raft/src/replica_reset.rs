@@ -40,6 +40,7 @@ impl Raft {
             self.relay.reset_ticks = None;
             return commit;
         }
+
         if self.request_reset(leader, term) { self.log.commit() } else { commit }
     }
 }

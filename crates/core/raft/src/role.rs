@@ -96,6 +96,10 @@ impl RoleState {
         // Drop all other leader state. Clients retry pending reads, and the next leader probes the
         // followers itself.
         if let RaftState::Leader(leadership) = &self.state {
+            assert!(
+                leadership.read_round() >= self.last_read_round,
+                "read rounds are never reused"
+            );
             self.last_read_round = leadership.read_round();
         }
         self.state = RaftState::Follower { leader };

@@ -54,12 +54,16 @@ impl Subscriber {
     /// Advances the timers. Returns false if the subscription has expired.
     pub(crate) fn tick(&mut self, timeout: u32) -> bool {
         self.silent_ticks += 1;
-        self.stuck_ticks += u32::from(!self.inflight.is_empty());
+        if !self.inflight.is_empty() {
+            self.stuck_ticks += 1;
+        }
+
         // Resend before the replica switches to another source.
         if self.stuck_ticks > timeout / 2 {
             self.inflight.clear();
             self.stuck_ticks = 0;
         }
+
         self.is_due = self.inflight.is_empty();
         self.silent_ticks <= timeout
     }
@@ -67,7 +71,8 @@ impl Subscriber {
     pub(crate) fn acknowledge(&mut self, commit: Index) {
         self.silent_ticks = 0;
         if commit > self.acknowledged {
-            (self.acknowledged, self.stuck_ticks) = (commit, 0);
+            self.acknowledged = commit;
+            self.stuck_ticks = 0;
             self.inflight.retain(|last| *last > commit);
         }
     }
@@ -80,10 +85,18 @@ impl Subscriber {
             0 => pending > 0 || self.is_due,
             count => count < INFLIGHT_MAX && pending >= BATCH_ENTRIES,
         };
-        let prev_term = log.term(prev_index).filter(|_| is_due)?;
+        if !is_due {
+            return None;
+        }
+
+        let prev_term = log.term(prev_index)?;
         let mut entries = log.slice(prev_index.next(), config.max_size_per_message);
         entries.truncate(usize::try_from(pending).unwrap_or(usize::MAX));
-        self.inflight.extend(entries.last().map(|entry| entry.index));
+
+        if let Some(last) = entries.last() {
+            assert!(last.index <= log.commit(), "a source sends only committed entries");
+            self.inflight.push_back(last.index);
+        }
         self.is_due = false;
         Some(Body::Feed { prev_index, prev_term, entries })
     }

@@ -35,8 +35,10 @@ impl Raft {
         let WitnessResponse { request, accepted, record } = response;
         let is_usable =
             self.lost_log == LostLog::Intact && record.position.term.0 <= validate::LIMIT;
-        let link = self.witness.as_mut().filter(|link| link.name == request.name && is_usable);
-        let Some(link) = link else { return };
+        let Some(link) = &mut self.witness else { return };
+        if link.name != request.name || !is_usable {
+            return;
+        }
         link.observe(response);
 
         let term = self.ballot.term();
@@ -63,7 +65,8 @@ impl Raft {
     pub(crate) fn tick_witness(&mut self) {
         let is_voter = self.conf().is_voter(self.config.id);
         let Some(link) = &mut self.witness else { return };
-        if link.tick(self.config.election_ticks) && is_voter {
+        let is_probe_due = link.tick(self.config.election_ticks);
+        if is_probe_due && is_voter {
             let position = WitnessPosition { term: self.ballot.term(), serial: 0 };
             self.outbox.ask_witness(link.request(position, self.log.last(), WitnessCall::Probe));
         }

@@ -206,6 +206,7 @@ impl ConfState {
         self.voters.dedup();
         self.learners.sort_unstable();
         self.learners.dedup();
+
         let voters = &self.voters;
         self.learners.retain(|node| voters.binary_search(node).is_err());
     }

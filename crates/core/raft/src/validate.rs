@@ -40,6 +40,7 @@ pub(crate) fn restored(
     }
     let last_index = consecutive(first, entries, Term(LIMIT))
         .map_err(|index| RestoreError::Entries { index })?;
+
     // A node that lacks committed entries could vote for a leader that lacks them too, and the
     // entries would be lost everywhere.
     if hard_state.commit > last_index {
@@ -64,6 +65,7 @@ pub(crate) fn message(message: &Message, id: NodeId) -> Result<(), StepError> {
     if term.0 > LIMIT {
         return malformed("its term is out of range");
     }
+
     // Forwarded requests have no term, because any current leader may handle them. A former leader
     // passes them on under the original sender's ID, and a transfer request has the transferee as
     // its sender. Either may be the receiving leader itself.
@@ -89,7 +91,11 @@ pub(crate) fn message(message: &Message, id: NodeId) -> Result<(), StepError> {
     if *term == Term::ZERO && !is_forwarded {
         return malformed("it has no term");
     }
-    self::body(body, *term).map_or(Ok(()), malformed)
+
+    match self::body(body, *term) {
+        Some(reason) => malformed(reason),
+        None => Ok(()),
+    }
 }
 
 /// Returns the reason why a message body is invalid, if it is.
@@ -101,10 +107,13 @@ fn body(body: &Body, term: Term) -> Option<&'static str> {
             if prev_index.0 > LIMIT || *prev_term > term {
                 return Some("its previous index or term is out of range");
             }
+
             // A leader has no entries from terms after its own. Accepting one would let this node
             // win elections that it should lose.
-            let fits = consecutive(prev, entries, term).is_ok();
-            (!fits).then_some("its entries are not consecutive, or from a later term")
+            if consecutive(prev, entries, term).is_err() {
+                return Some("its entries are not consecutive, or from a later term");
+            }
+            None
         }
         Body::Snapshot(snapshot) => {
             let EntryId { index, term: entry_term } = snapshot.meta.id();
@@ -112,15 +121,18 @@ fn body(body: &Body, term: Term) -> Option<&'static str> {
                 && index.0 <= LIMIT
                 && entry_term > Term::ZERO
                 && entry_term <= term;
-            (!fits).then_some("its snapshot index or term is out of range")
+            if fits { None } else { Some("its snapshot index or term is out of range") }
         }
         Body::Propose { entries } if entries.is_empty() => Some("it proposes nothing"),
-        Body::Propose { entries } => entries
-            .iter()
-            .any(|it| it.kind == EntryKind::ConfChangeV2)
-            .then_some("it proposes a membership change of more than one node"),
-        Body::Subscribe { commit, .. } => (commit.0 > LIMIT).then_some("its index is out of range"),
-        Body::AppendResponse { .. }
+        Body::Propose { entries }
+            if entries.iter().any(|it| it.kind == EntryKind::ConfChangeV2) =>
+        {
+            Some("it proposes a membership change of more than one node")
+        }
+        Body::Subscribe { commit, .. } if commit.0 > LIMIT => Some("its index is out of range"),
+        Body::Propose { .. }
+        | Body::Subscribe { .. }
+        | Body::AppendResponse { .. }
         | Body::Heartbeat { .. }
         | Body::HeartbeatResponse { .. }
         | Body::Vote { .. }

@@ -109,40 +109,63 @@ impl WitnessRecord {
     /// after it has durably replaced this one by compare-and-swap.
     #[must_use]
     pub fn respond(&self, request: WitnessRequest) -> WitnessResponse {
+        let accepted = self.accepts(&request);
+        let record = if accepted { self.after(&request) } else { self.clone() };
+        debug_assert!(record.position >= self.position, "a record's position never decreases");
+        WitnessResponse { request, accepted, record }
+    }
+
+    fn accepts(&self, request: &WitnessRequest) -> bool {
         if self.is_retired {
-            return WitnessResponse { request, accepted: false, record: self.clone() };
+            return false;
         }
 
-        let WitnessRequest { from: vote, position, entry, .. } = request;
-        let is_newer = position > self.position;
-        let with = |grant| Self { position, vote, grant, committed: entry, is_retired: false };
-        let changed = match &request.call {
-            WitnessCall::Probe => Some(self.clone()),
-            WitnessCall::Confirm(_) => (self.position.term <= position.term).then(|| self.clone()),
-            WitnessCall::PreVote(it) => self.may_vote(&request, it).then(|| self.clone()),
-            // The grant stays: the new leader's half may not have the committed entries yet.
-            WitnessCall::Vote(it) => self.may_vote(&request, it).then(|| {
-                if is_newer { Self { position, vote, ..self.clone() } } else { self.clone() }
-            }),
-            WitnessCall::Grant(half) => {
-                is_newer.then(|| with(Some(Grant { term: position.term, half: half.clone() })))
+        match &request.call {
+            WitnessCall::Probe => true,
+            WitnessCall::Confirm(_) => self.position.term <= request.position.term,
+            WitnessCall::PreVote(candidacy) | WitnessCall::Vote(candidacy) => {
+                self.may_vote(request, candidacy)
             }
-            WitnessCall::Release => is_newer.then(|| with(None)),
-        };
-        let accepted = changed.is_some();
-        WitnessResponse { request, accepted, record: changed.unwrap_or_else(|| self.clone()) }
+            WitnessCall::Grant(_) | WitnessCall::Release => request.position > self.position,
+        }
+    }
+
+    /// Returns the record that results from accepting `request`.
+    fn after(&self, request: &WitnessRequest) -> Self {
+        let WitnessRequest { from: vote, position, entry: committed, .. } = *request;
+        let with_grant = |grant| Self { position, vote, grant, committed, is_retired: false };
+
+        match &request.call {
+            WitnessCall::Probe | WitnessCall::Confirm(_) | WitnessCall::PreVote(_) => self.clone(),
+            // A repeated vote must not move the position back.
+            WitnessCall::Vote(_) if position <= self.position => self.clone(),
+            // The grant stays: the new leader's half may not have the committed entries yet.
+            WitnessCall::Vote(_) => Self { position, vote, ..self.clone() },
+            WitnessCall::Grant(half) => {
+                with_grant(Some(Grant { term: position.term, half: half.clone() }))
+            }
+            WitnessCall::Release => with_grant(None),
+        }
     }
 
     fn may_vote(&self, request: &WitnessRequest, candidacy: &Candidacy) -> bool {
-        let (own, asked) = (self.position.term, request.position.term);
-        let is_free = own < asked || (own == asked && self.vote == request.from);
+        let own_term = self.position.term;
+        let asked_term = request.position.term;
+        let is_free =
+            own_term < asked_term || (own_term == asked_term && self.vote == request.from);
+
+        // Entries that were committed under a grant are only on its half and on later leaders.
         let is_complete = self.grant.as_ref().is_none_or(|grant| {
             request.entry.term > grant.term
                 || grant.half.iter().any(|node| candidacy.half.contains(node))
         });
-        let (last, committed) = (request.entry, self.committed);
+
+        let last = request.entry;
+        let committed = self.committed;
         let is_current = (last.term, last.index) >= (committed.term, committed.index);
-        is_free && is_complete && is_current && self.position >= candidacy.seen
+
+        let is_rolled_back = self.position < candidacy.seen;
+        is_free && is_complete && is_current && !is_rolled_back
     }
 }
 

@@ -68,12 +68,19 @@ impl WriteQueue {
 
     /// Records that the next `Ready` contains a write.
     pub(crate) fn push(&mut self, hard_state: HardState) {
-        let (number, started_at) = (self.next_number(), self.ticks);
+        let number = self.next_number();
+        let started_at = self.ticks;
         self.in_flight.push_back(WriteInFlight { number, hard_state, started_at });
     }
 
     /// Records that the next `Ready` was issued, with or without a write.
     pub(crate) fn issue(&mut self, hard_state: HardState) {
+        assert!(hard_state.term >= self.last.term, "the stored term never decreases");
+        assert!(hard_state.commit >= self.last.commit, "the stored commit index never decreases");
+        if hard_state.term == self.last.term && !self.last.vote.is_none() {
+            assert_eq!(hard_state.vote, self.last.vote, "a stored vote lasts for its whole term");
+        }
+
         self.last_number = self.next_number();
         self.last = hard_state;
     }
@@ -81,6 +88,7 @@ impl WriteQueue {
     /// Records that the writes up to `number` are durable.
     pub(crate) fn persisted(&mut self, number: u64) {
         assert!(number <= self.last_number, "ready {number} was never issued");
+
         // Storage completes writes in order, so one acknowledgment covers all earlier writes.
         while let Some(oldest) = self.in_flight.front()
             && oldest.number <= number

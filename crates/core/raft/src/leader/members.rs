@@ -23,10 +23,12 @@ impl Leader<'_> {
         if !self.conf.is_voter(self.state.transferee()) {
             self.state.transfer = None;
         }
+
         // With fewer voters, the smaller quorum may already have acknowledged entries or read
         // rounds.
         self.advance_commit();
         self.confirm_reads();
+
         if !self.conf.is_voter(self.config.id) && self.state.removal.is_none() {
             self.state.removal = Some(LeaderRemoval::new(self.log.commit()));
             // Give the voters a full election timeout to learn of the removal.
@@ -41,6 +43,7 @@ impl Leader<'_> {
             self.state.progress.remove(&node);
             return;
         }
+
         let is_learner = !self.conf.is_voter(node);
         let next = self.log.last_index();
         let max_inflight = self.config.max_inflight_messages;

@@ -34,6 +34,7 @@ impl Leader<'_> {
         if proposals.iter().any(|proposal| self.removes_needed_voter(proposal)) {
             return Err(ProposalDropped::Needed);
         }
+
         let bytes: u64 = proposals.iter().map(|it| it.data.len() as u64).sum();
         let waiting = self.state.uncommitted_bytes;
         let total = waiting.saturating_add(bytes);
@@ -42,6 +43,7 @@ impl Leader<'_> {
         if waiting > 0 && bytes > 0 && total > self.config.max_uncommitted_bytes {
             return Err(ProposalDropped::Full);
         }
+
         self.state.uncommitted_bytes = total;
         for proposal in proposals {
             self.append(proposal);
@@ -73,12 +75,14 @@ impl Leader<'_> {
             // already been accepted.
             EntryKind::ConfChange | EntryKind::ConfChangeV2 => {
                 if self.state.pending_conf_index > self.log.applied() {
-                    (kind, data) = (EntryKind::Normal, Bytes::new());
+                    kind = EntryKind::Normal;
+                    data = Bytes::new();
                 } else {
                     self.state.pending_conf_index = index;
                 }
             }
         }
+
         self.log.push(Entry { kind, term: self.term, index, data });
     }
 }

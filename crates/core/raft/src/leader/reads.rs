@@ -27,6 +27,7 @@ impl Leader<'_> {
             self.send(from, Body::ReadIndexResponse { index, context });
             return Ok(());
         }
+
         if self.state.reads.is_full() {
             return Err(ReadDropped::Full);
         }
@@ -48,7 +49,8 @@ impl Leader<'_> {
     /// Returns the commit index, once the leader has committed an entry in its term. Until then it
     /// may lag behind its predecessor's, and a read could miss an acknowledged write.
     fn read_index(&self) -> Option<Index> {
-        Some(self.log.commit()).filter(|index| self.log.term(*index) == Some(self.term))
+        let commit = self.log.commit();
+        if self.log.term(commit) == Some(self.term) { Some(commit) } else { None }
     }
 
     /// Starts a round for the postponed reads, if there is a read index.
@@ -57,6 +59,7 @@ impl Leader<'_> {
             return;
         }
         let Some(index) = self.read_index() else { return };
+
         self.state.reads.start_postponed(index);
         // A sole voter is its own majority, so its reads are confirmed immediately.
         self.confirm_reads();
@@ -82,7 +85,8 @@ impl Leader<'_> {
     pub(crate) fn confirm_reads(&mut self) {
         let confirmed = self.quorum().confirmed_round(|node| self.acked_round(node));
         for read in self.state.reads.take_confirmed(confirmed) {
-            let (index, ReadIndexRequest { from, context }) = (read.index, read.request);
+            let index = read.index;
+            let ReadIndexRequest { from, context } = read.request;
             if from == self.config.id {
                 self.outbox.confirm_read(ReadState { index, context });
             } else {

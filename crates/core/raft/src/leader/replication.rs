@@ -22,8 +22,8 @@ impl Leader<'_> {
             // Only the first append may be empty, to deliver a new commit index. Later ones need
             // entries, or this loop would never terminate.
             let progress = self.state.progress.get(&node);
-            let bump = progress.is_some_and(|it| it.can_bump_commit(commit));
-            let mut sent = self.send_append(node, bump);
+            let has_new_commit = progress.is_some_and(|it| it.can_bump_commit(commit));
+            let mut sent = self.send_append(node, has_new_commit);
             while sent {
                 sent = self.send_append(node, false);
             }
@@ -42,10 +42,12 @@ impl Leader<'_> {
         if self.state.removal.is_some() {
             self.state.reads.start_round();
         }
-        let is_wanted = self.state.removal.is_some() || self.state.reads.is_waiting();
+
+        let needs_round = self.state.removal.is_some() || self.state.reads.is_waiting();
         let round = self.state.reads.round();
         let context =
-            if is_wanted { Bytes::copy_from_slice(&round.to_le_bytes()) } else { Bytes::new() };
+            if needs_round { Bytes::copy_from_slice(&round.to_le_bytes()) } else { Bytes::new() };
+
         for node in nodes {
             let Some(progress) = self.state.progress.get_mut(&node) else { continue };
             // A heartbeat has no log consistency check, so cap the commit index at the match index.
@@ -75,6 +77,7 @@ impl Leader<'_> {
         let is_held_back = is_blank && self.quorum().holds_back_blank(from, self.term);
         let hint = reject.map(|it| self.probe_hint(it));
         let available = self.log.first_index();
+
         let Some(progress) = self.follower_mut(from) else { return };
         // Any response shows that the follower is active, even a stale rejection.
         progress.set_recently_active(true);
@@ -100,18 +103,21 @@ impl Leader<'_> {
         if progress.match_index() > Index::ZERO {
             *progress = new;
         }
+
         let entries = Vec::new();
         self.send(node, Body::Feed { prev_index: Index::ZERO, prev_term: Term::ZERO, entries });
     }
 
     /// Handles a read replica's report that a follower has fed it the log up to `commit`.
     pub(crate) fn handle_relay_report(&mut self, from: NodeId, commit: Index) {
-        let (available, timeout) = (self.log.first_index(), relay_timeout(self.config));
+        let available = self.log.first_index();
+        let timeout = relay_timeout(self.config);
         // A replica that lags by more than an election timeout has a slow source.
         let is_current = commit >= self.state.checked_commits[0];
         if commit > self.log.last_index() {
             return;
         }
+
         let Some(progress) = self.follower_mut(from).filter(|it| it.is_learner()) else { return };
         progress.set_recently_active(true);
         progress.accept(commit, available);
@@ -128,11 +134,13 @@ impl Leader<'_> {
         let Some(progress) = self.follower_mut(from) else { return LeaderOutcome::Continue };
         progress.record_heartbeat_response();
         progress.pace.record_response();
+
         // Lost appends are not reported, so send another, even if it is empty. If an earlier one
         // was lost, the follower rejects this one with a hint.
         if progress.match_index() < last_index || progress.state() == ProgressState::Probe {
             self.send_append(from, true);
         }
+
         let Some(round) = self.state.reads.acked(from, context) else {
             return LeaderOutcome::Continue;
         };
@@ -198,8 +206,11 @@ impl Leader<'_> {
     /// Returns false if nothing was sent, for example because the follower is paused, or because
     /// there are no entries to send and `may_be_empty` is false.
     fn send_append(&mut self, to: NodeId, may_be_empty: bool) -> bool {
-        let progress = self.state.progress.get_mut(&to);
-        let Some(progress) = progress.filter(|it| !it.is_paused()) else { return false };
+        let Some(progress) = self.state.progress.get_mut(&to) else { return false };
+        if progress.is_paused() {
+            return false;
+        }
+
         let prev_index = progress.next_index().prev();
         // The follower's consistency check needs the previous entry's term. If that entry is
         // compacted, send a snapshot.
@@ -212,6 +223,7 @@ impl Leader<'_> {
         if entries.is_empty() && !may_be_empty {
             return false;
         }
+
         let commit = self.log.commit();
         progress.sent_append(entries.len() as u64, commit);
         self.send(to, Body::Append { prev_index, prev_term, entries, commit });
@@ -221,14 +233,13 @@ impl Leader<'_> {
     fn send_snapshot(&mut self, to: NodeId) -> bool {
         // The driver builds the snapshot from the applied state, and cannot build an older one.
         let index = self.log.applied();
-        let (Some(progress), Some(term)) = (self.state.progress.get_mut(&to), self.log.term(index))
-        else {
-            return false;
-        };
+        let Some(progress) = self.state.progress.get_mut(&to) else { return false };
+        let Some(term) = self.log.term(index) else { return false };
         // Do not waste a large snapshot on a node that is down.
         if !progress.is_recently_active() {
             return false;
         }
+
         progress.become_snapshot(index);
         let meta = SnapshotMeta { index, term, conf: self.conf.clone() };
         self.send(to, Body::Snapshot(RaftSnapshot { meta, data: Bytes::new() }));

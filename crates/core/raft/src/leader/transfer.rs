@@ -22,6 +22,7 @@ impl Leader<'_> {
         if !self.conf.is_voter(to) || self.state.removal.is_some() || is_in_progress {
             return;
         }
+
         self.state.transfer = None;
         if to != self.config.id {
             self.start_transfer(to, TransferReason::Request);
@@ -29,6 +30,11 @@ impl Leader<'_> {
     }
 
     fn start_transfer(&mut self, to: NodeId, reason: TransferReason) {
+        debug_assert!(
+            to != self.config.id && self.conf.is_voter(to),
+            "leadership passes only to another voter"
+        );
+
         // Give the transferee a full election timeout.
         self.state.check_elapsed = 0;
         self.state.transfer = Some(Transfer { to, reason });
@@ -54,6 +60,7 @@ impl Leader<'_> {
         if is_busy || !self.writes.is_stalled() {
             return;
         }
+
         let Some(to) = self.successor() else { return };
         self.outbox.notice(Notice::DiskStalled { to, term: self.term });
         self.start_transfer(to, TransferReason::Stall);
@@ -72,15 +79,17 @@ impl Leader<'_> {
     fn successor(&self) -> Option<NodeId> {
         let persisted = self.log.persisted();
         let held_by = |node: NodeId| -> Option<Index> {
-            let progress = self.state.progress.get(&node).filter(|_| node != self.config.id)?;
+            let progress = self.state.progress.get(&node)?;
             let is_ahead = progress.is_recently_active() && progress.match_index() > persisted;
-            is_ahead.then_some(progress.match_index())
+            if is_ahead && node != self.config.id { Some(progress.match_index()) } else { None }
         };
+
         // If only a minority is ahead, the other disks are stalled too, and a new leader would not
         // help.
         if !self.quorum().could_elect(|voter| held_by(voter).is_some()) {
             return None;
         }
+
         // The most up-to-date voter catches up soonest.
         let most = self.conf.voters.iter().filter_map(|&voter| held_by(voter)).max()?;
         self.conf.voters.iter().copied().find(|&voter| held_by(voter) == Some(most))

@@ -143,6 +143,7 @@ impl Leader<'_> {
     fn request_choice(&mut self) {
         let interval = self.request_interval();
         let grants = &mut self.state.grants;
+        debug_assert!(self.log.commit() >= grants.reported, "the commit index never decreases");
         grants.serial += 1;
         grants.reported = self.log.commit();
         grants.reported_ticks = 0;
@@ -153,7 +154,10 @@ impl Leader<'_> {
             grants.excluded = self.conf.voters.iter().copied().filter(is_excluded).collect();
         }
 
-        let call = grants.choice.half.clone().map_or(WitnessCall::Release, WitnessCall::Grant);
+        let call = match &grants.choice.half {
+            Some(half) => WitnessCall::Grant(half.clone()),
+            None => WitnessCall::Release,
+        };
         self.ask_witness(self.state.grants.serial, call);
     }
 
@@ -186,32 +190,37 @@ impl Leader<'_> {
 
     /// Handles a response whose record has no later term than this leader's.
     pub(crate) fn handle_witness_response(&mut self, response: &WitnessResponse) {
-        let GrantState { choice, excluded, confirmed_round, confirm_ticks, .. } =
-            &mut self.state.grants;
+        let GrantState {
+            choice, excluded, confirmed_round, confirm_ticks, slow_confirmations, ..
+        } = &mut self.state.grants;
         let asked = response.request.position;
         let is_accepted = response.accepted && asked.term == self.term;
         if is_accepted && asked.serial > choice.after_serial {
             choice.accepted = choice.accepted.max(Some(asked));
             choice.request_ticks = None;
-            excluded.retain(|node| choice.half.as_ref().is_some_and(|half| !half.contains(node)));
+            match &choice.half {
+                Some(half) => excluded.retain(|node| !half.contains(node)),
+                None => excluded.clear(),
+            }
         }
 
         // The record was rolled back, or this response was delayed.
-        if Some(response.record.position) < choice.accepted {
+        if choice.accepted.is_some_and(|accepted| response.record.position < accepted) {
             choice.request_ticks = choice.request_ticks.or(Some(0));
             return;
         }
+
         // A witness that can only be read is of no use to a half that waits for its grant.
         if choice.accepted.is_some() || choice.half.is_none() {
             choice.silent_ticks = 0;
         }
+
         if is_accepted && let WitnessCall::Confirm(round) = response.request.call {
             *confirmed_round = round.max(*confirmed_round);
             *confirm_ticks = 0;
-            let took = self.witness.map_or(0, |link| link.read_ticks);
-            let count = &mut self.state.grants.slow_confirmations;
-            *count =
-                if took > self.config.election_ticks / 2 { count.saturating_add(1) } else { 0 };
+            let read_ticks = self.witness.map_or(0, |link| link.read_ticks);
+            let is_slow = read_ticks > self.config.election_ticks / 2;
+            *slow_confirmations = if is_slow { slow_confirmations.saturating_add(1) } else { 0 };
         }
         self.use_witness();
     }
