@@ -6,6 +6,7 @@
 //! This module is internal to quoin: a release may add variants to [`Rpc`].
 
 use crate::etcdserverpb::request_op::Request;
+use crate::raftpb;
 
 /// The directions in which an RPC carries more than one message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -308,6 +309,12 @@ pub fn unknown_path_message(path: &str, has_service: impl FnOnce(&str) -> bool) 
         Some((service, _)) => format!("unknown service {service}"),
         None => format!("malformed method name: {path:?}"),
     }
+}
+
+/// Returns whether a peer's `message` is a `MsgApp`, the request of Raft's `AppendEntries` RPC.
+#[must_use]
+pub fn is_append(message: &raftpb::Message) -> bool {
+    message.r#type == i32::from(raftpb::MessageType::MsgApp)
 }
 
 #[cfg(test)]

@@ -179,11 +179,6 @@ fn is_link_heartbeat(message: &Message) -> bool {
     message.r#type == i32::from(MessageType::MsgHeartbeat) && message.from == 0 && message.to == 0
 }
 
-/// Returns whether `message` is a `MsgApp`.
-pub(crate) fn is_append(message: &Message) -> bool {
-    message.r#type == i32::from(MessageType::MsgApp)
-}
-
 /// Returns whether `message` is a `MsgSnap`.
 pub(super) fn is_snapshot(message: &Message) -> bool {
     message.r#type == i32::from(MessageType::MsgSnap)

@@ -15,6 +15,7 @@ use hyper::StatusCode;
 use prost::Message as _;
 use quoin_api::raftpb::Message;
 use quoin_api::resend::{Delivery, may_resend};
+use quoin_api::rpc::is_append;
 use quoin_log::record;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
@@ -86,7 +87,7 @@ async fn work(link: Arc<PeerLink>, messages: Arc<Mutex<queue::Receiver>>, prefer
         // One worker waits on the queue while the others wait for the lock.
         let Some(message) = messages.lock().await.recv(preferred).await else { return };
         let was_snapshot = codec::is_snapshot(&message);
-        let was_append = codec::is_append(&message);
+        let was_append = is_append(&message);
         let started = Instant::now();
         let body = Bytes::from(message.encode_to_vec());
         let length = body.len() as u64;

@@ -14,6 +14,7 @@ use std::task::{Context, Poll};
 
 use quoin_api::peer_extensions::{FEED, is_proposal};
 use quoin_api::raftpb::{Entry, Message};
+use quoin_api::rpc::is_append;
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 
@@ -150,7 +151,7 @@ impl Receiver {
 
 fn is_bulk(message: &Message) -> bool {
     let has_entries = is_proposal(message) || message.r#type == FEED;
-    has_entries || codec::is_append(message) || codec::is_snapshot(message)
+    has_entries || is_append(message) || codec::is_snapshot(message)
 }
 
 /// Returns the in-memory size of a message's entries and snapshot data.

@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex};
 use quoin_api::history::HistoryId;
 use quoin_api::peer_extensions;
 use quoin_api::raftpb::Message;
+use quoin_api::rpc::is_append;
 use quoin_log::record;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -90,7 +91,7 @@ impl Routes {
         // Never send a snapshot on a stream, where it would block all later messages.
         let streams: &[(&Arc<StreamSlot>, &'static str)] = if codec::is_snapshot(&message) {
             &[]
-        } else if codec::is_append(&message) {
+        } else if is_append(&message) {
             // The peer opens its two streams separately, so only one may be attached so far.
             &[(&self.append, "streamMsgAppV2"), (&self.message, "streamMsg")]
         } else {

@@ -18,13 +18,14 @@ use bytes::{Bytes, BytesMut};
 use hyper::body::{Body, Frame};
 use quoin_api::history::HistoryId;
 use quoin_api::raftpb::Message;
+use quoin_api::rpc::is_append;
 use quoin_log::{LogRecord, record};
 use tokio::time::{Interval, MissedTickBehavior, interval_at};
 
 use super::codec::{StreamEncoder, StreamKind};
 use super::link::PeerLink;
 use super::queue::{self, OfferResult, Receiver, Sender};
-use super::{codec, limits, locked};
+use super::{limits, locked};
 
 /// Holds the outgoing stream of one type that a peer has attached, if any.
 pub(super) struct StreamSlot {
@@ -176,7 +177,7 @@ impl StreamBody {
         let started = Instant::now();
         self.encoder.message(message, &mut self.buffer);
         // As in etcd, only appends on the msgapp stream count toward the follower statistics.
-        if self.slot.kind == StreamKind::Append && codec::is_append(message) {
+        if self.slot.kind == StreamKind::Append && is_append(message) {
             self.slot.link.append_sent(Some(started.elapsed()));
         }
     }

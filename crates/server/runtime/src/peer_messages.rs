@@ -1,6 +1,7 @@
 //! Checks, converts and counts the Raft messages between the consensus thread and the transport.
 
 use prost::Message as _;
+use quoin_api::rpc::is_append;
 use quoin_api::{peer_extensions, raftpb};
 use quoin_node::wire::{self, WireError};
 use quoin_raft::Message;
@@ -55,10 +56,6 @@ impl NodeHandle {
         let permit = self.peer_queue_permit(bytes).ok_or(ReceiveError::QueueFull)?;
         self.input(QueuedInput::Message(message, permit)).map_err(|_| ReceiveError::QueueFull)
     }
-}
-
-fn is_append(message: &raftpb::Message) -> bool {
-    message.r#type() == raftpb::MessageType::MsgApp
 }
 
 /// Splits forwarded proposals into messages of about [`PROPOSALS_BYTES`], so that a heartbeat never

@@ -8,10 +8,11 @@
 use bytes::{Buf, BufMut, BytesMut};
 use prost::Message as _;
 use quoin_api::raftpb::{Entry, Message, MessageType};
+use quoin_api::rpc::is_append;
 
 use super::{
     FrameError, InputBuffer, LENGTH_BYTES, MessagePrefix, StreamFrame, check_length,
-    decode_message, is_append, put_with_length,
+    decode_message, put_with_length,
 };
 use crate::limits;
 
