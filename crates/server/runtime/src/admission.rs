@@ -157,8 +157,14 @@ impl<W> AdmissionController<W> {
             bulk_credit: None,
             paced_at: now,
         };
-        let (queues, schedule) = Default::default();
-        Self { window, queues, schedule, waiting: 0, waiting_bytes: 0, now }
+        Self {
+            window,
+            queues: HashMap::new(),
+            schedule: VecDeque::new(),
+            waiting: 0,
+            waiting_bytes: 0,
+            now,
+        }
     }
 
     /// Admits, queues or rejects a write whose entry is `bytes` long.
@@ -168,16 +174,20 @@ impl<W> AdmissionController<W> {
         demand: WriteDemand,
         bytes: usize,
     ) -> AdmissionDecision<W> {
+        self.debug_assert_queues();
+
         let cost = demand.cost(bytes);
         if self.schedule.is_empty() && self.window.is_open() && !self.window.defers(bytes) {
             return AdmissionDecision::Admitted(write, self.window.enter(cost, bytes));
         }
+
         let is_light =
             self.queues.get(&demand.flow).is_none_or(|queue| queue.cost < LIGHT_FLOW_COST);
         let bound = |max: usize| if is_light { max + max / 8 } else { max };
         if self.waiting >= bound(WAITING_MAX) || self.waiting_bytes >= bound(WAITING_BYTES_MAX) {
             return AdmissionDecision::Rejected(write);
         }
+
         let queue = self.queues.entry(demand.flow).or_insert_with(|| {
             self.schedule.push_back(demand.flow);
             FlowQueue { writes: VecDeque::new(), cost: 0, deficit: QUANTUM }
@@ -191,6 +201,8 @@ impl<W> AdmissionController<W> {
 
     /// Admits the next queued write in round-robin order, if the window has capacity.
     pub(crate) fn admit_next(&mut self) -> Option<(W, AdmissionTicket)> {
+        self.debug_assert_queues();
+
         // Each round increases every deficit, so a write is found within `WINDOW / QUANTUM` rounds.
         let mut deferred = 0;
         while self.window.is_open() && deferred < self.schedule.len() {
@@ -201,6 +213,7 @@ impl<W> AdmissionController<W> {
                 self.schedule.rotate_left(1);
                 continue;
             }
+
             deferred = 0;
             let deficit = queue.deficit;
             let Some(next) = queue.pop_if(|next| next.cost <= deficit) else {
@@ -208,6 +221,7 @@ impl<W> AdmissionController<W> {
                 self.schedule.rotate_left(1);
                 continue;
             };
+
             queue.deficit -= next.cost;
             if queue.writes.is_empty() {
                 self.queues.remove(&flow);
@@ -224,12 +238,21 @@ impl<W> AdmissionController<W> {
     /// still take. `None` disables pacing.
     pub(crate) fn pace(&mut self, headroom: Option<usize>, now: impl FnOnce() -> Instant) {
         let window = &mut self.window;
-        window.bulk_credit = headroom.map(|headroom| {
-            let now = now();
-            let elapsed = now - std::mem::replace(&mut window.paced_at, now);
-            let earned = (headroom as f64 * elapsed.div_duration_f64(PACING_HORIZON)) as i64;
-            window.bulk_credit.map_or(0, |it| it.saturating_add(earned).min(headroom as i64 / 8))
-        });
+        let Some(headroom) = headroom else {
+            window.bulk_credit = None;
+            return;
+        };
+
+        let now = now();
+        let elapsed = now - window.paced_at;
+        window.paced_at = now;
+
+        let earned = (headroom as f64 * elapsed.div_duration_f64(PACING_HORIZON)) as i64;
+        let credit_max = headroom as i64 / 8;
+        window.bulk_credit = match window.bulk_credit {
+            Some(credit) => Some(credit.saturating_add(earned).min(credit_max)),
+            None => Some(0),
+        };
     }
 
     /// Returns true if queued writes may be waiting only for time to pass.
@@ -239,11 +262,16 @@ impl<W> AdmissionController<W> {
 
     /// Releases a write's share of the window, unless its epoch has already expired.
     pub(crate) fn release(&mut self, ticket: AdmissionTicket) {
-        match self.window.epoch.wrapping_sub(ticket.epoch) {
-            0 => self.window.current -= u64::from(ticket.cost),
-            1 => self.window.previous -= u64::from(ticket.cost),
-            _ => {}
-        }
+        let age_epochs = self.window.epoch.wrapping_sub(ticket.epoch);
+        let in_flight = match age_epochs {
+            0 => &mut self.window.current,
+            1 => &mut self.window.previous,
+            _ => return,
+        };
+
+        let cost = u64::from(ticket.cost);
+        debug_assert!(cost <= *in_flight, "a ticket is released at most once");
+        *in_flight -= cost;
     }
 
     /// Advances the clock and the epoch. Removes and returns the writes that have been queued too
@@ -252,9 +280,11 @@ impl<W> AdmissionController<W> {
         self.now = now;
         let window = &mut self.window;
         if now - window.epoch_started_at >= EPOCH {
-            (window.epoch, window.epoch_started_at) = (window.epoch.wrapping_add(1), now);
+            window.epoch = window.epoch.wrapping_add(1);
+            window.epoch_started_at = now;
             window.previous = std::mem::take(&mut window.current);
         }
+
         let mut expired = Vec::new();
         self.queues.retain(|_, queue| {
             while let Some(oldest) = queue.pop_if(|oldest| now - oldest.since >= WAIT_MAX) {
@@ -272,6 +302,15 @@ impl<W> AdmissionController<W> {
     pub(crate) fn into_waiting(self) -> impl Iterator<Item = W> {
         self.queues.into_values().flat_map(|queue| queue.writes).map(|waiting| waiting.write)
     }
+
+    fn debug_assert_queues(&self) {
+        debug_assert_eq!(self.schedule.len(), self.queues.len(), "each queue is scheduled once");
+        debug_assert!(self.queues.len() <= self.waiting, "empty queues are removed");
+        debug_assert!(
+            self.waiting == 0 || !self.schedule.is_empty(),
+            "every waiting write is scheduled, so that no later write of its connection passes it"
+        );
+    }
 }
 
 impl AdmissionWindow {
@@ -285,7 +324,11 @@ impl AdmissionWindow {
     }
 
     fn enter(&mut self, cost: u32, bytes: usize) -> AdmissionTicket {
-        if let Some(credit) = self.bulk_credit.as_mut().filter(|_| bytes >= BULK_BYTES_MIN) {
+        debug_assert!(self.is_open(), "a write is admitted only while the window has capacity");
+
+        if bytes >= BULK_BYTES_MIN
+            && let Some(credit) = &mut self.bulk_credit
+        {
             *credit -= bytes as i64;
         }
         self.current += u64::from(cost);
@@ -295,7 +338,12 @@ impl AdmissionWindow {
 
 impl<W> FlowQueue<W> {
     fn pop_if(&mut self, is_due: impl FnOnce(&QueuedWrite<W>) -> bool) -> Option<QueuedWrite<W>> {
-        self.cost -= u64::from(self.writes.front().filter(|first| is_due(first))?.cost);
+        let first = self.writes.front()?;
+        if !is_due(first) {
+            return None;
+        }
+
+        self.cost -= u64::from(first.cost);
         self.writes.pop_front()
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! - If the client disconnects, its record stays open until the entry is applied or times out.
 //! - If the proposal times out, the record is written with `"outcome":"unknown"` and the proposal
-//!   ID. An `ProposalOutcome` record with the same ID follows if the entry is applied later.
+//!   ID. An `Outcome` record with the same ID follows if the entry is applied later.
 
 use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -43,6 +43,7 @@ pub async fn track<T>(record: &mut Option<AuditRecord>, handler: impl Future<Out
         let open = OpenRecord { record: Some(record), result: None, unknown: None };
         SharedRecord(Arc::new(Mutex::new(open)))
     });
+
     let output = CURRENT.scope(shared.clone(), handler).await;
     *record = shared.and_then(|shared| shared.lock().take());
     output
@@ -50,8 +51,10 @@ pub async fn track<T>(record: &mut Option<AuditRecord>, handler: impl Future<Out
 
 /// Adds fields to the record of the enclosing [`track`], if there is one.
 pub fn update(fields: impl FnOnce(&mut AuditRecord) -> &mut AuditRecord) {
-    if let Some(shared) = SharedRecord::current() {
-        shared.lock().record.as_mut().map(fields);
+    if let Some(shared) = SharedRecord::current()
+        && let Some(record) = &mut shared.lock().record
+    {
+        fields(record);
     }
 }
 
@@ -108,7 +111,9 @@ impl SharedRecord {
     ) {
         let mut open = self.lock();
         open.result = Some(result_of(completion));
-        open.unknown = is_unknown(completion).then_some(proposal_id).or(open.unknown);
+        if is_unknown(completion) {
+            open.unknown = Some(proposal_id);
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, OpenRecord> {
@@ -129,7 +134,9 @@ impl OpenRecord {
 impl Drop for OpenRecord {
     fn drop(&mut self) {
         // Without a result, nothing was proposed, and dropping the record logs it as `Abandoned`.
-        if let (Some(mut record), Some(result)) = (self.take(), self.result) {
+        if let Some(mut record) = self.take()
+            && let Some(result) = self.result
+        {
             record.flag("abandoned", true);
             end(record, result);
         }

@@ -60,19 +60,20 @@ impl Share {
         if now >= self.busy_until.load(Ordering::Relaxed) {
             return Duration::ZERO;
         }
+
         let earned = (busy * PAUSE_MULTIPLE).min(PAUSE_MAX).as_micros() as u64;
         self.paused_until.fetch_max(now, Ordering::Relaxed);
-        Duration::from_micros(self.paused_until.fetch_add(earned, Ordering::Relaxed) + earned - now)
+        let pause_start = self.paused_until.fetch_add(earned, Ordering::Relaxed);
+        Duration::from_micros(pause_start + earned - now)
     }
 }
 
 impl BackgroundSchedule {
     pub(crate) fn new() -> Self {
-        let (jobs, replays) = (Share::default(), Share::default());
         Self {
             origin: Instant::now(),
-            jobs,
-            replays,
+            jobs: Share::default(),
+            replays: Share::default(),
             log_us: AtomicU64::new(0),
             snapshots_until: AtomicU64::new(0),
         }
@@ -103,7 +104,8 @@ impl BackgroundSchedule {
 
     /// Records that `bytes` bytes of a snapshot were sent to a member or a client.
     pub fn snapshot_sent(&self, bytes: usize, now: Instant) {
-        let (now, cost) = (self.micros(now), bytes as u64 / BACKGROUND_BYTES_PER_US);
+        let now = self.micros(now);
+        let cost = bytes as u64 / BACKGROUND_BYTES_PER_US;
         let add = |until: u64| Some((until.max(now) + cost).min(now + SNAPSHOT_PAUSE_MAX_US));
         self.snapshots_until.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok();
     }
@@ -126,6 +128,8 @@ impl BackgroundSchedule {
         self.pacer_with(self.overlap_with_log())
     }
 
+    /// Returns a function that limits a step's duration to the WAL's sync time that no earlier step
+    /// was charged for. At most `BUSY_US` of that time carries over.
     fn overlap_with_log(&self) -> impl FnMut(Duration) -> Duration + '_ {
         let mut charged_us = self.log_us.load(Ordering::Relaxed);
         move |busy| {
@@ -215,9 +219,11 @@ impl BackgroundThrottle {
         let now = Instant::now();
         self.metrics.disk.commit.observe(now - self.resumed);
         self.metrics.disk.background_bytes.add(bytes as u64);
+
         let factor = self.backlog_factor.load(Ordering::Relaxed).max(1);
         let bytes_per_us = BACKGROUND_BYTES_PER_US.saturating_mul(factor);
         let time = Duration::from_micros(bytes as u64 / bytes_per_us);
+
         quoin_critical_task::sleep(self.next.saturating_duration_since(now));
         self.next = self.next.max(now) + time;
         self.resumed = Instant::now();

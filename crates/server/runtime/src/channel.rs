@@ -123,14 +123,17 @@ impl<T> Receiver<T> {
 impl Wakeup {
     fn wake(&self) {
         // This swap and the waiter's are ordered: either it sees the flag, or this sees its thread.
-        if !self.is_pending.swap(true, SeqCst) {
-            self.thread.get().inspect(|thread| thread.unpark());
+        let was_pending = self.is_pending.swap(true, SeqCst);
+        if !was_pending && let Some(thread) = self.thread.get() {
+            thread.unpark();
         }
     }
 
     /// Waits for a wakeup since the previous call. Returns false if `deadline` passes first.
     pub(crate) fn wait_until(&self, deadline: Option<Instant>) -> bool {
-        self.thread.get_or_init(thread::current);
+        let waiter = self.thread.get_or_init(thread::current);
+        debug_assert_eq!(waiter.id(), thread::current().id(), "only one thread waits on a wakeup");
+
         while !self.is_pending.swap(false, SeqCst) {
             match deadline.map(|at| at.saturating_duration_since(Instant::now())) {
                 None => thread::park(),

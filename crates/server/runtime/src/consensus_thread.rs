@@ -116,6 +116,7 @@ pub fn start(
 ) -> std::io::Result<NodeThreads> {
     let durable = Arc::new(AtomicU64::new(0));
     let is_stopping = Arc::new(AtomicBool::new(false));
+
     // The channel is unbounded so that a slow disk never blocks the consensus thread.
     let (work_sender, work) = channel::channel(usize::MAX);
     let log_position = wal.durable_position();
@@ -143,18 +144,15 @@ pub fn start(
         keeps_all: disk.keeps_log,
     };
     let log = spawn("log", move || log.run())?;
-    let was_rebuilt = Marker::Rebuilt
-        .is_set(disk.budget.fs(Writer::Store).as_ref(), disk.budget.dir())
-        .unwrap_or(false);
-    if was_rebuilt && !node.raft().is_refilling() {
-        // The member stopped after its rebuild completed but before its alarm was cleared.
-        deps.member.corruption.set_rebuilt();
-    }
+
+    restore_rebuilt_flag(&node, &deps.member, disk);
+
     let jobs = DiskJobs::start(disk, log_position, &deps.member, &deps.inputs)?;
     let (known, lines) =
         KnownMembers::recovered(deps.member.cluster_id, deps.member.id, &node.store().view());
     lines.iter().for_each(log::write);
     deps.member.state_points.start_after(node.raft().last_entry().index.0);
+
     let mut consensus = ConsensusThread {
         startup_last_index: node.raft().last_entry().index.0,
         node,
@@ -182,11 +180,21 @@ pub fn start(
         is_replaying: true,
         backlog_factor: Arc::default(),
     };
+
     // Replay on the calling thread. The log thread is already running and takes any log work.
     consensus.run_until_idle();
     consensus.is_replaying = false;
     let consensus = spawn("consensus", move || run(consensus))?;
     Ok(NodeThreads { consensus, log })
+}
+
+/// Notes a rebuild that had completed when the member stopped, but whose alarm was not cleared.
+fn restore_rebuilt_flag(node: &Node<RuntimeWaiters>, member: &NodeHandle, disk: &DiskSettings) {
+    let fs = disk.budget.fs(Writer::Store);
+    let was_rebuilt = Marker::Rebuilt.is_set(fs.as_ref(), disk.budget.dir()).unwrap_or(false);
+    if was_rebuilt && !node.raft().is_refilling() {
+        member.corruption.set_rebuilt();
+    }
 }
 
 /// Spawns a thread whose panic aborts the process, because its state may be half applied.
@@ -262,6 +270,7 @@ fn run(mut consensus: ConsensusThread) {
     let wakeup = Arc::clone(&consensus.receiver.wakeup);
     let shared = Arc::new(borrow::SharedConsensus::new(Some(consensus)));
     member.lender.node.get_or_init(|| Arc::downgrade(&shared) as _);
+
     // A borrower that panicked has halted the member.
     while let Ok(mut guard) = shared.lock() {
         let Some(deadline) = guard.as_mut().and_then(ConsensusThread::step) else {
@@ -277,11 +286,17 @@ impl ConsensusThread {
     fn step(&mut self) -> Option<Instant> {
         // After a stop request, keep running turns until the final checkpoint is ready or the wait
         // times out.
-        if self.handle_inputs() {
+        let is_stop_requested = self.handle_inputs();
+        if is_stop_requested {
             self.stopping_since.get_or_insert_with(Instant::now);
             self.check_corruption();
         }
-        if self.must_halt() || self.stopping_since.is_some_and(|at| self.may_stop(at.elapsed())) {
+        if self.must_halt() {
+            return None;
+        }
+        if let Some(since) = self.stopping_since
+            && self.may_stop(since.elapsed())
+        {
             return None;
         }
 
@@ -295,6 +310,7 @@ impl ConsensusThread {
         self.is_resting = !self.node.needs_ticks()
             && self.admission.waiting == 0
             && self.stopping_since.is_none();
+
         Some(if has_queued || self.node.wants_turn() {
             Instant::now()
         } else if self.admission.is_pacing() {
@@ -311,14 +327,17 @@ impl ConsensusThread {
         if self.node.prepare_stop() {
             return true;
         }
-        match self.node.awaits_repair() {
-            true if waited >= STOP_REPAIR_WAIT => {
-                log::error!("stopping before the corrupt files are repaired");
-            }
-            false if waited >= STOP_CHECKPOINT_WAIT => {
-                log::warn!("stopping without a final checkpoint; etcd may be unable to start here");
-            }
-            true | false => return false,
+
+        let awaits_repair = self.node.awaits_repair();
+        let wait_max = if awaits_repair { STOP_REPAIR_WAIT } else { STOP_CHECKPOINT_WAIT };
+        if waited < wait_max {
+            return false;
+        }
+
+        if awaits_repair {
+            log::error!("stopping before the corrupt files are repaired");
+        } else {
+            log::warn!("stopping without a final checkpoint; etcd may be unable to start here");
         }
         true
     }
@@ -326,9 +345,14 @@ impl ConsensusThread {
     /// Drains the client request queue into the node. Returns false if there was no work.
     fn take_requests(&mut self) -> bool {
         // A borrower may have left the requests that it drained.
-        let had_requests = !self.batch.is_empty() && self.pass_batch();
+        let has_leftovers = !self.batch.is_empty();
+        if has_leftovers {
+            self.pass_batch();
+        }
+
         self.fill_batch();
-        self.pass_batch() || had_requests
+        let has_new_work = self.pass_batch();
+        has_leftovers || has_new_work
     }
 
     fn fill_batch(&mut self) {
@@ -336,7 +360,9 @@ impl ConsensusThread {
         // Returned tickets matter only to queued writes, so otherwise they cause no wakeup.
         self.batch.wants_tickets = self.admission.waiting > 0;
         self.deps.member.requests.take(&mut self.batch);
-        self.batch.tickets.drain(..).for_each(|ticket| self.admission.release(ticket));
+        for ticket in self.batch.tickets.drain(..) {
+            self.admission.release(ticket);
+        }
     }
 
     /// Passes the drained requests to the node. Returns false if there was no work.
@@ -346,6 +372,7 @@ impl ConsensusThread {
         if let Some(readers) = batch.take_readers() {
             self.react(Input::Read(readers));
         }
+
         let has_admitted = self.admit(batch.requests.drain(..));
         // Keep the buffers for reuse.
         self.batch = batch;
@@ -395,6 +422,7 @@ impl ConsensusThread {
         if self.next_tick > now {
             return;
         }
+
         self.react(Input::Tick);
         self.deps.member.ticked();
         self.measure(now);
@@ -411,6 +439,7 @@ impl ConsensusThread {
         let Some(reason) = self.node.store().corruptions().find(is_new).map(str::to_owned) else {
             return;
         };
+
         log::warn!("a read found corruption; writing a new checkpoint", "error" => reason.clone());
         self.deps.member.corruption.report(FindingKind::DataLost, reason.clone());
         self.read_corruptions.insert(reason);
@@ -425,10 +454,12 @@ impl ConsensusThread {
         self.deps.member.disk.set_has_peers(members > 1);
         self.deps.member.space.set_demand(self.node.disk_demand());
         record_storage(metrics, self.node.store().segments(), self.node.backlog());
+
         if !self.deps.member.is_leader() {
             self.last_leader_tick = None;
             return;
         }
+
         let late = self.last_leader_tick.is_some_and(|at| now - at > 2 * self.deps.tick);
         if late {
             metrics.consensus.heartbeat_failures.add(members.saturating_sub(1));
@@ -441,7 +472,8 @@ impl ConsensusThread {
     fn check_space(&mut self) {
         let space = &self.deps.member.space;
         let is_short = space.pressure() == Pressure::Short;
-        if std::mem::replace(&mut self.is_short_of_space, is_short) != is_short {
+        if self.is_short_of_space != is_short {
+            self.is_short_of_space = is_short;
             self.deps.member.space_changed.notify_one();
             self.react(Input::ShortOfSpace(is_short));
         }
@@ -449,13 +481,17 @@ impl ConsensusThread {
 
     fn load_durable(&mut self) {
         // Pairs with the release store that the log thread makes after writing a batch.
-        self.loaded_durable = self.durable.load(Ordering::Acquire);
+        let durable = self.durable.load(Ordering::Acquire);
+        debug_assert!(durable >= self.loaded_durable, "log work becomes durable in order");
+        self.loaded_durable = durable;
     }
 
     /// Runs turns until the node is idle.
     fn run_until_idle(&mut self) {
         self.load_durable();
-        while let Ok(false) = driver::turn(self) {
+        while let Ok(is_idle) = driver::turn(self)
+            && !is_idle
+        {
             self.load_durable();
         }
         self.deps.member.metrics.consensus.snapshot_apply_in_progress.set(0);
@@ -463,7 +499,8 @@ impl ConsensusThread {
 
     /// Records a turn's metrics and logs a warning if applying was slow.
     fn count(&self, counts: TurnCounts, took: Duration) {
-        let (applied, slow) = (counts.applied, self.deps.slow_apply);
+        let applied = counts.applied;
+        let slow = self.deps.slow_apply;
         let metrics = &self.deps.member.metrics;
         record_turn(metrics, counts, took);
         if applied > 0 && took > slow {
@@ -476,8 +513,12 @@ impl ConsensusThread {
 
     /// Records the compaction metrics once the view has no garbage left to collect.
     fn note_compaction(&mut self, view: &View) {
-        let Some(started_at) = self.compacted_at.filter(|_| !view.has_garbage()) else { return };
+        let Some(started_at) = self.compacted_at else { return };
+        if view.has_garbage() {
+            return;
+        }
         self.compacted_at = None;
+
         let metrics = &self.deps.member.metrics.store;
         metrics.compaction.observe(started_at.elapsed());
         metrics.compacted_at_s.store(seconds_since_epoch(), Ordering::Relaxed);
@@ -488,11 +529,14 @@ impl ConsensusThread {
         // `responses` then sends the failures, and dropping `self.log` lets the log thread exit.
         self.deps.member.close();
         self.is_stopping.store(true, Ordering::Relaxed);
+
         let mut responses = ResponseBatch::default();
         for write in self.admission.into_waiting() {
             responses.add(write.fail(quoin_node::RequestFailure::Stopped));
         }
-        self.node.stop().into_iter().for_each(|answer| responses.add(answer));
+        for completion in self.node.stop() {
+            responses.add(completion);
+        }
     }
 }
 
@@ -519,7 +563,8 @@ impl Environment for ConsensusThread {
 
     fn end_turn(&mut self, counts: TurnCounts, events: &[NodeEvent]) {
         let history = self.node.history_claim();
-        if std::mem::replace(&mut self.history, history) != history {
+        if self.history != history {
+            self.history = history;
             self.deps.network.history_changed(history);
         }
 
@@ -529,15 +574,19 @@ impl Environment for ConsensusThread {
         if self.is_replaying {
             return;
         }
+
         self.count(counts, self.turn_started_at.elapsed());
         let compacts = |event: &NodeEvent| matches!(event, NodeEvent::Compacted(_));
-        let compacted = events.iter().any(compacts).then_some(self.turn_started_at);
-        self.compacted_at = self.compacted_at.or(compacted);
+        if self.compacted_at.is_none() && events.iter().any(compacts) {
+            self.compacted_at = Some(self.turn_started_at);
+        }
     }
 
     fn log_notices(&mut self, notices: &[Notice]) {
         let id = self.node.options().id;
-        notices.iter().for_each(|notice| log::write(&notice_record(id, notice)));
+        for notice in notices {
+            log::write(&notice_record(id, notice));
+        }
     }
 
     fn send(&mut self, messages: Vec<Message>) -> Result<(), Halted> {
@@ -546,12 +595,15 @@ impl Environment for ConsensusThread {
     }
 
     fn write_log(&mut self, work: LogWork) -> Result<(), Halted> {
-        if let (Some(meta), Some(_)) = (&work.snapshot, &work.adopt) {
+        if let Some(meta) = &work.snapshot
+            && work.adopt.is_some()
+        {
             log_installed(meta);
             self.deps.member.state_points.clear();
             // The entries that the snapshot skips may have deleted users.
             (self.deps.auth_changes)(AuthChange::Replaced);
         }
+
         // The log thread exits first only after it has halted the member.
         self.log.send(work).map_err(|_| Halted)
     }
@@ -564,10 +616,12 @@ impl Environment for ConsensusThread {
     }
 
     fn publish(&mut self, published: PublishedView) -> Result<(), Halted> {
-        let PublishedView { pre_compaction_views: passed, view, members_changed } = published;
+        let PublishedView { pre_compaction_views, view, members_changed } = published;
         self.note_compaction(&view);
-        self.known.update(&view, members_changed).iter().for_each(log::write);
-        self.deps.member.publish_view(passed, view);
+        for line in self.known.update(&view, members_changed) {
+            log::write(&line);
+        }
+        self.deps.member.publish_view(pre_compaction_views, view);
         Ok(())
     }
 
@@ -579,7 +633,8 @@ impl Environment for ConsensusThread {
     fn handle(&mut self, event: NodeEvent) -> Result<(), Halted> {
         match event {
             NodeEvent::Leader(leader) => {
-                let (id, term) = (self.node.options().id, self.node.raft().term());
+                let id = self.node.options().id;
+                let term = self.node.raft().term();
                 let before = std::mem::replace(&mut self.leader, leader);
                 log::write(&leader_record(id, before, leader, term));
                 self.deps.network.leader_changed(leader);

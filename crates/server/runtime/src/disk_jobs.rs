@@ -112,12 +112,15 @@ impl DiskJobs {
         let mut pace = BackgroundThrottle::new(Arc::clone(&self.member.metrics), backlog_factor);
         let options = self.budget.checkpoint_options(WriteOptions::default().segment_bytes);
         let position = self.log_position.get();
-        let written =
-            write_checkpoint(fs, dir, &checkpoint, position, &options, &mut |it| pace.wrote(it));
+        let mut on_write = |bytes| pace.wrote(bytes);
+        let written = write_checkpoint(fs, dir, &checkpoint, position, &options, &mut on_write);
 
         let metrics = &self.member.metrics.disk;
-        metrics.checkpoint_failures.add(u64::from(written.is_err()));
+        if written.is_err() {
+            metrics.checkpoint_failures.add(1);
+        }
         metrics.is_checkpoint_failing.store(written.is_err(), Ordering::Relaxed);
+
         let written = match written {
             Ok(written) => written,
             Err(error) => {

@@ -20,7 +20,10 @@ pub struct Halted;
 pub(crate) fn halt(message: &str, reason: &str) -> Halted {
     let scope = Scope::current();
     // Close the scope first, because the log output may block.
-    scope.iter().for_each(|scope| scope.fail(format!("{message}: {reason}")));
+    if let Some(scope) = &scope {
+        scope.fail(format!("{message}: {reason}"));
+    }
+
     log::fatal!(message.to_owned(), "error" => reason.to_owned());
     if scope.is_none() {
         std::process::exit(1);
@@ -42,17 +45,26 @@ pub fn restart_member(purpose: &str) -> Halted {
         scope.fail(format!("start the server again to {purpose}"));
         return Halted;
     }
+
     log::flush();
     if let Some(hook) = BEFORE_RESTART.get() {
         hook();
     }
 
-    let error = quoin_platform::own_executable().map(|path| {
-        let (mut program, mut arguments) = (Command::new(path), std::env::args_os());
-        if let Some(name) = arguments.next() {
-            program.arg0(name);
-        }
-        program.args(arguments).exec()
-    });
-    halt("failed to restart the process", &error.unwrap_or_else(|error| error).to_string())
+    let error = exec_self();
+    halt("failed to restart the process", &error.to_string())
+}
+
+/// Executes this program again with the same arguments. Returns only if that fails.
+fn exec_self() -> std::io::Error {
+    let mut program = match quoin_platform::own_executable() {
+        Ok(path) => Command::new(path),
+        Err(error) => return error,
+    };
+
+    let mut arguments = std::env::args_os();
+    if let Some(name) = arguments.next() {
+        program.arg0(name);
+    }
+    program.args(arguments).exec()
 }

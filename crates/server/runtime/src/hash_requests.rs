@@ -53,7 +53,9 @@ async fn hash_with_permit(
 ) -> Result<(HashKv, Arc<View>), Error> {
     let permit = tokio::time::timeout(HASH_WAIT_MAX, permits.acquire()).await;
     let permit = permit.map_err(|_| Error::TooManyRequests)?.map_err(|_| Error::Stopped)?;
-    let (view, started_at) = (view(), Instant::now());
+
+    let view = view();
+    let started_at = Instant::now();
     let hashed = Arc::clone(&view);
     let hash = tokio::task::spawn_blocking(move || {
         // The task owns the permit because it keeps running if the caller is canceled.
@@ -61,6 +63,7 @@ async fn hash_with_permit(
         hashed.hash_kv(revision)
     });
     let hash = hash.await.map_err(|_| Error::Stopped)??;
+
     histogram.observe(started_at.elapsed());
     Ok((hash, view))
 }

@@ -91,30 +91,8 @@ impl CompactionHashes {
     ) {
         let compacted = HashJob { hash, applied: Instant::now(), store_bytes };
         let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
-        let sender = queue.get_or_insert_with(|| {
-            let (sender, receiver) = mpsc::sync_channel::<HashJob>(WAITING_MAX);
-            // `self` owns the sender, so a strong reference here would keep the thread alive
-            // forever.
-            let (hashes, schedule) = (Arc::downgrade(self), Arc::clone(schedule));
-            let body = move || {
-                for compacted in receiver {
-                    let computed = compacted.hash.compute_paced(&mut schedule.read_pacer());
-                    let Some(hashes) = hashes.upgrade() else { return };
-                    compacted.log_end(computed.ok());
-                    match computed {
-                        Ok(hash) => hashes.keep(hash),
-                        Err(error) => log::warn!("failed to hash a compaction",
-                            "error" => error.to_string()),
-                    }
-                    // Pairs with `is_idle`: a caller that sees zero also sees the stored hash.
-                    hashes.in_flight.fetch_sub(1, Ordering::Release);
-                }
-            };
-            if let Err(error) = spawn_thread("hash", body) {
-                log::warn!("failed to start a thread", "error" => error.to_string());
-            }
-            sender
-        });
+        let sender = queue.get_or_insert_with(|| self.spawn_hasher(schedule));
+
         // Count before sending, so that the hash thread cannot decrement first.
         self.in_flight.fetch_add(1, Ordering::Relaxed);
         if let Err(TrySendError::Full(compacted) | TrySendError::Disconnected(compacted)) =
@@ -126,9 +104,40 @@ impl CompactionHashes {
         }
     }
 
+    /// Spawns the hash thread and returns its queue, which is disconnected if the spawn fails.
+    fn spawn_hasher(self: &Arc<Self>, schedule: &Arc<BackgroundSchedule>) -> SyncSender<HashJob> {
+        let (sender, receiver) = mpsc::sync_channel::<HashJob>(WAITING_MAX);
+        // `self` owns the sender, so a strong reference here would keep the thread alive forever.
+        let hashes = Arc::downgrade(self);
+        let schedule = Arc::clone(schedule);
+
+        let body = move || {
+            for compacted in receiver {
+                let computed = compacted.hash.compute_paced(&mut schedule.read_pacer());
+                let Some(hashes) = hashes.upgrade() else { return };
+                compacted.log_end(computed.ok());
+                match computed {
+                    Ok(hash) => hashes.keep(hash),
+                    Err(error) => log::warn!("failed to hash a compaction",
+                        "error" => error.to_string()),
+                }
+
+                // Pairs with `is_idle`: a caller that sees zero also sees the stored hash.
+                let in_flight = hashes.in_flight.fetch_sub(1, Ordering::Release);
+                debug_assert!(in_flight > 0, "a hash is counted before it is queued");
+            }
+        };
+
+        if let Err(error) = spawn_thread("hash", body) {
+            log::warn!("failed to start a thread", "error" => error.to_string());
+        }
+        sender
+    }
+
     fn keep(&self, hash: HashKv) {
         log::info!("storing new hash", "hash" => u64::from(hash.hash),
             "revision" => hash.hash_revision, "compact-revision" => hash.compact_revision);
+
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         known.insert(hash.hash_revision, hash);
         if known.len() > KEPT_MAX {

@@ -73,6 +73,7 @@ impl LogThread {
                 let Ok(next) = self.work.try_recv() else { break };
                 batch.push(next);
             }
+
             self.watch.start();
             self.check_space();
             let sealed = self.wal.sealed_index();
@@ -84,6 +85,7 @@ impl LogThread {
                     return;
                 }
             }
+
             if self.wal.sealed_index() != sealed {
                 // Without this hint, the next checkpoint only starts later.
                 drop(self.inputs.try_send(Input::LogSealed(self.wal.sealed_index()).into()));
@@ -136,6 +138,11 @@ impl LogThread {
     /// releases old segments, which is safe only after the records are written. Any error is fatal.
     /// Returns false if the member stopped while the batch waited for space.
     fn write(&mut self, batch: &[LogWork]) -> Result<bool, String> {
+        debug_assert!(
+            batch.iter().filter_map(|work| work.ready).is_sorted(),
+            "log work is written in the order of its turns"
+        );
+
         for view in batch.iter().filter_map(|work| work.installed.as_ref()) {
             write_snap_file(self.fs.as_ref(), self.budget.dir(), view);
         }
@@ -150,6 +157,7 @@ impl LogThread {
         let disk = &self.metrics.disk;
         let written = Instant::now();
         disk.log_write.observe(written - started_at);
+
         if batch.iter().any(|work| work.must_sync) {
             self.wal.sync().map_err(|error| error.to_string())?;
             let synced = Instant::now();
@@ -161,21 +169,24 @@ impl LogThread {
             self.slow_syncs.observe(synced - started_at, synced);
         }
         disk.log_bytes.store(self.wal.written_bytes(), Ordering::Relaxed);
+
         for work in batch {
             let settled = work.resolve_snapshots(self.fs.as_ref(), &self.budget.dir().store());
             let settled = settled.map_err(|error| error.to_string())?;
             self.network.snapshots_settled(settled);
         }
 
-        let release = batch.iter().filter_map(|work| work.release).max();
-        match release.filter(|_| !self.keeps_all).map(|index| self.wal.release_to(index)) {
-            Some(Ok(released)) => free_in_background(released),
-            Some(Err(error)) if self.wal.has_failed() => return Err(error.to_string()),
-            // The next checkpoint tries again.
-            Some(Err(error)) => {
-                log::warn!("failed to remove an old log segment", "error" => error.to_string());
+        if !self.keeps_all
+            && let Some(index) = batch.iter().filter_map(|work| work.release).max()
+        {
+            match self.wal.release_to(index) {
+                Ok(released) => free_in_background(released),
+                Err(error) if self.wal.has_failed() => return Err(error.to_string()),
+                // The next checkpoint tries again.
+                Err(error) => {
+                    log::warn!("failed to remove an old log segment", "error" => error.to_string());
+                }
             }
-            None => {}
         }
         Ok(true)
     }
@@ -195,6 +206,7 @@ impl LogThread {
                 Err(WalError::Full { .. }) => {}
                 Err(error) => return Err(error),
             }
+
             self.set_space(LogSpace::Short);
             self.budget.sample();
             let is_running = quoin_critical_task::sleep(FULL_RETRY_DELAY);
@@ -202,6 +214,7 @@ impl LogThread {
                 return Ok(false);
             }
         }
+
         if let Some(since) = full_since {
             log::info!("the log has free space again", "took" => since.elapsed());
         }
@@ -216,6 +229,7 @@ impl LogThread {
         if is_ample && written - self.sampled_at_bytes < SAMPLE_BYTES {
             return;
         }
+
         self.sampled_at_bytes = written;
         self.budget.sample();
         self.set_space(self.budget.log_space().for_log());
@@ -231,13 +245,17 @@ impl LogThread {
     /// Sends the messages that had to wait for the sync, and marks the batch as durable. Returns
     /// true if that needs a turn.
     fn report_durable(&self, batch: Vec<LogWork>) -> bool {
+        debug_assert!(!self.wal.has_failed(), "nothing is sent after a failed write or sync");
+
         let durable = batch.iter().filter_map(|work| work.ready).max();
         // Nothing waits for a commit index to be written, so the next turn can take that report.
         let is_awaited = batch.iter().any(|work| work.must_sync);
+
         let messages: Vec<_> = batch.into_iter().flat_map(|work| work.messages).collect();
         if !messages.is_empty() {
             self.network.send(messages);
         }
+
         if let Some(durable) = durable {
             self.durable.store(durable, Ordering::Release);
         }
@@ -249,11 +267,13 @@ impl LogThread {
         if let Ok(Some(spare)) = self.spare.1.try_recv() {
             self.wal.install_spare(spare);
         }
+
         // The zeros would delay a new member's first requests, and many never fill a segment.
         if self.wal.is_tail_small() {
             return;
         }
         let Some(job) = self.wal.spare_job() else { return };
+
         let sender = self.spare.0.clone();
         let budget = Arc::clone(&self.budget);
         let spawned = spawn_thread("log-segment", move || {

@@ -241,6 +241,7 @@ impl NodeHandle {
         if self.is_learner() != is_learner {
             self.progress.leadership.is_learner.store(is_learner, Ordering::Relaxed);
         }
+
         self.view.store(Arc::new(view));
         self.view_notifiers.notify();
         self.view_changes.record();
@@ -259,12 +260,14 @@ impl NodeHandle {
             leadership.is_leader.store(status.is_leader, Ordering::Relaxed);
             self.leader_changes.record();
         }
+
         if leadership.is_refilling.load(Ordering::Relaxed) != status.is_refilling {
             leadership.is_refilling.store(status.is_refilling, Ordering::Relaxed);
         }
         if self.is_sole_and_current() != status.is_sole_and_current {
             leadership.is_sole_and_current.store(status.is_sole_and_current, Ordering::SeqCst);
         }
+
         position.commit.store(status.commit.0, Ordering::Relaxed);
         position.applied.store(status.applied.0, Ordering::Relaxed);
         position.last_term.store(status.last_entry.term.0, Ordering::Relaxed);
@@ -405,7 +408,10 @@ impl NodeHandle {
         let presence = PresenceObserver::current();
         let mut waiter = Waiter::with_callback(ProposalCallback { proposer, pending, presence });
         waiter.is_audited = proposal.is_audited;
-        let (id, data, urgency) = (proposal.id, proposal.data.clone(), proposal.urgency());
+
+        let id = proposal.id;
+        let data = proposal.data.clone();
+        let urgency = proposal.urgency();
         self.submit(QueuedRequest::Propose { id, data, urgency, demand: proposal.demand, waiter });
     }
 
@@ -416,10 +422,13 @@ impl NodeHandle {
     /// Fails if the proposal is rejected, or if its outcome is unknown, as after a timeout.
     pub async fn wait_for(&self, mut proposal: EncodedProposal) -> Result<Applied, Error> {
         self.check_size(&proposal)?;
+
         let (sender, receiver) = oneshot::channel();
         let metrics = Arc::clone(&self.metrics);
-        let (id, record) = (proposal.id, SharedRecord::current());
+        let id = proposal.id;
+        let record = SharedRecord::current();
         proposal.is_audited = record.is_some();
+
         self.propose_then(&proposal, TaskProposer { id, record, metrics, sender });
         receiver.await.unwrap_or(Err(Error::Stopped))
     }
@@ -453,10 +462,13 @@ impl NodeHandle {
         let record = SharedRecord::current();
         let is_audited = record.is_some();
         let mut waiter = Waiter::new(move |completion| {
-            record.inspect(|record| record.set_result(id, &completion));
+            if let Some(record) = record {
+                record.set_result(id, &completion);
+            }
             drop(sender.send(completion));
         });
         waiter.is_audited = is_audited;
+
         let data = change.encode(id);
         self.submit(QueuedRequest::ChangeMembers { id, data, promotes, waiter });
         receiver.await.unwrap_or(Err(RequestFailure::Stopped))
@@ -565,7 +577,7 @@ impl NodeHandle {
         let (permit, before) = PeerQueuePermit::enter(&self.peers_bytes, bytes);
         // Always admit messages without entries, and any single message when the queue is empty.
         let fits = bytes == 0 || before == 0 || before + bytes <= PEERS_BYTES_MAX;
-        fits.then_some(permit)
+        if fits { Some(permit) } else { None }
     }
 
     /// Returns the current sizes and limits of the consensus thread's queues.

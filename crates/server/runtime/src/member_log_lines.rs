@@ -20,8 +20,10 @@ pub(super) struct KnownMembers {
 impl KnownMembers {
     /// Initializes from a recovered view, and returns the log records that describe it.
     pub(super) fn recovered(cluster_id: u64, id: u64, view: &View) -> (Self, Vec<LogRecord>) {
-        let (cluster, local) = (format!("{cluster_id:x}"), format!("{id:x}"));
+        let cluster = format!("{cluster_id:x}");
+        let local = format!("{id:x}");
         let mut known = Self { cluster, local, members: BTreeMap::new(), version: None };
+
         let mut lines = Vec::new();
         for member in view.membership().members() {
             let line = known
@@ -32,6 +34,7 @@ impl KnownMembers {
             lines.push(line);
             known.members.insert(member.id, member.clone());
         }
+
         known.version = view.membership().version();
         if let Some(version) = known.version {
             let text = minor_text(version);
@@ -48,6 +51,7 @@ impl KnownMembers {
         if members_changed {
             self.update_members(view, &mut lines);
         }
+
         let version = view.membership().version();
         if let Some(new) = version
             && version != self.version
@@ -72,6 +76,7 @@ impl KnownMembers {
         let members = view.membership().members();
         let now: BTreeMap<u64, Member> =
             members.map(|member| (member.id, member.clone())).collect();
+
         for removed in self.members.values().filter(|member| !now.contains_key(&member.id)) {
             lines.push(
                 self.member_record("removed member")
@@ -80,6 +85,7 @@ impl KnownMembers {
                     .with("removed-remote-peer-is-learner", removed.is_learner),
             );
         }
+
         for member in now.values() {
             lines.extend(self.change(self.members.get(&member.id), member));
         }
@@ -96,15 +102,20 @@ impl KnownMembers {
                 .with("added-peer-is-learner", now.is_learner);
             return Some(added);
         };
+
         if before.is_learner && !now.is_learner {
             return Some(self.member_record("promote member").with("promoted-member-id", id));
         }
-        (before.peer_urls != now.peer_urls).then(|| {
-            self.member_record("updated member")
-                .with("updated-remote-peer-id", id)
-                .with("updated-remote-peer-urls", now.peer_urls.clone())
-                .with("updated-remote-peer-is-learner", now.is_learner)
-        })
+        if before.peer_urls == now.peer_urls {
+            return None;
+        }
+
+        let updated = self
+            .member_record("updated member")
+            .with("updated-remote-peer-id", id)
+            .with("updated-remote-peer-urls", now.peer_urls.clone())
+            .with("updated-remote-peer-is-learner", now.is_learner);
+        Some(updated)
     }
 
     fn member_record(&self, message: &'static str) -> LogRecord {

@@ -20,6 +20,7 @@ pub(crate) fn record_turn(metrics: &Metrics, counts: TurnCounts, took: Duration)
         leases_expired,
         held_turns,
     } = counts;
+
     let store = &metrics.store;
     store.held_turns.add(held_turns);
     metrics.consensus.slow_reads.add(slow_reads);
@@ -30,6 +31,7 @@ pub(crate) fn record_turn(metrics: &Metrics, counts: TurnCounts, took: Duration)
     if applied == 0 {
         return;
     }
+
     store.puts.add(tally.puts);
     store.put_bytes.add(tally.put_bytes);
     store.deletes.add(tally.deletes);
@@ -40,6 +42,7 @@ pub(crate) fn record_turn(metrics: &Metrics, counts: TurnCounts, took: Duration)
     for ttl_s in &tally.granted_ttls_s {
         store.lease_ttl.observe_units(u64::try_from(*ttl_s).unwrap_or(0), 1);
     }
+
     // Entries are not timed individually, so each gets an equal share of the batch.
     let share = took / u32::try_from(applied).unwrap_or(u32::MAX);
     for kind in RequestKind::ALL {

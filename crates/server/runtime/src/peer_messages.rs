@@ -49,10 +49,12 @@ impl NodeHandle {
         if is_append(&message) {
             self.metrics.appends.received(message.from, message.encoded_len());
         }
+
         let message = wire::decode(message).map_err(ReceiveError::Malformed)?;
         let Some(Errand::Message(message)) = self.lender.try_run(Errand::Message(message)) else {
             return Ok(());
         };
+
         let permit = self.peer_queue_permit(bytes).ok_or(ReceiveError::QueueFull)?;
         self.input(QueuedInput::Message(message, permit)).map_err(|_| ReceiveError::QueueFull)
     }
@@ -64,7 +66,9 @@ fn split(message: raftpb::Message) -> Vec<raftpb::Message> {
     if !peer_extensions::is_proposal(&message) || message.entries.len() < 2 {
         return vec![message];
     }
-    let (entries, head) = (message.entries, raftpb::Message { entries: Vec::new(), ..message });
+
+    let entries = message.entries;
+    let head = raftpb::Message { entries: Vec::new(), ..message };
     let mut parts: Vec<raftpb::Message> = Vec::new();
     let mut bytes = 0;
     for entry in entries {

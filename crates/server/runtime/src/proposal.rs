@@ -98,6 +98,7 @@ impl EncodedProposal {
         let RequestUser { name: username, auth_revision } = user;
         let header = Some(RequestHeader { id, username, auth_revision });
         let mut entry = KvEntry { header, ..KvEntry::default() };
+
         let kind = match request {
             Request::RequestPut(put) => {
                 entry.put = Some(put);
@@ -191,7 +192,10 @@ impl ProposalOutcome {
         let Self { result, pending } = self;
         metrics.consensus.proposals_pending.add(-1);
         let is_lost = matches!(&result, Err(failure) if is_lost(*failure));
-        metrics.consensus.proposals_failed.add(u64::from(is_lost || !is_awaited));
+        if is_lost || !is_awaited {
+            metrics.consensus.proposals_failed.add(1);
+        }
+
         if let Some(kind) = pending.kind {
             let histograms = &metrics.requests.proposed[kind as usize];
             histograms[usize::from(result.is_ok())].observe(pending.started_at.elapsed());
@@ -232,7 +236,7 @@ fn kind_of(request: &InternalRaftRequest) -> Option<RequestKind> {
         (request.cluster_member_attr_set.is_some(), RequestKind::ClusterMemberAttrSet),
         (request.downgrade_info_set.is_some(), RequestKind::DowngradeInfoSet),
     ];
-    kinds.into_iter().find_map(|(is_set, kind)| is_set.then_some(kind))
+    kinds.into_iter().find(|(is_set, _)| *is_set).map(|(_, kind)| kind)
 }
 
 #[cfg(test)]

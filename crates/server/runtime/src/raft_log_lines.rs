@@ -114,8 +114,8 @@ fn text(id: NodeId, notice: &Notice) -> String {
         ),
         Notice::VoteDiscounted { voter } => format!("{id} ignored the vote of {voter}: {STALE}"),
         Notice::Refilled { last } => refilled(id, last),
-        Notice::SnapshotReceived { accepted: taken, id: last, commit } => {
-            let what = if *taken { "restored" } else { "ignored" };
+        Notice::SnapshotReceived { accepted, id: last, commit } => {
+            let what = if *accepted { "restored" } else { "ignored" };
             let EntryId { index, term } = last;
             format!("{id} [commit: {commit}] {what} snapshot [index: {index}, term: {term}]")
         }
@@ -134,6 +134,7 @@ fn vote_response_text(id: NodeId, notice: &Notice) -> Option<String> {
     else {
         return None;
     };
+
     let (what, preposition, reason) = match decision {
         VoteDecision::Cast => ("cast", "for", String::new()),
         VoteDecision::Rejected => ("rejected", "from", String::new()),
@@ -142,6 +143,7 @@ fn vote_response_text(id: NodeId, notice: &Notice) -> Option<String> {
             ("ignored", "from", reason)
         }
     };
+
     Some(format!(
         "{id} [logterm: {}, index: {}, vote: {vote}] {what} {} {preposition} {candidate} \
          [logterm: {}, index: {}] at term {term}{reason}",

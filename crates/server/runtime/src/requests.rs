@@ -142,7 +142,7 @@ impl RequestBatch {
     /// Removes the reads and groups them to share one read index request.
     pub(crate) fn take_readers(&mut self) -> Option<ReadWaiters> {
         let reads = std::mem::take(&mut self.reads);
-        (!reads.is_empty()).then_some(ReadWaiters(reads))
+        if reads.is_empty() { None } else { Some(ReadWaiters(reads)) }
     }
 }
 
@@ -154,7 +154,9 @@ impl ClientRequestQueue {
 
     /// Queues a request, or fails it if the queue is full or closed.
     pub(crate) fn push(&self, request: QueuedRequest) {
-        let (bytes, urgency) = (request.bytes(), request.urgency());
+        let bytes = request.bytes();
+        let urgency = request.urgency();
+
         let mut queue = self.lock();
         let is_full = queue.waiting.requests.len() >= urgency.limit(REQUESTS_MAX)
             || queue.bytes >= urgency.limit(REQUESTS_BYTES_MAX);
@@ -163,6 +165,7 @@ impl ClientRequestQueue {
             request.reject(failure);
             return;
         }
+
         queue.bytes += bytes;
         queue.waiting.requests.push(request);
     }
@@ -176,6 +179,7 @@ impl ClientRequestQueue {
             waiter.call(Err(failure));
             return;
         }
+
         queue.waiting.reads.push(waiter);
     }
 
@@ -192,6 +196,7 @@ impl ClientRequestQueue {
         std::mem::swap(&mut queue.waiting, batch);
         queue.bytes = 0;
         queue.reads_in_flight += batch.reads.len();
+        debug_assert!(queue.reads_in_flight <= READS_MAX, "unconfirmed reads are bounded");
     }
 
     /// Records that `count` drained reads have completed, freeing their capacity.
@@ -219,10 +224,12 @@ impl ClientRequestQueue {
 
 impl RequestQueueState {
     fn rejection(&self, is_full: bool) -> Option<RequestFailure> {
-        match (self.is_closed, is_full) {
-            (true, _) => Some(RequestFailure::Stopped),
-            (false, true) => Some(RequestFailure::Overloaded),
-            (false, false) => None,
+        if self.is_closed {
+            Some(RequestFailure::Stopped)
+        } else if is_full {
+            Some(RequestFailure::Overloaded)
+        } else {
+            None
         }
     }
 }

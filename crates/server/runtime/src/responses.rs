@@ -51,7 +51,8 @@ impl ClientWaiters for RuntimeWaiters {
             if is_audited {
                 audit::record_late_outcome(id, &completion);
             }
-            if let (Some(observer), Ok(Applied { result: Ok(reply), .. })) = (observer, completion)
+            if let Some(observer) = observer
+                && let Ok(Applied { result: Ok(reply), .. }) = completion
             {
                 observer.try_send(reply.effect()).ok();
             }
@@ -259,6 +260,7 @@ impl ResponseQueue {
             // Locals are dropped before parameters, so the waiters run outside the lock.
             return;
         }
+
         let is_woken = !state.waiting.is_empty();
         if is_woken {
             state.waiting.append(&mut responses);
@@ -266,6 +268,7 @@ impl ResponseQueue {
             state.waiting = responses;
         }
         drop(state);
+
         if !is_woken {
             self.filled.notify_one();
         }
@@ -289,10 +292,9 @@ impl ResponseBatch {
                 self.push(QueuedResponse::Write(waiter, completion))
             }
             Completion::Read(readers, completion) => {
-                readers
-                    .0
-                    .into_iter()
-                    .for_each(|waiter| self.push(QueuedResponse::Read(waiter, completion)));
+                for waiter in readers.0 {
+                    self.push(QueuedResponse::Read(waiter, completion));
+                }
             }
             Completion::Lease(waiter, completion) => {
                 self.push(QueuedResponse::Lease(waiter, completion))
@@ -314,10 +316,11 @@ impl ResponseBatch {
                 responses.iter().filter_map(QueuedResponse::ticket).collect();
             if !tickets.is_empty() {
                 let return_tickets = return_tickets.clone();
-                responses
-                    .push(QueuedResponse::Receipt(Waiter::new(move |_| return_tickets(&tickets))));
+                let receipt = Waiter::new(move |_| return_tickets(&tickets));
+                responses.push(QueuedResponse::Receipt(receipt));
             }
         }
+
         if !self.delivered.is_empty() {
             return_tickets(&self.delivered);
         }
@@ -328,12 +331,16 @@ impl ResponseBatch {
             self.delivered.extend(response.ticket());
             return response.deliver();
         };
+
         let known = self.queues.iter().position(|(known, _)| Arc::ptr_eq(known, queue));
-        let at = known.unwrap_or_else(|| {
-            self.queues.push((Arc::clone(queue), Vec::new()));
-            self.queues.len() - 1
-        });
-        self.queues[at].1.push(response);
+        let position = match known {
+            Some(position) => position,
+            None => {
+                self.queues.push((Arc::clone(queue), Vec::new()));
+                self.queues.len() - 1
+            }
+        };
+        self.queues[position].1.push(response);
     }
 }
 

@@ -47,14 +47,19 @@ pub(crate) fn scrub(
     if let Some(id) = Checkpoint::list(fs.as_ref(), &dir.store()).unwrap_or_default().pop() {
         corruption.expect_checkpoint(id);
     }
+
     let run = move || {
         yield_to_requests();
         let first_pause = period.min(FIRST_SCRUB_DELAY);
-        let (mut pause, mut repair_pause) = (first_pause, first_pause);
+        let mut pause = first_pause;
+        let mut repair_pause = first_pause;
+
         while sleep(pause) {
             pause = period;
-            let (started_at, reports) = (Instant::now(), corruption.reports());
+            let started_at = Instant::now();
+            let reports = corruption.reports();
             let result = scrub_once(fs.as_ref(), &dir, &corruption, &schedule);
+
             // A read may have failed in a file that this scrub had already passed.
             let is_stale = corruption.reports() != reports;
             let hold_log = |holds| drop(inputs.send(Input::HoldLog(holds).into()));
@@ -63,6 +68,7 @@ pub(crate) fn scrub(
                 Ok(_) | Err(ScrubError::CorruptLog(_)) if !is_stale => hold_log(false),
                 Ok(_) | Err(_) => {}
             }
+
             match result {
                 Ok(_) if is_stale => pause = first_pause,
                 Ok(_) if corruption.found().is_some() => {
@@ -84,6 +90,7 @@ pub(crate) fn scrub(
                         None => FindingKind::Repairable,
                     };
                     corruption.report(kind, reason);
+
                     // Verify the repair soon, and back off if it does not help.
                     pause = repair_pause;
                     repair_pause = period.min(repair_pause.saturating_mul(2));
@@ -116,18 +123,22 @@ fn scrub_once(
     state: &CorruptionState,
     schedule: &BackgroundSchedule,
 ) -> Result<usize, ScrubError> {
-    let (mut started, mut unpaced) = (Instant::now(), 0);
+    let mut started = Instant::now();
+    let mut unpaced_bytes = 0;
     let pace = &mut |bytes: usize| {
-        unpaced += bytes as u64;
-        if unpaced >= SCRUB_STEP_BYTES {
-            let at_rate = std::mem::take(&mut unpaced) * 1_000_000 / SCRUB_BYTES_PER_S;
-            let pause = schedule.pause_after(started.elapsed(), Instant::now());
-            sleep(pause.max(Duration::from_micros(at_rate)));
+        unpaced_bytes += bytes as u64;
+        if unpaced_bytes >= SCRUB_STEP_BYTES {
+            let rate_pause = Duration::from_micros(unpaced_bytes * 1_000_000 / SCRUB_BYTES_PER_S);
+            let shared_pause = schedule.pause_after(started.elapsed(), Instant::now());
+            sleep(shared_pause.max(rate_pause));
+            unpaced_bytes = 0;
             started = Instant::now();
         }
     };
+
     let files = scrub_store(fs, &dir.store(), state, pace)?;
-    scrub_log(fs, dir).map(|()| files)
+    scrub_log(fs, dir)?;
+    Ok(files)
 }
 
 fn scrub_store(
@@ -138,7 +149,10 @@ fn scrub_store(
 ) -> Result<usize, ScrubError> {
     retry_if_removed(fs, &mut || {
         let newest = state.expected_checkpoint().max(Checkpoint::list(fs, dir)?.pop());
-        newest.map_or(Ok(0), |newest| scrub_checkpoint(fs, dir, newest, pace))
+        match newest {
+            Some(newest) => scrub_checkpoint(fs, dir, newest, pace),
+            None => Ok(0),
+        }
     })
 }
 
@@ -154,12 +168,13 @@ fn retry_if_removed(
             Ok(files) => return Ok(files),
             Err(error) => error,
         };
+
         let path = error.path();
         if fs.exists(path).unwrap_or(true) || removed.as_deref() == Some(path) {
-            return Err(match error.is_corruption() {
-                true => ScrubError::CorruptStore(error.to_string()),
-                false => ScrubError::Incomplete(error.to_string()),
-            });
+            if error.is_corruption() {
+                return Err(ScrubError::CorruptStore(error.to_string()));
+            }
+            return Err(ScrubError::Incomplete(error.to_string()));
         }
         removed = Some(path.to_owned());
     }
@@ -173,14 +188,17 @@ fn scrub_log(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), ScrubError> {
         LogReader::new(fs, &dir.wal()).snapshots(Index(newest.map_or(0, |id| id.index)))
     };
     let Err(first) = read() else { return Ok(()) };
+
     // Retry: the read may have raced with an append or with the removal of a segment.
     sleep(RECHECK_DELAY);
     let Err(second) = read() else { return Ok(()) };
+
     let reason = second.to_string();
-    Err(match second.is_corruption() && reason == first.to_string() {
-        true => ScrubError::CorruptLog(reason),
-        false => ScrubError::Incomplete(reason),
-    })
+    if second.is_corruption() && reason == first.to_string() {
+        Err(ScrubError::CorruptLog(reason))
+    } else {
+        Err(ScrubError::Incomplete(reason))
+    }
 }
 
 #[cfg(test)]

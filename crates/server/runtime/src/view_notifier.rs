@@ -47,6 +47,7 @@ impl ViewNotifiers {
         if pre_compaction_views.is_empty() {
             return;
         }
+
         for notifier in self.all.load().iter().filter(|it| it.is_active.load(Ordering::Relaxed)) {
             let mut kept = notifier.pre_compaction_views();
             kept.extend(pre_compaction_views.iter().cloned());

@@ -38,8 +38,10 @@ impl VolumeFlusher {
         wal_dir: PathBuf,
         schedule: &Arc<BackgroundSchedule>,
     ) -> Option<Self> {
-        let is_local = client.is_none_or(is_local);
-        is_local.then(|| Self::new(schedule, move || quoin_platform::flush_volume(&wal_dir)))
+        if client.is_some_and(|client| !is_local(client)) {
+            return None;
+        }
+        Some(Self::new(schedule, move || quoin_platform::flush_volume(&wal_dir)))
     }
 
     fn new(schedule: &Arc<BackgroundSchedule>, flush: impl Fn() + Send + Sync + 'static) -> Self {
@@ -53,6 +55,7 @@ impl VolumeFlusher {
         if self.remaining_bytes > 0 || !self.schedule.has_writers(Instant::now()) {
             return;
         }
+
         self.remaining_bytes = STEP_BYTES;
         if let Some(pending) = &mut self.pending
             && tokio::time::timeout(WAIT_MAX, pending).await.is_err()

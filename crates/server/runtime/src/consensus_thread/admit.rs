@@ -33,6 +33,7 @@ impl ConsensusThread {
     /// Returns true if it proposed a queued write.
     pub(super) fn admit(&mut self, requests: impl Iterator<Item = QueuedRequest>) -> bool {
         self.admission.pace(self.node.backlog().bulk_headroom(), Instant::now);
+
         let mut rejections = ResponseBatch::default();
         let now = self.deps.member.ticks();
         for request in requests {
@@ -42,6 +43,7 @@ impl ConsensusThread {
                 self.react(request.into());
                 continue;
             };
+
             let bytes = data.len();
             let write = PendingWrite { id, data, waiter, arrival_tick: now };
             match self.admission.offer(write, demand, bytes) {
@@ -71,6 +73,7 @@ impl ConsensusThread {
         for write in self.admission.tick(now) {
             self.reject(&mut rejections, write);
         }
+
         let metrics = &self.deps.member.metrics.consensus;
         metrics.writes_queued.set(self.admission.waiting as i64);
         metrics.writes_queued_bytes.set(self.admission.waiting_bytes as i64);

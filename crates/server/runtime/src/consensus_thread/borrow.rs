@@ -48,6 +48,7 @@ impl ConsensusThread {
 
     /// Returns false if work remains for the consensus thread.
     fn run_errand(&mut self, errand: Errand) -> bool {
+        // Only the log thread may apply entries. The other borrowers are event loops.
         let mut entries_max = 0;
         match errand {
             Errand::Requests => {
@@ -69,10 +70,10 @@ impl ConsensusThread {
             if unapplied > entries_max {
                 return false;
             }
-            match driver::turn(self) {
-                Ok(false) => {}
-                Ok(true) => return self.can_lend(),
-                Err(_) => return false,
+
+            let Ok(is_idle) = driver::turn(self) else { return false };
+            if is_idle {
+                return self.can_lend();
             }
         }
     }
