@@ -77,7 +77,6 @@ impl<C: ClientWaiters> Node<C> {
         // Once the WAL records a checkpoint, the segments before it can be released.
         turn.log.snapshot = self.checkpoints.take_for_log();
         turn.log.release = turn.log.snapshot.as_ref().map(|meta| meta.index);
-        turn.log.holds_segments = self.holds_log;
         turn.log.must_sync = turn.log.snapshot.is_some();
 
         let Some(mut ready) = ready else {

@@ -43,13 +43,23 @@ pub struct LogWork {
     /// Entries up to this index are no longer needed, so WAL segments wholly before it can be
     /// deleted.
     pub release: Option<Index>,
-    /// Whether to exempt the newest segments from `release`; see [`Wal::hold_segments`].
-    pub holds_segments: bool,
+    /// A change to the WAL's hold, which applies to this batch and all later ones.
+    pub hold_request: Option<HoldRequest>,
     /// Whether the batch needs a sync. False if only the commit index changed, which is safe to
     /// lose in a crash.
     pub must_sync: bool,
     /// The messages to send after the sync.
     pub messages: Vec<Message>,
+}
+
+/// A change to the hold that exempts the newest segments from release. Only the WAL knows whether
+/// a hold is active; see [`Wal::hold_segments`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HoldRequest {
+    /// Start a hold, unless one is active.
+    Start,
+    /// Cancel the hold, if one is active.
+    Cancel,
 }
 
 impl LogWork {
@@ -67,7 +77,12 @@ impl LogWork {
     /// Fails if the WAL cannot be written. The WAL then rejects all further operations, and the
     /// member must stop without sending anything more.
     pub fn append_to(&self, wal: &mut Wal) -> Result<(), WalError> {
-        wal.hold_segments(if self.holds_segments { HELD_SEGMENTS } else { 0 });
+        // Do not wait for a release: the size of a hold depends on the segments at its start.
+        match self.hold_request {
+            Some(HoldRequest::Start) => wal.hold_segments(HELD_SEGMENTS),
+            Some(HoldRequest::Cancel) => wal.hold_segments(0),
+            None => {}
+        }
 
         // Write the snapshot record before the hard state, whose commit index may refer to it.
         if let Some(snapshot) = &self.snapshot {

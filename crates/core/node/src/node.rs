@@ -27,6 +27,7 @@ use crate::forwarded::{Forwarded, ForwardedBatch};
 use crate::housekeeping::Housekeeping;
 use crate::leadership::{LeaderLink, Leadership};
 use crate::lessor::LeaseClock;
+use crate::log_work::HoldRequest;
 use crate::reads::PendingReads;
 use crate::received_snapshots::ReceivedSnapshots;
 use crate::retention::Retention;
@@ -84,8 +85,8 @@ pub struct Node<C: ClientWaiters> {
     // Snapshots, checkpoints and background work in the store.
     pub(crate) received_snapshots: ReceivedSnapshots,
     pub(crate) checkpoints: CheckpointScheduler,
-    /// See [`LogWork::holds_segments`](crate::LogWork::holds_segments).
-    pub(crate) holds_log: bool,
+    /// A request that waits for the next batch of log work.
+    hold_request: Option<HoldRequest>,
     pub(crate) housekeeping: Housekeeping,
 
     pub(crate) counts: TurnCounts,
@@ -125,7 +126,7 @@ impl<C: ClientWaiters> Node<C> {
             backfill: Backfill::default(),
             received_snapshots: ReceivedSnapshots::default(),
             checkpoints: CheckpointScheduler::new(Index(store.applied().0), &options),
-            holds_log: false,
+            hold_request: None,
             housekeeping: Housekeeping::default(),
             counts: TurnCounts::default(),
             store,
@@ -360,7 +361,7 @@ impl<C: ClientWaiters> Node<C> {
 
     /// See [`NodeInput::HoldLog`](crate::NodeInput::HoldLog).
     pub fn hold_log(&mut self, holds: bool) {
-        self.holds_log = holds;
+        self.hold_request = Some(if holds { HoldRequest::Start } else { HoldRequest::Cancel });
     }
 
     /// See [`NodeInput::RepairCheckpoint`](crate::NodeInput::RepairCheckpoint).
@@ -522,6 +523,11 @@ impl<C: ClientWaiters> Node<C> {
         self.submit_pending();
         let committed = self.consensus_turn(&mut turn);
         self.apply_turn(committed, &mut turn);
+
+        // An empty batch never reaches the WAL, and releases nothing.
+        if !turn.log.is_empty() {
+            turn.log.hold_request = self.hold_request.take();
+        }
 
         turn.completions.append(&mut self.completions);
         turn.notices = self.raft.take_notices();

@@ -7,8 +7,9 @@ use bytes::Bytes;
 use prost::Message as _;
 use quoin_api::raftpb;
 use quoin_datadir::{Bootstrap, Imported, OtherMembers, RecoverError, TakeoverError};
+use quoin_node::log_work::HoldRequest;
 use quoin_node::recover::{Recovered, recover, recover_with};
-use quoin_raft::{ConfState, Entry, EntryKind, Index, NodeId, SnapshotMeta};
+use quoin_raft::{Body, ConfState, Entry, EntryKind, Index, Message, NodeId, SnapshotMeta};
 use quoin_store::{Checkpoint, EntryData, Member, MemberChange, SnapFile, Store, StoredConfState};
 use quoin_vfs::{CrashMode, FileSystem, MemFs, OpenMode};
 use quoin_wal::Wal;
@@ -384,5 +385,44 @@ fn repair_is_recorded_and_holds_the_log() {
     };
     node.checkpointed(Some((meta, checkpoint.write(fs.as_ref(), &dir().store()).unwrap())));
     let work = node.turn().log;
-    assert_eq!((work.snapshot.map(|meta| meta.index), work.holds_segments), (Some(Index(8)), true));
+    assert_eq!(work.snapshot.map(|meta| meta.index), Some(Index(8)));
+    assert_eq!(work.hold_request, Some(HoldRequest::Start));
+}
+
+/// The log has seven segments when the hold starts, and thirteen at the first release.
+#[test]
+fn hold_keeps_its_initial_size_until_canceled() {
+    let fs = fs();
+    write_log(&fs, &entries(Some("3.6.0"), 5), 8);
+    let bootstrap = Bootstrap { metadata: METADATA, members: Vec::new() };
+    let Recovered { mut node, mut wal, .. } =
+        recover::<()>(&fs, &dir(), &OPTIONS, options(), &bootstrap).unwrap();
+    let add_six_segments = |wal: &mut Wal| {
+        for _ in 0..6 {
+            let data = Bytes::from(vec![1; OPTIONS.segment_bytes as usize]);
+            let index = wal.last_index().next();
+            wal.append(None, &[Entry { index, term: TERM, data, ..Entry::default() }]).unwrap();
+            wal.sync().unwrap();
+        }
+    };
+    node.turn();
+    add_six_segments(&mut wal);
+
+    for (request, retained) in [(Some(true), 7), (None, 7), (Some(true), 7), (Some(false), 1)] {
+        if let Some(holds) = request {
+            node.hold_log(holds);
+        }
+        assert!(node.turn().log.is_empty());
+
+        // A new term produces a batch without a release.
+        let term = node.raft().term().next();
+        let body = Body::Heartbeat { commit: Index::ZERO, context: Bytes::new() };
+        node.step(Message { from: NodeId(2), to: METADATA.node, term, body }).unwrap();
+        node.turn().log.append_to(&mut wal).unwrap();
+
+        add_six_segments(&mut wal);
+        wal.release_to(wal.last_index().next()).unwrap();
+        let names = fs.list(&dir().wal()).unwrap();
+        assert_eq!(names.iter().filter(|name| name.ends_with(".wal")).count(), retained);
+    }
 }
