@@ -298,7 +298,7 @@ impl Http2Connection {
         }
 
         while self.timer.as_mut().poll(context).is_ready() {
-            let now_ms = now_ms(self.started);
+            let now_ms = elapsed_ms(self.started);
             state.connection.tick(now_ms)?;
             state.expire(now_ms);
             if !state.connection.output().is_empty() {
@@ -356,7 +356,7 @@ impl Http2Connection {
     /// Processes the complete frames in `input`, stopping early if the output fills up. Returns the
     /// unprocessed rest.
     fn process_frames<'a>(&mut self, input: &'a [u8]) -> Result<&'a [u8], ConnectionError> {
-        let now_ms = now_ms(self.started);
+        let now_ms = elapsed_ms(self.started);
         let mut rest = input;
         let mut resets = None;
         self.has_complete_frames = false;
@@ -476,7 +476,7 @@ impl Http2Connection {
     /// Starts an RPC on the slow path, as a future polled by this connection's task.
     fn start_slow_path(&mut self, mut slot: RpcSlot, head: &Http2Head, is_end: bool) {
         if let Some(lifetime) = quoin_grpc::call::lifetime(head.path.path(), &head.headers) {
-            slot.cut_off_at(due_ms(now_ms(self.started), lifetime));
+            slot.cut_off_at(due_ms(elapsed_ms(self.started), lifetime));
         }
 
         let mut state = self.shared.lock();
@@ -552,7 +552,8 @@ async fn after_request(
     response
 }
 
-fn now_ms(started: Instant) -> u64 {
+/// Returns the connection's age, which is the clock of all its deadlines.
+fn elapsed_ms(started: Instant) -> u64 {
     millis(started.elapsed())
 }
 
