@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use quoin_api::error::Error;
 use quoin_api::replica::replica_id;
@@ -27,6 +27,7 @@ use crate::member_states;
 use crate::member_states::PromotionObstacle;
 use crate::promotion;
 use crate::quorum::{self, Voter};
+use crate::wall_clock::since_epoch;
 use crate::witness::WitnessClient;
 
 /// Minimum time that a peer must have been connected to count as healthy, as in etcd.
@@ -482,6 +483,5 @@ impl MemberChanges {
 }
 
 fn unix_seconds() -> i64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
-    i64::try_from(since.as_secs()).unwrap_or(i64::MAX)
+    i64::try_from(since_epoch().as_secs()).unwrap_or(i64::MAX)
 }

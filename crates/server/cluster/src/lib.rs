@@ -25,6 +25,7 @@
 //! - [`downgrade`]: cluster downgrade.
 //! - [`rebuild`]: deciding when a corrupted member can safely be rebuilt.
 //! - [`peer_http`]: one-off HTTP requests to peers.
+//! - [`wall_clock`]: the current Unix time.
 
 mod assessment;
 pub mod autopilot;
@@ -50,6 +51,7 @@ mod snapshot_receiver;
 mod snapshot_sender;
 mod state_check;
 mod unknown_senders;
+pub mod wall_clock;
 pub mod witness;
 
 pub use assessment::{HealthMonitor, assess_reports};

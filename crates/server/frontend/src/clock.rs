@@ -1,14 +1,9 @@
 //! The wall clock, and the timeouts derived from the heartbeat interval.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
+pub use quoin_cluster::wall_clock::now_ms;
 use quoin_config::Config;
-
-/// Returns milliseconds since the epoch.
-pub fn now_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
-}
 
 /// The part of the request timeout that does not depend on elections, as in etcd.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);

@@ -3,9 +3,8 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use quoin_cluster::wall_clock::now_ms;
 use quoin_store::View;
-
-use crate::clock::now_ms;
 
 /// The freshness of `member/snap/db`, as reported in the metrics.
 #[derive(Debug, Default)]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use http::{Request, Response};
 use hyper::body::Incoming;
@@ -19,6 +19,7 @@ use quoin_store::{Member, MemberChange};
 use super::probe::{self, Prober};
 use super::{WaitLog, ms_since, profile, settings};
 use crate::EvidenceSources;
+use crate::wall_clock::since_epoch;
 
 /// A member's autopilot. Every member has one, because leader priorities use the same probes.
 #[derive(Debug)]
@@ -102,7 +103,7 @@ impl Autopilot {
                 Ok(()) => {
                     let text = decision.to_string();
                     log::info!("autopilot carried out a decision", "decision" => text);
-                    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+                    let now = since_epoch();
                     self.member.metrics.autopilot.decided(decision.to_string(), now.as_secs_f64());
                 }
                 Err(error) => log::warn!("autopilot failed to carry out a decision",

@@ -7,12 +7,12 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use quoin_cluster::wall_clock::now_ms;
 use quoin_metrics::{MetricsPage, process};
 use serde::{Serialize, Serializer};
 use tokio::time::sleep;
 
 use super::Exporter;
-use crate::clock::now_ms;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 /// The number of samples that span ten minutes.

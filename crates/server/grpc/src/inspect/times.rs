@@ -1,12 +1,12 @@
 //! `RevisionAt` and `RevisionTimes`, and the sampling of this member's revision that they rely on.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use quoin_api::quoinpb::{
     RevisionAtRequest, RevisionAtResponse, RevisionTime, RevisionTimesRequest,
     RevisionTimesResponse,
 };
+use quoin_cluster::wall_clock::now_ms;
 use quoin_runtime::NodeHandle;
 use tonic::Status;
 
@@ -94,8 +94,4 @@ pub(crate) async fn revision_times(
         .collect();
     let header = Some(services.member.header(services.member.peek().revision()));
     Ok(RevisionTimesResponse { header, times })
-}
-
-fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }
