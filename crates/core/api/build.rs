@@ -18,15 +18,26 @@ fn generate_servers() -> Result<(), Box<dyn std::error::Error>> {
         ("v3lockpb", "v3lockpb/v3lock.proto"),
     ];
     let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
-    let descriptors = protox::compile(SERVICES.map(|(_, proto)| proto), ["proto"])?;
-    let generator = tonic_prost_build::configure().build_client(false).build_transport(false);
-    generator.codec_path("crate::codec::Codec").compile_fds(descriptors)?;
-    for (package, _) in SERVICES {
-        let path = out.join(format!("{package}.rs"));
-        let code = std::fs::read_to_string(&path)?;
+    // The generator also writes the messages, and the packages that a file imports.
+    let generated = out.join("generated");
+    std::fs::create_dir_all(&generated)?;
+
+    for (package, proto) in SERVICES {
+        // quoin's own services gain methods, which must not break existing implementations. etcd's
+        // have no defaults, because tonic would then drop the associated types of their streams.
+        tonic_prost_build::configure()
+            .generate_default_stubs(package == "quoinpb")
+            .build_client(false)
+            .build_transport(false)
+            .codec_path("crate::codec::Codec")
+            .out_dir(&generated)
+            .compile_fds(protox::compile([proto], ["proto"])?)?;
+
+        let name = format!("{package}.rs");
+        let code = std::fs::read_to_string(generated.join(&name))?;
         // The servers follow the messages.
         let servers = code.find("/// Generated server implementations.").ok_or("no server")?;
-        std::fs::write(&path, &code[servers..])?;
+        std::fs::write(out.join(&name), &code[servers..])?;
     }
     Ok(())
 }
