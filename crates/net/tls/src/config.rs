@@ -12,8 +12,9 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use crate::certificate::Certificate;
 use crate::certificate_rules::AllowedNames;
 use crate::der::{SEQUENCE, take};
-use crate::files::{certificates, in_file, key, malformed};
+use crate::files::{InMemoryPem, PemSource, certificates, in_file, key, malformed};
 use crate::lenient_sni;
+use crate::provider;
 use crate::reload::Reloadable;
 use crate::settings::TlsOptions;
 use crate::verifier;
@@ -42,23 +43,21 @@ impl ServerConfigs {
 /// Validates a listener's settings and loads its files.
 pub(crate) fn listener(settings: TlsOptions) -> Result<Reloadable<ServerConfigs>, String> {
     check(&settings)?;
-    Reloadable::new(settings, load)
+    Reloadable::new(settings, InMemoryPem::default(), |settings, _| load(settings))
 }
 
-/// Returns an error unless both a certificate file and a key file are set.
-pub(crate) fn check_pair(settings: &TlsOptions) -> Result<(), String> {
+/// Returns the error for a certificate without a key, or a key without a certificate.
+pub(crate) fn incomplete_pair(settings: &TlsOptions) -> String {
     let TlsOptions { cert_file, key_file, .. } = settings;
-    if cert_file.is_empty() || key_file.is_empty() {
-        return Err(format!(
-            "KeyFile and CertFile must both be present[key: {key_file}, cert: {cert_file}]"
-        ));
-    }
-    Ok(())
+    format!("KeyFile and CertFile must both be present[key: {key_file}, cert: {cert_file}]")
 }
 
 /// Rejects inconsistent listener settings.
 fn check(settings: &TlsOptions) -> Result<(), String> {
-    check_pair(settings)?;
+    if settings.cert_file.is_empty() || settings.key_file.is_empty() {
+        return Err(incomplete_pair(settings));
+    }
+
     // Without a trusted CA file, these restrictions would admit every client, or any client with a
     // certificate from a public CA.
     let restricts = settings.client_cert_auth
@@ -71,8 +70,10 @@ fn check(settings: &TlsOptions) -> Result<(), String> {
 }
 
 fn load(settings: &TlsOptions) -> Result<ServerConfigs, String> {
-    let provider = lenient_sni::provider(&settings.cipher_suites.provider());
-    let local_cert = local_cert(settings, &provider)?;
+    let plain = settings.cipher_suites.provider()?;
+    let provider = lenient_sni::provider(&plain)?;
+    let cert_source = PemSource::File(&settings.cert_file);
+    let local_cert = local_cert(cert_source, PemSource::File(&settings.key_file), &provider)?;
     let clients = verifier::for_clients(settings, &provider)?;
     let build = |provider| {
         let builder = ServerConfig::builder_with_provider(provider);
@@ -88,37 +89,39 @@ fn load(settings: &TlsOptions) -> Result<ServerConfigs, String> {
         Ok::<_, String>(Arc::new(config))
     };
     let mut with_p384 = CryptoProvider::clone(&provider);
-    with_p384.kx_groups.push(rustls::crypto::aws_lc_rs::kx_group::SECP384R1);
+    with_p384.kx_groups.extend(provider::groups(&[NamedGroup::secp384r1])?);
     Ok(ServerConfigs { standard: build(provider)?, with_p384: build(Arc::new(with_p384))? })
 }
 
 /// Loads the local certificate chain and private key, and checks that they match. Does not use
 /// rustls's own check, which rejects v1 certificates.
 pub(crate) fn local_cert(
-    settings: &TlsOptions,
+    cert_source: PemSource<'_>,
+    key_source: PemSource<'_>,
     provider: &CryptoProvider,
 ) -> Result<Arc<SingleCertAndKey>, String> {
-    check_pair(settings)?;
-    let chain = certificates(&settings.cert_file)?;
-    let TlsOptions { cert_file, key_file, .. } = settings;
-    let der = key(key_file)?;
+    let chain = certificates(cert_source)?;
+    let der = key(key_source)?;
+
     let certificate = chain.first().and_then(|local_cert| Certificate::read(local_cert));
-    let certificate = certificate.ok_or_else(|| in_file(&malformed(), cert_file))?;
+    let certificate = certificate.ok_or_else(|| in_file(&malformed(), cert_source.name()))?;
     if let Some(reason) = certificate.unsupported_key() {
-        return Err(in_file(&format!("tls: {reason}"), cert_file));
+        return Err(in_file(&format!("tls: {reason}"), cert_source.name()));
     }
+
     let formats = [
         PrivateKeyDer::Pkcs8(der.clone().into()),
         PrivateKeyDer::Pkcs1(der.clone().into()),
         PrivateKeyDer::Sec1(der.into()),
     ];
     let key = formats.into_iter().find_map(|key| provider.key_provider.load_private_key(key).ok());
-    let key = key.ok_or_else(|| in_file("tls: failed to parse private key", key_file))?;
+    let key = key.ok_or_else(|| in_file("tls: failed to parse private key", key_source.name()))?;
+
     let fits = key.public_key().is_none_or(|public| {
         take(SEQUENCE, &mut public.as_ref()).is_some_and(|value| value.content == certificate.key)
     });
     if !fits {
-        let files = format!("{key_file}, {cert_file}");
+        let files = format!("{}, {}", key_source.name(), cert_source.name());
         return Err(in_file("tls: private key does not match public key", &files));
     }
     Ok(Arc::new(CertifiedKey::new(chain, key).into()))

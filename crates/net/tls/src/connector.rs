@@ -10,7 +10,8 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 use crate::acceptor::HANDSHAKE_TIME_MAX;
-use crate::config::local_cert;
+use crate::config::{incomplete_pair, local_cert};
+use crate::files::{InMemoryPem, PemSource};
 use crate::lenient_sni;
 use crate::reload::Reloadable;
 use crate::settings::{AlpnProtocols, TlsOptions};
@@ -30,7 +31,12 @@ impl Connector {
     /// # Errors
     /// Returns etcd's error message if a file is unusable or the settings are inconsistent.
     pub fn new(settings: TlsOptions) -> Result<Self, String> {
-        Ok(Self { config: Reloadable::new(settings, load)? })
+        Self::with_pem(settings, InMemoryPem::default())
+    }
+
+    /// Like [`Self::new`], with `pem` in place of some or all files.
+    pub fn with_pem(settings: TlsOptions, pem: InMemoryPem) -> Result<Self, String> {
+        Ok(Self { config: Reloadable::new(settings, pem, load)? })
     }
 
     /// Performs the TLS handshake with `host`, a DNS name or IP address. A trailing dot is ignored,
@@ -49,19 +55,25 @@ impl Connector {
     }
 }
 
-fn load(settings: &TlsOptions) -> Result<ClientConfig, String> {
-    let provider = settings.cipher_suites.provider();
-    let servers = verifier::for_servers(settings, &provider)?;
+fn load(settings: &TlsOptions, pem: &InMemoryPem) -> Result<ClientConfig, String> {
+    let trusted_ca = PemSource::either(&settings.trusted_ca_file, pem.trusted_ca.as_deref())?;
+    let certificate = PemSource::either(&settings.cert_file, pem.certificate.as_deref())?;
+    let key = PemSource::either(&settings.key_file, pem.key.as_deref())?;
+
+    let provider = settings.cipher_suites.provider()?;
+    let servers = verifier::for_servers(settings, trusted_ca, &provider)?;
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider));
     let builder = builder.with_protocol_versions(&settings.versions.supported());
     let builder = builder.map_err(|error| format!("tls: {error}"))?;
     let builder = builder.dangerous().with_custom_certificate_verifier(servers);
-    let TlsOptions { cert_file, key_file, .. } = settings;
-    let mut config = if cert_file.is_empty() && key_file.is_empty() {
-        builder.with_no_client_auth()
-    } else {
-        builder.with_client_cert_resolver(local_cert(settings, &provider)?)
+    let mut config = match (certificate, key) {
+        (None, None) => builder.with_no_client_auth(),
+        (Some(certificate), Some(key)) => {
+            builder.with_client_cert_resolver(local_cert(certificate, key, &provider)?)
+        }
+        (Some(_), None) | (None, Some(_)) => return Err(incomplete_pair(settings)),
     };
+
     // Omit ALPN for HTTP/1.1: it is the default, and some HTTP/1.1 servers do not accept it in
     // ALPN.
     if settings.protocols != AlpnProtocols::Http1 {

@@ -1,5 +1,8 @@
-//! Reads certificate and key files, and detects changes to them. Error messages match Go's.
+//! Reads certificates and keys from files or memory, and detects changes to the files. Error
+//! messages match Go's.
 
+use std::borrow::Cow;
+use std::fmt;
 use std::os::unix::fs::MetadataExt as _;
 
 use quoin_gocompat::{pem_blocks, read_file, system_error};
@@ -9,6 +12,58 @@ use crate::certificate::Certificate;
 
 /// Maximum size of a key or certificate file.
 const PEM_BYTES_MAX: u64 = 16 << 20;
+
+/// PEM data that a client uses instead of files.
+#[derive(Clone, Default)]
+pub struct InMemoryPem {
+    /// The CAs trusted to sign a server's certificate.
+    pub trusted_ca: Option<Vec<u8>>,
+    /// The client's certificate, followed by any intermediates.
+    pub certificate: Option<Vec<u8>>,
+    /// The private key of the certificate.
+    pub key: Option<Vec<u8>>,
+}
+
+/// Omits the private key.
+impl fmt::Debug for InMemoryPem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("InMemoryPem").finish_non_exhaustive()
+    }
+}
+
+/// Where PEM data comes from.
+#[derive(Clone, Copy)]
+pub(crate) enum PemSource<'a> {
+    File(&'a str),
+    Memory(&'a [u8]),
+}
+
+impl<'a> PemSource<'a> {
+    /// Returns whichever of a file and data in memory is set. Fails if both are.
+    pub(crate) fn either(path: &'a str, data: Option<&'a [u8]>) -> Result<Option<Self>, String> {
+        match (path, data) {
+            ("", None) => Ok(None),
+            ("", Some(data)) => Ok(Some(Self::Memory(data))),
+            (path, None) => Ok(Some(Self::File(path))),
+            (path, Some(_)) => Err(format!("tls: set either {path} or PEM data, not both")),
+        }
+    }
+
+    /// Returns the name for error messages.
+    pub(crate) fn name(self) -> &'a str {
+        match self {
+            Self::File(path) => path,
+            Self::Memory(_) => "the PEM data",
+        }
+    }
+
+    fn read(self) -> Result<Cow<'a, [u8]>, String> {
+        match self {
+            Self::File(path) => read(path, PEM_BYTES_MAX).map(Cow::Owned),
+            Self::Memory(data) => Ok(Cow::Borrowed(data)),
+        }
+    }
+}
 
 /// File metadata used to detect that a file has changed, at the cost of one `stat` call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,9 +98,9 @@ pub(crate) fn read(path: &str, bytes_max: u64) -> Result<Vec<u8>, String> {
     })
 }
 
-/// Reads a certificate chain from a PEM file, leaf first.
-pub(crate) fn certificates(path: &str) -> Result<Vec<CertificateDer<'static>>, String> {
-    let blocks = pem_blocks(&read(path, PEM_BYTES_MAX)?);
+/// Reads a certificate chain, leaf first.
+pub(crate) fn certificates(source: PemSource<'_>) -> Result<Vec<CertificateDer<'static>>, String> {
+    let blocks = pem_blocks(&source.read()?);
     let has_key = blocks.iter().any(|block| is_key(&block.label));
     let chain = blocks.into_iter().filter(|block| block.label == "CERTIFICATE");
     let chain: Vec<CertificateDer<'static>> = chain.map(|block| block.der.into()).collect();
@@ -58,33 +113,37 @@ pub(crate) fn certificates(path: &str) -> Result<Vec<CertificateDer<'static>>, S
     } else {
         "tls: failed to find any PEM data in certificate input"
     };
-    Err(in_file(reason, path))
+    Err(in_file(reason, source.name()))
 }
 
-/// Reads a private key from a PEM file and returns its DER bytes. As in Go, the PEM label need not
-/// match the key format.
-pub(crate) fn key(path: &str) -> Result<Vec<u8>, String> {
-    let blocks = pem_blocks(&read(path, PEM_BYTES_MAX)?);
+/// Reads a private key and returns its DER bytes. As in Go, the PEM label need not match the key
+/// format.
+pub(crate) fn key(source: PemSource<'_>) -> Result<Vec<u8>, String> {
+    let blocks = pem_blocks(&source.read()?);
     let reason = match blocks.into_iter().find(|block| is_key(&block.label)) {
         Some(key) if key.is_encrypted => "tls: failed to parse private key: it is encrypted",
         Some(key) => return Ok(key.der),
         None => "tls: failed to find any PEM data in key input",
     };
-    Err(in_file(reason, path))
+    Err(in_file(reason, source.name()))
 }
 
 fn is_key(label: &str) -> bool {
     label == "PRIVATE KEY" || label.ends_with(" PRIVATE KEY")
 }
 
-/// Reads CA certificates from a PEM file. As in etcd, a certificate is accepted under any PEM
-/// label.
-pub(crate) fn trusted_certificates(path: &str) -> Result<Vec<CertificateDer<'static>>, String> {
-    let blocks = pem_blocks(&read(path, PEM_BYTES_MAX)?).into_iter();
+/// Reads CA certificates. As in etcd, a certificate is accepted under any PEM label.
+pub(crate) fn trusted_certificates(
+    source: PemSource<'_>,
+) -> Result<Vec<CertificateDer<'static>>, String> {
+    let blocks = pem_blocks(&source.read()?).into_iter();
     let trusted = blocks.filter(|block| Certificate::read(&block.der).is_some());
     let trusted: Vec<CertificateDer<'static>> = trusted.map(|block| block.der.into()).collect();
     // With no CA, every handshake would fail.
-    if trusted.is_empty() { Err(format!("no certificate in {path}")) } else { Ok(trusted) }
+    if trusted.is_empty() {
+        return Err(format!("no certificate in {}", source.name()));
+    }
+    Ok(trusted)
 }
 
 /// Appends the file's path to a Go error message, which does not include it.

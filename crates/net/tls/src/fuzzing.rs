@@ -35,7 +35,8 @@ pub fn accepted<'a>(chain: [&'a [u8]; 3], revoked: &[u8]) -> Option<&'a [u8]> {
     }
     let [leaf, intermediate, ca] = chain.map(CertificateDer::from);
     is_valid_for(&leaf, "good.test");
-    let trusted = TrustStore::new("", vec![ca.into_owned()], &CipherSuites::default().provider());
+    let provider = CipherSuites::default().provider().expect("the fuzzers enable a provider");
+    let trusted = TrustStore::new("", vec![ca.into_owned()], &provider);
     let now = UnixTime::since_unix_epoch(NOW);
     let checked = trusted.check(&leaf, &[intermediate], now, Purpose::Client);
     checked.map_err(|error| certificate_reason(&error)).ok()?;

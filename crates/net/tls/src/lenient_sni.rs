@@ -9,10 +9,10 @@
 //! As a client, quoin sends no SNI for such a host, but still verifies the certificate against it.
 
 use std::borrow::Cow;
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, OnceLock};
 
 use rustls::crypto::hash::{Context, Hash, HashAlgorithm, Output};
-use rustls::crypto::{CipherSuiteCommon, CryptoProvider, aws_lc_rs};
+use rustls::crypto::{CipherSuiteCommon, CryptoProvider};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, SupportedCipherSuite, Tls12CipherSuite, Tls13CipherSuite};
 
@@ -81,12 +81,14 @@ fn invalid_name(hello: &[u8], kind: [u8; 2]) -> Option<usize> {
 }
 
 /// Returns a provider whose transcript hashes undo [`hide`].
-pub(crate) fn provider(plain: &CryptoProvider) -> Arc<CryptoProvider> {
-    static SUITES: LazyLock<Vec<SupportedCipherSuite>> =
-        LazyLock::new(|| aws_lc_rs::ALL_CIPHER_SUITES.iter().map(restoring).collect());
-    let find = |it: &SupportedCipherSuite| SUITES.iter().find(|own| own.suite() == it.suite());
+pub(crate) fn provider(plain: &CryptoProvider) -> Result<Arc<CryptoProvider>, String> {
+    static SUITES: OnceLock<Vec<SupportedCipherSuite>> = OnceLock::new();
+    let all = crate::provider::selected()?.cipher_suites;
+    let suites = SUITES.get_or_init(|| all.iter().map(restoring).collect());
+
+    let find = |it: &SupportedCipherSuite| suites.iter().find(|own| own.suite() == it.suite());
     let cipher_suites = plain.cipher_suites.iter().filter_map(find).copied().collect();
-    Arc::new(CryptoProvider { cipher_suites, ..plain.clone() })
+    Ok(Arc::new(CryptoProvider { cipher_suites, ..plain.clone() }))
 }
 
 /// Returns `suite` with a hash that restores the hidden SNI. Leaks it, because rustls needs

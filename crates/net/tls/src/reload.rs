@@ -4,14 +4,15 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use quoin_log as log;
 
-use crate::files::FileStamp;
+use crate::files::{FileStamp, InMemoryPem};
 use crate::settings::TlsOptions;
 
 /// A value that is loaded from the TLS files and reloaded when they change.
 #[derive(Debug)]
 pub(crate) struct Reloadable<T> {
     settings: TlsOptions,
-    load: fn(&TlsOptions) -> Result<T, String>,
+    pem: InMemoryPem,
+    load: fn(&TlsOptions, &InMemoryPem) -> Result<T, String>,
     current: Mutex<LoadedValue<T>>,
 }
 
@@ -35,12 +36,13 @@ impl<T> Reloadable<T> {
     /// Performs the initial load.
     pub(crate) fn new(
         settings: TlsOptions,
-        load: fn(&TlsOptions) -> Result<T, String>,
+        pem: InMemoryPem,
+        load: fn(&TlsOptions, &InMemoryPem) -> Result<T, String>,
     ) -> Result<Self, String> {
         let stamps = Stamps::of(&settings);
-        let value = Arc::new(load(&settings)?);
+        let value = Arc::new(load(&settings, &pem)?);
         let current = Mutex::new(LoadedValue { stamps, value, failure: None });
-        Ok(Self { settings, load, current })
+        Ok(Self { settings, pem, load, current })
     }
 
     pub(crate) fn settings(&self) -> &TlsOptions {
@@ -54,7 +56,7 @@ impl<T> Reloadable<T> {
         let stamps = Stamps::of(&self.settings);
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         if current.stamps != stamps {
-            match (self.load)(&self.settings) {
+            match (self.load)(&self.settings, &self.pem) {
                 Ok(value) => {
                     *current = LoadedValue { stamps, value: Arc::new(value), failure: None };
                     log::info!("reloaded TLS files",

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use quoin_gocompat::quote;
 use quoin_log as log;
 use rustls::crypto::CryptoProvider;
-use rustls::crypto::aws_lc_rs::{self, kx_group};
-use rustls::{SupportedCipherSuite, SupportedProtocolVersion, version};
+use rustls::{NamedGroup, SupportedCipherSuite, SupportedProtocolVersion, version};
+
+use crate::provider;
 
 /// TLS settings of a listener or a client. An empty path means that no file is configured.
 #[derive(Clone, Debug, Default)]
@@ -84,8 +85,11 @@ impl EnabledTlsVersions {
 }
 
 /// The enabled TLS 1.2 cipher suites. As in Go, the TLS 1.3 suites are always enabled.
-#[derive(Clone, Debug)]
-pub struct CipherSuites(Vec<SupportedCipherSuite>);
+#[derive(Clone, Debug, Default)]
+pub struct CipherSuites {
+    /// `None` enables all suites of the provider.
+    chosen: Option<Vec<SupportedCipherSuite>>,
+}
 
 /// Go's names of the TLS 1.3 suites. Listing them is allowed and has no effect.
 const TLS13: [&str; 3] =
@@ -122,7 +126,12 @@ impl CipherSuites {
         if names.is_empty() {
             return Ok(Self::default());
         }
-        let (mut chosen, mut unsupported) = (Vec::new(), Vec::new());
+
+        let mut tls12 = provider::selected()?.cipher_suites;
+        tls12.retain(|suite| suite.tls13().is_none());
+
+        let mut chosen = Vec::new();
+        let mut unsupported = Vec::new();
         for name in names {
             // Go also accepts these legacy names without the hash suffix.
             let full = match name.as_str() {
@@ -134,8 +143,8 @@ impl CipherSuites {
                 }
                 name => name,
             };
-            match tls12().find(|suite| suite.suite().as_str() == Some(full)) {
-                Some(suite) => chosen.push(suite),
+            match tls12.iter().find(|suite| suite.suite().as_str() == Some(full)) {
+                Some(suite) => chosen.push(*suite),
                 None if TLS13.contains(&full) => {}
                 None if UNSAFE.contains(&full) => unsupported.push(name.clone()),
                 None => return Err(format!("unexpected TLS cipher suite {}", quote(name))),
@@ -151,27 +160,21 @@ impl CipherSuites {
         if !unsupported.is_empty() {
             log::warn!("ignoring unsupported TLS cipher suites", "cipher-suites" => unsupported);
         }
-        Ok(Self(chosen))
+        Ok(Self { chosen: Some(chosen) })
     }
 
     /// Returns a crypto provider that is limited to these suites.
-    pub(crate) fn provider(&self) -> Arc<CryptoProvider> {
-        let mut provider = aws_lc_rs::default_provider();
-        provider.cipher_suites.retain(|suite| suite.tls13().is_some());
-        provider.cipher_suites.extend(&self.0);
+    pub(crate) fn provider(&self) -> Result<Arc<CryptoProvider>, String> {
+        let mut provider = provider::selected()?;
+        if let Some(chosen) = &self.chosen {
+            provider.cipher_suites.retain(|suite| suite.tls13().is_some());
+            provider.cipher_suites.extend(chosen);
+        }
+
         // Omit P-384: if it is listed, rustls requests it from every client, which costs a round
         // trip.
-        provider.kx_groups = vec![kx_group::X25519MLKEM768, kx_group::X25519, kx_group::SECP256R1];
-        Arc::new(provider)
+        let groups = [NamedGroup::X25519MLKEM768, NamedGroup::X25519, NamedGroup::secp256r1];
+        provider.kx_groups = provider::groups(&groups)?;
+        Ok(Arc::new(provider))
     }
-}
-
-impl Default for CipherSuites {
-    fn default() -> Self {
-        Self(tls12().collect())
-    }
-}
-
-fn tls12() -> impl Iterator<Item = SupportedCipherSuite> {
-    aws_lc_rs::ALL_CIPHER_SUITES.iter().copied().filter(|suite| suite.tls13().is_none())
 }

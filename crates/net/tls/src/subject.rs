@@ -10,7 +10,7 @@
 
 use crate::certificate::{Certificate, ValidityPeriod};
 use crate::der::next;
-use crate::files::{certificates, malformed};
+use crate::files::{PemSource, certificates, malformed};
 
 /// The OID of the common name attribute, 2.5.4.3.
 const COMMON_NAME: &[u8] = &[0x55, 0x04, 0x03];
@@ -23,7 +23,7 @@ const TEXTS: [u8; 5] = [0x0c, 0x12, 0x13, 0x14, 0x16];
 /// # Errors
 /// Returns Go's error message if the file cannot be read or parsed.
 pub fn common_name_of_file(path: &str) -> Result<String, String> {
-    let chain = certificates(path)?;
+    let chain = certificates(PemSource::File(path))?;
     let first = chain.first().and_then(|first| Certificate::read(first)).ok_or_else(malformed)?;
     Ok(common_name(first.subject).unwrap_or_default().to_owned())
 }
@@ -33,7 +33,7 @@ pub fn common_name_of_file(path: &str) -> Result<String, String> {
 /// # Errors
 /// Returns Go's error message if the file cannot be read or parsed.
 pub fn validity_of_file(path: &str) -> Result<ValidityPeriod, String> {
-    let chain = certificates(path)?;
+    let chain = certificates(PemSource::File(path))?;
     let first = chain.first().and_then(|first| Certificate::read(first));
     first.and_then(|certificate| certificate.validity()).ok_or_else(malformed)
 }
@@ -41,7 +41,7 @@ pub fn validity_of_file(path: &str) -> Result<ValidityPeriod, String> {
 /// Returns the earliest expiry among the certificates in a file, in Unix seconds, or `None` if it
 /// has none that can be read.
 pub fn expiry_of_file(path: &str) -> Option<u64> {
-    let chain = certificates(path).ok()?;
+    let chain = certificates(PemSource::File(path)).ok()?;
     let periods = chain.iter().filter_map(|der| Certificate::read(der)?.validity());
     periods.map(|period| period.not_after.as_secs()).min()
 }

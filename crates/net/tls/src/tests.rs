@@ -25,14 +25,14 @@ use webpki::EndEntityCert;
 use crate::acceptor::SIGNING;
 use crate::certificate::Certificate;
 use crate::der::{INTEGER, SEQUENCE, next, write};
-use crate::files::certificates;
+use crate::files::{PemSource, certificates};
 use crate::handshake_limit::HandshakeLimiter;
 use crate::self_signed::{CertSigningKey, write_pem};
 use crate::subject::common_name;
 use crate::trust::{Purpose, TrustStore};
 use crate::{
-    Acceptor, CertKeyPaths, CipherSuites, MaybeTlsStream, RejectedConnection, Socket, TlsOptions,
-    self_signed,
+    Acceptor, CertKeyPaths, CipherSuites, Connector, InMemoryPem, MaybeTlsStream,
+    RejectedConnection, Socket, TlsOptions, self_signed,
 };
 
 const SERVER: &str = "server.test";
@@ -176,7 +176,7 @@ async fn connect(
     let mut roots = RootCertStore::empty();
     roots.add(root.clone()).unwrap();
     // Model a typical client, which has no post-quantum key exchange.
-    let mut provider = Arc::unwrap_or_clone(CipherSuites::default().provider());
+    let mut provider = Arc::unwrap_or_clone(CipherSuites::default().provider().unwrap());
     provider.kx_groups.retain(|group| group.name() != NamedGroup::X25519MLKEM768);
     let builder = ClientConfig::builder_with_provider(provider.into());
     let builder = builder.with_safe_default_protocol_versions().unwrap();
@@ -208,7 +208,7 @@ async fn sockets() -> [TcpStream; 2] {
 fn go_cipher_suite_names_are_parsed() {
     let parse = |names: &[&str]| {
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-        CipherSuites::parse(&names).map(|suites| suites.provider().cipher_suites.len())
+        CipherSuites::parse(&names).map(|suites| suites.provider().unwrap().cipher_suites.len())
     };
     assert_eq!(parse(&[]), Ok(9));
     let chacha = "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305";
@@ -334,7 +334,7 @@ async fn client_certificate_must_be_trusted_and_allowed() {
 #[test]
 fn version_1_certificates_are_accepted() {
     let ca = TestCa::new("authority");
-    let provider = CipherSuites::default().provider();
+    let provider = CipherSuites::default().provider().unwrap();
     let trusted = TrustStore::new("", vec![ca.certificate.clone()], &provider);
     let now = UnixTime::now();
     let check = |certificate: Vec<u8>| {
@@ -418,7 +418,7 @@ async fn changed_files_apply_to_next_handshake() {
         let presented = client.get_ref().1.peer_certificates().unwrap();
         presented[0].clone()
     };
-    let first = certificates(&fixture.settings.cert_file).unwrap().remove(0);
+    let first = certificates(PemSource::File(&fixture.settings.cert_file)).unwrap().remove(0);
     assert_eq!(presented().await, first);
 
     // The new certificate is written before its key, so clients still get the old one.
@@ -490,7 +490,7 @@ fn oldest_handshake_is_evicted_at_limit() {
 async fn client_that_disconnects_leaves_the_queue_for_signatures() {
     let fixture = Fixture::new();
     let acceptor = Acceptor::new(fixture.settings.clone()).unwrap();
-    let builder = ClientConfig::builder_with_provider(CipherSuites::default().provider());
+    let builder = ClientConfig::builder_with_provider(CipherSuites::default().provider().unwrap());
     let builder = builder.with_safe_default_protocol_versions().unwrap();
     let config = builder.with_root_certificates(RootCertStore::empty()).with_no_client_auth();
     let name = ServerName::try_from(SERVER).unwrap();
@@ -555,7 +555,7 @@ async fn self_signed_certificate_is_generated_once() {
 
     let CertKeyPaths { cert_file, key_file } = pair;
     let settings = TlsOptions { cert_file, key_file, ..TlsOptions::default() };
-    let root = certificates(&settings.cert_file).unwrap().remove(0);
+    let root = certificates(PemSource::File(&settings.cert_file)).unwrap().remove(0);
     let acceptor = Acceptor::new(settings.clone()).unwrap();
     assert!(connect(&acceptor, &root, None).await.client.is_ok(), "a client can trust it");
 
@@ -563,4 +563,36 @@ async fn self_signed_certificate_is_generated_once() {
     make();
     assert!(Acceptor::new(settings).is_err());
     assert!(self_signed(&cert_dir, &[], 0).is_err());
+}
+
+#[tokio::test]
+async fn connector_verifies_and_presents_certificates_from_memory() {
+    let fixture = Fixture::new().with_clients();
+    fixture.dir.write("client", &fixture.ca.sign(&params("client")));
+    let read = |name| Some(fs::read(fixture.dir.path(name)).unwrap());
+    let acceptor = Acceptor::new(fixture.settings.clone()).unwrap();
+
+    for (trusted, is_accepted) in [("ca.pem", true), ("client.pem", false)] {
+        let pem = InMemoryPem {
+            trusted_ca: read(trusted),
+            certificate: read("client.pem"),
+            key: read("client.key"),
+        };
+        let connector = Connector::with_pem(TlsOptions::default(), pem).unwrap();
+        let [socket, accepted] = sockets().await.map(Socket::Tcp);
+        let (client, server) =
+            tokio::join!(connector.connect(socket, SERVER), acceptor.accept(accepted));
+        assert_eq!([client.is_ok(), server.is_ok()], [is_accepted; 2], "{trusted}");
+    }
+}
+
+#[test]
+fn empty_or_ambiguous_ca_data_is_rejected() {
+    let pem = InMemoryPem { trusted_ca: Some(Vec::new()), ..InMemoryPem::default() };
+    let error = Connector::with_pem(TlsOptions::default(), pem.clone()).unwrap_err();
+    assert_eq!(error, "no certificate in the PEM data");
+
+    let settings = TlsOptions { trusted_ca_file: "ca.pem".into(), ..TlsOptions::default() };
+    let error = Connector::with_pem(settings, pem).unwrap_err();
+    assert_eq!(error, "tls: set either ca.pem or PEM data, not both");
 }

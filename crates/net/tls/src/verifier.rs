@@ -14,7 +14,7 @@ use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, 
 
 use crate::certificate::{ALTERNATIVE_NAMES, Certificate};
 use crate::certificate_rules::{CertificateRules, is_valid_for};
-use crate::files::{malformed, trusted_certificates};
+use crate::files::{PemSource, malformed, trusted_certificates};
 use crate::lenient_sni;
 use crate::names::SubjectAltNames;
 use crate::reason::{bad_certificate, certificate_reason};
@@ -45,22 +45,24 @@ pub(crate) fn for_clients(
         return Ok(WebPkiClientVerifier::no_client_auth());
     }
 
-    let trusted = TrustStore::new(path, trusted_certificates(path)?, provider);
+    let trusted = TrustStore::new(path, trusted_certificates(PemSource::File(path))?, provider);
     Ok(Arc::new(PeerVerifier::new(trusted, settings)?))
 }
 
-/// Returns the verifier of outgoing connections.
+/// Returns the verifier of outgoing connections. Without `trusted_ca`, it trusts the system's CAs.
 pub(crate) fn for_servers(
     settings: &TlsOptions,
+    trusted_ca: Option<PemSource<'_>>,
     provider: &CryptoProvider,
 ) -> Result<Arc<dyn ServerCertVerifier>, String> {
     if settings.trusts_all {
         let schemes = provider.signature_verification_algorithms.supported_schemes();
         return Ok(Arc::new(AcceptAnyServer(schemes)));
     }
-    let (source, trusted) = match settings.trusted_ca_file.as_str() {
-        "" => ("the system's store", rustls_native_certs::load_native_certs().certs),
-        path => (path, trusted_certificates(path)?),
+
+    let (source, trusted) = match trusted_ca {
+        None => ("the system's store", rustls_native_certs::load_native_certs().certs),
+        Some(source) => (source.name(), trusted_certificates(source)?),
     };
     let trusted = TrustStore::new(source, trusted, provider);
     Ok(Arc::new(PeerVerifier::new(trusted, settings)?))

@@ -28,7 +28,7 @@ impl<'a> Certificate<'a> {
     /// Returns whether `ca` issued this certificate. Checks the signature, because anyone can copy
     /// the name of a CA.
     pub fn is_signed_by(&self, ca: &Certificate<'_>) -> bool {
-        let provider = rustls::crypto::aws_lc_rs::default_provider();
+        let Ok(provider) = crate::provider::selected() else { return false };
         let mut algorithms = provider.signature_verification_algorithms.all.iter();
         let signature = bits(self.signature);
         self.issuer == ca.subject
