@@ -23,8 +23,9 @@ jobs:
         env:
           GH_TOKEN: ${{ github.token }}
           GH_REPO: ${{ github.repository }}
+          TAG: ${{ github.event.release.tag_name }}
         run: |
-          gh release download "$GITHUB_REF_NAME" \
+          gh release download "$TAG" \
             --pattern '*.oci.tar' --pattern image-tags.txt --pattern SHA256SUMS
           sha256sum --check --ignore-missing SHA256SUMS
 

@@ -19,6 +19,9 @@ env:
   ZIGBUILD_VERSION: 0.24.1
 
 jobs:
+  advisories:
+    uses: ./.github/workflows/advisories.yml
+
   build:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
@@ -123,7 +126,7 @@ jobs:
           if-no-files-found: error
 
   draft:
-    needs: package
+    needs: [advisories, package]
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     permissions:
