@@ -14,6 +14,7 @@ mod layers;
 mod links;
 mod logs;
 mod modules;
+mod publish;
 mod ratchet;
 mod signatures;
 mod text;
@@ -50,6 +51,7 @@ pub(crate) fn run() -> Result<(), String> {
     let metadata: Value = serde_json::from_str(&metadata).map_err(|error| error.to_string())?;
     findings.extend(check_edges(&metadata, &table)?);
     findings.extend(install::check_programs(&metadata));
+    findings.extend(publish::check(&metadata));
     let manifest = texts.get(install::MANIFEST).map_or("", String::as_str);
     findings.extend(install::check_profiles(manifest));
     findings.extend(check_logs(&texts));

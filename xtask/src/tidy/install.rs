@@ -13,6 +13,7 @@ const PACKAGES: &[(&str, &[&str])] = &[
     ("quoin-server", &["etcd"]),
     ("quoin-ctl", &["etcdctl"]),
     ("quoin-utl", &["etcdutl"]),
+    ("quoin-multicall", &["quoin"]),
 ];
 
 /// The profiles that users install with.
