@@ -19,22 +19,20 @@ const MARGIN_MS: u64 = 2_000;
 const RELEASE_BYTES_MIN: u64 = 1 << 20;
 /// The file has no checksums, so a page that the disk has corrupted must not be reused forever.
 const REUSE_MS_MAX: u64 = 24 * 60 * 60 * 1000;
-/// The rate that a throttled rewrite is expected to reach at best: 100 MB/s.
-const REWRITE_BYTES_PER_MS: u64 = 100_000;
+/// The expected rate of a rewrite that yields to requests: 50 MB/s.
+const REWRITE_BYTES_PER_MS: u64 = 50_000;
 
 /// Schedules refreshes of `member/snap/db`.
 #[derive(Debug)]
 pub struct RefreshPolicy {
     /// Maximum staleness of the file. Zero disables the copy and keeps a marker in its place.
     max_age_ms: u64,
-    /// Time at which a refresh must start to keep the file within the maximum age.
-    due_ms: u64,
+    /// The start of the last successful refresh.
+    refreshed_at_ms: Option<u64>,
     /// Earliest time of the next refresh, except at shutdown.
     cooldown_until_ms: u64,
     /// The cluster version at the last refresh, or at startup.
     version: Option<ClusterVersion>,
-    /// Duration of the last successful refresh, excluding pauses.
-    busy_ms: u64,
     /// The duration of the last refresh that wrote the whole file, or of a longer one since.
     rewrite_ms: u64,
     /// The duration of the last whole write, excluding pauses.
@@ -52,6 +50,8 @@ pub struct RefreshInputs {
     pub origin: Option<Origin>,
     /// Index and term of the last applied entry.
     pub applied: (u64, u64),
+    /// The size of the member's data.
+    pub store_bytes: u64,
     /// The cluster version.
     pub version: Option<ClusterVersion>,
     /// Whether the member has lost its log and not caught up yet.
@@ -122,13 +122,11 @@ impl RefreshPolicy {
     /// Creates the schedule for a member that starts at cluster version `version`.
     #[must_use]
     pub fn new(max_age_ms: u64, version: Option<ClusterVersion>) -> Self {
-        let due_ms = START_DELAY_MS.min(max_age_ms);
         Self {
             max_age_ms,
-            due_ms,
+            refreshed_at_ms: None,
             cooldown_until_ms: 0,
             version,
-            busy_ms: 0,
             rewrite_ms: 0,
             rewrite_busy_ms: 0,
             has_old_pages: false,
@@ -149,7 +147,7 @@ impl RefreshPolicy {
             RefreshAction::Keep
         } else if now_ms >= self.reuse_until_ms && (self.has_old_pages || !facts.is_current()) {
             RefreshAction::Rewrite
-        } else if !facts.is_current() && (is_urgent || now_ms >= self.due_ms) {
+        } else if !facts.is_current() && (is_urgent || now_ms >= self.due_ms(facts)) {
             RefreshAction::Refresh
         } else {
             RefreshAction::Keep
@@ -157,14 +155,28 @@ impl RefreshPolicy {
         self.unless_marked(facts, write)
     }
 
+    /// Returns the time at which a refresh must start to keep the file within the maximum age.
+    fn due_ms(&self, facts: &RefreshInputs) -> u64 {
+        let Some(refreshed_at_ms) = self.refreshed_at_ms else {
+            return START_DELAY_MS.min(self.max_age_ms);
+        };
+
+        // Allow for a write of the whole file that takes twice as long as expected. The store may
+        // have grown much since the last one.
+        let expected_ms = self.rewrite_ms.max(facts.store_bytes / REWRITE_BYTES_PER_MS);
+        let lead_ms = 2 * expected_ms + MARGIN_MS;
+        refreshed_at_ms.saturating_add(self.max_age_ms.saturating_sub(lead_ms))
+    }
+
     /// Returns the next action of a member that shuts down: first a refresh, and then a rewrite if
     /// that is quick, because etcd may start from the file next.
+    ///
+    /// The refresh is always tried, because a slow one does not predict the next.
     #[must_use]
     pub fn decide_at_stop(&self, facts: &RefreshInputs) -> RefreshAction {
-        let is_current = facts.is_current();
-        let write = if !is_current && self.busy_ms < Self::STOP_MS {
+        let write = if !facts.is_current() {
             RefreshAction::Refresh
-        } else if is_current && self.has_old_pages && self.rewrite_busy_ms < Self::STOP_MS {
+        } else if self.has_old_pages && self.rewrite_busy_ms < Self::STOP_MS {
             RefreshAction::Rewrite
         } else {
             RefreshAction::Keep
@@ -172,11 +184,11 @@ impl RefreshPolicy {
         self.unless_marked(facts, write)
     }
 
-    /// Returns the action after a refresh that did not fit on the disk. A stale database would pass
-    /// for a recent one, but a current one still allows a return to etcd.
+    /// Returns the action after `failed` did not fit on the disk. A database that cannot be
+    /// refreshed would pass for a recent one, but an append may still fit where a rewrite does not.
     #[must_use]
-    pub fn decide_without_space(facts: &RefreshInputs) -> RefreshAction {
-        if facts.is_current() || facts.origin == Some(Origin::Marker) {
+    pub fn decide_without_space(failed: RefreshAction, facts: &RefreshInputs) -> RefreshAction {
+        if failed == RefreshAction::Rewrite || facts.origin == Some(Origin::Marker) {
             RefreshAction::Keep
         } else {
             RefreshAction::Mark(MarkerReason::NoSpace)
@@ -217,7 +229,7 @@ impl RefreshPolicy {
     ) {
         let is_append = outcome.written_bytes < outcome.file_bytes;
         self.version = facts.version;
-        self.busy_ms = busy_ms;
+        self.refreshed_at_ms = Some(started_ms);
         self.cooldown_until_ms = started_ms + busy_ms * DUTY_DIVISOR;
         self.has_old_pages = is_append;
         if !is_append {
@@ -225,20 +237,19 @@ impl RefreshPolicy {
             self.reuse_until_ms = started_ms + REUSE_MS_MAX;
         }
 
-        // A change made just after `started_ms` must reach the file within the maximum age, even if
-        // the next refresh writes the whole file and takes twice as long.
         let took_ms = finished_ms - started_ms;
         self.rewrite_ms = if is_append { self.rewrite_ms.max(took_ms) } else { took_ms };
-
-        // Appends may have made the file much larger than it was at the last rewrite.
-        let expected_ms = self.rewrite_ms.max(outcome.file_bytes / REWRITE_BYTES_PER_MS);
-        let lead_ms = 2 * expected_ms + MARGIN_MS;
-        self.due_ms = started_ms.saturating_add(self.max_age_ms.saturating_sub(lead_ms));
     }
 
-    /// Records a refresh that failed after working for `busy_ms`.
-    pub fn failed(&mut self, now_ms: u64, busy_ms: u64) {
-        self.cooldown_until_ms = now_ms + RETRY_MS.min(self.max_age_ms).max(busy_ms * DUTY_DIVISOR);
+    /// Records that `action` failed after working for `busy_ms`. A failed rewrite delays only the
+    /// next rewrite, because appends may still work.
+    pub fn failed(&mut self, action: RefreshAction, now_ms: u64, busy_ms: u64) {
+        let rest_ms = busy_ms * DUTY_DIVISOR;
+        if action == RefreshAction::Rewrite {
+            self.reuse_until_ms = now_ms + RETRY_MS.max(rest_ms);
+        } else {
+            self.cooldown_until_ms = now_ms + RETRY_MS.min(self.max_age_ms).max(rest_ms);
+        }
     }
 }
 

@@ -62,10 +62,14 @@ impl EtcdDb {
         if let Some(old) = self.appendable(view) {
             let file_bytes = update.bytes_after(&old.index)?;
             let written_bytes = file_bytes - old.index.file_bytes();
-            if should_append(file_bytes, compact_bytes, self.quota_bytes) {
-                // Dead pages must not take the space of the file that will replace this one.
-                let total = written_bytes + compact_bytes;
-                let mut step = |written| proceed(RefreshProgress { written, total });
+
+            // Dead pages must not take the space of the file that will replace this one. If that
+            // space is already gone, only an append can keep the database current.
+            let mut fits = |total| proceed(RefreshProgress { written: 0, total }).is_ok();
+            let prevents_rewrite = !fits(written_bytes + compact_bytes) && fits(compact_bytes);
+
+            if !prevents_rewrite && should_append(file_bytes, compact_bytes, self.quota_bytes) {
+                let mut step = |written| proceed(RefreshProgress { written, total: written_bytes });
                 match self.append(&update, stamp, &mut step) {
                     Ok(()) => return Ok(Refreshed { file_bytes, written_bytes }),
                     Err(EtcdDbError::NoSpace | EtcdDbError::Io { .. }) => self.written = None,

@@ -151,7 +151,7 @@ fn newest_snap_files_and_version_guard_are_kept() {
 
 fn behind() -> RefreshInputs {
     let origin = Some(Origin::Copy(Stamp { index: 5, term: 1, written_ms: 0 }));
-    RefreshInputs { origin, applied: (6, 1), version: None, is_rebuilding: false }
+    RefreshInputs { origin, applied: (6, 1), store_bytes: 0, version: None, is_rebuilding: false }
 }
 
 #[test]
@@ -164,8 +164,7 @@ fn refresh_meets_max_age_within_five_percent_duty_cycle() {
             polls.find(|now| policy.decide(*now, &behind()) == RefreshAction::Refresh).unwrap();
         assert!(next >= 20 * took && next > TEN_MINUTES / 2, "{took}: {next}");
         assert!(next + took <= TEN_MINUTES || next <= 20 * took + 1000, "{took}: {next}");
-        let at_stop = if took < 5_000 { RefreshAction::Refresh } else { RefreshAction::Keep };
-        assert_eq!(policy.decide_at_stop(&behind()), at_stop);
+        assert_eq!(policy.decide_at_stop(&behind()), RefreshAction::Refresh);
     }
 }
 
@@ -195,7 +194,7 @@ fn file_state_determines_urgency() {
         RefreshPolicy::new(0, None).decide(0, &behind()),
         RefreshAction::Mark(MarkerReason::Disabled)
     );
-    policy.failed(0, 0);
+    policy.failed(RefreshAction::Refresh, 0, 0);
     assert_eq!(policy.decide(29_000, &behind()), RefreshAction::Keep);
     assert_eq!(policy.decide(30_000, &behind()), RefreshAction::Refresh);
 }

@@ -169,6 +169,7 @@ impl RefreshWorker {
         let facts = RefreshInputs {
             origin: self.db.origin(),
             applied: view.applied(),
+            store_bytes: view.size() as u64,
             version: view.membership().version(),
             is_rebuilding: matches!(Rebuild::read(self.fs.as_ref(), &self.dir), Ok(Some(_))),
         };
@@ -246,8 +247,8 @@ impl RefreshWorker {
             }
             Err(EtcdDbError::Canceled) => {}
             Err(error) => {
-                self.policy.failed(self.elapsed_ms(), busy_ms);
-                match (error, RefreshPolicy::decide_without_space(facts)) {
+                self.policy.failed(action, self.elapsed_ms(), busy_ms);
+                match (error, RefreshPolicy::decide_without_space(action, facts)) {
                     (EtcdDbError::NoSpace, RefreshAction::Mark(reason)) => self.mark(reason),
                     (EtcdDbError::NoSpace, _) if was_marker => {}
                     // Keep the old database, because it may hold the only intact copy of a record.

@@ -150,15 +150,14 @@ fn pages_are_not_reused_without_proof() {
 }
 
 #[test]
-fn file_that_grew_by_appends_gets_time_for_its_first_rewrite() {
+fn store_that_has_grown_gets_time_for_a_rewrite() {
     let mut policy = RefreshPolicy::new(TEN_MINUTES, None);
     policy.refreshed(&behind(), 0, 10, 10, REWRITTEN);
-    let appended = Refreshed { file_bytes: 6_000_000_000, written_bytes: 1 << 20 };
-    policy.refreshed(&behind(), TEN_MINUTES, TEN_MINUTES + 10, 10, appended);
+    let grown = RefreshInputs { store_bytes: 6_000_000_000, ..behind() };
 
-    let with_seconds_left = |left: u64| policy.decide(2 * TEN_MINUTES - left * 1000, &behind());
-    assert_eq!(with_seconds_left(200), RefreshAction::Keep);
-    assert_eq!(with_seconds_left(100), RefreshAction::Refresh);
+    let with_seconds_left = |left: u64| policy.decide(TEN_MINUTES - left * 1000, &grown);
+    assert_eq!(with_seconds_left(300), RefreshAction::Keep);
+    assert_eq!(with_seconds_left(200), RefreshAction::Refresh);
 }
 
 #[test]
@@ -194,13 +193,44 @@ fn defragmentation_replaces_a_file_without_appends_once() {
 }
 
 #[test]
-fn only_a_stale_database_is_marked_for_lack_of_space() {
-    let current = RefreshInputs { applied: (5, 1), ..behind() };
+fn only_a_failed_refresh_marks_the_database_for_lack_of_space() {
+    use RefreshAction::{Keep, Mark, Refresh, Rewrite};
     let marker = RefreshInputs { origin: Some(Origin::Marker), ..behind() };
-    assert_eq!(
-        [&current, &marker, &behind()].map(RefreshPolicy::decide_without_space),
-        [RefreshAction::Keep, RefreshAction::Keep, RefreshAction::Mark(MarkerReason::NoSpace)]
-    );
+    let after = RefreshPolicy::decide_without_space;
+
+    assert_eq!(after(Refresh, &behind()), Mark(MarkerReason::NoSpace));
+    assert_eq!(after(Refresh, &marker), Keep);
+    assert_eq!(after(Rewrite, &behind()), Keep);
+}
+
+#[test]
+fn refreshes_continue_while_rewrites_fail() {
+    let mut policy = RefreshPolicy::new(5_000, None);
+    policy.defragment();
+    policy.failed(RefreshAction::Rewrite, 5_000, 0);
+
+    assert_eq!(policy.decide(6_000, &behind()), RefreshAction::Refresh);
+    assert_eq!(policy.decide(35_000, &behind()), RefreshAction::Rewrite);
+}
+
+#[test]
+fn append_yields_only_to_a_rewrite_that_it_would_prevent() {
+    let mut store = large_store();
+    let mut db = EtcdDb::lock(&handle(&new_fs()), &dir()).unwrap();
+    appends(&mut db, &store);
+
+    for (free_percent, is_append) in [(200, true), (100, false), (50, true)] {
+        put(&mut store, 1, 1);
+        let compact_bytes = quoin_store::DbUpdate::new(&store.view()).compact_bytes().unwrap();
+        let free_bytes = compact_bytes * free_percent / 100;
+        let mut proceed = |progress: RefreshProgress| {
+            if progress.total <= free_bytes { Ok(()) } else { Err(EtcdDbError::NoSpace) }
+        };
+
+        let refreshed = db.refresh(&store.view(), 1, &mut proceed).unwrap();
+        check(&db, &[store.view()]);
+        assert_eq!(refreshed.written_bytes < refreshed.file_bytes, is_append, "{free_percent}");
+    }
 }
 
 #[test]
