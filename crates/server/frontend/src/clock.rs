@@ -1,8 +1,7 @@
-//! The wall clock, and the timeouts derived from the heartbeat interval.
+//! The timeouts derived from the heartbeat interval.
 
 use std::time::Duration;
 
-pub use quoin_cluster::wall_clock::now_ms;
 use quoin_config::Config;
 
 /// The part of the request timeout that does not depend on elections, as in etcd.

@@ -10,6 +10,7 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use quoin_cluster::wall_clock::now_ms;
 use quoin_critical_task::{AbortOnPanic, spawn_thread};
 use quoin_datadir::budget::{Budget, Writer};
 use quoin_datadir::etcd_db::{
@@ -22,7 +23,6 @@ use quoin_runtime::{BACKGROUND_BYTES_PER_US, NodeHandle};
 use quoin_store::View;
 use quoin_vfs::FileSystem;
 
-use quoin_frontend::clock::now_ms;
 use quoin_frontend::db_status::DbStatus;
 
 /// How often the thread checks whether the file needs a refresh.

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use quoin_cluster::autopilot::stored_bootstrap;
+use quoin_cluster::wall_clock::now_ms;
 use quoin_config::{Config, Feature};
 use quoin_datadir::etcd_db::EtcdDb;
 use quoin_datadir::inventory::Overview;
@@ -24,7 +25,7 @@ use super::error::BootError;
 use super::host::Storage;
 use super::listeners::PeerListeners;
 use super::{autopilot, blank, bootstrap, data_dir, initial_root, rebuild};
-use quoin_frontend::clock::{now_ms, request_timeout_ticks, ticks_of};
+use quoin_frontend::clock::{request_timeout_ticks, ticks_of};
 
 /// The largest `--max-request-bytes` that etcd recommends.
 const RECOMMENDED_REQUEST_BYTES: usize = 10 << 20;

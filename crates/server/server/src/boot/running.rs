@@ -6,6 +6,7 @@ use std::time::Duration;
 use quoin_auth::Authenticator;
 use quoin_backup::Shipper;
 use quoin_cluster::autopilot::Autopilot;
+use quoin_cluster::wall_clock::now_ms;
 use quoin_cluster::witness::WitnessClient;
 use quoin_cluster::{MemberChanges, Peers, SendRate, StateMonitor, join};
 use quoin_config::{Config, Url, version};
@@ -29,7 +30,7 @@ use super::etcd_db::DbRefresher;
 use super::host::Storage;
 use super::rebuild;
 use quoin_api_v2::V2Watchers;
-use quoin_frontend::clock::{now_ms, request_timeout};
+use quoin_frontend::clock::request_timeout;
 
 /// The `--metrics` value that enables handler latency histograms. As in etcd, any other value
 /// disables them.
