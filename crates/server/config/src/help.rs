@@ -21,7 +21,8 @@ pub const USAGE: &str = "Usage:
   etcd --config-file <path>
     Loads the configuration from a YAML or JSON file, ignoring all other flags and environment
     variables. Durations in the file are in nanoseconds (600000000000 for 10m), except
-    heartbeat-interval and election-timeout, which are always in milliseconds.
+    heartbeat-interval and election-timeout, which are always in milliseconds. quoin's own keys
+    also take units, such as 10m.
 
   etcd --check-config [--config-file <path> | flags]
     Reports the problems of a configuration and the files that it names, and starts nothing.
