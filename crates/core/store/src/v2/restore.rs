@@ -2,7 +2,7 @@
 
 use super::history::{MAX_EVENTS, V2History};
 use super::node::V2TreeNode;
-use super::{V2Event, V2Row, V2Stats, V2Store, path};
+use super::{V2Action, V2Event, V2Row, V2Stats, V2Store, path};
 use crate::tree::Builder;
 
 /// The highest index accepted when loading a store, which leaves headroom for future changes.
@@ -112,6 +112,9 @@ impl V2History {
                 return Err(format!(
                     "the history has event {this} after {last}, in a store at index {index}"
                 ));
+            }
+            if event.action == V2Action::Get {
+                return Err(format!("event {this} of the history is a read"));
             }
             history.push(event.into());
         }

@@ -256,6 +256,7 @@ fn malformed_json_is_rejected() {
             history(&format!(r#""Events":[{}],"Size":1"#, event.replace('2', "3"))),
             "event 3 after 0",
         ),
+        (history(&format!(r#""Events":[{}],"Size":1"#, event.replace("set", "get"))), "is a read"),
         (history(r#""Events":[{"action":"set"}]"#), "without an action or a node"),
     ];
     for (json, expected) in cases {
