@@ -8,6 +8,7 @@
 pub(crate) mod checks;
 mod listen;
 mod log_level;
+#[cfg(feature = "telemetry")]
 mod profiles;
 mod responses;
 mod v2_guards;
@@ -114,11 +115,13 @@ where
         let request = request.map(|body| ChargedBody::new(body, connection.as_ref()));
         match path.as_slice() {
             b"/version" => version(&exporter.member, request.method()).map(Body::new),
+            #[cfg(feature = "telemetry")]
             path if path.starts_with(profiles::PREFIX) && profiles::is_enabled(config) => {
                 let name = String::from_utf8_lossy(&path[profiles::PREFIX.len()..]).into_owned();
                 let query = request.uri().query().unwrap_or_default().to_owned();
                 profiles::handle(name, query).await.map(Body::new)
             }
+            #[cfg(feature = "console")]
             path if config.enable_console && quoin_console::owns(path) => {
                 let writable = config.console_writable;
                 let settings = quoin_console::ConsoleSettings { writable, ..Default::default() };
@@ -145,6 +148,7 @@ where
 
 /// Returns the redirect target for a path that is not canonical.
 fn location(config: &Config, path: &[u8], query: Option<&str>) -> Option<String> {
+    #[cfg(feature = "telemetry")]
     if path == b"/debug/pprof" && profiles::is_enabled(config) {
         return Some("/debug/pprof/".to_owned());
     }

@@ -16,6 +16,7 @@ mod http1;
 mod http2;
 mod limits;
 mod router;
+#[cfg(feature = "telemetry")]
 mod traced;
 
 use std::collections::BTreeMap;

@@ -57,7 +57,9 @@ fn page() -> String {
         page.item(&format!("--{} '{}'", setting.flag, setting.default), setting.help);
     }
     page.heading("COMMANDS");
+    #[cfg(feature = "proxies")]
     page.commands(&quoin_proxy::tcp::ROOT);
+    #[cfg(feature = "proxies")]
     page.commands(&quoin_proxy::grpc::ROOT);
     page.commands(&quoin_witness::ROOT);
     page.heading("ENVIRONMENT");
@@ -78,7 +80,10 @@ fn completions(shell: &[u8]) -> Option<String> {
     };
     let settings: Vec<Flag> = config::flag_descriptions().map(flag).chain(EXTRA_FLAGS).collect();
     // Each subcommand has its own root row for `etcd`. Keep only the subcommands of those rows.
-    let mut below = completion::rows(&quoin_proxy::tcp::ROOT);
+    let mut below = Vec::new();
+    #[cfg(feature = "proxies")]
+    below.extend(completion::rows(&quoin_proxy::tcp::ROOT));
+    #[cfg(feature = "proxies")]
     below.extend(completion::rows(&quoin_proxy::grpc::ROOT));
     below.extend(completion::rows(&quoin_witness::ROOT));
     let (roots, below): (Vec<CompletionEntry<'_>>, Vec<CompletionEntry<'_>>) =

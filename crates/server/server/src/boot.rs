@@ -69,6 +69,7 @@ pub fn run_with(
     report: &dyn Fn(Progress),
 ) -> Result<StopReason, BootError> {
     let watchdog = ServiceManager::from_env().start_watchdog()?;
+    check_features(&config).map_err(BootError::Bootstrap)?;
     check_witness(&config.witness).map_err(BootError::Bootstrap)?;
     let auth = Arc::new(authenticator(&config).map_err(BootError::Bootstrap)?);
     if storage.is_on_disk() {
@@ -118,6 +119,26 @@ pub fn run_with(
         StopReason::Signal(_) | StopReason::Requested => {}
     }
     Ok(reason)
+}
+
+/// Rejects the settings that need a Cargo feature which this build lacks.
+fn check_features(config: &Config) -> Result<(), String> {
+    let console = ("console", cfg!(feature = "console"));
+    let s3 = ("s3", cfg!(feature = "s3"));
+    let telemetry = ("telemetry", cfg!(feature = "telemetry"));
+
+    for (flag, is_needed, (feature, is_built)) in [
+        ("backup-to", config.backup_to.starts_with("s3://"), s3),
+        ("enable-console", config.enable_console, console),
+        ("enable-distributed-tracing", config.enable_distributed_tracing, telemetry),
+        ("enable-pprof", config.enable_pprof, telemetry),
+        ("witness", config.witness.starts_with("s3://"), s3),
+    ] {
+        if is_needed && !is_built {
+            return Err(format!("--{flag} needs a build with the Cargo feature `{feature}`"));
+        }
+    }
+    Ok(())
 }
 
 /// Checks the syntax of `--witness`, if it is set.

@@ -25,7 +25,9 @@ pub fn run() -> Option<ExitCode> {
 
     let on_ready = || ServiceManager::from_env().ready();
     match arguments.first()?.as_slice() {
+        #[cfg(feature = "proxies")]
         b"gateway" => Some(quoin_proxy::tcp::run(arguments, on_ready)),
+        #[cfg(feature = "proxies")]
         b"grpc-proxy" => Some(quoin_proxy::grpc::run(arguments, on_ready)),
         b"witness" => Some(quoin_witness::run(arguments, on_ready)),
         b"manual" => Some(about::manual()),

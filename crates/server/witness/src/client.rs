@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use object_store::aws::AmazonS3Builder;
 use quoin_peer::Dialer;
+use quoin_s3::S3Clients;
 
 use crate::error::Error;
 use crate::protocol::{VALUE_BYTES_MAX, is_name};
@@ -47,17 +47,17 @@ impl Store {
     /// # Errors
     /// Fails if the URL or the S3 settings are invalid.
     pub fn open(url: &str, dialer: Dialer) -> Result<Self, Error> {
-        Self::open_with(url, dialer, AmazonS3Builder::from_env)
+        Self::open_with(url, dialer, |bucket| quoin_s3::clients(bucket, None))
     }
 
     pub(crate) fn open_with(
         url: &str,
         dialer: Dialer,
-        s3_settings: impl FnOnce() -> AmazonS3Builder,
+        s3_clients: impl FnOnce(&str) -> Result<S3Clients, quoin_s3::Error>,
     ) -> Result<Self, Error> {
         let backend = match WitnessUrl::parse(url)? {
             WitnessUrl::S3(location) => {
-                let clients = quoin_s3::clients_with(s3_settings(), &location.bucket, None);
+                let clients = s3_clients(&location.bucket);
                 let clients = clients.map_err(|error| Error::Settings(error.to_string()))?;
                 StoreBackend::Bucket(BucketClient::new(clients, location.prefix))
             }

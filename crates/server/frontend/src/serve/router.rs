@@ -16,6 +16,7 @@ use quoin_grpc::partial_requests::PartialRequestBudget;
 use quoin_grpc::{Services, call, preflight};
 use quoin_http_codec::KeepAliveTimes;
 use quoin_runtime::NodeHandle;
+#[cfg(feature = "telemetry")]
 use quoin_telemetry::trace::Tracing;
 use tokio::sync::Semaphore;
 use tonic::Status;
@@ -23,6 +24,7 @@ use tonic::body::Body;
 
 use super::gate::{self, ReadinessGate};
 use super::limits::RpcLimiter;
+#[cfg(feature = "telemetry")]
 use super::traced;
 use crate::clock::request_timeout;
 use crate::exporter::Exporter;
@@ -53,6 +55,7 @@ pub struct Router {
     /// Limits the number of concurrent JSON gateway calls.
     pub(super) gateway_permits: Arc<Semaphore>,
     /// Creates RPC spans; `None` if distributed tracing is disabled.
+    #[cfg(feature = "telemetry")]
     pub(super) tracing: Option<Arc<Tracing>>,
     pub(super) gate: Arc<ReadinessGate>,
 }
@@ -64,7 +67,6 @@ impl Router {
         exporter: Exporter,
         v2: Arc<V2Service>,
         config: &Config,
-        tracing: Option<Arc<Tracing>>,
     ) -> Self {
         let bytes = services.member.limits.request_bytes + MESSAGE_OVERHEAD_BYTES;
         let partial_requests = Arc::new(PartialRequestBudget::new(bytes));
@@ -86,9 +88,17 @@ impl Router {
             rpc_limiter,
             traffic: ListenerTraffic::All,
             gateway_permits: Arc::new(Semaphore::new(streams_max as usize)),
-            tracing,
+            #[cfg(feature = "telemetry")]
+            tracing: None,
             gate: Arc::default(),
         }
+    }
+
+    /// Sets the exporter of RPC spans.
+    #[cfg(feature = "telemetry")]
+    #[must_use]
+    pub fn with_tracing(self, tracing: Option<Arc<Tracing>>) -> Self {
+        Self { tracing, ..self }
     }
 
     /// Returns the gate that holds requests until the member is ready.
@@ -109,8 +119,11 @@ impl Router {
 
         let path = request.uri().path();
         // The console's own routes read no state.
-        let is_console = self.config.enable_console && quoin_console::owns(path.as_bytes());
-        !is_console && (self.member.leader() != 0 || !gate::is_status(path))
+        #[cfg(feature = "console")]
+        if self.config.enable_console && quoin_console::owns(path.as_bytes()) {
+            return false;
+        }
+        self.member.leader() != 0 || !gate::is_status(path)
     }
 
     /// Returns a router for one network thread, with its own watch shard.
@@ -184,12 +197,15 @@ impl Router {
             });
         }
 
-        let spans = self.tracing.as_ref().and_then(|tracing| traced::start_span(tracing, &request));
-        let services = &self.services;
-        let limit = self.message_bytes;
-        let Some(spans) = spans else { return call::serve(services, request, limit) };
-        let dispatch = call::serve(services, traced::wrap_request(request, &spans), limit);
-        Box::pin(async move { traced::wrap_response(dispatch.await, spans) })
+        #[cfg(feature = "telemetry")]
+        if let Some(tracing) = &self.tracing
+            && let Some(spans) = traced::start_span(tracing, &request)
+        {
+            let request = traced::wrap_request(request, &spans);
+            let dispatch = call::serve(&self.services, request, self.message_bytes);
+            return Box::pin(async move { traced::wrap_response(dispatch.await, spans) });
+        }
+        call::serve(&self.services, request, self.message_bytes)
     }
 }
 

@@ -13,6 +13,7 @@ use quoin_grpc::watch::WatchShard;
 use quoin_grpc::{RevisionSampler, Services};
 use quoin_log as log;
 use quoin_peer as peer;
+#[cfg(feature = "telemetry")]
 use quoin_telemetry::trace::Tracing;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -67,8 +68,11 @@ impl RunningMember {
         let metrics = MetricsServer::start(listeners.metrics, &exporter)?;
         let v2 = self.v2_service(&peer_versions, &services);
         let manager = ServiceManager::from_env();
+        let router = Router::new(services.clone(), exporter, v2, &self.config);
+        #[cfg(feature = "telemetry")]
         let tracing = tracing(&self.config)?;
-        let router = Router::new(services.clone(), exporter, v2, &self.config, tracing.clone());
+        #[cfg(feature = "telemetry")]
+        let router = router.with_tracing(tracing.clone());
         let mut port = ClientPort::new(listeners.client, router, self.config.network_threads, stop);
         let stopped_by = {
             let mut ready = pin!(self.become_ready(&mut port, &peer_versions, &services));
@@ -99,6 +103,7 @@ impl RunningMember {
         watchdog.release();
         tasks.iter().for_each(JoinHandle::abort);
         self.stop(port.into_network(), metrics, &stop_peers).await;
+        #[cfg(feature = "telemetry")]
         if let Some(tracing) = tracing {
             // Block on another thread, because the collector connection runs on this event loop.
             tokio::task::spawn_blocking(move || tracing.shut_down()).await.ok();
@@ -201,6 +206,7 @@ fn restarts(reason: StopReason, config: &Config) -> bool {
 }
 
 /// Starts exporting RPC spans if distributed tracing is enabled.
+#[cfg(feature = "telemetry")]
 fn tracing(config: &Config) -> Result<Option<Arc<Tracing>>, BootError> {
     if !config.enable_distributed_tracing {
         return Ok(None);

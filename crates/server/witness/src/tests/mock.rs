@@ -119,7 +119,8 @@ async fn start(flaw: MockFlaw) -> (Arc<Mutex<MockStore>>, [Store; 2]) {
     });
     let settings = AmazonS3Builder::new().with_endpoint(&url).with_allow_http(true);
     let settings = settings.with_access_key_id("dummy").with_secret_access_key("dummy");
-    let bucket = Store::open_with("s3://bucket/path", Dialer::default(), || settings).unwrap();
+    let clients = |bucket: &str| quoin_s3::clients_with(settings, bucket, None);
+    let bucket = Store::open_with("s3://bucket/path", Dialer::default(), clients).unwrap();
     (mock, [bucket, Store::open(&url, Dialer::default()).unwrap()])
 }
 

@@ -80,7 +80,7 @@ impl KvHeaders {
         let preflight = Preflight::new(Some(rpc), &head.headers);
         // The slow path creates spans and reports invalid headers.
         if router.traffic == ListenerTraffic::Http
-            || router.tracing.is_some()
+            || router.config.enable_distributed_tracing
             || !preflight.has_valid_version
         {
             return None;
