@@ -9,6 +9,11 @@ fn no_write_is_lost_by_scaling_upgrades_lost_volumes_or_a_restore() {
 }
 
 #[test]
+fn failed_install_founds_on_retry_and_never_again() {
+    script::run("founding");
+}
+
+#[test]
 fn witness_read_replica_and_snapshot_restore_work() {
     script::run("witness");
 }

@@ -123,6 +123,56 @@ def check_monitoring(plane: ControlPlane) -> None:
     assert count == (source / "alerts.yml").read_text().count("- alert:"), rules
 
 
+def check_job_names(plane: ControlPlane) -> None:
+    """etcd's standard alerts and dashboard select the jobs that contain "etcd"."""
+    values = {"monitoring": {"serviceMonitor": True}}
+    for release, job in [("quoin", "store/quoin/etcd"), ("etcd", "store/etcd-quoin")]:
+        manifest = plane.helm("template", release, CHART, values=values)
+        assert re.findall(r"targetLabel: job\s+replacement: (.*)", manifest) == [job], manifest
+
+
+def check_shared_ca_warnings(plane: ControlPlane) -> None:
+    issued = {"source": "certManager", "requireCertificate": True}
+    shared = issued | {"issuerRef": {"name": "company", "kind": "ClusterIssuer"}}
+    existing = {"source": "existingSecret", "existingSecret": "company"}
+    cases = [
+        ({"client": shared}, ["CN=root"]),
+        ({"client": issued | existing}, ["CN=root"]),
+        ({"peer": existing}, ["can join"]),
+        ({"client": issued}, []),
+        ({"client": shared | {"requireCertificate": False}}, []),
+    ]
+    for tls, expected in cases:
+        output = plane.helm("install", "ca", CHART, "--dry-run=server", values={"tls": tls})
+        notes = output.split("NOTES:")[1]
+        assert re.findall("CN=root|can join", notes) == expected, notes
+
+
+def check_rendered_secrets(plane: ControlPlane) -> None:
+    """Applies the output of `helm template` repeatedly, as Argo CD does."""
+    def apply(values: Object) -> tuple[int, str]:
+        manifest = plane.helm("template", "argo", CHART, values=values)
+        return plane.execute("kubectl", "apply", "--filename=-", stdin=manifest)
+
+    def secrets() -> list[Object]:
+        path = f"{CORE}/secrets?labelSelector=app.kubernetes.io/instance=argo"
+        return [secret["data"] for secret in plane.get(path)["items"]]
+
+    generated = {"tls": {"client": {"source": "generated", "requireCertificate": True}}}
+    code, output = apply(generated)
+    assert code == 0, output
+    before = secrets()
+    code, output = apply(generated)
+    assert code != 0 and output.count("field is immutable") == len(before) == 6, output
+
+    tls = {side: {"source": "existingSecret", "existingSecret": f"argo-quoin-{role}-tls"}
+           for side, role in [("peer", "peer"), ("client", "server")]}
+    code, output = apply({"auth": {"existingSecret": "argo-quoin-auth"}, "tls": tls})
+    assert code == 0, output
+    assert secrets() == before
+    assert "immutable" not in plane.get(f"{CORE}/secrets/quoin-peer-tls"), "Helm may reissue it"
+
+
 def check_upgrades(plane: ControlPlane, package: Path) -> None:
     def secrets() -> list[Object]:
         names = ["auth", "peer-ca", "peer-tls"]
@@ -216,6 +266,8 @@ def main(directory: Path) -> None:
         plane.helm("install", "quoin", package, "--no-hooks", values={})
         check_pods(plane, package)
         check_monitoring(plane)
+        check_job_names(plane)
+        check_shared_ca_warnings(plane)
         check_disruption_budgets(plane)
         check_pinned_variables(plane)
         check_upgrades(plane, package)
@@ -223,6 +275,7 @@ def main(directory: Path) -> None:
         check_lost_password(plane, package)
         check_unready_pods(plane, package)
         check_witness(plane, package)
+        check_rendered_secrets(plane)
 
 
 if __name__ == "__main__":

@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import shlex
 import socket
 import ssl
 import subprocess
@@ -98,9 +99,12 @@ class ControlPlane:
         self.stack.callback(process.wait)
         self.stack.callback(process.kill)
 
-    def start_controllers(self) -> None:
-        self.spawn("controllers", "kube-controller-manager", f"--kubeconfig={self.kubeconfig}",
-                   f"--controllers={CONTROLLERS}", "--leader-elect=false", "--secure-port=0")
+    def start_controllers(self, controllers: str = CONTROLLERS) -> None:
+        self.start_component("kube-controller-manager", f"--controllers={controllers}")
+
+    def start_component(self, program: str, *flags: str) -> None:
+        self.spawn(program, program, f"--kubeconfig={self.kubeconfig}", "--leader-elect=false",
+                   "--secure-port=0", *flags)
 
     def is_ready(self) -> bool:
         try:
@@ -133,22 +137,33 @@ class ControlPlane:
     def create(self, path: str, body: Object) -> Object:
         return self.call("POST", path, body)
 
-    def try_helm(self, *args: str | Path, values: Object | None = None) -> tuple[int, str]:
-        """Returns the exit code, and the output or the error."""
-        command = ["helm", *args]
-        if values is not None:
-            command.append("--values=-")
+    def execute(self, *command: str | Path, stdin: str = "") -> tuple[int, str]:
+        """Runs a client of this API server. Returns the exit code, and the output or the error."""
         environment = {"PATH": os.environ["PATH"], "HOME": str(self.directory),
                        "KUBECONFIG": str(self.kubeconfig)}
-        done = subprocess.run(command, input=json.dumps(IMAGE | (values or {})), env=environment,
-                              capture_output=True, text=True, timeout=PATIENCE_S)
+        done = subprocess.run(command, input=stdin, env=environment, capture_output=True,
+                              text=True, timeout=PATIENCE_S)
         return done.returncode, done.stdout + (done.stderr if done.returncode else "")
+
+    def follow_advice(self, message: str) -> None:
+        """Runs the kubectl commands in a message of the chart."""
+        commands = [line for line in message.splitlines() if line.startswith("  kubectl ")]
+        assert commands, message
+        for command in commands:
+            code, output = self.execute(*shlex.split(command))
+            assert code == 0, f"{command}: {output}"
+
+    def try_helm(self, *args: str | Path, values: Object | None = None) -> tuple[int, str]:
+        if values is None:
+            return self.execute("helm", *args)
+        return self.execute("helm", *args, "--values=-", stdin=json.dumps(IMAGE | values))
 
     def helm(self, *args: str | Path, values: Object | None = None) -> str:
         code, output = self.try_helm(*args, values=values)
         assert code == 0, f"helm {args}: {output}"
         return output
 
-    def helm_rejects(self, reason: str, *args: str | Path, values: Object) -> None:
+    def helm_rejects(self, reason: str, *args: str | Path, values: Object) -> str:
         code, output = self.try_helm(*args, values=values)
         assert code != 0 and reason in output, f"expected {reason!r} for {values}: {output}"
+        return output

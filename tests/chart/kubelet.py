@@ -15,6 +15,8 @@ from control_plane import CORE, NAMESPACE, ControlPlane, Object
 from sandbox import Container, Sandbox
 
 TICK_S = 0.25
+# A pod with this image tag never starts.
+MISSING_TAG = "missing"
 
 
 def is_ready(pod: Object) -> bool:
@@ -68,6 +70,8 @@ class Kubelet:
             })
             for pod in self.pods:
                 uid = pod["metadata"]["uid"]
+                if pod["spec"]["containers"][0]["image"].endswith(f":{MISSING_TAG}"):
+                    continue
                 if uid not in self.workers and self.has_claims(pod):
                     self.workers[uid] = PodWorker(self, pod)
                     threading.Thread(target=self.workers[uid].run, daemon=True).start()

@@ -79,31 +79,9 @@ def restore(release: Release, writer: Writer) -> None:
     release.check("lose the restored volume, with restore still set", 3, writer)
 
 
-def lose_everything(release: Release) -> None:
-    pods = ["quoin-0", "quoin-1", "quoin-2"]
-    release.delete_volumes(*pods)
-    for log in [release.kubelet.worker(pod).log for pod in pods]:
-        wait("a refusal to found a cluster",
-             lambda log=log: "no member of the existing cluster responds" in log.read_text())
-    assert not release.hosts()
-
-
-def found_once(release: Release) -> None:
-    """No manual step forbids a second founding, and a new install allows one again."""
-    release.install()
-    lose_everything(release)
-    release.upgrade()
-    release.plane.helm("rollback", "quoin", "1")
-    lose_everything(release)
-    release.uninstall()
-    release.delete_claims()
-
-
 def main(directory: Path) -> None:
     with contextlib.ExitStack() as stack:
-        release = Release(directory, stack, {})
-        found_once(release)
-        release.values |= VALUES
+        release = Release(directory, stack, VALUES)
         writer = install(release)
         grow(release, writer, "3 to 5")
         shrink(release, writer)
@@ -116,7 +94,7 @@ def main(directory: Path) -> None:
         grow(release, writer, "3 to 5 on retained volumes")
         restore(release, writer)
         writer.pause()
-        lose_everything(release)
+        release.lose_all_volumes()
 
 
 if __name__ == "__main__":

@@ -73,6 +73,20 @@ class Release:
             it["metadata"]["name"] for it in self.pods()
             if it["metadata"]["uid"] not in old and "podIP" in it["status"]})
 
+    def lose_all_volumes(self) -> None:
+        """Deletes the volumes of three members, which must not found another cluster."""
+        pods = ["quoin-0", "quoin-1", "quoin-2"]
+        self.delete_volumes(*pods)
+        self.check_refusal(*pods)
+
+    def check_refusal(self, *pods: str) -> None:
+        wait("running pods", lambda: set(pods) <= {
+            it["metadata"]["name"] for it in self.pods() if "podIP" in it["status"]})
+        for log in [self.kubelet.worker(pod).log for pod in pods]:
+            wait("a refusal to found a cluster",
+                 lambda log=log: "no member of the existing cluster responds" in log.read_text())
+        assert not self.hosts()
+
     def etcdctl(self, pod: str, *args: str) -> tuple[int, str]:
         """Like `kubectl exec`."""
         worker = self.kubelet.worker(pod)

@@ -20,12 +20,13 @@ replicaCount: 3
 # The number of voters, or 0 for replicaCount. To scale, change this first and replicaCount second.
 voters: 0
 # Whether pods with empty volumes may found a cluster: new allows it, and existing forbids it.
-# auto allows it once, for an install on new volumes, which waits until the cluster responds.
+# auto allows it once, for an install on new volumes or its retry, and waits for the cluster.
 clusterState: auto
 # The Helm revision that may upgrade although some pods are not ready. The error names the number.
 repairRevision: 0
 
 persistence:
+  # An upgrade that raises this fails, and prints the commands to run first.
   size: 8Gi
   # Empty selects the default class.
   storageClass: ""
@@ -53,7 +54,8 @@ tls:
     issuerRef: {}
     # Further DNS names of the server certificate.
     extraNames: []
-    # Requires clients to present a certificate from the same CA.
+    # Requires clients to present a certificate from the same CA. Its common name selects the user,
+    # so with a shared issuer or CA, anyone who can obtain CN=root is root.
     requireCertificate: false
 
 backup:
@@ -137,8 +139,7 @@ nodeSelector: {}
 tolerations: []
 affinity: {}
 # Whether to spread over nodes and zones strictly (DoNotSchedule) or if possible (ScheduleAnyway).
+# Strict zones exclude nodes without a zone label. The witness takes a zone of its own if possible.
 topologySpread:
   nodes: ScheduleAnyway
   zones: ScheduleAnyway
-# How long a restarted pod must be ready before a rolling upgrade stops the next one.
-minReadySeconds: 10

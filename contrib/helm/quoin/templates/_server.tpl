@@ -13,7 +13,8 @@ spec:
   serviceName: {{ $name }}-headless
   {{- /* No pod is ready without a quorum, so the pods cannot start one after the other. */}}
   podManagementPolicy: Parallel
-  minReadySeconds: {{ int $values.minReadySeconds }}
+  {{- /* values.yaml does not offer this pause, because Kubernetes before 1.34 ignores it here. */}}
+  minReadySeconds: {{ ternary $values.minReadySeconds 10 (hasKey $values "minReadySeconds") | int }}
   selector:
     matchLabels:
       {{- include "quoin.selector" $root | nindent 6 }}
@@ -32,18 +33,7 @@ spec:
       annotations: {{ toJson $values.podAnnotations }}
     spec:
       {{- include "quoin.pod" $root | nindent 6 }}
-      affinity: {{ toJson $values.affinity }}
-      topologySpreadConstraints:
-        {{- $keys := dict "nodes" "kubernetes.io/hostname" "zones" "topology.kubernetes.io/zone" }}
-        {{- range $level, $key := $keys }}
-        - maxSkew: 1
-          topologyKey: {{ $key }}
-          whenUnsatisfiable: {{ get $values.topologySpread $level }}
-          labelSelector:
-            matchLabels:
-              {{- include "quoin.selector" $root | nindent 14 }}
-              app.kubernetes.io/component: {{ $.role }}
-        {{- end }}
+      {{- include "quoin.placement" . | nindent 6 }}
       containers:
         - name: etcd
           {{- include "quoin.container" $root | nindent 10 }}

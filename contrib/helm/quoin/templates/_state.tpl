@@ -1,20 +1,43 @@
+{{/*
+Two ConfigMaps decide whether blank pods may found a cluster. Both outlive the release, as its
+volumes do.
+
+- NAME holds clusterState. A rollback can turn it back to new.
+- NAME-founded overrides it. Hooks create this record, so it belongs to no revision.
+
+Existing claims may hold a cluster, unless NAME shows that their install never got that far.
+*/}}
+
 {{/* Resolves clusterState=auto to new or existing. */}}
 {{- define "quoin.clusterState" -}}
-{{- if eq .Values.clusterState "auto" -}}
-  {{- $name := include "quoin.name" . -}}
-  {{- $record := lookup "v1" "ConfigMap" .Release.Namespace $name -}}
-  {{- $previous := dig "data" "clusterState" "" $record -}}
-  {{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}
-  {{- /* An upgrade may be the fix for an install whose pods have never started. */ -}}
-  {{- $founded := lookup "v1" "ConfigMap" .Release.Namespace (print $name "-founded") -}}
-  {{- $hasRun := or $founded (dig "status" "readyReplicas" 0 $live) -}}
-  {{- $isUnfounded := and (eq $previous "new") (not $hasRun) -}}
-  {{- $isRestored := or .Values.restore.from .Values.restore.snapshot -}}
-  {{- $isFresh := and .Release.IsInstall (not (include "quoin.existingClaims" .)) -}}
-  {{- ternary "new" "existing" (and (or $isFresh $isUnfounded) (not $isRestored)) -}}
-{{- else -}}
+{{- $isFresh := and .Release.IsInstall (not (include "quoin.existingClaims" .)) -}}
+{{- if ne .Values.clusterState "auto" -}}
   {{- .Values.clusterState -}}
+{{- else if or .Values.restore.from .Values.restore.snapshot -}}
+  existing
+{{- else if or $isFresh (include "quoin.isUnfounded" .) -}}
+  new
+{{- else -}}
+  existing
 {{- end -}}
+{{- end -}}
+
+{{/* Is not empty if the last revision could found a cluster, and nothing shows that it did. */}}
+{{- define "quoin.isUnfounded" -}}
+{{- $name := include "quoin.name" . -}}
+{{- $previous := dig "data" "clusterState" "" (lookup "v1" "ConfigMap" .Release.Namespace $name) -}}
+{{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}
+{{- $hasRun := or (include "quoin.hasRecord" .) (dig "status" "readyReplicas" 0 $live) -}}
+{{- /* The pods also run while their StatefulSet is replaced to grow the volumes. */ -}}
+{{- range until (int .Values.replicaCount) -}}
+  {{- $hasRun = or $hasRun (include "quoin.isReady" (list $ (printf "%s-%d" $name .))) -}}
+{{- end -}}
+{{- if and (eq $previous "new") (not $hasRun) }}true{{ end -}}
+{{- end -}}
+
+{{- define "quoin.hasRecord" -}}
+{{- $name := print (include "quoin.name" .) "-founded" -}}
+{{- if (lookup "v1" "ConfigMap" .Release.Namespace $name).data }}true{{ end -}}
 {{- end -}}
 
 {{/* Is empty under `helm template`, whose users apply hooks at other times than Helm does. */}}
@@ -28,4 +51,23 @@
 {{- $lacksCertificate := and $client.requireCertificate (eq $client.source "existingSecret") -}}
 {{- $isNew := and (eq .Values.clusterState "auto") (eq (include "quoin.clusterState" .) "new") -}}
 {{- if and $isNew (not $lacksCertificate) }}{{ include "quoin.isLive" . }}{{ end -}}
+{{- end -}}
+
+{{/*
+Starts a Secret that the volumes depend on, and ends within its annotations. Takes a list of the
+root context and a suffix of the name.
+*/}}
+{{- define "quoin.keptSecret" -}}
+apiVersion: v1
+kind: Secret
+{{- if not (include "quoin.isLive" (first .)) }}
+# Without access to the cluster, each rendering generates other secrets, which the running members
+# would not accept. If the API server rejects this Secret, name it as an existingSecret.
+immutable: true
+{{- end }}
+metadata:
+  {{- include "quoin.metadata" . | nindent 2 }}
+  annotations:
+    helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
 {{- end -}}

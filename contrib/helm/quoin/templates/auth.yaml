@@ -2,7 +2,7 @@
 {{- $name := print (include "quoin.name" .) "-auth" }}
 {{- $stored := dig "data" "password" "" (lookup "v1" "Secret" .Release.Namespace $name) | b64dec }}
 {{- $record := lookup "v1" "ConfigMap" .Release.Namespace (include "quoin.name" .) }}
-{{- $mayHaveCluster := or $record (include "quoin.existingClaims" .) }}
+{{- $mayHaveCluster := or (and .Release.IsUpgrade $record) (include "quoin.existingClaims" .) }}
 {{- if and $mayHaveCluster (not $stored) (not .Values.auth.rootPassword) }}
 {{- fail (print "the Secret " $name " is missing, and the existing cluster would not accept a new "
   "password; give its root password in auth.existingSecret or auth.rootPassword, or set "
@@ -14,13 +14,7 @@
   "password; run `etcdctl user passwd root`, and replace auth.rootPassword with "
   "auth.existingSecret") }}
 {{- end }}
-apiVersion: v1
-kind: Secret
-metadata:
-  {{- include "quoin.metadata" (list . "-auth") | nindent 2 }}
-  annotations:
-    # The volumes outlive the release, and need this password.
-    helm.sh/resource-policy: keep
+{{ include "quoin.keptSecret" (list . "-auth") }}
 data:
   password: {{ b64enc $password | quote }}
 {{- end }}

@@ -58,14 +58,27 @@ metadata:
 data:
   isFounded: "true"
 {{- end }}
-{{- if include "quoin.isLive" . }}
+{{- $isNew := eq (include "quoin.clusterState" .) "new" }}
+{{- $hasRecord := include "quoin.hasRecord" . }}
+{{- if and $isNew $hasRecord }}
 ---
-# This hook deletes the record.
+# The operator has deleted all claims or set clusterState=new, so this hook deletes the record.
 apiVersion: v1
 kind: ConfigMap
 metadata:
   {{- include "quoin.metadata" (list . "-founded") | nindent 2 }}
   annotations:
-    helm.sh/hook: pre-install,post-delete{{ if eq .Values.clusterState "new" }},pre-upgrade{{ end }}
+    helm.sh/hook: pre-install,pre-upgrade
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+{{- else if and (not $isNew) (not $hasRecord) (include "quoin.isLive" .) }}
+---
+# No job has recorded the founding. Record it first, because a failed upgrade may be rolled back.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  {{- include "quoin.metadata" (list . "-founded") | nindent 2 }}
+  annotations:
+    helm.sh/hook: pre-upgrade
+data:
+  isFounded: "true"
 {{- end }}

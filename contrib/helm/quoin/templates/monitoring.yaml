@@ -15,10 +15,11 @@ spec:
   endpoints:
     - port: metrics
       relabelings:
-        # The alerts and the dashboard need one job per cluster.
+        # Alerts and dashboards need one job per cluster, and etcd's need "etcd" in its name.
+        {{- $job := print .Release.Namespace "/" (include "quoin.name" .) }}
         - action: replace
           targetLabel: job
-          replacement: {{ .Release.Namespace }}/{{ include "quoin.name" . }}
+          replacement: {{ $job }}{{ if not (contains "etcd" $job) }}/etcd{{ end }}
         # The default is the pod's address, which changes with every restart.
         - action: replace
           targetLabel: instance

@@ -19,13 +19,8 @@ upgrade reuses the stored CA, and reissues a certificate only if it is missing o
 {{- $ca = genCA (printf "quoin %s CA" $side) $days }}
 {{- end }}
 ---
-apiVersion: v1
-kind: Secret
+{{ include "quoin.keptSecret" (list $ (printf "-%s-ca" $side)) }}
 type: kubernetes.io/tls
-metadata:
-  {{- include "quoin.metadata" (list $ (printf "-%s-ca" $side)) | nindent 2 }}
-  annotations:
-    helm.sh/resource-policy: keep
 data:
   tls.crt: {{ b64enc $ca.Cert }}
   tls.key: {{ b64enc $ca.Key }}
@@ -43,14 +38,9 @@ data:
 {{- $_ := set $data "ca.crt" (b64enc $ca.Cert) }}
 {{- end }}
 ---
-apiVersion: v1
-kind: Secret
-type: kubernetes.io/tls
-metadata:
-  {{- include "quoin.metadata" (list $ (printf "-%s-tls" $role)) | nindent 2 }}
-  annotations:
-    helm.sh/resource-policy: keep
+{{ include "quoin.keptSecret" (list $ (printf "-%s-tls" $role)) }}
     quoin/names: {{ join "," $hosts | quote }}
+type: kubernetes.io/tls
 data:
   {{- toYaml $data | nindent 2 }}
 {{- end }}

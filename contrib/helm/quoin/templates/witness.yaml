@@ -27,15 +27,7 @@ spec:
       annotations: {{ toJson .Values.podAnnotations }}
     spec:
       {{- include "quoin.pod" . | nindent 6 }}
-      affinity:
-        # A witness that fails together with a member is useless.
-        podAntiAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels:
-                  {{- include "quoin.selector" . | nindent 18 }}
-                  app.kubernetes.io/component: member
+      {{- include "quoin.witnessPlacement" . | nindent 6 }}
       containers:
         - name: witness
           {{- include "quoin.container" . | nindent 10 }}
