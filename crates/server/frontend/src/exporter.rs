@@ -153,11 +153,6 @@ impl Exporter {
     }
 }
 
-/// Converts a boolean to a gauge value.
-fn flag(value: bool) -> f64 {
-    if value { 1.0 } else { 0.0 }
-}
-
 /// Formats a member ID as a label value.
 fn id_text(id: u64) -> String {
     format!("{id:x}")

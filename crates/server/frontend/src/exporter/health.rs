@@ -3,11 +3,9 @@
 use quoin_cluster::HealthMonitor;
 use quoin_metrics::MetricsPage;
 
-use super::flag;
-
 pub(super) fn write(page: &mut MetricsPage, health: &HealthMonitor, is_leader: bool) {
     let help = "Whether a write to this member's log has taken more than 1.5 election timeouts.";
-    page.gauge("quoin_disk_stalled", flag(health.evidence().is_disk_stalled), help);
+    page.gauge("quoin_disk_stalled", f64::from(health.evidence().is_disk_stalled), help);
 
     // Only the leader has the evidence.
     let mut tolerance = 0;

@@ -3,13 +3,11 @@
 use quoin_api::quoinpb::{HistoriesResponse, NodeHistory};
 use quoin_metrics::{MetricKind, MetricsPage};
 
-use super::flag;
-
 pub(super) fn write(page: &mut MetricsPage, histories: &HistoriesResponse) {
     let help = "The number of nodes with another history, or with a member's ID twice.";
     page.gauge("quoin_history_conflicts", histories.conflicts.len() as f64, help);
     let help = "Whether this member rejects v2 requests because etcd has dropped its v2 keys.";
-    page.gauge("quoin_v2_store_is_stale", flag(histories.has_stale_v2), help);
+    page.gauge("quoin_v2_store_is_stale", f64::from(histories.has_stale_v2), help);
 
     let mut per_node = |name, help, value: fn(&NodeHistory) -> f64| {
         let mut family = page.family(MetricKind::Gauge, name, help);

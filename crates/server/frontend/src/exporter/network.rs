@@ -3,7 +3,7 @@
 use quoin_metrics::{MetricKind, MetricsPage};
 use quoin_peer::PeerReport;
 
-use super::{Exporter, ScrapeSample, flag, id_text};
+use super::{Exporter, ScrapeSample, id_text};
 
 impl Exporter {
     pub(super) fn write_network(&self, page: &mut MetricsPage, sample: &ScrapeSample) {
@@ -24,7 +24,7 @@ impl Exporter {
         let mut family = page.family(MetricKind::Gauge, "etcd_network_active_peers", help);
         for report in &reports {
             let labels = [("Local", local.as_str()), ("Remote", &id_text(report.id))];
-            family.sample(&labels, flag(report.active_since.is_some()));
+            family.sample(&labels, f64::from(report.active_since.is_some()));
         }
 
         let help = "The total number of disconnections from the peer.";

@@ -6,7 +6,7 @@ use quoin_config::version;
 use quoin_grpc::watch::WatchShard;
 use quoin_metrics::{MetricKind, MetricsPage};
 
-use super::{Exporter, ScrapeSample, flag};
+use super::{Exporter, ScrapeSample};
 
 impl Exporter {
     pub(super) fn write_quoin(&self, page: &mut MetricsPage, sample: &ScrapeSample) {
@@ -32,7 +32,7 @@ impl Exporter {
         let help = "Seconds for which member/snap/db has been stale; 0 if it is current.";
         page.gauge("quoin_snap_db_age_seconds", self.db.age(&sample.view).as_secs_f64(), help);
         let help = "Whether member/snap/db is a marker instead of a database.";
-        page.gauge("quoin_snap_db_is_marker", flag(self.db.is_marker()), help);
+        page.gauge("quoin_snap_db_is_marker", f64::from(self.db.is_marker()), help);
 
         self.write_bounds(page);
         self.write_client_port(page);
@@ -44,7 +44,7 @@ impl Exporter {
         let help = "Whether the database size has reached this percentage of the quota.";
         let mut family = page.family(MetricKind::Gauge, "quoin_quota_warning", help);
         for (percent, reached) in self.quota.warnings(self.quota.counted_bytes(&sample.view)) {
-            family.sample(&[("percent", &percent.to_string())], flag(reached));
+            family.sample(&[("percent", &percent.to_string())], f64::from(reached));
         }
     }
 
@@ -53,7 +53,7 @@ impl Exporter {
         let help = "The total number of writes proposed again because their leader failed.";
         page.counter("quoin_writes_retried_total", metrics.consensus.retried_writes.load(), help);
         let help = "Whether this member is a read replica.";
-        page.gauge("quoin_is_read_replica", flag(self.member.is_replica()), help);
+        page.gauge("quoin_is_read_replica", f64::from(self.member.is_replica()), help);
         let help = "The number of voters that autopilot maintains; 0 if it is disabled.";
         page.gauge("quoin_autopilot_size", self.config.autopilot_size as f64, help);
 
@@ -97,7 +97,7 @@ impl Exporter {
         let disk = &self.member.metrics.disk;
         let is_failing = disk.is_checkpoint_failing.load(Ordering::Relaxed);
         let help = "Whether the last checkpoint failed.";
-        page.gauge("quoin_checkpoints_failing", flag(is_failing), help);
+        page.gauge("quoin_checkpoints_failing", f64::from(is_failing), help);
         let help = "The total number of checkpoints that could not be written.";
         page.counter("quoin_checkpoint_failures_total", disk.checkpoint_failures.load(), help);
     }

@@ -6,7 +6,7 @@ use quoin_config::version;
 use quoin_metrics::{MetricKind, MetricsPage};
 use quoin_store::RequestKind;
 
-use super::{Exporter, ScrapeSample, flag, id_text};
+use super::{Exporter, ScrapeSample, id_text};
 
 /// The values of the `success` label, indexed by a boolean.
 const SUCCESS: [&str; 2] = ["false", "true"];
@@ -54,11 +54,11 @@ impl Exporter {
     fn write_consensus(&self, page: &mut MetricsPage) {
         let member = &self.member;
         let metrics = &self.member.metrics.consensus;
-        let has_leader = flag(member.leader() != 0);
+        let has_leader = f64::from(member.leader() != 0);
         page.gauge("etcd_server_has_leader", has_leader, "Whether this member has a leader.");
-        let is_leader = flag(member.is_leader());
+        let is_leader = f64::from(member.is_leader());
         page.gauge("etcd_server_is_leader", is_leader, "Whether this member is the leader.");
-        let is_learner = flag(member.is_learner());
+        let is_learner = f64::from(member.is_learner());
         page.gauge("etcd_server_is_learner", is_learner, "Whether this member is a learner.");
 
         let (committed, applied) = member.indexes();
@@ -181,7 +181,7 @@ impl Exporter {
                     .any(|alarm| alarm.member_id == member.id && alarm.alarm() == kind);
                 let id = id_text(member.id);
                 let labels = [("alarm_type", kind.as_str_name()), ("server_id", id.as_str())];
-                family.sample(&labels, flag(is_raised));
+                family.sample(&labels, f64::from(is_raised));
             }
         }
     }
@@ -199,7 +199,7 @@ impl Exporter {
             let help = "Whether each health check passed on its last run.";
             let mut family = page.family(MetricKind::Gauge, "etcd_server_healthcheck", help);
             for ((probe, name), checked) in &checks {
-                family.sample(&[("name", *name), ("type", *probe)], flag(checked.is_healthy));
+                family.sample(&[("name", *name), ("type", *probe)], f64::from(checked.is_healthy));
             }
 
             let help = "The total number of health checks, by result.";

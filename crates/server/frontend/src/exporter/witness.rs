@@ -3,18 +3,16 @@
 use quoin_cluster::witness::{WitnessState, WitnessStatus};
 use quoin_metrics::MetricsPage;
 
-use super::flag;
-
 pub(super) fn write(page: &mut MetricsPage, status: Option<&WitnessStatus>, is_learner: bool) {
     let state = status.map(|status| status.state);
     let help = "Whether the cluster has a witness.";
-    page.gauge("quoin_witness_configured", flag(state.is_some()), help);
+    page.gauge("quoin_witness_configured", f64::from(state.is_some()), help);
 
     let is_needed = !is_learner && state.is_some_and(|state| state != WitnessState::Unused);
     let help = "Whether this member is one of an even number of voters that have a witness.";
-    page.gauge("quoin_witness_needed", flag(is_needed), help);
+    page.gauge("quoin_witness_needed", f64::from(is_needed), help);
     let help = "Whether this member's last read and write of the witness succeeded.";
-    page.gauge("quoin_witness_ready", flag(state == Some(WitnessState::Ready)), help);
+    page.gauge("quoin_witness_ready", f64::from(state == Some(WitnessState::Ready)), help);
 
     let excluded = status.map_or(0, |status| status.excluded.len());
     let help = "The number of voters that the witness lets the cluster continue without.";
@@ -22,7 +20,7 @@ pub(super) fn write(page: &mut MetricsPage, status: Option<&WitnessStatus>, is_l
 
     let is_pending = status.is_some_and(|status| status.is_tombstone_pending);
     let help = "Whether this recovered member has failed to retire the former members' record.";
-    page.gauge("quoin_witness_tombstone_pending", flag(is_pending), help);
+    page.gauge("quoin_witness_tombstone_pending", f64::from(is_pending), help);
 }
 
 #[cfg(test)]
