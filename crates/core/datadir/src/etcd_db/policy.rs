@@ -263,18 +263,22 @@ pub(super) fn should_append(file_bytes: u64, compact_bytes: u64, quota_bytes: u6
     file_bytes <= compact_bytes + dead_bytes_max
 }
 
-/// Returns true if the unwritten part of a `total`-byte database fits.
+/// Returns true if the unwritten part of a `total`-byte refresh fits.
 ///
 /// Replacing a marker requires space for two copies. Otherwise the next refresh would run out of
-/// space and restore the marker.
+/// space and restore the marker. An existing database is refreshed while it need not give way.
 #[must_use]
 pub fn has_space(space: &Space, written: u64, total: u64, replaces_marker: bool) -> bool {
     let second = if replaces_marker { total } else { 0 };
     let bytes = total.saturating_sub(written).saturating_add(second);
+
     if total < RELEASE_BYTES_MIN {
-        return space.allowance(Writer::Store) >= bytes;
+        space.allowance(Writer::Store) >= bytes
+    } else if replaces_marker {
+        space.fits_optional(bytes)
+    } else {
+        space.allowance(Writer::Optional) >= bytes
     }
-    space.fits_optional(bytes)
 }
 
 /// Returns true if a database of `bytes` bytes must be replaced by a marker, to leave space for the

@@ -210,8 +210,9 @@ fn database_leaves_space_for_wal() {
     };
     let large = |free_mib| space(free_mib * MIB, 1024 * MIB);
     assert!(has_space(&space(9 * MIB, 20 << 10), 0, 20 << 10, true));
-    assert!(has_space(&large(1552), 0, 1024 * MIB, false));
-    assert!(!has_space(&large(1551), 0, 1024 * MIB, false));
+    assert!(has_space(&large(300), 0, 2 * MIB, false));
+    assert!(has_space(&large(1296), 0, 1024 * MIB, false));
+    assert!(!has_space(&large(1295), 0, 1024 * MIB, false));
     assert!(!has_space(&large(1552), 0, 1024 * MIB, true));
     assert!(should_release(&large(200), 1024 * MIB));
     assert!(!should_release(&large(512), 1024 * MIB) && !should_release(&large(0), 20 << 10));

@@ -138,11 +138,11 @@ impl RefreshWorker {
             if self.member.wants_defragment.swap(false, Relaxed) {
                 self.policy.defragment();
             }
+            self.release_space();
+
             let (view, facts) = self.observe();
-            match self.policy.decide(self.elapsed_ms(), &facts) {
-                RefreshAction::Keep => self.release_space(),
-                action => self.perform(action, &view, &facts, &mut wait),
-            }
+            let action = self.policy.decide(self.elapsed_ms(), &facts);
+            self.perform(action, &view, &facts, &mut wait);
             self.guard(&view);
             // Drop the view before sleeping, because it keeps the store's obsolete files on disk.
             drop(view);
