@@ -90,9 +90,10 @@ impl AsyncRead for MaybeTlsStream {
             Self::Tls(stream) => {
                 // A TLS write completes once its data is encrypted, even if the socket is full.
                 // Flush the remainder here, so that callers need not flush before they wait for a
-                // response.
+                // response. A client reads even if that fails, to get the server's alert.
                 if stream.get_ref().1.wants_write()
                     && let Poll::Ready(flushed) = Pin::new(&mut **stream).poll_flush(context)
+                    && matches!(**stream, TlsStream::Server(_))
                 {
                     flushed?;
                 }
