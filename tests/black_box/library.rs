@@ -1,5 +1,8 @@
 //! Runs the scenarios of `docs/guides/rust.md` with `quoin-client` against real servers.
 
+mod namespaces;
+mod pem;
+
 use std::time::Duration;
 
 use quoin_api::error::Error as EtcdError;

@@ -215,7 +215,7 @@ impl Client {
                 return Err(AttemptFailure { error, addresses: None });
             }
             let Ok(connection) = timeout_at(deadline, pool.next()).await else {
-                return Err(self.expired(pool, None));
+                return Err(AttemptFailure { error: unreachable(pool), addresses: None });
             };
             let addresses = connection.addresses;
             let failed = |error| AttemptFailure { error, addresses };
@@ -233,7 +233,7 @@ impl Client {
                 // bounds this loop.
                 Ok(Err(status)) if is_unprocessed(&status) => tokio::task::yield_now().await,
                 Ok(Err(status)) => return Err(failed(status.into())),
-                Err(_) => return Err(self.expired(pool, addresses)),
+                Err(_) => return Err(failed(Error::Deadline { unreachable: None })),
             }
         }
     }
@@ -245,27 +245,10 @@ impl Client {
 
     /// Returns the error for a stream that exceeded its deadline.
     pub(crate) fn deadline_error(&self) -> Error {
-        self.expired(&self.pool, None).error
-    }
-
-    /// Returns the failure for an RPC that exceeded its deadline. If `addresses` is `None`, the
-    /// request is treated as unsent and the error includes the last connection failure.
-    fn expired(&self, pool: &Pool, addresses: Option<Addresses>) -> AttemptFailure {
-        let unreachable = match addresses {
-            Some(_) => None,
-            None => Some(match pool.last_failure() {
-                Some(reason) => {
-                    let transport =
-                        if reason.starts_with(PREFACE_ERROR) { "" } else { "transport: " };
-                    format!(
-                        "latest balancer error: connection error: desc = \"{transport}{reason}\""
-                    )
-                }
-                None => "context deadline exceeded while waiting for connections to become ready"
-                    .to_owned(),
-            }),
-        };
-        AttemptFailure { error: Error::Deadline { unreachable }, addresses }
+        if self.pool.is_connected() {
+            return Error::Deadline { unreachable: None };
+        }
+        unreachable(&self.pool)
     }
 
     pub(crate) fn request(
@@ -313,6 +296,18 @@ impl Client {
             });
         }
     }
+}
+
+/// Returns the error for an RPC that found no connection, with the last connection failure.
+fn unreachable(pool: &Pool) -> Error {
+    let reason = match pool.last_failure() {
+        Some(reason) => {
+            let transport = if reason.starts_with(PREFACE_ERROR) { "" } else { "transport: " };
+            format!("latest balancer error: connection error: desc = \"{transport}{reason}\"")
+        }
+        None => "context deadline exceeded while waiting for connections to become ready".into(),
+    };
+    Error::Deadline { unreachable: Some(reason) }
 }
 
 /// Decodes a response.

@@ -163,6 +163,7 @@ async fn http2_handshake(
                 Ok((EndpointConnection { sender, origin, addresses }, driver))
             }
             ServerPreface::Http1 => Err(failed(&HTTP1_PREFACE_ERROR)),
+            ServerPreface::Failed(reason) => Err(failed(&reason)),
             ServerPreface::Other => Err(failed(&"http2: frame too large")),
         },
         () = tokio::time::sleep(preface_wait.unwrap_or_default()), if preface_wait.is_some() => {
@@ -186,6 +187,9 @@ enum ServerPreface {
     Settings,
     Http1,
     Other,
+    /// The read failed, for a reason that hyper does not report. With TLS 1.3, this is where a
+    /// client learns that its certificate was rejected.
+    Failed(String),
 }
 
 /// A stream wrapper that inspects the server's first frame header and reports it on a channel.
@@ -209,6 +213,12 @@ impl<S: AsyncRead + Unpin> AsyncRead for PrefaceSniffer<S> {
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         let polled = Pin::new(&mut self.stream).poll_read(cx, buffer);
+        if let Poll::Ready(Err(error)) = &polled
+            && let Some(preface_sender) = self.preface_sender.take()
+        {
+            preface_sender.send(ServerPreface::Failed(quoin_tls::reason(error))).ok();
+        }
+
         if self.preface_sender.is_some() {
             let missing = HTTP1.len() - self.head.len();
             self.head.extend(buffer.filled()[before..].iter().take(missing));
@@ -228,17 +238,25 @@ impl<S: AsyncRead + Unpin> AsyncRead for PrefaceSniffer<S> {
     }
 }
 
+/// Ignores write errors before the preface. The next read fails too, and can tell why the server
+/// closed the connection.
 impl<S: AsyncWrite + Unpin> AsyncWrite for PrefaceSniffer<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, bytes)
+        match Pin::new(&mut self.stream).poll_write(cx, bytes) {
+            Poll::Ready(Err(_)) if self.preface_sender.is_some() => Poll::Ready(Ok(bytes.len())),
+            polled => polled,
+        }
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
+        match Pin::new(&mut self.stream).poll_flush(cx) {
+            Poll::Ready(Err(_)) if self.preface_sender.is_some() => Poll::Ready(Ok(())),
+            polled => polled,
+        }
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use quoin_api::error::Error as EtcdError;
+use ref_cast::RefCast;
 use tonic::{Code, Status};
 
 /// An error from a client operation.
@@ -19,7 +20,8 @@ pub enum Error {
     },
     /// The RPC exceeded its deadline.
     Deadline {
-        /// The reason that no connection was available, or `None` if the request was sent.
+        /// The reason that no connection was available, or `None` if the request was sent. It is
+        /// also the error's [`source`](std::error::Error::source).
         unreachable: Option<String>,
     },
     /// A snapshot stream closed without its trailing checksum.
@@ -31,7 +33,7 @@ pub enum Error {
     ChecksumMismatch,
     /// The endpoint list is empty.
     NoEndpoints,
-    /// The TLS files could not be loaded. Contains the reason.
+    /// The TLS certificates could not be loaded. Contains the reason.
     Tls(String),
     /// The maximum response size is smaller than the maximum request size.
     Limits {
@@ -180,7 +182,25 @@ impl fmt::Display for Error {
     }
 }
 
-impl std::error::Error for Error {}
+impl std::error::Error for Error {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        let Self::Deadline { unreachable: Some(reason) } = self else { return None };
+        Some(ConnectionFailure::ref_cast(reason))
+    }
+}
+
+/// Presents the public `String` in [`Error::Deadline`] as an error.
+#[derive(Debug, RefCast)]
+#[repr(transparent)]
+struct ConnectionFailure(String);
+
+impl fmt::Display for ConnectionFailure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for ConnectionFailure {}
 
 /// Returns whether etcd's Go client recognizes this error. It prints recognized errors as a bare
 /// message, and all others with their gRPC code.

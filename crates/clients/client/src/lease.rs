@@ -48,7 +48,11 @@ impl Client {
         request: pb::LeaseTimeToLiveRequest,
     ) -> Result<pb::LeaseTimeToLiveResponse, Error> {
         let method = Method::of(Rpc::LeaseTimeToLive);
-        self.unary(&self.pool, method, request).await
+        let mut response: pb::LeaseTimeToLiveResponse =
+            self.unary(&self.pool, method, request).await?;
+        // A lease can also have keys outside the namespace.
+        response.keys.retain_mut(|key| self.namespace.strip_prefix(key));
+        Ok(response)
     }
 
     /// Lists the leases.

@@ -23,14 +23,16 @@
 //! | task | start at |
 //! |---|---|
 //! | connect | [`Client::connect_to`], or [`Client::connect`] for TLS and credentials |
+//! | use certificates from memory | [`Client::connect_with_pem`] |
+//! | keep keys under a prefix | [`Client::namespace`] |
 //! | read and write | [`Kv`], [`Kv::scan`], [`Kv::txn`] |
 //! | follow changes | [`Kv::watch`], [`Kv::watch_prefix`] |
 //! | coordinate | [`Client::session`], [`Client::lock`], [`Client::election`] |
-//! | send any RPC | the methods of [`Client`] that take the messages of [`quoin_api`] |
+//! | send any RPC | the methods of [`Client`] that take the messages of [`api`] |
 //!
 //! A [`Client`] keeps one HTTP/2 connection per endpoint and balances requests round-robin over the
 //! ready connections. An RPC waits for a ready connection, so an unreachable cluster always
-//! surfaces as [`Error::Deadline`].
+//! surfaces as [`Error::Deadline`], whose [`source`](std::error::Error::source) says why.
 //!
 //! Invariants:
 //! - A write is processed at most once. It is retried only if it was never sent, or if the server
@@ -38,6 +40,9 @@
 //! - Every RPC completes within `Options::command_timeout`, regardless of server behavior. Watches
 //!   and lease keep-alives continue until they are dropped.
 //! - Unread responses wait in bounded queues. A full queue applies backpressure to the server.
+//!
+//! The features `aws-lc-rs` (default) and `ring` select the rustls provider. With neither, TLS
+//! uses the default provider that the application installs.
 //!
 //! See [`v2`] for the client of the v2 HTTP API.
 
@@ -59,6 +64,7 @@ mod kv;
 mod lease;
 mod lock;
 mod maintenance;
+mod namespace;
 mod options;
 mod pool;
 mod scan;
@@ -75,13 +81,14 @@ mod tests;
 
 /// Compiles the examples of the guide.
 #[cfg(doctest)]
-#[doc = include_str!("../../../../docs/guides/rust.md")]
+#[doc = include_str!(concat!("../", env!("CARGO_PKG_README")))]
 struct Guide;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use quoin_api::etcdserverpb as pb;
+use quoin_api::namespace::Namespace;
 use quoin_api::rpc::Rpc;
 
 use call::Method;
@@ -89,6 +96,7 @@ use credentials::Token;
 use pool::{Pool, Readiness};
 
 pub use auth::AuthRequest;
+pub use bytes::Bytes;
 pub use certificate::{Validity, certificate_of, certificate_of_file};
 pub use changes::{Change, Changes};
 pub use concurrency::{Leaders, Owned, Session};
@@ -100,11 +108,12 @@ pub use forward::{ForwardedCall, Responses};
 pub use kv::Kv;
 pub use lease::KeepAlive;
 pub use lock::LockGuard;
+pub use quoin_api as api;
 pub use quoin_api::keys::prefix_end;
 pub use quoin_api::mvccpb::KeyValue;
 pub use scan::{Scan, ScanOptions};
 pub use snapshot::Snapshot;
-pub use tls::Tls;
+pub use tls::{Tls, TlsPem};
 pub use tonic::Code;
 pub use transaction::{Condition, Op, Transaction, TxnOutcome};
 pub use watch::{Watch, WatchUpdate, Watcher};
@@ -126,6 +135,8 @@ const KEEPALIVE_TIME: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug)]
 pub struct Client {
     options: Arc<Options>,
+    pem: Arc<TlsPem>,
+    namespace: Namespace,
     pool: Arc<Pool>,
     token: Arc<Token>,
     /// Whether watches and lease renewals try other members if theirs has no leader. Otherwise they
@@ -145,28 +156,38 @@ impl Client {
     ///
     /// Fails only if the options are invalid. Must be called within a tokio runtime.
     pub fn connect(options: Options) -> Result<Self, Error> {
-        Self::dial(options, Readiness::Preface)
+        Self::dial(options, TlsPem::default(), Readiness::Preface)
+    }
+
+    /// Like [`Self::connect`], with certificates from memory. Endpoints without the `http` scheme
+    /// use TLS. [`Options::tls`] may supply the server name, and files for what `pem` lacks.
+    pub fn connect_with_pem(mut options: Options, pem: TlsPem) -> Result<Self, Error> {
+        options.tls.get_or_insert_default();
+        Self::dial(options, pem, Readiness::Preface)
     }
 
     /// Like [`Self::connect`], but first asks each member whether it has a leader, and avoids it
     /// until it has one. This costs a round trip, and suits a client that sends few requests.
     pub fn connect_preferring_leader(options: Options) -> Result<Self, Error> {
         let has_choice = options.endpoints.len() > 1;
-        Self::dial(options, if has_choice { Readiness::Leader } else { Readiness::Preface })
+        let readiness = if has_choice { Readiness::Leader } else { Readiness::Preface };
+        Self::dial(options, TlsPem::default(), readiness)
     }
 
     /// Like [`Self::connect`], but also uses a connection on which the server sends no HTTP/2
     /// preface. A quoin member that starts without a quorum behaves that way, and serves only
     /// status requests.
     pub fn connect_for_status(options: Options) -> Result<Self, Error> {
-        Self::dial(options, Readiness::PrefaceOrAfter(PREFACE_WAIT))
+        Self::dial(options, TlsPem::default(), Readiness::PrefaceOrAfter(PREFACE_WAIT))
     }
 
-    fn dial(options: Options, readiness: Readiness) -> Result<Self, Error> {
+    fn dial(options: Options, pem: TlsPem, readiness: Readiness) -> Result<Self, Error> {
         options.check()?;
-        let pool = Arc::new(Pool::open(&options.endpoints, &options, readiness)?);
+        let pool = Arc::new(Pool::open(&options.endpoints, &options, &pem, readiness)?);
         Ok(Self {
             options: Arc::new(options),
+            pem: Arc::new(pem),
+            namespace: Namespace::default(),
             pool,
             token: Arc::default(),
             waits_for_leader: false,
@@ -186,38 +207,55 @@ impl Client {
     }
 
     /// Stores a value under a key.
-    pub async fn put(&self, request: pb::PutRequest) -> Result<pb::PutResponse, Error> {
-        self.unary(&self.pool, Method::of(Rpc::Put), request).await
+    pub async fn put(&self, mut request: pb::PutRequest) -> Result<pb::PutResponse, Error> {
+        self.prefix_range(&mut request.key, &mut Bytes::new())?;
+        let method = Method::of(Rpc::Put);
+        let mut response: pb::PutResponse = self.unary(&self.pool, method, request).await?;
+        self.namespace.strip_prefix_from_pairs(&mut response.prev_kv);
+        Ok(response)
     }
 
     /// Reads a key or a range of keys.
-    pub async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, Error> {
+    pub async fn range(&self, mut request: pb::RangeRequest) -> Result<pb::RangeResponse, Error> {
+        self.prefix_range(&mut request.key, &mut request.range_end)?;
         let method = Method::of(Rpc::Range);
-        self.unary(&self.pool, method, request).await
+        let mut response: pb::RangeResponse = self.unary(&self.pool, method, request).await?;
+        self.namespace.strip_prefix_from_pairs(&mut response.kvs);
+        Ok(response)
     }
 
     /// Reads a range of keys as a stream of chunks and merges them into one response. Does not
     /// retry.
     pub async fn range_stream(
         &self,
-        request: pb::RangeRequest,
+        mut request: pb::RangeRequest,
     ) -> Result<pb::RangeResponse, Error> {
-        self.collect_range(Rpc::RangeStream.path(), request).await
+        self.prefix_range(&mut request.key, &mut request.range_end)?;
+        let mut response = self.collect_range(Rpc::RangeStream.path(), request).await?;
+        self.namespace.strip_prefix_from_pairs(&mut response.kvs);
+        Ok(response)
     }
 
     /// Deletes a key or a range of keys.
     pub async fn delete_range(
         &self,
-        request: pb::DeleteRangeRequest,
+        mut request: pb::DeleteRangeRequest,
     ) -> Result<pb::DeleteRangeResponse, Error> {
+        self.prefix_range(&mut request.key, &mut request.range_end)?;
         let method = Method::of(Rpc::DeleteRange);
-        self.unary(&self.pool, method, request).await
+        let mut response: pb::DeleteRangeResponse = self.unary(&self.pool, method, request).await?;
+        self.namespace.strip_prefix_from_pairs(&mut response.prev_kvs);
+        Ok(response)
     }
 
     /// Runs a transaction: evaluates the comparisons, then atomically applies the success or the
     /// failure operations.
-    pub async fn txn(&self, request: pb::TxnRequest) -> Result<pb::TxnResponse, Error> {
-        self.unary(&self.pool, Method::of(Rpc::Txn), request).await
+    pub async fn txn(&self, mut request: pb::TxnRequest) -> Result<pb::TxnResponse, Error> {
+        self.prefix_txn(&mut request)?;
+        let method = Method::of(Rpc::Txn);
+        let mut response: pb::TxnResponse = self.unary(&self.pool, method, request).await?;
+        self.namespace.strip_prefix_from_txn(&mut response);
+        Ok(response)
     }
 
     /// Compacts the key history before a revision.
@@ -283,6 +321,7 @@ impl Client {
         if self.options.endpoints == [endpoint] {
             return Ok(Arc::clone(&self.pool));
         }
-        Ok(Arc::new(Pool::open(&[endpoint.to_owned()], &self.options, Readiness::Preface)?))
+        let endpoints = [endpoint.to_owned()];
+        Ok(Arc::new(Pool::open(&endpoints, &self.options, &self.pem, Readiness::Preface)?))
     }
 }

@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use crate::{Credentials, Error, Tls};
 
-/// The configuration of a client. Build it with `..Options::default()`, because future versions may
-/// add fields.
+/// The configuration of a client. Build it with `..Options::default()`.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// `host:port`, `http://host:port`, `https://host:port` or `unix://path`, one per member.

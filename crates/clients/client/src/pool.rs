@@ -28,7 +28,7 @@ use tonic::metadata::MetadataValue;
 
 use crate::connection::EndpointConnection;
 use crate::endpoint::{Endpoint, Security};
-use crate::tls::{Handshake, Tls};
+use crate::tls::{Handshake, Tls, TlsPem};
 use crate::{Error, Options};
 
 const MIN_BACKOFF: Duration = Duration::from_millis(20);
@@ -85,10 +85,12 @@ impl Pool {
     pub(crate) fn open(
         endpoints: &[String],
         options: &Options,
+        pem: &TlsPem,
         readiness: Readiness,
     ) -> Result<Self, Error> {
         let parsed: Vec<Endpoint> = endpoints.iter().map(|text| Endpoint::parse(text)).collect();
-        let handshake = |tls: &Tls| Handshake::new(tls, AlpnProtocols::Http2).map_err(Error::Tls);
+        let handshake =
+            |tls: &Tls| Handshake::with_pem(tls, pem, AlpnProtocols::Http2).map_err(Error::Tls);
         // As in etcd, invalid TLS files are an error even if no endpoint uses TLS.
         let given = options.tls.as_ref().map(handshake).transpose()?;
         // As in etcd, the scheme of the first endpoint decides whether all endpoints use TLS.
@@ -175,6 +177,11 @@ impl Pool {
         // The cursor has come full circle, so move it on for the next request.
         self.cursor.fetch_add(usize::from(standby.is_some()), Ordering::Relaxed);
         standby.cloned()
+    }
+
+    /// Returns whether any endpoint has a connection.
+    pub(crate) fn is_connected(&self) -> bool {
+        self.slots.lock().iter().any(|state| !matches!(state, EndpointState::Down(_)))
     }
 
     /// Returns the last connection error of the first endpoint that has one.

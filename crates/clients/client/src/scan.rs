@@ -16,8 +16,7 @@ use quoin_api::mvccpb::KeyValue;
 use crate::kv::{Kv, get_prefix_request, revision};
 use crate::{Client, Error};
 
-/// The settings of [`Kv::scan_with`]. Build it with `..ScanOptions::default()`, because future
-/// versions may add fields.
+/// The settings of [`Kv::scan_with`]. Build it with `..ScanOptions::default()`.
 #[derive(Clone, Debug)]
 pub struct ScanOptions {
     /// The number of keys per request, at least 1. Defaults to 500.

@@ -328,6 +328,8 @@ async fn unreachable_cluster_reports_a_deadline_with_the_dial_error() {
     assert_eq!(error.code(), Some(Code::DeadlineExceeded));
     let reason = format!("dial tcp {endpoint}: connect: connection refused");
     assert!(error.wire_text().contains(&reason), "{}", error.wire_text());
+    let cause = std::error::Error::source(&error).unwrap().to_string();
+    assert!(cause.contains(&reason), "{cause}");
 }
 
 #[tokio::test]
@@ -337,6 +339,16 @@ async fn unresponsive_server_reports_a_deadline() {
     let options = Options { command_timeout: soon, ..options(&[&server.endpoint]) };
     let error = Client::connect(options).unwrap().range(get()).await.unwrap_err();
     assert_eq!(error.to_string(), "context deadline exceeded");
+}
+
+#[tokio::test]
+async fn deadline_of_a_connected_stream_does_not_blame_the_connection() {
+    let server = Server::start(vec![MockAction::Hang]).await;
+    let soon = Some(Duration::from_millis(200));
+    let options = Options { command_timeout: soon, ..options(&[&server.endpoint]) };
+    let client = Client::connect(options).unwrap();
+    client.pool.next().await;
+    assert_eq!(client.range_stream(get()).await, Err(Error::Deadline { unreachable: None }));
 }
 
 /// Timers are coarse, so without an explicit check a write could be sent after its deadline.

@@ -5,7 +5,9 @@
 
 use std::sync::Arc;
 
-use quoin_tls::{AlpnProtocols, Connector, MaybeTlsStream, Socket, TlsOptions, reason};
+use quoin_tls::{
+    AlpnProtocols, Connector, InMemoryPem, MaybeTlsStream, Socket, TlsOptions, reason,
+};
 
 /// Client TLS settings. An empty string leaves a field unset.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -22,6 +24,29 @@ pub struct Tls {
     pub trusts_all: bool,
 }
 
+/// Certificates in memory, in PEM format, for [`crate::Client::connect_with_pem`]. Unlike files,
+/// they are never reloaded. `Debug` does not print them.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct TlsPem(InMemoryPem);
+
+impl TlsPem {
+    /// Sets the CA bundle that verifies servers, instead of the system roots.
+    #[must_use]
+    pub fn trusted_ca(mut self, bundle: impl AsRef<[u8]>) -> Self {
+        self.0.trusted_ca = Some(bundle.as_ref().to_vec());
+        self
+    }
+
+    /// Sets the client certificate, followed by any intermediates, and its private key.
+    #[must_use]
+    pub fn identity(mut self, certificate: impl AsRef<[u8]>, key: impl AsRef<[u8]>) -> Self {
+        self.0.certificate = Some(certificate.as_ref().to_vec());
+        self.0.key = Some(key.as_ref().to_vec());
+        self
+    }
+}
+
 /// A TLS connector with an optional server name override.
 #[derive(Clone, Debug)]
 pub(crate) struct Handshake {
@@ -32,14 +57,24 @@ pub(crate) struct Handshake {
 impl Handshake {
     /// Loads the certificate, key and CA files.
     pub(crate) fn new(tls: &Tls, protocols: AlpnProtocols) -> Result<Self, String> {
-        let connector = Connector::new(TlsOptions {
+        Self::with_pem(tls, &TlsPem::default(), protocols)
+    }
+
+    /// Like [`Self::new`], with `pem` in place of some or all files.
+    pub(crate) fn with_pem(
+        tls: &Tls,
+        pem: &TlsPem,
+        protocols: AlpnProtocols,
+    ) -> Result<Self, String> {
+        let settings = TlsOptions {
             cert_file: tls.cert_file.clone(),
             key_file: tls.key_file.clone(),
             trusted_ca_file: tls.trusted_ca_file.clone(),
             trusts_all: tls.trusts_all,
             protocols,
             ..TlsOptions::default()
-        })?;
+        };
+        let connector = Connector::with_pem(settings, pem.0.clone())?;
         Ok(Self { connector: Arc::new(connector), server_name: tls.server_name.clone() })
     }
 

@@ -192,7 +192,10 @@ impl Task {
 
     fn handle_command(&mut self, command: WatcherCommand) {
         match command {
-            WatcherCommand::Create(key, request, updates) => self.table.add(key, request, updates),
+            WatcherCommand::Create(key, mut request, updates) => {
+                self.client.namespace.add_prefix(&mut request.key, &mut request.range_end);
+                self.table.add(key, request, updates);
+            }
             WatcherCommand::Cancel(key) => self.table.remove(key),
             WatcherCommand::Progress => self.table.request_progress(),
         }
@@ -241,7 +244,10 @@ impl Task {
     }
 
     async fn deliver(&mut self, deliveries: Vec<PendingUpdate>) {
-        for PendingUpdate { key, updates, update } in deliveries {
+        for PendingUpdate { key, updates, mut update } in deliveries {
+            for event in &mut update.response.events {
+                self.client.namespace.strip_prefix_from_event(event);
+            }
             if updates.send(update).await.is_err() {
                 self.table.remove(key);
             }

@@ -16,6 +16,8 @@ pub mod error;
 pub mod history;
 pub mod keys;
 pub mod metadata;
+#[doc(hidden)]
+pub mod namespace;
 pub mod peer_extensions;
 pub mod replica;
 pub mod resend;
