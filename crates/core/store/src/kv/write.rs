@@ -85,7 +85,10 @@ impl<'a> WriteTxn<'a> {
         needs_response: bool,
     ) -> Result<PendingOp, KvError> {
         self.note_ranges(1);
-        self.reader().check_range(request)?;
+
+        // etcd 3.4 proposes and applies a transaction with an unknown sort order. Only building the
+        // response may fail for that, or the later operations would be skipped.
+        self.reader().resolve(request.revision)?;
         Ok(if needs_response { self.reader().pending_range(request) } else { PendingOp::Nothing })
     }
 

@@ -584,3 +584,19 @@ fn tally_counts_each_operation_once_and_does_not_affect_state() {
     let hash = |store: &Store| store.view().hash_kv(0).expect("the current revision can be hashed");
     assert_eq!(hash(&counted), hash(&uncounted));
 }
+
+/// An etcd 3.4 member proposes such a transaction, and applies both puts.
+#[test]
+fn unknown_sort_order_does_not_interrupt_a_transaction() {
+    let mut store = Store::new();
+    let range = RangeRequest { key: "a".into(), sort_order: 3, ..RangeRequest::default() };
+    let txn = txn_request(vec![
+        Operation::RequestPut(put("a", "1")),
+        Operation::RequestRange(range),
+        Operation::RequestPut(put("b", "2")),
+    ]);
+
+    apply_bytes(&mut store, &txn.encode_to_vec()).unwrap();
+    assert_eq!(store.view().keys(), 2);
+    assert_eq!(store.view().revision(), 2);
+}
