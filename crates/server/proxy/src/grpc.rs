@@ -3,7 +3,7 @@
 //! In reading order: `command`, `settings`, `start` (startup), `serve` (connections), `pages`
 //! (metrics and health), `calls` (RPC dispatch), `unary` and `cache` (reads and writes), `watch`,
 //! `broadcasts` and `outbox` (watches), `renewals` (lease keep-alives), `members` (the advertised
-//! member list), `namespace`, `upstream` (the cluster client), `proxy` (shared state).
+//! member list), `upstream` (the cluster client), `proxy` (shared state).
 //!
 //! Invariants:
 //! - The proxy forwards each RPC with the client's token, and the cluster authorizes it.
@@ -16,7 +16,6 @@ mod calls;
 mod command;
 mod members;
 mod messages;
-mod namespace;
 mod outbox;
 mod pages;
 mod proxy;

@@ -24,6 +24,7 @@ use quoin_api::etcdserverpb::watch_create_request::FilterType;
 use quoin_api::etcdserverpb::watch_request::RequestUnion;
 use quoin_api::mvccpb::Event;
 use quoin_api::mvccpb::event::EventType;
+use quoin_api::namespace::Namespace;
 use quoin_api::rpc::Rpc;
 use quoin_client::{Error, ForwardedCall};
 use quoin_metrics::Counter;
@@ -35,7 +36,6 @@ use tonic::{Code, Status};
 
 use crate::grpc::cache::ProxyKeyRange;
 use crate::grpc::messages::{decode, encode};
-use crate::grpc::namespace::Namespace;
 use crate::grpc::outbox::WatchOutbox;
 use crate::grpc::upstream::UpstreamClient;
 

@@ -11,12 +11,12 @@ use bytes::Bytes;
 use quoin_api::etcdserverpb as pb;
 use quoin_api::mvccpb::KeyValue;
 use quoin_api::mvccpb::event::EventType;
+use quoin_api::namespace::Namespace;
 use quoin_client::{Client, Error, Session, prefix_end};
 use quoin_log as log;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-use crate::grpc::namespace::Namespace;
 use crate::grpc::upstream::UpstreamClient;
 
 /// Delay before retrying a lost registration or watch, as in etcd.

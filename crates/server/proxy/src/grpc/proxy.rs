@@ -3,13 +3,13 @@
 use std::sync::atomic::AtomicI64;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use quoin_api::namespace::Namespace;
 use quoin_metrics::{Counter, Metrics, MetricsPage, process};
 
 use crate::grpc::broadcasts::Broadcasts;
 use crate::grpc::budget::RpcMemoryBudget;
 use crate::grpc::cache::RangeCache;
 use crate::grpc::members::ProxyMembers;
-use crate::grpc::namespace::Namespace;
 use crate::grpc::renewals::RenewalCoalescer;
 use crate::grpc::upstream::UpstreamClient;
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quoin_api::etcdserverpb::RangeRequest;
+use quoin_api::namespace::Namespace;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::FlagValues;
 use quoin_client::{Client, Options, Tls};
@@ -14,7 +15,6 @@ use quoin_tls::{Acceptor, BoundSocket, SocketListener};
 use tokio::time::sleep;
 
 use crate::grpc::members::ProxyMembers;
-use crate::grpc::namespace::Namespace;
 use crate::grpc::pages::HttpEndpoints;
 use crate::grpc::proxy::GrpcProxy;
 use crate::grpc::serve::{ProxyHttp2Settings, ProxyListener, accept_all};
