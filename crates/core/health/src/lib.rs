@@ -125,7 +125,7 @@ impl Assessment {
     #[must_use]
     pub fn tolerance(&self) -> Option<usize> {
         let count = self.voters.len();
-        let needed = |has_witness| if has_witness { count.div_ceil(2) } else { majority(count) };
+        let needed = |has_witness| quorum_size(count, has_witness);
         if self.storing().count() < needed(self.has_witness || self.leader_has_witness) {
             return None;
         }
@@ -180,6 +180,12 @@ impl Assessment {
     fn storing(&self) -> impl Iterator {
         self.voters.values().filter(|it| it.is_none_or(Impairment::stores_entries))
     }
+}
+
+/// Returns how many of `voters` are a quorum. With a usable witness, half of them are.
+#[must_use]
+pub fn quorum_size(voters: usize, has_witness: bool) -> usize {
+    if has_witness { voters.div_ceil(2) } else { majority(voters) }
 }
 
 fn majority(voters: usize) -> usize {

@@ -66,7 +66,7 @@ impl Survey {
 
         let voters = self.voters().count();
         let has_witness = !self.witness.excluded.is_empty() || self.witness.state() == State::Ready;
-        let needed = if has_witness { voters.div_ceil(2) } else { voters / 2 + 1 };
+        let needed = quoin_health::quorum_size(voters, has_witness);
         match (self.responding_voters().checked_sub(needed), self.leader()) {
             (Some(_), Some(_)) => QuorumState::Stalled,
             (Some(_), None) => QuorumState::NoLeader,
