@@ -178,7 +178,8 @@ impl<'a> LogReader<'a> {
         if self.uses_mark { SyncedMark::read(self.fs, self.dir) } else { Ok(None) }
     }
 
-    /// See [`read_filtered`].
+    /// Reads the log without changing it. Entries that fail `wanted` are returned without their
+    /// payload. See [`read_filtered`].
     ///
     /// # Errors
     /// Same as [`Wal::open`].

@@ -100,7 +100,8 @@ pub(crate) async fn has_peer_quorum(
     healthy_peers(dialer, &voters, local).await.len() > voters.len() / 2
 }
 
-/// Handles corruption that is detected at runtime. Never returns.
+/// Handles corruption that is detected at runtime. Returns only in an embedded member, which halts
+/// instead of restarting.
 ///
 /// A corrupted leader first transfers leadership. If `can_rebuild` is set, the disk has space for a
 /// second copy and the other voters form a healthy majority, the member restarts to be rebuilt.

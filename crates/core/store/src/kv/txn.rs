@@ -42,6 +42,8 @@ pub(crate) fn run_txn(
     // Metrics count the comparisons as a separate read, because etcd evaluates them in a read
     // transaction that closes before the operations run.
     write.note_compared(path.compared());
+
+    // A replay repeats these reads, so they count toward the next checkpoint.
     write.note_work(
         ReadBudget::UNLIMITED.keys - budget.keys,
         ReadBudget::UNLIMITED.bytes - budget.bytes,

@@ -107,6 +107,8 @@ fn log_closed(error: &str) {
     log::debug!("client connection closed", "error" => error.to_owned());
 }
 
+/// Serves a connection. After a stop, reads and streams get `STOP_GRACE`, and pending writes get up
+/// to the request timeout.
 async fn serve_http2(opened: ClientSocket, router: Arc<Router>, mut stopped: StopSignal) {
     let mut connection = http2::Http2Connection::new(opened, Arc::clone(&router));
     let served = async {
