@@ -46,8 +46,8 @@ fn main() -> ExitCode {
         ["codegen"] => codegen::run(false),
         ["codegen", "--check"] => codegen::run(true),
         ["dist", rest @ ..] => dist::run(rest),
-        ["bench", rest @ ..] => run_tool("quoin-bench", rest),
-        ["sim", rest @ ..] => run_tool("quoin-sim", rest),
+        ["bench", rest @ ..] => run_tool("quoin-bench", "release", rest),
+        ["sim", rest @ ..] => run_tool("quoin-sim", "sim", rest),
         ["fuzz", "all", rest @ ..] if !rest.is_empty() => fuzz::run_all(rest),
         ["fuzz", "seeds"] => fuzz::run_seeds(),
         ["fuzz", "keep"] => fuzz::keep(),
@@ -80,8 +80,8 @@ fn kubernetes() -> Result<(), String> {
 }
 
 /// Builds a development tool of this workspace for release, and runs it.
-fn run_tool(program: &str, args: &[&str]) -> Result<(), String> {
-    let mut command = cargo(&["run", "--release", "--quiet", "--package", program, "--"]);
+fn run_tool(program: &str, profile: &str, args: &[&str]) -> Result<(), String> {
+    let mut command = cargo(&["run", "--profile", profile, "--quiet", "--package", program, "--"]);
     command.args(args);
     succeed(&mut command)
 }
