@@ -143,3 +143,6 @@ affinity: {}
 topologySpread:
   nodes: ScheduleAnyway
   zones: ScheduleAnyway
+# How long a restarted pod must be ready before a rolling upgrade stops the next one. Kubernetes
+# before 1.34 ignores it for these pods.
+minReadySeconds: 10

@@ -14,7 +14,7 @@ spec:
   {{- /* No pod is ready without a quorum, so the pods cannot start one after the other. */}}
   podManagementPolicy: Parallel
   {{- /* values.yaml does not offer this pause, because Kubernetes before 1.34 ignores it here. */}}
-  minReadySeconds: {{ ternary $values.minReadySeconds 10 (hasKey $values "minReadySeconds") | int }}
+  minReadySeconds: {{ int $values.minReadySeconds }}
   selector:
     matchLabels:
       {{- include "quoin.selector" $root | nindent 6 }}
