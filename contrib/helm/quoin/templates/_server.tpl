@@ -13,7 +13,6 @@ spec:
   serviceName: {{ $name }}-headless
   {{- /* No pod is ready without a quorum, so the pods cannot start one after the other. */}}
   podManagementPolicy: Parallel
-  {{- /* values.yaml does not offer this pause, because Kubernetes before 1.34 ignores it here. */}}
   minReadySeconds: {{ int $values.minReadySeconds }}
   selector:
     matchLabels:
