@@ -159,8 +159,9 @@ impl Client {
         Self::dial(options, TlsPem::default(), Readiness::Preface)
     }
 
-    /// Like [`Self::connect`], with certificates from memory. Endpoints without the `http` scheme
-    /// use TLS. [`Options::tls`] may supply the server name, and files for what `pem` lacks.
+    /// Like [`Self::connect`], with certificates from memory. All endpoints use TLS, unless the
+    /// first has the `http` scheme. [`Options::tls`] may supply the server name, and files for what
+    /// `pem` lacks.
     pub fn connect_with_pem(mut options: Options, pem: TlsPem) -> Result<Self, Error> {
         options.tls.get_or_insert_default();
         Self::dial(options, pem, Readiness::Preface)
