@@ -90,6 +90,8 @@ def check_growth(plane: ControlPlane) -> None:
     for name in ["quoin", "quoin-replica", "quoin-witness"]:
         plane.follow_advice(plane.helm_rejects(f"statefulset {name} ", *UPGRADE, values=larger))
     plane.helm_rejects("clusterDomain cannot change", *UPGRADE, values={"clusterDomain": "other"})
+    fewer = {"replicaCount": 1, "witness": {"deploy": False}}
+    plane.helm_rejects("scale in two steps", *UPGRADE, values=larger | fewer)
     plane.helm(*UPGRADE, values=larger)
     wait("the adoption of the pods", lambda: all(
         it["status"].get("updatedReplicas") == it["spec"]["replicas"]
@@ -111,6 +113,21 @@ def check_corrected_storage_class(plane: ControlPlane) -> None:
     assert plane.get(f"{CORE}/configmaps/retry-quoin")["data"]["clusterState"] == "new"
 
 
+def check_released_chart_without_quorum(plane: ControlPlane) -> None:
+    """The released chart has no record of the founding, but running members prove it."""
+    plane.helm("install", "outage", released_chart(plane.directory), values={})
+    container = {"name": "etcd", "started": True, "ready": False}
+    for pod in pods_of(plane, "outage", 3):
+        status = {"phase": "Running", "containerStatuses": [container]}
+        plane.call("PATCH", f"{CORE}/pods/{pod}/status", {"status": status})
+    members = f"{APPS}/statefulsets/outage-quoin"
+    uid = plane.get(members)["metadata"]["uid"]
+
+    plane.helm("upgrade", "outage", CHART, "--reuse-values")
+    assert plane.get(members)["metadata"]["uid"] == uid
+    assert plane.get(f"{CORE}/configmaps/outage-quoin")["data"]["clusterState"] == "existing"
+
+
 def main(directory: Path) -> None:
     with contextlib.ExitStack() as stack:
         plane = ControlPlane(directory, stack)
@@ -120,6 +137,7 @@ def main(directory: Path) -> None:
         check_min_ready_seconds(plane)
         check_growth(plane)
         check_corrected_storage_class(plane)
+        check_released_chart_without_quorum(plane)
 
 
 if __name__ == "__main__":

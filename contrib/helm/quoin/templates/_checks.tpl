@@ -77,7 +77,7 @@
 {{- end -}}
 {{- if and .Release.IsUpgrade $names (not (has (include "quoin.name" .) $names)) -}}
   {{- fail (print "a new name would delete all running pods; set fullnameOverride=" (first $names)
-    ", or restore a backup into a new release") -}}
+    ", or restore a backup into a new release. If no pod has ever run, uninstall and delete the claims") -}}
 {{- end -}}
 {{- end -}}
 

@@ -31,6 +31,11 @@ Existing claims may hold a cluster, unless NAME shows that their install never g
 {{- /* The pods also run while their StatefulSet is replaced to grow the volumes. */ -}}
 {{- range until (int .Values.replicaCount) -}}
   {{- $hasRun = or $hasRun (include "quoin.isReady" (list $ (printf "%s-%d" $name .))) -}}
+  {{- /* Only a node with a cluster passes its startup probe, even without a quorum. */ -}}
+  {{- $pod := lookup "v1" "Pod" $.Release.Namespace (printf "%s-%d" $name .) -}}
+  {{- range dig "status" "containerStatuses" list $pod -}}
+    {{- $hasRun = or $hasRun (and (eq .name "etcd") .started) -}}
+  {{- end -}}
 {{- end -}}
 {{- if and (eq $previous "new") (not $hasRun) }}true{{ end -}}
 {{- end -}}

@@ -26,7 +26,7 @@
   {{- $growth := sub (include "quoin.bytes" $.size) (include "quoin.bytes" $liveSize) -}}
   {{- if lt $growth 0 -}}
     {{- fail (print "volumes cannot shrink; set " $.key "=" $liveSize
-      ", or restore a backup into a new release") -}}
+      ", or restore a backup into a new release. If no pod has ever run, uninstall and delete the claims") -}}
   {{- else if gt $growth 0 -}}
     {{- $kubectl := print "\n  kubectl -n " $release.Namespace -}}
     {{- $claims := include "quoin.claimsOf" (list $.root $name) -}}

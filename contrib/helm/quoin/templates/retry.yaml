@@ -6,7 +6,8 @@ member is ready, so no client is affected.
 */ -}}
 {{- $name := include "quoin.name" . }}
 {{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
-{{- if and .Release.IsUpgrade $live (include "quoin.isUnfounded" .) }}
+{{- $isNew := eq (include "quoin.clusterState" .) "new" }}
+{{- if and .Release.IsUpgrade $isNew $live (include "quoin.isUnfounded" .) }}
 {{- range $suffix := list "" "-witness" }}
 {{- with lookup "apps/v1" "StatefulSet" $.Release.Namespace (print $name $suffix) }}
 ---

@@ -6,7 +6,8 @@
 {{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- if and $previous .Release.IsUpgrade }}
 {{- /* The StatefulSet is missing in the upgrade that grows the volumes. */}}
-{{- $live = $live | default (dict "spec" (dict "replicas" .Values.replicaCount)) }}
+{{- $replicas := $previous.replicas | default $previous.voters | int }}
+{{- $live = $live | default (dict "spec" (dict "replicas" $replicas)) }}
 {{- end }}
 {{- if and $previous $live }}
 {{- include "quoin.checkUpgrade" (dict "root" . "previous" $previous "live" $live) }}
@@ -23,6 +24,7 @@ metadata:
 data:
   clusterState: {{ include "quoin.clusterState" . }}
   voters: {{ include "quoin.voters" . | quote }}
+  replicas: {{ quote .Values.replicaCount }}
   peerTls: {{ .Values.tls.peer.source }}
   clusterDomain: {{ quote .Values.clusterDomain }}
   auth: {{ quote .Values.auth.enabled }}
