@@ -70,8 +70,8 @@ pub enum EtcdDbError {
     /// The disk is full, or the write would leave too little free space.
     #[error("not enough free disk space")]
     NoSpace,
-    /// The caller canceled the refresh, or the view comes from a snapshot that the WAL does not
-    /// record yet.
+    /// The caller canceled the refresh, the file gained a second link during an append, or the view
+    /// comes from a snapshot that the WAL does not record yet.
     #[error("the refresh was canceled")]
     Canceled,
     /// The file system failed.

@@ -237,11 +237,12 @@ impl<'a> SalvageSource<'a> {
             return Ok(Salvage::new(Store::new()));
         }
 
+        // Segments hold only keys, so the other state comes from the head or from the database.
         let has_head = head.is_some();
         let rest = head.or_else(|| self.database()).unwrap_or_default();
         let rest_index = rest.applied().0;
-        let is_superseded = !has_head && rest_index >= index && rest_index > 0;
-        if !has_no_checkpoint && !is_superseded {
+        let is_database_current = !has_head && rest_index >= index && rest_index > 0;
+        if !has_no_checkpoint && !is_database_current {
             let term = self.logged_term(index).unwrap_or(rest.applied().1);
             let base = Salvage::from_segments(self.fs, &self.dir.store(), index, term, rest);
             if let Some(mut base) = self.unless_corrupt(base)?.flatten() {

@@ -262,6 +262,7 @@ impl<C: ClientWaiters> Node<C> {
 
         while let Some(expired) = self.writes.take_expired(self.now) {
             let failure = self.timeout_reason(&expired);
+            // A proposed write can still be applied, and its audit record needs that outcome.
             if expired.was_proposed
                 && let Some(late) = C::late_waiter(expired.id, &expired.waiter)
             {

@@ -109,7 +109,7 @@ impl Exporter {
     /// not run on a network thread.
     fn render(&self) -> String {
         let mut page = MetricsPage::default();
-        let sample = self.write_charted(&mut page);
+        let sample = self.write_console_metrics(&mut page);
         self.write_leases(&mut page);
         self.write_quoin(&mut page, &sample);
         certificates::write(&mut page, &self.config);
@@ -123,7 +123,7 @@ impl Exporter {
     }
 
     /// Writes the metric groups that the console uses.
-    fn write_charted(&self, page: &mut MetricsPage) -> ScrapeSample {
+    fn write_console_metrics(&self, page: &mut MetricsPage) -> ScrapeSample {
         let sample = ScrapeSample { view: self.member.view(), watch: self.watch() };
         self.write_server(page, &sample);
         self.write_store(page, &sample);

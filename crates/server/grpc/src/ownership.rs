@@ -189,10 +189,11 @@ impl Claim {
     }
 
     /// Waits for `other` to be deleted after `revision`. Returns false if this claim's own key is
-    /// deleted.
+    /// deleted. Also returns true after a compaction, so the caller must read the keys again.
     async fn wait_for_deletion(&self, other: &[u8], revision: i64) -> Reply<bool> {
-        let end = |key| WatchTarget { key, end: &[], from: revision + 1, deletions_only: true };
-        let mut changes = self.client.watch(&[end(other), end(&self.key)], false)?;
+        let from = revision + 1;
+        let deletion = |key| WatchTarget { key, end: &[], from, deletions_only: true };
+        let mut changes = self.client.watch(&[deletion(other), deletion(&self.key)], false)?;
 
         loop {
             let response = changes.next().await?;

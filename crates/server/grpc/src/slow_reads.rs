@@ -84,6 +84,7 @@ fn operations<'a>(
 }
 
 /// Appends a range request in protobuf text format: the fields that are set, in field order.
+/// Keys are cut after [`KEY_BYTES_SHOWN`] bytes.
 pub(super) fn range_text(text: &mut String, request: &RangeRequest) {
     bytes_text(text, "key", &request.key);
     bytes_text(text, "range_end", &request.range_end);

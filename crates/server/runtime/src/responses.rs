@@ -285,7 +285,7 @@ pub(crate) struct ResponseBatch {
 }
 
 impl ResponseBatch {
-    /// Adds a result from the node.
+    /// Queues a result for each waiter's network thread. A waiter without a queue gets it at once.
     pub(crate) fn add(&mut self, completion: Completion<RuntimeWaiters>) {
         match completion {
             Completion::Write(waiter, completion) => {

@@ -39,7 +39,7 @@ pub struct RefreshPolicy {
     rewrite_busy_ms: u64,
     /// Whether the file has pages from an earlier refresh, or from before a defragmentation.
     has_old_pages: bool,
-    /// The time after which the file must not keep old pages.
+    /// The time after which the file must not keep old pages. Each whole write sets it.
     reuse_until_ms: u64,
 }
 
@@ -119,7 +119,8 @@ impl RefreshPolicy {
     /// Shutdown waits at most this long for a final refresh.
     pub const STOP_MS: u64 = 5_000;
 
-    /// Creates the schedule for a member that starts at cluster version `version`.
+    /// Creates the schedule for a member that starts at cluster version `version`. A maximum age of
+    /// zero keeps a marker in place of the database.
     #[must_use]
     pub fn new(max_age_ms: u64, version: Option<ClusterVersion>) -> Self {
         Self {

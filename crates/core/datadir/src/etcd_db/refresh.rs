@@ -140,6 +140,7 @@ impl EtcdDb {
         self.lock.as_ref().is_some_and(|lock| lock.is_only_link(&self.path()))
     }
 
+    /// Appends the changed pages, and then commits them by overwriting the meta pages.
     fn append(
         &mut self,
         update: &DbUpdate<'_>,
@@ -154,6 +155,7 @@ impl EtcdDb {
         let file = self.fs.open(&path, OpenMode::ReadWrite).map_err(failed(&path))?;
         let index = write_pages(file.as_ref(), &path, update, &old.index, step)?;
         file.sync_data().map_err(failed(&path))?;
+        // A link that was made meanwhile is a backup, whose meta pages must not change.
         if !self.has_one_link() {
             return Err(EtcdDbError::Canceled);
         }

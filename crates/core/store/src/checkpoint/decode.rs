@@ -140,6 +140,7 @@ fn head(content: &mut BlockReader) -> Result<(LoadedStore, u32), CheckpointError
     }
     let version = content.u32()?;
     // Accept older versions, so that an upgraded member can start from its existing files.
+    // Version 9 does not exist.
     if !matches!(version, 1..=8 | 10..=14) {
         return Err(CheckpointError::Version { path: content.path().to_owned(), version });
     }
@@ -165,6 +166,7 @@ fn head(content: &mut BlockReader) -> Result<(LoadedStore, u32), CheckpointError
         membership.deferred = content.list(member)?;
     }
 
+    // An optional number is stored as a list of at most one.
     let mut history_id = HistoryId::UNKNOWN;
     let mut has_witness = version >= WITNESS_SINCE;
     if version >= HISTORY_SINCE {

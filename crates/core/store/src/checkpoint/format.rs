@@ -50,11 +50,11 @@ impl CheckpointForm {
 
     /// Returns the oldest format version that can hold `view`.
     pub(super) fn version(self, view: &View) -> u32 {
-        let has_history = view.history_id != HistoryId::UNKNOWN;
+        let has_history_id = view.history_id != HistoryId::UNKNOWN;
         let has_witness = view.membership.witness().is_some();
         match self {
-            Self::WholeState if has_history => 13,
-            Self::Index if has_history => 14,
+            Self::WholeState if has_history_id => 13,
+            Self::Index if has_history_id => 14,
             Self::WholeState if has_witness => 11,
             Self::Index if has_witness => 12,
             Self::WholeState => 7,

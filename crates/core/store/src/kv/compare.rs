@@ -25,7 +25,8 @@ use crate::tree::Slot;
 /// The result of evaluating a transaction's comparisons.
 pub(super) struct CompareOutcome {
     pub(super) hold: bool,
-    /// Number of comparisons that etcd would have evaluated; etcd stops at the first failure.
+    /// For metrics: the number of comparisons in the request up to the one that failed. If several
+    /// would fail, this can exceed the count of etcd, which stops at the first.
     pub(super) evaluated: usize,
 }
 

@@ -256,6 +256,7 @@ fn read_hub(reader: &mut JsonReader<'_>) -> ImportResult<Vec<V2Event>> {
     Ok(events)
 }
 
+/// Reads etcd's ring buffer of events, oldest first. The JSON syntax has already been checked.
 fn read_queue(reader: &mut JsonReader<'_>) -> ImportResult<Vec<V2Event>> {
     let mut slots = Vec::new();
     let mut size = 0;

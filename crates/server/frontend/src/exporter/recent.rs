@@ -77,7 +77,7 @@ impl Exporter {
 
     fn record_sample(&self) {
         let mut page = MetricsPage::excerpt(&FAMILIES);
-        self.write_charted(&mut page);
+        self.write_console_metrics(&mut page);
         process::write_usage(&mut page);
         self.recent.push(now_ms(), page);
     }

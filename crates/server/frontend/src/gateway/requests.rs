@@ -102,7 +102,7 @@ impl<B> JsonRequestStream<B> {
                     return Poll::Ready(self.reader.last_request().map_err(invalid).transpose());
                 }
                 Poll::Pending => {
-                    self.charge_buffered()?;
+                    self.charge_and_check_size()?;
                     if self.reader.buffered_bytes() == 0 {
                         self.receive_timeout.clear();
                         return Poll::Pending;
@@ -113,12 +113,12 @@ impl<B> JsonRequestStream<B> {
                         .map(|timed_out| Some(Err(timed_out)));
                 }
             }
-            self.charge_buffered()?;
+            self.charge_and_check_size()?;
         }
     }
 
     /// Updates the charge to the bytes currently buffered, and enforces the size limit.
-    fn charge_buffered(&mut self) -> Result<(), Status> {
+    fn charge_and_check_size(&mut self) -> Result<(), Status> {
         let buffered = self.reader.buffered_bytes();
         if let Some(charge) = &mut self.charge {
             charge.clear();

@@ -55,6 +55,7 @@ impl KvWrite {
         CompletedWrite { write: self, reply }
     }
 
+    /// Records the metrics and statistics of the write, and returns `result`.
     fn end(self, services: &Services, result: KvResult) -> KvResult {
         let Self { stats, proposal, .. } = self;
         let took = stats.took();
