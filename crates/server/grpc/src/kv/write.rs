@@ -55,7 +55,7 @@ impl KvWrite {
         CompletedWrite { write: self, reply }
     }
 
-    /// Records the metrics and statistics of the write, and returns `result`.
+    /// Audits and logs the write, charges its response to the limits, and returns `result`.
     fn end(self, services: &Services, result: KvResult) -> KvResult {
         let Self { stats, proposal, .. } = self;
         let took = stats.took();
