@@ -67,6 +67,8 @@ pub enum RefreshAction {
     Refresh,
     /// Write the current state to a new file.
     Rewrite,
+    /// Write the current state at shutdown, as quickly as possible.
+    Finish,
     /// Write a marker.
     Mark(MarkerReason),
 }
@@ -104,6 +106,16 @@ impl MarkerReason {
             Self::Rebuilding => "The member is being rebuilt from its peers.",
             Self::Pending => "The member has not written its database yet.",
         }
+    }
+}
+
+impl RefreshAction {
+    /// Returns true if the action must leave space for a second copy of the database.
+    ///
+    /// A running member that replaces a marker must, or it could soon have to restore the marker.
+    #[must_use]
+    pub fn needs_spare_space(self, facts: &RefreshInputs) -> bool {
+        facts.origin == Some(Origin::Marker) && self != Self::Finish
     }
 }
 
@@ -176,7 +188,7 @@ impl RefreshPolicy {
     #[must_use]
     pub fn decide_at_stop(&self, facts: &RefreshInputs) -> RefreshAction {
         let write = if !facts.is_current() {
-            RefreshAction::Refresh
+            RefreshAction::Finish
         } else if self.has_old_pages && self.rewrite_busy_ms < Self::STOP_MS {
             RefreshAction::Rewrite
         } else {
@@ -254,28 +266,36 @@ impl RefreshPolicy {
     }
 }
 
-/// Returns true if the file should grow to `file_bytes`, instead of being replaced by one of
-/// `compact_bytes`.
+/// Returns true if at most a third of a file of `file_bytes` is dead. Without dead pages, it would
+/// have `compact_bytes`.
+pub(super) fn has_few_dead_pages(file_bytes: u64, compact_bytes: u64) -> bool {
+    file_bytes <= compact_bytes + compact_bytes / 2
+}
+
+/// Returns true if the quota allows the dead pages of a file of `file_bytes`.
 ///
 /// After a rollback, etcd counts the dead pages against its quota, and would raise NOSPACE for the
-/// whole cluster. They therefore take at most half of what the quota leaves.
-pub(super) fn should_append(file_bytes: u64, compact_bytes: u64, quota_bytes: u64) -> bool {
-    let dead_bytes_max = compact_bytes.min(quota_bytes.saturating_sub(compact_bytes)) / 2;
-    file_bytes <= compact_bytes + dead_bytes_max
+/// whole cluster. They therefore take at most half of what the quota leaves. If it leaves nothing,
+/// a rewrite would not prevent that alarm.
+pub(super) fn suits_quota(file_bytes: u64, compact_bytes: u64, quota_bytes: u64) -> bool {
+    if compact_bytes >= quota_bytes {
+        return true;
+    }
+    file_bytes <= compact_bytes + (quota_bytes - compact_bytes) / 2
 }
 
 /// Returns true if the unwritten part of a `total`-byte refresh fits.
 ///
-/// Replacing a marker requires space for two copies. Otherwise the next refresh would run out of
-/// space and restore the marker. An existing database is refreshed while it need not give way.
+/// With [`RefreshAction::needs_spare_space`], that takes space for two copies. Otherwise the
+/// refresh fits if the database then need not give way.
 #[must_use]
-pub fn has_space(space: &Space, written: u64, total: u64, replaces_marker: bool) -> bool {
-    let second = if replaces_marker { total } else { 0 };
+pub fn has_space(space: &Space, written: u64, total: u64, needs_spare_space: bool) -> bool {
+    let second = if needs_spare_space { total } else { 0 };
     let bytes = total.saturating_sub(written).saturating_add(second);
 
     if total < RELEASE_BYTES_MIN {
         space.allowance(Writer::Store) >= bytes
-    } else if replaces_marker {
+    } else if needs_spare_space {
         space.fits_optional(bytes)
     } else {
         space.allowance(Writer::Optional) >= bytes

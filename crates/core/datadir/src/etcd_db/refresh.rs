@@ -11,7 +11,7 @@ use quoin_bbolt::{Origin, PageIndex, Stamp};
 use quoin_store::{DbUpdate, ReceivedId, View};
 use quoin_vfs::{File, OpenMode};
 
-use super::policy::{Refreshed, should_append};
+use super::policy::{Refreshed, has_few_dead_pages, suits_quota};
 use super::{EtcdDb, EtcdDbError, failed};
 
 /// Bytes written between syncs. This bounds the data that a WAL sync can queue behind.
@@ -31,6 +31,15 @@ pub struct RefreshProgress {
 pub(super) struct WrittenDb {
     index: PageIndex,
     stamp: Stamp,
+}
+
+/// The state that a refresh writes.
+struct TargetState<'a> {
+    view: &'a View,
+    update: DbUpdate<'a>,
+    stamp: Stamp,
+    /// The size of a file that has this state and no dead pages.
+    compact_bytes: u64,
 }
 
 /// Receives the number of bytes that have been written.
@@ -55,30 +64,46 @@ impl EtcdDb {
         now_ms: u64,
         proceed: &mut dyn FnMut(RefreshProgress) -> Result<(), EtcdDbError>,
     ) -> Result<Refreshed, EtcdDbError> {
-        let stamp = self.stamp(view, now_ms)?;
-        let update = DbUpdate::new(view);
-        let compact_bytes = update.compact_bytes()?;
+        let target = self.target(view, now_ms)?;
+        let Some(append) = self.plan_append(&target)? else {
+            return self.write_new(&target, proceed);
+        };
 
-        if let Some(old) = self.appendable(view) {
-            let file_bytes = update.bytes_after(&old.index)?;
-            let written_bytes = file_bytes - old.index.file_bytes();
-
-            // Dead pages must not take the space of the file that will replace this one. If that
-            // space is already gone, only an append can keep the database current.
-            let mut fits = |total| proceed(RefreshProgress { written: 0, total }).is_ok();
-            let prevents_rewrite = !fits(written_bytes + compact_bytes) && fits(compact_bytes);
-
-            if !prevents_rewrite && should_append(file_bytes, compact_bytes, self.quota_bytes) {
-                let mut step = |written| proceed(RefreshProgress { written, total: written_bytes });
-                match self.append(&update, stamp, &mut step) {
-                    Ok(()) => return Ok(Refreshed { file_bytes, written_bytes }),
-                    Err(EtcdDbError::NoSpace | EtcdDbError::Io { .. }) => self.written = None,
-                    Err(error) => return Err(error),
-                }
-            }
+        // Dead pages must not take the space of the file that will replace this one. If that space
+        // is already gone, only an append can keep the database current.
+        let compact_bytes = target.compact_bytes;
+        let mut fits = |total| proceed(RefreshProgress { written: 0, total }).is_ok();
+        let prevents_rewrite = !fits(append.written_bytes + compact_bytes) && fits(compact_bytes);
+        if !prevents_rewrite && has_few_dead_pages(append.file_bytes, compact_bytes) {
+            return self.append_or_replace(&target, append, proceed);
         }
 
-        self.write_new(&update, compact_bytes, stamp, proceed)
+        // The rewrite only saves space, so its failure must not leave the database stale.
+        match self.write_new(&target, proceed) {
+            Err(EtcdDbError::NoSpace | EtcdDbError::Io { .. })
+                if self.appendable(view).is_some() =>
+            {
+                self.append_or_replace(&target, append, proceed)
+            }
+            replaced => replaced,
+        }
+    }
+
+    /// Like [`Self::refresh`], but appends even if that leaves many dead pages.
+    ///
+    /// # Errors
+    /// Fails as a refresh does.
+    pub fn refresh_quickly(
+        &mut self,
+        view: &View,
+        now_ms: u64,
+        proceed: &mut dyn FnMut(RefreshProgress) -> Result<(), EtcdDbError>,
+    ) -> Result<Refreshed, EtcdDbError> {
+        let target = self.target(view, now_ms)?;
+        match self.plan_append(&target)? {
+            Some(append) => self.append_or_replace(&target, append, proceed),
+            None => self.write_new(&target, proceed),
+        }
     }
 
     /// Like [`Self::refresh`], but reuses no page.
@@ -91,13 +116,12 @@ impl EtcdDb {
         now_ms: u64,
         proceed: &mut dyn FnMut(RefreshProgress) -> Result<(), EtcdDbError>,
     ) -> Result<Refreshed, EtcdDbError> {
-        let stamp = self.stamp(view, now_ms)?;
-        let update = DbUpdate::new(view);
-        self.write_new(&update, update.compact_bytes()?, stamp, proceed)
+        let target = self.target(view, now_ms)?;
+        self.write_new(&target, proceed)
     }
 
-    /// Returns the stamp for `view`, or cancels the refresh if `view` must not be written yet.
-    fn stamp(&self, view: &View, now_ms: u64) -> Result<Stamp, EtcdDbError> {
+    /// Prepares to write `view`, or cancels the refresh if `view` must not be written yet.
+    fn target<'a>(&self, view: &'a View, now_ms: u64) -> Result<TargetState<'a>, EtcdDbError> {
         let (index, term) = view.applied();
         // A snapshot from the leader is published before the WAL records it, and keeps its
         // provisional name until then. Writing it now would put the database ahead of the log.
@@ -105,22 +129,55 @@ impl EtcdDb {
         if received.iter().any(|id| (id.index, id.term) == (index, term)) {
             return Err(EtcdDbError::Canceled);
         }
-        Ok(Stamp { index, term, written_ms: now_ms })
+
+        let stamp = Stamp { index, term, written_ms: now_ms };
+        let update = DbUpdate::new(view);
+        let compact_bytes = update.compact_bytes()?;
+        Ok(TargetState { view, update, stamp, compact_bytes })
+    }
+
+    /// Returns the result that an append would have, or `None` if the file must be replaced.
+    fn plan_append(&self, target: &TargetState<'_>) -> Result<Option<Refreshed>, EtcdDbError> {
+        let Some(old) = self.appendable(target.view) else { return Ok(None) };
+        let file_bytes = target.update.bytes_after(&old.index)?;
+        if !suits_quota(file_bytes, target.compact_bytes, self.quota_bytes) {
+            return Ok(None);
+        }
+
+        let written_bytes = file_bytes - old.index.file_bytes();
+        Ok(Some(Refreshed { file_bytes, written_bytes }))
+    }
+
+    /// Carries out the planned `append`, and replaces the file if the disk rejects that.
+    fn append_or_replace(
+        &mut self,
+        target: &TargetState<'_>,
+        append: Refreshed,
+        proceed: &mut dyn FnMut(RefreshProgress) -> Result<(), EtcdDbError>,
+    ) -> Result<Refreshed, EtcdDbError> {
+        let mut step = |written| proceed(RefreshProgress { written, total: append.written_bytes });
+        match self.append(&target.update, target.stamp, &mut step) {
+            Ok(()) => Ok(append),
+            Err(EtcdDbError::NoSpace | EtcdDbError::Io { .. }) => {
+                self.written = None;
+                self.write_new(target, proceed)
+            }
+            Err(error) => Err(error),
+        }
     }
 
     fn write_new(
         &mut self,
-        update: &DbUpdate<'_>,
-        compact_bytes: u64,
-        stamp: Stamp,
+        target: &TargetState<'_>,
         proceed: &mut dyn FnMut(RefreshProgress) -> Result<(), EtcdDbError>,
     ) -> Result<Refreshed, EtcdDbError> {
+        let TargetState { stamp, compact_bytes, .. } = *target;
         let mut step = |written| proceed(RefreshProgress { written, total: compact_bytes });
         step(0)?;
 
         let mut index = PageIndex::default();
         self.replace(|file, path| {
-            index = write_whole(file, path, update, stamp, &mut step)?;
+            index = write_whole(file, path, &target.update, stamp, &mut step)?;
             Ok(())
         })?;
         self.written = Some(WrittenDb { index, stamp });

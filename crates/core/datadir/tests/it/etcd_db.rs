@@ -164,7 +164,7 @@ fn refresh_meets_max_age_within_five_percent_duty_cycle() {
             polls.find(|now| policy.decide(*now, &behind()) == RefreshAction::Refresh).unwrap();
         assert!(next >= 20 * took && next > TEN_MINUTES / 2, "{took}: {next}");
         assert!(next + took <= TEN_MINUTES || next <= 20 * took + 1000, "{took}: {next}");
-        assert_eq!(policy.decide_at_stop(&behind()), RefreshAction::Refresh);
+        assert_eq!(policy.decide_at_stop(&behind()), RefreshAction::Finish);
     }
 }
 

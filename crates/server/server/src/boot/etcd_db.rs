@@ -197,7 +197,7 @@ impl RefreshWorker {
         match action {
             RefreshAction::Keep => {}
             RefreshAction::Mark(reason) => self.mark(reason),
-            RefreshAction::Refresh | RefreshAction::Rewrite => {
+            RefreshAction::Refresh | RefreshAction::Rewrite | RefreshAction::Finish => {
                 self.refresh(action, view, facts, wait)
             }
         }
@@ -212,11 +212,12 @@ impl RefreshWorker {
     ) {
         let (started, started_ms, at_ms) = (Instant::now(), self.elapsed_ms(), now_ms());
         let was_marker = facts.origin == Some(Origin::Marker);
+        let needs_spare_space = action.needs_spare_space(facts);
         let budget = &self.budget;
         let (mut slept, mut writing_since) = (Duration::ZERO, None);
         let (schedule, mut resumed) = (&self.member.background, started);
         let mut proceed = |RefreshProgress { written, total }| {
-            if !etcd_db::has_space(&budget.store_space(), written, total, was_marker) {
+            if !etcd_db::has_space(&budget.store_space(), written, total, needs_spare_space) {
                 return Err(EtcdDbError::NoSpace);
             }
             let now = Instant::now();
@@ -231,6 +232,8 @@ impl RefreshWorker {
         };
         let refreshed = if action == RefreshAction::Rewrite {
             self.db.rewrite(view, at_ms, &mut proceed)
+        } else if action == RefreshAction::Finish {
+            self.db.refresh_quickly(view, at_ms, &mut proceed)
         } else {
             self.db.refresh(view, at_ms, &mut proceed)
         };

@@ -173,7 +173,7 @@ fn old_pages_are_dropped_daily_on_request_and_at_a_quick_stop() {
         policy.refreshed(&current, TEN_MINUTES, TEN_MINUTES, 0, appended);
         assert_eq!(policy.decide(143 * TEN_MINUTES, &current), RefreshAction::Keep);
         assert_eq!(policy.decide(144 * TEN_MINUTES, &current), RefreshAction::Rewrite);
-        assert_eq!(policy.decide_at_stop(&behind()), RefreshAction::Refresh);
+        assert_eq!(policy.decide_at_stop(&behind()), RefreshAction::Finish);
         assert_eq!(policy.decide_at_stop(&current), at_stop);
 
         policy.defragment();
@@ -231,6 +231,67 @@ fn append_yields_only_to_a_rewrite_that_it_would_prevent() {
         check(&db, &[store.view()]);
         assert_eq!(refreshed.written_bytes < refreshed.file_bytes, is_append, "{free_percent}");
     }
+}
+
+/// Returns a store and its database, of which half is dead after the next append.
+fn half_deleted() -> (Store, EtcdDb) {
+    let mut store = large_store();
+    let mut db = EtcdDb::lock(&handle(&new_fs()), &dir()).unwrap();
+    put(&mut store, 400, 600_000);
+    appends(&mut db, &store);
+
+    put(&mut store, 400, 1);
+    let revision = store.view().revision();
+    let compaction = Some(CompactionRequest { revision, physical: false });
+    apply(&mut store, &InternalRaftRequest { compaction, ..Default::default() });
+    (store, db)
+}
+
+#[test]
+fn refresh_appends_if_its_rewrite_does_not_fit() {
+    for (free_bytes, is_append) in [(u64::MAX, false), (100_000, true)] {
+        let (store, mut db) = half_deleted();
+        let mut proceed = |progress: RefreshProgress| {
+            if progress.total <= free_bytes { Ok(()) } else { Err(EtcdDbError::NoSpace) }
+        };
+
+        let refreshed = db.refresh(&store.view(), 1, &mut proceed).unwrap();
+        check(&db, &[store.view()]);
+        assert_eq!(refreshed.written_bytes < refreshed.file_bytes, is_append, "{free_bytes}");
+    }
+}
+
+#[test]
+fn last_refresh_appends_unless_the_quota_forbids_it() {
+    for (quota_bytes, is_append) in [(-1, true), (1_000_000, false)] {
+        let (store, mut db) = half_deleted();
+        db.set_quota(quota_bytes);
+
+        let refreshed = db.refresh_quickly(&store.view(), 1, &mut |_| Ok(())).unwrap();
+        check(&db, &[store.view()]);
+        assert_eq!(refreshed.written_bytes < refreshed.file_bytes, is_append, "{quota_bytes}");
+    }
+}
+
+#[test]
+fn database_above_the_quota_is_not_rewritten_for_each_change() {
+    let mut store = large_store();
+    let mut db = EtcdDb::lock(&handle(&new_fs()), &dir()).unwrap();
+    db.set_quota(100_000);
+    appends(&mut db, &store);
+
+    put(&mut store, 1, 1);
+    assert!(appends(&mut db, &store));
+}
+
+#[test]
+fn stop_replaces_a_marker_without_space_for_a_second_copy() {
+    let marker = RefreshInputs { origin: Some(Origin::Marker), ..behind() };
+    let policy = RefreshPolicy::new(TEN_MINUTES, None);
+
+    assert!(policy.decide(0, &marker).needs_spare_space(&marker));
+    assert_eq!(policy.decide_at_stop(&marker), RefreshAction::Finish);
+    assert!(!RefreshAction::Finish.needs_spare_space(&marker));
 }
 
 #[test]
