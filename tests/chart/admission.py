@@ -1,5 +1,6 @@
 """Lints and installs the chart, and submits its pods to the restricted pod security level."""
 
+import base64
 import contextlib
 import json
 import re
@@ -165,12 +166,47 @@ def check_rendered_secrets(plane: ControlPlane) -> None:
     code, output = apply(generated)
     assert code != 0 and output.count("field is immutable") == len(before) == 6, output
 
+    # Helm can adopt the Secrets only if it keeps their type.
+    plane.helm("install", "argo", CHART, "--no-hooks", "--take-ownership", "--force-conflicts",
+               values=generated)
+
     tls = {side: {"source": "existingSecret", "existingSecret": f"argo-quoin-{role}-tls"}
            for side, role in [("peer", "peer"), ("client", "server")]}
     code, output = apply({"auth": {"existingSecret": "argo-quoin-auth"}, "tls": tls})
     assert code == 0, output
     assert secrets() == before
     assert "immutable" not in plane.get(f"{CORE}/secrets/quoin-peer-tls"), "Helm may reissue it"
+
+
+def check_rendering_over_release(plane: ControlPlane) -> None:
+    """A rendering replaces no Secret that Helm installed, and Helm can still reissue them."""
+    def apply(values: Object, *flags: str) -> tuple[int, str]:
+        manifest = plane.helm("template", "moved", CHART, values=values)
+        return plane.execute("kubectl", "apply", "--filename=-", *flags, stdin=manifest)
+
+    def secrets() -> dict[str, Object]:
+        path = f"{CORE}/secrets?labelSelector=app.kubernetes.io/instance=moved"
+        return {secret["metadata"]["name"]: secret["data"] for secret in plane.get(path)["items"]}
+
+    generated = {"tls": {"client": {"source": "generated"}}}
+    plane.helm("install", "moved", CHART, "--no-hooks", values=generated)
+    before = secrets()
+    for flags in [[], ["--server-side", "--force-conflicts"]]:
+        code, output = apply(generated, *flags)
+        assert code != 0 and output.count("field is immutable") == len(before) == 5, output
+        assert secrets() == before
+
+    # kubectl applied the other objects, and owns their fields.
+    plane.helm("upgrade", "moved", CHART, "--no-hooks", "--force-conflicts",
+               "--set=tls.client.extraNames={other}", values=generated)
+    reissued = [name for name, data in secrets().items() if data != before[name]]
+    assert reissued == ["moved-quoin-server-tls"], reissued
+
+    # A given password is the same in each rendering, so it must still apply.
+    password = base64.b64decode(before["moved-quoin-auth"]["password"]).decode()
+    peer = {"source": "existingSecret", "existingSecret": "moved-quoin-peer-tls"}
+    code, output = apply({"auth": {"rootPassword": password}, "tls": {"peer": peer}})
+    assert code == 0, output
 
 
 def check_upgrades(plane: ControlPlane, package: Path) -> None:
@@ -276,6 +312,7 @@ def main(directory: Path) -> None:
         check_unready_pods(plane, package)
         check_witness(plane, package)
         check_rendered_secrets(plane)
+        check_rendering_over_release(plane)
 
 
 if __name__ == "__main__":

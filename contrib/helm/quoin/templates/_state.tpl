@@ -60,18 +60,28 @@ Existing claims may hold a cluster, unless NAME shows that their install never g
 
 {{/*
 Starts a Secret that the volumes depend on, and ends within its annotations. Takes a list of the
-root context and a suffix of the name.
+root context, a suffix of the name and the usual type.
+
+Without access to the cluster, generated data must replace no Secret. `immutable` protects those of
+such a rendering. The type, which can never change, protects the mutable ones that Helm installs.
 */}}
 {{- define "quoin.keptSecret" -}}
+{{- $root := first . -}}
+{{- $suffix := index . 1 -}}
+{{- $name := print (include "quoin.name" $root) $suffix -}}
+{{- $isGiven := and (eq $suffix "-auth") $root.Values.auth.rootPassword -}}
 apiVersion: v1
 kind: Secret
-{{- if not (include "quoin.isLive" (first .)) }}
+{{- if include "quoin.isLive" $root }}
+type: {{ (lookup "v1" "Secret" $root.Release.Namespace $name).type | default (last .) }}
+{{- else }}
 # Without access to the cluster, each rendering generates other secrets, which the running members
 # would not accept. If the API server rejects this Secret, name it as an existingSecret.
 immutable: true
+type: {{ if $isGiven }}{{ last . }}{{ else }}quoin/rendered{{ end }}
 {{- end }}
 metadata:
-  {{- include "quoin.metadata" . | nindent 2 }}
+  {{- include "quoin.metadata" (list $root $suffix) | nindent 2 }}
   annotations:
     helm.sh/resource-policy: keep
     argocd.argoproj.io/sync-options: Prune=false,Delete=false

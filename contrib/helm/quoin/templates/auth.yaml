@@ -14,7 +14,7 @@
   "password; run `etcdctl user passwd root`, and replace auth.rootPassword with "
   "auth.existingSecret") }}
 {{- end }}
-{{ include "quoin.keptSecret" (list . "-auth") }}
+{{ include "quoin.keptSecret" (list . "-auth" "Opaque") }}
 data:
   password: {{ b64enc $password | quote }}
 {{- end }}

@@ -19,8 +19,7 @@ upgrade reuses the stored CA, and reissues a certificate only if it is missing o
 {{- $ca = genCA (printf "quoin %s CA" $side) $days }}
 {{- end }}
 ---
-{{ include "quoin.keptSecret" (list $ (printf "-%s-ca" $side)) }}
-type: kubernetes.io/tls
+{{ include "quoin.keptSecret" (list $ (printf "-%s-ca" $side) "kubernetes.io/tls") }}
 data:
   tls.crt: {{ b64enc $ca.Cert }}
   tls.key: {{ b64enc $ca.Key }}
@@ -38,9 +37,8 @@ data:
 {{- $_ := set $data "ca.crt" (b64enc $ca.Cert) }}
 {{- end }}
 ---
-{{ include "quoin.keptSecret" (list $ (printf "-%s-tls" $role)) }}
+{{ include "quoin.keptSecret" (list $ (printf "-%s-tls" $role) "kubernetes.io/tls") }}
     quoin/names: {{ join "," $hosts | quote }}
-type: kubernetes.io/tls
 data:
   {{- toYaml $data | nindent 2 }}
 {{- end }}
