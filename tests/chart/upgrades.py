@@ -113,6 +113,16 @@ def check_corrected_storage_class(plane: ControlPlane) -> None:
     assert plane.get(f"{CORE}/configmaps/retry-quoin")["data"]["clusterState"] == "new"
 
 
+def check_mistyped_secret(plane: ControlPlane) -> None:
+    """The chart cannot tell that no pod has run, so its error must cover that case."""
+    plane.helm("install", "typo", CHART, "--no-hooks", values={"auth": {"existingSecret": "typo"}})
+    pods_of(plane, "typo", 3)
+    upgrade = ["upgrade", "typo", CHART, "--no-hooks"]
+    plane.helm_rejects("If no pod has ever run, give any password", *upgrade, values={})
+    plane.helm(*upgrade, values={"auth": {"rootPassword": "any"}})
+    assert plane.get(f"{CORE}/configmaps/typo-quoin")["data"]["clusterState"] == "new"
+
+
 def check_released_chart_without_quorum(plane: ControlPlane) -> None:
     """The released chart has no record of the founding, but running members prove it."""
     plane.helm("install", "outage", released_chart(plane.directory), values={})
@@ -137,6 +147,7 @@ def main(directory: Path) -> None:
         check_min_ready_seconds(plane)
         check_growth(plane)
         check_corrected_storage_class(plane)
+        check_mistyped_secret(plane)
         check_released_chart_without_quorum(plane)
 
 

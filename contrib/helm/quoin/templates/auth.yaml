@@ -4,9 +4,10 @@
 {{- $record := lookup "v1" "ConfigMap" .Release.Namespace (include "quoin.name" .) }}
 {{- $mayHaveCluster := or (and .Release.IsUpgrade $record) (include "quoin.existingClaims" .) }}
 {{- if and $mayHaveCluster (not $stored) (not .Values.auth.rootPassword) }}
-{{- fail (print "the Secret " $name " is missing, and the existing cluster would not accept a new "
-  "password; give its root password in auth.existingSecret or auth.rootPassword, or set "
-  "auth.enabled=false if it has none") }}
+{{- fail (print "the Secret " $name " is missing, and the volumes may hold a cluster, which would "
+  "not accept a new password; give its root password in auth.existingSecret or auth.rootPassword, "
+  "or set auth.enabled=false if it has none. If no pod has ever run, give any password there, or "
+  "uninstall and delete the claims") }}
 {{- end }}
 {{- $password := .Values.auth.rootPassword | default $stored | default (randAlphaNum 32) }}
 {{- if and $stored (ne $password $stored) }}
