@@ -11,6 +11,12 @@ from nodes import CONTROLLERS, add_volumes, pods_of
 RELEASED_COMMIT = "674a663"
 VALUES: Object = {"replicaCount": 2, "witness": {"deploy": True}, "readReplicas": {"count": 1}}
 UPGRADE = ["upgrade", "quoin", CHART, "--reuse-values"]
+INVALID_DURING_GROWTH = [
+    ("set fullnameOverride=quoin,", "fullnameOverride=other"),
+    ("storageClass cannot change", "persistence.storageClass=other"),
+    ("set persistence.size=20992Mi,", "persistence.size=10Gi"),
+    ("set witness.size=9Gi,", "witness.size=1Gi"),
+]
 
 
 def released_chart(directory: Path) -> Path:
@@ -90,6 +96,8 @@ def check_growth(plane: ControlPlane) -> None:
     for name in ["quoin", "quoin-replica", "quoin-witness"]:
         plane.follow_advice(plane.helm_rejects(f"statefulset {name} ", *UPGRADE, values=larger))
     plane.helm_rejects("clusterDomain cannot change", *UPGRADE, values={"clusterDomain": "other"})
+    for reason, change in INVALID_DURING_GROWTH:
+        plane.helm_rejects(reason, *UPGRADE, f"--set={change}", values=larger)
     fewer = {"replicaCount": 1, "witness": {"deploy": False}}
     plane.helm_rejects("scale in two steps", *UPGRADE, values=larger | fewer)
     plane.helm(*UPGRADE, values=larger)
@@ -101,6 +109,21 @@ def check_growth(plane: ControlPlane) -> None:
     sizes = [it["spec"]["resources"]["requests"]["storage"] for it in claims()]
     assert sizes == ["20992Mi"] * 3 + ["9Gi"], sizes
     assert uids(plane) == before
+
+
+def check_growth_of_released_chart(plane: ControlPlane) -> None:
+    """The released chart does not record `persistence`, so only the claims show the class."""
+    plane.helm("install", "old", released_chart(plane.directory), values={"replicaCount": 1})
+    [pod] = pods_of(plane, "old", 1)
+    make_ready(plane, pod)
+    claim = f"{CORE}/persistentvolumeclaims/data-{pod}"
+    wait("a bound claim", lambda: plane.get(claim)["status"]["phase"] == "Bound")
+
+    upgrade = ["upgrade", "old", CHART, "--reuse-values", "--set=persistence.size=9Gi"]
+    plane.follow_advice(plane.helm_rejects("cannot raise", *upgrade, values={}))
+    plane.helm_rejects("storageClass cannot change", *upgrade,
+                       values={"persistence": {"storageClass": "other"}})
+    plane.helm(*upgrade)
 
 
 def check_corrected_storage_class(plane: ControlPlane) -> None:
@@ -141,11 +164,12 @@ def check_released_chart_without_quorum(plane: ControlPlane) -> None:
 def main(directory: Path) -> None:
     with contextlib.ExitStack() as stack:
         plane = ControlPlane(directory, stack)
-        add_volumes(plane, 4)
+        add_volumes(plane, 5)
         plane.start_controllers(CONTROLLERS)
         check_released_chart(plane)
         check_min_ready_seconds(plane)
         check_growth(plane)
+        check_growth_of_released_chart(plane)
         check_corrected_storage_class(plane)
         check_mistyped_secret(plane)
         check_released_chart_without_quorum(plane)

@@ -75,6 +75,15 @@
     {{- $names = append $names .metadata.name -}}
   {{- end -}}
 {{- end -}}
+{{- /* The StatefulSet is missing in the upgrade that grows the volumes, but its pods run. */ -}}
+{{- if and .Release.IsUpgrade (not $names) -}}
+  {{- range (lookup "v1" "Pod" .Release.Namespace "").items -}}
+    {{- $labels := .metadata.labels | default dict -}}
+    {{- if deepEqual $labels (merge (deepCopy $selector) $labels) -}}
+      {{- $names = append $names (regexReplaceAll "-[0-9]+$" .metadata.name "") -}}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}
 {{- if and .Release.IsUpgrade $names (not (has (include "quoin.name" .) $names)) -}}
   {{- fail (print "a new name would delete all running pods; set fullnameOverride=" (first $names)
     ", or restore a backup into a new release. If no pod has ever run, uninstall and delete the claims") -}}

@@ -15,8 +15,14 @@
 {{- define "quoin.checkClaimTemplate" -}}
 {{- $name := print (include "quoin.name" .root) .suffix -}}
 {{- $release := .root.Release -}}
-{{- with (lookup "apps/v1" "StatefulSet" $release.Namespace $name).spec -}}
-  {{- $claim := (first .volumeClaimTemplates).spec -}}
+{{- $live := (lookup "apps/v1" "StatefulSet" $release.Namespace $name).spec -}}
+{{- $claim := dict -}}
+{{- if $live -}}
+  {{- $claim = (first $live.volumeClaimTemplates).spec -}}
+{{- else if $release.IsUpgrade -}}
+  {{- $claim = include "quoin.orphanedClaim" (list .root $name) | fromJson -}}
+{{- end -}}
+{{- if $claim -}}
   {{- $class := $claim.storageClassName | default "" -}}
   {{- if ne $class ($.root.Values.persistence.storageClass | default "") -}}
     {{- fail (print "persistence.storageClass cannot change from " (quote $class) "; restore a "
@@ -27,7 +33,7 @@
   {{- if lt $growth 0 -}}
     {{- fail (print "volumes cannot shrink; set " $.key "=" $liveSize
       ", or restore a backup into a new release. If no pod has ever run, uninstall and delete the claims") -}}
-  {{- else if gt $growth 0 -}}
+  {{- else if and $live (gt $growth 0) -}}
     {{- $kubectl := print "\n  kubectl -n " $release.Namespace -}}
     {{- $claims := include "quoin.claimsOf" (list $.root $name) -}}
     {{- $patch := printf `{"spec":{"resources":{"requests":{"storage":%q}}}}` $.size -}}
@@ -38,6 +44,35 @@
       $kubectl " delete statefulset " $name " --cascade=orphan") -}}
   {{- end -}}
 {{- end -}}
+{{- end -}}
+
+{{/*
+Stands in for the claim template of a StatefulSet that was deleted to grow its volumes. Returns the
+spec of the smallest claim that has a pod, as JSON. Takes a list of the root context and the name.
+*/}}
+{{- define "quoin.orphanedClaim" -}}
+{{- $root := first . -}}
+{{- $namespace := $root.Release.Namespace -}}
+{{- $smallest := dict -}}
+{{- $smallestBytes := 0 -}}
+{{- range include "quoin.claimsOf" . | splitList " " | compact -}}
+  {{- $spec := (lookup "v1" "PersistentVolumeClaim" $namespace .).spec -}}
+  {{- $bytes := include "quoin.bytes" $spec.resources.requests.storage | int64 -}}
+  {{- $hasPod := lookup "v1" "Pod" $namespace (trimPrefix "data-" .) -}}
+  {{- if and $hasPod (or (not $smallest) (lt $bytes $smallestBytes)) -}}
+    {{- $smallest = $spec -}}
+    {{- $smallestBytes = $bytes -}}
+  {{- end -}}
+{{- end -}}
+{{- /* A claim names its class even if the values chose the default, so prefer the record. */ -}}
+{{- $previous := lookup "v1" "ConfigMap" $namespace (include "quoin.name" $root) -}}
+{{- $recorded := dig "data" "persistence" "" $previous -}}
+{{- if and $smallest $recorded -}}
+  {{- $_ := set $smallest "storageClassName" (fromJson $recorded).storageClass -}}
+{{- else if not $root.Values.persistence.storageClass -}}
+  {{- $_ := unset $smallest "storageClassName" -}}
+{{- end -}}
+{{- toJson $smallest -}}
 {{- end -}}
 
 {{/* Takes a list of the root context and a StatefulSet's name. Puts a space before each claim. */}}
