@@ -161,6 +161,27 @@ def check_released_chart_without_quorum(plane: ControlPlane) -> None:
     assert plane.get(f"{CORE}/configmaps/outage-quoin")["data"]["clusterState"] == "existing"
 
 
+def check_reinstall_with_fewer_pods(plane: ControlPlane) -> None:
+    """Kept claims need a pod for each voter, unless the install starts another cluster."""
+    selector = "labelSelector=app.kubernetes.io/instance=quoin"
+    install = ["install", "quoin", CHART, "--dry-run=server"]
+    one = {"replicaCount": 1}
+    restore = {"restore": {"snapshot": "/mnt/restore/a.db"}, "auth": {"existingSecret": "root"}}
+
+    plane.helm("uninstall", "quoin")
+    wait("no pods", lambda: not plane.get(f"{CORE}/pods?{selector}")["items"])
+    plane.helm_rejects("install with replicaCount=2 ", *install, values=one)
+    plane.helm_rejects("may hold newer data", *install, values=one | restore)
+    for values in [{"replicaCount": 2}, one | {"clusterState": "new"}]:
+        plane.helm(*install, values=values)
+
+    claims = f"{CORE}/persistentvolumeclaims?{selector}"
+    plane.call("DELETE", claims)
+    wait("no claims", lambda: not plane.get(claims)["items"])
+    for values in [one, one | restore]:
+        plane.helm(*install, values=values)
+
+
 def main(directory: Path) -> None:
     with contextlib.ExitStack() as stack:
         plane = ControlPlane(directory, stack)
@@ -173,6 +194,7 @@ def main(directory: Path) -> None:
         check_corrected_storage_class(plane)
         check_mistyped_secret(plane)
         check_released_chart_without_quorum(plane)
+        check_reinstall_with_fewer_pods(plane)
 
 
 if __name__ == "__main__":

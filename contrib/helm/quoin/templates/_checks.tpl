@@ -91,6 +91,23 @@
 {{- end -}}
 
 {{/*
+An install on kept claims continues their cluster, which cannot shrink without a quorum of its
+voters. Takes root and previous (the data of the ConfigMap).
+*/}}
+{{- define "quoin.checkReinstall" -}}
+{{- $values := .root.Values -}}
+{{- $startsAnother := or (eq $values.clusterState "new") $values.restore.from
+  $values.restore.snapshot (not (include "quoin.existingClaims" .root)) -}}
+{{- /* Between the two steps of a growth, the added voters do not exist yet. */ -}}
+{{- $voters := min .previous.voters (.previous.replicas | default .previous.voters) -}}
+{{- if and (not $startsAnother) (lt (int $values.replicaCount) $voters) -}}
+  {{- fail (printf "the kept claims belong to %d voters, and fewer pods may have no quorum; %s"
+    $voters (print "install with replicaCount=" $voters " and then scale, or delete the claims to "
+    "start an empty cluster")) -}}
+{{- end -}}
+{{- end -}}
+
+{{/*
 Rejects upgrades that a running cluster cannot follow. Takes root, previous (the data of the
 ConfigMap) and live (the StatefulSet).
 */}}

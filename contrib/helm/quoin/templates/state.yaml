@@ -13,6 +13,8 @@
 {{- include "quoin.checkUpgrade" (dict "root" . "previous" $previous "live" $live) }}
 {{- else if and $previous.persistence (include "quoin.isUnfounded" .) }}
 {{- include "quoin.checkPendingClaims" (dict "root" . "previous" $previous) }}
+{{- else if $previous }}
+{{- include "quoin.checkReinstall" (dict "root" . "previous" $previous) }}
 {{- end }}
 {{- include "quoin.checkVolumes" . }}
 apiVersion: v1
