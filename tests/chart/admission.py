@@ -209,6 +209,14 @@ def check_rendering_over_release(plane: ControlPlane) -> None:
     assert code == 0, output
 
 
+def check_live_rendering(plane: ControlPlane) -> None:
+    """With access to the cluster, only --no-hooks keeps the founding record out of a rendering."""
+    template = ["template", "live", CHART, "--dry-run=server"]
+    record = 'isFounded: "true"'
+    assert record in plane.helm(*template, values={})
+    assert record not in plane.helm(*template, "--no-hooks", values={})
+
+
 def check_upgrades(plane: ControlPlane, package: Path) -> None:
     def secrets() -> list[Object]:
         names = ["auth", "peer-ca", "peer-tls"]
@@ -313,6 +321,7 @@ def main(directory: Path) -> None:
         check_witness(plane, package)
         check_rendered_secrets(plane)
         check_rendering_over_release(plane)
+        check_live_rendering(plane)
 
 
 if __name__ == "__main__":

@@ -45,7 +45,10 @@ Existing claims may hold a cluster, unless NAME shows that their install never g
 {{- if (lookup "v1" "ConfigMap" .Release.Namespace $name).data }}true{{ end -}}
 {{- end -}}
 
-{{/* Is empty under `helm template`, whose users apply hooks at other times than Helm does. */}}
+{{/*
+Is empty without access to the cluster, as under plain `helm template`, whose users apply hooks at
+other times than Helm does. With --dry-run=server, `helm template` has access and renders the hooks.
+*/}}
 {{- define "quoin.isLive" -}}
 {{- if lookup "v1" "PersistentVolumeClaim" .Release.Namespace "" }}true{{ end -}}
 {{- end -}}
