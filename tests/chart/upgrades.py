@@ -148,6 +148,9 @@ def check_mistyped_secret(plane: ControlPlane) -> None:
 
 def check_released_chart_without_quorum(plane: ControlPlane) -> None:
     """The released chart has no record of the founding, but running members prove it."""
+    def pod_uids() -> list[str]:
+        return [pod["metadata"]["uid"] for _, pod in sorted(pods_of(plane, "outage", 3).items())]
+
     plane.helm("install", "outage", released_chart(plane.directory), values={})
     container = {"name": "etcd", "started": True, "ready": False}
     for pod in pods_of(plane, "outage", 3):
@@ -155,10 +158,15 @@ def check_released_chart_without_quorum(plane: ControlPlane) -> None:
         plane.call("PATCH", f"{CORE}/pods/{pod}/status", {"status": status})
     members = f"{APPS}/statefulsets/outage-quoin"
     uid = plane.get(members)["metadata"]["uid"]
+    before = pod_uids()
 
     plane.helm("upgrade", "outage", CHART, "--reuse-values")
     assert plane.get(members)["metadata"]["uid"] == uid
     assert plane.get(f"{CORE}/configmaps/outage-quoin")["data"]["clusterState"] == "existing"
+
+    # The rollout replaces the last pod, and then waits for it.
+    wait("a new last pod", lambda: pod_uids()[2] != before[2])
+    assert pod_uids()[:2] == before[:2]
 
 
 def check_reinstall_with_fewer_pods(plane: ControlPlane) -> None:
