@@ -61,7 +61,10 @@ def publish(name, owner, registry, sleep):
             require_owner(name, owner, registry)
             return "already published"
         if "status 429" not in result.stderr and "got 429" not in result.stderr:
-            sys.exit(f"{result.stderr}cannot publish {name}; fix that and run this command again")
+            sys.exit(
+                f"{result.stderr}cannot publish {name}; fix that and run this command again. "
+                "It skips uploaded crates, so a change to the sources needs a new version"
+            )
 
         print(f"{name}: rate limited, waiting {WAIT_S} s", flush=True)
         sleep(WAIT_S)

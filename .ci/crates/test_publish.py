@@ -96,7 +96,7 @@ class PublishTest(unittest.TestCase):
 
     def test_release_waits_stops_and_resumes(self):
         self.registry.statuses = [429, 200, 403]
-        with self.assertRaisesRegex(SystemExit, "cannot publish application"):
+        with self.assertRaisesRegex(SystemExit, "cannot publish application.*needs a new version"):
             publish.publish_all("owner", "fake", self.waits.append)
         self.assertEqual(list(self.registry.crates), ["library"])
 
