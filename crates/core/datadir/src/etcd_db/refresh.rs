@@ -65,31 +65,11 @@ impl EtcdDb {
         proceed: &mut dyn FnMut(RefreshProgress) -> Result<(), EtcdDbError>,
     ) -> Result<Refreshed, EtcdDbError> {
         let target = self.target(view, now_ms)?;
-        let Some(append) = self.plan_append(&target)? else {
-            return self.write_new(&target, proceed);
-        };
-
-        // Dead pages must not take the space of the file that will replace this one. If that space
-        // is already gone, only an append can keep the database current.
-        let compact_bytes = target.compact_bytes;
-        let mut fits = |total| proceed(RefreshProgress { written: 0, total }).is_ok();
-        let prevents_rewrite = !fits(append.written_bytes + compact_bytes) && fits(compact_bytes);
-        if !prevents_rewrite && has_few_dead_pages(append.file_bytes, compact_bytes) {
-            return self.append_or_replace(&target, append, proceed);
-        }
-
-        // The rewrite only saves space, so its failure must not leave the database stale.
-        match self.write_new(&target, proceed) {
-            Err(EtcdDbError::NoSpace | EtcdDbError::Io { .. })
-                if self.appendable(view).is_some() =>
-            {
-                self.append_or_replace(&target, append, proceed)
-            }
-            replaced => replaced,
-        }
+        let append = self.plan_append(&target)?;
+        self.write_compactly(&target, append, proceed)
     }
 
-    /// Like [`Self::refresh`], but appends even if that leaves many dead pages.
+    /// Like [`Self::refresh`], but accepts many dead pages if that saves half of the writing.
     ///
     /// # Errors
     /// Fails as a refresh does.
@@ -101,8 +81,10 @@ impl EtcdDb {
     ) -> Result<Refreshed, EtcdDbError> {
         let target = self.target(view, now_ms)?;
         match self.plan_append(&target)? {
-            Some(append) => self.append_or_replace(&target, append, proceed),
-            None => self.write_new(&target, proceed),
+            Some(append) if append.written_bytes <= target.compact_bytes / 2 => {
+                self.append_or_replace(&target, append, proceed)
+            }
+            append => self.write_compactly(&target, append, proceed),
         }
     }
 
@@ -146,6 +128,33 @@ impl EtcdDb {
 
         let written_bytes = file_bytes - old.index.file_bytes();
         Ok(Some(Refreshed { file_bytes, written_bytes }))
+    }
+
+    /// Carries out the planned `append` if it wastes little space, or if a rewrite does not fit.
+    fn write_compactly(
+        &mut self,
+        target: &TargetState<'_>,
+        append: Option<Refreshed>,
+        proceed: &mut dyn FnMut(RefreshProgress) -> Result<(), EtcdDbError>,
+    ) -> Result<Refreshed, EtcdDbError> {
+        let Some(append) = append else { return self.write_new(target, proceed) };
+
+        // Dead pages must not take the space of the file that will replace this one. If that space
+        // is already gone, only an append can keep the database current.
+        let compact_bytes = target.compact_bytes;
+        let mut fits = |total| proceed(RefreshProgress { written: 0, total }).is_ok();
+        let prevents_rewrite = !fits(append.written_bytes + compact_bytes) && fits(compact_bytes);
+        if !prevents_rewrite && has_few_dead_pages(append.file_bytes, compact_bytes) {
+            return self.append_or_replace(target, append, proceed);
+        }
+
+        // Any other failure must reach the caller, which reports it and delays the next attempt.
+        match self.write_new(target, proceed) {
+            Err(EtcdDbError::NoSpace) if self.appendable(target.view).is_some() => {
+                self.append_or_replace(target, append, proceed)
+            }
+            replaced => replaced,
+        }
     }
 
     /// Carries out the planned `append`, and replaces the file if the disk rejects that.

@@ -262,6 +262,29 @@ fn refresh_appends_if_its_rewrite_does_not_fit() {
 }
 
 #[test]
+fn refresh_reports_a_rewrite_that_fails_for_another_reason() {
+    let (store, mut db) = half_deleted();
+    let mut proceed = |progress: RefreshProgress| {
+        let source = std::io::Error::other("a broken disk");
+        let broken = EtcdDbError::Io { path: "db.tmp".into(), source };
+        if progress.total <= 100_000 { Ok(()) } else { Err(broken) }
+    };
+
+    let refreshed = db.refresh(&store.view(), 1, &mut proceed);
+    assert!(matches!(refreshed, Err(EtcdDbError::Io { .. })), "{refreshed:?}");
+}
+
+#[test]
+fn last_refresh_rewrites_if_an_append_saves_little() {
+    let (mut store, mut db) = half_deleted();
+    put(&mut store, 400, 600_000);
+
+    let refreshed = db.refresh_quickly(&store.view(), 1, &mut |_| Ok(())).unwrap();
+    check(&db, &[store.view()]);
+    assert_eq!(refreshed.written_bytes, refreshed.file_bytes);
+}
+
+#[test]
 fn last_refresh_appends_unless_the_quota_forbids_it() {
     for (quota_bytes, is_append) in [(-1, true), (1_000_000, false)] {
         let (store, mut db) = half_deleted();
