@@ -431,10 +431,11 @@ impl Simulation {
                 let tick = self.members[member].tick;
                 self.schedule_in_process(member, tick, ProcessEvent::Tick);
                 // The server only delays the ticks that a node does not need.
-                let process = self.members[member].process.as_ref();
-                if process.is_some_and(|process| process.node.needs_ticks()) {
-                    self.input(member, SimInput::Tick);
+                let Some(process) = &self.members[member].process else { return Ok(()) };
+                if !process.node.needs_ticks() {
+                    return self.skip_tick(member);
                 }
+                self.input(member, SimInput::Tick);
                 Ok(())
             }
             ProcessEvent::Turn => self.take_turns(member),

@@ -64,6 +64,15 @@ fn crashes_at_rare_moments_cause_no_violation() {
     assert!(scripts.is_empty(), "{}", scripts.concat());
 }
 
+/// A sole member needs no ticks while a v2 key is due, or while its alarm can be disarmed.
+#[test]
+fn idle_member_runs_its_periodic_tasks() {
+    let mut report = SuiteReport::default();
+    [421, 577].into_iter().for_each(|seed| report.run_finite_disk(seed, None, false));
+    let scripts: Vec<String> = report.failed.iter().map(script).collect();
+    assert!(scripts.is_empty(), "{}", scripts.concat());
+}
+
 /// One of four voters has never had an entry, another loses its log, and a change is pending.
 #[test]
 fn witness_does_not_cost_the_vote_of_a_new_voter() {

@@ -101,6 +101,17 @@ impl Simulation {
         self.seed % 4 == 3
     }
 
+    /// Runs the server's periodic tasks on a member whose node needs no tick. They have their own
+    /// timers.
+    pub(super) fn skip_tick(&mut self, member: usize) -> CheckResult {
+        self.before_tick(member)?;
+        let process = self.members[member].process.as_ref();
+        if process.is_some_and(|process| !process.inbox.is_empty()) {
+            self.wake(member);
+        }
+        Ok(())
+    }
+
     fn before_tick(&mut self, member: usize) -> CheckResult {
         self.update_leader_reachability(member);
         self.sync_v2(member);
