@@ -262,7 +262,7 @@ impl WatchShard {
     pub(super) fn close(&self, id: StreamId) {
         self.on_stream(id, |streams, stream| streams.hub.close(stream));
 
-        // `on_stream` gives up if the hub has failed, but the stream must still be unregistered.
+        // `on_stream` does nothing after a hub failure, but the stream must still be unregistered.
         let mut streams = self.lock();
         if streams.registered.remove(&id).is_some_and(|stream| stream.waits_to_catch_up) {
             streams.catch_up_queue.retain(|waiting| *waiting != id);
