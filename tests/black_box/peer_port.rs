@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quoin_tests::cluster::Member;
 use quoin_tests::ctl::Etcdctl;
-use quoin_tests::ctl_pair::hide_patch_release;
+use quoin_tests::ctl_pair::{hide_patch_release, wait_for_versions};
 use quoin_tests::http::{Connection, Request};
 use quoin_tests::programs::{
     Version, etcd_version, reference_etcd, reference_etcdctl, subject_etcd,
@@ -80,6 +80,7 @@ fn ask(member: &Member, question: &str, body: &[u8]) -> String {
 fn answers(program: &Path, member: &Member, dir: &Path, since: Version) -> Vec<String> {
     let server = Server::start(&member.launch(program, dir));
     let mut server = server.unwrap_or_else(|error| panic!("{error}"));
+    wait_for_versions(&member.client_url);
     let ctl = Etcdctl::new(&reference_etcdctl(), std::slice::from_ref(&member.client_url));
     for value in ["1", "2", "3"] {
         ctl.ok(&["put", "key", value]);

@@ -29,7 +29,10 @@ pub struct Side {
 
 /// Waits until the cluster version and then the storage version are set, which etcd does only after
 /// it reports readiness.
-fn wait_for_versions(url: &str) {
+///
+/// # Panics
+/// If they are not set in time.
+pub fn wait_for_versions(url: &str) {
     let read = || rpc::http_get(url, "/version").1.parse::<Value>().expect("JSON");
     wait::until_value("the versions are set", read, |versions| {
         let cluster = &versions["etcdcluster"];
