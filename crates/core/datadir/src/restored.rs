@@ -93,6 +93,7 @@ pub fn addition(index: u64, member: &Member) -> Entry {
     Entry { kind: EntryKind::ConfChange, term: Term(1), index: Index(index), data }
 }
 
+/// Returns the CRC-32C of a file.
 fn checksum(fs: &dyn FileSystem, path: &Path) -> io::Result<u32> {
     let file = fs.open(path, OpenMode::Read)?;
     let len = file.len()?;

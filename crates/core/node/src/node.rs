@@ -215,6 +215,8 @@ impl<C: ClientWaiters> Node<C> {
         {
             let deadline = self.now + 2 * u64::from(self.options.election_ticks);
             let proposals = entries.iter().map(|entry| entry.data.clone()).collect();
+            // With a nonzero term, the batch is dropped unless this node leads that term, because
+            // its sender then proposes it again.
             self.forwarded.push(ForwardedBatch { proposals, fence: message.term, deadline });
             return Ok(());
         }

@@ -56,11 +56,12 @@ impl HistoryChange {
         write_private(HISTORY_KEY, &self)
     }
 
+    /// Returns the history after this change. `Adopt` replaces any history except a declared one.
     pub(crate) fn apply(self, history: HistoryId) -> HistoryId {
         let declared = Some(HistoryId::DECLARED_ORIGIN);
         match self {
             Self::Begin(name) => HistoryId { origin: declared, name: Some(name) },
-            // Two leaders may each have proposed a name.
+            // Two leaders may each have proposed a name. The first one in the log wins.
             Self::Adopt { .. } if history.origin == declared => history,
             // A member that replays its whole log has derived a name that its peers never had.
             Self::Adopt { origin, name } => HistoryId { origin: Some(origin), name: Some(name) },

@@ -28,7 +28,8 @@ impl KeyLoader {
         self.last
     }
 
-    /// Validates and adds the next record. The error describes why the record is invalid.
+    /// Validates and indexes the next record of an etcd database or a state transfer. The error
+    /// describes why the record is invalid.
     pub(crate) fn push(&mut self, record: &Record) -> Result<(), &'static str> {
         let &Record { revision, tombstone, ref bytes } = record;
         // Store hashes cover these bytes, so they are never re-encoded. etcd only writes the

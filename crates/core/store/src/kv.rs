@@ -147,8 +147,8 @@ impl Kv {
             return Err(Error::FutureRevision);
         }
 
-        // Reads of compacted revisions fail immediately, but records are dropped incrementally: one
-        // compaction can free millions of them, which would stall all writes.
+        // Reads of compacted revisions fail immediately. `add_garbage` only schedules a scan,
+        // because dropping millions of records at once would stall all writes.
         self.add_garbage(revision);
         self.compacted = revision;
         Ok(())

@@ -3,7 +3,7 @@
 //! A change needs a majority to commit, and a majority of the new configuration must be available
 //! afterward. Members that have never started or are not connected do not count toward it.
 //!
-//! `changes` runs these checks if `--strict-reconfig-check` is on.
+//! `changes` runs these checks if `--strict-reconfig-check` is on, and always for the last voter.
 
 use quoin_api::error::Error;
 
@@ -50,6 +50,7 @@ pub(crate) fn check_add(voters: &[Voter], is_learner: bool) -> Result<(), Error>
 /// disconnected; removing it cannot reduce the active quorum, so the connectivity check is skipped.
 pub(crate) fn check_remove(voters: &[Voter], id: u64, is_down: bool) -> Result<(), Error> {
     let others: Vec<&Voter> = voters.iter().filter(|voter| voter.id != id).collect();
+    // This also rejects removing the last voter.
     if started(others.iter().copied()) < quorum(others.len()) {
         return Err(Error::MemberNotEnoughStarted);
     }

@@ -42,6 +42,7 @@ impl ClientWaiters for RuntimeWaiters {
 
     fn late_waiter(id: u64, timed_out: &Self::Write) -> Option<Self::Write> {
         let is_audited = timed_out.is_audited;
+        // A `Lock` or `Campaign` that timed out must delete a key that it wrote late.
         let observer = timed_out.then.as_ref().and_then(|then| then.late_effect());
         if !is_audited && observer.is_none() {
             return None;

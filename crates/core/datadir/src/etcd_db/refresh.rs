@@ -53,8 +53,9 @@ impl EtcdDb {
 
     /// Atomically changes the file to a database with the state of `view`.
     ///
-    /// `proceed` is called before each step. It can block to throttle the write, or fail to cancel
-    /// it.
+    /// The file's stamp records `now_ms`. `proceed` is called to probe for space, and before each
+    /// step. It can block to throttle the write, or fail to cancel it. After `NoSpace`, an append
+    /// and a rewrite each fall back on the other.
     ///
     /// # Errors
     /// Fails if `proceed`, the export or the write fails. The database is then still whole.

@@ -97,6 +97,9 @@ pub(super) fn sync(fs: &dyn FileSystem, dir: &Path) -> Result<(), CheckpointErro
 
 /// Removes checkpoints older than `newest`, the files that `segments` does not reference, and
 /// temporary files. Best effort: the next checkpoint retries any failed removal.
+///
+/// The caller must hold the lock on `dir` or be its only writer, because this would also remove the
+/// files of a checkpoint or a received snapshot that is still being written.
 pub(super) fn remove_old(
     fs: &dyn FileSystem,
     dir: &Path,
