@@ -73,6 +73,15 @@ fn idle_member_runs_its_periodic_tasks() {
     assert!(scripts.is_empty(), "{}", scripts.concat());
 }
 
+/// A member crashes while it sets the marker of a NOSPACE alarm.
+#[test]
+fn crash_before_the_marker_raises_no_alarm() {
+    let mut report = SuiteReport::default();
+    report.run_finite_disk(1552, None, false);
+    let scripts: Vec<String> = report.failed.iter().map(script).collect();
+    assert!(scripts.is_empty(), "{}", scripts.concat());
+}
+
 /// One of four voters has never had an entry, another loses its log, and a change is pending.
 #[test]
 fn witness_does_not_cost_the_vote_of_a_new_voter() {

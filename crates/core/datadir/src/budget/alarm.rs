@@ -43,7 +43,8 @@ pub enum AlarmStep {
 /// Returns whether a member must postpone its alarm because setting the marker failed with `error`.
 ///
 /// After a restart, only an operator could disarm an alarm without a marker. A disk that cannot
-/// even take the marker bounds the WAL by itself, unless it merely lacks inodes.
+/// even take the marker bounds the WAL by itself, unless it merely lacks inodes. No other error
+/// postpones the alarm, because the WAL would use up the reserve that compaction needs.
 #[must_use]
 pub fn awaits_marker(error: &io::Error, log: LogBacklog) -> bool {
     quoin_vfs::is_full(error) && log != LogBacklog::Stuck

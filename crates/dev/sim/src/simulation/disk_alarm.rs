@@ -94,7 +94,11 @@ impl Simulation {
                 if set_marker().is_err_and(|error| awaits_marker(&error, backlog)) {
                     return;
                 }
-                process.alarm.is_marked = true;
+                // A stopped disk stands for a crash in this write, so nothing may follow it.
+                if self.members[member].disk.stopped() {
+                    return;
+                }
+                self.process(member).alarm.is_marked = true;
                 let is_stuck = backlog == LogBacklog::Stuck;
                 self.coverage.hit(if is_stuck {
                     Mark::LogAlarmRaised
