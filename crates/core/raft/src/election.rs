@@ -298,6 +298,7 @@ impl Raft {
             return;
         }
 
+        self.seen_up.clear();
         self.outbox.notice(Notice::ElectionStarted { term: self.ballot.term() });
         match campaign {
             Campaign::Pre => self.start_pre_vote(),

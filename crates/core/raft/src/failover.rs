@@ -21,6 +21,7 @@ impl Raft {
     /// refuses a new one. Wrong reports are safe.
     pub fn report_down(&mut self, id: NodeId) {
         self.change_source_if(id);
+        self.seen_up.retain(|&node| node != id);
         if let Some(mut leader) = self.as_leader() {
             leader.handle_down(id);
         }

@@ -52,6 +52,8 @@ pub struct Raft {
     pub(crate) lost_log: LostLog,
     /// The election in progress because the leader is down, if any.
     pub(crate) failover: Option<Failover>,
+    /// The nodes that have shown themselves to be up during this node's latest campaign.
+    pub(crate) seen_up: Vec<NodeId>,
     pub(crate) relay: RelayState,
     pub(crate) witness: Option<WitnessLink>,
     /// Storage writes in flight.
@@ -97,6 +99,7 @@ impl Raft {
             membership: ActiveConf::new(conf),
             lost_log: LostLog::restored(lost_log, hard_state.term),
             failover: None,
+            seen_up: Vec::new(),
             relay: RelayState::default(),
             witness: None,
             writes: WriteQueue::new(hard_state, config.election_ticks),
@@ -139,7 +142,11 @@ impl Raft {
         if term != Term::ZERO && !self.check_term(from, term, &body) {
             return Ok(());
         }
-        self.dispatch(from, term, body)
+        self.dispatch(from, term, body)?;
+
+        // This follows the dispatch, because the message may have started the campaign.
+        self.note_up(from);
+        Ok(())
     }
 
     /// Proposes payloads to be appended all together or not at all. Success does not guarantee that

@@ -33,6 +33,26 @@ fn failover_takes_one_election_at_any_latency() {
 }
 
 #[test]
+fn voter_that_is_slower_than_the_witness_is_not_excluded() {
+    let transfer = |group: &mut Group| group.members[0].raft.transfer_leader(NodeId(2));
+    let restart = |group: &mut Group| {
+        (0..2).for_each(|at| group.restart(at));
+        group.members[1].raft.campaign();
+    };
+    for elect in [transfer, restart] {
+        let mut group = pair();
+        group.sync_ticks = 1;
+        elect(&mut group);
+        for _ in 0..20 {
+            group.run(1);
+            assert_eq!(group.record.grant, None);
+        }
+        assert_eq!(group.leader(), Some(1));
+        assert_eq!(group.record.vote, NodeId(2));
+    }
+}
+
+#[test]
 fn member_that_missed_only_reads_takes_over() {
     let mut group = pair();
     group.down.insert(1);
