@@ -94,7 +94,7 @@ impl Simulation {
                 if set_marker().is_err_and(|error| awaits_marker(&error, backlog)) {
                     return;
                 }
-                // A stopped disk stands for a crash in this write, so nothing may follow it.
+                // A stopped disk simulates a crash in this write, so no proposal follows it.
                 if self.members[member].disk.stopped() {
                     return;
                 }
