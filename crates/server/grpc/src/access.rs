@@ -99,6 +99,9 @@ impl Services {
 
     /// Waits until this member has applied every password change, or has no leader to ask. Returns
     /// the scope that a login against the local state then gets.
+    ///
+    /// That scope is `Full` after a read index, and `LocalReads` (only single reads of this
+    /// member's state) without a leader.
     pub(super) async fn confirm_passwords(&self) -> Result<TokenScope, Error> {
         let member = &self.member;
         if member.leader() == 0 {
@@ -148,6 +151,7 @@ impl Services {
     /// # Errors
     /// Fails if the user is over the limit.
     pub fn throttle(&self, user: &RequestUser) -> Result<(), Error> {
+        // The user is already authenticated, and a common name is accepted without a token.
         let common_name = Some(user.name.as_str().into());
         self.allow_user(&Caller { common_name, ..Caller::default() })
     }
@@ -180,6 +184,8 @@ impl Services {
         Ok(user)
     }
 
+    /// Returns the user of a token. A `LocalReads` token was issued without a quorum, so its
+    /// password may be outdated, and only a single read accepts it.
     fn user_of_token(
         &self,
         caller: &Caller,
@@ -239,12 +245,14 @@ impl Services {
     pub(super) async fn await_token(&self, caller: &Caller) {
         let Some(token) = &caller.token else { return };
         let started = Instant::now();
+        // A JWT may be based on a password that this member has not applied yet.
         while self.auth.is_ahead(token, self.member.peek().auth())
             && started.elapsed() < TOKEN_WAIT_MAX
         {
             tokio::time::sleep(TOKEN_POLL).await;
         }
 
+        // A simple token becomes valid when this member applies the entry of its login.
         let Some(entry) = self.auth.issuing_index(token) else { return };
         let mut was_applied = false;
         while !self.auth.can_validate(token) && !was_applied && started.elapsed() < TOKEN_WAIT_MAX {

@@ -42,6 +42,8 @@ const REJECTION_CODES: [Code; 4] =
 pub(super) struct RpcAudit(Option<AuditRecord>);
 
 impl RpcAudit {
+    /// Starts the record of the method `name`, unless auditing is off. `describe` adds the
+    /// request's fields.
     fn begin(name: &str, caller: &Caller, describe: impl FnOnce(&mut AuditRecord)) -> Self {
         let Some(mut record) = quoin_audit::begin(name, caller.remote) else { return Self(None) };
         record.text("cert", caller.common_name.as_deref().unwrap_or_default());
@@ -189,6 +191,7 @@ impl RpcAudit {
 
     /// Finishes the record of a read or of a rejected write.
     pub(super) fn end_kv(&mut self, result: &mut KvResult) {
+        // A response that is read while it is sent gets a second record if it is interrupted.
         if let Ok(KvResponse { streamed: Some(message), .. }) = result
             && message.has_unread_records()
         {
@@ -209,7 +212,7 @@ impl RpcAudit {
         self.end(result);
     }
 
-    /// Finishes the record of a watcher with the hub's decision.
+    /// Finishes the record of a watch create request. `rejection` is `None` if it was accepted.
     pub(super) fn end_watch(&mut self, rejection: Option<WatchRejection>) {
         let Some(mut record) = self.0.take() else { return };
         let Some(rejection) = rejection else { return record.end("OK") };

@@ -101,6 +101,7 @@ pub(super) async fn add_user(
     caller: Caller,
 ) -> Reply<AuthUserAddResponse> {
     let has_password = request.options.is_none_or(|options| !options.no_password);
+    // Keep the plaintext out of the log, unless an etcd 3.4 member needs it.
     if has_password && supports_hashed_passwords(services) {
         let password = std::mem::take(&mut request.password);
         request.hashed_password = hash(services, &caller, &password).await?;
@@ -116,6 +117,7 @@ pub(super) async fn change_password(
     mut request: AuthUserChangePasswordRequest,
     caller: Caller,
 ) -> Reply<AuthUserChangePasswordResponse> {
+    // Keep the plaintext out of the log, unless an etcd 3.4 member needs it.
     if !request.password.is_empty() && supports_hashed_passwords(services) {
         let password = std::mem::take(&mut request.password);
         request.hashed_password = hash(services, &caller, &password).await?;
@@ -197,6 +199,7 @@ async fn hash(services: &Arc<Services>, caller: &Caller, password: &str) -> Repl
     Ok(services.auth.hash(password).await?)
 }
 
+/// Proposes an auth query whose reply is a list of user or role names.
 async fn names(
     services: &Arc<Services>,
     caller: &Caller,

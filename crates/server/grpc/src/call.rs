@@ -136,6 +136,8 @@ where
 
     let RpcOptions { deadline, encoding } = options;
     let expires_at = deadline.and_then(|deadline| Instant::now().checked_add(deadline));
+    // gRPC clients retry after `DeadlineExceeded`, so a write times out with another error. Clients
+    // of the JSON gateway do not retry.
     let may_commit = rpc.must_not_repeat() && request.extensions().get::<FromGateway>().is_none();
     let services = Arc::clone(services);
     Box::pin(async move {
@@ -170,6 +172,7 @@ where
     let caller = head.extensions.get::<Caller>().cloned().unwrap_or_default();
     let mut caller = caller.with_token_of(&head.headers);
     caller.is_single_read = access::is_single_read(rpc);
+    // Status RPCs work without a quorum, which a login needs, so they also accept a password.
     if rpc.is_served_early() {
         caller = services.with_password(caller, &head.headers).await?;
     }
@@ -342,6 +345,7 @@ pub fn lifetime(path: &str, headers: &HeaderMap) -> Option<Duration> {
     /// How long after its deadline an RPC may take to deliver its final status.
     const DEADLINE_GRACE: Duration = Duration::from_secs(1);
     let deadline = deadline(headers).ok()??;
+    // `/v3` covers the paths of the JSON gateway.
     let is_rpc = path.starts_with("/v3") || is_grpc_type(headers);
     if is_rpc { Some(deadline.saturating_add(DEADLINE_GRACE)) } else { None }
 }

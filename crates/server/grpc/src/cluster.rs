@@ -37,6 +37,8 @@ pub(super) async fn add(
     let urls = url_strings(&peer_urls(&request.peer_ur_ls)?);
     services.admit(&caller, Privilege::Root).await?;
 
+    // A read replica is a learner that serves clients and is never promoted. The client asks for
+    // one in the request's metadata.
     let role = match (request.is_learner, caller.adds_replica) {
         (true, true) => SeatRole::Replica,
         (true, false) => SeatRole::Learner,
@@ -70,6 +72,7 @@ pub(super) async fn update(
     Ok(MemberUpdateResponse { header: header(services), members })
 }
 
+/// Promotes a learner. A follower forwards the request to the leader, with the caller's token.
 pub(super) async fn promote(
     services: &Arc<Services>,
     request: MemberPromoteRequest,

@@ -279,6 +279,8 @@ impl HttpBody for Deflated {
     type Data = Bytes;
     type Error = Status;
 
+    /// Yields each message compressed, in slices between which other connections run. A message
+    /// above `WINDOW_BYTES` passes through uncompressed; `plain_bytes` counts its remainder.
     fn poll_frame(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

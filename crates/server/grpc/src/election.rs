@@ -19,6 +19,8 @@ mod observe;
 
 pub(super) use observe::observe;
 
+/// Creates the candidate's key and waits until it is the oldest, which makes it the leader. If the
+/// call fails or is canceled before `keep`, the key is deleted.
 pub(super) async fn campaign(
     services: &Arc<Services>,
     request: CampaignRequest,

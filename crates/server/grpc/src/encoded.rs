@@ -62,7 +62,8 @@ impl KvResponse {
         Self { response, streamed: None }
     }
 
-    /// Completes the header of a planned response. Returns its outline and its unread message.
+    /// Completes the header of a response whose keys are selected but not read. Returns its
+    /// outline, which lacks the key-value pairs, and the message that will read and encode them.
     pub(crate) fn prepare(
         mut planned: PlannedResponse,
         member: &NodeHandle,

@@ -43,6 +43,7 @@ const WATCHED_RANGES_MAX: usize = 1000;
 /// Keys in a `Watched` response are truncated to this length.
 const WATCHED_KEY_BYTES_MAX: usize = 256;
 
+/// Returns one page of key counts and sizes by directory under a prefix, like `du`.
 pub(super) async fn usage(
     services: &Arc<Services>,
     request: UsageRequest,
@@ -79,6 +80,8 @@ fn check_prefix(services: &Services, caller: &Caller, prefix: &[u8]) -> Reply<Ar
     Ok(view)
 }
 
+/// Sums keys and bytes for each directory `depth` levels below the prefix. A shallower key is its
+/// own entry. If the page fills up, `next` is the `start` of the following page.
 fn usage_page(view: &View, request: &UsageRequest) -> UsageResponse {
     let UsageRequest { prefix, separator, depth, start } = request;
     let (first, range_end) = prefix_range(prefix);
@@ -123,6 +126,7 @@ fn usage_page(view: &View, request: &UsageRequest) -> UsageResponse {
     page
 }
 
+/// Lists the key ranges with the most watchers, across all network threads of this member.
 pub(super) async fn watched(
     services: &Arc<Services>,
     request: WatchedRequest,
@@ -135,6 +139,8 @@ pub(super) async fn watched(
     Ok(response)
 }
 
+/// Ranks the ranges that start under `prefix` by their number of watchers. `partial` means that a
+/// shard had too many watchers to count them all.
 fn most_watched(shards: &[Arc<WatchShard>], prefix: &[u8]) -> WatchedResponse {
     let mut counts: BTreeMap<(Bytes, Bytes), u64> = BTreeMap::new();
     let mut partial = false;

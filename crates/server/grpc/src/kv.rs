@@ -35,6 +35,8 @@ pub(super) async fn range_stream(
     Ok(chunks.inspect_ok(move |chunk| allowance.charge_response(|| chunk.encoded_len())))
 }
 
+/// Proposes a compaction. With `physical`, also waits until this member has dropped the compacted
+/// records and computed the compaction's hash.
 pub(super) async fn compact(
     services: &Arc<Services>,
     request: CompactionRequest,

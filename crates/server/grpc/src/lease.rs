@@ -33,12 +33,15 @@ pub(super) async fn grant(
     // Apply the minimum TTL before proposing, so that every member stores the same TTL.
     request.ttl = request.ttl.max(member.limits.min_lease_ttl_s);
 
+    // The lease counts against the storage quota while its proposal is in flight.
     let _charge = services.charge(LEASE_COST).await?;
     let lease_grant = Some(request);
     let request = InternalRaftRequest { lease_grant, ..Default::default() };
     services.propose(services.with_auth_header(&caller, request)?).await
 }
 
+/// Proposes a revoke. One in-flight revoke per lease is exempt from the user's rate limit, so that
+/// a throttled client can still free its locks.
 pub(super) async fn revoke(
     services: &Arc<Services>,
     request: LeaseRevokeRequest,
@@ -80,6 +83,7 @@ pub(super) async fn time_to_live(
     Ok(LeaseTimeToLiveResponse { header, ..time })
 }
 
+/// Lists all leases. Fails unless the caller may read every key attached to them.
 pub(super) async fn list(
     services: &Arc<Services>,
     _: LeaseLeasesRequest,

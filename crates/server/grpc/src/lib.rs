@@ -138,6 +138,8 @@ pub struct Caller {
 impl Caller {
     /// Returns this caller with the request's auth token, taken from the `token` header or, for
     /// plain HTTP clients, from `authorization` with an optional `Bearer` scheme.
+    ///
+    /// Also notes whether the headers ask `MemberAdd` for a read replica.
     pub fn with_token_of(&self, headers: &HeaderMap) -> Self {
         let value = headers.get(TOKEN).or_else(|| headers.get(AUTHORIZATION));
         let token = value.map(|value| {
@@ -205,7 +207,10 @@ impl Services {
         Ok(QuotaGuard { quota: Arc::clone(&self.quota), cost })
     }
 
-    /// Like [`Services::charge`], but the caller must call [`Quota::release`] itself.
+    /// Charges `cost` to the quota, waiting out a transient shortage, and raises NOSPACE if the
+    /// store is full. On success, the caller must call [`Quota::release`].
+    ///
+    /// `request_bytes` is the memory that the request holds while it waits.
     async fn await_space(&self, cost: i64, request_bytes: usize) -> Result<(), Error> {
         let size = || StoreSize::of(&self.member);
         if cost == 0 {
@@ -234,6 +239,8 @@ impl Services {
         Ok(charged?)
     }
 
+    /// Returns whether this member's own NOSPACE alarm is active. Other members' alarms do not
+    /// count.
     fn has_no_space_alarm(&self) -> bool {
         let raised = self.member.peek().alarms(AlarmType::Nospace);
         raised.iter().any(|alarm| alarm.member_id == self.member.id)

@@ -41,6 +41,9 @@ struct AllowanceState {
 impl Services {
     /// Checks a KV request against the rate limits, and validates any change to the keys that store
     /// the rules.
+    ///
+    /// Rules define the limits of users and prefixes, and an account is the usage under one rule.
+    /// The `Allowance` later reserves the write's size and is charged for the response.
     pub(super) fn allow(&self, caller: &Caller, request: &Request) -> Reply<Allowance> {
         let table = self.limiter.table();
         let changes_rules = self.changes_rules(request);
@@ -56,6 +59,7 @@ impl Services {
             check_rules(&view, request)?;
         }
 
+        // Root's requests for the rules are exempt, so that it can always remove a limit.
         let permit =
             if caller.is_unlimited || (is_for_rules(request) && access.check_root().is_ok()) {
                 LimitPermit::default()
@@ -135,6 +139,7 @@ impl Services {
         Ok(access.check_auth_entry(entry).map_err(|error| permission_error(&view, &user, error))?)
     }
 
+    /// Returns whether any branch of the request writes or deletes a key that defines a limit.
     fn changes_rules(&self, request: &Request) -> bool {
         any_operation(request, &mut |operation| match operation {
             Request::RequestPut(put) => put.key.starts_with(RULES_PREFIX),
@@ -164,6 +169,8 @@ impl Allowance {
 
     /// Retries a failed reservation after the sizes have been measured again: keys may have been
     /// deleted, or another client may have created the same key.
+    ///
+    /// Returns whether the write now fits its size limits.
     pub(super) async fn reserve_later(&mut self, services: &Services, request: &Request) -> bool {
         let Some(limited) = &mut self.0 else { return true };
         let deadline = Instant::now() + WAIT_MAX;
@@ -221,7 +228,8 @@ pub(super) fn is_proposed(request: &Request) -> bool {
     }
 }
 
-/// Returns whether every key in a request is under the prefix reserved for rules.
+/// Returns whether every key in a request is under the prefix reserved for the rules that define
+/// limits. Only the start of a range is checked.
 fn is_for_rules(request: &Request) -> bool {
     !any_operation(request, &mut |operation| match operation {
         Request::RequestPut(PutRequest { key, .. })

@@ -35,8 +35,8 @@ impl LocalClient {
         Self::new(&self.services, Caller { is_unlimited: true, ..self.caller() })
     }
 
-    /// Returns a client with which the member itself acts, as the user that every cluster with
-    /// authentication has.
+    /// Returns a client that acts as `root` and is exempt from limits, for the member's own
+    /// cleanup. Every cluster with authentication has that user.
     pub(super) fn as_root(&self) -> Self {
         let password_user = Some("root".into());
         Self::new(&self.services, Caller { password_user, is_unlimited: true, ..Caller::default() })
@@ -63,6 +63,7 @@ impl LocalClient {
         }
     }
 
+    /// Runs a KV request as the caller, and returns its fully read response.
     async fn keys(&self, request: Request) -> Reply<Response> {
         let result = pipeline::execute(&self.services, request, self.caller()).await;
         result.map_err(as_unknown)?.into_response().await.map_err(as_unknown)
@@ -104,6 +105,7 @@ impl LocalClient {
     }
 }
 
+/// Keeps only the message, because etcd's Lock and Election services report errors as `Unknown`.
 fn as_unknown(status: Status) -> Status {
     Status::unknown(status.message())
 }

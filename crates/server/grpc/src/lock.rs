@@ -11,6 +11,8 @@ use quoin_api::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockRespon
 use super::local_client::LocalClient;
 use super::{Caller, Reply, Services, ownership};
 
+/// Creates the caller's key and waits until it is the oldest, which acquires the lock. If the call
+/// fails or is canceled before `keep`, the key is deleted.
 pub(super) async fn lock(
     services: &Arc<Services>,
     request: LockRequest,

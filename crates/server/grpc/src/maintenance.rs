@@ -122,13 +122,16 @@ pub(super) async fn move_leader(
     Ok(MoveLeaderResponse { header: None })
 }
 
+/// Requests a background rewrite of `member/snap/db`, the copy of the state in etcd's format, and
+/// returns at once.
 pub(super) async fn defragment(
     services: &Arc<Services>,
     _: DefragmentRequest,
     _: Caller,
 ) -> Reply<DefragmentResponse> {
-    // Space is reclaimed in the background, also in `member/snap/db`.
+    // The store reclaims its own space continuously.
     services.member.wants_defragment.store(true, Ordering::Relaxed);
+    // There is no work to time, but etcd's metrics still count the call.
     let disk = &services.member.metrics.disk;
     let started = Instant::now();
     let _in_flight = disk.defragmenting.enter();

@@ -92,10 +92,12 @@ impl<B> MessageFramer<B> {
     /// Waits for the rest of an incomplete request. Resolves to an error if the request times out
     /// or exceeds the budget.
     fn poll_rest(&mut self, context: &mut Context<'_>) -> Poll<Status> {
+        // A stream may stay idle between messages indefinitely.
         if !self.is_unary && self.buffered.is_empty() {
             return Poll::Pending;
         }
 
+        // Charge the overhead once, when the wait starts.
         if !self.receive_timeout.is_running()
             && let Some(charge) = &mut self.charge
             && let Err(rejected) = charge.add_rpc_overhead()
@@ -114,6 +116,9 @@ impl<B> MessageFramer<B> {
     }
 
     /// Buffers a received chunk, which may start and end anywhere within a message.
+    ///
+    /// On a stream, only an incomplete message stays charged to the budget. The caller charges a
+    /// unary request.
     fn push_chunk(&mut self, mut data: Bytes) -> Result<(), Status> {
         if !data.is_empty() {
             self.is_empty = false;
@@ -209,6 +214,8 @@ where
     type Data = Bytes;
     type Error = Box<dyn std::error::Error + Send + Sync>;
 
+    /// Yields the chunks of complete messages only. A unary request is held back, and charged to
+    /// the budget for incomplete requests, until its body ends.
     fn poll_frame(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -218,6 +218,8 @@ async fn open_snapshot(
     _: StreamTerms,
 ) -> Reply<impl Stream<Item = Reply<SnapshotResponse>> + Send + use<>> {
     let Services { member, config, .. } = &**services;
+    // A client on this machine may save to the WAL's volume. Flushing it in steps keeps the
+    // client's final sync from stalling the WAL.
     let flusher = VolumeFlusher::for_client(caller.remote, config.wal_path(), &member.background);
     snapshot::send(member, flusher).await
 }

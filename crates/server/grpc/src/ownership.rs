@@ -64,6 +64,9 @@ pub(super) struct NewClaim {
 
 /// Creates a claim on `name` for `lease`. If the lease already has one, it keeps its place, and
 /// its value unless `value` is given.
+///
+/// A claim is a contender's key in the queue of a lock or election. This does not wait for
+/// ownership. A `lease` of 0 grants a new lease.
 pub(super) async fn acquire(
     client: LocalClient,
     name: Bytes,
@@ -79,6 +82,10 @@ pub(super) async fn acquire(
     receiver.await.map_err(|_| Status::from(Error::Stopped))?
 }
 
+/// Joins the queue of a lock or election by creating the key `name/<lease>`, or takes over that key
+/// from an earlier call with the same lease. Retries if the queue changes meanwhile.
+///
+/// A key written through `cleanup` is deleted unless the claim is kept.
 async fn claim(
     client: LocalClient,
     name: &[u8],
@@ -111,6 +118,7 @@ async fn claim(
             Some(Response::ResponseRange(range)) => range.kvs.into_iter().next(),
             _ => None,
         });
+        // This is the oldest key in the queue if the put ran, and the existing own key otherwise.
         let found = found.map_or(0, |pair| pair.create_revision);
         if succeeded {
             let created = header.map_or(0, |header| header.revision);
@@ -143,7 +151,8 @@ async fn claim(
 }
 
 impl NewClaim {
-    /// Waits until the claim is the oldest, and returns the header of the read that confirmed it.
+    /// Waits until the claim is the oldest, and so owns the lock or leads the election. Returns the
+    /// header of the request that confirmed it.
     ///
     /// Fails with the message of `lost` if the claim's key is deleted first, as when its lease
     /// expires.
@@ -170,7 +179,8 @@ impl NewClaim {
             Some(_) => {}
         }
 
-        // A later call has rewritten the key, and would delete it if it failed.
+        // A later call has rewritten the key, and would delete it if it failed. A new mod revision
+        // prevents that.
         let touch = PutRequest {
             key: claim.key.clone(),
             lease: claim.lease,
@@ -253,6 +263,7 @@ pub(super) async fn proclaim(
     if response.succeeded { Ok(response.header) } else { Err(Error::ElectionNotLeader.into()) }
 }
 
+/// Builds a transaction that runs `put` only if its key has the create revision `created`.
 fn put_if_created(put: PutRequest, created: i64) -> TxnRequest {
     let compare = vec![created_at(&put.key, created)];
     TxnRequest { compare, success: operations([Request::RequestPut(put)]), failure: Vec::new() }
@@ -266,6 +277,7 @@ pub(super) fn prefix_of(name: &[u8]) -> Bytes {
 /// Returns the range end for a prefix returned by [`prefix_of`].
 pub(super) fn range_end_of(prefix: &[u8]) -> Bytes {
     let name = prefix.strip_suffix(b"/").unwrap_or(prefix);
+    // `0` is the byte after `/`.
     [name, b"0"].concat().into()
 }
 

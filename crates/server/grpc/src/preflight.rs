@@ -48,6 +48,8 @@ impl Preflight {
     }
 
     /// Rejects the request if the member must not serve it in its current state.
+    ///
+    /// A restricted member is a learner that is not a read replica.
     pub fn check(self, member: &NodeHandle) -> Result<(), Error> {
         if member.is_restricted() && !self.is_served_by_learners {
             return Err(Error::NotSupportedForLearner);

@@ -98,13 +98,15 @@ pub(crate) struct StoreSize {
 }
 
 impl StoreSize {
+    /// Samples the store's size and the disk space left for writes. `disk_bytes` is `None` if
+    /// writes must be rejected.
     pub(crate) fn of(member: &NodeHandle) -> Self {
         let view = member.peek();
         let is_short = member.space.pressure() == Pressure::Short;
         let disk_bytes = if view.has_no_space_alarm() {
             None
         } else if member.is_learner() {
-            // A replica stores the writes through other members too, so it would save nothing.
+            // Rejecting would save no space: a read replica also stores writes sent to others.
             Some(u64::MAX)
         } else if is_short {
             None
@@ -160,6 +162,8 @@ impl Quota {
         self.without_free_leases(view.size(), view.lease_bytes())
     }
 
+    /// Subtracts the leases from the store's `bytes`. They are exempt up to a fraction of the
+    /// quota.
     fn without_free_leases(&self, bytes: usize, lease_bytes: usize) -> usize {
         let limit = self.limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(0);
         bytes - lease_bytes.min(limit / FREE_LEASES_DIVISOR)
@@ -201,6 +205,8 @@ impl Quota {
         checked
     }
 
+    /// Checks that a write of `cost` bytes fits the quota and the disk. `in_flight` is the cost of
+    /// the other writes that are admitted but not yet applied.
     fn check(&self, cost: i64, in_flight: i64, size: StoreSize) -> Result<(), QuotaShortage> {
         let limit = self.limit.unwrap_or(i64::MAX);
         let stored = self.without_free_leases(size.bytes, size.lease_bytes);
@@ -226,6 +232,9 @@ impl Quota {
     }
 
     /// Like [`Quota::try_charge`], but waits for a transient shortage to pass.
+    ///
+    /// `request_bytes` is the memory that the request holds meanwhile; it does not wait if too many
+    /// bytes already do. Waiters queue on `first_waiter`, so that only one polls.
     pub(crate) async fn charge(
         &self,
         cost: i64,
@@ -307,6 +316,7 @@ pub async fn monitor(member: Arc<NodeHandle>, quota: Arc<Quota>, auto_disarm: bo
     loop {
         let size = quota.counted_bytes(&member.view());
         quota.check_thresholds(size);
+        // A full disk raises NOSPACE too, so the disk must also have ample space.
         if auto_disarm && quota.can_disarm(size) && member.space.pressure() == Pressure::Ample {
             disarm(&member).await;
         }

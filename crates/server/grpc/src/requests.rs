@@ -31,6 +31,8 @@ where
     B: HttpBody<Data = Bytes> + Unpin,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
+    /// Reads messages of at most `limit` bytes. `received` counts them in the metrics, and
+    /// incomplete ones are charged to the memory budget of `connection`.
     pub(super) fn new(
         body: B,
         limit: usize,

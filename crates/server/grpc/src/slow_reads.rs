@@ -68,6 +68,7 @@ impl SlowRead {
     }
 }
 
+/// Appends the first range requests of the transaction branch `name`, in protobuf text format.
 fn operations<'a>(
     text: &mut String,
     name: &str,

@@ -62,6 +62,8 @@ pub(crate) type SnapshotMessages =
     Pin<Box<dyn Stream<Item = Result<SnapshotResponse, Status>> + Send>>;
 
 /// Starts streaming a snapshot of the latest view.
+///
+/// `flusher` flushes the WAL's volume in steps, because a local client may be saving to it.
 pub(super) async fn send(
     member: &NodeHandle,
     flusher: Option<VolumeFlusher>,
@@ -70,6 +72,7 @@ pub(super) async fn send(
     let metrics = Arc::clone(&member.metrics);
     let messages = send_within(&TRANSFERS, view, metrics).await?;
 
+    // Sent bytes pause the background refresh of `member/snap/db`.
     let schedule = Arc::clone(&member.background);
     let messages =
         messages.inspect(move |_| schedule.snapshot_sent(BLOB_BYTES, Instant::now().into()));
@@ -81,6 +84,8 @@ pub(super) async fn send(
     })))
 }
 
+/// Waits for a permit of `limiter`, then streams the view as an etcd database, followed by its
+/// SHA-256. A watchdog task aborts the transfer if the client stops reading.
 async fn send_within(
     limiter: &'static TransferLimiter,
     view: impl FnOnce() -> View,
@@ -109,6 +114,8 @@ impl TransferLimiter {
         Self { free: Semaphore::const_new(permits), waiting: AtomicUsize::new(0) }
     }
 
+    /// Waits up to `WAIT_MAX` for a permit. While a request waits, stalled transfers are aborted
+    /// sooner.
     async fn acquire(&'static self) -> Result<SemaphorePermit<'static>, Error> {
         if let Ok(permit) = self.free.try_acquire() {
             return Ok(permit);
@@ -172,6 +179,8 @@ async fn abort_if_stalled(limiter: &'static TransferLimiter, slot: Weak<Mutex<Tr
 
 type TransferState = Option<Arc<Mutex<TransferSlot>>>;
 
+/// Encodes the next batch on a worker thread, as a step of `stream::unfold`. The returned state is
+/// `None` after an error, which ends the stream.
 async fn next_batch(state: TransferState) -> Option<(SnapshotBatch, TransferState)> {
     let slot = state?;
     // Take the state while encoding, so that the watchdog cannot abort a transfer that is making
@@ -259,6 +268,7 @@ impl SnapshotEncoder {
         Ok(batch)
     }
 
+    /// Returns the next piece of the database file or, after its end, the file's SHA-256.
     fn message(&mut self) -> Result<SnapshotResponse, Status> {
         while self.waiting.len() < BLOB_BYTES {
             match self.export.next() {

@@ -47,6 +47,7 @@ struct SlowRpcSampler {
 }
 
 impl SlowRpcSampler {
+    /// Counts a slow RPC. Each second, the first `SAMPLING` are logged, and then one in `SAMPLING`.
     fn should_log(&mut self, now: Instant) -> bool {
         if now - self.since >= Duration::from_secs(1) {
             *self = Self { since: now, calls: 0 };
@@ -158,6 +159,7 @@ impl RpcStats {
         result
     }
 
+    /// Writes etcd's "request stats" line, in which the method is named `response type`.
     fn write(
         self,
         level: Level,
@@ -227,6 +229,8 @@ fn describe(request: &Operation, response: Option<&Response>) -> RequestSummary 
     }
 }
 
+/// Appends a put for the log, without its value. `value_bytes` is `None` within a transaction,
+/// where the size is omitted too.
 fn put_text(text: &mut String, request: &PutRequest, value_bytes: Option<usize>) {
     bytes_text(text, "key", &request.key);
     if let Some(value_bytes) = value_bytes {

@@ -93,6 +93,8 @@ where
 
     let mut response = Response::new(Body::new(body));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    // The history ID changes with a restore or a forced start, so a client that resumes can tell
+    // whether its revisions still apply.
     let history = HeaderValue::try_from(services.member.peek().history_id().to_string());
     response.headers_mut().insert(HISTORY, history.expect("a history ID is a valid header value"));
     compression::deflate(encoding, response)

@@ -13,6 +13,8 @@ use tonic::Status;
 use super::cluster::{header, to_proto};
 use super::{Caller, Reply, Services};
 
+/// Reports the witness, an external store that breaks a tie between two halves of the voters.
+/// `excluded` lists the voters that the cluster continues without.
 pub(super) async fn status(
     services: &Arc<Services>,
     _: WitnessStatusRequest,
@@ -38,6 +40,8 @@ pub(super) async fn status(
     Ok(WitnessStatusResponse { header, state: state.into(), url, error, excluded })
 }
 
+/// Tests the store at the URL and makes it the witness, which breaks a tie between two halves of
+/// the voters.
 pub(super) async fn set(
     services: &Arc<Services>,
     request: WitnessSetRequest,
@@ -48,6 +52,7 @@ pub(super) async fn set(
     Ok(WitnessSetResponse { header: header(services) })
 }
 
+/// Removes the witness, the external store that breaks a tie between two halves of the voters.
 pub(super) async fn remove(
     services: &Arc<Services>,
     _: WitnessRemoveRequest,

@@ -33,6 +33,8 @@ struct ReadSummary<'a> {
     is_unbounded: bool,
 }
 
+/// Adds the keys and operations of a request to its audit record. Every write is listed, but too
+/// many reads are replaced by one range that covers them, so padding cannot hide an access.
 pub(crate) fn describe_kv(record: &mut AuditRecord, request: &Request) {
     let mut reads = ReadSummary::default();
     if let Request::RequestTxn(txn) = request {
@@ -59,6 +61,8 @@ pub(super) fn describe_executed(record: &mut AuditRecord, txn: &TxnRequest, bran
         .list("executed", &writes, |record, write| describe_item(record, write, ListedOps::Writes));
 }
 
+/// Collects the puts and deletes that ran. `branches` yields whether the comparisons held, for
+/// `txn` and then for each nested transaction in execution order.
 fn collect_executed<'a>(
     txn: &'a TxnRequest,
     branches: &mut impl Iterator<Item = bool>,
@@ -74,6 +78,8 @@ fn collect_executed<'a>(
     }
 }
 
+/// Adds the keys of a request, but never its values. `listed` selects whether a transaction's
+/// comparisons and reads appear.
 fn describe(record: &mut AuditRecord, request: &Request, listed: ListedOps) {
     let compare = |record: &mut AuditRecord, compare: &Compare| {
         keys(record, &compare.key, &compare.range_end);
@@ -135,6 +141,7 @@ impl<'a> ReadSummary<'a> {
         }
     }
 
+    /// Widens the covering range to include one read, and adds the size that listing it would take.
     fn add(&mut self, key: &'a [u8], range_end: &'a [u8]) {
         self.first = if self.count == 0 { key } else { self.first.min(key) };
         self.last = self.last.max(key).max(range_end);
@@ -143,6 +150,8 @@ impl<'a> ReadSummary<'a> {
         self.bytes += ITEM_BYTES + key.len() + range_end.len();
     }
 
+    /// Returns the exclusive end of a range that covers every read. `last` may itself have been
+    /// read, so the range ends just after it.
     fn range_end(&self) -> Vec<u8> {
         if self.is_unbounded { UNBOUNDED_END.to_vec() } else { [self.last, &[0]].concat() }
     }

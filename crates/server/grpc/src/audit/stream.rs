@@ -17,7 +17,8 @@ use crate::encoded::{MessageStream, ReadObserver};
 pub(crate) struct StreamAudit(RpcAudit);
 
 impl RpcAudit {
-    /// Records the outcome of `messages` as they are sent.
+    /// Wraps `messages` so that the record is written at the first message, because a stream may
+    /// never end. A later failure or abandonment writes a second record, the `sequel`.
     pub(crate) fn follow(mut self, mut messages: MessageStream) -> MessageStream {
         let mut sequel = StreamAudit::default();
         Box::pin(stream::poll_fn(move |context| {
@@ -41,7 +42,8 @@ impl RpcAudit {
         }))
     }
 
-    /// Copies the record, for the rest of a response that is about to start.
+    /// Returns a copy of the record, marked `interrupted`, that is written only if the rest of the
+    /// response fails or is abandoned.
     pub(super) fn sequel(&self) -> StreamAudit {
         let mut copy = self.0.clone();
         if let Some(record) = &mut copy {

@@ -121,6 +121,7 @@ impl ElectionObserver {
         }
     }
 
+    /// Opens a watch on the range for the events after revision `after`.
     fn changes(&self, key: &[u8], end: &[u8], after: i64) -> Reply<InternalWatch> {
         let followed = WatchTarget { key, end, from: after + 1, deletions_only: false };
         self.client.watch(&[followed], self.requires_leader)

@@ -48,6 +48,7 @@ pub(crate) trait ReadObserver: std::fmt::Debug + Send + Sync {
 }
 
 impl StreamedMessage {
+    /// Prepares to encode a response whose keys are selected. Reads no values yet.
     pub(super) fn new(planned: PlannedResponse) -> Self {
         let range_lengths = planned.range_lengths();
         let encoder = planned.into_encoder();
@@ -66,6 +67,7 @@ impl StreamedMessage {
         self.rest.as_ref().map_or(0, ResponseEncoder::held_bytes) + self.length.min(WINDOW_BYTES)
     }
 
+    /// Returns whether some key-value pairs have yet to be read from the store.
     pub(crate) fn has_unread_records(&self) -> bool {
         self.rest.is_some()
     }

@@ -23,6 +23,7 @@ const PAGE_SAMPLES: usize = 64 << 10;
 const SEARCH_BYTES_MAX: usize = 32 << 20;
 const SEARCH_KEY_BYTES_MIN: usize = 32;
 
+/// Lists one page of a directory for the console's key tree. The read is serializable.
 pub(crate) async fn browse(
     services: &Arc<Services>,
     request: BrowseRequest,
@@ -38,6 +39,7 @@ pub(crate) async fn browse(
     Ok(response)
 }
 
+/// Returns one page of the keys whose name contains a text. The read is serializable.
 pub(crate) async fn search(
     services: &Arc<Services>,
     request: SearchRequest,
@@ -53,6 +55,8 @@ pub(crate) async fn search(
     Ok(response)
 }
 
+/// Lists the keys and subdirectories directly under the prefix, with their counts and sizes. The
+/// value size of a large directory is estimated from a sample.
 fn browse_page(view: &View, request: &BrowseRequest) -> BrowseResponse {
     let BrowseRequest { prefix, start, limit } = request;
     let (first, range_end) = prefix_range(prefix);
@@ -71,6 +75,7 @@ fn browse_page(view: &View, request: &BrowseRequest) -> BrowseResponse {
         }
 
         page_bytes += key.len();
+        // A slash right after the prefix is part of the name: list `/registry/`, not `/`.
         let name_start = prefix.len() + 1;
         let slash = key.get(name_start..).and_then(|name| memchr::memchr(b'/', name));
         let path = Bytes::copy_from_slice(slash.map_or(&key[..], |at| &key[..=name_start + at]));
@@ -89,6 +94,8 @@ fn browse_page(view: &View, request: &BrowseRequest) -> BrowseResponse {
     page
 }
 
+/// Finds the live or deleted keys whose name contains `text`, ignoring ASCII case. The scan is
+/// bounded, so a page can be empty and still have a `next`.
 fn search_page(view: &View, request: &SearchRequest) -> SearchResponse {
     let SearchRequest { prefix, text, start, limit, deleted } = request;
     let (first, range_end) = prefix_range(prefix);
@@ -111,6 +118,7 @@ fn search_page(view: &View, request: &SearchRequest) -> SearchResponse {
         }
 
         examined_bytes += key.len().max(SEARCH_KEY_BYTES_MIN);
+        // `revision` is `None` for a key that does not have the requested status.
         if let Some(mod_revision) = revision {
             lowercase.clear();
             lowercase.extend(key.iter().map(u8::to_ascii_lowercase));

@@ -14,6 +14,7 @@ use quoin_log as log;
 use crate::cluster::to_proto;
 use crate::{Caller, Reply, Services};
 
+/// Serves `MemberStates`: each member's Raft progress, version and size. Needs no quorum.
 pub(crate) async fn states(
     services: &Arc<Services>,
     request: MemberStatesRequest,
@@ -22,6 +23,8 @@ pub(crate) async fn states(
     Ok(assess(services, request, caller).await?.states.unwrap_or_default())
 }
 
+/// Reports each member's state and health evidence, the voters that the cluster cannot count on,
+/// and how many more may fail. With `local_only`, reports only this member and contacts no peer.
 pub(crate) async fn assess(
     services: &Arc<Services>,
     request: MemberStatesRequest,
@@ -58,6 +61,8 @@ pub(crate) async fn assess(
     Ok(response)
 }
 
+/// Returns this member's history ID, which a restore or a forced start changes, and the nodes of
+/// the same cluster ID that have another history or this member's ID.
 pub(crate) async fn histories(
     services: &Arc<Services>,
     _: HistoriesRequest,

@@ -39,6 +39,8 @@ impl RevisionSampler {
 
     /// Establishes with a linearizable read that the member has every revision committed so far.
     /// Returns false without a quorum.
+    ///
+    /// The timeline thereby gets a lower bound on the commit time of all later revisions.
     pub async fn confirm(&self) -> bool {
         let started_ms = now_ms();
         let is_confirmed = self.member.is_sole_and_current()
@@ -55,6 +57,8 @@ impl RevisionSampler {
     }
 }
 
+/// Returns the highest revision known to be committed by a wall-clock time, or 0. That revision
+/// includes every write that completed before `complete_unix_ms`.
 pub(crate) async fn revision_at(
     services: &Arc<Services>,
     request: RevisionAtRequest,
@@ -66,6 +70,7 @@ pub(crate) async fn revision_at(
     };
 
     let confirmed_ms = services.times.observe().confirmed_ms();
+    // This member may lack revisions committed after `confirmed_ms`, so try to catch up.
     if unix_ms > confirmed_ms {
         services.times.confirm().await;
     }
@@ -75,6 +80,8 @@ pub(crate) async fn revision_at(
     Ok(RevisionAtResponse { header, unix_ms, revision, complete_unix_ms })
 }
 
+/// Returns bounds on the wall-clock time at which each revision was committed. An unknown bound is
+/// 0.
 pub(crate) async fn revision_times(
     services: &Arc<Services>,
     request: RevisionTimesRequest,

@@ -47,6 +47,8 @@ pub(super) fn read_planned_range(
     Ok(KvResponse { response, streamed: Some(message) })
 }
 
+/// Counts the reads of a read-only transaction. As in etcd, it counts as a transaction only if it
+/// has more than one.
 pub(super) fn count_txn(member: &NodeHandle, ranges: u64) {
     let metrics = &member.metrics.store;
     metrics.ranges.add(ranges);
@@ -85,6 +87,8 @@ impl ResponseSource {
 }
 
 impl LargeResponse {
+    /// Selects the keys and reads the first batch of values. Returns the response without its
+    /// key-value pairs, and the complete message, whose rest is read while it is sent.
     fn start(&self) -> Result<(Response, Box<StreamedMessage>), LargeReadError> {
         let planned = match &self.source {
             ResponseSource::Range(view, range) => view.plan_range(range)?,
@@ -107,6 +111,7 @@ impl LargeResponse {
 impl LargeRead for LargeResponse {
     type Payload = (Response, Box<StreamedMessage>);
 
+    /// Returns the memory to reserve: the list of selected keys, plus one window of values.
     fn bytes(&self) -> Result<usize, Error> {
         let plan_bytes = match &self.source {
             ResponseSource::Range(view, range) => view.range_bytes(range),
@@ -116,6 +121,7 @@ impl LargeRead for LargeResponse {
         Ok(plan_bytes?.saturating_add(WINDOW_BYTES))
     }
 
+    /// Starts the response, and returns it with the memory that it holds until it is sent.
     fn build(&self) -> Result<(Self::Payload, usize), LargeReadError> {
         let started_at = Instant::now();
         let started = self.start();

@@ -119,16 +119,20 @@ impl Responder for TaskResponder {
         &self.services
     }
 
+    /// Returns whether the task still waits for the result, which it does not after a cancellation.
     fn is_awaited(&self) -> bool {
         !self.sender.is_closed()
     }
 
+    /// Runs the next stage at once, and sends its result to the task if that still waits.
     fn resume(self, stage: impl FnOnce(&Arc<Services>) -> KvStep + Send + 'static) {
         drop(self.sender.send(stage(&self.services)));
     }
 }
 
 /// Runs a request through all stages on behalf of another RPC, which may then watch or write.
+///
+/// Unlike `start`, it does not mark a read as one that accepts a token issued without a quorum.
 pub(crate) async fn execute(
     services: &Arc<Services>,
     request: Request,
@@ -153,7 +157,8 @@ pub(crate) async fn finish(services: &Arc<Services>, mut next: KvStep) -> KvResu
     }
 }
 
-/// Starts a request that is an RPC of its own.
+/// Starts a request that is an RPC of its own. A read is then a single read, which accepts even a
+/// token that was issued without a quorum.
 pub fn start(services: &Arc<Services>, request: Request, mut caller: Caller) -> KvStep {
     caller.is_single_read = !is_proposed(&request);
     admit(services, request, caller)
@@ -177,6 +182,7 @@ fn admit(services: &Arc<Services>, request: Request, caller: Caller) -> KvStep {
     enforce_limits(services, stats, request, caller)
 }
 
+/// Runs etcd's request checks. A restricted member is a learner that is not a read replica.
 fn validate(member: &NodeHandle, request: &Request) -> Result<(), Error> {
     match request {
         Request::RequestRange(range) if !range.serializable && member.is_restricted() => {
@@ -208,6 +214,7 @@ fn enforce_limits(
         return route(services, stats, request, caller);
     }
 
+    // The write exceeds a size limit, but may fit once the sizes are measured again.
     let services = Arc::clone(services);
     KvStep::Wait(Box::pin(async move {
         if stats.allowance.reserve_later(&services, &request).await {
@@ -277,7 +284,8 @@ fn charge_quota(
     }))
 }
 
-/// Stage 5 of a write: encodes the Raft entry.
+/// Stage 5 of a write: encodes the Raft entry, and rejects it if it is too large. `cost` is the
+/// quota already charged, which completing the write releases.
 fn propose(
     services: &Arc<Services>,
     stats: RpcStats,

@@ -77,6 +77,7 @@ impl RangeChunks {
         // A chunk already limits its bytes, but not the number of keys that it skips or counts.
         let mut bound = ReadBudget { bytes: usize::MAX, ..INLINE };
         let mut chunk = self.chunk(&mut bound);
+        // The read is too large for the network thread, so repeat it on a worker thread.
         if matches!(chunk, Ok(None)) {
             let built = budget.off_thread(move || {
                 let mut bound = ReadBudget::UNLIMITED;
@@ -131,6 +132,7 @@ impl RangeChunks {
         Ok(Some(self.last(page)))
     }
 
+    /// Makes `response` the final chunk, which alone carries the header and the total count.
     fn last(&self, mut response: RangeResponse) -> RangeResponse {
         response.count += self.sent;
         self.member.fill(&mut response.header);
@@ -144,6 +146,7 @@ impl RangeChunks {
     /// Advances the start key past a sent chunk, and adjusts the key count so that chunks approach
     /// the maximum request size.
     fn sent(&mut self, response: &RangeResponse) {
+        // Only the final chunk has a header.
         self.done = response.header.is_some();
         let Some(last) = response.kvs.last() else { return };
         self.sent += keys_of(response);

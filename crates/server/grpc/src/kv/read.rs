@@ -60,6 +60,10 @@ impl ReadRequest {
 
 impl KvRead {
     /// Authorizes the read and executes it on the latest view, unless its read index failed.
+    ///
+    /// `confirmed` is the result of the read index. A read that is too large for the network thread
+    /// is `Deferred` to a worker thread. A `planned` range has its keys selected, but its values
+    /// unread.
     pub(super) fn execute(
         mut self,
         services: &Arc<Services>,
@@ -159,7 +163,8 @@ impl KvRead {
         self.end(&services, read.map_err(Status::from))
     }
 
-    /// Records the read's metrics, and logs it if it was slow.
+    /// Records the read's metrics, audits it, charges its response to the limits, and logs it if it
+    /// was slow. Returns `read`.
     fn end(self, services: &Services, read: KvResult) -> KvResult {
         let Self { stats, request, .. } = self;
         let took = stats.took();

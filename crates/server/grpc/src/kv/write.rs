@@ -44,6 +44,8 @@ impl KvWrite {
         self.complete_with(services, applied.and_then(|applied| applied.result))
     }
 
+    /// Releases the write's quota charge, settles its size limits and audits `reply`. Also
+    /// completes a write that was rejected before it was proposed.
     pub(super) fn complete_with(
         mut self,
         services: &Services,
@@ -65,6 +67,8 @@ impl KvWrite {
 
 impl CompletedWrite {
     /// Builds the response from the result of the applied entry.
+    ///
+    /// A response that is too large for the network thread is `Deferred` to a worker thread.
     pub(super) fn respond(self, services: &Arc<Services>) -> InlineOutcome {
         let Self { write, reply } = self;
         let pending = match reply {

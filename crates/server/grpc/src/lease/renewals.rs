@@ -141,7 +141,8 @@ impl RenewalQueue {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Reserves a response slot and starts renewing lease `id`.
+    /// Reserves a response slot and starts renewing lease `id`, through the leader if this member
+    /// does not lead. The response has a TTL of 0 if the lease does not exist.
     fn renew(self: &Arc<Self>, id: i64) {
         let mut state = self.lock();
         let sequence = state.first + state.slots.len() as u64;

@@ -61,6 +61,7 @@ impl Limiter {
         }
     }
 
+    /// Returns the current limits of users and prefixes, with their usage.
     pub(super) fn table(&self) -> Guard<Arc<LimitTable>> {
         self.table.load()
     }
@@ -88,6 +89,7 @@ impl Limiter {
         let mut pause_end = Instant::now();
         let mut poller = self.member.view_changes.poller(POLL_INTERVAL);
         loop {
+            // Without limits, in-flight revokes or waiting writes, sleep until the state changes.
             let is_active = !self.table().accounts().is_empty()
                 || !self.revoking().is_empty()
                 || self.measured.receiver_count() > 0;
@@ -110,6 +112,7 @@ impl Limiter {
             if accounts.iter().any(|account| entry != measured_entry || account.is_stale()) {
                 let member = Arc::clone(&self.member);
                 let took = tokio::task::spawn_blocking(move || measure(&member, &table)).await;
+                // Pause in proportion, so that measuring takes a small share of one core.
                 pause_end = Instant::now() + took.unwrap_or_default() * PAUSE_FACTOR;
                 measured_entry = entry;
             }
@@ -120,7 +123,7 @@ impl Limiter {
         }
     }
 
-    /// Loads the rules from the latest view if they have changed.
+    /// Rebuilds the limit table if the rules, the keys that define the limits, have changed.
     pub fn load_rules(&self) {
         // Take the view under the lock, so that older rules never replace newer ones.
         let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
@@ -235,6 +238,8 @@ fn measure(member: &NodeHandle, table: &LimitTable) -> Duration {
     started.elapsed()
 }
 
+/// Returns the live keys and bytes that count against a limit. Keys have no owner, so a user is
+/// charged for all ranges that it may write.
 fn stored(view: &View, subject: &Subject) -> StoredSize {
     let mut size = StoredSize::default();
     let mut add = |key: &[u8], range_end: &[u8]| {

@@ -35,17 +35,19 @@ struct WrittenKey {
 }
 
 impl KeyCleanup {
+    /// Creates a guard that removes a lock or election key on drop, once it is written. `own_lease`
+    /// is a lease granted just for this key, which is revoked instead.
     pub(super) fn new(client: &LocalClient, key: Bytes, own_lease: Option<i64>) -> Self {
         Self(Some(WrittenKey { client: client.unlimited(), key, revision: None, own_lease }))
     }
 
-    /// Leaves the key to the client.
+    /// Cancels the deletion on drop, because the client now owns the key.
     pub(super) fn disarm(&mut self) {
         self.0 = None;
     }
 
-    /// Runs a transaction that writes the key if it succeeds, and takes responsibility for that
-    /// write, even if it is applied after a timeout.
+    /// Runs a transaction that writes the key if it succeeds, and records the revision at which to
+    /// delete the key on drop. If the call fails but is applied later, a task deletes the key.
     pub(super) async fn write(
         &mut self,
         client: &LocalClient,
@@ -75,6 +77,7 @@ impl KeyCleanup {
 }
 
 impl Drop for KeyCleanup {
+    /// Deletes the key of a failed or canceled `Lock` or `Campaign` in the background.
     fn drop(&mut self) {
         // Without a runtime the member is shutting down, and the key is deleted when its lease
         // expires.
@@ -85,8 +88,8 @@ impl Drop for KeyCleanup {
 }
 
 impl WrittenKey {
-    /// Retries on failure, because the lease may stay alive, and the key would then block all other
-    /// contenders.
+    /// Deletes the key of a failed `Lock` or `Campaign`. Retries on failure, because the lease may
+    /// stay alive, and the key would then block all other contenders.
     async fn remove(self) {
         if self.try_remove(&self.client).await.is_ok() {
             return;
@@ -102,6 +105,8 @@ impl WrittenKey {
         }
     }
 
+    /// Revokes the lease if it was granted just for this key. Otherwise deletes the key only at the
+    /// revision that this call wrote, because a retry by the client may have taken it over.
     async fn try_remove(&self, client: &LocalClient) -> Reply<()> {
         match (self.own_lease, self.revision) {
             (Some(lease), _) => match client.revoke(lease).await {

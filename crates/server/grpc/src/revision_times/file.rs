@@ -65,7 +65,8 @@ impl TimesFile {
         Ok(RevisionTimeline::replay(records.as_chunks().0.iter().map_while(decode)))
     }
 
-    /// Writes an update.
+    /// Replaces the file, or appends to it without a sync: lost records only widen the time bounds.
+    /// The first update must replace the file.
     ///
     /// # Errors
     /// After an error, call [`RevisionTimeline::forget_saved`].
@@ -111,6 +112,7 @@ fn encode(numbers: [u64; 3]) -> [u8; RECORD_BYTES] {
     record
 }
 
+/// Decodes a record. Returns `None` if its checksum is wrong, which encoding it again reveals.
 fn decode(record: &[u8; RECORD_BYTES]) -> Option<RevisionMark> {
     let words = record.as_chunks().0;
     let numbers = [0, 1, 2].map(|at| u64::from_le_bytes(words[at]));

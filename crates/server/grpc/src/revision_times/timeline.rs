@@ -42,8 +42,10 @@ pub struct RevisionTimeline {
 }
 
 impl RevisionTimeline {
-    /// Replays the records of a file, up to the first one that is out of order. A record without
-    /// an upper bound is a confirmation.
+    /// Replays the records of a file, up to the first one that is out of order.
+    ///
+    /// A record without an upper bound is a confirmation: it adds no mark, and only says that all
+    /// later revisions were committed after its `earliest_ms`.
     pub(crate) fn replay(records: impl Iterator<Item = RevisionMark>) -> Self {
         let mut timeline = Self::default();
         for record in records {
@@ -61,6 +63,9 @@ impl RevisionTimeline {
     }
 
     /// Records that the member has applied `revision` by `now_ms`.
+    ///
+    /// Does nothing until `confirm` has shown that the member has caught up, or while the clock is
+    /// not set.
     pub fn observe(&mut self, revision: i64, now_ms: u64) {
         if !self.is_current || now_ms < CLOCK_MIN_MS {
             return;
@@ -83,6 +88,9 @@ impl RevisionTimeline {
 
     /// Records that a linearizable read, started at `started_ms`, has completed, and that the
     /// member has applied `revision` by `now_ms`.
+    ///
+    /// Every later revision is therefore committed after `started_ms`. Implausible clock readings
+    /// are ignored.
     pub fn confirm(&mut self, started_ms: u64, revision: i64, now_ms: u64) {
         if !(CLOCK_MIN_MS..=now_ms).contains(&started_ms) {
             return;
@@ -98,7 +106,8 @@ impl RevisionTimeline {
         self.confirmed_ms = self.confirmed_ms.max(started_ms);
     }
 
-    /// Returns the time before which every committed revision has a mark.
+    /// Returns the time up to which the timeline is complete: every revision that it lacks was
+    /// committed later. 0 if unknown.
     pub fn confirmed_ms(&self) -> u64 {
         self.confirmed_ms
     }
@@ -112,7 +121,7 @@ impl RevisionTimeline {
         (mark.revision, complete_ms.min(unix_ms))
     }
 
-    /// Returns the mark that covers `revision`. Its bounds are 0 if there is none.
+    /// Returns the bounds on the commit time of `revision`, which are 0 if unknown.
     pub fn mark_of(&self, revision: i64) -> RevisionMark {
         if revision <= 0 {
             return RevisionMark::default();
@@ -129,6 +138,7 @@ impl RevisionTimeline {
 
         let saved = self.saved.replace(self.marks.len());
         let mut records = self.marks[saved.unwrap_or(0)..].to_vec();
+        // Save `confirmed_ms` periodically and with each rewrite, in a record with no upper bound.
         if saved.is_none() || self.confirmed_ms >= self.saved_confirmed_ms + CONFIRMATION_SAVE_MS {
             self.saved_confirmed_ms = self.confirmed_ms;
             self.records += 1;
@@ -152,6 +162,8 @@ impl RevisionTimeline {
         self.marks.last().copied().unwrap_or_default()
     }
 
+    /// Drops the marks that a clock change or a rollback invalidated. Also forgets the lower time
+    /// bound of later revisions, and makes the next update replace the file.
     fn truncate(&mut self, length: usize) {
         self.marks.truncate(length);
         self.confirmed_ms = 0;

@@ -25,14 +25,20 @@ pub(super) struct Replay {
 
 impl Replay {
     /// Records that a watcher starts at `start`, when the store is at `revision`.
+    ///
+    /// If it starts far in the past, catch-up is paced up to `revision`, so that writers keep their
+    /// throughput.
     pub(super) fn watcher_created(&mut self, start: i64, revision: i64) {
         if start > 0 && revision.saturating_sub(start) >= REVISIONS_MIN {
             self.until = revision;
         }
     }
 
-    /// Runs one `slice` of catch-up from revision `cursor` and returns its result. During a pause,
-    /// returns false instead, and wakes `context` when the pause expires.
+    /// Runs one `slice` of a watch stream's catch-up, and returns whether more can run at once.
+    /// During a pause, returns false instead, and wakes `context` when the pause expires.
+    ///
+    /// `cursor` is the oldest revision that an unsynced watcher needs, if there is one. Only events
+    /// from before the watcher existed (`until`) are paced, so that it still catches up.
     pub(super) fn run(
         &mut self,
         cursor: Option<i64>,

@@ -284,8 +284,11 @@ impl WatchShard {
         self.on_stream(id, |streams, stream| streams.hub.has_capacity(stream)).unwrap_or(false)
     }
 
+    /// Passes a create, cancel or progress request to the hub. Returns the reason if it rejects a
+    /// new watcher; the hub queues the client's response itself.
     pub(super) fn request(&self, id: StreamId, request: WatchRequest) -> Option<WatchRejection> {
         self.on_stream(id, |streams, stream| {
+            // The hub must know every write that the client may have seen.
             self.publish_view(streams);
             if let Some(RequestUnion::CreateRequest(create)) = &request.request_union
                 && let Some(registered) = streams.registered.get_mut(&id)
@@ -305,11 +308,14 @@ impl WatchShard {
         });
     }
 
+    /// Queues the periodic progress notification for the stream's idle watchers that asked for one.
     pub(super) fn notify_progress(&self, id: StreamId) {
         self.on_stream(id, |streams, stream| streams.hub.notify_progress(stream));
     }
 
     /// Polls for a stream's next response bytes. An error is the stream's final status.
+    ///
+    /// If nothing is queued, runs one slice of catch-up for the stream's unsynced watchers.
     pub(super) fn poll_responses(
         &self,
         id: StreamId,
@@ -375,8 +381,8 @@ impl WatchShard {
         }
     }
 
-    /// Publishes the latest view to the hub, preceded by any pre-compaction views that it has not
-    /// seen.
+    /// Publishes the latest view to the hub, preceded by the view from just before each new
+    /// compaction, which still has the events that watchers may not have received.
     fn publish_view(&self, streams: &mut ShardState) {
         streams.hub.set_term(self.member.term());
         // Load the view first: all pre-compaction views older than it are then already queued in
