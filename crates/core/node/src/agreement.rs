@@ -109,6 +109,8 @@ impl StateReport {
     }
 
     /// Returns the conflict that `other` is in: with this node, or with a twin among `all`.
+    ///
+    /// A twin is a second process with the same member ID.
     #[must_use]
     pub fn conflict(&self, other: &Self, all: &[Self]) -> Option<Relation> {
         let has_twin = all.iter().any(|third| other.relation(third) == Relation::Twin);
@@ -119,11 +121,13 @@ impl StateReport {
         }
     }
 
+    /// Returns the state hashes at log index `index`, if the report has them.
     fn point(&self, index: u64) -> Option<&StatePoint> {
         self.points.iter().find(|point| point.index == index)
     }
 
-    /// Returns this report and the first of each peer among `others`.
+    /// Returns this report and one report per peer among `others`. A peer is another member of a
+    /// compatible history that lists this one and is listed by it.
     fn with_peers<'a>(&'a self, others: &'a [Self]) -> Vec<&'a Self> {
         let mut seen = BTreeSet::new();
         let peers = others.iter().filter(|other| self.relation(other) == Relation::Peer);
@@ -138,7 +142,8 @@ impl StateReport {
 }
 
 impl Agreement {
-    /// Compares `own` with the reports of its peers, at the latest index that the most have.
+    /// Compares the state hashes of `own` and its peers, at the log index for which the most
+    /// members have one. The latest such index wins.
     #[must_use]
     pub fn of(own: &StateReport, others: &[StateReport], membership: &Membership) -> Self {
         let reports = own.with_peers(others);
@@ -166,6 +171,9 @@ impl Agreement {
 
     /// Returns the entry that gives the history to the members that know none, if the leader should
     /// propose one. `new_name` is a random number.
+    ///
+    /// A history ID distinguishes clusters that share a cluster ID, and data from etcd has none. It
+    /// is adopted only if all started members have the same state, and no two know different IDs.
     #[must_use]
     pub fn adoption(
         &self,
@@ -188,6 +196,8 @@ impl Agreement {
     }
 }
 
+/// Decides which members are right. `groups` has their reports by `(state hash, v2 store hash)` at
+/// one log index, where a v2 hash of 0 means an unused v2 store.
 fn verdict(groups: HashGroups<'_, (u64, u64)>, voters: &BTreeSet<u64>) -> StateVerdict {
     if groups.len() < 2 {
         return StateVerdict::Same;
@@ -221,6 +231,10 @@ fn verdict(groups: HashGroups<'_, (u64, u64)>, voters: &BTreeSet<u64>) -> StateV
     StateVerdict::StaleV2 { current: ids(current), stale: ids(stale) }
 }
 
+/// Finds the members that differ from a majority of `voters`. Each group has one state hash.
+///
+/// Such a member counts as corrupt only if it provably shares the majority's history. Otherwise it
+/// may be the last copy of another cluster's data.
 fn by_majority(mut groups: Vec<Vec<&StateReport>>, voters: &BTreeSet<u64>) -> StateVerdict {
     let votes = |group: &Vec<&StateReport>| {
         group.iter().filter(|report| voters.contains(&report.member)).count()

@@ -65,6 +65,7 @@ impl<C: ClientWaiters> Node<C> {
                 ReadIndexWaiter::Lease(call, waiter) => self.serve_lease(call, waiter),
                 ReadIndexWaiter::Lessor(term) => {
                     self.lessor_confirmed(term);
+                    // The next turn proposes the revocations of the expired leases.
                     turn.idle = false;
                 }
             }
@@ -127,6 +128,7 @@ impl<C: ClientWaiters> Node<C> {
         }
 
         self.applied_to_leases(entry, previous_term, &applied);
+        // A write that only an earlier term's leader could append can no longer commit.
         if entry.term > previous_term {
             let lost = self.writes.retry_before(entry.term);
             self.counts.retried_writes += lost.queued;
@@ -152,8 +154,11 @@ impl<C: ClientWaiters> Node<C> {
         }
     }
 
-    /// Removes from Raft the `previous` members that `change` evicted, which admitting a deferred
-    /// learner can do.
+    /// Removes from Raft the `previous` members that the store dropped as a side effect of
+    /// `change`.
+    ///
+    /// That happens when `change` admits a learner whose addition the store had deferred, and
+    /// another member has taken its peer URL since.
     fn remove_evicted(&mut self, change: &ConfChange, previous: &[u64], turn: &mut Turn<C>) {
         for &id in previous {
             if id != change.node_id && self.store.membership().member(id).is_none() {
@@ -165,6 +170,9 @@ impl<C: ClientWaiters> Node<C> {
     }
 
     /// Gives Raft the current witness record, and retires the previous one if `change` replaced it.
+    ///
+    /// The witness is an external tie-breaker for the quorum. Members that missed the change must
+    /// not use its old record.
     fn update_witness(
         &mut self,
         change: &ConfChange,
@@ -194,6 +202,7 @@ impl<C: ClientWaiters> Node<C> {
         self.checkpoints.awaits_repair()
     }
 
+    /// Asks the environment to write the applied state to disk, if a checkpoint is due.
     fn check_checkpoint(&mut self, turn: &mut Turn<C>) {
         // A checkpoint based on an installed snapshot must not become durable before the WAL
         // records that snapshot.

@@ -51,7 +51,8 @@ impl Attempts {
         Self { by_id: ById::new(), fence: Term::ZERO, bytes: 0, serial: 0, applied_serial: 0 }
     }
 
-    /// Records that request `id` was proposed with the fence `term`.
+    /// Remembers request `id`, which only the leader of `term` may append, for a retry if that
+    /// leader fails. Beyond `BYTES_MAX` it is not remembered, and would time out instead.
     pub(crate) fn insert(&mut self, id: u64, term: Term, data: Bytes) {
         assert!(!self.has_before(term), "attempts of earlier terms are resolved first");
         debug_assert!(self.by_id.len() == 0 || self.fence == term, "all attempts share one fence");
@@ -68,12 +69,15 @@ impl Attempts {
     }
 
     /// Records that the entry of request `id` was applied.
+    ///
+    /// Earlier attempts then count as overtaken: a retry would reorder them after this write.
     pub(crate) fn applied(&mut self, id: u64) {
         if let Some(attempt) = self.remove(id) {
             self.applied_serial = self.applied_serial.max(attempt.serial);
         }
     }
 
+    /// Gives up on retrying request `id`, whose waiter has timed out.
     pub(crate) fn forget(&mut self, id: u64) {
         self.remove(id);
     }
@@ -84,6 +88,9 @@ impl Attempts {
     }
 
     /// Removes and returns the proposals from before `term`.
+    ///
+    /// Call this once an entry of `term` is applied, which proves that they can never commit. A
+    /// proposal is overtaken if a later one of this node was applied, and must then not be retried.
     pub(crate) fn take_before(&mut self, term: Term) -> Vec<LostAttempt> {
         if !self.has_before(term) {
             return Vec::new();

@@ -48,6 +48,7 @@ impl<C: ClientWaiters> Node<C> {
     pub(crate) fn try_backfill(&mut self, to: NodeId, turn: &mut Turn<C>) -> bool {
         let Some(span) = self.missing_span(to) else { return false };
         if !self.backfill.is_reading {
+            // These entries were already read for this follower, and that did not help.
             if self.backfill.tried.get(&to).is_some_and(|tried| span.first < *tried) {
                 return false;
             }
@@ -59,6 +60,7 @@ impl<C: ClientWaiters> Node<C> {
             turn.events.push(NodeEvent::Backfill(span));
         }
 
+        // Raft asks again on the next heartbeat, so a follower can also wait for another's read.
         self.raft.defer_snapshot(to);
         true
     }

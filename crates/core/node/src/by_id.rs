@@ -104,6 +104,8 @@ impl<T> ById<T> {
         self.slots.drain(..).filter_map(|(id, value)| Some((id, value?)))
     }
 
+    /// Returns the position of the slot for `id`, which may be vacant, or else where to insert it.
+    /// Requests mostly complete in order, so the front is tried first.
     fn find(&self, id: u64) -> Result<usize, usize> {
         match self.slots.front() {
             Some((first, _)) if *first == id => Ok(0),

@@ -173,6 +173,8 @@ impl CheckpointScheduler {
     }
 
     /// Records that the WAL sealed a segment whose last entry is `index`.
+    ///
+    /// Checkpoints are timed by this, because they can link to or release only a sealed segment.
     pub(crate) fn log_sealed(&mut self, index: Index) {
         self.sealed = Some(index);
         self.unreleased = Some(index);
@@ -189,12 +191,14 @@ impl CheckpointScheduler {
         self.is_short_of_space = is_short;
     }
 
-    /// Postpones garbage collection, because the last checkpoint had no space for it.
+    /// Postpones the next checkpoint that only reclaims disk space, because the last one had no
+    /// room to rewrite the segment files.
     pub(crate) fn collection_blocked(&mut self) {
         self.files_not_before = self.now.saturating_add(RETRY_TICKS);
     }
 
-    /// Records that a v2 request was applied.
+    /// Records that the entry at `index` was a v2 request. Shutdown covers it with a checkpoint,
+    /// because etcd 3.6 panics if it replays one.
     pub(crate) fn applied_v2(&mut self, index: Index) {
         self.last_unreplayable = index;
     }
@@ -211,7 +215,8 @@ impl CheckpointScheduler {
         self.needs_repair = store.applied().0 > 0;
     }
 
-    /// Returns true if the checkpoint in progress must not depend on the existing key files.
+    /// Returns true if the checkpoint in progress repairs corruption, so that it must write the
+    /// whole key index instead of building on the existing files.
     pub(crate) fn is_repairing(&self) -> bool {
         self.is_repairing
     }
@@ -240,8 +245,8 @@ impl CheckpointScheduler {
         self.uncovered_bytes = 0;
     }
 
-    /// Schedules a checkpoint after a received snapshot was installed or rejected. The delay lets
-    /// the log thread adopt or discard the snapshot's files first.
+    /// Schedules a checkpoint to remove unused files after a received snapshot was installed or
+    /// rejected. The delay lets the log thread adopt or discard the snapshot's files first.
     pub(crate) fn snapshot_decided(&mut self) {
         self.has_unused_files = true;
         self.files_not_before = self.now.saturating_add(REWRITE_TICKS);
@@ -330,6 +335,7 @@ impl CheckpointScheduler {
         let is_due = self.is_required() || (self.is_worthwhile(store, is_full) && !awaits_seal);
 
         if self.in_progress {
+            // Once large writes have to be paced, the next checkpoint skips the cooldown.
             self.is_behind |= self.backlog(store).bulk_headroom().is_some();
             return false;
         }
@@ -374,6 +380,8 @@ impl CheckpointScheduler {
             || (self.now >= self.files_not_before && frees_files)
     }
 
+    /// Returns true during the pause that prevents back-to-back checkpoints under load. A repair, a
+    /// small key index or a large backlog of unflushed records skips it.
     fn is_cooling_down(&self, store: &Store) -> bool {
         self.now < self.cooldown_until
             && !self.needs_repair
@@ -404,6 +412,8 @@ impl CheckpointScheduler {
     }
 
     /// Returns true if a checkpoint may let the WAL release segments, which needs a new entry.
+    ///
+    /// A new shortage of disk space counts, because the WAL then keeps fewer old segments.
     fn frees_log(&self, applied: Index) -> bool {
         self.unreleased.is_some_and(|sealed| applied > sealed)
             || (self.is_shortage_new && self.log_bytes > 0)
@@ -411,6 +421,10 @@ impl CheckpointScheduler {
     }
 
     /// Returns true if the checkpoint should wait until the WAL seals its next segment.
+    ///
+    /// A checkpoint can link to large values in a sealed segment instead of copying them, so it
+    /// waits briefly if they make up most of the log. `is_full` is whether the unflushed bytes
+    /// exceed their threshold.
     fn awaits_seal(&mut self, store: &Store, is_full: bool) -> bool {
         if self.sealed.is_some_and(|sealed| sealed.0 <= store.applied().0) {
             self.sealed = None;
@@ -428,7 +442,10 @@ impl CheckpointScheduler {
             && self.backlog(store).factor() < SEAL_WAIT_MULTIPLE
     }
 
-    /// Estimates the bytes of index that the next checkpoint costs.
+    /// Estimates the bytes that the next checkpoint writes for its own file and the key index.
+    ///
+    /// A compaction makes it replace all key files. An incremental checkpoint is charged a fraction
+    /// of them, because it brings their next rewrite closer.
     fn index_cost(&self, store: &Store) -> u64 {
         let (key_bytes, is_replaced) = store.key_files();
         let rewritten = if is_replaced { key_bytes } else { key_bytes / INCREMENT_DIVISOR };
@@ -436,6 +453,8 @@ impl CheckpointScheduler {
     }
 
     /// Returns the number of unflushed bytes that triggers a checkpoint.
+    ///
+    /// It grows with the key index, so that a large index is not written for few changes.
     fn due_bytes(&self, store: &Store) -> usize {
         let in_proportion = usize::try_from(self.index_cost(store) / 2).unwrap_or(usize::MAX);
         self.unflushed_max.max(in_proportion)
@@ -456,7 +475,7 @@ impl CheckpointScheduler {
         self.uncovered_bytes + self.log_bytes
     }
 
-    /// Returns what the next checkpoints need from the disk budget.
+    /// Returns the disk space that the next checkpoints need, and whether they keep the WAL short.
     pub(crate) fn demand(&self, store: &Store) -> Demand {
         let bound = LOG_BACKLOG_MULTIPLE.saturating_mul(self.log_bytes_max(store));
         let log = if self.uncovered_log_bytes() <= bound {
@@ -489,6 +508,8 @@ impl CheckpointScheduler {
     }
 }
 
+/// Returns the unflushed bytes above which proposals are held back. `due_bytes` triggers a
+/// checkpoint. The limit grows with the key files, to cover the writes during their rewrite.
 fn backlog_limit(due_bytes: usize, key_file_bytes: u64) -> usize {
     let for_index = key_file_bytes.saturating_mul(BACKLOG_INDEX_PERCENT) / 100;
     due_bytes.saturating_mul(BACKLOG_MULTIPLE).max(usize::try_from(for_index).unwrap_or(usize::MAX))

@@ -43,6 +43,7 @@ impl<C: ClientWaiters> Node<C> {
         if is_throttled {
             self.counts.held_turns += 1;
         }
+        // A write of an earlier term may need a retry, which must precede the newer writes.
         if !can_propose || is_throttled || self.writes.may_retry_before(self.raft.term()) {
             self.writes.hold();
             return;
@@ -54,6 +55,7 @@ impl<C: ClientWaiters> Node<C> {
             return;
         }
 
+        // Only this term's leader can append a fenced proposal, which makes a retry safe.
         if self.leadership.accepts_fence(self.raft.leader(), self.options.id) {
             let fence = self.raft.term();
             self.writes.offer(Some(fence), |batch| self.raft.propose_fenced(batch).is_ok());
@@ -182,6 +184,8 @@ impl<C: ClientWaiters> Node<C> {
         turn.events.push(NodeEvent::SendSnapshot(snapshot));
     }
 
+    /// Captures the applied state with the membership in `meta`, which must describe that state.
+    /// Writes nothing to disk.
     pub(crate) fn checkpoint_at(&mut self, meta: &SnapshotMeta) -> Checkpoint {
         let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
         let voters = ids(&meta.conf.voters);
@@ -190,6 +194,8 @@ impl<C: ClientWaiters> Node<C> {
     }
 
     /// Replaces the store with a snapshot received from the leader.
+    ///
+    /// `work` is the number of the Raft `Ready` whose WAL write records the snapshot.
     fn install(&mut self, snapshot: RaftSnapshot, work: u64, turn: &mut Turn<C>) {
         let meta = snapshot.meta;
         let store = self.received_snapshots.install(meta.id(), work);

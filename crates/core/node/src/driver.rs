@@ -262,6 +262,7 @@ pub fn turn<E: Environment>(environment: &mut E) -> Result<bool, E::StopReason> 
     Ok(idle)
 }
 
+/// Performs the I/O of a computed turn, in the order that safety requires.
 fn execute<E: Environment>(
     environment: &mut E,
     turn: Turn<E::Clients>,

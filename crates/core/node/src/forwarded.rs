@@ -42,6 +42,9 @@ impl Forwarded {
 
     /// Drops expired batches and passes the others to `propose` in order, until it returns false.
     /// `led_term` is the term in which this node is the leader, if it is.
+    ///
+    /// A batch with a nonzero `fence` is also dropped unless this node leads that term, because its
+    /// sender then proposes it again.
     pub(crate) fn offer(
         &mut self,
         now: u64,

@@ -58,7 +58,8 @@ pub enum BlankStep {
 }
 
 impl BlankNode {
-    /// Returns the next step, given one response from each of the other initial members.
+    /// Decides whether this node, which has no data, founds a cluster, joins one, is rebuilt or
+    /// waits. `answers` has one response from each of the other initial members.
     #[must_use]
     pub fn step(&self, answers: &[PeerAnswer]) -> BlankStep {
         let clusters: Vec<&ExistingCluster> =
@@ -89,6 +90,7 @@ impl BlankNode {
 
         let metadata = WalMetadata { node: NodeId(seat.id), cluster: first.id };
         let is_restored = clusters.iter().any(|it| it.history.conflicts_with(HistoryId::FOUNDING));
+        // A member that has published client URLs has run before, so it has lost its log and votes.
         if seats.iter().any(|seat| !seat.client_urls.is_empty()) {
             BlankStep::Rebuild(metadata)
         } else if self.permitted == Some(metadata) && !is_restored {
@@ -98,6 +100,8 @@ impl BlankNode {
         }
     }
 
+    /// Decides the step if no peer reports a cluster. A first start looks like a lost disk, so
+    /// founding needs every initial member to be empty and to have the operator's permission.
     fn step_without_cluster(&self, answers: &[PeerAnswer]) -> BlankStep {
         if self.permitted.is_none() {
             return BlankStep::Wait(
@@ -111,6 +115,7 @@ impl BlankNode {
         BlankStep::Wait("all initial members must run, and be allowed to found the cluster")
     }
 
+    /// Returns this node's entry in the member list of `cluster`, matched by peer URL.
     fn seat<'a>(&self, cluster: &'a ExistingCluster) -> Option<&'a Member> {
         let is_own =
             |member: &&Member| member.peer_urls.iter().any(|url| self.peer_urls.contains(url));
@@ -119,8 +124,8 @@ impl BlankNode {
 }
 
 impl ExistingCluster {
-    /// Returns why a node with etcd's plain flags must not found the cluster in `own`, if this
-    /// report proves that.
+    /// Returns why a node without data must not bootstrap a new cluster under the IDs in `own`, or
+    /// `None` if this report from a peer shows no reason.
     #[must_use]
     pub fn founding_obstacle(&self, own: WalMetadata) -> Option<String> {
         let NodeId(id) = own.node;
@@ -129,6 +134,7 @@ impl ExistingCluster {
             return Some(format!("member {id:x} has already been bootstrapped"));
         }
 
+        // The peer's log does not start from the empty state, as after a restore or a forced start.
         if self.id == own.cluster && self.history.conflicts_with(HistoryId::FOUNDING) {
             return Some(format!(
                 "cluster {:x} already has data on another member; start this member with \

@@ -38,20 +38,24 @@ impl Housekeeping {
         self.is_pending
     }
 
-    /// Returns true if an idle turn should run a slice.
+    /// Returns true if background work is pending and this tick's budget allows another slice of
+    /// it.
     pub(crate) fn wants_turn(&self) -> bool {
         self.is_pending && self.idle_slices > 0
     }
 
-    /// Runs one slice and charges it to the budget for idle turns.
+    /// Runs one slice of background work in a turn that applied no entries, and charges it to this
+    /// tick's budget.
     pub(crate) fn idle_slice(&mut self, store: &mut Store, backlog_factor: usize) {
         debug_assert!(self.wants_turn(), "an idle slice needs pending work and budget");
         self.idle_slices -= 1;
         self.slice(store, backlog_factor);
     }
 
-    /// Runs one slice. `backlog_factor` is the unflushed bytes as a multiple of the checkpoint
-    /// threshold.
+    /// Drops a bounded number of compacted records, and gives some records the file locations that
+    /// the last checkpoint assigned to them.
+    ///
+    /// `backlog_factor` is the unflushed bytes as a multiple of the checkpoint threshold.
     pub(crate) fn slice(&mut self, store: &mut Store, backlog_factor: usize) {
         let has_garbage = store.collect(GARBAGE_PER_SLICE);
         // Records can be evicted only once their file location is known, so scale with the backlog.

@@ -47,6 +47,9 @@ impl Leadership {
     }
 
     /// Returns true if proposals from the local member `own` to `leader` can be fenced.
+    ///
+    /// A fenced proposal can be appended only in its term, which makes it safe to retry after a
+    /// leader change. An etcd leader does not support that.
     pub(crate) fn accepts_fence(&self, leader: NodeId, own: NodeId) -> bool {
         leader == own || self.link == LeaderLink::Extended
     }

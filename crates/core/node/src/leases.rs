@@ -112,6 +112,8 @@ impl<C: ClientWaiters> LeaseState<C> {
     }
 
     /// Fails all parked renewals and list requests with `failure`, and returns their results.
+    ///
+    /// A renewal is parked while it waits for a log entry about its lease to be applied.
     pub(crate) fn fail_all(&mut self, failure: RequestFailure) -> Vec<Completion<C>> {
         let mut taken = std::mem::take(&mut self.to_clear);
         taken.extend(std::mem::take(&mut self.clearing).into_iter().flat_map(|(_, them)| them));
@@ -224,6 +226,8 @@ impl<C: ClientWaiters> Node<C> {
         }
     }
 
+    /// Renews a lease and responds, or parks the request until a log entry about the lease is
+    /// applied. The result `Ok(None)` means that the lease does not exist.
     fn renew(&mut self, parked: ParkedRenewal<C::Lease>) {
         let Some((_, lessor)) = &mut self.leases.lessor else { return };
         let id = parked.id;
@@ -253,7 +257,8 @@ impl<C: ClientWaiters> Node<C> {
         self.completions.push(Completion::Lease(parked.waiter, result));
     }
 
-    /// Records that leadership was confirmed for the lessor of `term`.
+    /// Records that a read index round confirmed the leadership of `term`, so that the next turn
+    /// may propose the revocation of expired leases.
     pub(crate) fn lessor_confirmed(&mut self, term: Term) {
         let of_this_term = self.leases.lessor.as_ref().is_some_and(|(of, _)| *of == term);
         if of_this_term && self.leases.confirmation == Confirmation::Requested {
@@ -270,6 +275,7 @@ impl<C: ClientWaiters> Node<C> {
         }
     }
 
+    /// Times out the renewals that wait for a log entry. Does not expire leases.
     pub(crate) fn tick_leases(&mut self) {
         for waiter in self.leases.take_expired(self.now) {
             self.completions.push(Completion::Lease(waiter, Err(RequestFailure::Timeout)));
@@ -319,6 +325,7 @@ impl<C: ClientWaiters> Node<C> {
         self.leases.lessor = Some((term, lessor));
     }
 
+    /// Mirrors in the leader's lease deadlines what the entry applied at `index` changed.
     fn note_lease_change(&mut self, index: Index, change: Option<&LeaseChange>) {
         let now = self.now;
         let Some((_, lessor)) = &mut self.leases.lessor else { return };

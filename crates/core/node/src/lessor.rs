@@ -169,6 +169,9 @@ impl Lessor {
     }
 
     /// Resets a lease to its full TTL, unless it has expired.
+    ///
+    /// `MustClear` means that it was renewed, but the log may hold a shorter remaining TTL, which
+    /// an entry must clear before the client gets its response.
     pub(crate) fn renew(&mut self, id: i64, now: u64) -> Renewal {
         let Some(timer) = self.timers.get_mut(&id) else { return Renewal::Unknown };
         // The revocation may already be in the log, so the client could lose its keys despite a
@@ -260,6 +263,8 @@ impl Lessor {
 
     /// Records that the checkpoints from [`Lessor::take_checkpoints`] were appended to the log at
     /// `index`.
+    ///
+    /// A renewal must clear them from this point on, even before they are applied.
     pub(crate) fn checkpoint_proposed(&mut self, taken: &[(i64, i64)], index: u64) {
         for (id, remaining_s) in taken {
             if let Some(timer) = self.timers.get_mut(id)
@@ -278,6 +283,8 @@ impl Lessor {
 }
 
 impl LeaseTimer {
+    /// Returns true if the lease's revocation is in flight (`due_at` is `NEVER`), or its deadline
+    /// has passed.
     fn is_expired(&self, now: u64) -> bool {
         self.due_at == NEVER || self.deadline <= now
     }

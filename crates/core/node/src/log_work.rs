@@ -64,6 +64,8 @@ pub enum HoldRequest {
 
 impl LogWork {
     /// Returns true if there is nothing to do.
+    ///
+    /// `ready` is set whenever there are entries or a hard state to write.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         let has_writes = self.ready.is_some() || self.snapshot.is_some() || self.release.is_some();
@@ -123,6 +125,8 @@ impl LogWork {
 
     /// Writes the lineage file of an adopted snapshot and removes older lineage files. Errors are
     /// ignored, because the next startup does both again.
+    ///
+    /// A lineage file holds the WAL position that proves which log a checkpoint belongs to.
     fn record_lineage(&self, fs: &dyn FileSystem, dir: &Path) {
         if let Some(adopted) = self.adopt
             && let Some(&position) = self.position.get()

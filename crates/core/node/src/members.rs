@@ -39,6 +39,10 @@ impl<C: ClientWaiters> Node<C> {
         }
     }
 
+    /// Passes a membership change to Raft. `promotes` is a member that must have caught up first.
+    ///
+    /// Fails while another change is pending, because Raft would silently replace this one with an
+    /// empty entry.
     fn propose_change(
         &mut self,
         data: Bytes,

@@ -148,6 +148,7 @@ impl<C: ClientWaiters> Node<C> {
             return;
         }
 
+        // A request that needs a corrupt value would stop the member when it is applied.
         if let Some(refused) = self.store.reject_if_unreadable(&data) {
             self.completions.push(Completion::Write(waiter, Ok(refused)));
             return;
@@ -164,6 +165,7 @@ impl<C: ClientWaiters> Node<C> {
         self.push_read(ReadIndexWaiter::Client(waiter));
     }
 
+    /// Queues `reader` for the next read index round, or fails it if too many are waiting.
     pub(crate) fn push_read(&mut self, reader: ReadIndexWaiter<C>) {
         if self.reads.len() >= READS_WAITING_MAX {
             self.fail_read(reader, RequestFailure::Overloaded);
@@ -291,6 +293,8 @@ impl<C: ClientWaiters> Node<C> {
         self.settled_at != Some(self.applied()) || self.has_timers()
     }
 
+    /// Returns true if anything depends on ticks. That is always so with peers, which need
+    /// heartbeats and elections.
     fn has_timers(&self) -> bool {
         !self.is_sole_and_current()
             || self.raft.last_entry().index > self.applied()
@@ -362,12 +366,14 @@ impl<C: ClientWaiters> Node<C> {
         }
     }
 
-    /// See [`NodeInput::HoldLog`](crate::NodeInput::HoldLog).
+    /// Starts or stops retaining extra WAL segments, from which corrupt store files may be
+    /// salvaged. Takes effect with the next batch of log work.
     pub fn hold_log(&mut self, holds: bool) {
         self.hold_request = Some(if holds { HoldRequest::Start } else { HoldRequest::Cancel });
     }
 
-    /// See [`NodeInput::RepairCheckpoint`](crate::NodeInput::RepairCheckpoint).
+    /// Schedules a checkpoint that replaces the index files with the index in memory, because a
+    /// file is corrupt.
     pub fn repair_checkpoint(&mut self) {
         self.checkpoints.request_repair(&self.store);
     }
@@ -429,8 +435,10 @@ impl<C: ClientWaiters> Node<C> {
         }
     }
 
-    /// See [`NodeStatus::is_sole_and_current`]. The turn that applies an addition makes this false,
-    /// and only later turns send messages to the new member.
+    /// Returns true if this is the only member and its state is linearizable without a read index.
+    ///
+    /// The turn that applies a member's addition makes this false, and only later turns send
+    /// messages to the new member.
     fn is_sole_and_current(&self) -> bool {
         let conf = self.raft.conf();
         let commit = self.raft.commit();
@@ -445,6 +453,9 @@ impl<C: ClientWaiters> Node<C> {
     }
 
     /// Returns the history that the transport must check before it sends a turn's messages.
+    ///
+    /// A history ID distinguishes clusters that share a cluster ID but were founded or restored
+    /// separately. The first request in the log determines its name.
     #[must_use]
     pub fn history_claim(&self) -> HistoryClaim {
         // An empty log is the start of every history.
@@ -507,6 +518,8 @@ impl<C: ClientWaiters> Node<C> {
 
     /// Runs one turn and returns its effects. After any input, call this until it returns an idle
     /// turn.
+    ///
+    /// A turn passes the pending requests to Raft, takes its `Ready` and applies committed entries.
     pub fn turn(&mut self) -> Turn<C> {
         let mut turn = Turn {
             messages: Vec::new(),

@@ -83,6 +83,8 @@ impl<W> PendingReads<W> {
 
     /// Starts a round for all unconfirmed reads if the retry time of one has passed, and returns
     /// its context.
+    ///
+    /// The reads stay in their rounds, because a confirmation also counts for all earlier rounds.
     pub(crate) fn retry_rounds(&mut self, now: u64, retry_at: u64) -> Option<Bytes> {
         if self.rounds.front()?.retry_at > now {
             return None;
@@ -94,14 +96,15 @@ impl<W> PendingReads<W> {
         Some(self.next_context())
     }
 
+    /// Counts a new read index round, and returns the context that identifies its confirmation.
     fn next_context(&mut self) -> Bytes {
         let context = self.first_context.wrapping_add(self.started);
         self.started += 1;
         Bytes::copy_from_slice(&context.to_be_bytes())
     }
 
-    /// Records that the round with `context` was confirmed at `index`. Returns false if no read was
-    /// waiting for that.
+    /// Confirms the read index round with `context`, and all earlier rounds, at `index`. Returns
+    /// false if no read was waiting for that.
     pub(crate) fn confirm(&mut self, context: &[u8], index: Index) -> bool {
         let Ok(context) = <[u8; 8]>::try_from(context) else { return false };
         let number = u64::from_be_bytes(context).wrapping_sub(self.first_context);

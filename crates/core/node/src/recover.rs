@@ -116,6 +116,8 @@ pub fn recover_with<C: ClientWaiters>(
 }
 
 /// Builds a node from a checkpoint and the WAL entries after it.
+///
+/// `lost_log` is set while the member is rebuilt from its peers, to the last term that it knew.
 fn build_node<C: ClientWaiters>(
     options: NodeOptions,
     store: Store,
@@ -143,6 +145,7 @@ fn build_node<C: ClientWaiters>(
     let restored = Restored { hard_state, conf, first, entries, applied, lost_log };
     let mut node = Node::new(options, Raft::new(config, restored)?, store);
 
+    // The member may have stopped before the WAL recorded the checkpoint.
     let logged = snapshots.iter().map(|it| it.index).filter(|index| *index <= applied).max();
     node.checkpoints.resume(meta, logged.unwrap_or_default());
     Ok(node)

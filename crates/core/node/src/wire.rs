@@ -49,6 +49,8 @@ pub fn encode(message: Message) -> raftpb::Message {
     wire
 }
 
+/// Fills in the fields of `wire` and returns its message type. That is a plain number, because
+/// quoin's own types, such as those for read replicas, are not in raftpb's enum.
 fn encode_body(body: Body, wire: &mut raftpb::Message) -> i32 {
     let kind = match body {
         Body::Append { prev_index, prev_term, entries, commit } => {
@@ -141,11 +143,15 @@ fn append_response(index: Index, reject: Option<Rejection>, wire: &mut raftpb::M
     Type::MsgAppResp
 }
 
+/// Fills in forwarded proposals and returns the message type. A nonzero term selects quoin's fenced
+/// type, which only the leader of that term may append.
 fn encode_proposals(entries: Vec<Proposal>, wire: &mut raftpb::Message) -> i32 {
     wire.entries = entries.into_iter().map(encode_proposal).collect();
     if wire.term == 0 { Type::MsgProp.into() } else { FENCED_PROPOSAL }
 }
 
+/// Fills in a vote or pre-vote response. `is_blank` means that the voter has no entry from an
+/// elected leader. It travels in `context`, which etcd ignores here.
 fn vote_response(kind: Type, reject: bool, is_blank: bool, wire: &mut raftpb::Message) -> Type {
     wire.reject = reject;
     if is_blank {
@@ -235,6 +241,7 @@ fn decode_body(kind: Type, wire: raftpb::Message) -> Result<Body, WireError> {
     })
 }
 
+/// Returns the context of a read index message, which raftpb carries in the first entry.
 fn read_context(entries: Vec<raftpb::Entry>) -> Bytes {
     entries.into_iter().next().map(|entry| entry.data).unwrap_or_default()
 }

@@ -124,6 +124,9 @@ impl<W> PendingWrites<W> {
 
     /// Queues the fenced proposals from before `term` again. The queue is ordered by request ID, so
     /// they precede newer writes. Call this when the first entry of `term` is applied.
+    ///
+    /// Only the leader of their own term could append them, so they cannot be applied twice. One
+    /// that a newer write has overtaken is not retried, and the caller must fail its waiter.
     pub(crate) fn retry_before(&mut self, term: Term) -> LostWrites<W> {
         let mut lost = LostWrites { queued: 0, overtaken: Vec::new() };
         for attempt in self.attempts.take_before(term) {
@@ -138,7 +141,8 @@ impl<W> PendingWrites<W> {
         lost
     }
 
-    /// Records that the queued proposals must wait for a later turn.
+    /// Records that the queued proposals must wait for a later turn, which then checks whether
+    /// their clients have left.
     pub(crate) fn hold(&mut self) {
         self.has_waited = true;
     }
@@ -189,7 +193,9 @@ impl<W> PendingWrites<W> {
     }
 
     /// Passes all queued proposals to `propose` as one batch, and dequeues them if it returns true.
-    /// `fence` is the term with which `propose` fences them, if it does.
+    ///
+    /// `fence` is the only term in which they can be appended, if `propose` restricts that. They
+    /// are then remembered for a retry after a leader change.
     pub(crate) fn offer(&mut self, fence: Option<Term>, propose: impl FnOnce(Vec<Bytes>) -> bool) {
         // Raft rejects the whole batch during a leadership transfer or when too many bytes are
         // uncommitted. The batch is then retried every turn until its waiters time out.
@@ -216,12 +222,14 @@ impl<W> PendingWrites<W> {
         self.waiters.len()
     }
 
-    /// Returns true if request `id` has a waiter, including a late waiter.
+    /// Returns true if request `id` has a waiter, including one that outlasts the request's
+    /// timeout.
     pub(crate) fn is_awaited(&self, id: u64) -> bool {
         self.waiters.contains(id) || self.late.contains(id)
     }
 
-    /// Removes and returns the waiter for the applied request `id`, including a late waiter.
+    /// Removes and returns the waiter for the applied request `id`, including one that outlasts the
+    /// request's timeout.
     pub(crate) fn take(&mut self, id: u64) -> Option<W> {
         self.attempts.applied(id);
         self.waiters.take(id).or_else(|| self.late.remove(id))
@@ -236,7 +244,7 @@ impl<W> PendingWrites<W> {
         Some(ExpiredWrite { id, waiter, was_proposed })
     }
 
-    /// Removes and returns all waiters except late waiters, oldest first.
+    /// Removes and returns the waiters of all writes that have not timed out, oldest first.
     pub(crate) fn drain(&mut self) -> impl Iterator<Item = W> + use<W> {
         self.waiters.drain()
     }

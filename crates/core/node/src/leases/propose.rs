@@ -26,7 +26,8 @@ const ROOT: &str = "root";
 const CHECKPOINT_LEASES_MAX: usize = 1000;
 
 impl<C: ClientWaiters> Node<C> {
-    /// Proposes the lease entries that are due. Rejected proposals are retried on the next tick.
+    /// Serves the pending lease lists and proposes the lease entries that are due. If Raft rejects
+    /// a proposal, this pauses until the next tick.
     pub(crate) fn propose_for_leases(&mut self) {
         self.check_leadership();
         self.serve_lists();
@@ -68,6 +69,8 @@ impl<C: ClientWaiters> Node<C> {
         self.store.lease(id).map_or(0, |lease| lease.key_count())
     }
 
+    /// Returns whether revoking a lease with `keys` attached keys fits the in-flight limits, which
+    /// keep revocations from starving other writes.
     fn has_capacity_for(&self, keys: usize) -> bool {
         let leases = &self.leases;
         let fits = leases.revoking_keys.saturating_add(keys) <= REVOKING_KEYS_MAX;
@@ -154,6 +157,9 @@ impl<C: ClientWaiters> Node<C> {
     }
 
     /// Proposes entries that clear the checkpoints of renewed leases.
+    ///
+    /// A checkpoint is a remaining TTL in the log, by which the next leader would expire the lease
+    /// early. The renewals therefore complete only once the last of these entries is applied.
     fn propose_clearing(&mut self) {
         if self.leases.to_clear.is_empty() {
             return;
@@ -239,6 +245,8 @@ impl<C: ClientWaiters> Node<C> {
     }
 }
 
+/// Encodes a lease checkpoint of `(lease ID, remaining seconds)` pairs by the leader of `term`.
+/// Zero seconds clears a lease's checkpoint.
 fn checkpoint_entry(left: &[(i64, i64)], term: Term) -> Bytes {
     let checkpoint = |(id, left_s): &(i64, i64)| LeaseCheckpoint {
         id: *id,

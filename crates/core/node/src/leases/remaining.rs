@@ -21,6 +21,9 @@ const TERM_MASK: u64 = (1 << (63 - LEASE_SECONDS_BITS)) - 1;
 
 /// Encodes `left_s` as a checkpoint value for the leader of `term`. Zero seconds clears the
 /// checkpoint.
+///
+/// The value is negative so that etcd ignores it. It includes the term so that only the next leader
+/// trusts it.
 pub(super) fn encode(left_s: i64, term: Term) -> i64 {
     if left_s <= 0 {
         return 0;
@@ -29,6 +32,8 @@ pub(super) fn encode(left_s: i64, term: Term) -> i64 {
 }
 
 /// Decodes the remaining seconds from a checkpoint value, regardless of which leader wrote it.
+///
+/// A negative value also packs the writer's term. A positive one is plain seconds, as in etcd.
 pub(super) fn seconds(value: i64) -> i64 {
     if value < 0 { value.wrapping_neg() & SECONDS_MASK } else { value }
 }
@@ -46,6 +51,7 @@ pub(super) fn inherited(value: i64, previous: Term) -> i64 {
     if written_tag == tag(previous) { seconds(value) } else { 0 }
 }
 
+/// Returns the low bits of `term`, which mark a lease checkpoint with the leader that wrote it.
 fn tag(term: Term) -> i64 {
     (term.0 & TERM_MASK).cast_signed()
 }

@@ -1,8 +1,8 @@
 //! Converts between lease seconds and ticks, rounding so that no lease expires early.
 //!
-//! A tick can be late, so two ticks can be less than one tick interval apart. However, a tick never
-//! fires sooner than one interval after the previous tick was handled. So `n + 2` ticks always span
-//! at least `n` intervals, wherever in an interval the count starts.
+//! A tick can be late, so two ticks can be less than one tick interval apart. However, ticks are
+//! due at least one interval apart, and never before the previous one was handled. So `n + 2` ticks
+//! always span at least `n` intervals, wherever in an interval the count starts.
 
 /// Sentinel tick meaning "not scheduled".
 pub(super) const NEVER: u64 = u64::MAX;
@@ -42,6 +42,7 @@ impl LeaseClock {
         now.saturating_add(self.ticks(seconds)).saturating_add(GRACE).min(NEVER - 1)
     }
 
+    /// Returns the time until the tick `deadline`, without the margin that it has for tick jitter.
     fn remaining_ms(self, deadline: u64, now: u64) -> u64 {
         let ticks = deadline.saturating_sub(GRACE).saturating_sub(now);
         ticks.saturating_mul(self.tick_ms)
@@ -75,10 +76,13 @@ impl LeaseClock {
         self.checkpoint_after(now, pause, ttl_s, deadline)
     }
 
+    /// Returns the ticks between two checkpoints of a lease's remaining TTL.
     fn interval(self, ttl_s: i64) -> u64 {
         self.ticks(ttl_s / CHECKPOINTS_PER_TTL).max(self.checkpoint_ticks)
     }
 
+    /// Returns the tick, `pause` ticks from `now`, at which to log a lease's remaining TTL, or
+    /// `NEVER`.
     fn checkpoint_after(self, now: u64, pause: u64, ttl_s: i64, deadline: u64) -> u64 {
         let at = now.saturating_add(pause);
         // Skip the checkpoint near expiry, where a failover could extend the lease only slightly.
