@@ -115,7 +115,7 @@ struct QueuedWrite<W> {
 }
 
 impl WriteDemand {
-    /// Returns the demand of a KV request from the client at `remote`.
+    /// Returns the fair queue and the operation count of a KV request from the client at `remote`.
     pub(crate) fn of(request: &Request, remote: Option<SocketAddr>) -> Self {
         // A hash collision is harmless: the two connections just share a queue.
         let flow = remote.map_or(0, |remote| {
@@ -128,6 +128,8 @@ impl WriteDemand {
         Self { flow: FlowId(flow), operations: operations(request) }
     }
 
+    /// Returns how much of the window of in-flight writes this one takes, if its entry has `bytes`
+    /// bytes.
     fn cost(self, bytes: usize) -> u32 {
         let cost = u64::from(self.operations.max(1)) + (bytes / BYTES_PER_UNIT) as u64;
         // Cap the cost at the window size.
@@ -181,6 +183,7 @@ impl<W> AdmissionController<W> {
             return AdmissionDecision::Admitted(write, self.window.enter(cost, bytes));
         }
 
+        // Connections with little queued may exceed the limits, so a flood cannot lock them out.
         let is_light =
             self.queues.get(&demand.flow).is_none_or(|queue| queue.cost < LIGHT_FLOW_COST);
         let bound = |max: usize| if is_light { max + max / 8 } else { max };
@@ -261,6 +264,8 @@ impl<W> AdmissionController<W> {
     }
 
     /// Releases a write's share of the window, unless its epoch has already expired.
+    ///
+    /// Shares expire after two epochs, so that lost writes do not block others until they time out.
     pub(crate) fn release(&mut self, ticket: AdmissionTicket) {
         let age_epochs = self.window.epoch.wrapping_sub(ticket.epoch);
         let in_flight = match age_epochs {
@@ -314,15 +319,21 @@ impl<W> AdmissionController<W> {
 }
 
 impl AdmissionWindow {
+    /// Returns true if the cost of the writes in flight, from this epoch and the last, allows
+    /// another.
     fn is_open(&self) -> bool {
         self.current + self.previous < WINDOW
     }
 
     /// Returns true if pacing holds back a write of `bytes` bytes.
+    ///
+    /// Large writes are paced while checkpoints fall behind. Otherwise `bulk_credit` is `None`.
     fn defers(&self, bytes: usize) -> bool {
         bytes >= BULK_BYTES_MIN && self.bulk_credit.is_some_and(|credit| credit <= 0)
     }
 
+    /// Counts a write as in flight, and returns the ticket that releases its `cost`. A large write
+    /// also spends pacing credit, which may become negative.
     fn enter(&mut self, cost: u32, bytes: usize) -> AdmissionTicket {
         debug_assert!(self.is_open(), "a write is admitted only while the window has capacity");
 

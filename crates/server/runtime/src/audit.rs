@@ -122,6 +122,7 @@ impl SharedRecord {
 }
 
 impl OpenRecord {
+    /// Takes the record, marked with an unknown outcome if one of its proposals may still commit.
     fn take(&mut self) -> Option<AuditRecord> {
         let mut record = self.record.take()?;
         if let Some(proposal_id) = self.unknown {
@@ -132,6 +133,7 @@ impl OpenRecord {
 }
 
 impl Drop for OpenRecord {
+    /// Writes the record of a call that was canceled. A completed call has already taken it back.
     fn drop(&mut self) {
         // Without a result, nothing was proposed, and dropping the record logs it as `Abandoned`.
         if let Some(mut record) = self.take()

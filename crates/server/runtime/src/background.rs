@@ -56,6 +56,10 @@ struct Share {
 }
 
 impl Share {
+    /// Returns the pause after a background step that took `busy`, or zero if the WAL is idle.
+    ///
+    /// The pauses of concurrent jobs queue up, so that together they keep to one share of the time.
+    /// `now` is in microseconds.
     fn pause_after(&self, busy: Duration, now: u64) -> Duration {
         if now >= self.busy_until.load(Ordering::Relaxed) {
             return Duration::ZERO;
@@ -80,6 +84,8 @@ impl BackgroundSchedule {
     }
 
     /// Records a WAL sync that completed at `now`.
+    ///
+    /// The WAL then counts as busy for a while, which slows down background jobs and watch replays.
     pub(crate) fn log_synced(&self, took: Duration, now: Instant) {
         self.log_us.fetch_add(took.as_micros() as u64, Ordering::Relaxed);
         let now = self.micros(now);
@@ -97,12 +103,16 @@ impl BackgroundSchedule {
         self.jobs.pause_after(busy, self.micros(now))
     }
 
-    /// As [`Self::pause_after`], for a step of a watch replay.
+    /// Returns how long a watcher that catches up on old events must pause after a step that cost
+    /// `busy`, to leave time for writes. These pauses are separate from those of other jobs.
     pub fn replay_pause_after(&self, busy: Duration, now: Instant) -> Duration {
         self.replays.pause_after(busy, self.micros(now))
     }
 
     /// Records that `bytes` bytes of a snapshot were sent to a member or a client.
+    ///
+    /// The refresh of `member/snap/db` then pauses for the time that they take at the background
+    /// rate.
     pub fn snapshot_sent(&self, bytes: usize, now: Instant) {
         let now = self.micros(now);
         let cost = bytes as u64 / BACKGROUND_BYTES_PER_US;
@@ -110,7 +120,8 @@ impl BackgroundSchedule {
         self.snapshots_until.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok();
     }
 
-    /// Returns how long the refresh must pause for snapshots. A slow snapshot barely delays it.
+    /// Returns how long the refresh of `member/snap/db` must pause for the snapshots that are being
+    /// sent. A slow snapshot barely delays it.
     pub fn snapshot_pause(&self, now: Instant) -> Duration {
         let until = self.snapshots_until.load(Ordering::Relaxed);
         Duration::from_micros(until.saturating_sub(self.micros(now)))
@@ -141,6 +152,9 @@ impl BackgroundSchedule {
         }
     }
 
+    /// Lowers the calling thread's priority, and returns a function that sleeps between a job's
+    /// steps while the WAL is busy. `cost` maps a step's duration to the time that it is charged
+    /// for.
     fn pacer_with(&self, mut cost: impl FnMut(Duration) -> Duration) -> impl FnMut() {
         yield_to_requests();
         let mut started = Instant::now();
@@ -180,6 +194,8 @@ impl Drop for ReclaimThread {
     }
 }
 
+/// Frees the disk blocks of removed files in paced steps, so that WAL syncs do not stall. Polls
+/// while a removed file is still in use.
 fn reclaim(schedule: &BackgroundSchedule, is_stopped: &AtomicBool) {
     let _abort = AbortOnPanic;
     let mut reclaimer = Reclaimer::start();

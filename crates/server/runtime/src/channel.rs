@@ -58,6 +58,7 @@ impl<T> Sender<T> {
         self.queued.fetch_add(1, SeqCst);
         let sent = self.sender.send(item);
         if sent.is_err() {
+            // Nothing drains the count anymore, and `try_send` must not report a full channel.
             self.queued.store(0, SeqCst);
         }
         self.wake();
@@ -146,6 +147,7 @@ impl Wakeup {
 }
 
 impl Drop for WakeOnDrop {
+    /// Wakes the receiver, so that it notices if the last sender is gone.
     fn drop(&mut self) {
         self.0.wake();
     }

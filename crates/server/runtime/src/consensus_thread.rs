@@ -258,6 +258,9 @@ struct ConsensusThread {
 }
 
 /// The body of the consensus thread.
+///
+/// It unlocks the node while it sleeps, so that other threads can run small turns without waking
+/// it.
 fn run(mut consensus: ConsensusThread) {
     let member = Arc::clone(&consensus.deps.member);
     let _close = CloseRequests(Arc::clone(&member));
@@ -355,6 +358,8 @@ impl ConsensusThread {
         has_leftovers || has_new_work
     }
 
+    /// Drains the client request queue into `self.batch`, and frees the admission capacity
+    /// (tickets) of the writes whose responses were delivered.
     fn fill_batch(&mut self) {
         assert!(self.batch.is_empty(), "requests reach the node in order");
         // Returned tickets matter only to queued writes, so otherwise they cause no wakeup.
@@ -402,6 +407,7 @@ impl ConsensusThread {
         is_stopped
     }
 
+    /// Passes an input to the node, unless the member has halted. It takes effect in the next turn.
     fn react(&mut self, input: Input) {
         if matches!(&input, Input::Snapshot(..)) {
             self.deps.member.metrics.consensus.snapshot_apply_in_progress.set(1);
@@ -433,7 +439,8 @@ impl ConsensusThread {
         self.next_tick = (self.next_tick + self.deps.tick).max(now);
     }
 
-    /// Handles corruption that reads have found as the scrub does, once per segment.
+    /// Reports one corruption that a read has newly found, retains WAL segments for a salvage, and
+    /// requests a checkpoint to repair the files.
     fn check_corruption(&mut self) {
         let is_new = |reason: &&str| !self.read_corruptions.contains(*reason);
         let Some(reason) = self.node.store().corruptions().find(is_new).map(str::to_owned) else {
@@ -467,8 +474,8 @@ impl ConsensusThread {
         self.last_leader_tick = Some(now);
     }
 
-    /// Passes a change of the disk budget's verdict to the node and to the task that owns the
-    /// alarm.
+    /// Notifies the node and the task that owns the NOSPACE alarm when disk space becomes short or
+    /// returns.
     fn check_space(&mut self) {
         let space = &self.deps.member.space;
         let is_short = space.pressure() == Pressure::Short;
@@ -479,6 +486,8 @@ impl ConsensusThread {
         }
     }
 
+    /// Fetches the number of the last Raft `Ready` that the log thread has persisted, for the next
+    /// turn.
     fn load_durable(&mut self) {
         // Pairs with the release store that the log thread makes after writing a batch.
         let durable = self.durable.load(Ordering::Acquire);
@@ -548,6 +557,8 @@ impl Environment for ConsensusThread {
         &mut self.node
     }
 
+    /// Returns the number of the last persisted `Ready`, as of `load_durable`. A newer value could
+    /// make a thread that borrowed the node apply entries that it has not checked for.
     fn durable(&mut self) -> u64 {
         self.loaded_durable
     }
@@ -561,6 +572,8 @@ impl Environment for ConsensusThread {
         if self.must_halt() { Err(Halted) } else { Ok(()) }
     }
 
+    /// Passes on the history ID, which the transport needs before this turn's messages, and the
+    /// checkpoint backlog. Records the turn's metrics, except during startup replay.
     fn end_turn(&mut self, counts: TurnCounts, events: &[NodeEvent]) {
         let history = self.node.history_claim();
         if self.history != history {
@@ -594,6 +607,8 @@ impl Environment for ConsensusThread {
         Ok(())
     }
 
+    /// Queues `work` for the log thread. `work.adopt` means that a snapshot from the leader has
+    /// replaced the state, which invalidates the recorded state hashes.
     fn write_log(&mut self, work: LogWork) -> Result<(), Halted> {
         if let Some(meta) = &work.snapshot
             && work.adopt.is_some()
@@ -688,6 +703,7 @@ impl Environment for ConsensusThread {
         Ok(())
     }
 
+    /// Has the transport ask the known members whether the unknown `sender` belongs to the cluster.
     fn verify_sender(&mut self, sender: NodeId) {
         // Do not log here, as there may be many such messages; the lookup is logged instead.
         self.deps.network.unknown_sender(sender);

@@ -79,6 +79,7 @@ impl CorruptionState {
         self.0.was_rebuilt.load(Ordering::Acquire)
     }
 
+    /// Returns whether this member is preparing to discard its data for a rebuild.
     pub(crate) fn is_leaving(&self) -> bool {
         self.0.is_leaving.load(Ordering::Acquire)
     }
@@ -88,6 +89,8 @@ impl CorruptionState {
         *self.0.checkpoint.lock().unwrap_or_else(PoisonError::into_inner) = Some(id);
     }
 
+    /// Returns the newest checkpoint known to have existed, so that the scrub notices if it is
+    /// missing.
     pub(crate) fn expected_checkpoint(&self) -> Option<CheckpointId> {
         *self.0.checkpoint.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -107,6 +110,9 @@ impl CorruptionState {
     }
 
     /// Forgets corrupt files after a clean scrub that started when there were `reports` reports.
+    ///
+    /// A later report keeps the finding. So does divergence from other members, which no scrub
+    /// sees.
     pub(crate) fn clear_repaired(&self, reports: u64) {
         let mut finding = self.finding();
         if self.reports() == reports {

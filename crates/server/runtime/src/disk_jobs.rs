@@ -102,6 +102,8 @@ impl DiskJobs {
         }
     }
 
+    /// Writes a checkpoint at a throttled rate. Logs a failure and returns `None`. The log messages
+    /// are etcd's, which call it a snapshot.
     fn write_checkpoint(
         &self,
         checkpoint: Checkpoint,

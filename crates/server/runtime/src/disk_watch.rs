@@ -29,14 +29,17 @@ impl DiskWatch {
         self.start();
     }
 
+    /// Returns how long the WAL write in progress has taken, or zero if there is none.
     fn current(&self) -> Duration {
         self.started_at().map_or(Duration::ZERO, |at| at.elapsed())
     }
 
+    /// Starts to time a WAL write, so that other threads can detect a stalled disk.
     pub(crate) fn start(&self) {
         *self.started_at() = Some(Instant::now());
     }
 
+    /// Records that no WAL write is in progress.
     pub(crate) fn finish(&self) {
         *self.started_at() = None;
     }
@@ -46,6 +49,7 @@ impl DiskWatch {
         self.has_peers.load(Ordering::Relaxed)
     }
 
+    /// Sets whether the cluster has other members. Only then does the log thread test an idle disk.
     pub(crate) fn set_has_peers(&self, has_peers: bool) {
         self.has_peers.store(has_peers, Ordering::Relaxed);
     }

@@ -43,7 +43,8 @@ impl Lender {
         Self { node: OnceLock::new(), inputs }
     }
 
-    /// Runs `errand` on this thread, or else returns it. The caller must hold no lock.
+    /// Runs the node for `errand` on this thread, which saves waking the consensus thread. Returns
+    /// the errand if the node is unavailable. The caller must hold no lock.
     pub(crate) fn try_run(&self, errand: Errand) -> Option<Errand> {
         match self.node.get().and_then(Weak::upgrade) {
             Some(node) => node.try_run(errand),
@@ -51,7 +52,8 @@ impl Lender {
         }
     }
 
-    /// Like [`Self::try_run`], for work that the consensus thread finds by itself.
+    /// Runs the node for `errand` on this thread, or else wakes the consensus thread. The errand is
+    /// then dropped, so it must stand for work that that thread finds by itself.
     pub(crate) fn run_or_wake(&self, errand: Errand) {
         if self.try_run(errand).is_some() {
             self.inputs.wake();

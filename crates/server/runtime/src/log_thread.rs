@@ -93,6 +93,7 @@ impl LogThread {
             let is_awaited = self.report_durable(batch);
             self.watch.finish();
 
+            // With nothing more to write, this thread can run the node itself and save a wakeup.
             if is_awaited && self.work.is_empty() {
                 self.lender.run_or_wake(Errand::Synced);
             } else if is_awaited {
@@ -127,7 +128,10 @@ impl LogThread {
         }
     }
 
-    /// Syncs the unsynced records first, so that the watch does not take two syncs for a slow one.
+    /// Probes an idle disk with a write and a sync, so that a stall shows without client writes.
+    ///
+    /// Unsynced records are synced first and timed separately, so that two syncs do not count as
+    /// one slow sync.
     fn test_disk(&mut self) -> Result<(), WalError> {
         self.wal.sync()?;
         self.watch.restart();
@@ -235,6 +239,8 @@ impl LogThread {
         self.set_space(self.budget.log_space().for_log());
     }
 
+    /// Tells the WAL how scarce disk space is. Unless it is ample, also drops a preallocated
+    /// segment that waits to be installed.
     fn set_space(&mut self, space: LogSpace) {
         if space != LogSpace::Ample {
             drop(self.spare.1.try_recv());

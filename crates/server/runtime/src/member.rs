@@ -279,6 +279,7 @@ impl NodeHandle {
         self.follower_lag.load_full()
     }
 
+    /// Publishes which voters could not take over from this leader, for the health assessment.
     pub(crate) fn publish_follower_lag(&self, lag: FollowerLag) {
         if **self.follower_lag.load() != lag {
             self.follower_lag.store(Arc::new(lag));
@@ -324,6 +325,8 @@ impl NodeHandle {
 
     /// Returns true if this member is a learner that is not a read replica, and so rejects most
     /// requests.
+    ///
+    /// A read replica is a learner that serves clients.
     pub fn is_restricted(&self) -> bool {
         self.is_learner() && !is_replica_id(self.id)
     }
@@ -452,6 +455,8 @@ impl NodeHandle {
         self.submit_change(change, Some(NodeId(change.promotes().unwrap_or(self.id)))).await
     }
 
+    /// Proposes a membership change and waits until it is applied. With `promotes`, it fails unless
+    /// this member is the leader and that member has caught up.
     async fn submit_change(
         &self,
         change: &MemberChange,
@@ -474,7 +479,7 @@ impl NodeHandle {
         receiver.await.unwrap_or(Err(RequestFailure::Stopped))
     }
 
-    /// Checks a proposal against the request size limit and the capacity of the node's queue.
+    /// Checks a proposal's size against `--max-request-bytes` and the most that the node can queue.
     ///
     /// # Errors
     /// Returns `RequestTooLarge` if the proposal exceeds the limit.
@@ -552,8 +557,11 @@ impl NodeHandle {
         self.request_turn();
     }
 
-    /// Gets the queued requests to the node. The caller may hold its connection's lock and have
-    /// more requests, so a network thread does that a little later.
+    /// Gets the queued requests to the node.
+    ///
+    /// A network thread tries to run the node itself, but only after its ready tasks, because the
+    /// caller may hold its connection's lock and have more requests. Other threads wake the
+    /// consensus thread.
     fn request_turn(&self) {
         let errand = || {
             let lender = Arc::clone(&self.lender);

@@ -51,6 +51,8 @@ impl NodeHandle {
         }
 
         let message = wire::decode(message).map_err(ReceiveError::Malformed)?;
+        // If the node is free, this thread handles the message. Otherwise it is returned and
+        // queued.
         let Some(Errand::Message(message)) = self.lender.try_run(Errand::Message(message)) else {
             return Ok(());
         };

@@ -43,10 +43,13 @@ impl ClientPresence {
 }
 
 impl PresenceObserver {
+    /// Returns the observer of this task's client. Outside a scope, that client never counts as
+    /// gone.
     pub(crate) fn current() -> Self {
         CURRENT.try_with(Self::clone).unwrap_or_default()
     }
 
+    /// Returns true if the client's `ClientPresence` was dropped, and false if it never had one.
     pub(crate) fn has_left(&self) -> bool {
         self.presence.as_ref().is_some_and(|presence| presence.strong_count() == 0)
     }

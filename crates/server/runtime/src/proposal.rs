@@ -175,6 +175,8 @@ impl<P: Proposer> WaiterCallback<Applied> for ProposalCallback<P> {
         self.presence.has_left() || !self.proposer.is_awaited()
     }
 
+    /// Returns the channel for the write's effect if it is applied after its timeout. `Lock` and
+    /// `Campaign` use it to delete a key that they wrote late.
     fn late_effect(&self) -> Option<mpsc::Sender<Effect>> {
         self.presence.late_effect.clone()
     }
@@ -220,7 +222,8 @@ fn is_lost(failure: RequestFailure) -> bool {
     }
 }
 
-/// Returns the metric label of a request.
+/// Returns the kind of a request, which determines its metric label and its urgency. Returns `None`
+/// for the others, such as auth requests.
 fn kind_of(request: &InternalRaftRequest) -> Option<RequestKind> {
     let kinds = [
         (request.put.is_some(), RequestKind::Put),

@@ -49,6 +49,8 @@ pub(super) fn leader_record(id: NodeId, before: NodeId, now: NodeId, term: Term)
     record!(Info, text).named(LOGGER)
 }
 
+/// Formats a Raft event on node `id`. Events that etcd has use its exact wording, because operators
+/// and tools search for it.
 fn text(id: NodeId, notice: &Notice) -> String {
     match notice {
         Notice::Started { peers, term, commit, applied, last } => {
@@ -122,6 +124,7 @@ fn text(id: NodeId, notice: &Notice) -> String {
     }
 }
 
+/// Formats the event that a member that lost its log has recovered it from the leader.
 fn refilled(id: NodeId, last: &EntryId) -> String {
     let EntryId { index, term } = last;
     format!("{id} [logterm: {term}, index: {index}] has a complete log again and resumes voting")
@@ -178,6 +181,7 @@ fn role_name(role: Role) -> &'static str {
     }
 }
 
+/// Returns etcd's name for the vote request, for log lines.
 fn request(poll: VoteKind) -> &'static str {
     match poll {
         VoteKind::Pre => "MsgPreVote",

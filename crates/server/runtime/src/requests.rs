@@ -67,6 +67,8 @@ impl QueuedRequest {
     }
 
     /// Returns false if the node may read stored values or scan all leases for this request.
+    ///
+    /// Such a request can be slow, so a network thread must leave it to the consensus thread.
     fn is_light(&self) -> bool {
         match self {
             Self::Propose { data, .. } => !Store::checks_values(data),
@@ -133,7 +135,8 @@ impl RequestBatch {
         self.requests.is_empty() && self.reads.is_empty()
     }
 
-    /// Returns whether an event loop may pass these requests to the node.
+    /// Returns whether these requests are few and cheap enough for a network thread to pass them to
+    /// the node itself, instead of waking the consensus thread.
     pub(crate) fn is_light(&self, count_max: usize) -> bool {
         self.requests.len() + self.reads.len() <= count_max
             && self.requests.iter().all(QueuedRequest::is_light)
@@ -183,7 +186,8 @@ impl ClientRequestQueue {
         queue.waiting.reads.push(waiter);
     }
 
-    /// Returns admission tickets to the consensus thread. Returns true if the caller must wake it.
+    /// Hands back the admission capacity of writes whose responses were delivered. Returns true if
+    /// other writes wait for it, so that the caller must wake the consensus thread.
     pub(crate) fn push_tickets(&self, tickets: &[AdmissionTicket]) -> bool {
         let mut queue = self.lock();
         queue.waiting.tickets.extend_from_slice(tickets);

@@ -40,6 +40,8 @@ impl ClientWaiters for RuntimeWaiters {
         waiter.is_abandoned()
     }
 
+    /// Returns a waiter for the case that a timed-out write is still applied, or `None` if neither
+    /// the audit log nor the handler needs that outcome.
     fn late_waiter(id: u64, timed_out: &Self::Write) -> Option<Self::Write> {
         let is_audited = timed_out.is_audited;
         // A `Lock` or `Campaign` that timed out must delete a key that it wrote late.
@@ -128,6 +130,7 @@ impl<T> Waiter<T> {
 }
 
 impl<T> Drop for Waiter<T> {
+    /// Fails a waiter that was never called, so that every callback runs exactly once.
     fn drop(&mut self) {
         if let Some(then) = self.then.take() {
             then.call(Err(RequestFailure::Stopped));
@@ -153,6 +156,7 @@ enum QueuedResponse {
 }
 
 impl QueuedResponse {
+    /// Returns the queue of the thread that must run the callback, or `None` if any thread may.
     fn queue(&self) -> Option<&Arc<ResponseQueue>> {
         match self {
             Self::Write(waiter, _) => waiter.queue.as_ref(),
@@ -162,6 +166,7 @@ impl QueuedResponse {
         }
     }
 
+    /// Returns a write's share of the admission window, to release once the response is delivered.
     fn ticket(&self) -> Option<AdmissionTicket> {
         if let Self::Write(waiter, _) = self { Some(waiter.ticket) } else { None }
     }
@@ -197,6 +202,7 @@ struct QueueState {
 struct CloseOnDrop(Arc<ResponseQueue>);
 
 impl Drop for CloseOnDrop {
+    /// Closes the response queue, and fails its undelivered waiters with `Stopped`.
     fn drop(&mut self) {
         let closed = QueueState { is_closed: true, ..QueueState::default() };
         // Dropping a waiter calls it, so do that outside the lock.
@@ -327,6 +333,8 @@ impl ResponseBatch {
         }
     }
 
+    /// Groups a response with the others for its network thread. If its waiter has no such thread,
+    /// delivers it at once and keeps its admission ticket for `send` to return.
     fn push(&mut self, response: QueuedResponse) {
         let Some(queue) = response.queue() else {
             self.delivered.extend(response.ticket());
@@ -346,6 +354,7 @@ impl ResponseBatch {
 }
 
 impl Drop for ResponseBatch {
+    /// Sends the responses, with at most one wakeup per network thread.
     fn drop(&mut self) {
         for (queue, responses) in self.queues.drain(..) {
             queue.push(responses);

@@ -62,6 +62,7 @@ pub(crate) fn scrub(
 
             // A read may have failed in a file that this scrub had already passed.
             let is_stale = corruption.reports() != reports;
+            // While store files are corrupt, the WAL retains extra segments for a salvage.
             let hold_log = |holds| drop(inputs.send(Input::HoldLog(holds).into()));
             match result {
                 Err(ScrubError::CorruptStore(_)) => hold_log(true),
@@ -85,6 +86,7 @@ pub(crate) fn scrub(
                     drop(inputs.send(Input::RepairCheckpoint.into()));
                     log::warn!("scrub found corruption; writing a new checkpoint",
                         "error" => reason.clone());
+                    // An earlier finding has already requested a repair, which did not help.
                     let kind = match corruption.found() {
                         Some(_) => FindingKind::DataLost,
                         None => FindingKind::Repairable,
@@ -141,6 +143,8 @@ fn scrub_once(
     Ok(files)
 }
 
+/// Verifies the newest checkpoint and returns the number of its segments. One that is known to have
+/// existed counts even if it is not listed, so that its loss is found.
 fn scrub_store(
     fs: &dyn FileSystem,
     dir: &Path,
@@ -181,6 +185,8 @@ fn retry_if_removed(
     Err(ScrubError::Incomplete("checkpoints kept removing the files to be read".to_owned()))
 }
 
+/// Verifies the WAL after the newest checkpoint by reading it. Only the same error twice counts as
+/// corruption.
 fn scrub_log(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), ScrubError> {
     // Segments before the newest checkpoint are only kept for backups and lagging followers.
     let read = || {

@@ -23,6 +23,9 @@ struct RecordedPoints {
 
 impl StatePoints {
     /// Returns the kept state hashes and the `current` one, oldest first.
+    ///
+    /// Omits the hashes of entries that were in the log at startup, which may differ between
+    /// members.
     pub fn recent(&self, current: StatePoint) -> Vec<StatePoint> {
         let recorded = self.locked();
         let older = recorded.points.iter().copied().filter(|point| point.index < current.index);

@@ -33,6 +33,9 @@ pub struct VolumeFlusher {
 
 impl VolumeFlusher {
     /// Returns a flusher if `client` is on this machine. A Unix socket has no address.
+    ///
+    /// A local client may save a snapshot to the WAL's volume, where one large sync at its end
+    /// would stall the WAL. The flusher writes that data out in steps.
     pub fn for_client(
         client: Option<SocketAddr>,
         wal_dir: PathBuf,
@@ -49,7 +52,10 @@ impl VolumeFlusher {
         Self { schedule, flush: Arc::new(flush), remaining_bytes: FIRST_STEP_BYTES, pending: None }
     }
 
-    /// Records that `bytes` bytes were sent, and waits if the disk is behind.
+    /// Records that `bytes` bytes of a snapshot were sent to a local client.
+    ///
+    /// While the WAL is in use, flushes its volume every `STEP_BYTES`, so that the client's final
+    /// sync cannot stall it. Skips a flush if the previous one does not finish within `WAIT_MAX`.
     pub async fn sent(&mut self, bytes: usize) {
         self.remaining_bytes = self.remaining_bytes.saturating_sub(bytes as u64);
         if self.remaining_bytes > 0 || !self.schedule.has_writers(Instant::now()) {

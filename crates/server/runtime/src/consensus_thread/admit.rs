@@ -91,6 +91,8 @@ impl ConsensusThread {
         });
     }
 
+    /// Passes an admitted write to the node. Its waiter carries `ticket`, its share of the
+    /// admission window, until the response is delivered.
     fn propose(&mut self, write: PendingWrite, ticket: AdmissionTicket) {
         let PendingWrite { id, data, mut waiter, .. } = write;
         waiter.ticket = ticket;

@@ -17,6 +17,8 @@ const BORROWED_BATCH_MAX: u64 = 8;
 pub(super) type SharedConsensus = Mutex<Option<ConsensusThread>>;
 
 impl LendableNode for SharedConsensus {
+    /// Runs `errand` on the calling thread, which saves waking the consensus thread. Returns the
+    /// errand if the node is busy or stopped, and `None` if it was taken.
     fn try_run(&self, errand: Errand) -> Option<Errand> {
         let Ok(mut guard) = self.try_lock() else { return Some(errand) };
         let Some(consensus) = guard.as_mut().filter(|it| it.can_lend()) else {
@@ -34,8 +36,8 @@ impl LendableNode for SharedConsensus {
 }
 
 impl ConsensusThread {
-    /// Returns whether the consensus thread waits for nothing but its next tick. A message must
-    /// also not overtake the queued ones.
+    /// Returns whether another thread may run the node: only if the consensus thread waits for
+    /// nothing but its next regular tick. A message must also not overtake the queued ones.
     fn can_lend(&self) -> bool {
         self.receiver.is_empty()
             && self.batch.is_empty()
@@ -46,7 +48,8 @@ impl ConsensusThread {
             && !self.node.wants_turn()
     }
 
-    /// Returns false if work remains for the consensus thread.
+    /// Handles `errand` and runs turns on a thread that has borrowed the node, as long as the work
+    /// is small. Returns false if work remains for the consensus thread.
     fn run_errand(&mut self, errand: Errand) -> bool {
         // Only the log thread may apply entries. The other borrowers are event loops.
         let mut entries_max = 0;
