@@ -91,7 +91,7 @@ pub fn is_txn_serializable(request: &TxnRequest) -> bool {
     })
 }
 
-/// Returns whether the request asks for ascending key order, which needs no sorting.
+/// Returns whether the request has no sort order, whatever its target, or ascending key order.
 pub(crate) fn has_key_order(request: &RangeRequest) -> bool {
     request.sort_order == SortOrder::None as i32
         || (request.sort_target == SortTarget::Key as i32

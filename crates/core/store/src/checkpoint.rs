@@ -175,10 +175,13 @@ impl Checkpoint {
     }
 
     /// Makes this checkpoint write all keys again, so that it depends on no earlier key file.
+    ///
+    /// A repair needs this, because an earlier key file may be corrupt.
     pub fn discard_key_files(&mut self) {
         self.segments.key_files.clear();
     }
 
+    /// Returns Raft's voters and learners as of the last applied entry.
     pub(crate) fn conf(&self) -> &StoredConfState {
         &self.conf
     }
@@ -213,7 +216,8 @@ impl Checkpoint {
         job::write(fs, dir, self, job::WriteTarget::Checkpoint(None), options, pace)
     }
 
-    /// Like [`Self::write_paced`], but refers to large values in `log` instead of copying them.
+    /// Like [`Self::write_paced`], but hard-links the WAL segments of `log` that consist mostly of
+    /// large, incompressible values, instead of copying those values.
     pub fn write_linked(
         &self,
         fs: &dyn FileSystem,

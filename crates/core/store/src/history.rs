@@ -137,6 +137,7 @@ impl History {
         }
 
         self.size += bytes.len();
+        // Estimate the bytes that a checkpoint can link from the WAL instead of copying them.
         // Probing every record would cost 3 % of a small put.
         let samples =
             (self.unflushed_bytes % LINKABLE_SAMPLE_BYTES + bytes.len()) / LINKABLE_SAMPLE_BYTES;
@@ -157,6 +158,7 @@ impl History {
         self.view.tail_len += 1;
     }
 
+    /// Returns whether the next record needs a new chunk.
     fn tail_is_finished(&self) -> bool {
         let Some(tail) = self.view.chunks.last() else { return true };
         let has_free_slot = match &tail.records {
@@ -169,6 +171,7 @@ impl History {
         !has_free_slot || tail.first < self.flush_boundary || self.tail_bytes >= chunk::CHUNK_BYTES
     }
 
+    /// Completes the tail chunk, and starts an empty one for the record at revision `first`.
     fn begin_chunk(&mut self, first: Revision) {
         if let Some(sealed) = self.view.chunks.len().checked_sub(1) {
             // The tail's length is kept only in the view, so that appends never modify a shared
@@ -258,6 +261,8 @@ impl History {
         self.unflushed_bytes
     }
 
+    /// Estimates the bytes of large, incompressible records appended since the last `seal`. A
+    /// checkpoint can hard-link their WAL segments instead of copying the values.
     pub(crate) fn linkable_bytes(&self) -> usize {
         self.linkable_bytes
     }

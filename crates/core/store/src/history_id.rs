@@ -52,6 +52,7 @@ impl HistoryChange {
         read_private(&change.context, HISTORY_KEY)
     }
 
+    /// Encodes the change as the context of the `ConfChange` that carries it through the log.
     pub(crate) fn to_json(self) -> String {
         write_private(HISTORY_KEY, &self)
     }
@@ -70,23 +71,27 @@ impl HistoryChange {
 }
 
 impl Store {
-    /// Returns the history that this state belongs to.
+    /// Returns the ID of the founding, restore or forced start that this state descends from.
     pub fn history_id(&self) -> HistoryId {
         self.history_id
     }
 
-    /// Sets the history of a state that was saved as an etcd database, which has none.
+    /// Sets the history ID of a state that was saved as an etcd database, which stores none.
     pub fn set_history_id(&mut self, history: HistoryId) {
         assert_eq!(self.history_id, HistoryId::UNKNOWN, "only a forced start replaces a history");
         self.history_id = history;
     }
 
-    /// Returns whether the next request in the log names the history.
+    /// Returns whether the history ID still lacks its name, as after a founding or restore. A hash
+    /// of the next request in the log provides it.
     pub fn awaits_history_name(&self) -> bool {
         self.history_id.origin.is_some() && self.history_id.name.is_none()
     }
 
-    /// Returns the history as it would be after the encoded `request`.
+    /// Returns the history ID as it would be after the encoded `request`.
+    ///
+    /// A hash of the first request after a founding or restore becomes the name, which tells apart
+    /// clusters that started from the same state.
     pub fn history_id_after(&self, request: &[u8]) -> HistoryId {
         if !self.awaits_history_name() {
             return self.history_id;
@@ -96,12 +101,16 @@ impl Store {
         HistoryId { name: Some(first_bytes(hash)), ..self.history_id }
     }
 
-    /// Makes this state the origin of a history. Reads every record. If one is unreadable, the
-    /// history is unknown, and writing the state reports the error.
+    /// Starts a new history ID from a digest of this state, as after a restore.
+    ///
+    /// Reads every record. If one is unreadable, the history is unknown, and writing the state
+    /// reports the error.
     pub fn start_history(&mut self) {
         self.history_id = HistoryId { origin: self.digest(), name: None };
     }
 
+    /// Returns the origin of a history ID that starts at this state: a hash of the state, or a new
+    /// cluster's origin if it is empty. Returns `None` if a record is unreadable.
     fn digest(&self) -> Option<u64> {
         let view = self.view();
         let point = view.state_point();

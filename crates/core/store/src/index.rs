@@ -61,6 +61,7 @@ impl TreeValue for KeyState {
 }
 
 impl KeyMetadata {
+    /// Returns whether the key currently exists. Revision 0 means that it was never written.
     pub(crate) fn is_live(&self) -> bool {
         !self.tombstone && self.modified.main > 0
     }
@@ -103,7 +104,8 @@ impl KeyState {
         self.push(KeyMetadata { modified: revision, tombstone: true, ..KeyMetadata::default() });
     }
 
-    /// Appends a change loaded from a checkpoint, with its stored metadata.
+    /// Appends a change with the given metadata, as when loading it, instead of deriving the create
+    /// revision and version from the previous change.
     pub(crate) fn restore(&mut self, change: KeyChange, created: i64, version: i64, lease: i64) {
         let KeyChange { revision, tombstone } = change;
         self.push(KeyMetadata { modified: revision, tombstone, created, version, lease });

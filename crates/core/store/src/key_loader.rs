@@ -122,6 +122,7 @@ impl ChunkBuilder {
         self.chunks
     }
 
+    /// Turns the collected locations, if any, into a chunk whose records are on disk and uncached.
     fn end_chunk(&mut self) {
         let locations = std::mem::take(&mut self.chunk).finish();
         self.chunks.extend(locations.map(|locations| Chunk::flushed(locations, None)));

@@ -81,6 +81,8 @@ impl RecordEncoder {
         self.encode(bytes_len(key.len()), |out| put_bytes(out, KEY, key))
     }
 
+    /// Returns the `length` bytes that `write` produces. Small records share a block, so that they
+    /// do not fragment the heap.
     fn encode(&mut self, length: usize, write: impl FnOnce(&mut BytesMut)) -> Bytes {
         if length > SHARED_MAX {
             let mut own = BytesMut::with_capacity(length);
@@ -132,6 +134,7 @@ pub(crate) fn length(key_bytes: usize, numbers: [i64; 4], value_bytes: usize) ->
 /// Returns the length of a value, given the encoded size of its field including the tag and length
 /// prefix.
 pub(crate) fn value_length(field_bytes: usize) -> usize {
+    // The tag and the length prefix take 2 to 6 bytes. An empty value has no field.
     let mut candidates = (2..=6).map(|head_bytes| field_bytes.saturating_sub(head_bytes));
     candidates.find(|bytes| bytes_len(*bytes) == field_bytes).unwrap_or(0)
 }
@@ -201,6 +204,7 @@ fn is_put_at(record: &Bytes, pair: &KeyValue, main: i64) -> bool {
     record.is_empty() || fits
 }
 
+/// Returns the encoded size of a protobuf field with `bytes` of content. An empty field is omitted.
 fn bytes_len(bytes: usize) -> usize {
     if bytes == 0 { 0 } else { 1 + encoded_len_varint(bytes as u64) + bytes }
 }
@@ -215,6 +219,7 @@ fn put_bytes(out: &mut BytesMut, tag: u8, bytes: &[u8]) {
     if !bytes.is_empty() {
         out.put_u8(tag);
         put_varint(out, bytes.len() as u64);
+        // Short copies avoid glibc's `rep movsb`, which can be very slow on AMD Zen 3.
         for piece in bytes.chunks(COPY_BYTES) {
             out.put_slice(piece);
         }

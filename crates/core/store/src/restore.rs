@@ -36,6 +36,7 @@ impl Store {
     /// refers to a term of the old log. Once the new log reached that term, the next leader would
     /// trust the checkpoint despite later renewals.
     fn restart_log(&mut self, members: usize) {
+        // The new log starts with one entry per member, at term 1.
         self.applied = (members as u64, 1);
         self.history_id = HistoryId::UNKNOWN;
 

@@ -203,6 +203,7 @@ impl Salvage {
             EntryData::ConfChange(_) => EntryWrites::default(),
         };
         let keys = self.keys_of(&writes);
+        // Until something is lost, each entry has the same outcome as it had on the member.
         let is_exact = self.report.losses.is_empty();
         if !is_exact {
             for put in &writes.puts {
@@ -215,6 +216,7 @@ impl Salvage {
             Ok(applied) if applied.result.is_err() || writes.is_conditional => {
                 self.mark_uncertain(keys)
             }
+            // An unconditional write decides the state of its keys, whatever was lost before.
             Ok(_) => {
                 for key in &keys {
                     self.report.keys.remove(key);
@@ -311,10 +313,13 @@ impl Salvage {
         put.chain(deleted).chain(revoked.iter().flat_map(|lease| lease.keys())).collect()
     }
 
+    /// Reports that a write of each of `keys` may be missing or misapplied.
     fn mark_uncertain(&mut self, keys: Vec<Vec<u8>>) {
         self.report.keys.extend(keys.into_iter().map(|key| (key, KeyLoss::Uncertain)));
     }
 
+    /// Grants lease `id` with a default TTL if it does not exist, because its grant may be lost.
+    /// `finish` reports the keys of such a lease as uncertain.
     fn assume_lease(&mut self, id: i64) {
         if self.store.leases.grant(id, UNKNOWN_LEASE_TTL_S).is_ok() {
             self.unknown_leases.insert(id);

@@ -63,7 +63,7 @@ impl KeySums {
         self.live = self.live.wrapping_sub(old).wrapping_add(new);
     }
 
-    /// Adds a key loaded from storage to the sum.
+    /// Adds a key loaded from storage to the sum. `known` is its hash input, or `None` if deleted.
     pub(crate) fn restore(&mut self, known: Option<[u64; 5]>) {
         self.replace(None, known);
     }

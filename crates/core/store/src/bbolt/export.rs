@@ -29,7 +29,7 @@ impl Checkpoint {
     /// Starts exporting this state as an etcd database file.
     ///
     /// # Errors
-    /// Fails if a stored record is unreadable.
+    /// Fails if a row exceeds the limits of the format.
     pub fn export(&self) -> Result<DbExport, ExportError> {
         DbExport::new(self.view().clone(), self.conf())
     }
@@ -96,6 +96,7 @@ impl DbExport {
         &self.storage_version
     }
 
+    /// Returns the next chunk of the database file, or `None` at its end or after an error.
     fn step(&mut self) -> Result<Option<Bytes>, ExportError> {
         let Some(writer) = &mut self.writer else { return Ok(None) };
         loop {

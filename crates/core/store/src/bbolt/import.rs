@@ -272,6 +272,8 @@ impl DbImport {
         replayed
     }
 
+    /// Builds the store with the membership and v2 store of `cluster`. `term` is the term of the
+    /// file's last applied entry.
     fn load(self, term: u64, cluster: ClusterMetadata) -> LoadedStore {
         let Self { kv, leases, alarms, auth, index, .. } = self;
         let conf = cluster.membership().conf();
@@ -370,6 +372,7 @@ impl<'a> RowReader<'a> {
         StoredConfState::from_json(value).map_err(|reason| self.bad_row(META, reason))
     }
 
+    /// Reads the compact revision in row `key` of the `meta` bucket.
     fn revision(self, key: &[u8]) -> Result<i64, ImportError> {
         let Some(value) = self.value(META, key)? else { return Ok(NEVER_COMPACTED) };
         let change = read_row_key(&value).ok_or_else(|| self.bad_row(META, "not a revision"))?;
@@ -386,7 +389,7 @@ impl<'a> RowReader<'a> {
             if key != lease.id.to_be_bytes().as_slice() || lease.id == 0 {
                 return Err(self.bad_row(LEASE, "the lease ID is zero or differs from its key"));
             }
-            // etcd persists the negative remaining TTLs that quoin logs. See `Rows::leases`.
+            // quoin logs a Raft term as a negative remaining TTL, which etcd persists. Ignore it.
             leases.restore(lease.id, lease.ttl, lease.remaining_ttl.max(0));
         }
         Ok(leases)

@@ -161,6 +161,8 @@ pub(crate) fn remove_staged_and_spooled(
     Ok(())
 }
 
+/// Converts the received etcd database at `path` into a staged snapshot in `dir`, and loads that.
+/// The snapshot becomes a checkpoint only if Raft accepts it.
 fn import_and_stage(
     fs: &dyn FileSystem,
     dir: &Path,

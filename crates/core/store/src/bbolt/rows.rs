@@ -123,6 +123,7 @@ impl DbRows {
         named.map(|version| version.to_string()).unwrap_or_default()
     }
 
+    /// Returns the rows of the buckets that sort before `key`: alarms, auth and cluster settings.
     fn before_records(&self) -> Vec<DbRow> {
         let membership = self.view.membership();
         let alarms = self.view.alarms(AlarmType::None).into_iter();
@@ -153,6 +154,7 @@ impl DbRows {
         rows
     }
 
+    /// Returns a batch of the `key` bucket from revision `from`, and advances the cursor past it.
     fn records(&mut self, from: Revision) -> Result<Vec<DbRow>, Error> {
         let mut rows = Vec::with_capacity(BATCH_ROWS);
         let mut size = 0;
@@ -171,6 +173,7 @@ impl DbRows {
         Ok(rows)
     }
 
+    /// Returns a batch of the `lease` bucket from ID `from`, and advances the cursor past it.
     fn leases(&mut self, from: u64) -> Vec<DbRow> {
         let mut rows = Vec::new();
         for Lease { id, ttl_s, remaining_ttl_s, .. } in leases(&self.view, from) {
@@ -187,6 +190,7 @@ impl DbRows {
         rows
     }
 
+    /// Returns the rows of the buckets that sort after `lease`: members, removed IDs and `meta`.
     fn after_leases(&self) -> Vec<DbRow> {
         let membership = self.view.membership();
         let members = membership.members();

@@ -29,7 +29,7 @@ impl<'a> DbUpdate<'a> {
         Self { view, rows: DbRows::with_v2(view.clone(), &view.conf()) }
     }
 
-    /// Returns the size of a new file.
+    /// Returns the size of the database if it is written from scratch instead of appended to.
     pub fn compact_bytes(&self) -> Result<u64, ExportError> {
         Ok(DbExport::from_rows(self.rows.clone())?.file_bytes())
     }
@@ -39,7 +39,7 @@ impl<'a> DbUpdate<'a> {
         Ok(self.visit_pages::<ExportError>(old, |_| Ok(()))?.file_bytes())
     }
 
-    /// Passes the bytes to add to the file `old` to `append`, and returns the new index.
+    /// Passes the bytes to add to the file `old` to `append`, and returns its new page index.
     ///
     /// `old` must be empty, or hold a state that the view [continues](View::continues).
     pub fn write<E: From<ExportError>>(
@@ -61,6 +61,8 @@ impl<'a> DbUpdate<'a> {
         Ok(index)
     }
 
+    /// Calls `visit` for each page that must be added to the file `old` to hold this view, and
+    /// returns the resulting page index. Unchanged pages are reused, and no record is read.
     fn visit_pages<E: From<ExportError>>(
         &self,
         old: &PageIndex,
@@ -80,6 +82,7 @@ impl<'a> DbUpdate<'a> {
 
 /// Returns a function that reads the record of a row. It is fastest for consecutive rows.
 fn record_reader(view: &View) -> impl FnMut(&[u8]) -> Result<Bytes, ExportError> + '_ {
+    // Start with an exhausted iterator, so that the first call seeks.
     let mut records = view.history.iter_from(Revision::first_of(i64::MAX));
     move |key| {
         let revision = read_row_key(key).expect("only records are read").revision;

@@ -52,13 +52,14 @@ impl DbExport {
     /// used.
     ///
     /// # Errors
-    /// Fails if a stored record is unreadable.
+    /// Fails if a row exceeds the limits of the format.
     pub fn with_v2(view: View, conf: &StoredConfState) -> Result<Self, ExportError> {
         Self::from_rows(DbRows::with_v2(view, conf))
     }
 }
 
 impl DbRows {
+    /// Like `new`, but if the v2 store has been used, embeds it in a `meta` row that etcd ignores.
     pub(super) fn with_v2(view: View, conf: &StoredConfState) -> Self {
         if !view.v2().is_used() {
             return Self::new(view, conf);
@@ -85,6 +86,7 @@ pub(super) fn current_content(row: &Bytes, index: u64, revision: i64) -> Option<
 
 /// Builds a v2 store from a row's payload, taking the event history and statistics from `rest`.
 pub(super) fn decode(content: Bytes, rest: &V2Store) -> Result<V2Store, String> {
+    // Version 1 of the row is etcd's JSON, which has its own events and statistics.
     if content.starts_with(b"{") {
         return V2Store::from_json(&content);
     }
@@ -104,6 +106,8 @@ pub(super) fn decode(content: Bytes, rest: &V2Store) -> Result<V2Store, String> 
     V2Store::restored(index, rest.stats(), nodes.into_iter().map(row), history)
 }
 
+/// Returns the prefix of the v2 store's row: the database's applied index and revision. etcd keeps
+/// the row without updating it, so a mismatch shows that the row is stale.
 fn row_header(index: u64, revision: i64) -> Vec<u8> {
     [index.to_be_bytes(), revision.to_be_bytes()].concat()
 }

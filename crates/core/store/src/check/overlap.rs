@@ -102,6 +102,7 @@ impl Deletes {
         }
     }
 
+    /// Returns whether `key` is in one of the deleted ranges.
     fn cover(&self, key: &[u8]) -> bool {
         let before =
             self.ends.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back();

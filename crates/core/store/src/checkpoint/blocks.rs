@@ -29,6 +29,7 @@ pub(super) fn trailer_block(offset: u64) -> Bytes {
     framed(offset, 0, &total.to_le_bytes())
 }
 
+/// Prepends a block header to `payload`. `length` is the payload's size, or 0 to mark the trailer.
 fn framed(offset: u64, length: u32, payload: &[u8]) -> Bytes {
     let mut block = BytesMut::with_capacity(BLOCK_HEAD_BYTES + payload.len());
     block.put_u32_le(length);

@@ -32,7 +32,8 @@ struct CopyLimits {
     disk_bytes: u64,
 }
 
-/// Selects from `listed` the segments whose copies fit in `room_bytes`.
+/// Selects the segments whose live records a checkpoint copies, so that it can delete their files:
+/// mostly dead ones, and short ones if there are many. The copies must fit in `room_bytes` of disk.
 pub(super) fn select<'a>(
     listed: impl Iterator<Item = &'a ListedSegment>,
     full_segment_bytes: u64,

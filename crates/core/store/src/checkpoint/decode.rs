@@ -72,6 +72,8 @@ pub(crate) fn load_head(fs: &dyn FileSystem, path: &Path) -> Result<Store, Check
     head(&mut BlockReader::open(fs, path)?).map(|(loaded, _)| loaded.store)
 }
 
+/// Loads the checkpoint at `path`. `open` opens each of its segments, and so decides whether a
+/// corrupt or missing one is an error.
 fn load_with(
     fs: &dyn FileSystem,
     path: &Path,
@@ -129,6 +131,7 @@ pub(super) fn verify(
     Ok(segments)
 }
 
+/// Reads the format version of the checkpoint at `path`.
 pub(super) fn format(fs: &dyn FileSystem, path: &Path) -> Result<u32, CheckpointError> {
     head(&mut BlockReader::open(fs, path)?).map(|(_, version)| version)
 }
@@ -234,6 +237,7 @@ fn alarm(content: &mut BlockReader) -> Result<AlarmMember, CheckpointError> {
     Ok(AlarmMember { alarm: content.i32()?, member_id: content.u64()? })
 }
 
+/// Reads the leases, each as ID, TTL and remaining TTL. Loading the keys attaches them later.
 fn leases(content: &mut BlockReader) -> Result<Leases, CheckpointError> {
     let mut leases = Leases::default();
     loop {
@@ -254,6 +258,8 @@ struct RecordRow {
     lease: i64,
 }
 
+/// Reads a checkpoint's inline records into a history, and returns it with the rows from which the
+/// key index is built. `newest` is the checkpoint's current revision.
 fn records(
     content: &mut BlockReader,
     newest: i64,

@@ -33,7 +33,8 @@ pub(super) struct IndexFile<'a> {
 /// Receives each key with its state and the locations of its records.
 pub(super) type KeySink<'a> = dyn FnMut(&[u8], KeyState, &[SegmentLocation<'_>]) + 'a;
 
-/// Loads the part of an index-form checkpoint that follows the common header.
+/// Loads the key index and the record locations that follow a checkpoint's header, and attaches the
+/// keys to `leases`. The records stay in their segments.
 pub(super) fn load(
     content: &mut BlockReader,
     source: IndexFile<'_>,
@@ -59,7 +60,8 @@ pub(super) fn load(
     Ok((builder.finish(), History::from_segments(chunks, segments)))
 }
 
-/// Reads and validates the same part, and returns the files that it lists.
+/// Reads and validates the file lists and key rows that follow a checkpoint's header. Passes each
+/// key to `sink` in order, and returns the listed segments and key files.
 pub(super) fn read(
     content: &mut BlockReader,
     source: IndexFile<'_>,
@@ -81,6 +83,7 @@ pub(super) fn read(
     let opened = key_files.iter().map(|file| open_key_file(source, file, &segments));
     let mut opened = opened.collect::<Result<Vec<_>, _>>()?;
 
+    // The rows are in the key files, or in the checkpoint itself if it has none.
     let mut decoders: Vec<_> = opened
         .iter_mut()
         .map(|(content, segments)| RowDecoder::new(content, source.newest, true, segments))
@@ -101,6 +104,8 @@ pub(super) fn read(
     Ok(SegmentList { by_number, next_number, key_files, compacted, dictionary: None })
 }
 
+/// Reads one entry of a checkpoint's segment list and opens that segment. `is_current` is false for
+/// the older formats, which lack the sizes of the value file and the compression dictionaries.
 fn listed(
     content: &mut BlockReader,
     is_current: bool,
@@ -125,6 +130,7 @@ fn listed(
     })
 }
 
+/// Reads a checkpoint's reference to a key file, which holds rows of the key index.
 fn key_file(content: &mut BlockReader) -> Result<KeyFile, CheckpointError> {
     Ok(KeyFile { number: content.u64()?, length: content.u64()?, digest: content.u32()? })
 }

@@ -20,7 +20,8 @@ pub(super) struct KeyRow<'a> {
 }
 
 impl<'a> KeyRow<'a> {
-    /// Adds a change, or replaces its location. Returns true if it is the key's last change.
+    /// Adds a change, or replaces its location. Returns true if it is newer than all changes so
+    /// far. `location` is `None` if its segment was rewritten; a later file then has the new one.
     fn add(&mut self, revision: Revision, location: Option<SegmentLocation<'a>>) -> bool {
         if self.changes.last().is_none_or(|last| last.0 < revision) {
             self.changes.push((revision, location));
@@ -34,7 +35,8 @@ impl<'a> KeyRow<'a> {
         false
     }
 
-    /// Replaces `locations` with those of the changes, and returns the state of `key`.
+    /// Validates and returns the index entry of `key`, and empties this row for the next key.
+    /// Replaces `locations` with those of the key's records.
     pub(super) fn finish(
         &mut self,
         key: &[u8],
@@ -80,6 +82,9 @@ pub(super) struct RowDecoder<'a> {
 }
 
 impl<'a> RowDecoder<'a> {
+    /// Creates a decoder of rows up to main revision `newest`. `has_packing` is whether the format
+    /// has compressed or linked records. Rows refer to `segments` by position, and `None` stands
+    /// for a segment that has since been rewritten.
     pub(super) fn new(
         content: &'a mut BlockReader,
         newest: i64,
@@ -138,6 +143,8 @@ impl<'a> RowDecoder<'a> {
         Ok(())
     }
 
+    /// Reads the key's change that follows the one at `last`. The location is `None` if its segment
+    /// has since been rewritten; a later key file then has the new one.
     fn change(
         &mut self,
         last: Revision,

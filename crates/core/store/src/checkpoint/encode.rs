@@ -71,6 +71,7 @@ impl CheckpointStream {
         Ok(())
     }
 
+    /// Encodes leases from ID `from` until a block is full, and sets where encoding continues.
     fn put_leases(&mut self, from: i64) {
         let rest = put_leases(&mut self.content, &self.checkpoint.view.leases, from);
         self.next = rest.map_or(StreamSection::V2(V2Encoder::Head), StreamSection::Leases);
@@ -179,6 +180,7 @@ pub(super) fn put_head(out: &mut BytesMut, checkpoint: &Checkpoint, form: Checkp
         put_list(out, witness.record.as_slice(), |out, name| out.put_u64_le(*name));
     }
 
+    // Kind 0 selects all alarms.
     put_list(out, &view.alarms.of_kind(0), |out, alarm| {
         out.put_i32_le(alarm.alarm);
         out.put_u64_le(alarm.member_id);

@@ -141,6 +141,7 @@ impl<'a> BlockWriter<'a> {
         Ok(())
     }
 
+    /// Writes the remaining content and the trailer, and syncs the file. Returns its size in bytes.
     fn finish(mut self) -> Result<u64, CheckpointError> {
         self.flush()?;
         let payload = self.content.split();
@@ -154,6 +155,8 @@ impl<'a> BlockWriter<'a> {
         Ok(self.offset)
     }
 
+    /// Appends a framed block. Frequent syncs keep each one from delaying the WAL for long, and
+    /// `pace` may block to throttle the I/O.
     fn write(&mut self, block: &[u8]) -> Result<(), CheckpointError> {
         self.file.write_at(block, self.offset).map_err(io_error(self.path))?;
         self.offset += block.len() as u64;

@@ -87,7 +87,8 @@ impl<'a> Flush<'a> {
         }
     }
 
-    /// Turns the WAL segments that consist of unflushed values into value files.
+    /// Hard-links the WAL segments that consist mostly of unflushed values, newest first, so that
+    /// those values are not written again. Each gets a segment for the rest of its records.
     pub(super) fn link_values(&mut self, log: &dyn SealedLog) -> Result<(), CheckpointError> {
         let sealed = log.segments();
         if sealed.is_empty() {
@@ -116,8 +117,10 @@ impl<'a> Flush<'a> {
         Ok(())
     }
 
-    /// Copies records into new segments. Returns the updated history view and the chunks that
-    /// moved.
+    /// Writes the unflushed records, and the live records of the segments being replaced, to new
+    /// segments. Returns the updated history view and the chunks that moved.
+    ///
+    /// `room_bytes` is the disk space that garbage collection may use for copies.
     pub(super) fn move_records(
         &mut self,
         room_bytes: u64,
@@ -168,6 +171,7 @@ impl<'a> Flush<'a> {
             self.finish(writer)?;
         }
 
+        // A rewritten segment stays listed only if it has live records that could not be read.
         for number in rewritten {
             if let Some(bytes) = self.stranded.get(&number)
                 && let Some(listed) = self.segments.by_number.get(&number)
@@ -202,6 +206,8 @@ impl<'a> Flush<'a> {
     }
 
     /// Writes an unflushed chunk to segments. Returns `None` if compaction dropped all its records.
+    ///
+    /// If `is_cached`, the returned chunk also keeps the records in memory.
     fn write_new(
         &mut self,
         slots: &[OnceLock<Record>],
@@ -294,6 +300,7 @@ impl<'a> Flush<'a> {
                 if !self.segments.by_number.contains_key(&number) || !error.is_corruption() {
                     return Err(error);
                 }
+                // If the segment's files were deleted, recreate them from the open handles.
                 if self.present.insert(number) {
                     location.segment.restore_files(self.fs, self.dir)?;
                 }
@@ -304,6 +311,8 @@ impl<'a> Flush<'a> {
         wanted.iter().map(read_one).collect()
     }
 
+    /// Writes `record` to a segment and returns its location. A value that is in a hard-linked WAL
+    /// segment is not copied. An incremental checkpoint also collects the change for its key file.
     fn append(&mut self, record: &Record) -> Result<SegmentLocation<'_>, CheckpointError> {
         // A row for a compacted record could revive a key whose tombstone is gone.
         if let Some(changes) = &mut self.changes
@@ -342,12 +351,14 @@ impl<'a> Flush<'a> {
         Ok(number)
     }
 
+    /// Finishes the open segment, if any, and keeps its compression dictionary for the next one.
     fn finish_segment(&mut self) -> Result<(), CheckpointError> {
         let Some(writer) = self.writer.take() else { return Ok(()) };
         self.segments.dictionary = writer.dictionary();
         self.finish(writer)
     }
 
+    /// Completes and syncs the segment of `writer`, and lists it in the new checkpoint.
     fn finish(&mut self, writer: SegmentWriter) -> Result<(), CheckpointError> {
         let listed = writer.finish(&mut *self.pace)?;
         let replaced = self.segments.by_number.insert(listed.segment.number(), listed);

@@ -48,7 +48,8 @@ impl CheckpointForm {
         if version.is_multiple_of(2) { Self::Index } else { Self::WholeState }
     }
 
-    /// Returns the oldest format version that can hold `view`.
+    /// Returns the format version for `view`. The versions with a history ID or a witness are used
+    /// only if it has one, so that older releases can read the file otherwise.
     pub(super) fn version(self, view: &View) -> u32 {
         let has_history_id = view.history_id != HistoryId::UNKNOWN;
         let has_witness = view.membership.witness().is_some();

@@ -176,6 +176,10 @@ struct CheckpointJob<'a> {
 
 impl CheckpointJob<'_> {
     /// Writes the segments, a key file if one is needed, and the checkpoint file.
+    ///
+    /// A key file holds rows of the key index: the changed ones, or all of them if the store is too
+    /// large to keep them in the checkpoint file. `collection_bytes` is the disk space that garbage
+    /// collection may use.
     fn build(
         &self,
         flush: &mut Flush<'_>,

@@ -66,11 +66,15 @@ pub(super) struct Candidates<'a> {
     bytes: u64,
 }
 
+/// Returns a cheap lookup key that matches a put in the WAL to its record: the value's last bytes,
+/// its length and the key. Returns `None` if the value is too short.
 fn fingerprint(key: Bytes, value: &[u8]) -> Option<Fingerprint> {
     Some((*value.last_chunk()?, value.len(), key))
 }
 
 impl<'a> Candidates<'a> {
+    /// Collects the large, incompressible values that are not in a segment yet. A checkpoint looks
+    /// for them in the WAL, to avoid writing them twice.
     pub(super) fn of(view: &'a HistoryView) -> Self {
         let mut all = Self::default();
         for (chunk, len) in view.chunks() {
@@ -90,6 +94,7 @@ impl<'a> Candidates<'a> {
         all
     }
 
+    /// Adds a value to look for in the WAL, unless it is too short for a fingerprint.
     fn insert(&mut self, candidate: Candidate<'a>) {
         let value = &candidate.record[candidate.value.clone()];
         if let Some(key) = record::key(candidate.record).and_then(|key| fingerprint(key, value)) {
@@ -98,6 +103,8 @@ impl<'a> Candidates<'a> {
         }
     }
 
+    /// Removes and returns a record with the key and value of `put`, a request in the WAL. Only the
+    /// last candidate with its fingerprint is compared; a value that is missed is copied instead.
     fn take(&mut self, put: &PutRequest) -> Option<Candidate<'a>> {
         let similar = self.by_fingerprint.get_mut(&fingerprint(put.key.clone(), &put.value)?)?;
         let found = similar.pop_if(|last| last.record[last.value.clone()] == put.value)?;
@@ -105,7 +112,8 @@ impl<'a> Candidates<'a> {
         Some(found)
     }
 
-    /// Links the WAL segment `from` to `to`, if enough of it consists of candidates.
+    /// Hard-links the WAL segment `from` to `to`, if enough of it consists of candidate values.
+    /// Returns `None` if not, or after any error; the candidates then remain to be copied.
     pub(super) fn link(
         &mut self,
         fs: &dyn FileSystem,

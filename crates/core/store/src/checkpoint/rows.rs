@@ -44,6 +44,8 @@ pub(super) struct WrittenChange {
 }
 
 impl WrittenChange {
+    /// Extracts what an incremental key file needs from a record that the checkpoint wrote. `digit`
+    /// is scratch space for `sort`.
     pub(super) fn of(record: &Record) -> Self {
         let pair = record::decode(&record.bytes).expect("stored records are canonical");
         // Copy the key, or it would keep the whole record in memory.
@@ -108,7 +110,8 @@ impl<'a> IndexSource<'a> {
         Ok(())
     }
 
-    /// Encodes rows that list only `changes`.
+    /// Encodes the rows of an incremental key file. They list only `changes`, whose records this
+    /// checkpoint wrote or moved.
     pub(super) fn encode_changes(
         self,
         mut changes: Vec<WrittenChange>,
@@ -131,7 +134,8 @@ impl<'a> IndexSource<'a> {
         Ok(())
     }
 
-    /// Appends the revisions of a key's row, and returns the numbers of the last one.
+    /// Appends the key's revisions that survive compaction, and returns its current create
+    /// revision, version and lease.
     fn push_revisions(
         self,
         slot: &Slot<'_, KeyState>,

@@ -50,6 +50,7 @@ impl V2Encoder {
     }
 }
 
+/// Encodes the v2 store's index, operation counters and watch event history.
 fn put_head(out: &mut BytesMut, view: &V2View) {
     out.put_u64_le(view.index());
     for count in counts(&mut view.stats()) {

@@ -25,7 +25,8 @@ pub(crate) struct CachedRecords {
 }
 
 impl CachedRecords {
-    /// Caches `records`. Returns `None` if any of them is `None`.
+    /// Caches the records of one chunk: small ones are copied into one buffer, and large ones are
+    /// shared. Returns `None` if any of them is `None`, which means that it is not in memory.
     pub(crate) fn of(records: impl Iterator<Item = Option<Bytes>>) -> Option<Arc<Self>> {
         let records: Vec<Bytes> = records.collect::<Option<_>>()?;
 
@@ -61,11 +62,13 @@ impl CachedRecords {
         self.large(slot).map_or_else(|| &self.small[self.span(slot)], Bytes::as_ref)
     }
 
+    /// Returns the record in `slot` if it has its own allocation, or `None` if it is in `small`.
     fn large(&self, slot: usize) -> Option<&Bytes> {
         let found = self.large.binary_search_by_key(&slot, |(slot, _)| *slot).ok()?;
         Some(&self.large[found].1)
     }
 
+    /// Returns the byte range of `slot` in `small`, which is empty for a large record.
     fn span(&self, slot: usize) -> Range<usize> {
         let begin = slot.checked_sub(1).map_or(0, |before| self.ends[before]);
         begin as usize..self.ends[slot] as usize

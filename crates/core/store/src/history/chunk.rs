@@ -126,6 +126,7 @@ impl Chunk {
         }
     }
 
+    /// Returns the record in `slot` if it is in memory, or else the location to read it from.
     pub(super) fn find(&self, slot: usize) -> RecordOrLocation<'_> {
         match &self.records {
             Records::Unflushed(slots) => RecordOrLocation::Record(filled(slots, slot).clone()),

@@ -41,6 +41,8 @@ pub(crate) struct FlushedSegments {
 }
 
 impl FlushedSegments {
+    /// Creates a checkpoint's result, with no chunk installed yet. `view` has the new record
+    /// locations, and `moved` has the relocated chunks that kept all their records.
     pub(crate) fn new(view: HistoryView, moved: Vec<MovedChunk>, segments: SegmentList) -> Self {
         debug_assert!(
             moved.is_sorted_by_key(|moved| moved.before.first),
@@ -85,12 +87,13 @@ impl History {
         self.installing = Some(flushed);
     }
 
+    /// Returns whether chunks are still being switched to the segments that a checkpoint wrote.
     pub(crate) fn is_installing(&self) -> bool {
         self.installing.is_some()
     }
 
-    /// Installs up to `limit` chunks of the pending checkpoint result. Returns `true` if work
-    /// remains.
+    /// Switches up to `limit` chunks to the record locations of the checkpoint that was just
+    /// written. Returns `true` if work remains.
     pub(crate) fn install(&mut self, limit: usize) -> bool {
         let Some(mut flushed) = self.installing.take() else { return false };
         let last = flushed.view.last();
@@ -124,11 +127,13 @@ impl History {
             && flushed.replacement(chunk).is_none()
     }
 
+    /// Returns whether the latest checkpoint references every segment that `locations` points into.
     fn is_listed(&self, locations: &Locations) -> bool {
         let mut segments = locations.segments().iter();
         segments.all(|segment| self.segments.by_number.contains_key(&segment.number()))
     }
 
+    /// Points chunk `at` to the locations where the checkpoint `flushed` stored its records.
     fn install_chunk(&mut self, at: usize, flushed: &FlushedSegments) {
         let chunk = &self.view.chunks[at];
 

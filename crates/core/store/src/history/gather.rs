@@ -41,6 +41,8 @@ pub(crate) struct ChunkSorter {
 }
 
 impl ChunkSorter {
+    /// Adds a record location, in any order. Locations enter their chunks in sorted batches, which
+    /// avoids CPU cache misses.
     pub(crate) fn push(&mut self, location: &SegmentLocation<'_>) {
         let SegmentLocation { segment, offset, revision, tombstone, length, packing } = *location;
         let segment = Arc::clone(segment);
@@ -66,9 +68,11 @@ impl ChunkSorter {
                 location;
             self.insert(&SegmentLocation { segment, offset, revision, tombstone, length, packing });
         }
+        // Reuse the allocation for the next batch.
         self.pending = pending;
     }
 
+    /// Adds `location` to the chunk whose revision range covers it, splitting that chunk if full.
     fn insert(&mut self, location: &SegmentLocation<'_>) {
         let revision = location.revision;
         let chunk = match self.chunks.range_mut(..=revision).next_back() {

@@ -108,6 +108,7 @@ impl MainRevisions {
         if is_dense { Self::Dense(first) } else { Self::Near { first, deltas } }
     }
 
+    /// Returns the main revision of the record in `slot`.
     fn at(&self, slot: usize) -> i64 {
         // The sums never wrap: they invert the checked subtraction in `of`.
         match self {
@@ -119,6 +120,7 @@ impl MainRevisions {
 }
 
 impl Columns {
+    /// Appends all of `location` except its main revision, which the caller stores.
     fn push(&mut self, location: &SegmentLocation<'_>) {
         let slot = self.offsets.len();
         // Search backward: adjacent records are usually in the most recently added segment.
@@ -140,6 +142,7 @@ impl Columns {
         self.lengths.push(location.length | if location.tombstone { TOMBSTONE } else { 0 });
     }
 
+    /// Reassembles the location in `slot`, whose main revision `main` is stored separately.
     fn location(&self, slot: usize, main: i64) -> SegmentLocation<'_> {
         let length = self.lengths[slot];
         SegmentLocation {
@@ -220,6 +223,7 @@ impl LocationsBuilder {
         (self.part(0..middle), self.part(middle..self.len()))
     }
 
+    /// Returns a builder with the locations at `slots`, in that order.
     fn part(&self, slots: impl Iterator<Item = usize>) -> Self {
         let mut part = Self::default();
         for slot in slots {

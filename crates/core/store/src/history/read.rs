@@ -92,6 +92,8 @@ impl RecordCopier<'_> {
         Ok(())
     }
 
+    /// Reads the stored bytes of the next batch of records that are not in memory into `fetched`.
+    /// `append_next` unpacks and verifies them.
     fn fetch(&mut self) -> Result<(), CheckpointError> {
         let view = self.view;
         let mut locations = Vec::new();
@@ -126,6 +128,7 @@ impl<'a> ReadBatch<'a> {
         Self { records: Vec::with_capacity(count), missing: Vec::new(), locations: Vec::new() }
     }
 
+    /// Adds a record to the batch. One that is only on disk gets a placeholder, which `read` fills.
     fn push(&mut self, found: RecordOrLocation<'a>) {
         match found {
             RecordOrLocation::Record(record) => self.records.push(record),
@@ -254,8 +257,8 @@ pub(crate) fn read_locations(
     })
 }
 
-/// Copies a slice out of its read buffer if that is sparse. A slice keeps the whole buffer alive,
-/// but the response budget counts only record bytes.
+/// Copies a slice out of its read buffer if that is sparse: less than half of it was wanted. A
+/// slice keeps the whole buffer alive, but the response budget counts only record bytes.
 fn detach(slice: Bytes, is_sparse: bool) -> Bytes {
     if is_sparse { Bytes::copy_from_slice(&slice) } else { slice }
 }

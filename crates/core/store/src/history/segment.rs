@@ -136,7 +136,8 @@ pub(crate) fn path(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("segment-{number:016x}"))
 }
 
-/// Returns the path of the value file of segment `number` in `dir`.
+/// Returns the path in `dir` of the value file of segment `number`: a hard link to the WAL segment
+/// that holds its records' values.
 pub(crate) fn values_path(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("values-{number:016x}"))
 }
@@ -156,6 +157,7 @@ pub(crate) fn parse_numbered(name: &str, prefix: &str) -> Option<u64> {
 }
 
 impl Segment {
+    /// Wraps a file in quoin's own segment format, as opposed to a region of an etcd database.
     fn own(number: u64, path: PathBuf, file: Box<dyn File>) -> Self {
         Self::new(number, path, Arc::from(file), SegmentFormat::Native)
     }
@@ -255,6 +257,7 @@ impl Segment {
         }
     }
 
+    /// Returns a corruption error at `offset`, and remembers it if it is the segment's first error.
     pub(crate) fn corruption_error(&self, offset: u64, what: &'static str) -> CheckpointError {
         self.record_error(CheckpointError::Corrupt { path: self.path.clone(), offset, what })
     }
@@ -265,14 +268,18 @@ impl Segment {
         self.first_error.get().map(String::as_str)
     }
 
+    /// Returns the bytes of live records that the last rewrite could not read and left here.
     pub(crate) fn stranded_bytes(&self) -> u64 {
         self.stranded_bytes.load(Ordering::Relaxed)
     }
 
+    /// Records the bytes of live records that a rewrite could not read. Garbage collection does not
+    /// count the segment as mostly dead while only those remain.
     pub(crate) fn set_stranded_bytes(&self, bytes: u64) {
         self.stranded_bytes.store(bytes, Ordering::Relaxed);
     }
 
+    /// Remembers `error` for corruption reports if it is the segment's first, and returns it.
     pub(crate) fn record_error(&self, error: CheckpointError) -> CheckpointError {
         self.first_error.get_or_init(|| error.to_string());
         error
@@ -292,6 +299,8 @@ impl SegmentLocation<'_> {
     }
 
     /// Returns whether the checksum stored at this location matches a record with payload `bytes`.
+    ///
+    /// This lets a transaction's comparison recognize a value whose stored bytes are corrupt.
     pub(crate) fn has_checksum_of(&self, bytes: &[u8]) -> bool {
         let (begin, _) = self.span();
         let is_stored = |header: Bytes| header[4..8] == record_header(self, bytes)[4..8];
@@ -305,7 +314,8 @@ impl SegmentLocation<'_> {
         self.segment.span(self.offset, self.packing.payload_bytes(self.length))
     }
 
-    /// Returns the size of the record on disk, including its header and a linked value.
+    /// Returns the size of the record on disk, including its header. A value in a hard-linked WAL
+    /// segment counts as the length of the whole record.
     pub(crate) fn stored_bytes(&self) -> u64 {
         let linked = if self.packing.is_linked() { self.length } else { 0 };
         let payload = self.packing.payload_bytes(self.length);
@@ -320,6 +330,7 @@ impl SegmentLocation<'_> {
     }
 }
 
+/// Opens a value file, which is a hard link to a WAL segment. It must have at least `length` bytes.
 fn open_values(
     fs: &dyn FileSystem,
     path: &Path,
@@ -399,6 +410,8 @@ fn header(number: u64, version: u32) -> [u8; HEADER_BYTES] {
     header
 }
 
+/// Encodes the footer of a segment with `count` records and a file size of `length`. `checksum`
+/// covers everything before the footer.
 fn encode_footer(count: u64, length: u64, checksum: u32) -> [u8; FOOTER_BYTES] {
     let mut footer = [0; FOOTER_BYTES];
     footer[..8].copy_from_slice(&count.to_le_bytes());
@@ -427,6 +440,7 @@ fn record_header(location: &SegmentLocation<'_>, bytes: &[u8]) -> [u8; RECORD_HE
     let checksum = crc32c::crc32c_append(crc32c::crc32c(&covered), bytes);
 
     let mut header = [0; RECORD_HEADER_BYTES];
+    // A packed record stores its packed size, although the checksum covers the unpacked form.
     let word = match location.packing {
         Packing::PLAIN => length,
         packing => packing.payload_bytes(0) | PACKED,

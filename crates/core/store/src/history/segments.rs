@@ -67,7 +67,8 @@ impl ListedSegment {
         self.length.saturating_add(self.value_bytes)
     }
 
-    /// Returns how many of those bytes belong to no live record.
+    /// Returns the bytes of the segment and its value file that no live record needs. `overhead`,
+    /// the size of the compression dictionaries, is needed while any record is live.
     pub(crate) fn dead_bytes(&self) -> u64 {
         let overhead = if self.live_bytes > 0 { self.overhead.into() } else { 0 };
         self.disk_bytes().saturating_sub(self.live_bytes.saturating_add(overhead))

@@ -72,6 +72,7 @@ impl History {
         }
     }
 
+    /// Frees all dropped records now, instead of waiting until their chunks have enough of them.
     pub(crate) fn sweep_all(&mut self) {
         // Iterate backward, because a sweep can remove the chunk or its predecessor.
         for at in (0..self.view.chunks.len()).rev() {
@@ -91,6 +92,7 @@ impl History {
         let slots =
             [before, at].into_iter().flat_map(|at| self.live_slots(at).map(move |slot| (at, slot)));
         let bytes: usize = slots.map(|(at, slot)| self.view.chunks[at].length(slot)).sum();
+        // The cache evicts whole chunks, so only chunks in memory have a size limit.
         !self.view.chunks[at].is_in_memory() || bytes <= CHUNK_BYTES
     }
 

@@ -166,6 +166,7 @@ impl HistoryView {
         start
     }
 
+    /// Returns the chunk index and the slot of the record at exactly `revision`, if there is one.
     pub(super) fn find(&self, revision: Revision) -> Option<(usize, usize)> {
         let chunk = self.chunks.partition_point(|chunk| chunk.first <= revision).checked_sub(1)?;
         self.search(chunk, revision).ok().map(|slot| (chunk, slot))

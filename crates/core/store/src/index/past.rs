@@ -56,6 +56,7 @@ impl PastChanges {
         let changes = self.to_vec();
         let newer = changes.partition_point(|change| change.revision.main <= at);
         let Some(newest) = newer.checked_sub(1) else { return };
+        // Reads at `at` still need the newest change up to `at`, unless it is an earlier deletion.
         let first = if is_obsolete_tombstone(changes[newest], at) { newer } else { newest };
 
         for change in &changes[..first] {

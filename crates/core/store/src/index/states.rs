@@ -65,6 +65,8 @@ impl Clone for PackedStates {
 }
 
 impl PackedStates {
+    /// Returns the position in `bytes` of the packed state of key `at`. The buffer starts with one
+    /// length byte per key.
     fn range(&self, at: usize) -> Range<usize> {
         // A leaf has fewer than 256 keys, so the sum fits in 16 bits. Wrapping addition has no
         // overflow check, which lets the compiler vectorize the loop.
@@ -73,6 +75,7 @@ impl PackedStates {
         start..start + usize::from(self.bytes[at])
     }
 
+    /// Returns the overflow change lists of keys with many changes, each with its key's position.
     fn all_older(&self) -> &[(u8, ChangeTree)] {
         self.older.as_deref().map_or(&[], Vec::as_slice)
     }
@@ -241,6 +244,7 @@ impl PackedStates {
         }
     }
 
+    /// Makes room for `bytes` more. Small steps waste less memory per leaf than doubling.
     fn reserve(&mut self, bytes: usize) {
         if self.bytes.capacity() - self.bytes.len() < bytes {
             self.bytes.reserve_exact(bytes.max(GROW));
@@ -378,6 +382,7 @@ struct StateEncoder {
 }
 
 impl StateEncoder {
+    /// Packs `state`. Its overflow change list `older` is only flagged; the caller stores that.
     fn new(state: &KeyState) -> Self {
         let PastChanges { older, recent } = &state.past;
         let flag = |bit, set| if set { bit } else { 0 };
@@ -474,6 +479,7 @@ struct Unpacked<'a> {
     past: StateDecoder<'a>,
 }
 
+/// Decodes a key's latest change from its packed index entry. The earlier changes stay encoded.
 fn unpack(packed: &[u8]) -> Unpacked<'_> {
     let mut reader = StateDecoder { rest: &packed[1..] };
     let flags = packed[0];

@@ -67,6 +67,7 @@ impl Salvage {
         let Some(&last) = records.revisions.last() else { return Ok(None) };
 
         let revision = last.max(rest.revision());
+        // A missing, compacted or corrupt record may have changed any key that is older.
         let has_record = |main: &i64| records.revisions.binary_search(main).is_ok();
         let missing = (next_main(FIRST_REVISION)..=revision).rev().find(|main| !has_record(main));
         let certain_after = if records.corrupt.is_empty() {
@@ -89,6 +90,8 @@ impl Salvage {
         Ok(Some(salvage))
     }
 
+    /// Replaces the store's keys with the newest scanned record of each, at store revision
+    /// `revision`. Keys last modified at or before `certain_after` are reported as uncertain.
     fn replace_keys(&mut self, records: ScannedRecords, revision: i64, certain_after: i64) {
         // Keep the leases, but detach their keys.
         let leases = std::mem::take(&mut self.store.leases);
@@ -137,6 +140,7 @@ impl Salvage {
 }
 
 impl ScannedRecords {
+    /// Scans all segments in `dir` for each key's newest intact record up to `revision_max`.
     fn read(fs: &dyn FileSystem, dir: &Path, revision_max: i64) -> Result<Self, CheckpointError> {
         let names = fs.list(dir).map_err(|source| CheckpointError::Io { path: dir.into(), source });
         let mut records = Self::default();

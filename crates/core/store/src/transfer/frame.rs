@@ -61,6 +61,7 @@ impl FrameEncoder {
         let payload = &buffer[HEADER_BYTES..];
         let is_bulk = matches!(kind, FrameKind::Records | FrameKind::Head);
         let compressed = if is_bulk { self.compress(payload) } else { None };
+        // The header holds the uncompressed length, or 0 if the payload is not compressed.
         let expanded = if compressed.is_some() { payload.len() } else { 0 };
         let mut frame = compressed.unwrap_or(buffer);
 
@@ -81,6 +82,7 @@ impl FrameEncoder {
         if payload.is_empty() || payload.len() > COMPRESSED_BYTES_MAX {
             return None;
         }
+        // Back off after failed attempts, so that incompressible data costs little CPU time.
         if self.skip > 0 {
             self.skip -= 1;
             return None;
@@ -165,6 +167,8 @@ impl FrameDecoder {
     }
 }
 
+/// Returns a frame's checksum. It continues the `previous` frame's, so that a lost, repeated or
+/// reordered frame is detected.
 fn chained(previous: u32, header: &[u8], stored: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c_append(previous, header), stored)
 }

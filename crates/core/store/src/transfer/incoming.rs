@@ -58,6 +58,8 @@ impl IncomingSegments {
         let stale = file_numbers(fs, &dir)?;
         let present = file_numbers(fs, store_dir)?;
         let highest = stale.iter().chain(&present).copied().max().unwrap_or(0);
+        // Leave a gap for the checkpoints written during the transfer. It varies with the index,
+        // because the member's own numbers may continue from those of a rejected snapshot.
         let first_number = highest.saturating_add(NUMBER_GAP * (1 + index % GAP_FACTORS));
         Ok(Self {
             dir,
@@ -99,6 +101,7 @@ impl IncomingSegments {
     }
 
     fn begin_segment(&mut self, fs: &dyn FileSystem) -> Result<SegmentWriter, ReceiveError> {
+        // Remove an abandoned transfer's segments one at a time, to avoid stalling the disk.
         if let Some(stale) = self.stale.pop_last() {
             fs.remove(&segment::path(&self.dir, stale)).ok();
         }
@@ -121,7 +124,7 @@ impl IncomingSegments {
     }
 }
 
-/// Returns the subdirectory of the store directory `store_dir`.
+/// Returns the subdirectory of `store_dir` that holds the files of a transfer in progress.
 pub(super) fn directory(store_dir: &Path) -> PathBuf {
     store_dir.join(INCOMING)
 }

@@ -73,7 +73,7 @@ impl TransferReceiver {
         incoming::remove(fs, dir);
     }
 
-    /// Returns the offer for the next attempt.
+    /// Returns the offer for the sender, which says where an interrupted transfer can resume.
     #[must_use]
     pub fn offer(&self) -> TransferOffer {
         TransferOffer { resume: self.records.as_ref().and_then(ReceivedRecords::resume_point) }
@@ -141,6 +141,8 @@ impl TransferReceiver {
         Ok(())
     }
 
+    /// Handles a stream's start frame: begins from scratch, or keeps the records of an interrupted
+    /// attempt if the stream resumes after them.
     fn start(&mut self, fs: &dyn FileSystem, payload: &[u8]) -> Result<(), ReceiveError> {
         let start = StreamStart::decode(payload);
         let start = start.ok_or(ReceiveError::Stream("an unknown version"))?;
@@ -164,6 +166,8 @@ impl TransferReceiver {
         Err(ReceiveError::Stream("it does not continue the received records"))
     }
 
+    /// Appends a part of the head to its file. The head is a checkpoint of all state except the
+    /// keys. Regular syncs keep a large one from leaving an unsynced backlog.
     fn write_head(&mut self, fs: &dyn FileSystem, payload: &[u8]) -> Result<(), ReceiveError> {
         let path = HEAD.path(&incoming::directory(&self.dir));
         let file = match self.attempt.head.take() {
@@ -182,6 +186,8 @@ impl TransferReceiver {
         Ok(())
     }
 
+    /// Builds the state from a complete stream, verifies it, and saves it for Raft to accept or
+    /// reject. While a checkpoint locks the directory, calls `wait`; false means to give up.
     fn stage(
         &mut self,
         fs: &dyn FileSystem,
@@ -237,6 +243,7 @@ impl std::fmt::Debug for TransferReceiver {
 }
 
 impl ReceivedRecords {
+    /// Returns where another attempt can resume, or `None` if no record has arrived.
     fn resume_point(&self) -> Option<ResumePoint> {
         let StreamStart { origin, index, compacted, .. } = self.start;
         let last = self.keys.last();

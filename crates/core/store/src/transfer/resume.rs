@@ -56,6 +56,9 @@ pub(super) struct StreamStart {
 
 impl ResumePoint {
     /// Returns whether the state that `start` describes may continue these records.
+    ///
+    /// A new compaction past the last received record may have dropped a tombstone that the
+    /// receiver has not seen, and the deleted key would reappear.
     pub(super) fn is_valid_for(&self, start: &StreamStart) -> bool {
         let is_later = self.origin == start.origin
             && self.index <= start.index

@@ -108,6 +108,8 @@ impl TransferStream<'_> {
     }
 
     /// Encodes the next frame, which is of type `kind` unless the head is exhausted.
+    ///
+    /// The head is a checkpoint of all state except the keys, and follows the records.
     fn frame(&mut self, kind: FrameKind) -> Result<Bytes, CheckpointError> {
         let mut buffer = FrameEncoder::buffer(0);
         match kind {
@@ -129,6 +131,8 @@ impl TransferStream<'_> {
         Ok(self.encoder.finish(kind, buffer))
     }
 
+    /// Appends the next batch of records to `out`. Omits compacted records and the one at the
+    /// resume point. Skipping is limited, because the receiver times out on an idle connection.
     fn put_records(&mut self, out: &mut Vec<u8>) -> Result<(), CheckpointError> {
         // Collect the batch first, so that the frame is allocated once and at its exact size.
         let mut batch = Vec::new();

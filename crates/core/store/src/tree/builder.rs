@@ -59,6 +59,7 @@ impl<V: TreeValue> Builder<V> {
         Tree { root: level.pop().map(|(_, root)| root) }
     }
 
+    /// Packs the buffered keys and values, if any, into a completed leaf.
     fn finish_leaf(&mut self) {
         let Some(last) = self.keys.last().cloned() else { return };
 
@@ -79,6 +80,7 @@ impl<V: TreeValue> Builder<V> {
     }
 }
 
+/// Groups the nodes of `level` under new parents. Each node comes with the separator to its left.
 fn level_above<V: TreeValue>(
     level: Vec<(Vec<u8>, Arc<TreeNode<V>>)>,
 ) -> Vec<(Vec<u8>, Arc<TreeNode<V>>)> {

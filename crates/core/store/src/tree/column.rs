@@ -12,6 +12,7 @@ pub(crate) trait TreeValue: Clone + Default {
 impl TreeValue for () {
     type Column = Vec<()>;
 
+    /// A tree of `()` is a set of keys, which has no tombstones.
     fn is_live(&self) -> bool {
         true
     }
@@ -67,6 +68,7 @@ impl<V: TreeValue> Column<V> for Vec<V> {
     }
 
     fn insert(&mut self, at: usize, value: V) {
+        // Grow in small steps, because doubling would waste memory in every leaf.
         if self.len() == self.capacity() {
             self.reserve_exact(8);
         }

@@ -86,6 +86,7 @@ impl<'a, V: TreeValue> Cursor<'a, V> {
         self
     }
 
+    /// Makes `leaf` the current leaf, starting at position `from`.
     fn enter(&mut self, leaf: &'a Leaf<V>, from: usize) {
         debug_assert!(leaf.values.len() > 0, "a tree has no empty leaf");
         self.leaf = Some(leaf);

@@ -79,7 +79,7 @@ impl<'a, V: TreeValue> Slot<'a, V> {
         self.leaf.values.get(self.at)
     }
 
-    /// Returns whether the key counts as live.
+    /// Returns whether the key counts as live. In the key index, a deleted key does not.
     pub(crate) fn is_live(&self) -> bool {
         // Fast path: usually all keys of the leaf are live, so the value need not be inspected.
         self.leaf.live == self.leaf.values.len() || self.leaf.values.is_live(self.at)
@@ -256,6 +256,8 @@ impl<V: TreeValue> TreeNode<V> {
 }
 
 impl<V: TreeValue> Leaf<V> {
+    /// Calls `edit` with the values and the position of `key`, which is inserted if absent. Returns
+    /// the result, and the new right sibling if this leaf split.
     fn edit<R>(
         &mut self,
         key: &[u8],
@@ -370,6 +372,8 @@ impl<V: TreeValue> Inner<V> {
         self.separators.upper_bound(key)
     }
 
+    /// Applies `edit` to `key` in the child that covers it. Returns the result, and the new right
+    /// sibling if this node split.
     fn edit<R>(
         &mut self,
         key: &[u8],
@@ -398,6 +402,8 @@ impl<V: TreeValue> Inner<V> {
         (result, None)
     }
 
+    /// Splits the node in the middle, or just before the last child if that is the newly `inserted`
+    /// one, so that ascending inserts produce full nodes.
     fn split(&mut self, inserted: usize) -> Split<V> {
         let last = self.children.len() - 1;
         let at = if inserted == last { last } else { self.children.len() / 2 };

@@ -206,6 +206,7 @@ impl PackedKeys {
         &self.bytes[..self.prefix_len as usize]
     }
 
+    /// Returns the offset in `bytes` of the suffix of key `at`. The common prefix comes first.
     fn start(&self, at: usize) -> usize {
         match at.checked_sub(1) {
             Some(before) => self.ends[before] as usize,

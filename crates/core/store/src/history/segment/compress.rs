@@ -48,6 +48,7 @@ pub(super) fn looks_random(record: &[u8]) -> bool {
     // Skip the start, because keys and headers come first.
     let probes = (record.len() / BYTES_PER_PROBE).clamp(1, PROBES_MAX);
     (1..=probes).all(|probe| {
+        // Count the pairs of equal bytes. Random data has few.
         let mut counts = [0_u8; 256];
         let mut pairs = 0;
         for byte in &record[spare / (probes + 1) * probe..][..PROBE_BYTES] {
@@ -97,7 +98,8 @@ pub(super) struct Compressor {
 }
 
 impl Compressor {
-    /// Returns the frame of `record`, unless compression saves less than an eighth.
+    /// Returns `record` as a Zstandard frame, or `None` if it should be stored uncompressed.
+    /// Compression must save an eighth. Collects samples until a dictionary is in use.
     pub(super) fn compress(&mut self, record: &[u8]) -> Option<&[u8]> {
         if !(PACKED_BYTES_MIN..=PACKED_BYTES_MAX).contains(&record.len()) || looks_random(record) {
             return None;
@@ -123,12 +125,15 @@ impl Compressor {
         self.dictionary = dictionary.filter(|offered| offered.used_bytes < REUSE_BYTES_MAX);
     }
 
-    /// Returns the dictionary that is in use or on offer.
+    /// Returns the dictionary in use, or else an earlier segment's that is waiting to be reused.
     pub(super) fn dictionary(&self) -> Option<&TrainedDictionary> {
         self.dictionary.as_ref()
     }
 
     /// Starts using a dictionary if enough records have been sampled, and returns it.
+    ///
+    /// It reuses an earlier segment's or trains one. Sampling then stops, so this returns `Some` at
+    /// most once.
     pub(super) fn start_dictionary(&mut self) -> Option<TrainedDictionary> {
         let needed = if self.dictionary.is_some() { REUSE_AFTER_BYTES } else { TRAINING_BYTES };
         if self.samples.len() < needed {
@@ -148,6 +153,8 @@ impl Compressor {
     }
 }
 
+/// Trains a dictionary on the concatenated `samples`, whose lengths are `sizes`. The result
+/// includes the compressed form that a segment stores.
 fn train(samples: &[u8], sizes: &[usize]) -> Option<TrainedDictionary> {
     let mut content = Vec::with_capacity(DICTIONARY_BYTES);
     zstd_safe::train_from_buffer(&mut content, samples, sizes).ok()?;
@@ -175,7 +182,8 @@ fn frame_of<'a>(context: &mut CCtx<'_>, bytes: &[u8], frame: &'a mut Vec<u8>) ->
 }
 
 impl Segment {
-    /// Returns the dictionary, whose first copy is at `offset`.
+    /// Returns the compression dictionary, and loads it on first use. If the copy at `offset` is
+    /// corrupt, searches the file for the second copy.
     pub(super) fn dictionary(
         self: &Arc<Self>,
         offset: u64,

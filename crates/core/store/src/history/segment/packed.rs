@@ -43,6 +43,7 @@ impl Packing {
         Self((payload.len() as u32) << 1 | linked_bit)
     }
 
+    /// Returns whether the record's value is in a hard-linked WAL segment instead of its own file.
     pub(crate) fn is_linked(self) -> bool {
         self.0 & 1 == 1
     }
@@ -69,6 +70,8 @@ pub(super) struct PackedPayload<'a> {
 }
 
 impl<'a> PackedPayload<'a> {
+    /// Parses the stored payload of a compressed, linked or dictionary record. Returns `None` if it
+    /// is malformed.
     pub(super) fn parse(payload: &'a [u8]) -> Option<Self> {
         let kind = *payload.first()?;
         let mut at = 1;
@@ -92,8 +95,8 @@ impl<'a> PackedPayload<'a> {
     }
 }
 
-/// Replaces the content of `out` with the payload of `record`, whose bytes `value` are at `offset`
-/// in the value file.
+/// Replaces the content of `out` with the payload of a linked record: `record` without the range
+/// `value`, whose bytes are at `offset` in a hard-linked WAL segment.
 pub(super) fn encode_linked(out: &mut Vec<u8>, record: &[u8], value: Range<usize>, offset: u64) {
     PackedPayload { kind: LINKED, length: record.len(), offset, rest: &[] }.encode(out);
     put_varint(out, value.start as u64);
@@ -101,7 +104,8 @@ pub(super) fn encode_linked(out: &mut Vec<u8>, record: &[u8], value: Range<usize
     out.extend_from_slice(&record[value.end..]);
 }
 
-/// Unpacks the stored `payload` of the record at `location`. The caller verifies the result.
+/// Rebuilds the record at `location` from its stored `payload`, by decompressing it or by reading
+/// its value from a hard-linked WAL segment. The caller verifies the result.
 pub(super) fn unpack(
     location: &SegmentLocation<'_>,
     payload: &[u8],
@@ -111,7 +115,8 @@ pub(super) fn unpack(
     Ok(record.into())
 }
 
-/// As [`unpack`], but appends the record to `out` and returns it.
+/// Rebuilds the record at `location` from its stored `payload`, appends it to `out` and returns it.
+/// The caller verifies the result.
 pub(super) fn append_unpacked<'a>(
     location: &SegmentLocation<'_>,
     payload: &[u8],
@@ -137,6 +142,7 @@ pub(super) fn append_unpacked<'a>(
         return Ok(record);
     }
 
+    // A linked payload has only the bytes around the value, which is in a hard-linked WAL segment.
     let mut at = 0;
     let start = varint::read_at(packed.rest, &mut at).ok_or_else(invalid)?;
     let start = usize::try_from(start).map_err(|_| invalid())?;
@@ -164,6 +170,7 @@ pub(super) fn mismatch(location: &SegmentLocation<'_>, stored: &[u8]) -> Checkpo
 }
 
 impl Segment {
+    /// Fills `value` from `offset` in the value file, which is a hard link to a WAL segment.
     fn read_value(&self, value: &mut [u8], offset: u64) -> Result<(), CheckpointError> {
         // An offset that the operating system rejects would look like a transient error.
         let file = match &self.values {
@@ -177,10 +184,12 @@ impl Segment {
         })
     }
 
+    /// Returns a corruption error in the value file, and remembers it if it is the first error.
     fn value_error(&self, offset: u64, what: &'static str) -> CheckpointError {
         self.record_error(CheckpointError::Corrupt { path: self.values_path(), offset, what })
     }
 
+    /// Returns the path of the hard-linked WAL segment that holds this segment's values.
     fn values_path(&self) -> std::path::PathBuf {
         values_path(self.path.parent().unwrap_or(&self.path), self.number)
     }

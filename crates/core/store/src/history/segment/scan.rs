@@ -68,10 +68,12 @@ impl Segment {
             }
         }
 
+        // The footer is not a record, so it is skipped even in an intact file.
         skipped == FOOTER_BYTES
     }
 
-    /// Returns the content of any intact copy of the dictionary.
+    /// Searches the whole file for an intact copy of the compression dictionary, and returns its
+    /// content. The search runs backward, because the second copy is the last record.
     pub(super) fn find_dictionary(self: &Arc<Self>) -> Option<Bytes> {
         if self.lacks_dictionary.load(Relaxed) {
             return None;
@@ -112,6 +114,8 @@ impl Segment {
     }
 
     /// Writes the segment's missing files again, from the ones that it has open.
+    ///
+    /// A checkpoint needs this to keep referencing a deleted segment with a corrupt live record.
     pub(crate) fn restore_files(
         &self,
         fs: &dyn FileSystem,
@@ -135,6 +139,7 @@ impl Segment {
         Ok(())
     }
 
+    /// Returns the intact record, if any, that starts at offset `at` of the segment content `file`.
     fn record_at(self: &Arc<Self>, file: &Bytes, at: usize) -> Option<FoundRecord<'_>> {
         let stored = file[at..].get(..stored_length(&file[at..])?)?;
         self.verify(&file.slice_ref(stored), at as u64)
@@ -207,6 +212,7 @@ pub(super) struct FoundRecord<'a> {
 }
 
 impl FoundRecord<'_> {
+    /// Returns the content if this record is a compression dictionary, which has no key-value pair.
     fn into_dictionary(self) -> Option<Bytes> {
         if self.pair.is_none() { Some(self.bytes) } else { None }
     }

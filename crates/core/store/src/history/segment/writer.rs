@@ -60,7 +60,8 @@ impl SegmentWriter {
         Self::with_values(fs, dir, number, None, 0)
     }
 
-    /// As [`Self::create`], for a segment with the durable value file `values` of `value_bytes`.
+    /// Creates segment `number` in `dir`. `values` is the durable, hard-linked WAL segment that
+    /// holds its records' values, if any, and `value_bytes` is the size of that file.
     pub(crate) fn with_values(
         fs: &dyn FileSystem,
         dir: &Path,
@@ -130,7 +131,8 @@ impl SegmentWriter {
         self.put(record, Packing::of(&self.payload), pace)
     }
 
-    /// Appends a record whose bytes `value` are at `offset` in the value file.
+    /// Appends a record without its byte range `value`. Those bytes are already at `offset` in the
+    /// value file, which is a hard link to a WAL segment.
     pub(crate) fn append_linked(
         &mut self,
         record: &Record,
@@ -153,6 +155,7 @@ impl SegmentWriter {
         Ok(())
     }
 
+    /// Appends a copy of the compression dictionary as a record of revision 0. Returns its offset.
     fn put_dictionary(
         &mut self,
         dictionary: &TrainedDictionary,
@@ -201,6 +204,7 @@ impl SegmentWriter {
         mut self,
         pace: &mut dyn FnMut(usize),
     ) -> Result<ListedSegment, CheckpointError> {
+        // Store the dictionary a second time, so that one corrupt copy loses no records.
         if let Some((_, dictionary)) = self.dictionary.take() {
             self.put_dictionary(&dictionary, pace)?;
         }
@@ -227,6 +231,8 @@ impl SegmentWriter {
         })
     }
 
+    /// Writes the buffer, and passes its size to `pace`, which may block to throttle the I/O. Syncs
+    /// every `sync_bytes`, so that no single sync delays the WAL for long.
     fn flush(&mut self, pace: &mut dyn FnMut(usize)) -> Result<(), CheckpointError> {
         let length = self.buffer.len();
         let written = self.segment.file.write_at(&self.buffer, self.written);
