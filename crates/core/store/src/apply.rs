@@ -77,6 +77,11 @@ impl Store {
         Ok(applied)
     }
 
+    /// Decodes, authorizes and executes the request in a non-empty entry. A rejection is a normal
+    /// outcome, returned in `Applied::result`.
+    ///
+    /// `is_awaited` reports whether a client of this member waits for the given request ID. If none
+    /// does, no response is kept.
     fn apply_normal(
         &mut self,
         index: u64,
@@ -131,6 +136,8 @@ impl Store {
         Ok(Applied { lease_change, is_v2, ..Applied::new(request_id, result) })
     }
 
+    /// Records an applied request and its lease change in the metric counters. `kind` is `None` for
+    /// a request that is not counted.
     fn count(&mut self, kind: Option<RequestKind>, success: bool, change: Option<&LeaseChange>) {
         let tally = &mut self.kv.tally;
         if let Some(kind) = kind {
@@ -145,6 +152,8 @@ impl Store {
 
     /// Applies only the membership and v2 store effects of a non-empty entry, ignoring all other
     /// requests.
+    ///
+    /// An import uses this to rebuild that state from etcd's log.
     pub(crate) fn apply_to_cluster(
         cluster: &mut ClusterMetadata,
         index: u64,
@@ -213,7 +222,8 @@ impl Store {
         if readable.is_ok() { None } else { Some(Applied::new(id, Err(Error::Corrupt))) }
     }
 
-    /// Returns false if [`Self::reject_if_unreadable`] reads no value for `entry`.
+    /// Returns whether [`Self::reject_if_unreadable`] may read stored values for `entry`, in which
+    /// case proposing it can block on the disk.
     #[must_use]
     pub fn checks_values(entry: &Bytes) -> bool {
         // The quick scan can mistake the value of a v2 request for a put.
@@ -226,6 +236,8 @@ impl Store {
     /// Returns an estimate of the cost of replaying the entries that this store has applied,
     /// excluding decoding. One unit is about the cost of changing one key. Not part of the
     /// replicated state.
+    ///
+    /// A checkpoint is triggered when this has grown enough, which bounds the time of a restart.
     #[must_use]
     pub fn replay_work(&self) -> u64 {
         self.kv.work
@@ -233,6 +245,8 @@ impl Store {
 
     /// Adds the cost of authorizing a request to the replay work: for a non-root user,
     /// authorization scans all keys attached to the request's lease.
+    ///
+    /// Replay work estimates the cost of applying the log again, and triggers checkpoints.
     fn note_lease_work(&mut self, user: &RequestUser, request: &EntryRequest) {
         if PermissionChecker::new(&self.auth, &self.leases, user).check_root().is_ok() {
             return;
@@ -321,6 +335,7 @@ impl Store {
 
     /// Executes a request. Saves the state needed for the response only if `needs_response` is set.
     fn run(&mut self, request: EntryRequest, needs_response: bool) -> Result<ApplyOutput, KvError> {
+        // The revision numbers are exhausted.
         if self.kv.revision >= MAX_REVISION && may_change_keys(&request) {
             return Err(Error::NoSpace.into());
         }
@@ -452,6 +467,8 @@ impl Store {
         })
     }
 
+    /// Applies a membership change, and returns it in `Applied::conf_change` for Raft. The response
+    /// is kept only if `is_awaited` is true for the request ID.
     fn apply_conf_change(
         &mut self,
         index: u64,
@@ -463,6 +480,8 @@ impl Store {
 
         let outcome = self.cluster.apply_conf_change(&change);
         let verdict = outcome.map_err(|reason| Fatal::ConfChange { index, reason })?;
+        // A `ConfChange` can also carry the ID that tells this cluster's history from one that
+        // began with another founding, restore or forced start.
         if let Some(history) = HistoryChange::read(&change) {
             self.history_id = history.apply(self.history_id);
         }
@@ -576,6 +595,8 @@ fn error_or_fatal(failure: KvError, index: u64) -> Result<Error, Fatal> {
 }
 
 /// Returns the largest key count among the leases that the transaction's puts reference.
+///
+/// `keys` maps a lease ID to its key count. The result estimates the cost of authorization.
 fn largest_lease(txn: &TxnRequest, keys: &impl Fn(i64) -> u64) -> u64 {
     let key_count = |operation: &RequestOp| match &operation.request {
         Some(Operation::RequestPut(put)) => keys(put.lease),

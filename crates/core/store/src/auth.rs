@@ -144,6 +144,7 @@ impl Auth {
         self.roles.values().map(|role| &role.row)
     }
 
+    /// Returns the user's roles that exist. The `root` role can be granted without being created.
     fn roles_of<'a>(
         &'a self,
         user: &'a StoredUser,

@@ -60,7 +60,8 @@ impl ClusterMetadata {
         Self { membership: Arc::new(membership), v2, replaced: None }
     }
 
-    /// Replaces the membership with a more complete one, leaving the v2 store unchanged.
+    /// Replaces the membership, leaving the v2 store unchanged. An import uses this to add what
+    /// only etcd's database has, such as the downgrade state.
     pub(crate) fn with_membership(self, membership: Membership) -> Self {
         Self { membership: Arc::new(membership), ..self }
     }
@@ -102,6 +103,8 @@ impl ClusterMetadata {
         self.v2.run(request)
     }
 
+    /// Rebuilds the v2 store from the membership alone, so that its index is equal on all members.
+    /// Keeps a copy in `replaced`, from which v2 watches get their new event history.
     fn reset_v2(&mut self) {
         self.v2 = paths::tree_of(&self.membership);
         // Discard the events for the member entries, which clients cannot watch.
@@ -124,7 +127,7 @@ impl ClusterMetadata {
         }
     }
 
-    /// Removes the witness and returns it.
+    /// Removes and returns the witness (the external tiebreaker), for an export to etcd.
     pub(crate) fn take_witness(&mut self) -> Option<Witness> {
         Arc::make_mut(&mut self.membership).witness.take()
     }
@@ -154,6 +157,8 @@ impl ClusterMetadata {
         let read = MembershipChange::read(change)?;
         let membership = Arc::make_mut(&mut self.membership);
         let voters = membership.conf().voters;
+        // A learner that apply rejected for the learner limit may have been accepted by etcd
+        // members. A change that promotes or removes it proves that, so add it first.
         if let Some((learner, evicted)) = membership.admit_deferred(&read) {
             paths::write_new_member(&mut self.v2, &learner);
             for id in evicted {
@@ -164,6 +169,7 @@ impl ClusterMetadata {
         // Validate against the membership first. A rejected change must not touch the v2 store,
         // because every write there advances the client-visible index.
         let outcome = membership.apply(&read);
+        // The witness's tiebreak record is valid for only one set of voters.
         if membership.conf().voters != voters {
             membership.drop_witness_record();
         }
@@ -202,13 +208,14 @@ impl ClusterMetadata {
         *self = Self::from_parts(membership, v2);
     }
 
-    /// Takes the v2 keys, users and roles of `v2`, and keeps the membership.
+    /// Replaces the v2 store with `v2`, and rewrites its member entries to match the membership.
     pub(crate) fn replace_v2(&mut self, v2: V2Store) {
         self.v2 = v2;
         paths::mirror_members(&mut self.v2, &self.membership);
     }
 
-    /// Like [`Self::restore`], but keeps the v2 keys, users and roles.
+    /// Reinitializes the state for a restored cluster with `members`, like [`Self::restore`], but
+    /// keeps the v2 keys, users and roles if a client has written any.
     pub(crate) fn restore_with_v2(&mut self, members: Vec<Member>) {
         let mut v2 = self.v2.clone();
         self.restore(members);

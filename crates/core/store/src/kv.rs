@@ -101,7 +101,8 @@ impl Kv {
         Self::restored(LoadedIndex::default(), History::default(), FIRST_REVISION, NEVER_COMPACTED)
     }
 
-    /// Creates the key space from the index and history loaded from a checkpoint.
+    /// Creates the key space from a loaded index and history, with the given current and compacted
+    /// revisions.
     pub(crate) fn restored(
         indexed: LoadedIndex,
         history: History,

@@ -34,6 +34,7 @@ struct LeaseEntry {
 impl TreeValue for LeaseEntry {
     type Column = Vec<Self>;
 
+    /// Counts every entry as live in the tree: a revoked lease is removed and leaves no tombstone.
     fn is_live(&self) -> bool {
         true
     }
@@ -158,7 +159,8 @@ impl Leases {
         self.by_id.count().total
     }
 
-    /// Returns the sum of the hashes of all lease IDs; see `state_hash`.
+    /// Returns the sum of the hashes of all lease IDs. It is part of the state hash, which members
+    /// compare to detect divergence.
     pub(crate) fn sum(&self) -> u64 {
         self.sum
     }
@@ -176,6 +178,7 @@ fn ordered(id: i64) -> [u8; 8] {
     ((id as u64) ^ (1 << 63)).to_be_bytes()
 }
 
+/// Decodes a lease ID from its tree key, in which the sign bit is flipped to sort numerically.
 fn id_of(key: &[u8]) -> i64 {
     let bytes = key.try_into().expect("lease table keys have eight bytes");
     (u64::from_be_bytes(bytes) ^ (1 << 63)) as i64

@@ -118,7 +118,8 @@ impl Membership {
         self.members.get(&id)
     }
 
-    /// Returns whether `id` is a read replica. A replica that was forced to become a voter is not.
+    /// Returns whether `id` is a read replica: a permanent learner that serves clients. A replica
+    /// that was forced to become a voter is not.
     pub fn is_replica(&self, id: u64) -> bool {
         self.member(id).is_some_and(Member::is_replica)
     }
@@ -152,32 +153,40 @@ impl Membership {
         &self.downgrade
     }
 
-    /// Returns the witness, if the cluster has one.
+    /// Returns the witness, if any: the external tiebreaker between two halves of the voters.
     pub fn witness(&self) -> Option<&Witness> {
         self.witness.as_ref()
     }
 
-    /// Returns the name of the witness's record, if there is one for the current voters.
+    /// Returns the name of the record in which the witness breaks ties between the current voters.
+    /// Without one, Raft does not use the witness.
     pub fn witness_record(&self) -> Option<u64> {
         self.witness.as_ref()?.record
     }
 
-    /// Returns whether the voters can split into two halves, so that a witness is of use.
+    /// Returns whether the voters can split into two equal halves, so that a witness (an external
+    /// tiebreaker) is of use.
     pub fn can_tie(&self) -> bool {
         self.members().filter(|member| !member.is_learner).count().is_multiple_of(2)
     }
 
+    /// Sets or removes the witness (the external tiebreaker), unless `if_url` is set and differs
+    /// from the current URL, which is empty without a witness.
     fn change_witness(&mut self, change: &WitnessChange) {
         let url = self.witness.as_ref().map_or("", |witness| &witness.url);
         let applies = change.if_url.as_deref().is_none_or(|expected| expected == url);
         if applies {
             self.witness.clone_from(&change.to);
         }
+        // A member that lost its witness in a snapshot from etcd evaluates `if_url` differently. A
+        // mismatch drops the tiebreak record, so that two members never use different ones.
         if !applies || !self.can_tie() {
             self.drop_witness_record();
         }
     }
 
+    /// Forgets the witness's tiebreak record, which is valid for only one set of voters. The
+    /// witness stays configured, but is unused until an entry gives it a new record.
     pub(crate) fn drop_witness_record(&mut self) {
         if let Some(witness) = &mut self.witness {
             witness.record = None;
@@ -209,6 +218,8 @@ impl Membership {
 
         match change {
             MembershipChange::Add { member, is_limited } => {
+                // The proposer did not mark this learner as within its limit, so the default
+                // applies. Remember the learner, because etcd members may have a higher limit.
                 if *is_limited && self.learners() >= DEFAULT_MAX_LEARNERS {
                     self.defer(member);
                     return Err(Error::TooManyLearners);
@@ -241,6 +252,8 @@ impl Membership {
 
     /// Sets the published name and client URLs of a member or deferred learner. Ignores unknown
     /// IDs.
+    ///
+    /// A deferred learner is one that apply rejected but that etcd members may have accepted.
     pub(crate) fn set_attributes(&mut self, id: u64, name: String, client_urls: Vec<String>) {
         if let Some(member) = self.members.get_mut(&id) {
             member.name = name;
@@ -251,6 +264,7 @@ impl Membership {
         }
     }
 
+    /// Validates a change against the current members, except for the learner limit.
     fn check(&self, change: &MembershipChange) -> Result<(), Error> {
         // As in etcd, check this first, so that a removed ID cannot be added again.
         if self.is_removed(change.id()) {
@@ -359,6 +373,7 @@ impl MembershipChange {
             ConfChangeType::ConfChangeRemoveNode => Ok(Self::Remove { id }),
             ConfChangeType::ConfChangeUpdateNode => {
                 let (member, _) = described()?;
+                // An update of the reserved ID 0 carries a setting of the whole cluster.
                 if id == CLUSTER_SETTING_MEMBER
                     && let Some(change) = WitnessChange::from_json(&change.context)
                 {
@@ -369,6 +384,8 @@ impl MembershipChange {
         }
     }
 
+    /// Returns the ID of the affected member. A witness change has a reserved ID that no member
+    /// has.
     fn id(&self) -> u64 {
         match self {
             Self::Add { member, .. } => member.id,

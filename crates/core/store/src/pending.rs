@@ -145,6 +145,8 @@ impl PendingReply {
 
     /// Returns whether the comparisons held, for the transaction and then for each nested
     /// transaction that ran, in execution order. Empty if no nested transaction ran.
+    ///
+    /// The audit log uses this to list the operations that ran.
     pub fn nested_branches(&self) -> Vec<bool> {
         let mut branches = Vec::new();
         if let ApplyOutput::Keys(keys) = &self.0 {
@@ -186,6 +188,8 @@ impl PendingReply {
 
     /// Plans a response of any size. Returns `None` for one that needs no stored records, which
     /// [`Self::build_within`] always builds.
+    ///
+    /// A plan holds the selected keys, whose values are read while the response is sent.
     pub fn plan(&self) -> Result<Option<PlannedResponse>, Error> {
         let ApplyOutput::Keys(keys) = &self.0 else { return Ok(None) };
         let (pending, stored) = &**keys;
@@ -215,6 +219,7 @@ fn deleted_by(pending: &PendingOp) -> i64 {
     }
 }
 
+/// Appends whether the comparisons held, for a transaction and then for those nested in it.
 fn collect_branches(pending: &PendingOp, branches: &mut Vec<bool>) {
     if let PendingOp::Txn { succeeded, operations, .. } = pending {
         branches.push(*succeeded);

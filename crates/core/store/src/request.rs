@@ -64,6 +64,7 @@ pub(crate) fn read(entry: &Bytes) -> Result<Envelope, EntryDecodeError> {
     }
 }
 
+/// Decodes any entry with prost: an `InternalRaftRequest`, or else a bare v2 request.
 fn read_any(entry: &Bytes) -> Result<Envelope, EntryDecodeError> {
     // Try `InternalRaftRequest` first, as etcd 3.5 does, so that an entry valid in both formats is
     // never treated as a v2 request.

@@ -186,7 +186,8 @@ impl Store {
         }
     }
 
-    /// Creates a store from the state loaded from a checkpoint.
+    /// Creates a store from a checkpoint's or an etcd database's state, whose last applied entry
+    /// has `index` and `term`.
     pub(crate) fn restored(
         index: u64,
         term: u64,
@@ -292,7 +293,8 @@ impl Store {
         self.cluster.lower_version(version);
     }
 
-    /// Removes the witness outside the log, for an export to etcd, and returns it.
+    /// Removes and returns the witness (the external tiebreaker) without a log entry, for an export
+    /// to etcd, which has no witnesses.
     pub fn take_witness(&mut self) -> Option<crate::membership::Witness> {
         self.cluster.take_witness()
     }
@@ -302,6 +304,7 @@ impl Store {
         self.state_point.take()
     }
 
+    /// Records the state hash at the applied index, which members compare to detect divergence.
     pub(crate) fn note_state_point(&mut self) {
         let rest = NonKeyState {
             revision: self.kv.revision,
@@ -314,7 +317,8 @@ impl Store {
         self.state_point = Some(state_hash::point(self.applied.0, self.kv.sums, &rest));
     }
 
-    /// Returns the pending hash of the last compaction, unless it was already taken.
+    /// Takes the job that computes the KV hash of the last compaction, unless it was already taken.
+    /// Members compare these hashes to detect corruption.
     pub fn take_compaction(&mut self) -> Option<CompactionHash> {
         self.compaction.take()
     }
@@ -329,7 +333,8 @@ impl Store {
         self.leases.len() > 0
     }
 
-    /// Records that this store replaces the member's previous one. See [`View::continues`].
+    /// Records that this store came from the leader's snapshot, and was not reached by applying
+    /// entries to the member's previous one. See [`View::continues`].
     pub fn mark_installed(&mut self) {
         self.installed_at = self.applied().0;
     }
@@ -368,7 +373,8 @@ impl Store {
         (total, reclaimable)
     }
 
-    /// Returns the most space that collecting one segment can take.
+    /// Returns the free disk space, in bytes, that suffices to garbage collect any one segment
+    /// file, which copies its live records.
     pub fn collection_bytes(&self) -> u64 {
         let listed = self.kv.history.segments().by_number.values();
         listed.map(|listed| listed.live_bytes).max().unwrap_or(0)
@@ -381,6 +387,8 @@ impl Store {
 
     /// Returns the size in bytes of the key files, and whether the next checkpoint must replace
     /// them because of a compaction.
+    ///
+    /// Key files hold a checkpoint's key index, as one full file followed by increments.
     pub fn key_files(&self) -> (u64, bool) {
         let segments = self.kv.history.segments();
         (segments.key_bytes(), segments.compacted != self.kv.compacted)
@@ -409,13 +417,16 @@ impl Store {
         listed.values().filter_map(|listed| listed.segment.first_error())
     }
 
-    /// Returns whether the result of a checkpoint is still being installed.
+    /// Returns whether the history is still being switched, in steps, to the segment files that the
+    /// last checkpoint wrote.
     pub fn is_installing_checkpoint(&self) -> bool {
         self.kv.history.is_installing()
     }
 
     /// Continues the installation started by [`Self::install_checkpoint`] for up to `chunks` chunks
     /// of about 1,000 records each. Returns `true` if work remains. Has no effect on read results.
+    ///
+    /// Installing switches the history to the segment files that the checkpoint wrote.
     pub fn continue_install(&mut self, chunks: usize) -> bool {
         self.kv.history.install(chunks)
     }
@@ -426,6 +437,7 @@ impl Store {
         std::mem::take(&mut self.pre_compaction_views)
     }
 
+    /// Keeps the view from just before a compaction, so that watchers still get its events.
     pub(crate) fn keep_pre_compaction_view(&mut self, view: View) {
         if self.pre_compaction_views.len() == PRE_COMPACTION_VIEWS_MAX {
             // Drop the oldest view. Watchers that still need it get a compaction error, which they

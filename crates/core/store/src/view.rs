@@ -94,7 +94,8 @@ impl View {
         (self.installed_at..=self.applied.0).contains(&index)
     }
 
-    /// Returns the history that this state belongs to. An empty log is the start of every history.
+    /// Returns the ID of the founding, restore or forced start that this state descends from. It is
+    /// unknown before the first entry, because an empty state can join any history.
     pub fn history_id(&self) -> HistoryId {
         if self.applied.0 == 0 { HistoryId::UNKNOWN } else { self.history_id }
     }
@@ -178,7 +179,8 @@ impl View {
         Ok(planned.expect("a range has a response"))
     }
 
-    /// Plans the response to a read-only transaction of any size, and returns its number of reads.
+    /// Evaluates a read-only transaction of any size and selects its keys, whose values are read
+    /// while the response is sent. Also returns the number of comparisons and ranges, for metrics.
     pub fn plan_txn(&self, request: &TxnRequest) -> Result<(PlannedResponse, u64), Error> {
         let mut budget = ReadBudget::UNLIMITED;
         let compared = none_if_over_budget(kv::plan_readonly(self.reader(), request, &mut budget))?;
@@ -214,8 +216,8 @@ impl View {
         Ok(response.map(|(response, _)| response).unwrap_or_default())
     }
 
-    /// Executes a read-only transaction and returns its response and number of reads, or `None` if
-    /// it would exceed `budget`.
+    /// Executes a read-only transaction, or returns `None` if it would exceed `budget`. Returns the
+    /// response and, for metrics, the number of comparisons and ranges.
     pub fn txn_within(
         &self,
         request: &TxnRequest,
@@ -318,6 +320,7 @@ impl View {
         &self.membership
     }
 
+    /// Returns the history from which a deferred response reads its records.
     fn stored(&self) -> RecordSource {
         RecordSource { history: self.history.clone(), compacted: self.compacted }
     }

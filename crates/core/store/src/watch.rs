@@ -290,6 +290,8 @@ impl WatchHub {
         let bytes = self.streams[id.0].queue.bytes();
         let limits = &self.options.limits;
         let in_hub = limits.hub_bytes.saturating_sub(self.queued());
+        // Once half of the hub's budget is used, lower the limit per stream, so that a few stalled
+        // clients cannot take the rest.
         let is_contended = in_hub <= limits.hub_bytes / 2;
         let stream_bytes = if is_contended {
             limits.stream_bytes.min(CONTENDED_STREAM_BYTES)
@@ -344,6 +346,7 @@ impl WatchHub {
         &mut self.streams[id.0]
     }
 
+    /// Lists the stream, once, for `take_ready`, because it has output or catch-up work.
     fn set_ready(&mut self, id: WatchStreamId) {
         let stream = &mut self.streams[id.0];
         if !stream.is_ready {

@@ -212,6 +212,7 @@ impl<'a> PermissionChecker<'a> {
         }
     }
 
+    /// Requires `kind` access to every key attached to `lease`.
     fn check_lease(&self, kind: AccessKind, lease: &Lease) -> Result<(), Error> {
         // Skip the scan for `root`: a lease may have many keys.
         if self.check_root().is_ok() {
@@ -220,10 +221,12 @@ impl<'a> PermissionChecker<'a> {
         lease.keys().try_for_each(|key| self.check_keys(kind, &key, &[]))
     }
 
+    /// Requires `kind` access to the whole key range, which several roles may cover together.
     fn check_keys(&self, kind: AccessKind, key: &[u8], range_end: &[u8]) -> Result<(), Error> {
         if !self.auth.is_enabled {
             return Ok(());
         }
+        // Only an anonymous request has auth revision 0.
         if self.user.auth_revision == 0 {
             return Err(Error::UserEmpty);
         }

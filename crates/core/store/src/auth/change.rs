@@ -121,11 +121,12 @@ impl Auth {
         Ok((found, None))
     }
 
-    /// Estimates the cost of applying `request`. See
+    /// Estimates the cost of replaying `request`, in units of about one key change. See
     /// [`Store::replay_work`](crate::Store::replay_work).
     pub(crate) fn work(&self, request: &AuthOperation) -> usize {
         let permissions =
             |role: &str| self.roles.get(role).map_or(0, |role| role.row.key_permission.len());
+        // Apply runs bcrypt only for a plaintext password, which etcd before 3.5 logs.
         let hashing = |password: &str, hashed: &str| {
             if password.is_empty() || !hashed.is_empty() { 0 } else { BCRYPT_WORK }
         };
@@ -152,6 +153,8 @@ impl Auth {
         }
     }
 
+    /// Executes a mutation from the log entry at `index`. A no-op returns no change and keeps the
+    /// auth revision.
     fn change(&mut self, index: u64, request: AuthOperation) -> AuthRequestResult {
         let change = match request {
             AuthOperation::Enable => self.enable(),
@@ -180,6 +183,8 @@ impl Auth {
         Ok((AuthReply::Done, change))
     }
 
+    /// Applies the login at log index `index`. The state is unchanged; the returned change lets
+    /// each member register the token.
     fn authenticate(&self, index: u64, request: InternalAuthenticateRequest) -> AuthRequestResult {
         if !self.is_enabled {
             return Err(Error::AuthNotEnabled);
@@ -196,6 +201,7 @@ impl Auth {
         Ok((reply, Some(AuthChange::Authenticated { user, token_prefix, index })))
     }
 
+    /// Enables authentication. Returns `Ok(None)` if it is already enabled.
     fn enable(&mut self) -> AuthChangeResult {
         if self.is_enabled {
             return Ok(None);
@@ -219,6 +225,7 @@ impl Auth {
         Some(AuthChange::Disabled)
     }
 
+    /// Adds a user without roles. The entry's log `index` salts the hash of a plaintext password.
     fn add_user(&mut self, index: u64, request: AuthUserAddRequest) -> AuthChangeResult {
         let AuthUserAddRequest { name, password, options, hashed_password } = request;
         if name.is_empty() {
@@ -250,6 +257,7 @@ impl Auth {
         Ok(Some(AuthChange::UserDeleted(name, user.row.roles.clone())))
     }
 
+    /// Replaces a user's password. The entry's log `index` salts the hash of a plaintext password.
     fn change_password(
         &mut self,
         index: u64,
@@ -271,6 +279,7 @@ impl Auth {
         Ok(Some(AuthChange::PasswordChanged(name, roles)))
     }
 
+    /// Grants a role to a user. Returns `Ok(None)` if the user already has it.
     fn grant_role(&mut self, request: AuthUserGrantRoleRequest) -> AuthChangeResult {
         let AuthUserGrantRoleRequest { user: name, role } = request;
         let mut row = self.user(&name)?;

@@ -80,6 +80,7 @@ impl PermissionRange {
     /// Returns the key range of `permission`, or `None` if that range is empty.
     fn of(permission: &Permission) -> Option<Self> {
         let begin = permission.key.clone();
+        // An empty end means a single key, whose exclusive end is the key followed by a zero byte.
         let end = match &permission.range_end[..] {
             [] => Some([&begin[..], UNBOUNDED_END].concat().into()),
             UNBOUNDED_END => None,

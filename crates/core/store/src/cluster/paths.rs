@@ -72,7 +72,8 @@ fn write_members(v2: &mut V2Store, membership: &Membership) {
     }
 }
 
-/// Like [`replace_members`], but also writes the attributes and the removed members.
+/// Replaces all member entries in `v2` with those of `membership`. Unlike [`replace_members`], also
+/// writes the names, client URLs and removed IDs.
 pub(super) fn mirror_members(v2: &mut V2Store, membership: &Membership) {
     ignore_result(v2.remove(MEMBERS));
     ignore_result(v2.remove(REMOVED));
@@ -92,16 +93,19 @@ pub(super) fn write_version(v2: &mut V2Store, version: ClusterVersion) {
     ignore_result(v2.set_file(CLUSTER_VERSION_PATH, &version.to_string()));
 }
 
+/// Mirrors a new member's peer URLs and learner flag into the v2 store, as etcd does.
 pub(super) fn write_new_member(v2: &mut V2Store, member: &Member) {
     let path = format!("{MEMBERS}/{:x}/{RAFT_ATTRIBUTES}", member.id);
     ignore_result(v2.create_file(&path, &raft_attributes(member)));
 }
 
+/// Mirrors a promotion or a peer URL update into the v2 store, as etcd does.
 pub(super) fn write_changed_member(v2: &mut V2Store, member: &Member) {
     let path = format!("{MEMBERS}/{:x}/{RAFT_ATTRIBUTES}", member.id);
     ignore_result(v2.update_file(&path, &raft_attributes(member)));
 }
 
+/// Mirrors a member's published name and client URLs into the v2 store, as etcd does.
 pub(super) fn write_attributes(v2: &mut V2Store, member: &Member) {
     let Member { id, name, client_urls, .. } = member;
     ignore_result(v2.set_file(
@@ -167,7 +171,8 @@ fn value(node: &V2Node) -> &[u8] {
     node.value.as_deref().unwrap_or_default()
 }
 
-/// Merges a member's `raftAttributes` or `attributes` file into `membership`.
+/// Merges a member's `raftAttributes` or `attributes` file from the v2 store into `membership`.
+/// Returns `None` if the hexadecimal `id` or the JSON is malformed.
 fn read_file(membership: &mut Membership, id: &str, name: &str, json: &[u8]) -> Option<()> {
     let id = u64::from_str_radix(id, 16).ok()?;
     let member = membership.members.entry(id).or_default();

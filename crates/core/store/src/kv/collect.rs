@@ -99,8 +99,11 @@ impl Kv {
         has_work
     }
 
-    /// Scans and trims up to `limit` keys, appending their dead revisions to `dead`. Returns the
-    /// number of keys scanned and the remaining pass, if any.
+    /// Removes from up to `limit` keys the changes that a compaction at `target` discards, and
+    /// appends their revisions to `dead`.
+    ///
+    /// Returns the number of keys scanned and the pass to continue with, or `None` if the scan is
+    /// complete.
     fn scan_keys(
         &mut self,
         mut round: ScanPass,
@@ -130,6 +133,8 @@ impl Kv {
             }
         }
 
+        // This pass is complete. If a compaction arrived during it, wrap around to the keys that
+        // were trimmed only to the older target.
         if scanned < limit {
             let next_pass =
                 round.next_pass_end.map(|end| ScanPass { end: Some(end), ..ScanPass::default() });
@@ -139,6 +144,7 @@ impl Kv {
         (scanned, Some(round))
     }
 
+    /// Drops a compacted change from the history, after its removal from the index.
     fn drop_record(&mut self, revision: Revision) {
         debug_assert!(revision.main <= self.compacted, "only compacted records are dropped");
         let existed = self.history.drop_record(revision);

@@ -42,8 +42,8 @@ enum IndexVerdict {
     Undecided,
 }
 
-/// Evaluates all comparisons. Fails with `BudgetedReadError::OverBudget` if that would exceed
-/// `budget`.
+/// Returns whether all comparisons of a transaction hold, and for metrics how many count as
+/// evaluated. Fails with `BudgetedReadError::OverBudget` if that would exceed `budget`.
 pub(super) fn compare_all(
     reader: KvReader<'_>,
     compares: &[Compare],
@@ -76,12 +76,14 @@ fn has_same_keys(left: &Compare, right: &Compare) -> bool {
     left.key == right.key && left.range_end == right.range_end
 }
 
+/// Returns the key range that all comparisons of the non-empty `group` share.
 fn span_of<'a>(group: &[Numbered<'a>]) -> KeySpan<'a> {
     let (_, first) = group[0];
     KeySpan::new(&first.key, &first.range_end)
 }
 
-/// Evaluates a group of comparisons using only the index.
+/// Evaluates comparisons of the same key range without reading any value. The verdict is
+/// `Undecided` if none fails but some value comparison is not settled by lengths alone.
 fn by_index(
     reader: KvReader<'_>,
     group: &[Numbered<'_>],
@@ -138,6 +140,7 @@ fn by_value(
         let batch = next_batch(reader, group, &mut keys, budget)?;
         let values: Vec<Bytes> = match reader.pairs(&revisions(&batch)) {
             Ok(pairs) => pairs.into_iter().map(|pair| pair.value).collect(),
+            // A record of the batch is unreadable. Retry key by key, which may recover it.
             Err(_) => {
                 let values = batch.iter().map(|key| read_or_recover_value(reader, group, key));
                 values.collect::<Result<_, _>>()?
@@ -158,6 +161,8 @@ fn by_value(
 
 /// Checks that every value that the comparisons may need is readable, regardless of which
 /// comparison would fail first.
+///
+/// This runs before a proposal, because an unreadable value during apply stops the member.
 pub(super) fn check_compared(
     reader: KvReader<'_>,
     compares: &[Compare],
@@ -203,6 +208,7 @@ fn next_batch<'a>(
     Ok(batch)
 }
 
+/// Returns the revision of each key's latest change, which identifies its record in the history.
 fn revisions(keys: &[Slot<'_, KeyState>]) -> Vec<Revision> {
     keys.iter().map(|key| key.latest().modified).collect()
 }
@@ -254,6 +260,8 @@ struct Lengths {
 }
 
 impl Lengths {
+    /// Gathers, without I/O, the sizes and numbers from which the length of the key's current value
+    /// follows. That length often decides a value comparison.
     fn of(reader: KvReader<'_>, key: &Slot<'_, KeyState>, latest: &KeyMetadata) -> Self {
         let &KeyMetadata { created, modified, version, lease, .. } = latest;
         let record = reader.history.locate(modified).bytes;

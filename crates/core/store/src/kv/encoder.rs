@@ -58,6 +58,8 @@ struct FieldNumbers {
 }
 
 impl ResponseEncoder {
+    /// Lays out the response and computes its encoded length. The records are read from `history`
+    /// later, batch by batch.
     pub(super) fn new(history: HistoryView, plan: ResponsePlan) -> Self {
         let mut encoder = Self { history, parts: VecDeque::new(), remaining_bytes: 0 };
         encoder.push_response(plan);
@@ -69,7 +71,8 @@ impl ResponseEncoder {
         self.remaining_bytes
     }
 
-    /// Returns the memory that the plan occupies, in bytes.
+    /// Returns the bytes of memory that the remaining parts occupy, for the response budget. An
+    /// unread record costs only its position.
     pub fn held_bytes(&self) -> usize {
         let held = |part: &MessagePart| match part {
             MessagePart::Encoded(bytes) => bytes.len(),
@@ -137,7 +140,7 @@ impl ResponseEncoder {
         self.push_encoded(after);
     }
 
-    /// Appends a `ResponseOp` as an occurrence of `field`.
+    /// Appends a `ResponseOp` as an occurrence of `field`. `plan` is `None` for an empty operation.
     fn push_operation(&mut self, field: u32, plan: Option<ResponsePlan>) {
         let mut headers = Vec::new();
         let Some(plan) = plan else {
@@ -201,6 +204,8 @@ impl MessagePart {
 }
 
 impl FieldNumbers {
+    /// Returns the protobuf field numbers of the response in `ResponseOp` (`variant`), and of its
+    /// key-value pairs or operations (`content`).
     fn of(response: &Response) -> Self {
         match response {
             Response::ResponseRange(_) => Self { variant: 1, content: 2 },
@@ -212,6 +217,8 @@ impl FieldNumbers {
 }
 
 /// Encodes the fields that precede the pairs or operations of a response, and those that follow.
+///
+/// `outline` is the response without those pairs or operations, which are streamed in between.
 fn around_content(outline: &Response) -> [Vec<u8>; 2] {
     match outline {
         &Response::ResponseRange(RangeResponse { header, more, count, .. }) => [
@@ -224,6 +231,8 @@ fn around_content(outline: &Response) -> [Vec<u8>; 2] {
     }
 }
 
+/// Reads the `located` records and appends them to `buffers` as occurrences of protobuf `field`. A
+/// record is an encoded `KeyValue`, so it is copied without decoding.
 fn copy_records(
     history: &HistoryView,
     field: u32,

@@ -62,6 +62,8 @@ pub(crate) struct RecordSource {
 }
 
 impl RecordSource {
+    /// Returns a reader of the state that an operation saw, from the `index` and `revision` that
+    /// were saved for its deferred response.
     fn reader<'a>(&'a self, index: &'a KeyIndex, revision: i64) -> KvReader<'a> {
         KvReader { index, history: &self.history, revision, compacted: self.compacted }
     }
@@ -79,7 +81,8 @@ impl PendingOp {
         Ok(Some(plan.decode(&stored.history, budget)?))
     }
 
-    /// Plans the response without a budget, or returns `None` for `PendingOp::Nothing`.
+    /// Selects the keys of the response without a budget, so that their values can be read while it
+    /// is sent. Returns `None` for `PendingOp::Nothing`.
     pub(crate) fn planned(&self, stored: &RecordSource) -> Result<Option<PlannedResponse>, Error> {
         let mut budget = ReadBudget::UNLIMITED;
         let plan = self.plan(stored, &mut budget);
@@ -87,6 +90,8 @@ impl PendingOp {
         Ok(plan.map(|plan| PlannedResponse { history: stored.history.clone(), plan }))
     }
 
+    /// Returns the response without its key-value pairs (the outline), and the keys selected to
+    /// fill it later. Returns `None` if the operation has no response.
     fn plan(
         &self,
         stored: &RecordSource,
@@ -124,7 +129,8 @@ impl PendingOp {
         }))
     }
 
-    /// Estimates the memory, in bytes, needed to plan the response.
+    /// Estimates the memory, in bytes, needed to plan the response: to select its keys and locate
+    /// their records. This is not the size of the response.
     pub(crate) fn bytes(&self, stored: &RecordSource) -> Result<usize, KvError> {
         Ok(match self {
             Self::Nothing => 0,

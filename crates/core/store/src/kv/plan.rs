@@ -50,8 +50,8 @@ impl PlannedResponse {
         &mut self.plan.outline
     }
 
-    /// Returns the number of pairs of a range, or of each operation of a transaction. Operations
-    /// other than ranges give `None`.
+    /// Returns the number of pairs of a range, or of each operation of a transaction, for the log
+    /// of slow reads. Operations other than ranges give `None`.
     pub fn range_lengths(&self) -> Vec<Option<usize>> {
         let length = |plan: &ResponsePlan| match (&plan.outline, &plan.content) {
             (Response::ResponseRange(_), PlanContent::Pairs(keys)) => Some(keys.len()),
@@ -72,10 +72,14 @@ impl PlannedResponse {
 }
 
 impl ResponsePlan {
+    /// Plans a range, put or delete response. `outline` is the response without its key-value
+    /// pairs, which `keys` supplies later.
     pub(super) fn of_pairs(outline: Response, keys: SelectedKeys) -> Self {
         Self { outline, content: PlanContent::Pairs(keys) }
     }
 
+    /// Plans a transaction's response. `outline` lacks the responses to the operations, and an
+    /// empty operation has `None` as its plan.
     pub(super) fn of_txn(outline: TxnResponse, operations: Vec<Option<Self>>) -> Self {
         Self {
             outline: Response::ResponseTxn(outline),

@@ -38,6 +38,8 @@ impl<'a> KvReader<'a> {
 
     /// Executes a range request within `budget`. Returns only its plan if the values exceed the
     /// byte budget or there are more than `decoded_max` of them.
+    ///
+    /// A plan holds the positions of the records, which are then read while the response is sent.
     pub(crate) fn range_or_plan(
         &self,
         request: &'a RangeRequest,
@@ -160,8 +162,8 @@ impl<'a> KvReader<'a> {
         }))
     }
 
-    /// Feeds the candidate keys to `selector` in ascending order. Returns the total number of keys
-    /// in the range.
+    /// Feeds the keys that the response may need, as of main revision `at`, to `selector` in
+    /// ascending order. Returns the number of keys in the range, ignoring the limit and filters.
     fn offer(
         &self,
         request: &'a RangeRequest,
@@ -233,6 +235,7 @@ impl<'a> KvReader<'a> {
         at: i64,
         budget: &mut ReadBudget,
     ) -> Result<usize, BudgetedReadError> {
+        // The index counts the live keys of each subtree, but only for the current revision.
         if let KeySpan::Range(from, end) = span
             && at == self.revision
         {

@@ -13,6 +13,8 @@ use crate::file_error::CheckpointError;
 
 impl KvReader<'_> {
     /// Checks that the existing value is readable if the put has `ignore_value` set.
+    ///
+    /// Such a put copies the value during apply, where a failed read stops the member.
     pub(crate) fn check_put_readable(&self, put: &PutRequest) -> Result<(), CheckpointError> {
         if put.ignore_value
             && let Some(key) = self.live(KeySpan::Key(&put.key)).next()

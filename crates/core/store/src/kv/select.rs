@@ -94,6 +94,7 @@ struct RangeCandidate<'a> {
 }
 
 impl RangeCandidate<'_> {
+    /// Returns the value to sort by. It is loaded only when the sort target is the value.
     fn value(&self) -> &[u8] {
         self.pair.as_ref().map_or(&[], |pair| &pair.value)
     }
@@ -166,6 +167,7 @@ pub(super) struct KeySelector<'a, 'b> {
 }
 
 impl<'a, 'b> KeySelector<'a, 'b> {
+    /// Creates a selector that filters, sorts and limits the keys of `request` as they are scanned.
     pub(super) fn new(
         reader: KvReader<'a>,
         request: &'a RangeRequest,
@@ -243,11 +245,14 @@ impl<'a, 'b> KeySelector<'a, 'b> {
         Ok(())
     }
 
+    /// Returns whether the key's record must be read to filter or sort it: to sort by value (unless
+    /// only estimating memory), or because the key changed after the read revision.
     fn needs_record(&self, found: &VisibleKey<'a>) -> bool {
         let sorts_by_value = self.order.is_by_value() && self.measured.is_none();
         sorts_by_value || found.latest().is_none()
     }
 
+    /// Reads the records that the buffered keys need in one batch, then filters the keys in order.
     fn filter_batch(&mut self) -> Result<(), BudgetedReadError> {
         let batch = std::mem::take(&mut self.batch);
         self.batch_bytes = 0;
@@ -264,6 +269,9 @@ impl<'a, 'b> KeySelector<'a, 'b> {
     }
 
     /// Applies the request's filters to a key, and keeps the key if it may appear in the response.
+    ///
+    /// `pair` is the key's record, if it had to be read. If `self.measured` is set, the selector
+    /// only estimates memory.
     fn filter_key(&mut self, found: VisibleKey<'a>, pair: Option<KeyValue>) {
         let position = self.seen;
         self.seen += 1;
@@ -331,7 +339,8 @@ impl<'a, 'b> KeySelector<'a, 'b> {
         }
     }
 
-    /// Returns the estimated memory, in bytes, needed to plan the response.
+    /// Finishes a selector created by `measuring`. Returns the estimated memory, in bytes, needed
+    /// to select the keys of the response.
     pub(super) fn measured(mut self) -> Result<usize, BudgetedReadError> {
         self.filter_batch()?;
         self.sort_and_truncate();
@@ -340,6 +349,9 @@ impl<'a, 'b> KeySelector<'a, 'b> {
     }
 
     /// Returns the memory, in bytes, that one key adds while the response is planned.
+    ///
+    /// Keys-only and value-sorted ranges hold decoded pairs. Others hold only the record's position
+    /// and what orders it, because their values are read while the response is sent.
     fn planned_bytes_of(&self, found: &VisibleKey<'a>) -> usize {
         if self.request.keys_only || self.order.is_by_value() {
             self.bytes_of(found)

@@ -103,6 +103,8 @@ fn branch<'a>(request: &'a TxnRequest, path: &TxnPath) -> &'a [RequestOp] {
     if path.succeeded { &request.success } else { &request.failure }
 }
 
+/// Evaluates the comparisons and returns the selected branch, with those of the transactions nested
+/// in it. Executes no operation.
 fn decide(
     reader: KvReader<'_>,
     request: &TxnRequest,

@@ -48,7 +48,8 @@ impl<'a> WriteTxn<'a> {
         self.kv.tally.note_operations(OperationCounts { ranges, ..OperationCounts::default() });
     }
 
-    /// Adds the keys and bytes that this request read to the replay work estimate.
+    /// Adds the keys and bytes that this request read to the estimated cost of replaying the log,
+    /// which triggers checkpoints.
     pub(crate) fn note_work(&mut self, keys: usize, bytes: usize) {
         self.kv.work += (keys + bytes / BYTES_PER_WORK) as u64;
     }
@@ -176,6 +177,8 @@ impl<'a> WriteTxn<'a> {
         }
     }
 
+    /// Writes `key` at the next sub revision, and updates the state hash (`sums`) and the key's
+    /// lease attachment. A `lease` of 0 means none.
     fn put_pair(&mut self, key: &[u8], value: &[u8], lease: i64) {
         self.operations.puts += 1;
         self.operations.put_bytes += (key.len() + value.len()) as u64;
@@ -202,6 +205,8 @@ impl<'a> WriteTxn<'a> {
         }
     }
 
+    /// Writes a tombstone for a live key at the next sub revision, updates the state hash (`sums`)
+    /// and detaches the key from its lease.
     fn delete(&mut self, key: &[u8]) {
         let revision = self.next_revision();
         let (old, latest) = self.kv.index.upsert(key, |state| {

@@ -71,6 +71,8 @@ impl MemberChange {
                 let member = Member { peer_urls: peer_urls.clone(), ..named(*id) };
                 (ConfChangeType::ConfChangeUpdateNode, *id, member.to_json(None))
             }
+            // Settings of the whole cluster are updates of a nonexistent member, which etcd rejects
+            // without any effect.
             Self::Witness(change) => {
                 (ConfChangeType::ConfChangeUpdateNode, CLUSTER_SETTING_MEMBER, change.to_json())
             }

@@ -35,6 +35,7 @@ pub fn cluster_id(member_ids: &[u64]) -> u64 {
     first_bytes(hash)
 }
 
+/// Returns the first 8 bytes of the digest as a big-endian number, which is how etcd derives IDs.
 pub(crate) fn first_bytes(hash: Sha1) -> u64 {
     let digest = hash.finalize();
     let first = digest.first_chunk().expect("a digest has twenty bytes");

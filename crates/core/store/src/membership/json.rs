@@ -121,12 +121,14 @@ pub(crate) fn read_member(json: &[u8]) -> Result<(Member, bool), MalformedConfCh
     Ok((member, is_promote.unwrap_or(false)))
 }
 
-/// Returns true if the proposer marked a new learner as within its limit.
+/// Returns whether the proposer marked a new learner's JSON as within its `--max-learners`. Without
+/// the mark, apply enforces the default limit.
 pub(super) fn is_limit_checked(json: &[u8]) -> bool {
     read_private(json, LIMIT_CHECKED_KEY) == Some(true)
 }
 
-/// Encodes a member as JSON.
+/// Encodes a member as etcd's JSON. `None` omits `isPromote`. `limit_checked` adds quoin's mark
+/// that the proposer has checked its learner limit, so that apply does not.
 pub(super) fn write_member(
     member: &Member,
     is_promote: Option<bool>,
@@ -146,6 +148,7 @@ pub(crate) fn read_attributes(json: &[u8]) -> Option<(String, Vec<String>)> {
     Some((attributes.name, attributes.client_urls))
 }
 
+/// Deserializes `null` as the default value, as Go does.
 fn or_null<'de, D, T>(source: D) -> Result<T, D::Error>
 where
     D: Deserializer<'de>,

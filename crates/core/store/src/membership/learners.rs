@@ -35,6 +35,8 @@ impl Membership {
         self.members().filter(|member| member.is_learner).count()
     }
 
+    /// Remembers a learner that apply rejected for the default learner limit. etcd members with a
+    /// higher limit may have accepted it, so a later entry may promote or remove it.
     pub(super) fn defer(&mut self, learner: &Member) {
         debug_assert!(self.member(learner.id).is_none(), "a deferred learner is not a member");
         if self.deferred.iter().any(|known| known.id == learner.id) {
@@ -47,11 +49,15 @@ impl Membership {
         self.deferred.push(learner.clone());
     }
 
+    /// Returns learner `id` if apply rejected it for the learner limit but etcd may have added it.
     pub(super) fn deferred_mut(&mut self, id: u64) -> Option<&mut Member> {
         self.deferred.iter_mut().find(|learner| learner.id == id)
     }
 
     /// Returns true if a deferred learner other than `id` has started at one of `urls`.
+    ///
+    /// A deferred learner is one that apply rejected but that etcd members may have accepted. It
+    /// has a name once it has started.
     pub(super) fn is_url_deferred(&self, id: u64, urls: &[String]) -> bool {
         let mut started =
             self.deferred.iter().filter(|learner| learner.id != id && !learner.name.is_empty());
@@ -60,6 +66,9 @@ impl Membership {
 
     /// Admits the deferred learner that `change` promotes or removes. Returns that learner and the
     /// IDs of the members evicted because they shared a peer URL with it.
+    ///
+    /// A deferred learner is one that apply rejected for the learner limit. A later change with its
+    /// ID proves that etcd members accepted it, and so rejected any other member with its URL.
     pub(crate) fn admit_deferred(
         &mut self,
         change: &MembershipChange,

@@ -33,11 +33,13 @@ pub struct WitnessChange {
 }
 
 impl WitnessChange {
-    /// Encodes the change as the context of an update of member 0.
+    /// Encodes the change as the context of a `ConfChange` that updates member 0. No member has
+    /// that ID, so etcd rejects the entry without any effect.
     pub fn to_json(&self) -> String {
         write_private(WITNESS_KEY, self)
     }
 
+    /// Parses the context of a `ConfChange`. Returns `None` if it holds no valid witness change.
     pub(super) fn from_json(json: &[u8]) -> Option<Self> {
         read_private(json, WITNESS_KEY)
     }

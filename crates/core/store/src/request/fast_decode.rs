@@ -29,6 +29,7 @@ const HEADER: u64 = tag(100, BYTES);
 const NUMBER: u64 = 0;
 const BYTES: u64 = 2;
 
+/// Returns the protobuf tag of field number `field` with wire type `kind`.
 const fn tag(field: u64, kind: u64) -> u64 {
     field << 3 | kind
 }
@@ -63,6 +64,8 @@ pub(super) fn read(entry: &Bytes) -> Option<Envelope> {
     Some(Envelope { id, user, request })
 }
 
+/// Decodes the `RequestHeader` at `range` into the request ID and the user. `None` makes the caller
+/// fall back to prost.
 fn read_header(entry: &Bytes, range: Range<usize>) -> Option<(u64, RequestUser)> {
     const ID: u64 = tag(1, NUMBER);
     const USER: u64 = tag(2, BYTES);
@@ -82,6 +85,7 @@ fn read_header(entry: &Bytes, range: Range<usize>) -> Option<(u64, RequestUser)>
     Some((id, user))
 }
 
+/// Decodes the put at `range` without copying. `None` makes the caller fall back to prost.
 fn read_put(entry: &Bytes, range: Range<usize>) -> Option<PutRequest> {
     const KEY: u64 = tag(1, BYTES);
     const VALUE: u64 = tag(2, BYTES);
@@ -107,6 +111,7 @@ fn read_put(entry: &Bytes, range: Range<usize>) -> Option<PutRequest> {
     Some(put)
 }
 
+/// Decodes the transaction at `range`. `None` makes the caller fall back to prost.
 fn read_txn(entry: &Bytes, range: Range<usize>) -> Option<TxnRequest> {
     const COMPARE: u64 = tag(1, BYTES);
     const SUCCESS: u64 = tag(2, BYTES);
@@ -136,6 +141,7 @@ fn push<T>(list: &mut Vec<T>, element: T) {
     list.push(element);
 }
 
+/// Decodes the comparison at `range`. `None` makes the caller fall back to prost.
 fn read_compare(entry: &Bytes, range: Range<usize>) -> Option<Compare> {
     const RESULT: u64 = tag(1, NUMBER);
     const TARGET: u64 = tag(2, NUMBER);
@@ -179,6 +185,8 @@ fn read_compare(entry: &Bytes, range: Range<usize>) -> Option<Compare> {
     Some(compare)
 }
 
+/// Decodes the transaction operation at `range`. `None`, as for a nested transaction, makes the
+/// caller fall back to prost.
 fn read_operation(entry: &Bytes, range: Range<usize>) -> Option<RequestOp> {
     const RANGE: u64 = tag(1, BYTES);
     const PUT: u64 = tag(2, BYTES);
@@ -219,6 +227,8 @@ enum MessageKind {
     Put,
 }
 
+/// Returns whether applying the `part` message at `range` may read a stored value, for a value
+/// comparison or a put with `ignore_value`. Returns `None` if it cannot be parsed.
 fn find_read(entry: &Bytes, range: Range<usize>, part: MessageKind) -> Option<bool> {
     let mut fields = FieldCursor::of(entry, range);
     while !fields.is_at_end() {

@@ -49,6 +49,7 @@ impl<'a> NodeChange<'a> {
         }
     }
 
+    /// Creates an unconditional change that writes `value` to a file, without a TTL.
     fn of_file(raw_path: &'a [u8], value: Bytes) -> Self {
         let path = Bytes::from(path::clean(raw_path));
         Self {
@@ -64,6 +65,7 @@ impl<'a> NodeChange<'a> {
         }
     }
 
+    /// Returns whether the request has a `prevIndex` or `prevValue` condition.
     fn compares(&self) -> bool {
         self.prev_index > 0 || !self.prev_value.is_empty()
     }
@@ -97,7 +99,8 @@ impl V2Store {
         self.run(request).map_err(|rejection| rejection.to_error())
     }
 
-    /// Like `apply`, but returns the error without formatting its cause.
+    /// Applies a v2 request from the log. Leaves the error unformatted, because only the member
+    /// that responds to the client needs its text.
     pub(crate) fn run(&mut self, request: &Request) -> Result<V2Outcome, V2ApplyError> {
         let changed = match &request.method[..] {
             "POST" => self.create(NodeChange::new(request).in_order(self.state.index + 1)),
@@ -167,6 +170,7 @@ impl V2Store {
         self.counted(result, |stats| (&mut stats.create_success, &mut stats.create_fail))
     }
 
+    /// Creates a node that must not exist yet, and records the event. The caller counts the result.
     fn try_create(&mut self, change: &NodeChange<'_>) -> NodeChangeResult {
         let event = self.insert(change, V2Action::Create)?;
         Ok(self.record(event, Vec::new()))
@@ -177,6 +181,7 @@ impl V2Store {
         self.counted(result, |stats| (&mut stats.set_success, &mut stats.set_fail))
     }
 
+    /// Creates a node or replaces a file, and records the event. A refresh keeps the old value.
     fn try_set(&mut self, mut change: NodeChange<'_>) -> NodeChangeResult {
         let before = match self.state.lookup(&change.key) {
             Ok(node) => Some(node),
@@ -254,6 +259,8 @@ impl V2Store {
         self.counted(result, |stats| (&mut stats.update_success, &mut stats.update_fail))
     }
 
+    /// Updates the value and TTL of an existing node. etcd's statistics count a value for a
+    /// directory as a success, although the request fails.
     fn try_update(&mut self, change: &NodeChange<'_>) -> NodeChangeResult {
         self.check_writable(change)?;
         let node = self.state.lookup(&change.key)?;
@@ -344,6 +351,8 @@ impl V2Store {
 
     /// Applies a compare-and-delete. It needs no read-only check, because it rejects all
     /// directories.
+    ///
+    /// etcd's statistics count a directory or a mismatch as a success, although the request fails.
     fn try_compare_and_delete(&mut self, change: &NodeChange<'_>) -> NodeChangeResult {
         let node = self.state.lookup(&change.key)?;
         if node.is_directory() {
@@ -386,6 +395,7 @@ impl V2Store {
         self.record(V2Event { action, node, prev_node, refresh: false }, removed)
     }
 
+    /// Rejects a change to `/`, `/0` or `/1`. etcd's statistics count this failure as a success.
     fn check_writable(&self, change: &NodeChange<'_>) -> Result<(), V2ApplyError> {
         if path::is_read_only(&change.path) {
             return Err(self.read_only().counted_as_success());
@@ -418,6 +428,7 @@ impl V2Store {
     }
 }
 
+/// Returns an unconditional change of a membership or cluster version node under `/0`.
 fn cluster_file<'a>(path: &'a str, value: &str) -> NodeChange<'a> {
     NodeChange::of_file(path.as_bytes(), Bytes::copy_from_slice(value.as_bytes()))
 }

@@ -59,6 +59,8 @@ impl V2View {
         out
     }
 
+    /// Appends the root node as nested JSON. The nodes are stored in pre-order, and `}}` closes a
+    /// directory's `Children` and the directory itself.
     fn push_tree(&self, out: &mut Vec<u8>) {
         // Number of directories whose JSON object is still open.
         let mut open = 0;
@@ -162,6 +164,7 @@ fn push_event_node(out: &mut Vec<u8>, node: &V2Node) {
     out.push(b'}');
 }
 
+/// Appends the literal JSON text `before`, followed by `number`.
 fn push_number(out: &mut Vec<u8>, before: &str, number: u64) {
     write!(out, "{before}{number}").expect("writing to a Vec cannot fail");
 }

@@ -73,6 +73,8 @@ impl V2History {
         self.chunks.iter().flat_map(|chunk| &**chunk).chain(&self.tail).skip(self.skipped)
     }
 
+    /// Returns the event at `position`, where 0 is the oldest. The first chunk still starts with
+    /// `skipped` evicted events.
     fn at(&self, position: usize) -> Option<&Arc<V2Event>> {
         let position = position + self.skipped;
         match self.chunks.get(position / CHUNK) {
@@ -138,6 +140,8 @@ fn is_client_event(event: &V2Event) -> bool {
     !path::is_cluster_path(&event.node.key)
 }
 
+/// Returns whether a watch on `path` matches `event`: a change of the node, of a descendant if
+/// `recursive`, or the removal of a directory above it.
 fn matches_watch(event: &V2Event, path: &[u8], recursive: bool) -> bool {
     let key = &event.node.key[..];
     let is_below =

@@ -81,6 +81,7 @@ struct TreeReader {
 }
 
 impl TreeReader {
+    /// Parses the `Root` node of etcd's v2 snapshot JSON, with all its descendants.
     fn read(reader: &mut JsonReader<'_>) -> ImportResult<Self> {
         let mut tree = Self::default();
         reader.begin(b'{')?;
@@ -169,6 +170,8 @@ impl TreeReader {
         Ok(())
     }
 
+    /// Removes the already parsed node at the current key and its descendants, so that a later
+    /// sibling with the same name replaces it.
     fn remove(&mut self) {
         let end = path::subtree_end(&self.key);
         let keys: Vec<Vec<u8>> =
@@ -205,6 +208,7 @@ impl TreeReader {
     }
 }
 
+/// Reads an expiration in nanoseconds since the epoch. `null` and Go's zero time give `None`.
 fn read_time(reader: &mut JsonReader<'_>) -> ImportResult<Option<i64>> {
     if reader.null() {
         return Ok(None);
@@ -284,6 +288,7 @@ fn read_queue(reader: &mut JsonReader<'_>) -> ImportResult<Vec<V2Event>> {
     events.ok_or_else(|| reader.error("a history with holes"))
 }
 
+/// Reads the slots of etcd's ring buffer of events in stored order. An unused slot is `None`.
 fn read_slots(reader: &mut JsonReader<'_>) -> ImportResult<Vec<Option<V2Event>>> {
     let mut slots = Vec::new();
     if reader.null() {

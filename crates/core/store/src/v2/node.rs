@@ -21,6 +21,7 @@ pub(super) struct V2TreeNode {
 impl TreeValue for V2TreeNode {
     type Column = Vec<Self>;
 
+    /// Marks the nodes with a TTL as "live", so that the tree counts and finds them without a scan.
     fn is_live(&self) -> bool {
         self.expiration_ns.is_some()
     }
@@ -32,8 +33,8 @@ impl V2TreeNode {
         Self { created_index: index, modified_index: index, ..Self::default() }
     }
 
-    /// Returns the accounted size of this node at `key`, which is 0 unless it is under `/1` or
-    /// `/2`.
+    /// Returns the bytes that this node counts toward the quota: 0 unless it is under `/1` (keys)
+    /// or `/2` (users and roles). `key` is the path with zero bytes for slashes.
     pub(super) fn size(&self, key: &[u8]) -> usize {
         match key {
             [0, b'1' | b'2', 0, ..] => {
@@ -43,7 +44,8 @@ impl V2TreeNode {
         }
     }
 
-    /// Returns the hash of this node at `key`, which is 0 unless it is under `/1` or `/2`.
+    /// Returns this node's term in the state hash that members compare: 0 unless `key` is under
+    /// `/1` (keys) or `/2` (users and roles).
     pub(super) fn hash(&self, key: &[u8]) -> u64 {
         if self.size(key) == 0 {
             return 0;

@@ -84,6 +84,8 @@ pub(super) fn encode(path: &[u8]) -> Vec<u8> {
     key
 }
 
+/// Appends `path` with each slash as a zero byte, so that descendants sort directly after their
+/// directory. Escapes the bytes 0 and 1 in names, preserving their order.
 fn push_names(key: &mut Vec<u8>, path: &[u8]) {
     for byte in path {
         match *byte {

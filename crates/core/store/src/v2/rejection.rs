@@ -41,6 +41,8 @@ pub(super) struct Comparison {
 }
 
 impl V2ApplyError {
+    /// Makes the v2 statistics count this failure as a success, as etcd's do. The client still gets
+    /// the error.
     pub(super) fn counted_as_success(self) -> Self {
         Self { counts_as_success: true, ..self }
     }
@@ -61,10 +63,12 @@ impl Comparison {
         self.has_value() && self.has_index()
     }
 
+    /// Returns whether the `prevValue` condition holds or is absent.
     fn has_value(&self) -> bool {
         self.wanted_value.is_empty() || self.wanted_value == self.value
     }
 
+    /// Returns whether the `prevIndex` condition holds or is absent.
     fn has_index(&self) -> bool {
         self.wanted_index == 0 || self.wanted_index == self.modified_index
     }

@@ -62,6 +62,10 @@ struct PreorderCheck {
 }
 
 impl PreorderCheck {
+    /// Checks that the root comes first, and that each later key ascends and has a parent
+    /// directory. The error completes a sentence that starts with the node's path.
+    ///
+    /// `directories` is a stack of the key lengths of the directories along the last key's path.
     fn push(&mut self, key: &[u8], is_directory: bool) -> Result<(), &'static str> {
         if let Some(last) = &self.last {
             if key <= &last[..] {

@@ -108,7 +108,7 @@ impl V2Store {
         self.state.clone()
     }
 
-    /// See [`V2View::hash`].
+    /// Returns the hash that members compare to detect divergence. See [`V2View::hash`].
     pub(crate) fn hash(&self) -> u64 {
         self.state.hash()
     }
@@ -212,6 +212,8 @@ impl V2Store {
     }
 
     /// Advances the index, adds `event` to the history and queues it for watchers.
+    ///
+    /// `removed` lists the paths that a delete or expiration removed, whose watchers also get it.
     pub(super) fn record(&mut self, event: V2Event, removed: Vec<Bytes>) -> Arc<V2Event> {
         self.state.index += 1;
         debug_assert_eq!(

@@ -50,7 +50,7 @@ impl V2View {
         self.index
     }
 
-    /// Returns whether any node has a TTL.
+    /// Returns whether any node has a TTL. The tree counts exactly those nodes as "live".
     #[must_use]
     pub fn has_expiring(&self) -> bool {
         self.nodes.count().live > 0
@@ -157,6 +157,7 @@ impl V2View {
         Err(self.rejection(V2ErrorCode::KeyNotFound, RejectionCause::Node(key.clone())))
     }
 
+    /// Returns an error at the current v2 index, which the statistics count as a failure.
     pub(super) fn rejection(&self, code: V2ErrorCode, cause: RejectionCause) -> V2ApplyError {
         V2ApplyError { code, cause, index: self.index, counts_as_success: false }
     }

@@ -37,7 +37,8 @@ impl View {
         self.index.range(from, end).live_only().next().map(|slot| slot.key())
     }
 
-    /// Summarizes `from..end`, looking up the sizes of at most `samples_max` evenly spaced values.
+    /// Counts the live keys in `from..end`, and extrapolates the total size of their values from at
+    /// most `samples_max` evenly spaced ones.
     pub fn summary(&self, from: &[u8], end: Option<&[u8]>, samples_max: usize) -> RangeSummary {
         let keys = self.index.count_range(from, end).live;
         let samples = keys.min(samples_max.max(1));
@@ -68,6 +69,7 @@ impl View {
             slot.copy_key(&mut key);
             let latest = slot.latest();
             let at = latest.modified.main;
+            // A deleted key counts only while its last value is still readable.
             let has_status = match status {
                 KeyStatus::Live => !latest.tombstone,
                 KeyStatus::Deleted => {

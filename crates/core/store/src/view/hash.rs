@@ -57,7 +57,8 @@ impl CompactionHash {
         self.compute_paced(&mut || ())
     }
 
-    /// As [`Self::compute`], but calls `pace` between records. `pace` may block.
+    /// Computes the compaction's KV hash. Calls `pace` between records, which may block to throttle
+    /// the work.
     pub fn compute_paced(&self, pace: &mut dyn FnMut()) -> Result<HashKv, Error> {
         let Self { view, revision } = self;
         // If a compaction keeps no key, etcd's keep set is empty and etcd hashes every row that it
@@ -132,6 +133,10 @@ impl View {
         Ok(false)
     }
 
+    /// Returns whether etcd's `HashKV` at main revision `at` covers `record`.
+    ///
+    /// A record up to the compacted revision counts only if it is visible at `at`. If no key is
+    /// visible there (`empty`), etcd's keep set is empty and it hashes all that compaction kept.
     fn is_hashed(&self, record: &Record, at: i64, empty: bool) -> bool {
         let main = record.revision.main;
         if main > self.compacted {

@@ -23,6 +23,8 @@ impl<'a> KeptRevisions<'a> {
         Self { view, survivors: OnceCell::new() }
     }
 
+    /// Returns whether the change at `revision` survived compaction. The first query at or below
+    /// the compacted revision scans the whole index.
     pub(crate) fn contains(&self, revision: Revision) -> bool {
         let compacted = self.view.compacted;
         let survivors = || {

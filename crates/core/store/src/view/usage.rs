@@ -61,6 +61,8 @@ impl View {
         self.current_value_bytes(&self.index.find(key)?)
     }
 
+    /// Returns the length of the key's current value, or `None` if it is deleted. Derives it from
+    /// the record's length, without reading the record.
     pub(super) fn current_value_bytes(&self, slot: &Slot<'_, KeyState>) -> Option<usize> {
         let latest = slot.latest();
         if latest.tombstone {
@@ -95,6 +97,8 @@ struct UsageAccumulator<'a> {
 }
 
 impl UsageAccumulator<'_> {
+    /// Adds one key to the usage: its current value as live data, and its earlier values and
+    /// tombstones that survive a compaction at `compacted` as history.
     fn add(&mut self, slot: &Slot<'_, KeyState>, compacted: i64) {
         // Exclude compacted changes, because each member garbage collects them at its own pace.
         let is_kept = |at: Revision| at.main > compacted || slot.survivor(compacted) == Some(at);
@@ -115,6 +119,8 @@ impl UsageAccumulator<'_> {
         }
     }
 
+    /// Queues a lookup of a record's length. For a current value, `other_bytes` is the record's
+    /// size without the value; 0 means that the whole record counts as history.
     fn push(&mut self, revision: Revision, other_bytes: usize) {
         let other_bytes = u32::try_from(other_bytes).unwrap_or(u32::MAX);
         self.batch.push(Lookup { main: revision.main, sub: revision.sub, other_bytes });
@@ -123,6 +129,8 @@ impl UsageAccumulator<'_> {
         }
     }
 
+    /// Looks up the lengths of the queued records and adds them to the usage. `other_bytes` is 0
+    /// for an earlier value or a tombstone, and otherwise the record's size without its value.
     fn flush(&mut self) {
         // Sort by revision for locality. In key order, each lookup would search the whole history
         // and miss the CPU cache.

@@ -21,7 +21,7 @@ use super::slots::WatcherSlot;
 use crate::revision::{Revision, previous_main};
 use crate::view::{HistoryEvent, View};
 
-/// Protobuf tags of `WatchResponse.events` and of the fields of `HistoryEvent`.
+/// Protobuf tags of `WatchResponse.events` and of the fields of `mvccpb.Event`.
 const EVENTS: u8 = 0x5a;
 const TYPE: u8 = 0x08;
 const DELETE: u8 = 1;
@@ -85,10 +85,12 @@ pub(super) struct WatcherDelivery {
 }
 
 impl WatcherDelivery {
+    /// Returns the receiving watcher's index in the hub.
     pub(super) fn slot(&self) -> WatcherSlot {
         self.to.slot
     }
 
+    /// Returns the number of events in this run, whose bounds are inclusive.
     pub(super) fn events(&self) -> usize {
         (self.last - self.first) as usize + 1
     }
@@ -100,6 +102,8 @@ impl WatcherDelivery {
 }
 
 /// Splits `deliveries` into single-event deliveries, preserving the event order.
+///
+/// A delivery is a run of events for one watcher. Those that start together also end together.
 pub(super) fn split_into_single_events(deliveries: &[WatcherDelivery]) -> Vec<WatcherDelivery> {
     let mut single = Vec::with_capacity(deliveries.iter().map(WatcherDelivery::events).sum());
     for same in deliveries.chunk_by(|left, right| left.first == right.first) {
@@ -170,6 +174,7 @@ impl EventBatch {
         &self.deliveries
     }
 
+    /// Returns the encoded size of the events, counting an event once per recipient.
     pub(super) fn delivery_bytes(&self) -> usize {
         self.delivery_bytes
     }
@@ -223,6 +228,8 @@ impl EventBatch {
 
     /// Extends the latest deliveries with `event` if they have the same recipients, or else starts
     /// new ones.
+    ///
+    /// A delivery is a run of events for one watcher, whose encoded bytes must be contiguous.
     fn deliver(&mut self, event: EncodedEvent, recipients: &[Recipient]) {
         let number = u32::try_from(self.events.len()).expect("a batch has fewer than 2^32 events");
         let last = &mut self.deliveries[self.last_deliveries..];
@@ -233,6 +240,7 @@ impl EventBatch {
                 delivery.last = number;
             }
         } else {
+            // The latest runs end here. Each stream will copy those that are too short to share.
             let completed = self.deliveries[self.last_deliveries..].iter();
             let lengths = completed.map(|delivery| self.length_of(*delivery));
             let copied: usize = lengths.filter(|bytes| *bytes < self.shared_min_bytes).sum();
@@ -253,6 +261,8 @@ impl EventBatch {
     }
 
     /// Estimates the memory, in bytes, that the events will use once queued.
+    ///
+    /// Long runs share the encoded bytes, while short runs are copied for each recipient.
     pub(super) fn memory_bytes(&self) -> usize {
         self.encoded_bytes().max(self.copied_bytes)
     }
@@ -303,7 +313,8 @@ impl EventBatch {
         }
     }
 
-    /// Clears the deliveries at the end of a slice, but keeps the encoded bytes.
+    /// Clears the deliveries after one step of collecting a large revision. Keeps the encoded
+    /// bytes, to which the watchers' pending responses refer.
     pub(super) fn clear_deliveries(&mut self) {
         self.events.clear();
         self.deliveries.clear();
@@ -329,6 +340,7 @@ impl EventBatch {
 
     /// Returns the number of distinct revisions in a delivery.
     pub(super) fn revisions(&self, delivery: WatcherDelivery) -> usize {
+        // Each event stores the running count of distinct revisions in the batch.
         let up_to = |event: u32| self.events[event as usize].revisions;
         up_to(delivery.last) - up_to(delivery.first) + 1
     }
@@ -390,6 +402,7 @@ fn previous(view: &View, event: &HistoryEvent) -> Result<Option<KeyValue>, Error
     view.value_at(&pair.key, before)
 }
 
+/// Encodes `event` as one element of `WatchResponse.events`, with `previous` as its `prev_kv`.
 fn append(out: &mut Vec<u8>, event: &HistoryEvent, previous: Option<&KeyValue>) {
     // A put has event type 0, which protobuf omits.
     let pair = event.pair.encoded_len();
@@ -408,10 +421,12 @@ fn append(out: &mut Vec<u8>, event: &HistoryEvent, previous: Option<&KeyValue>) 
     }
 }
 
+/// Returns the encoded size of a protobuf field with a one-byte tag and `length` bytes of content.
 fn field_len(length: usize) -> usize {
     1 + encoded_len_varint(length as u64) + length
 }
 
+/// Appends `pair` as a protobuf field. `length` must be its encoded length.
 fn put_pair(out: &mut Vec<u8>, tag: u8, length: usize, pair: &KeyValue) {
     out.push(tag);
     encode_varint(length as u64, out);

@@ -19,6 +19,8 @@ const SLICE_BYTES_MAX: usize = 384 << 10;
 impl WatchHub {
     /// Sends one slice of past events to the unsynced watchers of a stream, if its queue has
     /// capacity. Returns `true` if another call can make progress immediately.
+    ///
+    /// A slice is a bounded amount of work. Watchers that have caught up become synced.
     pub fn catch_up(&mut self, id: WatchStreamId) -> bool {
         if !self.has_capacity(id) {
             return false;
@@ -63,7 +65,8 @@ impl WatchHub {
         self.find_cursor(id);
     }
 
-    /// Sends one slice of revisions starting at the stream's cursor, or continues a large revision.
+    /// Sends the stream's unsynced watchers one slice (a bounded batch) of past events, starting at
+    /// its cursor. A revision that exceeds a slice is "large", and continues in later calls.
     fn catch_up_slice(&mut self, id: WatchStreamId, view: &View) {
         if let Some(large) = self.streams[id.0].unsynced.large.take() {
             return self.catch_up_large(id, large, view);
@@ -115,8 +118,8 @@ impl WatchHub {
         self.find_cursor(id);
     }
 
-    /// Processes one slice of a large revision. Keeps the collected events while the stream's queue
-    /// is full.
+    /// Runs one bounded step of delivering a revision that is too large for a single step to the
+    /// stream's unsynced watchers. Keeps the collected events while the stream's queue is full.
     fn catch_up_large(&mut self, id: WatchStreamId, mut large: Box<LargeRevision>, view: &View) {
         match self.advance_large(&mut large, view, Some(id)) {
             Ok(SliceOutcome::More | SliceOutcome::StreamFull(_)) => {
@@ -189,10 +192,14 @@ impl WatchHub {
         self.published = revision;
     }
 
+    /// Returns a copy of the stream's unsynced watcher slots, so that the caller can change the
+    /// set.
     fn unsynced(&self, id: WatchStreamId) -> Vec<WatcherSlot> {
         self.streams[id.0].unsynced.slots.iter().copied().collect()
     }
 
+    /// Sets the stream's catch-up cursor to the oldest revision that its unsynced watchers need, or
+    /// to `i64::MAX` if it has none.
     fn find_cursor(&mut self, id: WatchStreamId) {
         let slots = self.unsynced(id);
         let next = slots.into_iter().map(|slot| self.watchers[slot as usize].next);

@@ -18,7 +18,8 @@ use crate::view::View;
 const SCANNED_BYTES_MAX: usize = 1 << 20;
 
 impl WatchHub {
-    /// Delivers one slice of new events to the synced watchers. Returns `true` if events remain.
+    /// Delivers one slice (a bounded batch) of new events to the synced watchers. Returns `true` if
+    /// events remain.
     pub fn dispatch(&mut self) -> bool {
         while let Some(view) = self.views.front().cloned() {
             if self.published < view.revision() {
@@ -47,7 +48,8 @@ impl WatchHub {
         false
     }
 
-    /// Dispatches one slice: several whole revisions, or part of a large revision.
+    /// Sends the synced watchers one slice (a bounded batch) of events after `published`: several
+    /// whole revisions, or part of a "large" revision that exceeds a slice.
     fn dispatch_slice(&mut self, view: &View) {
         if let Some(large) = self.large_revision.take() {
             return self.dispatch_large(large, view);
@@ -58,6 +60,7 @@ impl WatchHub {
             self.collect(view, from, CollectParams::all(&self.synced, view.revision()));
         match covered {
             Ok(Covered::UpTo(end)) => {
+                // Streams that would get too many responses get several revisions in each.
                 let bursts = self.take_bursts(&mut batch);
                 self.offer(Grouping::Burst, &batch, &bursts);
                 // Send in revision order, so that all responses of a revision reuse one encoded
@@ -80,6 +83,8 @@ impl WatchHub {
 
     /// Removes and returns the deliveries of streams that would get more than `burst_responses`
     /// responses from this batch.
+    ///
+    /// The caller combines several revisions into each response for those streams.
     fn take_bursts(&mut self, batch: &mut EventBatch) -> Vec<WatcherDelivery> {
         let limit = self.options.limits.burst_responses;
         if batch.delivered_events() <= limit {
@@ -122,7 +127,9 @@ impl WatchHub {
         }
     }
 
-    /// Processes one slice of a large revision for the synced watchers.
+    /// Runs one bounded step (a slice) of delivering a revision that exceeds a slice to the synced
+    /// watchers. If it is unreadable, they become unsynced, and catch-up cancels those that need
+    /// it.
     fn dispatch_large(&mut self, mut large: LargeRevision, view: &View) {
         // Skipping a watcher whose stream is full is cheap, so continue within this slice. Bound
         // the loop, because there may be very many such watchers.
@@ -158,14 +165,17 @@ impl WatchHub {
     ) -> (EventBatch, Result<Covered, Error>) {
         let mut batch = EventBatch::new(&self.shared, self.options.limits.shared_min_bytes);
         let covered = self.collect_into(&mut batch, view, Revision::first_of(from), wanted);
+        // A batch that stopped within a revision gets more events later, so it stays open.
         if matches!(covered, Ok(Covered::UpTo(_))) {
             batch.seal();
         }
         (batch, covered)
     }
 
-    /// Adds one slice of matching events, from `from` on, to an existing batch. Returns how far it
-    /// got.
+    /// Adds one slice (a bounded amount) of matching events, from `from` on, to an existing batch.
+    ///
+    /// Returns `UpTo` the last complete revision, or `Within` with the next event if the first
+    /// revision alone exceeds the slice. Fails if an unreadable event leaves no complete revision.
     pub(super) fn collect_into(
         &self,
         batch: &mut EventBatch,
@@ -304,6 +314,7 @@ impl WatchHub {
         }
     }
 
+    /// Queues the events of `deliveries` as one response message on the stream.
     fn send_one(
         &mut self,
         id: WatchStreamId,

@@ -24,6 +24,7 @@ const CHUNK_BYTES: usize = 64 << 10;
 pub(super) struct SharedBytes(Arc<AtomicUsize>);
 
 impl SharedBytes {
+    /// Returns the bytes of encoded events in shareable chunks that are still in memory.
     pub(super) fn count(&self) -> usize {
         // Relaxed is sufficient: the count only limits memory and may be slightly stale.
         self.0.load(Ordering::Relaxed)
@@ -72,6 +73,8 @@ impl EncodedSpan {
 }
 
 impl EncodedEvents {
+    /// Creates an empty buffer whose finished chunks count toward `shared`. Streams reference spans
+    /// of at least `shared_min_bytes`, and copy shorter ones.
     pub(super) fn new(shared: SharedBytes, shared_min_bytes: usize) -> Self {
         Self { finished: Vec::new(), last: Vec::new(), bytes: 0, shared, shared_min_bytes }
     }
@@ -113,6 +116,7 @@ impl EncodedEvents {
         }
     }
 
+    /// Freezes the current chunk so that streams can share it, and charges it to the hub's memory.
     fn finish(&mut self) {
         let bytes = std::mem::take(&mut self.last);
         self.shared.0.fetch_add(bytes.len(), Ordering::Relaxed);
@@ -136,6 +140,7 @@ impl AsRef<[u8]> for SharedChunk {
 }
 
 impl Drop for SharedChunk {
+    /// Returns the chunk's bytes to the hub's memory budget, once no stream references it.
     fn drop(&mut self) {
         self.shared.0.fetch_sub(self.bytes.len(), Ordering::Relaxed);
     }

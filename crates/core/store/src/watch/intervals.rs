@@ -56,6 +56,7 @@ struct IntervalNode {
 }
 
 impl Intervals {
+    /// Creates an empty interval tree. `seed` determines the random priorities that balance it.
     pub(super) fn new(seed: u64) -> Self {
         Self { root: None, random: Rng::with_seed(seed) }
     }
@@ -106,6 +107,8 @@ impl Intervals {
 }
 
 impl IntervalNode {
+    /// Orders the range `from..end` relative to this node: `Less` means that it belongs on the
+    /// left.
     fn compare(&self, from: &Bytes, end: &UpperBound) -> Ordering {
         from.cmp(&self.from).then_with(|| end.cmp(&self.end))
     }
@@ -199,6 +202,7 @@ fn join(before: IntervalLink, after: IntervalLink) -> IntervalLink {
     }
 }
 
+/// Removes the node of exactly the range `from..end` from a subtree, and returns the new root.
 fn unlink(link: IntervalLink, from: &Bytes, end: &UpperBound) -> IntervalLink {
     let mut top = link?;
     match top.compare(from, end) {
@@ -210,6 +214,7 @@ fn unlink(link: IntervalLink, from: &Bytes, end: &UpperBound) -> IntervalLink {
     Some(top)
 }
 
+/// Calls `found` with the watchers of each range in the subtree that contains `key`.
 fn visit<'a>(
     link: &'a IntervalLink,
     key: &[u8],

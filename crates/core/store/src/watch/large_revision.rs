@@ -60,6 +60,7 @@ struct Fragment {
 }
 
 impl Fragment {
+    /// Appends one event, whose `bytes` encoded bytes are at `run`. Merges contiguous runs.
     fn add(&mut self, run: EventRun, bytes: usize) {
         let joined = self.runs.last_mut().is_some_and(|last| last.join(run));
         if !joined {
@@ -77,8 +78,8 @@ impl Fragment {
 }
 
 impl LargeRevision {
-    /// Starts a large revision from a `batch` that holds its events before `next`.
-    /// `header_revision` is the revision for response headers.
+    /// Starts the delivery of a revision that is too large for one step, from a `batch` that holds
+    /// its events before `next`. `header_revision` is the revision for response headers.
     pub(super) fn new(batch: EventBatch, next: Revision, header_revision: i64) -> Self {
         let pending = BTreeMap::new();
         Self { revision: next.main, header_revision, next: Some(next), batch, pending }
@@ -104,6 +105,8 @@ pub(super) enum SliceOutcome {
 impl WatchHub {
     /// Moves the batch's deliveries to each watcher's pending response, and resets the batch for
     /// the next slice.
+    ///
+    /// A large revision is collected in bounded steps (slices), and sent only once it is complete.
     pub(super) fn assign_events(&self, large: &mut LargeRevision) {
         let LargeRevision { batch, pending, header_revision, .. } = large;
         for (slot, deliveries) in by_watcher(batch.deliveries()) {
@@ -225,6 +228,8 @@ impl WatchHub {
         SliceOutcome::Done
     }
 
+    /// Queues one watcher's events of a fully collected revision, as one response or as fragments.
+    /// Cancels the watcher if an unfragmented response exceeds the maximum message size.
     fn send_pending(&mut self, slot: WatcherSlot, large: &LargeRevision, pending: PendingEvents) {
         let watcher = &mut self.watchers[slot as usize];
         assert!(watcher.next <= large.revision, "no event is sent twice");

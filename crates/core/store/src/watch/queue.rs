@@ -146,6 +146,8 @@ impl StreamOutput {
         self.chunks.push_back(OutputChunk { bytes, own_bytes: 0, events: 0 });
     }
 
+    /// Moves the tail buffer into the queue as a chunk that only this stream holds. Its size
+    /// becomes the allocation hint for the next buffer.
     fn flush_tail(&mut self) {
         if self.tail.is_empty() {
             return;

@@ -70,6 +70,8 @@ impl WatchHub {
         None
     }
 
+    /// Handles a create request and queues its responses. Returns `None` if the watcher is running,
+    /// or else the reason why it is not.
     fn create(&mut self, id: WatchStreamId, request: WatchCreateRequest) -> Option<WatchRejection> {
         let revision = self.newest().revision();
         match self.add_watcher(id, &request) {
@@ -141,6 +143,7 @@ impl WatchHub {
             request.watch_id
         };
 
+        // The stream reports no progress for a watcher until its start revision is reached.
         if start > revision {
             stream.future.insert((start, watch_id));
         }
@@ -169,6 +172,8 @@ impl WatchHub {
         Ok((watch_id, slot))
     }
 
+    /// Handles a client's cancel request. It also frees and confirms an ID that the server has
+    /// already canceled, and ignores an unknown one.
     fn cancel(&mut self, id: WatchStreamId, watch_id: i64) {
         match self.streams[id.0].watchers.remove(&watch_id) {
             Some(IdState::Active(slot)) => drop(self.remove_watcher(slot)),
@@ -179,6 +184,7 @@ impl WatchHub {
         let revision = self.newest().revision();
         let response = WatchResponse { watch_id, canceled: true, ..WatchResponse::default() };
         self.send_control(id, revision, response);
+        // This watcher may have been the one that delayed a progress response.
         self.send_progress(id);
     }
 }

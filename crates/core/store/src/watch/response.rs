@@ -57,6 +57,7 @@ pub(super) enum Grouping {
 }
 
 impl EncodedHeader {
+    /// Returns whether this cache holds the encoded response header for `revision`.
     fn is_of(&self, revision: i64) -> bool {
         self.revision == revision && !self.bytes.is_empty()
     }
@@ -67,6 +68,7 @@ impl ResponseEncoder {
         Self { cluster_id, member_id, term: 0, last: EncodedHeader::default() }
     }
 
+    /// Sets the Raft term for response headers, and discards the cached header with the old term.
     pub(super) fn set_term(&mut self, term: u64) {
         self.term = term;
         self.last = EncodedHeader::default();
@@ -144,10 +146,12 @@ impl ResponseEncoder {
     }
 }
 
+/// Returns the encoded size of a protobuf varint field with a one-byte tag. Protobuf omits 0.
 fn number_len(number: u64) -> usize {
     if number == 0 { 0 } else { 1 + encoded_len_varint(number) }
 }
 
+/// Appends a protobuf varint field, unless it has the default value 0.
 fn put_number(out: &mut Vec<u8>, tag: u8, number: u64) {
     if number != 0 {
         out.push(tag);

@@ -55,6 +55,7 @@ pub(super) struct Unsynced {
 }
 
 impl Unsynced {
+    /// Adds a watcher that must catch up, and moves the cursor back to its next revision if needed.
     pub(super) fn insert(&mut self, watcher: &WatcherState, slot: WatcherSlot) {
         if self.large.as_ref().is_some_and(|large| watcher.next <= large.revision) {
             // The large revision was partly collected without the new watcher, so restart its
@@ -67,6 +68,8 @@ impl Unsynced {
         self.slots.insert(slot);
     }
 
+    /// Removes a watcher that has caught up or is canceled, with its part of any revision that is
+    /// being delivered in steps (`large`). A cursor of `i64::MAX` means that no watcher is behind.
     pub(super) fn remove(&mut self, watcher: &WatcherState, slot: WatcherSlot) {
         self.matcher.remove(&watcher.keys, slot);
         self.slots.remove(&slot);
@@ -183,6 +186,8 @@ impl WatchHub {
     }
 
     /// Removes from the stream's `future` set the watchers whose start revision has been published.
+    ///
+    /// A watcher in that set holds back the stream's progress responses.
     fn start_future_watchers(&mut self, id: WatchStreamId) {
         let published = self.published;
         let future = &mut self.streams[id.0].future;
