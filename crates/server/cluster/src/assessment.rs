@@ -52,7 +52,7 @@ impl HealthMonitor {
         }
     }
 
-    /// Returns this member's own evidence.
+    /// Returns this member's current observations of its disk, its peers and the witness.
     pub fn evidence(&self) -> HealthEvidence {
         self.sources.gather()
     }
@@ -82,7 +82,11 @@ impl HealthMonitor {
         self.assess_with(self.ask(|_| true).await)
     }
 
-    /// Returns why this voter could not take over from another one, if it is itself the cause.
+    /// Runs the `failover` check of `/readyz`. Fails if this voter's own condition would keep it
+    /// from taking over when another voter fails.
+    ///
+    /// With a witness, it asks the leader whether this voter lags or is excluded, which means that
+    /// the cluster commits without it and the witness would not vote for it.
     pub async fn readiness(&self) -> Result<(), Impairment> {
         let EvidenceSources { member, witness, .. } = &self.sources;
         if self.voters().len() < 2 || member.is_learner() {
@@ -127,6 +131,8 @@ impl HealthMonitor {
         join_all(requests).await.into_iter().flatten().collect()
     }
 
+    /// Assesses the cluster from the other voters' `reports` and this member's current evidence. A
+    /// voter counts as up if it is connected now, with or without a report.
     fn assess_with(&self, mut reports: PeerReports) -> Assessment {
         let own = &self.sources.member;
         let evidence = self.evidence();

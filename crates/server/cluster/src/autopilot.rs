@@ -21,6 +21,7 @@ pub(crate) use member::PilotEffects;
 pub use newcomer::{NewcomerRounds, stored_bootstrap};
 pub(crate) use probe::PATH;
 
+/// Returns the description that this node gives of itself in probes and in responses to them.
 fn profile(config: &Config, id: u64) -> Profile {
     Profile {
         id,
@@ -54,7 +55,8 @@ struct WaitLog {
 }
 
 impl WaitLog {
-    /// Records a round's reason, and returns the one that was last logged and still applies.
+    /// Records why autopilot waits in this round, and logs a reason once it has held for two
+    /// rounds. Returns the last logged reason, or `None` if this round does not wait.
     fn update(&mut self, reason: Option<String>) -> Option<String> {
         if reason == self.previous && reason != self.logged {
             if let Some(reason) = &reason {

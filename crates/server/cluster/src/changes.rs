@@ -149,6 +149,7 @@ impl MemberChanges {
             self.check_replica_support(role)?;
         }
 
+        // Apply cannot read `--max-learners`, so the entry must state that the limit was checked.
         let needs_mark = self.max_learners > DEFAULT_MAX_LEARNERS || needs_replica_support;
         let change = if is_learner && needs_mark {
             MemberChange::AddCheckedLearner(new.clone())
@@ -175,6 +176,9 @@ impl MemberChanges {
     }
 
     /// Returns a member that is not known to support quoin's extensions of the peer protocol.
+    ///
+    /// That is etcd, an older quoin, or a member that has not connected yet. Read replicas are
+    /// skipped, because only quoin can be one.
     pub(crate) fn member_without_extensions(&self) -> Option<u64> {
         let view = self.member.view();
         let others = view.membership().members().filter(|it| it.id != self.member.id);
@@ -186,6 +190,8 @@ impl MemberChanges {
 
     /// Rejects a change of member `id` that counts on a voter which is connected, but impaired.
     /// etcd's rules cover the voters that are down.
+    ///
+    /// `survives` returns whether the assessed cluster could still commit after the change.
     async fn check_health(
         &self,
         id: u64,
@@ -210,12 +216,12 @@ impl MemberChanges {
         }
     }
 
-    /// Returns whether the cluster commits without its witness.
+    /// Asks the voters, and returns whether enough are healthy to commit without the witness.
     pub(crate) async fn has_healthy_majority(&self) -> bool {
         self.health.current().await.has_majority()
     }
 
-    /// Returns the health model's view of the cluster.
+    /// Returns the monitor that assesses which failures the cluster survives.
     pub fn health(&self) -> &Arc<HealthMonitor> {
         &self.health
     }
@@ -251,6 +257,7 @@ impl MemberChanges {
             let deferred = self.member.view().membership().deferred_learners().to_vec();
             evaluated.retain(|(id, _)| deferred.iter().any(|learner| learner.id == *id));
             for learner in deferred {
+                // A learner is evaluated once more when it starts, which lifts the limit.
                 let key = (learner.id, learner.name.is_empty());
                 if !evaluated.contains(&key) && self.admit(learner).await.is_ok() {
                     evaluated.insert(key);
@@ -259,7 +266,8 @@ impl MemberChanges {
         }
     }
 
-    /// Adds a deferred learner if it qualifies. Returns an error if the caller should retry.
+    /// Proposes a learner again whose addition apply deferred for exceeding the default limit.
+    /// Returns `Ok` also if it does not qualify, and an error if the caller should retry.
     async fn admit(&self, learner: store::Member) -> Result<(), Error> {
         // A learner that has published its name is running, so the cluster accepted it.
         let limit = if learner.name.is_empty() { self.max_learners } else { usize::MAX };
@@ -390,6 +398,8 @@ impl MemberChanges {
         outcome
     }
 
+    /// Proposes the promotion unless it endangers quorum or the learner is unfit to vote. A read
+    /// replica is a permanent learner, and is never promoted.
     async fn promote_as_leader(&self, id: u64) -> Result<Vec<store::Member>, Error> {
         if self.member.view().membership().is_replica(id) {
             return Err(Error::MemberNotLearner);
@@ -417,12 +427,15 @@ impl MemberChanges {
         Err(Error::LearnerNotReady)
     }
 
+    /// Asks learner `id` for a reason not to promote it. Returns `None` if there is none, or if
+    /// `id` is not a learner, which the proposal then reports.
     async fn promotion_obstacle(&self, id: u64) -> Option<PromotionObstacle> {
         let member = self.member.view().membership().member(id).cloned();
         let learner = member.filter(|member| member.is_learner)?;
         member_states::promotion_obstacle(self.transport.dialer(), &learner).await
     }
 
+    /// Proposes `change`, and returns the member list once it is applied.
     pub(crate) async fn propose(&self, change: &MemberChange) -> Result<Vec<store::Member>, Error> {
         // A new leader rejects membership changes until it has applied an entry of its own term. A
         // linearizable read waits for that, which takes little time after an election.
@@ -443,6 +456,7 @@ impl MemberChanges {
     /// own removal and crashed before the followers learned of the commit, they could be stuck
     /// waiting for its vote.
     async fn transfer_leadership(&self) {
+        // A follower requests the leadership for itself.
         let target = if self.member.is_leader() { self.successor() } else { Some(self.member.id) };
         let Some(target) = target else { return };
 
@@ -458,11 +472,13 @@ impl MemberChanges {
         timeout(self.election_timeout, moved).await.ok();
     }
 
+    /// Returns whether `id` is this member, or has been connected long enough to count as healthy.
     fn is_connected(&self, id: u64) -> bool {
         let since = self.transport.active_since(id);
         id == self.member.id || since.is_some_and(|since| since.elapsed() > HEALTH_INTERVAL)
     }
 
+    /// Returns the voters for the quorum checks. As in etcd, one that has a name counts as started.
     fn voters(&self) -> Vec<Voter> {
         let view = self.member.view();
         let voters = view.membership().members().filter(|member| !member.is_learner);

@@ -113,6 +113,8 @@ impl CorruptionChecker {
         }
     }
 
+    /// Compares the peers' KV hashes with this leader's at its latest revision, and raises the
+    /// CORRUPT alarm for the first inconsistent peer. That finding is not an error.
     async fn periodic_check(&self, member: &NodeHandle) -> Result<(), Error> {
         let (before, view) = member.hash_kv(0).await?;
         let responses = self.fetch_peer_hashes(view.membership(), before.hash_revision).await;
@@ -272,6 +274,9 @@ enum HashComparison {
 }
 
 /// Compares the local hash of one compaction with the peers' hashes.
+///
+/// `Different` lists the members outside the majority, or ID 0 (the whole cluster) if there is no
+/// majority. `Unknown` means that no hash differs, but a peer gave no comparable one.
 fn compare(local_id: u64, hash: HashKv, responses: &PeerHashes) -> HashComparison {
     let mut members = BTreeMap::from([(hash.hash, vec![local_id])]);
     let mut is_complete = true;

@@ -88,11 +88,13 @@ pub async fn cancel(member: &NodeHandle) -> String {
     member.view().membership().version().map(text).unwrap_or_default()
 }
 
+/// Parses a target such as `3.6` or `3.6.0`, and sets its patch number to zero.
 fn parse(wanted: &str) -> Result<ClusterVersion, Error> {
     let parsed = minor(wanted).or_else(|| minor(&format!("{wanted}.0")));
     parsed.ok_or(Error::WrongDowngradeVersionFormat)
 }
 
+/// Checks that a downgrade to `wanted` may start. Returns the current cluster version, like `3.7`.
 async fn check(member: &NodeHandle, wanted: ClusterVersion) -> Result<String, Error> {
     if member.view().membership().version().is_none() {
         return Err(Error::ClusterVersionUnavailable);
@@ -112,6 +114,7 @@ async fn check(member: &NodeHandle, wanted: ClusterVersion) -> Result<String, Er
     }
 }
 
+/// Proposes the start of a downgrade to version `ver`, or its end if `enabled` is false.
 async fn set(member: &NodeHandle, enabled: bool, ver: String) -> Result<(), Error> {
     let downgrade_info_set = Some(DowngradeInfoSetRequest { enabled, ver });
     let request = InternalRaftRequest { downgrade_info_set, ..InternalRaftRequest::default() };
@@ -161,6 +164,7 @@ pub async fn monitor(peer_versions: Arc<PeerVersions>, period: Duration) {
             )
         {
             log::info!("the cluster has been downgraded", "cluster-version" => target.to_string());
+            // As in etcd, a completed downgrade ends with the entry that cancels one.
             if let Err(error) = set(member, false, String::new()).await {
                 log::warn!("failed to cancel downgrade", "error" => error.to_string());
             }

@@ -26,6 +26,7 @@ pub struct EvidenceSources {
 }
 
 impl EvidenceSources {
+    /// Returns this member's current observations for the health model, without contacting a peer.
     pub(crate) fn gather(&self) -> HealthEvidence {
         let view = self.member.view();
         let voters = view.membership().members().filter(|it| !it.is_learner).map(|it| it.id);
@@ -33,6 +34,8 @@ impl EvidenceSources {
         let witness = self.witness.status();
         let stall_time = self.election_timeout.mul_f64(STALL_TIMEOUTS);
 
+        // These are the voters that the witness lets the cluster commit without. The leader knows
+        // them from Raft, and a follower from the witness's record.
         let excluded = match &witness {
             Some(witness) if !self.member.is_leader() => witness.excluded.clone(),
             Some(_) | None => lag.excluded.iter().map(|id| id.0).collect(),
@@ -47,7 +50,8 @@ impl EvidenceSources {
         }
     }
 
-    /// A new leader steps down unless a quorum responds within an election timeout.
+    /// Returns whether voter `id` is connected and responds fast enough to count in an election. A
+    /// new leader steps down unless a quorum responds within an election timeout.
     fn can_elect_with(&self, id: u64) -> bool {
         let round_trip = self.transport.upgrade().map_or(Duration::ZERO, |it| it.round_trip(id));
         self.is_connected(id) && round_trip < self.election_timeout.mul_f64(ROUND_TRIP_TIMEOUTS)

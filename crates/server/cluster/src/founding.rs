@@ -34,11 +34,12 @@ const CALLERS_MAX: usize = 32;
 pub struct PeerCallers(Mutex<BTreeSet<String>>);
 
 impl PeerCallers {
-    /// Returns the URLs so far.
+    /// Returns the peer URLs of the members that have dialed this node while it has no data.
     pub fn urls(&self) -> Vec<String> {
         self.locked().iter().cloned().collect()
     }
 
+    /// Remembers a member that has dialed this node, so that it can be asked for its cluster.
     fn add(&self, url: &str) {
         let mut urls = self.locked();
         if urls.len() < CALLERS_MAX {
@@ -52,6 +53,9 @@ impl PeerCallers {
 }
 
 /// Returns the handler that must serve the peer port during [`wait_for_step`].
+///
+/// A node that may found a cluster responds with that cluster's ID, so that the founders can agree.
+/// Any other node serves nothing, and records in `callers` the members that dial it.
 #[must_use]
 pub fn handler(node: &BlankNode, callers: Arc<PeerCallers>) -> StartupHandler {
     let Some(own) = node.permitted else {
@@ -71,8 +75,11 @@ pub fn handler(node: &BlankNode, callers: Arc<PeerCallers>) -> StartupHandler {
     })
 }
 
-/// Asks the other initial members, each at its URLs in `peers`, and the `callers`, until `node` can
-/// take a step other than waiting, however long that takes.
+/// Waits, without a time limit, until a node without data can found a cluster, join one or be
+/// rebuilt.
+///
+/// It polls the other initial members, each at its URLs in `peers`, and the `callers` that have
+/// dialed this node.
 pub async fn wait_for_step(
     dialer: &Dialer,
     node: &BlankNode,
@@ -96,7 +103,8 @@ pub async fn wait_for_step(
     }
 }
 
-/// Returns the node's next step, and checks the conditions of a rebuild.
+/// Returns the next step of a node without data. A rebuild under its former ID waits until no other
+/// process serves its peer URL, and the other voters have a quorum without it.
 async fn confirm(dialer: &Dialer, node: &BlankNode, answers: &[PeerAnswer]) -> BlankStep {
     let step = node.step(answers);
     let BlankStep::Rebuild(metadata) = step else { return step };
@@ -117,6 +125,8 @@ async fn confirm(dialer: &Dialer, node: &BlankNode, answers: &[PeerAnswer]) -> B
     )
 }
 
+/// Asks the node at `urls` whether it is a member of a cluster, or a `Founder`: a node without data
+/// that may found the same cluster as `node`.
 async fn ask(dialer: &Dialer, node: &BlankNode, urls: &[String]) -> PeerAnswer {
     for url in urls {
         let is_founder = async {

@@ -54,6 +54,7 @@ struct HashKvPeerHeader {
     revision: i64,
 }
 
+/// Lets serde omit a zero field, like Go's `omitempty`.
 fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
     *number == T::default()
 }
@@ -93,6 +94,8 @@ pub(crate) async fn fetch(
     Err(last_error)
 }
 
+/// Requests the KV hash at one peer URL. An error has the text to log, and its kind is `Unhealthy`
+/// unless the response has one of etcd's known messages.
 async fn fetch_from(
     dialer: &Dialer,
     cluster_id: u64,
@@ -173,6 +176,7 @@ where
     response
 }
 
+/// Encodes the JSON response body. `revision` is this member's current revision.
 fn write(hash: HashKv, revision: i64) -> String {
     let HashKv { hash, compact_revision, hash_revision } = hash;
     let reply = HashKvPeerResponse {

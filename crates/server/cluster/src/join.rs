@@ -59,6 +59,7 @@ pub async fn identify(
 
     let learners = existing.members.iter().filter(|it| it.is_learner && !it.is_replica()).count();
     if learners > usize::try_from(config.max_learners).unwrap_or(0) {
+        // etcd reports this error with the prefix of its `membership` package.
         return Err(Error::TooManyLearners.message().replace("etcdserver", "membership"));
     }
 
@@ -194,6 +195,7 @@ async fn is_downgrading(dialer: &Dialer, others: &[&Member]) -> bool {
     false
 }
 
+/// Returns the cluster version that `member` reports, or `None` if it is unreachable or has none.
 async fn cluster_version(dialer: &Dialer, member: &Member) -> Option<ClusterVersion> {
     for url in &member.peer_urls {
         if let Ok(response) = peer_http::try_get(dialer, url, "/version").await {

@@ -105,7 +105,8 @@ impl std::fmt::Debug for LeaseRouter {
     }
 }
 
-/// Executes a lease request locally. Fails unless this member is the leader.
+/// Executes a lease request locally. Returns `None` if the lease does not exist. Fails unless this
+/// member is the leader.
 async fn reply(
     member: &NodeHandle,
     request: LeaseRequest,
@@ -134,7 +135,7 @@ async fn reply(
     Ok(Some(LeaseTimeToLiveResponse { header: None, id, ttl, granted_ttl: time.granted_s, keys }))
 }
 
-/// Handles a lease request that a follower forwarded.
+/// Handles a lease request that a follower forwarded. Returns `None` if the lease does not exist.
 pub(crate) async fn handle_forwarded(
     member: &NodeHandle,
     request: LeaseRequest,

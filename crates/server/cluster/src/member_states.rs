@@ -103,6 +103,8 @@ impl From<MemberState> for MemberReport {
 }
 
 impl MemberReport {
+    /// Converts this report from voter `id` to the input of the health model. etcd sends no
+    /// evidence, which counts as having observed no fault.
     pub(crate) fn of_voter(&self, id: u64) -> VoterReport {
         VoterReport::new(id, &self.state, self.evidence.clone().unwrap_or_default())
     }
@@ -155,6 +157,9 @@ impl MemberStates {
     }
 
     /// Returns each member with its state, from a round that completed after this call started.
+    ///
+    /// A round asks all members. Concurrent callers share one, and rounds are spaced out, which
+    /// bounds the load that clients can put on the peer port.
     pub async fn all(&self) -> Vec<(Member, MemberReport)> {
         let called_at = Instant::now();
         let mut last_round = self.last_round.lock().await;
@@ -179,6 +184,7 @@ impl MemberStates {
         states
     }
 
+    /// Returns the report of `member`. If the request fails, the report has only `error` set.
     async fn state_of(&self, member: &Member) -> MemberReport {
         if member.id == self.member.id {
             return self.local();
@@ -194,6 +200,7 @@ impl MemberStates {
         }
 
         let mut response = respond(self.member.cluster_id, self.member.id, self.local());
+        // The leader does not promote a learner that is short of disk space.
         if self.member.space.pressure() != Pressure::Ample {
             response.headers_mut().insert(LACKS_SPACE, HeaderValue::from_static("true"));
         }
@@ -210,7 +217,8 @@ pub(crate) enum PromotionObstacle {
     Impaired(Impairment),
 }
 
-/// Asks `learner` whether it is fit to vote.
+/// Asks `learner` for a reason not to promote it. Returns `None` if it is fit to vote, or if it
+/// responds without a usable report.
 pub(crate) async fn promotion_obstacle(
     dialer: &Dialer,
     learner: &Member,
@@ -232,6 +240,7 @@ pub(crate) async fn promotion_obstacle(
     report.evidence?.impairment().map(PromotionObstacle::Impaired)
 }
 
+/// Encodes `report`, with the IDs that let the peer check that it reached the intended member.
 fn respond(cluster_id: u64, member_id: u64, report: MemberReport) -> Response<String> {
     let body = serde_json::to_string(&report);
     let mut response = Response::new(body.expect("a member state serializes to JSON"));
@@ -260,6 +269,7 @@ pub(crate) async fn fetch(
     select_ok(requests).await.map(|(state, _)| state)
 }
 
+/// Fetches a member's report from one URL. etcd lacks the route, and reports only its version.
 async fn fetch_at(
     dialer: &Dialer,
     url: &str,

@@ -25,7 +25,7 @@ const ADDRESSES_MAX: usize = 64;
 /// Error text for a peer that does not serve the requested path.
 pub(crate) const UNKNOWN_PATH: &str = "unexpected status 404";
 
-/// A successful HTTP response from a peer.
+/// An HTTP response from a peer, without its status.
 #[derive(Debug)]
 pub struct PeerResponse {
     /// The response headers.
@@ -190,6 +190,7 @@ impl RequestConnection {
 }
 
 impl Drop for RequestConnection {
+    /// Closes the connection by aborting the task that owns its socket.
     fn drop(&mut self) {
         self.driver.abort();
     }

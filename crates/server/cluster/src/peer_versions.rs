@@ -178,12 +178,18 @@ impl PeerVersions {
 }
 
 /// Returns the entry type that all members can apply, if the cluster version alone determines it.
+///
+/// The entry publishes member attributes or the cluster version. Below 3.5, its type also depends
+/// on the peers' versions.
 pub(crate) fn form_by_version(version: Option<ClusterVersion>) -> Option<PublishFormat> {
     if version? >= RAFT_REQUESTS_SINCE { Some(PublishFormat::RaftRequest) } else { None }
 }
 
 /// Returns the entry type that all members can apply. Returns `None` if that is unknown until the
 /// cluster version is decided or all peers have responded.
+///
+/// The entry publishes member attributes or the cluster version. etcd 3.4 crashes on it as an
+/// `InternalRaftRequest`, and etcd 3.7 as a v2 request. quoin applies both.
 pub(crate) fn form(
     version: Option<ClusterVersion>,
     others: &VersionsByPeer,
@@ -213,6 +219,8 @@ pub(crate) fn form(
 
 /// Returns the reason to reject a client's v2 request if a member cannot, or might not be able to,
 /// apply it.
+///
+/// `version` is the cluster version, and `is_used` is whether a client has written to the v2 store.
 pub(crate) fn v2_rejection(
     version: Option<ClusterVersion>,
     is_used: bool,

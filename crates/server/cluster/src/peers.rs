@@ -133,16 +133,21 @@ impl Peers {
         }
     }
 
+    /// Returns the transport, or `None` before `connect` and after `disconnect`.
     fn transport(&self) -> Option<Arc<Transport>> {
         self.transport.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
+    /// Returns the handler of membership changes, or `None` before `connect` and after
+    /// `disconnect`.
     fn changes(&self) -> Option<MemberChanges> {
         self.changes.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
 impl PilotEffects for Peers {
+    /// Directs messages for member `id` to the `urls` at which a probe found it, and accepts its
+    /// messages even if the local membership does not list it yet.
     fn route(&self, id: u64, urls: &[String]) {
         let Some(transport) = self.transport() else { return };
         let view = self.member.view();
@@ -156,6 +161,7 @@ impl PilotEffects for Peers {
         transport.update_peer(id, urls).ok();
     }
 
+    /// Signals the server to stop, because a probe found that this member has been removed.
     fn stop_as_removed(&self) {
         self.removed.notify_one();
     }
@@ -168,12 +174,15 @@ impl PeerNetwork for Peers {
         }
     }
 
+    /// Sends Raft's request to the witness, the external tiebreaker, without blocking. The response
+    /// returns to the node as an input.
     fn ask_witness(&self, request: WitnessRequest) {
         if let Some(changes) = self.changes() {
             changes.witness().ask(request);
         }
     }
 
+    /// Disposes of a witness record that a membership change has made obsolete, in the background.
     fn retire_witness(&self, record: RetiredRecord) {
         if let Some(changes) = self.changes() {
             changes.witness().retire(record, self.fs.as_ref(), &self.dir);
@@ -189,6 +198,8 @@ impl PeerNetwork for Peers {
         SnapshotSender { member, transport, runtime, rate, run_id }.start(snapshot);
     }
 
+    /// Returns the state of the connection to `leader`. `Extended` means a quoin that accepts
+    /// proposals fenced to one term, and `Basic` a leader that speaks only etcd's protocol.
     fn leader_link(&self, leader: NodeId) -> LeaderLink {
         match self.transport().filter(|transport| transport.is_open(leader.0)) {
             Some(transport) if transport.has_extensions(leader.0) => LeaderLink::Extended,
@@ -206,12 +217,15 @@ impl PeerNetwork for Peers {
         }
     }
 
+    /// Updates the history that this member states to its peers. The transport uses it to reject
+    /// nodes whose data stems from another founding, restore or forced start.
     fn history_changed(&self, claim: HistoryClaim) {
         if let Some(transport) = self.transport() {
             transport.dialer().history().set(claim);
         }
     }
 
+    /// Updates the transport's peers and their URLs to match the applied membership.
     fn members_changed(&self) {
         let Some(transport) = self.transport() else { return };
         let view = self.member.view();
@@ -240,14 +254,17 @@ impl PeerNetwork for Peers {
         }
     }
 
+    /// Signals the server to stop, because this member has been removed from the cluster.
     fn removed(&self) {
         self.removed.notify_one();
     }
 
+    /// Asks the peers in the background whether `sender`, which Raft does not know, is a member.
     fn unknown_sender(&self, sender: NodeId) {
         self.unknown_senders.verify(&self.member, sender.0);
     }
 
+    /// Allows the next snapshot transfer, after `count` received ones were installed or rejected.
     fn snapshots_settled(&self, count: usize) {
         self.snapshots.settled(count);
     }
@@ -271,6 +288,7 @@ impl Inbound for Peers {
         Box::pin(Arc::clone(&self.snapshots).receive(Arc::clone(&self.member), header, body))
     }
 
+    /// Tells a leader whether this member can receive a snapshot now, and where a transfer resumes.
     fn snapshot_offer(&self) -> SnapshotOffer {
         self.snapshots.offer()
     }
@@ -280,6 +298,8 @@ impl Inbound for Peers {
         self.member.input(Input::Unreachable(NodeId(peer))).ok();
     }
 
+    /// Tells Raft that `peer` refuses connections, so that an election can start early if it was
+    /// the leader. Does nothing unless `peer` is a quoin.
     fn peer_down(&self, peer: u64) {
         // An etcd leader that is only cut off renews leases until it misses its quorum. An earlier
         // successor would expire them before their acknowledged TTL.
@@ -298,11 +318,13 @@ impl Inbound for Peers {
         self.member.is_removed(peer)
     }
 
+    /// Returns whether `peer` is in the local membership, or was confirmed as a member elsewhere.
     fn is_known(&self, peer: u64) -> bool {
         self.member.view().membership().member(peer).is_some()
             || self.unknown_senders.is_confirmed(peer)
     }
 
+    /// Asks the known members in the background whether `peer` was added while this member lagged.
     fn unknown_sender(&self, peer: u64) {
         self.unknown_senders.verify(&self.member, peer);
     }
@@ -311,6 +333,8 @@ impl Inbound for Peers {
         self.member.metrics.peers.round_trip(peer, time);
     }
 
+    /// Stops this member because `peer` has rejected it as removed. With autopilot, only the
+    /// response to a probe does that.
     fn removed_by(&self, peer: u64) {
         // Autopilot would set the data aside, which needs better evidence than a status code.
         if self.autopilot.get().is_some_and(|autopilot| autopilot.is_enabled) {
@@ -323,6 +347,8 @@ impl Inbound for Peers {
         self.removed.notify_one();
     }
 
+    /// Has the monitor examine the node at `url`, which the transport rejected because its data
+    /// stems from another founding, restore or forced start.
     fn other_history(&self, url: &str) {
         self.monitor.suspect(url);
     }
@@ -331,6 +357,8 @@ impl Inbound for Peers {
         member_list::write(self.member.view().membership().members())
     }
 
+    /// Serves the peer paths that the transport does not handle. Returns `None` if the path is
+    /// unknown, or if its handler is not attached yet.
     fn request(&self, request: Request<Incoming>) -> BoxFuture<Option<Response<String>>> {
         let changes = self.changes();
         let member = Arc::clone(&self.member);

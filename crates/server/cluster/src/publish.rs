@@ -103,6 +103,7 @@ pub(crate) fn attributes_text(name: &str, client_urls: &[String]) -> String {
     format!("{{Name:{name} ClientURLs:[{}]}}", client_urls.join(" "))
 }
 
+/// Proposes this member's name and client URLs. etcd 3.4 can apply only the v2 form.
 async fn propose_attributes(
     member: &NodeHandle,
     form: PublishFormat,
@@ -172,6 +173,8 @@ fn poll_interval(peer_versions: &PeerVersions) -> Duration {
     if all_known && is_decided { VERSION_POLL } else { EARLY_POLL }
 }
 
+/// Proposes a new cluster version if one is due: the initial one, a higher one that all members
+/// support, or the lower target of a downgrade. Runs on the leader.
 async fn raise_version(member: &NodeHandle, others: &VersionsByPeer) {
     let (current, target) = {
         let view = member.view();
@@ -225,6 +228,7 @@ fn log_intent(form: PublishFormat, current: Option<ClusterVersion>, wanted: &str
     });
 }
 
+/// Proposes the cluster version. etcd 3.4 can apply only the v2 form.
 async fn propose_version(
     member: &NodeHandle,
     form: PublishFormat,

@@ -166,6 +166,7 @@ pub async fn monitor(peers: Arc<Peers>, dialer: Dialer, can_rebuild: bool) {
         }
 
         member.corruption.set_leaving(false);
+        // Stagger the attempts, so that two corrupted members do not keep blocking each other.
         sleep(CHECK_INTERVAL * u32::try_from(member.id % BACKOFF_SLOTS).unwrap_or(0)).await;
     }
 }
@@ -178,6 +179,7 @@ struct TransferBackoff {
 }
 
 impl TransferBackoff {
+    /// Returns whether the corrupted leader may try another leadership transfer.
     fn is_due(&self, now: Instant) -> bool {
         self.not_before.is_none_or(|at| now >= at)
     }
@@ -234,6 +236,7 @@ async fn healthy_peers(dialer: &Dialer, voters: &[&StoredMember], local: &WalMet
 /// Returns whether the member at `url` belongs to `cluster`, has its data, can vote, and has a
 /// leader.
 async fn is_healthy(dialer: &Dialer, url: &str, cluster: u64) -> bool {
+    // Both etcd and quoin serve this path with a linearizable read, so it works as a health check.
     match peer_http::try_get(dialer, url, downgrade::PATH).await {
         Ok(response) => response.has_id(&CLUSTER_ID, cluster),
         // etcd 3.4 lacks this endpoint. Treat it as healthy if it responds with the right cluster

@@ -70,7 +70,8 @@ impl SnapshotReceiver {
         Self { budget, fs, dir, permit, transfer, expiry: Mutex::new(None), full: Mutex::new(None) }
     }
 
-    /// Returns the response to a leader that is about to send a snapshot.
+    /// Tells a leader where an interrupted state transfer can resume. Returns `Unavailable` while
+    /// another snapshot is in progress, or if the last one did not fit on the disk.
     pub(crate) fn offer(&self) -> SnapshotOffer {
         let Ok(_permit) = self.permit.try_acquire() else { return SnapshotOffer::Unavailable };
         if self.lacks_space() {
@@ -103,6 +104,7 @@ impl SnapshotReceiver {
         let Body::Snapshot(snapshot) = &message.body else {
             return Err("the snapshot transfer has no snapshot message".to_owned());
         };
+        // This member keeps its v2 store if an etcd leader has dropped the snapshot's.
         let local_v2 = Some(member.view().v2().clone());
         let announced = AnnouncedSnapshot { local_v2, ..wire::announced(snapshot) };
 
@@ -197,6 +199,7 @@ impl SnapshotReceiver {
                 SnapshotItem::Chunk(chunk) => transfer.push(fs, &chunk)?,
                 SnapshotItem::End if !transfer.is_complete() => break,
                 SnapshotItem::End => {
+                    // `finish` calls `wait` while this member's own checkpoint locks the directory.
                     let deadline = Instant::now() + LOCK_DEADLINE;
                     let mut wait = || {
                         thread::sleep(LOCK_RETRY_DELAY);
@@ -218,7 +221,8 @@ impl SnapshotReceiver {
             "free-bytes" => allowance);
     }
 
-    /// Returns whether another attempt would most likely fill the disk in vain.
+    /// Returns whether a snapshot recently did not fit, and little space has become free since. The
+    /// size of the WAL's reserve serves as the minimum gain.
     fn lacks_space(&self) -> bool {
         let Some((at, allowance)) = *locked(&self.full) else { return false };
         let space = self.budget.store_space();

@@ -73,6 +73,7 @@ impl SnapshotSender {
         });
     }
 
+    /// Streams `checkpoint` as an etcd database, for a peer that accepts no state transfer. Blocks.
     fn send_database(self, message: Message, checkpoint: &Checkpoint) {
         // Prepare the export before starting the upload, because the receiver times out on an idle
         // connection.
@@ -97,9 +98,14 @@ impl SnapshotSender {
                 return;
             }
         }
+        // This is `etcd_disk_backend_snapshot_duration_seconds`.
         member.metrics.disk.backup.observe(started.elapsed());
     }
 
+    /// Streams `checkpoint` in quoin's resumable format. Blocks.
+    ///
+    /// `offer` describes the records that the peer has from an interrupted attempt. The stream
+    /// stops early if so much is written meanwhile that the peer might not catch up from the log.
     fn send_transfer(self, message: Message, checkpoint: &Checkpoint, offer: TransferOffer) {
         let origin = TransferOrigin { process: self.run_id, term: message.term.0 };
         let mut stream = checkpoint.transfer(origin, offer, TRANSFER_BATCH_BYTES);

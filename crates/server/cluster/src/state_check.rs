@@ -96,7 +96,8 @@ impl StateMonitor {
         }
     }
 
-    /// Returns this member's history and the findings of the last round.
+    /// Returns this member's history (the founding, restore or forced start that its data stems
+    /// from), and the nodes that the last round found with another history or a duplicate ID.
     pub fn histories(&self) -> HistoriesResponse {
         let local = self.report().summary();
         let findings = self.findings();
@@ -108,8 +109,11 @@ impl StateMonitor {
         }
     }
 
-    /// Returns whether a peer has v2 keys that this member lost to etcd. The first call for a state
-    /// that has passed through etcd waits for a comparison.
+    /// Returns whether this member must reject v2 requests, because its state has passed through an
+    /// etcd that dropped v2 keys which a peer still has.
+    ///
+    /// Only a state of unknown history is affected. The first call after a start or an installed
+    /// snapshot waits for a comparison with the peers.
     pub async fn has_stale_v2(&self) -> bool {
         if self.member.peek().history_id() != HistoryId::UNKNOWN {
             return false;
@@ -128,7 +132,8 @@ impl StateMonitor {
         self.findings().has_stale_v2
     }
 
-    /// Asks the node at `url`, which has stated another history, in the next round.
+    /// Starts the next round early, and includes the node at `url`, which the transport has
+    /// rejected for stating another history.
     pub(crate) fn suspect(&self, url: &str) {
         let suspects = &mut self.findings().suspects;
         if suspects.len() < SUSPECTS_MAX {
@@ -137,7 +142,12 @@ impl StateMonitor {
         self.suspected.notify_one();
     }
 
-    /// Runs the rounds. Never returns.
+    /// Periodically compares histories and state hashes with the other nodes, and acts on any
+    /// difference. Never returns.
+    ///
+    /// After a full agreement, rounds are skipped for a while unless an entry is applied. With an
+    /// interval of 0, conflicting histories are still reported, but different hashes cause no alarm
+    /// or rebuild.
     pub async fn run(self: Arc<Self>) {
         let interval = self.config.state_check_interval.std();
         let period = if interval.is_zero() { DEFAULT_PERIOD } else { interval };
@@ -180,7 +190,8 @@ impl StateMonitor {
         urls
     }
 
-    /// Compares this member with its peers, and with the nodes at `urls`.
+    /// Compares this member's state hashes with those of its peers, and fetches the reports of the
+    /// nodes at `urls` too. Also asks its own listed URLs, where a copy of it may respond.
     async fn compare(&self, mut urls: BTreeSet<String>) -> StateRound {
         let before = self.report();
         let membership = self.member.view().membership().clone();
@@ -198,6 +209,8 @@ impl StateMonitor {
 
         let is_stale = matches!(&agreement.verdict,
             StateVerdict::StaleV2 { stale, .. } if stale.contains(&own.member));
+        // An incomplete round may lack the peer with the v2 keys, so it clears the finding only if
+        // this member knows its history, and thus has lost no keys to etcd.
         if is_stale || agreement.is_complete || own.history != HistoryId::UNKNOWN {
             self.findings().has_stale_v2 = is_stale;
         }

@@ -107,6 +107,7 @@ impl UnknownSenders {
     }
 }
 
+/// Makes Raft and the transport accept messages from `sender`, which the local membership lacks.
 fn confirm(state: &mut SenderLookups, member: &NodeHandle, sender: u64) {
     // If the input queue is full, the sender's next message triggers another lookup.
     let is_accepted = member.input(Input::SenderConfirmed(NodeId(sender))).is_ok();
@@ -136,6 +137,7 @@ async fn is_listed(
         }
     }
 
+    // The configured URLs are trusted only until this member has applied its own addition.
     if membership.member(member.id).is_some() {
         return false;
     }
@@ -168,6 +170,8 @@ async fn any_lists(
     lookups.collect::<FuturesUnordered<_>>().any(std::future::ready).await
 }
 
+/// Returns whether the member list at `url` has `sender`, or false on any failure. If `address` is
+/// given, it is dialed in place of the URL's host.
 async fn lists(dialer: &Dialer, url: &str, address: Option<SocketAddr>, sender: u64) -> bool {
     let Ok(response) = peer_http::try_get_at(dialer, url, address, "/members").await else {
         return false;

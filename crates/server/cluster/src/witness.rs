@@ -54,6 +54,9 @@ impl WitnessClient {
     }
 
     /// Executes a request in the background, and passes its outcome to Raft.
+    ///
+    /// Drops the request if it names an obsolete record, or if too many are in flight. Raft repeats
+    /// a request that gets no response.
     pub(crate) fn ask(self: &Arc<Self>, request: WitnessRequest) {
         let view = self.member.view();
         let witness = view.membership().witness().filter(|it| it.record == Some(request.name));
@@ -73,7 +76,10 @@ impl WitnessClient {
         });
     }
 
-    /// Returns `None` if the record is missing or corrupt.
+    /// Applies Raft's request to the witness's record by compare-and-swap. Returns `None` if the
+    /// record is missing or corrupt.
+    ///
+    /// The witness is passive storage, so this member computes its response.
     async fn execute(
         &self,
         url: &str,
@@ -99,6 +105,8 @@ impl WitnessClient {
         Err("the record keeps changing".to_owned())
     }
 
+    /// Returns a client for the witness's storage at `url`, which is S3 or an `etcd witness`
+    /// server.
     fn store(&self, url: &str) -> Result<Store, String> {
         let mut cached = self.store.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((_, store)) = cached.as_ref().filter(|(cached, _)| cached == url) {
@@ -110,11 +118,13 @@ impl WitnessClient {
         Ok(store)
     }
 
+    /// Returns the storage key of the record `name`. The cluster ID lets clusters share a store.
     fn record_name(&self, name: u64) -> String {
         format!("{:016x}-{name:016x}", self.member.cluster_id)
     }
 
-    /// Applies `update` to the observations, unless the record `name` is obsolete by now.
+    /// Records a request's outcome for the witness's status by calling `update`, unless the
+    /// membership has since replaced the record `name`.
     fn observe(&self, url: &str, name: u64, update: impl FnOnce(&mut Observations)) {
         if self.member.view().membership().witness_record() == Some(name) {
             self.observations().update(url, name, update);

@@ -88,6 +88,8 @@ impl ProbeConnections {
         }
     }
 
+    /// Spawns an exchange that holds the target's connection lock until it completes. It outlives a
+    /// probe that times out, so that the connection to a slow node is not lost.
     fn start(
         &self,
         target: ProbeTarget,
@@ -114,6 +116,8 @@ impl ProbeConnections {
     }
 }
 
+/// Sends a probe over the `kept` connection if that is recent and works, and otherwise over a new
+/// one. Leaves a reusable connection in `kept`, which saves the next TLS handshake.
 async fn exchange(
     dialer: &Dialer,
     target: &ProbeTarget,
@@ -140,6 +144,7 @@ async fn exchange(
     Ok(report)
 }
 
+/// Sends a probe and decodes the response. A 404 comes from a node without autopilot, such as etcd.
 async fn fetch_report(
     connection: &mut RequestConnection,
     request: Request<Full<Bytes>>,

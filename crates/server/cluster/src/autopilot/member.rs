@@ -54,7 +54,8 @@ impl Autopilot {
         Self { member, sources, pilot, is_enabled, prober, pause, started: Instant::now() }
     }
 
-    /// Handles another node's probe.
+    /// Responds to another node's probe with this member's state, and tells that node if it has
+    /// been removed from this cluster.
     pub(crate) async fn reply(&self, request: Request<Incoming>) -> Response<String> {
         let report = |hello: &Hello| {
             let is_ours = hello.cluster.is_none_or(|cluster| cluster == self.member.cluster_id);
@@ -67,6 +68,9 @@ impl Autopilot {
     }
 
     /// Runs rounds until this member is removed.
+    ///
+    /// A round probes other nodes, routes messages to the URLs at which members responded, and on
+    /// the leader carries out at most one membership change or leadership transfer.
     pub(crate) async fn run(&self, transport: &Transport, effects: &impl PilotEffects) {
         let mut waits = WaitLog::default();
         let mut poller = self.member.view_changes.poller(self.pause);
@@ -112,6 +116,8 @@ impl Autopilot {
         }
     }
 
+    /// Executes a decision that was made in the state `basis`. Fails with `LeaderChanged` if the
+    /// term, the members or their roles have changed since.
     async fn carry_out(&self, decision: &Decision, basis: &MemberState) -> Result<(), Error> {
         // The probes take time, and the decision is safe only for the membership that it is based
         // on.
@@ -140,6 +146,8 @@ impl Autopilot {
         self.member.change_as_leader(&change).await.map_err(error_of)?.reply().map(drop)
     }
 
+    /// Samples this member's state for the autopilot policy and for probe responses. `seats` is the
+    /// member list.
     fn state(&self) -> MemberState {
         let member = &self.member;
         let view = self.member.view();
@@ -162,6 +170,7 @@ impl Autopilot {
     }
 }
 
+/// Converts a member to autopilot's form. Only a member that has started has published client URLs.
 fn seat(member: &Member) -> Seat {
     let role = match (member.is_learner, member.is_replica()) {
         (false, _) => SeatRole::Voter,

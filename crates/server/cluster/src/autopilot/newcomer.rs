@@ -50,7 +50,8 @@ pub struct NewcomerRounds<'a> {
     started: Instant,
 }
 
-/// Returns the decision of a start that was interrupted before its WAL was complete.
+/// Returns the stored decision to found or join a cluster, if any, so that a start that was
+/// interrupted before its WAL was complete resumes with the same IDs.
 ///
 /// # Errors
 /// Fails if the file is unreadable.
@@ -77,7 +78,7 @@ impl<'a> NewcomerRounds<'a> {
             stored.unwrap_or_else(|| StoredIdentity { nonce: new_nonce(), ..Default::default() });
         save(fs, dir, &stored)?;
 
-        // Kept directories prove that a cluster has existed.
+        // Data directories that were set aside prove that a cluster has existed.
         let may_found =
             is_permitted && !stored.has_seen_cluster && kept_directories(fs, dir).is_empty();
         let profile = profile(config, id(config, stored.nonce));
@@ -101,7 +102,8 @@ impl<'a> NewcomerRounds<'a> {
         })
     }
 
-    /// Runs rounds until this node has a cluster, however long that takes.
+    /// Probes the other nodes until this node, which has no data, can found or join a cluster.
+    /// Stores the decision before returning it. There is no time limit.
     ///
     /// # Errors
     /// Fails if the decision cannot be stored.
@@ -126,11 +128,14 @@ impl<'a> NewcomerRounds<'a> {
                 NewcomerStep::Wait(reason) => {
                     waits.update(Some(reason));
                 }
+                // The cluster has already used this node's ID.
                 NewcomerStep::RenewId => {
                     self.stored.nonce = new_nonce();
                     save(self.fs, self.dir, &self.stored)?;
                     locked(&self.newcomer).renew_id(id(self.config, self.stored.nonce));
                 }
+                // Another node has founded the planned cluster. Each founder writes the same first
+                // entries, and any other node starts with an empty log.
                 NewcomerStep::Join { cluster, planned } if founded_id(&planned) == cluster => {
                     let own = id(self.config, self.stored.nonce);
                     let is_founder = planned.iter().any(|seat| seat.id == own);
@@ -167,6 +172,8 @@ impl std::fmt::Debug for NewcomerRounds<'_> {
 }
 
 impl StoredStart {
+    /// Returns the IDs and initial members of the new WAL. A node that joins has no initial
+    /// members.
     fn into_bootstrap(self) -> Bootstrap {
         let member = |Seat { id, name, peer_urls, .. }: Seat| Member {
             id,
@@ -191,10 +198,13 @@ fn founded_id(founders: &[Seat]) -> u64 {
     cluster_id(&founders.iter().map(hash).collect::<Vec<u64>>())
 }
 
+/// Returns a random number to derive the member ID from. `RandomState` supplies the randomness.
 fn new_nonce() -> u64 {
     RandomState::new().hash_one(std::process::id())
 }
 
+/// Reads this node's identity from `member/newcomer`. Returns `None` if it is missing or
+/// unparsable.
 fn load(fs: &dyn FileSystem, dir: &DataDir) -> Result<Option<StoredIdentity>, RecoverError> {
     // The checksum is valid, so only another release can have written something else. A new
     // identity is always safe.

@@ -53,7 +53,8 @@ impl Prober {
         if hello.cluster.is_some() {
             self.connections.end_round();
         } else {
-            // A blank node must not found a cluster if a name has just moved to a member.
+            // A node without a cluster resolves the names again in every round. It must not found a
+            // cluster if a name has just moved to a member.
             self.connections.close_all();
         }
 
@@ -77,6 +78,8 @@ impl Prober {
         }
     }
 
+    /// Probes `url`. A name in `--autopilot-peers` may stand for several nodes, and then gives one
+    /// result per address.
     async fn probe_url(&self, url: &str, body: &Bytes) -> Vec<Probe> {
         let probe = |result| Probe { url: url.to_owned(), result };
         let addresses = match self.addresses(url).await {
@@ -101,7 +104,8 @@ impl Prober {
         kept.map(|(_, result)| probe(result.clone())).collect()
     }
 
-    /// Returns the addresses of a configured URL, or none for any other.
+    /// Resolves a URL from `--autopilot-peers`, whose host may stand for several nodes. Returns an
+    /// empty set for any other URL, which is dialed by name.
     async fn addresses(&self, url: &str) -> Result<BTreeSet<SocketAddr>, String> {
         if self.expanded.iter().all(|it| it.as_str() != url) {
             return Ok(BTreeSet::new());
@@ -109,6 +113,7 @@ impl Prober {
         peer_http::addresses(url, self.timeout).await
     }
 
+    /// Sends one probe. If `address` is given, it is dialed in place of the URL's host.
     async fn exchange(
         &self,
         url: &str,

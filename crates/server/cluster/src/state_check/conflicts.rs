@@ -17,21 +17,26 @@ use super::report::NodeReport;
 use super::{StateMonitor, StateRound};
 
 impl StateMonitor {
-    /// Keeps a member that has moved away from its peers, until it has looked for a twin at its
-    /// listed address. Call this before the transport runs.
+    /// Blocks Raft traffic if the membership lists this member at a URL that it does not advertise.
+    /// Call this before the transport runs.
+    ///
+    /// The process may run on a copy of the files of a member that is still up.
+    /// `check_listed_address` lifts the block if it finds no such member.
     pub fn isolate_if_moved(&self) {
         let advertised = url_strings(&self.config.initial_advertise_peer_urls);
         let has_moved = self.listed_urls().iter().any(|url| !advertised.contains(url));
         self.dialer.history().set_isolated(has_moved);
     }
 
+    /// Blocks Raft traffic if another process with this member's ID responds at its URLs in the
+    /// membership, and otherwise lifts the block. Runs once at startup.
     pub(super) async fn check_listed_address(&self) {
         let urls = self.listed_urls();
         let reports = join_all(urls.iter().map(|url| self.fetch_all(url))).await.concat();
         self.dialer.history().set_isolated(self.is_copy(&self.report().state(), &reports));
     }
 
-    /// Returns the URLs at which its peers look for this member, if it has any.
+    /// Returns this member's peer URLs in the membership, or none if it has no peers.
     pub(super) fn listed_urls(&self) -> Vec<String> {
         let view = self.member.view();
         match view.membership().member(self.member.id) {
@@ -40,12 +45,18 @@ impl StateMonitor {
         }
     }
 
+    /// Returns whether another process with this member's ID responded at its URLs in the
+    /// membership. That process counts as the original, and this one as the copy.
     fn is_copy(&self, own: &StateReport, others: &[NodeReport]) -> bool {
         let urls = self.listed_urls();
         let mut listed = others.iter().filter(|other| urls.contains(&other.fetched_at));
         listed.any(|other| own.relation(&other.state()) == Relation::Twin)
     }
 
+    /// Records and logs the nodes that have another history or a duplicate member ID.
+    ///
+    /// Isolates this process if it is a copy of a running member. Signals `discarded` if the
+    /// operator has chosen another node's history over this one, unless this one was chosen too.
     pub(super) fn handle_conflicts(&self, StateRound { own, others, .. }: &StateRound) {
         // This lasts until a restart. The original has voted and acknowledged entries meanwhile.
         if self.is_copy(own, others) {
@@ -75,6 +86,7 @@ impl StateMonitor {
         self.findings().conflicts = conflicts;
     }
 
+    /// Logs a conflict with `other`, unless the previous round found the same process.
     fn log_if_new(&self, relation: Relation, other: &NodeReport) {
         if self.findings().conflicts.iter().any(|known| known.process == other.process) {
             return;
@@ -100,8 +112,10 @@ impl StateMonitor {
         );
     }
 
-    /// Lists the histories that the operator has discarded in this member's report, for as long as
-    /// a node has one. Then removes the request. Returns whether any is listed.
+    /// Publishes the histories that the operator has discarded in favor of this member's, so that
+    /// their nodes learn of it from this member's report. Returns whether any is published.
+    ///
+    /// Once no node in `conflicts` has one of them, removes the file with the operator's choice.
     fn pass_on_choice(&self, conflicts: &[NodeReport]) -> bool {
         if conflicts.is_empty() && self.findings().discards.is_empty() {
             return false;

@@ -23,7 +23,8 @@ use crate::corruption::{has_alarm, raise_alarm};
 const KEPT_DIRECTORIES_MAX: usize = 15;
 
 impl StateMonitor {
-    /// On the leader, gives the history to the members that know none. Returns true if all know it.
+    /// On the leader, proposes a history ID for members that have none, such as after a migration
+    /// from etcd, once all states are equal. Returns whether every report of `round` had one.
     pub(super) async fn adopt_history(&self, round: &StateRound) -> bool {
         let others: Vec<StateReport> = round.others.iter().map(NodeReport::state).collect();
         if self.member.is_leader()
@@ -36,7 +37,11 @@ impl StateMonitor {
         others.iter().chain([&round.own]).all(|report| report.history != HistoryId::UNKNOWN)
     }
 
-    /// Raises alarms and requests rebuilds. `is_new` is false if the last verdict was the same.
+    /// Raises alarms and requests rebuilds after a comparison of the members' state hashes.
+    /// `is_new` is false if the last verdict was the same.
+    ///
+    /// Member ID 0 stands for the whole cluster. An `unproved` member differs from the majority,
+    /// but is not known to share its history.
     pub(super) async fn remedy(&self, agreement: &Agreement, is_new: bool) {
         let member = &self.member;
         let index = agreement.index;
@@ -76,6 +81,8 @@ impl StateMonitor {
         }
     }
 
+    /// Logs that member `id` differs from the majority at log index `index`, unless it already has
+    /// the CORRUPT alarm. Only that member and the leader raise the alarm.
     async fn alarm(&self, id: u64, index: u64) {
         let member = &self.member;
         if has_alarm(member, id) {
@@ -90,6 +97,8 @@ impl StateMonitor {
         }
     }
 
+    /// Reports this member as corrupt, which leads to its rebuild from its peers, unless it was
+    /// rebuilt before. `is_new` is false if the previous round had the same verdict.
     fn rebuild_diverged(&self, index: u64, is_new: bool) {
         let corruption = &self.member.corruption;
         if !corruption.was_rebuilt() {
@@ -106,7 +115,11 @@ impl StateMonitor {
         }
     }
 
-    /// Gets the v2 store from a leader among the `current` members, one `stale` member at a time.
+    /// Replaces this member's stale v2 store by requesting a rebuild, one `stale` member at a time.
+    ///
+    /// The snapshot must come from one of the `current` members, which have the right v2 store, so
+    /// a stale leader first transfers leadership. Each rebuild keeps the old directories, and their
+    /// number bounds the attempts.
     fn refresh_v2(&self, current: &[u64], stale: &[u64]) {
         let member = &self.member;
         if member.is_leader() {

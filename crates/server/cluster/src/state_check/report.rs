@@ -41,6 +41,8 @@ pub(super) struct NodeReport {
 }
 
 impl NodeReport {
+    /// Returns the input for comparing members. Each point has the state hashes at one log index.
+    /// Those of another hash version are omitted, because they would look like corruption.
     pub(super) fn state(&self) -> StateReport {
         let is_comparable = self.hash_version == STATE_HASH_VERSION;
         let points = if is_comparable { self.points.as_slice() } else { &[] };
@@ -56,6 +58,7 @@ impl NodeReport {
         }
     }
 
+    /// Returns the description of the node that operators see in the API, logs and metrics.
     pub(super) fn summary(&self) -> NodeHistory {
         NodeHistory {
             history: self.history.clone(),
@@ -70,7 +73,8 @@ impl NodeReport {
 }
 
 impl StateMonitor {
-    /// Handles a request for [`HISTORY_PATH`] or [`HASHES_PATH`].
+    /// Serves this member's report as JSON. `HASHES_PATH` has only the log indexes and state
+    /// hashes, for releases without histories.
     pub(crate) fn reply(&self, path: &str, method: &Method) -> Response<String> {
         if method != Method::GET {
             return wrong_method(Method::GET);
@@ -90,6 +94,8 @@ impl StateMonitor {
         response
     }
 
+    /// Builds the report that peers compare themselves with: this member's identity, its history,
+    /// and its state hashes at recent log indexes (`points`).
     pub(super) fn report(&self) -> NodeReport {
         let view = self.member.view();
         let points = self.member.state_points.recent(view.state_point());
@@ -128,6 +134,8 @@ impl StateMonitor {
     }
 }
 
+/// Fetches a node's history and state hashes. If `address` is given, it is dialed in place of the
+/// URL's host.
 async fn fetch(
     dialer: &Dialer,
     url: &str,

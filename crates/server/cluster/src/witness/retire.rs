@@ -20,8 +20,11 @@ use super::{RETRY_DELAY, WitnessClient, record};
 const DELETE_ATTEMPTS: usize = 30;
 
 impl WitnessClient {
-    /// Deletes a record in the background, or notes it for [`Self::fence`]. A forced change is
-    /// applied at startup, and a later start may not apply it again.
+    /// Deletes an obsolete witness record in the background, unless the other voters were removed
+    /// by force.
+    ///
+    /// Those voters may still run, so [`Self::fence`] must replace their record with a tombstone. A
+    /// marker file notes that, because a later start may not apply the forced change again.
     pub(crate) fn retire(&self, retired: RetiredRecord, fs: &dyn FileSystem, dir: &DataDir) {
         if retired.is_forced {
             let json = serde_json::to_string(&retired.witness).expect("a witness serializes");
@@ -32,7 +35,11 @@ impl WitnessClient {
         }
     }
 
-    /// Writes the pending tombstone, if any. Only the removal of the witness cancels that.
+    /// After a forced new cluster, replaces the former witness record with a tombstone, so that the
+    /// former members cannot form a quorum with the witness.
+    ///
+    /// Does nothing if no tombstone is pending. Retries until it succeeds or the witness is
+    /// removed.
     pub async fn fence(self: Arc<Self>, fs: Arc<dyn FileSystem>, dir: DataDir) {
         let stored = || read_pending(fs.as_ref(), &dir).map_err(log_marker_error).ok()?;
         let pending = self.observations().forced.take().or_else(stored);
@@ -59,7 +66,8 @@ impl WitnessClient {
         Marker::Tombstone.clear(fs.as_ref(), &dir).unwrap_or_else(log_marker_error);
     }
 
-    /// Returns once the tombstone is written.
+    /// Retries until the record `name` is a tombstone, which denies the witness to the members that
+    /// were removed by force. Logs only the first failure.
     async fn retry_tombstone(&self, url: &str, name: &str) {
         loop {
             match write_tombstone(url, name, self.dialer.clone()).await {
@@ -78,6 +86,7 @@ impl WitnessClient {
     }
 }
 
+/// Returns the witness whose record still needs a tombstone after a forced new cluster, if any.
 fn read_pending(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<Option<Witness>> {
     let Some(json) = Marker::Tombstone.read(fs, dir)? else { return Ok(None) };
     Ok(serde_json::from_str(&json)?)
@@ -87,6 +96,7 @@ fn log_marker_error(error: impl ToString) {
     log::error!("failed to access the pending tombstone", "error" => error.to_string());
 }
 
+/// Deletes an obsolete witness record. Best effort: one that remains only takes space.
 async fn delete(url: String, name: String, dialer: Dialer) {
     let Ok(store) = Store::open(&url, dialer) else { return };
     for _ in 0..DELETE_ATTEMPTS {
@@ -97,7 +107,8 @@ async fn delete(url: String, name: String, dialer: Dialer) {
     }
 }
 
-/// Returns false if the record has changed meanwhile.
+/// Replaces the record `name` with a tombstone by compare-and-swap. Returns false if the record has
+/// changed meanwhile.
 async fn write_tombstone(url: &str, name: &str, dialer: Dialer) -> Result<bool, Error> {
     let store = Store::open(url, dialer)?;
     let attempt = || async {
@@ -109,7 +120,8 @@ async fn write_tombstone(url: &str, name: &str, dialer: Dialer) -> Result<bool, 
         return Ok(true);
     }
 
-    // The test finds the kind of write that the store accepts.
+    // S3 stores differ in the checksums and `If-Match` quoting that they accept. `verify` finds the
+    // right form on a scratch record, and the client then uses it.
     store.verify(&format!("{name}-retire")).await?;
     attempt().await
 }

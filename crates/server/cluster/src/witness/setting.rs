@@ -71,6 +71,12 @@ impl WitnessClient {
         self.propose(changes, WitnessChange { to: None, if_url: None }).await
     }
 
+    /// Proposes the store at `url` as the witness, with a new record if the number of voters is
+    /// even.
+    ///
+    /// With `if_url`, does nothing unless the current witness has that URL (empty for none), so
+    /// that an automatic change cannot undo an operator's. If it equals `url`, only the record is
+    /// renewed.
     async fn install(
         &self,
         changes: &MemberChanges,
@@ -124,11 +130,13 @@ impl WitnessClient {
         self.propose(changes, WitnessChange { to, if_url }).await
     }
 
+    /// Tests on a scratch record that the store at `url` implements compare-and-swap correctly.
     async fn verify(&self, url: &str) -> Result<(), String> {
         let name = self.record_name(RandomState::new().hash_one(self.member.id));
         self.store(url)?.verify(&format!("{name}-test")).await.map_err(|error| error.to_string())
     }
 
+    /// Creates an empty witness record under a new random ID, and returns that ID.
     async fn create_record(&self, url: &str) -> Result<u64, String> {
         let store = self.store(url)?;
         let id = RandomState::new().hash_one(self.member.id);
@@ -148,8 +156,10 @@ impl WitnessClient {
         proposed.map(drop).map_err(WitnessError::Cluster)
     }
 
-    /// Keeps the witness usable, and never returns. `flag` is the value of `--witness`, which
-    /// applies until this process has seen a witness.
+    /// Gives the witness a new record whenever it needs one. Never returns.
+    ///
+    /// Also installs `flag`, the value of `--witness`, until this process has seen a witness. A
+    /// follower acts only after it has left the leader time to do so.
     pub async fn maintain(self: Arc<Self>, changes: MemberChanges, flag: String) {
         let mut flag = if flag.is_empty() { None } else { Some(flag) };
         let mut known = None;
@@ -197,7 +207,8 @@ impl WitnessClient {
         }
     }
 
-    /// Returns the witness's URL if it needs a new record.
+    /// Returns the witness's URL if this voter should create a record: the number of voters is
+    /// even, and the record is unset, missing or retired.
     fn due_url<'a>(&self, membership: &'a Membership) -> Option<&'a str> {
         let witness = membership.witness()?;
         if !membership.can_tie() {

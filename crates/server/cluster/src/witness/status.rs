@@ -64,6 +64,7 @@ pub(super) struct Observations {
 impl Observations {
     /// Applies `update` for the record `name`, and logs a change of its reachability.
     pub(super) fn update(&mut self, url: &str, name: u64, update: impl FnOnce(&mut Self)) {
+        // A new record starts afresh. `fence_error` concerns the former record, and still applies.
         if self.name != Some(name) {
             let fence_error = self.fence_error.take();
             *self = Self { name: Some(name), url: url.to_owned(), fence_error, ..Self::default() };
@@ -81,6 +82,8 @@ impl Observations {
         }
     }
 
+    /// Records the outcome of a witness request for the status, and logs changes. `loss` is the
+    /// reason why the record must be replaced.
     pub(super) fn observe_request(
         &mut self,
         request: &WitnessRequest,
@@ -124,6 +127,8 @@ impl Observations {
         matches!(self.last_write, Some(Err(_)))
     }
 
+    /// Returns why the witness counts as unreachable: the read error, or else the write error. The
+    /// latter is ignored if the record is missing or retired, which is reported separately.
     fn error(&self) -> Option<&String> {
         match &self.last_write {
             Some(Err(error)) if self.read_error.is_none() && self.loss.is_none() => Some(error),
@@ -131,6 +136,8 @@ impl Observations {
         }
     }
 
+    /// Warns that the witness refused its vote although it has not voted in that term, which
+    /// suggests that this member lacks entries. Warns once until the record changes.
     fn log_refusal(&mut self, response: &WitnessResponse) {
         let WitnessResponse { request, accepted, record } = response;
         let is_vote = matches!(request.call, WitnessCall::PreVote(_) | WitnessCall::Vote(_));
@@ -143,6 +150,8 @@ impl Observations {
         }
     }
 
+    /// Keeps the newest record, since responses can arrive out of order. Logs a change of its
+    /// grant, which lets half of the voters commit without a majority.
     fn observe_record(&mut self, record: &WitnessRecord) {
         if self.record.as_ref().is_some_and(|known| known.position > record.position) {
             return;
@@ -169,6 +178,10 @@ impl Observations {
         self.name == Some(name) && self.loss.is_some()
     }
 
+    /// Derives the witness's status for operators, or `None` if the cluster has no witness.
+    ///
+    /// Observations of a replaced record are ignored. A failure to retire the record from before a
+    /// forced new cluster (`fence_error`) overrides any other state.
     pub(super) fn status(&self, membership: &Membership) -> Option<WitnessStatus> {
         let witness = membership.witness()?;
         let is_current = witness.record.is_some() && witness.record == self.name;

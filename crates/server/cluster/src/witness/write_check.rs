@@ -17,7 +17,8 @@ use super::{ATTEMPTS_MAX, RETRY_DELAY, WitnessClient};
 const WRITE_PERIOD: Duration = Duration::from_secs(10);
 
 impl WitnessClient {
-    /// Checks each new record at once, and then periodically. Never returns.
+    /// Tests that this voter can write the witness's record, as a failover requires: at once for a
+    /// new record, and then periodically. Never returns.
     pub async fn check_writes(self: Arc<Self>) {
         let mut checked = None;
         let mut checked_at = Instant::now();
@@ -25,7 +26,8 @@ impl WitnessClient {
 
         loop {
             let has_failed = self.observations().has_failed_write();
-            // In some stores a check changes the version, so it would delay the vote and the grant.
+            // Postpone the check during an election. In some stores it changes the record's
+            // version, which would make a candidate's compare-and-swap fail.
             if self.member.leader() == 0 && !has_failed {
                 checked_at = Instant::now();
             }
@@ -47,6 +49,8 @@ impl WitnessClient {
         }
     }
 
+    /// Proves write access by replacing the witness's record with the same bytes. A read would not
+    /// notice a full disk or read-only credentials.
     async fn check_write(&self, url: &str, name: u64) -> Result<(), String> {
         let store = self.store(url)?;
         let name = self.record_name(name);
@@ -59,12 +63,14 @@ impl WitnessClient {
     }
 }
 
-/// Writes the record `name` again. Returns false if it is missing or keeps changing.
+/// Replaces the record `name` with the same bytes, to prove write access. Returns false if it is
+/// missing or keeps changing.
 async fn rewrite(store: &Store, name: &str, scratch: &str) -> Result<bool, Error> {
     let mut rejected = None;
     for _ in 0..ATTEMPTS_MAX {
         let Some((bytes, version)) = store.read(name).await? else { break };
-        // The store has rejected its current version. The test finds the form that it accepts.
+        // The store has rejected its current version. `verify` uses the record `scratch` to find
+        // the `If-Match` quoting that it accepts, and the client then uses that.
         if rejected.as_ref() == Some(&version) {
             store.verify(scratch).await?;
         }
