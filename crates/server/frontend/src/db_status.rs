@@ -18,7 +18,8 @@ pub struct DbStatus {
 }
 
 impl DbStatus {
-    /// Returns how long the file has been behind `view`, or zero if it is current.
+    /// Returns how long `member/snap/db`, the copy of the store in etcd's format, has been behind
+    /// `view`, or zero if it is current.
     pub(crate) fn age(&self, view: &View) -> Duration {
         if self.index.load(Relaxed) == view.applied().0 {
             return Duration::ZERO;
@@ -26,7 +27,7 @@ impl DbStatus {
         Duration::from_millis(now_ms().saturating_sub(self.current_at_ms.load(Relaxed)))
     }
 
-    /// Returns true if the file is a marker database instead of a copy of the store.
+    /// Returns true if `member/snap/db` is only a placeholder instead of a copy of the store.
     pub fn is_marker(&self) -> bool {
         self.is_marker.load(Relaxed)
     }

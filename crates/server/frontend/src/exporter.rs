@@ -74,7 +74,7 @@ pub struct ClientPortSources {
 }
 
 impl ClientPortSources {
-    /// Registers `shard`, so that the metrics cover the watch streams of all its siblings.
+    /// Registers one watch shard, through which the metrics reach those of all network threads.
     pub(crate) fn register_watches(&self, shard: &Arc<WatchShard>) {
         self.watch.get_or_init(|| Arc::clone(shard));
     }
@@ -84,6 +84,7 @@ impl ClientPortSources {
         self.partial_requests.get_or_init(|| Arc::clone(partial_requests));
     }
 
+    /// Returns the watch shards of all network threads, or none before the router is built.
     fn shards(&self) -> Vec<Arc<WatchShard>> {
         self.watch.get().map(|shard| shard.siblings()).unwrap_or_default()
     }
@@ -122,7 +123,8 @@ impl Exporter {
         page.finish()
     }
 
-    /// Writes the metric groups that the console uses.
+    /// Writes the metric groups that both `/metrics` and the web console's charts need. Returns the
+    /// sampled state, so that further groups are consistent with them.
     fn write_console_metrics(&self, page: &mut MetricsPage) -> ScrapeSample {
         let sample = ScrapeSample { view: self.member.view(), watch: self.watch() };
         self.write_server(page, &sample);
@@ -138,6 +140,7 @@ impl Exporter {
         sample
     }
 
+    /// Sums the watch statistics of all network threads.
     fn watch(&self) -> WatchStats {
         let mut all = WatchStats::default();
         for shard in self.client_port_sources.shards() {

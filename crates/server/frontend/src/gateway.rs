@@ -88,6 +88,8 @@ where
 
 /// Waits for a concurrency permit until the request's deadline, then reduces the `grpc-timeout`
 /// header by the time spent waiting.
+///
+/// `charge` counts the request against its connection's memory budget during the wait.
 async fn acquire_permit(
     permits: &Arc<Semaphore>,
     headers: &mut HeaderMap,
@@ -150,6 +152,7 @@ where
     *call.version_mut() = Version::HTTP_2;
     *call.headers_mut() = headers;
 
+    // Keep only the address. As in etcd, a client certificate does not authenticate a gateway call.
     let remote = head.extensions.get::<Caller>().and_then(|caller| caller.remote);
     call.extensions_mut().insert(Caller { remote, ..Caller::default() });
     call.extensions_mut().insert(call::FromGateway);

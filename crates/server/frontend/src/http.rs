@@ -166,8 +166,8 @@ pub(crate) fn without_beta(path: Vec<u8>) -> Vec<u8> {
     }
 }
 
-/// Serves a v2 key request on the fast path; see [`FastPathResponse`]. Returns `None`, with no side
-/// effects, if the request does not qualify.
+/// Serves a fully received v2 key request without the general router; see [`FastPathResponse`].
+/// Returns `None`, with no side effects, if the request does not qualify.
 pub(crate) async fn try_v2_fast_path(
     v2: &V2Service,
     services: &Services,
@@ -178,6 +178,7 @@ pub(crate) async fn try_v2_fast_path(
     body: &[u8],
 ) -> Option<FastPathResponse> {
     let config = &services.config;
+    // The fast path has fixed CORS headers, and leaves rejections to the general path.
     let is_eligible =
         config.cors.allows_all() && config.host_whitelist.allows(host(target, headers));
     if !is_eligible {
@@ -193,7 +194,7 @@ pub(crate) async fn try_v2_fast_path(
     Some(result)
 }
 
-/// Serves a request on a metrics listener.
+/// Serves the metrics and health endpoints, for a metrics listener or the client port.
 pub(crate) async fn handle_metrics<B>(
     exporter: Arc<Exporter>,
     request: Request<B>,
@@ -243,7 +244,8 @@ pub(crate) fn plain_error(status: StatusCode) -> Response<Full<Bytes>> {
     failure(status, &format!("{}\n", status.canonical_reason().unwrap_or_default()))
 }
 
-/// Rejects a request that a browser may have sent on behalf of another site.
+/// Returns the rejection of a request that a browser may have sent on behalf of another site, or
+/// `None` to proceed. A safe method changes nothing, so only its host is checked.
 fn reject_cross_site<B>(
     exporter: &Exporter,
     request: &Request<B>,
@@ -360,6 +362,7 @@ fn gzip(page: &[u8]) -> std::io::Result<Vec<u8>> {
     encoder.finish()
 }
 
+/// Serves `/version`. The body has the emulated etcd version, and a header has quoin's own.
 fn version(member: &NodeHandle, method: &Method) -> Response<Full<Bytes>> {
     if method != Method::GET {
         return method_not_allowed();
@@ -392,6 +395,8 @@ async fn health(exporter: &Exporter, method: &Method, query: &str) -> Response<F
     failure(StatusCode::SERVICE_UNAVAILABLE, &format!("{body}\n"))
 }
 
+/// Encodes the `/health` response. An empty `reason` means healthy. Redundancy is reduced while the
+/// witness lets half of the voters commit without the others.
 fn health_body(reason: String, witness: Option<WitnessStatus>) -> String {
     let health = if reason.is_empty() { "true" } else { "false" }.to_owned();
     let witness = witness.map(|status| WitnessHealth {
@@ -408,6 +413,8 @@ fn health_body(reason: String, witness: Option<WitnessStatus>) -> String {
 }
 
 /// Returns the reason that this member is unhealthy, or an empty string if it is healthy.
+///
+/// `excluded` names the alarms to ignore. With `serializable`, a local read is enough.
 async fn unhealthy(member: &NodeHandle, excluded: &[String], serializable: bool) -> String {
     for alarm in member.view().alarms(AlarmType::None) {
         let (name, reason) = match alarm.alarm() {

@@ -90,6 +90,8 @@ impl NetworkThreads {
     }
 }
 
+/// Runs `body` on a new thread with its own event loop, until it completes or the embedded server
+/// that owns the thread is closed.
 fn spawn<F>(
     name: &str,
     body: impl FnOnce() -> F + Send + 'static,
@@ -135,6 +137,8 @@ async fn accept_all(
     while accepting.join_next().await.is_some() {}
 }
 
+/// Accepts connections until shutdown, and passes them round-robin to the network threads'
+/// `queues`. Each socket is detached from this event loop, so that its thread can register it.
 async fn accept(
     listener: ClientListener,
     queues: Vec<mpsc::Sender<AcceptedConnection>>,

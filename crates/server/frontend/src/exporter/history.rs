@@ -3,6 +3,8 @@
 use quoin_api::quoinpb::{HistoriesResponse, NodeHistory};
 use quoin_metrics::{MetricKind, MetricsPage};
 
+/// Writes the metrics that reveal a split cluster. A history identifies the founding, restore or
+/// forced start that a node's data stems from.
 pub(super) fn write(page: &mut MetricsPage, histories: &HistoriesResponse) {
     let help = "The number of nodes with another history, or with a member's ID twice.";
     page.gauge("quoin_history_conflicts", histories.conflicts.len() as f64, help);

@@ -102,6 +102,7 @@ impl Exporter {
         page.counter("quoin_checkpoint_failures_total", disk.checkpoint_failures.load(), help);
     }
 
+    /// Writes the usage and limits of the consensus thread's queues and of the response budget.
     fn write_bounds(&self, page: &mut MetricsPage) {
         let consensus = &self.member.metrics.consensus;
         let help = "The number of writes queued because of overload.";
@@ -248,6 +249,7 @@ impl Exporter {
         }
     }
 
+    /// Writes the sizes of the key-value records in memory and in the store's segment files.
     fn write_values(&self, page: &mut MetricsPage, sample: &ScrapeSample) {
         let metrics = &self.member.metrics.store;
         let disk = &self.member.metrics.disk;

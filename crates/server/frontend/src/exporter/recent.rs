@@ -64,7 +64,7 @@ struct RecentBody<'a> {
 }
 
 impl Exporter {
-    /// Records a sample at regular intervals. Never returns.
+    /// Periodically samples the metrics that the web console charts. Never returns.
     pub async fn record_recent(self) {
         let exporter = Arc::new(self);
         loop {
@@ -75,6 +75,7 @@ impl Exporter {
         }
     }
 
+    /// Adds the current values of the charted metrics to the history behind `/metrics/recent`.
     fn record_sample(&self) {
         let mut page = MetricsPage::excerpt(&FAMILIES);
         self.write_console_metrics(&mut page);
@@ -89,6 +90,8 @@ impl RecentMetrics {
         self.samples.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Appends a sample, and evicts the oldest if the ring is full. To save memory, an unchanged
+    /// metric family shares its text with the previous sample.
     fn push(&self, unix_ms: u64, page: MetricsPage) {
         let mut samples = self.lock();
         let previous = samples.back().map_or(&[][..], |sample| &sample.text);

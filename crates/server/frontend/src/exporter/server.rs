@@ -134,6 +134,7 @@ impl Exporter {
         let proposed = RequestKind::ALL.into_iter().zip(&metrics.proposed);
         let proposed = proposed.map(|(kind, both)| (name_of(kind), both));
         let read = [("Range", &metrics.range), ("ReadonlyTxn", &metrics.readonly_txn)];
+        // `both` has the histograms of failures and successes. `read` supplies the `Range` series.
         for (kind, both) in proposed.filter(|(kind, _)| *kind != "Range").chain(read) {
             for (success, histogram) in SUCCESS.into_iter().zip(both) {
                 family.histogram_if_any(&[("success", success), ("type", kind)], histogram);
@@ -171,6 +172,7 @@ impl Exporter {
     }
 
     fn write_alarms(&self, page: &mut MetricsPage, sample: &ScrapeSample) {
+        // `None` selects the alarms of all types.
         let raised = sample.view.alarms(AlarmType::None);
         let help = "Whether an alarm is active, by member and type.";
         let mut family = page.family(MetricKind::Gauge, "etcd_debugging_server_alarms", help);

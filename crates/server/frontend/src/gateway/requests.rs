@@ -148,6 +148,8 @@ where
     }
 }
 
+/// Fails if the buffered JSON exceeds the gRPC message limit, with an allowance for base64 and
+/// whitespace. The error has grpc-go's wording.
 fn check_length(reader: &RequestReader, message_bytes_max: usize) -> Result<(), Status> {
     let buffered = reader.buffered_bytes();
     if buffered <= message_bytes_max.saturating_mul(JSON_EXPANSION_MAX) {

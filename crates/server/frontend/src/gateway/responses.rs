@@ -26,6 +26,9 @@ const STREAM_BUFFER_BYTES: usize = 5 << 20;
 const CONTENT: HeaderName = HeaderName::from_static("grpc-metadata-content-type");
 
 /// Converts a gRPC response to JSON. The permit is held until the response has been sent.
+///
+/// Waits for the first output, so that an early error sets the HTTP status. A small unary response
+/// is buffered completely, and gets a `Content-Length`.
 pub(super) async fn convert(
     method: &GatewayMethod,
     response: Response<Body>,
@@ -86,6 +89,7 @@ fn stream_error_response(status: &Status) -> Response<Body> {
     json(status.code(), end_of_stream(status))
 }
 
+/// Returns the JSON error message that ends a failed stream.
 fn end_of_stream(status: &Status) -> String {
     stream_error_json(status.code().into(), status.message())
 }

@@ -83,6 +83,7 @@ impl ProbeCheck {
             }
             Self::SerializableRead => serializable_read(member),
             Self::LinearizableRead => member.linearize().await.map_err(|error| error.to_string()),
+            // A read replica is a learner too, but it serves clients, so it passes.
             Self::NonLearner if member.is_restricted() => {
                 Err("not supported for learner".to_owned())
             }
@@ -153,6 +154,8 @@ fn exclude_checks(checks: &mut Vec<ProbeCheck>, mut excluded: Vec<String>) {
     }
 }
 
+/// Runs the `checks` of `/livez` or `/readyz`, and responds in etcd's format. `Failover` exists
+/// only in quoin, so it is listed only if it fails or runs alone.
 async fn run_probe(
     exporter: &Exporter,
     probe: HealthProbe,

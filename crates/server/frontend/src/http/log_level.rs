@@ -20,6 +20,8 @@ struct LogLevelRequest {
     level: String,
 }
 
+/// Serves `PUT /config/local/log`, and audits the attempt. `change` authorizes the caller; the user
+/// is looked up here only for the audit record.
 pub(super) async fn handle<B>(services: &Services, request: Request<B>) -> Response<Full<Bytes>>
 where
     B: hyper::body::Body<Data = Bytes>,
@@ -46,6 +48,7 @@ where
     response
 }
 
+/// Sets this member's log level until it restarts. Requires root if authentication is enabled.
 async fn change<B>(services: &Services, caller: &Caller, body: B) -> Response<Full<Bytes>>
 where
     B: hyper::body::Body<Data = Bytes>,

@@ -9,6 +9,8 @@ use quoin_store::RequestUser;
 pub(super) struct V2Guards<'a>(pub(super) &'a Services);
 
 impl RequestGuards for V2Guards<'_> {
+    /// Authenticates a v2 request as a v3 user: by the name and password in `password`, or else by
+    /// its token or certificate.
     fn log_in<'a>(
         &'a self,
         request: &'a Parts,
@@ -27,10 +29,12 @@ impl RequestGuards for V2Guards<'_> {
         })
     }
 
+    /// Counts a v2 request against the user's rate limit, and fails if it is exceeded.
     fn throttle(&self, user: &RequestUser) -> Result<(), Error> {
         self.0.throttle(user)
     }
 
+    /// Reserves `bytes` of the storage quota for a v2 write, until the result is dropped.
     fn charge(&self, bytes: i64) -> GuardFuture<'_, QuotaCharge<'_>> {
         let services = self.0;
         Box::pin(async move {

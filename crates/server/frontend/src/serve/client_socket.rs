@@ -66,6 +66,7 @@ impl ClientSocket {
         let negotiated = negotiated(&stream);
         loop {
             let protocol = match negotiated {
+                // Wait for input even after ALPN, so that a silent client gets no protocol state.
                 Some(_) if length == 0 => None,
                 Some(protocol) => Some(protocol),
                 None => protocol(&first_bytes[..length]),
@@ -130,7 +131,8 @@ pub(super) fn with_read<T>(length: usize, take: impl FnOnce(&[u8]) -> T) -> T {
     SCRATCH.with_borrow(|scratch| take(&scratch[HEADROOM_BYTES..][..length]))
 }
 
-/// As [`with_read`], with `prefix` before those bytes. If it fits the headroom, only it is copied.
+/// Calls `take` with `prefix`, the unprocessed rest of an earlier read, followed by the `length`
+/// bytes of the thread's last read. If `prefix` fits the buffer's headroom, only it is copied.
 pub(super) fn with_read_after<T>(prefix: &[u8], length: usize, take: impl FnOnce(&[u8]) -> T) -> T {
     let Some(start) = HEADROOM_BYTES.checked_sub(prefix.len()) else {
         return with_read(length, |bytes| take(&[prefix, bytes].concat()));
@@ -148,6 +150,7 @@ fn negotiated(stream: &MaybeTlsStream) -> Option<HttpVersion> {
     Some(if name == b"h2" { HttpVersion::Http2 } else { HttpVersion::Http1 })
 }
 
+/// Detects the HTTP version from a connection's first bytes. Returns `None` if more are needed.
 fn protocol(first_bytes: &[u8]) -> Option<HttpVersion> {
     if first_bytes == HTTP2_PREFACE_START {
         Some(HttpVersion::Http2)

@@ -115,6 +115,7 @@ async fn serve_http2(opened: ClientSocket, router: Arc<Router>, mut stopped: Sto
         if router.is_ready() {
             connection.run().await
         } else {
+            // Without the SETTINGS frame, gRPC clients keep using other members.
             Box::pin(connection.run_withholding_settings()).await
         }
     };
@@ -156,6 +157,7 @@ async fn serve_http1(opened: ClientSocket, router: Arc<Router>, mut stopped: Sto
     }
 }
 
+/// Completes once shutdown has begun and in-flight requests have had their time to finish.
 async fn shutdown_drained(stopped: &mut StopSignal, router: &Router) {
     stopped.wait_for(|stopped| *stopped).await.ok();
     Box::pin(drained(router)).await;

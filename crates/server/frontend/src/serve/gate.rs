@@ -23,6 +23,7 @@ pub struct ReadinessGate {
 }
 
 impl ReadinessGate {
+    /// Marks the member as ready for good, and releases the client requests that wait for it.
     pub fn open(&self) {
         self.is_open.store(true, Ordering::Release);
         self.opened.notify_waiters();

@@ -106,6 +106,9 @@ impl Http1Connection {
 
     /// Reads the next request head. Returns `None` if the connection should be closed without a
     /// response.
+    ///
+    /// Up to `skippable` leading CR and LF bytes are ignored, because old clients append them to a
+    /// POST. The inner error is a rejection to send to the client.
     async fn next_head(
         &mut self,
         stopped: &mut StopSignal,
@@ -180,6 +183,7 @@ impl Http1Connection {
             return self.serve_websocket(head).await;
         }
 
+        // Abort a gateway response soon after its `grpc-timeout`, even if the client stops reading.
         let lifetime = quoin_grpc::call::lifetime(head.target.path(), &head.headers);
         let cutoff = lifetime.and_then(|lifetime| Instant::now().checked_add(lifetime));
         let (response, is_body_read) = match self.handle(head).await? {
@@ -205,6 +209,8 @@ impl Http1Connection {
         self.router.member.cluster_id
     }
 
+    /// Runs a request's handler, and feeds it the body as it arrives. Returns the unsent response,
+    /// and whether the whole body was consumed, which reusing the connection requires.
     async fn handle(&mut self, head: RequestHead) -> io::Result<HandlerOutput> {
         let RequestHead { method, target, version, headers, body, expectation, keeps_alive } = head;
         let mut decoder = body;
@@ -285,6 +291,8 @@ impl Http1Connection {
         Ok(HandlerOutput::Response(response, is_read))
     }
 
+    /// Serves a fully received v2 key request without the general router. Returns `None` if it does
+    /// not qualify. A write is abandoned if its client disconnects, but its handler still finishes.
     async fn try_v2_fast_path(
         &mut self,
         method: &Method,
@@ -423,6 +431,8 @@ impl Http1Connection {
         poll_disconnect(&mut self.socket, &mut self.input, context).map(Err)
     }
 
+    /// Sends part of a response body. Small parts are buffered, and a large one is written directly
+    /// to avoid a copy.
     async fn send_chunk(&mut self, chunk: &[u8], is_chunked: bool) -> io::Result<()> {
         if is_chunked {
             self.output.extend_from_slice(format!("{:x}\r\n", chunk.len()).as_bytes());
@@ -495,7 +505,8 @@ async fn outlive_client<T>(
     .await
 }
 
-/// Drops `presence` when the client disconnects.
+/// Drops `presence` if the client has disconnected, which marks the handler's pending writes as
+/// abandoned. Pipelined bytes are appended to `input`.
 fn watch_presence(
     socket: &mut ClientSocket,
     input: &mut Vec<u8>,
@@ -508,6 +519,8 @@ fn watch_presence(
 }
 
 /// Resolves when the client disconnects. Appends the bytes that arrive meanwhile to `input`.
+///
+/// Once `input` is full, it stops reading and registers no waker, so a disconnect goes unnoticed.
 fn poll_disconnect(
     socket: &mut ClientSocket,
     input: &mut Vec<u8>,

@@ -419,6 +419,9 @@ impl Http2Connection {
     }
 
     /// Starts an RPC whose headers have arrived, on the KV fast path if it qualifies.
+    ///
+    /// The fast path serves unary KV RPCs without a future, and waits in `pending_kv` for the DATA
+    /// frame. `is_end` means that the request has no body.
     fn start_rpc(&mut self, stream: u32, head: Arc<Http2Head>, is_end: bool) {
         let slot = RpcSlot::new(&self.shared, stream);
         match self.heads.read(&head, &self.router, &self.shared.caller) {
@@ -430,6 +433,9 @@ impl Http2Connection {
     }
 
     /// Handles a DATA frame of the pending KV fast-path RPC.
+    ///
+    /// Starts the RPC once the request has ended, if one frame held its whole uncompressed message.
+    /// Any other request moves to the slow path.
     fn on_kv_data(&mut self, bytes: &[u8], is_end: bool, now_ms: u64) {
         let Some(mut pending_kv) = self.pending_kv.take() else { return };
         let stream = pending_kv.slot.stream;
@@ -531,6 +537,7 @@ impl Http2Connection {
 }
 
 impl Drop for Http2Connection {
+    /// Marks the shared state as closed, because callbacks of KV RPCs can outlive the connection.
     fn drop(&mut self) {
         self.shared.end();
     }
@@ -568,6 +575,7 @@ fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
+/// Converts a time in milliseconds since the connection `started` to an instant.
 fn at(started: Instant, at_ms: u64) -> Instant {
     // Cap the offset at about 35 years to avoid overflowing `Instant`.
     started + Duration::from_millis(at_ms.min(1 << 40))

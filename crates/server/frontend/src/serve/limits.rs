@@ -92,6 +92,7 @@ impl ConnectionLimiter {
         Self { files, ..Self::with(count, metrics) }
     }
 
+    /// Creates a limiter for `count` connections that ignores the file descriptor limit.
     fn with(count: usize, metrics: &Arc<Metrics>) -> Self {
         metrics.client_port.connections_max.store(count as u64, Ordering::Relaxed);
         let metrics = Arc::clone(metrics);
@@ -132,12 +133,16 @@ fn connections_max(files: usize, threads: usize, quota_bytes: i64) -> usize {
 }
 
 impl RpcLimiter {
+    /// Creates the limiter for `--max-client-rpcs`, with a share reserved for connections that have
+    /// few RPCs, so that one client cannot starve the others.
+    ///
     /// Most RPCs are idle streams: a watch stream takes 3 kB, and a keepalive stream up to 14 kB.
     pub(super) fn new(metrics: &Arc<Metrics>, config: &Config) -> Self {
         let max = u64::from(config.max_client_rpcs);
         Self::with(max, max / RESERVED_RPCS_DIVISOR, metrics)
     }
 
+    /// Creates a limiter with `max` slots, of which `reserved` are for connections with few RPCs.
     fn with(max: u64, reserved: u64, metrics: &Arc<Metrics>) -> Self {
         metrics.client_port.calls_max.store(max, Ordering::Relaxed);
         let metrics = Arc::clone(metrics);
@@ -192,6 +197,7 @@ impl UnsentBytes {
 }
 
 impl Drop for UnsentBytes {
+    /// Returns this connection's bytes to the shared budget for unsent responses.
     fn drop(&mut self) {
         self.count(0);
     }

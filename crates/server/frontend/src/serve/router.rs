@@ -112,6 +112,9 @@ impl Router {
     }
 
     /// Returns true if a request must wait until the member is ready.
+    ///
+    /// Status requests pass only while there is no leader, so that operators can diagnose a lost
+    /// quorum. With a leader, the member is about to be ready.
     fn must_wait<B>(&self, request: &Request<B>) -> bool {
         if self.is_ready() {
             return false;
@@ -227,6 +230,7 @@ impl GrpcBackend for Router {
         self.message_bytes
     }
 
+    /// Returns the semaphore that limits concurrent JSON gateway calls.
     fn permits(&self) -> &Arc<Semaphore> {
         &self.gateway_permits
     }

@@ -86,6 +86,8 @@ pub(super) struct TracedRequestBody<B> {
 }
 
 impl<B> TracedRequestBody<B> {
+    /// Buffers request bytes, and starts a span for each complete gRPC message. Up to
+    /// `REQUESTS_MAX` spans stay open until the RPC ends, and any further one ends at once.
     fn feed(&mut self, data: &[u8]) {
         self.pending.extend_from_slice(data);
         while let Some(end) = message_bytes(&self.pending).filter(|end| *end <= self.pending.len())

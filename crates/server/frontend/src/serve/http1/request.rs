@@ -37,10 +37,12 @@ struct IncomingBodyState {
 }
 
 impl Http1RequestBody {
+    /// Wraps a body that has fully arrived.
     pub(super) fn complete(bytes: Vec<u8>) -> Self {
         Self { complete: Bytes::from(bytes), rest: None }
     }
 
+    /// Returns the handler's side of a body that the connection is still receiving.
     pub(super) fn incoming(incoming: &IncomingBody) -> Self {
         Self { complete: Bytes::new(), rest: Some(incoming.clone()) }
     }
@@ -60,6 +62,7 @@ impl HttpBody for Http1RequestBody {
 
         let Some(rest) = &self.rest else { return Poll::Ready(None) };
         let mut state = rest.lock();
+        // A waiting reader makes the connection send `100 Continue`.
         if state.waits_for_continue {
             state.reader = Some(context.waker().clone());
             return Poll::Pending;
@@ -126,6 +129,8 @@ impl IncomingBody {
     }
 
     /// Decodes `input` and wakes the handler. Returns the number of bytes that belong to this body.
+    ///
+    /// `is_end` means that the socket has reached EOF.
     pub(super) fn feed(&self, input: &[u8], is_end: bool) -> usize {
         let mut state = self.lock();
         let IncomingBodyState { decoder, ready, error, .. } = &mut *state;

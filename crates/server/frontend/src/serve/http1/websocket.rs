@@ -144,6 +144,7 @@ impl Http1Connection {
         let request = self.websocket_request(&head, received);
         let response = self.router.dispatch(request);
 
+        // JSON is larger than the gRPC message, because of base64 and whitespace.
         let bytes_max = self.router.message_bytes * 2;
         let config = WebSocketConfig::default().read_buffer_size(READ_BYTES);
         let config = config.max_message_size(Some(bytes_max)).max_frame_size(Some(bytes_max));
@@ -256,7 +257,8 @@ impl ResponseLines {
         }
     }
 
-    /// Polls for the next frame. Newlines are omitted. Returns `None` after the last line.
+    /// Polls for the next WebSocket frame. Each response line is one message, without its newline,
+    /// and a long one is fragmented. Returns `None` after the last line.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Option<Message>>> {
         loop {
             if let Some(response) = &mut self.response {

@@ -183,7 +183,8 @@ impl Http2State {
         }
     }
 
-    /// Returns the earliest deadline or cutoff of any RPC.
+    /// Returns when the next RPC must be failed or reset for its deadline, in milliseconds since
+    /// the connection started.
     pub(super) fn deadline_ms(&self) -> Option<u64> {
         let firsts = self.deadlines.keys().next().into_iter().chain(self.cutoffs.first());
         firsts.map(|(due_ms, _)| *due_ms).min()
@@ -219,6 +220,7 @@ impl Http2State {
 }
 
 impl InboundStream {
+    /// Creates the state of a request body. `is_end` means that no further data will arrive.
     pub(super) fn new(is_end: bool) -> Self {
         Self { bytes: Vec::new(), is_end, is_canceled: false, reader: None, call: None }
     }
@@ -324,7 +326,8 @@ impl RpcSlot {
         self
     }
 
-    /// Resets the stream at `cutoff_ms` unless the RPC has completed.
+    /// Schedules a reset of the stream at the connection age `cutoff_ms`, unless the RPC completes
+    /// first. A handler cannot notice its deadline while its client does not read.
     pub(super) fn cut_off_at(&mut self, cutoff_ms: u64) {
         self.cutoff_ms = Some(cutoff_ms);
         self.shared.lock().cutoffs.insert((cutoff_ms, self.stream));
@@ -522,6 +525,7 @@ impl RunningRpc {
             RpcPhase::DeferredStep(_) | RpcPhase::Handling(_) => None,
         };
 
+        // The outer error is a failed body, and the inner one is a trailers frame.
         let next_frame = next_frame.map(|next_frame| next_frame.map(Frame::into_data));
         match next_frame {
             // No data was sent, so this becomes a trailers-only response.

@@ -74,6 +74,8 @@ impl KvHeaderCache {
 }
 
 impl KvHeaders {
+    /// Parses the headers of a `Range`, `Put`, `DeleteRange` or `Txn`. Returns `None` for any other
+    /// RPC, and for a request that needs the slow path, such as a compressed one.
     fn read(head: &Http2Head, router: &Router, caller: &Caller) -> Option<Self> {
         let rpc = Rpc::from_path(head.path.as_str())?;
         let decode = call::kv_decoder(rpc)?;
@@ -103,7 +105,8 @@ impl KvHeaders {
         router.is_ready() && self.preflight.check(&router.member).is_ok()
     }
 
-    /// Returns the error with which the RPC fails at its deadline.
+    /// Returns the error with which the RPC fails at its deadline. It differs for a write, which
+    /// may still commit, so that the client does not repeat it.
     pub(super) fn deadline_error(&self) -> Error {
         call::deadline_error(self.rpc.must_not_repeat())
     }
@@ -132,6 +135,7 @@ impl FastPathRpc {
         message.advance(PREFIX_BYTES);
 
         let router = Arc::clone(&slot.shared.router);
+        // Count a unary request, not a stream, under the client's API version.
         head.version.count(false);
         let counted = router.member.metrics.rpcs.begin(head.rpc, message.len());
 
@@ -163,6 +167,8 @@ impl FastPathRpc {
         slot.defer(step, counted);
     }
 
+    /// Sends the RPC's result. A large response moves to the connection's task, which streams it
+    /// with backpressure.
     fn end(self, result: KvResult) {
         match result {
             Ok(response) if response.is_small() => self.send(&response),
@@ -203,10 +209,13 @@ impl Responder for FastPathRpc {
         &self.slot.shared.router.services
     }
 
+    /// Returns whether the client still waits for the response.
     fn is_awaited(&self) -> bool {
         self.slot.is_awaited()
     }
 
+    /// Runs the next pipeline stage after consensus has responded. If the output buffer is full,
+    /// the stage is deferred, so that no response is built for a client that does not read.
     fn resume(self, stage: impl FnOnce(&Arc<Services>) -> KvStep + Send + 'static) {
         if self.slot.has_capacity() {
             let next = stage(self.services());

@@ -61,6 +61,8 @@ where
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for ChargedStream<S> {
+    /// Charges the bytes read to the budget for partial requests. Fails if that is exhausted, or if
+    /// an incomplete message takes too long.
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
