@@ -57,6 +57,7 @@ pub fn metadata(fs: &dyn FileSystem, dir: &Path) -> Option<WalMetadata> {
     None
 }
 
+/// Adds the records of one segment to `found`, until one is invalid or `is_enough` returns true.
 fn read(
     fs: &dyn FileSystem,
     dir: &Path,
@@ -79,6 +80,8 @@ fn read(
 }
 
 impl CorruptLogSummary {
+    /// Merges a record into the summary, ignoring a payload that does not decode. `is_mixed` is set
+    /// if two segments name different owners.
     fn add(&mut self, record: &WalRecord<'_>) {
         match record.kind {
             WalRecordKind::Metadata => {

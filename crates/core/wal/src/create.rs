@@ -68,6 +68,8 @@ impl Wal {
         Ok(wal)
     }
 
+    /// Builds the log in `<dir>.tmp` and renames that to `dir`. The caller must sync the parent and
+    /// update the paths in the result, which still name the temporary directory.
     fn create_via_temp_dir(
         fs: Arc<dyn FileSystem>,
         dir: &Path,
@@ -99,6 +101,8 @@ impl Wal {
         Ok(wal)
     }
 
+    /// Creates the log in an existing directory, which may be a mount point and cannot be replaced.
+    /// Renaming the first segment makes the creation atomic instead.
     fn create_in_place(
         fs: Arc<dyn FileSystem>,
         dir: &Path,

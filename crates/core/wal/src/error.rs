@@ -195,6 +195,8 @@ impl<T> IoContext<T> for io::Result<T> {
         self.map_err(|source| WalError::Io { action, path: path.to_owned(), source })
     }
 
+    /// Like `context`, but reports a full disk as `WalError::Full`, which leaves the log usable so
+    /// that the caller can repeat the operation.
     fn repeatable(self, action: &'static str, path: &Path) -> Result<T, WalError> {
         match self {
             Err(source) if quoin_vfs::is_full(&source) => {

@@ -20,10 +20,12 @@ pub(crate) struct FrameSize {
 }
 
 impl FrameSize {
+    /// Returns the frame size for a record of `record` bytes, padded to a multiple of 8.
     pub(crate) fn of_record(record: u64) -> Self {
         Self { record, padding: record.wrapping_neg() % WORD as u64 }
     }
 
+    /// Encodes etcd's length word: the record length, with the padding length in the top byte.
     pub(crate) fn to_word(self) -> u64 {
         // etcd only reads the padding length if the highest bit is set.
         if self.padding == 0 { self.record } else { self.record | PADDED | self.padding << 56 }

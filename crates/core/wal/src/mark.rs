@@ -111,6 +111,7 @@ impl MarkFile {
         Ok(Self { path, file })
     }
 
+    /// Opens the file that records how far the log is synced, or creates it if it is missing.
     pub(crate) fn open(fs: &dyn FileSystem, dir: &Path) -> Result<Self, WalError> {
         let path = dir.join(FILE_NAME);
         match fs.open(&path, OpenMode::ReadWrite) {
@@ -119,6 +120,7 @@ impl MarkFile {
         }
     }
 
+    /// Syncs the mark. A full disk is ignored, because recovery works with a stale or missing mark.
     pub(crate) fn sync(&self) -> Result<(), WalError> {
         match self.file.sync_data() {
             Err(error) if quoin_vfs::is_full(&error) => Ok(()),
@@ -126,6 +128,7 @@ impl MarkFile {
         }
     }
 
+    /// Records how far the log is durable, without syncing the mark itself.
     pub(crate) fn write(&self, mark: SyncedMark) -> Result<(), WalError> {
         // A single write within one sector is atomic: a crash leaves the old or the new mark.
         match self.file.write_at(&mark.encode(), 0) {

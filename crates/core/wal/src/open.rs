@@ -45,6 +45,8 @@ impl Wal {
     /// Durably removes the synced mark, so that a log that stops before it opens. The log must not
     /// be open.
     ///
+    /// The mark records how far the log was synced, so a shorter log otherwise counts as corrupt.
+    ///
     /// # Errors
     /// Fails if there is no mark, or on an I/O error.
     pub fn forget_synced_mark(fs: &dyn FileSystem, dir: &Path) -> Result<(), WalError> {
@@ -169,11 +171,15 @@ impl<'a> LogReader<'a> {
     }
 
     /// Returns a reader that accepts a log that stops before its synced mark.
+    ///
+    /// The mark records how far the log was synced, so a shorter log otherwise counts as corrupt.
     #[must_use]
     pub fn without_mark(self) -> Self {
         Self { uses_mark: false, ..self }
     }
 
+    /// Reads the record of how far the log was synced. Returns `None` if it is missing or corrupt,
+    /// or if this reader ignores it.
     pub(crate) fn mark(self) -> Result<Option<SyncedMark>, WalError> {
         if self.uses_mark { SyncedMark::read(self.fs, self.dir) } else { Ok(None) }
     }
@@ -192,7 +198,8 @@ impl<'a> LogReader<'a> {
         Ok(ValidatedLog::read(self, from, OpenMode::Read, wanted)?.replay)
     }
 
-    /// Like [`snapshots`], but skips the segments that a state at `index` does not need.
+    /// Returns the committed snapshot records, oldest first, from the segment that covers `index`
+    /// onward.
     ///
     /// # Errors
     /// Fails if the other segments are unreadable or corrupt.
@@ -238,6 +245,8 @@ struct ValidatedLog {
 }
 
 impl ValidatedLog {
+    /// Replays the log after snapshot `from` without modifying it. `mode` applies to the last
+    /// segment, which stays open. Entries that fail `wanted` lose their payload.
     fn read(
         reader: LogReader<'_>,
         from: Option<&SnapshotMeta>,
@@ -307,6 +316,7 @@ impl ValidatedLog {
     }
 }
 
+/// Fails if `dir` has no segment. `from` only supplies the index for the error.
 fn ensure_exists(
     fs: &dyn FileSystem,
     dir: &Path,
@@ -341,6 +351,7 @@ fn lock_tail(fs: &dyn FileSystem, dir: &Path) -> Result<Box<dyn Lock>, WalError>
     lock_in(fs, dir, &tail.path(dir))
 }
 
+/// Locks `path` without waiting. If it is already locked, reports the log in `dir` as in use.
 fn lock_in(fs: &dyn FileSystem, dir: &Path, path: &Path) -> Result<Box<dyn Lock>, WalError> {
     match fs.lock(path) {
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {

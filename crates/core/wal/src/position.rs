@@ -144,7 +144,11 @@ pub enum Passage {
 }
 
 impl LogReader<'_> {
-    /// Like [`continues`], but distinguishes a log that is too short.
+    /// Compares the log's running checksum at `position` with the expected one, to check that the
+    /// log continues a state whose last entry is `index`.
+    ///
+    /// The result is `Elsewhere` if they differ, or if a later record overwrites an entry up to
+    /// `index`.
     ///
     /// # Errors
     /// Fails if the position's segment is gone, or the log from there on is corrupt or unreadable.

@@ -57,6 +57,8 @@ pub(crate) struct WalSegmentReader<'a> {
 }
 
 impl<'a> WalSegmentReader<'a> {
+    /// Creates a reader at offset 0. `checksum` is the running checksum before the first record to
+    /// be read. With `None`, the reader trusts the segment's leading checksum record.
     pub(crate) fn new(
         file: &'a dyn File,
         path: &'a Path,
@@ -77,6 +79,7 @@ impl<'a> WalSegmentReader<'a> {
         self.offset
     }
 
+    /// Returns the running checksum through the last record read, or `None` if it is not known yet.
     pub(crate) fn checksum(&self) -> Option<u32> {
         self.checksum
     }
@@ -115,6 +118,8 @@ impl<'a> WalSegmentReader<'a> {
         self.next_body(size)
     }
 
+    /// Validates and returns the record after the length word. An invalid one counts as torn only
+    /// if it is all zeros in some sector, as an interrupted write leaves it.
     fn next_body(&mut self, size: FrameSize) -> Result<ReadStep<'_>, WalError> {
         let checksum = self.checksum;
         let offset = self.offset;
@@ -156,6 +161,7 @@ impl<'a> WalSegmentReader<'a> {
         Ok(&self.window[range])
     }
 
+    /// Converts `len` bytes at file offset `start` to a range in the read buffer.
     fn range(&self, start: u64, len: usize) -> std::ops::Range<usize> {
         let start = (start - self.window_start) as usize;
         start..start + len

@@ -109,7 +109,8 @@ fn check_fields(kind: WalRecordKind, payload: &[u8]) -> Result<(), DecodeError> 
     }
 }
 
-/// Returns fields 1 and 2 of a payload, unless it is malformed or has a field beyond 3.
+/// Returns fields 1 and 2 of a payload that could be either a hard state or an entry without data.
+/// Returns `None` if it is malformed or has a field beyond 3.
 fn leading_numbers(payload: &[u8]) -> Option<[u64; 2]> {
     let mut numbers = [0; 2];
     let mut fields = WireFields::new(payload);
@@ -143,6 +144,7 @@ impl WalRecordEncoder {
         self.checksum
     }
 
+    /// Appends the record that starts a segment and carries over the running checksum.
     pub(crate) fn put_checksum(&mut self) {
         self.put_record(WalRecordKind::Checksum, None);
     }
@@ -158,6 +160,7 @@ impl WalRecordEncoder {
         self.put_record(WalRecordKind::Entry, Some(&entry.data));
     }
 
+    /// Appends a hard state record. Its whole payload is encoded in `scratch`.
     pub(crate) fn put_state(&mut self, state: &HardState) {
         self.scratch.clear();
         wire::put_field(&mut self.scratch, 1, state.term.0);
@@ -166,12 +169,15 @@ impl WalRecordEncoder {
         self.put_record(WalRecordKind::State, Some(&[]));
     }
 
+    /// Appends a snapshot record. Its whole payload is encoded in `scratch`.
     pub(crate) fn put_snapshot(&mut self, snapshot: &SnapshotMeta) {
         self.scratch.clear();
         put_snapshot_payload(&mut self.scratch, snapshot);
         self.put_record(WalRecordKind::Snapshot, Some(&[]));
     }
 
+    /// Appends a snapshot record with the `digest` of a restored state as an extra field, so that
+    /// logs restored from different states have different running checksums.
     pub(crate) fn put_restored(&mut self, snapshot: &SnapshotMeta, digest: u32) {
         self.scratch.clear();
         put_snapshot_payload(&mut self.scratch, snapshot);

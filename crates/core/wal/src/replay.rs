@@ -48,6 +48,7 @@ impl RecordLocation<'_> {
 }
 
 impl<'a> Replayer<'a> {
+    /// Starts a replay after snapshot `from`. Entries that fail `wanted` lose their payload.
     pub(crate) fn new(from: SnapshotMeta, wanted: &'a dyn Fn(&Entry) -> bool) -> Self {
         // Every log starts from the empty state at index 0.
         let confirmed = from.index == Index::ZERO;
@@ -93,6 +94,7 @@ impl<'a> Replayer<'a> {
         Ok(())
     }
 
+    /// Adds an entry, which overwrites those collected from its index on.
     fn entry(&mut self, mut entry: Entry, location: RecordLocation<'_>) -> Result<(), WalError> {
         if entry.index == Index::ZERO || entry.term == Term::ZERO {
             return Err(location.corrupt("an entry has no index or no term"));
@@ -131,6 +133,8 @@ impl<'a> Replayer<'a> {
         Ok(())
     }
 
+    /// Collects a snapshot record. One at the starting index confirms that the starting snapshot
+    /// belongs to this log.
     fn snapshot(&mut self, snapshot: SnapshotMeta) -> Result<(), WalError> {
         if snapshot.index == self.from.index {
             self.check_term(snapshot.term)?;
@@ -146,6 +150,7 @@ impl<'a> Replayer<'a> {
         Ok(())
     }
 
+    /// Checks that `found`, the log's term at the starting snapshot's index, is that snapshot's.
     fn check_term(&self, found: Term) -> Result<(), WalError> {
         if found == self.from.term {
             return Ok(());

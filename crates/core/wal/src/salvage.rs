@@ -75,6 +75,8 @@ fn read_sectors(fs: &dyn FileSystem, path: &Path) -> Result<Vec<u8>, WalError> {
 }
 
 impl SalvagedLog {
+    /// Collects the records of one segment, searching for the next aligned frame after corruption.
+    /// A record is trusted only if its checksum chains from its predecessor's.
     fn scan(&mut self, bytes: &[u8]) {
         // Candidates for the running checksum. There are several after a corrupt record.
         let mut running: Vec<u32> = Vec::new();
@@ -108,6 +110,7 @@ impl SalvagedLog {
         }
     }
 
+    /// Adds a record whose checksum is verified. An entry overwrites the log from its index on.
     fn add(&mut self, record: &WalRecord<'_>) {
         match record.kind {
             WalRecordKind::Entry => {

@@ -101,6 +101,7 @@ impl LogScan<'_> {
         Ok(LogEnd { name: *last, len, offset, leftover, checksum, path, file })
     }
 
+    /// Checks that no segment is missing, either between the listed ones or after the last.
     fn check_sequence(&self) -> Result<(), WalError> {
         let missing = |sequence| WalError::MissingSegment { dir: self.dir.to_owned(), sequence };
         for pair in self.segments.windows(2) {
@@ -119,6 +120,8 @@ impl LogScan<'_> {
         }
     }
 
+    /// Returns the reason if the last segment is corrupt, or `None` if it ends cleanly or in a torn
+    /// write that can be dropped.
     fn corruption_in_last_segment(&self, read: &SegmentRead<'_>) -> Option<&'static str> {
         if !read.has_header {
             return Some("the segment header is incomplete");
@@ -148,6 +151,8 @@ struct SegmentRead<'a> {
     has_header: bool,
 }
 
+/// Passes each record to `visit` until the end or an invalid record, which the caller judges.
+/// `checksum` is the running checksum from the previous segment, if known.
 fn read_segment<'a>(
     file: &'a dyn File,
     path: &'a Path,

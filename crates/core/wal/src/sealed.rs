@@ -16,6 +16,9 @@ use crate::segment;
 
 /// Returns the sealed segments of the log in `dir` that start at or before `index`, oldest first.
 ///
+/// All segments but the last are sealed. They never change, so a checkpoint can refer to values in
+/// them.
+///
 /// # Errors
 /// Fails if the directory is unreadable.
 pub fn sealed_segments(

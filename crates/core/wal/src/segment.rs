@@ -89,7 +89,7 @@ pub(crate) struct Growth {
 }
 
 impl Growth {
-    /// Records a sync of `bytes` bytes.
+    /// Adds a sync of `bytes` bytes to the moving average that decides whether to zero-fill.
     pub(crate) fn synced(&mut self, bytes: u64) {
         self.batch_bytes = self.batch_bytes - self.batch_bytes / 16 + bytes / 16;
     }
@@ -127,6 +127,8 @@ impl Tail {
         Ok(())
     }
 
+    /// Extends the file to at least `needed` bytes: with synced zeros for small batches, and with a
+    /// hole for large ones, where writing the zeros costs more than it saves.
     fn grow(&mut self, needed: u64, growth: Growth) -> Result<(), WalError> {
         // Do not preallocate beyond the segment size: later records go to the next segment.
         let ahead = self.zeroed.saturating_add(growth.fill_bytes).min(growth.segment_bytes);

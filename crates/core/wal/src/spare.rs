@@ -62,6 +62,8 @@ impl SpareJob {
         }
     }
 
+    /// Creates the next segment's file and fills it with zeros. Syncs in small steps, so that the
+    /// log's own syncs never queue behind much I/O. `fits` gets the bytes still to write.
     fn fill(&self, path: &Path, fits: &dyn Fn(u64) -> bool) -> Result<Box<dyn File>, WalError> {
         // Truncate any old spare file, because it is unknown how much of it is durably zeroed.
         let file = self.fs.create(path).context("create", path)?;

@@ -235,6 +235,8 @@ impl Tailer {
         Ok(())
     }
 
+    /// Buffers an entry read from the log until it is known to be committed. An entry at or before
+    /// the tailer's start only discards the buffered ones.
     fn append(&mut self, tailed: TailedEntry) -> Result<(), DecodeError> {
         let index = tailed.entry.index;
         // etcd's `--force-new-cluster` drops the entries after the persisted commit index.
@@ -260,22 +262,26 @@ impl Tailer {
         Ok(())
     }
 
+    /// Returns true if an entry with this index and term has been read but not yet returned.
     fn is_pending(&self, id: EntryId) -> bool {
         let position = id.index.0.checked_sub(self.returned.next().0);
         let found = position.and_then(|position| self.pending.get(position as usize));
         found.is_some_and(|tailed| tailed.entry.term == id.term)
     }
 
+    /// Returns the index of the last buffered entry, or of the last returned one if there is none.
     fn last(&self) -> Index {
         self.returned + self.pending.len() as u64
     }
 
+    /// Returns the error for a log whose next entry is permanently unavailable.
     fn lost(&self, reason: &'static str) -> TailError {
         TailError::Lost { after: self.returned, reason }
     }
 }
 
 impl TailedEntry {
+    /// Returns the approximate memory that the entry uses, for buffer limits.
     pub(crate) fn bytes(&self) -> usize {
         size_of::<Self>() + self.entry.data.len()
     }

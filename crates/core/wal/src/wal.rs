@@ -214,7 +214,8 @@ impl Wal {
         })
     }
 
-    /// Writes and syncs the mark, which shows whether the disk works without adding to the log.
+    /// Tests the disk without adding to the log, by rewriting and syncing the small file that
+    /// records how far the log is durable.
     ///
     /// # Errors
     /// See [`Wal::sync`].
@@ -237,6 +238,9 @@ impl Wal {
 
     /// Exempts the newest `count` segments from [`Wal::release_to`], or up to twice as many if the
     /// log has them when the hold starts. Zero cancels it. [`Wal::keep_segments`] still applies.
+    ///
+    /// A hold keeps entries from which corrupt store files may be salvaged. Repeating the call does
+    /// not enlarge it.
     pub fn hold_segments(&mut self, count: usize) {
         if count == 0 || self.segments_held == 0 {
             self.segments_held = self.segments.len().clamp(count, 2 * count);
@@ -327,13 +331,14 @@ impl Wal {
         self.spare.ready = Some(spare);
     }
 
-    /// Returns how far the log gives way.
+    /// Returns the disk space level, which limits the segments that the log keeps and preallocates.
     #[must_use]
     pub fn space(&self) -> LogSpace {
         self.space
     }
 
-    /// Sets how far the log gives way. A segment that a job is preallocating is not removed.
+    /// Sets the disk space level. Unless it is `Ample`, deletes the preallocated next segment,
+    /// except while a job is still writing it.
     pub fn set_space(&mut self, space: LogSpace) {
         self.space = space;
         if space == LogSpace::Ample {
@@ -378,6 +383,9 @@ impl Wal {
     }
 
     /// Returns how many segments stay even if recovery does not need them.
+    ///
+    /// With little disk space, only enough stay for a tailer to follow a rotation. With a shortage,
+    /// the segment before the tail stays only if it is small.
     fn kept_segments(&self) -> usize {
         let wanted = self.segments_min.max(self.segments_held);
         match self.space {
@@ -423,6 +431,7 @@ impl Wal {
         result
     }
 
+    /// Writes the buffer without syncing once it is large, to bound the memory of a long batch.
     fn write_if_large(&mut self) -> Result<(), WalError> {
         if self.encoder.buffer.len() < BUFFER_BYTES {
             return Ok(());
@@ -449,6 +458,7 @@ impl Wal {
         Ok(())
     }
 
+    /// Syncs the last segment and publishes the new durable position. The buffer must be empty.
     fn sync_tail(&mut self) -> Result<(), WalError> {
         self.tail.file.sync_data().context("sync", &self.tail.path)?;
         self.growth.synced(self.unsynced);
@@ -456,7 +466,8 @@ impl Wal {
         self.write_mark()
     }
 
-    /// Publishes the position of a sync, in memory and in the mark.
+    /// Publishes the log's end as durable: in memory for other threads, and in the mark file for
+    /// recovery.
     pub(crate) fn write_mark(&self) -> Result<(), WalError> {
         assert!(self.encoder.buffer.is_empty(), "a sync writes all buffered records");
         assert_eq!(self.unsynced, 0, "the mark is never ahead of the disk");
