@@ -20,7 +20,8 @@ use crate::files::{checked, create_durably, keep, read_text};
 use crate::rebuild;
 use crate::{DataDir, Marker};
 
-/// Returns the text that [`save_newcomer`] wrote, if any.
+/// Returns the identity that a node without a log has saved for joining a cluster under autopilot,
+/// if any.
 ///
 /// # Errors
 /// Fails if the file is corrupt or unreadable.
@@ -35,6 +36,8 @@ pub fn load_newcomer(fs: &dyn FileSystem, dir: &DataDir) -> Result<Option<String
 }
 
 /// Stores a blank node's future identity durably.
+///
+/// A blank node has no log yet, and waits for autopilot to make it a member.
 ///
 /// # Errors
 /// Fails on an I/O error.

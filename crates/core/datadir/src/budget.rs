@@ -69,22 +69,23 @@ pub struct SpaceGauge {
 }
 
 impl SpaceGauge {
-    /// Sets the store's demand for the next sample.
+    /// Sets the disk space that the store needs for its next checkpoint. The budget reserves it at
+    /// the next poll.
     pub fn set_demand(&self, demand: Demand) {
         *locked(&self.demand) = demand;
     }
 
-    /// Updates the part of the demand that changes with every write.
+    /// Sets the size of the records that are only in memory, which the next checkpoint must write.
     pub fn set_unflushed_bytes(&self, bytes: u64) {
         locked(&self.demand).unflushed_bytes = bytes;
     }
 
-    /// Returns the store's demand.
+    /// Returns the disk space that the store needs to keep writing checkpoints.
     pub fn demand(&self) -> Demand {
         *locked(&self.demand)
     }
 
-    /// Returns the pressure at the last sample.
+    /// Returns how scarce disk space was at the last sample, on the member's worst volume.
     pub fn pressure(&self) -> Pressure {
         if self.is_short.load(Ordering::Relaxed) {
             Pressure::Short
@@ -95,7 +96,9 @@ impl SpaceGauge {
         }
     }
 
-    /// Returns the least [`Space::headroom`] at the last sample.
+    /// Returns how many more bytes fit before a volume is short of space, as of the last sample.
+    ///
+    /// The value is stored inverted, so that a default gauge is unlimited.
     pub fn headroom(&self) -> u64 {
         u64::MAX - self.scarcity.load(Ordering::Relaxed)
     }
@@ -158,6 +161,9 @@ impl Budget {
 
     /// Returns the free space that optional files in `dir` must leave, if they are written without
     /// [`Self::fs`]. The space that the member holds is not free, so it does not count.
+    ///
+    /// Optional files are those that the member can do without, such as a backup's staging files.
+    /// Returns 0 if `dir` is on none of the member's volumes.
     pub fn optional_floor(&self, dir: &Path) -> u64 {
         let id = self.fs.volume(dir);
         let volume = self.volumes().find(|volume| self.fs.volume(&volume.path) == id);
@@ -173,7 +179,8 @@ impl Budget {
         WriteOptions { segment_bytes, collection_bytes: self.store_space().collection_allowance() }
     }
 
-    /// Returns the free space that a rebuild from the other members lacks.
+    /// Returns how many more free bytes a rebuild from the other members needs, or 0 if it fits.
+    /// The old files stay until the new copy is complete.
     pub fn rebuild_shortfall(&self) -> u64 {
         let bytes = |dir: &Path| crate::files::directory_bytes(self.fs.as_ref(), dir);
         // The data since the last checkpoint is only in the WAL, and fills about a segment at most.
@@ -184,7 +191,7 @@ impl Budget {
         self.store_space().rebuild_shortfall(data_bytes) + of_log
     }
 
-    /// Measures the volumes and updates the gauge.
+    /// Measures the volumes, updates the gauge, and returns the highest pressure among them.
     pub fn sample(&self) -> Pressure {
         let mut pressure = Pressure::Ample;
         let mut headroom = u64::MAX;
@@ -200,7 +207,8 @@ impl Budget {
         pressure
     }
 
-    /// Adjusts the held space to the demand, and takes a sample. Call this periodically.
+    /// Resizes the space allocated in advance for the WAL and the next checkpoint, and returns how
+    /// scarce space is. Call this periodically.
     pub fn poll(&self) -> Pressure {
         for volume in self.volumes() {
             self.hold_reserve(volume);
@@ -208,8 +216,11 @@ impl Budget {
         self.sample()
     }
 
+    /// Allocates the space reserved for the WAL and the next checkpoint, as far as it is free, so
+    /// that other processes cannot take it. Best effort.
     fn hold_reserve(&self, volume: &Volume) {
         let space = self.space(volume);
+        // The free space is unknown.
         if space.free_bytes == u64::MAX {
             return;
         }
@@ -230,8 +241,10 @@ impl Budget {
         reserve.resize(bytes);
     }
 
-    /// Runs `write`, which adds about `bytes` bytes. Repeats it with held space while it finds the
-    /// volume full.
+    /// Runs `write`, which adds about `bytes` bytes, unless that exceeds the allowance of `writer`.
+    ///
+    /// While the volume is full, releases part of the preallocated reserve and retries, down to the
+    /// floor that `writer` must leave to writers of higher priority.
     fn spend<T>(
         &self,
         writer: Writer,
@@ -263,6 +276,7 @@ impl Budget {
         result
     }
 
+    /// Measures `volume`. The member's own preallocated reserve counts as free space.
     fn space(&self, volume: &Volume) -> Space {
         let has_store = std::ptr::eq(volume, &self.store);
         let demand = if has_store { self.gauge.demand() } else { Demand::default() };
@@ -277,6 +291,7 @@ impl Budget {
         }
     }
 
+    /// Returns the granularity in which the preallocated reserve grows and shrinks.
     fn step_bytes(&self) -> u64 {
         (self.log_segment_bytes / LOG_RESERVE_DIVISOR / STEP_DIVISOR).max(1)
     }
@@ -294,7 +309,7 @@ impl Budget {
 }
 
 impl Reserve {
-    /// Returns false, and changes nothing, if the space cannot be held.
+    /// Sets the preallocated disk space to `bytes`. Returns false, and changes nothing, on failure.
     fn resize(&mut self, bytes: u64) -> bool {
         let Some(holder) = &mut self.holder else { return false };
         let is_resized = holder.resize(bytes).is_ok();

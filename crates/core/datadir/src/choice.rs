@@ -11,7 +11,8 @@ use quoin_vfs::FileSystem;
 use crate::files::create_durably;
 use crate::{DataDir, Marker};
 
-/// Allows the blank node in `dir` to found a cluster. Its first log uses up the permission.
+/// Lets the node in `dir`, which has no log yet, bootstrap a new cluster under `--found-once`. Its
+/// first log uses up the permission.
 ///
 /// # Errors
 /// Fails on an I/O error.
@@ -25,6 +26,9 @@ pub fn permit_founding(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
 
 /// Asks the member that runs in `dir` to tell the nodes of `histories` to discard them.
 ///
+/// A history is the data that follows from one bootstrap, restore or forced start. The request is a
+/// file, because a member without a quorum cannot authorize an RPC.
+///
 /// # Errors
 /// Fails on an I/O error.
 pub fn request_discard(
@@ -36,7 +40,8 @@ pub fn request_discard(
     Marker::Chosen.write(fs, dir, &lines.concat())
 }
 
-/// Returns the histories of a pending [`request_discard`].
+/// Returns the cluster histories that the operator has rejected in favor of this member's, or none
+/// if no [`request_discard`] is pending.
 ///
 /// # Errors
 /// Fails if the file is corrupt or unreadable.

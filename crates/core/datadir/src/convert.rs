@@ -33,6 +33,7 @@ pub(crate) fn with_meta(loaded: LoadedStore) -> (Store, SnapshotMeta) {
     (loaded.store, meta)
 }
 
+/// Encodes the `ConfChange` that adds `member` as a voter, for the initial entries of a cluster.
 pub(crate) fn addition(member: &Member) -> Bytes {
     let change = raftpb::ConfChange {
         r#type: raftpb::ConfChangeType::ConfChangeAddNode.into(),

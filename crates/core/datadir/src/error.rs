@@ -110,6 +110,8 @@ impl RecoverError {
     }
 
     /// Returns true if the files are intact but come from different histories.
+    ///
+    /// For example, the WAL was rolled back, or comes from another copy of the directory.
     #[must_use]
     pub fn is_divergence(&self) -> bool {
         matches!(

@@ -89,6 +89,9 @@ impl EtcdDb {
     ///
     /// Writes an empty database for a new member. An existing data directory is not modified.
     ///
+    /// The lock is that of `member/snap/db`, as in etcd. If an existing member lacks that file, no
+    /// lock is held until it is written.
+    ///
     /// # Errors
     /// Fails if another process uses the directory, or on an I/O error.
     pub fn lock(fs: &Arc<dyn FileSystem>, dir: &DataDir) -> Result<Self, EtcdDbError> {
@@ -118,6 +121,8 @@ impl EtcdDb {
 
     /// Removes temporary files left by a previous process, or writes a marker if the database is
     /// missing.
+    ///
+    /// Call this after recovery. A marker is a placeholder that etcd refuses to open.
     ///
     /// # Errors
     /// Fails on an I/O error.
@@ -166,7 +171,8 @@ impl EtcdDb {
         self.fs.open(&self.path(), OpenMode::Read).and_then(|file| file.len()).unwrap_or(0)
     }
 
-    /// Replaces the file with a marker.
+    /// Replaces the database with a marker: a small file that states `reason`, and that etcd and
+    /// restore tools reject.
     ///
     /// # Errors
     /// Fails on an I/O error. If the disk stays full, the file consists of zeros instead.
@@ -184,6 +190,8 @@ impl EtcdDb {
         self.replace(write)
     }
 
+    /// Atomically replaces `member/snap/db` with a file that `fill` writes, and moves the lock to
+    /// it.
     fn replace(
         &mut self,
         fill: impl FnOnce(&dyn File, &Path) -> Result<(), EtcdDbError>,
@@ -248,6 +256,8 @@ pub fn write_new(
 
 /// Locks, writes and syncs the temporary file `draft`, then renames it to `path`. The caller must
 /// sync the directory. `old_lock`, the lock on `path`, is released if it prevents the rename.
+///
+/// Returns the lock on the new file.
 fn publish(
     fs: &dyn FileSystem,
     draft: &Path,
@@ -271,6 +281,8 @@ fn publish(
     Ok(lock)
 }
 
+/// Renames `draft` over `path`, releasing the `lock` on `path` if it blocks the rename.
+///
 /// SMB cannot replace a file that is open. The WAL's lock keeps others out in the meantime.
 fn rename_over_locked(
     fs: &dyn FileSystem,

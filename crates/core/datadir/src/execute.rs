@@ -44,6 +44,8 @@ struct OpenLog {
 }
 
 impl<'a> Executor<'a> {
+    /// Creates the executor of one startup. `history_name` is a random number that identifies the
+    /// new cluster history if `--force-new-cluster` takes effect.
     pub(crate) fn new(
         budget: Arc<Budget>,
         wal_options: &'a WalOptions,
@@ -108,6 +110,8 @@ impl<'a> Executor<'a> {
         })
     }
 
+    /// Carries out one step of a startup plan. To keep a directory means to preserve it for the
+    /// operator as `*.kept-<n>`.
     fn take(&mut self, step: &Step, scan: &mut Scan) -> Result<(), RecoverError> {
         let fs = self.fs.as_ref();
         let dir = &self.dir;
@@ -189,6 +193,11 @@ impl<'a> Executor<'a> {
         Ok(())
     }
 
+    /// Makes a state usable with a log that does not connect to it, when `--force-new-cluster`
+    /// accepts a copy of a running member.
+    ///
+    /// Writes `base` as the checkpoint of `index`, which is beyond the whole log, and records it
+    /// there as a committed snapshot. The v3 writes of the skipped entries are lost.
     fn rebase(
         &self,
         scan: &mut Scan,
@@ -224,6 +233,8 @@ impl<'a> Executor<'a> {
         Ok(wal.sync()?)
     }
 
+    /// Opens the WAL for appending, and reads the entries after `base`, the state chosen for
+    /// replay.
     fn open_log(&mut self, scan: &mut Scan, base: Base) -> Result<(), RecoverError> {
         scan.database = None;
         let state = scan.checkpoint.take();
@@ -236,6 +247,11 @@ impl<'a> Executor<'a> {
         Ok(())
     }
 
+    /// Makes the state that the log was opened from the only one in the store directory, and ties
+    /// it to this WAL.
+    ///
+    /// The tie is the lineage file: a WAL position and checksum, by which later starts detect a
+    /// replaced or rolled-back log.
     fn confirm_base(&mut self) -> Result<(), RecoverError> {
         let fs = self.fs.as_ref();
         let path = self.dir.store();

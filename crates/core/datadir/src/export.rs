@@ -239,12 +239,15 @@ struct ExportSource {
 }
 
 impl ExportSource {
+    /// Drops the uncommitted entries. `lock` is the WAL's lock, or `None` if the member is running.
     fn committed_state(self, lock: Option<Arc<dyn Lock>>) -> CommittedState {
         let view = self.checkpoint.view().clone();
         let snap_file = self.checkpoint.snap_file();
         CommittedState { hard_state: self.hard_state, view, snap_file, _lock: lock }
     }
 
+    /// Loads the member's newest state and applies its committed entries in memory. Drops the
+    /// witness, which etcd cannot use, and lowers the cluster version to `target` if given.
     fn read(
         fs: &Arc<dyn FileSystem>,
         source: &DataDir,

@@ -31,6 +31,8 @@ pub fn kept_directories(fs: &dyn FileSystem, dir: &DataDir) -> Vec<PathBuf> {
 }
 
 /// Renames `from` to `<name>.kept-<n>` with the first free number.
+///
+/// This preserves a replaced directory for the operator, who alone deletes it.
 pub(crate) fn keep(fs: &dyn FileSystem, from: &Path, name: &Path) -> io::Result<()> {
     let to = free_kept_name(fs, name)?;
     fs.rename(from, &to)?;
@@ -56,6 +58,7 @@ pub(crate) fn keep_copy(fs: &dyn FileSystem, dir: &Path) -> io::Result<()> {
     fs.sync_dir(&kept)
 }
 
+/// Returns the first unused `<name>.kept-<n>`, the name of a directory preserved for the operator.
 fn free_kept_name(fs: &dyn FileSystem, name: &Path) -> io::Result<PathBuf> {
     for number in 1..=KEPT_MAX {
         let path = with_suffix(name, &format!("{KEPT}{number}"));

@@ -140,6 +140,8 @@ struct Takeover<'a> {
 }
 
 impl Takeover<'_> {
+    /// Matches etcd's database to its WAL, and returns the state with the path of the database
+    /// used. Returns `None` if the database is empty. Writes nothing.
     fn load(&self, mut import: DbImport) -> Result<Option<(PathBuf, LoadedStore)>, TakeoverError> {
         let wal = self.dir.wal();
         let mut path = self.dir.database();
@@ -179,6 +181,7 @@ impl Takeover<'_> {
         let snapshots: Vec<_> = snapshots.into_iter().filter(|meta| meta.index <= index).collect();
         let suffix = self.suffix_after(snapshots.last().cloned().unwrap_or_default())?;
         let term = suffix.term_at(index).ok_or_else(outside)?;
+        // Bootstrap and restore write term 1, so an elected leader has a higher term.
         let has_had_leader = suffix.entries.last().map_or(term, |entry| entry.term) > Term(1);
         let cluster = self.cluster_at(index, suffix, &snapshots)?;
 
@@ -207,6 +210,8 @@ impl Takeover<'_> {
 
     /// Reconstructs the membership and the v2 store at `index`, from the newest available `.snap`
     /// file and the WAL entries after it.
+    ///
+    /// `newest` holds the entries after the last of `snapshots`, which saves reading them again.
     fn cluster_at(
         &self,
         index: Index,

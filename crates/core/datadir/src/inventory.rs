@@ -183,7 +183,8 @@ impl Overview {
         self.has_log || self.rebuild().is_some()
     }
 
-    /// Returns the last entry of `member/snap/db` if it is quoin's own copy, and zero otherwise.
+    /// Returns the applied index of `member/snap/db` if quoin wrote it as a copy of its state, and
+    /// zero otherwise. The durable log once reached that index.
     #[must_use]
     pub fn copy_index(&self) -> Index {
         match self.origin {

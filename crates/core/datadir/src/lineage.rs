@@ -43,6 +43,9 @@ pub(crate) enum Lineage {
 /// `log_position` is that of the WAL's last sync. Every applied entry is durable, so it is at or
 /// after the checkpoint's last entry.
 ///
+/// The lineage file stores that position, so that recovery can detect a replaced WAL. On a full
+/// disk, the checkpoint is retried without garbage collection.
+///
 /// # Errors
 /// Fails on an I/O error. The previous checkpoint then remains in place.
 pub fn write_checkpoint(
@@ -89,6 +92,8 @@ fn restore_store_directory(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()>
 
 /// Verifies a checkpoint, its segments and its lineage file, like [`Checkpoint::scrub`].
 ///
+/// Returns the number of segments. The lineage file ties the checkpoint to its WAL.
+///
 /// # Errors
 /// Fails at the first file that is corrupt or unreadable. The lineage file may be absent.
 pub fn scrub_checkpoint(
@@ -126,17 +131,21 @@ impl SealedLog for SealedWal<'_> {
 }
 
 /// Returns the path of the lineage file for the checkpoint at `index`.
+///
+/// The file holds a WAL position, by which recovery matches the checkpoint to its log.
 #[must_use]
 pub fn path(store: &Path, index: Index) -> PathBuf {
     store.join(format!("{PREFIX}{:016x}", index.0))
 }
 
+/// Reads the WAL position that a log must pass through to continue the checkpoint at `index`.
 pub(crate) fn read(fs: &dyn FileSystem, store: &Path, index: Index) -> io::Result<Lineage> {
     let Some(bytes) = read_text(fs, &path(store, index))? else { return Ok(Lineage::Missing) };
     Ok(decode(&bytes).map_or(Lineage::Corrupt, Lineage::Known))
 }
 
-/// Records the lineage of a checkpoint durably.
+/// Durably records that only a WAL that passes through `position` continues the checkpoint at
+/// `index`.
 ///
 /// # Errors
 /// Fails on an I/O error.
@@ -150,6 +159,8 @@ pub fn write(
 }
 
 /// Removes the lineage files whose checkpoint index satisfies `is_unused`.
+///
+/// A lineage file ties one checkpoint to a position in its WAL.
 ///
 /// # Errors
 /// Fails on an I/O error.

@@ -110,6 +110,7 @@ impl Marker {
     /// # Errors
     /// Fails on an I/O error.
     pub fn set(self, fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
+        // Renaming a preallocated file needs no free inode, which a full disk may lack.
         if let Some(spare) = self.spare_path(dir)
             && fs.exists(&spare)?
         {
@@ -141,6 +142,7 @@ impl Marker {
     /// # Errors
     /// Fails on an I/O error.
     pub fn clear(self, fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
+        // Keep the file under its spare name, so that the marker can be set on a full disk.
         if let Some(spare) = self.spare_path(dir)
             && self.is_set(fs, dir)?
         {
@@ -165,6 +167,8 @@ impl Marker {
     }
 
     /// Returns the path that a preallocated marker has while it is not set.
+    ///
+    /// Only `NoSpace` has one, because it must be set when no new file may fit.
     fn spare_path(self, dir: &DataDir) -> Option<PathBuf> {
         if self == Self::NoSpace { Some(self.path(dir).with_extension("spare")) } else { None }
     }

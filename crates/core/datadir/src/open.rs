@@ -70,6 +70,8 @@ pub struct RecoveredSnapshots {
 /// Opens the member in `dir`, or bootstraps a new member if there is none. `history_name` is a
 /// random number, which a forced start uses.
 ///
+/// A plan that moves directories, or creates or rebases the log, is followed by a new scan.
+///
 /// # Errors
 /// Fails if the plan refuses the files, if they are in use, or on an I/O error.
 ///
@@ -133,6 +135,9 @@ pub fn newest_state(
 /// Makes a removed member a blank node, which must happen before it looks for its cluster. Returns
 /// false if the member was not removed.
 ///
+/// Its directories are renamed to `*.kept-<n>`. `rejoins` is true under autopilot, which adds the
+/// node to the cluster again.
+///
 /// # Errors
 /// Fails if it was removed but `rejoins` is false, if its files are in use, or on an I/O error.
 pub fn set_aside_if_removed(
@@ -153,6 +158,7 @@ pub fn set_aside_if_removed(
     Ok(true)
 }
 
+/// Takes the error out of its `Arc`. `scan` holds the other references, so it is dropped first.
 fn into_error(cause: FileFault, scan: Scan) -> RecoverError {
     drop(scan);
     Arc::into_inner(cause).expect("only the inventory shares the cause")

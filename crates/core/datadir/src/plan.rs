@@ -264,6 +264,8 @@ impl StartupPlan {
         Ok(())
     }
 
+    /// Plans an empty WAL for a directory that has none. Except during a rebuild, fails if other
+    /// files show that a WAL was lost.
     fn add_new_log(&mut self, inventory: &Inventory) -> Result<(), FileFault> {
         if inventory.overview.rebuild().is_none() {
             check_blank(&inventory.overview)?;
@@ -277,6 +279,10 @@ impl StartupPlan {
         Ok(())
     }
 
+    /// Plans a forced start from a torn copy: files copied one by one from a running member.
+    ///
+    /// If the log does not connect to the chosen state, a copy of the log is kept, and the state is
+    /// renumbered to follow every known entry.
     fn add_torn(&mut self, inventory: &Inventory, flags: &StartFlags, torn: torn::Acceptance) {
         assert!(flags.force_new_cluster, "only a forced start accepts a torn copy");
 
@@ -302,7 +308,8 @@ impl StartupPlan {
         }
     }
 
-    /// Adds the steps that make the store directory ready to hold `base`.
+    /// Adds the steps that make the store directory ready to hold `base`, the state on which the
+    /// log is replayed. `KeepStore` renames the old directory for the operator.
     fn add_store_for(&mut self, inventory: &Inventory, base: Base) {
         let overview = &inventory.overview;
         self.steps.push(Step::CreateDirectories);
@@ -325,6 +332,8 @@ impl StartupPlan {
         }
     }
 
+    /// Adds the final steps of a start: open the log on `base`, and then bootstrap or force a new
+    /// cluster if the flags ask for it.
     fn add_open(
         &mut self,
         inventory: &Inventory,
@@ -366,6 +375,8 @@ impl StartupPlan {
     }
 }
 
+/// Chooses the state on which an offline tool replays the log. Fails during a rebuild, whose files
+/// are incomplete.
 fn plan_read(inventory: &Inventory) -> Result<Base, FileFault> {
     let overview = &inventory.overview;
     if overview.rebuild().is_some() {
@@ -422,6 +433,8 @@ fn rebuild_in_progress(Overview { dir, .. }: &Overview) -> RecoverError {
     RecoverError::RebuildInProgress { wal: dir.wal(), store: dir.store(), snap: dir.snap(), note }
 }
 
+/// Returns the refusal for `cause`, with the remedy to suggest to the operator. A torn copy, made
+/// file by file from a running member, can be started with `--force-new-cluster`.
 fn refuse(inventory: &Inventory, cause: FileFault) -> Outcome {
     let overview = &inventory.overview;
     let may_force = overview.phase == Phase::Normal;

@@ -215,6 +215,7 @@ impl Rebuild {
         write_text(fs, path, &self.encode())
     }
 
+    /// Returns the text of the rebuild marker. The saved member list uses the same format.
     fn encode(&self) -> String {
         let WalMetadata { node, cluster } = self.metadata;
         let mut text = format!("{:x} {cluster:x} {:x}\n", node.0, self.term.0);
@@ -251,7 +252,8 @@ pub fn save_member_list<'a>(
     let line = |member: &Member, url: &String| format!("{:x} {url}", member.id);
     let lines =
         members.flat_map(|member| member.peer_urls.iter().map(move |url| line(member, url)));
-    // The member list does not use the term.
+    // The list borrows the format of the rebuild marker, with a member ID before each URL.
+    // It does not use the term.
     let list = Rebuild { metadata, term: Term::ZERO, contacts: lines.collect() };
 
     let path = dir.store().join(MEMBERS);
@@ -260,6 +262,8 @@ pub fn save_member_list<'a>(
     if is_known || list.contacts.is_empty() { Ok(()) } else { list.write_marker(fs, &path) }
 }
 
+/// Returns the owner of the saved member list and the peer URLs by member ID, or `None` if it is
+/// missing or unreadable. The list has the format of the rebuild marker.
 pub(crate) fn read_members(
     fs: &dyn FileSystem,
     dir: &DataDir,
@@ -273,7 +277,10 @@ pub(crate) fn read_members(
     Some((list.metadata, members))
 }
 
-/// Returns the phase of a member that has `markers` and was not removed.
+/// Returns how far a rebuild from the peers has come, for a member that was not removed.
+///
+/// A rebuild moves the old directories aside (`Quarantining`), receives the data from the leader
+/// (`Refilling`), and then deletes or keeps the old files (`CleaningUp`).
 pub(crate) fn phase(
     fs: &dyn FileSystem,
     dir: &DataDir,
@@ -405,6 +412,7 @@ fn directories(dir: &DataDir) -> [PathBuf; 3] {
     [dir.wal(), dir.store(), dir.snap()]
 }
 
+/// Returns `<path>.damaged`, where a corrupt member's directory stays during its rebuild.
 fn quarantine_path(path: &Path) -> PathBuf {
     with_suffix(path, QUARANTINED)
 }

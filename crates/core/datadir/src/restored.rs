@@ -23,8 +23,8 @@ use crate::lineage;
 /// Buffer size for checksumming the checkpoint.
 const READ_BYTES: usize = 256 << 10;
 
-/// Starts a history from a store returned by [`Store::into_new_cluster`], and writes its
-/// checkpoint.
+/// Writes the checkpoint of a store restored with [`Store::into_new_cluster`]. Gives it a new
+/// history ID first, so that peers with other data are rejected.
 ///
 /// # Errors
 /// Fails on an I/O error.

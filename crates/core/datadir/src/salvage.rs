@@ -108,6 +108,7 @@ struct SalvageSource<'a> {
 }
 
 impl<'a> SalvageSource<'a> {
+    /// Reads the intact WAL records and lists the checkpoints, newest first, without loading them.
     fn read(fs: &'a dyn FileSystem, dir: &'a DataDir) -> Result<Self, SalvageError> {
         let log = quoin_wal::salvage(fs, &dir.wal())?;
         let store = dir.store();
@@ -138,7 +139,11 @@ impl<'a> SalvageSource<'a> {
         Ok(source)
     }
 
-    /// Returns the most complete state, from the sources in the order of the module docs.
+    /// Returns the most complete state that the files yield.
+    ///
+    /// Replays the log on the newest checkpoint or, if that is unreadable, on a state assembled
+    /// from its header, the segments, the `.snap` files and the database. Then tries the other
+    /// bases.
     fn best(&mut self) -> Result<Salvaged, SalvageError> {
         let newest = self.checkpoints.first().cloned();
         if let Some((_, path)) = &newest
@@ -201,6 +206,8 @@ impl<'a> SalvageSource<'a> {
 
     /// Checks that the log continues the checkpoint at `index`. Fails if that is uncertain and etcd
     /// wrote the database, because etcd may have served a different history since.
+    ///
+    /// `is_log_foreign` is set if the WAL position recorded for the checkpoint disproves it.
     fn check_history(&mut self, index: Index) -> Result<(), SalvageError> {
         let proof = match lineage::read(self.fs, &self.dir.store(), index) {
             Ok(Lineage::Known(position)) => {
@@ -377,6 +384,8 @@ impl<'a> SalvageSource<'a> {
         if import.index() > 0 { Some(import.into_loaded(term).store) } else { None }
     }
 
+    /// Returns whether `member/snap/db` is quoin's copy, a placeholder or another database, such as
+    /// etcd's. Returns `None` if it is unreadable.
     fn origin(&self) -> Option<Origin> {
         Origin::read(self.fs, &self.dir.snap().join("db")).ok()
     }
@@ -445,6 +454,8 @@ impl<'a> SalvageSource<'a> {
         base.finish()
     }
 
+    /// Advances `base` over the lost entries up to `last`. Keys that their corrupt payloads mention
+    /// are reported as uncertain.
     fn skip_to(&self, base: &mut Salvage, last: u64) {
         let applied = base.store().applied().0;
         if applied < last {
@@ -468,6 +479,7 @@ impl<'a> SalvageSource<'a> {
     }
 }
 
+/// Applies `entry`, or skips it as lost if it is a joint configuration change.
 fn apply(base: &mut Salvage, entry: &Entry) {
     match data_of(entry) {
         Ok(data) => base.apply(entry.index.0, entry.term.0, data),

@@ -41,7 +41,7 @@ pub struct Scan {
 }
 
 impl Overview {
-    /// Reads the overview of `dir`.
+    /// Reads the marker files of `dir` and which of its parts exist, without loading any state.
     ///
     /// # Errors
     /// Fails if a directory or a marker cannot be read.
@@ -104,7 +104,8 @@ pub fn is_quoin_member(fs: &dyn FileSystem, dir: &DataDir) -> Result<bool, Recov
     Ok(has_checkpoint || Overview::read(fs, dir)?.origin != Some(Origin::Other))
 }
 
-/// Reads the inventory of `dir`.
+/// Collects the facts about the WAL, the checkpoint and the database from which startup is planned.
+/// Modifies no file, and records an unusable one as a fact.
 ///
 /// # Errors
 /// Fails if a directory or a marker cannot be read.
@@ -114,6 +115,7 @@ pub fn scan(fs: &dyn FileSystem, dir: &DataDir) -> Result<Scan, RecoverError> {
         Inventory { overview, log: None, checkpoint: None, unrecorded: Vec::new(), database: None };
     let mut scan = Scan { inventory, checkpoint: None, database: None };
     let overview = scan.inventory.overview.clone();
+    // A rebuild is moving these files aside, so their content does not matter.
     if matches!(overview.phase, Phase::Quarantining(_)) {
         return Ok(scan);
     }
@@ -145,6 +147,10 @@ struct Scanner<'a> {
 }
 
 impl Scanner<'_> {
+    /// Loads the newest checkpoint and records in `scan` whether the log continues it.
+    ///
+    /// If the two do not reach the index of quoin's copy in `member/snap/db`, also reads the log
+    /// after its last snapshot record (`suffix`), for a start from an incomplete copy.
     fn read_log_and_checkpoint(&mut self, scan: &mut Scan) -> Result<(), RecoverError> {
         let wal = self.dir.wal();
         let synced = self.synced_end()?;
@@ -179,6 +185,8 @@ impl Scanner<'_> {
         Ok(())
     }
 
+    /// Compares the log with the recorded position of its last sync, to detect one that was
+    /// truncated (`Short`) or replaced (`Foreign`). `Reached` only means that neither is shown.
     fn synced_end(&self) -> Result<SyncedEnd, RecoverError> {
         let wal = self.dir.wal();
         let Some(synced) = quoin_wal::synced_position(self.fs, &wal)? else {
@@ -201,6 +209,8 @@ impl Scanner<'_> {
         }
     }
 
+    /// Loads the newest checkpoint into `scan`, with the evidence that the log continues it. A
+    /// newer snapshot from the leader takes its place if the WAL records that snapshot.
     fn read_checkpoint(&self, scan: &mut Scan) -> Result<(), RecoverError> {
         let fs = self.fs;
         let store = self.dir.store();
@@ -257,6 +267,8 @@ impl Scanner<'_> {
         Ok(newer.find(is_recorded).copied())
     }
 
+    /// Checks the log against the WAL position in the lineage file of checkpoint `meta`.
+    /// `is_received` marks a snapshot from the leader, which needs no such file.
     fn lineage_proof(
         &self,
         meta: &SnapshotMeta,
@@ -278,6 +290,9 @@ impl Scanner<'_> {
     }
 
     /// Returns true if other files show that the checkpoint may never have had a lineage file.
+    ///
+    /// That file ties a checkpoint to its WAL. A received, imported or restored state can lack one,
+    /// but then has a snapshot record in the WAL.
     fn may_lack_lineage(&self, meta: &SnapshotMeta) -> Result<bool, RecoverError> {
         // An import was interrupted, or an earlier release wrote the checkpoint.
         let id = CheckpointId { index: meta.index.0 };
@@ -289,6 +304,8 @@ impl Scanner<'_> {
         Ok(self.log.snapshots(meta.index)?.iter().any(|record| record.id() == meta.id()))
     }
 
+    /// Checks that the log can be replayed after `from`, and returns how far it reaches. Keeps no
+    /// payloads and applies nothing.
     fn replay(&self, from: Option<&SnapshotMeta>) -> Result<Replayable, FileFault> {
         let replay = self.log.read(from, &|_| false).map_err(fault)?;
         let first = from.map_or(Index::ZERO, |from| from.index);
@@ -296,8 +313,8 @@ impl Scanner<'_> {
         Ok(Replayable { last: first + replay.entries.len() as u64, is_untouched })
     }
 
-    /// Fails if the WAL records a snapshot. For example, a restored member's WAL is complete from
-    /// index 1 but contains none of the restored keys.
+    /// Checks that the log alone reproduces the state, which it may not if it records a snapshot.
+    /// For example, a restored member's WAL is complete from index 1 but lacks the restored keys.
     fn replay_from_start(&self) -> Result<Replayable, FileFault> {
         let recorded = self.log.snapshots(Index::ZERO).map_err(fault)?;
         let index = recorded.iter().map(|record| record.index).max().unwrap_or_default();
@@ -309,6 +326,7 @@ impl Scanner<'_> {
         self.replay(None)
     }
 
+    /// Returns the extent of the log after its newest committed snapshot record.
     fn suffix(&self) -> Result<LogSuffix, FileFault> {
         // Earlier segments may be missing or incomplete.
         let records = quoin_wal::salvage(self.fs, &self.dir.wal()).map_err(fault)?;
@@ -320,6 +338,8 @@ impl Scanner<'_> {
         Ok(LogSuffix { last, term: replay.hard_state.term.max(from.term), from })
     }
 
+    /// Loads a database that etcd wrote into `scan`, and checks that the log continues it. In the
+    /// result, `replay` is `Ok(None)` if the database is empty.
     fn read_etcd_database(&self, scan: &mut Scan) -> Result<DatabaseFacts, FileFault> {
         let import = self.read_database()?;
         let index = Index(import.index());
@@ -336,6 +356,8 @@ impl Scanner<'_> {
         Ok(DatabaseFacts { index, replay })
     }
 
+    /// Loads quoin's own copy in `member/snap/db` into `scan`, and checks that the log continues
+    /// it. `term` is that of its last entry.
     fn read_copy(&self, term: u64, scan: &mut Scan) -> Result<DatabaseFacts, FileFault> {
         let path = self.dir.database();
         let loaded = self.read_database()?.into_loaded_with_v2(term);

@@ -45,13 +45,16 @@ pub enum AlarmStep {
 /// After a restart, only an operator could disarm an alarm without a marker. A disk that cannot
 /// even take the marker bounds the WAL by itself, unless it merely lacks inodes. No other error
 /// postpones the alarm, because the WAL would use up the reserve that compaction needs.
+///
+/// The marker is a file that records that the member raised NOSPACE itself and may disarm it.
 #[must_use]
 pub fn awaits_marker(error: &io::Error, log: LogBacklog) -> bool {
     quoin_vfs::is_full(error) && log != LogBacklog::Stuck
 }
 
 impl AlarmFacts {
-    /// Collects the facts of member `id` from `view`.
+    /// Collects the NOSPACE state of member `id` from `view`. `is_marked` says whether its marker
+    /// file records that it raised the alarm for its own disk.
     #[must_use]
     pub fn of(view: &View, id: u64, pressure: Pressure, is_marked: bool) -> Self {
         let membership = view.membership();
@@ -67,6 +70,9 @@ impl AlarmFacts {
     }
 
     /// Returns the next step, if any. The facts must be current, as after a linearizable read.
+    ///
+    /// A member disarms its NOSPACE alarm only if its marker file attributes the alarm to its disk.
+    /// `Low` changes nothing, so that the alarm does not flap.
     #[must_use]
     pub fn next_step(self) -> Option<AlarmStep> {
         match self.pressure {

@@ -25,10 +25,13 @@ struct MeteredFile {
 
 impl MeteredFs {
     /// Runs an operation that may need a block for a directory entry.
+    ///
+    /// It is charged no bytes, but may draw on the budget's reserve if the disk is full.
     fn add_name<T>(&self, add: impl Fn(&dyn FileSystem) -> io::Result<T>) -> io::Result<T> {
         self.budget.spend(self.writer, 0, || add(self.budget.fs.as_ref()))
     }
 
+    /// Wraps a file so that writes beyond offset `end` are charged to the disk budget.
     fn wrap(&self, inner: Box<dyn File>, end: u64) -> Box<dyn File> {
         Box::new(MeteredFile { fs: self.clone(), inner, end: AtomicU64::new(end) })
     }
@@ -85,6 +88,7 @@ impl FileSystem for MeteredFs {
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>> {
+        // Locking creates the file if it is missing.
         self.add_name(|fs| fs.lock(path))
     }
 }
@@ -94,6 +98,7 @@ impl File for MeteredFile {
         self.inner.read_at(buf, offset)
     }
 
+    /// Writes `data`, and charges the disk budget only for the bytes that extend the file.
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
         let end = offset.saturating_add(data.len() as u64);
         let added = end.saturating_sub(self.end.load(Ordering::Relaxed));
@@ -115,6 +120,7 @@ impl File for MeteredFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
+        // A hole takes no space, but the call may still need the reserve on a full disk.
         self.fs.budget.spend(self.fs.writer, 0, || self.inner.set_len(len))
     }
 

@@ -92,6 +92,9 @@ pub struct Space {
 
 impl Space {
     /// Returns the space that the member keeps from other processes.
+    ///
+    /// It covers the next checkpoint and garbage collection. The WAL's reserve counts twice, to
+    /// allow for the writes in flight when NOSPACE is raised.
     #[must_use]
     pub fn reserve_bytes(&self) -> u64 {
         let Demand { unflushed_bytes, index_bytes, collection_bytes, .. } = self.demand;
@@ -104,7 +107,7 @@ impl Space {
         self.free_bytes.saturating_sub(self.reserve_bytes())
     }
 
-    /// Returns the free space that `writer` must leave.
+    /// Returns the free space that `writer` must leave for writers of higher priority.
     #[must_use]
     pub fn floor(&self, writer: Writer) -> u64 {
         match writer {
@@ -127,13 +130,15 @@ impl Space {
         self.allowance(Writer::Optional) >= bytes.saturating_add(self.margin_bytes())
     }
 
-    /// Returns whether optional files must be removed.
+    /// Returns whether space is so low that optional files, such as `member/snap/db` and the
+    /// preallocated WAL segment, must be removed.
     #[must_use]
     pub fn must_give_way(&self) -> bool {
         self.allowance(Writer::Optional) == 0
     }
 
-    /// Returns how far the WAL on this volume must give way to other files.
+    /// Returns the level that tells the WAL to save space: at `Low` it keeps fewer segments and
+    /// none preallocated, and at `Short` it also rotates early.
     #[must_use]
     pub fn for_log(&self) -> LogSpace {
         if self.headroom() == 0 {
@@ -162,6 +167,9 @@ impl Space {
     }
 
     /// Returns how scarce space is on this volume.
+    ///
+    /// `Short` raises NOSPACE, and `Low` keeps an active alarm so that it does not flap. A WAL that
+    /// checkpoints do not keep short also counts as pressure.
     #[must_use]
     pub fn pressure(&self) -> Pressure {
         let resume_bytes = self.log_reserve_bytes.min(self.reserve_bytes());
@@ -174,10 +182,12 @@ impl Space {
         }
     }
 
+    /// Returns the space reserved for the WAL, or 0 if the WAL is on another volume.
     fn log_bytes(&self) -> u64 {
         if self.has_log { self.log_reserve_bytes } else { 0 }
     }
 
+    /// Returns the space above the reserve that optional files must leave for the store to grow.
     fn margin_bytes(&self) -> u64 {
         let stored = self.demand.stored_bytes;
         let margin = MARGIN_LOG_RESERVES * self.log_reserve_bytes + stored / MARGIN_STORE_DIVISOR;

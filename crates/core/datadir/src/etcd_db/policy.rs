@@ -113,6 +113,8 @@ impl RefreshAction {
     /// Returns true if the action must leave space for a second copy of the database.
     ///
     /// A running member that replaces a marker must, or it could soon have to restore the marker.
+    ///
+    /// The marker is the placeholder that stands in for the database, as on a nearly full disk.
     #[must_use]
     pub fn needs_spare_space(self, facts: &RefreshInputs) -> bool {
         facts.origin == Some(Origin::Marker) && self != Self::Finish
@@ -147,7 +149,10 @@ impl RefreshPolicy {
         }
     }
 
-    /// Returns the action that a running member should take now.
+    /// Returns the action that a running member should take on its copy in `member/snap/db`.
+    ///
+    /// `Refresh` may append only the changed pages. The file has no checksums, so a periodic
+    /// `Rewrite` replaces all of them.
     #[must_use]
     pub fn decide(&self, now_ms: u64, facts: &RefreshInputs) -> RefreshAction {
         // Refresh without delay unless the file is a nonempty quoin copy, the only kind with a
@@ -199,6 +204,8 @@ impl RefreshPolicy {
 
     /// Returns the action after `failed` did not fit on the disk. A database that cannot be
     /// refreshed would pass for a recent one, but an append may still fit where a rewrite does not.
+    ///
+    /// `Mark` replaces the stale database with a placeholder that etcd rejects.
     #[must_use]
     pub fn decide_without_space(failed: RefreshAction, facts: &RefreshInputs) -> RefreshAction {
         if failed == RefreshAction::Rewrite || facts.origin == Some(Origin::Marker) {
@@ -214,6 +221,8 @@ impl RefreshPolicy {
         self.reuse_until_ms = 0;
     }
 
+    /// Returns `write`, unless `member/snap/db` must be a marker, a placeholder that etcd rejects.
+    /// That is so if the copy is disabled, the member is being rebuilt, or the file is unreadable.
     fn unless_marked(&self, facts: &RefreshInputs, write: RefreshAction) -> RefreshAction {
         let mark = |reason| match facts.origin {
             Some(Origin::Marker) => RefreshAction::Keep,
@@ -232,6 +241,8 @@ impl RefreshPolicy {
 
     /// Records a refresh that ran from `started_ms` to `finished_ms` and was busy for `busy_ms` of
     /// that time.
+    ///
+    /// The cooldown limits the share of the disk's time that refreshes take.
     pub fn refreshed(
         &mut self,
         facts: &RefreshInputs,
@@ -284,7 +295,7 @@ pub(super) fn suits_quota(file_bytes: u64, compact_bytes: u64, quota_bytes: u64)
     file_bytes <= compact_bytes + (quota_bytes - compact_bytes) / 2
 }
 
-/// Returns true if the unwritten part of a `total`-byte refresh fits.
+/// Returns true if the rest of a `total`-byte write of `member/snap/db` fits on the disk.
 ///
 /// With [`RefreshAction::needs_spare_space`], that takes space for two copies. Otherwise the
 /// refresh fits if the database then need not give way.
@@ -293,6 +304,7 @@ pub fn has_space(space: &Space, written: u64, total: u64, needs_spare_space: boo
     let second = if needs_spare_space { total } else { 0 };
     let bytes = total.saturating_sub(written).saturating_add(second);
 
+    // A small database is never removed to free space, so it may use the store's allowance.
     if total < RELEASE_BYTES_MIN {
         space.allowance(Writer::Store) >= bytes
     } else if needs_spare_space {

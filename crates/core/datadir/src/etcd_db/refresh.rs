@@ -119,7 +119,8 @@ impl EtcdDb {
         Ok(TargetState { view, update, stamp, compact_bytes })
     }
 
-    /// Returns the result that an append would have, or `None` if the file must be replaced.
+    /// Returns the sizes that appending the changed pages would yield. Returns `None` if the file
+    /// must be replaced: it cannot be appended to, or its dead pages would take too much quota.
     fn plan_append(&self, target: &TargetState<'_>) -> Result<Option<Refreshed>, EtcdDbError> {
         let Some(old) = self.appendable(target.view) else { return Ok(None) };
         let file_bytes = target.update.bytes_after(&old.index)?;
@@ -132,6 +133,8 @@ impl EtcdDb {
     }
 
     /// Carries out the planned `append` if it wastes little space, or if a rewrite does not fit.
+    ///
+    /// Otherwise writes a new file. A call of `proceed` with nothing written probes for space.
     fn write_compactly(
         &mut self,
         target: &TargetState<'_>,
@@ -176,6 +179,8 @@ impl EtcdDb {
         }
     }
 
+    /// Replaces the database with a new file that has no dead pages, and remembers its page layout
+    /// for later appends. `proceed` can throttle or cancel the write.
     fn write_new(
         &mut self,
         target: &TargetState<'_>,
@@ -203,6 +208,8 @@ impl EtcdDb {
         if is_untouched && view.continues(old.stamp.index) { Some(old) } else { None }
     }
 
+    /// Returns true if the locked file is still at its path and has no other hard link. Another
+    /// link is someone's backup, which must not change in place.
     fn has_one_link(&self) -> bool {
         self.lock.as_ref().is_some_and(|lock| lock.is_only_link(&self.path()))
     }
@@ -247,6 +254,11 @@ pub(super) fn write_whole(
     Ok(index)
 }
 
+/// Appends the pages that the layout `old` lacks, and returns the new layout. The caller writes the
+/// meta pages.
+///
+/// Syncs in steps, so that a WAL sync never queues behind much data. After each, `step` gets the
+/// bytes written so far and can throttle or cancel the write.
 fn write_pages(
     file: &dyn File,
     path: &Path,

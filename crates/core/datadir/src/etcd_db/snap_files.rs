@@ -29,6 +29,7 @@ pub fn write_snap_file(fs: &dyn FileSystem, dir: &DataDir, view: &View) -> Resul
     let snap = dir.snap();
     let names = fs.list(&snap).map_err(failed(&snap))?;
     // Names sort by term and index. Skip newer files, which another thread may have written.
+    // The file at index 0 belongs to `guard_version` and must stay.
     let guard = SnapFile::name(0, 0);
     let newest = SnapFile::name(index, term);
     let is_old = |name: &&String| name.ends_with(".snap") && guard < **name && **name <= newest;
@@ -62,6 +63,8 @@ pub fn guard_version(fs: &dyn FileSystem, dir: &DataDir, view: &View) -> Result<
     Ok(())
 }
 
+/// Durably writes an etcd `.snap` file with the membership and the v2 store of `view`, labeled with
+/// `index` and `term`.
 fn write(
     fs: &dyn FileSystem,
     dir: &DataDir,

@@ -45,8 +45,12 @@ pub(super) struct Choice {
     pub(super) replay: Replayable,
 }
 
+/// Chooses the state on which the log is replayed: the checkpoint, `member/snap/db` or the empty
+/// state. Fails if the log has lost synced records or does not belong to that state.
 pub(super) fn choose(inventory: &Inventory, log: &LogFacts) -> Result<Choice, FileFault> {
     let dir = &inventory.overview.dir;
+    // `synced` compares the log with the mark of its last sync. `etcd_index` is set if etcd may
+    // have written the database.
     match (&log.synced, inventory.etcd_index()) {
         (SyncedEnd::Short(_), Some(_)) => return Err(rolled_back(inventory)),
         (SyncedEnd::Short(cause), None) => return Err(Arc::clone(cause)),
@@ -76,6 +80,8 @@ pub(super) fn choose(inventory: &Inventory, log: &LogFacts) -> Result<Choice, Fi
     Ok(choice)
 }
 
+/// Chooses between the checkpoint and a database that etcd wrote at or after it. The checkpoint
+/// wins if the log provably continues it, or if it is usable and equally new.
 fn with_checkpoint(
     inventory: &Inventory,
     checkpoint: &CheckpointFacts,
@@ -100,6 +106,8 @@ fn with_checkpoint(
     }
 }
 
+/// Fails unless `proof` lets the log be replayed on the checkpoint at `index`. The proof compares
+/// the log with the WAL position stored in the checkpoint's lineage file.
 fn check_lineage(
     inventory: &Inventory,
     index: Index,
@@ -123,6 +131,10 @@ fn check_lineage(
     }
 }
 
+/// Chooses between the empty state and `member/snap/db` as the base for replay.
+///
+/// A database of etcd's (`Origin::Other`) is preferred. quoin's own copy has no checksums, so it is
+/// only a fallback where no member has run on this store, as in a restored file backup.
 fn without_checkpoint(inventory: &Inventory, log: &LogFacts) -> Result<Choice, FileFault> {
     let replay =
         log.from_start.clone().expect("without a checkpoint, the log is read from its start");
@@ -163,7 +175,8 @@ fn is_corrupt_database(cause: &RecoverError) -> bool {
     matches!(cause, RecoverError::Takeover(TakeoverError::Database(_)))
 }
 
-/// The files do not show whether the operator meant to discard the entries that the log lacks.
+/// Returns the error for a directory with etcd's database whose log lacks entries that quoin wrote.
+/// The files do not show whether the operator meant to discard them.
 fn rolled_back(inventory: &Inventory) -> FileFault {
     let dir = &inventory.overview.dir;
     mismatch(MismatchError::RolledBack {

@@ -38,7 +38,10 @@ pub enum RebuildObstacle {
     NoRoom(u64),
 }
 
-/// Returns the rebuild to start, once the other members have a quorum without this one.
+/// Decides whether a corrupt member can be rebuilt from its peers, and which URLs to contact.
+///
+/// `remains` is read from its files, and `site` comes from its flags and its disk. The caller must
+/// still check that the other members have a quorum without this one.
 ///
 /// # Errors
 /// See [`RebuildObstacle`].

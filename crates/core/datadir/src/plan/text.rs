@@ -113,6 +113,7 @@ impl fmt::Display for Step {
 }
 
 impl fmt::Display for TornCopy {
+    /// Names the entries that are lost by starting from this copy of a running member.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { kept, known, is_log_short } = *self;
         match (known > kept, is_log_short) {

@@ -58,6 +58,9 @@ struct Candidate {
 struct NotTorn;
 
 /// Returns the state that reaches furthest, or `None` if the files are not a torn copy.
+///
+/// A torn copy was made file by file from a running member, so its files are intact but from
+/// different moments. The candidates are the checkpoint or empty state, and `member/snap/db`.
 pub(super) fn accept(inventory: &Inventory, log: &LogFacts) -> Option<Acceptance> {
     // A database of etcd's means that the directory was rolled back instead.
     if inventory.overview.origin == Some(Origin::Other) || matches!(log.synced, SyncedEnd::Foreign)
@@ -94,11 +97,15 @@ pub(super) fn accept(inventory: &Inventory, log: &LogFacts) -> Option<Acceptance
 }
 
 impl Candidate {
+    /// Returns the last entry that this state has after replay, or its own index if the log does
+    /// not connect to it.
     fn reach(&self) -> Index {
         self.replay.map_or(self.index, |replay| replay.last)
     }
 }
 
+/// Returns the checkpoint as a starting state for a copy of a running member, or `None` if the copy
+/// lacks one of its files. Fails if it is corrupt or may belong to another log.
 fn checkpoint_candidate(checkpoint: &CheckpointFacts) -> Result<Option<Candidate>, NotTorn> {
     let Continuity { lineage, replay } = match &checkpoint.state {
         Ok(continuity) => continuity,
@@ -118,6 +125,8 @@ fn checkpoint_candidate(checkpoint: &CheckpointFacts) -> Result<Option<Candidate
     Ok(Some(Candidate { base: Base::Checkpoint, index: checkpoint.index, replay }))
 }
 
+/// Returns quoin's copy in `member/snap/db` as a starting state, if it was loaded. Fails if the log
+/// is corrupt, as opposed to not connecting to that state.
 fn copy_candidate(inventory: &Inventory) -> Result<Option<Candidate>, NotTorn> {
     let Some(Ok(database)) = &inventory.database else { return Ok(None) };
     let replay = match &database.replay {
@@ -130,6 +139,8 @@ fn copy_candidate(inventory: &Inventory) -> Result<Option<Candidate>, NotTorn> {
 }
 
 /// Converts a log that does not connect into `None`.
+///
+/// Copying a running member can cause such a gap, but no other error.
 fn unless_gap<T>(read: Result<T, FileFault>) -> Result<Option<T>, NotTorn> {
     match read {
         Ok(read) => Ok(Some(read)),
