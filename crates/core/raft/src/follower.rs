@@ -74,6 +74,7 @@ impl Raft {
         commit: Index,
         context: Bytes,
     ) -> Result<(), StepError> {
+        // A read replica that lost its log must not commit on the basis of its old progress.
         let commit = self.trusted_commit(from, commit);
         let last_index = self.log.last_index();
         // The leader sends only indexes that this node acknowledged as durable. So the disk has
@@ -132,9 +133,13 @@ impl Raft {
         }
     }
 
-    /// Starts refilling a lost log by entering a new, higher term, if `body` is a message from a
-    /// leader.
+    /// Handles a message of `term` on a node that has lost its log and waits for a leader. `known`
+    /// is its latest term from before the loss.
+    ///
+    /// The node enters a term above any in which it may have voted, and starts refilling its log. A
+    /// read replica first asks the leader to reset its progress instead, which needs no election.
     pub(crate) fn start_refilling(&mut self, known: Term, from: NodeId, term: Term, body: &Body) {
+        // A feed at index zero is the leader's confirmation of that reset.
         let is_confirmation = matches!(body, Body::Feed { prev_index: Index::ZERO, .. });
         if is_confirmation && term >= known && self.relay.reset_ticks.is_some() {
             self.relay.reset_ticks = None;
@@ -161,7 +166,7 @@ impl Raft {
         self.outbox.send_after_sync(from, term, body);
     }
 
-    /// Completes the refill and enables voting again if the durable log has caught up.
+    /// Lets a node that lost its log vote again, once its durable log has caught up.
     pub(crate) fn finish_refilling_if_caught_up(&mut self) {
         let is_durable = self.writes.durable().term == self.ballot.term();
         // An entry of the current term comes from a leader elected without this node, and follows
@@ -183,6 +188,7 @@ impl Raft {
         self.outbox.notice(Notice::Configured { voters, learners });
     }
 
+    /// Tells the leader that this log matches up to `index`, once the pending writes are durable.
     fn acknowledge(&mut self, to: NodeId, index: Index) {
         assert!(index <= self.log.last_index(), "a node acknowledges only entries that it has");
         let body = Body::AppendResponse { index, reject: None };

@@ -112,7 +112,8 @@ impl Raft {
         }
     }
 
-    /// Returns the voters that could not take over. Only a leader knows any.
+    /// Returns the voters that could not take over as leader: those that store entries too slowly,
+    /// and those that the witness may refuse to vote for. Empty unless this node is the leader.
     #[must_use]
     pub fn follower_lag(&self) -> FollowerLag {
         let Some(state) = self.role.leadership() else { return FollowerLag::default() };

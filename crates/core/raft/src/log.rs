@@ -410,6 +410,7 @@ impl Log {
         usize::try_from(index - self.first_index()).expect("the log fits in memory")
     }
 
+    /// Removes the entries from index `from` on.
     fn truncate(&mut self, from: Index) {
         assert!(from > self.commit, "committed entries never change");
 
@@ -425,6 +426,8 @@ impl Log {
         }
     }
 
+    /// Returns the extent of the next entries to apply, or `None` if none can be delivered now.
+    /// `max_bytes` also covers the batches that are delivered but not yet applied.
     fn next_batch(&self, max_bytes: u64) -> Option<Batch> {
         // A quorum may commit entries that are not yet durable here. Applying them now could leave
         // the state machine ahead of its own log after a crash.

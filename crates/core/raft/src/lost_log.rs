@@ -44,6 +44,9 @@ pub(crate) enum LostLog {
 impl LostLog {
     /// Derives the state at startup. `before` is the latest known term before the loss, or `None`
     /// if the log was not lost. `since` is the term in the current hard state.
+    ///
+    /// A term above `before` shows that the node had already heard from a leader and begun to
+    /// refill its log.
     pub(crate) fn restored(before: Option<Term>, since: Term) -> Self {
         match before {
             None => Self::Intact,
@@ -53,6 +56,8 @@ impl LostLog {
     }
 
     /// Returns the term to enter on first hearing from a leader in term `heard`.
+    ///
+    /// It skips well past any term in which the node may have voted before it lost its log.
     pub(crate) fn first_term(known: Term, heard: Term) -> Term {
         Term(known.max(heard).0.saturating_add(TERMS_SKIPPED).min(validate::LIMIT))
     }

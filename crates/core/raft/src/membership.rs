@@ -31,6 +31,9 @@ impl ActiveConf {
     }
 
     /// Applies a change and returns the membership as of that change's entry.
+    ///
+    /// While a snapshot is being installed, the entry predates it, so only the superseded
+    /// membership changes.
     pub(crate) fn apply(&mut self, change: ConfChange) -> &ConfState {
         let conf = self.superseded.as_mut().unwrap_or(&mut self.conf);
         *conf = changed(conf, change);

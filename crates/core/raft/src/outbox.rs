@@ -54,6 +54,8 @@ impl Outbox {
         self.messages.push(Message { to: leader, from, term: Term::ZERO, body });
     }
 
+    /// Queues a request for the witness, the external record that breaks ties between two halves of
+    /// the voters.
     pub(crate) fn ask_witness(&mut self, request: WitnessRequest) {
         self.witness.push(request);
     }
@@ -71,7 +73,7 @@ impl Outbox {
         }
     }
 
-    /// Moves the queued messages and confirmed reads into `ready`.
+    /// Moves the queued messages, witness requests and confirmed reads into `ready`.
     pub(crate) fn empty_into(&mut self, ready: &mut Ready) {
         ready.messages = mem::take(&mut self.messages);
         ready.messages_after_sync = mem::take(&mut self.messages_after_sync);

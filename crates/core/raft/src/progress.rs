@@ -104,7 +104,7 @@ impl Progress {
         self.is_learner = is_learner;
     }
 
-    /// Returns true if a follower feeds this read replica.
+    /// Returns true if this learner gets its entries from a follower, so the leader sends it none.
     pub(crate) fn is_fed(&self) -> bool {
         self.fed_ticks > 0 && self.is_learner
     }
@@ -114,7 +114,8 @@ impl Progress {
         self.fed_ticks = ticks;
     }
 
-    /// Advances the clock by one tick. `last_index` is the leader's.
+    /// Advances the timers that measure the follower's lag and that pause appends to a read
+    /// replica. `last_index` is the leader's.
     pub(crate) fn tick(&mut self, last_index: Index) {
         self.pace.tick(self.match_index, last_index);
         self.fed_ticks = self.fed_ticks.saturating_sub(1);

@@ -72,7 +72,7 @@ impl<'a> Quorum<'a> {
         Self { voters, log, witness, support: WitnessSupport::default() }
     }
 
-    /// Returns the rules for a leader that has `support`.
+    /// Adds a leader's `support` from the witness, with which half of the voters can be a quorum.
     pub(crate) fn with_support(self, support: WitnessSupport<'a>) -> Self {
         Self { support, ..self }
     }
@@ -99,6 +99,10 @@ impl<'a> Quorum<'a> {
     }
 
     /// Returns true if this node may count a vote that another node has granted.
+    ///
+    /// With a witness, a committed entry may be on only half of the voters. A blank voter, which
+    /// has no entry from an elected leader, may have lost the only copy. No vote counts if this
+    /// node lacks the entry that the witness records as committed.
     pub(crate) fn trusts_vote(&self, is_voter_blank: bool) -> bool {
         // This also applies to a retired record: a half may have committed entries under it.
         let Some(link) = self.witness else { return true };
@@ -107,6 +111,9 @@ impl<'a> Quorum<'a> {
 
     /// Returns the next step of `candidate`. `new_vote` is the response that was just added to
     /// `votes`, or `None` if it was a duplicate.
+    ///
+    /// With a witness, exactly half of the votes is enough to ask it for the deciding one, so the
+    /// candidate concedes only if a majority rejects it.
     pub(crate) fn election_step(
         &self,
         candidate: NodeId,
@@ -136,12 +143,15 @@ impl<'a> Quorum<'a> {
         }
     }
 
-    /// Returns true if the witness may complete a half in an election or a read round.
+    /// Returns true if exactly half of the voters and the witness together may decide an election
+    /// or confirm a read.
     pub(crate) fn can_break_tie(&self) -> bool {
         self.tiebreaker().is_some()
     }
 
     /// Returns true if the voters for which `is_included` holds are enough to elect a leader.
+    ///
+    /// Exactly half is enough if a witness can cast the deciding vote.
     pub(crate) fn could_elect(&self, is_included: impl Fn(NodeId) -> bool) -> bool {
         match self.share(is_included) {
             VoterShare::Minority => false,
@@ -151,6 +161,8 @@ impl<'a> Quorum<'a> {
     }
 
     /// Returns true if the leader passes the quorum check with the active voters.
+    ///
+    /// Exactly half is enough while the witness responds.
     pub(crate) fn is_active(&self, is_voter_active: impl Fn(NodeId) -> bool) -> bool {
         match self.share(is_voter_active) {
             VoterShare::Minority => false,
@@ -160,6 +172,9 @@ impl<'a> Quorum<'a> {
     }
 
     /// Returns the highest index that the leader of `term` may commit, or zero.
+    ///
+    /// The entry must be on a majority, or on all of a half of the voters that the witness has
+    /// allowed to act as a quorum.
     pub(crate) fn committable_index(
         &self,
         term: Term,
@@ -174,6 +189,8 @@ impl<'a> Quorum<'a> {
     }
 
     /// Returns the latest read round that a quorum has acknowledged, or zero.
+    ///
+    /// The granted half is the half of the voters that the witness has allowed to act as a quorum.
     pub(crate) fn confirmed_round(&self, acked_round: impl Fn(NodeId) -> u64) -> u64 {
         let by_majority = reached_by_majority(self.voters, &acked_round).unwrap_or(0);
         if !self.can_break_tie() {
@@ -190,6 +207,8 @@ impl<'a> Quorum<'a> {
 
     /// Returns true if the leader of `term` may ask the witness to record `half`, or a majority for
     /// `None`. Those voters must have every committed entry and an entry of `term`.
+    ///
+    /// The witness records which voters are the quorum, and later elections rely on their logs.
     pub(crate) fn may_record(
         &self,
         half: Option<&[NodeId]>,
@@ -205,6 +224,8 @@ impl<'a> Quorum<'a> {
 
     /// Returns true if `change` removes a voter that keeps up while no majority does. A half could
     /// not commit it, so it would block all later entries.
+    ///
+    /// This applies only with a witness, which lets half of the voters act as a quorum.
     pub(crate) fn removes_needed_voter(
         &self,
         change: &[u8],
@@ -217,6 +238,8 @@ impl<'a> Quorum<'a> {
 
     /// Returns true if `node`, whose log is blank, must get no entries yet. With only some of them,
     /// it could win the witness's vote until the leader of `term` has committed without it.
+    ///
+    /// A blank log has no entry from an elected leader, as after the loss of a disk.
     pub(crate) fn holds_back_blank(&self, node: NodeId, term: Term) -> bool {
         let has_committed = self.log.term(self.log.commit()) == Some(term);
         self.live_witness().is_some() && self.voters.contains(&node) && !has_committed
@@ -229,6 +252,10 @@ impl<'a> Quorum<'a> {
 
     /// Returns the highest index that the granted half may commit. The half has an entry of the
     /// leader's term, so that index may be from an earlier one.
+    ///
+    /// The witness grants half of the voters the right to act as a quorum. They commit nothing
+    /// after an unapplied membership change, nor the removal of one of them, because they may be
+    /// disjoint from a majority of the new voters.
     fn committable_by_half(&self, match_index: impl Fn(NodeId) -> Index) -> Option<Index> {
         let link = self.live_witness()?;
         let half = self.support.granted_half?;
@@ -241,12 +268,15 @@ impl<'a> Quorum<'a> {
     }
 
     /// Returns the live witness, unless the log has an unapplied membership change.
+    ///
+    /// Half of the old voters may be disjoint from a majority of the new ones.
     fn tiebreaker(&self) -> Option<&'a WitnessLink> {
         let link = self.live_witness()?;
         if self.log.next_conf_change().is_some() { None } else { Some(link) }
     }
 
-    /// Returns the witness, unless its record is retired.
+    /// Returns the witness, unless a member that was forced into a new cluster has retired its
+    /// record.
     fn live_witness(&self) -> Option<&'a WitnessLink> {
         self.witness.filter(|link| !link.is_retired)
     }

@@ -63,7 +63,7 @@ impl ReadOnly {
         }
     }
 
-    /// Starts a round whose heartbeats are sent with the next batch of messages.
+    /// Starts a heartbeat round to confirm leadership. It is sent with the next batch of messages.
     pub(crate) fn start_round(&mut self) {
         self.round += 1;
         self.is_round_due = true;
@@ -109,7 +109,8 @@ impl ReadOnly {
         self.unconfirmed.len() + self.postponed.len() >= MAX_WAITING_READS
     }
 
-    /// Queues a request until it can be [started](Self::start_postponed).
+    /// Queues a read until [`Self::start_postponed`] gives it an index, which the leader has only
+    /// after its first commit in this term.
     pub(crate) fn postpone(&mut self, request: ReadIndexRequest) {
         self.postponed.push(request);
     }

@@ -24,6 +24,10 @@ impl Raft {
         self.relay.is_replica = is_replica;
     }
 
+    /// Advances the timers for relaying entries from followers to read replicas.
+    ///
+    /// A follower drops its silent subscribers. A replica renews its subscription, or picks another
+    /// follower if its source is silent, has become the leader or is no voter.
     pub(crate) fn tick_relay(&mut self) {
         let timeout = relay_timeout(&self.config);
         self.relay.subscribers.retain(|_, subscriber| subscriber.tick(timeout));
@@ -56,7 +60,7 @@ impl Raft {
         }
     }
 
-    /// Switches to another source if `down` is the current one.
+    /// Makes a read replica get its entries from another follower if `down` is its current source.
     pub(crate) fn change_source_if(&mut self, down: NodeId) {
         if self.is_replica() && self.relay.source == down {
             self.change_source();
@@ -64,6 +68,9 @@ impl Raft {
     }
 
     /// Handles a replica's report that it has the log up to `commit` and subscribes to `source`.
+    ///
+    /// The source, a follower, starts or continues to relay entries. The leader only records the
+    /// replica's progress, and never acts as a source.
     pub(crate) fn handle_subscribe(&mut self, from: NodeId, source: NodeId, commit: Index) {
         let is_source = source == self.config.id;
         if let Some(mut leader) = self.as_leader() {
@@ -75,8 +82,8 @@ impl Raft {
         }
     }
 
-    /// Sends each subscriber the batches that are due. Only a follower with a leader is a source,
-    /// because any other node may be stale.
+    /// Relays committed entries to the read replicas that subscribe to this node. Only a follower
+    /// with a leader does so, because any other node may be stale.
     pub(crate) fn relay_entries(&mut self) {
         if self.role() != Role::Follower || self.leader().is_none() {
             self.relay.subscribers.clear();
@@ -89,7 +96,8 @@ impl Raft {
         }
     }
 
-    /// Appends and commits a batch from the source.
+    /// On a read replica, appends and commits a batch from its source, the follower that relays
+    /// committed entries to it. Subscribing again acknowledges the batch.
     pub(crate) fn handle_feed(
         &mut self,
         from: NodeId,
@@ -127,6 +135,8 @@ impl Raft {
         Ok(())
     }
 
+    /// Returns true if this node is a read replica: a non-voter that is configured to get its
+    /// entries from a follower.
     pub(crate) fn is_replica(&self) -> bool {
         self.relay.is_replica && !self.conf().is_voter(self.config.id)
     }
@@ -152,6 +162,8 @@ impl Raft {
         self.subscribe(self.relay.source);
     }
 
+    /// Asks the follower `to` to relay the entries after this read replica's commit index. The same
+    /// message renews the subscription and acknowledges earlier batches.
     fn subscribe(&mut self, to: NodeId) {
         // Without a leader, this node's term may be one that would depose the leader.
         if !to.is_none() && !self.leader().is_none() {

@@ -17,6 +17,9 @@ const RESET_TIMEOUTS: u32 = 3;
 impl Raft {
     /// Asks the `leader` of `term` to forget this node's progress. Returns false if this node is
     /// not a replica, or has asked for too long.
+    ///
+    /// This lets a read replica that lost its log catch up without an election. The request is a
+    /// rejection of index zero, which otherwise matches in every log.
     pub(crate) fn request_reset(&mut self, leader: NodeId, term: Term) -> bool {
         if !self.is_replica() {
             return false;
@@ -33,6 +36,9 @@ impl Raft {
 
     /// Returns the part of a heartbeat's `commit` index that this node can trust. The leader may
     /// still count on a replica's lost log, if another leader has confirmed the reset.
+    ///
+    /// A read replica that cannot verify `commit` keeps its own, and asks this leader to forget its
+    /// progress too. Any other node gets `commit` unchanged.
     pub(crate) fn trusted_commit(&mut self, leader: NodeId, commit: Index) -> Index {
         let term = self.ballot.term();
         let is_matched = self.log.last().term == term && commit <= self.log.last_index();

@@ -45,7 +45,7 @@ pub(crate) struct Subscriber {
     is_due: bool,
 }
 
-/// Returns the ticks after which a silent feed counts as broken.
+/// Returns the ticks of silence after which a follower's feed to a read replica counts as broken.
 pub(crate) fn relay_timeout(config: &Config) -> u32 {
     config.election_ticks / 2 + 1
 }
@@ -64,10 +64,12 @@ impl Subscriber {
             self.stuck_ticks = 0;
         }
 
+        // An idle read replica gets an empty batch as a keepalive.
         self.is_due = self.inflight.is_empty();
         self.silent_ticks <= timeout
     }
 
+    /// Records that the read replica is alive and has the log up to `commit`.
     pub(crate) fn acknowledge(&mut self, commit: Index) {
         self.silent_ticks = 0;
         if commit > self.acknowledged {
@@ -77,7 +79,10 @@ impl Subscriber {
         }
     }
 
-    /// Returns the next batch if one is due and the log still has its entries.
+    /// Returns the next committed entries to relay to this read replica, if a batch is due and the
+    /// log still has them.
+    ///
+    /// An empty batch is a keepalive. While a batch is in flight, only a large one may follow.
     pub(crate) fn next_batch(&mut self, log: &Log, config: &Config) -> Option<Body> {
         let prev_index = self.inflight.back().copied().unwrap_or(self.acknowledged);
         let pending = log.commit().0.checked_sub(prev_index.0)?;

@@ -99,7 +99,8 @@ pub struct WitnessResponse {
 }
 
 impl WitnessRecord {
-    /// Returns the record that accepts nothing.
+    /// Returns the record that rejects every request. It replaces a cluster's record when a member
+    /// is forced into a new cluster, so that no half of the old one can continue.
     #[must_use]
     pub fn tombstone() -> Self {
         Self { is_retired: true, ..Self::default() }
@@ -115,6 +116,8 @@ impl WitnessRecord {
         WitnessResponse { request, accepted, record }
     }
 
+    /// Returns whether the witness accepts `request`. It confirms a read unless it has seen a later
+    /// term, and changes the quorum (`Grant`, `Release`) only for a newer request than its last.
     fn accepts(&self, request: &WitnessRequest) -> bool {
         if self.is_retired {
             return false;
@@ -131,6 +134,8 @@ impl WitnessRecord {
     }
 
     /// Returns the record that results from accepting `request`.
+    ///
+    /// A grant lets half of the voters commit alone, and a release requires a majority again.
     fn after(&self, request: &WitnessRequest) -> Self {
         let WitnessRequest { from: vote, position, entry: committed, .. } = *request;
         let with_grant = |grant| Self { position, vote, grant, committed, is_retired: false };
@@ -148,6 +153,11 @@ impl WitnessRecord {
         }
     }
 
+    /// Returns true if the witness may cast the deciding vote for a candidate that has half of the
+    /// votes.
+    ///
+    /// It votes once per term, only for a candidate with every committed entry, and not if the
+    /// candidate has seen a newer record. A grant lets half of the voters commit alone.
     fn may_vote(&self, request: &WitnessRequest, candidacy: &Candidacy) -> bool {
         let own_term = self.position.term;
         let asked_term = request.position.term;

@@ -36,6 +36,8 @@ pub(crate) struct WriteQueue {
 
 impl WriteQueue {
     /// Creates an empty queue with the restored hard state.
+    ///
+    /// The disk counts as stalled once a write has been in flight for `stall_ticks`.
     pub(crate) fn new(durable: HardState, stall_ticks: u32) -> Self {
         Self {
             last_number: 0,
@@ -47,6 +49,7 @@ impl WriteQueue {
         }
     }
 
+    /// Advances the clock by which a stalled write is detected.
     pub(crate) fn tick(&mut self) {
         self.ticks = self.ticks.saturating_add(1);
     }

@@ -51,6 +51,8 @@ impl Leader<'_> {
         Ok(())
     }
 
+    /// Returns true if `proposal` removes a responsive voter while no majority keeps up, in a group
+    /// with a witness. Such an entry could not commit, and would block all later ones.
     fn removes_needed_voter(&self, proposal: &Proposal) -> bool {
         proposal.kind == EntryKind::ConfChange
             && self.quorum().removes_needed_voter(&proposal.data, |node| self.keeps_up(node))

@@ -37,6 +37,8 @@ impl Leader<'_> {
     }
 
     /// Returns true if the leader and the requesting follower are a majority.
+    ///
+    /// The request itself then confirms the leadership, so the read needs no heartbeat round.
     fn confirms_own_read(&self, from: NodeId) -> bool {
         let id = self.config.id;
         // A follower that is being probed needs the heartbeat, because it resumes the appends.
@@ -53,7 +55,8 @@ impl Leader<'_> {
         if self.log.term(commit) == Some(self.term) { Some(commit) } else { None }
     }
 
-    /// Starts a round for the postponed reads, if there is a read index.
+    /// Starts one heartbeat round to confirm the queued reads, unless this leader has yet to commit
+    /// an entry in its term.
     pub(crate) fn start_postponed_reads(&mut self) {
         if !self.state.reads.has_postponed() {
             return;

@@ -69,10 +69,13 @@ impl Leader<'_> {
         index: Index,
         reject: Option<Rejection>,
     ) {
+        // Index zero matches in every log. A read replica rejects it to report a lost log.
         if reject.is_some() && index == Index::ZERO {
             return self.reset_learner(from);
         }
 
+        // A blank follower has no entry from an elected leader. With a witness, it gets none until
+        // this leader has committed, or it could be elected with a partial log.
         let is_blank = reject.is_some_and(|rejection| rejection.hint_term.is_blank());
         let is_held_back = is_blank && self.quorum().holds_back_blank(from, self.term);
         let hint = reject.map(|it| self.probe_hint(it));
@@ -104,11 +107,14 @@ impl Leader<'_> {
             *progress = new;
         }
 
+        // An empty feed at index zero confirms the reset.
         let entries = Vec::new();
         self.send(node, Body::Feed { prev_index: Index::ZERO, prev_term: Term::ZERO, entries });
     }
 
     /// Handles a read replica's report that a follower has fed it the log up to `commit`.
+    ///
+    /// While the replica keeps up, each report pauses the leader's own appends to it.
     pub(crate) fn handle_relay_report(&mut self, from: NodeId, commit: Index) {
         let available = self.log.first_index();
         let timeout = relay_timeout(self.config);
@@ -230,6 +236,8 @@ impl Leader<'_> {
         true
     }
 
+    /// Queues a snapshot message, whose data the driver adds, and pauses appends to `to`. Returns
+    /// false if nothing was sent.
     fn send_snapshot(&mut self, to: NodeId) -> bool {
         // The driver builds the snapshot from the applied state, and cannot build an older one.
         let index = self.log.applied();

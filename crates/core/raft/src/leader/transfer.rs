@@ -44,6 +44,8 @@ impl Leader<'_> {
 
     /// Sends `TimeoutNow` to `node` if it is the transferee and has the leader's whole log. With a
     /// shorter log it could lose the election and leave the group without a leader.
+    ///
+    /// `at_once` is true if the transfer has just started, and only affects the logged notice.
     pub(super) fn transfer_if_caught_up(&mut self, node: NodeId, at_once: bool) {
         let Some(progress) = self.state.progress.get(&node) else { return };
         let is_transferee = self.state.transfer.is_some_and(|it| it.to == node);
