@@ -55,6 +55,7 @@ impl Raft {
 
         // A node that cannot campaign must also notice that its leader is gone.
         if self.role() == Role::Follower {
+            self.suspect(self.leader());
             self.role.become_follower(NodeId::NONE);
         }
         if self.is_promotable() {
@@ -111,6 +112,9 @@ impl Raft {
     /// Accepts `from` as the leader of the current term and restarts the election timer.
     pub(crate) fn follow(&mut self, from: NodeId) -> Result<(), StepError> {
         self.failover = None;
+        // Followers exchange no messages, so this node would not learn that a suspect is back.
+        self.suspects.clear();
+
         match self.role() {
             // A term has only one leader, so either this message or this node's election is
             // invalid.
@@ -270,10 +274,12 @@ impl Raft {
         (vote.is_none() && self.leader().is_none()) || vote == node
     }
 
+    /// Returns true if this node's log has no entry from an elected leader: it is new or was wiped.
     pub(crate) fn is_blank(&self) -> bool {
         self.log.last().term.is_blank()
     }
 
+    /// Returns true if this node is a voter that is fit to become the leader.
     fn is_promotable(&self) -> bool {
         let is_voter = self.conf().is_voter(self.config.id);
         is_voter && self.can_vote() && !self.log.is_installing() && !self.writes.is_stalled()
@@ -298,7 +304,6 @@ impl Raft {
             return;
         }
 
-        self.seen_up.clear();
         self.outbox.notice(Notice::ElectionStarted { term: self.ballot.term() });
         match campaign {
             Campaign::Pre => self.start_pre_vote(),
@@ -326,6 +331,8 @@ impl Raft {
         self.count_vote(self.config.id, true);
     }
 
+    /// Becomes a candidate in the next term. `transfer` marks an election that the leader asked
+    /// for, in which the voters ignore its lease.
     pub(crate) fn request_votes(&mut self, transfer: bool) {
         assert!(self.can_vote(), "a node that lost its log does not campaign");
 
@@ -407,6 +414,12 @@ impl Raft {
         if let Some(mut leader) = self.as_leader() {
             leader.begin_term();
             leader.reset_grants();
+        }
+
+        // A missing vote is no evidence, because the witness can vote sooner than a healthy voter.
+        // Excluding that voter would leave the cluster unable to survive the loss of this node.
+        for voter in std::mem::take(&mut self.suspects) {
+            self.suspect(voter);
         }
 
         let term = self.ballot.term();

@@ -21,10 +21,7 @@ impl Raft {
     /// refuses a new one. Wrong reports are safe.
     pub fn report_down(&mut self, id: NodeId) {
         self.change_source_if(id);
-        self.seen_up.retain(|&node| node != id);
-        if let Some(mut leader) = self.as_leader() {
-            leader.handle_down(id);
-        }
+        self.suspect(id);
 
         let is_own_leader = self.role() == Role::Follower && !id.is_none() && self.leader() == id;
         if !is_own_leader || !self.conf().is_voter(self.config.id) {
@@ -38,6 +35,16 @@ impl Raft {
         self.role.become_follower(NodeId::NONE);
         // Use a pre-vote even if it is disabled: a higher term would depose a healthy leader.
         self.start_campaign(Campaign::Pre);
+    }
+
+    /// Records evidence that `id` is down. A leader stops waiting for it, and any other node
+    /// remembers it in case it is elected.
+    pub(crate) fn suspect(&mut self, id: NodeId) {
+        if let Some(mut leader) = self.as_leader() {
+            leader.handle_down(id);
+        } else if self.conf().is_voter(id) {
+            self.suspects.insert(id);
+        }
     }
 
     /// Repeats the pre-vote on every tick, because requests may be lost.

@@ -16,10 +16,13 @@ pub(crate) struct Pace {
 }
 
 impl Pace {
+    /// Starts to measure how long the follower takes to store the entries up to `mark`.
     pub(crate) fn new(mark: Index) -> Self {
         Self { mark, ..Self::default() }
     }
 
+    /// Counts a tick. Once the follower has responded and stored the marked index, keeps the
+    /// duration and starts the next measurement at the leader's `last_index`.
     pub(crate) fn tick(&mut self, match_index: Index, last_index: Index) {
         self.ticks = self.ticks.saturating_add(1);
         if self.has_responded && match_index >= self.mark {

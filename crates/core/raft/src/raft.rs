@@ -11,6 +11,8 @@
 //! - A leader only appends to its log and never modifies existing entries.
 //! - Behavior depends only on the inputs and the seed.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use crate::ballot::Ballot;
@@ -52,8 +54,9 @@ pub struct Raft {
     pub(crate) lost_log: LostLog,
     /// The election in progress because the leader is down, if any.
     pub(crate) failover: Option<Failover>,
-    /// The nodes that have shown themselves to be up during this node's latest campaign.
-    pub(crate) seen_up: Vec<NodeId>,
+    /// The voters that were reported down or timed out since this node last heard from a leader,
+    /// and have sent nothing since. If elected, it does not wait for them. Empty on a leader.
+    pub(crate) suspects: BTreeSet<NodeId>,
     pub(crate) relay: RelayState,
     pub(crate) witness: Option<WitnessLink>,
     /// Storage writes in flight.
@@ -99,7 +102,7 @@ impl Raft {
             membership: ActiveConf::new(conf),
             lost_log: LostLog::restored(lost_log, hard_state.term),
             failover: None,
-            seen_up: Vec::new(),
+            suspects: BTreeSet::new(),
             relay: RelayState::default(),
             witness: None,
             writes: WriteQueue::new(hard_state, config.election_ticks),
@@ -127,6 +130,7 @@ impl Raft {
     pub fn step(&mut self, message: Message) -> Result<(), StepError> {
         validate::message(&message, self.config.id)?;
         let Message { to: _, from, term, body } = message;
+        self.suspects.remove(&from);
         if let LostLog::Listening { known } = self.lost_log {
             self.start_refilling(known, from, term, &body);
             return Ok(());
@@ -142,11 +146,7 @@ impl Raft {
         if term != Term::ZERO && !self.check_term(from, term, &body) {
             return Ok(());
         }
-        self.dispatch(from, term, body)?;
-
-        // This follows the dispatch, because the message may have started the campaign.
-        self.note_up(from);
-        Ok(())
+        self.dispatch(from, term, body)
     }
 
     /// Proposes payloads to be appended all together or not at all. Success does not guarantee that

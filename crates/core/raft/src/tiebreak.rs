@@ -31,6 +31,8 @@ impl Raft {
     }
 
     /// Processes the outcome of a request in [`Ready::witness`](crate::Ready::witness).
+    ///
+    /// A candidate asks only when it has half of the votes, so the witness's vote decides its poll.
     pub fn step_witness(&mut self, response: &WitnessResponse) {
         let WitnessResponse { request, accepted, record } = response;
         let is_usable =
@@ -53,9 +55,7 @@ impl Raft {
                 (WitnessCall::PreVote(_), Role::PreCandidate) if asked == term.next() => {
                     self.request_votes(false);
                 }
-                (WitnessCall::Vote(candidacy), Role::Candidate) if asked == term => {
-                    self.become_leader_of_half(&candidacy.half);
-                }
+                (WitnessCall::Vote(_), Role::Candidate) if asked == term => self.become_leader(),
                 _ => {}
             }
         }
@@ -88,30 +88,5 @@ impl Raft {
         };
         let position = WitnessPosition { term, serial: 0 };
         self.outbox.ask_witness(link.request(position, self.log.last(), call));
-    }
-
-    /// Records that `node` is up, if it is a voter and this node is campaigning.
-    pub(crate) fn note_up(&mut self, node: NodeId) {
-        let is_campaigning = matches!(self.role(), Role::PreCandidate | Role::Candidate);
-        if is_campaigning && self.conf().is_voter(node) && !self.seen_up.contains(&node) {
-            self.seen_up.push(node);
-        }
-    }
-
-    /// Becomes the leader with the votes of `half`, and assumes that the voters that were silent
-    /// during the campaign are down.
-    ///
-    /// The witness can vote sooner than a healthy voter. Excluding that voter would leave the
-    /// cluster unable to survive the loss of this node.
-    fn become_leader_of_half(&mut self, half: &[NodeId]) {
-        let seen_up = std::mem::take(&mut self.seen_up);
-        self.become_leader();
-
-        let mut leader = self.as_leader().expect("the node has just become the leader");
-        for &voter in &leader.conf.voters {
-            if !half.contains(&voter) && !seen_up.contains(&voter) {
-                leader.handle_down(voter);
-            }
-        }
     }
 }

@@ -65,6 +65,8 @@ impl WitnessLink {
         WitnessRequest { name: self.name, from: self.own, sent_at: self.now, position, entry, call }
     }
 
+    /// Remembers the record in `response` unless a newer one was seen, and the request's duration.
+    /// A rejected write has only read the record.
     pub(crate) fn observe(&mut self, response: &WitnessResponse) {
         let WitnessResponse { request, accepted, record } = response;
         self.is_retired |= record.is_retired;

@@ -63,6 +63,8 @@ struct QuorumChoice {
 }
 
 impl GrantState {
+    /// Chooses `half` as the quorum, or a majority for `None`. The previous grant is no longer
+    /// used, and a request to the witness becomes due.
     fn choose(&mut self, half: Option<Vec<NodeId>>) {
         let after_serial = self.serial;
         self.choice =
@@ -78,13 +80,15 @@ impl Leader<'_> {
         self.state.grants.choose(None);
     }
 
-    /// Stops counting on a follower whose process is gone.
+    /// Stops counting on a follower that seems to be down, until it keeps up again.
     pub(crate) fn handle_down(&mut self, node: NodeId) {
         if let Some(progress) = self.follower_mut(node) {
             progress.pace.assume_down();
         }
     }
 
+    /// Advances the timers of the requests to the witness. Schedules a request if the committed
+    /// entry in its record is outdated.
     pub(super) fn tick_grants(&mut self) {
         let GrantState { choice, reported, reported_ticks, confirm_ticks, .. } =
             &mut self.state.grants;
@@ -140,6 +144,8 @@ impl Leader<'_> {
         }
     }
 
+    /// Asks the witness to record the chosen quorum: a grant for a half, or a release for a
+    /// majority. Excluded voters accumulate, because an earlier request may still succeed.
     fn request_choice(&mut self) {
         let interval = self.request_interval();
         let grants = &mut self.state.grants;
@@ -161,6 +167,8 @@ impl Leader<'_> {
         self.ask_witness(self.state.grants.serial, call);
     }
 
+    /// Asks the witness to confirm the current read round, if reads wait for it and no such request
+    /// is in flight.
     fn request_confirmation(&mut self) {
         let round = self.state.reads.round();
         let grants = &mut self.state.grants;
@@ -171,6 +179,8 @@ impl Leader<'_> {
         }
     }
 
+    /// Sends `call` with the last committed entry. `serial` orders this term's grants and releases,
+    /// and is 0 for a call that only reads the record.
     fn ask_witness(&mut self, serial: u64, call: WitnessCall) {
         let link = self.witness.expect("only a leader with a witness sends requests");
         let index = self.log.commit();

@@ -1,9 +1,9 @@
-//! A group whose messages take no time, and whose syncs and witness take a fixed time.
+//! A group whose messages, syncs and witness take a fixed time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quoin_raft::{ConfState, Role, Term, WitnessRecord, WitnessRequest};
+use quoin_raft::{ConfState, Message, Role, Term, WitnessRecord, WitnessRequest};
 
 use crate::harness::{Member, config, decode_conf_change};
 
@@ -17,6 +17,9 @@ pub(crate) struct Group {
     pub(crate) latency: u64,
     /// The ticks that one sync takes.
     pub(crate) sync_ticks: u64,
+    /// The ticks that a message from or to each of these members takes. Others take no time.
+    pub(crate) distances: BTreeMap<usize, u64>,
+    messages: Vec<(u64, Message)>,
     /// When each member's running sync completes, and the number of the last write that it covers.
     syncs: BTreeMap<usize, (u64, u64)>,
     requests: Vec<(u64, WitnessRequest)>,
@@ -38,6 +41,8 @@ impl Group {
             record: WitnessRecord::default(),
             latency,
             sync_ticks: 0,
+            distances: BTreeMap::new(),
+            messages: Vec::new(),
             syncs: BTreeMap::new(),
             requests: Vec::new(),
             now: 0,
@@ -106,7 +111,6 @@ impl Group {
     /// Returns false if nothing was left to do.
     fn deliver(&mut self) -> bool {
         let mut is_busy = false;
-        let mut messages = Vec::new();
         for at in self.running() {
             self.members[at].drive();
             is_busy |= self.sync(at);
@@ -114,14 +118,18 @@ impl Group {
             while member.apply().is_some() {
                 is_busy = true;
             }
-            messages.append(&mut member.outbox);
+            for message in member.outbox.drain(..) {
+                let ends = [at, message.to.0 as usize - 1];
+                let ticks: u64 = ends.iter().filter_map(|end| self.distances.get(end)).sum();
+                self.messages.push((self.now + ticks, message));
+            }
             for request in member.witness.drain(..) {
                 let operations = if request.call.is_write() { 2 } else { 1 };
                 self.requests.push((self.now + operations * self.latency, request));
             }
         }
 
-        for message in messages {
+        for (_, message) in self.messages.extract_if(.., |(due, _)| *due <= self.now) {
             let at = message.to.0 as usize - 1;
             if !self.down.contains(&at) {
                 self.members[at].raft.step(message).unwrap();

@@ -18,6 +18,15 @@ fn alone() -> Group {
     group
 }
 
+fn assert_second_is_elected_without_a_grant(group: &mut Group) {
+    for _ in 0..20 {
+        group.run(1);
+        assert_eq!(group.record.grant, None);
+    }
+    assert_eq!(group.leader(), Some(1));
+    assert_eq!(group.record.vote, NodeId(2));
+}
+
 #[test]
 fn failover_takes_one_election_at_any_latency() {
     for voters in [&[1, 2][..], &[1, 2, 3, 4]] {
@@ -43,12 +52,82 @@ fn voter_that_is_slower_than_the_witness_is_not_excluded() {
         let mut group = pair();
         group.sync_ticks = 1;
         elect(&mut group);
-        for _ in 0..20 {
-            group.run(1);
-            assert_eq!(group.record.grant, None);
+        assert_second_is_elected_without_a_grant(&mut group);
+    }
+}
+
+#[test]
+fn distant_voter_is_not_excluded_after_a_restart_of_both() {
+    let mut group = pair();
+    group.distances.insert(0, 1);
+    (0..2).for_each(|at| group.restart(at));
+    group.members[1].raft.campaign();
+    assert_second_is_elected_without_a_grant(&mut group);
+}
+
+/// Followers exchange no messages, so none learns that another is back after a rolling restart.
+#[test]
+fn transfer_excludes_no_distant_followers_that_were_once_down() {
+    let mut group = Group::start(&conf(&[1, 2, 3, 4], &[]), 0);
+    group.distances = [(2, 1), (3, 1)].into();
+    group.members[1].raft.report_down(NodeId(3));
+    group.members[1].raft.report_down(NodeId(4));
+    group.run(5);
+
+    group.members[0].raft.transfer_leader(NodeId(2));
+    assert_second_is_elected_without_a_grant(&mut group);
+}
+
+#[test]
+fn former_leader_that_responds_in_the_campaign_is_not_excluded() {
+    let mut group = pair();
+    group.sync_ticks = 1;
+    group.restart(0);
+    group.members[1].raft.report_down(NodeId(1));
+    assert_second_is_elected_without_a_grant(&mut group);
+}
+
+#[test]
+fn new_leader_does_not_wait_for_voters_that_were_reported_down() {
+    for voters in [&[1, 2][..], &[1, 2, 3, 4]] {
+        let mut group = Group::start(&conf(voters, &[]), 0);
+        let half = voters.len() / 2;
+        group.down.extend(0..half);
+        for survivor in &mut group.members[half..] {
+            voters[..half].iter().for_each(|id| survivor.raft.report_down(NodeId(*id)));
         }
-        assert_eq!(group.leader(), Some(1));
-        assert_eq!(group.record.vote, NodeId(2));
+
+        group.run(1);
+        assert!(group.record.grant.is_some(), "{voters:?}");
+    }
+}
+
+#[test]
+fn new_leader_does_not_wait_for_the_leader_that_timed_out() {
+    let mut group = pair();
+    group.down.insert(0);
+    for _ in 0..20 {
+        group.run(1);
+        assert_eq!(group.record.grant.is_some(), group.leader().is_some());
+    }
+    assert_eq!(group.leader(), Some(1));
+}
+
+/// Neither has evidence about the other, so the winner waits while the other can still depose it.
+#[test]
+fn members_that_restart_in_a_partition_settle_on_one_leader() {
+    for latency in [0, 1, 5, 6, 20, 100] {
+        for head_start in 0..20 {
+            let mut group = Group::start(&conf(&[1, 2], &[]), latency);
+            group.distances.insert(0, 1_000_000);
+            group.down.insert(1);
+            group.restart(0);
+            group.run(head_start);
+            group.restart(1);
+
+            group.run(60 + 20 * latency);
+            assert!(group.commits(), "{head_start} ticks apart at {latency}");
+        }
     }
 }
 
