@@ -60,8 +60,7 @@ fn crashes_at_rare_moments_cause_no_violation() {
     }
     // Its disk stops while it sends or installs a snapshot.
     [5540, 5605].into_iter().for_each(|seed| report.run_witness(seed, None, false));
-    let scripts: Vec<String> = report.failed.iter().map(script).collect();
-    assert!(scripts.is_empty(), "{}", scripts.concat());
+    assert_clean(&report);
 }
 
 /// A sole member needs no ticks while a v2 key is due, or while its alarm can be disarmed.
@@ -69,8 +68,7 @@ fn crashes_at_rare_moments_cause_no_violation() {
 fn idle_member_runs_its_periodic_tasks() {
     let mut report = SuiteReport::default();
     [421, 577].into_iter().for_each(|seed| report.run_finite_disk(seed, None, false));
-    let scripts: Vec<String> = report.failed.iter().map(script).collect();
-    assert!(scripts.is_empty(), "{}", scripts.concat());
+    assert_clean(&report);
 }
 
 /// A member crashes while it sets the marker of a NOSPACE alarm.
@@ -78,8 +76,7 @@ fn idle_member_runs_its_periodic_tasks() {
 fn crash_before_the_marker_raises_no_alarm() {
     let mut report = SuiteReport::default();
     report.run_finite_disk(1552, None, false);
-    let scripts: Vec<String> = report.failed.iter().map(script).collect();
-    assert!(scripts.is_empty(), "{}", scripts.concat());
+    assert_clean(&report);
 }
 
 /// One of four voters has never had an entry, another loses its log, and a change is pending.
@@ -87,8 +84,7 @@ fn crash_before_the_marker_raises_no_alarm() {
 fn witness_does_not_cost_the_vote_of_a_new_voter() {
     let mut report = SuiteReport::default();
     [1630, 4203].into_iter().for_each(|seed| report.run_witness(seed, None, false));
-    let scripts: Vec<String> = report.failed.iter().map(script).collect();
-    assert!(scripts.is_empty(), "{}", scripts.concat());
+    assert_clean(&report);
 }
 
 /// In this seed, a member becomes idle on a full disk while its watch hub has queued views.
@@ -96,6 +92,11 @@ fn witness_does_not_cost_the_vote_of_a_new_voter() {
 fn idle_member_frees_the_files_of_old_views() {
     let mut report = SuiteReport::default();
     report.run_finite_disk(3917, None, false);
+    assert_clean(&report);
+}
+
+#[track_caller]
+fn assert_clean(report: &SuiteReport) {
     let scripts: Vec<String> = report.failed.iter().map(script).collect();
     assert!(scripts.is_empty(), "{}", scripts.concat());
 }
