@@ -438,14 +438,36 @@ fn alarm_gauge_is_set_while_the_alarm_is_raised() {
     assert_eq!((alarm("NOSPACE"), alarm("CORRUPT")), (0.0, 0.0));
     let id = page(&url).families["etcd_server_id"].samples[0].1["server_id"].clone();
     let member_id = u64::from_str_radix(&id, 16).expect("a hexadecimal ID");
-    let (action, alarm_type) = (AlarmAction::Activate.into(), AlarmType::Nospace.into());
-    let raise = AlarmRequest { action, member_id, alarm: alarm_type };
-    let raised = runtime()
-        .block_on(async { rpc::maintenance(rpc::channel(&url, CALL_TIMEOUT)).alarm(raise).await });
-    raised.expect("an alarm");
+    raise_alarm(&url, member_id, AlarmType::Nospace);
     assert_eq!((alarm("NOSPACE"), alarm("CORRUPT")), (1.0, 0.0));
     ctl.ok(&["alarm", "disarm"]);
     assert_eq!(alarm("NOSPACE"), 0.0);
+}
+
+/// The corruption check raises its alarm for the ID 0 if no majority agrees, and an alarm outlives
+/// the removal of its member. Both stop writes.
+#[test]
+fn alarm_gauge_includes_alarms_of_no_current_member() {
+    let (cluster, url) = alone(&programs::subject_etcd(), "metrics-other-alarm", &[]);
+    let ctl = Etcdctl::new(&programs::subject_etcdctl(), &cluster.endpoints());
+    for (member_id, kind) in [(0, AlarmType::Corrupt), (0xabc, AlarmType::Nospace)] {
+        let id = format!("{member_id:x}");
+        let labels = [("alarm_type", kind.as_str_name()), ("server_id", id.as_str())];
+        let gauge = || page(&url).values("etcd_debugging_server_alarms", &labels);
+
+        raise_alarm(&url, member_id, kind);
+        assert_eq!(gauge(), [1.0]);
+        ctl.ok(&["alarm", "disarm"]);
+        assert!(gauge().is_empty());
+    }
+}
+
+fn raise_alarm(url: &str, member_id: u64, kind: AlarmType) {
+    let action = AlarmAction::Activate.into();
+    let raise = AlarmRequest { action, member_id, alarm: kind.into() };
+    let raised = runtime()
+        .block_on(async { rpc::maintenance(rpc::channel(url, CALL_TIMEOUT)).alarm(raise).await });
+    raised.expect("an alarm");
 }
 
 /// `etcdctl check datascale` reads the member's memory use from `/metrics`, before and after its

@@ -1,6 +1,8 @@
 //! The `etcd_server_*` metrics (identity, consensus, requests and health), `etcd_cluster_version`,
 //! and the metrics of the `/metrics` handler itself.
 
+use std::collections::BTreeSet;
+
 use quoin_api::etcdserverpb::AlarmType;
 use quoin_config::version;
 use quoin_metrics::{MetricKind, MetricsPage};
@@ -174,14 +176,18 @@ impl Exporter {
     fn write_alarms(&self, page: &mut MetricsPage, sample: &ScrapeSample) {
         // `None` selects the alarms of all types.
         let raised = sample.view.alarms(AlarmType::None);
+        // An alarm can also name a removed member, or the whole cluster by the ID 0.
+        let mut member_ids: BTreeSet<u64> = raised.iter().map(|alarm| alarm.member_id).collect();
+        member_ids.extend(sample.view.membership().members().map(|member| member.id));
+
         let help = "Whether an alarm is active, by member and type.";
         let mut family = page.family(MetricKind::Gauge, "etcd_debugging_server_alarms", help);
-        for member in sample.view.membership().members() {
+        for member_id in member_ids {
             for kind in ALARMS {
                 let is_raised = raised
                     .iter()
-                    .any(|alarm| alarm.member_id == member.id && alarm.alarm() == kind);
-                let id = id_text(member.id);
+                    .any(|alarm| alarm.member_id == member_id && alarm.alarm() == kind);
+                let id = id_text(member_id);
                 let labels = [("alarm_type", kind.as_str_name()), ("server_id", id.as_str())];
                 family.sample(&labels, f64::from(is_raised));
             }
