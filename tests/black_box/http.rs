@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use quoin_tests::cluster::Member;
-use quoin_tests::http::{Connection, Framing, Request};
+use quoin_tests::http::{Connection, Framing, Request, websocket};
 use quoin_tests::programs::{reference_etcd, subject_etcd};
 use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
@@ -178,4 +178,19 @@ fn cross_origin_writes_are_rejected() {
         assert!(!is_refused(&[("Origin", "http://h:1")]), "the console");
         assert!(!is_refused(&[("Origin", "https://proxy"), ("Sec-Fetch-Site", "same-origin")]));
     }
+}
+
+/// A proxy has rewritten `Host`, so only `Sec-Fetch-Site` shows that the origin is the same.
+#[test]
+fn same_origin_websocket_works_behind_a_proxy() {
+    let (_server, url, _dir) = start(&subject_etcd(), &["--cors=http://a:1"]);
+    let request = Request::new("GET", "/v3/kv/put")
+        .header("Connection", "Upgrade")
+        .header("Origin", "https://proxy")
+        .header("Sec-Fetch-Site", "same-origin");
+
+    let mut socket = websocket(&url, request);
+    socket.send(tungstenite::Message::text(r#"{"key":"aw=="}"#)).unwrap();
+    let response = socket.read().unwrap().to_string();
+    assert!(response.contains(r#""revision":"2""#), "{response}");
 }

@@ -24,7 +24,7 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::{Buf as _, Bytes, BytesMut};
 use futures_util::{SinkExt as _, StreamExt as _};
 use http::header::{
-    AUTHORIZATION, CONNECTION, COOKIE, HOST, HeaderName, HeaderValue, ORIGIN, SEC_WEBSOCKET_KEY,
+    AUTHORIZATION, CONNECTION, COOKIE, HOST, HeaderName, HeaderValue, SEC_WEBSOCKET_KEY,
     SEC_WEBSOCKET_PROTOCOL, SEC_WEBSOCKET_VERSION, UPGRADE,
 };
 use http::{HeaderMap, Method as HttpMethod, Request, StatusCode};
@@ -171,12 +171,10 @@ impl Http1Connection {
         *request.method_mut() = HttpMethod::POST;
         *request.uri_mut() = head.target.clone();
 
-        let kept = [HOST, ORIGIN].into_iter().filter_map(|name| {
-            let value = head.headers.get(&name).cloned();
-            value.map(|value| (name, value))
-        });
+        // The handshake has passed the origin check, so the request carries no `Origin`.
+        let host = head.headers.get(HOST).map(|host| (HOST, host.clone()));
         let token = authorization(&head.headers).map(|token| (AUTHORIZATION, token));
-        request.headers_mut().extend(kept.chain(token));
+        request.headers_mut().extend(host.into_iter().chain(token));
 
         request.extensions_mut().insert(self.caller.clone());
         // Charge partial requests to the connection's budget, as for plain HTTP.
