@@ -156,7 +156,8 @@ impl PendingReply {
     }
 
     /// Builds the response from the state that the entry saw, regardless of later writes. An error
-    /// means that stored data is unreadable or corrupt; the entry still took effect.
+    /// means that stored data is unreadable or corrupt, or that a range has an invalid sort option.
+    /// The entry still took effect.
     pub fn build(&self) -> Result<EntryReply, Error> {
         let mut budget = ReadBudget::UNLIMITED;
         self.build_within(&mut budget).map(Option::unwrap_or_default)

@@ -214,7 +214,7 @@ impl TrustStore {
 
 impl fmt::Debug for TrustStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Trusted").field("certificates", &self.certificates.len()).finish()
+        f.debug_struct("TrustStore").field("certificates", &self.certificates.len()).finish()
     }
 }
 

@@ -101,7 +101,9 @@ impl LeaseRouter {
 
 impl std::fmt::Debug for LeaseRouter {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Leases").field("patience", &self.retry_timeout).finish_non_exhaustive()
+        f.debug_struct("LeaseRouter")
+            .field("retry_timeout", &self.retry_timeout)
+            .finish_non_exhaustive()
     }
 }
 

@@ -150,7 +150,7 @@ pub async fn cluster_version(peer_versions: Arc<PeerVersions>) {
         let is_leader = member.is_leader();
         let others = peer_versions.poll_peers(is_leader).await;
         if is_leader {
-            raise_version(member, &others).await;
+            update_cluster_version(member, &others).await;
         }
 
         // A new leader polls immediately, because a new cluster has no version until it does.
@@ -175,7 +175,7 @@ fn poll_interval(peer_versions: &PeerVersions) -> Duration {
 
 /// Proposes a new cluster version if one is due: the initial one, a higher one that all members
 /// support, or the lower target of a downgrade. Runs on the leader.
-async fn raise_version(member: &NodeHandle, others: &VersionsByPeer) {
+async fn update_cluster_version(member: &NodeHandle, others: &VersionsByPeer) {
     let (current, target) = {
         let view = member.view();
         (view.membership().version(), downgrade::target(view.membership()))

@@ -139,6 +139,8 @@ pub(super) async fn defragment(
     Ok(DefragmentResponse { header: None })
 }
 
+/// Returns the hash of `HashKV` at the current revision. Unlike etcd's, it omits leases, users and
+/// membership.
 pub(super) async fn hash(
     services: &Arc<Services>,
     _: HashRequest,

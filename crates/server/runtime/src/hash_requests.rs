@@ -34,7 +34,7 @@ impl NodeHandle {
         hash_with_permit(&HASHING, || self.view(), revision, histogram).await
     }
 
-    /// Returns the hash of the whole store, and the view that was hashed.
+    /// Returns the hash of the v3 keys and their history, and the view that was hashed.
     ///
     /// # Errors
     /// Fails if no permit becomes free in time.

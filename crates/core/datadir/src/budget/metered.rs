@@ -38,6 +38,7 @@ impl MeteredFs {
 }
 
 impl FileSystem for MeteredFs {
+    /// Charges the budget nothing, but may use its reserve on a full disk.
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         self.add_name(|fs| fs.create_dir_all(path))
     }

@@ -190,7 +190,8 @@ impl DbRows {
         rows
     }
 
-    /// Returns the rows of the buckets that sort after `lease`: members, removed IDs and `meta`.
+    /// Returns the last rows of an exported etcd database, from the buckets that sort after
+    /// `lease`: members, removed IDs and `meta`.
     fn after_leases(&self) -> Vec<DbRow> {
         let membership = self.view.membership();
         let members = membership.members();

@@ -75,7 +75,7 @@ pub struct WrittenCheckpoint {
 
 impl fmt::Debug for WrittenCheckpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Written").field("id", &self.id).finish_non_exhaustive()
+        f.debug_struct("WrittenCheckpoint").field("id", &self.id).finish_non_exhaustive()
     }
 }
 

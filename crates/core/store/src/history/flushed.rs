@@ -51,7 +51,8 @@ impl FlushedSegments {
         Self { view, moved, segments, next: Revision::default() }
     }
 
-    /// Returns whether the chunk that starts at revision `first` is already installed.
+    /// Returns whether the chunk that starts at revision `first` already points to the new segment
+    /// files. Such a chunk must not merge with one that does not.
     pub(super) fn has_passed(&self, first: Revision) -> bool {
         first < self.next
     }

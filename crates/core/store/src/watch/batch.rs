@@ -284,7 +284,7 @@ impl EventBatch {
     }
 
     /// Removes and returns the deliveries of the watchers that match `is_taken`, sorted by watcher
-    /// and event.
+    /// and event, so that several revisions for one watcher can share a response.
     pub(super) fn take_sorted(
         &mut self,
         is_taken: impl Fn(WatcherSlot) -> bool,

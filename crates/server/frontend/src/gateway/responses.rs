@@ -25,7 +25,7 @@ const STREAM_BUFFER_BYTES: usize = 5 << 20;
 /// The header in which etcd's gateway forwards the gRPC content type.
 const CONTENT: HeaderName = HeaderName::from_static("grpc-metadata-content-type");
 
-/// Converts a gRPC response to JSON. The permit is held until the response has been sent.
+/// Converts a gRPC response to JSON. A body that is streamed holds the permit until it is dropped.
 ///
 /// Waits for the first output, so that an early error sets the HTTP status. A small unary response
 /// is buffered completely, and gets a `Content-Length`.

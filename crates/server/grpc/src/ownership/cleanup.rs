@@ -90,6 +90,8 @@ impl Drop for KeyCleanup {
 impl WrittenKey {
     /// Deletes the key of a failed `Lock` or `Campaign`. Retries on failure, because the lease may
     /// stay alive, and the key would then block all other contenders.
+    ///
+    /// Revokes the call's own lease if it has one, and otherwise deletes only an unchanged key.
     async fn remove(self) {
         if self.try_remove(&self.client).await.is_ok() {
             return;

@@ -396,7 +396,7 @@ impl RpcSlot {
 
 impl std::fmt::Debug for RpcSlot {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("Place").field("stream", &self.stream).finish_non_exhaustive()
+        formatter.debug_struct("RpcSlot").field("stream", &self.stream).finish_non_exhaustive()
     }
 }
 
@@ -431,7 +431,7 @@ enum RpcPhase {
 
 impl std::fmt::Debug for RunningRpc {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("Running").field("place", &self.slot).finish_non_exhaustive()
+        formatter.debug_struct("RunningRpc").field("slot", &self.slot).finish_non_exhaustive()
     }
 }
 
