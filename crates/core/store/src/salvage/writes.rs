@@ -25,7 +25,8 @@ impl EntryWrites {
             puts: request.put.into_iter().collect(),
             deletes: request.delete_range.into_iter().collect(),
             revoked: request.lease_revoke.map(|revoke| revoke.id),
-            is_conditional: false,
+            // A lost entry may have detached a key from the lease.
+            is_conditional: request.lease_revoke.is_some(),
             keeps_revision: request.lease_grant.is_some()
                 || request.lease_checkpoint.is_some()
                 || request.compaction.is_some()

@@ -26,6 +26,7 @@ mod extremes;
 mod model;
 mod random;
 mod replies;
+mod salvage;
 
 /// Applies a request as the next entry.
 fn apply(store: &mut Store, request: InternalRaftRequest) -> Result<EntryReply, Error> {
