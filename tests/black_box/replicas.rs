@@ -6,6 +6,7 @@ use quoin_tests::checker::check;
 use quoin_tests::cluster::Member;
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::load::{Load, read_everywhere, runtime};
+use quoin_tests::member_files::copy;
 use quoin_tests::metrics::page;
 use quoin_tests::programs::{reference_etcd, repetitions, subject_etcd, subject_etcdctl};
 use quoin_tests::resizable::{ResizableCluster, retry_until_ready};
@@ -113,6 +114,32 @@ fn replicas_keep_all_guarantees_and_can_replace_the_cluster() {
     assert_eq!(standby.ok(&["get", "", "--prefix"]), before);
     assert_eq!(standby.ok(&["put", "after", "1"]), "OK\n");
     assert_eq!(standby.ok(&["member", "list"]).lines().count(), 1);
+}
+
+/// A member that cannot continue is rebuilt if the quorum does not need it, as with any learner.
+#[test]
+fn learner_of_a_sole_voter_is_rebuilt_after_losing_entries() {
+    let mut cluster = ResizableCluster::bootstrap(&subject_etcd(), &SETTINGS[1..]);
+    let learner = Member::single_member(cluster.dir(), "learner");
+    let data_dir = learner.data_dir.clone();
+    let reader = ctl(&learner);
+    cluster.join(learner, &subject_etcd(), &["--learner"]);
+
+    let old_copy = cluster.dir().join("old");
+    cluster.members[1].1.kill();
+    copy(&data_dir, &old_copy);
+    restart(&mut cluster, 1);
+    ctl(&cluster.members[0].0).ok(&["put", "k", "v"]);
+    let has_key = || reader.run(&["get", "k", "--consistency=s"]).stdout == "k\nv\n";
+    wait::until("the learner has the key", has_key);
+
+    cluster.members[1].1.kill();
+    std::fs::remove_dir_all(&data_dir).unwrap();
+    std::fs::rename(&old_copy, &data_dir).unwrap();
+    restart(&mut cluster, 1);
+    let server = &mut cluster.members[1].1;
+    server.wait_log("rebuilt this member from its peers", Duration::from_secs(90)).unwrap();
+    wait::until("the rebuilt learner has the key", has_key);
 }
 
 #[test]

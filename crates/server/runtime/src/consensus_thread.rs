@@ -713,10 +713,13 @@ impl Environment for ConsensusThread {
         log::warn!("failed to process Raft message", "error" => error.to_string());
     }
 
+    /// Exits or restarts the process. Returns only in an embedded member, which has then stopped.
     fn fail(&mut self, fatal: NodeFatal) -> Halted {
         // The member cannot continue, so it restarts to be rebuilt if the others can form a quorum
-        // without it. With two voters they never can.
-        let has_others = self.node.raft().conf().voters.len() > 2;
+        // without it.
+        let conf = self.node.raft().conf();
+        let is_learner = conf.learners.contains(&self.node.options().id);
+        let has_others = is_learner || conf.voters.len() > 2;
         match (fatal, self.node.store().corruption()) {
             (NodeFatal::Apply(_), Some(corruption)) if has_others => {
                 self.jobs.restart_for_rebuild(&corruption)
