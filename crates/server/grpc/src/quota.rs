@@ -207,6 +207,9 @@ impl Quota {
 
     /// Checks that a write of `cost` bytes fits the quota and the disk. `in_flight` is the cost of
     /// the other writes that are admitted but not yet applied.
+    ///
+    /// Only `Full` makes the caller raise NOSPACE. `Alarm` means that it is already active, or that
+    /// the disk is short of space.
     fn check(&self, cost: i64, in_flight: i64, size: StoreSize) -> Result<(), QuotaShortage> {
         let limit = self.limit.unwrap_or(i64::MAX);
         let stored = self.without_free_leases(size.bytes, size.lease_bytes);

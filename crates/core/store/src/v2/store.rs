@@ -117,7 +117,8 @@ impl V2Store {
         Arc::clone(&self.state.history)
     }
 
-    /// Inserts or replaces the node at `key`, and updates the size and the expiration queue.
+    /// Inserts or replaces the node at `key`, which is an encoded path. Updates the size, the
+    /// state hash and the expiration queue, but records no event.
     pub(super) fn put(&mut self, key: &[u8], node: V2TreeNode) {
         let parent = || self.state.nodes.get(&key[..path::directory_length(key)]);
         debug_assert!(

@@ -45,10 +45,12 @@ impl std::fmt::Display for WitnessError {
 }
 
 impl WitnessClient {
-    /// Makes the store at `url` the cluster's witness, in place of any other.
+    /// Makes the store at `url` the cluster's witness, in place of any other. A witness breaks the
+    /// tie between equal halves of the voters.
     ///
     /// # Errors
-    /// Fails if the store is unusable, or if a member does not support a witness.
+    /// Fails if the store is unusable, a member does not support a witness, a voter has not caught
+    /// up, or the proposal fails.
     pub async fn set(&self, changes: &MemberChanges, url: &str) -> Result<(), WitnessError> {
         self.install(changes, url, None).await
     }

@@ -132,7 +132,6 @@ impl Limiter {
         let range_end = RULES_END.into();
         let limit = RULES_MAX.into();
         let request = RangeRequest { key, range_end, limit, keys_only: true, ..Default::default() };
-        // The store reports corruption itself. Keep the current rules until it is repaired.
         let Ok(listed) = view.range(&request) else { return };
         let keys: Vec<_> = listed.kvs.into_iter().map(|it| (it.key, it.mod_revision)).collect();
         if keys == *loaded {
@@ -219,8 +218,8 @@ fn warn_of_removed(before: &[(Bytes, i64)], now: &[(Bytes, i64)], revision: i64)
     }
 }
 
-/// Reads and parses a rule. The value may be invalid if it was written through an etcd member,
-/// which does not validate rules.
+/// Reads the rate and size limits of one user or prefix. Returns `None` if the value is corrupt,
+/// which the store reports, or invalid, because an etcd member does not validate rules.
 fn read(view: &View, key: &[u8]) -> Option<Rule> {
     if view.value_bytes(key)? > RULE_BYTES_MAX {
         return None;
