@@ -38,7 +38,7 @@ use std::path::{Path, PathBuf};
 use quoin_raft::{Index, NodeId, Term};
 use quoin_store::{Checkpoint, EntryData, Member, Store};
 use quoin_vfs::FileSystem;
-use quoin_wal::{Wal, WalError, WalMetadata};
+use quoin_wal::{LogDigest, Wal, WalError, WalMetadata};
 use thiserror::Error;
 
 use crate::files::{
@@ -360,18 +360,18 @@ pub(crate) fn abandon(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildE
 }
 
 /// Returns true if the quarantined files are safe to delete: they did not diverge, and the refilled
-/// log reaches their commit index.
+/// log reaches their commit index with the same entries.
 fn is_superseded(fs: &dyn FileSystem, dir: &DataDir) -> bool {
     let store = quarantine_path(&dir.store());
     let Ok(reason) = read_text(fs, &store.join(Marker::Corrupt.name())) else { return false };
 
+    let Ok(old) = LogDigest::read(fs, &quarantine_path(&dir.wal())) else { return false };
+    let Ok(refilled) = LogDigest::read(fs, &dir.wal()) else { return false };
     let checkpoints = Checkpoint::list(fs, &store).unwrap_or_default();
     let applied = checkpoints.last().map_or(Index::ZERO, |id| Index(id.index));
-    let committed =
-        quoin_wal::summarize_corrupt_log(fs, &quarantine_path(&dir.wal())).commit.max(applied);
 
     let has_diverged = reason.is_some_and(|reason| reason.ends_with(DIVERGED.as_bytes()));
-    !has_diverged && committed <= quoin_wal::summarize_corrupt_log(fs, &dir.wal()).last
+    !has_diverged && refilled.covers(&old, old.commit.max(applied))
 }
 
 /// Writes the corruption marker, so that the next startup rebuilds this member.

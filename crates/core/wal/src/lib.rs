@@ -51,6 +51,7 @@ use quoin_raft::{Entry, HardState, NodeId, SnapshotMeta};
 
 mod corrupt_log;
 mod create;
+mod digest;
 mod entry;
 mod error;
 mod frame;
@@ -73,6 +74,7 @@ mod wal;
 mod wire;
 
 pub use corrupt_log::{CorruptLogSummary, metadata, summarize_corrupt_log};
+pub use digest::LogDigest;
 pub use entry::{decode_entry, encode_entry};
 pub use error::WalError;
 pub use open::{LogReader, read, read_filtered, snapshots};

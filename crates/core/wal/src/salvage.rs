@@ -46,18 +46,34 @@ pub struct SalvagedLog {
 /// Fails if a file is unreadable for a reason other than corruption, such as permissions.
 pub fn salvage(fs: &dyn FileSystem, dir: &Path) -> Result<SalvagedLog, WalError> {
     let mut log = SalvagedLog::default();
+    visit_records(fs, dir, |record, is_intact| {
+        if is_intact {
+            log.add(record);
+        } else if let Some(entry) = entry_of(record) {
+            log.unverified.insert(entry.index, entry.data);
+        }
+    })?;
+    Ok(log)
+}
+
+/// Calls `visit` with each record that parses, in write order, and with whether it is intact.
+pub(crate) fn visit_records(
+    fs: &dyn FileSystem,
+    dir: &Path,
+    mut visit: impl FnMut(&WalRecord<'_>, bool),
+) -> Result<(), WalError> {
     if !fs.exists(dir).context("look for", dir)? {
-        return Ok(log);
+        return Ok(());
     }
 
     for name in segment::list(fs, dir)? {
         match read_sectors(fs, &name.path(dir)) {
-            Ok(bytes) => log.scan(&bytes),
+            Ok(bytes) => scan(&bytes, &mut visit),
             Err(error) if error.is_corruption() => {}
             Err(error) => return Err(error),
         }
     }
-    Ok(log)
+    Ok(())
 }
 
 /// Reads a whole file, substituting zeros for unreadable sectors.
@@ -74,42 +90,40 @@ fn read_sectors(fs: &dyn FileSystem, path: &Path) -> Result<Vec<u8>, WalError> {
     Ok(bytes)
 }
 
-impl SalvagedLog {
-    /// Collects the records of one segment, searching for the next aligned frame after corruption.
-    /// A record is trusted only if its checksum chains from its predecessor's.
-    fn scan(&mut self, bytes: &[u8]) {
-        // Candidates for the running checksum. There are several after a corrupt record.
-        let mut running: Vec<u32> = Vec::new();
-        let mut at = 0;
-        let mut follows_record = true;
-        while at + WORD <= bytes.len() {
-            let Some((record, length)) = frame(bytes, at) else {
-                if follows_record {
-                    running = checksums_after(&bytes[at..], running.first().copied());
-                }
-                at += WORD;
-                follows_record = false;
-                continue;
-            };
-
-            let append = |sum: &u32| crc32c::crc32c_append(*sum, record.payload);
-            if running.iter().any(|sum| append(sum) == record.checksum) {
-                self.add(&record);
-                running = vec![record.checksum];
-            } else {
-                if let Some(entry) = entry_of(&record) {
-                    self.unverified.insert(entry.index, entry.data);
-                }
-                // Either the payload or the stored checksum is wrong.
-                let computed = running.first().map(append);
-                running = vec![record.checksum];
-                running.extend(computed);
+/// Visits the records of one segment, searching for the next aligned frame after corruption.
+/// A record is intact only if its checksum chains from its predecessor's.
+fn scan(bytes: &[u8], visit: &mut impl FnMut(&WalRecord<'_>, bool)) {
+    // Candidates for the running checksum. There are several after a corrupt record.
+    let mut running: Vec<u32> = Vec::new();
+    let mut at = 0;
+    let mut follows_record = true;
+    while at + WORD <= bytes.len() {
+        let Some((record, length)) = frame(bytes, at) else {
+            if follows_record {
+                running = checksums_after(&bytes[at..], running.first().copied());
             }
-            at += length;
-            follows_record = true;
-        }
-    }
+            at += WORD;
+            follows_record = false;
+            continue;
+        };
 
+        let append = |sum: &u32| crc32c::crc32c_append(*sum, record.payload);
+        let is_intact = running.iter().any(|sum| append(sum) == record.checksum);
+        visit(&record, is_intact);
+        if is_intact {
+            running = vec![record.checksum];
+        } else {
+            // Either the payload or the stored checksum is wrong.
+            let computed = running.first().map(append);
+            running = vec![record.checksum];
+            running.extend(computed);
+        }
+        at += length;
+        follows_record = true;
+    }
+}
+
+impl SalvagedLog {
     /// Adds a record whose checksum is verified. An entry overwrites the log from its index on.
     fn add(&mut self, record: &WalRecord<'_>) {
         match record.kind {
@@ -136,7 +150,7 @@ impl SalvagedLog {
     }
 }
 
-fn entry_of(record: &WalRecord<'_>) -> Option<Entry> {
+pub(crate) fn entry_of(record: &WalRecord<'_>) -> Option<Entry> {
     if record.kind != WalRecordKind::Entry {
         return None;
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use quoin_datadir::rebuild::*;
 use quoin_datadir::{Bootstrap, Marker, OtherMembers, RecoverError, kept_directories};
-use quoin_raft::{Index, NodeId, Term};
+use quoin_raft::{Entry, Index, NodeId, Term};
 use quoin_vfs::{CrashMode, FileSystem, MemFs, OpenMode};
 use quoin_wal::WalMetadata;
 
@@ -54,10 +54,13 @@ fn rebuild() -> Rebuild {
 
 /// Appends `count` entries to the empty WAL, as if replicated by a leader.
 fn refill(fs: &MemFs, count: u64) {
+    refill_with(fs, &entries(Some("3.7.0"), 30)[..usize::try_from(count).unwrap()]);
+}
+
+fn refill_with(fs: &MemFs, entries: &[Entry]) {
     let Recovered { mut wal, .. } = start(fs).unwrap();
     // A leader accepts a member that lost its log only in a later term.
     let state = quoin_raft::HardState { term: Term(TERM.0 + 1), ..Default::default() };
-    let entries = &entries(Some("3.7.0"), 30)[..usize::try_from(count).unwrap()];
     wal.append(Some(&state), entries).unwrap();
     wal.sync().unwrap();
 }
@@ -258,6 +261,46 @@ fn files_are_kept_if_peers_diverged_or_have_less_data() {
             }
         }
     }
+}
+
+/// The peers were restored from old copies, and may have written other entries since. The entries
+/// that they lack follow a corrupt record in this member's log.
+#[test]
+fn files_are_kept_if_peers_lack_an_entry_after_the_corruption() {
+    let last = usize::try_from(ENTRIES).unwrap() - 1;
+    let same = entries(Some("3.7.0"), 30);
+    let shorter = same[..last].to_vec();
+    let mut other_data = same.clone();
+    other_data[last].data = "other".into();
+    let mut other_term = same.clone();
+    other_term[last..].iter_mut().for_each(|entry| entry.term = TERM.next());
+
+    for (refilled, kept) in [(same, 0), (shorter, 3), (other_data, 3), (other_term, 3)] {
+        let fs = prepared();
+        corrupt(&fs, &only_file(&fs, &dir().wal(), "0"), 200);
+        rebuild().start(&fs, &dir()).unwrap();
+        refill_with(&fs, &refilled);
+        finish(&fs, &dir()).unwrap();
+        assert_eq!(kept_directories(&fs, &dir()).len(), kept, "{:?}", refilled.get(last));
+    }
+}
+
+/// A deposed leader has entries that never committed, which are no reason to keep its files.
+#[test]
+fn files_are_deleted_if_only_uncommitted_entries_differ() {
+    let fs = prepared();
+    let log = entries(Some("3.7.0"), 30);
+    let mut uncommitted = log[usize::try_from(ENTRIES).unwrap()].clone();
+    uncommitted.data = "other".into();
+    let mut wal = start(&fs).unwrap().wal;
+    wal.append(None, &[uncommitted]).unwrap();
+    wal.sync().unwrap();
+    drop(wal);
+
+    rebuild().start(&fs, &dir()).unwrap();
+    refill_with(&fs, &log);
+    finish(&fs, &dir()).unwrap();
+    assert!(kept_directories(&fs, &dir()).is_empty());
 }
 
 /// A missing marker must not make startup delete the quarantined files and vote with a partial log.
