@@ -11,7 +11,7 @@ pub(super) struct EntryWrites {
     pub(super) puts: Vec<PutRequest>,
     pub(super) deletes: Vec<DeleteRangeRequest>,
     pub(super) revoked: Option<i64>,
-    /// Whether the entry's outcome depends on the current state of the keys.
+    /// Whether the entry's outcome depends on the current state of the keys or leases.
     pub(super) is_conditional: bool,
     /// Whether the entry is one of the common requests that never increment the revision.
     pub(super) keeps_revision: bool,
@@ -37,7 +37,10 @@ impl EntryWrites {
         if let Some(txn) = request.txn {
             writes.add(txn);
         }
-        writes.is_conditional |= writes.puts.iter().any(|put| put.ignore_value || put.ignore_lease);
+
+        // A put with a lease fails if a lost entry has revoked that lease.
+        let reads_state = |put: &PutRequest| put.ignore_value || put.ignore_lease || put.lease != 0;
+        writes.is_conditional |= writes.puts.iter().any(reads_state);
         Some(writes)
     }
 

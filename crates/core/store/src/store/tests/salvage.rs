@@ -18,3 +18,17 @@ fn revocation_after_a_lost_entry_leaves_its_keys_uncertain() {
 
     assert_eq!(salvage.finish().report.keys, [(b"k".to_vec(), KeyLoss::Uncertain)].into());
 }
+
+/// The lost entry revoked the lease, so the member rejected the put.
+#[test]
+fn put_with_a_lease_after_a_lost_entry_is_uncertain() {
+    let mut store = Store::new();
+    apply(&mut store, grant_request(7, 60)).unwrap();
+    let rejected = put_request(PutRequest { lease: 7, ..put("k", "v") }).encode_to_vec();
+
+    let mut salvage = Salvage::new(store);
+    salvage.skip_to(2, std::iter::empty());
+    salvage.apply(3, 1, EntryData::Normal(&rejected.into()));
+
+    assert_eq!(salvage.finish().report.keys, [(b"k".to_vec(), KeyLoss::Uncertain)].into());
+}
