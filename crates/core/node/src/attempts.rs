@@ -77,7 +77,7 @@ impl Attempts {
         }
     }
 
-    /// Gives up on retrying request `id`, whose waiter has timed out.
+    /// Stops retrying request `id`, whose waiter has timed out.
     pub(crate) fn forget(&mut self, id: u64) {
         self.remove(id);
     }

@@ -192,7 +192,7 @@ impl CheckpointScheduler {
     }
 
     /// Postpones the next checkpoint that only reclaims disk space, because the last one had no
-    /// room to rewrite the segment files.
+    /// space to rewrite the segment files.
     pub(crate) fn collection_blocked(&mut self) {
         self.files_not_before = self.now.saturating_add(RETRY_TICKS);
     }

@@ -188,7 +188,7 @@ impl Raft {
         self.outbox.notice(Notice::Configured { voters, learners });
     }
 
-    /// Tells the leader that this log matches up to `index`, once the pending writes are durable.
+    /// Acknowledges that this log matches up to `index`, once the pending writes are durable.
     fn acknowledge(&mut self, to: NodeId, index: Index) {
         assert!(index <= self.log.last_index(), "a node acknowledges only entries that it has");
         let body = Body::AppendResponse { index, reject: None };

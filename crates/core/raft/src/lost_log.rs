@@ -45,7 +45,7 @@ impl LostLog {
     /// Derives the state at startup. `before` is the latest known term before the loss, or `None`
     /// if the log was not lost. `since` is the term in the current hard state.
     ///
-    /// A term above `before` shows that the node had already heard from a leader and begun to
+    /// A term above `before` shows that the node had already heard from a leader and started to
     /// refill its log.
     pub(crate) fn restored(before: Option<Term>, since: Term) -> Self {
         match before {

@@ -480,8 +480,8 @@ impl Store {
 
         let outcome = self.cluster.apply_conf_change(&change);
         let verdict = outcome.map_err(|reason| Fatal::ConfChange { index, reason })?;
-        // A `ConfChange` can also carry the ID that tells this cluster's history from one that
-        // began with another founding, restore or forced start.
+        // A `ConfChange` can also carry the ID that distinguishes this history from one that
+        // stems from another founding, restore or forced start.
         if let Some(history) = HistoryChange::read(&change) {
             self.history_id = history.apply(self.history_id);
         }

@@ -288,7 +288,7 @@ impl Inbound for Peers {
         Box::pin(Arc::clone(&self.snapshots).receive(Arc::clone(&self.member), header, body))
     }
 
-    /// Tells a leader whether this member can receive a snapshot now, and where a transfer resumes.
+    /// Returns whether this member can receive a snapshot now, and where a transfer resumes.
     fn snapshot_offer(&self) -> SnapshotOffer {
         self.snapshots.offer()
     }
@@ -298,7 +298,7 @@ impl Inbound for Peers {
         self.member.input(Input::Unreachable(NodeId(peer))).ok();
     }
 
-    /// Tells Raft that `peer` refuses connections, so that an election can start early if it was
+    /// Notifies Raft that `peer` refuses connections, so that an election can start early if it was
     /// the leader. Does nothing unless `peer` is a quoin.
     fn peer_down(&self, peer: u64) {
         // An etcd leader that is only cut off renews leases until it misses its quorum. An earlier

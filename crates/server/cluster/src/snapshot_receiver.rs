@@ -70,7 +70,7 @@ impl SnapshotReceiver {
         Self { budget, fs, dir, permit, transfer, expiry: Mutex::new(None), full: Mutex::new(None) }
     }
 
-    /// Tells a leader where an interrupted state transfer can resume. Returns `Unavailable` while
+    /// Reports where an interrupted state transfer can resume. Returns `Unavailable` while
     /// another snapshot is in progress, or if the last one did not fit on the disk.
     pub(crate) fn offer(&self) -> SnapshotOffer {
         let Ok(_permit) = self.permit.try_acquire() else { return SnapshotOffer::Unavailable };

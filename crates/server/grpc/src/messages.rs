@@ -215,7 +215,7 @@ where
     type Error = Box<dyn std::error::Error + Send + Sync>;
 
     /// Yields the chunks of complete messages only. A unary request is held back, and charged to
-    /// the budget for incomplete requests, until its body ends.
+    /// the budget for incomplete requests, until its body is complete.
     fn poll_frame(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -180,7 +180,7 @@ async fn abort_if_stalled(limiter: &'static TransferLimiter, slot: Weak<Mutex<Tr
 type TransferState = Option<Arc<Mutex<TransferSlot>>>;
 
 /// Encodes the next batch on a worker thread, as a step of `stream::unfold`. The returned state is
-/// `None` after an error, which ends the stream.
+/// `None` after an error, which closes the stream.
 async fn next_batch(state: TransferState) -> Option<(SnapshotBatch, TransferState)> {
     let slot = state?;
     // Take the state while encoding, so that the watchdog cannot abort a transfer that is making

@@ -53,7 +53,7 @@ impl Lender {
     }
 
     /// Runs the node for `errand` on this thread, or else wakes the consensus thread. The errand is
-    /// then dropped, so it must stand for work that that thread finds by itself.
+    /// then dropped, so it must only signal work which that thread finds by itself.
     pub(crate) fn run_or_wake(&self, errand: Errand) {
         if self.try_run(errand).is_some() {
             self.inputs.wake();

@@ -239,7 +239,7 @@ impl LogThread {
         self.set_space(self.budget.log_space().for_log());
     }
 
-    /// Tells the WAL how scarce disk space is. Unless it is ample, also drops a preallocated
+    /// Passes the disk pressure to the WAL. Unless space is ample, also drops a preallocated
     /// segment that waits to be installed.
     fn set_space(&mut self, space: LogSpace) {
         if space != LogSpace::Ample {

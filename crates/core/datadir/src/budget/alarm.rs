@@ -53,7 +53,7 @@ pub fn awaits_marker(error: &io::Error, log: LogBacklog) -> bool {
 }
 
 impl AlarmFacts {
-    /// Collects the NOSPACE state of member `id` from `view`. `is_marked` says whether its marker
+    /// Collects the NOSPACE state of member `id` from `view`. `is_marked` is whether its marker
     /// file records that it raised the alarm for its own disk.
     #[must_use]
     pub fn of(view: &View, id: u64, pressure: Pressure, is_marked: bool) -> Self {

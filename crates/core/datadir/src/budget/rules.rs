@@ -137,7 +137,7 @@ impl Space {
         self.allowance(Writer::Optional) == 0
     }
 
-    /// Returns the level that tells the WAL to save space: at `Low` it keeps fewer segments and
+    /// Returns the level that makes the WAL save space: at `Low` it keeps fewer segments and
     /// none preallocated, and at `Short` it also rotates early.
     #[must_use]
     pub fn for_log(&self) -> LogSpace {

@@ -114,7 +114,7 @@ impl RefreshAction {
     ///
     /// A running member that replaces a marker must, or it could soon have to restore the marker.
     ///
-    /// The marker is the placeholder that stands in for the database, as on a nearly full disk.
+    /// The marker is the placeholder that replaces the database, as on a nearly full disk.
     #[must_use]
     pub fn needs_spare_space(self, facts: &RefreshInputs) -> bool {
         facts.origin == Some(Origin::Marker) && self != Self::Finish

@@ -244,7 +244,7 @@ impl PackedStates {
         }
     }
 
-    /// Makes room for `bytes` more. Small steps waste less memory per leaf than doubling.
+    /// Reserves `bytes` more. Small steps waste less memory per leaf than doubling.
     fn reserve(&mut self, bytes: usize) {
         if self.bytes.capacity() - self.bytes.len() < bytes {
             self.bytes.reserve_exact(bytes.max(GROW));

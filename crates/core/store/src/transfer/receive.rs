@@ -73,7 +73,7 @@ impl TransferReceiver {
         incoming::remove(fs, dir);
     }
 
-    /// Returns the offer for the sender, which says where an interrupted transfer can resume.
+    /// Returns the offer for the sender, which specifies where an interrupted transfer can resume.
     #[must_use]
     pub fn offer(&self) -> TransferOffer {
         TransferOffer { resume: self.records.as_ref().and_then(ReceivedRecords::resume_point) }
@@ -141,7 +141,7 @@ impl TransferReceiver {
         Ok(())
     }
 
-    /// Handles a stream's start frame: begins from scratch, or keeps the records of an interrupted
+    /// Handles a stream's start frame: starts from scratch, or keeps the records of an interrupted
     /// attempt if the stream resumes after them.
     fn start(&mut self, fs: &dyn FileSystem, payload: &[u8]) -> Result<(), ReceiveError> {
         let start = StreamStart::decode(payload);

@@ -54,7 +54,7 @@ impl Autopilot {
         Self { member, sources, pilot, is_enabled, prober, pause, started: Instant::now() }
     }
 
-    /// Responds to another node's probe with this member's state, and tells that node if it has
+    /// Responds to another node's probe with this member's state, and notifies that node if it has
     /// been removed from this cluster.
     pub(crate) async fn reply(&self, request: Request<Incoming>) -> Response<String> {
         let report = |hello: &Hello| {

@@ -78,7 +78,7 @@ impl Prober {
         }
     }
 
-    /// Probes `url`. A name in `--autopilot-peers` may stand for several nodes, and then gives one
+    /// Probes `url`. A name in `--autopilot-peers` may resolve to several nodes, and then gives one
     /// result per address.
     async fn probe_url(&self, url: &str, body: &Bytes) -> Vec<Probe> {
         let probe = |result| Probe { url: url.to_owned(), result };
@@ -104,7 +104,7 @@ impl Prober {
         kept.map(|(_, result)| probe(result.clone())).collect()
     }
 
-    /// Resolves a URL from `--autopilot-peers`, whose host may stand for several nodes. Returns an
+    /// Resolves a URL from `--autopilot-peers`, whose host may name several nodes. Returns an
     /// empty set for any other URL, which is dialed by name.
     async fn addresses(&self, url: &str) -> Result<BTreeSet<SocketAddr>, String> {
         if self.expanded.iter().all(|it| it.as_str() != url) {

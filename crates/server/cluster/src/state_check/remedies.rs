@@ -40,7 +40,7 @@ impl StateMonitor {
     /// Raises alarms and requests rebuilds after a comparison of the members' state hashes.
     /// `is_new` is false if the last verdict was the same.
     ///
-    /// Member ID 0 stands for the whole cluster. An `unproved` member differs from the majority,
+    /// Member ID 0 means the whole cluster. An `unproved` member differs from the majority,
     /// but is not known to share its history.
     pub(super) async fn remedy(&self, agreement: &Agreement, is_new: bool) {
         let member = &self.member;

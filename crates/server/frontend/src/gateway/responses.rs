@@ -89,7 +89,7 @@ fn stream_error_response(status: &Status) -> Response<Body> {
     json(status.code(), end_of_stream(status))
 }
 
-/// Returns the JSON error message that ends a failed stream.
+/// Returns the JSON error message that closes a failed stream.
 fn end_of_stream(status: &Status) -> String {
     stream_error_json(status.code().into(), status.message())
 }

@@ -157,7 +157,7 @@ async fn serve_http1(opened: ClientSocket, router: Arc<Router>, mut stopped: Sto
     }
 }
 
-/// Completes once shutdown has begun and in-flight requests have had their time to finish.
+/// Completes once shutdown has started and in-flight requests have had their time to finish.
 async fn shutdown_drained(stopped: &mut StopSignal, router: &Router) {
     stopped.wait_for(|stopped| *stopped).await.ok();
     Box::pin(drained(router)).await;

@@ -44,7 +44,7 @@ pub struct RevisionTimeline {
 impl RevisionTimeline {
     /// Replays the records of a file, up to the first one that is out of order.
     ///
-    /// A record without an upper bound is a confirmation: it adds no mark, and only says that all
+    /// A record without an upper bound is a confirmation: it adds no mark, and only shows that all
     /// later revisions were committed after its `earliest_ms`.
     pub(crate) fn replay(records: impl Iterator<Item = RevisionMark>) -> Self {
         let mut timeline = Self::default();
