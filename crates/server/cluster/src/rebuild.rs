@@ -4,7 +4,10 @@
 //! the others needed its vote, no leader could ever be elected again. The other healthy voters must
 //! therefore form a majority of all voters. A healthy voter serves linearizable reads and is
 //! neither rebuilding nor about to. Two members that want to rebuild at the same time do not count
-//! each other as healthy. For a learner, half of the voters are enough.
+//! each other as healthy.
+//!
+//! A learner needs that majority too. Its rebuild forces an election, which half of the voters
+//! cannot win if their witness has stopped accepting writes.
 //!
 //! See `quoin_datadir::rebuild` for the rebuild itself.
 
@@ -38,7 +41,7 @@ const BACKOFF_SLOTS: u64 = 7;
 /// this, so that two corrupted members do not keep the cluster busy with transfers.
 const TRANSFER_BACKOFF_MAX: Duration = Duration::from_secs(64);
 
-/// Waits until the other voters form a healthy quorum without this member. `urls` are their peer
+/// Waits until the other voters form a healthy majority without this member. `urls` are their peer
 /// URLs.
 ///
 /// # Errors
@@ -65,7 +68,7 @@ pub async fn wait_for_peer_quorum(
 
             let voters: Vec<&StoredMember> = voters(&existing.members).collect();
             let others = voters.iter().filter(|voter| voter.id != local.node.0).count();
-            if !can_spare(local.node, &voters, others) {
+            if others <= voters.len() / 2 {
                 return Err(format!(
                     "the other {others} of {} voters do not form a majority",
                     voters.len()
@@ -90,32 +93,21 @@ pub async fn wait_for_peer_quorum(
     }
 }
 
-/// Returns whether the other voters of `cluster` form a healthy quorum.
+/// Returns whether the other voters of `cluster` form a healthy majority.
 pub(crate) async fn has_peer_quorum(
     dialer: &Dialer,
     cluster: &ExistingCluster,
     local: &WalMetadata,
 ) -> bool {
     let voters: Vec<&StoredMember> = voters(&cluster.members).collect();
-    let healthy = healthy_peers(dialer, &voters, local).await;
-    can_spare(local.node, &voters, healthy.len())
-}
-
-/// Returns whether `healthy` other voters are enough for the member `local` to discard its data.
-fn can_spare(local: NodeId, voters: &[&StoredMember], healthy: usize) -> bool {
-    if voters.iter().any(|voter| voter.id == local.0) {
-        healthy > voters.len() / 2
-    } else {
-        // No election needs a learner, so a half that has a leader through its witness is enough.
-        healthy > 0 && healthy * 2 >= voters.len()
-    }
+    healthy_peers(dialer, &voters, local).await.len() > voters.len() / 2
 }
 
 /// Handles corruption that is detected at runtime. Returns only in an embedded member, which halts
 /// instead of restarting.
 ///
 /// A corrupted leader first transfers leadership. If `can_rebuild` is set, the disk has space for a
-/// second copy and the other voters form a healthy quorum, the member restarts to be rebuilt.
+/// second copy and the other voters form a healthy majority, the member restarts to be rebuilt.
 /// Otherwise it keeps serving its intact data.
 pub async fn monitor(peers: Arc<Peers>, dialer: Dialer, can_rebuild: bool) {
     let Peers { member, fs, dir, .. } = &*peers;
@@ -138,7 +130,7 @@ pub async fn monitor(peers: Arc<Peers>, dialer: Dialer, can_rebuild: bool) {
         let fits = can_rebuild && shortfall == 0;
 
         let mut healthy = healthy_peers(&dialer, &voters, &local).await;
-        if fits && can_spare(local.node, &voters, healthy.len()) {
+        if fits && healthy.len() > voters.len() / 2 {
             // Announce the rebuild, then check again: a peer may be running the same check and must
             // not count on this member from now on. Announcing before the first check would let a
             // member that is needed for quorum block the rebuild of another corrupted member that
@@ -155,7 +147,7 @@ pub async fn monitor(peers: Arc<Peers>, dialer: Dialer, can_rebuild: bool) {
                 let target = transfers.next_target(&healthy, Instant::now());
                 member.input(Input::TransferLeader(NodeId(target))).ok();
             }
-            Some(_) if fits && can_spare(local.node, &voters, healthy.len()) => {
+            Some(_) if fits && healthy.len() > voters.len() / 2 => {
                 let Halted = restart_for_rebuild(fs.as_ref(), dir, &reason);
                 return;
             }
@@ -301,17 +293,6 @@ mod tests {
             assert!(!transfers.is_due(now + CHECK_INTERVAL));
             now += TRANSFER_BACKOFF_MAX;
         }
-    }
-
-    /// One of two voters is down, and the other leads with a witness.
-    #[test]
-    fn half_of_the_voters_can_spare_only_a_learner() {
-        let members = [1, 2].map(|id| StoredMember { id, ..StoredMember::default() });
-        let voters = members.each_ref();
-        assert!(can_spare(NodeId(3), &voters, 1));
-        assert!(!can_spare(NodeId(2), &voters, 1));
-        assert!(!can_spare(NodeId(3), &voters, 0));
-        assert!(!can_spare(NodeId(3), &[], 0));
     }
 
     #[test]
