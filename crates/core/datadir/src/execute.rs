@@ -310,9 +310,12 @@ fn save_member_list(
     let membership = store.membership();
     let saved = if membership.members().next().is_some() {
         rebuild::save_member_list(fs, dir, metadata, membership.members())
-    } else {
+    } else if initial_members.iter().any(|member| member.id == metadata.node.0) {
         // In a new cluster, the initial members are in the log but not yet applied.
         rebuild::save_member_list(fs, dir, metadata, initial_members.iter())
+    } else {
+        // This member joined later, so the IDs that its flags imply are wrong.
+        Ok(())
     };
     unless_full(saved).map_err(io_error(&dir.store()))
 }

@@ -35,9 +35,16 @@ fn start(fs: &MemFs) -> Result<Recovered<()>, RecoverError> {
 fn start_with(fs: &MemFs, others: OtherMembers) -> Result<Recovered<()>, RecoverError> {
     // The server passes empty IDs for a member that has run before.
     let metadata = WalMetadata { node: NodeId::NONE, cluster: 0 };
-    let bootstrap = Bootstrap { metadata, members: Vec::new() };
+    start_from(fs, &Bootstrap { metadata, members: Vec::new() }, others)
+}
+
+fn start_from(
+    fs: &MemFs,
+    bootstrap: &Bootstrap,
+    others: OtherMembers,
+) -> Result<Recovered<()>, RecoverError> {
     let fs: Arc<dyn FileSystem> = Arc::new(fs.clone());
-    recover_with(&fs, &dir(), &OPTIONS, crate::fixtures::options(), &bootstrap, others)
+    recover_with(&fs, &dir(), &OPTIONS, crate::fixtures::options(), bootstrap, others)
 }
 
 fn marker_path() -> PathBuf {
@@ -109,6 +116,22 @@ fn all_members_are_known_wherever_wal_is_corrupt() {
         assert_eq!(remains.metadata, whole.metadata, "offset {offset}");
         assert_eq!(remains.members, whole.members, "offset {offset}");
     }
+}
+
+/// A member that joined starts its refill without `--initial-cluster-state=existing`. If it saved
+/// the ID that its flags imply, its next rebuild would take its WAL for another member's.
+#[test]
+fn member_list_omits_ids_that_only_the_flags_imply() {
+    let fs = prepared();
+    rebuild().start(&fs, &dir()).unwrap();
+    let peer_urls = vec!["http://h1:1".to_owned()];
+    let members = vec![quoin_store::Member { id: 77, peer_urls, ..Default::default() }];
+    let bootstrap = Bootstrap { metadata: WalMetadata { node: NodeId(77), cluster: 78 }, members };
+    drop(start_from(&fs, &bootstrap, OtherMembers::Kept).unwrap());
+
+    let surviving = SurvivingState::read(&fs, &dir());
+    assert_eq!(surviving.metadata, Some(METADATA));
+    assert_eq!(surviving.members, BTreeMap::new());
 }
 
 #[test]
