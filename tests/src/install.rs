@@ -20,8 +20,7 @@ pub fn once(name: &str, wanted: &[&Path], install: impl FnOnce(&Path)) -> PathBu
     std::fs::create_dir_all(&root).unwrap_or_else(|error| panic!("{root:?}: {error}"));
     let root = root.canonicalize().expect("the directory was just created");
     // With concurrent tests, one installs while the others wait for the lock.
-    let lock = File::create(root.join("lock")).expect("the directory exists");
-    lock.lock().expect("the file system supports locks");
+    let _lock = lock(&root.join("lock"));
     let read = |path: &&Path| {
         std::fs::read_to_string(path).unwrap_or_else(|error| panic!("{path:?}: {error}"))
     };
@@ -36,6 +35,13 @@ pub fn once(name: &str, wanted: &[&Path], install: impl FnOnce(&Path)) -> PathBu
     install(&root);
     std::fs::write(&record, wanted).expect("the directory can be written");
     root
+}
+
+/// Waits for an exclusive lock on `path`, which lasts until the file is dropped.
+fn lock(path: &Path) -> File {
+    let file = File::create(path).expect("the directory exists");
+    file.lock().expect("the file system supports locks");
+    file
 }
 
 /// Returns a command that can reach package registries, even if the test has its own network
@@ -58,6 +64,8 @@ pub fn online(program: impl AsRef<OsStr>) -> Command {
 pub fn from_conda_forge(name: &str) -> PathBuf {
     let list = Path::new(env!("CARGO_MANIFEST_DIR")).join(name).join("packages.txt");
     let root = once(name, &[&list], |root| {
+        // All installations share one cached package index, which each of them may rewrite.
+        let _lock = lock(&root.with_file_name("conda-forge.lock"));
         let mut install = online("micromamba");
         install.args(["create", "--yes", "--quiet", "--override-channels", "--channel"]);
         install.args(["conda-forge", "--prefix"]).arg(root.join("programs"));
