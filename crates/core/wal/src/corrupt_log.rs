@@ -24,8 +24,6 @@ pub struct CorruptLogSummary {
     pub is_mixed: bool,
     /// The highest term in any readable record.
     pub term: Term,
-    /// The highest commit index in any readable hard state.
-    pub commit: Index,
     /// The highest index of any readable entry or snapshot.
     pub last: Index,
     /// The readable membership change entries, committed or not, in write order.
@@ -92,7 +90,6 @@ impl CorruptLogSummary {
             WalRecordKind::State => {
                 let state = record::decode_state(record.payload).unwrap_or_default();
                 self.term = self.term.max(state.term);
-                self.commit = self.commit.max(state.commit);
             }
             WalRecordKind::Entry => {
                 let Ok(entry) = decode_entry(&Bytes::copy_from_slice(record.payload)) else {
