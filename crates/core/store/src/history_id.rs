@@ -90,7 +90,7 @@ impl Store {
 
     /// Returns the history ID as it would be after the encoded `request`.
     ///
-    /// A hash of the first request after a founding or restore becomes the name, which tells apart
+    /// A hash of the first request after a founding or restore becomes the name, which separates
     /// clusters that started from the same state.
     pub fn history_id_after(&self, request: &[u8]) -> HistoryId {
         if !self.awaits_history_name() {

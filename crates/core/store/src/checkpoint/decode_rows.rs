@@ -83,8 +83,8 @@ pub(super) struct RowDecoder<'a> {
 
 impl<'a> RowDecoder<'a> {
     /// Creates a decoder of rows up to main revision `newest`. `has_packing` is whether the format
-    /// has compressed or linked records. Rows refer to `segments` by position, and `None` stands
-    /// for a segment that has since been rewritten.
+    /// has compressed or linked records. Rows refer to `segments` by position, and `None` marks
+    /// a segment that has since been rewritten.
     pub(super) fn new(
         content: &'a mut BlockReader,
         newest: i64,
