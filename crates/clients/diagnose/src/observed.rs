@@ -166,11 +166,16 @@ impl ObservedStatus {
 /// An active cluster alarm.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Alarm {
-    /// The ID of the member for which the alarm was raised.
+    /// The ID of the member for which the alarm was raised, or [`Self::WHOLE_CLUSTER`].
     #[serde(serialize_with = "hexadecimal")]
     pub member_id: u64,
     /// `NOSPACE`, `CORRUPT`, or the name of an unknown alarm type.
     pub name: String,
+}
+
+impl Alarm {
+    /// The member ID of an alarm that was raised for the whole cluster.
+    pub const WHOLE_CLUSTER: u64 = 0;
 }
 
 /// Bounds on how many seconds a member's clock is ahead of the client's. The offset is a range

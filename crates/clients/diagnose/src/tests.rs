@@ -259,6 +259,16 @@ fn frequent_leader_changes_are_reported() {
 }
 
 #[test]
+fn alarm_for_the_whole_cluster_names_no_member() {
+    for (name, kind) in [("CORRUPT", FindingKind::Corrupt), ("NOSPACE", FindingKind::NoSpace)] {
+        let alarm = Alarm { member_id: 0, name: name.to_owned() };
+        let report = check(|it| it.alarms = vec![alarm], &[kind]).to_string();
+        assert!(report.contains("the whole cluster"), "{report}");
+        assert!(report.contains("alarm disarm"), "{report}");
+    }
+}
+
+#[test]
 fn alarms_and_quota_usage_are_reported() {
     let alarm = |name: &str| Alarm { member_id: 2, name: name.to_owned() };
     let full = check(|it| it.alarms = vec![alarm("NOSPACE")], &[FindingKind::NoSpace]);

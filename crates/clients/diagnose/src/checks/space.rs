@@ -6,7 +6,7 @@ use super::disk;
 use super::members::{endpoints, replace_command};
 use crate::english::count;
 use crate::shell::shell_quote;
-use crate::{Finding, FindingKind, Observed, ObservedMember, ObservedStatus, Severity};
+use crate::{Alarm, Finding, FindingKind, Observed, ObservedMember, ObservedStatus, Severity};
 
 /// The percentage of the quota that triggers a finding. The server warns at the same level.
 const QUOTA_NEAR_PERCENT: u64 = 75;
@@ -27,7 +27,11 @@ pub(super) fn corrupt(observed: &Observed) -> Vec<Finding> {
     let raised = raised.map(|alarm| {
         let id = alarm.member_id;
         let member = observed.members.iter().find(|member| member.id == id);
-        let title = member.map_or_else(|| format!("member {id:x}"), ObservedMember::title);
+        let title = match member {
+            Some(member) => member.title(),
+            None if id == Alarm::WHOLE_CLUSTER => "the whole cluster".to_owned(),
+            None => format!("member {id:x}"),
+        };
         let why = vec![format!("{title} has an active CORRUPT alarm")];
         let finding = Finding::new(FindingKind::Corrupt, "the members' data is inconsistent", why);
         if member.is_some_and(ObservedMember::is_quoin) {
@@ -66,7 +70,7 @@ pub(super) fn full(observed: &Observed) -> Vec<Finding> {
         } else if let Some(member) = member.filter(|it| !is_near && hides_disk(observed, it)) {
             findings.push(unexplained_alarm(member, usage.clone()));
         } else if member.is_none() && !is_near {
-            findings.push(former_alarm(alarm.member_id, usage.clone()));
+            findings.push(memberless_alarm(alarm.member_id, usage.clone()));
         } else {
             has_quota_alarm = true;
         }
@@ -96,10 +100,17 @@ fn unexplained_alarm(member: &ObservedMember, usage: Option<String>) -> Finding 
         .ctl("alarm disarm", "if the alarm remains after the cause is fixed")
 }
 
-/// Reports the alarm of a member that the cluster no longer has, as after a restore.
-fn former_alarm(id: u64, usage: Option<String>) -> Finding {
-    let what = "the cluster rejects writes because of a former member's NOSPACE alarm";
-    let mut why = vec![format!("the alarm belongs to {id:x}, which is not a member")];
+/// Reports an alarm that no member clears: one for the whole cluster, or for a member that the
+/// cluster no longer has, as after a restore.
+fn memberless_alarm(id: u64, usage: Option<String>) -> Finding {
+    let mut why = Vec::new();
+    let what = if id == Alarm::WHOLE_CLUSTER {
+        why.push("the alarm was raised for the whole cluster".to_owned());
+        "the cluster rejects writes because of a NOSPACE alarm"
+    } else {
+        why.push(format!("the alarm belongs to {id:x}, which is not a member"));
+        "the cluster rejects writes because of a former member's NOSPACE alarm"
+    };
     why.extend(usage);
     Finding::new(FindingKind::NoSpace, what, why).ctl("alarm disarm", "allows writes again")
 }

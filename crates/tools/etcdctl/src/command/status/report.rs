@@ -2,6 +2,7 @@
 
 use quoin_api::quoinpb::NodeHistory;
 use quoin_api::quoinpb::witness_status_response::State;
+use quoin_diagnose::Alarm;
 use quoin_gocompat::{json_string, one_line, size};
 use quoin_health::{Assessment, Impairment};
 
@@ -33,7 +34,11 @@ pub(super) fn text(survey: &Survey, now_ms: u64) -> String {
     }
     for (id, alarm) in &survey.alarms {
         let member = survey.members.iter().find(|it| it.listed.id == *id);
-        let name = member.map_or_else(|| format!("{id:x}"), |it| title(&it.listed));
+        let name = match member {
+            Some(member) => title(&member.listed),
+            None if *id == Alarm::WHOLE_CLUSTER => "the whole cluster".to_owned(),
+            None => format!("{id:x}"),
+        };
         line("Alarm:", &format!("{} on {name}", one_line(alarm.as_bytes())));
     }
     for member in survey.members.iter().filter(|it| !it.responds()) {

@@ -66,6 +66,16 @@ Next:     run `etcdctl diagnose` for causes and fixes
 }
 
 #[test]
+fn alarms_of_the_cluster_and_of_a_former_member_differ() {
+    let mut survey = cluster("vvv");
+    survey.alarms.insert((0, "CORRUPT".to_owned()));
+    survey.alarms.insert((0xab, "NOSPACE".to_owned()));
+    let text = report::text(&survey, 0);
+    assert!(text.contains("Alarm:    CORRUPT on the whole cluster\n"), "{text}");
+    assert!(text.contains("Alarm:    NOSPACE on ab\n"), "{text}");
+}
+
+#[test]
 fn long_and_hostile_texts_stay_within_80_columns() {
     let mut survey = cluster("vvV");
     survey.members[0].listed.name = format!("etcd-0.{}.east", "x".repeat(200));
