@@ -75,6 +75,12 @@ impl Member {
         }
     }
 
+    /// Sets a flag for the next start, in place of an earlier value.
+    pub fn set(&mut self, flag: &'static str, value: &str) {
+        self.settings.retain(|(other, _)| *other != flag);
+        self.settings.push((flag, value.to_owned()));
+    }
+
     /// Returns all settings as name-value pairs.
     fn all_settings(&self) -> Vec<(&'static str, String)> {
         let mut all = vec![
@@ -259,6 +265,18 @@ impl Cluster {
         }
     }
 
+    /// Kills a member, and deletes its data directory if it exists.
+    ///
+    /// # Panics
+    /// If the directory cannot be deleted.
+    pub fn wipe(&mut self, position: usize) {
+        self.kill(position);
+        let dir = &self.members[position].data_dir;
+        if dir.exists() {
+            std::fs::remove_dir_all(dir).unwrap_or_else(|error| panic!("{dir:?}: {error}"));
+        }
+    }
+
     /// Stops a member with SIGTERM.
     ///
     /// # Panics
@@ -283,6 +301,11 @@ impl Cluster {
     /// Returns whether a member has been started and not killed since.
     pub fn is_up(&self, position: usize) -> bool {
         self.servers[position].is_some()
+    }
+
+    /// Returns whether a member has been started and has not exited.
+    pub fn is_running(&mut self, position: usize) -> bool {
+        self.servers[position].as_mut().is_some_and(|server| server.try_exit().is_none())
     }
 
     /// Returns the client URLs of all members, in order.
