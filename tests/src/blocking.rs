@@ -2,8 +2,9 @@
 
 use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::{
-    AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, HashKvRequest, PutRequest,
-    RangeRequest, RangeResponse, RequestOp, StatusRequest, StatusResponse, TxnRequest, TxnResponse,
+    AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, DeleteRangeResponse,
+    HashKvRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, StatusRequest,
+    StatusResponse, TxnRequest, TxnResponse,
 };
 use tokio::runtime::Runtime;
 use tonic::transport::Channel;
@@ -49,8 +50,7 @@ impl BlockingClient {
 
     /// Reads a key.
     pub fn get(&self, key: &str) -> Result<Option<Vec<u8>>, Status> {
-        let request = RangeRequest { key: key.to_owned().into(), ..RangeRequest::default() };
-        Ok(self.range(request)?.kvs.first().map(|kv| kv.value.to_vec()))
+        Ok(self.range(get_request(key))?.kvs.first().map(|kv| kv.value.to_vec()))
     }
 
     /// Reads the keys that start with `prefix`.
@@ -61,8 +61,12 @@ impl BlockingClient {
     /// Deletes the keys that start with `prefix`, and returns their number.
     pub fn delete_prefix(&self, prefix: &str) -> Result<i64, Status> {
         let RangeRequest { key, range_end, .. } = prefix_request(prefix);
-        let request = DeleteRangeRequest { key, range_end, prev_kv: false };
-        Ok(self.call(self.kv().delete_range(request))?.deleted)
+        Ok(self.delete(DeleteRangeRequest { key, range_end, prev_kv: false })?.deleted)
+    }
+
+    /// Sends a delete request.
+    pub fn delete(&self, request: DeleteRangeRequest) -> Result<DeleteRangeResponse, Status> {
+        self.call(self.kv().delete_range(request))
     }
 
     /// Compacts all history, and waits until that is complete.
@@ -88,7 +92,19 @@ impl BlockingClient {
 
     /// Returns the hash of the history up to `revision`.
     pub fn hash(&self, revision: i64) -> u32 {
-        self.call(self.maintenance().hash_kv(HashKvRequest { revision })).expect("a hash").hash
+        self.try_hash(revision).expect("a hash")
+    }
+
+    /// Like `hash`, for a member that may not have reached `revision`.
+    pub fn try_hash(&self, revision: i64) -> Result<u32, Status> {
+        Ok(self.call(self.maintenance().hash_kv(HashKvRequest { revision }))?.hash)
+    }
+
+    /// Returns the hash of the whole history, and the current revision.
+    pub fn latest_hash(&self) -> (u32, i64) {
+        let response = self.call(self.maintenance().hash_kv(HashKvRequest { revision: 0 }));
+        let response = response.expect("a hash");
+        (response.hash, response.header.expect("every response has a header").revision)
     }
 
     /// Returns the IDs of the members whose NOSPACE alarm is active.
@@ -113,9 +129,27 @@ impl BlockingClient {
 
 /// Returns a transaction that writes all `pairs`.
 pub fn put_all(pairs: impl IntoIterator<Item = (String, Vec<u8>)>) -> TxnRequest {
-    let puts = pairs.into_iter().map(|(key, value)| Request::RequestPut(put_request(&key, &value)));
-    let success = puts.map(|put| RequestOp { request: Some(put) }).collect();
-    TxnRequest { success, ..TxnRequest::default() }
+    txn_of(pairs.into_iter().map(|(key, value)| Request::RequestPut(put_request(key, value))))
+}
+
+/// Returns a transaction without conditions.
+pub fn txn_of(requests: impl IntoIterator<Item = Request>) -> TxnRequest {
+    TxnRequest { success: requests.into_iter().map(operation).collect(), ..TxnRequest::default() }
+}
+
+/// Wraps a request for a branch of a transaction.
+pub fn operation(request: Request) -> RequestOp {
+    RequestOp { request: Some(request) }
+}
+
+/// Returns a request for one key.
+pub fn get_request(key: impl AsRef<[u8]>) -> RangeRequest {
+    RangeRequest { key: key.as_ref().to_vec().into(), ..RangeRequest::default() }
+}
+
+/// Returns a request for all keys.
+pub fn all_keys() -> RangeRequest {
+    RangeRequest { range_end: "\0".into(), ..get_request("\0") }
 }
 
 /// Returns a request for the keys that start with `prefix`.
@@ -125,6 +159,8 @@ pub fn prefix_request(prefix: &str) -> RangeRequest {
     RangeRequest { key: prefix.to_owned().into(), range_end: end.into(), ..RangeRequest::default() }
 }
 
-fn put_request(key: &str, value: &[u8]) -> PutRequest {
-    PutRequest { key: key.to_owned().into(), value: value.to_vec().into(), ..PutRequest::default() }
+/// Returns a request that writes a key.
+pub fn put_request(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> PutRequest {
+    let (key, value) = (key.as_ref().to_vec().into(), value.as_ref().to_vec().into());
+    PutRequest { key, value, ..PutRequest::default() }
 }

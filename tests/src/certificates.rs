@@ -3,6 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::install::succeed;
+
 /// A certificate authority (CA) that keeps its files and issued certificates in one directory.
 #[derive(Debug)]
 pub struct CertificateAuthority {
@@ -37,6 +39,29 @@ impl CertificateAuthority {
     /// an issued certificate.
     pub fn path(&self, file: &str) -> String {
         self.dir.join(file).display().to_string()
+    }
+
+    /// Returns the paths of an issued certificate and of its key.
+    pub fn files(&self, name: &str) -> [String; 2] {
+        ["pem", "key"].map(|ending| self.path(&format!("{name}.{ending}")))
+    }
+
+    /// Returns a `*-transport-security` block of a configuration file, which presents the
+    /// certificate `name` and requires one of this CA. `more` is appended to the fields.
+    pub fn mutual_tls(&self, name: &str, more: &str) -> String {
+        let ([certificate, key], ca) = (self.files(name), self.path("ca.pem"));
+        let files = format!("cert-file: {certificate}, key-file: {key}, trusted-ca-file: {ca}");
+        format!("{{{files}, client-cert-auth: true{more}}}")
+    }
+
+    /// Copies the certificate `name` of `issuer`, and its key, here as `new_name`.
+    ///
+    /// # Panics
+    /// If the files cannot be copied.
+    pub fn import(&self, issuer: &Self, name: &str, new_name: &str) {
+        for (from, to) in issuer.files(name).into_iter().zip(self.files(new_name)) {
+            std::fs::copy(from, to).expect("the certificate exists");
+        }
     }
 
     /// Issues a certificate for a new key. `hosts` lists the subject alternative names, e.g.
@@ -90,9 +115,6 @@ impl CertificateAuthority {
     }
 
     fn openssl(&self, args: &[&str]) {
-        let output = Command::new("openssl").args(args).current_dir(&self.dir).output();
-        let output = output.expect("openssl is installed");
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{args:?}: {said}");
+        succeed(Command::new("openssl").args(args).current_dir(&self.dir));
     }
 }

@@ -1,8 +1,12 @@
-//! Starts clusters from YAML configuration files, with one file and one data directory per member.
+//! The harness for members on one machine: configures, starts, stops and resizes them.
 //!
-//! The files contain exactly the keys that an operator writes for a small static cluster. Ports are
-//! chosen when the cluster is created; if another process takes one before the first start, the
-//! whole cluster is retried on new ports.
+//! A member has one data directory and, by default, one YAML configuration file with exactly the
+//! keys that an operator writes for a small static cluster. Ports are chosen when the cluster is
+//! created; if another process takes one before the first start, the whole cluster is retried on
+//! new ports.
+
+mod membership;
+mod tools;
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -11,9 +15,14 @@ use std::time::Duration;
 use quoin_api::etcdserverpb::{MoveLeaderRequest, StatusRequest, StatusResponse};
 use tonic::Response;
 
+pub use membership::retry_until_ready;
+pub use tools::SAME_IDS;
+
+use crate::certificates::CertificateAuthority;
+use crate::load::runtime;
 use crate::ports::free_port;
 use crate::rpc;
-use crate::server::{Launch, START_TIMEOUT, Server};
+use crate::server::{Launch, READY, START_TIMEOUT, Server};
 use crate::temp_dir::TempDir;
 use crate::wait;
 
@@ -39,7 +48,7 @@ pub struct Member {
     pub initial_cluster: String,
     /// Additional settings. They override the fields above.
     pub settings: Vec<(&'static str, String)>,
-    /// Environment variables for [`Self::launch`].
+    /// The environment variables.
     pub env: Vec<(&'static str, String)>,
 }
 
@@ -77,8 +86,49 @@ impl Member {
 
     /// Sets a flag for the next start, in place of an earlier value.
     pub fn set(&mut self, flag: &'static str, value: &str) {
-        self.settings.retain(|(other, _)| *other != flag);
+        self.unset(flag);
         self.settings.push((flag, value.to_owned()));
+    }
+
+    /// Sets several flags.
+    pub fn set_all(&mut self, settings: &[(&'static str, impl AsRef<str>)]) {
+        settings.iter().for_each(|(flag, value)| self.set(flag, value.as_ref()));
+    }
+
+    /// Returns a flag to its default.
+    pub fn unset(&mut self, flag: &str) {
+        self.settings.retain(|(other, _)| *other != flag);
+    }
+
+    /// Returns this member with other settings.
+    #[must_use]
+    pub fn with(&self, settings: &[(&'static str, &str)]) -> Self {
+        let mut member = self.clone();
+        member.set_all(settings);
+        member
+    }
+
+    /// Changes the peer URLs, of this member and of its initial cluster, to HTTPS.
+    pub fn secure_peer_urls(&mut self) {
+        for url in [&mut self.peer_url, &mut self.advertised_peer_url, &mut self.initial_cluster] {
+            *url = url.replace("http:", "https:");
+        }
+    }
+
+    /// Serves clients over HTTPS with the certificate `name`. These settings exist only as flags.
+    pub fn secure_clients(&mut self, authority: &CertificateAuthority, name: &str) {
+        let [certificate, key] = authority.files(name);
+        self.client_url = self.client_url.replace("http:", "https:");
+        self.set_all(&[("cert-file", certificate), ("key-file", key)]);
+    }
+
+    /// Like [`Self::secure_clients`] for peers, which must present a certificate of `authority`.
+    pub fn secure_peers(&mut self, authority: &CertificateAuthority, name: &str) {
+        let [certificate, key] = authority.files(name);
+        self.secure_peer_urls();
+        self.set_all(&[("peer-cert-file", certificate), ("peer-key-file", key)]);
+        self.set("peer-trusted-ca-file", &authority.path("ca.pem"));
+        self.set("peer-client-cert-auth", "true");
     }
 
     /// Returns all settings as name-value pairs.
@@ -115,7 +165,7 @@ impl Member {
         let flags = settings.iter().map(|(flag, value)| format!("--{flag}={value}"));
         let flags: Vec<String> = flags.collect();
         let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-        Launch::new(program, dir, &self.name).args(&flags)
+        self.command(program, dir).args(&flags)
     }
 
     /// Writes the configuration file to `dir` and returns the command that starts the member with
@@ -126,17 +176,22 @@ impl Member {
     pub fn launch(&self, program: &Path, dir: &Path) -> Launch {
         let file = dir.join(format!("{}.yaml", self.name));
         std::fs::write(&file, self.yaml()).unwrap_or_else(|error| panic!("{file:?}: {error}"));
-        let file = file.display().to_string();
-        let launch = Launch::new(program, dir, &self.name).args(&["--config-file", &file]);
+        self.command(program, dir).args(&["--config-file", &file.display().to_string()])
+    }
+
+    fn command(&self, program: &Path, dir: &Path) -> Launch {
+        let launch = Launch::new(program, dir, &self.name);
         self.env.iter().fold(launch, |launch, (name, value)| launch.env(name, value))
     }
 }
 
-/// A static cluster. Members are addressed by zero-based index.
+/// A cluster. Members are addressed by zero-based index.
 #[derive(Debug)]
 pub struct Cluster {
     /// The configuration of each member.
     pub members: Vec<Member>,
+    /// Whether the members get flags instead of a configuration file.
+    pub uses_flags: bool,
     servers: Vec<Option<Server>>,
     programs: Vec<PathBuf>,
     // Declared last, so that the processes are killed before their files are removed.
@@ -157,7 +212,7 @@ impl Cluster {
     /// # Panics
     /// See [`Cluster::start`].
     pub fn start_mixed(programs: &[PathBuf], label: &str) -> Self {
-        Self::start_all_with(programs, label, &[])
+        Self::start_prepared(|| Self::prepare_mixed(programs, label), &[])
     }
 
     /// Like `start`, but adds `settings` to every member's configuration.
@@ -170,20 +225,32 @@ impl Cluster {
         label: &str,
         settings: &[(&'static str, &str)],
     ) -> Self {
-        Self::start_all_with(&vec![program.to_owned(); size], label, settings)
+        Self::start_prepared(|| Self::prepare(program, size, label), settings)
     }
 
-    fn start_all_with(
-        programs: &[PathBuf],
+    /// Starts one member with a configuration file, and returns it with its client URL.
+    pub fn alone(program: &Path, label: &str, settings: &[(&'static str, &str)]) -> (Self, String) {
+        let cluster = Self::start_with(program, 1, label, settings);
+        let url = cluster.members[0].client_url.clone();
+        (cluster, url)
+    }
+
+    /// Like `alone`, but with flags.
+    pub fn alone_by_flags(
+        program: &Path,
         label: &str,
         settings: &[(&'static str, &str)],
-    ) -> Self {
+    ) -> (Self, String) {
+        let prepare = || Self { uses_flags: true, ..Self::prepare(program, 1, label) };
+        let cluster = Self::start_prepared(prepare, settings);
+        let url = cluster.members[0].client_url.clone();
+        (cluster, url)
+    }
+
+    fn start_prepared(prepare: impl Fn() -> Self, settings: &[(&'static str, &str)]) -> Self {
         for attempt in 1.. {
-            let mut cluster = Self::prepare_mixed(programs, label);
-            for member in &mut cluster.members {
-                let settings = settings.iter().map(|&(key, value)| (key, value.to_owned()));
-                member.settings.extend(settings);
-            }
+            let mut cluster = prepare();
+            cluster.set_all(settings);
             match cluster.start_all() {
                 Ok(()) => return cluster,
                 Err(error) => {
@@ -212,7 +279,12 @@ impl Cluster {
             member.initial_cluster = everyone.join(",");
         }
         let servers = members.iter().map(|_| None).collect();
-        Self { members, servers, programs: programs.to_owned(), dir }
+        Self { members, uses_flags: false, servers, programs: programs.to_owned(), dir }
+    }
+
+    /// Sets flags for the next start of every member.
+    pub fn set_all(&mut self, settings: &[(&'static str, &str)]) {
+        self.members.iter_mut().for_each(|member| member.set_all(settings));
     }
 
     /// Starts every stopped member and waits until all are ready. A quorum must start together,
@@ -234,10 +306,51 @@ impl Cluster {
         program.clone_into(&mut self.programs[position]);
     }
 
+    /// Returns the command that starts a member.
+    pub fn launch(&self, position: usize) -> Launch {
+        let launch = if self.uses_flags { Member::launch_by_flags } else { Member::launch };
+        launch(&self.members[position], &self.programs[position], self.dir.path())
+    }
+
     /// Starts one member without waiting for it to be ready.
     pub fn spawn(&mut self, position: usize) {
-        let launch = self.members[position].launch(&self.programs[position], self.dir.path());
-        self.servers[position] = Some(Server::spawn(&launch));
+        self.spawn_as(position, &self.launch(position));
+    }
+
+    /// Like `spawn`, with another command. A position after the members holds a witness.
+    pub fn spawn_as(&mut self, position: usize, launch: &Launch) {
+        self.servers.resize_with(self.servers.len().max(position + 1), || None);
+        self.servers[position] = Some(Server::spawn(launch));
+    }
+
+    /// Kills a member if it runs, starts it, and waits until it is ready.
+    ///
+    /// # Panics
+    /// If the member is not ready in time.
+    #[track_caller]
+    pub fn restart(&mut self, position: usize) {
+        self.kill(position);
+        self.spawn(position);
+        self.wait_log(position, READY);
+    }
+
+    /// Stops a member if it runs, and restarts it with `program` on the same directory.
+    #[track_caller]
+    pub fn switch(&mut self, position: usize, program: &Path) {
+        if self.is_up(position) {
+            self.stop(position);
+        }
+        self.set_program(position, program);
+        self.restart(position);
+    }
+
+    /// Starts all members, which must be stopped, with `program`.
+    ///
+    /// # Panics
+    /// If a member is not ready in time.
+    pub fn switch_all(&mut self, program: &Path) {
+        self.programs.fill(program.to_owned());
+        self.start_all().unwrap_or_else(|error| panic!("{error}"));
     }
 
     /// Waits until a started member is ready to serve clients.
@@ -260,7 +373,7 @@ impl Cluster {
 
     /// Kills a member with SIGKILL. Does nothing if the member is not running.
     pub fn kill(&mut self, position: usize) {
-        if let Some(mut server) = self.servers[position].take() {
+        if let Some(mut server) = self.servers.get_mut(position).and_then(Option::take) {
             server.kill();
         }
     }
@@ -282,8 +395,7 @@ impl Cluster {
     /// # Panics
     /// If the member is not running, or does not exit in time.
     pub fn stop(&mut self, position: usize) {
-        let stopped = self.server(position).terminate(wait::DEADLINE);
-        stopped.unwrap_or_else(|error| panic!("{error}"));
+        self.server(position).stop();
         self.servers[position] = None;
     }
 
@@ -293,19 +405,22 @@ impl Cluster {
     /// If the member exits first, or the wait times out.
     #[track_caller]
     pub fn wait_log(&mut self, position: usize, text: &str) {
-        if let Err(error) = self.server(position).wait_log(text, wait::DEADLINE) {
-            panic!("{error}");
-        }
+        self.server(position).expect_log(text);
+    }
+
+    /// Returns the log of a member's latest start.
+    pub fn log(&self, position: usize) -> String {
+        self.servers[position].as_ref().expect("the member was started").log_text()
     }
 
     /// Returns whether a member has been started and not killed since.
     pub fn is_up(&self, position: usize) -> bool {
-        self.servers[position].is_some()
+        self.servers.get(position).is_some_and(Option::is_some)
     }
 
     /// Returns whether a member has been started and has not exited.
     pub fn is_running(&mut self, position: usize) -> bool {
-        self.servers[position].as_mut().is_some_and(|server| server.try_exit().is_none())
+        self.is_up(position) && self.server(position).try_exit().is_none()
     }
 
     /// Returns the client URLs of all members, in order.
@@ -322,6 +437,11 @@ impl Cluster {
             leader_known_to(&self.endpoints(), 0).await.ok_or_else(|| self.logs())
         })
         .await
+    }
+
+    /// Like `leader`, outside a runtime.
+    pub fn leader_blocking(&self) -> usize {
+        runtime().block_on(self.leader())
     }
 
     /// Returns the cluster's temporary directory.

@@ -6,6 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use crate::certificates::CertificateAuthority;
 use crate::server::shell_code;
 use crate::wait;
 
@@ -31,6 +32,21 @@ pub struct Outcome {
     pub code: i32,
 }
 
+impl Outcome {
+    /// Asserts that the command succeeded.
+    #[track_caller]
+    pub fn success(&self) -> &Self {
+        assert_eq!(self.code, 0, "{self:?}");
+        self
+    }
+
+    /// Asserts that the command failed with `text` on standard error.
+    #[track_caller]
+    pub fn assert_fails(&self, text: &str) {
+        assert!(self.code != 0 && self.stderr.contains(text), "no {text:?} in {self:?}");
+    }
+}
+
 impl Etcdctl {
     /// Creates a runner that passes `endpoints` to `program`.
     pub fn new(program: &Path, endpoints: &[String]) -> Self {
@@ -51,6 +67,19 @@ impl Etcdctl {
         self
     }
 
+    /// Trusts the certificates of `authority`.
+    #[must_use]
+    pub fn trusting(self, authority: &CertificateAuthority) -> Self {
+        self.env("ETCDCTL_CACERT", &authority.path("ca.pem"))
+    }
+
+    /// Like `trusting`, and presents the certificate `name`.
+    #[must_use]
+    pub fn presenting(self, authority: &CertificateAuthority, name: &str) -> Self {
+        let [certificate, key] = authority.files(name);
+        self.trusting(authority).env("ETCDCTL_CERT", &certificate).env("ETCDCTL_KEY", &key)
+    }
+
     /// Runs a command with empty standard input.
     pub fn run(&self, args: &[&str]) -> Outcome {
         self.run_with_input(args, "")
@@ -64,6 +93,45 @@ impl Etcdctl {
         let outcome = self.run(args);
         assert_eq!(outcome.code, 0, "{args:?}: {outcome:?}");
         outcome.stdout
+    }
+
+    /// Runs a command whose arguments are separated by spaces.
+    pub fn line(&self, line: &str) -> Outcome {
+        self.run(&Vec::from_iter(line.split(' ')))
+    }
+
+    /// Runs such commands in order. Each must succeed.
+    pub fn ok_lines(&self, lines: &[&str]) {
+        for line in lines {
+            self.ok(&Vec::from_iter(line.split(' ')));
+        }
+    }
+
+    /// Runs a command that must succeed, and parses its output as JSON.
+    pub fn json(&self, args: &[&str]) -> serde_json::Value {
+        let printed = self.ok(args);
+        serde_json::from_str(&printed).unwrap_or_else(|error| panic!("{printed}: {error}"))
+    }
+
+    /// Repeats a command until it succeeds, and returns its standard output.
+    #[track_caller]
+    pub fn until_ok(&self, args: &[&str]) -> String {
+        wait::until_value(&format!("{args:?} succeeds"), || self.run(args), |it| it.code == 0)
+            .stdout
+    }
+
+    /// Adds the user `root` with `password`, and enables authentication.
+    pub fn enable_auth(&self, password: &str) {
+        let add = format!("user add root:{password}");
+        self.ok_lines(&[&add, "user grant-role root root", "auth enable"]);
+    }
+
+    /// Returns the hexadecimal ID of the member named `name`, which must be listed.
+    pub fn member_id(&self, name: &str) -> String {
+        let list = self.until_ok(&["member", "list"]);
+        let line = list.lines().find(|line| line.contains(&format!(", {name},")));
+        let id = line.and_then(|line| line.split(',').next());
+        id.unwrap_or_else(|| panic!("no {name} in {list}")).to_owned()
     }
 
     /// Runs a command with `input` as its standard input.

@@ -49,8 +49,7 @@ impl Side {
     pub fn start(server: &Path, tool: &Path, twin: &Member, dir: &TempDir, role: &str) -> Self {
         let home = dir.join(role);
         let member = twin.twin(&home);
-        let server = Server::start(&member.launch(server, &home));
-        let server = server.unwrap_or_else(|error| panic!("{role}: {error}"));
+        let server = member.launch(server, &home).start();
         wait_for_versions(&member.client_url);
         let ctl = Etcdctl::new(tool, std::slice::from_ref(&member.client_url));
         let address = member.client_url.replace("http://", "");

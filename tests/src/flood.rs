@@ -11,7 +11,8 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use crate::frames::{
-    ACK, DATA, END_STREAM, Frame, HEADERS, PING, RST_STREAM, RawConnection, SETTINGS, WINDOW_UPDATE,
+    ACK, DATA, END_STREAM, Frame, HEADERS, PING, RST_STREAM, RawConnection, SETTINGS,
+    WINDOW_UPDATE, framed,
 };
 
 /// Number of RPCs sent in one write.
@@ -59,8 +60,7 @@ impl Flood {
     /// If a connection cannot be opened.
     pub fn start(url: &str, connections: u32, in_flight: u32, path: &str, message: &[u8]) -> Self {
         let (stop, completed) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
-        let length = u32::try_from(message.len()).expect("a short message").to_be_bytes();
-        let message: Arc<[u8]> = [&[0], &length[..], message].concat().into();
+        let message: Arc<[u8]> = framed(message).into();
         let mut threads = Vec::new();
         for _ in 0..connections {
             let mut writer = RawConnection::open(url);

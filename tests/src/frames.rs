@@ -82,6 +82,11 @@ impl Frame {
         Self { kind: HEADERS, flags: END_HEADERS, stream, payload: payload.concat() }
     }
 
+    /// Creates the DATA frame that carries the only message of a call.
+    pub fn request(stream: u32, message: &[u8]) -> Self {
+        Self { flags: END_STREAM, ..Self::new(DATA, stream, &framed(message)) }
+    }
+
     /// Encodes the frame.
     ///
     /// # Panics
@@ -91,6 +96,12 @@ impl Frame {
         let head = [&length[1..], &[self.kind, self.flags], &self.stream.to_be_bytes()].concat();
         [head, self.payload.clone()].concat()
     }
+}
+
+/// Adds gRPC's length prefix to a message.
+pub fn framed(message: &[u8]) -> Vec<u8> {
+    let length = u32::try_from(message.len()).expect("a short message").to_be_bytes();
+    [&[0], &length[..], message].concat()
 }
 
 /// An HTTP/2 client connection that sends and receives individual frames.

@@ -9,8 +9,9 @@ use quoin_api::etcdserverpb::{RangeRequest, WatchCreateRequest};
 use quoin_api::mvccpb::KeyValue;
 use quoin_api::mvccpb::event::EventType;
 
+use crate::blocking::all_keys;
 use crate::rpc::{self, Kv};
-use crate::watch::WatchStream;
+use crate::watch::{WatchStream, watch_request};
 
 /// Approximate number of past revisions to cross-check with a range read.
 const SAMPLES: i64 = 200;
@@ -207,12 +208,7 @@ pub async fn current_revision(kv: &mut Kv) -> Result<i64, String> {
 async fn watched(url: &str, last: i64) -> Result<Vec<Change>, String> {
     let length = usize::try_from(last).map_err(|_| format!("revision {last}"))?;
     let mut changes = vec![Change::new(); length];
-    let all = WatchCreateRequest {
-        key: ALL.into(),
-        range_end: ALL.into(),
-        start_revision: 1,
-        ..WatchCreateRequest::default()
-    };
+    let all = WatchCreateRequest { range_end: ALL.into(), start_revision: 1, ..watch_request(ALL) };
     let opened = WatchStream::open(rpc::streams(url), all).await;
     let mut stream = opened.map_err(|status| format!("a watch: {status}"))?;
     // Revision 1 has no events, and a revision's events are never split across responses.
@@ -244,13 +240,7 @@ async fn watched(url: &str, last: i64) -> Result<Vec<Change>, String> {
 
 /// Reads all keys at `revision`.
 async fn read(kv: &mut Kv, revision: i64) -> Result<BTreeMap<String, Entry>, String> {
-    let request = RangeRequest {
-        key: ALL.into(),
-        range_end: ALL.into(),
-        revision,
-        ..RangeRequest::default()
-    };
-    let answer = kv.range(request).await;
+    let answer = kv.range(RangeRequest { revision, ..all_keys() }).await;
     let answer = answer.map_err(|status| format!("read at {revision}: {status}"))?.into_inner();
     let named = |kv: &KeyValue| (String::from_utf8_lossy(&kv.key).into_owned(), Entry::from(kv));
     Ok(answer.kvs.iter().map(named).collect())

@@ -167,8 +167,14 @@ pub fn npm(name: &str, project: &Path) -> PathBuf {
 /// # Panics
 /// If the command fails.
 pub fn succeed(command: &mut Command) {
+    printed(command);
+}
+
+/// Like [`succeed`], and returns the standard output.
+pub fn printed(command: &mut Command) -> String {
     let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
     let stdout = String::from_utf8_lossy(&output.stdout);
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{command:?}: {stdout}{stderr}");
+    stdout.into_owned()
 }

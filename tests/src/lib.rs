@@ -14,6 +14,7 @@
 //! | `QUOIN_KEEP=1` | keeps the temporary directories |
 //! | `SLOW_TESTS=1` | runs the long variants |
 
+pub mod background;
 pub mod blocking;
 pub mod certificates;
 pub mod checker;
@@ -32,6 +33,7 @@ pub mod history;
 pub mod http;
 pub mod hung_disk;
 pub mod install;
+pub mod ledger;
 pub mod links;
 pub mod load;
 pub mod lockers;

@@ -140,7 +140,5 @@ pub fn address(position: usize) -> String {
 }
 
 fn ip(args: &[&str]) {
-    let output = Command::new("ip").args(args).output().expect("iproute2 is installed");
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "ip {args:?}: {errors}");
+    succeed(Command::new("ip").args(args));
 }

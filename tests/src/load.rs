@@ -1,19 +1,18 @@
 //! A workload of concurrent clients that put, get, delete and compare-and-swap on all members while
 //! a test injects faults. The clients record their operations for [`checker`](crate::checker).
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use quoin_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quoin_api::etcdserverpb::request_op::Request as Op;
 use quoin_api::etcdserverpb::response_op::Response as OpReply;
-use quoin_api::etcdserverpb::{
-    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, ResponseHeader, TxnRequest,
-};
+use quoin_api::etcdserverpb::{Compare, DeleteRangeRequest, ResponseHeader, TxnRequest};
+use tokio::task::JoinSet;
 use tonic::Status;
 
+use crate::background::{Background, Running};
+use crate::blocking::{get_request, operation, put_request};
+use crate::checker::{Summary, check};
 use crate::history::{
     Call, Entry, History, Nanos, Operation, Outcome, Seen, current_revision, read_history,
 };
@@ -73,10 +72,7 @@ pub fn accepts_write(url: &str, timeout: Duration) -> bool {
 
 /// Handle to the workload, which runs on its own thread.
 #[derive(Debug)]
-pub struct Load {
-    stop: Arc<AtomicBool>,
-    thread: JoinHandle<Vec<Operation>>,
-}
+pub struct Load(Background<Vec<Operation>>);
 
 impl Load {
     /// Starts the clients.
@@ -86,27 +82,14 @@ impl Load {
 
     /// Starts clients that pause for `pace` between their requests.
     pub fn start_paced(endpoints: &[String], rng: &mut Rng, pace: Duration) -> Self {
-        let stop = Arc::new(AtomicBool::new(false));
-        let epoch = Instant::now();
-        let parts = (0..CLIENTS).map(|number| {
-            let endpoints = endpoints.to_vec();
-            (number, rng.fork(), endpoints, Arc::clone(&stop))
-        });
-        let parts: Vec<_> = parts.collect();
-        let thread = std::thread::spawn(move || {
-            runtime().block_on(async {
-                let clients = parts.into_iter().map(|(number, rng, endpoints, stop)| {
-                    tokio::spawn(Client::new(number, rng, &endpoints, epoch).run(stop, pace))
-                });
-                let clients: Vec<_> = clients.collect();
-                let mut operations = Vec::new();
-                for client in clients {
-                    operations.extend(client.await.expect("a client does not panic"));
-                }
-                operations
-            })
-        });
-        Self { stop, thread }
+        let (epoch, endpoints) = (Instant::now(), endpoints.to_vec());
+        let rngs: Vec<Rng> = (0..CLIENTS).map(|_| rng.fork()).collect();
+        Self(Background::spawn_async(async move |running| {
+            let run = |(number, rng)| {
+                Client::new(number, rng, &endpoints, epoch).run(running.clone(), pace)
+            };
+            JoinSet::from_iter(rngs.into_iter().enumerate().map(run)).join_all().await.concat()
+        }))
     }
 
     /// Stops the clients and returns their recorded operations.
@@ -114,8 +97,20 @@ impl Load {
     /// # Panics
     /// If a client panicked.
     pub fn stop(self) -> Vec<Operation> {
-        self.stop.store(true, Ordering::Relaxed);
-        self.thread.join().expect("the clients do not panic")
+        self.0.stop()
+    }
+
+    /// Stops the clients, and checks their operations against the history of all `endpoints`.
+    ///
+    /// # Panics
+    /// If the members disagree, or an operation violates a guarantee.
+    pub fn judge(self, endpoints: &[String]) -> (History, Summary) {
+        let operations = self.stop();
+        let history = runtime().block_on(read_everywhere(endpoints));
+        let history = history.unwrap_or_else(|text| panic!("{text}"));
+        let summary =
+            check(&operations, &history).unwrap_or_else(|all| panic!("{}", all.join("\n")));
+        (history, summary)
     }
 }
 
@@ -139,9 +134,9 @@ impl Client {
         Self { number, rng, members, member, epoch, written: 0, modified: [0; KEYS.len()] }
     }
 
-    async fn run(mut self, stop: Arc<AtomicBool>, pace: Duration) -> Vec<Operation> {
+    async fn run(mut self, running: Running, pace: Duration) -> Vec<Operation> {
         let mut operations = Vec::new();
-        while !stop.load(Ordering::Relaxed) {
+        while running.is_on() {
             let operation = self.one().await;
             let pace = match operation.outcome {
                 Outcome::Done { .. } => pace,
@@ -199,11 +194,11 @@ impl Client {
         let kv = &mut self.members[self.member];
         match call {
             Call::Put { key, value } => {
-                let answer = kv.put(put(key, value)).await?.into_inner();
+                let answer = kv.put(put_request(key, value)).await?.into_inner();
                 Ok((answer.header, Seen::Changed))
             }
             Call::Get { key } => {
-                let answer = kv.range(get(key)).await?.into_inner();
+                let answer = kv.range(get_request(key)).await?.into_inner();
                 Ok((answer.header, Seen::Found(answer.kvs.first().map(Entry::from))))
             }
             Call::Delete { key } => {
@@ -231,17 +226,7 @@ impl Client {
     }
 }
 
-fn put(key: &str, value: &str) -> PutRequest {
-    let (key, value) = (key.to_owned().into(), value.to_owned().into());
-    PutRequest { key, value, ..PutRequest::default() }
-}
-
-fn get(key: &str) -> RangeRequest {
-    RangeRequest { key: key.to_owned().into(), ..RangeRequest::default() }
-}
-
 fn swap(key: &str, twin: &str, modified: i64, value: &str) -> TxnRequest {
-    let op = |request| RequestOp { request: Some(request) };
     let compare = Compare {
         result: CompareResult::Equal.into(),
         target: CompareTarget::Mod.into(),
@@ -251,7 +236,10 @@ fn swap(key: &str, twin: &str, modified: i64, value: &str) -> TxnRequest {
     };
     TxnRequest {
         compare: vec![compare],
-        success: vec![op(Op::RequestPut(put(key, value))), op(Op::RequestPut(put(twin, value)))],
-        failure: vec![op(Op::RequestRange(get(key)))],
+        success: vec![
+            operation(Op::RequestPut(put_request(key, value))),
+            operation(Op::RequestPut(put_request(twin, value))),
+        ],
+        failure: vec![operation(Op::RequestRange(get_request(key)))],
     }
 }

@@ -3,9 +3,6 @@
 //! The history must show that each such write came from the oldest waiter, and was applied once.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use quoin_api::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, PutRequest};
@@ -13,6 +10,7 @@ use quoin_api::v3lockpb::LockRequest;
 use tonic::Status;
 use tonic::transport::Channel;
 
+use crate::background::Background;
 use crate::history::History;
 use crate::load::runtime;
 use crate::rpc;
@@ -28,29 +26,22 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Handle to the clients, each of which has a thread.
 #[derive(Debug)]
-pub struct Lockers {
-    is_over: Arc<AtomicBool>,
-    threads: Vec<JoinHandle<()>>,
-}
+pub struct Lockers([Background<()>; CLIENTS]);
 
 impl Lockers {
     /// Starts clients whose values have `padding` extra bytes.
     pub fn start(endpoints: &[String], padding: usize) -> Self {
-        let is_over = Arc::<AtomicBool>::default();
-        let spawn = |number| {
+        Self(std::array::from_fn(|number| {
             let endpoints = endpoints.to_vec();
-            let is_over = Arc::clone(&is_over);
-            std::thread::spawn(move || {
+            Background::spawn(move |running| {
                 let urls = endpoints.iter().cycle().skip(number);
-                for url in urls.take_while(|_| !is_over.load(Ordering::Relaxed)) {
+                for url in urls.take_while(|_| running.is_on()) {
                     let turn = async { hold(rpc::channel(url, CALL_TIMEOUT), padding).await };
                     runtime().block_on(turn).ok();
                     std::thread::sleep(HOLD / 2);
                 }
             })
-        };
-        let threads = (0..CLIENTS).map(spawn).collect();
-        Self { is_over, threads }
+        }))
     }
 
     /// Stops the clients.
@@ -58,8 +49,7 @@ impl Lockers {
     /// # Panics
     /// If a client panicked.
     pub fn stop(self) {
-        self.is_over.store(true, Ordering::Relaxed);
-        self.threads.into_iter().for_each(|it| it.join().expect("a client does not panic"));
+        self.0.into_iter().for_each(Background::stop);
     }
 }
 

@@ -30,6 +30,15 @@ pub fn files_under(dir: &Path) -> Vec<PathBuf> {
     files
 }
 
+/// Returns the contents of all files under `dir`.
+///
+/// # Panics
+/// If a file cannot be read.
+pub fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let read = |path: PathBuf| (path.clone(), std::fs::read(path).expect("the file can be read"));
+    files_under(dir).into_iter().map(read).collect()
+}
+
 /// Returns the files in `member/store` whose names start with `prefix`, except unfinished ones.
 pub fn store_files(data_dir: &Path, prefix: &str) -> Vec<PathBuf> {
     let mut files = files_under(&data_dir.join("member/store"));

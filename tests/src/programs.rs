@@ -29,6 +29,11 @@ pub fn subject_etcdutl() -> PathBuf {
     chosen("QUOIN_ETCDUTL", built("etcdutl"))
 }
 
+/// Returns the reference `etcd` and the one under test, each with its role.
+pub fn both() -> [(&'static str, PathBuf); 2] {
+    [("reference", reference_etcd()), ("subject", subject_etcd())]
+}
+
 /// Returns the path of the load generator.
 pub fn bench() -> PathBuf {
     chosen("QUOIN_BENCH", built("quoin-bench"))

@@ -23,16 +23,13 @@ impl TcpRelay {
     /// # Panics
     /// If the address is in use.
     pub fn start(address: &str, target: String) -> Self {
-        let listener = TcpListener::bind(address).expect("the address is free");
         let relay = Self::default();
         let shared = relay.clone();
-        std::thread::spawn(move || {
-            for near in listener.incoming().flatten() {
-                shared.faults().connections += 1;
-                let Ok(far) = TcpStream::connect(&target) else { continue };
-                Self::default().carry(&near, &far);
-                shared.carry(&far, &near);
-            }
+        listen(address, move |near| {
+            shared.faults().connections += 1;
+            let Ok(far) = TcpStream::connect(&target) else { return };
+            Self::default().carry(&near, &far);
+            shared.carry(&far, &near);
         });
         relay
     }
@@ -86,4 +83,15 @@ impl TcpRelay {
     fn faults(&self) -> MutexGuard<'_, RelayFaults> {
         self.0.lock().expect("no thread has panicked")
     }
+}
+
+/// Passes each connection to `address` to `accept`, until the test process exits. Returns the URL.
+///
+/// # Panics
+/// If the address is in use.
+pub fn listen(address: &str, accept: impl FnMut(TcpStream) + Send + 'static) -> String {
+    let listener = TcpListener::bind(address).expect("the address is free");
+    let url = format!("http://{}", listener.local_addr().expect("the listener has an address"));
+    std::thread::spawn(move || listener.incoming().flatten().for_each(accept));
+    url
 }

@@ -2,7 +2,7 @@
 //! that are checked against the model.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use quoin_api::etcdserverpb::request_op::Request;
@@ -16,9 +16,9 @@ use tokio::runtime::Runtime;
 
 use crate::cluster::Member;
 use crate::ctl::{Etcdctl, Outcome};
+use crate::member_files::files_under;
 use crate::programs::{subject_etcd, subject_etcdutl};
 use crate::rng::Rng;
-use crate::server::Server;
 use crate::temp_dir::TempDir;
 use crate::{load, rpc, wait};
 
@@ -196,7 +196,7 @@ impl Backup {
         let member = Member::single_member(dir.path(), "restored");
         let output = self.restore(at, &member);
         let revision = word_after(&output, "Restored revision ").parse().expect("a revision");
-        let _server = Server::start(&member.launch(&subject_etcd(), dir.path())).expect("a start");
+        let _server = member.launch(&subject_etcd(), dir.path()).start();
         assert!(model.assert_served(&member.client_url, revision) > 1_000_000_000);
         (revision, output)
     }
@@ -211,10 +211,9 @@ impl Backup {
 
     /// Returns the paths of all backup objects, sorted by name.
     pub fn objects(&self) -> Vec<PathBuf> {
-        let mut files = files_below(&self.dir.join("bucket"));
+        let mut files = files_under(&self.dir.join("bucket"));
         // Skip the temporary files of interrupted uploads.
         files.retain(|path| !path.to_string_lossy().contains('#'));
-        files.sort();
         files
     }
 }
@@ -226,11 +225,4 @@ impl Backup {
 pub fn word_after<'a>(output: &'a str, text: &str) -> &'a str {
     let word = output.split_once(text).and_then(|(_, rest)| rest.split_whitespace().next());
     word.unwrap_or_else(|| panic!("no {text:?} in {output}"))
-}
-
-fn files_below(path: &Path) -> Vec<PathBuf> {
-    match std::fs::read_dir(path) {
-        Ok(entries) => entries.flatten().flat_map(|entry| files_below(&entry.path())).collect(),
-        Err(_) => vec![path.to_owned()],
-    }
 }

@@ -63,6 +63,17 @@ impl Launch {
         self
     }
 
+    /// Starts the process and waits until it is ready.
+    ///
+    /// # Panics
+    /// If the process exits or is not ready in time.
+    #[track_caller]
+    pub fn start(&self) -> Server {
+        let mut server = Server::spawn(self);
+        server.expect_log(READY);
+        server
+    }
+
     fn command(&self) -> Command {
         let mut command = Command::new("sh");
         if self.ignore_file_size_signal {
@@ -148,6 +159,31 @@ impl Server {
         }
     }
 
+    /// Waits until the log contains `text`.
+    ///
+    /// # Panics
+    /// If the process exits first or the wait times out.
+    #[track_caller]
+    pub fn expect_log(&mut self, text: &str) {
+        if let Err(error) = self.wait_log(text, wait::DEADLINE) {
+            panic!("{error}");
+        }
+    }
+
+    /// Waits for the process to exit, and returns its log.
+    ///
+    /// # Panics
+    /// Unless it exits with code 1, without a panic, and logs all of `texts`.
+    #[track_caller]
+    pub fn expect_failure(&mut self, texts: &[&str]) -> String {
+        let status = self.wait_exit(wait::DEADLINE);
+        let (log, tail) = (self.log_text(), self.log_tail());
+        assert_eq!(status.and_then(|status| status.code()), Some(1), "{status:?}\n{tail}");
+        assert!(!log.contains("panicked"), "{tail}");
+        assert!(texts.iter().all(|text| log.contains(text)), "expected {texts:?}\n{tail}");
+        log
+    }
+
     /// Returns the process ID.
     ///
     /// # Panics
@@ -157,15 +193,21 @@ impl Server {
         Pid::from_raw(id).expect("a process ID is not zero")
     }
 
+    /// Returns a number from `/proc/PID/status`. Sizes are in KiB.
+    ///
+    /// # Panics
+    /// If the process has exited.
+    pub fn status_field(&self, field: &str) -> u64 {
+        let path = format!("/proc/{}/status", self.pid().as_raw_nonzero());
+        let status = std::fs::read_to_string(path).expect("the process is running");
+        let value =
+            status.lines().find_map(|line| line.strip_prefix(field)?.split_whitespace().next());
+        value.and_then(|value| value.parse().ok()).expect("the process has not exited")
+    }
+
     /// Runs `work`, and returns the most anonymous memory that the process had meanwhile, in bytes.
     pub fn peak_memory_during(&self, work: impl FnOnce() + Send) -> u64 {
-        let path = format!("/proc/{}/status", self.pid().as_raw_nonzero());
-        let sample = || {
-            let status = std::fs::read_to_string(&path).expect("the process is running");
-            let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:"));
-            let kib = line.and_then(|line| line.trim().strip_suffix(" kB")?.parse::<u64>().ok());
-            kib.expect("the process has not exited") << 10
-        };
+        let sample = || self.status_field("RssAnon:") << 10;
         std::thread::scope(|scope| {
             let worker = scope.spawn(work);
             let mut peak = sample();
@@ -222,6 +264,14 @@ impl Server {
         self.signal(Signal::TERM);
         let status = self.wait_exit(within);
         status.ok_or_else(|| format!("still running {within:?} after SIGTERM\n{}", self.log_tail()))
+    }
+
+    /// Sends SIGTERM and returns the exit status.
+    ///
+    /// # Panics
+    /// If the process does not exit in time.
+    pub fn stop(&mut self) -> ExitStatus {
+        self.terminate(wait::DEADLINE).unwrap_or_else(|error| panic!("{error}"))
     }
 
     /// Waits for the process to exit. Returns `None` on timeout.

@@ -4,18 +4,18 @@
 //! acknowledged renewal. An abandoned lease must expire, and all its keys must be deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use quoin_api::etcdserverpb::request_op::Request as Op;
 use quoin_api::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest, PutRequest,
-    RangeRequest, RequestOp, TxnRequest,
+    RangeRequest,
 };
+use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
+use crate::background::{Background, Running};
+use crate::blocking::{prefix_request, put_request, txn_of};
 use crate::load::runtime;
 use crate::rng::Rng;
 use crate::rpc;
@@ -50,8 +50,7 @@ pub struct Summary {
 #[derive(Debug)]
 pub struct Tenants {
     url: String,
-    is_over: Arc<AtomicBool>,
-    thread: JoinHandle<Result<Vec<Tenant>, String>>,
+    clients: Background<Result<Vec<Tenant>, String>>,
 }
 
 impl Tenants {
@@ -66,20 +65,11 @@ impl Tenants {
             summary: Summary::default(),
         };
         let tenants: Vec<Tenant> = (0..CLIENTS).map(new).collect();
-        let is_over = Arc::<AtomicBool>::default();
-        let until = Arc::clone(&is_over);
-        let thread = std::thread::spawn(move || {
-            runtime().block_on(async {
-                let run = |tenant: Tenant| tokio::spawn(tenant.run(Arc::clone(&until)));
-                let running: Vec<_> = tenants.into_iter().map(run).collect();
-                let mut ended = Vec::new();
-                for tenant in running {
-                    ended.push(tenant.await.expect("a tenant does not panic")?);
-                }
-                Ok(ended)
-            })
+        let clients = Background::spawn_async(async |running| {
+            let runs = tenants.into_iter().map(|tenant| tenant.run(running.clone()));
+            JoinSet::from_iter(runs).join_all().await.into_iter().collect()
         });
-        Self { url: endpoints[0].clone(), is_over, thread }
+        Self { url: endpoints[0].clone(), clients }
     }
 
     /// Stops the workload and checks the result. All members must be healthy.
@@ -93,8 +83,7 @@ impl Tenants {
     /// # Panics
     /// If a client panicked.
     pub fn judge(self) -> Result<Summary, String> {
-        self.is_over.store(true, Ordering::Relaxed);
-        let tenants = self.thread.join().expect("the tenants do not panic")?;
+        let tenants = self.clients.stop()?;
         runtime().block_on(settle(&self.url, tenants))
     }
 
@@ -162,14 +151,7 @@ async fn listed(url: &str) -> Result<BTreeSet<i64>, Status> {
 }
 
 async fn found_keys(url: &str) -> Result<Vec<String>, Status> {
-    let mut end = PREFIX.as_bytes().to_vec();
-    end.iter_mut().next_back().into_iter().for_each(|byte| *byte += 1);
-    let all = RangeRequest {
-        key: PREFIX.into(),
-        range_end: end.into(),
-        keys_only: true,
-        ..RangeRequest::default()
-    };
+    let all = RangeRequest { keys_only: true, ..prefix_request(PREFIX) };
     let found = rpc::kv(rpc::channel(url, END_TIMEOUT)).range(all).await?.into_inner();
     Ok(found.kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned()).collect())
 }
@@ -191,9 +173,9 @@ struct Tenant {
 }
 
 impl Tenant {
-    async fn run(mut self, is_over: Arc<AtomicBool>) -> Result<Self, String> {
+    async fn run(mut self, running: Running) -> Result<Self, String> {
         let mut attempt = self.number;
-        while !is_over.load(Ordering::Relaxed) {
+        while running.is_on() {
             let url = self.endpoints[attempt % self.endpoints.len()].clone();
             attempt += 1;
             let pause = match self.one_round(&url).await? {
@@ -267,11 +249,9 @@ impl Tenant {
             Err(status) if status.message().contains("lease already exists") => false,
             Err(status) => return Err(status),
         };
-        let put = |key: String| {
-            let put = PutRequest { key: key.into(), lease: id, ..PutRequest::default() };
-            RequestOp { request: Some(Op::RequestPut(put)) }
-        };
-        let txn = TxnRequest { success: keys(id).map(put).into(), ..TxnRequest::default() };
+        let txn = txn_of(
+            keys(id).map(|key| Op::RequestPut(PutRequest { lease: id, ..put_request(key, "") })),
+        );
         match rpc::kv(channel).txn(txn).await {
             Ok(_) => {
                 // If an earlier attempt granted the lease, its remaining TTL is unknown.

@@ -2,8 +2,10 @@
 //! certificate, using one `openssl s_client` process per connection.
 
 use std::io::{Read, Write};
-use std::net::{Shutdown, TcpListener, TcpStream};
+use std::net::{Shutdown, TcpStream};
 use std::process::{Child, Command, Stdio};
+
+use crate::relay::listen;
 
 /// The target and TLS settings of a tunnel.
 #[derive(Clone, Debug)]
@@ -24,15 +26,10 @@ impl Tunnel {
     /// # Panics
     /// If no port is available.
     pub fn open(self) -> String {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let address = listener.local_addr().expect("the listener has an address");
-        std::thread::spawn(move || {
-            for client in listener.incoming().flatten() {
-                let server = self.connect();
-                std::thread::spawn(move || carry(&client, server));
-            }
-        });
-        format!("http://{address}")
+        listen("127.0.0.1:0", move |client| {
+            let server = self.connect();
+            std::thread::spawn(move || carry(&client, server));
+        })
     }
 
     fn connect(&self) -> Child {

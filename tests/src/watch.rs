@@ -12,6 +12,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
 
+use crate::{rpc, wait};
+
 /// Maximum size of a watch response.
 const MAX_RESPONSE_BYTES: usize = 256 << 20;
 /// Capacity of the outgoing request queue.
@@ -31,6 +33,16 @@ impl WatchStream {
     /// If the server rejects the stream.
     pub async fn open(channel: Channel, first: WatchCreateRequest) -> Result<Self, Status> {
         Self::open_with(channel, first, &[]).await
+    }
+
+    /// Opens a stream on a new connection, and waits until its first watcher is created.
+    ///
+    /// # Panics
+    /// If the server rejects either.
+    pub async fn created(url: &str, first: WatchCreateRequest) -> Self {
+        let mut stream = Self::open(rpc::streams(url), first).await.expect("a stream");
+        assert!(stream.receive().await.created);
+        stream
     }
 
     /// Like `open`, but with additional request metadata.
@@ -84,6 +96,14 @@ impl WatchStream {
         drop(requests.send(request).await);
     }
 
+    /// Returns the next response.
+    ///
+    /// # Panics
+    /// If the stream ends, or the wait times out.
+    pub async fn receive(&mut self) -> WatchResponse {
+        self.next(wait::DEADLINE).await.expect("the stream stays open").expect("a response in time")
+    }
+
     /// Returns the next response, or `None` on timeout.
     ///
     /// # Errors
@@ -96,4 +116,9 @@ impl WatchStream {
             Err(_) => Ok(None),
         }
     }
+}
+
+/// Returns a request to watch one key.
+pub fn watch_request(key: impl AsRef<[u8]>) -> WatchCreateRequest {
+    WatchCreateRequest { key: key.as_ref().to_vec().into(), ..WatchCreateRequest::default() }
 }

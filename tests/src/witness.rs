@@ -9,10 +9,11 @@ use std::time::{Duration, Instant};
 use quoin_api::etcdserverpb::WatchCreateRequest;
 use quoin_api::mvccpb::event::EventType;
 
+use crate::blocking::prefix_request;
 use crate::history::{Entry, History};
 use crate::load::{PREFIX, runtime};
 use crate::rpc;
-use crate::watch::WatchStream;
+use crate::watch::{WatchStream, watch_request};
 
 const WITNESSES: usize = 8;
 /// A watcher switches to the next member when its stream is silent for this long.
@@ -125,14 +126,8 @@ async fn follow(
     last: &AtomicI64,
     received: &mut Vec<Event>,
 ) -> Result<(), String> {
-    let mut end = PREFIX.as_bytes().to_vec();
-    end.iter_mut().for_each(|byte| *byte += 1);
-    let request = WatchCreateRequest {
-        key: PREFIX.into(),
-        range_end: end.into(),
-        start_revision: *next,
-        ..WatchCreateRequest::default()
-    };
+    let range_end = prefix_request(PREFIX).range_end;
+    let request = WatchCreateRequest { range_end, start_revision: *next, ..watch_request(PREFIX) };
     let opened = tokio::time::timeout(SILENCE, WatchStream::open(rpc::streams(url), request)).await;
     let Ok(Ok(mut stream)) = opened else { return Ok(()) };
     loop {

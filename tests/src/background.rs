@@ -1,0 +1,55 @@
+//! A thread that works until the test stops it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::JoinHandle;
+
+use crate::load::runtime;
+
+/// Handle to the thread. Dropping it tells the thread to stop, without waiting.
+#[derive(Debug)]
+pub struct Background<T> {
+    running: Running,
+    thread: Option<JoinHandle<T>>,
+}
+
+/// Tells a thread whether to continue.
+#[derive(Clone, Debug, Default)]
+pub struct Running(Arc<AtomicBool>);
+
+impl Running {
+    /// Returns false once the test has stopped the thread.
+    pub fn is_on(&self) -> bool {
+        !self.0.load(Ordering::Relaxed)
+    }
+}
+
+impl<T: Send + 'static> Background<T> {
+    /// Runs `work` on a new thread.
+    pub fn spawn(work: impl FnOnce(Running) -> T + Send + 'static) -> Self {
+        let running = Running::default();
+        let shared = running.clone();
+        Self { running, thread: Some(std::thread::spawn(|| work(shared))) }
+    }
+
+    /// Like `spawn`, with a runtime of its own.
+    pub fn spawn_async(work: impl AsyncFnOnce(Running) -> T + Send + 'static) -> Self {
+        Self::spawn(|running| runtime().block_on(work(running)))
+    }
+
+    /// Stops the thread, and returns its result.
+    ///
+    /// # Panics
+    /// If the thread has panicked.
+    pub fn stop(mut self) -> T {
+        let thread = self.thread.take().expect("a thread is stopped once");
+        drop(self);
+        thread.join().expect("the thread does not panic")
+    }
+}
+
+impl<T> Drop for Background<T> {
+    fn drop(&mut self) {
+        self.running.0.store(true, Ordering::Relaxed);
+    }
+}
