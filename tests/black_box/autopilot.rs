@@ -4,19 +4,16 @@
 
 mod fleet;
 
-use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use fleet::{Fleet, SLOTS, client_url, shell};
-use quoin_api::etcdserverpb::PutRequest;
+use quoin_tests::blocking::BlockingClient;
 use quoin_tests::certificates::CertificateAuthority;
 use quoin_tests::ctl::Etcdctl;
+use quoin_tests::ledger::Ledger;
 use quoin_tests::links::isolated;
-use quoin_tests::load::runtime;
 use quoin_tests::programs::{repetitions, subject_etcdctl};
 use quoin_tests::rng::Rng;
-use quoin_tests::rpc;
 use quoin_tests::wait;
 
 const SIZE_MAX: u64 = 7;
@@ -27,33 +24,6 @@ fn ctl(fleet: &Fleet, at: usize) -> Etcdctl {
 
 fn voter(fleet: &Fleet) -> usize {
     (0..fleet.machines.len()).find(|at| fleet.is_voter(*at)).expect("the cluster has settled")
-}
-
-/// Sets the flag when dropped, so that a failed test stops its writer.
-struct Stop<'a>(&'a AtomicBool);
-
-impl Drop for Stop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
-
-/// Writes new keys through all client ports. Returns the acknowledged keys and the cluster IDs
-/// seen.
-async fn write(is_stopped: &AtomicBool) -> (Vec<String>, BTreeSet<u64>) {
-    let connect = |slot| rpc::kv(rpc::channel(&client_url(slot), Duration::from_millis(300)));
-    let mut clients: Vec<_> = (0..SLOTS).map(connect).collect();
-    let (mut keys, mut clusters) = (Vec::new(), BTreeSet::new());
-    for number in (0..).take_while(|_| !is_stopped.load(Ordering::Relaxed)) {
-        let key = format!("k{number}");
-        let put = PutRequest { key: key.clone().into(), ..PutRequest::default() };
-        if let Ok(response) = clients[number % SLOTS].put(put).await {
-            clusters.extend(response.into_inner().header.map(|header| header.cluster_id));
-            keys.push(key);
-        }
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    (keys, clusters)
 }
 
 /// Starts six machines at once, in two halves that could each found a cluster of three. DNS lists
@@ -138,31 +108,25 @@ fn cluster_follows_random_operations() {
     isolated(|| {
         let seed = Rng::seed_of_run("autopilot");
         let (mut fleet, mut rng) = (Fleet::new(3, "http"), Rng::new(seed));
-        let is_stopped = AtomicBool::new(false);
-        let (keys, clusters) = std::thread::scope(|scope| {
-            let stop = Stop(&is_stopped);
-            let writer = scope.spawn(|| runtime().block_on(write(&is_stopped)));
-            start_partitioned(&mut fleet);
-            fleet.settle("the start");
-            for number in 1..=repetitions("AUTOPILOT_OPERATIONS", 6, 300) {
-                let operation = operate(&mut fleet, &mut rng);
-                println!("{number}: {operation}");
-                // In half of the cases, DNS is stale until the cluster has settled.
-                if rng.chance(50) {
-                    fleet.update_dns();
-                }
-                fleet.settle(&format!("QUOIN_SEED={seed}, {operation}"));
+        let writer =
+            Ledger::start((0..SLOTS).map(client_url).collect(), Duration::from_millis(300));
+        start_partitioned(&mut fleet);
+        fleet.settle("the start");
+        for number in 1..=repetitions("AUTOPILOT_OPERATIONS", 6, 300) {
+            let operation = operate(&mut fleet, &mut rng);
+            println!("{number}: {operation}");
+            // In half of the cases, DNS is stale until the cluster has settled.
+            if rng.chance(50) {
                 fleet.update_dns();
             }
-            drop(stop);
-            writer.join().expect("the writer does not panic")
-        });
-        assert!(clusters.len() == 1 && keys.len() > 100, "{clusters:x?}, {} keys", keys.len());
-        let stored = ctl(&fleet, voter(&fleet)).ok(&["get", "k", "--prefix", "--keys-only"]);
-        let stored: BTreeSet<&str> = stored.lines().collect();
-        let lost: Vec<&String> = keys.iter().filter(|key| !stored.contains(key.as_str())).collect();
-        assert!(lost.is_empty(), "QUOIN_SEED={seed}: lost {lost:?}");
-        println!("{} acknowledged writes", keys.len());
+            fleet.settle(&format!("QUOIN_SEED={seed}, {operation}"));
+            fleet.update_dns();
+        }
+
+        let ledger = writer.stop();
+        assert!(ledger.revisions.len() > 100, "{ledger:?}");
+        ledger.check(&BlockingClient::new(&client_url(fleet.machines[voter(&fleet)].slot)));
+        println!("{} acknowledged writes", ledger.revisions.len());
     });
 }
 
@@ -173,9 +137,7 @@ fn rolling_shrink_keeps_a_voter_that_restarts_slowly() {
         let mut fleet = Fleet::new(5, "http");
         fleet.grow_to(5);
         fleet.machines.iter_mut().for_each(|it| it.flags.push("--autopilot-grace=10m".to_owned()));
-        fleet.update_dns();
-        fleet.restart_all();
-        fleet.settle("the start");
+        fleet.found();
         for at in (1..5).rev() {
             fleet.machines[at].flags.push("--autopilot-size=3".to_owned());
             fleet.restart(at);
@@ -213,9 +175,7 @@ fn dns_name_finds_all_members_over_tls() {
             add(&mut fleet, &ours);
         }
         fleet.machines[0].flags.push("--read-replica".to_owned());
-        fleet.update_dns();
-        fleet.restart_all();
-        fleet.settle("the start");
+        fleet.found();
         assert!(!fleet.is_voter(0));
         assert_eq!(ctl(&fleet, 0).ok(&["put", "k", "v"]), "OK\n");
 
@@ -255,9 +215,7 @@ fn lost_majority_waits_for_the_command_that_it_names() {
     isolated(|| {
         let mut fleet = Fleet::new(3, "http");
         fleet.grow_to(3);
-        fleet.update_dns();
-        fleet.restart_all();
-        fleet.settle("the start");
+        fleet.found();
         ctl(&fleet, 2).ok(&["put", "k", "v"]);
         (0..2).for_each(|at| fleet.wipe(at));
         (0..2).for_each(|at| fleet.restart(at));
@@ -291,9 +249,7 @@ fn forced_standby_does_not_dissolve_a_working_cluster() {
         let mut fleet = Fleet::new(3, "http");
         fleet.grow_to(4);
         fleet.machines[3].flags.push("--read-replica".to_owned());
-        fleet.update_dns();
-        fleet.restart_all();
-        fleet.settle("the start");
+        fleet.found();
         fleet.machines[3].server = None;
         ctl(&fleet, 0).ok(&["put", "k", "v"]);
         fleet.machines[3].flags.push("--force-new-cluster".to_owned());

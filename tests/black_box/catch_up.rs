@@ -1,35 +1,30 @@
 //! Tests how a new or restarted member catches up: from the leader's log, or from a snapshot.
 
 use std::io::{self, Read as _, Write as _};
-use std::net::{Shutdown, TcpListener, TcpStream};
+use std::net::{Shutdown, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use quoin_api::etcdserverpb::PutRequest;
 use quoin_tests::blocking::BlockingClient;
-use quoin_tests::cluster::{Cluster, Member, leader_known_to};
+use quoin_tests::cluster::{Cluster, Member, leader_known_to, retry_until_ready};
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::load::runtime;
-use quoin_tests::resizable::{ResizableCluster, retry_until_ready};
-use quoin_tests::{programs, rpc};
+use quoin_tests::programs;
+use quoin_tests::relay::listen;
 
-const PATIENCE: Duration = Duration::from_secs(60);
 const VALUE_BYTES: usize = 10_000;
 const KEYS: usize = 300;
 
 fn write(url: &str, keys: std::ops::Range<usize>) {
     let mut rng = fastrand::Rng::with_seed(keys.start as u64);
-    runtime().block_on(async {
-        let mut kv = rpc::kv(rpc::channel(url, PATIENCE));
-        for number in keys {
-            // Incompressible values make the duration of a rate-limited transfer predictable.
-            let value = (0..VALUE_BYTES).map(|_| rng.u8(..)).collect();
-            let key = format!("key{number}").into();
-            kv.put(PutRequest { key, value, ..PutRequest::default() }).await.expect("a quorum");
-        }
-    });
+    let client = BlockingClient::new(url);
+    for number in keys {
+        // Incompressible values make the duration of a rate-limited transfer predictable.
+        let value: Vec<u8> = (0..VALUE_BYTES).map(|_| rng.u8(..)).collect();
+        client.put(&format!("key{number}"), &value).expect("a quorum");
+    }
 }
 
 /// Makes a follower miss more entries than the leader keeps in memory, then restarts it. Returns
@@ -40,8 +35,8 @@ fn catch_up(setting: &'static str, value: &str) -> (String, Duration) {
     let urls = cluster.endpoints();
     let leader = runtime().block_on(leader_known_to(&urls, 0)).expect("the cluster has a leader");
     let follower = (leader + 1) % 3;
+    let ctl = cluster.ctl(follower);
     let count = || {
-        let ctl = Etcdctl::new(&programs::subject_etcdctl(), &urls[follower..=follower]);
         retry_until_ready(&ctl, &["get", "key", "--prefix", "--keys-only"])
             .split_whitespace()
             .count()
@@ -50,14 +45,13 @@ fn catch_up(setting: &'static str, value: &str) -> (String, Duration) {
     assert_eq!(count(), KEYS - 50);
     // Record the log position first: the leader may read the entries as soon as the follower
     // disconnects.
-    let logged = cluster.server(leader).log_text().len();
+    let logged = cluster.log(leader).len();
     cluster.kill(follower);
     write(&urls[leader], KEYS - 50..KEYS);
     let began = Instant::now();
-    cluster.spawn(follower);
-    cluster.wait_ready(follower, PATIENCE).expect("the follower catches up");
+    cluster.restart(follower);
     assert_eq!(count(), KEYS);
-    (cluster.server(leader).log_text().split_off(logged), began.elapsed())
+    (cluster.log(leader).split_off(logged), began.elapsed())
 }
 
 #[test]
@@ -87,7 +81,7 @@ fn interrupted_state_transfer_is_resumed() {
     cluster.members[2].advertised_peer_url.clone_from(&relayed);
     for member in &mut cluster.members {
         member.initial_cluster = member.initial_cluster.replace(&direct, &relayed);
-        member.settings.push(("snapshot-catchup-entries", "10".to_owned()));
+        member.set("snapshot-catchup-entries", "10");
     }
     cluster.start_all().expect("the cluster starts");
     cluster.kill(2);
@@ -95,8 +89,7 @@ fn interrupted_state_transfer_is_resumed() {
     let ctl = |urls: &[String]| Etcdctl::new(&programs::subject_etcdctl(), urls);
     retry_until_ready(&ctl(&urls[..1]), &["put", "ready", "1"]);
     write(&urls[0], 0..KEYS);
-    cluster.spawn(2);
-    cluster.wait_ready(2, PATIENCE).expect("the follower catches up");
+    cluster.restart(2);
     let all = ["get", "key", "--prefix", "--write-out=json"];
     let pairs = |urls: &[String]| {
         let response = retry_until_ready(&ctl(urls), &all);
@@ -104,7 +97,7 @@ fn interrupted_state_transfer_is_resumed() {
     };
     assert!(pairs(&urls[2..]) == pairs(&urls[..1]), "the members have different keys");
     assert!(!cluster.members[2].data_dir.join("member/store/incoming").exists());
-    let log = cluster.server(0).log_text() + &cluster.server(1).log_text();
+    let log = cluster.log(0) + &cluster.log(1);
     let attempts = log.lines().filter(|line| line.contains("the snapshot as a state transfer"));
     let resumed: Vec<bool> =
         attempts.map(|line| !line.contains("\"resumed-after-revision\":0")).collect();
@@ -116,9 +109,10 @@ fn interrupted_state_transfer_is_resumed() {
 #[test]
 fn distant_member_joins_during_linearizable_reads() {
     let program = programs::subject_etcd();
-    let mut cluster = ResizableCluster::bootstrap(&program, &[("strict-reconfig-check", "false")]);
-    cluster.grow(&program, "m2", &[]);
-    let reader = BlockingClient::new(&cluster.urls()[0]);
+    let mut cluster =
+        Cluster::start_with(&program, 1, "catch_up", &[("strict-reconfig-check", "false")]);
+    cluster.grow(&program, "m2", &[], &[]);
+    let reader = BlockingClient::new(&cluster.endpoints()[0]);
     reader.put("key", b"value").expect("a put");
 
     let mut distant = Member::single_member(cluster.dir(), "distant");
@@ -130,25 +124,21 @@ fn distant_member_joins_during_linearizable_reads() {
         }
     });
 
-    let read = cluster.ctl(2).ok(&["get", "key", "--consistency=s", "--print-value-only"]);
+    let read =
+        cluster.reference_ctl(2).ok(&["get", "key", "--consistency=s", "--print-value-only"]);
     assert_eq!(read, "value\n");
 }
 
 /// Forwards connections to the peer URL `target` until the test process exits, and returns the URL
 /// to use instead. `forward` gets the client's and the server's end of each.
 fn relay(target: &str, forward: impl Fn(&TcpStream, &TcpStream) + Send + Sync + 'static) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let url = format!("http://{}", listener.local_addr().expect("the listener has an address"));
     let target = target.trim_start_matches("http://").to_owned();
     let forward = Arc::new(forward);
-    thread::spawn(move || {
-        for client in listener.incoming().flatten() {
-            let Ok(server) = TcpStream::connect(&target) else { continue };
-            let forward = Arc::clone(&forward);
-            thread::spawn(move || forward(&client, &server));
-        }
-    });
-    url
+    listen("127.0.0.1:0", move |client| {
+        let Ok(server) = TcpStream::connect(&target) else { return };
+        let forward = Arc::clone(&forward);
+        thread::spawn(move || forward(&client, &server));
+    })
 }
 
 /// Closes the first state transfer after half of the data.

@@ -9,14 +9,12 @@ use std::path::Path;
 use std::thread::sleep;
 use std::time::Duration;
 
-use quoin_tests::cluster::{Cluster, make_leader, wait_for_leader};
-use quoin_tests::ctl::Etcdctl;
+use quoin_tests::cluster::{Cluster, make_leader, retry_until_ready, wait_for_leader};
 use quoin_tests::go_client::GoClient;
 use quoin_tests::links::{self, isolated};
 use quoin_tests::load::runtime;
 use quoin_tests::metrics::page;
-use quoin_tests::programs::{reference_etcd, repetitions, subject_etcd, subject_etcdctl};
-use quoin_tests::resizable::retry_until_ready;
+use quoin_tests::programs::{reference_etcd, repetitions, subject_etcd};
 use quoin_tests::wait;
 use serde_json::Value;
 
@@ -39,7 +37,7 @@ impl Trial {
     }
 
     fn kill_leader(&mut self) {
-        let leader = runtime().block_on(self.cluster.leader());
+        let leader = self.cluster.leader_blocking();
         self.client.run(&format!("start {leader}"));
         sleep(HEAD_START);
         self.cluster.kill(leader);
@@ -82,7 +80,7 @@ fn no_request_fails_when_the_leader_is_killed() {
             "{counts}\n{}",
             trial.cluster.logs()
         );
-        let leader = &trial.cluster.members[runtime().block_on(trial.cluster.leader())];
+        let leader = &trial.cluster.members[trial.cluster.leader_blocking()];
         retried += page(&leader.client_url).value("quoin_writes_retried_total", &[]);
         let is_due = |it: &&mut Trial| it.results.len() * kills <= kill * reference_kills;
         reference.as_mut().filter(is_due).map(Trial::kill_leader);
@@ -98,10 +96,9 @@ fn one_bad_link_does_not_replace_the_leader() {
         let mut cluster = Cluster::prepare(&subject_etcd(), 3, "bad-link");
         links::connect(&mut cluster.members);
         // A busy machine must not cause an election of its own.
-        let patient = ("election-timeout", "3000".to_owned());
-        cluster.members.iter_mut().for_each(|member| member.settings.push(patient.clone()));
+        cluster.set_all(&[("election-timeout", "3000")]);
         cluster.start_all().unwrap();
-        let leader = runtime().block_on(cluster.leader());
+        let leader = cluster.leader_blocking();
         let (follower, pause) = ((leader + 1) % 3, || sleep(Duration::from_millis(400)));
         for _ in 0..repetitions("BAD_LINKS", 2, 50) {
             links::rejecting(follower, leader, pause);
@@ -110,14 +107,14 @@ fn one_bad_link_does_not_replace_the_leader() {
             pause();
             links::heal(leader, follower);
             pause();
-            let log = cluster.server(follower).log_text();
+            let log = cluster.log(follower);
             assert!(log.contains("refuses connections"), "the follower had no evidence:\n{log}");
             cluster.kill(follower);
             cluster.start_all().unwrap();
         }
         let changes = page(&cluster.members[leader].client_url);
         let changes = changes.value("etcd_server_leader_changes_seen_total", &[]);
-        assert_eq!((changes, runtime().block_on(cluster.leader())), (1.0, leader));
+        assert_eq!((changes, cluster.leader_blocking()), (1.0, leader));
     });
 }
 
@@ -129,7 +126,7 @@ fn packet_loss_is_not_evidence_of_a_dead_leader() {
         let mut cluster = Cluster::prepare(&subject_etcd(), 3, "lossy");
         links::connect(&mut cluster.members);
         cluster.start_all().unwrap();
-        let ctl = Etcdctl::new(&subject_etcdctl(), &cluster.endpoints());
+        let ctl = cluster.ctl_all();
         let term = || {
             let status = retry_until_ready(&ctl, &["endpoint", "status", "-w", "json"]);
             let status: Value = serde_json::from_str(&status).expect("JSON");
@@ -137,14 +134,14 @@ fn packet_loss_is_not_evidence_of_a_dead_leader() {
             terms.max().flatten().expect("a term")
         };
         let assert_no_evidence = |cluster: &mut Cluster| {
-            let logs = [0, 1, 2].map(|member| cluster.server(member).log_text()).concat();
+            let logs = [0, 1, 2].map(|member| cluster.log(member)).concat();
             assert!(!logs.contains("refuses connections"), "{logs}");
         };
         let (first_term, rounds) = (term(), repetitions("LOSSY_ROUNDS", 1, 80));
         (0..3).for_each(|member| links::lose_packets(member, 5));
         for round in 0..rounds {
             let roles = |cluster: &Cluster| {
-                let leader = runtime().block_on(cluster.leader());
+                let leader = cluster.leader_blocking();
                 (leader, (leader + 1 + round % 2) % 3)
             };
             let (leader, follower) = roles(&cluster);
@@ -171,12 +168,11 @@ fn packet_loss_is_not_evidence_of_a_dead_leader() {
 fn leadership_returns_to_the_preferred_member() {
     let mut cluster = Cluster::prepare(&subject_etcd(), 3, "priority");
     for (member, priority) in cluster.members.iter_mut().zip(["0", "1", "7"]) {
-        let timing = [("heartbeat-interval", "50"), ("election-timeout", "400")];
-        let settings = timing.into_iter().chain([("leader-priority", priority)]);
-        member.settings.extend(settings.map(|(key, value)| (key, value.to_owned())));
+        member.set_all(&[("heartbeat-interval", "50"), ("election-timeout", "400")]);
+        member.set("leader-priority", priority);
     }
     let wait_for = |cluster: &Cluster, leader| {
-        wait::until("the leader is right", || runtime().block_on(cluster.leader()) == leader);
+        wait::until("the leader is right", || cluster.leader_blocking() == leader);
     };
     cluster.start_all().unwrap();
     wait_for(&cluster, 2);
@@ -184,7 +180,7 @@ fn leadership_returns_to_the_preferred_member() {
     wait_for(&cluster, 1);
     cluster.start_all().unwrap();
     wait_for(&cluster, 2);
-    let log = cluster.server(1).log_text();
+    let log = cluster.log(1);
     assert!(log.contains("its leader priority is 7, and that of the leader is 1"), "{log}");
 }
 
@@ -199,7 +195,7 @@ fn etcd_leader_is_replaced_only_after_the_election_timeout() {
     cluster.kill(0);
     runtime().block_on(wait_for_leader(&urls, 1));
     for position in [1, 2] {
-        let log = cluster.server(position).log_text();
+        let log = cluster.log(position);
         assert!(!log.contains("refuses connections at term"), "{log}");
     }
 }

@@ -7,9 +7,6 @@
 //! Makes 80 changes, or 1,000 with `SLOW_TESTS=1`; `OPERATOR_CHANGES` overrides the count.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use quoin_api::etcdserverpb::cluster_client::ClusterClient;
@@ -17,9 +14,9 @@ use quoin_api::etcdserverpb::{
     DeleteRangeRequest, Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest,
     MemberRemoveRequest, MemberUpdateRequest, MoveLeaderRequest, StatusRequest,
 };
-use quoin_tests::checker::check;
+use quoin_tests::background::{Background, Running};
 use quoin_tests::cluster::Cluster;
-use quoin_tests::load::{Load, read_everywhere, runtime};
+use quoin_tests::load::{Load, runtime};
 use quoin_tests::programs;
 use quoin_tests::rng::Rng;
 use quoin_tests::rpc;
@@ -39,16 +36,12 @@ fn membership_changes_keep_availability_and_lose_no_writes() {
     // The cluster rejects changes until its members have been connected for a while.
     std::thread::sleep(Duration::from_secs(6));
     let load = Load::start(&cluster.endpoints(), &mut rng);
-    let terms = Terms::start(&cluster.endpoints());
+    let urls = cluster.endpoints();
+    let terms = Background::spawn_async(async move |running| watch_terms(&urls, &running).await);
     let outcomes = runtime().block_on(change(&cluster.endpoints(), changes, &mut rng));
-    let operations = load.stop();
+    let (_, summary) = load.judge(&cluster.endpoints());
     let leaders = terms.stop().unwrap_or_else(|text| panic!("QUOIN_SEED={seed}\n{text}"));
-    let history = runtime().block_on(read_everywhere(&cluster.endpoints()));
-    let history = history.unwrap_or_else(|text| panic!("QUOIN_SEED={seed}\n{text}"));
-    match check(&operations, &history) {
-        Ok(summary) => println!("{outcomes:?}, {leaders} leaders, {summary:?}"),
-        Err(violations) => panic!("QUOIN_SEED={seed}\n{}", violations.join("\n")),
-    }
+    println!("{outcomes:?}, {leaders} leaders, {summary:?}");
     let done = |kind| outcomes.get(&(kind, true)).copied().unwrap_or(0);
     assert!(done("add") > changes / 20 && done("remove") > changes / 20, "{outcomes:?}");
 }
@@ -123,32 +116,12 @@ async fn change_one(
     }
 }
 
-/// Background thread that polls all members and records the leader of each term.
-struct Terms {
-    stop: Arc<AtomicBool>,
-    thread: JoinHandle<Result<usize, String>>,
-}
-
-impl Terms {
-    fn start(urls: &[String]) -> Self {
-        let (stop, urls) = (Arc::new(AtomicBool::new(false)), urls.to_vec());
-        let is_over = Arc::clone(&stop);
-        let thread = std::thread::spawn(move || runtime().block_on(watch_terms(&urls, &is_over)));
-        Self { stop, thread }
-    }
-
-    /// Stops polling. Returns the number of terms with a leader, or an error if a term had two.
-    fn stop(self) -> Result<usize, String> {
-        self.stop.store(true, Ordering::Relaxed);
-        self.thread.join().expect("the poller does not panic")
-    }
-}
-
-async fn watch_terms(urls: &[String], is_over: &AtomicBool) -> Result<usize, String> {
+/// Polls all members. Returns the number of terms with a leader, or an error if a term had two.
+async fn watch_terms(urls: &[String], running: &Running) -> Result<usize, String> {
     let connect = |url: &String| rpc::maintenance(rpc::channel(url, CALL_TIMEOUT));
     let mut members: Vec<_> = urls.iter().map(connect).collect();
     let mut leaders: BTreeMap<u64, u64> = BTreeMap::new();
-    while !is_over.load(Ordering::Relaxed) {
+    while running.is_on() {
         for member in &mut members {
             let Ok(status) = member.status(StatusRequest {}).await else { continue };
             let status = status.into_inner();

@@ -45,7 +45,6 @@ pub mod ports;
 pub mod programs;
 pub mod prometheus;
 pub mod relay;
-pub mod resizable;
 pub mod restores;
 pub mod rng;
 pub mod rpc;

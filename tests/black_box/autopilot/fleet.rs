@@ -119,6 +119,13 @@ impl Fleet {
         (0..self.machines.len()).for_each(|at| self.restart(at));
     }
 
+    /// Starts all machines under their DNS name, and waits until they have founded a cluster.
+    pub(crate) fn found(&mut self) {
+        self.update_dns();
+        self.restart_all();
+        self.settle("the start");
+    }
+
     /// Kills the machine's process and deletes its data.
     pub(crate) fn wipe(&mut self, at: usize) {
         self.machines[at].server = None;

@@ -3,14 +3,13 @@
 //! In turn, a neighbor fills one, two and all three disks, and then the cluster fills them itself.
 //! The test disarms no alarm. A ledger records the writes that must survive.
 
-use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt as _;
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use quoin_api::etcdserverpb::RangeRequest;
 use quoin_tests::blocking::{BlockingClient, NO_SPACE, prefix_request};
 use quoin_tests::cluster::Cluster;
+use quoin_tests::ledger::{Ledger, PREFIX as LEDGER};
 use quoin_tests::rng::Rng;
 use quoin_tests::server::{Launch, READY, Server};
 use quoin_tests::small_disk::{MIB, SmallDisk};
@@ -44,16 +43,10 @@ const SECRET_BYTES: usize = 1 << 20;
 /// More secrets than a disk holds.
 const SECRETS_MAX: u64 = 2 * DISK_BYTES / SECRET_BYTES as u64;
 
-const LEDGER: &str = "/ledger/";
-const LEDGER_PAUSE: Duration = Duration::from_millis(10);
-const LEDGER_WRITES_MAX: usize = 1_000_000;
-
 #[test]
 fn cluster_leaves_a_full_disk_twenty_times_and_loses_no_write() {
     let mut site = TightCluster::start();
-    let urls = site.cluster.endpoints();
-    let (stop, stopped) = mpsc::channel();
-    let ledger = std::thread::spawn(move || write_ledger(&urls, &stopped));
+    let writer = Ledger::start(site.cluster.endpoints(), wait::DEADLINE);
 
     for round in 0..ROUNDS {
         let started = Instant::now();
@@ -71,10 +64,9 @@ fn cluster_leaves_a_full_disk_twenty_times_and_loses_no_write() {
     }
     site.wait_for_writes();
 
-    drop(stop);
-    let acknowledged = ledger.join().expect("the ledger writer does not panic");
-    println!("{} acknowledged writes in the ledger", acknowledged.len());
-    assert!(acknowledged.len() > ROUNDS);
+    let acknowledged = writer.stop();
+    println!("{} acknowledged writes in the ledger", acknowledged.revisions.len());
+    assert!(acknowledged.revisions.len() > ROUNDS);
     site.check_running();
     site.bench.kill();
     site.check_data(&acknowledged);
@@ -114,7 +106,7 @@ impl TightCluster {
             member.client_url = wait::until_ok("the benchmark starts", read).trim().to_owned();
             member.data_dir = disks[position].path().join("data");
             // Refreshes of this file compete for the space.
-            member.settings.push(("snap-db-max-age", "5000000000".to_owned()));
+            member.set("snap-db-max-age", "5000000000");
         }
         cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
         let clients = clients_of(&cluster.endpoints());
@@ -208,39 +200,14 @@ impl TightCluster {
     }
 
     /// Checks that every member has the `acknowledged` writes, and that all have the same history.
-    fn check_data(&self, acknowledged: &BTreeMap<String, i64>) {
+    fn check_data(&self, acknowledged: &Ledger) {
         let revision = wait::until_ok("a put succeeds", || self.clients[0].put("/last", b""));
-        let mut hashes = Vec::new();
-        for (position, client) in self.clients.iter().enumerate() {
-            let list = wait::until_ok("a read succeeds", || client.list(LEDGER));
-            let stored: BTreeMap<_, _> = list.kvs.iter().map(|kv| (&kv.key[..], kv)).collect();
-            for (key, revision) in acknowledged {
-                let found = stored.get(key.as_bytes()).map(|kv| (&kv.value[..], kv.mod_revision));
-                assert_eq!(found, Some((key.as_bytes(), *revision)), "{key} on member {position}");
-            }
-            hashes.push(client.hash(revision));
-        }
+        self.clients.iter().for_each(|client| acknowledged.check(client));
+        let hashes: Vec<u32> = self.clients.iter().map(|client| client.hash(revision)).collect();
         assert_eq!(hashes, [hashes[0]; MEMBERS]);
     }
 }
 
 fn clients_of(urls: &[String]) -> Vec<BlockingClient> {
     urls.iter().map(|url| BlockingClient::new(url)).collect()
-}
-
-/// Writes new keys through all members until `stopped` is disconnected. Returns the revision of
-/// each acknowledged key, whose value is its name.
-fn write_ledger(urls: &[String], stopped: &Receiver<()>) -> BTreeMap<String, i64> {
-    let clients = clients_of(urls);
-    let mut acknowledged = BTreeMap::new();
-    for number in 0..LEDGER_WRITES_MAX {
-        if stopped.recv_timeout(LEDGER_PAUSE) == Err(RecvTimeoutError::Disconnected) {
-            break;
-        }
-        let key = format!("{LEDGER}{number:07}");
-        if let Ok(revision) = clients[number % MEMBERS].put(&key, key.as_bytes()) {
-            acknowledged.insert(key, revision);
-        }
-    }
-    acknowledged
 }

@@ -1,9 +1,8 @@
 //! A learner's full disk stops no write, and the learner does not vote until it has space.
 
 use quoin_tests::blocking::BlockingClient;
-use quoin_tests::cluster::Member;
+use quoin_tests::cluster::{Cluster, Member};
 use quoin_tests::programs::subject_etcd;
-use quoin_tests::resizable::ResizableCluster;
 use quoin_tests::small_disk::{MIB, SmallDisk};
 use quoin_tests::{metrics, wait};
 
@@ -14,14 +13,8 @@ const FREE_BYTES: u64 = 8 * MIB;
 const SETTINGS: [(&str, &str); 3] =
     [("auto-promote", "true"), ("max-learners", "2"), ("strict-reconfig-check", "false")];
 
-fn member(cluster: &ResizableCluster, name: &str) -> Member {
-    let mut member = Member::single_member(cluster.dir(), name);
-    member.settings.extend(SETTINGS.map(|(key, value)| (key, value.to_owned())));
-    member
-}
-
-fn learners(cluster: &ResizableCluster) -> Vec<String> {
-    let list = cluster.ctl(0).ok(&["member", "list"]);
+fn learners(cluster: &Cluster) -> Vec<String> {
+    let list = cluster.reference_ctl(0).ok(&["member", "list"]);
     let learners = list.lines().filter(|line| line.ends_with("true"));
     learners.filter_map(|line| line.split(", ").nth(2)).map(str::to_owned).collect()
 }
@@ -31,23 +24,23 @@ fn full_learner_is_promoted_only_once_it_has_space() {
     let disk = SmallDisk::new(DISK_BYTES);
     disk.fill();
     disk.free(FREE_BYTES);
-    let mut cluster = ResizableCluster::bootstrap(&subject_etcd(), &SETTINGS);
-    let mut full = member(&cluster, "full");
+    let mut cluster = Cluster::start_with(&subject_etcd(), 1, "learners", &SETTINGS);
+    let mut full = Member::single_member(cluster.dir(), "full").with(&SETTINGS);
     full.data_dir = disk.path().join("data");
     let id = cluster.join(full, &subject_etcd(), &["--learner"]);
-    let pressure = || metrics::page(&cluster.urls()[1]).value("quoin_disk_pressure", &[]);
+    let pressure = || metrics::page(&cluster.endpoints()[1]).value("quoin_disk_pressure", &[]);
     wait::until_value("the learner is short of space", pressure, |pressure| *pressure > 1.0);
 
-    let refused = cluster.ctl(0).run(&["member", "promote", &id]);
+    let refused = cluster.reference_ctl(0).run(&["member", "promote", &id]);
     assert!(refused.stderr.contains("in sync with leader"), "{refused:?}");
-    assert!(cluster.members[0].1.log_text().contains("learner that is short of disk space"));
+    assert!(cluster.log(0).contains("learner that is short of disk space"));
 
     // The full learner has been connected for longer, so the leader considers it first.
-    cluster.join(member(&cluster, "later"), &subject_etcd(), &["--learner"]);
+    cluster.grow(&subject_etcd(), "later", &SETTINGS, &["--learner"]);
     let left = wait::until_value("a promotion", || learners(&cluster), |names| names.len() < 2);
     assert_eq!(left, ["full"]);
 
-    let client = BlockingClient::new(&cluster.urls()[0]);
+    let client = BlockingClient::new(&cluster.endpoints()[0]);
     client.put("key", b"value").expect("a put");
     assert!(client.members_without_space().expect("the alarms").is_empty());
 
