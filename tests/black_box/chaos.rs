@@ -18,23 +18,23 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quoin_tests::checker::check;
-use quoin_tests::cluster::Cluster;
-use quoin_tests::history::History;
+use quoin_tests::deployment::{ClusterLayout, Deployment, DeploymentFault};
 use quoin_tests::load::{Load, read_everywhere, runtime};
+use quoin_tests::member_files::files_under;
 use quoin_tests::rng::Rng;
 use quoin_tests::server::Server;
 use quoin_tests::tenants::Tenants;
 use quoin_tests::witness::Witnesses;
 use quoin_tests::{links, programs, wait};
-use rustix::process::{Resource, Rlimit, Signal, getrlimit, prlimit};
+use rustix::process::{Resource, Rlimit, getrlimit, prlimit};
 
 const MEMBERS: usize = 3;
 /// Timeout for a member to serve again, allowing for a busy machine and a rebuild after corruption.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(90);
 /// Number of entries between checkpoints.
 const SNAPSHOT_COUNT: &str = "300";
-/// Interval between scrubs of all stored data, in nanoseconds.
-const SCRUB_INTERVAL: &str = "2000000000";
+/// Interval between scrubs of all stored data.
+const SCRUB_INTERVAL: &str = "2s";
 /// Log messages that show a member is intact: a scrub found no corruption, or the member was
 /// rebuilt.
 const INTACT_MESSAGES: [&str; 2] =
@@ -44,50 +44,31 @@ const INTACT_MESSAGES: [&str; 2] =
 enum ChaosFault {
     /// One member is killed, or occasionally two or all three.
     Killed,
-    Paused,
-    /// One member is partitioned from the others in both directions.
-    Split,
-    /// All packets from one member are dropped.
-    Mute,
-    /// All packets to one member are dropped.
-    Deaf,
-    /// Two members are partitioned from each other, but both can reach the third.
-    Bridge,
     /// One byte is corrupted in one member's files.
     Corrupted,
-    /// A third of the packets to one member are dropped.
-    Lossy,
     /// One member's file writes fail until it exits.
     Full,
+    /// A fault that lasts for at least this many milliseconds, and for at most three seconds.
+    Lasting(DeploymentFault, i64),
 }
 
 /// The repeating fault schedule. Every kind occurs early, and common faults dominate: 20 kills, 6
 /// partitions, 6 pauses, 2 corruptions, 1 period of packet loss and 1 full disk.
 const FAULT_SCHEDULE: [ChaosFault; 36] = {
-    use ChaosFault::{Bridge, Corrupted, Deaf, Full, Killed, Lossy, Mute, Paused, Split};
+    use ChaosFault::{Corrupted, Full, Killed, Lasting};
+    const PAUSED: ChaosFault = Lasting(DeploymentFault::Frozen, 100);
+    const SPLIT: ChaosFault = Lasting(DeploymentFault::Split, 300);
+    const MUTE: ChaosFault = Lasting(DeploymentFault::Mute, 300);
+    const DEAF: ChaosFault = Lasting(DeploymentFault::Deaf, 300);
+    const BRIDGE: ChaosFault = Lasting(DeploymentFault::Bridge, 300);
+    const LOSSY: ChaosFault = Lasting(DeploymentFault::Lossy, 1000);
     [
-        Killed, Split, Corrupted, Paused, Mute, Killed, Bridge, Killed, Deaf, Lossy, Full, Killed,
-        Paused, Killed, Killed, Split, Killed, Killed, Paused, Killed, Killed, Killed, Corrupted,
-        Killed, Killed, Paused, Killed, Bridge, Killed, Killed, Paused, Killed, Killed, Killed,
-        Paused, Killed,
+        Killed, SPLIT, Corrupted, PAUSED, MUTE, Killed, BRIDGE, Killed, DEAF, LOSSY, Full, Killed,
+        PAUSED, Killed, Killed, SPLIT, Killed, Killed, PAUSED, Killed, Killed, Killed, Corrupted,
+        Killed, Killed, PAUSED, Killed, BRIDGE, Killed, Killed, PAUSED, Killed, Killed, Killed,
+        PAUSED, Killed,
     ]
 };
-
-impl ChaosFault {
-    /// Returns the directed links, as (from, to), that this fault cuts.
-    fn links(self, victim: usize) -> Vec<(usize, usize)> {
-        let others = [(victim + 1) % MEMBERS, (victim + 2) % MEMBERS];
-        match self {
-            Self::Killed | Self::Paused | Self::Corrupted | Self::Lossy | Self::Full => Vec::new(),
-            Self::Split => {
-                others.iter().flat_map(|other| [(victim, *other), (*other, victim)]).collect()
-            }
-            Self::Mute => others.iter().map(|other| (victim, *other)).collect(),
-            Self::Deaf => others.iter().map(|other| (*other, victim)).collect(),
-            Self::Bridge => vec![(others[0], others[1]), (others[1], others[0])],
-        }
-    }
-}
 
 #[test]
 fn guarantees_hold_under_faults() {
@@ -98,16 +79,12 @@ fn run_faults() {
     let cycles = programs::repetitions("CHAOS_CYCLES", 14, 360);
     let seed = Rng::seed_of_run("chaos");
     let mut rng = Rng::new(seed);
-    let mut cluster = Cluster::prepare(&programs::subject_etcd(), MEMBERS, "chaos");
-    for member in &mut cluster.members {
-        member.settings.push(("snapshot-count", SNAPSHOT_COUNT.to_owned()));
-        member.settings.push(("scrub-interval", SCRUB_INTERVAL.to_owned()));
-    }
-    links::connect(&mut cluster.members);
-    cluster.start_all().unwrap_or_else(|text| panic!("{text}"));
-    let load = Load::start(&cluster.endpoints(), &mut rng);
-    let witnesses = Witnesses::start(&cluster.endpoints());
-    let tenants = Tenants::start(&cluster.endpoints(), &mut rng);
+    let mut cluster = Deployment::prepare(ClusterLayout::plain(MEMBERS));
+    cluster.set_all(&[("snapshot-count", SNAPSHOT_COUNT), ("scrub-interval", SCRUB_INTERVAL)]);
+    cluster.found();
+    let load = Load::start(&cluster.endpoints, &mut rng);
+    let witnesses = Witnesses::start(&cluster.endpoints);
+    let tenants = Tenants::start(&cluster.endpoints, &mut rng);
     let mut met: BTreeMap<ChaosFault, usize> = BTreeMap::new();
     for cycle in 0..cycles {
         let fault = FAULT_SCHEDULE[cycle % FAULT_SCHEDULE.len()];
@@ -122,8 +99,10 @@ fn run_faults() {
     }
     let operations = load.stop();
     let leases = tenants.judge().unwrap_or_else(|text| panic!("QUOIN_SEED={seed}\n{text}"));
-    let history =
-        read_in_time(&mut cluster).unwrap_or_else(|text| panic!("QUOIN_SEED={seed}\n{text}"));
+    // A member that detects corruption late may still be rebuilt.
+    let history = wait::until_ok("all members have the same history", || {
+        runtime().block_on(read_everywhere(&cluster.endpoints))
+    });
     let events = witnesses.judge(&history);
     let events = events.unwrap_or_else(|text| panic!("QUOIN_SEED={seed}\n{text}"));
     match check(&operations, &history) {
@@ -142,7 +121,7 @@ fn pause(rng: &mut Rng, low: i64, high: i64) {
 
 /// Injects one fault at member `victim` and waits until the fault is over.
 fn inject(
-    cluster: &mut Cluster,
+    cluster: &mut Deployment,
     fault: ChaosFault,
     victim: usize,
     rng: &mut Rng,
@@ -158,11 +137,6 @@ fn inject(
                 cluster.wait_ready(victim, RETURN_TIMEOUT)?;
             }
         }
-        ChaosFault::Paused => {
-            cluster.server(victim).signal(Signal::STOP);
-            pause(rng, 100, 3000);
-            cluster.server(victim).signal(Signal::CONT);
-        }
         ChaosFault::Corrupted => {
             cluster.kill(victim);
             let file = corrupt_random_byte(&cluster.members[victim].data_dir, rng);
@@ -170,11 +144,6 @@ fn inject(
             let back = cluster.wait_ready(victim, RETURN_TIMEOUT);
             let back = back.and_then(|()| wait_until_intact(cluster.server(victim)));
             back.map_err(|text| format!("{} was corrupted: {text}", file.display()))?;
-        }
-        ChaosFault::Lossy => {
-            links::lose_packets(victim, 33);
-            pause(rng, 1000, 3000);
-            links::lose_no_packets();
         }
         ChaosFault::Full => {
             let server = cluster.server(victim);
@@ -184,11 +153,10 @@ fn inject(
             cluster.spawn(victim);
             cluster.wait_ready(victim, RETURN_TIMEOUT)?;
         }
-        ChaosFault::Split | ChaosFault::Mute | ChaosFault::Deaf | ChaosFault::Bridge => {
-            let links = fault.links(victim);
-            links.iter().for_each(|(from, to)| links::cut(*from, *to));
-            pause(rng, 300, 3000);
-            links.iter().for_each(|(from, to)| links::heal(*from, *to));
+        ChaosFault::Lasting(fault, millis_min) => {
+            let active = cluster.inject(fault, victim);
+            pause(rng, millis_min, 3000);
+            cluster.clear(active);
         }
     }
     Ok(())
@@ -208,17 +176,12 @@ fn wait_until_intact(server: &mut Server) -> Result<(), String> {
 
 /// Flips one bit in a random WAL or store file of a stopped member. Returns the file's path.
 fn corrupt_random_byte(data_dir: &Path, rng: &mut Rng) -> PathBuf {
-    let mut files = Vec::new();
-    for dir in ["member/wal", "member/store"] {
-        let entries = std::fs::read_dir(data_dir.join(dir)).expect("the member has run");
-        files.extend(entries.map(|entry| entry.expect("an entry can be read").path()));
-    }
+    let files = ["member/store", "member/wal"].map(|dir| files_under(&data_dir.join(dir))).concat();
     let content = |path: &PathBuf| {
         let bytes = std::fs::read(path).ok()?;
         let end = bytes.iter().rposition(|byte| *byte != 0)?;
         Some((path.clone(), bytes, end))
     };
-    files.sort();
     let files: Vec<_> = files.iter().filter_map(content).collect();
     let (path, bytes, end) = rng.pick(&files);
     let at = rng.below(*end as u64 + 1);
@@ -226,12 +189,4 @@ fn corrupt_random_byte(data_dir: &Path, rng: &mut Rng) -> PathBuf {
     let file = std::fs::File::options().write(true).open(path).expect("the file can be opened");
     file.write_all_at(&[byte], at).expect("a byte can be written");
     path.clone()
-}
-
-/// Reads the history from all members, retrying while a member that detects corruption late is
-/// rebuilt.
-fn read_in_time(cluster: &mut Cluster) -> Result<History, String> {
-    let read = || runtime().block_on(read_everywhere(&cluster.endpoints()));
-    wait::try_until_ok("all members have the same history", read)
-        .map_err(|text| format!("{text}\n{}", cluster.logs()))
 }

@@ -13,7 +13,7 @@ use quoin_tests::deployment::{ClusterLayout, Deployment, DeploymentFault as Faul
 use quoin_tests::http::{Connection, Request};
 use quoin_tests::hung_disk::HungDisk;
 use quoin_tests::links::{self, isolated};
-use quoin_tests::programs::{subject_etcd, subject_etcdctl};
+use quoin_tests::programs::subject_etcd;
 use quoin_tests::temp_dir::TempDir;
 use quoin_tests::{metrics, wait};
 
@@ -28,10 +28,6 @@ fn with_cluster(layout: ClusterLayout, test: impl FnOnce(&mut Deployment, &[usiz
 
 fn metric(at: usize, name: &str) -> f64 {
     metrics::page(&Deployment::metrics_url(at)).value(name, &[])
-}
-
-fn wait_log(site: &mut Deployment, at: usize, text: &str) {
-    site.server(at).wait_log(text, wait::DEADLINE).unwrap();
 }
 
 #[test]
@@ -55,7 +51,7 @@ fn idle_follower_with_a_hung_disk_does_not_count() {
         }
         let refused = ctl.run(&["member", "remove", &format!("m{other}")]);
         assert!(refused.stderr.contains("unhealthy cluster"), "{refused:?}");
-        wait_log(site, leader, "too few voters would store entries");
+        site.wait_log(leader, "too few voters would store entries");
 
         site.clear(hung);
         assert_eq!(site.repair().tolerance(), 1);
@@ -85,18 +81,18 @@ fn hung_or_frozen_learner_is_not_promoted() {
         site.until_ok(&["member", "add", "m1", "--learner", "--peer-urls", &site.peer_url(1)]);
         site.set(1, "initial-cluster-state", "existing");
         site.spawn(1);
-        wait_log(site, 1, "ready to serve client requests");
+        site.wait_log(1, "ready to serve client requests");
 
         let hung = site.inject(Fault::HungDisk, 1);
         wait::until("the learner knows", || metric(1, "quoin_disk_stalled") == 1.0);
         assert_ne!(site.ctl([0]).run(&["member", "promote", "m1"]).code, 0);
-        wait_log(site, 0, "cannot promote a learner that would not store entries");
+        site.wait_log(0, "cannot promote a learner that would not store entries");
         assert!(!site.ctl([0]).run(&["diagnose"]).stdout.contains("member promote"));
 
         site.clear(hung);
         let frozen = site.inject(Fault::Frozen, 1);
         assert_ne!(site.ctl([0]).run(&["member", "promote", "m1"]).code, 0);
-        wait_log(site, 0, r#""impairment":"down""#);
+        site.wait_log(0, r#""impairment":"down""#);
         site.clear(frozen);
         site.until_ok(&["member", "promote", "m1"]);
     });
@@ -147,7 +143,7 @@ fn replica_is_rebuilt_without_an_election_and_notices_a_lost_leader() {
         site.wipe(1);
         site.set(1, "found-once", "true");
         site.spawn(1);
-        wait_log(site, 1, "rebuilt this member from its peers");
+        site.wait_log(1, "rebuilt this member from its peers");
         assert_eq!(metric(0, "etcd_server_leader_changes_seen_total"), 1.0);
         wait::until("the replica serves", || site.accepts_write(1));
 
@@ -165,7 +161,7 @@ fn replica_is_rebuilt_without_an_election_and_notices_a_lost_leader() {
 #[test]
 fn single_member_keeps_a_session_through_a_disk_stall() {
     let mut cluster = Cluster::start(&subject_etcd(), 1, "stall");
-    let ctl = Etcdctl::new(&subject_etcdctl(), &cluster.endpoints());
+    let ctl = cluster.ctl_all();
     let granted = ctl.ok(&["lease", "grant", "10"]);
     let lease = granted.split_whitespace().nth(1).expect("an ID");
     ctl.ok(&["put", "session", "held", "--lease", lease]);

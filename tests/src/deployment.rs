@@ -8,6 +8,7 @@ mod layout;
 mod operator;
 
 use std::collections::BTreeSet;
+use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
 
 pub use faults::{ActiveFault, DeploymentFault};
@@ -15,46 +16,50 @@ pub use layout::ClusterLayout;
 pub use operator::StatusReport;
 
 use crate::certificates::CertificateAuthority;
-use crate::cluster::Member;
+use crate::cluster::{Cluster, Member};
 use crate::links::{self, address};
 use crate::programs::subject_etcd;
 use crate::relay::TcpRelay;
-use crate::server::{Launch, Server};
+use crate::server::Launch;
 use crate::small_disk::{MIB, SmallDisk};
-use crate::temp_dir::TempDir;
 use crate::tunnel::Tunnel;
 
 /// The port of a server whose advertised port belongs to a relay.
 const HIDDEN_PORT: u16 = 2390;
 
-/// The machines and the witness of a cluster.
+/// The machines and the witness of a cluster. It dereferences to the [`Cluster`] that runs them.
 #[derive(Debug)]
 pub struct Deployment {
     /// The features in use.
     pub layout: ClusterLayout,
-    /// The configuration of each machine.
-    pub members: Vec<Member>,
+
     /// A plaintext URL of each machine, which needs no login.
     pub endpoints: Vec<String>,
-    /// The process of each machine, and then that of the witness.
-    servers: Vec<Option<Server>>,
+    /// The machines, and the witness after them.
+    cluster: Cluster,
     relays: Vec<Option<TcpRelay>>,
     authority: Option<CertificateAuthority>,
     small_disk: Option<SmallDisk>,
     has_login: bool,
     /// The IDs under which machines were added.
     added: BTreeSet<String>,
-    dir: TempDir,
 }
 
 impl Deployment {
     /// Starts a cluster, and waits until it is healthy.
     pub fn start(layout: ClusterLayout) -> Self {
-        let dir = TempDir::new("deployment");
-        let parties = 0..=layout.machines();
-        let new = |at| Member::single_member(dir.path(), &format!("m{at}"));
-        let mut members: Vec<Member> = (0..layout.machines()).map(new).collect();
-        links::connect(&mut members);
+        let mut deployment = Self::prepare(layout);
+        deployment.found();
+        deployment
+    }
+
+    /// Sets up the network and configures the machines, for [`Self::found`].
+    pub fn prepare(layout: ClusterLayout) -> Self {
+        let mut cluster = Cluster::prepare(&subject_etcd(), layout.machines(), "deployment");
+        cluster.uses_flags = true;
+        let new = |at| Member::single_member(cluster.dir(), &format!("m{at}"));
+        cluster.members = (0..layout.machines()).map(new).collect();
+        links::connect(&mut cluster.members);
         links::add_address(layout.machines());
 
         let relay = |at| {
@@ -64,28 +69,26 @@ impl Deployment {
                 .then(|| TcpRelay::start(&format!("{host}:2380"), format!("{host}:{HIDDEN_PORT}")))
         };
         let mut deployment = Self {
-            members,
             endpoints: Vec::new(),
-            servers: parties.clone().map(|_| None).collect(),
-            relays: parties.map(relay).collect(),
-            authority: layout.has_tls.then(|| authority(dir.path(), &layout)),
+            relays: (0..=layout.machines()).map(relay).collect(),
+            authority: layout.has_tls.then(|| authority(cluster.dir(), &layout)),
             small_disk: layout.has_small_disk.then(|| SmallDisk::new(400 * MIB)),
             has_login: false,
             added: BTreeSet::new(),
             layout,
-            dir,
+            cluster,
         };
-        deployment.found();
+        for at in 0..deployment.layout.machines() {
+            deployment.configure(at);
+            deployment.secure(at);
+        }
         deployment
     }
 
-    fn found(&mut self) {
+    /// Starts the witness and the machines, and waits until the cluster is healthy.
+    pub fn found(&mut self) {
         if self.layout.has_witness {
             self.spawn(self.witness());
-        }
-        for at in 0..self.layout.machines() {
-            self.configure(at);
-            self.secure(at);
         }
         (0..self.layout.voters).for_each(|at| self.spawn(at));
         self.repair();
@@ -104,7 +107,7 @@ impl Deployment {
         self.members[at].advertised_peer_url = self.peer_url(at);
         self.members[at].peer_url = self.listen_url(at);
         if let (0, Some(disk)) = (at, &self.small_disk) {
-            self.members[at].data_dir = disk.path().join("data");
+            self.cluster.members[at].data_dir = disk.path().join("data");
         }
 
         self.set(at, "snapshot-count", "100");
@@ -129,29 +132,20 @@ impl Deployment {
     fn secure(&mut self, at: usize) {
         let url = self.members[at].client_url.clone();
         self.set(at, "listen-metrics-urls", &Self::metrics_url(at));
-        let Some([ca_file, certificate, key]) = self.tls_files() else {
-            return self.endpoints.push(url);
-        };
+        let Some(authority) = &self.authority else { return self.endpoints.push(url) };
 
-        self.members[at].client_url = url.replace("http:", "https:");
-        for (flags, value) in [
-            (["trusted-ca-file", "peer-trusted-ca-file"], ca_file.as_str()),
-            (["cert-file", "peer-cert-file"], &certificate),
-            (["key-file", "peer-key-file"], &key),
-            (["client-cert-auth", "peer-client-cert-auth"], "true"),
-        ] {
-            flags.into_iter().for_each(|flag| self.set(at, flag, value));
-        }
-        let server = url.replace("http://", "");
-        let tunnel = Tunnel { server, ca_file, certificate: [certificate, key], protocol: "h2" };
-        self.endpoints.push(tunnel.open());
+        let (member, ca_file) = (&mut self.cluster.members[at], authority.path("ca.pem"));
+        member.secure_clients(authority, "root");
+        member.secure_peers(authority, "root");
+        member.set_all(&[("trusted-ca-file", ca_file.as_str()), ("client-cert-auth", "true")]);
+
+        let (server, certificate) = (url.replace("http://", ""), authority.files("root"));
+        self.endpoints.push(Tunnel { server, ca_file, certificate, protocol: "h2" }.open());
     }
 
     /// Sets a flag for the next start of a machine.
     pub fn set(&mut self, at: usize, flag: &'static str, value: &str) {
-        let settings = &mut self.members[at].settings;
-        settings.retain(|(other, _)| *other != flag);
-        settings.push((flag, value.to_owned()));
+        self.members[at].set(flag, value);
     }
 
     /// Starts a machine or the witness, unless it runs.
@@ -160,21 +154,19 @@ impl Deployment {
             return;
         }
         let launch = match self.members.get(at) {
-            Some(member) => {
-                let launch = member.launch_by_flags(&self.program(at), self.dir.path());
-                member.env.iter().fold(launch, |launch, (name, value)| launch.env(name, value))
-            }
+            Some(member) => member.launch_by_flags(&self.program(at), self.dir()),
             None => self.witness_launch(),
         };
         self.kill(at);
-        self.servers[at] = Some(Server::spawn(&launch));
+        self.spawn_as(at, &launch);
     }
 
     fn witness_launch(&self) -> Launch {
         let url = self.listen_url(self.witness());
-        let launch = Launch::new(&subject_etcd(), self.dir.path(), "witness");
+        let launch = Launch::new(&subject_etcd(), self.dir(), "witness");
         let launch = launch.args(&["witness", "--listen-url", &url, "--data-dir=witness"]);
-        let Some([ca, certificate, key]) = self.tls_files() else { return launch };
+        let Some(authority) = &self.authority else { return launch };
+        let ([certificate, key], ca) = (authority.files("root"), authority.path("ca.pem"));
         launch.args(&["--trusted-ca-file", &ca, "--cert-file", &certificate, "--key-file", &key])
     }
 
@@ -190,29 +182,18 @@ impl Deployment {
     /// # Panics
     /// If the process has panicked.
     pub fn kill(&mut self, at: usize) {
-        if let Some(mut server) = self.servers[at].take() {
+        if self.is_up(at) {
+            let server = self.server(at);
             server.kill();
             assert!(!server.log_text().contains("panicked at"), "{}", server.log_tail());
         }
+        self.cluster.kill(at);
     }
 
     /// Kills a machine's process and deletes its data.
     pub fn wipe(&mut self, at: usize) {
         self.kill(at);
-        std::fs::remove_dir_all(&self.members[at].data_dir).ok();
-    }
-
-    /// Returns whether a process was started and has not exited.
-    pub fn is_running(&mut self, at: usize) -> bool {
-        self.servers[at].as_mut().is_some_and(|server| server.try_exit().is_none())
-    }
-
-    /// Returns a process.
-    ///
-    /// # Panics
-    /// If it was killed.
-    pub fn server(&mut self, at: usize) -> &mut Server {
-        self.servers[at].as_mut().expect("the process was started")
+        self.cluster.wipe(at);
     }
 
     /// Returns the relay in front of a peer port or the witness.
@@ -226,11 +207,6 @@ impl Deployment {
     /// Returns the position of the witness.
     pub fn witness(&self) -> usize {
         self.layout.machines()
-    }
-
-    /// Returns the directory of the logs and the data.
-    pub fn dir(&self) -> &Path {
-        self.dir.path()
     }
 
     /// Returns the advertised URL of a peer port or the witness.
@@ -259,10 +235,33 @@ impl Deployment {
             url
         }
     }
+}
 
-    fn tls_files(&self) -> Option<[String; 3]> {
-        let authority = self.authority.as_ref()?;
-        Some(["ca.pem", "root.pem", "root.key"].map(|file| authority.path(file)))
+impl Deref for Deployment {
+    type Target = Cluster;
+
+    fn deref(&self) -> &Cluster {
+        &self.cluster
+    }
+}
+
+impl DerefMut for Deployment {
+    fn deref_mut(&mut self) -> &mut Cluster {
+        &mut self.cluster
+    }
+}
+
+impl Drop for Deployment {
+    /// Prints the members' log lines about the witness if the test fails. Failed requests push them
+    /// out of the log tails.
+    fn drop(&mut self) {
+        let files = std::fs::read_dir(self.dir()).into_iter().flatten().flatten();
+        for path in files.map(|file| file.path()).filter(|_| std::thread::panicking()) {
+            let log = std::fs::read_to_string(&path).unwrap_or_default();
+            for line in log.lines().filter(|line| line.contains(r#""caller":"witness/"#)) {
+                eprintln!("{}: {line}", path.display());
+            }
+        }
     }
 }
 

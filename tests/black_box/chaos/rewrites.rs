@@ -1,5 +1,6 @@
 //! The procedures that discard a part of the history. They run after the workload has been judged.
 
+use quoin_tests::cluster::{Member, SAME_IDS};
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::deployment::{Deployment, DeploymentFault};
 use quoin_tests::programs::subject_etcdutl;
@@ -54,16 +55,9 @@ fn restore(site: &mut Deployment) {
     site.layout.foreign = None;
     let voters = 0..site.layout.voters;
     for at in voters.clone() {
-        Etcdctl::bare(&subject_etcdutl()).ok(&[
-            "snapshot",
-            "restore",
-            &file,
-            "--initial-cluster-token=quoin-tests",
-            &format!("--name=m{at}"),
-            &format!("--data-dir={}", site.members[at].data_dir.display()),
-            &format!("--initial-cluster={}", site.initial_cluster(voters.clone())),
-            &format!("--initial-advertise-peer-urls={}", site.peer_url(at)),
-        ]);
+        let initial_cluster = site.initial_cluster(voters.clone());
+        let member = Member { initial_cluster, ..site.members[at].clone() };
+        member.restore(&subject_etcdutl(), &file, &[SAME_IDS]).success();
         site.spawn(at);
     }
 
@@ -72,10 +66,7 @@ fn restore(site: &mut Deployment) {
 
 fn check_marker(site: &mut Deployment, expected: &str) {
     for at in site.repair().voters().into_iter().chain(site.layout.replica()) {
-        let value = wait::until_ok("the marker is read", || {
-            let outcome = site.ctl([at]).run(&["get", MARKER, "--print-value-only"]);
-            if outcome.code == 0 { Ok(outcome.stdout) } else { Err(outcome.stderr) }
-        });
+        let value = site.ctl([at]).until_ok(&["get", MARKER, "--print-value-only"]);
         assert_eq!(value.trim_end(), expected, "at {at}");
     }
 }

@@ -57,8 +57,8 @@ fn removed_member_obeys_sigterm_while_it_restarts() {
             .write_all(b"POST /v3/kv/range HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\n{")
             .unwrap();
         site.until_ok(&["member", "remove", &format!("m{}", voters[1])]);
-        wait_log(site, voters[1], "closing etcd server");
-        site.server(voters[1]).terminate(wait::DEADLINE).unwrap();
+        site.wait_log(voters[1], "closing etcd server");
+        site.server(voters[1]).stop();
     });
 }
 
@@ -84,11 +84,11 @@ fn rejoining_member_keeps_its_service_running() {
         ];
         site.repair();
         site.until_ok(&["member", "remove", &format!("m{member}")]);
-        wait_log(site, member, "closing etcd server");
+        site.wait_log(member, "closing etcd server");
 
         // Without its peers, the new run cannot complete its startup.
         (0..4).filter(|at| *at != member).for_each(|at| site.kill(at));
-        wait_log(site, member, "rejoining as a new member");
+        site.wait_log(member, "rejoining as a new member");
         assert!(notices.try_iter().all(|notice| notice != b"STOPPING=1"));
         assert_eq!(notices.iter().filter(|notice| notice == b"WATCHDOG=1").take(3).count(), 3);
     });

@@ -83,7 +83,7 @@ fn emptied_member_does_not_elect_the_excluded_one() {
         exclude(site, stale);
         site.kill(holder);
         site.spawn(stale);
-        wait_log(site, stale, "witness refuses its vote");
+        site.wait_log(stale, "witness refuses its vote");
         wait::until("diagnose warns of the loss", || {
             let advice = site.ctl([stale]).run(&["diagnose"]).stdout;
             assert!(!advice.contains("has the newest data"), "{advice}");
@@ -94,9 +94,9 @@ fn emptied_member_does_not_elect_the_excluded_one() {
         let unmounted = site.dir().join("unmounted");
         let volume = std::mem::replace(&mut site.members[holder].data_dir, unmounted);
         site.spawn(holder);
-        wait_log(site, holder, "newRaft");
+        site.wait_log(holder, "newRaft");
         site.spawn(stale);
-        wait_log(site, stale, "ignored the vote of");
+        site.wait_log(stale, "ignored the vote of");
         assert_eq!(site.writer(), None);
 
         site.kill(holder);
@@ -128,7 +128,7 @@ fn recovery_stops_the_other_half() {
         let cut = site.inject(Fault::WitnessCut, voters[1]);
         site.set(voters[1], "snapshot-count", "1");
         site.spawn(voters[1]);
-        wait_log(site, voters[1], "failed to retire the witness record");
+        site.wait_log(voters[1], "failed to retire the witness record");
         assert_eq!(site.ctl([voters[1]]).run(&["status"]).code, 1);
         let other = "http://127.0.0.1:2399";
         let launch = Launch::new(&subject_etcd(), site.dir(), "other");
@@ -140,12 +140,12 @@ fn recovery_stops_the_other_half() {
         let report = site.ctl([voters[1]]).run(&["diagnose"]).stdout;
         assert!(report.contains("before the recovery may still accept writes"), "{report}");
         site.ctl([voters[1]]).ok(&["put", "k", "recovered"]);
-        wait_log(site, voters[1], "saved snapshot");
+        site.wait_log(voters[1], "saved snapshot");
         site.kill(voters[1]);
         site.clear(cut);
         site.spawn(voters[1]);
 
-        wait_log(site, voters[0], "witness record was retired");
+        site.wait_log(voters[0], "witness record was retired");
         wait::until("it steps down", || metric(voters[0], "etcd_server_has_leader") == 0.0);
         assert!(!site.accepts_write(voters[0]));
         assert_eq!(site.wait_for_writes("on the recovered member"), voters[1]);

@@ -12,7 +12,7 @@ use crate::links;
 const CRASH_PERIOD: Duration = Duration::from_secs(2);
 
 /// A fault of one machine, or of the witness.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DeploymentFault {
     /// The process is killed.
     Killed,
@@ -24,6 +24,14 @@ pub enum DeploymentFault {
     Split,
     /// The machine's packets are dropped.
     Mute,
+    /// The packets to the machine are dropped.
+    Deaf,
+    /// No packet passes between the next two machines. Both still reach this one.
+    Bridge,
+    /// A third of the packets to the machine are dropped.
+    Lossy,
+    /// No packet passes from the machine to the witness, or between it and the others.
+    Isolated,
     /// The machine's packets to the next one are dropped.
     OneLinkCut,
     /// Connections to the machine break after a request was delivered.
@@ -56,7 +64,7 @@ pub struct ActiveFault {
 }
 
 impl DeploymentFault {
-    /// Returns the faults that are possible in `layout`.
+    /// Returns the faults that seeds draw from in `layout`. A change here changes every seed.
     pub fn all(layout: &ClusterLayout) -> Vec<Self> {
         let mut all = vec![Self::Killed, Self::Crashing, Self::Frozen, Self::Split, Self::Mute];
         all.extend([Self::OneLinkCut, Self::SlowDisk, Self::HungDisk, Self::HungDisk]);
@@ -76,10 +84,16 @@ impl DeploymentFault {
 
     /// Returns the directed links that the fault cuts. The witness follows the `machines`.
     fn cuts(self, victim: usize, machines: usize) -> Vec<(usize, usize)> {
+        let [next, last] = [1, 2].map(|step| (victim + step) % machines);
         let mut cuts = match self {
             Self::Split => (0..machines).flat_map(|it| [(victim, it), (it, victim)]).collect(),
             Self::Mute => (0..=machines).map(|it| (victim, it)).collect(),
-            Self::OneLinkCut => vec![(victim, (victim + 1) % machines)],
+            Self::Deaf => (0..machines).map(|it| (it, victim)).collect(),
+            Self::Bridge => vec![(next, last), (last, next)],
+            Self::Isolated => {
+                [Self::Split, Self::WitnessCut].map(|it| it.cuts(victim, machines)).concat()
+            }
+            Self::OneLinkCut => vec![(victim, next)],
             Self::WitnessCut => vec![(victim, machines)],
             _ => Vec::new(),
         };
@@ -134,7 +148,15 @@ impl Deployment {
                 self.server(victim).signal(if is_on { Signal::STOP } else { Signal::CONT });
             }
             Fault::Frozen | Fault::SlowDisk | Fault::HungDisk => {}
-            Fault::Split | Fault::Mute | Fault::OneLinkCut | Fault::WitnessCut => {
+            Fault::Lossy if is_on => links::lose_packets(victim, 33),
+            Fault::Lossy => links::lose_no_packets(),
+            Fault::Split
+            | Fault::Mute
+            | Fault::Deaf
+            | Fault::Bridge
+            | Fault::Isolated
+            | Fault::OneLinkCut
+            | Fault::WitnessCut => {
                 let change = if is_on { links::cut } else { links::heal };
                 fault.cuts(victim, witness).into_iter().for_each(|(from, to)| change(from, to));
             }

@@ -55,11 +55,8 @@ impl Deployment {
         let urls: Vec<String> =
             machines.into_iter().map(|at| self.members[at].client_url.clone()).collect();
         let mut ctl = Etcdctl::new(&subject_etcdctl(), &urls);
-        if let Some([ca, certificate, key]) = self.tls_files() {
-            ctl = ctl
-                .env("ETCDCTL_CACERT", &ca)
-                .env("ETCDCTL_CERT", &certificate)
-                .env("ETCDCTL_KEY", &key);
+        if let Some(authority) = &self.authority {
+            ctl = ctl.presenting(authority, "root");
         }
         if self.has_login { ctl.env("ETCDCTL_USER", "root:secret") } else { ctl }
     }
@@ -91,7 +88,7 @@ impl Deployment {
 
     /// Returns a machine that accepts a write.
     pub fn writer(&self) -> Option<usize> {
-        (0..self.members.len()).find(|at| self.servers[*at].is_some() && self.accepts_write(*at))
+        (0..self.members.len()).find(|at| self.is_up(*at) && self.accepts_write(*at))
     }
 
     /// Waits until a machine accepts a write, and returns it.
