@@ -1,35 +1,29 @@
 //! Tests that a three-member cluster, started from configuration files, behaves as one store
 //! through any member and across failures.
 
-use std::time::Duration;
-
-use quoin_api::etcdserverpb::{PutRequest, RangeRequest};
-use quoin_tests::cluster::{Cluster, leader_known_to};
+use quoin_tests::blocking::BlockingClient;
+use quoin_tests::cluster::{Cluster, Member, leader_known_to};
 use quoin_tests::ctl::Etcdctl;
+use quoin_tests::load::runtime;
 use quoin_tests::programs;
-use quoin_tests::rpc;
 use quoin_tests::wait;
-use tokio::runtime::Runtime;
-use tonic::Status;
 
 #[test]
 fn cluster_stays_consistent_through_failover_and_quorum_loss() {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.expect("a current-thread runtime can be built");
     let mut cluster = Cluster::start(&programs::subject_etcd(), 3, "cluster");
     let urls = cluster.endpoints();
-    each_member_sees_what_another_wrote(&urls);
+    each_member_sees_what_another_wrote(&cluster);
     let mut acknowledged: Vec<String> = Vec::new();
     for number in 0..50 {
         let key = format!("before{number}");
-        let answer = runtime.block_on(put(&urls[number % 3], &key, wait::DEADLINE));
+        let answer = BlockingClient::new(&urls[number % 3]).put(&key, key.as_bytes());
         answer.unwrap_or_else(|status| panic!("{status}\n{}", cluster.logs()));
         acknowledged.push(key);
     }
 
-    let leader = leader(&runtime, &urls);
+    let leader = leader(&urls);
     let survivor = (leader + 1) % 3;
-    acknowledged.extend(a_new_leader_takes_over(&runtime, &mut cluster, leader, survivor));
+    acknowledged.extend(a_new_leader_takes_over(&mut cluster, leader, survivor));
 
     cluster.kill((leader + 2) % 3);
     one_member_of_three_only_reads_what_it_has(&urls[survivor], &acknowledged);
@@ -37,20 +31,17 @@ fn cluster_stays_consistent_through_failover_and_quorum_loss() {
     cluster.start_all().unwrap_or_else(|text| panic!("{text}"));
     for url in &urls {
         for key in &acknowledged {
-            let found = runtime.block_on(get(url, key));
+            let found = BlockingClient::new(url).get(key);
             let found = found.unwrap_or_else(|status| panic!("{url}: {status}"));
-            assert_eq!(found.as_deref(), Some(key.as_str()), "{key} through {url}");
+            assert_eq!(found.as_deref(), Some(key.as_bytes()), "{key} through {url}");
         }
     }
     let ctl = Etcdctl::new(&programs::reference_etcdctl(), &urls);
     assert_eq!(ctl.ok(&["put", "after", "all"]), "OK\n");
 }
 
-fn each_member_sees_what_another_wrote(urls: &[String]) {
-    let ctl: Vec<Etcdctl> = urls
-        .iter()
-        .map(|url| Etcdctl::new(&programs::reference_etcdctl(), std::slice::from_ref(url)))
-        .collect();
+fn each_member_sees_what_another_wrote(cluster: &Cluster) {
+    let ctl: Vec<Etcdctl> = cluster.members.iter().map(Member::reference_ctl).collect();
     for round in 0..5 {
         let value = round.to_string();
         assert_eq!(ctl[0].ok(&["put", "shared", &value]), "OK\n");
@@ -69,26 +60,21 @@ fn each_member_sees_what_another_wrote(urls: &[String]) {
 }
 
 /// Kills the leader and returns the keys written successfully afterward.
-fn a_new_leader_takes_over(
-    runtime: &Runtime,
-    cluster: &mut Cluster,
-    leader: usize,
-    survivor: usize,
-) -> Vec<String> {
+fn a_new_leader_takes_over(cluster: &mut Cluster, leader: usize, survivor: usize) -> Vec<String> {
     let url = cluster.endpoints()[survivor].clone();
     cluster.kill(leader);
     let mut attempts = 0;
     let first = wait::until_ok("a survivor accepts a write", || {
         attempts += 1;
         let key = format!("failover{attempts}");
-        let answer = runtime.block_on(put(&url, &key, wait::DEADLINE));
+        let answer = BlockingClient::new(&url).put(&key, key.as_bytes());
         answer.map(|_| key).map_err(|status| format!("{status}\n{}", cluster.logs()))
     });
 
     let mut acknowledged = vec![first];
     for number in 0..20 {
         let key = format!("survivors{number}");
-        let answer = runtime.block_on(put(&url, &key, wait::DEADLINE));
+        let answer = BlockingClient::new(&url).put(&key, key.as_bytes());
         answer.unwrap_or_else(|status| panic!("{status}\n{}", cluster.logs()));
         acknowledged.push(key);
     }
@@ -115,24 +101,10 @@ fn one_member_of_three_only_reads_what_it_has(url: &str, acknowledged: &[String]
     assert_ne!(outcome.code, 0, "alarms without a quorum: {outcome:?}");
 }
 
-async fn put(url: &str, key: &str, timeout: Duration) -> Result<(), Status> {
-    let mut kv = rpc::kv(rpc::channel(url, timeout));
-    let (key, value) = (key.to_owned().into(), key.to_owned().into());
-    kv.put(PutRequest { key, value, ..PutRequest::default() }).await.map(drop)
-}
-
-async fn get(url: &str, key: &str) -> Result<Option<String>, Status> {
-    let mut kv = rpc::kv(rpc::channel(url, wait::DEADLINE));
-    let key = key.to_owned().into();
-    let answer = kv.range(RangeRequest { key, ..RangeRequest::default() }).await?.into_inner();
-    let value = answer.kvs.first().map(|kv| String::from_utf8_lossy(&kv.value).into_owned());
-    Ok(value)
-}
-
 /// Waits until all members agree on the leader and returns its index.
-fn leader(runtime: &Runtime, urls: &[String]) -> usize {
+fn leader(urls: &[String]) -> usize {
     wait::until_ok("all members know the same leader", || {
-        let known = (0..urls.len()).map(|asked| runtime.block_on(leader_known_to(urls, asked)));
+        let known = (0..urls.len()).map(|asked| runtime().block_on(leader_known_to(urls, asked)));
         let known: Vec<Option<usize>> = known.collect();
         let agreed = known[0].filter(|_| known.iter().all(|other| *other == known[0]));
         agreed.ok_or_else(|| format!("{known:?}"))

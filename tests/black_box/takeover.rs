@@ -4,49 +4,34 @@
 //! Snapshots are restored with the `etcdutl` next to the reference etcd or, if there is none, with
 //! the reference `etcdctl`, which supports restores up to etcd 3.5.
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::slice::from_ref;
+use std::path::Path;
 use std::time::Duration;
 
-use quoin_api::etcdserverpb::{HashKvRequest, PutRequest};
-use quoin_tests::cluster::{Member, make_leader};
+use quoin_tests::cluster::{Cluster, Member, SAME_IDS, make_leader};
 use quoin_tests::compare::Session;
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::generate::{Generator, splits_old_members};
+use quoin_tests::load::runtime;
+use quoin_tests::member_files::contents;
 use quoin_tests::programs::{self, Version};
 use quoin_tests::rng::Rng;
-use quoin_tests::rpc;
-use quoin_tests::server::{START_TIMEOUT, Server};
+use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
 use quoin_tests::wait;
+use quoin_tests::{member_files, rpc};
 
 /// The number of log entries that etcd before 3.6 retains for lagging followers.
 const KEPT_BY_OLD_ETCD: u32 = 5000;
 /// The number of random requests sent before the kill.
 const REQUESTS: u64 = 400;
 
-fn start(program: &Path, member: &Member, dir: &TempDir) -> Server {
-    let server = Server::start(&member.launch(program, dir.path()));
-    server.unwrap_or_else(|error| panic!("{}: {error}", program.display()))
-}
-
-fn block_on<T>(future: impl Future<Output = T>) -> T {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.expect("a single-threaded runtime").block_on(future)
-}
-
-fn connect(member: &Member) -> Session {
-    let channel = rpc::channel(&member.client_url, Duration::from_secs(30));
-    Session::new(&member.client_url, channel)
-}
-
 /// Sends random requests, then writes two known keys that must survive a restart.
 fn fill(member: &Member, label: &str) {
     let seed = Rng::seed_of_run(label);
     let version = programs::etcd_version(&programs::reference_etcd());
-    block_on(async {
-        let mut session = connect(member);
+    runtime().block_on(async {
+        let channel = rpc::channel(&member.client_url, Duration::from_secs(30));
+        let mut session = Session::new(&member.client_url, channel);
         let mut generator = Generator::new(seed, version);
         for _ in 0..REQUESTS {
             let request = generator.request();
@@ -59,44 +44,17 @@ fn fill(member: &Member, label: &str) {
             generator.learn(&request, &reply);
         }
     });
-    let ctl = Etcdctl::new(&programs::reference_etcdctl(), from_ref(&member.client_url));
+    let ctl = member.reference_ctl();
     ctl.ok(&["put", "kept", "1"]);
     ctl.ok(&["put", "large", &"x".repeat(100_000)]);
 }
 
-/// Returns the hash of the member's whole history, and its current revision.
-fn hash(member: &Member) -> (u32, i64) {
-    block_on(async {
-        let mut session = connect(member);
-        let answer = session.maintenance.hash_kv(HashKvRequest { revision: 0 }).await;
-        let answer = answer.expect("the member responds").into_inner();
-        (answer.hash, answer.header.expect("every response has a header").revision)
-    })
-}
-
 fn member_list(member: &Member) -> String {
-    Etcdctl::new(&programs::reference_etcdctl(), from_ref(&member.client_url))
-        .ok(&["member", "list"])
-}
-
-fn copy(from: &Path, to: &Path) {
-    let status = Command::new("cp").arg("-a").arg(from).arg(to).status();
-    assert!(status.expect("cp is installed").success());
-}
-
-/// Returns the path and contents of each file in `dir`, sorted by path.
-fn files(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
-    let mut files = Vec::new();
-    for entry in std::fs::read_dir(dir).expect("a directory") {
-        let path = entry.expect("an entry").path();
-        files.push((path.clone(), std::fs::read(&path).expect("a file")));
-    }
-    files.sort();
-    files
+    member.reference_ctl().ok(&["member", "list"])
 }
 
 fn save(member: &Member, file: &Path) {
-    let ctl = Etcdctl::new(&programs::reference_etcdctl(), from_ref(&member.client_url));
+    let ctl = member.reference_ctl();
     ctl.ok(&["snapshot", "save", &file.display().to_string()]);
 }
 
@@ -104,13 +62,7 @@ fn save(member: &Member, file: &Path) {
 fn restore(file: &Path, member: &Member) {
     let beside = programs::reference_etcd().with_file_name("etcdutl");
     let tool = if beside.is_file() { beside } else { programs::reference_etcdctl() };
-    let mut command = Command::new(tool);
-    command.args(["snapshot", "restore"]).arg(file).arg("--data-dir").arg(&member.data_dir);
-    command.args(["--name", &member.name, "--initial-cluster", &member.initial_cluster]);
-    command.args(["--initial-advertise-peer-urls", &member.advertised_peer_url]);
-    command.args(["--initial-cluster-token", "quoin-tests"]);
-    let output = command.output().expect("the restore tool runs");
-    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+    member.restore(&tool, file, &[SAME_IDS]).success();
 }
 
 /// etcd and quoin each start on a copy of the killed directory, so both recover the same state,
@@ -118,28 +70,25 @@ fn restore(file: &Path, member: &Member) {
 #[test]
 fn killed_etcd_directory_opens() {
     for snapshot_count in ["100000", "50"] {
-        let dir = TempDir::new("takeover");
-        let member = Member::single_member(dir.path(), "m1");
-        let reference = programs::reference_etcd();
-        let launch = member.launch(&reference, dir.path());
-        let text = format!("{}snapshot-count: {snapshot_count}\n", member.yaml());
-        std::fs::write(&launch.args[1], text).expect("the file is writable");
-        let mut server = Server::start(&launch).unwrap_or_else(|error| panic!("{error}"));
+        let settings = [("snapshot-count", snapshot_count)];
+        let mut cluster =
+            Cluster::start_with(&programs::reference_etcd(), 1, "takeover", &settings);
+        let (member, twin) = (cluster.members[0].clone(), cluster.dir().join("twin"));
         fill(&member, "takeover");
-        server.kill();
-        let twin = dir.join("twin");
-        copy(&member.data_dir, &twin);
-        let mut server = start(&reference, &member, &dir);
-        let expected = (hash(&member), member_list(&member));
-        server.kill();
-        std::fs::remove_dir_all(&member.data_dir).expect("the directory is writable");
+        cluster.kill(0);
+        member_files::copy(&member.data_dir, &twin);
+
+        cluster.members[0].settings.clear();
+        cluster.restart(0);
+        let expected = (member.client().latest_hash(), member_list(&member));
+        cluster.wipe(0);
         std::fs::rename(&twin, &member.data_dir).expect("the directory is writable");
-        let mut server = start(&programs::subject_etcd(), &member, &dir);
-        assert_eq!((hash(&member), member_list(&member)), expected);
-        let ctl = Etcdctl::new(&programs::reference_etcdctl(), from_ref(&member.client_url));
+        cluster.switch(0, &programs::subject_etcd());
+        assert_eq!((member.client().latest_hash(), member_list(&member)), expected);
+
+        let ctl = member.reference_ctl();
         ctl.ok(&["put", "after", "1"]);
-        server.kill();
-        let _server = start(&programs::subject_etcd(), &member, &dir);
+        cluster.restart(0);
         assert_eq!(ctl.ok(&["get", "after"]), "after\n1\n");
         assert_eq!(ctl.ok(&["get", "kept"]), "kept\n1\n");
     }
@@ -150,17 +99,17 @@ fn snapshots_restore_in_both_directions() {
     let dir = TempDir::new("backup");
     let next = |name: &str| Member::single_member(dir.path(), name);
     let first = next("m1");
-    let mut server = start(&programs::reference_etcd(), &first, &dir);
+    let mut server = first.launch(&programs::reference_etcd(), dir.path()).start();
     fill(&first, "backup");
-    let expected = hash(&first);
+    let expected = first.client().latest_hash();
     let file = dir.join("reference.snap");
     save(&first, &file);
     server.kill();
 
     let second = next("m2");
     restore(&file, &second);
-    let mut server = start(&programs::subject_etcd(), &second, &dir);
-    assert_eq!(hash(&second), expected);
+    let mut server = second.launch(&programs::subject_etcd(), dir.path()).start();
+    assert_eq!(second.client().latest_hash(), expected);
     assert_eq!(member_list(&second).lines().count(), 1);
     let file = dir.join("subject.snap");
     save(&second, &file);
@@ -169,9 +118,9 @@ fn snapshots_restore_in_both_directions() {
     for (name, program) in [("m3", programs::reference_etcd()), ("m4", programs::subject_etcd())] {
         let member = next(name);
         restore(&file, &member);
-        let _server = start(&program, &member, &dir);
-        assert_eq!(hash(&member), expected, "{name}");
-        let ctl = Etcdctl::new(&programs::reference_etcdctl(), from_ref(&member.client_url));
+        let _server = member.launch(&program, dir.path()).start();
+        assert_eq!(member.client().latest_hash(), expected, "{name}");
+        let ctl = member.reference_ctl();
         ctl.ok(&["put", "after", "1"]);
         ctl.ok(&["del", "", "--prefix"]);
     }
@@ -181,74 +130,34 @@ fn snapshots_restore_in_both_directions() {
 fn truncated_database_is_rejected_and_left_unchanged() {
     let dir = TempDir::new("cut-off");
     let member = Member::single_member(dir.path(), "m1");
-    let mut server = start(&programs::reference_etcd(), &member, &dir);
+    let mut server = member.launch(&programs::reference_etcd(), dir.path()).start();
     fill(&member, "cut-off");
-    server.terminate(START_TIMEOUT).unwrap_or_else(|error| panic!("{error}"));
+    server.stop();
     let database = member.data_dir.join("member/snap/db");
     let bytes = std::fs::read(&database).expect("the database exists");
     std::fs::write(&database, &bytes[..8192]).expect("the database is writable");
-    let before =
-        (files(database.parent().expect("a parent")), files(&member.data_dir.join("member/wal")));
+    let files = || ["member/snap", "member/wal"].map(|it| contents(&member.data_dir.join(it)));
+    let before = files();
     let launch = member.launch(&programs::subject_etcd(), dir.path());
-    let mut server = Server::spawn(&launch);
-    let status = server.wait_exit(START_TIMEOUT);
-    let log = server.log_tail();
-    assert_eq!(status.and_then(|status| status.code()), Some(1), "{log}");
-    assert!(log.contains("member/snap/db") && log.contains("is truncated"), "{log}");
-    let after =
-        (files(database.parent().expect("a parent")), files(&member.data_dir.join("member/wal")));
-    assert!(before == after, "files were changed");
+    Server::spawn(&launch).expect_failure(&["member/snap/db", "is truncated"]);
+    assert!(before == files(), "files were changed");
     // The same directory starts once the file is intact again.
     std::fs::write(&database, &bytes).expect("the database is writable");
-    let _server = start(&programs::subject_etcd(), &member, &dir);
+    let _server = member.launch(&programs::subject_etcd(), dir.path()).start();
 }
 
-/// Spawns a member that compacts its Raft log aggressively, so that a lagging peer needs a
-/// snapshot.
-fn spawn_with_short_log(program: &Path, member: &Member, dir: &TempDir) -> Server {
-    let launch = member.launch(program, dir.path());
-    let settings = "snapshot-count: 20\nsnapshot-catchup-entries: 5\n";
-    let text = format!("{}{settings}", member.yaml());
-    std::fs::write(&launch.args[1], text).expect("the file is writable");
-    Server::spawn(&launch)
-}
-
-fn put_many(ctl: &Etcdctl, prefix: &str) {
-    // More entries than the minimum that a member retains in its log.
-    for number in 0..160 {
-        ctl.ok(&["put", &format!("{prefix}{}", number % 30), &number.to_string()]);
+/// Writes more entries than the minimum that a member retains in its log, and `more`.
+fn put_many(member: &Member, prefix: &str, more: u32) {
+    let client = member.client();
+    for number in 0..160 + more {
+        let key = format!("{prefix}{}", number % 30);
+        client.put(&key, number.to_string().as_bytes()).expect("a put");
     }
-}
-
-/// Sends `times` sequential puts over gRPC, which is faster than running `etcdctl`.
-fn put_fast(member: &Member, times: u32) {
-    block_on(async {
-        let mut kv = rpc::kv(rpc::channel(&member.client_url, Duration::from_secs(30)));
-        for number in 0..times {
-            let (key, value) = (format!("fast{}", number % 30), number.to_string());
-            let (key, value) = (key.into(), value.into());
-            let put = kv.put(PutRequest { key, value, ..PutRequest::default() }).await;
-            put.unwrap_or_else(|status| panic!("{status}"));
-        }
-    });
-}
-
-/// Configures three members of one cluster.
-fn three(dir: &TempDir) -> Vec<Member> {
-    let mut members: Vec<Member> =
-        ["m1", "m2", "m3"].map(|name| Member::single_member(dir.path(), name)).into();
-    let everyone: Vec<String> = members.iter().map(|m| m.initial_cluster.clone()).collect();
-    members.iter_mut().for_each(|member| member.initial_cluster = everyone.join(","));
-    members
-}
-
-fn ready(server: &mut Server) {
-    server.wait_ready(START_TIMEOUT).unwrap_or_else(|error| panic!("{error}"));
 }
 
 /// Waits until all members are at the same revision, and compares their hashes.
 fn check_same_hash(members: &[Member]) {
-    let read = || members.iter().map(hash).collect::<Vec<_>>();
+    let read = || members.iter().map(|it| it.client().latest_hash()).collect::<Vec<_>>();
     let hashes = wait::until_value("the members are at the same revision", read, |hashes| {
         hashes.iter().all(|hash| hash.1 == hashes[0].1)
     });
@@ -258,14 +167,7 @@ fn check_same_hash(members: &[Member]) {
 /// Retries a put until it succeeds. A write forwarded to a killed leader is lost, and its client
 /// only sees a timeout.
 fn wait_writable(ctl: &Etcdctl) {
-    let put = || ctl.run(&["--command-timeout=1s", "put", "writable", "yes"]);
-    wait::until_value("a write succeeds", put, |outcome| outcome.code == 0);
-}
-
-/// Transfers leadership to `to`. All members must be running.
-fn move_leader(members: &[Member], to: usize) {
-    let urls: Vec<String> = members.iter().map(|member| member.client_url.clone()).collect();
-    block_on(make_leader(&urls, to));
+    ctl.until_ok(&["--command-timeout=1s", "put", "writable", "yes"]);
 }
 
 /// One member of an etcd cluster migrates to quoin. It falls behind and receives a snapshot from
@@ -276,47 +178,31 @@ fn quoin_and_etcd_catch_up_from_each_others_snapshots() {
     let version = programs::etcd_version(&reference);
     // Before 3.6, the number of entries that etcd retains is not configurable.
     let kept = if version < (Version { major: 3, minor: 6 }) { KEPT_BY_OLD_ETCD } else { 0 };
-    let dir = TempDir::new("mixed");
-    let members = three(&dir);
-    let urls: Vec<String> = members.iter().map(|member| member.client_url.clone()).collect();
-    let ctl = |of: &[usize]| {
-        let urls: Vec<String> = of.iter().map(|&member| urls[member].clone()).collect();
-        Etcdctl::new(&programs::reference_etcdctl(), &urls)
-    };
-    let mut servers: Vec<Server> =
-        members.iter().map(|member| spawn_with_short_log(&reference, member, &dir)).collect();
-    servers.iter_mut().for_each(ready);
-    put_many(&ctl(&[0]), "a");
-    servers[2].kill();
-    servers[2] = spawn_with_short_log(&subject, &members[2], &dir);
-    ready(&mut servers[2]);
-    check_same_hash(&members);
+    // The log is short, so that a lagging peer needs a snapshot.
+    let settings = [("snapshot-count", "20"), ("snapshot-catchup-entries", "5")];
+    let mut cluster = Cluster::start_with(&reference, 3, "mixed", &settings);
+    let (ctl, urls) = (cluster.reference_ctl(0), cluster.endpoints());
+    put_many(&cluster.members[0], "a", 0);
+    cluster.set_program(2, &subject);
+    cluster.restart(2);
+    check_same_hash(&cluster.members);
 
-    servers[2].kill();
-    wait_writable(&ctl(&[0]));
-    put_many(&ctl(&[0]), "b");
-    put_fast(&members[0], kept);
-    servers[2] = spawn_with_short_log(&subject, &members[2], &dir);
-    servers[2]
-        .wait_log("received and saved database snapshot", START_TIMEOUT)
-        .unwrap_or_else(|error| panic!("{error}"));
-    ready(&mut servers[2]);
-    check_same_hash(&members);
+    cluster.kill(2);
+    wait_writable(&ctl);
+    put_many(&cluster.members[0], "b", kept);
+    cluster.restart(2);
+    cluster.wait_log(2, "received and saved database snapshot");
+    check_same_hash(&cluster.members);
 
-    move_leader(&members, 2);
-    servers[1].kill();
-    put_many(&ctl(&[0, 2]), "c");
-    servers[1] = spawn_with_short_log(&reference, &members[1], &dir);
-    servers[2]
-        .wait_log("sent database snapshot", START_TIMEOUT)
-        .unwrap_or_else(|error| panic!("{error}"));
-    ready(&mut servers[1]);
-    check_same_hash(&members);
+    runtime().block_on(make_leader(&urls, 2));
+    cluster.kill(1);
+    put_many(&cluster.members[0], "c", 0);
+    cluster.restart(1);
+    cluster.wait_log(2, "sent database snapshot");
+    check_same_hash(&cluster.members);
     // The received snapshot must also survive a restart.
-    servers[1].kill();
-    servers[1] = spawn_with_short_log(&reference, &members[1], &dir);
-    ready(&mut servers[1]);
-    check_same_hash(&members);
+    cluster.restart(1);
+    check_same_hash(&cluster.members);
 }
 
 /// A member that was down while a new member joined must accept that member as leader, although its
@@ -324,45 +210,29 @@ fn quoin_and_etcd_catch_up_from_each_others_snapshots() {
 /// senders that no peer lists.
 #[test]
 fn member_follows_a_leader_that_joined_while_it_was_down() {
-    let (reference, subject) = (programs::reference_etcd(), programs::subject_etcd());
-    let dir = TempDir::new("joined");
-    let mut members = three(&dir);
+    let programs =
+        [programs::reference_etcd(), programs::reference_etcd(), programs::subject_etcd()];
+    let mut cluster = Cluster::prepare_mixed(&programs, "joined");
     // Without this, etcd refuses to add a member while another one is down.
-    for member in &mut members[..2] {
-        member.settings.push(("strict-reconfig-check", "false".to_owned()));
+    for member in &mut cluster.members[..2] {
+        member.set("strict-reconfig-check", "false");
     }
-    let mut servers: Vec<Server> = Vec::new();
-    for (member, program) in members.iter().zip([&reference, &reference, &subject]) {
-        servers.push(Server::spawn(&member.launch(program, dir.path())));
-    }
-    servers.iter_mut().for_each(ready);
-    check_same_hash(&members);
-    servers[2].kill();
+    cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
+    check_same_hash(&cluster.members);
+    cluster.kill(2);
 
-    let ctl = Etcdctl::new(&programs::reference_etcdctl(), from_ref(&members[0].client_url));
+    let ctl = cluster.reference_ctl(0);
     wait_writable(&ctl);
-    let mut joined = Member::single_member(dir.path(), "m4");
-    ctl.ok(&["member", "add", "m4", &format!("--peer-urls={}", joined.peer_url)]);
-    joined.initial_cluster = format!("{},{}", members[0].initial_cluster, joined.initial_cluster);
-    let launch = joined.launch(&reference, dir.path());
-    let (new, existing) = ("initial-cluster-state: new", "initial-cluster-state: existing");
-    let text = joined.yaml().replace(new, existing);
-    std::fs::write(&launch.args[1], text).expect("the file is writable");
-    let mut fourth = Server::spawn(&launch);
-    ready(&mut fourth);
-    let of_now = [members[0].clone(), members[1].clone(), joined.clone()];
-    check_same_hash(&of_now);
+    cluster.grow(&programs::reference_etcd(), "m4", &[], &[]);
+    let running = [0, 1, 3].map(|position| cluster.members[position].clone());
+    check_same_hash(&running);
     wait_writable(&ctl);
-    move_leader(&of_now, 2);
-    put_many(&ctl, "joined");
+    runtime().block_on(make_leader(&running.map(|member| member.client_url), 2));
+    put_many(&cluster.members[0], "joined", 0);
 
-    servers[2] = Server::spawn(&members[2].launch(&subject, dir.path()));
-    servers[2]
-        .wait_log("accepted a sender that a peer lists as a member", START_TIMEOUT)
-        .unwrap_or_else(|error| panic!("{error}"));
-    ready(&mut servers[2]);
-    let everyone = [members[0].clone(), members[1].clone(), joined, members[2].clone()];
-    check_same_hash(&everyone);
+    cluster.restart(2);
+    cluster.wait_log(2, "accepted a sender that a peer lists as a member");
+    check_same_hash(&cluster.members);
 }
 
 /// etcd's users, roles and passwords work in quoin, and carry back to etcd in a snapshot.
@@ -371,13 +241,13 @@ fn users_migrate_with_the_data() {
     let dir = TempDir::new("users");
     let member = Member::single_member(dir.path(), "m1");
     let ctl = |member: &Member, user: &str| {
-        let tool = Etcdctl::new(&programs::reference_etcdctl(), from_ref(&member.client_url));
+        let tool = member.reference_ctl();
         let user = format!("--user={user}");
         move |args: &[&str]| tool.run(&[&[user.as_str()][..], args].concat())
     };
-    let mut server = start(&programs::reference_etcd(), &member, &dir);
-    let plain = Etcdctl::new(&programs::reference_etcdctl(), from_ref(&member.client_url));
-    for line in [
+    let mut server = member.launch(&programs::reference_etcd(), dir.path()).start();
+    let plain = member.reference_ctl();
+    plain.ok_lines(&[
         "user add root:secret",
         "user grant-role root root",
         "user add alice:wonder",
@@ -386,9 +256,7 @@ fn users_migrate_with_the_data() {
         "user grant-role alice r",
         "put a 1",
         "auth enable",
-    ] {
-        plain.ok(&line.split(' ').collect::<Vec<_>>());
-    }
+    ]);
     server.kill();
     let check = |member: &Member| {
         let alice = ctl(member, "alice:wonder");
@@ -400,7 +268,7 @@ fn users_migrate_with_the_data() {
         let listed = ctl(member, "root:secret")(&["user", "list"]);
         assert_eq!(listed.stdout, "alice\nroot\n", "{listed:?}");
     };
-    let mut server = start(&programs::subject_etcd(), &member, &dir);
+    let mut server = member.launch(&programs::subject_etcd(), dir.path()).start();
     check(&member);
     let file = dir.join("users.snap");
     let saved = ctl(&member, "root:secret")(&["snapshot", "save", &file.display().to_string()]);
@@ -409,7 +277,7 @@ fn users_migrate_with_the_data() {
     for (name, program) in [("m2", programs::reference_etcd()), ("m3", programs::subject_etcd())] {
         let member = Member::single_member(dir.path(), name);
         restore(&file, &member);
-        let _server = start(&program, &member, &dir);
+        let _server = member.launch(&program, dir.path()).start();
         check(&member);
     }
 }

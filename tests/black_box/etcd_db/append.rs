@@ -10,9 +10,9 @@ const KEYS: usize = 20;
 
 /// Starts a member with 2 MB of values, whose database is current.
 fn start_filled(member: &Member, dir: &Path) -> Server {
-    let server = start(&subject_etcd(), &with(member, "snap-db-max-age", "1s"), dir);
+    let server = start(&subject_etcd(), &member.with(&[("snap-db-max-age", "1s")]), dir);
     for number in 0..KEYS {
-        ctl(member).ok(&["put", &format!("key/{number}"), &"v".repeat(100_000)]);
+        member.ctl().ok(&["put", &format!("key/{number}"), &"v".repeat(100_000)]);
     }
     wait_until_current(member);
     server
@@ -28,9 +28,9 @@ fn small_write_appends_and_etcd_reads_every_copy() {
     let mut slow_copy = vec![0; 4096];
     slow_reader.read_exact(&mut slow_copy).expect("the first page");
 
-    ctl(&member).ok(&["del", "key/7"]);
-    put_keys(&ctl(&member), "a", 2);
-    ctl(&member).ok(&["compact", &(KEYS + 4).to_string()]);
+    member.ctl().ok(&["del", "key/7"]);
+    put_keys(&member.ctl(), "a", 2);
+    member.ctl().ok(&["compact", &(KEYS + 4).to_string()]);
     wait_until_current(&member);
     quoin.kill();
     let after = fs::metadata(database(&member)).expect("the database");
@@ -48,16 +48,16 @@ fn small_write_appends_and_etcd_reads_every_copy() {
             &file.display().to_string(),
         ]);
         let restored = Member::single_member(dir.path(), name);
-        restore(&reference_etcdutl(), &file, &restored).expect("the copy is whole");
+        restored.restore(&reference_etcdutl(), &file, NO_HASH).success();
         let _etcd = start(&reference_etcd(), &restored, dir.path());
-        assert_eq!(key_count(&ctl(&restored)), keys);
+        assert_eq!(key_count(&restored.ctl()), keys);
     }
 
     let mut etcd = start(&reference_etcd(), &member, dir.path());
-    put_keys(&ctl(&member), "b", 1);
-    stop(&mut etcd);
+    put_keys(&member.ctl(), "b", 1);
+    etcd.stop();
     let _quoin = start(&subject_etcd(), &member, dir.path());
-    assert_eq!(key_count(&ctl(&member)), KEYS + 2);
+    assert_eq!(key_count(&member.ctl()), KEYS + 2);
 }
 
 #[test]
@@ -76,7 +76,7 @@ fn hard_linked_database_does_not_change() {
         fs::hard_link(database(&member), &link).expect("a link");
         let before = fs::read(&link).expect("the link");
 
-        put_keys(&ctl(&member), "a", 1);
+        put_keys(&member.ctl(), "a", 1);
         wait_until_current(&member);
         assert!(fs::read(&link).expect("the link") == before);
         assert!(fs::read(database(&member)).expect("the database") != before);
@@ -93,35 +93,36 @@ fn defragmentation_and_shutdown_drop_dead_pages() {
         file.windows(6).any(|bytes| bytes == b"secret")
     };
     let overwrite_secret = |revision: usize| {
-        ctl(&member).ok(&["put", "k", "secret"]);
+        member.ctl().ok(&["put", "k", "secret"]);
         wait_until_current(&member);
-        ctl(&member).ok(&["put", "k", "public"]);
-        ctl(&member).ok(&["compact", &revision.to_string()]);
+        member.ctl().ok(&["put", "k", "public"]);
+        member.ctl().ok(&["compact", &revision.to_string()]);
         wait_until_current(&member);
         assert!(has_secret());
     };
 
     overwrite_secret(KEYS + 3);
-    ctl(&member).ok(&["defrag"]);
+    member.ctl().ok(&["defrag"]);
     wait::until("the file is replaced", || !has_secret());
 
     overwrite_secret(KEYS + 5);
-    stop(&mut quoin);
+    quoin.stop();
     assert!(!has_secret());
 }
 
 #[test]
 fn etcd_accepts_writes_with_the_same_quota() {
     let dir = TempDir::new("dead-quota");
-    let member = with(&Member::single_member(dir.path(), "m1"), "quota-backend-bytes", "2600000");
+    let member =
+        Member::single_member(dir.path(), "m1").with(&[("quota-backend-bytes", "2600000")]);
     let mut quoin = start_filled(&member, dir.path());
     for number in 0..7 {
-        ctl(&member).ok(&["put", &format!("key/{number}"), &"w".repeat(100_000)]);
-        ctl(&member).ok(&["compact", "--physical", &(KEYS + 2 + number).to_string()]);
+        member.ctl().ok(&["put", &format!("key/{number}"), &"w".repeat(100_000)]);
+        member.ctl().ok(&["compact", "--physical", &(KEYS + 2 + number).to_string()]);
     }
     wait_until_current(&member);
     quoin.kill();
 
     let _etcd = start(&reference_etcd(), &member, dir.path());
-    put_keys(&ctl(&member), "a", 1);
+    put_keys(&member.ctl(), "a", 1);
 }

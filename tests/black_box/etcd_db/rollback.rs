@@ -2,93 +2,52 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::slice::from_ref;
 
 use quoin_tests::certificates::CertificateAuthority;
-use quoin_tests::cluster::Member;
+use quoin_tests::cluster::{Cluster, Member};
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::programs::{
-    previous_etcd, reference_etcd, reference_v2_etcd, reference_v2_etcdctl, subject_etcd,
-    subject_etcdctl, subject_etcdutl,
+    previous_etcd, reference_etcd, reference_etcdutl, reference_v2_etcd, reference_v2_etcdctl,
+    subject_etcd,
 };
-use quoin_tests::server::{START_TIMEOUT, Server};
-use quoin_tests::temp_dir::TempDir;
 use quoin_tests::wait;
 
-use super::{key_count, put_keys, restore, restore_tools, spawn, stop};
+use super::{NO_HASH, key_count, put_keys};
 
 /// A cluster with client and peer TLS and authentication enabled.
 struct Secured {
-    members: Vec<Member>,
-    servers: Vec<Server>,
+    cluster: Cluster,
     ca: CertificateAuthority,
     keys: usize,
-    dir: TempDir,
 }
 
 impl Secured {
     fn start(program: &Path, size: usize, extra: &[(&'static str, &str)]) -> Self {
-        let dir = TempDir::new("rollback");
-        let ca = CertificateAuthority::new(&dir.join("ca"));
+        let mut cluster = Cluster::prepare(program, size, "rollback");
+        cluster.uses_flags = true;
+        let ca = CertificateAuthority::new(&cluster.dir().join("ca"));
         ca.sign("member", "IP:127.0.0.1");
-        let mut members: Vec<Member> = (1..=size)
-            .map(|number| Member::single_member(dir.path(), &format!("m{number}")))
-            .collect();
-        let secure = |url: &str| url.replace("http:", "https:");
-        let everyone: Vec<String> = members.iter().map(|it| secure(&it.initial_cluster)).collect();
-        for member in &mut members {
-            member.client_url = secure(&member.client_url);
-            member.peer_url = secure(&member.peer_url);
-            member.advertised_peer_url = member.peer_url.clone();
-            member.initial_cluster = everyone.join(",");
-            let files = [
-                ("cert-file", "member.pem"),
-                ("key-file", "member.key"),
-                ("peer-cert-file", "member.pem"),
-                ("peer-key-file", "member.key"),
-                ("peer-trusted-ca-file", "ca.pem"),
-            ];
-            member.settings.extend(files.map(|(flag, file)| (flag, ca.path(file))));
-            let settings = [("bcrypt-cost", "4"), ("snapshot-count", "5")];
-            let settings = settings.iter().chain(extra);
-            member.settings.extend(settings.map(|(flag, value)| (*flag, (*value).to_owned())));
+        for member in &mut cluster.members {
+            member.secure_clients(&ca, "member");
+            member.secure_peers(&ca, "member");
         }
-        let mut cluster = Self { members, servers: Vec::new(), ca, keys: 0, dir };
-        cluster.start_all(program);
-        let anonymous = cluster.anonymous(0);
-        anonymous.ok(&["user", "add", "root:secret"]);
-        anonymous.ok(&["auth", "enable"]);
-        cluster.write_and_check(0);
-        cluster
-    }
+        cluster.set_all(&[&[("bcrypt-cost", "4"), ("snapshot-count", "5")], extra].concat());
+        cluster.switch_all(program);
 
-    fn start_all(&mut self, program: &Path) {
-        let dir = self.dir.path();
-        self.servers = self.members.iter().map(|member| spawn(program, member, dir)).collect();
-        self.servers.iter_mut().for_each(ready);
+        let mut site = Self { cluster, ca, keys: 0 };
+        site.anonymous(0).ok_lines(&["user add root:secret", "auth enable"]);
+        site.write_and_check(0);
+        site
     }
 
     /// Stops a member and starts `program` with the same flags.
     fn swap(&mut self, position: usize, program: &Path) {
-        stop(&mut self.servers[position]);
-        self.servers[position] = spawn(program, &self.members[position], self.dir.path());
-        ready(&mut self.servers[position]);
+        self.cluster.switch(position, program);
         self.write_and_check(position);
     }
 
-    /// Exports a stopped member's data, and points the member at the exported directory.
-    fn export(&mut self, position: usize, extra: &[&str]) {
-        let member = &mut self.members[position];
-        let source = member.data_dir.display().to_string();
-        let target = format!("{source}.exported");
-        let args = ["export", "--data-dir", &source, "--output-dir", &target];
-        Etcdctl::bare(&subject_etcdutl()).ok(&[&args, extra].concat());
-        member.data_dir = target.into();
-    }
-
     fn anonymous(&self, position: usize) -> Etcdctl {
-        Etcdctl::new(&subject_etcdctl(), from_ref(&self.members[position].client_url))
-            .env("ETCDCTL_CACERT", &self.ca.path("ca.pem"))
+        self.cluster.ctl(position).trusting(&self.ca)
     }
 
     fn root(&self, position: usize) -> Etcdctl {
@@ -96,7 +55,7 @@ impl Secured {
     }
 
     fn v2(&self, position: usize, args: &[&str]) -> String {
-        let (url, ca) = (&self.members[position].client_url, self.ca.path("ca.pem"));
+        let (url, ca) = (&self.cluster.members[position].client_url, self.ca.path("ca.pem"));
         let ctl = Etcdctl::bare(&reference_v2_etcdctl()).env("ETCDCTL_API", "2");
         ctl.ok(&[&["--no-sync", "--endpoints", url, "--ca-file", &ca], args].concat())
     }
@@ -110,7 +69,7 @@ impl Secured {
             String::from_utf8_lossy(&output.stdout)
                 .contains(&format!(r#""etcdcluster":"{version}"#))
         };
-        wait::until("the cluster has the version", || self.members.iter().all(shows));
+        wait::until("the cluster has the version", || self.cluster.members.iter().all(shows));
     }
 
     /// Writes enough to trigger a checkpoint, then checks that all keys exist and that reads
@@ -126,74 +85,69 @@ impl Secured {
     }
 }
 
-fn ready(server: &mut Server) {
-    server.wait_ready(START_TIMEOUT).unwrap_or_else(|error| panic!("{error}"));
-}
-
 #[test]
 fn members_roll_back_to_etcd_3_4() {
     let (old, quoin) = (reference_v2_etcd(), subject_etcd());
-    let mut cluster = Secured::start(&old, 3, &[("enable-v2", "true")]);
+    let mut site = Secured::start(&old, 3, &[("enable-v2", "true")]);
 
     // The cluster version is still 3.4: swap the binary, or export one member.
-    cluster.swap(0, &quoin);
-    cluster.v2(0, &["set", "/old", "kept"]);
-    cluster.write_and_check(0);
-    cluster.swap(0, &old);
-    assert_eq!(cluster.v2(0, &["get", "/old"]), "kept\n");
-    cluster.swap(0, &quoin);
-    stop(&mut cluster.servers[0]);
-    cluster.export(0, &[]);
-    cluster.swap(0, &old);
+    site.swap(0, &quoin);
+    site.v2(0, &["set", "/old", "kept"]);
+    site.write_and_check(0);
+    site.swap(0, &old);
+    assert_eq!(site.v2(0, &["get", "/old"]), "kept\n");
+    site.swap(0, &quoin);
+    site.cluster.stop(0);
+    site.cluster.export(0, &[]);
+    site.swap(0, &old);
 
     // Once the cluster version is upgraded, all members must be exported together.
-    (0..3).for_each(|position| cluster.swap(position, &quoin));
-    cluster.wait_for_version("3.7");
-    cluster.servers.iter_mut().for_each(stop);
-    (0..3).for_each(|position| cluster.export(position, &["--target-version", "3.4"]));
-    cluster.start_all(&old);
-    (0..3).for_each(|position| cluster.write_and_check(position));
-    assert_eq!(cluster.v2(2, &["get", "/old"]), "kept\n");
+    (0..3).for_each(|position| site.swap(position, &quoin));
+    site.wait_for_version("3.7");
+    (0..3).for_each(|position| site.cluster.stop(position));
+    (0..3).for_each(|position| site.cluster.export(position, &["--target-version", "3.4"]));
+    site.cluster.switch_all(&old);
+    (0..3).for_each(|position| site.write_and_check(position));
+    assert_eq!(site.v2(2, &["get", "/old"]), "kept\n");
 }
 
 #[test]
 fn member_rolls_back_to_etcd_3_7() {
     let (etcd, quoin) = (reference_etcd(), subject_etcd());
-    let mut cluster = Secured::start(&etcd, 1, &[]);
-    cluster.swap(0, &quoin);
-    cluster.swap(0, &etcd);
-    cluster.swap(0, &quoin);
+    let mut site = Secured::start(&etcd, 1, &[]);
+    site.swap(0, &quoin);
+    site.swap(0, &etcd);
+    site.swap(0, &quoin);
 
     // After a kill, restarting quoin and stopping it cleanly brings the database up to date.
-    cluster.write_and_check(0);
-    cluster.servers[0].kill();
-    cluster.swap(0, &quoin);
-    cluster.swap(0, &etcd);
+    site.write_and_check(0);
+    site.cluster.kill(0);
+    site.swap(0, &quoin);
+    site.swap(0, &etcd);
 
-    cluster.swap(0, &quoin);
-    let file = cluster.dir.join("backup.db");
-    cluster.root(0).ok(&["snapshot", "save", &file.display().to_string()]);
-    cluster.members[0].data_dir = cluster.dir.join("restored");
-    let [_, upstream] = restore_tools();
-    restore(&upstream, &file, &cluster.members[0]).expect("etcd restores the snapshot");
-    cluster.swap(0, &etcd);
+    site.swap(0, &quoin);
+    let file = site.cluster.dir().join("backup.db");
+    site.root(0).ok(&["snapshot", "save", &file.display().to_string()]);
+    site.cluster.members[0].data_dir = site.cluster.dir().join("restored");
+    site.cluster.members[0].restore(&reference_etcdutl(), &file, NO_HASH).success();
+    site.swap(0, &etcd);
 }
 
 #[test]
 fn downgraded_cluster_rolls_back_to_etcd_3_6() {
     let (etcd, quoin) = (previous_etcd(), subject_etcd());
-    let mut cluster = Secured::start(&quoin, 3, &[]);
-    cluster.wait_for_version("3.7");
-    cluster.root(0).ok(&["downgrade", "enable", "3.6"]);
-    cluster.wait_for_version("3.6");
-    (0..3).for_each(|position| cluster.swap(position, &etcd));
+    let mut site = Secured::start(&quoin, 3, &[]);
+    site.wait_for_version("3.7");
+    site.root(0).ok(&["downgrade", "enable", "3.6"]);
+    site.wait_for_version("3.6");
+    (0..3).for_each(|position| site.swap(position, &etcd));
 }
 
 #[test]
 fn etcd_3_7_starts_on_the_exports_of_all_members() {
-    let mut cluster = Secured::start(&subject_etcd(), 3, &[]);
-    cluster.servers.iter_mut().for_each(stop);
-    (0..3).for_each(|position| cluster.export(position, &[]));
-    cluster.start_all(&reference_etcd());
-    (0..3).for_each(|position| cluster.write_and_check(position));
+    let mut site = Secured::start(&subject_etcd(), 3, &[]);
+    (0..3).for_each(|position| site.cluster.stop(position));
+    (0..3).for_each(|position| site.cluster.export(position, &[]));
+    site.cluster.switch_all(&reference_etcd());
+    (0..3).for_each(|position| site.write_and_check(position));
 }
