@@ -9,16 +9,14 @@ use quoin_tests::cluster::{Cluster, Member};
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::programs;
 use quoin_tests::rpc::http_get;
-use quoin_tests::server::{START_TIMEOUT, Server};
+use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
 use serde_json::Value;
 
 /// Runs a v2 command with the reference `etcdctl`.
 fn v2(member: &Member, args: &[&str]) {
-    let mut command = Command::new(programs::reference_v2_etcdctl());
-    command.env("ETCDCTL_API", "2").arg("--endpoints").arg(&member.client_url).args(args);
-    let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
-    assert!(output.status.success(), "{command:?}: {output:?}");
+    let ctl = Etcdctl::bare(&programs::reference_v2_etcdctl()).env("ETCDCTL_API", "2");
+    ctl.ok(&[&["--endpoints", &member.client_url], args].concat());
 }
 
 /// Writes and compacts v3 keys: enough entries to span a snapshot when `snapshot-count` is 10.
@@ -62,8 +60,7 @@ fn collect(node: &Value, found: &mut Vec<(String, Option<String>)>) {
 /// Returns the member's KV hash and revision.
 fn v3_hash(member: &Member) -> (u64, i64) {
     let ctl = Etcdctl::new(&programs::reference_v2_etcdctl(), from_ref(&member.client_url));
-    let answer = ctl.ok(&["endpoint", "hashkv", "-w", "json"]);
-    let answer: Value = serde_json::from_str(&answer).expect("the output is JSON");
+    let answer = ctl.json(&["endpoint", "hashkv", "-w", "json"]);
     let hash = &answer[0]["HashKV"];
     let revision = hash["header"]["revision"].as_i64();
     (hash["hash"].as_u64().expect("a hash"), revision.expect("a revision"))
@@ -90,13 +87,6 @@ fn backup(source: &Path, target: &Path, with_v3: bool) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// Starts `program` on a backup copy with the given settings.
-fn start_on_copy(program: &Path, member: &Member, settings: &[(&'static str, &str)]) -> Server {
-    let mut member = member.clone();
-    member.settings = settings.iter().map(|&(key, value)| (key, value.to_owned())).collect();
-    start(program, &member)
-}
-
 const FORCED: &[(&str, &str)] = &[("enable-v2", "true"), ("force-new-cluster", "true")];
 const RESTARTED: &[(&str, &str)] = &[("enable-v2", "true")];
 
@@ -104,7 +94,7 @@ const RESTARTED: &[(&str, &str)] = &[("enable-v2", "true")];
 /// survive a restart.
 #[track_caller]
 fn check_copy(reference: &Path, member: &Member, expected: &Content) {
-    let mut server = start_on_copy(reference, member, FORCED);
+    let mut server = start(reference, &member.with(FORCED));
     assert_eq!(content(member), *expected);
     let ctl = Etcdctl::new(&programs::reference_v2_etcdctl(), from_ref(&member.client_url));
     let list = ctl.ok(&["member", "list"]);
@@ -116,8 +106,8 @@ fn check_copy(reference: &Path, member: &Member, expected: &Content) {
     let later = content(member);
     assert_eq!(later.v3.1, expected.v3.1 + 1);
     assert_eq!(later.v2.len(), expected.v2.len() + 1);
-    server.terminate(START_TIMEOUT).unwrap_or_else(|error| panic!("{error}"));
-    let _server = start_on_copy(reference, member, RESTARTED);
+    server.stop();
+    let _server = start(reference, &member.with(RESTARTED));
     assert_eq!(content(member), later);
 }
 
@@ -142,8 +132,7 @@ fn backup_of_etcd_bootstraps_a_new_cluster() {
         fill_v2(&member);
         let expected = content(&member);
         // Stop gracefully: a killed etcd may not have persisted the commit index of its last entry.
-        let stopped = cluster.server(1).terminate(START_TIMEOUT);
-        stopped.unwrap_or_else(|error| panic!("{error}"));
+        cluster.server(1).stop();
         let dir = TempDir::new("backup-copies");
         for with_v3 in [true, false] {
             let copy = Member::single_member(dir.path(), if with_v3 { "both" } else { "v2" });
@@ -174,8 +163,7 @@ fn compare_log(source: &Path, target: &Path, with_v3: bool, log: &str) {
 /// Starts a member on its existing data directory, if any.
 fn start(program: &Path, member: &Member) -> Server {
     let dir = member.data_dir.parent().expect("a directory of the test");
-    let server = Server::start(&member.launch(program, dir));
-    server.unwrap_or_else(|error| panic!("{error}"))
+    member.launch(program, dir).start()
 }
 
 /// v2 and v3 data moves from etcd to quoin, and through a backup back to etcd.
@@ -213,7 +201,7 @@ fn backup_starts_in_quoin_without_force() {
     for snapshot_count in ["10", "100000"] {
         let mut member = Member::single_member(dir.path(), &format!("m{snapshot_count}"));
         let settings = [("enable-v2", "true"), ("snapshot-count", snapshot_count)];
-        member.settings = settings.map(|(key, value)| (key, value.to_owned())).into();
+        member.set_all(&settings);
         let mut server = start(&reference, &member);
         fill_v3(&member, "8");
         fill_v2(&member);
@@ -221,7 +209,7 @@ fn backup_starts_in_quoin_without_force() {
         server.kill();
         let copy = Member::single_member(dir.path(), &format!("copy{snapshot_count}"));
         backup(&member.data_dir, &copy.data_dir, true);
-        let mut server = start_on_copy(&programs::subject_etcd(), &copy, &[]);
+        let mut server = start(&programs::subject_etcd(), &copy);
         assert_eq!(v3_hash(&copy), expected.v3);
         server.kill();
         let again = Member::single_member(dir.path(), &format!("again{snapshot_count}"));

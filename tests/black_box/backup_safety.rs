@@ -14,7 +14,6 @@ use quoin_tests::programs::{
     reference_etcd, reference_etcdutl, subject_etcd, subject_etcdctl, subject_etcdutl,
 };
 use quoin_tests::restores::{Backup, Model};
-use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
 use quoin_tests::wait;
 
@@ -27,13 +26,11 @@ fn a_wiped_member_does_not_hide_its_backup() {
     backup.wait_for(1, 1);
     model.write(&cluster.endpoints()[0], 30);
     backup.wait_for(model.revision(), 1);
-    cluster.kill(0);
+    cluster.wipe(0);
     let member = cluster.members[0].clone();
-    fs::remove_dir_all(&member.data_dir).unwrap();
     cluster.start_all().unwrap();
     backup.wait_for(1, 1);
-    cluster.kill(0);
-    fs::remove_dir_all(&member.data_dir).unwrap();
+    cluster.wipe(0);
 
     let (data_dir, members) = (member.data_dir.to_str().unwrap(), &member.initial_cluster);
     let restore = ["restore", "--data-dir", data_dir, "--initial-cluster", members];
@@ -54,14 +51,10 @@ fn snapshot_file_keeps_v2_keys_and_etcd_accepts_it() {
     let (urls, file) = ([member.client_url.clone()], dir.join("saved.db").display().to_string());
     let ctl = Etcdctl::new(&subject_etcdctl(), &urls).env("ETCDCTL_COMMAND_TIMEOUT", "30s");
     let v2 = Etcdctl::new(&subject_etcdctl(), &urls).env("ETCDCTL_API", "2");
-    let start = |program| Server::start(&member.launch(program, dir.path())).unwrap();
+    let start = |program| member.launch(program, dir.path()).start();
     let restore = |tool| {
         fs::remove_dir_all(&member.data_dir).unwrap();
-        let data_dir = format!("--data-dir={}", member.data_dir.display());
-        let cluster = format!("--initial-cluster={}", member.initial_cluster);
-        let peer = format!("--initial-advertise-peer-urls={}", member.peer_url);
-        let args = ["snapshot", "restore", &file, "--name=m1", &data_dir, &cluster, &peer];
-        Etcdctl::bare(tool).ok(&args);
+        member.restore(tool, &file, &[]).success();
     };
     let (quoin, tool) = (subject_etcd(), subject_etcdutl());
     let (etcd, etcdutl) = (reference_etcd(), reference_etcdutl());

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use quoin_tests::blocking::{BlockingClient, ENTRY_VALUE};
-use quoin_tests::cluster::{Cluster, Member};
+use quoin_tests::cluster::Cluster;
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::member_files::{
     copy, files_under, has_open, inspect, store_files, wait_for_checkpoint,
@@ -34,10 +34,9 @@ impl CopiedMember {
     /// Configures a member, whose data directory does not exist yet.
     fn new() -> Self {
         let mut cluster = Cluster::prepare(&programs::subject_etcd(), 1, "copies");
-        let member = &mut cluster.members[0];
-        member.settings.push(("snapshot-count", CHECKPOINT_ENTRIES.to_string()));
-        member.settings.push(("enable-v2", "true".to_owned()));
-        Self { data_dir: member.data_dir.clone(), cluster }
+        cluster
+            .set_all(&[("snapshot-count", &CHECKPOINT_ENTRIES.to_string()), ("enable-v2", "true")]);
+        Self { data_dir: cluster.members[0].data_dir.clone(), cluster }
     }
 
     /// Returns a stopped member whose `member/snap/db` has the keys `early`, but not `late`.
@@ -58,7 +57,7 @@ impl CopiedMember {
     }
 
     fn start_forced(&mut self) -> BlockingClient {
-        self.cluster.members[0].settings.push((FORCE, "true".to_owned()));
+        self.cluster.members[0].set(FORCE, "true");
         let client = self.start();
         self.cluster.members[0].settings.pop();
         client
@@ -77,8 +76,17 @@ impl CopiedMember {
     }
 
     fn v2(&self, args: &[&str]) -> String {
-        let ctl = Etcdctl::new(&programs::subject_etcdctl(), &self.cluster.endpoints());
+        let ctl = self.cluster.ctl_all();
         ctl.env("ETCDCTL_API", "2").ok(args)
+    }
+
+    /// Restores `snapshot` as the data directory, and returns the log.
+    fn restore(&self, snapshot: &Path, flags: &[&str]) -> String {
+        self.cluster.members[0]
+            .restore(&programs::subject_etcdutl(), snapshot, flags)
+            .success()
+            .stderr
+            .clone()
     }
 
     fn copy_from(&self, source: &Self, part: &str) {
@@ -96,22 +104,6 @@ impl CopiedMember {
         }
         assert_eq!(fingerprints(&self.data_dir), before);
     }
-}
-
-/// Restores `snapshot` as the data directory of `member`, and returns the log.
-pub(crate) fn restore(snapshot: &Path, member: &Member, flags: &[&str]) -> String {
-    let args = [
-        "snapshot",
-        "restore",
-        &snapshot.display().to_string(),
-        &format!("--name={}", member.name),
-        &format!("--data-dir={}", member.data_dir.display()),
-        &format!("--initial-cluster={}", member.initial_cluster),
-        &format!("--initial-advertise-peer-urls={}", member.advertised_peer_url),
-    ];
-    let outcome = Etcdctl::bare(&programs::subject_etcdutl()).run(&[&args, flags].concat());
-    assert_eq!(outcome.code, 0, "{outcome:?}");
-    outcome.stderr
 }
 
 /// Returns the number of keys that start with `early` and with `late`.
@@ -166,7 +158,7 @@ fn restore_of_a_stale_database_offers_the_newer_writes() {
     let source = CopiedMember::with_stale_database();
     let mut member = CopiedMember::new();
     let database = source.data_dir.join(DATABASE);
-    let log = restore(&database, &member.cluster.members[0], &["--skip-hash-check"]);
+    let log = member.restore(&database, &["--skip-hash-check"]);
     assert!(log.contains(NEWER_ENTRIES), "{log}");
     assert_eq!(counts(&member.start()), [KEYS, 0]);
 
@@ -176,7 +168,7 @@ fn restore_of_a_stale_database_offers_the_newer_writes() {
     let args = ["salvage", "--data-dir", &data_dir, "--output", &salvaged.display().to_string()];
     Etcdctl::bare(&programs::subject_etcdutl()).ok(&args);
     let mut member = CopiedMember::new();
-    restore(&salvaged, &member.cluster.members[0], &[]);
+    member.restore(&salvaged, &[]);
     assert_eq!(counts(&member.start()), [KEYS, KEYS]);
 }
 
@@ -185,7 +177,7 @@ fn restore_of_a_current_database_does_not_warn() {
     let mut source = CopiedMember::new();
     source.write_and_stop("early");
     let database = source.data_dir.join(DATABASE);
-    let log = restore(&database, &CopiedMember::new().cluster.members[0], &["--skip-hash-check"]);
+    let log = CopiedMember::new().restore(&database, &["--skip-hash-check"]);
     assert!(!log.contains(NEWER_ENTRIES), "{log}");
 }
 

@@ -2,23 +2,21 @@
 //! its peers without operator action, and must not serve wrong data in the meantime. The `chaos`
 //! test injects corruption at random.
 
-use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quoin_api::etcdserverpb::request_op::Request;
-use quoin_api::etcdserverpb::{PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest};
+use quoin_api::etcdserverpb::{RangeRequest, TxnRequest};
 use quoin_store::{Checkpoint, CheckpointId};
+use quoin_tests::blocking::{BlockingClient, prefix_request, put_all};
 use quoin_tests::cluster::Cluster;
-use quoin_tests::ctl::Etcdctl;
+use quoin_tests::member_files::{corrupt, files_under, wait_for_checkpoint};
+use quoin_tests::programs;
 use quoin_tests::rng::Rng;
-use quoin_tests::{load, programs, rpc, wait};
+use quoin_tests::server::READY;
 use quoin_vfs::OsFs;
 
 const MEMBERS: usize = 3;
 const KEYS: usize = 120;
-/// Generous, because a rebuilding member waits for an election before it receives any data.
-const REBUILD_TIMEOUT: Duration = Duration::from_secs(90);
 const REBUILT: &str = "rebuilt this member from its peers";
 
 /// Starts a cluster and writes enough data to create WAL, checkpoint and segment files.
@@ -26,43 +24,38 @@ fn start(label: &str, settings: &[(&'static str, &str)]) -> Cluster {
     let mut all = vec![("snapshot-count", "50")];
     all.extend(settings);
     let cluster = Cluster::start_with(&programs::subject_etcd(), MEMBERS, label, &all);
-    let ctl = Etcdctl::new(&programs::subject_etcdctl(), &cluster.endpoints());
-    let input: String = (0..KEYS).map(|key| format!("put key{key:03} value{key:03}\n\n")).collect();
-    for puts in input.split_inclusive("\n\n").collect::<Vec<_>>().chunks(40) {
-        let puts: String = puts.iter().map(|put| put.trim_end().to_owned() + "\n").collect();
-        let outcome = ctl.run_with_input(&["txn", "--interactive=false"], &format!("\n{puts}\n\n"));
-        assert_eq!(outcome.code, 0, "{outcome:?}");
+    let client = cluster.members[0].client();
+    let pair = |key| (format!("key{key:03}"), format!("value{key:03}").into_bytes());
+    for first in (0..KEYS).step_by(40) {
+        client.txn(put_all((first..first + 40).map(pair))).expect("a txn");
     }
     // Append enough entries to trigger a checkpoint.
-    (0..60).for_each(|_| drop(ctl.ok(&["put", "last", "one"])));
+    let index = client.advance(60);
+    for member in &cluster.members {
+        wait_for_checkpoint(&member.data_dir, index);
+    }
     cluster
+}
+
+fn wait_until_rebuilt(cluster: &mut Cluster, position: usize) {
+    cluster.wait_log(position, REBUILT);
+    cluster.wait_log(position, READY);
 }
 
 /// Asserts that the member has all keys locally, using a serializable read.
 fn check(cluster: &Cluster, position: usize) {
-    let endpoint = [cluster.members[position].client_url.clone()];
-    let ctl = Etcdctl::new(&programs::subject_etcdctl(), &endpoint);
+    let ctl = cluster.ctl(position);
     let found = ctl.ok(&["get", "key", "--prefix", "--consistency=s", "--print-value-only"]);
     let expected: String = (0..KEYS).map(|key| format!("value{key:03}\n")).collect();
     assert_eq!(found, expected);
 }
 
 fn file(cluster: &Cluster, position: usize, dir: &str, prefix: &str) -> PathBuf {
-    let dir = cluster.members[position].data_dir.join("member").join(dir);
-    let entries = std::fs::read_dir(&dir).expect("the member has run");
-    let names = entries.map(|entry| entry.expect("an entry can be read").file_name());
-    let mut names: Vec<String> = names.map(|name| name.to_string_lossy().into_owned()).collect();
-    names.sort();
-    let name = names.iter().rfind(|name| name.starts_with(prefix));
-    dir.join(name.unwrap_or_else(|| panic!("no {prefix} among {names:?}")))
-}
-
-/// Flips one bit in the middle of a file's written data.
-fn corrupt(path: &Path) {
-    let bytes = std::fs::read(path).expect("the file can be read");
-    let end = bytes.iter().rposition(|byte| *byte != 0).expect("the file is not empty");
-    let file = std::fs::File::options().write(true).open(path).expect("the file can be opened");
-    file.write_all_at(&[bytes[end / 2] ^ 1], end as u64 / 2).expect("a byte can be written");
+    let files = files_under(&cluster.members[position].data_dir.join("member").join(dir));
+    let has_prefix = |path: &&PathBuf| {
+        path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(prefix))
+    };
+    files.iter().rfind(has_prefix).unwrap_or_else(|| panic!("no {prefix} among {files:?}")).clone()
 }
 
 #[test]
@@ -73,18 +66,14 @@ fn corrupted_member_is_rebuilt_from_peers() {
         cluster.kill(position);
         corrupt(&file(&cluster, position, dir, prefix));
         cluster.spawn(position);
-        let server = cluster.server(position);
-        server.wait_log(REBUILT, REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
-        server.wait_ready(REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
+        wait_until_rebuilt(&mut cluster, position);
         check(&cluster, position);
         // The rebuilt member votes again: with another member down, the quorum depends on it.
         let other = (position + 1) % MEMBERS;
         cluster.kill(other);
-        let endpoint = [cluster.members[position].client_url.clone()];
-        let ctl = Etcdctl::new(&programs::subject_etcdctl(), &endpoint);
+        let ctl = cluster.ctl(position);
         assert_eq!(ctl.ok(&["--command-timeout=30s", "put", "last", "one"]), "OK\n");
-        cluster.spawn(other);
-        cluster.wait_ready(other, REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
+        cluster.restart(other);
     }
 }
 
@@ -98,11 +87,10 @@ fn missing_wal_is_named_and_the_member_returns_with_it() {
     std::fs::rename(&wal, &elsewhere).expect("the WAL can be moved");
     cluster.spawn(0);
     let cause = format!("whose log is not in {}", wal.display());
-    cluster.server(0).wait_log(&cause, REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
+    cluster.wait_log(0, &cause);
     cluster.kill(0);
     std::fs::rename(&elsewhere, &wal).expect("the WAL can be moved back");
-    cluster.spawn(0);
-    cluster.wait_ready(0, REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
+    cluster.restart(0);
     check(&cluster, 0);
 }
 
@@ -111,12 +99,7 @@ const LARGE_VALUES: usize = 64;
 const MANY_KEYS: usize = 66_000;
 
 fn put_txn(keys: impl IntoIterator<Item = String>, value: &[u8]) -> TxnRequest {
-    let put = |key: String| {
-        let put =
-            PutRequest { key: key.into(), value: value.to_vec().into(), ..Default::default() };
-        RequestOp { request: Some(Request::RequestPut(put)) }
-    };
-    TxnRequest { success: keys.into_iter().map(put).collect(), ..TxnRequest::default() }
+    put_all(keys.into_iter().map(|key| (key, value.to_vec())))
 }
 
 fn random_value() -> Vec<u8> {
@@ -137,27 +120,17 @@ fn put_many_keys() -> Vec<TxnRequest> {
 }
 
 fn commit(url: &str, txns: impl IntoIterator<Item = TxnRequest>) {
-    load::runtime().block_on(async {
-        let mut kv = rpc::kv(rpc::channel(url, REBUILD_TIMEOUT));
-        for txn in txns {
-            kv.txn(txn).await.expect("a txn");
-        }
-    });
+    let client = BlockingClient::new(url);
+    txns.into_iter().for_each(|txn| drop(client.txn(txn).expect("a txn")));
 }
 
-fn range(url: &str, request: RangeRequest) -> Result<RangeResponse, String> {
-    let read = async { rpc::kv(rpc::channel(url, REBUILD_TIMEOUT)).range(request).await };
-    load::runtime().block_on(read).map(|it| it.into_inner()).map_err(|error| error.to_string())
-}
-
-fn get_large_value(url: &str, key: usize) -> Result<RangeResponse, String> {
-    range(url, RangeRequest { key: format!("large{key}").into(), ..Default::default() })
+fn get_large_value(url: &str, key: usize) -> Option<Vec<u8>> {
+    BlockingClient::new(url).get(&format!("large{key}")).ok()?
 }
 
 fn count_many_keys(url: &str) -> i64 {
-    let (key, range_end) = ("many".into(), "manz".into());
-    let request = RangeRequest { key, range_end, count_only: true, ..Default::default() };
-    range(url, request).expect("a read").count
+    let request = RangeRequest { count_only: true, ..prefix_request("many") };
+    BlockingClient::new(url).range(request).expect("a read").count
 }
 
 /// One member has a corrupt key file, and later another has a corrupt value file.
@@ -172,19 +145,16 @@ fn corrupt_key_file_and_value_file_are_rebuilt_from_peers() {
     let last = (0..30).map(|_| put_txn(["last".to_owned()], b""));
     commit(&urls[0], put_large_values().into_iter().chain(put_many_keys()).chain(last));
     for (position, prefix) in ["keys-", "values-"].into_iter().enumerate() {
-        let saved = cluster.server(position).wait_log("saved snapshot", REBUILD_TIMEOUT);
-        saved.unwrap_or_else(|text| panic!("{text}"));
+        cluster.wait_log(position, "saved snapshot");
         cluster.kill(position);
         corrupt(&file(&cluster, position, "store", prefix));
-        cluster.members[position].settings.push(("scrub-interval", "1000000000".to_owned()));
+        cluster.members[position].set("scrub-interval", "1000000000");
         cluster.spawn(position);
-        let server = cluster.server(position);
-        server.wait_log(REBUILT, REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
-        server.wait_ready(REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
-        assert!(server.log_text().contains(&format!("store/{prefix}")), "{}", server.log_tail());
+        wait_until_rebuilt(&mut cluster, position);
+        assert!(cluster.log(position).contains(&format!("store/{prefix}")), "{}", cluster.logs());
         for key in 0..LARGE_VALUES {
             let found = get_large_value(&urls[position], key).expect("a read");
-            assert!(found.kvs[0].value == random[key..], "large{key} differs");
+            assert!(found == random[key..], "large{key} differs");
         }
         assert_eq!(count_many_keys(&urls[position]), MANY_KEYS as i64);
     }
@@ -200,30 +170,21 @@ fn idle_single_member_repairs_its_index_before_it_stops() {
     // The transactions stay below the entry count, so the first checkpoint has all keys.
     commit(&url, put_many_keys());
     write(&url, 25);
-    let saved = cluster.server(0).wait_log("saved snapshot", REBUILD_TIMEOUT);
-    saved.unwrap_or_else(|text| panic!("{text}"));
+    cluster.wait_log(0, "saved snapshot");
     let remove: fn(&Path) = |path| std::fs::remove_file(path).expect("the file exists");
     let corruptions = ["keys-", "checkpoint-", "lineage-"].map(|it| (it, corrupt as fn(&Path)));
     for (prefix, damage) in [("checkpoint-", remove)].into_iter().chain(corruptions) {
         let path = file(&cluster, 0, "store", prefix);
         damage(&path);
-        restart_after_report(&mut cluster, &path);
+        cluster.wait_log(0, &path.display().to_string());
+        restart(&mut cluster);
         assert_eq!(count_many_keys(&url), MANY_KEYS as i64);
     }
 }
 
-/// Waits until the only member logs `path`, stops it cleanly and starts it again.
-fn restart_after_report(cluster: &mut Cluster, path: &Path) {
-    let (server, report) = (cluster.server(0), path.display().to_string());
-    server.wait_log(&report, REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
-    restart(cluster);
-}
-
 fn restart(cluster: &mut Cluster) {
-    cluster.server(0).terminate(REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
-    cluster.kill(0);
-    cluster.spawn(0);
-    cluster.wait_ready(0, REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
+    cluster.stop(0);
+    cluster.restart(0);
 }
 
 /// A value file is a link to a WAL segment, and startup reads the segment that has the checkpoint's
@@ -236,9 +197,8 @@ fn single_member_starts_after_corruption_in_its_newest_value_file() {
         let mut cluster = Cluster::start_with(&programs::subject_etcd(), 1, "shared", &settings);
         let url = cluster.members[0].client_url.clone();
         commit(&url, put_large_values());
-        let saved = cluster.server(0).wait_log("saved snapshot", REBUILD_TIMEOUT);
-        saved.unwrap_or_else(|text| panic!("{text}"));
-        let is_readable = |key| get_large_value(&url, key).is_ok_and(|found| found.count == 1);
+        cluster.wait_log(0, "saved snapshot");
+        let is_readable = |key| get_large_value(&url, key).is_some();
         // Empty the cache.
         restart(&mut cluster);
         let path = file(&cluster, 0, "store", "values-");
@@ -248,7 +208,8 @@ fn single_member_starts_after_corruption_in_its_newest_value_file() {
             assert!((0..LARGE_VALUES).any(|key| !is_readable(key)));
             restart(&mut cluster);
         } else {
-            restart_after_report(&mut cluster, &path);
+            cluster.wait_log(0, &path.display().to_string());
+            restart(&mut cluster);
         }
         assert_eq!((0..LARGE_VALUES).filter(|key| !is_readable(*key)).count(), 1);
     }
@@ -258,10 +219,8 @@ fn single_member_starts_after_corruption_in_its_newest_value_file() {
 fn scrub_detects_corruption_in_unread_data() {
     let mut cluster = start("scrub", &[("scrub-interval", "2000000000")]);
     corrupt(&file(&cluster, 1, "store", "segment"));
-    let server = cluster.server(1);
-    server.wait_log(REBUILT, REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
-    server.wait_ready(REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
-    assert!(server.log_text().contains("is corrupt at byte"), "{}", server.log_tail());
+    wait_until_rebuilt(&mut cluster, 1);
+    assert!(cluster.log(1).contains("is corrupt at byte"), "{}", cluster.logs());
     check(&cluster, 1);
 }
 
@@ -273,9 +232,7 @@ fn offline_corruption_is_detected_soon_after_startup() {
     cluster.kill(1);
     corrupt(&file(&cluster, 1, "store", "segment"));
     cluster.spawn(1);
-    let server = cluster.server(1);
-    server.wait_log(REBUILT, REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
-    server.wait_ready(REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
+    wait_until_rebuilt(&mut cluster, 1);
     check(&cluster, 1);
 }
 
@@ -291,11 +248,11 @@ fn corrupted_member_needed_for_quorum_keeps_its_files() {
     let damaged = std::fs::read(&log).expect("the log can be read");
     cluster.spawn(0);
     let text = "waiting to rebuild: the other members have no quorum without this member";
-    cluster.server(0).wait_log(text, REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
+    cluster.wait_log(0, text);
     assert!(std::fs::read(&log).expect("the log still exists") == damaged, "the log was modified");
     // Once the other member is back, the rebuild proceeds.
     cluster.spawn(1);
-    cluster.server(0).wait_log(REBUILT, REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
+    cluster.wait_log(0, REBUILT);
     check(&cluster, 0);
 }
 
@@ -308,13 +265,11 @@ fn two_corrupted_members_are_rebuilt_in_turn() {
     cluster.kill(2);
     corrupt(&file(&cluster, 1, "store", "segment"));
     let text = "the other members have no quorum without this member";
-    cluster.server(1).wait_log(text, REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
+    cluster.wait_log(1, text);
     corrupt(&file(&cluster, 2, "wal", "0"));
     cluster.spawn(2);
     for position in [2, 1] {
-        let server = cluster.server(position);
-        server.wait_log(REBUILT, REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
-        server.wait_ready(REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
+        wait_until_rebuilt(&mut cluster, position);
     }
     (0..MEMBERS).for_each(|position| check(&cluster, position));
 }
@@ -325,38 +280,28 @@ fn two_corrupted_members_are_rebuilt_in_turn() {
 #[test]
 fn diverged_member_is_rebuilt() {
     let mut cluster = start("states", &[("state-check-interval", "300000000")]);
-    let endpoint = [cluster.members[0].client_url.clone()];
-    let ctl = Etcdctl::new(&programs::subject_etcdctl(), &endpoint);
+    let ctl = cluster.ctl(0);
     let [old, new] =
         ["old.db", "new.db"].map(|name| cluster.dir().join(name).display().to_string());
     ctl.ok(&["snapshot", "save", &old]);
     ctl.ok(&["put", "newer", "than the old snapshot"]);
     ctl.ok(&["snapshot", "save", &new]);
     (0..MEMBERS).for_each(|position| cluster.kill(position));
-    for (member, snapshot) in cluster.members.iter().zip([&new, &old, &new]) {
-        std::fs::remove_dir_all(&member.data_dir).expect("the member has run");
-        Etcdctl::bare(&programs::subject_etcdutl()).ok(&[
-            "snapshot",
-            "restore",
-            snapshot,
-            &format!("--name={}", member.name),
-            &format!("--data-dir={}", member.data_dir.display()),
-            &format!("--initial-cluster={}", member.initial_cluster),
-            &format!("--initial-advertise-peer-urls={}", member.advertised_peer_url),
-        ]);
+    for (position, snapshot) in [&new, &old, &new].into_iter().enumerate() {
+        cluster.restore(position, snapshot, &[]);
     }
     copy_history(&cluster.members[0].data_dir, &cluster.members[1].data_dir);
     cluster.start_all().unwrap_or_else(|text| panic!("{text}"));
     let server = cluster.server(1);
-    server.wait_log(REBUILT, REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
+    server.expect_log(REBUILT);
     let cleared = "cleared the alarm for a member that was rebuilt";
-    server.wait_log(cleared, REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
+    server.expect_log(cleared);
     assert!(server.log_text().contains("differs from that of the majority of members"));
-    let ctl = Etcdctl::new(&programs::subject_etcdctl(), &cluster.endpoints());
+    let ctl = cluster.ctl_all();
     assert_eq!(ctl.ok(&["alarm", "list"]), "");
     check(&cluster, 1);
     // The member has the missing key, and further writes raise no new alarm.
-    let own = Etcdctl::new(&programs::subject_etcdctl(), &[cluster.members[1].client_url.clone()]);
+    let own = cluster.ctl(1);
     assert_eq!(own.ok(&["get", "newer", "--consistency=s"]), "newer\nthan the old snapshot\n");
     write(&cluster.members[1].client_url, 300);
     std::thread::sleep(Duration::from_secs(1));
@@ -378,12 +323,6 @@ pub(crate) fn copy_history(from: &Path, to: &Path) {
 
 /// Sends `entries` puts, ignoring errors: writes are rejected while the CORRUPT alarm is active.
 fn write(url: &str, entries: usize) {
-    let runtime = tokio::runtime::Runtime::new().expect("a runtime starts");
-    runtime.block_on(async {
-        let mut kv = rpc::kv(rpc::channel(url, wait::DEADLINE));
-        for _ in 0..entries {
-            let (key, value) = ("last".into(), "one".into());
-            drop(kv.put(PutRequest { key, value, ..PutRequest::default() }).await);
-        }
-    });
+    let client = BlockingClient::new(url);
+    (0..entries).for_each(|_| drop(client.put("last", b"one")));
 }

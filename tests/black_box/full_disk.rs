@@ -8,7 +8,6 @@ mod sizing;
 
 use quoin_tests::blocking::{BlockingClient, NO_SPACE};
 use quoin_tests::cluster::Cluster;
-use quoin_tests::ctl::Etcdctl;
 use quoin_tests::rng::Rng;
 use quoin_tests::small_disk::{MIB, SmallDisk};
 use quoin_tests::{programs, wait};
@@ -115,11 +114,11 @@ fn restored_alarm_of_a_former_member_is_disarmed() {
     old.client.put("large", &vec![0; VALUE_BYTES]).expect_err("the quota is too small");
     old.wait_for_alarm(true);
     let snapshot = old.cluster.dir().join("snapshot.db").display().to_string();
-    let ctl = Etcdctl::new(&programs::subject_etcdctl(), &old.cluster.endpoints());
+    let ctl = old.cluster.ctl_all();
     ctl.ok(&["snapshot", "save", &snapshot]);
 
     let mut cluster = Cluster::prepare(&programs::subject_etcd(), 1, "restored-alarm");
-    crate::copies::restore(snapshot.as_ref(), &cluster.members[0], &[]);
+    cluster.restore(0, &snapshot, &[]);
     cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
     let client = BlockingClient::new(&cluster.members[0].client_url);
     let former = old.client.status().header.unwrap_or_default().member_id;
@@ -127,7 +126,7 @@ fn restored_alarm_of_a_former_member_is_disarmed() {
     assert_eq!(client.members_without_space().expect("the alarms"), [former]);
 
     cluster.stop(0);
-    cluster.members[0].settings.push(("auto-disarm", "true".to_owned()));
+    cluster.members[0].set("auto-disarm", "true");
     cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
     let client = BlockingClient::new(&cluster.members[0].client_url);
     wait::until_ok("writes succeed", || client.put("key", b"value"));

@@ -10,7 +10,7 @@ use std::fs;
 use quoin_api::history::HistoryId;
 use quoin_api::quoinpb::history_client::HistoryClient;
 use quoin_api::quoinpb::{HistoriesRequest, HistoriesResponse};
-use quoin_tests::cluster::{Cluster, Member};
+use quoin_tests::cluster::{Cluster, Member, SAME_IDS};
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::load::runtime;
 use quoin_tests::programs::{subject_etcd, subject_etcdctl, subject_etcdutl};
@@ -18,10 +18,6 @@ use quoin_tests::server::{START_TIMEOUT, Server};
 use quoin_tests::{member_files, metrics, rpc, wait};
 
 const OTHER_HISTORY: &str = "another node has another history";
-
-fn ctl(member: &Member) -> Etcdctl {
-    Etcdctl::new(&subject_etcdctl(), std::slice::from_ref(&member.client_url))
-}
 
 fn utl() -> Etcdctl {
     Etcdctl::bare(&subject_etcdutl())
@@ -45,59 +41,27 @@ fn history(member: &Member) -> HistoryId {
 /// Starts a cluster in which every member has the key `old`, and saves a snapshot of it.
 fn start(size: usize, label: &str) -> (Cluster, String) {
     let cluster = Cluster::start(&subject_etcd(), size, label);
-    ctl(&cluster.members[0]).ok(&["put", "old", "1"]);
+    cluster.ctl(0).ok(&["put", "old", "1"]);
     for member in &cluster.members {
         assert_eq!(keys(member), "old");
     }
     let snapshot = cluster.dir().join("saved.db").display().to_string();
-    ctl(&cluster.members[0]).ok(&["snapshot", "save", &snapshot]);
+    cluster.ctl(0).ok(&["snapshot", "save", &snapshot]);
     (cluster, snapshot)
 }
 
 /// Returns the keys that a linearizable read finds, once one succeeds.
 fn keys(member: &Member) -> String {
-    let listed = until_ok(member, &["get", "", "--prefix", "--keys-only"]);
+    let listed = member.ctl().until_ok(&["get", "", "--prefix", "--keys-only"]);
     listed.split_whitespace().collect::<Vec<_>>().join(" ")
-}
-
-fn until_ok(member: &Member, args: &[&str]) -> String {
-    wait::until_ok(&format!("{} serves {args:?}", member.name), || {
-        let outcome = ctl(member).run(args);
-        if outcome.code == 0 { Ok(outcome.stdout) } else { Err(outcome.stderr) }
-    })
-}
-
-fn wipe(cluster: &mut Cluster, position: usize) {
-    cluster.kill(position);
-    fs::remove_dir_all(&cluster.members[position].data_dir).expect("the member has run");
-}
-
-/// Replaces a member's data with a snapshot, under the same member and cluster ID.
-fn restore(cluster: &mut Cluster, position: usize, snapshot: &str) {
-    restore_with(&utl(), cluster, position, &[snapshot]);
-}
-
-fn restore_with(tool: &Etcdctl, cluster: &mut Cluster, position: usize, args: &[&str]) {
-    wipe(cluster, position);
-    let member = &cluster.members[position];
-    let command = [
-        "snapshot",
-        "restore",
-        &data_dir_flag(member),
-        &format!("--name={}", member.name),
-        &format!("--initial-cluster={}", member.initial_cluster),
-        &format!("--initial-advertise-peer-urls={}", member.advertised_peer_url),
-        "--initial-cluster-token=quoin-tests",
-    ];
-    tool.ok(&[&command, args].concat());
 }
 
 /// Lets the first two members found an empty cluster and write `new`. Then starts the third.
 fn found_again_without_the_third(cluster: &mut Cluster) {
     cluster.kill(2);
-    (0..2).for_each(|position| wipe(cluster, position));
+    (0..2).for_each(|position| cluster.wipe(position));
     (0..2).for_each(|position| cluster.spawn(position));
-    until_ok(&cluster.members[0], &["put", "new", "1"]);
+    cluster.ctl(0).until_ok(&["put", "new", "1"]);
     cluster.spawn(2);
     (0..3).for_each(|position| cluster.wait_log(position, OTHER_HISTORY));
 }
@@ -112,8 +76,7 @@ fn has_kept_files(member: &Member) -> bool {
 }
 
 fn wait_until_healthy(cluster: &Cluster) {
-    let all = Etcdctl::new(&subject_etcdctl(), &cluster.endpoints());
-    wait::until_value("status succeeds", || all.run(&["status"]), |outcome| outcome.code == 0);
+    cluster.ctl_all().until_ok(&["status"]);
 }
 
 #[test]
@@ -124,11 +87,11 @@ fn survivor_of_a_second_founding_is_reported_until_the_operator_chooses() {
     let [founder, _, survivor] = &cluster.members[..] else { panic!("three members") };
 
     assert_eq!(history(survivor), first);
-    assert_ne!(ctl(survivor).run(&["--command-timeout=1s", "get", "old"]).code, 0);
-    assert_eq!(ctl(founder).ok(&["alarm", "list"]), "");
+    assert_ne!(survivor.ctl().run(&["--command-timeout=1s", "get", "old"]).code, 0);
+    assert_eq!(founder.ctl().ok(&["alarm", "list"]), "");
     assert_eq!(metrics::page(&founder.client_url).value("quoin_history_conflicts", &[]), 1.0);
     for command in ["status", "diagnose"] {
-        let outcome = ctl(founder).run(&[command]);
+        let outcome = founder.ctl().run(&[command]);
         let text = outcome.stdout.split_whitespace().collect::<Vec<_>>().join(" ");
         assert_ne!(outcome.code, 0, "{outcome:?}");
         for id in [first, history(founder)] {
@@ -145,7 +108,7 @@ fn survivor_of_a_second_founding_is_reported_until_the_operator_chooses() {
 #[test]
 fn only_restored_member_can_be_kept_against_an_empty_majority() {
     let (mut cluster, snapshot) = start(3, "restored-one");
-    restore(&mut cluster, 2, &snapshot);
+    cluster.restore(2, &snapshot, &[SAME_IDS]);
     found_again_without_the_third(&mut cluster);
 
     keep(&cluster.members[2], &[history(&cluster.members[0])]);
@@ -161,18 +124,18 @@ fn three_restores_with_one_id_fail_status_and_can_be_joined() {
     let (mut cluster, snapshot) = start(3, "restored-each");
     let peers: Vec<String> = cluster.members.iter().map(|it| it.peer_url.clone()).collect();
     for position in 0..3 {
-        wipe(&mut cluster, position);
+        cluster.wipe(position);
         let member = &mut cluster.members[position];
         utl().ok(&["snapshot", "restore", &snapshot, &data_dir_flag(member)]);
-        member.settings.push(("autopilot-size", "3".to_owned()));
+        member.set("autopilot-size", "3");
         member.settings.push(("autopilot-peers", peers.join(",")));
     }
     cluster.start_all().unwrap();
 
-    let outcome = Etcdctl::new(&subject_etcdctl(), &cluster.endpoints()).run(&["status"]);
+    let outcome = cluster.ctl_all().run(&["status"]);
     assert_eq!((outcome.code, outcome.stdout.matches("Conflict:").count()), (1, 3), "{outcome:?}");
 
-    ctl(&cluster.members[0]).ok(&["put", "own", "1"]);
+    cluster.ctl(0).ok(&["put", "own", "1"]);
     keep(&cluster.members[0], &[1, 2].map(|position| history(&cluster.members[position])));
     for member in &cluster.members {
         assert_eq!(keys(member), "old own");
@@ -183,12 +146,12 @@ fn three_restores_with_one_id_fail_status_and_can_be_joined() {
 fn forced_member_does_not_stop_the_original_cluster() {
     let (mut cluster, _) = start(3, "forced");
     cluster.stop(2);
-    cluster.members[2].settings.push(("force-new-cluster", "true".to_owned()));
+    cluster.members[2].set("force-new-cluster", "true");
     cluster.start_all().unwrap();
     (0..3).for_each(|position| cluster.wait_log(position, OTHER_HISTORY));
 
-    until_ok(&cluster.members[0], &["put", "original", "1"]);
-    until_ok(&cluster.members[2], &["put", "fork", "1"]);
+    cluster.ctl(0).until_ok(&["put", "original", "1"]);
+    cluster.ctl(2).until_ok(&["put", "fork", "1"]);
     let found: Vec<String> = cluster.members.iter().map(keys).collect();
     assert_eq!(found, ["old original", "old original", "fork old"]);
 }
@@ -202,11 +165,11 @@ fn copy_of_a_member_at_another_address_takes_no_part() {
     cluster.start_all().unwrap();
 
     let mut server = Server::spawn(&copy.launch(&subject_etcd(), cluster.dir()));
-    server.wait_log("two nodes have the same member ID", START_TIMEOUT).unwrap();
+    server.expect_log("two nodes have the same member ID");
     cluster.wait_log(0, "two nodes have the same member ID");
-    until_ok(&cluster.members[2], &["put", "new", "1"]);
+    cluster.ctl(2).until_ok(&["put", "new", "1"]);
     assert_eq!(try_histories(&copy).unwrap().local.unwrap().keys, 1);
-    assert_eq!(ctl(&cluster.members[0]).run(&["status"]).code, 1);
+    assert_eq!(cluster.ctl(0).run(&["status"]).code, 1);
 
     server.kill();
     wait_until_healthy(&cluster);

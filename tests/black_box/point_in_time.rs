@@ -10,14 +10,15 @@ use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use quoin_tests::cluster::{Cluster, Member, leader_known_to};
+use quoin_tests::cluster::{Cluster, Member, wait_for_leader};
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::install::from_conda_forge;
+use quoin_tests::load::runtime;
 use quoin_tests::ports::free_port;
 use quoin_tests::programs::{reference_etcd, subject_etcd, subject_etcdctl, subject_etcdutl};
-use quoin_tests::restores::{Backup, Model, TIMEOUT, word_after};
+use quoin_tests::restores::{Backup, Model, word_after};
 use quoin_tests::server::{Launch, Server};
-use quoin_tests::{load, metrics, wait};
+use quoin_tests::{metrics, wait};
 use rustix::process::Signal;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -46,12 +47,7 @@ fn etcdctl(url: &str) -> Etcdctl {
 }
 
 fn leader(urls: &[String], asked: usize) -> usize {
-    let mut found = None;
-    wait::until("a leader", || {
-        found = load::runtime().block_on(leader_known_to(urls, asked));
-        found.is_some()
-    });
-    found.unwrap()
+    runtime().block_on(wait_for_leader(urls, asked))
 }
 
 fn oldest_revision(backup: &Backup) -> Option<i64> {
@@ -121,7 +117,7 @@ fn any_revision_or_time_can_be_restored() {
 fn truncated_corrupt_or_missing_object_is_reported() {
     let (backup, mut model) = (Backup::new("damage"), Model::new("damage"));
     let mut cluster = start(&backup, 1, &[]);
-    cluster.server(0).wait_log(VERIFIED, TIMEOUT).unwrap();
+    cluster.wait_log(0, VERIFIED);
     for _ in 0..3 {
         model.write(&cluster.endpoints()[0], 20);
         backup.wait_for(model.revision(), 1);
@@ -160,7 +156,7 @@ fn truncated_corrupt_or_missing_object_is_reported() {
     let is_lost = |path: &&String| path.contains("/parts/") || path.contains("/verified/");
     objects.iter().filter(is_lost).for_each(|path| fs::remove_file(path).unwrap());
     cluster.start_all().unwrap();
-    cluster.server(0).wait_log("_0 is missing", TIMEOUT).unwrap();
+    cluster.wait_log(0, "_0 is missing");
     wait::until("a test restore", || !backup.timelines()[0]["verified"].is_null());
     assert_revisions(&backup, &mut model, 0);
 }
@@ -179,7 +175,7 @@ fn killed_server_continues_its_timeline() {
     }
     // A graceful shutdown ships the last writes.
     model.write(url, 20);
-    cluster.server(0).terminate(TIMEOUT).unwrap();
+    cluster.server(0).stop();
     assert_eq!(backup.timelines().len(), 1, "{}", backup.ok(&["backup", "list"]));
     backup.ok(&["backup", "verify"]);
     assert_revisions(&backup, &mut model, 5);
@@ -216,7 +212,7 @@ fn killed_restore_leaves_a_complete_member_or_none() {
             }
             backup.restore("latest", &member);
         }
-        let _server = Server::start(&launch).unwrap();
+        let _server = launch.start();
         model.assert_served(&member.client_url, model.revision());
         unfinished == 5
     });
@@ -267,9 +263,8 @@ fn cluster_is_restored_after_quorum_loss() {
     (0..3).rev().for_each(|position| cluster.kill(position));
     assert_eq!(backup.assert_restores("20", &model).0, 20);
     // A member restarted with `--force-new-cluster` keeps its log, and therefore its timeline.
-    cluster.members[0].settings.push(("force-new-cluster", "true".to_owned()));
-    cluster.spawn(0);
-    cluster.wait_ready(0, TIMEOUT).unwrap();
+    cluster.members[0].set("force-new-cluster", "true");
+    cluster.restart(0);
     etcdctl(&urls[0]).ok(&["put", "new", "alone"]);
     backup.wait_for(bumped + 2, 1);
     let output = backup.restore("latest", &Member::single_member(backup.dir.path(), "again"));
@@ -294,7 +289,7 @@ fn same_member_id_with_a_new_history_starts_a_timeline() {
     cluster.kill(0);
     cluster.members[0].settings = settings;
     cluster.start_all().unwrap();
-    cluster.server(0).wait_log("the member's WAL does not match the timeline", TIMEOUT).unwrap();
+    cluster.wait_log(0, "the member's WAL does not match the timeline");
     backup.wait_for(new.revision(), 1);
     assert_eq!(metric(url, "gaps_total"), 1.0);
     assert_refused(&backup, "latest", "have different histories");
@@ -315,7 +310,7 @@ fn other_timelines_cover_entries_received_as_a_snapshot() {
     model.write(&urls[leading], 100);
     // A second checkpoint starts only after the first is recorded in the WAL.
     wait::until("checkpoints recorded in the WAL", || {
-        let saved = |at| cluster.server(at).log_text().matches("saved snapshot").count() >= 2;
+        let saved = |at| cluster.log(at).matches("saved snapshot").count() >= 2;
         let are_saved = [leading, (leading + 2) % 3].into_iter().all(saved);
         model.write(&urls[leading], 10);
         are_saved
@@ -323,7 +318,7 @@ fn other_timelines_cover_entries_received_as_a_snapshot() {
     // After a restart, the other members retain only the entries since their last checkpoint.
     (0..3).for_each(|position| cluster.kill(position));
     cluster.start_all().unwrap();
-    cluster.server(behind).wait_log("a snapshot from the leader replaced", TIMEOUT).unwrap();
+    cluster.wait_log(behind, "a snapshot from the leader replaced");
     model.write(&urls[behind], 20);
     backup.wait_for(model.revision(), 3);
     drop(cluster);
@@ -380,7 +375,7 @@ fn outage_longer_than_wal_retention_is_reported_as_a_gap() {
     fs::remove_file(&bucket).unwrap();
     fs::rename(&away, &bucket).unwrap();
     cluster.server(0).signal(Signal::CONT);
-    cluster.server(0).wait_log(GAP, TIMEOUT).unwrap();
+    cluster.wait_log(0, GAP);
     backup.wait_for(3, 1);
     assert_refused(&backup, "2", "GAP: no timeline covers the range from revision 1 ");
 }
@@ -439,14 +434,13 @@ fn sidecar_backs_up_a_running_etcd() {
     wait::until(&line, || {
         fs::read_to_string(dir.join("backup.prom")).is_ok_and(|it| it.contains(&line))
     });
-    assert!(shipper.terminate(TIMEOUT).unwrap().success());
+    assert!(shipper.stop().success());
     assert_eq!(backup.timelines().len(), 1, "{}", backup.ok(&["backup", "list"]));
     backup.ok(&["backup", "verify"]);
     assert_revisions(&backup, &mut model, 10);
 
     // Restore the backup, and export it back to etcd.
-    cluster.kill(0);
-    fs::remove_dir_all(data_dir).unwrap();
+    cluster.wipe(0);
     let ours = Member { data_dir: dir.join("ours"), ..member.clone() };
     backup.restore("100", &ours);
     let from = ours.data_dir.to_str().unwrap();
@@ -486,34 +480,34 @@ fn s3_with_encryption_and_an_outage() {
     ] {
         (launch, backup.tool) = (launch.env(name, value), backup.tool.env(name, value));
     }
-    let (mut server, url) = (Server::start(&launch).unwrap(), &member.client_url);
-    server.wait_log(VERIFIED, TIMEOUT).unwrap();
+    let (mut server, url) = (launch.start(), &member.client_url);
+    server.expect_log(VERIFIED);
 
     // A hung object store does not block writes, and an unreachable one is logged.
     s3.signal(Signal::STOP);
     model.write(url, 100);
     assert_eq!(metric(url, "shipped_revision"), 1.0);
     s3.kill();
-    server.wait_log("backup failed; retrying", TIMEOUT).unwrap();
+    server.expect_log("backup failed; retrying");
     s3 = serve_s3(&dir, &address);
     backup.wait_for(model.revision(), 1);
     // A hung object store does not block shutdown either.
     s3.signal(Signal::STOP);
     model.write(url, 50);
-    server.terminate(TIMEOUT).unwrap();
+    server.stop();
     assert!(server.log_text().contains("stopped before the end of the log was backed up"));
     s3.signal(Signal::CONT);
-    server = Server::start(&launch).unwrap();
+    server = launch.start();
     backup.wait_for(model.revision(), 1);
-    server.terminate(TIMEOUT).unwrap();
+    server.stop();
     assert_revisions(&backup, &mut model, 5);
 
     // Rotate to a new encryption key, and enable pruning.
     fs::write(&backup.key_file, format!("{}\n{}\n", "77".repeat(32), "5e".repeat(32))).unwrap();
     let pruning = launch.args(&["--backup-snapshot-interval=1s", "--backup-retention=1s"]);
-    server = Server::start(&pruning).unwrap();
+    server = pruning.start();
     wait::until("the first snapshot is pruned", || oldest_revision(&backup) > Some(1));
-    server.terminate(TIMEOUT).unwrap();
+    server.stop();
     assert_refused(&backup, "1", "no backup holds");
     assert_revisions(&backup, &mut model, 0);
     for object in backup.objects() {

@@ -28,15 +28,13 @@ const REBUILT: &str = "rebuilt this member from its peers";
 
 fn prepare(members: usize, scrub_interval: &str) -> Cluster {
     let mut cluster = Cluster::prepare(&programs::subject_etcd(), members, "repairs");
-    for member in &mut cluster.members {
-        member.settings = vec![
-            ("snapshot-count", CHECKPOINT_ENTRIES.to_string()),
-            ("scrub-interval", scrub_interval.to_owned()),
-            ("snap-db-max-age", "0".to_owned()),
-            // With this much memory, only the entry count triggers a checkpoint.
-            ("memory-budget-bytes", "67108864".to_owned()),
-        ];
-    }
+    cluster.set_all(&[
+        ("snapshot-count", &CHECKPOINT_ENTRIES.to_string()),
+        ("scrub-interval", scrub_interval),
+        ("snap-db-max-age", "0"),
+        // With this much memory, only the entry count triggers a checkpoint.
+        ("memory-budget-bytes", "67108864"),
+    ]);
     cluster
 }
 
@@ -89,7 +87,7 @@ fn missing_segment_with_a_corrupt_record_fails_no_checkpoint() {
     for _ in 0..2 {
         wait_for_checkpoint(&data_dir, client.advance(2 * CHECKPOINT_ENTRIES));
     }
-    assert!(!cluster.server(0).log_text().contains("failed to save snapshot"));
+    assert!(!cluster.log(0).contains("failed to save snapshot"));
 
     cluster.kill(0);
     assert_eq!(readable_keys(&start(&mut cluster), SMALL_VALUE_BYTES), KEYS - 1);
@@ -133,18 +131,15 @@ fn stale_wal_segment_may_be_corrupt_or_deleted() {
     // A member with backups keeps stale segments.
     let backups = cluster.dir().join("backups");
     std::fs::create_dir(&backups).expect("a new directory");
-    let settings = &mut cluster.members[0].settings;
-    settings.retain(|(name, _)| *name != "scrub-interval");
-    settings.push(("scrub-interval", SCRUB_OFTEN.to_owned()));
-    settings.push(("backup-to", format!("file://{}", backups.display())));
-    settings.push(("max-wals", "2".to_owned()));
+    let url = format!("file://{}", backups.display());
+    cluster.set_all(&[("scrub-interval", SCRUB_OFTEN), ("backup-to", &url), ("max-wals", "2")]);
     let client = start(&mut cluster);
     cluster.wait_log(0, "scrub found no corruption");
 
     std::fs::remove_file(&stale).expect("the member has kept the segment");
     release_newest_wal_segment(&client, &data_dir);
     assert_eq!(readable_keys(&client, SMALL_VALUE_BYTES), KEYS);
-    let log = cluster.server(0).log_text();
+    let log = cluster.log(0);
     assert!(!log.contains(CORRUPT) && !log.contains("failed to remove"));
 }
 
@@ -177,7 +172,7 @@ fn repaired_member_no_longer_counts_as_corrupt() {
     corrupt(&largest_segment(&cluster.members[1].data_dir));
     cluster.spawn(1);
     cluster.wait_log(1, REBUILT);
-    assert!(!cluster.server(0).log_text().contains(REBUILDING));
+    assert!(!cluster.log(0).contains(REBUILDING));
 }
 
 /// The free space is enough for writes, but not for a second copy of the store.
@@ -215,7 +210,7 @@ fn corrupt_member_keeps_voting_until_a_rebuild_fits() {
     cluster.kill(1);
     wait::until_ok("the corrupt member completes a quorum", || client.delete_prefix("advance"));
     assert_eq!(readable_keys(&client, LARGE_VALUE_BYTES), KEYS - 1);
-    assert!(!cluster.server(0).log_text().contains(REBUILDING));
+    assert!(!cluster.log(0).contains(REBUILDING));
 
     start(&mut cluster);
     disk.free_all();

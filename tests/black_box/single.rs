@@ -3,19 +3,14 @@
 
 use std::net::TcpListener;
 use std::os::unix::process::ExitStatusExt;
-use std::time::Duration;
 
 use quoin_tests::cluster::{Cluster, Member};
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::programs;
 use quoin_tests::rpc::http_get;
-use quoin_tests::server::{Launch, START_TIMEOUT, Server, shell_code};
+use quoin_tests::server::{Launch, Server, shell_code};
 use quoin_tests::temp_dir::TempDir;
-use quoin_tests::wait;
 use serde_json::Value;
-
-/// How long a member may take to exit after SIGTERM.
-const STOP_TIMEOUT: Duration = wait::DEADLINE;
 
 fn alone(label: &str) -> (Cluster, Etcdctl) {
     let cluster = Cluster::start(&programs::subject_etcd(), 1, label);
@@ -175,18 +170,14 @@ fn member_ids_match_etcd() {
         ("http://30.1.3.43:2380", "6f840018249f939b"),
     ];
     for (url, id) in known {
-        let dir = TempDir::new("ids");
-        let mut member = Member::single_member(dir.path(), "m1");
-        member.advertised_peer_url = url.to_owned();
-        member.initial_cluster = format!("m1={url}");
-        let mut launch = member.launch(&programs::subject_etcd(), dir.path());
-        let text = member.yaml().replace("quoin-tests", "etcd-cluster-token");
-        std::fs::write(&launch.args[1], text).expect("the file is writable");
-        launch.name = "ids".to_owned();
-        let _server = Server::start(&launch).unwrap_or_else(|error| panic!("{error}"));
-        let endpoints = [member.client_url.clone()];
-        let ctl = Etcdctl::new(&programs::reference_etcdctl(), &endpoints);
-        let line = format!("{id}, started, m1, {url}, {}, false\n", member.client_url);
+        let settings = [
+            ("initial-advertise-peer-urls", url),
+            ("initial-cluster", &format!("m1={url}")),
+            ("initial-cluster-token", "etcd-cluster-token"),
+        ];
+        let (cluster, client_url) = Cluster::alone(&programs::subject_etcd(), "ids", &settings);
+        let ctl = cluster.reference_ctl(0);
+        let line = format!("{id}, started, m1, {url}, {client_url}, false\n");
         prints(&ctl, &["member", "list"], &line);
     }
 }
@@ -205,14 +196,9 @@ fn flags_and_environment_work_like_the_config_file() {
         .args(&["-listen-peer-urls", &member.peer_url])
         .env("ETCD_INITIAL_CLUSTER", &member.initial_cluster);
     let mut refused = Server::spawn(&launch.clone().env("ETCD_NAME", "another"));
-    let status = refused.wait_exit(START_TIMEOUT);
-    let log = refused.log_tail();
-    assert_eq!(status.and_then(|status| status.code()), Some(1), "{log}");
-    let text = "is shadowed by corresponding command-line flag";
-    assert!(log.contains("ETCD_NAME") && log.contains(text), "{log}");
-    let _server = Server::start(&launch).unwrap_or_else(|error| panic!("{error}"));
-    let endpoints = [member.client_url.clone()];
-    let ctl = Etcdctl::new(&programs::reference_etcdctl(), &endpoints);
+    refused.expect_failure(&["ETCD_NAME", "is shadowed by corresponding command-line flag"]);
+    let _server = launch.start();
+    let ctl = member.reference_ctl();
     let said = ctl.ok(&["member", "list"]);
     let line = format!(", started, flagged, {}, {}, false\n", member.peer_url, member.client_url);
     assert!(said.ends_with(&line), "{said}");
@@ -228,7 +214,7 @@ fn no_arguments_serves_on_the_default_ports() {
         drop(free.unwrap_or_else(|error| panic!("port {port} is needed by this test: {error}")));
     }
     let launch = Launch::new(&programs::subject_etcd(), dir.path(), "default");
-    let mut server = Server::start(&launch).unwrap_or_else(|error| panic!("{error}"));
+    let mut server = launch.start();
     let endpoints = ["localhost:2379".to_owned()];
     let ctl = Etcdctl::new(&programs::reference_etcdctl(), &endpoints);
     prints(&ctl, &["put", "a", "1"], "OK\n");
@@ -236,7 +222,7 @@ fn no_arguments_serves_on_the_default_ports() {
     let member = "default, http://localhost:2380, http://localhost:2379, false\n";
     assert!(ctl.ok(&["member", "list"]).ends_with(member));
     assert!(dir.join("default.etcd/member/wal").is_dir());
-    server.terminate(STOP_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
+    server.stop();
 }
 
 #[test]
@@ -244,12 +230,10 @@ fn sigterm_exits_like_etcd_and_keeps_the_data() {
     let (mut cluster, ctl) = alone("sigterm");
     for round in 1..=3 {
         prints(&ctl, &["put", &format!("key{round}"), "kept"], "OK\n");
-        let status = cluster.server(0).terminate(STOP_TIMEOUT);
-        let status = status.unwrap_or_else(|text| panic!("{text}"));
+        let status = cluster.server(0).stop();
         assert_eq!(status.signal(), Some(15), "{}", cluster.server(0).log_tail());
         assert_eq!(shell_code(status), 143);
-        cluster.spawn(0);
-        cluster.wait_ready(0, START_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
+        cluster.restart(0);
         let keys = ctl.ok(&["get", "key", "--prefix", "--print-value-only"]);
         assert_eq!(keys.lines().count(), round);
     }
@@ -266,9 +250,7 @@ fn kill_loses_no_acknowledged_write() {
         let value = round.to_string();
         prints(&ctl, &["put", "counter", &value], "OK\n");
         prints(&ctl, &["put", &format!("key{round}"), &value], "OK\n");
-        cluster.kill(0);
-        cluster.spawn(0);
-        cluster.wait_ready(0, START_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
+        cluster.restart(0);
         prints(&ctl, &["get", "counter", "--print-value-only"], &format!("{round}\n"));
         let keys = ctl.ok(&["get", "key", "--prefix", "--print-value-only"]);
         assert_eq!(keys.lines().count(), round);

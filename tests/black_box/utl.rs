@@ -3,13 +3,12 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use quoin_tests::cluster::Member;
+use quoin_tests::cluster::{Cluster, Member};
 use quoin_tests::ctl::{Etcdctl, Outcome};
 use quoin_tests::ctl_pair::hide_patch_release;
-use quoin_tests::install::succeed;
-use quoin_tests::programs;
-use quoin_tests::server::{Server, shell_code};
+use quoin_tests::server::shell_code;
 use quoin_tests::temp_dir::TempDir;
+use quoin_tests::{member_files, programs};
 
 /// A snapshot of an etcd after writes, a delete and a compaction.
 struct Saved {
@@ -23,9 +22,8 @@ struct Saved {
 fn saved(label: &str) -> Saved {
     let dir = TempDir::new(label);
     let member = Member::single_member(dir.path(), "source");
-    let server = Server::start(&member.launch(&programs::reference_etcd(), dir.path()));
-    let server = server.unwrap_or_else(|error| panic!("{error}"));
-    let ctl = Etcdctl::new(&programs::subject_etcdctl(), std::slice::from_ref(&member.client_url));
+    let server = member.launch(&programs::reference_etcd(), dir.path()).start();
+    let ctl = member.ctl();
     for round in 0..3 {
         for key in ["a", "b", "c\u{1}"] {
             ctl.ok(&["put", key, &format!("{key}-{round}")]);
@@ -47,11 +45,8 @@ fn text(path: &Path) -> &str {
 
 /// Returns a server's keys as JSON, and its `HashKV` hash.
 fn content(ctl: &Etcdctl) -> (String, u64) {
-    let json = |args: &[&str]| -> serde_json::Value {
-        serde_json::from_str(&ctl.ok(args)).expect("JSON output")
-    };
-    let keys = json(&["get", "", "--from-key", "-w", "json"])["kvs"].to_string();
-    let hash = json(&["endpoint", "hashkv", "-w", "json"])[0]["HashKV"]["hash"].as_u64();
+    let keys = ctl.json(&["get", "", "--from-key", "-w", "json"])["kvs"].to_string();
+    let hash = ctl.json(&["endpoint", "hashkv", "-w", "json"])[0]["HashKV"]["hash"].as_u64();
     (keys, hash.expect("a hash is a number"))
 }
 
@@ -71,9 +66,8 @@ fn run(program: &Path, dir: &Path, line: &str) -> Outcome {
 /// Starts `program` on the member's directory, and checks its data against the snapshot's source.
 #[track_caller]
 fn check_started(program: &Path, member: &Member, saved: &Saved) {
-    let server = Server::start(&member.launch(program, saved.dir.path()));
-    let server = server.unwrap_or_else(|error| panic!("{error}"));
-    let ctl = Etcdctl::new(&programs::subject_etcdctl(), std::slice::from_ref(&member.client_url));
+    let server = member.launch(program, saved.dir.path()).start();
+    let ctl = member.ctl();
     let (keys, hash) = content(&ctl);
     assert_eq!((keys, hash), (saved.keys.clone(), saved.hash));
     let members = ctl.ok(&["member", "list"]);
@@ -86,30 +80,23 @@ fn check_started(program: &Path, member: &Member, saved: &Saved) {
 /// etcd must start on a database that quoin's `etcdutl defrag` rewrote, even after a kill.
 #[test]
 fn defrag_preserves_the_data() {
-    let dir = TempDir::new("utl-defrag");
-    let member = Member::single_member(dir.path(), "m1");
-    let tool = Etcdctl::new(&programs::subject_etcdctl(), std::slice::from_ref(&member.client_url));
-    let start = || {
-        let server = Server::start(&member.launch(&programs::reference_etcd(), dir.path()));
-        server.unwrap_or_else(|error| panic!("{error}"))
-    };
-    let mut server = start();
+    let mut cluster = Cluster::start(&programs::reference_etcd(), 1, "utl-defrag");
+    let (tool, client) = (cluster.ctl(0), cluster.members[0].client());
     let value = "x".repeat(1000);
     for round in 0..200 {
-        tool.ok(&["put", &format!("key{}", round % 10), &format!("{value}{round}")]);
+        client.put(&format!("key{}", round % 10), format!("{value}{round}").as_bytes()).unwrap();
     }
     tool.ok(&["compaction", "150"]);
     let before = content(&tool);
-    server.kill();
-    let line = format!("defrag --data-dir {}", member.data_dir.display());
+    cluster.kill(0);
+    let line = format!("defrag --data-dir {}", cluster.members[0].data_dir.display());
     for _ in 0..2 {
-        let outcome = run(&programs::subject_etcdutl(), dir.path(), &line);
+        let outcome = run(&programs::subject_etcdutl(), cluster.dir(), &line);
         assert_eq!((outcome.stderr.as_str(), outcome.code), ("", 0));
     }
-    let mut server = start();
+    cluster.restart(0);
     assert_eq!(content(&tool), before);
     tool.ok(&["put", "after", "all"]);
-    server.kill();
 }
 
 fn restore_line(member: &Member, file: &Path) -> String {
@@ -191,9 +178,8 @@ fn output_matches_official_etcdutl() {
                     std::fs::copy(&saved.file, &file).expect("a copy of the snapshot");
                     let dir = saved.dir.join(role);
                     if !dir.exists() {
-                        std::fs::create_dir(&dir).expect("a new directory");
                         let source = saved.dir.join("source.etcd");
-                        succeed(Command::new("cp").arg("-r").arg(source).arg(dir.join("source")));
+                        member_files::copy(&source, &dir.join("source"));
                     }
                     let line = line.replace("FILE", text(&file)).replace("SOURCE", "source");
                     let outcome = run(program, &dir, &line);

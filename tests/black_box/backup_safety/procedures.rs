@@ -7,7 +7,7 @@ use std::path::Path;
 use quoin_tests::certificates::CertificateAuthority;
 use quoin_tests::cluster::Member;
 use quoin_tests::ctl::Etcdctl;
-use quoin_tests::programs::{reference_etcd, subject_etcd, subject_etcdctl, subject_etcdutl};
+use quoin_tests::programs::{reference_etcd, subject_etcd, subject_etcdutl};
 use quoin_tests::restores::{Backup, TIMEOUT, word_after};
 use quoin_tests::server::{Launch, Server};
 use quoin_tests::wait;
@@ -35,23 +35,13 @@ impl Site {
         let mut members: Vec<Member> =
             (1..=size).map(|number| Member::single_member(&dir, &format!("m{number}"))).collect();
         let all: Vec<&str> = members.iter().map(|it| it.initial_cluster.as_str()).collect();
-        let all = all.join(",").replace("http:", "https:");
-        for it in &mut members {
-            for url in [&mut it.client_url, &mut it.peer_url, &mut it.advertised_peer_url] {
-                *url = url.replace("http:", "https:");
-            }
-            it.initial_cluster.clone_from(&all);
-            it.settings = vec![
-                ("cert-file", self.ca.path("host.pem")),
-                ("key-file", self.ca.path("host.key")),
-                ("trusted-ca-file", self.ca.path("ca.pem")),
-                ("peer-cert-file", self.ca.path("host.pem")),
-                ("peer-key-file", self.ca.path("host.key")),
-                ("peer-trusted-ca-file", self.ca.path("ca.pem")),
-                ("client-cert-auth", "true".to_owned()),
-                ("peer-client-cert-auth", "true".to_owned()),
-                ("bcrypt-cost", "4".to_owned()),
-            ];
+        let all = all.join(",");
+        for member in &mut members {
+            member.initial_cluster.clone_from(&all);
+            member.secure_clients(&self.ca, "host");
+            member.secure_peers(&self.ca, "host");
+            member.set("trusted-ca-file", &self.ca.path("ca.pem"));
+            member.set_all(&[("client-cert-auth", "true"), ("bcrypt-cost", "4")]);
         }
         members
     }
@@ -72,23 +62,15 @@ impl Site {
     }
 
     fn anonymous(&self, member: &Member) -> Etcdctl {
-        Etcdctl::new(&subject_etcdctl(), std::slice::from_ref(&member.client_url))
-            .env("ETCDCTL_CACERT", &self.ca.path("ca.pem"))
-            .env("ETCDCTL_CERT", &self.ca.path("host.pem"))
-            .env("ETCDCTL_KEY", &self.ca.path("host.key"))
+        member
+            .ctl()
+            .presenting(&self.ca, "host")
             .env("ETCDCTL_DIAL_TIMEOUT", "30s")
             .env("ETCDCTL_COMMAND_TIMEOUT", "30s")
     }
 
     fn root(&self, member: &Member) -> Etcdctl {
         self.anonymous(member).env("ETCDCTL_USER", "root:secret")
-    }
-
-    fn enable_auth(&self, member: &Member) {
-        let ctl = self.anonymous(member);
-        ctl.ok(&["user", "add", "root:secret"]);
-        ctl.ok(&["user", "grant-role", "root", "root"]);
-        ctl.ok(&["auth", "enable"]);
     }
 
     /// Restores one member and returns the report.
@@ -110,7 +92,7 @@ impl Site {
     fn make_mistake(&self, members: &[Member]) -> String {
         let _servers = self.start_backed_up(members);
         self.backup.wait_for(1, members.len());
-        self.enable_auth(&members[0]);
+        self.anonymous(&members[0]).enable_auth("secret");
         self.root(&members[0]).ok(&["put", "k", "good"]);
         self.backup.wait_for(2, members.len());
         let between = OffsetDateTime::now_utc().format(&Rfc3339).unwrap();
@@ -208,7 +190,7 @@ fn an_etcd_is_backed_up_and_restored_into_etcd() {
     let (members, dir) = (site.members("etcd", 1), site.backup.dir.path());
     let (member, data_dir) = (&members[0], members[0].data_dir.to_str().unwrap());
     let server = site.start(&reference_etcd(), &members, &[]);
-    site.enable_auth(member);
+    site.anonymous(member).enable_auth("secret");
     fs::write(dir.join("password"), "secret\n").unwrap();
     let launch = Launch::new(&subject_etcdutl(), dir, "shipper")
         .args(&["backup", "--to", &site.backup.url, "--key-file", &site.backup.key_file])

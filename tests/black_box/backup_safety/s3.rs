@@ -1,15 +1,16 @@
 //! Tests backups against a loopback mock of S3 servers with quirks.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
-use std::{fs, thread};
 
 use quoin_tests::cluster::Member;
 use quoin_tests::metrics;
 use quoin_tests::programs::subject_etcd;
-use quoin_tests::restores::{Backup, Model, TIMEOUT};
+use quoin_tests::relay::listen;
+use quoin_tests::restores::{Backup, Model};
 use quoin_tests::server::{Launch, Server};
 use quoin_tests::wait;
 
@@ -116,12 +117,11 @@ fn configure(backup: &mut Backup, member: &Member, endpoint: &str) -> Launch {
 
 fn back_up_prune_and_restore(needs_checksum: bool, busy: usize) {
     let bucket = Arc::new(Mutex::new(Bucket { needs_checksum, ..Bucket::default() }));
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (endpoint, served) = (format!("http://{}", listener.local_addr().unwrap()), bucket.clone());
-    thread::spawn(move || listener.incoming().flatten().for_each(|it| drop(serve(&served, &it))));
+    let served = bucket.clone();
+    let endpoint = listen("127.0.0.1:0", move |stream| drop(serve(&served, &stream)));
     let (mut backup, mut model) = (Backup::new("quirks"), Model::new("quirks"));
     let member = Member::single_member(backup.dir.path(), "m1");
-    let mut server = Server::start(&configure(&mut backup, &member, &endpoint)).unwrap();
+    let mut server = configure(&mut backup, &member, &endpoint).start();
     wait::until("pruning", || {
         model.write(&member.client_url, 2);
         bucket.lock().unwrap().deleted > 0
@@ -129,7 +129,7 @@ fn back_up_prune_and_restore(needs_checksum: bool, busy: usize) {
     let page = metrics::page(&member.client_url);
     assert!(page.value("quoin_backup_last_pruned_timestamp_seconds", &[]) > 0.0);
     backup.wait_for(model.revision(), 1);
-    server.terminate(TIMEOUT).unwrap();
+    server.stop();
     bucket.lock().unwrap().busy = busy;
     assert_eq!(backup.assert_restores("latest", &model).0, model.revision());
 }

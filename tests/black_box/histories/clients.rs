@@ -13,16 +13,16 @@ fn mirror_stops_when_its_source_is_restored() {
     let args = [&from, "make-mirror", "--resume-key=at", &target.members[0].client_url];
     let mut mirror =
         Server::spawn(&Launch::new(&subject_etcdctl(), target.dir(), "mirror").args(&args));
-    ctl(&source.members[0]).ok(&["put", "lost", "1"]);
+    source.ctl(0).ok(&["put", "lost", "1"]);
     wait::until("the key is mirrored", || keys(&target.members[0]) == "at lost old");
 
-    restore(&mut source, 0, &snapshot);
+    source.restore(0, &snapshot, &[SAME_IDS]);
     source.start_all().unwrap();
     assert!(!mirror.wait_exit(wait::DEADLINE).unwrap().success());
     assert!(mirror.log_text().contains("the source was restored"), "{}", mirror.log_text());
 
     // The revision alone no longer shows the restore.
-    ctl(&source.members[0]).ok(&["put", "skipped", "1"]);
+    source.ctl(0).ok(&["put", "skipped", "1"]);
     let outcome = Etcdctl::bare(&subject_etcdctl()).run(&args);
     assert!(outcome.stderr.contains("the source was restored"), "{outcome:?}");
 }
@@ -33,14 +33,14 @@ fn watch_resumes_after_a_restart_but_not_after_a_restore() {
     let endpoint = format!("--endpoints={}", cluster.members[0].client_url);
     let launch = Launch::new(&subject_etcdctl(), cluster.dir(), "watch");
     let mut watch = Server::spawn(&launch.args(&[&endpoint, "watch", "old", "--rev=1"]));
-    watch.wait_log("PUT", wait::DEADLINE).unwrap();
+    watch.expect_log("PUT");
 
     cluster.kill(0);
     cluster.start_all().unwrap();
-    ctl(&cluster.members[0]).ok(&["put", "old", "restarted"]);
-    watch.wait_log("restarted", wait::DEADLINE).unwrap();
+    cluster.ctl(0).ok(&["put", "old", "restarted"]);
+    watch.expect_log("restarted");
 
-    restore(&mut cluster, 0, &snapshot);
+    cluster.restore(0, &snapshot, &[SAME_IDS]);
     cluster.start_all().unwrap();
     assert!(!watch.wait_exit(wait::DEADLINE).unwrap().success());
     assert!(watch.log_text().contains("has another history"), "{}", watch.log_text());
@@ -54,7 +54,7 @@ fn context_warns_once_after_a_restore() {
     let warning = || user.run(&["--context=prod", "status"]).stderr;
     assert_eq!(warning(), "Target: context prod, no user\n");
 
-    restore(&mut cluster, 0, &snapshot);
+    cluster.restore(0, &snapshot, &[SAME_IDS]);
     cluster.start_all().unwrap();
     assert!(warning().contains("the cluster of context prod has history"));
     assert_eq!(warning(), "Target: context prod, no user\n");
@@ -66,18 +66,18 @@ fn restores_ask_before_they_use_another_cluster_from_the_same_template() {
     let backup = Backup::new("template");
     let settings = [("backup-to", backup.url.as_str()), ("backup-log-interval", "100000000")];
     let first = Cluster::start_with(&subject_etcd(), 1, "template", &settings);
-    let own = ctl(&first.members[0]);
+    let own = first.ctl(0);
     own.ok(&["put", "k", "first"]);
     backup.wait_for(2, 1);
 
     let home = first.dir().join("twin");
     let twin = first.members[0].twin(&home);
     let plain = Member { settings: Vec::new(), ..twin.clone() };
-    let server = Server::start(&plain.launch(&subject_etcd(), &home)).unwrap();
-    (0..10).for_each(|_| drop(ctl(&twin).ok(&["put", "k", "second"])));
+    let server = plain.launch(&subject_etcd(), &home).start();
+    (0..10).for_each(|_| drop(twin.ctl().ok(&["put", "k", "second"])));
     drop(server);
-    let _server = Server::start(&twin.launch(&subject_etcd(), &home)).unwrap();
-    ctl(&twin).ok(&["put", "k", "second"]);
+    let _server = twin.launch(&subject_etcd(), &home).start();
+    twin.ctl().ok(&["put", "k", "second"]);
     backup.wait_for(12, 1);
 
     let from = format!("--from={}", backup.url);

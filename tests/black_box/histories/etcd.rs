@@ -2,10 +2,9 @@
 
 use std::path::Path;
 
-use quoin_tests::checker::check;
 use quoin_tests::cluster::make_leader;
 use quoin_tests::http::{Connection, Request};
-use quoin_tests::load::{Load, read_everywhere};
+use quoin_tests::load::Load;
 use quoin_tests::programs::{reference_etcd, reference_etcdutl};
 use quoin_tests::rng::Rng;
 
@@ -13,11 +12,9 @@ use super::*;
 
 /// Restarts a member with `program`, on the same directory.
 fn switch(cluster: &mut Cluster, position: usize, program: &Path) {
-    let log = cluster.server(position).log_text();
+    let log = cluster.log(position);
     assert!(!log.contains("history mismatch") && !log.contains(OTHER_HISTORY), "{log}");
-    cluster.stop(position);
-    cluster.set_program(position, program);
-    cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
+    cluster.switch(position, program);
 }
 
 fn wait_for_one_history(cluster: &Cluster) {
@@ -38,9 +35,7 @@ fn rolling_move_from_etcd_and_back_has_no_conflict() {
     wait_until_healthy(&cluster);
     (0..3).for_each(|position| switch(&mut cluster, position, &reference_etcd()));
 
-    let operations = load.stop();
-    let final_state = runtime().block_on(read_everywhere(&urls)).unwrap();
-    assert!(check(&operations, &final_state).unwrap().answered > 0);
+    assert!(load.judge(&urls).1.answered > 0);
 }
 
 #[test]
@@ -49,11 +44,11 @@ fn member_restored_after_a_move_from_etcd_is_not_overwritten() {
     (0..3).for_each(|position| switch(&mut cluster, position, &subject_etcd()));
     wait_for_one_history(&cluster);
     let snapshot = cluster.dir().join("saved.db").display().to_string();
-    until_ok(&cluster.members[0], &["put", "k", "precious"]);
-    until_ok(&cluster.members[0], &["snapshot", "save", &snapshot]);
-    until_ok(&cluster.members[0], &["del", "k"]);
+    cluster.ctl(0).until_ok(&["put", "k", "precious"]);
+    cluster.ctl(0).until_ok(&["snapshot", "save", &snapshot]);
+    cluster.ctl(0).until_ok(&["del", "k"]);
 
-    restore(&mut cluster, 0, &snapshot);
+    cluster.restore(0, &snapshot, &[SAME_IDS]);
     cluster.spawn(0);
     cluster.wait_log(0, OTHER_HISTORY);
     assert_eq!(try_histories(&cluster.members[0]).unwrap().local.unwrap().keys, 1);
@@ -62,9 +57,10 @@ fn member_restored_after_a_move_from_etcd_is_not_overwritten() {
 #[test]
 fn both_restore_tools_start_the_same_history_with_a_bumped_revision() {
     let (mut cluster, snapshot) = start(2, "both-tools");
-    let args = [&snapshot, "--bump-revision=1000", "--mark-compacted"];
-    restore_with(&utl(), &mut cluster, 0, &args);
-    restore_with(&Etcdctl::bare(&reference_etcdutl()), &mut cluster, 1, &args);
+    let flags = [SAME_IDS, "--bump-revision=1000", "--mark-compacted"];
+    cluster.restore(0, &snapshot, &flags);
+    cluster.wipe(1);
+    cluster.members[1].restore(&reference_etcdutl(), &snapshot, &flags).success();
 
     cluster.start_all().unwrap();
     wait_for_one_history(&cluster);
@@ -93,7 +89,7 @@ fn v2_lock_survives_a_snapshot_from_etcd() {
     cluster.set_program(0, &reference_etcd());
     cluster.spawn(0);
     runtime().block_on(make_leader(&urls[..2], 0));
-    (0..40).for_each(|_| drop(until_ok(&cluster.members[0], &["put", "k", "v"])));
+    (0..40).for_each(|_| drop(cluster.ctl(0).until_ok(&["put", "k", "v"])));
     cluster.start_all().unwrap();
     assert_eq!(history(&cluster.members[2]), HistoryId::UNKNOWN);
     assert_eq!(rpc::http_get(&urls[2], "/v2/keys/seen").0, 200);

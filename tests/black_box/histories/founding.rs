@@ -44,7 +44,7 @@ fn generated_files_found_only_once() {
         [("prod", "no member responds"), ("pristine", "all initial members must run")]
     {
         for server in &mut ["m1", "m2"].map(|name| spawn(site, name)) {
-            server.wait_log(reason, START_TIMEOUT).unwrap();
+            server.expect_log(reason);
         }
     }
 }
@@ -52,9 +52,9 @@ fn generated_files_found_only_once() {
 #[test]
 fn emptied_member_that_lists_only_itself_is_rebuilt_from_its_callers() {
     let (mut cluster, _) = start(3, "grown");
-    wipe(&mut cluster, 0);
+    cluster.wipe(0);
     let member = &mut cluster.members[0];
-    member.settings.push(("found-once", "true".to_owned()));
+    member.set("found-once", "true");
     member.settings.push(("initial-cluster", format!("{}={}", member.name, member.peer_url)));
 
     cluster.spawn(0);
@@ -66,8 +66,8 @@ fn emptied_member_that_lists_only_itself_is_rebuilt_from_its_callers() {
 fn autopilot_founds_only_with_permission() {
     let mut cluster = Cluster::prepare(&subject_etcd(), 1, "permission");
     let member = &mut cluster.members[0];
-    member.settings.push(("found-once", "true".to_owned()));
-    member.settings.push(("autopilot-size", "1".to_owned()));
+    member.set("found-once", "true");
+    member.set("autopilot-size", "1");
     member.settings.push(("autopilot-peers", member.peer_url.clone()));
     let found = ["cluster", "found", &data_dir_flag(member)];
 
@@ -75,7 +75,7 @@ fn autopilot_founds_only_with_permission() {
     cluster.start_all().unwrap();
     assert!(utl().run(&found).stderr.contains("already holds a member"));
 
-    wipe(&mut cluster, 0);
+    cluster.wipe(0);
     cluster.spawn(0);
     cluster.wait_log(0, "no member of the existing cluster responds");
 }
@@ -83,16 +83,16 @@ fn autopilot_founds_only_with_permission() {
 #[test]
 fn empty_member_does_not_found_beside_a_restored_one() {
     let (mut cluster, snapshot) = start(2, "beside-restored");
-    wipe(&mut cluster, 1);
-    restore(&mut cluster, 0, &snapshot);
+    cluster.wipe(1);
+    cluster.restore(0, &snapshot, &[SAME_IDS]);
     cluster.spawn(0);
     assert_eq!(history(&cluster.members[0]).name, None);
 
     cluster.spawn(1);
     assert!(!cluster.server(1).wait_exit(START_TIMEOUT).unwrap().success());
-    assert!(cluster.server(1).log_text().contains("already has data on another member"));
+    assert!(cluster.log(1).contains("already has data on another member"));
 
-    cluster.members[1].settings.push(("initial-cluster-state", "existing".to_owned()));
+    cluster.members[1].set("initial-cluster-state", "existing");
     cluster.spawn(1);
     assert_eq!(keys(&cluster.members[1]), "old");
 }
@@ -103,23 +103,21 @@ fn silent_replica_does_not_hide_the_cluster_from_a_blank_node() {
     let mut cluster = Cluster::prepare(&subject_etcd(), 3, "silent");
     let [leader, listed] = [0, 2].map(|position| cluster.members[position].peer_url.clone());
     for (member, peers) in cluster.members.iter_mut().zip([&leader, &leader, &listed]) {
-        member.settings.push(("autopilot-size", "1".to_owned()));
+        member.set("autopilot-size", "1");
         member.settings.push(("autopilot-peers", peers.clone()));
     }
-    cluster.members[1].settings.push(("read-replica", "true".to_owned()));
+    cluster.members[1].set("read-replica", "true");
     for position in 0..2 {
-        cluster.spawn(position);
-        cluster.wait_ready(position, START_TIMEOUT).unwrap();
+        cluster.restart(position);
     }
 
     // From here on, every round of the leader waits for the replica.
     cluster.server(1).signal(Signal::STOP);
     cluster.kill(0);
     cluster.members[0].settings[1].1 = listed;
-    cluster.members[0].settings.push(("election-timeout", "3000".to_owned()));
-    cluster.members[2].settings.push(("election-timeout", "3000".to_owned()));
-    cluster.spawn(0);
-    cluster.wait_ready(0, START_TIMEOUT).unwrap();
+    cluster.members[0].set("election-timeout", "3000");
+    cluster.members[2].set("election-timeout", "3000");
+    cluster.restart(0);
     cluster.spawn(2);
     cluster.wait_log(2, "the leader m1 has not added this node yet");
 }

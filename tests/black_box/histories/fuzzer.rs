@@ -58,10 +58,10 @@ impl ForkSequence {
             }
 
             match action {
-                "wipe" => wipe(&mut self.cluster, position),
-                "restore" => restore(&mut self.cluster, position, &favorite),
+                "wipe" => self.cluster.wipe(position),
+                "restore" => self.cluster.restore(position, &favorite, &[SAME_IDS]),
                 "mix" => {
-                    restore(&mut self.cluster, position, self.rng.pick::<String>(&self.snapshots))
+                    self.cluster.restore(position, self.rng.pick(&self.snapshots), &[SAME_IDS]);
                 }
                 "force" if has_served => {
                     drop(utl().ok(&["recover", "--yes", &data_dir_flag(&member)]))
@@ -117,7 +117,7 @@ impl ForkSequence {
             members.iter().filter_map(|it| try_histories(it).ok()?.local).collect();
         let has_conflict =
             nodes.iter().any(|one| nodes.iter().any(|other| one.conflicts_with(other)));
-        let status = Etcdctl::new(&subject_etcdctl(), &self.cluster.endpoints()).run(&["status"]);
+        let status = self.cluster.ctl_all().run(&["status"]);
         assert!(!has_conflict || status.code != 0, "{nodes:?} {status:?}");
         assert!(!status.stdout.contains("CORRUPT"), "{status:?}");
     }
@@ -126,8 +126,8 @@ impl ForkSequence {
     fn write_and_read(&mut self) -> Vec<(HistoryId, BTreeSet<String>)> {
         let mut serving = Vec::new();
         for (position, member) in self.cluster.members.iter().enumerate() {
-            if ctl(member).run(&["--command-timeout=1s", "get", "old"]).code == 0 {
-                until_ok(member, &["put", &format!("k{}", self.rng.any()), "v"]);
+            if member.ctl().run(&["--command-timeout=1s", "get", "old"]).code == 0 {
+                member.ctl().until_ok(&["put", &format!("k{}", self.rng.any()), "v"]);
                 serving.push((position, member));
             }
         }
@@ -138,7 +138,7 @@ impl ForkSequence {
             self.served[position] = try_histories(member).expect("the member serves").local;
             let snapshot = self.cluster.dir().join(format!("{}.db", self.snapshots.len()));
             let snapshot = snapshot.display().to_string();
-            ctl(member).ok(&["snapshot", "save", &snapshot]);
+            member.ctl().ok(&["snapshot", "save", &snapshot]);
             self.snapshots.push(snapshot);
         }
         reads
