@@ -10,7 +10,7 @@ use std::io::Write as _;
 use std::time::{Duration, Instant};
 
 use quoin_tests::cluster::Cluster;
-use quoin_tests::frames::{DATA, END_STREAM, Frame, HEADERS, RawConnection};
+use quoin_tests::frames::{Frame, HEADERS, RawConnection};
 use quoin_tests::go_client::GoClient;
 use quoin_tests::grpc_proxy::Proxy;
 use quoin_tests::ports::free_port;
@@ -36,7 +36,7 @@ fn tcp_gateway(dir: &TempDir, endpoints: &[String]) -> (Server, String) {
 async fn clientv3_never_duplicates_writes_during_leader_faults() {
     let mut cluster = Cluster::start(&subject_etcd(), 3, "at-most-once");
     let (dir, endpoints) = (TempDir::new("at-most-once-proxies"), cluster.endpoints());
-    let proxy = Proxy::start(&subject_etcd(), &dir, &endpoints, &[]);
+    let proxy = Proxy::start(&subject_etcd(), dir.path(), &endpoints, &[]);
     let (_gateway, gateway_url) = tcp_gateway(&dir, &endpoints);
     let mut writer = GoClient::start("once", &[endpoints.join(","), proxy.url(), gateway_url]);
     writer.run("settle");
@@ -75,8 +75,7 @@ fn rolling_restarts_fail_no_request() {
     let mut writer = GoClient::start("once", &vec![cluster.endpoints().join(","); 8]);
     writer.run("start");
     for position in (0..3).cycle().take(restarts) {
-        cluster.server(position).terminate(START_TIMEOUT).unwrap();
-        cluster.kill(position);
+        cluster.stop(position);
         cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
         // Lets the clients reconnect, so that the next member stops with requests in flight.
         std::thread::sleep(Duration::from_millis(600));
@@ -91,9 +90,7 @@ fn rolling_restarts_fail_no_request() {
 fn expire(url: &str, method: &str, message: &[u8]) -> String {
     let mut head = Frame::call(1, &format!("/etcdserverpb.{method}"));
     head.payload.extend(b"\0\x0cgrpc-timeout\x0650990u");
-    let length = u32::try_from(message.len()).expect("a short message").to_be_bytes();
-    let body = Frame::new(DATA, 1, &[&[0], &length[..], message].concat());
-    let request = [head.bytes(), Frame { flags: END_STREAM, ..body }.bytes()].concat();
+    let request = [head.bytes(), Frame::request(1, message).bytes()].concat();
     let mut connection = RawConnection::open(url);
     let sent = Instant::now();
     connection.stream.write_all(&request).expect("the member is up");

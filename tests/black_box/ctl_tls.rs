@@ -4,37 +4,28 @@
 use std::path::Path;
 
 use quoin_tests::certificates::CertificateAuthority;
-use quoin_tests::cluster::Member;
 use quoin_tests::ctl::{Etcdctl, Outcome};
 use quoin_tests::programs;
 use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
 
+use crate::tls::Fixture;
+
 /// A TLS server that requires client certificates.
 struct Secure {
-    dir: TempDir,
     address: String,
     _server: Server,
+    dir: TempDir,
 }
 
 impl Secure {
     fn start(program: &Path, label: &str) -> Self {
-        let dir = TempDir::new(label);
-        let authority = CertificateAuthority::new(&dir.join("ca"));
-        authority.sign("server", "DNS:localhost,IP:127.0.0.1");
-        authority.sign("client", "DNS:client");
+        let mut fixture = Fixture::with_certificate(label);
+        fixture.set("trusted-ca-file", "ca.pem").set("client-cert-auth", "true");
+        fixture.authority.sign("client", "DNS:client");
+        let Fixture { member, dir, .. } = fixture;
         CertificateAuthority::new(&dir.join("other"));
-        let mut member = Member::single_member(dir.path(), "secure");
-        member.client_url = member.client_url.replace("http://", "https://");
-        let setting = |name, file: &str| (name, authority.path(file));
-        member.settings = vec![
-            setting("cert-file", "server.pem"),
-            setting("key-file", "server.key"),
-            setting("trusted-ca-file", "ca.pem"),
-            ("client-cert-auth", "true".to_owned()),
-        ];
-        let server = Server::start(&member.launch_by_flags(program, dir.path()));
-        let server = server.unwrap_or_else(|error| panic!("{error}"));
+        let server = member.launch_by_flags(program, dir.path()).start();
         let address = member.client_url.replace("https://", "");
         Self { dir, address, _server: server }
     }
@@ -44,7 +35,7 @@ impl Secure {
     fn run(&self, tool: &Path, line: &str) -> Outcome {
         let directory = format!("{}/", self.dir.path().display());
         let line = line.replace('@', &directory).replace("ADDRESS", &self.address);
-        let outcome = Etcdctl::bare(tool).run(&line.split(' ').collect::<Vec<_>>());
+        let outcome = Etcdctl::bare(tool).line(&line);
         let hidden = |text: &str| text.replace(&directory, "@").replace(&self.address, "ADDRESS");
         Outcome { stdout: hidden(&outcome.stdout), stderr: hidden(&outcome.stderr), ..outcome }
     }

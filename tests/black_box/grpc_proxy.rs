@@ -2,7 +2,6 @@
 //! load that many clients put on the cluster, and startup errors.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use quoin_api::etcdserverpb::WatchCreateRequest;
 use quoin_tests::certificates::CertificateAuthority;
@@ -11,18 +10,13 @@ use quoin_tests::ctl::Etcdctl;
 use quoin_tests::grpc_proxy::Proxy;
 use quoin_tests::ports::free_port;
 use quoin_tests::programs;
+use quoin_tests::programs::both;
 use quoin_tests::rpc::{self, http_get};
-use quoin_tests::server::{Launch, Server, shell_code};
+use quoin_tests::server::{Launch, Server};
 use quoin_tests::temp_dir::TempDir;
 use quoin_tests::users::Script;
 use quoin_tests::wait;
-use quoin_tests::watch::WatchStream;
-
-const SOON: Duration = wait::DEADLINE;
-
-fn both() -> [(&'static str, PathBuf); 2] {
-    [("reference", programs::reference_etcd()), ("subject", programs::subject_etcd())]
-}
+use quoin_tests::watch::{WatchStream, watch_request};
 
 /// Returns true for etcd 3.4 and older, whose proxy has fewer flags and HTTP endpoints.
 fn is_old(program: &Path) -> bool {
@@ -77,9 +71,8 @@ fn command_output_matches_etcd_proxy() {
     for flags in [&[][..], &["--namespace=/ns/"]] {
         let outputs = both().map(|(whose, program)| {
             let cluster = Cluster::start(&programs::subject_etcd(), 1, "grpc-proxy");
-            let proxy = Proxy::start(&program, &dir, &cluster.endpoints(), flags);
-            let ctl =
-                Etcdctl::new(&programs::subject_etcdctl(), std::slice::from_ref(&proxy.address));
+            let proxy = Proxy::start(&program, dir.path(), &cluster.endpoints(), flags);
+            let ctl = proxy.ctl();
             let compare = "value(\"a\") = \"4\"\n\nput c 1\nget a\n\ndel a\n\n";
             let mut outputs: Vec<_> = COMMANDS.iter().map(|command| ctl.run(command)).collect();
             outputs.push(ctl.run_with_input(&["txn"], compare));
@@ -87,7 +80,7 @@ fn command_output_matches_etcd_proxy() {
             for output in &mut outputs {
                 output.stderr = output.stderr.lines().last().unwrap_or_default().to_owned();
             }
-            let direct = Etcdctl::new(&programs::subject_etcdctl(), &cluster.endpoints());
+            let direct = cluster.ctl_all();
             let keys = direct.ok(&["get", "", "--prefix", "--keys-only"]);
             let namespace = flags.first().map_or("", |flag| &flag["--namespace=".len()..]);
             assert_eq!(keys, format!("{namespace}a\n\n{namespace}c\n\n"), "{whose}");
@@ -101,19 +94,15 @@ fn command_output_matches_etcd_proxy() {
 }
 
 fn watch(key: &str, start_revision: i64) -> WatchCreateRequest {
-    let key = key.to_owned().into();
-    WatchCreateRequest { key, start_revision, ..WatchCreateRequest::default() }
+    WatchCreateRequest { start_revision, ..watch_request(key) }
 }
 
 /// Reads at least `count` events from a stream and returns their revisions.
 async fn revisions(stream: &mut WatchStream, count: usize) -> Vec<i64> {
     let mut found = Vec::new();
     while found.len() < count {
-        let response = stream.next(SOON).await.expect("the stream stays open").expect("in time");
-        let revision = |event: &quoin_api::mvccpb::Event| {
-            event.kv.as_ref().expect("an event has a key").mod_revision
-        };
-        found.extend(response.events.iter().map(revision));
+        let response = stream.receive().await;
+        found.extend(response.events.into_iter().map(|it| it.kv.expect("a key").mod_revision));
     }
     found
 }
@@ -122,16 +111,12 @@ async fn revisions(stream: &mut WatchStream, count: usize) -> Vec<i64> {
 async fn watches_are_coalesced_into_one_upstream_watch() {
     const CLIENTS: usize = 10;
     let cluster = Cluster::start(&programs::subject_etcd(), 1, "grpc-proxy-watch");
-    let dir = TempDir::new("grpc-proxy-watch");
-    let proxy = Proxy::start(&programs::subject_etcd(), &dir, &cluster.endpoints(), &[]);
-    let ctl = Etcdctl::new(&programs::subject_etcdctl(), std::slice::from_ref(&proxy.address));
+    let proxy = Proxy::of(&cluster, &[]);
+    let ctl = proxy.ctl();
     ctl.ok(&["put", "k", "1"]);
     let mut streams = Vec::new();
     for _ in 0..CLIENTS {
-        let mut stream =
-            WatchStream::open(rpc::streams(&proxy.url()), watch("k", 0)).await.unwrap();
-        assert!(stream.next(SOON).await.unwrap().expect("in time").created);
-        streams.push(stream);
+        streams.push(WatchStream::created(&proxy.url(), watch("k", 0)).await);
     }
     // A watch from a past revision joins the shared watch once it has caught up.
     let mut late = WatchStream::open(rpc::streams(&proxy.url()), watch("k", 1)).await.unwrap();
@@ -150,10 +135,10 @@ async fn watches_are_coalesced_into_one_upstream_watch() {
 
     let first = &mut streams[0];
     first.request_progress().await;
-    let progress = first.next(SOON).await.unwrap().expect("in time");
+    let progress = first.receive().await;
     assert_eq!((progress.watch_id, progress.header.unwrap().revision), (-1, 5));
     first.cancel(0).await;
-    assert!(first.next(SOON).await.unwrap().expect("in time").canceled);
+    assert!(first.receive().await.canceled);
     streams.clear();
     wait_for_watchers(url, 0.0).await;
     proxy.stop();
@@ -164,15 +149,11 @@ async fn watches_are_coalesced_into_one_upstream_watch() {
 #[tokio::test]
 async fn future_revision_watch_does_not_starve_other_watches() {
     let cluster = Cluster::start(&programs::subject_etcd(), 1, "grpc-proxy-future");
-    let dir = TempDir::new("grpc-proxy-future");
-    let proxy = Proxy::start(&programs::subject_etcd(), &dir, &cluster.endpoints(), &[]);
-    let ctl = Etcdctl::new(&programs::subject_etcdctl(), std::slice::from_ref(&proxy.address));
-    let later = watch("k", 1 << 60);
-    let mut later = WatchStream::open(rpc::streams(&proxy.url()), later).await.unwrap();
-    assert!(later.next(SOON).await.unwrap().expect("in time").created);
+    let proxy = Proxy::of(&cluster, &[]);
+    let ctl = proxy.ctl();
+    let _later = WatchStream::created(&proxy.url(), watch("k", 1 << 60)).await;
     wait_for_watchers(&cluster.endpoints()[0], 1.0).await;
-    let mut now = WatchStream::open(rpc::streams(&proxy.url()), watch("k", 0)).await.unwrap();
-    assert!(now.next(SOON).await.unwrap().expect("in time").created);
+    let mut now = WatchStream::created(&proxy.url(), watch("k", 0)).await;
     ctl.ok(&["put", "k", "1"]);
     assert_eq!(revisions(&mut now, 1).await, [2]);
     proxy.stop();
@@ -186,20 +167,19 @@ async fn ignored_progress_request_does_not_block_later_ones() {
     let reference = programs::reference_etcd();
     let program = if is_old(&reference) { programs::subject_etcd() } else { reference };
     let cluster = Cluster::start(&program, 1, "grpc-proxy-progress");
-    let dir = TempDir::new("grpc-proxy-progress");
-    let proxy = Proxy::start(&programs::subject_etcd(), &dir, &cluster.endpoints(), &[]);
-    let ctl = Etcdctl::new(&programs::subject_etcdctl(), &cluster.endpoints());
+    let proxy = Proxy::of(&cluster, &[]);
+    let ctl = cluster.ctl_all();
     let mut stream = WatchStream::open(rpc::streams(&proxy.url()), watch("k", 3)).await.unwrap();
     stream.request_progress().await;
     // The response to this request shows that the proxy has read the progress request.
     stream.create(watch("k", 3)).await;
     for _ in 0..2 {
-        assert!(stream.next(SOON).await.unwrap().expect("in time").created);
+        assert!(stream.receive().await.created);
     }
     ctl.ok(&["put", "other", "1"]);
     ctl.ok(&["put", "other", "2"]);
     stream.request_progress().await;
-    let progress = stream.next(SOON).await.unwrap().expect("in time");
+    let progress = stream.receive().await;
     assert_eq!((progress.watch_id, progress.header.unwrap().revision), (-1, 3));
     proxy.stop();
 }
@@ -208,8 +188,7 @@ async fn ignored_progress_request_does_not_block_later_ones() {
 #[tokio::test]
 async fn cache_and_watches_do_not_leak_between_users() {
     let cluster = Cluster::start(&programs::subject_etcd(), 1, "grpc-proxy-auth");
-    let dir = TempDir::new("grpc-proxy-auth");
-    let proxy = Proxy::start(&programs::subject_etcd(), &dir, &cluster.endpoints(), &[]);
+    let proxy = Proxy::of(&cluster, &[]);
     let mut script = Script::new(&proxy.url());
     for line in [
         "- user-add root pw",
@@ -243,8 +222,8 @@ async fn cache_and_watches_do_not_leak_between_users() {
         }
     };
     let mut alice = stream("alice").await;
-    assert!(!alice.next(SOON).await.unwrap().expect("in time").canceled);
-    let denied = stream("bob").await.next(SOON).await.unwrap().expect("in time");
+    assert!(!alice.receive().await.canceled);
+    let denied = stream("bob").await.receive().await;
     let reason = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
     assert_eq!((denied.watch_id, denied.cancel_reason.as_str()), (-1, reason));
     script.run("root put secret new").await;
@@ -259,7 +238,7 @@ fn metrics_and_health_cover_the_proxy_and_the_cluster() {
     for (whose, program) in both() {
         let metrics = format!("http://127.0.0.1:{}", free_port());
         let flag = format!("--metrics-addr={metrics}");
-        let proxy = Proxy::start(&program, &dir, &cluster.endpoints(), &[&flag]);
+        let proxy = Proxy::start(&program, dir.path(), &cluster.endpoints(), &[&flag]);
         for url in [proxy.url(), metrics] {
             for (path, text) in [
                 ("/metrics", "etcd_server_has_leader 1"),
@@ -283,16 +262,13 @@ fn metrics_and_health_cover_the_proxy_and_the_cluster() {
 #[test]
 fn proxies_with_the_same_prefix_are_listed_as_members() {
     let cluster = Cluster::start(&programs::subject_etcd(), 1, "grpc-proxy-members");
-    let dirs = [TempDir::new("grpc-proxy-one"), TempDir::new("grpc-proxy-two")];
     let flags = ["--resolver-prefix=proxies", "--resolver-ttl=60"];
-    let all = both().map(|(_, program)| program);
-    let proxies: Vec<Proxy> = all
-        .iter()
-        .zip(&dirs)
-        .map(|(program, dir)| Proxy::start(program, dir, &cluster.endpoints(), &flags))
-        .collect();
+    let start = |(_, program): (_, PathBuf)| {
+        Proxy::start(&program, cluster.dir(), &cluster.endpoints(), &flags)
+    };
+    let proxies = both().map(start);
     for proxy in &proxies {
-        let ctl = Etcdctl::new(&programs::subject_etcdctl(), std::slice::from_ref(&proxy.address));
+        let ctl = proxy.ctl();
         wait::until_value(
             "all proxies are listed",
             || ctl.ok(&["member", "list"]),
@@ -304,9 +280,8 @@ fn proxies_with_the_same_prefix_are_listed_as_members() {
 
 #[test]
 fn status_and_diagnose_do_not_take_the_proxy_for_the_cluster() {
-    let dir = TempDir::new("grpc-proxy-status");
     let cluster = Cluster::start(&programs::subject_etcd(), 1, "grpc-proxy-status");
-    let proxy = Proxy::start(&programs::subject_etcd(), &dir, &cluster.endpoints(), &[]);
+    let proxy = Proxy::of(&cluster, &[]);
     let endpoints = [format!("http://{}", proxy.address), cluster.endpoints().remove(0)];
     let ctl = |endpoints| Etcdctl::new(&programs::subject_etcdctl(), endpoints);
     for command in ["status", "diagnose"] {
@@ -330,12 +305,10 @@ fn proxy_serves_clients_over_tls() {
         format!("--trusted-ca-file={ca}"),
     ];
     let flags = flags.each_ref().map(String::as_str);
-    let proxy = Proxy::start(&programs::subject_etcd(), &dir, &cluster.endpoints(), &flags);
+    let proxy = Proxy::of(&cluster, &flags);
     let ctl = Etcdctl::new(&programs::subject_etcdctl(), &[format!("https://{}", proxy.address)]);
-    let trusting = [format!("--cacert={ca}"), format!("--cert={cert}"), format!("--key={key}")];
-    let trusting = trusting.each_ref().map(String::as_str);
-    assert_eq!(ctl.ok(&[&["put", "k", "v"][..], &trusting].concat()), "OK\n");
-    let anybody = ctl.run(&["get", "k", &format!("--cacert={ca}"), "--command-timeout=1s"]);
+    assert_eq!(ctl.clone().presenting(&authority, "server").ok(&["put", "k", "v"]), "OK\n");
+    let anybody = ctl.trusting(&authority).run(&["get", "k", "--command-timeout=1s"]);
     assert_ne!(anybody.code, 0, "{anybody:?}");
     proxy.stop();
 }
@@ -364,11 +337,7 @@ fn startup_errors_match_etcd() {
             }
             let launch = Launch::new(&program, dir.path(), whose);
             let launch = launch.args(&["grpc-proxy", "start"]).args(flags);
-            let mut proxy = Server::spawn(&launch);
-            let status = proxy.wait_exit(SOON).unwrap_or_else(|| panic!("{whose} runs: {flags:?}"));
-            let log = proxy.log_text();
-            assert_eq!(shell_code(status), 1, "{whose} {flags:?}: {log}");
-            assert!(log.contains(text), "{whose} {flags:?}: {log}");
+            Server::spawn(&launch).expect_failure(&[text]);
         }
     }
 }

@@ -1,21 +1,17 @@
 //! Tests `etcd gateway start` in both etcd and quoin: forwarding, startup errors and help.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use quoin_tests::cluster::Cluster;
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::ports::free_port;
 use quoin_tests::programs;
-use quoin_tests::server::{Launch, START_TIMEOUT, Server, shell_code};
+use quoin_tests::programs::both;
+use quoin_tests::server::{Launch, Server, shell_code};
 use quoin_tests::temp_dir::TempDir;
 use quoin_tests::wait;
 
 const SOON: Duration = wait::DEADLINE;
-
-fn both() -> [(&'static str, PathBuf); 2] {
-    [("reference", programs::reference_etcd()), ("subject", programs::subject_etcd())]
-}
 
 #[test]
 fn gateway_forwards_to_live_endpoints() {
@@ -29,16 +25,14 @@ fn gateway_forwards_to_live_endpoints() {
         let listen = format!("--listen-addr={address}");
         let launch = Launch::new(&program, dir.path(), whose);
         let mut gateway = Server::spawn(&launch.args(&["gateway", &endpoints, "start", &listen]));
-        let ready = gateway.wait_log("ready to proxy client requests", START_TIMEOUT);
-        ready.unwrap_or_else(|error| panic!("{whose}: {error}"));
+        gateway.expect_log("ready to proxy client requests");
         let ctl = Etcdctl::new(&programs::subject_etcdctl(), &[address]);
         for value in ["one", "two", "three"] {
             assert_eq!(ctl.ok(&["put", "key", value]), "OK\n", "{whose}");
             assert_eq!(ctl.ok(&["get", "key", "--print-value-only"]), format!("{value}\n"));
         }
-        let left_out = gateway.wait_log("deactivated endpoint", SOON);
-        left_out.unwrap_or_else(|error| panic!("{whose}: {error}"));
-        gateway.terminate(SOON).unwrap_or_else(|error| panic!("{whose}: {error}"));
+        gateway.expect_log("deactivated endpoint");
+        gateway.stop();
     }
 }
 
@@ -60,11 +54,7 @@ fn startup_errors_match_etcd() {
     ] {
         for (whose, program) in both() {
             let launch = Launch::new(&program, dir.path(), whose);
-            let mut gateway = Server::spawn(&launch.args(&["gateway", "start", flag]));
-            let status = gateway.wait_exit(SOON).unwrap_or_else(|| panic!("{whose} runs: {flag}"));
-            let log = gateway.log_text();
-            assert_eq!(shell_code(status), 1, "{whose} {flag}: {log}");
-            assert!(log.contains(text), "{whose} {flag}: {log}");
+            Server::spawn(&launch.args(&["gateway", "start", flag])).expect_failure(&[text]);
         }
     }
 }

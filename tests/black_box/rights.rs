@@ -15,7 +15,7 @@ use quoin_tests::cluster::Member;
 use quoin_tests::permissions::{Call, Client, PEER_URL, every_call, leases};
 use quoin_tests::ports::free_port;
 use quoin_tests::programs::{self, Version};
-use quoin_tests::server::{Launch, START_TIMEOUT, Server};
+use quoin_tests::server::{Launch, Server};
 use quoin_tests::temp_dir::TempDir;
 use quoin_tests::tunnel::Tunnel;
 use quoin_tests::users::Script;
@@ -145,7 +145,7 @@ impl Scene {
         let mut member = Member::single_member(&home, "m");
         member.advertised_peer_url = PEER_URL.to_owned();
         member.initial_cluster = format!("m={PEER_URL}");
-        member.settings.push(("bcrypt-cost", "4".to_owned()));
+        member.set("bcrypt-cost", "4");
         if name == "jwt" {
             std::fs::write(home.join("key"), "nobody knows this").expect("a new file");
             let key = home.join("key").display().to_string();
@@ -251,7 +251,7 @@ fn with_certificates(member: &mut Member, home: &Path, names: &[&str]) -> Certif
     {
         member.settings.push((flag, authority.path(file)));
     }
-    member.settings.push(("client-cert-auth", "true".to_owned()));
+    member.set("client-cert-auth", "true");
     authority
 }
 
@@ -287,8 +287,7 @@ fn start_proxy(program: &Path, dir: &Path, endpoint: &str) -> (Server, String) {
     let flags = [format!("--endpoints={endpoint}"), format!("--listen-addr={address}")];
     let launch = Launch::new(program, dir, "proxy").args(&["grpc-proxy", "start"]);
     let mut server = Server::spawn(&launch.args(&[&flags[0], &flags[1]]));
-    let ready = server.wait_log("started gRPC proxy", START_TIMEOUT);
-    ready.unwrap_or_else(|error| panic!("{error}"));
+    server.expect_log("started gRPC proxy");
     (server, format!("http://{address}"))
 }
 
@@ -425,9 +424,8 @@ fn watch_continues_after_its_role_is_revoked() {
         let home = dir.join(if original { "reference" } else { "subject" });
         std::fs::create_dir(&home).expect("a new directory");
         let mut member = Member::single_member(&home, "m");
-        member.settings.push(("bcrypt-cost", "4".to_owned()));
-        let server = Server::start(&member.launch_by_flags(&program, &home));
-        let server = server.unwrap_or_else(|error| panic!("{error}"));
+        member.set("bcrypt-cost", "4");
+        let server = member.launch_by_flags(&program, &home).start();
         let seen = load::runtime().block_on(async {
             let mut script = Script::new(&member.client_url);
             prepare(&mut script, "simple").await;
@@ -437,7 +435,7 @@ fn watch_continues_after_its_role_is_revoked() {
             let headers = [("token", token.as_str())];
             let stream = WatchStream::open_with(channel, create.clone(), &headers).await;
             let mut stream = stream.expect("a stream");
-            stream.next(PATIENCE).await.expect("the stream stays open").expect("a response");
+            stream.receive().await;
             let mut seen = Vec::new();
             for line in ["root revoke-role both both", "root put k 2", "both get k"] {
                 seen.push(script.run(line).await);

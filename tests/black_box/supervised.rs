@@ -2,12 +2,13 @@
 
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quoin_tests::cluster::Member;
 use quoin_tests::programs;
+use quoin_tests::programs::both;
 use quoin_tests::server::{Launch, START_TIMEOUT, Server, shell_code};
 use quoin_tests::temp_dir::TempDir;
 
@@ -17,10 +18,6 @@ const MOMENT: Duration = Duration::from_millis(300);
 
 fn launch(program: &Path, dir: &TempDir, name: &str) -> Launch {
     Member::single_member(dir.path(), name).launch(program, dir.path())
-}
-
-fn both() -> [(&'static str, PathBuf); 2] {
-    [("reference", programs::reference_etcd()), ("subject", programs::subject_etcd())]
 }
 
 /// Receives systemd notifications up to and including `last`, and returns them in order.
@@ -83,7 +80,7 @@ fn watchdog_is_skipped_if_watchdog_pid_is_another_process() {
     socket.set_read_timeout(Some(SOON)).expect("a nonzero timeout");
     let launch = launch(&programs::subject_etcd(), &dir, "other").env("NOTIFY_SOCKET", &path);
     let launch = launch.env("WATCHDOG_USEC", "20000").env("WATCHDOG_PID", "1");
-    let mut server = Server::start(&launch).unwrap_or_else(|error| panic!("{error}"));
+    let mut server = launch.start();
     std::thread::sleep(MOMENT);
     server.terminate(SOON).unwrap_or_else(|error| panic!("{error}"));
     assert_eq!(notices_until(&socket, "STOPPING=1"), ["READY=1", "STOPPING=1"]);
@@ -94,11 +91,11 @@ fn missing_notify_socket_only_logs_an_error() {
     for (whose, program) in both() {
         let dir = TempDir::new("no-manager");
         let launch = launch(&program, &dir, whose).env("NOTIFY_SOCKET", "/nowhere/notify.sock");
-        let mut server = Server::start(&launch).unwrap_or_else(|error| panic!("{error}"));
+        let mut server = launch.start();
         for text in
             ["failed to notify systemd for readiness", "dial unixgram /nowhere/notify.sock: "]
         {
-            server.wait_log(text, SOON).unwrap_or_else(|error| panic!("{whose}: {error}"));
+            server.expect_log(text);
         }
     }
 }
@@ -117,7 +114,7 @@ fn signals_that_etcd_ignores_are_ignored() {
     for (whose, program) in both() {
         let dir = TempDir::new("survive");
         let launch = launch(&program, &dir, whose);
-        let mut server = Server::start(&launch).unwrap_or_else(|error| panic!("{error}"));
+        let mut server = launch.start();
         let urgent_and_others = [10, 12, 13, 14, 17, 18, 23, 24, 25, 26, 27, 28, 29, 30];
         for signal in urgent_and_others.into_iter().chain(35..=64) {
             send(&server, signal);
@@ -135,7 +132,7 @@ fn fatal_signals_give_the_same_exit_code_as_etcd() {
         let codes = both().map(|(whose, program)| {
             let dir = TempDir::new("end");
             let launch = launch(&program, &dir, whose);
-            let mut server = Server::start(&launch).unwrap_or_else(|error| panic!("{error}"));
+            let mut server = launch.start();
             send(&server, signal);
             let status = server.wait_exit(SOON);
             status.map(shell_code).unwrap_or_else(|| panic!("{whose} survives {signal}"))

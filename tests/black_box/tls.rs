@@ -2,7 +2,6 @@
 
 use std::net::TcpStream;
 use std::process::Command;
-use std::time::Duration;
 
 use quoin_tests::certificates::CertificateAuthority;
 use quoin_tests::cluster::Member;
@@ -12,84 +11,74 @@ use quoin_tests::programs::{reference_etcdctl, subject_etcd};
 use quoin_tests::server::{Launch, Server};
 use quoin_tests::temp_dir::TempDir;
 
-const PATIENCE: Duration = Duration::from_secs(60);
 const HOSTS: &str = "DNS:localhost,IP:127.0.0.1";
 const REJECTED: &str = "rejected connection on client endpoint";
 
-/// An unstarted member with an HTTPS client URL, and the CA that signs its certificate.
-struct Fixture {
-    authority: CertificateAuthority,
-    member: Member,
-    dir: TempDir,
+/// An unstarted member, and the CA that signs its certificates and those of its clients.
+pub(crate) struct Fixture {
+    pub(crate) authority: CertificateAuthority,
+    pub(crate) member: Member,
+    pub(crate) dir: TempDir,
 }
 
 impl Fixture {
-    fn new(label: &str) -> Self {
+    /// Creates a member with plain URLs, and a CA that has issued the certificate `server`.
+    pub(crate) fn plain(label: &str) -> Self {
         let dir = TempDir::new(label);
         let authority = CertificateAuthority::new(&dir.join("ca"));
         authority.sign("server", HOSTS);
-        let mut member = Member::single_member(dir.path(), "m1");
-        member.client_url = format!("https://127.0.0.1:{}", free_port());
-        Self { authority, member, dir }
+        Self { authority, member: Member::single_member(dir.path(), "m1"), dir }
     }
 
-    /// Adds a setting. A value that names a certificate, key or CRL file is resolved in the CA's
+    fn new(label: &str) -> Self {
+        let mut fixture = Self::plain(label);
+        fixture.member.client_url = format!("https://127.0.0.1:{}", free_port());
+        fixture
+    }
+
+    /// Sets a flag. A value that names a certificate, key or CRL file is resolved in the CA's
     /// directory.
-    fn set(&mut self, setting: &'static str, value: &str) -> &mut Self {
+    pub(crate) fn set(&mut self, flag: &'static str, value: &str) -> &mut Self {
         let is_file = [".pem", ".key", ".der"].iter().any(|ending| value.ends_with(ending));
         let value = if is_file { self.authority.path(value) } else { value.to_owned() };
-        self.member.settings.push((setting, value));
+        self.member.set(flag, &value);
         self
-    }
-
-    fn with_certificate(label: &str) -> Self {
-        let mut fixture = Self::new(label);
-        fixture.set("cert-file", "server.pem").set("key-file", "server.key");
-        fixture
     }
 
     fn launch(&self) -> Launch {
         self.member.launch_by_flags(&subject_etcd(), self.dir.path())
     }
 
-    fn start(&self) -> Server {
-        Server::start(&self.launch()).unwrap_or_else(|error| panic!("{error}"))
+    pub(crate) fn start(&self) -> Server {
+        self.launch().start()
     }
 
-    /// Starts a server that must exit with code 1, and returns its log.
-    fn refused(&self) -> String {
-        let mut server = Server::spawn(&self.launch());
-        let status = server.wait_exit(PATIENCE).expect("the server exits");
-        assert_eq!(status.code(), Some(1));
-        server.log_text()
+    pub(crate) fn with_certificate(label: &str) -> Self {
+        let mut fixture = Self::new(label);
+        fixture.set("cert-file", "server.pem").set("key-file", "server.key");
+        fixture
     }
 
     /// Runs the official `etcdctl`, with the named client certificate if there is one.
     fn ctl(&self, client: Option<&str>, args: &[&str]) -> Outcome {
-        let mut all = vec![format!("--cacert={}", self.authority.path("ca.pem"))];
-        all.extend(self.certificate_args(client, "--cert=", "--key="));
-        let all: Vec<&str> = all.iter().map(String::as_str).chain(args.iter().copied()).collect();
-        let endpoints = [self.member.client_url.clone()];
-        Etcdctl::new(&reference_etcdctl(), &endpoints).run(&all)
+        let ctl = self.member.reference_ctl();
+        match client {
+            Some(name) => ctl.presenting(&self.authority, name).run(args),
+            None => ctl.trusting(&self.authority).run(args),
+        }
     }
 
     /// Fetches `url` with curl. Returns the body, followed by the status and the HTTP version. The
     /// status is `000` if the connection fails.
-    fn curl(&self, url: &str, client: Option<&str>, options: &[&str]) -> String {
+    pub(crate) fn curl(&self, url: &str, client: Option<&str>, options: &[&str]) -> String {
         let mut command = Command::new("curl");
         command.args(["-s", "-m", "20", "-w", " %{http_code} %{http_version}"]);
         command.args(["--cacert", &self.authority.path("ca.pem")]);
-        for option in self.certificate_args(client, "--cert ", "--key ") {
-            command.args(option.split(' '));
+        if let Some([certificate, key]) = client.map(|name| self.authority.files(name)) {
+            command.args(["--cert", &certificate, "--key", &key]);
         }
         let output = command.args(options).arg(url).output().expect("curl is installed");
         String::from_utf8_lossy(&output.stdout).into_owned()
-    }
-
-    fn certificate_args(&self, client: Option<&str>, cert: &str, key: &str) -> Vec<String> {
-        let Some(client) = client else { return Vec::new() };
-        let path = |ending| self.authority.path(&format!("{client}.{ending}"));
-        vec![format!("{cert}{}", path("pem")), format!("{key}{}", path("key"))]
     }
 
     /// Returns true if a client with the named certificate, or without one, is served.
@@ -110,11 +99,7 @@ fn grpc_http1_and_http2_clients_are_served() {
     fixture.member.settings.push(("listen-client-urls", format!("{secure},{plain}")));
     let server = fixture.start();
 
-    let ok = |args: &[&str]| {
-        let outcome = fixture.ctl(None, args);
-        assert_eq!(outcome.code, 0, "{args:?}: {outcome:?}");
-        outcome.stdout
-    };
+    let ok = |args: &[&str]| fixture.ctl(None, args).success().stdout.clone();
     // Use a value that does not fit in a single socket write.
     let value = "v".repeat(1 << 20);
     assert_eq!(fixture.ctl(None, &["put", "large", &value[..100_000]]).code, 0);
@@ -166,11 +151,7 @@ fn clients_without_a_valid_certificate_are_rejected() {
     // A certificate with the same name, signed by another CA.
     let foreign = CertificateAuthority::new(&fixture.dir.join("foreign"));
     foreign.sign("alice", "DNS:client.test");
-    for ending in ["pem", "key"] {
-        let from = foreign.path(&format!("alice.{ending}"));
-        std::fs::copy(from, authority.path(&format!("foreign.{ending}")))
-            .expect("the file is copied");
-    }
+    authority.import(&foreign, "alice", "foreign");
     let mut server = fixture.start();
     assert!(fixture.is_served(Some("alice")));
     assert_eq!(fixture.ctl(Some("alice"), &["put", "key", "value"]).stdout, "OK\n");
@@ -182,7 +163,7 @@ fn clients_without_a_valid_certificate_are_rejected() {
     ] {
         assert!(!fixture.is_served(client), "{client:?}");
         // The client may see the rejection before it is logged.
-        server.wait_log(reason, PATIENCE).unwrap_or_else(|error| panic!("{client:?}: {error}"));
+        server.expect_log(reason);
         let log = server.log_text();
         let line =
             log.lines().rfind(|line| line.contains(reason)).expect("the line was just found");
@@ -198,7 +179,7 @@ fn clients_without_a_valid_certificate_are_rejected() {
     // Revoking a certificate takes effect without a restart.
     fixture.authority.revoke("alice");
     assert!(!fixture.is_served(Some("alice")));
-    server.terminate(PATIENCE).unwrap_or_else(|error| panic!("{error}"));
+    server.stop();
 }
 
 #[test]
@@ -215,7 +196,7 @@ fn only_allowed_names_can_connect() {
         );
         fixture.member.settings.push(("client-transport-security", security));
         let launch = fixture.member.launch(&subject_etcd(), fixture.dir.path());
-        let _server = Server::start(&launch).unwrap_or_else(|error| panic!("{error}"));
+        let _server = launch.start();
         assert!(fixture.is_served(Some("alice")), "{key}");
         assert!(!fixture.is_served(Some("bob")), "{key}");
     }
@@ -265,28 +246,23 @@ fn tls_versions_and_cipher_suites_are_enforced() {
         ("foo", r#"unexpected TLS cipher suite \"foo\""#),
         ("TLS_RSA_WITH_AES_128_GCM_SHA256", "is not supported"),
     ] {
-        fixture.member.settings.pop();
         fixture.set("cipher-suites", suite);
-        let log = fixture.refused();
-        assert!(log.contains(reason), "{log}");
+        Server::spawn(&fixture.launch()).expect_failure(&[reason]);
     }
 }
 
 #[test]
 fn auto_tls_generates_a_certificate_once() {
     let mut fixture = Fixture::new("auto");
-    let log = fixture.refused();
-    assert!(log.contains("TLS key/cert (--cert-file, --key-file) must be provided"), "{log}");
+    Server::spawn(&fixture.launch())
+        .expect_failure(&["TLS key/cert (--cert-file, --key-file) must be provided"]);
     fixture.set("auto-tls", "true").set("self-signed-cert-validity", "3");
     let mut server = fixture.start();
     let made = fixture.member.data_dir.join("fixtures/client/cert.pem");
     let made = made.display().to_string();
     let health = format!("{}/health", fixture.member.client_url);
     assert!(fixture.curl(&health, None, &["--cacert", &made]).ends_with(" 200 2"));
-    let ctl = |args: &[&str]| {
-        let endpoints = [fixture.member.client_url.clone()];
-        Etcdctl::new(&reference_etcdctl(), &endpoints).run(args)
-    };
+    let ctl = |args: &[&str]| fixture.member.reference_ctl().run(args);
     assert_eq!(ctl(&["--cacert", &made, "put", "key", "value"]).stdout, "OK\n");
     let trusting = ["--insecure-transport=false", "--insecure-skip-tls-verify"];
     assert_eq!(ctl(&[&trusting[..], &["put", "key", "value"]].concat()).stdout, "OK\n");
@@ -299,7 +275,7 @@ fn auto_tls_generates_a_certificate_once() {
     };
     assert!(!ends_within(3 * 365 - 1) && ends_within(3 * 365 + 1));
     let first = std::fs::read(&made).expect("the certificate");
-    server.terminate(PATIENCE).unwrap_or_else(|error| panic!("{error}"));
+    server.stop();
     let _server = fixture.start();
     assert_eq!(
         std::fs::read(&made).expect("the certificate"),

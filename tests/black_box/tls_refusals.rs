@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use quoin_tests::certificates::CertificateAuthority;
 use quoin_tests::cluster::{Cluster, Member};
-use quoin_tests::frames::{DATA, END_STREAM, Frame, RawConnection};
+use quoin_tests::frames::{DATA, Frame, RawConnection};
 use quoin_tests::grpc_proxy::Proxy;
 use quoin_tests::ports::free_port;
 use quoin_tests::programs::subject_etcd;
@@ -45,10 +45,11 @@ const PEER_PATH: &str = "/members";
 fn tcp_listeners_reject_invalid_certificates() {
     let mut fixture = Fixture::new();
     let addresses = [(); 4].map(|()| format!("127.0.0.1:{}", free_port()));
-    let server = fixture.start_member("https", addresses);
+    let mut server = fixture.start_member("https", addresses);
     fixture.check_refusals(&server, &REFUSED);
     fixture.check_revocation();
     fixture.check_rotation();
+    server.stop();
 }
 
 #[test]
@@ -106,12 +107,8 @@ impl Fixture {
         authority.sign_for("codeSigning", "for-code", HOSTS);
         authority.revoke("revoked");
         foreign.sign("good", HOSTS);
-        for (from, to) in [("good", "foreign"), ("ca", "self-signed")] {
-            for ending in ["pem", "key"] {
-                let from = foreign.path(&format!("{from}.{ending}"));
-                std::fs::copy(from, authority.path(&format!("{to}.{ending}"))).expect("files");
-            }
-        }
+        authority.import(&foreign, "good", "foreign");
+        authority.import(&foreign, "ca", "self-signed");
         std::fs::write(dir.join("message"), EMPTY_MESSAGE).expect("the directory is writable");
         Self { authority, foreign, dir, requests: Vec::new() }
     }
@@ -129,21 +126,17 @@ impl Fixture {
         member.settings = vec![
             ("listen-client-http-urls", url(&http)),
             ("listen-metrics-urls", url(&metrics)),
-            ("cert-file", path("server.pem")),
-            ("key-file", path("server.key")),
             ("trusted-ca-file", path("ca.pem")),
             ("client-crl-file", path("crl.der")),
             ("client-cert-allowed-hostname", "good.test".to_owned()),
             ("client-cert-auth", "true".to_owned()),
-            ("peer-cert-file", path("server.pem")),
-            ("peer-key-file", path("server.key")),
-            ("peer-trusted-ca-file", path("ca.pem")),
             ("peer-crl-file", path("crl.der")),
             ("peer-cert-allowed-hostname", "good.test".to_owned()),
-            ("peer-client-cert-auth", "true".to_owned()),
         ];
+        member.secure_clients(&self.authority, "server");
+        member.secure_peers(&self.authority, "server");
         let launch = member.launch_by_flags(&subject_etcd(), self.dir.path());
-        Server::start(&launch).unwrap_or_else(|error| panic!("{error}"))
+        launch.start()
     }
 
     fn start_proxy(&mut self, cluster: &Cluster) -> Server {
@@ -156,7 +149,7 @@ impl Fixture {
             &format!("--trusted-ca-file={}", path("ca.pem")),
             &format!("--client-crl-file={}", path("crl.der")),
         ];
-        let proxy = Proxy::start(&subject_etcd(), &self.dir, &cluster.endpoints(), flags);
+        let proxy = Proxy::of(cluster, flags);
         self.add_requests(&proxy.address, &[GRPC_PATH, "/health"]);
         self.add_requests(&metrics, &["/proxy/metrics"]);
         proxy.server
@@ -201,16 +194,11 @@ impl Fixture {
     /// Replaces the server's certificate with one from another CA, then replaces its trusted CA
     /// too.
     fn check_rotation(&self) {
-        let replace = |file: &str, by: &str| {
-            std::fs::copy(self.foreign.path(by), self.authority.path(file))
-                .expect("the file is copied");
-        };
         let trusts_foreign = ["--no-insecure", "--cacert", &self.foreign.path("ca.pem")];
         self.check_all("good", &trusts_foreign, false);
-        replace("server.pem", "good.pem");
-        replace("server.key", "good.key");
+        self.authority.import(&self.foreign, "good", "server");
         self.check_all("good", &trusts_foreign, true);
-        replace("ca.pem", "ca.pem");
+        self.authority.import(&self.foreign, "ca", "ca");
         self.check_all("good", &[], false);
         self.check_all("foreign", &[], true);
     }
@@ -228,7 +216,7 @@ impl Fixture {
         let mut command = Command::new("curl");
         command.args(["-sk", "-m", "20", "-o", "/dev/null", "-w", "%{http_code}"]).args(options);
         if certificate != "missing" {
-            let [cert, key] = self.files_of(certificate);
+            let [cert, key] = self.authority.files(certificate);
             command.args(["--cert", &cert, "--key", &key]);
         }
         let protocol: &[&str] = match *path {
@@ -252,7 +240,7 @@ impl Fixture {
         let tunnel = |protocol| Tunnel {
             server: request.address.clone(),
             ca_file: self.authority.path("ca.pem"),
-            certificate: self.files_of(certificate),
+            certificate: self.authority.files(certificate),
             protocol,
         };
         let mut connection = if request.path == GRPC_PATH {
@@ -266,10 +254,6 @@ impl Fixture {
         };
         assert!(connection.is_answered(request.path), "{request:?}");
         connection
-    }
-
-    fn files_of(&self, certificate: &str) -> [String; 2] {
-        ["pem", "key"].map(|ending| self.authority.path(&format!("{certificate}.{ending}")))
     }
 }
 
@@ -286,7 +270,7 @@ impl Connection {
             Self::Grpc { frames, calls } => {
                 let id = *calls * 2 + 1;
                 *calls += 1;
-                let message = Frame { flags: END_STREAM, ..Frame::new(DATA, id, &EMPTY_MESSAGE) };
+                let message = Frame::request(id, &[]);
                 let sent = frames.send(&Frame::call(id, path)).and_then(|()| frames.send(&message));
                 let mut received = std::iter::from_fn(|| frames.next(PATIENCE).ok().flatten());
                 sent.is_ok() && received.any(|frame| frame.kind == DATA && frame.stream == id)

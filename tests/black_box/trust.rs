@@ -9,6 +9,7 @@ use std::process::Command;
 
 use quoin_tests::cluster::Member;
 use quoin_tests::ctl::Etcdctl;
+use quoin_tests::install::succeed;
 use quoin_tests::ports::free_port;
 use quoin_tests::programs;
 use quoin_tests::server::Server;
@@ -162,10 +163,7 @@ impl CertificateDir {
     }
 
     fn openssl(&self, args: &[&str]) {
-        let output = Command::new("openssl").args(args).current_dir(self.dir.path()).output();
-        let output = output.expect("openssl is installed");
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{args:?}: {said}");
+        succeed(Command::new("openssl").args(args).current_dir(self.dir.path()));
     }
 
     fn path(&self, file: &str) -> String {
@@ -189,10 +187,9 @@ impl CertificateDir {
         member.settings.push(("key-file", self.path("server.key")));
         if asks_clients {
             member.settings.push(("trusted-ca-file", self.path("trusted")));
-            member.settings.push(("client-cert-auth", "true".to_owned()));
+            member.set("client-cert-auth", "true");
         }
-        let server = Server::start(&member.launch_by_flags(program, self.dir.path()));
-        (server.unwrap_or_else(|error| panic!("{error}")), member.client_url)
+        (member.launch_by_flags(program, self.dir.path()).start(), member.client_url)
     }
 }
 

@@ -6,18 +6,19 @@ use std::time::Duration;
 
 use quoin_api::etcdserverpb::request_op::Request as Operation;
 use quoin_api::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, WatchCreateRequest,
-    WatchResponse,
+    CompactionRequest, DeleteRangeRequest, WatchCreateRequest, WatchResponse,
 };
 use quoin_api::mvccpb::KeyValue;
+use quoin_tests::blocking::{put_request, txn_of};
 use quoin_tests::cluster::{Cluster, Member};
 use quoin_tests::grpc_proxy::Proxy;
+use quoin_tests::load::runtime;
 use quoin_tests::programs;
 use quoin_tests::rpc::{self, Kv};
 use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
 use quoin_tests::wait;
-use quoin_tests::watch::WatchStream;
+use quoin_tests::watch::{WatchStream, watch_request};
 use tonic::Code;
 use tonic::transport::Channel;
 
@@ -26,17 +27,11 @@ const SOON: Duration = wait::DEADLINE;
 /// How long to wait to confirm that no response arrives.
 const SILENCE: Duration = Duration::from_millis(200);
 
-fn runtime() -> tokio::runtime::Runtime {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.expect("a single-threaded runtime")
-}
-
 /// Starts a server, and returns it with its client URL.
 fn start(program: &Path, twin: &Member, dir: &TempDir, role: &str) -> (Server, String) {
     let home = dir.join(role);
     let member = twin.twin(&home);
-    let server = Server::start(&member.launch(program, &home));
-    let server = server.unwrap_or_else(|error| panic!("{role}: {error}"));
+    let server = member.launch(program, &home).start();
     (server, member.client_url)
 }
 
@@ -49,11 +44,13 @@ enum ClientRoute {
 
 impl ClientRoute {
     /// Starts the proxy if needed. Returns it and the URL that clients connect to.
-    fn open(self, dir: &TempDir, member_url: String) -> (Option<Proxy>, String) {
+    fn open(self, cluster: &Cluster) -> (Option<Proxy>, String) {
+        let member_url = cluster.members[0].client_url.clone();
         match self {
             Self::Direct => (None, member_url),
             Self::Proxy => {
-                let proxy = Proxy::start(&programs::subject_etcd(), dir, &[member_url], &[]);
+                let proxy =
+                    Proxy::start(&programs::subject_etcd(), cluster.dir(), &[member_url], &[]);
                 let url = proxy.url();
                 (Some(proxy), url)
             }
@@ -63,15 +60,6 @@ impl ClientRoute {
 
 fn channel(url: &str) -> Channel {
     rpc::channel(url, Duration::from_secs(60))
-}
-
-fn watch(key: &str) -> WatchCreateRequest {
-    WatchCreateRequest { key: key.to_owned().into(), ..WatchCreateRequest::default() }
-}
-
-fn put_request(key: &str, value: impl Into<String>) -> PutRequest {
-    let (key, value) = (key.to_owned().into(), value.into().into());
-    PutRequest { key, value, ..PutRequest::default() }
 }
 
 /// A client of one server, which sends writes and records its watch responses.
@@ -96,7 +84,7 @@ impl WatchRecorder {
         self.streams.push(stream.expect("a stream"));
     }
 
-    async fn put(&mut self, key: &str, value: impl Into<String>) {
+    async fn put(&mut self, key: &str, value: impl AsRef<[u8]>) {
         self.kv.put(put_request(key, value)).await.expect("a put");
     }
 
@@ -107,13 +95,8 @@ impl WatchRecorder {
     }
 
     async fn txn(&mut self, puts: &[(&str, &str)]) {
-        let operation = |(key, value): &(&str, &str)| {
-            let request = Some(Operation::RequestPut(put_request(key, *value)));
-            RequestOp { request }
-        };
-        let success = puts.iter().map(operation).collect();
-        let txn = TxnRequest { success, ..TxnRequest::default() };
-        self.kv.txn(txn).await.expect("a transaction");
+        let puts = puts.iter().map(|(key, value)| Operation::RequestPut(put_request(key, value)));
+        self.kv.txn(txn_of(puts)).await.expect("a transaction");
     }
 
     async fn compact(&mut self, revision: i64) {
@@ -146,35 +129,35 @@ impl WatchRecorder {
 
     async fn creation(&mut self) {
         self.put("a", "0").await;
-        self.open(watch("a")).await;
+        self.open(watch_request("a")).await;
         let stream = &self.streams[0];
-        stream.create(WatchCreateRequest { watch_id: 7, ..watch("b") }).await;
-        stream.create(WatchCreateRequest { watch_id: 7, ..watch("c") }).await;
-        stream.create(WatchCreateRequest { watch_id: 1, ..watch("d") }).await;
-        stream.create(watch("e")).await;
+        stream.create(WatchCreateRequest { watch_id: 7, ..watch_request("b") }).await;
+        stream.create(WatchCreateRequest { watch_id: 7, ..watch_request("c") }).await;
+        stream.create(WatchCreateRequest { watch_id: 1, ..watch_request("d") }).await;
+        stream.create(watch_request("e")).await;
         self.expect("identifiers", 0, 5).await;
         let stream = &self.streams[0];
-        stream.create(WatchCreateRequest { start_revision: -1, ..watch("a") }).await;
-        stream.create(WatchCreateRequest { range_end: "a".into(), ..watch("b") }).await;
-        stream.create(WatchCreateRequest { range_end: "b".into(), ..watch("b") }).await;
+        stream.create(WatchCreateRequest { start_revision: -1, ..watch_request("a") }).await;
+        stream.create(WatchCreateRequest { range_end: "a".into(), ..watch_request("b") }).await;
+        stream.create(WatchCreateRequest { range_end: "b".into(), ..watch_request("b") }).await;
         self.expect("refusals", 0, 3).await;
         let stream = &self.streams[0];
         stream.cancel(99).await;
         stream.cancel(7).await;
         stream.cancel(7).await;
-        stream.create(WatchCreateRequest { watch_id: 7, ..watch("b") }).await;
+        stream.create(WatchCreateRequest { watch_id: 7, ..watch_request("b") }).await;
         self.expect("cancel", 0, 2).await;
     }
 
     async fn events(&mut self) {
-        self.open(WatchCreateRequest { prev_kv: true, ..watch("a") }).await;
-        let all = WatchCreateRequest { range_end: "\0".into(), ..watch("") };
+        self.open(WatchCreateRequest { prev_kv: true, ..watch_request("a") }).await;
+        let all = WatchCreateRequest { range_end: "\0".into(), ..watch_request("") };
         let stream = &self.streams[1];
         stream.create(all.clone()).await;
         stream.create(WatchCreateRequest { filters: vec![0], ..all.clone() }).await;
         stream.create(WatchCreateRequest { filters: vec![1], ..all.clone() }).await;
-        stream.create(WatchCreateRequest { range_end: "c".into(), ..watch("b") }).await;
-        stream.create(watch("")).await;
+        stream.create(WatchCreateRequest { range_end: "c".into(), ..watch_request("b") }).await;
+        stream.create(watch_request("")).await;
         self.expect("created", 1, 6).await;
         self.put("a", "1").await;
         self.expect("put", 1, 3).await;
@@ -190,7 +173,7 @@ impl WatchRecorder {
     }
 
     async fn history(&mut self) {
-        let all = WatchCreateRequest { range_end: "\0".into(), ..watch("\0") };
+        let all = WatchCreateRequest { range_end: "\0".into(), ..watch_request("\0") };
         self.open(WatchCreateRequest { start_revision: 1, prev_kv: true, ..all.clone() }).await;
         self.expect("from the beginning", 2, 2).await;
         // Revision 7 deleted the keys, revision 6 is the transaction before.
@@ -214,13 +197,14 @@ impl WatchRecorder {
         self.compact(9).await;
         self.put("x", "3").await;
         self.expect("synced watchers survive compaction", 2, 4).await;
-        let previous = WatchCreateRequest { start_revision: 9, prev_kv: true, ..watch("x") };
+        let previous =
+            WatchCreateRequest { start_revision: 9, prev_kv: true, ..watch_request("x") };
         self.open(previous).await;
         self.expect("a compacted previous value", 3, 2).await;
     }
 
     async fn progress(&mut self) {
-        self.open(WatchCreateRequest { progress_notify: true, ..watch("p") }).await;
+        self.open(WatchCreateRequest { progress_notify: true, ..watch_request("p") }).await;
         self.expect("created for progress", 4, 1).await;
         self.streams[4].request_progress().await;
         self.expect("progress", 4, 1).await;
@@ -235,7 +219,7 @@ impl WatchRecorder {
         self.streams[4].request_progress().await;
         self.expect("no watcher, no progress", 4, 1).await;
         // A client that has half-closed the stream still receives events.
-        self.streams[4].create(watch("p")).await;
+        self.streams[4].create(watch_request("p")).await;
         self.expect("created again", 4, 1).await;
         self.streams[4].close_requests();
         self.put("p", "2").await;
@@ -243,7 +227,7 @@ impl WatchRecorder {
     }
 
     async fn large(&mut self) {
-        let range = WatchCreateRequest { range_end: "m".into(), ..watch("l") };
+        let range = WatchCreateRequest { range_end: "m".into(), ..watch_request("l") };
         self.open(WatchCreateRequest { prev_kv: true, ..range.clone() }).await;
         let fragments = WatchCreateRequest { prev_kv: true, fragment: true, ..range.clone() };
         self.streams[5].create(fragments).await;
@@ -280,8 +264,8 @@ fn responses_match_etcd() {
 /// and respond when a compacted watcher is canceled.
 #[test]
 fn responses_match_etcd_through_the_proxy() {
-    let (dir, _server, url) = subject("watch-proxy", &[]);
-    let (_proxy, url) = ClientRoute::Proxy.open(&dir, url);
+    let (cluster, _) = Cluster::alone(&programs::subject_etcd(), "watch-proxy", &[]);
+    let (_proxy, url) = ClientRoute::Proxy.open(&cluster);
     assert_eq!(runtime().block_on(answers(&url)), read(&golden()));
 }
 
@@ -344,14 +328,6 @@ fn show_pair(pair: &KeyValue) -> String {
     format!("{key}={value} create={create} mod={modified} version={}", pair.version)
 }
 
-fn subject(label: &str, settings: &[(&'static str, String)]) -> (TempDir, Server, String) {
-    let dir = TempDir::new(label);
-    let mut twin = Member::single_member(dir.path(), "twin");
-    twin.settings = settings.to_vec();
-    let (server, url) = start(&programs::subject_etcd(), &twin, &dir, "subject");
-    (dir, server, url)
-}
-
 /// Progress notifications are periodic, and skip a watcher that received an event in the interval.
 #[test]
 fn idle_watchers_are_notified_of_progress() {
@@ -364,21 +340,17 @@ fn idle_watchers_are_notified_of_progress_through_the_proxy() {
 }
 
 fn check_idle_watchers(route: ClientRoute) {
-    let settings = [("watch-progress-notify-interval", "300000000".to_owned())];
-    let (dir, _server, url) = subject("watch-progress", &settings);
-    let (_proxy, url) = route.open(&dir, url);
+    let settings = [("watch-progress-notify-interval", "300000000")];
+    let (cluster, _) = Cluster::alone(&programs::subject_etcd(), "watch-progress", &settings);
+    let (_proxy, url) = route.open(&cluster);
     runtime().block_on(async {
         let mut side = WatchRecorder::new(&url);
         side.put("other", "1").await;
-        let request = WatchCreateRequest { progress_notify: true, ..watch("a") };
-        let mut idle = WatchStream::open(channel(&url), request).await.expect("a stream");
-        let mut silent = WatchStream::open(channel(&url), watch("a")).await.expect("a stream");
-        for stream in [&mut idle, &mut silent] {
-            let created = stream.next(SOON).await.expect("a response").expect("in time");
-            assert!(created.created);
-        }
+        let request = WatchCreateRequest { progress_notify: true, ..watch_request("a") };
+        let mut idle = WatchStream::created(&url, request).await;
+        let mut silent = WatchStream::created(&url, watch_request("a")).await;
         for _ in 0..3 {
-            let notice = idle.next(SOON).await.expect("a response").expect("in time");
+            let notice = idle.receive().await;
             assert_eq!((notice.watch_id, notice.events.len()), (0, 0));
             assert_eq!(notice.header.map(|header| header.revision), Some(2));
         }
@@ -402,23 +374,19 @@ fn check_stalled_clients(route: ClientRoute) {
     const STALLED: usize = 20;
     const PUTS: usize = 1_500;
     const VALUE_BYTES: usize = 20_000;
-    let (dir, server, url) = subject("watch-slow", &[]);
-    let (_proxy, url) = route.open(&dir, url);
+    let mut cluster = Cluster::start(&programs::subject_etcd(), 1, "watch-slow");
+    let (_proxy, url) = route.open(&cluster);
     runtime().block_on(async {
         let mut side = WatchRecorder::new(&url);
         let mut stalled = Vec::new();
         for _ in 0..STALLED {
-            let stream = WatchStream::open(channel(&url), watch("a")).await;
-            let mut stream = stream.expect("a stream");
-            assert!(stream.next(SOON).await.expect("a response").expect("in time").created);
-            stalled.push(stream);
+            stalled.push(WatchStream::created(&url, watch_request("a")).await);
         }
-        let mut healthy = WatchStream::open(channel(&url), watch("a")).await.expect("a stream");
-        healthy.next(SOON).await.expect("a response").expect("in time");
-        let before = resident_bytes(&server);
+        let mut healthy = WatchStream::created(&url, watch_request("a")).await;
+        let before = resident_bytes(&mut cluster);
         for number in 0..PUTS {
             side.put("a", "v".repeat(VALUE_BYTES)).await;
-            let response = healthy.next(SOON).await.expect("a response").expect("in time");
+            let response = healthy.receive().await;
             let revisions: Vec<i64> = revisions(&response);
             assert_eq!(
                 revisions,
@@ -428,14 +396,14 @@ fn check_stalled_clients(route: ClientRoute) {
         }
         // Allow for the history itself, and per stream for a 512 KiB queue plus the client's
         // window.
-        let grown = resident_bytes(&server) - before;
+        let grown = resident_bytes(&mut cluster) - before;
         let bound = PUTS * VALUE_BYTES * 2 + STALLED * (4 << 20) + (32 << 20);
         assert!(grown < bound, "memory grew by {grown} bytes");
         let mut last = stalled.pop().expect("there is a stalled stream");
         for stream in &mut stalled {
             let mut next = 2;
             while next < PUTS as i64 + 2 {
-                let response = stream.next(SOON).await.expect("a response").expect("in time");
+                let response = stream.receive().await;
                 for revision in revisions(&response) {
                     assert_eq!(revision, next, "no gap or duplicate");
                     next += 1;
@@ -445,7 +413,7 @@ fn check_stalled_clients(route: ClientRoute) {
         side.compact(PUTS as i64).await;
         let (mut next, mut compacted) = (2, 0);
         while compacted == 0 {
-            let response = last.next(SOON).await.expect("a response").expect("in time");
+            let response = last.receive().await;
             for revision in revisions(&response) {
                 assert_eq!(revision, next, "no gap or duplicate");
                 next += 1;
@@ -457,16 +425,13 @@ fn check_stalled_clients(route: ClientRoute) {
     });
 }
 
+fn resident_bytes(cluster: &mut Cluster) -> usize {
+    (cluster.server(0).status_field("VmRSS:") << 10) as usize
+}
+
 fn revisions(response: &WatchResponse) -> Vec<i64> {
     let pairs = response.events.iter().filter_map(|event| event.kv.as_ref());
     pairs.map(|pair| pair.mod_revision).collect()
-}
-
-fn resident_bytes(server: &Server) -> usize {
-    let path = format!("/proc/{}/statm", server.pid().as_raw_nonzero());
-    let text = std::fs::read_to_string(path).expect("the server is running");
-    let pages: usize = text.split(' ').nth(1).and_then(|pages| pages.parse().ok()).expect("pages");
-    pages * 4096
 }
 
 /// One request deletes up to 200,000 keys that up to 60 clients watch. This must not stall their
@@ -483,8 +448,8 @@ fn large_revision_does_not_stall_other_clients_through_the_proxy() {
 
 fn check_large_revision(route: ClientRoute) {
     let (keys, streams) = if programs::slow_tests() { (200_000, 60) } else { (20_000, 20) };
-    let (dir, server, url) = subject("watch-large", &[]);
-    let (_proxy, url) = route.open(&dir, url);
+    let mut cluster = Cluster::start(&programs::subject_etcd(), 1, "watch-large");
+    let (_proxy, url) = route.open(&cluster);
     runtime().block_on(async {
         let mut filling = WatchRecorder::new(&url);
         for first in (0..keys).step_by(100) {
@@ -492,15 +457,12 @@ fn check_large_revision(route: ClientRoute) {
             let puts: Vec<(&str, &str)> = names.iter().map(|name| (name.as_str(), "v")).collect();
             filling.txn(&puts).await;
         }
-        let everything = || WatchCreateRequest { range_end: "l".into(), ..watch("k") };
+        let everything = || WatchCreateRequest { range_end: "l".into(), ..watch_request("k") };
         let mut watching = Vec::new();
         for _ in 0..streams {
-            let stream = WatchStream::open(channel(&url), everything()).await;
-            let mut stream = stream.expect("a stream");
-            stream.next(SOON).await.expect("a response").expect("in time");
-            watching.push(stream);
+            watching.push(WatchStream::created(&url, everything()).await);
         }
-        let before = resident_bytes(&server);
+        let before = resident_bytes(&mut cluster);
         // Measure on a separate thread, so that the watch clients' work does not count as server
         // latency.
         let url = url.clone();
@@ -518,10 +480,10 @@ fn check_large_revision(route: ClientRoute) {
             })
         });
         let longest = putting.join().expect("no panic");
-        let grown = resident_bytes(&server).saturating_sub(before) >> 20;
+        let grown = resident_bytes(&mut cluster).saturating_sub(before) >> 20;
         println!("{keys} keys, {streams} streams: longest put {longest:?}, {grown} MiB more");
         for stream in &mut watching {
-            let response = stream.next(SOON).await.expect("a response").expect("in time");
+            let response = stream.receive().await;
             assert_eq!(response.events.len(), keys, "a revision arrives in one response");
         }
     });
@@ -541,24 +503,19 @@ fn require_leader_streams_fail_without_a_leader_through_the_proxy() {
 
 fn check_lost_leader(route: ClientRoute) {
     let mut cluster = Cluster::start(&programs::subject_etcd(), 3, "watch-leader");
-    let dir = TempDir::new("watch-leader-proxy");
-    let (_proxy, url) = route.open(&dir, cluster.members[0].client_url.clone());
+    let (_proxy, url) = route.open(&cluster);
     runtime().block_on(async {
         let headers = [("hasleader", "true")];
-        let strict = WatchStream::open_with(channel(&url), watch("a"), &headers).await;
-        let (mut strict, mut patient) = (
-            strict.expect("there is a leader"),
-            WatchStream::open(channel(&url), watch("a")).await.expect("a stream"),
-        );
-        for stream in [&mut strict, &mut patient] {
-            assert!(stream.next(SOON).await.expect("a response").expect("in time").created);
-        }
+        let strict = WatchStream::open_with(channel(&url), watch_request("a"), &headers).await;
+        let mut strict = strict.expect("there is a leader");
+        assert!(strict.receive().await.created);
+        let mut patient = WatchStream::created(&url, watch_request("a")).await;
         cluster.kill(1);
         cluster.kill(2);
         let end = strict.next(SOON).await.expect_err("the leader is lost");
         assert_eq!((end.code(), end.message()), (Code::Unavailable, "etcdserver: no leader"));
         assert_eq!(patient.next(SILENCE).await.expect("the stream stays open"), None);
-        let refused = WatchStream::open_with(channel(&url), watch("a"), &headers).await;
+        let refused = WatchStream::open_with(channel(&url), watch_request("a"), &headers).await;
         let refused = match route {
             ClientRoute::Direct => refused.err(),
             // The proxy contacts the cluster only when the first watch is created.
@@ -578,13 +535,12 @@ fn check_lost_leader(route: ClientRoute) {
 /// A stopping member closes its watch streams with an error, and does not wait for the clients.
 #[test]
 fn streams_close_when_the_member_stops() {
-    let (_dir, mut server, url) = subject("watch-stop", &[]);
+    let (mut cluster, url) = Cluster::alone(&programs::subject_etcd(), "watch-stop", &[]);
     runtime().block_on(async {
-        let mut stream = WatchStream::open(channel(&url), watch("a")).await.expect("a stream");
-        assert!(stream.next(SOON).await.expect("a response").expect("in time").created);
-        let stopped = tokio::task::spawn_blocking(move || server.terminate(SOON));
+        let mut stream = WatchStream::created(&url, watch_request("a")).await;
+        let stopped = tokio::task::spawn_blocking(move || cluster.stop(0));
         let end = stream.next(SOON).await.expect_err("the member stops");
         assert_eq!((end.code(), end.message()), (Code::Unavailable, "etcdserver: server stopped"));
-        stopped.await.expect("no panic").expect("the member exits in time");
+        stopped.await.expect("the member exits in time");
     });
 }

@@ -5,10 +5,11 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
 use prost::Message;
-use quoin_api::etcdserverpb::{LeaseGrantRequest, LeaseLeasesRequest, PutRequest, RangeRequest};
+use quoin_api::etcdserverpb::{LeaseGrantRequest, LeaseLeasesRequest};
 use quoin_api::v3lockpb::LockRequest;
+use quoin_tests::blocking::{all_keys, put_request};
 use quoin_tests::cluster::{Cluster, make_leader};
-use quoin_tests::frames::{DATA, END_STREAM, Frame, HEADERS, PING, RST_STREAM, RawConnection};
+use quoin_tests::frames::{Frame, HEADERS, PING, RST_STREAM, RawConnection};
 use quoin_tests::programs::subject_etcd;
 use quoin_tests::server::START_TIMEOUT;
 use quoin_tests::{metrics, rpc, wait};
@@ -21,20 +22,13 @@ const PUT: &str = "/etcdserverpb.KV/Put";
 const CANCEL: [u8; 4] = [0, 0, 0, 8];
 const LOCK_LEASE: i64 = 1;
 
-fn put(key: &'static str, value: &'static str) -> PutRequest {
-    PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() }
-}
-
 fn grant(id: i64) -> LeaseGrantRequest {
     LeaseGrantRequest { id, ttl: 600 }
 }
 
 /// Starts an RPC on a new connection. A request in one write takes the KV fast path.
 fn call(url: &str, head: &Frame, request: &impl Message) -> RawConnection {
-    let message = request.encode_to_vec();
-    let length = u32::try_from(message.len()).expect("a short message").to_be_bytes();
-    let body = Frame::new(DATA, 1, &[&[0], &length[..], &message].concat());
-    let bytes = [head.bytes(), Frame { flags: END_STREAM, ..body }.bytes()].concat();
+    let bytes = [head.bytes(), Frame::request(1, &request.encode_to_vec()).bytes()].concat();
 
     let mut connection = RawConnection::open(url);
     connection.stream.write_all(&bytes).expect("the member is up");
@@ -67,11 +61,11 @@ fn start_and_abandon_writes(url: &str) -> [RawConnection; 3] {
     expiring_head.payload.extend(b"\0\x0cgrpc-timeout\x021S");
     let lock = LockRequest { name: "lock".into(), lease: LOCK_LEASE };
 
-    let waiting = call(url, &put_head, &put("awaited", ""));
-    let mut expiring = call(url, &expiring_head, &put("k", "old"));
-    let mut canceled = call(url, &put_head, &put("canceled", ""));
+    let waiting = call(url, &put_head, &put_request("awaited", ""));
+    let mut expiring = call(url, &expiring_head, &put_request("k", "old"));
+    let mut canceled = call(url, &put_head, &put_request("canceled", ""));
     let closed = [
-        call(url, &put_head, &put("closed", "")).stream,
+        call(url, &put_head, &put_request("closed", "")).stream,
         call(url, &Frame::call(1, "/etcdserverpb.Lease/LeaseGrant"), &grant(2)).stream,
         call(url, &Frame::call(1, "/v3lockpb.Lock/Lock"), &lock).stream,
         send(url, "POST /v3/kv/put", "keep-alive", r#"{"key":"anNvbg=="}"#),
@@ -111,11 +105,10 @@ async fn lost_writes_are_retried_only_for_waiting_clients() {
     let [mut waiting, _expired, _canceled] = start_and_abandon_writes(url);
     cluster.kill(0);
     cluster.server(2).signal(Signal::CONT);
-    kv.put(put("k", "new")).await.unwrap();
+    kv.put(put_request("k", "new")).await.unwrap();
     wait_for_frame(&mut waiting, HEADERS);
 
-    let all = RangeRequest { key: "\0".into(), range_end: "\0".into(), ..RangeRequest::default() };
-    let range = kv.range(all).await.unwrap().into_inner();
+    let range = kv.range(all_keys()).await.unwrap().into_inner();
     let pairs: Vec<_> = range.kvs.iter().map(|it| (it.key.clone(), it.value.clone())).collect();
     assert_eq!(pairs, [("awaited".into(), "".into()), ("k".into(), "new".into())]);
     assert_eq!(range.header.unwrap().revision, 3, "no other write came and went");
@@ -133,13 +126,13 @@ async fn write_that_arrives_with_its_cancellation_is_dropped() {
     let url = cluster.endpoints().remove(0);
 
     cluster.server(0).signal(Signal::STOP);
-    let mut canceled = call(&url, &Frame::call(1, PUT), &put("canceled", ""));
+    let mut canceled = call(&url, &Frame::call(1, PUT), &put_request("canceled", ""));
     canceled.send(&Frame::new(RST_STREAM, 1, &CANCEL)).unwrap();
     canceled.send(&Frame::new(PING, 0, &[0; 8])).unwrap();
     cluster.server(0).signal(Signal::CONT);
     wait_for_frame(&mut canceled, PING);
 
     let mut kv = rpc::kv(rpc::channel(&url, START_TIMEOUT));
-    let header = kv.put(put("later", "")).await.unwrap().into_inner().header;
+    let header = kv.put(put_request("later", "")).await.unwrap().into_inner().header;
     assert_eq!(header.unwrap().revision, 2, "no write precedes this one");
 }

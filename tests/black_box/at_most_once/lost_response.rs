@@ -2,12 +2,13 @@
 //! response to one of those requests, after the leader has read it.
 
 use std::io::{Read as _, Write as _};
-use std::net::{Shutdown, TcpListener, TcpStream};
+use std::net::{Shutdown, TcpStream};
 use std::sync::{Arc, Mutex};
 
 use quoin_api::etcdserverpb::{PutRequest, RangeRequest};
 use quoin_tests::cluster::{Cluster, make_leader};
 use quoin_tests::programs::subject_etcd;
+use quoin_tests::relay::listen;
 use quoin_tests::server::START_TIMEOUT;
 use quoin_tests::{metrics, rpc, wait};
 
@@ -31,24 +32,20 @@ type SharedRelay = Arc<Mutex<Relay>>;
 /// Starts a relay to `url`, and returns it with its own URL.
 fn start_relay(url: &str) -> (SharedRelay, String) {
     let target = url.trim_start_matches("http://").to_owned();
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let own_url = format!("http://{}", listener.local_addr().expect("an address"));
     let relay = SharedRelay::default();
     let shared = Arc::clone(&relay);
-    std::thread::spawn(move || {
-        for near in listener.incoming().flatten() {
-            let mut state = shared.lock().expect("no thread panicked");
-            if !state.is_refusing
-                && let Ok(far) = TcpStream::connect(&target)
-            {
-                let number = state.sockets.len();
-                state.sockets.push(near.try_clone().expect("a socket"));
-                carry_requests(&shared, number, &near, &far);
-                let shared = Arc::clone(&shared);
-                carry(&far, &near, move |_| {
-                    shared.lock().expect("no thread panicked").doomed != Some(number)
-                });
-            }
+    let own_url = listen("127.0.0.1:0", move |near| {
+        let mut state = shared.lock().expect("no thread panicked");
+        if !state.is_refusing
+            && let Ok(far) = TcpStream::connect(&target)
+        {
+            let number = state.sockets.len();
+            state.sockets.push(near.try_clone().expect("a socket"));
+            carry_requests(&shared, number, &near, &far);
+            let shared = Arc::clone(&shared);
+            carry(&far, &near, move |_| {
+                shared.lock().expect("no thread panicked").doomed != Some(number)
+            });
         }
     });
     (relay, own_url)
@@ -98,7 +95,7 @@ fn start_relayed() -> (Cluster, Vec<SharedRelay>) {
         relays.push(relay);
         everyone.push(format!("{}={url}", member.name));
         member.advertised_peer_url = url;
-        member.settings.push(("election-timeout", super::abandoned::ELECTION_MS.to_owned()));
+        member.set("election-timeout", super::abandoned::ELECTION_MS);
     }
     for member in &mut cluster.members {
         member.initial_cluster = everyone.join(",");
@@ -119,7 +116,7 @@ async fn forwarded_write_is_applied_once_if_its_response_is_lost() {
         page.values("etcd_network_peer_sent_failures_total", &[]).iter().sum()
     };
     let lost_streams = |cluster: &mut Cluster| {
-        let log = cluster.server(1).log_text();
+        let log = cluster.log(1);
         let lost = log.lines().filter(|line| line.contains("lost TCP streaming connection"));
         lost.filter(|line| line.contains("stream-writer-type") && line.contains("Message")).count()
     };

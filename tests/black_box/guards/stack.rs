@@ -3,12 +3,11 @@
 use quoin_api::etcdserverpb::alarm_request::AlarmAction;
 use quoin_api::etcdserverpb::{AlarmRequest, AlarmType, StatusRequest};
 use quoin_tests::cluster::Cluster;
-use quoin_tests::ctl::Etcdctl;
 use quoin_tests::grpc_proxy::Proxy;
 use quoin_tests::http::Request;
 use quoin_tests::programs::{subject_etcd, subject_etcdctl};
 use quoin_tests::rpc;
-use quoin_tests::server::{Launch, START_TIMEOUT, Server};
+use quoin_tests::server::{Launch, Server};
 use quoin_tests::temp_dir::TempDir;
 use quoin_tests::users::Script;
 use serde_json::Value;
@@ -59,15 +58,14 @@ impl Stack {
         }
         if !settings.is_empty() {
             cluster.kill(0);
-            let settings = settings.iter().map(|&(name, value)| (name, value.to_owned()));
-            cluster.members[0].settings.extend(settings);
+            cluster.members[0].set_all(settings);
             cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
         }
-        let proxy = Proxy::start(&subject_etcd(), &dir, &cluster.endpoints(), &[]);
+        let proxy = Proxy::of(&cluster, &[]);
         let launch = Launch::new(&subject_etcdctl(), dir.path(), "console");
         let mut console =
             Server::spawn(&launch.args(&["console", "--writable", "--endpoints", &url]));
-        console.wait_log("#secret=", START_TIMEOUT).unwrap_or_else(|error| panic!("{error}"));
+        console.expect_log("#secret=");
         let mut stack = Self {
             script: Script::new(&url),
             to_member: rpc::streams(&url),
@@ -103,7 +101,7 @@ impl Stack {
     /// Runs `etcdctl` as root.
     pub(crate) fn etcdctl(&self, command: &str) {
         let args: Vec<&str> = command.split(' ').chain(["--user=root:secret"]).collect();
-        Etcdctl::new(&subject_etcdctl(), &self.cluster.endpoints()).ok(&args);
+        self.cluster.ctl_all().ok(&args);
     }
 
     pub(crate) async fn set_alarm(&self, alarm: AlarmType, is_raised: bool) {

@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use quoin_api::etcdserverpb::compare::TargetUnion;
 use quoin_api::etcdserverpb::request_op::Request;
-use quoin_api::etcdserverpb::{Compare, PutRequest, RequestOp, TxnRequest};
+use quoin_api::etcdserverpb::{Compare, TxnRequest};
+use quoin_tests::blocking::{BlockingClient, operation, put_request, txn_of};
 use quoin_tests::cluster::{Cluster, leader_known_to};
 use quoin_tests::hung_disk::HungDisk;
 use quoin_tests::metrics::page;
 use quoin_tests::temp_dir::TempDir;
 use quoin_tests::users::Script;
-use quoin_tests::{load, programs, rpc, wait};
+use quoin_tests::{load, programs, wait};
 use serde_json::{Value, json};
 
 use super::{PATIENCE, start};
@@ -145,18 +146,13 @@ fn calls_on_a_lagging_follower_record_their_user() {
 fn large_txn_record_is_short_and_lists_executed_writes() {
     let file = AuditFile::new();
     let (_cluster, url, _) = start(&[("audit-log", &file.path())]);
-    let operation = |request| RequestOp { request: Some(request) };
-    let put = |key: &'static str| {
-        vec![operation(Request::RequestPut(PutRequest { key: key.into(), ..Default::default() }))]
-    };
+    let put = |key| vec![operation(Request::RequestPut(put_request(key, "")))];
     let target_union = Some(TargetUnion::Version(9));
     let fails = Compare { key: vec![1; 1000].into(), target_union, ..Default::default() };
     let nested = TxnRequest { compare: vec![fails; 100], success: put("a"), failure: put("b") };
-    let success = vec![operation(Request::RequestTxn(nested))];
-    load::runtime().block_on(async {
-        let txn = TxnRequest { success, ..TxnRequest::default() };
-        rpc::kv(rpc::channel(&url, PATIENCE)).txn(txn).await.expect("a valid transaction");
-    });
+    BlockingClient::new(&url)
+        .txn(txn_of([Request::RequestTxn(nested)]))
+        .expect("a valid transaction");
     let record = file.find(&json!({"op": "Txn", "executed": [{"op": "Put", "key": "b"}]}));
     assert_eq!(record["reads"][0]["omitted"], 100);
     assert!(record.to_string().len() < 20_000);

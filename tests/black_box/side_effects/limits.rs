@@ -8,9 +8,8 @@ use quoin_api::etcdserverpb::{Compare, LeaseRevokeRequest, PutRequest, RequestOp
 use quoin_tests::grpc_proxy::Proxy;
 use quoin_tests::hung_disk::HungDisk;
 use quoin_tests::metrics::page;
-use quoin_tests::temp_dir::TempDir;
 use quoin_tests::users::Script;
-use quoin_tests::{load, programs, rpc};
+use quoin_tests::{load, rpc};
 use tokio::task::JoinSet;
 
 use super::{PATIENCE, run, start};
@@ -91,8 +90,7 @@ fn only_one_of_concurrent_revokes_is_exempt_from_limits() {
 #[test]
 fn proxy_creates_rate_limited_watchers_only_if_permitted() {
     let (cluster, url, _) = start(&[]);
-    let dir = TempDir::new("side-effects-proxy");
-    let proxy = Proxy::start(&programs::subject_etcd(), &dir, &cluster.endpoints(), &[]);
+    let proxy = Proxy::of(&cluster, &[]);
     load::runtime().block_on(async {
         let (mut direct, mut proxied) = (Script::new(&url), Script::new(&proxy.url()));
         throttle_bob(&mut direct).await;
