@@ -51,7 +51,7 @@ async fn passwords_do_not_leak_to_files_or_debug_pages() {
     for path in ["/debug/requests", "/debug/events", "/debug/vars", "/metrics"] {
         assert!(!http_get(script.url(), path).1.contains("hush-"), "{path}");
     }
-    server.terminate(PATIENCE).unwrap_or_else(|error| panic!("{error}"));
+    server.stop();
     assert!(files_with(dir.path(), "alice").contains(".wal"), "the search reads the Raft log");
     assert_eq!(files_with(dir.path(), "hush-"), "");
 }
@@ -62,8 +62,8 @@ fn negative_compaction_retention_is_rejected() {
     for mode in ["periodic", "revision"] {
         let dir = TempDir::new("advisory-retention");
         let mut member = Member::single_member(dir.path(), "m");
-        member.settings.push(("auto-compaction-mode", mode.to_owned()));
-        member.settings.push(("auto-compaction-retention", "-1".to_owned()));
+        member.set("auto-compaction-mode", mode);
+        member.set("auto-compaction-retention", "-1");
         let started = Server::start(&member.launch_by_flags(&subject_etcd(), dir.path()));
         let log = started.err().unwrap_or_else(|| panic!("the member started: {mode}"));
         assert!(log.contains("CompactionRetention"), "{mode}: {log}");
@@ -76,7 +76,7 @@ fn wal_entry_past_the_end_of_the_log_is_rejected() {
     let dir = TempDir::new("advisory-index");
     let member = Member::single_member(dir.path(), "m");
     let launch = member.launch_by_flags(&subject_etcd(), dir.path());
-    Server::start(&launch).unwrap_or_else(|error| panic!("{error}")).kill();
+    launch.start().kill();
     let segment = member.data_dir.join("member/wal/0000000000000000-0000000000000000.wal");
     append(&segment, &Entry { term: 2, index: 987_654_321_000 });
     let mut server = Server::spawn(&launch);
@@ -139,9 +139,8 @@ async fn start_with_users(dir: &TempDir) -> (Server, Script) {
         ("warning-apply-duration", "1ns"),
         ("warning-unary-request-duration", "1ns"),
     ];
-    member.settings = settings.map(|(name, value)| (name, value.to_owned())).to_vec();
-    let server = Server::start(&member.launch_by_flags(&subject_etcd(), dir.path()));
-    let server = server.unwrap_or_else(|error| panic!("{error}"));
+    member.set_all(&settings);
+    let server = member.launch_by_flags(&subject_etcd(), dir.path()).start();
     let mut script = Script::new(&member.client_url);
     for line in USERS {
         check(&mut script, line, "header").await;

@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 use prost::Message as _;
 use quoin_api::etcdserverpb::auth_client::AuthClient;
 use quoin_api::etcdserverpb::{AuthUserGrantRoleRequest, PutRequest};
-use quoin_tests::cluster::{Cluster, leader_known_to, make_leader};
+use quoin_tests::cluster::{Cluster, make_leader, wait_for_leader};
 use quoin_tests::flood::Flood;
 use quoin_tests::hung_disk::HungDisk;
 use quoin_tests::prometheus::Prometheus;
-use quoin_tests::{load, programs, rpc, wait};
+use quoin_tests::{load, programs, rpc};
 use rustix::process::Signal;
 
 /// Timeout for an alert to fire.
@@ -96,22 +96,10 @@ fn put(value_bytes: usize) -> PutRequest {
     PutRequest { key: "k".into(), value: vec![7; value_bytes].into(), ..PutRequest::default() }
 }
 
-async fn leader_of(urls: &[String]) -> usize {
-    wait::until_ok_async("a member knows a leader", async || {
-        for asked in 0..urls.len() {
-            if let Some(leader) = leader_known_to(urls, asked).await {
-                return Ok(leader);
-            }
-        }
-        Err("no leader")
-    })
-    .await
-}
-
 /// Transfers leadership to the next member five times.
 async fn change_leaders(urls: &[String]) {
     for _ in 0..5 {
-        let leader = leader_of(urls).await;
+        let leader = wait_for_leader(urls, 0).await;
         make_leader(urls, (leader + 1) % urls.len()).await;
         // Let Prometheus scrape each change before the next one.
         tokio::time::sleep(Duration::from_secs(2)).await;
@@ -175,7 +163,7 @@ fn each_alert_fires_on_its_fault() {
     fires("etcdDatabaseQuotaLowSpace", LOW_SPACE);
     fires("etcdExcessiveDatabaseGrowth", GROWTH);
 
-    let leader = runtime.block_on(leader_of(&urls));
+    let leader = runtime.block_on(cluster.leader());
     let disk = HungDisk::under(cluster.server(leader).pid(), Duration::from_millis(1_500));
     let mut kv = runtime.block_on(async { rpc::kv(rpc::channel(&urls[leader], CALL_TIMEOUT)) });
     for _ in 0..6 {
@@ -193,7 +181,7 @@ fn each_alert_fires_on_its_fault() {
     fires("etcdHighCommitDurations", SLOW_COMMITS);
     drop(disk);
 
-    let leader = runtime.block_on(leader_of(&urls));
+    let leader = runtime.block_on(cluster.leader());
     let [slow, other] = [1, 2].map(|step| (leader + step) % urls.len());
     stutter(&mut cluster, slow, || !prometheus.query(SLOW_PEERS).is_empty());
     fires("etcdMemberCommunicationSlow", SLOW_PEERS);

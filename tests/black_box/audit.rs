@@ -11,6 +11,7 @@ use quoin_tests::blocking::{BlockingClient, prefix_request};
 use quoin_tests::cluster::{Cluster, Member};
 use quoin_tests::flood::Flood;
 use quoin_tests::http::{Connection, Request};
+use quoin_tests::member_files::files_under;
 use quoin_tests::metrics::page;
 use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
@@ -25,17 +26,12 @@ const PAUSE: Duration = Duration::from_millis(20);
 fn start(dir: &TempDir, more: &[(&'static str, &str)]) -> (Cluster, String) {
     let path = dir.join("audit.log").display().to_string();
     let settings = [&[("audit-log", path.as_str()), ("bcrypt-cost", "4")], more].concat();
-    let cluster = Cluster::start_with(&programs::subject_etcd(), 1, "audit", &settings);
-    let url = cluster.endpoints().remove(0);
-    (cluster, url)
+    Cluster::alone(&programs::subject_etcd(), "audit", &settings)
 }
 
 /// Concatenates all audit log files, oldest first. Skips a file that is rotated during the read.
 fn read(dir: &TempDir) -> String {
-    let entries = fs::read_dir(dir.path()).expect("a directory");
-    let mut paths: Vec<_> = entries.map(|entry| entry.expect("an entry").path()).collect();
-    paths.sort();
-    paths.iter().filter_map(|path| fs::read_to_string(path).ok()).collect()
+    files_under(dir.path()).iter().filter_map(|path| fs::read_to_string(path).ok()).collect()
 }
 
 /// Returns HTTP requests with the expected fields of their audit records. `c2VjcmV0` is "secret" in
@@ -172,7 +168,7 @@ fn every_entry_point_is_audited_without_secrets() {
         }
         script.token("root").expect("root has logged in").to_owned()
     });
-    cluster.server(0).terminate(PATIENCE).expect("the member exits");
+    cluster.server(0).stop();
     let text = read(&dir);
     for secret in ["secret", "c2VjcmV0", "cm9vdDp", &token] {
         assert!(!text.contains(secret), "{secret} is in {text}");
@@ -256,7 +252,7 @@ fn full_disk_drops_records_but_not_requests() {
     let dir = TempDir::new("audit-files");
     std::os::unix::fs::symlink("/dev/full", dir.join("audit.log")).expect("a link");
     let (mut cluster, url) = start(&dir, &[]);
-    cluster.server(0).wait_log("lost audit log records", PATIENCE).expect("a warning");
+    cluster.wait_log(0, "lost audit log records");
     assert!(page(&url).value("quoin_audit_records_lost_total", &[]) > 0.0);
     let said = load::runtime().block_on(async { Script::new(&url).run("- put a b").await });
     assert!(said.contains("header"), "{said}");
@@ -268,8 +264,7 @@ fn startup_fails_if_audit_log_cannot_be_opened() {
     let mut member = Member::single_member(dir.path(), "one");
     member.settings.push(("audit-log", dir.path().display().to_string()));
     let mut server = Server::spawn(&member.launch(&programs::subject_etcd(), dir.path()));
-    assert_eq!(server.wait_exit(PATIENCE).and_then(|status| status.code()), Some(1));
-    assert!(server.log_text().contains("cannot open --audit-log"), "{}", server.log_tail());
+    server.expect_failure(&["cannot open --audit-log"]);
 }
 
 /// Also prints the audit log's overhead. `SLOW_TESTS=1` runs five rounds, alternating between off

@@ -3,12 +3,12 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::slice::from_ref;
 use std::time::Duration;
 
 use quoin_tests::certificates::CertificateAuthority;
 use quoin_tests::cluster::{Cluster, Member};
-use quoin_tests::ctl::Etcdctl;
+use quoin_tests::install::succeed;
+use quoin_tests::load::runtime;
 use quoin_tests::programs::{self, Version};
 use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
@@ -210,18 +210,12 @@ root disable
 7 root user-list
 ";
 
-fn block_on<T>(future: impl Future<Output = T>) -> T {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.expect("a current-thread runtime can be built").block_on(future)
-}
-
 /// Starts a single member in the subdirectory `name` of `dir`.
 fn start(program: &Path, dir: &TempDir, name: &str, args: &[&str]) -> (Server, Member) {
     let home = dir.join(name);
     std::fs::create_dir(&home).expect("a new directory");
     let member = Member::single_member(&home, "m");
-    let server = Server::start(&member.launch_by_flags(program, &home).args(args));
-    (server.unwrap_or_else(|error| panic!("{name}: {error}")), member)
+    (member.launch_by_flags(program, &home).args(args).start(), member)
 }
 
 /// Creates `root` and `alice`, who may read and write the key `a`, and enables authentication.
@@ -247,7 +241,7 @@ fn users_and_roles_match_etcd() {
     let version = programs::etcd_version(&reference);
     let (_first, expected) = start(&reference, &dir, "reference", &[CHEAP]);
     let (_second, subject) = start(&programs::subject_etcd(), &dir, "subject", &[CHEAP]);
-    block_on(async {
+    runtime().block_on(async {
         let mut expected = Script::new(&expected.client_url);
         let mut subject = Script::new(&subject.client_url);
         let mut different = Vec::new();
@@ -277,7 +271,7 @@ fn token_is_valid_on_every_member() {
     let cluster =
         Cluster::start_with(&programs::subject_etcd(), 3, "tokens", &[("bcrypt-cost", "4")]);
     let urls = cluster.endpoints();
-    block_on(async {
+    runtime().block_on(async {
         let mut first = Script::new(&urls[0]);
         prepare(&mut first).await;
         for round in 0..20 {
@@ -314,14 +308,14 @@ fn users_survive_a_restart() {
     let program = programs::subject_etcd();
     let args = [CHEAP, "--snapshot-count=5"];
     let (mut server, member) = start(&program, &dir, "m", &args);
-    block_on(async {
+    runtime().block_on(async {
         let mut script = Script::new(&member.client_url);
         prepare(&mut script).await;
         script.run("- login alice wonder").await;
         script.run("alice put a 1").await;
         server.kill();
         let launch = member.launch_by_flags(&program, dir.path()).args(&args);
-        let _server = Server::start(&launch).expect("the member restarts");
+        let _server = launch.start();
         let token = script.token("alice").expect("the password is right").to_owned();
         let mut script = Script::new(&member.client_url);
         script.set_token("alice", &token);
@@ -338,7 +332,7 @@ fn users_survive_a_restart() {
 fn leases_expire_with_auth_enabled() {
     let dir = TempDir::new("auth-lease");
     let (_server, member) = start(&programs::subject_etcd(), &dir, "m", &[CHEAP]);
-    block_on(async {
+    runtime().block_on(async {
         let mut script = Script::new(&member.client_url);
         prepare(&mut script).await;
         script.run("- login alice wonder").await;
@@ -359,7 +353,7 @@ fn unused_token_expires() {
     let dir = TempDir::new("auth-ttl");
     let program = programs::subject_etcd();
     let (_server, member) = start(&program, &dir, "m", &[CHEAP, "--auth-token-ttl=5"]);
-    block_on(async {
+    runtime().block_on(async {
         let mut script = Script::new(&member.client_url);
         prepare(&mut script).await;
         script.run("- login alice wonder").await;
@@ -376,7 +370,8 @@ fn unused_token_expires() {
 fn password_hash_uses_the_configured_cost() {
     let dir = TempDir::new("auth-cost");
     let (_server, member) = start(&programs::subject_etcd(), &dir, "m", &["--bcrypt-cost=5"]);
-    block_on(async { Script::new(&member.client_url).run("- user-add alice wonder").await });
+    runtime()
+        .block_on(async { Script::new(&member.client_url).run("- user-add alice wonder").await });
     let wal = member.data_dir.join("member/wal/0000000000000000-0000000000000000.wal");
     let wal = std::fs::read(wal).expect("the log of a new member");
     // The hash prefix `$2a$05$`, base64-encoded as in the log entry.
@@ -385,9 +380,7 @@ fn password_hash_uses_the_configured_cost() {
 }
 
 fn openssl(dir: &Path, args: &str) {
-    let mut command = Command::new("openssl");
-    let output = command.args(args.split(' ')).current_dir(dir).output().expect("openssl");
-    assert!(output.status.success(), "{args}: {}", String::from_utf8_lossy(&output.stderr));
+    succeed(Command::new("openssl").args(args.split(' ')).current_dir(dir));
 }
 
 /// Each server accepts the other's JWTs, for every signing method that both support.
@@ -428,7 +421,7 @@ fn jwt_tokens_interoperate_with_etcd() {
         let args = [CHEAP, &flag];
         let (_first, theirs) = start(&reference, &dir, &format!("etcd-{method}"), &args);
         let (_second, ours) = start(&programs::subject_etcd(), &dir, method, &args);
-        block_on(async {
+        runtime().block_on(async {
             let mut theirs = Script::new(&theirs.client_url);
             let mut ours = Script::new(&ours.client_url);
             for script in [&mut theirs, &mut ours] {
@@ -463,7 +456,7 @@ fn jwt_is_valid_until_its_own_password_changes() {
     let (_server, member) = start(&programs::subject_etcd(), &dir, "m", &[CHEAP, &jwt]);
     let ok = "header";
     let old = "revision of auth store is old";
-    block_on(async {
+    runtime().block_on(async {
         let mut script = Script::new(&member.client_url);
         prepare(&mut script).await;
         for (line, expected) in [
@@ -504,7 +497,7 @@ fn public_key_verifies_tokens_but_cannot_issue_them() {
     let program = programs::subject_etcd();
     let (_first, signs) = start(&program, &dir, "signs", &[CHEAP, &private]);
     let (_second, knows) = start(&program, &dir, "knows", &[CHEAP, &public]);
-    block_on(async {
+    runtime().block_on(async {
         let mut signs = Script::new(&signs.client_url);
         let mut knows = Script::new(&knows.client_url);
         prepare(&mut signs).await;
@@ -541,9 +534,9 @@ fn client_certificate_identifies_the_user() {
         member.settings.push((flag, value));
     }
     let launch = member.launch_by_flags(&programs::subject_etcd(), dir.path());
-    let _server = Server::start(&launch).expect("a member with a certificate");
+    let _server = launch.start();
     let ctl = |name: &str, args: &[&str]| {
-        let tool = Etcdctl::new(&programs::reference_etcdctl(), from_ref(&member.client_url));
+        let tool = member.reference_ctl();
         let files = [
             format!("--cacert={}", authority.path("ca.pem")),
             format!("--cert={}", authority.path(&format!("{name}.pem"))),
@@ -575,7 +568,7 @@ fn client_certificate_identifies_the_user() {
 fn upstream_etcdctl_manages_users() {
     let dir = TempDir::new("auth-ctl");
     let (_server, member) = start(&programs::subject_etcd(), &dir, "m", &[CHEAP]);
-    let tool = Etcdctl::new(&programs::reference_etcdctl(), from_ref(&member.client_url));
+    let tool = member.reference_ctl();
     assert_eq!(tool.ok(&["user", "add", "root:secret"]), "User root created\n");
     tool.ok(&["user", "grant-role", "root", "root"]);
     assert_eq!(tool.ok(&["auth", "enable"]), "Authentication Enabled\n");

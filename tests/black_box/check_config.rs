@@ -123,10 +123,7 @@ fn directories_urls_and_the_password_file_are_checked_in_one_run() {
 fn assert_refused(dir: &Path, member: &Member, config: &str, advice: &str) {
     let launch = member.launch(&programs::subject_etcd(), dir);
     fs::write(dir.join("a.yaml"), config).expect("the directory is writable");
-    let mut refused = Server::spawn(&launch);
-    assert_eq!(refused.wait_exit(START_TIMEOUT).and_then(|status| status.code()), Some(1));
-    let log = refused.log_text();
-    assert!(log.contains("refusing to start an empty member") && log.contains(advice), "{log}");
+    Server::spawn(&launch).expect_failure(&["refusing to start an empty member", advice]);
 }
 
 #[test]
@@ -134,8 +131,8 @@ fn separate_wal_does_not_hide_a_typo() {
     let (dir, etcd) = (TempDir::new("check-wal"), programs::subject_etcd());
     let mut member = Member::single_member(dir.path(), "a");
     member.data_dir = dir.join("data");
-    member.settings.push(("wal-dir", "log".to_owned()));
-    drop(Server::start(&member.launch(&etcd, dir.path())).unwrap());
+    member.set("wal-dir", "log");
+    drop(member.launch(&etcd, dir.path()).start());
     let misspelled = member.yaml().replace("data-dir:", "datadir:");
     assert_refused(dir.path(), &member, &misspelled, "datadir");
     assert_refused(dir.path(), &member, &member.yaml().replace("wal-dir:", "waldir:"), "waldir");
@@ -146,7 +143,7 @@ fn separate_wal_does_not_hide_a_typo() {
     fs::rename(&member.data_dir, dir.join("a.etcd")).unwrap();
     let launch = member.launch(&etcd, dir.path());
     fs::write(dir.join("a.yaml"), &misspelled).unwrap();
-    assert!(Server::start(&launch).unwrap().log_text().contains("restarting local member"));
+    assert!(launch.start().log_text().contains("restarting local member"));
 }
 
 #[test]
@@ -164,10 +161,10 @@ fn ignored_data_dir_fails_only_a_first_start() {
         assert!(!member.data_dir.exists());
     }
     let launch = member.launch(&etcd, dir.path());
-    drop(Server::start(&launch).unwrap());
+    drop(launch.start());
     for (lines, advice) in cases {
         fs::write(dir.join("a.yaml"), format!("{rest}{lines}")).unwrap();
-        assert!(Server::start(&launch).unwrap().log_text().contains(advice));
+        assert!(launch.start().log_text().contains(advice));
     }
 }
 
@@ -184,7 +181,7 @@ fn ignored_request_to_join_is_reported_on_a_first_start() {
         let output = check.output().unwrap();
         assert!(output.status.success());
         assert_eq!(String::from_utf8_lossy(&output.stdout).contains(advice), is_first);
-        let log = Server::start(&launch).unwrap().log_text();
+        let log = launch.start().log_text();
         assert_eq!(log.contains(advice), is_first, "{log}");
         assert_eq!(log.contains("replaces these initial cluster settings"), is_first, "{log}");
     }
@@ -204,9 +201,9 @@ fn misspelled_data_dir_fails_only_a_first_start() {
     assert_eq!(names_in(dir.path()), ["a.1.log", "a.yaml"]);
 
     // The correct key names the default directory, so the typo then finds the same data.
-    drop(Server::start(&member.launch(&etcd, dir.path())).unwrap());
+    drop(member.launch(&etcd, dir.path()).start());
     fs::write(dir.join("a.yaml"), &misspelled).unwrap();
-    let running = Server::start(&launch).unwrap();
+    let running = launch.start();
     assert!(running.log_text().contains(&format!("a.yaml:2: warning: {advice}")));
     let text = assert_check(dir.path(), &member.yaml(), &[]);
     assert!(text.contains("holds a member"), "{text}");

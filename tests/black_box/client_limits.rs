@@ -2,20 +2,13 @@
 
 use std::time::Duration;
 
-use quoin_api::etcdserverpb::WatchCreateRequest;
 use quoin_tests::cluster::Cluster;
 use quoin_tests::http::{Connection, Request};
-use quoin_tests::watch::WatchStream;
+use quoin_tests::watch::{WatchStream, watch_request};
 use quoin_tests::{load, metrics, programs, rpc, wait};
 
 fn start(flag: &'static str, limit: &str) -> (Cluster, String) {
-    let cluster = Cluster::start_with(&programs::subject_etcd(), 1, "limit", &[(flag, limit)]);
-    let url = cluster.endpoints().remove(0);
-    (cluster, url)
-}
-
-fn watcher() -> WatchCreateRequest {
-    WatchCreateRequest { key: "k".into(), ..WatchCreateRequest::default() }
+    Cluster::alone(&programs::subject_etcd(), "limit", &[(flag, limit)])
 }
 
 #[test]
@@ -34,7 +27,7 @@ fn connection_limit_is_configurable() {
 fn rpc_limit_is_configurable() {
     let (_cluster, url) = start("max-client-rpcs", "2");
     load::runtime().block_on(async {
-        let open = || WatchStream::open(rpc::streams(&url), watcher());
+        let open = || WatchStream::open(rpc::streams(&url), watch_request("k"));
         let _open = [open().await.expect("a stream"), open().await.expect("a stream")];
         assert!(open().await.is_err());
         assert_eq!(metrics::page(&url).value("quoin_client_calls_max", &[]) as u64, 2);
@@ -45,11 +38,12 @@ fn rpc_limit_is_configurable() {
 fn watcher_limit_is_configurable() {
     let (_cluster, url) = start("max-watchers-per-stream", "2");
     load::runtime().block_on(async {
-        let mut stream = WatchStream::open(rpc::streams(&url), watcher()).await.expect("a stream");
+        let mut stream =
+            WatchStream::open(rpc::streams(&url), watch_request("k")).await.expect("a stream");
         for expected in ["", "", "etcdserver: too many watchers"] {
             let response = stream.next(Duration::from_secs(20)).await.expect("no error");
             assert_eq!(response.expect("a response").cancel_reason, expected);
-            stream.create(watcher()).await;
+            stream.create(watch_request("k")).await;
         }
     });
 }

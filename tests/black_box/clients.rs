@@ -15,7 +15,6 @@ use quoin_tests::ctl::Etcdctl;
 use quoin_tests::install::{from_conda_forge, from_pypi, go_program, npm, once, online, succeed};
 use quoin_tests::ports::free_port;
 use quoin_tests::programs::{reference_etcd, reference_etcdctl, subject_etcd};
-use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
 
 /// Timeout of one script, in seconds.
@@ -50,9 +49,8 @@ fn check(name: &str, script: &Script) {
         member.settings.push(("cert-file", authority.path("server.pem")));
         member.settings.push(("key-file", authority.path("server.key")));
         // Keep logins fast: each one computes a bcrypt hash.
-        member.settings.push(("bcrypt-cost", "4".to_owned()));
-        let server = Server::start(&member.launch_by_flags(&program, dir.path()));
-        let _server = server.unwrap_or_else(|error| panic!("{error}"));
+        member.set("bcrypt-cost", "4");
+        let _server = member.launch_by_flags(&program, dir.path()).start();
         // tooz does not support authentication, and the Rust script creates its own users.
         if !matches!(name, "tooz" | "etcd-client") {
             add_users(&plain);
@@ -76,7 +74,7 @@ fn check(name: &str, script: &Script) {
 /// authentication.
 fn add_users(url: &str) {
     let etcdctl = Etcdctl::new(&reference_etcdctl(), &[url.to_owned()]);
-    for command in [
+    etcdctl.ok_lines(&[
         "user add root:secret",
         "user grant-role root root",
         "role add app",
@@ -86,9 +84,7 @@ fn add_users(url: &str) {
         "user add app:secret",
         "user grant-role app app",
         "auth enable",
-    ] {
-        etcdctl.ok(&command.split(' ').collect::<Vec<_>>());
-    }
+    ]);
 }
 
 fn python_script(name: &str) -> Script {

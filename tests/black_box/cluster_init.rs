@@ -1,12 +1,12 @@
 //! Tests `etcdutl cluster init`, `etcdutl tls` and `etcdutl recover` on running members.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use quoin_tests::ctl::{Etcdctl, Outcome};
+use quoin_tests::member_files::contents;
 use quoin_tests::ports::free_port;
 use quoin_tests::programs;
 use quoin_tests::server::{Launch, START_TIMEOUT, Server};
@@ -101,20 +101,6 @@ impl Site {
     fn read(&self, path: &str) -> String {
         fs::read_to_string(self.dir.join(path)).expect("the file exists")
     }
-}
-
-/// Returns the contents of every file below `dir`.
-fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let mut files = BTreeMap::new();
-    for entry in fs::read_dir(dir).expect("the directory exists") {
-        let path = entry.expect("the directory is readable").path();
-        if path.is_dir() {
-            files.append(&mut contents(&path));
-        } else {
-            files.insert(path.clone(), fs::read(&path).expect("the file is readable"));
-        }
-    }
-    files
 }
 
 #[test]
@@ -246,7 +232,7 @@ fn one_member_recovers_from_a_lost_quorum() {
 
     // An old member that reaches the recovered one reports the conflict.
     let mut old = site.spawn(1);
-    old.wait_log("another node has another history", START_TIMEOUT).unwrap();
+    old.expect_log("another node has another history");
     assert_eq!(ctl("member list").lines().count(), 1);
     assert_eq!(ctl("get key"), "key\nvalue\n");
 }

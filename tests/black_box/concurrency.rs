@@ -13,6 +13,7 @@ use quoin_api::v3electionpb::{
 use quoin_api::v3lockpb::{LockRequest, UnlockRequest};
 use quoin_tests::cluster::Cluster;
 use quoin_tests::ctl::Etcdctl;
+use quoin_tests::load::runtime;
 use quoin_tests::users::Script;
 use quoin_tests::{programs, rpc, wait};
 use rustix::process::Signal;
@@ -26,10 +27,9 @@ const LONGEST: Duration = Duration::from_secs(90);
 const BLOCKED_AFTER: Duration = Duration::from_millis(300);
 
 fn run<T>(work: impl Future<Output = T>) -> T {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let work =
         async { tokio::time::timeout(LONGEST, work).await.expect("the test completes in time") };
-    runtime.expect("a current-thread runtime can be built").block_on(work)
+    runtime().block_on(work)
 }
 
 /// Clients of one member, with a transcript of their responses.

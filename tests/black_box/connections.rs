@@ -6,63 +6,42 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use prost::Message as _;
-use quoin_api::etcdserverpb::{PutRequest, PutResponse, RangeRequest};
-use quoin_tests::cluster::Member;
+use quoin_api::etcdserverpb::{PutResponse, RangeRequest};
+use quoin_tests::blocking::{BlockingClient, put_request};
+use quoin_tests::cluster::Cluster;
 use quoin_tests::frames::{
     DATA, END_STREAM, Frame, GOAWAY, HEADERS, PING, RST_STREAM, RawConnection, SETTINGS, Sent,
-    UnfinishedCalls,
+    UnfinishedCalls, framed,
 };
-use quoin_tests::programs;
-use quoin_tests::rpc;
-use quoin_tests::server::Server;
-use quoin_tests::temp_dir::TempDir;
 use quoin_tests::wait;
+use quoin_tests::{metrics, programs};
 
 const SOON: Duration = wait::DEADLINE;
 
-fn start(program: &Path, dir: &TempDir, role: &str, settings: &[(&'static str, &str)]) -> Running {
-    let home = dir.join(role);
-    std::fs::create_dir(&home).expect("a new directory");
-    let mut member = Member::single_member(&home, role);
-    member.settings = settings.iter().map(|(key, value)| (*key, (*value).to_owned())).collect();
-    let server = Server::start(&member.launch(program, &home));
-    let server = server.unwrap_or_else(|error| panic!("{role}: {error}"));
-    Running { server, url: member.client_url }
+fn start(program: &Path, settings: &[(&'static str, &str)]) -> Running {
+    let (cluster, url) = Cluster::alone(program, "connections", settings);
+    Running { cluster, url }
 }
 
 struct Running {
-    server: Server,
+    cluster: Cluster,
     url: String,
 }
 
 impl Running {
-    fn resident_bytes(&self) -> usize {
-        let path = format!("/proc/{}/statm", self.server.pid().as_raw_nonzero());
-        let text = std::fs::read_to_string(path).expect("the server is running");
-        let pages = text.split(' ').nth(1).and_then(|pages| pages.parse::<usize>().ok());
-        pages.expect("a number of pages") * 4096
+    fn resident_bytes(&mut self) -> u64 {
+        self.cluster.server(0).status_field("VmRSS:") << 10
     }
 
     fn metric(&self, name: &str) -> f64 {
-        let (_, page) = rpc::http_get(&self.url, "/metrics");
-        let line = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-        line.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("no {name}"))
+        metrics::page(&self.url).value(name, &[])
     }
 
     /// Sends a put on a new connection and returns its latency.
     fn put(&self) -> Duration {
-        self.put_value(b"v".to_vec())
-    }
-
-    fn put_value(&self, value: Vec<u8>) -> Duration {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        runtime.expect("a current-thread runtime can be built").block_on(async {
-            let began = Instant::now();
-            let mut kv = rpc::kv(rpc::channel(&self.url, SOON));
-            let put = PutRequest { key: "k".into(), value: value.into(), ..PutRequest::default() };
-            kv.put(put).await.expect("a put");
-            began.elapsed()
-        })
+        let began = Instant::now();
+        BlockingClient::new(&self.url).put("k", b"v").expect("a put");
+        began.elapsed()
     }
 }
 
@@ -95,9 +74,8 @@ fn ping_to_death(url: &str) -> (u32, String) {
 /// `ENHANCE_YOUR_CALM`, as in etcd.
 #[test]
 fn excessive_pings_get_the_same_goaway_as_in_etcd() {
-    let dir = TempDir::new("pings");
-    let subject = start(&programs::subject_etcd(), &dir, "subject", &[]);
-    let reference = start(&programs::reference_etcd(), &dir, "reference", &[]);
+    let subject = start(&programs::subject_etcd(), &[]);
+    let reference = start(&programs::reference_etcd(), &[]);
     let (ours, theirs) = (ping_to_death(&subject.url), ping_to_death(&reference.url));
     assert_eq!(ours, theirs);
     assert_eq!(ours, (0xb, "too_many_pings".to_owned()));
@@ -111,9 +89,8 @@ fn unfinished_requests_hold_a_bounded_amount_of_memory() {
     const CALLS: u32 = 300;
     const MESSAGE_BYTES: u32 = 2_400_000;
     let part = vec![7; MESSAGE_BYTES as usize];
-    let dir = TempDir::new("unfinished");
     let settings = [("max-request-bytes", "3000000")];
-    let subject = start(&programs::subject_etcd(), &dir, "subject", &settings);
+    let mut subject = start(&programs::subject_etcd(), &settings);
     subject.put();
     let before = subject.resident_bytes();
 
@@ -132,11 +109,7 @@ fn unfinished_requests_hold_a_bounded_amount_of_memory() {
     assert!(subject.metric("quoin_unfinished_requests_bytes") > 0.0);
     assert!(subject.metric("quoin_unfinished_requests_refused_total") > 0.0);
     drop(calls);
-    wait::until_value(
-        "the memory is freed",
-        || subject.metric("quoin_unfinished_requests_bytes"),
-        |bytes| *bytes == 0.0,
-    );
+    wait::until("the memory is freed", || subject.metric("quoin_unfinished_requests_bytes") == 0.0);
 }
 
 /// A client keeps its flow-control windows closed and requests the same large value repeatedly.
@@ -145,14 +118,11 @@ fn unfinished_requests_hold_a_bounded_amount_of_memory() {
 fn unread_responses_hold_a_bounded_amount_of_memory() {
     const CONNECTIONS: usize = 4;
     const CALLS: u32 = 500;
-    let dir = TempDir::new("untaken");
-    let subject = start(&programs::subject_etcd(), &dir, "subject", &[]);
-    subject.put_value(vec![7; 900_000]);
+    let mut subject = start(&programs::subject_etcd(), &[]);
+    BlockingClient::new(&subject.url).put("k", &vec![7; 900_000]).expect("a put");
     let before = subject.resident_bytes();
     let request = RangeRequest { key: "k".into(), serializable: true, ..RangeRequest::default() };
-    let request = request.encode_to_vec();
-    let length = u32::try_from(request.len()).expect("a short request").to_be_bytes();
-    let message = [&[0], &length[..], &request].concat();
+    let message = request.encode_to_vec();
 
     let ask = |_| {
         let mut connection = RawConnection::open(&subject.url);
@@ -160,11 +130,9 @@ fn unread_responses_hold_a_bounded_amount_of_memory() {
             .send(&Frame::new(SETTINGS, 0, &[0, 4, 0, 0, 0, 0]))
             .expect("the write fits in the socket buffer");
         for stream in (1..).step_by(2).take(CALLS as usize) {
-            let message = Frame { flags: END_STREAM, ..Frame::new(DATA, stream, &message) };
-            connection
-                .send(&Frame::call(stream, "/etcdserverpb.KV/Range"))
-                .expect("the server reads");
-            connection.send(&message).expect("the server reads");
+            let head = Frame::call(stream, "/etcdserverpb.KV/Range");
+            connection.send(&head).expect("the server reads");
+            connection.send(&Frame::request(stream, &message)).expect("the server reads");
         }
         // HEADERS frames are not subject to flow control, so they still arrive.
         let mut answered = 0;
@@ -189,8 +157,7 @@ fn open_rpcs_are_bounded_across_connections() {
     const OPENED: u32 = 110_000;
     /// Three quarters of the RPC permits; the rest are reserved for clients with few RPCs.
     const TAKEN: u32 = 98_304;
-    let dir = TempDir::new("open-calls");
-    let subject = start(&programs::subject_etcd(), &dir, "subject", &[]);
+    let mut subject = start(&programs::subject_etcd(), &[]);
     let before = subject.resident_bytes();
     let mut calls = UnfinishedCalls::open(&subject.url);
     for _ in 0..OPENED {
@@ -205,11 +172,7 @@ fn open_rpcs_are_bounded_across_connections() {
     assert_eq!(subject.metric("quoin_client_calls"), f64::from(TAKEN));
     println!("{:?} for a put of another client", subject.put());
     drop(calls);
-    wait::until_value(
-        "the RPCs are released",
-        || subject.metric("quoin_client_calls"),
-        |calls| *calls == 0.0,
-    );
+    wait::until("the RPCs are released", || subject.metric("quoin_client_calls") == 0.0);
 }
 
 /// Most clients send an RPC's headers, message and END_STREAM together, which takes the fast path
@@ -217,13 +180,9 @@ fn open_rpcs_are_bounded_across_connections() {
 /// must release its permit immediately, instead of waiting for its message.
 #[test]
 fn put_succeeds_however_its_frames_are_split() {
-    let dir = TempDir::new("frames");
-    let running = start(&programs::subject_etcd(), &dir, "subject", &[]);
+    let running = start(&programs::subject_etcd(), &[]);
     let mut connection = RawConnection::open(&running.url);
-    let put = PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() };
-    let put = put.encode_to_vec();
-    let length = u32::try_from(put.len()).expect("a short message").to_be_bytes();
-    let message = [&[0][..], &length, &put].concat();
+    let message = framed(&put_request("k", "v").encode_to_vec());
     let (first, second) = message.split_at(7);
     let data = |bytes: &[u8], flags| Frame { flags, ..Frame::new(DATA, 0, bytes) };
     let parts: [Vec<Vec<Frame>>; 6] = [
@@ -268,8 +227,7 @@ fn put_succeeds_however_its_frames_are_split() {
 
 #[test]
 fn connections_with_no_or_partial_preface_are_closed() {
-    let dir = TempDir::new("silent");
-    let subject = start(&programs::subject_etcd(), &dir, "subject", &[]);
+    let subject = start(&programs::subject_etcd(), &[]);
     let openings: [&[u8]; 4] = [b"", b"PR", b"PRI * HTTP/2.0\r\n\r\n", b"GET / HT"];
     let mut connections: Vec<RawConnection> = Vec::new();
     for opening in openings {
@@ -298,8 +256,7 @@ fn connections_with_no_or_partial_preface_are_closed() {
 /// that read nothing can cost 1,030 threads and 700 MB.
 #[test]
 fn metrics_requests_use_a_bounded_number_of_threads() {
-    let dir = TempDir::new("pages");
-    let ours = start(&programs::subject_etcd(), &dir, "ours", &[]);
+    let mut ours = start(&programs::subject_etcd(), &[]);
     let address = ours.url.strip_prefix("http://").expect("an http:// URL");
     let requests = "GET /metrics HTTP/1.1\r\nHost: h\r\n\r\n".repeat(100);
     let clients: Vec<TcpStream> = (0..100)
@@ -310,7 +267,7 @@ fn metrics_requests_use_a_bounded_number_of_threads() {
         })
         .collect();
     ours.put();
-    let tasks = format!("/proc/{}/task", ours.server.pid().as_raw_nonzero());
+    let tasks = format!("/proc/{}/task", ours.cluster.server(0).pid().as_raw_nonzero());
     let threads = std::fs::read_dir(tasks).expect("the server runs").count();
     assert!(threads < 50, "{threads} threads for {} clients", clients.len());
 }

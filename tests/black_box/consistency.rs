@@ -13,11 +13,13 @@ use quoin_api::etcdserverpb::{
     AlarmRequest, CompactionRequest, DefragmentRequest, DeleteRangeRequest, HashKvRequest,
     HashRequest, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest,
     LeaseTimeToLiveRequest, MemberListRequest, MoveLeaderRequest, PutRequest, RangeRequest,
-    RequestOp, SnapshotRequest, StatusRequest, TxnRequest, WatchCreateRequest, WatchRequest,
+    SnapshotRequest, StatusRequest, TxnRequest, WatchCreateRequest, WatchRequest,
 };
 use quoin_api::healthpb::HealthCheckRequest;
 use quoin_api::healthpb::health_client::HealthClient;
+use quoin_tests::blocking::txn_of;
 use quoin_tests::cluster::Cluster;
+use quoin_tests::load::runtime;
 use quoin_tests::programs::{self, etcd_version, reference_etcd, subject_etcd};
 use quoin_tests::rpc;
 use quoin_tests::wait;
@@ -56,11 +58,6 @@ fn put() -> PutRequest {
     PutRequest { key: "perhaps".into(), value: "lost".into(), ..Default::default() }
 }
 
-fn txn(operations: impl IntoIterator<Item = Operation>) -> TxnRequest {
-    let operation = |request| RequestOp { request: Some(request) };
-    TxnRequest { success: operations.into_iter().map(operation).collect(), ..Default::default() }
-}
-
 fn kv_calls(channel: &Channel, minor: u32) -> Calls {
     let client = || rpc::kv(channel.clone());
     let ranged = |serializable| {
@@ -86,16 +83,16 @@ fn kv_calls(channel: &Channel, minor: u32) -> Calls {
         ("put", Quorum, answered(async move { putting.put(put()).await })),
         ("delete", Quorum, answered(async move { deleting.delete_range(delete).await })),
         ("compact", Quorum, answered(async move { compacting.compact(compact).await })),
-        ("txn that writes", Quorum, tried(txn([Operation::RequestPut(put())]))),
-        ("txn that reads", Quorum, tried(txn([Operation::RequestRange(range(false))]))),
-        ("serializable txn", Itself, tried(txn([Operation::RequestRange(range(true))]))),
+        ("txn that writes", Quorum, tried(txn_of([Operation::RequestPut(put())]))),
+        ("txn that reads", Quorum, tried(txn_of([Operation::RequestRange(range(false))]))),
+        ("serializable txn", Itself, tried(txn_of([Operation::RequestRange(range(true))]))),
         (
             "txn that reads both ways",
             Quorum,
-            tried(txn([true, false].map(|it| Operation::RequestRange(range(it))))),
+            tried(txn_of([true, false].map(|it| Operation::RequestRange(range(it))))),
         ),
-        ("txn inside a txn", Quorum, tried(txn([Operation::RequestTxn(txn([]))]))),
-        ("txn without operations", Itself, tried(txn([]))),
+        ("txn inside a txn", Quorum, tried(txn_of([Operation::RequestTxn(txn_of([]))]))),
+        ("txn without operations", Itself, tried(txn_of([]))),
     ];
     if minor >= 7 {
         calls.push(("range stream", Quorum, streamed(false)));
@@ -216,11 +213,6 @@ fn assert_as_in_the_table(program: &Path, when: &str, asked: Vec<(&'static str, 
     }
 }
 
-fn runtime() -> tokio::runtime::Runtime {
-    let mut builder = tokio::runtime::Builder::new_current_thread();
-    builder.enable_all().build().expect("a current-thread runtime can be built")
-}
-
 /// Suspends one member while the others make progress, then resumes it in isolation and checks
 /// which RPCs it serves. `leads_at_first` selects the leader instead of a follower.
 fn check(program: &Path, leads_at_first: bool) {
@@ -229,15 +221,7 @@ fn check(program: &Path, leads_at_first: bool) {
     let urls = cluster.endpoints();
     let runtime = runtime();
     let _guard = runtime.enter();
-    let status = |url: &String| {
-        let mut client = rpc::maintenance(rpc::channel(url, wait::DEADLINE));
-        runtime.block_on(async { client.status(StatusRequest {}).await }).expect("a status")
-    };
-    let statuses: Vec<_> = urls.iter().map(|url| status(url).into_inner()).collect();
-    let leads = |at: &usize| {
-        statuses[*at].header.as_ref().map(|header| header.member_id) == Some(statuses[*at].leader)
-    };
-    let leader = (0..3).find(leads).expect("the cluster has a leader");
+    let leader = runtime.block_on(cluster.leader());
     let lagging = if leads_at_first { leader } else { (leader + 1) % 3 };
     let others = [(lagging + 1) % 3, (lagging + 2) % 3];
     let write = |at: usize, value: &'static str| {

@@ -60,7 +60,7 @@ impl Tool {
     fn start(dir: &Path, flags: &[&str]) -> Self {
         let launch = Launch::new(&programs::subject_etcdctl(), dir, "console");
         let mut process = Server::spawn(&launch.args(&["console"]).args(flags));
-        process.wait_log("#secret=", START_TIMEOUT).unwrap_or_else(|error| panic!("{error}"));
+        process.expect_log("#secret=");
         let link = process.log_text().lines().last().expect("the link").to_owned();
         Self { link, _process: process }
     }
@@ -102,10 +102,9 @@ impl SecureMember {
         let authority = CertificateAuthority::new(&dir.join("ca"));
         authority.sign("server", "IP:127.0.0.1");
         let mut member = Member::single_member(dir.path(), "m1");
-        member.client_url = member.client_url.replace("http://", "https://");
+        member.secure_clients(&authority, "server");
         let launch = member.launch_by_flags(&programs::subject_etcd(), dir.path());
-        let launch = launch.args(&["--cert-file=ca/server.pem", "--key-file=ca/server.key"]);
-        let server = Server::start(&launch.args(flags)).unwrap_or_else(|error| panic!("{error}"));
+        let server = launch.args(flags).start();
         Self { url: member.client_url, authority, _server: server, dir }
     }
 
@@ -117,9 +116,7 @@ impl SecureMember {
 
 fn enable_auth(etcdctl: &Etcdctl) {
     etcdctl.ok(&["put", "a", "value"]);
-    etcdctl.ok(&["user", "add", "root:pw"]);
-    etcdctl.ok(&["user", "grant-role", "root", "root"]);
-    etcdctl.ok(&["auth", "enable"]);
+    etcdctl.enable_auth("pw");
 }
 
 #[test]

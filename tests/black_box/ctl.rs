@@ -535,8 +535,10 @@ fn command_waits_for_its_full_timeout_without_a_quorum() {
     let mut cluster = Cluster::start(&programs::subject_etcd(), 2, "ctl-quorum");
     let endpoints = cluster.endpoints();
     cluster.kill(1);
-    let waited = cluster.server(0).wait_log("lost leader", COMMAND_TIMEOUT);
-    waited.unwrap_or_else(|error| panic!("{error}"));
+    cluster
+        .server(0)
+        .wait_log("lost leader", COMMAND_TIMEOUT)
+        .unwrap_or_else(|error| panic!("{error}"));
     for program in [programs::subject_etcdctl(), programs::reference_etcdctl()] {
         let began = Instant::now();
         let ctl = Etcdctl::new(&program, &endpoints[..1]);

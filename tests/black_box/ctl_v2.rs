@@ -14,7 +14,6 @@ use quoin_tests::ports::free_port;
 use quoin_tests::programs;
 use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
-use quoin_tests::wait;
 
 /// One command line and its stdin. `''` denotes an empty argument, `~` a space, and `ENDPOINT` the
 /// server's URL.
@@ -382,8 +381,7 @@ impl Side {
         // The tools wait one second for a response, and a sync on a busy disk can take longer.
         let settings = ["enable-v2", "unsafe-no-fsync"].map(|it| (it, "true".to_owned())).to_vec();
         let member = Member { settings, ..twin.twin(&home) };
-        let server = Server::start(&member.launch(server, &home));
-        let server = server.unwrap_or_else(|error| panic!("{role}: {error}"));
+        let server = member.launch(server, &home).start();
         let endpoint = member.client_url;
         let ctl = v2(tool).env("ETCDCTL_ENDPOINTS", &endpoint);
         Self { ctl, endpoint, _server: server }
@@ -545,8 +543,7 @@ fn leaderless_reads_succeed_and_other_commands_fail_as_upstream() {
     let ctl = v2(&programs::subject_etcdctl()).env("ETCDCTL_ENDPOINTS", &url);
     assert_eq!(ctl.ok(&["set", "/ts/test/name", "ts1"]), "ts1\n");
     cluster.kill(1);
-    let lost = cluster.server(0).wait_log("lost leader", wait::DEADLINE);
-    lost.expect("the remaining member loses its leader");
+    cluster.wait_log(0, "lost leader");
     let lines = [
         "get /ts/test/name",
         "get -q /ts/test/name",

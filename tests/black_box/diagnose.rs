@@ -2,21 +2,18 @@
 //! even if a member never responds.
 
 use std::process::Command;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
-use quoin_api::etcdserverpb::{PutRequest, WatchCreateRequest};
+use quoin_tests::background::Background;
+use quoin_tests::blocking::put_request;
 use quoin_tests::certificates::CertificateAuthority;
 use quoin_tests::cluster::{Cluster, Member, leader_known_to};
 use quoin_tests::ctl::{COMMAND_TIMEOUT, Etcdctl};
 use quoin_tests::hung_disk::HungDisk;
 use quoin_tests::metrics::page;
-use quoin_tests::server::Server;
 use quoin_tests::small_disk::{MIB, SmallDisk};
 use quoin_tests::temp_dir::TempDir;
-use quoin_tests::watch::WatchStream;
+use quoin_tests::watch::{WatchStream, watch_request};
 use quoin_tests::{links, load, programs, rpc, wait};
 use rustix::process::Signal;
 use serde_json::Value;
@@ -55,47 +52,24 @@ fn check_healthy(endpoints: &[String]) {
     assert!(report.contains("\"gaps\": []"), "{report}");
 }
 
-/// Clients that write continuously until dropped.
-struct Writers {
-    stop: Arc<AtomicBool>,
-    thread: Option<JoinHandle<()>>,
-}
-
-impl Writers {
-    fn start(url: &str, clients: usize) -> Self {
-        let stop = Arc::new(AtomicBool::new(false));
-        let (url, stopped) = (url.to_owned(), Arc::clone(&stop));
-        let thread = std::thread::spawn(move || {
-            load::runtime().block_on(async {
-                let channel = rpc::channel(&url, CALL_TIMEOUT);
-                let clients = (0..clients).map(|number| {
-                    let (mut kv, stopped) = (rpc::kv(channel.clone()), Arc::clone(&stopped));
-                    let key = format!("/hot/{number}");
-                    let put = PutRequest { key: key.into(), ..PutRequest::default() };
-                    tokio::spawn(async move {
-                        while !stopped.load(Ordering::Relaxed) {
-                            // A disk may hang for longer than the request timeout.
-                            if let Err(status) = kv.put(put.clone()).await {
-                                assert_eq!(status.message(), "etcdserver: request timed out");
-                            }
-                        }
-                    })
-                });
-                for client in clients.collect::<Vec<_>>() {
-                    client.await.expect("a client does not panic");
+/// Starts clients that write continuously.
+fn start_writers(url: &str, clients: usize) -> Background<()> {
+    let url = url.to_owned();
+    Background::spawn_async(async move |running| {
+        let channel = rpc::channel(&url, CALL_TIMEOUT);
+        let write = |number| {
+            let (mut kv, running) = (rpc::kv(channel.clone()), running.clone());
+            async move {
+                while running.is_on() {
+                    // A disk may hang for longer than the request timeout.
+                    if let Err(status) = kv.put(put_request(format!("/hot/{number}"), "")).await {
+                        assert_eq!(status.message(), "etcdserver: request timed out");
+                    }
                 }
-            });
-        });
-        Self { stop, thread: Some(thread) }
-    }
-}
-
-impl Drop for Writers {
-    fn drop(&mut self) {
-        self.stop.store(true, Ordering::Relaxed);
-        let ended = self.thread.take().map(JoinHandle::join);
-        assert!(std::thread::panicking() || ended.is_none_or(|ended| ended.is_ok()));
-    }
+            }
+        };
+        tokio::task::JoinSet::from_iter((0..clients).map(write)).join_all().await;
+    })
 }
 
 #[test]
@@ -154,10 +128,10 @@ fn reports_large_values_and_hot_keys() {
     assert!(!text.contains("bob") && !text.contains("hush"), "{text}");
 
     tool.ok(&["del", "/secrets/bob"]);
-    let writers = Writers::start(&urls[0], 16);
+    let writers = start_writers(&urls[0], 16);
     let report = check(&urls, &[], &["hot-prefix"]);
     assert!(report.contains("most writes go to /hot/"), "{report}");
-    drop(writers);
+    writers.stop();
 }
 
 #[test]
@@ -167,13 +141,13 @@ fn reports_slow_and_hung_disks() {
     // The hung disk outlasts the command, so the diagnosis cannot wait for it.
     for sync in [Duration::from_millis(150), 2 * COMMAND_TIMEOUT] {
         let disk = HungDisk::under(cluster.server(0).pid(), sync);
-        let writers = Writers::start(&urls[0], 1);
+        let writers = start_writers(&urls[0], 1);
         wait::until("a write is pending", || {
             page(&urls[0]).value("etcd_server_proposals_pending", &[]) >= 1.0
         });
         check(&urls, &[], &["slow-disk"]);
         drop(disk);
-        drop(writers);
+        writers.stop();
     }
 }
 
@@ -182,8 +156,7 @@ fn reports_disk_filled_by_another_process() {
     let disk = SmallDisk::new(300 * MIB);
     let dir = TempDir::new("diagnose-full");
     let member = Member::single_member(disk.path(), "m1");
-    let server = Server::start(&member.launch_by_flags(&programs::subject_etcd(), dir.path()));
-    let _server = server.unwrap_or_else(|error| panic!("{error}"));
+    let _server = member.launch_by_flags(&programs::subject_etcd(), dir.path()).start();
     let urls = [member.client_url];
     check_healthy(&urls);
 
@@ -275,7 +248,7 @@ fn reports_clock_skew() {
     cluster.kill(2);
     let launch = cluster.members[2].launch(&etcd, cluster.dir()).env("LD_PRELOAD", library.trim());
     let launch = launch.env("FAKETIME", "+30").env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
-    let _ahead = Server::start(&launch).unwrap_or_else(|error| panic!("{error}"));
+    let _ahead = launch.start();
     let report = check(&cluster.endpoints(), &[], &["clock-skew"]);
     assert!(report.contains("the clock of m3 is at least"), "{report}");
 }
@@ -285,11 +258,10 @@ fn reports_watcher_that_does_not_read() {
     let cluster = Cluster::start(&programs::subject_etcd(), 1, "diagnose-watcher");
     let (urls, runtime) = (cluster.endpoints(), load::runtime());
     let _unread = runtime.block_on(async {
-        let request = WatchCreateRequest { key: "key".into(), ..WatchCreateRequest::default() };
-        let unread = WatchStream::open(rpc::streams(&urls[0]), request).await.expect("a watch");
+        let unread =
+            WatchStream::open(rpc::streams(&urls[0]), watch_request("key")).await.expect("a watch");
         let mut kv = rpc::kv(rpc::channel(&urls[0], CALL_TIMEOUT));
-        let value = vec![0; 256 << 10].into();
-        let put = PutRequest { key: "key".into(), value, ..PutRequest::default() };
+        let put = put_request("key", vec![0; 256 << 10]);
         // 32 MiB, which is more than the buffers of the connection and of the stream hold.
         for _ in 0..128 {
             kv.put(put.clone()).await.expect("a put");
@@ -310,13 +282,8 @@ fn reports_expiring_and_expired_certificates() {
         ("ended", &["certificate-expired", "member-unreachable"]),
     ] {
         let mut member = Member::single_member(dir.path(), name);
-        member.client_url = member.client_url.replace("http://", "https://");
-        member.settings = vec![
-            ("cert-file", authority.path(&format!("{name}.pem"))),
-            ("key-file", authority.path(&format!("{name}.key"))),
-        ];
-        let server = Server::start(&member.launch_by_flags(&programs::subject_etcd(), dir.path()));
-        let _server = server.unwrap_or_else(|error| panic!("{error}"));
+        member.secure_clients(&authority, name);
+        let _server = member.launch_by_flags(&programs::subject_etcd(), dir.path()).start();
         let trusted = format!("--cacert={}", authority.path("ca.pem"));
         check(&[member.client_url], &[&trusted], expected);
     }

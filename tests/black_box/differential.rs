@@ -12,6 +12,7 @@ use quoin_api::etcdserverpb::{HashKvRequest, WatchCreateRequest};
 use quoin_tests::cluster::Member;
 use quoin_tests::compare::{Reply, Request, Session, Verdict, judge};
 use quoin_tests::generate::Generator;
+use quoin_tests::load::runtime;
 use quoin_tests::programs::{self, Version};
 use quoin_tests::rng::Rng;
 use quoin_tests::rpc;
@@ -52,7 +53,7 @@ fn random_requests_match_the_previous_etcd() {
 /// Both servers use the same name and advertised peer URL, so that even the cluster and member IDs
 /// in the headers are equal.
 fn compare_with(reference: &Path) {
-    let requests = number_of_requests();
+    let requests = programs::repetitions("DIFFERENTIAL_REQUESTS", 5_000, 5_000) as u64;
     let seed = Rng::seed_of_run("differential");
     let version = programs::etcd_version(reference);
     let dir = TempDir::new("differential");
@@ -63,8 +64,7 @@ fn compare_with(reference: &Path) {
     let files = ["--snapshot-count=100", "--memory-budget-bytes=0"];
     let subject = programs::subject_etcd();
     let (mut process, subject) = start(&subject, &member, &dir, "subject", &files);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.expect("a current-thread runtime can be built");
+    let runtime = runtime();
     let started = Instant::now();
     let mut run = runtime.block_on(async {
         let reference = connect(&reference);
@@ -89,13 +89,6 @@ fn compare_with(reference: &Path) {
     assert!(run.events > 0 || requests < HASH_INTERVAL, "no watcher received an event");
 }
 
-fn number_of_requests() -> u64 {
-    match std::env::var("DIFFERENTIAL_REQUESTS") {
-        Ok(text) => text.parse().unwrap_or_else(|_| panic!("DIFFERENTIAL_REQUESTS={text:?}")),
-        Err(_) => 5_000,
-    }
-}
-
 fn start(
     program: &Path,
     twin: &Member,
@@ -105,8 +98,7 @@ fn start(
 ) -> (Server, String) {
     let home = dir.join(role);
     let member = twin.twin(&home);
-    let server = Server::start(&member.launch(program, &home).args(args));
-    (server.unwrap_or_else(|error| panic!("{role}: {error}")), member.client_url)
+    (member.launch(program, &home).args(args).start(), member.client_url)
 }
 
 fn connect(url: &str) -> Session {

@@ -12,12 +12,11 @@ mod terminal;
 use std::path::Path;
 use std::process::Command;
 
+use quoin_tests::install::printed;
 use quoin_tests::links::isolated;
 
 /// Runs a script that must succeed, and returns its standard output.
 fn bash(dir: &Path, script: &str) -> String {
     let mut bash = Command::new("bash");
-    let output = bash.args(["-euo", "pipefail", "-c", script]).current_dir(dir).output().unwrap();
-    assert!(output.status.success(), "{script}\n{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8_lossy(&output.stdout).into_owned()
+    printed(bash.args(["-euo", "pipefail", "-c", script]).current_dir(dir))
 }

@@ -60,8 +60,7 @@ fn starting_member_queries_peers_concurrently_and_serves_its_port() {
     assert!(answer.text().contains("starting"), "{}", answer.text());
     // Once the requests fail, the member starts without its peers.
     drop((questions, silent));
-    let waited = cluster.server(0).wait_log("starting local member", PATIENCE);
-    waited.unwrap_or_else(|error| panic!("{error}"));
+    cluster.wait_log(0, "starting local member");
     let answer = first_answer(&own, "/version");
     assert_eq!(answer.head.status, 200, "{}", answer.text());
 }
@@ -74,7 +73,7 @@ fn first_election_is_fast_forwarded_once_peers_connect() {
         cluster.kill(position);
     }
     cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
-    let logs = (0..SIZE).map(|position| cluster.server(position).log_text());
+    let logs = (0..SIZE).map(|position| cluster.log(position));
     let lines: Vec<String> = logs
         .flat_map(|log| log.lines().map(str::to_owned).collect::<Vec<_>>())
         .filter(|line| line.contains(HASTENED))
@@ -116,11 +115,9 @@ fn ready_member_knows_its_versions() {
         assert_eq!(versions["etcdcluster"], *expected, "{versions}");
         assert_eq!(versions["storage"], *expected, "{versions}");
         let file = dir.join("backup").display().to_string();
-        let endpoints = [member.client_url.clone()];
-        Etcdctl::new(&programs::subject_etcdctl(), &endpoints).ok(&["snapshot", "save", &file]);
+        member.ctl().ok(&["snapshot", "save", &file]);
         let tool = Etcdctl::bare(&programs::subject_etcdutl());
-        let status = tool.ok(&["snapshot", "status", &file, "-w", "json"]);
-        let status: Value = serde_json::from_str(&status).expect("JSON");
+        let status = tool.json(&["snapshot", "status", &file, "-w", "json"]);
         assert_eq!(status["version"], *expected, "{status}");
     }
 }

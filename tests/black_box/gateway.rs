@@ -8,13 +8,12 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quoin_tests::certificates::CertificateAuthority;
-use quoin_tests::cluster::Member;
+use quoin_tests::cluster::Cluster;
 use quoin_tests::http;
 use quoin_tests::http::{Connection, RESPONSE_TIMEOUT, Request, Response};
 use quoin_tests::ports::free_port;
 use quoin_tests::programs::{reference_etcd, subject_etcd};
 use quoin_tests::rng::Rng;
-use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
 use quoin_tests::wait;
 use serde_json::Value;
@@ -26,20 +25,13 @@ const REQUESTS: usize = 600;
 struct SingleMember {
     url: String,
     connection: Connection,
-    _server: Server,
-    _dir: TempDir,
+    _cluster: Cluster,
 }
 
 impl SingleMember {
     fn start(program: &std::path::Path, settings: &[(&'static str, &str)]) -> Self {
-        let dir = TempDir::new("gateway");
-        let mut member = Member::single_member(dir.path(), "m");
-        let settings = settings.iter().map(|&(name, value)| (name, value.to_owned()));
-        member.settings.extend(settings);
-        let launch = member.launch_by_flags(program, dir.path());
-        let server = Server::start(&launch).unwrap_or_else(|error| panic!("{error}"));
-        let connection = Connection::new(&member.client_url);
-        Self { url: member.client_url, connection, _server: server, _dir: dir }
+        let (_cluster, url) = Cluster::alone_by_flags(program, "gateway", settings);
+        Self { connection: Connection::new(&url), url, _cluster }
     }
 
     fn send(&mut self, request: &Request) -> Response {

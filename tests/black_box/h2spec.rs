@@ -2,11 +2,9 @@
 
 use std::process::Command;
 
-use quoin_tests::cluster::Member;
+use quoin_tests::cluster::Cluster;
 use quoin_tests::programs::{h2spec, subject_etcd};
 use quoin_tests::rpc::http_get;
-use quoin_tests::server::Server;
-use quoin_tests::temp_dir::TempDir;
 
 /// The path that h2spec requests.
 const PATH: &str = "/metrics";
@@ -16,16 +14,13 @@ const FIRST_WINDOW_BYTES: usize = 65_535;
 
 #[test]
 fn client_port_passes_h2spec() {
-    let dir = TempDir::new("h2spec");
-    let mut member = Member::single_member(dir.path(), "h2spec");
     // One case opens one stream more than the server allows, so keep the limit small.
-    member.settings = vec![("max-concurrent-streams", "100".to_owned())];
-    let server = Server::start(&member.launch(&subject_etcd(), dir.path()));
-    let _server = server.unwrap_or_else(|error| panic!("{error}"));
-    let (_, response) = http_get(&member.client_url, PATH);
+    let settings = [("max-concurrent-streams", "100")];
+    let (_cluster, url) = Cluster::alone(&subject_etcd(), "h2spec", &settings);
+    let (_, response) = http_get(&url, PATH);
     assert!(response.len() > FIRST_WINDOW_BYTES, "{PATH} has only {} bytes", response.len());
 
-    let (_, port) = member.client_url.rsplit_once(':').expect("an address with a port");
+    let (_, port) = url.rsplit_once(':').expect("an address with a port");
     let mut command = Command::new(h2spec());
     command.args(["--strict", "--timeout", "10", "--port", port, "--path", PATH]);
     let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));

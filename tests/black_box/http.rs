@@ -4,11 +4,9 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use quoin_tests::cluster::Member;
+use quoin_tests::cluster::Cluster;
 use quoin_tests::http::{Connection, Framing, Request, websocket};
 use quoin_tests::programs::{reference_etcd, subject_etcd};
-use quoin_tests::server::Server;
-use quoin_tests::temp_dir::TempDir;
 use quoin_tests::wait;
 
 const PATHS: [&str; 22] = [
@@ -80,20 +78,11 @@ fn ask(
     NormalizedResponse { status, headers: headers.collect(), body }
 }
 
-/// Starts a server with extra flags. Returns the server, its client URL and its directory.
-fn start(program: &std::path::Path, settings: &[&str]) -> (Server, String, TempDir) {
-    let dir = TempDir::new("http");
-    let member = Member::single_member(dir.path(), "m");
-    let launch = member.launch_by_flags(program, dir.path()).args(settings);
-    let server = Server::start(&launch).unwrap_or_else(|error| panic!("{error}"));
-    (server, member.client_url, dir)
-}
-
 /// Errors must carry `X-Content-Type-Options: nosniff`, or a browser might execute input that they
 /// quote. Probes and monitors rely on `/livez`, `/readyz` and `/debug/vars`.
 #[test]
 fn every_method_and_path_matches_etcd() {
-    let (_server, url, _dir) = start(&subject_etcd(), &[]);
+    let (_server, url) = Cluster::alone_by_flags(&subject_etcd(), "http", &[]);
     let get = |path: &str| ask(&url, "GET", path, "h", &[]);
     let refused = ask(&url, "POST", "/health", "h", &[]);
     assert_eq!(refused.status, "HTTP/1.1 405 Method Not Allowed");
@@ -107,7 +96,7 @@ fn every_method_and_path_matches_etcd() {
     let gzip = ask(&url, "GET", "/metrics", "h", &[("Accept-Encoding", "br, gzip;q=0.5")]);
     assert_eq!(gzip.headers.get("content-encoding").map(String::as_str), Some("gzip"));
 
-    let (_reference, reference_url, _reference_dir) = start(&reference_etcd(), &[]);
+    let (_reference, reference_url) = Cluster::alone_by_flags(&reference_etcd(), "http", &[]);
     for path in PATHS {
         for method in METHODS {
             let mut expected = ask(&reference_url, method, path, "h", &[]);
@@ -128,8 +117,8 @@ fn every_method_and_path_matches_etcd() {
 /// resolves to a member's address reads the member's responses.
 #[test]
 fn only_listed_hosts_and_origins_are_allowed() {
-    let settings = ["--cors=http://a:1", "--host-whitelist=h,::1"];
-    let (_server, url, _dir) = start(&subject_etcd(), &settings);
+    let settings = [("cors", "http://a:1"), ("host-whitelist", "h,::1")];
+    let (_server, url) = Cluster::alone_by_flags(&subject_etcd(), "http", &settings);
     let status = |host: &str| ask(&url, "GET", "/version", host, &[]).status;
     assert_eq!(status("h:2379"), "HTTP/1.1 200 OK");
     assert_eq!(status("evil"), "HTTP/1.1 421 Misdirected Request");
@@ -140,7 +129,7 @@ fn only_listed_hosts_and_origins_are_allowed() {
     assert_eq!(origin("http://a:1").as_deref(), Some("http://a:1"));
     assert_eq!(origin("http://b:1"), None);
 
-    let (_reference, reference_url, _reference_dir) = start(&reference_etcd(), &settings);
+    let (_reference, reference_url) = Cluster::alone_by_flags(&reference_etcd(), "http", &settings);
     let hosts =
         ["h", "h:2379", "H", "evil", "evil:2379", "[::1]", "[::1]:2379", "::1", "h:1:2", ""];
     for host in hosts {
@@ -160,7 +149,8 @@ fn only_listed_hosts_and_origins_are_allowed() {
 /// also reject the write itself.
 #[test]
 fn cross_origin_writes_are_rejected() {
-    let (_server, url, _dir) = start(&subject_etcd(), &["--cors=http://a:1"]);
+    let (_server, url) =
+        Cluster::alone_by_flags(&subject_etcd(), "http", &[("cors", "http://a:1")]);
     // Omit `Sec-WebSocket-Key`, so that an allowed upgrade also closes immediately.
     let upgrade = [("Connection", "Upgrade"), ("Upgrade", "websocket")];
     for (method, path, headers) in [
@@ -183,7 +173,8 @@ fn cross_origin_writes_are_rejected() {
 /// A proxy has rewritten `Host`, so only `Sec-Fetch-Site` shows that the origin is the same.
 #[test]
 fn same_origin_websocket_works_behind_a_proxy() {
-    let (_server, url, _dir) = start(&subject_etcd(), &["--cors=http://a:1"]);
+    let (_server, url) =
+        Cluster::alone_by_flags(&subject_etcd(), "http", &[("cors", "http://a:1")]);
     let request = Request::new("GET", "/v3/kv/put")
         .header("Connection", "Upgrade")
         .header("Origin", "https://proxy")

@@ -5,10 +5,8 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::Path;
 
-use quoin_tests::cluster::Member;
+use quoin_tests::cluster::Cluster;
 use quoin_tests::programs::{reference_v2_etcd, subject_etcd};
-use quoin_tests::server::{Launch, Server};
-use quoin_tests::temp_dir::TempDir;
 use quoin_tests::wait;
 
 /// Raw requests. Each is followed by `LAST`, so the response also shows how the server delimited
@@ -69,14 +67,8 @@ const LAST: &str = "GET /v2/keys/last HTTP/1.1\r\nHost: x\r\nConnection: close\r
 const OWN: [&str; 5] =
     ["Date:", "X-Etcd-Index:", "X-Raft-Index:", "X-Raft-Term:", "X-Etcd-Cluster-Id:"];
 
-fn start(program: &Path, dir: &TempDir, role: &str) -> (Server, String) {
-    let home = dir.join(role);
-    std::fs::create_dir(&home).expect("a new directory");
-    let mut member = Member::single_member(&home, role);
-    member.settings = vec![("enable-v2", "true".to_owned())];
-    let launch: Launch = member.launch(program, &home);
-    let server = Server::start(&launch).unwrap_or_else(|error| panic!("{role}: {error}"));
-    (server, member.client_url)
+fn start(program: &Path) -> (Cluster, String) {
+    Cluster::alone(program, "http1", &[("enable-v2", "true")])
 }
 
 /// Sends `request` and `LAST`. Returns the normalized lines received until the server closes the
@@ -110,9 +102,8 @@ fn exchange(url: &str, request: &str) -> Vec<String> {
 /// front of the server has to parse requests the same way as the server.
 #[test]
 fn raw_requests_match_etcd() {
-    let dir = TempDir::new("http1");
-    let (_reference, reference_url) = start(&reference_v2_etcd(), &dir, "reference");
-    let (_ours, url) = start(&subject_etcd(), &dir, "ours");
+    let (_reference, reference_url) = start(&reference_v2_etcd());
+    let (_ours, url) = start(&subject_etcd());
     for request in REQUESTS {
         let expected = exchange(&reference_url, request);
         assert_eq!(exchange(&url, request), expected, "{request:?}");
@@ -123,8 +114,7 @@ fn raw_requests_match_etcd() {
 /// must not be able to tell which path served them.
 #[test]
 fn fast_path_response_matches_slow_path() {
-    let dir = TempDir::new("http1-usual");
-    let (_ours, url) = start(&subject_etcd(), &dir, "ours");
+    let (_ours, url) = start(&subject_etcd());
     let long = "v".repeat(3_000);
     let put = |key: &str, kind: &str, value: &str| {
         let length = "value=".len() + value.len();

@@ -1,6 +1,7 @@
 //! Tests a leader whose disk hangs indefinitely without an error, as network and worn-out disks do.
 
-use quoin_api::etcdserverpb::{HashKvRequest, PutRequest, RangeRequest};
+use quoin_api::etcdserverpb::{HashKvRequest, RangeRequest};
+use quoin_tests::blocking::{all_keys, put_request};
 use quoin_tests::cluster::{Cluster, leader_known_to};
 use quoin_tests::hung_disk::HungDisk;
 use quoin_tests::{programs, rpc, wait};
@@ -57,22 +58,20 @@ async fn leader_with_hung_disk_is_replaced_and_rejoins_as_follower() {
     let leaders = [leader_known_to(&urls, old).await, leader_known_to(&urls, survivor).await];
     assert_eq!(leaders[0], leaders[1], "the old leader follows the new one");
     assert_ne!(leaders[0], Some(old));
-    let log = cluster.server(old).log_text();
+    let log = cluster.log(old);
     let warning = log.lines().find(|line| line.contains("slow fdatasync"));
     assert!(warning.is_some_and(|line| line.contains(r#""election-timeout":"#)), "{log}");
 }
 
 async fn put(url: &str, key: &str) -> Result<(), Status> {
     let mut kv = rpc::kv(rpc::channel(url, wait::DEADLINE));
-    let (key, value) = (key.to_owned().into(), "v".into());
-    kv.put(PutRequest { key, value, ..PutRequest::default() }).await.map(drop)
+    kv.put(put_request(key, "v")).await.map(drop)
 }
 
 /// Returns the subset of `keys` that the member does not have.
 async fn missing<'a>(url: &str, keys: &'a [String]) -> Result<Vec<&'a str>, Status> {
     let mut kv = rpc::kv(rpc::channel(url, wait::DEADLINE));
-    let (key, range_end) = (b"\0".as_slice().into(), b"\0".as_slice().into());
-    let all = RangeRequest { key, range_end, keys_only: true, ..RangeRequest::default() };
+    let all = RangeRequest { keys_only: true, ..all_keys() };
     let found = kv.range(all).await?.into_inner().kvs;
     let is_missing = |key: &&str| !found.iter().any(|kv| kv.key == key.as_bytes());
     Ok(keys.iter().map(String::as_str).filter(is_missing).collect())

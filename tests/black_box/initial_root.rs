@@ -5,17 +5,12 @@ use std::process::Command;
 use std::time::Instant;
 
 use quoin_tests::cluster::{Cluster, Member};
-use quoin_tests::ctl::Etcdctl;
-use quoin_tests::programs::{subject_etcd, subject_etcdctl};
+use quoin_tests::programs::subject_etcd;
 use quoin_tests::server::{START_TIMEOUT, Server};
 use quoin_tests::temp_dir::TempDir;
 
 const SETTING: &str = "initial-root-password-file";
 const MARKER: &str = "member/initial-auth-pending";
-
-fn ctl(member: &Member) -> Etcdctl {
-    Etcdctl::new(&subject_etcdctl(), std::slice::from_ref(&member.client_url))
-}
 
 /// Gives `member` the setting, with the file `NAME.password` next to its data directory.
 fn set_password(member: &mut Member, content: &str) {
@@ -25,7 +20,7 @@ fn set_password(member: &mut Member, content: &str) {
 }
 
 fn start(member: &Member, dir: &TempDir) -> Server {
-    Server::start(&member.launch(&subject_etcd(), dir.path())).expect("the member starts")
+    member.launch(&subject_etcd(), dir.path()).start()
 }
 
 #[test]
@@ -37,23 +32,23 @@ fn racing_members_enable_authentication_once() {
     }
     // The first member opens its port while it waits for a quorum, and holds this write.
     cluster.spawn(0);
-    let early = ctl(&cluster.members[0]);
+    let early = cluster.ctl(0);
     let early = std::thread::spawn(move || {
         early.run(&["--dial-timeout=30s", "--command-timeout=30s", "put", "early", "x"])
     });
     cluster.start_all().unwrap();
     assert_ne!(early.join().unwrap().code, 0);
     for member in &cluster.members {
-        assert!(ctl(member).run(&["put", "k", "v"]).stderr.contains("user name is empty"));
+        assert!(member.ctl().run(&["put", "k", "v"]).stderr.contains("user name is empty"));
     }
-    let client = ctl(&cluster.members[0]);
+    let client = cluster.ctl(0);
     let logins = ["m1", "m2", "m3"].map(|name| format!("--user=root:secret-{name}"));
     let valid: Vec<&String> =
         logins.iter().filter(|login| client.run(&[login, "get", "k"]).code == 0).collect();
     assert_eq!(valid.len(), 1);
     assert!(client.ok(&[valid[0], "auth", "status"]).contains("AuthRevision: 4"));
     assert_eq!(client.ok(&[valid[0], "get", "--prefix", ""]), "");
-    let logs: String = (0..3).map(|position| cluster.server(position).log_text()).collect();
+    let logs: String = (0..3).map(|position| cluster.log(position)).collect();
     assert_eq!(logs.matches("initial password of another member").count(), 2);
     assert!(!logs.contains("secret-m"));
 }
@@ -76,7 +71,7 @@ fn killed_member_completes_the_setup_without_the_file() {
     cluster.kill(2);
     fs::remove_file(cluster.dir().join("m3.password")).unwrap();
     cluster.start_all().unwrap();
-    let status = ctl(&cluster.members[2]).ok(&["--user=root:pw", "auth", "status"]);
+    let status = cluster.ctl(2).ok(&["--user=root:pw", "auth", "status"]);
     assert!(status.contains("Status: true") && status.contains("AuthRevision: 4"), "{status}");
 }
 
@@ -86,16 +81,16 @@ fn setting_does_nothing_after_the_first_start() {
     let mut member = Member::single_member(dir.path(), "a");
     set_password(&mut member, "pw\n");
     let server = start(&member, &dir);
-    ctl(&member).ok(&["--user=root:pw", "auth", "disable"]);
+    member.ctl().ok(&["--user=root:pw", "auth", "disable"]);
     drop(server);
     fs::remove_file(dir.join("a.password")).unwrap();
     let server = start(&member, &dir);
-    ctl(&member).ok(&["put", "k", "v"]);
+    member.ctl().ok(&["put", "k", "v"]);
     drop(server);
     // A member that crashed during the setup, and returns after the operator's change.
     fs::write(member.data_dir.join(MARKER), "").unwrap();
     let _server = start(&member, &dir);
-    ctl(&member).ok(&["put", "k", "v"]);
+    member.ctl().ok(&["put", "k", "v"]);
     assert!(!member.data_dir.join(MARKER).exists());
 }
 
@@ -107,12 +102,12 @@ fn existing_data_and_joining_members_stay_without_authentication() {
     set_password(&mut first, "pw");
     let _first = start(&first, &dir);
     let mut second = Member::single_member(dir.path(), "b");
-    ctl(&first).ok(&["member", "add", "b", "--learner", "--peer-urls", &second.peer_url]);
+    first.ctl().ok(&["member", "add", "b", "--learner", "--peer-urls", &second.peer_url]);
     second.initial_cluster = format!("{},{}", first.initial_cluster, second.initial_cluster);
-    second.settings.push(("initial-cluster-state", "existing".to_owned()));
+    second.set("initial-cluster-state", "existing");
     set_password(&mut second, "pw");
     let _second = start(&second, &dir);
-    assert_eq!(ctl(&first).ok(&["user", "list"]), "");
+    assert_eq!(first.ctl().ok(&["user", "list"]), "");
 }
 
 #[test]
@@ -122,7 +117,7 @@ fn explicit_v2_api_is_reported_as_unprotected() {
     set_password(&mut member, "pw");
     let warning = "the root password does not protect v2 keys";
     assert!(!start(&member, &dir).log_text().contains(warning));
-    member.settings.push(("enable-v2", "true".to_owned()));
+    member.set("enable-v2", "true");
     assert!(start(&member, &dir).log_text().contains(warning));
     let mut check = Command::new(subject_etcd());
     let output = check.args(["--check-config", "--config-file"]).arg(dir.join("a.yaml")).output();
@@ -135,7 +130,6 @@ fn empty_password_fails_before_anything_is_created() {
     let mut member = Member::single_member(dir.path(), "a");
     set_password(&mut member, "\n");
     let mut server = Server::spawn(&member.launch(&subject_etcd(), dir.path()));
-    assert_eq!(server.wait_exit(START_TIMEOUT).and_then(|status| status.code()), Some(1));
-    assert!(server.log_text().contains("a.password: the password is empty"));
+    server.expect_failure(&["a.password: the password is empty"]);
     assert!(!member.data_dir.exists());
 }

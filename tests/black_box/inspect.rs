@@ -8,10 +8,9 @@ use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use quoin_api::etcdserverpb::request_op::Request;
-use quoin_api::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 use quoin_api::quoinpb::UsageRequest;
 use quoin_api::quoinpb::inspect_client::InspectClient;
+use quoin_tests::blocking::put_all;
 use quoin_tests::cluster::Cluster;
 use quoin_tests::ctl::{COMMAND_TIMEOUT, Etcdctl};
 use quoin_tests::load::runtime;
@@ -26,25 +25,16 @@ const WRITERS: u64 = 16;
 /// Number of output lines that fill the first screen of a terminal.
 const SCREEN_LINES: usize = 24;
 
-fn tool(cluster: &Cluster) -> Etcdctl {
-    Etcdctl::new(&subject_etcdctl(), &cluster.endpoints())
-}
-
 /// Writes `key(n)` for every `n` below `count`, with values of 0 to 31 bytes.
 fn fill(cluster: &Cluster, count: u64, key: impl Fn(u64) -> String + Copy + Send + 'static) {
-    let put = move |number| {
-        let (key, value) = (key(number).into(), vec![b'v'; number as usize % 32].into());
-        let put = PutRequest { key, value, ..PutRequest::default() };
-        RequestOp { request: Some(Request::RequestPut(put)) }
-    };
+    let pair = move |number| (key(number), vec![b'v'; number as usize % 32]);
     runtime().block_on(async {
         let mut writers = tokio::task::JoinSet::new();
         for writer in 0..WRITERS {
             let mut kv = rpc::kv(rpc::channel(&cluster.endpoints()[0], COMMAND_TIMEOUT));
             writers.spawn(async move {
                 for first in (writer * BATCH..count).step_by((WRITERS * BATCH) as usize) {
-                    let success = (first..count.min(first + BATCH)).map(put).collect();
-                    let txn = TxnRequest { success, ..TxnRequest::default() };
+                    let txn = put_all((first..count.min(first + BATCH)).map(pair));
                     kv.txn(txn).await.expect("the transaction succeeds");
                 }
             });
@@ -65,11 +55,11 @@ fn server_side_du_matches_a_scan_of_etcd() {
         let cluster = Cluster::start(&program, 1, "du");
         fill(&cluster, 5000, |number| format!("/d/{}/{number}", number % 2500));
         for key in ["/", "/d", "/d/", "/d//x", "/d/7", "e::f:::g", "e::h"] {
-            tool(&cluster).ok(&["put", key, &"v".repeat(200)]);
+            cluster.ctl_all().ok(&["put", key, &"v".repeat(200)]);
         }
         cluster
     });
-    let [ours, theirs] = clusters.each_ref().map(tool);
+    let [ours, theirs] = clusters.each_ref().map(Cluster::ctl_all);
     // RPCs alternate between quoin and etcd, as in a cluster that is migrating from etcd.
     let mixed =
         Etcdctl::new(&subject_etcdctl(), &clusters.each_ref().map(Cluster::endpoints).concat());
@@ -86,7 +76,7 @@ fn server_side_du_matches_a_scan_of_etcd() {
 #[test]
 fn history_is_counted_until_it_is_compacted() {
     let cluster = Cluster::start(&subject_etcd(), 1, "du-history");
-    let ctl = tool(&cluster);
+    let ctl = cluster.ctl_all();
     ctl.ok(&["put", "a/k", "12345"]);
     ctl.ok(&["del", "a/k"]);
     ctl.ok(&["put", "b/k", "1"]);
@@ -100,7 +90,7 @@ fn history_is_counted_until_it_is_compacted() {
 #[test]
 fn users_see_only_what_they_may_read() {
     let cluster = Cluster::start(&subject_etcd(), 1, "du-auth");
-    let run = |line: &str| tool(&cluster).run(&line.split(' ').collect::<Vec<_>>());
+    let run = |line: &str| cluster.ctl_all().line(line);
     for line in ["put a/k 1", "put b/k 1", "put c/k 1"] {
         assert_eq!(run(line).code, 0);
     }
@@ -147,7 +137,7 @@ fn watchers_are_summed_across_endpoints() {
         let launch = launch.args(&["--endpoints", &urls[member], "watch"]);
         Server::spawn(&launch.args(&range.split(' ').collect::<Vec<_>>()))
     });
-    let ctl = tool(&cluster);
+    let ctl = cluster.ctl_all();
     wait::until_value(
         "all watchers are shown",
         || ctl.ok(&["top", "--watched"]),

@@ -3,18 +3,16 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
-use quoin_api::etcdserverpb::{PutRequest, RangeRequest};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use quoin_api::etcdserverpb::RangeRequest;
 use quoin_api::mvccpb::KeyValue;
-use quoin_tests::cluster::Member;
+use quoin_tests::blocking::BlockingClient;
+use quoin_tests::cluster::Cluster;
 use quoin_tests::ctl::Etcdctl;
-use quoin_tests::install::go_program;
-use quoin_tests::load::runtime;
+use quoin_tests::install::{go_program, printed};
 use quoin_tests::programs;
-use quoin_tests::rpc::{self, Kv};
-use quoin_tests::server::Server;
-use quoin_tests::temp_dir::TempDir;
 
 /// The magic prefix of protobuf-encoded built-in kinds.
 const MAGIC: &[u8] = b"k8s\0";
@@ -30,9 +28,7 @@ struct Sample {
 /// Builds and runs the Go helper that wraps Kubernetes' encoder, and returns its output.
 fn kubernetes(mode: &str) -> String {
     let program = go_program("kubernetes-values", ".");
-    let output = Command::new(program).arg(mode).output().expect("the helper runs");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).expect("UTF-8 output")
+    printed(Command::new(program).arg(mode))
 }
 
 fn samples() -> Vec<Sample> {
@@ -40,58 +36,20 @@ fn samples() -> Vec<Sample> {
         let mut words = line.splitn(4, ' ').map(str::to_owned);
         let mut word = || words.next().expect("four words");
         let (api_version, kind, stored, json) = (word(), word(), word(), word());
-        Sample { api_version, kind, stored: base64(&stored), json }
+        Sample { api_version, kind, stored: STANDARD.decode(&stored).expect("base64"), json }
     };
     kubernetes("values").lines().map(sample).collect()
 }
 
-fn base64(text: &str) -> Vec<u8> {
-    let digit = |byte: &u8| match byte {
-        b'A'..=b'Z' => byte - b'A',
-        b'a'..=b'z' => byte - b'a' + 26,
-        b'0'..=b'9' => byte - b'0' + 52,
-        b'+' => 62,
-        _ => 63,
-    };
-    let digits: Vec<u8> = text.trim_end_matches('=').as_bytes().iter().map(digit).collect();
-    let bytes = digits.chunks(4).flat_map(|chunk| {
-        let bits = chunk.iter().fold(0, |bits, digit| bits << 6 | u32::from(*digit));
-        let bits = bits << (6 * (4 - chunk.len()));
-        bits.to_be_bytes()[1..chunk.len()].to_vec()
-    });
-    bytes.collect()
+fn start() -> (Cluster, Etcdctl, BlockingClient) {
+    let cluster = Cluster::start(&programs::subject_etcd(), 1, "kubernetes-values");
+    let (ctl, store) = (cluster.ctl(0), cluster.members[0].client());
+    (cluster, ctl, store)
 }
 
-struct Store {
-    kv: Kv,
-    runtime: tokio::runtime::Runtime,
-}
-
-impl Store {
-    fn put(&mut self, key: &str, value: &[u8]) {
-        let (key, value) = (key.to_owned().into(), value.to_vec().into());
-        let put = self.kv.put(PutRequest { key, value, ..PutRequest::default() });
-        self.runtime.block_on(put).expect("the put succeeds");
-    }
-
-    fn get(&mut self, key: &str) -> KeyValue {
-        let request = RangeRequest { key: key.to_owned().into(), ..RangeRequest::default() };
-        let response = self.runtime.block_on(self.kv.range(request)).expect("the server is up");
-        response.into_inner().kvs.pop().expect("the key exists")
-    }
-}
-
-fn start(dir: &TempDir) -> (Server, Etcdctl, Store) {
-    let member = Member::single_member(dir.path(), "m1");
-    let server = Server::start(&member.launch(&programs::subject_etcd(), dir.path()));
-    let server = server.unwrap_or_else(|error| panic!("{error}"));
-    let url = std::slice::from_ref(&member.client_url);
-    let ctl = Etcdctl::new(&programs::subject_etcdctl(), url);
-    let runtime = runtime();
-    let entered = runtime.enter();
-    let kv = rpc::kv(rpc::channel(&member.client_url, Duration::from_secs(30)));
-    drop(entered);
-    (server, ctl, Store { kv, runtime })
+fn get(store: &BlockingClient, key: &str) -> KeyValue {
+    let request = RangeRequest { key: key.to_owned().into(), ..RangeRequest::default() };
+    store.range(request).expect("the server is up").kvs.pop().expect("the key exists")
 }
 
 /// The field table in `crates/clients/kubernetes` is generated. If this test fails, regenerate it
@@ -106,11 +64,10 @@ fn field_table_is_up_to_date() {
 
 #[test]
 fn json_output_matches_kubernetes_for_every_kind() {
-    let dir = TempDir::new("kubernetes-get");
-    let (_server, ctl, mut store) = start(&dir);
+    let (_cluster, ctl, store) = start();
     let samples = samples();
     for (number, sample) in samples.iter().enumerate() {
-        store.put(&format!("/registry/{number:04}"), &sample.stored);
+        store.put(&format!("/registry/{number:04}"), &sample.stored).expect("a put");
     }
     let shown = ctl.ok(&["get", "--prefix", "/registry/", "-o", "json"]);
     assert_eq!(shown.lines().count(), samples.len());
@@ -123,8 +80,7 @@ fn json_output_matches_kubernetes_for_every_kind() {
 /// of the same kind, so that no byte can be copied from the old value.
 #[test]
 fn every_stable_kind_is_written_back_byte_for_byte() {
-    let dir = TempDir::new("kubernetes-edit");
-    let (_server, ctl, mut store) = start(&dir);
+    let (cluster, ctl, store) = start();
     let mut kinds = 0;
     // The second sample of each kind has every field set.
     for Sample { api_version, kind, stored, .. } in samples().iter().skip(1).step_by(2) {
@@ -132,19 +88,19 @@ fn every_stable_kind_is_written_back_byte_for_byte() {
             continue;
         }
         kinds += 1;
-        store.put("whole", stored);
-        let revision = store.get("whole").mod_revision;
+        store.put("whole", stored).expect("a put");
+        let revision = get(&store, "whole").mod_revision;
         let unchanged = ctl.clone().env("EDITOR", "true").ok(&["edit", "whole"]);
         assert_eq!(unchanged, "whole was not changed\n");
-        assert_eq!(store.get("whole").mod_revision, revision, "{api_version} {kind}");
+        assert_eq!(get(&store, "whole").mod_revision, revision, "{api_version} {kind}");
 
         let types_end = MAGIC.len() + 2 + usize::from(stored[MAGIC.len() + 1]);
-        store.put("empty", &stored[..types_end]);
-        let file = dir.join("object.yaml");
+        store.put("empty", &stored[..types_end]).expect("a put");
+        let file = cluster.dir().join("object.yaml");
         std::fs::write(&file, ctl.ok(&["get", "whole", "-o", "yaml"])).expect("a file");
         let editor = format!("cp {}", file.display());
         assert_eq!(ctl.clone().env("EDITOR", &editor).ok(&["edit", "empty"]), "OK\n");
-        let written = store.get("empty").value;
+        let written = get(&store, "empty").value;
         assert!(written == *stored, "{api_version} {kind}\n{stored:?}\n{written:?}");
     }
     assert!(kinds >= 40, "only {kinds} kinds");
@@ -154,17 +110,18 @@ fn every_stable_kind_is_written_back_byte_for_byte() {
 /// decoded.
 #[test]
 fn custom_resources_and_encrypted_values() {
-    let dir = TempDir::new("kubernetes-other");
-    let (_server, ctl, mut store) = start(&dir);
-    store.put("widget", b"{\"apiVersion\":\"x/v1\",\"kind\":\"Widget\",\"spec\":{\"size\":3}}\n");
+    let (_cluster, ctl, store) = start();
+    store
+        .put("widget", b"{\"apiVersion\":\"x/v1\",\"kind\":\"Widget\",\"spec\":{\"size\":3}}\n")
+        .expect("a put");
     let yaml = "apiVersion: x/v1\nkind: Widget\nspec:\n  size: 3\n";
     assert_eq!(ctl.ok(&["get", "widget", "-o", "yaml"]), yaml);
     let edited = ctl.clone().env("EDITOR", "sed -i s/3/4/").ok(&["edit", "widget"]);
     assert_eq!(edited, "OK\n");
     let expected = "{\"apiVersion\":\"x/v1\",\"kind\":\"Widget\",\"spec\":{\"size\":4}}\n";
-    assert_eq!(store.get("widget").value, expected);
+    assert_eq!(get(&store, "widget").value, expected);
 
-    store.put("secret", b"k8s:enc:aescbc:v1:key1:\x01\x02\xff");
+    store.put("secret", b"k8s:enc:aescbc:v1:key1:\x01\x02\xff").expect("a put");
     for args in [&["get", "secret", "-o", "json"][..], &["edit", "secret"]] {
         let outcome = ctl.run(args);
         assert_eq!((outcome.code, outcome.stdout.as_str()), (1, ""), "{outcome:?}");
@@ -175,9 +132,8 @@ fn custom_resources_and_encrypted_values() {
 /// Another client writes the key while the editor is open.
 #[test]
 fn edit_does_not_overwrite_a_concurrent_write() {
-    let dir = TempDir::new("kubernetes-conflict");
-    let (_server, ctl, mut store) = start(&dir);
-    store.put("a", b"old");
+    let (_cluster, ctl, store) = start();
+    store.put("a", b"old").expect("a put");
     let url = ctl.ok(&["endpoint", "status"]);
     let url = url.split(',').next().expect("the endpoint comes first");
     let put = format!("{} --endpoints={url} put a newer", programs::subject_etcdctl().display());
@@ -189,5 +145,5 @@ fn edit_does_not_overwrite_a_concurrent_write() {
     let file = outcome.stderr.trim().rsplit(' ').next().expect("the file is named last");
     assert_eq!(std::fs::read(file).expect("the edited text is kept"), b"mine");
     std::fs::remove_file(file).expect("the file exists");
-    assert_eq!(store.get("a").value, "newer");
+    assert_eq!(get(&store, "a").value, "newer");
 }

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use quoin_api::etcdserverpb::request_op::Request as Operation;
 use quoin_api::etcdserverpb::response_op::Response;
-use quoin_api::etcdserverpb::{DeleteRangeRequest, RequestOp, TxnRequest};
+use quoin_api::etcdserverpb::{DeleteRangeRequest, TxnRequest};
 use quoin_api::mvccpb::KeyValue;
-use quoin_tests::blocking::{BlockingClient, prefix_request};
+use quoin_tests::blocking::{BlockingClient, prefix_request, txn_of};
 use quoin_tests::cluster::Cluster;
 use quoin_tests::http::{self, Request};
 use quoin_tests::{load, programs, rpc};
@@ -32,8 +32,7 @@ fn kv(url: &str) -> rpc::Kv {
 }
 
 fn repeated_list(count: usize) -> TxnRequest {
-    let list = RequestOp { request: Some(Operation::RequestRange(prefix_request("k"))) };
-    TxnRequest { success: vec![list; count], ..TxnRequest::default() }
+    txn_of(vec![Operation::RequestRange(prefix_request("k")); count])
 }
 
 fn check_pairs(pairs: &[KeyValue]) {

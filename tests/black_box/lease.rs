@@ -11,12 +11,13 @@ use quoin_api::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, PutRequest, RangeRequest,
 };
+use quoin_tests::blocking::{get_request, put_request};
 use quoin_tests::cluster::{Cluster, make_leader, wait_for_leader};
+use quoin_tests::load::runtime;
 use quoin_tests::programs;
 use quoin_tests::rpc;
 use quoin_tests::wait;
 use rustix::process::Signal;
-use tokio::runtime::Runtime;
 use tonic::codegen::tokio_stream::{self, StreamExt as _};
 use tonic::{Request, Status};
 
@@ -25,11 +26,6 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for events that should happen promptly, such as an election or an expiry.
 const SOON: Duration = wait::DEADLINE;
 
-fn runtime() -> Runtime {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.expect("a single-threaded runtime")
-}
-
 async fn grant(url: &str, id: i64, ttl: i64) -> Result<(i64, i64), Status> {
     let mut lease = rpc::lease(rpc::channel(url, CALL_TIMEOUT));
     let granted = lease.lease_grant(LeaseGrantRequest { ttl, id }).await?.into_inner();
@@ -37,20 +33,14 @@ async fn grant(url: &str, id: i64, ttl: i64) -> Result<(i64, i64), Status> {
 }
 
 async fn put(url: &str, key: &str, lease: i64) -> Result<i64, Status> {
-    let key = key.to_owned().into_bytes().into();
-    let put = PutRequest { key, lease, ..PutRequest::default() };
+    let put = PutRequest { lease, ..put_request(key, "") };
     let answer = rpc::kv(rpc::channel(url, CALL_TIMEOUT)).put(put).await?.into_inner();
     Ok(answer.header.map_or(0, |header| header.revision))
 }
 
 /// Returns the number of keys from `first` onward, and the revision of the read.
 async fn keys(url: &str, first: &str) -> Result<(i64, i64), Status> {
-    let range = RangeRequest {
-        key: first.to_owned().into_bytes().into(),
-        range_end: vec![0].into(),
-        count_only: true,
-        ..RangeRequest::default()
-    };
+    let range = RangeRequest { range_end: "\0".into(), count_only: true, ..get_request(first) };
     let answer = rpc::kv(rpc::channel(url, CALL_TIMEOUT)).range(range).await?.into_inner();
     Ok((answer.count, answer.header.map_or(0, |header| header.revision)))
 }
@@ -283,8 +273,7 @@ fn mass_expiry_does_not_block_puts() {
                 for id in (1..=LEASES).filter(|id| id % 50 == first) {
                     let request = LeaseGrantRequest { ttl: 8, id };
                     lease.lease_grant(request).await.expect("a grant");
-                    let key = format!("leased/{id}").into_bytes().into();
-                    let put = PutRequest { key, lease: id, ..PutRequest::default() };
+                    let put = PutRequest { lease: id, ..put_request(format!("leased/{id}"), "") };
                     kv.put(put).await.expect("a put");
                 }
             }));
@@ -349,8 +338,7 @@ fn require_leader_calls_fail_without_a_leader() {
         );
         let request = LeaseGrantRequest { ttl: 60, id: 8 };
         no_leader(lease.lease_grant(require_leader(request)).await.expect_err("a grant"));
-        let range =
-            RangeRequest { key: vec![b'a'].into(), serializable: true, ..RangeRequest::default() };
+        let range = RangeRequest { serializable: true, ..get_request("a") };
         let mut kv = rpc::kv(rpc::channel(&url, CALL_TIMEOUT));
         no_leader(kv.range(require_leader(range.clone())).await.expect_err("a read"));
         kv.range(range).await.expect("a read that does not require a leader");

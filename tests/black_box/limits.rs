@@ -75,7 +75,7 @@ fn limits_are_set_listed_and_removed() {
             "invalid limit: a limit cannot be attached to a lease",
         ),
     ] {
-        let outcome = ctl.run(&line.split(' ').collect::<Vec<_>>());
+        let outcome = ctl.line(line);
         assert!(outcome.code != 0 && outcome.stderr.contains(complaint), "{line}: {outcome:?}");
     }
 }
@@ -111,10 +111,7 @@ fn all_members_enforce_a_limit_within_its_bound() {
     let (mut cluster, urls, ctl) = start(3);
     ctl.ok(&["limit", "set", "prefix", "a/", "--keys=20"]);
     for position in 0..3 {
-        cluster
-            .server(position)
-            .wait_log("loaded limits", PATIENCE)
-            .expect("the limit is replicated");
+        cluster.wait_log(position, "loaded limits");
     }
     let stored = burst(&urls, "a/");
     assert!((20..=60).contains(&stored), "{stored}");
@@ -242,8 +239,7 @@ fn rate_limit_does_not_leak_a_lock_waiter_key() {
 
 /// Puts at a fixed rate (open loop), and returns the latencies of the successful puts.
 fn put_at(url: &str, key: &'static str, rate: u32, seconds: u32) -> Vec<Duration> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.expect("a runtime").block_on(async {
+    load::runtime().block_on(async {
         let kv = rpc::kv(rpc::channel(url, PATIENCE));
         let put = PutRequest { key: key.into(), value: vec![7; 256].into(), ..Default::default() };
         let mut ticks = tokio::time::interval(Duration::from_secs(1) / rate);

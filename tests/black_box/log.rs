@@ -3,9 +3,10 @@
 
 use std::time::Duration;
 
-use quoin_api::etcdserverpb::PutRequest;
+use quoin_tests::blocking::put_request;
 use quoin_tests::cluster::Cluster;
 use quoin_tests::ctl::Etcdctl;
+use quoin_tests::load::runtime;
 use quoin_tests::programs;
 use quoin_tests::rpc;
 use quoin_tests::users::Script;
@@ -19,11 +20,6 @@ const WRITES_MISSED: usize = 400;
 /// The length of `2020-10-19 20:37:26.303167`.
 const TIME_LENGTH: usize = 26;
 
-fn runtime() -> tokio::runtime::Runtime {
-    let mut builder = tokio::runtime::Builder::new_current_thread();
-    builder.enable_all().build().expect("a single-threaded runtime")
-}
-
 /// A two-member cluster and the index of its leader.
 struct Pair {
     cluster: Cluster,
@@ -34,22 +30,21 @@ struct Pair {
 impl Pair {
     /// Starts the cluster. `id_of` extracts a member's ID from its log.
     fn start(label: &str, settings: &[(&'static str, &str)], id_of: fn(&str) -> String) -> Self {
-        let mut cluster = Cluster::start_with(&programs::subject_etcd(), 2, label, settings);
-        let ids = [0, 1].map(|position| id_of(&cluster.server(position).log_text()));
+        let cluster = Cluster::start_with(&programs::subject_etcd(), 2, label, settings);
+        let ids = [0, 1].map(|position| id_of(&cluster.log(position)));
         let leads = |text: &str| text.contains("became leader at term");
-        let is_leader = leads(&cluster.server(1).log_text());
+        let is_leader = leads(&cluster.log(1));
         Self { cluster, leader: usize::from(is_leader), ids }
     }
 
     fn leader_log(&mut self) -> String {
-        self.cluster.server(self.leader).log_text()
+        self.cluster.log(self.leader)
     }
 
     /// Waits until the leader's log contains all of `texts`.
     fn wait(&mut self, texts: &[String]) {
         for text in texts {
-            let waited = self.cluster.server(self.leader).wait_log(text, SOON);
-            waited.unwrap_or_else(|error| panic!("{error}"));
+            self.cluster.server(self.leader).expect_log(text);
         }
     }
 }
@@ -139,8 +134,7 @@ fn capnslog_reports_a_lost_member() {
             format!("I | etcdserver: restarting member {other} in cluster {cluster} at commit "),
         ],
     );
-    let ended = pair.cluster.server(pair.leader).terminate(SOON);
-    ended.unwrap_or_else(|error| panic!("{error}"));
+    pair.cluster.server(pair.leader).stop();
     let log = pair.leader_log();
     assert!(log.contains("N | pkg/osutil: received terminated signal, shutting down...\n"));
     log.lines().for_each(assert_old_form);
@@ -240,13 +234,11 @@ fn lines_that_tools_wait_for_are_logged() {
     ];
     let mut cluster = Cluster::start_with(&programs::subject_etcd(), 3, "log-tools", &settings);
     let endpoints = cluster.endpoints();
-    let position =
-        (0..3).find(|&it| cluster.server(it).log_text().contains("became leader at term"));
+    let position = (0..3).find(|&it| cluster.log(it).contains("became leader at term"));
     let leader = position.expect("one member is the leader");
     let ctl = Etcdctl::new(&programs::subject_etcdctl(), &endpoints[leader..=leader]);
     let wait = |cluster: &mut Cluster, position: usize, text: &str| {
-        let waited = cluster.server(position).wait_log(text, SOON);
-        waited.unwrap_or_else(|error| panic!("{text}: {error}"));
+        cluster.wait_log(position, text);
     };
     ctl.ok(&["put", "key", "a secret value"]);
     ctl.ok(&["get", "key"]);
@@ -258,8 +250,7 @@ fn lines_that_tools_wait_for_are_logged() {
     runtime().block_on(async {
         let mut kv = rpc::kv(rpc::channel(&endpoints[leader], SOON));
         for number in 0..WRITES_MISSED {
-            let (key, value) = ("key".into(), number.to_string().into());
-            kv.put(PutRequest { key, value, ..Default::default() }).await.expect("a put");
+            kv.put(put_request("key", number.to_string())).await.expect("a put");
         }
     });
     cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
@@ -283,7 +274,7 @@ fn lines_that_tools_wait_for_are_logged() {
     {
         wait(&mut cluster, follower, text);
     }
-    let log = cluster.server(leader).log_text();
+    let log = cluster.log(leader);
     assert!(!log.contains("a secret value"), "values must not be logged");
     let slow = log.lines().find(|line| line.contains("\"request stats\"")).expect("a slow call");
     let slow: Value = serde_json::from_str(slow).unwrap_or_else(|error| panic!("{slow}: {error}"));
@@ -295,14 +286,13 @@ fn lines_that_tools_wait_for_are_logged() {
 #[test]
 fn clean_run_logs_only_json_and_no_errors() {
     let mut cluster = Cluster::start(&programs::subject_etcd(), 1, "log-clean");
-    let ctl = Etcdctl::new(&programs::subject_etcdctl(), &cluster.endpoints());
+    let ctl = cluster.ctl_all();
     ctl.ok(&["put", "key", "value"]);
     ctl.ok(&["snapshot", "save", &cluster.dir().join("db").display().to_string()]);
     ctl.ok(&["compaction", "2"]);
     ctl.ok(&["defrag"]);
-    let ended = cluster.server(0).terminate(SOON);
-    ended.unwrap_or_else(|error| panic!("{error}"));
-    let log = cluster.server(0).log_text();
+    cluster.server(0).stop();
+    let log = cluster.log(0);
     for line in log.lines() {
         let parsed: Value =
             serde_json::from_str(line).unwrap_or_else(|error| panic!("{line}: {error}"));
@@ -335,9 +325,9 @@ fn root_changes_the_log_level_at_runtime() {
         let token = script.token("root").expect("root has logged in").to_owned();
         assert_eq!([set("", "DEBUG"), set(&token, "loud")], ["403", "400"]);
         script.run("root put k v").await;
-        assert!(!cluster.server(0).log_text().contains(r#""level":"debug""#));
+        assert!(!cluster.log(0).contains(r#""level":"debug""#));
         assert_eq!(set(&token, "DEBUG"), "204");
         script.run("root put k v").await;
     });
-    cluster.server(0).wait_log(r#""level":"debug""#, SOON).expect("calls are logged now");
+    cluster.wait_log(0, r#""level":"debug""#);
 }

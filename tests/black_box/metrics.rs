@@ -12,8 +12,10 @@ use quoin_api::etcdserverpb::{
     LeaseKeepAliveRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
     WatchCreateRequest,
 };
+use quoin_tests::blocking::put_request;
 use quoin_tests::cluster::{Cluster, Member};
 use quoin_tests::ctl::Etcdctl;
+use quoin_tests::load::runtime;
 use quoin_tests::metrics::families::{COUNTERS, GAUGES, HISTOGRAMS};
 use quoin_tests::metrics::{Page, page};
 use quoin_tests::ports::free_port;
@@ -23,7 +25,6 @@ use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
 use quoin_tests::wait;
 use quoin_tests::watch::WatchStream;
-use tokio::runtime::Runtime;
 use tonic::codegen::{Bytes, tokio_stream};
 
 /// Client-side timeout for each RPC.
@@ -63,17 +64,6 @@ const PEER_METRICS_READ_BY_ALERTS: &[(&str, &[&str])] = &[
     ("etcd_network_known_peers", &["Local", "Remote"]),
 ];
 
-fn runtime() -> Runtime {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.expect("a single-threaded runtime")
-}
-
-fn alone(program: &Path, label: &str, settings: &[(&'static str, &str)]) -> (Cluster, String) {
-    let cluster = Cluster::start_with(program, 1, label, settings);
-    let url = cluster.endpoints().remove(0);
-    (cluster, url)
-}
-
 /// Polls `/metrics` until `is_there` returns true, and returns that page.
 #[track_caller]
 fn wait_for(url: &str, what: &str, is_there: impl Fn(&Page) -> bool) -> Page {
@@ -101,8 +91,8 @@ fn check_read(page: &Page, wanted: &[(&str, &[&str])]) {
 fn metric_families_match_etcd() {
     let reference = programs::reference_etcd();
     let settings = [("metrics", "extensive")];
-    let (_subject, url) = alone(&programs::subject_etcd(), "metrics-subject", &settings);
-    let (_original, original_url) = alone(&reference, "metrics-reference", &settings);
+    let (_subject, url) = Cluster::alone(&programs::subject_etcd(), "metrics-subject", &settings);
+    let (_original, original_url) = Cluster::alone(&reference, "metrics-reference", &settings);
     let original = page(&original_url);
     let ours = page(&url);
     check_read(&ours, READ_BY_ALERTS);
@@ -178,10 +168,6 @@ fn bytes(text: &str) -> Bytes {
     text.as_bytes().to_vec().into()
 }
 
-fn put(key: &str, value: &str) -> PutRequest {
-    PutRequest { key: bytes(key), value: bytes(value), ..PutRequest::default() }
-}
-
 /// Builds a transaction that puts two keys if `a1` has this version, and otherwise reads `a1`.
 fn txn(version: i64) -> TxnRequest {
     let compare = Compare {
@@ -196,8 +182,8 @@ fn txn(version: i64) -> TxnRequest {
     TxnRequest {
         compare: vec![compare],
         success: vec![
-            operation(Request::RequestPut(put("t1", "1"))),
-            operation(Request::RequestPut(put("t2", "2"))),
+            operation(Request::RequestPut(put_request("t1", "1"))),
+            operation(Request::RequestPut(put_request("t2", "2"))),
         ],
         failure: vec![operation(Request::RequestRange(read))],
     }
@@ -263,9 +249,9 @@ async fn traffic(url: &str) -> WatchStream {
     watch.next(PATIENCE).await.expect("an open stream").expect("the watcher is created");
     let mut kv = rpc::kv(rpc::channel(url, CALL_TIMEOUT));
     for number in 0..10 {
-        kv.put(put(&format!("a{number}"), "val")).await.expect("a put");
+        kv.put(put_request(&format!("a{number}"), "val")).await.expect("a put");
     }
-    let previous = PutRequest { prev_kv: true, ..put("a1", "new") };
+    let previous = PutRequest { prev_kv: true, ..put_request("a1", "new") };
     kv.put(previous).await.expect("a put with prev_kv");
     for limit in 0..4 {
         let (key, range_end) = (bytes("a"), bytes("b"));
@@ -284,7 +270,9 @@ async fn traffic(url: &str) -> WatchStream {
     let renewals = lease.lease_keep_alive(tokio_stream::iter(renewals)).await.expect("a stream");
     let mut renewals = renewals.into_inner();
     while renewals.message().await.expect("a renewal").is_some() {}
-    kv.put(PutRequest { lease: 7, ..put("a3", "leased") }).await.expect("a put with a lease");
+    kv.put(PutRequest { lease: 7, ..put_request("a3", "leased") })
+        .await
+        .expect("a put with a lease");
     lease.lease_revoke(LeaseRevokeRequest { id: 7 }).await.expect("a revoke");
     let compaction = CompactionRequest { revision: 5, physical: true };
     kv.compact(compaction).await.expect("a compaction");
@@ -298,7 +286,7 @@ async fn traffic(url: &str) -> WatchStream {
 
 /// Starts `program`, runs `traffic`, and checks by how much each metric increased.
 fn check_added(program: &Path, label: &str, (ranges, since_3_7): (f64, bool)) {
-    let (_cluster, url) = alone(program, label, &[]);
+    let (_cluster, url) = Cluster::alone(program, label, &[]);
     // A member publishes its name and version through Raft, some time after startup.
     let version = |page: &Page| page.families.contains_key("etcd_cluster_version");
     let before = wait_for(&url, "a cluster version", version);
@@ -340,7 +328,7 @@ fn etcd_counters_match_known_traffic() {
 fn restart_does_not_recount_replayed_entries() {
     let mut cluster = Cluster::start(&programs::subject_etcd(), 1, "metrics-restart");
     let url = cluster.endpoints().remove(0);
-    let ctl = Etcdctl::new(&programs::subject_etcdctl(), &cluster.endpoints());
+    let ctl = cluster.ctl_all();
     (0..5).for_each(|_| drop(ctl.ok(&["put", "key", "value"])));
     assert_eq!(page(&url).value("etcd_mvcc_put_total", &[]), 5.0);
     cluster.kill(0);
@@ -353,8 +341,8 @@ fn restart_does_not_recount_replayed_entries() {
 #[test]
 fn quota_warnings_are_raised_and_cleared() {
     let settings = [("quota-backend-bytes", "1000000")];
-    let (mut cluster, url) = alone(&programs::subject_etcd(), "metrics-quota", &settings);
-    let ctl = Etcdctl::new(&programs::subject_etcdctl(), &cluster.endpoints());
+    let (mut cluster, url) = Cluster::alone(&programs::subject_etcd(), "metrics-quota", &settings);
+    let ctl = cluster.ctl_all();
     let warnings = |page: &Page| -> Vec<f64> {
         let of = |percent| page.value("quoin_quota_warning", &[("percent", percent)]);
         ["75", "85", "95"].map(of).to_vec()
@@ -373,7 +361,7 @@ fn quota_warnings_are_raised_and_cleared() {
     assert_eq!(full.value("etcd_server_quota_backend_bytes", &[]), 1_000_000.0);
     // The warning must be logged even though no further write follows.
     let said = "\"percent-used\":95";
-    cluster.server(0).wait_log(said, PATIENCE).expect("a warning");
+    cluster.wait_log(0, said);
     ctl.ok(&["put", "key", "small"]);
     ctl.ok(&["compaction", "12", "--physical"]);
     let page = page(&url);
@@ -397,7 +385,7 @@ fn snapshots_between_members_are_counted() {
     runtime().block_on(async {
         let mut kv = rpc::kv(rpc::channel(&urls[leader], CALL_TIMEOUT));
         for number in 0..400 {
-            kv.put(put("key", &number.to_string())).await.expect("a put");
+            kv.put(put_request("key", &number.to_string())).await.expect("a put");
         }
     });
     cluster.start_all().expect("a restart");
@@ -432,8 +420,8 @@ fn snapshots_between_members_are_counted() {
 
 #[test]
 fn alarm_gauge_is_set_while_the_alarm_is_raised() {
-    let (cluster, url) = alone(&programs::subject_etcd(), "metrics-alarm", &[]);
-    let ctl = Etcdctl::new(&programs::subject_etcdctl(), &cluster.endpoints());
+    let (cluster, url) = Cluster::alone(&programs::subject_etcd(), "metrics-alarm", &[]);
+    let ctl = cluster.ctl_all();
     let alarm = |kind| page(&url).value("etcd_debugging_server_alarms", &[("alarm_type", kind)]);
     assert_eq!((alarm("NOSPACE"), alarm("CORRUPT")), (0.0, 0.0));
     let id = page(&url).families["etcd_server_id"].samples[0].1["server_id"].clone();
@@ -448,8 +436,8 @@ fn alarm_gauge_is_set_while_the_alarm_is_raised() {
 /// the removal of its member. Both stop writes.
 #[test]
 fn alarm_gauge_includes_alarms_of_no_current_member() {
-    let (cluster, url) = alone(&programs::subject_etcd(), "metrics-other-alarm", &[]);
-    let ctl = Etcdctl::new(&programs::subject_etcdctl(), &cluster.endpoints());
+    let (cluster, url) = Cluster::alone(&programs::subject_etcd(), "metrics-other-alarm", &[]);
+    let ctl = cluster.ctl_all();
     for (member_id, kind) in [(0, AlarmType::Corrupt), (0xabc, AlarmType::Nospace)] {
         let id = format!("{member_id:x}");
         let labels = [("alarm_type", kind.as_str_name()), ("server_id", id.as_str())];
@@ -475,7 +463,7 @@ fn raise_alarm(url: &str, member_id: u64, kind: AlarmType) {
 #[test]
 fn check_datascale_reads_memory_from_metrics() {
     for program in [programs::subject_etcdctl(), programs::reference_etcdctl()] {
-        let (cluster, url) = alone(&programs::subject_etcd(), "metrics-datascale", &[]);
+        let (cluster, url) = Cluster::alone(&programs::subject_etcd(), "metrics-datascale", &[]);
         let ctl = Etcdctl::new(&program, &cluster.endpoints());
         let outcome = ctl.run(&["check", "datascale", "--load=s"]);
         let said = format!("{}{}", outcome.stdout, outcome.stderr);
@@ -487,7 +475,7 @@ fn check_datascale_reads_memory_from_metrics() {
 /// Returns an unstarted member with `--listen-metrics-urls` set to `urls`, and the server binary.
 fn with_listeners(dir: &Path, urls: &str) -> (Member, PathBuf) {
     let mut member = Member::single_member(dir, "m1");
-    member.settings.push(("listen-metrics-urls", urls.to_owned()));
+    member.set("listen-metrics-urls", urls);
     (member, programs::subject_etcd())
 }
 
@@ -496,7 +484,7 @@ fn metrics_listeners_serve_metrics_and_health() {
     let dir = TempDir::new("metrics-listeners");
     let urls = [0, 1].map(|_| format!("http://127.0.0.1:{}", free_port()));
     let (member, program) = with_listeners(dir.path(), &urls.join(","));
-    let mut server = Server::start(&member.launch(&program, dir.path())).expect("a start");
+    let mut server = member.launch(&program, dir.path()).start();
     for url in &urls {
         assert_eq!(page(url).value("etcd_server_has_leader", &[]), 1.0);
         let (status, body) = rpc::http_get(url, "/health");
@@ -511,7 +499,7 @@ fn metrics_listeners_serve_metrics_and_health() {
     assert!(!page.families.contains_key("grpc_server_handling_seconds"));
     let served = page.value("promhttp_metric_handler_requests_total", &[("code", "200")]);
     assert_eq!(served, 3.0);
-    server.terminate(PATIENCE).expect("an end");
+    server.stop();
 }
 
 #[test]

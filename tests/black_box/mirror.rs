@@ -2,7 +2,7 @@
 //! --dest`.
 
 use quoin_tests::cluster::Cluster;
-use quoin_tests::ctl::{COMMAND_TIMEOUT, Etcdctl};
+use quoin_tests::ctl::Etcdctl;
 use quoin_tests::programs::{reference_etcd, subject_etcd, subject_etcdctl};
 use quoin_tests::server::{Launch, Server};
 use quoin_tests::wait;
@@ -25,7 +25,7 @@ impl Pair {
             Cluster::start_with(&subject_etcd(), 1, "mirror-source", &settings),
             Cluster::start(&reference_etcd(), 1, "mirror-target"),
         ];
-        let tool = |cluster: &Cluster| Etcdctl::new(&subject_etcdctl(), &cluster.endpoints());
+        let tool = |cluster: &Cluster| cluster.ctl_all();
         let [source, target] = clusters.each_ref().map(tool);
         for number in 0..10 {
             source.ok(&["put", &format!("m/{number}"), "first"]);
@@ -50,8 +50,7 @@ impl Pair {
 
 #[track_caller]
 fn fails(mut mirror: Server, text: &str) {
-    assert_eq!(mirror.wait_exit(COMMAND_TIMEOUT).and_then(|status| status.code()), Some(1));
-    assert!(mirror.log_text().contains(text), "{}", mirror.log_tail());
+    mirror.expect_failure(&[text]);
 }
 
 #[test]

@@ -39,8 +39,7 @@ fn programs() -> [PathBuf; 2] {
 fn start(program: &Path, dir: &TempDir, settings: &[(&'static str, String)]) -> (Server, String) {
     let mut member = Member::single_member(dir.path(), "m1");
     member.settings.extend(settings.iter().cloned());
-    let server = Server::start(&member.launch_by_flags(program, dir.path()));
-    (server.unwrap_or_else(|error| panic!("{error}")), member.client_url)
+    (member.launch_by_flags(program, dir.path()).start(), member.client_url)
 }
 
 #[test]
@@ -68,7 +67,7 @@ fn log_file_is_rotated() {
         wait::until_value(&format!("{program:?} rotates its log"), names, |names| {
             names.iter().any(|name| is_old(name))
         });
-        server.terminate(SOON).unwrap_or_else(|error| panic!("{error}"));
+        server.stop();
     }
 }
 
@@ -114,10 +113,10 @@ fn socket_reuse_port_shares_a_bound_port() {
         let dir = TempDir::new("shared");
         let mut member = Member::single_member(dir.path(), "m1");
         member.client_url = format!("http://{address}");
-        member.settings.push(("socket-reuse-port", shares.to_owned()));
+        member.set("socket-reuse-port", shares);
         let mut server =
             Server::spawn(&member.launch_by_flags(&programs::subject_etcd(), dir.path()));
-        server.wait_log(expected, SOON).unwrap_or_else(|error| panic!("{shares}: {error}"));
+        server.expect_log(expected);
     }
 }
 
@@ -208,7 +207,7 @@ async fn calls_are_traced() {
         kv.put(request).await.unwrap();
         kv.put(put).await.unwrap();
         // The server flushes its remaining spans before it exits.
-        server.terminate(SOON).unwrap_or_else(|error| panic!("{error}"));
+        server.stop();
         let spans = collector.spans();
         let who = "service.instance.id=a-member,service.name=a-service";
         let of_request = format!("{who} {TRACE} put key=k");

@@ -5,7 +5,6 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use quoin_tests::cluster::Cluster;
 use quoin_tests::http::{Connection, Request};
-use quoin_tests::server::START_TIMEOUT;
 use quoin_tests::temp_dir::TempDir;
 use quoin_tests::{programs, rpc, wait};
 use serde_json::{Value, json};
@@ -131,8 +130,7 @@ fn a_replaced_password_gains_nothing_from_a_member_that_restarted_alone() {
     let urls = cluster.endpoints();
     let jwt = local_token(&urls[2], "old");
     ok(call_as(&urls[2], "kv/put", &jwt, &json!({ "key": "YQ==" })));
-    cluster.server(2).terminate(START_TIMEOUT).unwrap();
-    cluster.kill(2);
+    cluster.stop(2);
     let change = json!({ "name": "root", "password": "new" });
     ok(call_as(&urls[0], "auth/user/changepw", &jwt, &change));
     assert_eq!(log_in_locally(&urls[1], "old")["message"], WRONG_PASSWORD);

@@ -9,16 +9,19 @@ use std::net::Shutdown;
 use std::time::{Duration, Instant};
 
 use prost::Message as _;
+use quoin_api::etcdserverpb::watch_request::RequestUnion;
 use quoin_api::etcdserverpb::*;
-use quoin_api::mvccpb::Event;
+use quoin_tests::blocking::{operation, put_request, txn_of};
 use quoin_tests::cluster::Cluster;
 use quoin_tests::flood::Flood;
-use quoin_tests::frames::{DATA, Frame, PING, RST_STREAM, RawConnection, SETTINGS, WINDOW_UPDATE};
+use quoin_tests::frames::{
+    DATA, Frame, PING, RST_STREAM, RawConnection, SETTINGS, WINDOW_UPDATE, framed,
+};
 use quoin_tests::hung_disk::HungDisk;
 use quoin_tests::metrics::page;
 use quoin_tests::rpc;
 use quoin_tests::users::Script;
-use quoin_tests::watch::WatchStream;
+use quoin_tests::watch::{WatchStream, watch_request};
 use quoin_tests::{load, programs, wait};
 use tokio::task::JoinSet;
 
@@ -40,9 +43,7 @@ fn puts() -> usize {
 }
 
 fn alone(label: &str, settings: &[(&'static str, &str)]) -> (Cluster, String) {
-    let cluster = Cluster::start_with(&programs::subject_etcd(), 1, label, settings);
-    let url = cluster.endpoints().remove(0);
-    (cluster, url)
+    Cluster::alone(&programs::subject_etcd(), label, settings)
 }
 
 /// Sends sequential puts on a new connection, which must all succeed. Returns their p99 latency.
@@ -65,10 +66,7 @@ async fn put_p99_of(url: &str, puts: usize) -> Duration {
 
 /// Returns a number from the member's `/proc/PID/status`. Sizes are in KiB.
 fn process_status(cluster: &mut Cluster, field: &str) -> usize {
-    let pid = cluster.server(0).pid().as_raw_nonzero();
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("it runs");
-    let value = status.lines().find_map(|line| line.strip_prefix(field)).expect("a known field");
-    value.trim().trim_end_matches(" kB").parse().expect("a number")
+    cluster.server(0).status_field(field) as usize
 }
 
 /// Prints the unrelated client's latency before and during a load.
@@ -138,13 +136,9 @@ fn put_notifies_only_its_own_among_many_watchers() {
     let (_cluster, url) = alone("watchers", &[]);
     load::runtime().block_on(async {
         let baseline = put_p99(&url).await;
-        let key = |number: usize| WatchCreateRequest {
-            key: if number.is_multiple_of(100) {
-                "other".into()
-            } else {
-                format!("{number}").into()
-            },
-            ..WatchCreateRequest::default()
+        let key = |number: usize| match number % 100 {
+            0 => watch_request("other"),
+            _ => watch_request(number.to_string()),
         };
         let mut streams = Vec::new();
         for first in 0..STREAMS {
@@ -154,7 +148,7 @@ fn put_notifies_only_its_own_among_many_watchers() {
                 if number != first {
                     stream.create(key(number)).await;
                 }
-                stream.next(PATIENCE).await.expect("the stream stays open").expect("a response");
+                stream.receive().await;
             }
             streams.push(stream);
         }
@@ -167,28 +161,19 @@ fn put_notifies_only_its_own_among_many_watchers() {
         let expected = puts() * count / 100;
         let mut events = 0;
         while events < expected {
-            events += next_events(&mut streams[0]).await.len();
+            events += streams[0].receive().await.events.len();
         }
         assert_eq!(events, expected);
 
         // On every other stream, the first event is that of a later put.
         let mut kv = rpc::kv(rpc::channel(&url, PATIENCE));
         for (first, stream) in streams.iter_mut().enumerate().skip(1) {
-            let put = PutRequest { key: key(first).key, ..PutRequest::default() };
-            kv.put(put).await.expect("a put");
-            let keys: Vec<_> = next_events(stream)
-                .await
-                .into_iter()
-                .flat_map(|it| it.kv)
-                .map(|kv| kv.key)
-                .collect();
+            kv.put(put_request(key(first).key, "")).await.expect("a put");
+            let events = stream.receive().await.events;
+            let keys: Vec<_> = events.into_iter().flat_map(|it| it.kv).map(|kv| kv.key).collect();
             assert_eq!(keys, [key(first).key]);
         }
     });
-}
-
-async fn next_events(stream: &mut WatchStream) -> Vec<Event> {
-    stream.next(PATIENCE).await.expect("the stream stays open").expect("a response").events
 }
 
 /// Each reader watches a heavily written key and never reads its events.
@@ -199,12 +184,8 @@ fn stalled_watchers_block_no_put_and_hold_little_memory() {
     let count = size(200, 2_000);
     let (mut cluster, url) = alone("stalled", &[]);
     let baseline = load::runtime().block_on(put_p99(&url));
-    let create = WatchCreateRequest { key: "big".into(), ..WatchCreateRequest::default() };
-    let create =
-        WatchRequest { request_union: Some(watch_request::RequestUnion::CreateRequest(create)) };
-    let create = create.encode_to_vec();
-    let length = u32::try_from(create.len()).expect("a short message").to_be_bytes();
-    let message = [&[0], &length[..], &create].concat();
+    let request_union = Some(RequestUnion::CreateRequest(watch_request("big")));
+    let message = framed(&WatchRequest { request_union }.encode_to_vec());
     let open = |_| {
         let mut connection = RawConnection::open(&url);
         connection.send(&Frame::call(1, "/etcdserverpb.Watch/Watch")).expect("the frame is sent");
@@ -218,9 +199,7 @@ fn stalled_watchers_block_no_put_and_hold_little_memory() {
     let busy = load::runtime().block_on(async {
         let mut kv = rpc::kv(rpc::channel(&url, PATIENCE));
         for _ in 0..EVENTS {
-            let value = vec![7; VALUE_BYTES].into();
-            let put = PutRequest { key: "big".into(), value, ..PutRequest::default() };
-            kv.put(put).await.expect("a put of the watched key");
+            kv.put(put_request("big", [7; VALUE_BYTES])).await.expect("a put of the watched key");
         }
         put_p99(&url).await
     });
@@ -310,16 +289,11 @@ fn overtaken_writes() -> Result<usize, String> {
     let (mut cluster, url) = alone("backlog", &[]);
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let _context = runtime.enter();
-    let put = |key: String| PutRequest { key: key.into(), ..PutRequest::default() };
-    let operation = |number| RequestOp {
-        request: Some(request_op::Request::RequestPut(put(format!("backlog/{number}")))),
-    };
+    let put =
+        |number| request_op::Request::RequestPut(put_request(format!("backlog/{number}"), ""));
     // A transaction costs as much as its longer branch, so 16 of these fill the admission window.
-    let txn = TxnRequest {
-        compare: Vec::new(),
-        success: vec![operation(0)],
-        failure: (0..128).map(operation).collect(),
-    };
+    let txn =
+        TxnRequest { failure: (0..128).map(put).map(operation).collect(), ..txn_of([put(0)]) };
 
     let wait_for_writes = |count: usize| {
         let read = || {
@@ -342,7 +316,7 @@ fn overtaken_writes() -> Result<usize, String> {
     wait_for_writes(BACKLOG);
 
     let mut other = rpc::kv(rpc::channel(&url, PATIENCE));
-    let other = runtime.spawn(async move { other.put(put("other".to_owned())).await });
+    let other = runtime.spawn(async move { other.put(put_request("other", "")).await });
     wait_for_writes(BACKLOG + 1);
     drop(hung);
 

@@ -7,6 +7,7 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use quoin_tests::install::printed;
 use quoin_tests::programs;
 use quoin_tests::temp_dir::TempDir;
 
@@ -43,14 +44,6 @@ exec chroot "$1/view" bash -exc '
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
-}
-
-/// Runs a command that must succeed, and returns its stdout.
-fn printed(command: &mut Command) -> String {
-    let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{command:?}: {stderr}");
-    String::from_utf8(output.stdout).expect("UTF-8 output")
 }
 
 /// Builds the packages in `dir`, and returns the paths of the client and the server package.

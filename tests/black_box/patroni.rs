@@ -14,11 +14,10 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quoin_tests::cluster::{Cluster, make_leader};
-use quoin_tests::ctl::Etcdctl;
 use quoin_tests::install::{from_conda_forge, from_pypi};
 use quoin_tests::load::runtime;
 use quoin_tests::ports::free_port;
-use quoin_tests::programs::{subject_etcd, subject_etcdctl};
+use quoin_tests::programs::subject_etcd;
 use quoin_tests::server::{Launch, START_TIMEOUT, Server};
 use quoin_tests::wait;
 use serde_json::Value;
@@ -109,14 +108,13 @@ impl Site {
             "--data-dir",
             "witness",
         ]));
-        witness.wait_log("the witness is ready", START_TIMEOUT).expect("the witness starts");
+        witness.expect_log("the witness is ready");
         for member in &mut cluster.members {
             member.settings.push(("witness", url.clone()));
         }
         cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
         for host in 0..2 {
-            let added = cluster.server(host).wait_log("witness changed", START_TIMEOUT);
-            added.unwrap_or_else(|error| panic!("{error}"));
+            cluster.wait_log(host, "witness changed");
         }
         let mut site = Self { databases, _witness: witness, cluster, primary: 0, rows: 0 };
         site.databases[0].start();
@@ -174,7 +172,7 @@ impl Site {
         self.cluster.kill(host);
         self.databases[host].process = None;
         assert!(self.databases[host].sql("SELECT 1").is_err(), "PostgreSQL survived its host");
-        let ctl = self.ctl(1 - host);
+        let ctl = self.cluster.ctl(1 - host);
         wait::until("quoin accepts a write", || ctl.run(&["put", "probe", "1"]).code == 0);
         println!("  quoin accepts a write after {:.1?}", killed.elapsed());
         killed
@@ -217,19 +215,14 @@ impl Site {
     }
 
     fn is_degraded(&mut self, host: usize) -> bool {
-        let log = self.cluster.server(host).log_text();
+        let log = self.cluster.log(host);
         log.rfind(DEGRADED) > log.rfind(REDUNDANT)
     }
 
     /// Reads a key from the member on `host`.
     fn key(&self, host: usize, key: &str) -> Option<Value> {
-        let response = self.ctl(host).ok(&["get", key, "--write-out=json"]);
-        let response: Value = serde_json::from_str(&response).expect("JSON");
+        let response = self.cluster.ctl(host).json(&["get", key, "--write-out=json"]);
         response["kvs"].get(0).cloned()
-    }
-
-    fn ctl(&self, host: usize) -> Etcdctl {
-        Etcdctl::new(&subject_etcdctl(), &self.cluster.endpoints()[host..=host])
     }
 }
 

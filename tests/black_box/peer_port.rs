@@ -1,19 +1,13 @@
 //! Tests the peer port's non-Raft HTTP endpoints: etcd and quoin must respond identically.
 
 use std::path::Path;
-use std::time::Duration;
 
 use quoin_tests::cluster::Member;
-use quoin_tests::ctl::Etcdctl;
 use quoin_tests::ctl_pair::{hide_patch_release, wait_for_versions};
 use quoin_tests::http::{Connection, Request};
-use quoin_tests::programs::{
-    Version, etcd_version, reference_etcd, reference_etcdctl, subject_etcd,
-};
-use quoin_tests::server::Server;
+use quoin_tests::programs::{Version, etcd_version, reference_etcd, subject_etcd};
 use quoin_tests::temp_dir::TempDir;
 
-const PATIENCE: Duration = Duration::from_secs(60);
 /// The response headers that matter to callers.
 const COMPARED: [&str; 5] =
     ["allow", "content-length", "content-type", "x-content-type-options", "x-etcd-cluster-id"];
@@ -78,10 +72,9 @@ fn ask(member: &Member, question: &str, body: &[u8]) -> String {
 /// Starts `program`, sends each request that applies to etcd version `since`, and returns the
 /// responses.
 fn answers(program: &Path, member: &Member, dir: &Path, since: Version) -> Vec<String> {
-    let server = Server::start(&member.launch(program, dir));
-    let mut server = server.unwrap_or_else(|error| panic!("{error}"));
+    let mut server = member.launch(program, dir).start();
     wait_for_versions(&member.client_url);
-    let ctl = Etcdctl::new(&reference_etcdctl(), std::slice::from_ref(&member.client_url));
+    let ctl = member.reference_ctl();
     for value in ["1", "2", "3"] {
         ctl.ok(&["put", "key", value]);
     }
@@ -92,7 +85,7 @@ fn answers(program: &Path, member: &Member, dir: &Path, since: Version) -> Vec<S
         format!("{question} {body_text:?}\n{}", ask(member, question, body))
     });
     let answers = answers.collect();
-    server.terminate(PATIENCE).unwrap_or_else(|error| panic!("{error}"));
+    server.stop();
     std::fs::remove_dir_all(&member.data_dir).expect("the data directory exists");
     answers
 }

@@ -9,20 +9,17 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::Duration;
 
+use quoin_api::etcdserverpb::DeleteRangeRequest;
 use quoin_api::etcdserverpb::request_op::Request;
-use quoin_api::etcdserverpb::{
-    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
-};
+use quoin_tests::blocking::{BlockingClient, put_request, txn_of};
 use quoin_tests::cluster::Cluster;
 use quoin_tests::ctl::{Etcdctl, Outcome};
 use quoin_tests::programs::{repetitions, subject_etcd, subject_etcdctl};
-use quoin_tests::restores::{Backup, TIMEOUT, word_after};
+use quoin_tests::restores::{Backup, word_after};
 use quoin_tests::rng::Rng;
-use quoin_tests::rpc::{self, Kv};
 use rustix::process::{Pid, Signal, kill_process_group};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
-use tokio::runtime::Runtime;
 
 const KEYS: u64 = 300;
 /// The number of transactions in the history that is restored.
@@ -40,8 +37,7 @@ struct Setup {
     cluster: Cluster,
     backup: Backup,
     ctl: Etcdctl,
-    kv: Kv,
-    runtime: Runtime,
+    client: BlockingClient,
 }
 
 /// The keys at one revision, and the time span of the write that created the revision.
@@ -67,39 +63,26 @@ impl Setup {
         let cluster = Cluster::start_with(&subject_etcd(), 1, label, &settings);
         backup.wait_for(1, 1);
         std::fs::create_dir(backup.dir.join("scratch")).expect("the parent exists");
-        let runtime = quoin_tests::load::runtime();
-        let kv =
-            rpc::kv(runtime.block_on(async { rpc::channel(&cluster.endpoints()[0], TIMEOUT) }));
-        let ctl = Etcdctl::new(&subject_etcdctl(), &cluster.endpoints());
-        Self { cluster, backup, ctl, kv, runtime }
+        Self { ctl: cluster.ctl(0), client: cluster.members[0].client(), cluster, backup }
     }
 
     /// Applies `writes` in one transaction, and returns the store's revision after it.
     fn write(&self, writes: &Writes) -> i64 {
-        let ops = writes.clone().into_iter().map(|(key, value)| {
-            let key = key.into();
-            let request = match value {
-                Some(value) => Request::RequestPut(PutRequest {
-                    key,
-                    value: value.into(),
-                    ..Default::default()
-                }),
-                None => {
-                    Request::RequestDeleteRange(DeleteRangeRequest { key, ..Default::default() })
-                }
-            };
-            RequestOp { request: Some(request) }
+        let requests = writes.iter().map(|(key, value)| match value {
+            Some(value) => Request::RequestPut(put_request(key, value)),
+            None => Request::RequestDeleteRange(DeleteRangeRequest {
+                key: key.clone().into(),
+                ..Default::default()
+            }),
         });
-        let txn = TxnRequest { success: ops.collect(), ..TxnRequest::default() };
-        let response = self.runtime.block_on(self.kv.clone().txn(txn)).expect("the server is up");
-        response.into_inner().header.expect("every response has a header").revision
+        let response = self.client.txn(txn_of(requests)).expect("the server is up");
+        response.header.expect("every response has a header").revision
     }
 
     fn keys(&self) -> Keys {
-        let all = RangeRequest { key: "/".into(), range_end: "0".into(), ..Default::default() };
-        let response = self.runtime.block_on(self.kv.clone().range(all)).expect("the server is up");
+        let response = self.client.list("/").expect("the server is up");
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        response.into_inner().kvs.iter().map(|it| (text(&it.key), text(&it.value))).collect()
+        response.kvs.iter().map(|it| (text(&it.key), text(&it.value))).collect()
     }
 
     fn arguments(&self, flags: &str) -> Vec<String> {
@@ -192,8 +175,7 @@ fn write_concurrently(setup: &Setup, mut rng: Rng, stop: &Receiver<()>) -> Vec<(
             continue;
         }
         let delete = DeleteRangeRequest { key: key.clone().into(), ..Default::default() };
-        let response = setup.runtime.block_on(setup.kv.clone().delete_range(delete));
-        let response = response.expect("the server is up").into_inner();
+        let response = setup.client.delete(delete).expect("the server is up");
         if response.deleted > 0 {
             changes.push((response.header.expect("a header").revision, [(key, None)].into()));
         }
@@ -355,7 +337,7 @@ fn leased_keys_return_only_to_their_own_lease() {
     assert_eq!(Vec::from_iter(setup.keys().into_keys()), ["/app/new", "/app/plain"]);
 
     let other = Cluster::start(&subject_etcd(), 1, "restore-other");
-    let other = Etcdctl::new(&subject_etcdctl(), &other.endpoints());
+    let other = other.ctl_all();
     let foreign = setup.restore(&other, "--at=4 --yes");
     assert_eq!(foreign.stdout, "+ /app/plain\n1 key restored\n", "{foreign:?}");
     assert!(foreign.stderr.contains("the backup is of cluster"), "{foreign:?}");

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use quoin_tests::cluster::Cluster;
-use quoin_tests::install::from_pypi;
+use quoin_tests::install::{from_pypi, printed};
 use quoin_tests::programs;
 
 const MEMBERS: usize = 3;
@@ -15,10 +15,6 @@ fn python_etcd_client_works() {
     let cluster = Cluster::start_with(&program, MEMBERS, "python", &[("enable-v2", "true")]);
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("python/v2_client.py");
     let mut command = Command::new(from_pypi("python").join("python3"));
-    let output = command.arg(script).args(cluster.endpoints()).output();
-    let output = output.unwrap_or_else(|error| panic!("{command:?}: {error}"));
-    let stdout = String::from_utf8_lossy(&output.stdout);
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{stdout}{stderr}");
+    let stdout = printed(command.arg(script).args(cluster.endpoints()));
     assert_eq!(stdout, "python-etcd: all done\n");
 }

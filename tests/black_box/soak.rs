@@ -24,14 +24,14 @@ use prost::Message;
 use quoin_api::etcdserverpb::request_op::Request as Operation;
 use quoin_api::etcdserverpb::watch_request::RequestUnion;
 use quoin_api::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
-    WatchCreateRequest, WatchRequest,
+    CompactionRequest, PutRequest, RangeRequest, TxnRequest, WatchCreateRequest, WatchRequest,
 };
-use quoin_tests::cluster::Member;
-use quoin_tests::frames::{DATA, END_STREAM, Frame, RawConnection, UnfinishedCalls, WINDOW_UPDATE};
+use quoin_tests::blocking::{BlockingClient, all_keys, put_all, put_request, txn_of};
+use quoin_tests::cluster::Cluster;
+use quoin_tests::frames::{DATA, Frame, RawConnection, UnfinishedCalls, WINDOW_UPDATE};
+use quoin_tests::load::runtime;
 use quoin_tests::server::Server;
-use quoin_tests::temp_dir::TempDir;
-use quoin_tests::watch::WatchStream;
+use quoin_tests::watch::{WatchStream, watch_request};
 use quoin_tests::{programs, rpc};
 
 /// How long the loads run in CI.
@@ -112,35 +112,39 @@ fn abusive_clients_cannot_exhaust_memory_or_stall_others() {
     let chosen = std::env::var("QUOIN_SOAK_LOADS").ok();
     let chosen: Option<BTreeSet<&str>> = chosen.as_deref().map(|text| text.split(',').collect());
 
-    let dir = TempDir::new("soak");
-    let mut member = Member::single_member(dir.path(), "soak");
-    member.settings.push(("quota-backend-bytes", (64_u64 << 30).to_string()));
-    let server = Server::start(&member.launch(&programs::subject_etcd(), dir.path()));
-    let mut server = server.unwrap_or_else(|error| panic!("{error}"));
+    let quota = (64_u64 << 30).to_string();
+    let (mut cluster, url) =
+        Cluster::alone(&programs::subject_etcd(), "soak", &[("quota-backend-bytes", &quota)]);
+    let client = BlockingClient::new(&url);
+    for number in 0..number("QUOIN_SOAK_VALUES").unwrap_or(VALUES) {
+        client.put(&format!("value{number}"), &vec![b'v'; VALUE_BYTES]).expect("a put");
+    }
+    drop(client);
+
+    let server = cluster.server(0);
     let soak = Arc::new(Soak {
-        url: member.client_url,
+        url,
         is_over: AtomicBool::new(false),
         written: AtomicU64::new(0),
         events: AtomicU64::new(0),
     });
     let over = StopLoadsOnDrop(Arc::clone(&soak));
-    fill(&soak, number("QUOIN_SOAK_VALUES").unwrap_or(VALUES));
-    let before = resident_mib(&server, "VmRSS:");
+    let before = server.status_field("VmRSS:") >> 10;
     let wanted = |name: &str| chosen.as_ref().is_none_or(|chosen| chosen.contains(name));
     for (_, load) in LOADS.iter().filter(|(name, _)| wanted(name)) {
         load(&soak);
     }
-    let puts = puts_of_another(&soak, time, &mut server, bound);
+    let puts = puts_of_another(&soak, time, server, bound);
     drop(over);
 
-    let peak = resident_mib(&server, "VmHWM:");
+    let peak = server.status_field("VmHWM:") >> 10;
     let rate = soak.written.load(Ordering::Relaxed) / time.as_secs().max(1) / 1_000_000;
     let events = soak.events.load(Ordering::Relaxed);
     println!("{before} MiB before, {peak} MiB peak; {rate} MB/s written, {events} events read");
     println!("puts of another client: {puts}");
     assert!(server.try_exit().is_none(), "the member exited");
     assert!(peak < bound, "{peak} MiB");
-    let ended = server.terminate(PATIENCE).unwrap_or_else(|error| panic!("{error}"));
+    let ended = server.stop();
     // Like etcd, the member terminates with the signal that it received.
     let signal = ended.signal().unwrap_or(SIGTERM);
     assert_eq!(signal, SIGTERM, "{ended}");
@@ -148,7 +152,7 @@ fn abusive_clients_cannot_exhaust_memory_or_stall_others() {
 
 /// Sends sequential small puts for `time`, and asserts that they keep succeeding and that memory
 /// stays below `bound`. Returns a latency summary.
-fn puts_of_another(soak: &Soak, time: Duration, server: &mut Server, bound: u64) -> String {
+fn puts_of_another(soak: &Soak, time: Duration, server: &Server, bound: u64) -> String {
     let (mut took, mut failed) = (Vec::new(), 0);
     let began = Instant::now();
     runtime().block_on(async {
@@ -166,7 +170,7 @@ fn puts_of_another(soak: &Soak, time: Duration, server: &mut Server, bound: u64)
                     took.len()
                 );
             }
-            let resident = resident_mib(server, "VmRSS:");
+            let resident = server.status_field("VmRSS:") >> 10;
             assert!(resident < bound, "{resident} MiB after {:?}", began.elapsed());
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -182,43 +186,10 @@ fn puts_of_another(soak: &Soak, time: Duration, server: &mut Server, bound: u64)
     )
 }
 
-fn runtime() -> tokio::runtime::Runtime {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.expect("a single-threaded runtime")
-}
-
-/// Returns a field of `/proc/PID/status` in MiB, or 0 if the process has exited.
-fn resident_mib(server: &Server, name: &str) -> u64 {
-    let path = format!("/proc/{}/status", server.pid().as_raw_nonzero());
-    let text = std::fs::read_to_string(path).unwrap_or_default();
-    let line = text.lines().find_map(|line| line.strip_prefix(name));
-    let kib = line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok());
-    kib.unwrap_or(0) >> 10
-}
-
-fn fill(soak: &Soak, values: u64) {
-    runtime().block_on(async {
-        let mut kv = rpc::kv(rpc::channel(&soak.url, PATIENCE));
-        for number in 0..values {
-            let (key, value) = (format!("value{number}").into(), vec![b'v'; VALUE_BYTES].into());
-            let put = PutRequest { key, value, ..PutRequest::default() };
-            kv.put(put).await.expect("a put on an idle member");
-        }
-    });
-}
-
-fn everything() -> RangeRequest {
-    let range_end = b"\0".as_slice().into();
-    RangeRequest { key: b"\0".as_slice().into(), range_end, ..RangeRequest::default() }
-}
-
 /// Sends a complete request on a new connection, without reading the response.
 fn ask(url: &str, path: &str, request: &impl Message) -> RawConnection {
     let mut connection = RawConnection::open(url);
-    let message = request.encode_to_vec();
-    let length = u32::try_from(message.len()).expect("a small request").to_be_bytes();
-    let payload = [&[0][..], &length, &message].concat();
-    let data = Frame { flags: END_STREAM, ..Frame::new(DATA, 1, &payload) };
+    let data = Frame::request(1, &request.encode_to_vec());
     // A member that is too busy may close the connection.
     connection.send(&Frame::call(1, path)).and_then(|()| connection.send(&data)).ok();
     connection
@@ -237,7 +208,7 @@ fn repeat(soak: &Arc<Soak>, mut work: impl FnMut(&Soak) + Send + 'static) {
 fn slow_readers(soak: &Arc<Soak>) {
     for _ in 0..SLOW_READERS {
         repeat(soak, |soak| {
-            let mut connection = ask(&soak.url, "/etcdserverpb.KV/Range", &everything());
+            let mut connection = ask(&soak.url, "/etcdserverpb.KV/Range", &all_keys());
             let mut taken = 0;
             while soak.is_running() {
                 // A long silence is fine: the response may be queued behind others.
@@ -258,9 +229,7 @@ fn slow_readers(soak: &Arc<Soak>) {
 
 fn watchers(soak: &Arc<Soak>) {
     for _ in 0..SILENT_WATCHERS {
-        let range_end = b"\0".as_slice().into();
-        let key = b"\0".as_slice().into();
-        let create = WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() };
+        let create = WatchCreateRequest { range_end: "\0".into(), ..watch_request("\0") };
         let request_union = Some(RequestUnion::CreateRequest(create));
         let request = WatchRequest { request_union };
         let connection = ask(&soak.url, "/etcdserverpb.Watch/Watch", &request);
@@ -312,10 +281,8 @@ fn watchers(soak: &Arc<Soak>) {
 }
 
 fn txn(ranges: usize, put: Option<PutRequest>) -> TxnRequest {
-    let put = put.map(|put| RequestOp { request: Some(Operation::RequestPut(put)) });
-    let range = || RequestOp { request: Some(Operation::RequestRange(everything())) };
-    let ranges = (0..ranges).map(|_| range());
-    TxnRequest { success: put.into_iter().chain(ranges).collect(), ..TxnRequest::default() }
+    let ranges = vec![Operation::RequestRange(all_keys()); ranges];
+    txn_of(put.map(Operation::RequestPut).into_iter().chain(ranges))
 }
 
 fn asking(soak: &Arc<Soak>, request: &TxnRequest) {
@@ -367,9 +334,7 @@ fn writes(soak: &Arc<Soak>) {
                         tokio::time::sleep(Duration::from_millis(1)).await;
                         continue;
                     }
-                    let key = format!("written{writer}").into();
-                    let value = vec![b'w'; WRITTEN_BYTES].into();
-                    let put = PutRequest { key, value, ..PutRequest::default() };
+                    let put = put_request(format!("written{writer}"), vec![b'w'; WRITTEN_BYTES]);
                     if kv.put(put).await.is_ok() {
                         soak.written.fetch_add(WRITTEN_BYTES as u64, Ordering::Relaxed);
                     }
@@ -393,23 +358,14 @@ fn writes(soak: &Arc<Soak>) {
 /// Repeatedly deletes `DELETED` keys in one request, which watchers receive as one large revision.
 fn deletes(soak: &Arc<Soak>) {
     repeat(soak, |soak| {
-        runtime().block_on(async {
-            let mut kv = rpc::kv(rpc::channel(&soak.url, PATIENCE));
-            for first in (0..DELETED).step_by(100) {
-                let put = |number: usize| {
-                    let key = format!("deleted{number}").into();
-                    let put = PutRequest { key, ..PutRequest::default() };
-                    RequestOp { request: Some(Operation::RequestPut(put)) }
-                };
-                let success = (first..first + 100).map(put).collect();
-                if !soak.is_running() {
-                    return;
-                }
-                kv.txn(TxnRequest { success, ..TxnRequest::default() }).await.ok();
+        let client = BlockingClient::new(&soak.url);
+        for first in (0..DELETED).step_by(100) {
+            if !soak.is_running() {
+                return;
             }
-            let (key, range_end) = ("deleted".into(), "deletee".into());
-            let all = DeleteRangeRequest { key, range_end, ..DeleteRangeRequest::default() };
-            kv.delete_range(all).await.ok();
-        });
+            let pair = |number| (format!("deleted{number}"), Vec::new());
+            client.txn(put_all((first..first + 100).map(pair))).ok();
+        }
+        client.delete_prefix("deleted").ok();
     });
 }

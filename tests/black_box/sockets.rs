@@ -3,15 +3,11 @@
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::time::Duration;
 
 use quoin_tests::certificates::CertificateAuthority;
 use quoin_tests::cluster::Cluster;
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::programs;
-
-/// How long a member may take to stop on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 fn get(socket: &Path, path: &str) -> String {
     let mut stream = UnixStream::connect(socket).unwrap_or_else(|error| panic!("{error}"));
@@ -70,8 +66,7 @@ fn cluster_on_unix_sockets_serves_and_removes_them_on_exit() {
     assert_eq!(ours.ok(&["get", "key"]), "key\nvalue\n");
 
     for (position, name) in ["m1", "m2"].into_iter().enumerate() {
-        let stopped = cluster.server(position).terminate(PATIENCE);
-        stopped.unwrap_or_else(|error| panic!("{error}"));
+        cluster.server(position).stop();
         let kinds = ["peer:1", "http", "metrics"].map(|kind| format!("{name}.{kind}"));
         for socket in kinds.into_iter().chain([format!("localhost:{}", position + 1)]) {
             assert!(!dir.join(&socket).exists(), "{socket} was not removed");

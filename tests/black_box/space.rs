@@ -10,6 +10,7 @@ use quoin_api::etcdserverpb::{CompactionRequest, HashKvRequest, PutRequest};
 use quoin_tests::cluster::Cluster;
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::frames::{DATA, END_STREAM, Frame, RawConnection, SETTINGS, WINDOW_UPDATE};
+use quoin_tests::load::runtime;
 use quoin_tests::metrics::page;
 use quoin_tests::{programs, rpc, wait};
 
@@ -56,8 +57,7 @@ fn full_store_rejects_growth_until_compacted_and_disarmed() {
     ctl.ok(&["alarm", "disarm"]);
     assert_eq!(complaint(&ctl, &["put", "key", &value]).as_deref(), Some(NO_SPACE));
 
-    let status = ctl.ok(&["endpoint", "status", "-w", "json"]);
-    let status: serde_json::Value = serde_json::from_str(&status).expect("JSON");
+    let status = ctl.json(&["endpoint", "status", "-w", "json"]);
     let revision = status[0]["Status"]["header"]["revision"].to_string();
     ctl.ok(&["compaction", &revision, "--physical"]);
     ctl.ok(&["alarm", "disarm"]);
@@ -104,10 +104,7 @@ fn auto_disarm_clears_nospace_when_space_is_freed() {
         ctl.ok(&["compaction", &puts.expect("the store fills up").to_string(), "--physical"]);
         (cluster, ctl)
     });
-    cluster
-        .server(0)
-        .wait_log("disarmed the NOSPACE alarm", PATIENCE)
-        .expect("the alarm is disarmed");
+    cluster.wait_log(0, "disarmed the NOSPACE alarm");
     assert_eq!(ctl.ok(&["put", "key", &value]), "OK\n");
     assert_eq!(complaint(&manual_ctl, &["put", "key", "v"]).as_deref(), Some(NO_SPACE));
 }
@@ -138,8 +135,7 @@ fn history_is_compacted_by_age() {
 #[test]
 fn physical_compaction_hash_is_ready_when_it_responds() {
     let (cluster, _ctl) = start("physical", &[]);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.expect("a single-threaded runtime");
+    let runtime = runtime();
     runtime.block_on(async {
         let channel = rpc::channel(&cluster.members[0].client_url, PATIENCE);
         let (mut kv, mut maintenance) =

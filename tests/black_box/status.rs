@@ -3,14 +3,10 @@
 use std::path::Path;
 
 use quoin_tests::cluster::Cluster;
-use quoin_tests::ctl::{Etcdctl, Outcome};
+use quoin_tests::ctl::Etcdctl;
 use quoin_tests::programs;
 use quoin_tests::wait;
 use serde_json::Value;
-
-fn ctl(cluster: &Cluster, position: usize) -> Etcdctl {
-    Etcdctl::new(&programs::subject_etcdctl(), &cluster.endpoints()[position..=position])
-}
 
 fn status(ctl: &Etcdctl) -> Value {
     let outcome = ctl.run(&["status", "-w", "json"]);
@@ -26,27 +22,22 @@ fn member(report: &Value, name: &str) -> Value {
     found.unwrap_or_else(|| panic!("no {name} in {report}")).clone()
 }
 
-#[track_caller]
-fn assert_fails(outcome: &Outcome, expected: &str) {
-    assert!(outcome.code != 0 && outcome.stderr.contains(expected), "{outcome:?}");
-}
-
 /// Checks that a wrong name, member ID or cluster ID fails and changes no member.
 fn assert_mistakes_fail(ctl: &Etcdctl, urls: &str) {
     let members = ctl.ok(&["member", "list"]);
     let replace = |flags: &[&str]| ctl.run(&[&["member", "replace", "--no-wait"], flags].concat());
     for flags in [&["m33"][..], &["m33", urls], &["m3", "--force-id=1234"]] {
-        assert_fails(&replace(flags), "use the command that it printed");
+        replace(flags).assert_fails("use the command that it printed");
     }
     let foreign = replace(&["s3", urls, "--force-id=1234", "--cluster-id=abc"]);
-    assert_fails(&foreign, "not abc; nothing was changed");
+    foreign.assert_fails("not abc; nothing was changed");
     assert_eq!(ctl.ok(&["member", "list"]), members);
 }
 
 /// Replaces a killed `m3`, and repeats the command after each step.
 fn replace_lost_member(program: &Path, label: &str) {
     let mut cluster = Cluster::start(program, 3, label);
-    let ctl = ctl(&cluster, 0);
+    let ctl = cluster.ctl(0);
     ctl.ok(&["put", "key", "value"]);
     wait::until("the cluster is healthy", || status(&ctl)["healthy"] == true);
     let report = status(&ctl);
@@ -54,15 +45,14 @@ fn replace_lost_member(program: &Path, label: &str) {
     assert_eq!(report["failure_tolerance"], 1, "{report}");
     assert_eq!(old["quoin_version"].is_null(), programs::is_upstream(program), "{report}");
     assert!(old["lag"].is_u64() && old["db_size"].is_u64(), "{report}");
-    assert_fails(&ctl.run(&["member", "replace", "m3"]), "m3 is running");
+    ctl.run(&["member", "replace", "m3"]).assert_fails("m3 is running");
     assert_mistakes_fail(&ctl, "--peer-urls=http://127.0.0.1:1");
 
-    cluster.kill(2);
-    std::fs::remove_dir_all(&cluster.members[2].data_dir).expect("the directory exists");
+    cluster.wipe(2);
     wait::until("a survivor leads", || ctl.run(&["put", "key", "value"]).code == 0);
     let table = ctl.run(&["status"]);
     assert!(table.code == 1 && table.stdout.contains("\nDown:     m3: "), "{table:?}");
-    assert_fails(&ctl.run(&["member", "replace", "m33"]), "the members are m1, m2, m3");
+    ctl.run(&["member", "replace", "m33"]).assert_fails("the members are m1, m2, m3");
     let started = ctl.run(&["member", "replace", "m3", "--no-wait"]);
     assert_eq!(started.code, 0, "{started:?}");
     assert!(started.stderr.contains("\ninitial-cluster-state: \"existing\"\n"), "{started:?}");
@@ -77,10 +67,10 @@ fn replace_lost_member(program: &Path, label: &str) {
     assert_eq!((&new["role"], &new["peer_urls"]), (&"learner".into(), &old["peer_urls"]));
     assert_mistakes_fail(&ctl, &format!("--peer-urls={}", cluster.members[2].peer_url));
     let timed_out = resume("--wait-timeout=1ms");
-    assert_fails(&timed_out, "not ready yet");
+    timed_out.assert_fails("not ready yet");
     assert_eq!(timed_out.stdout, settings);
 
-    cluster.members[2].settings.push(("initial-cluster-state", "existing".to_owned()));
+    cluster.members[2].set("initial-cluster-state", "existing");
     cluster.spawn(2);
     wait::until("the learner has a name", || ctl.ok(&["member", "list"]).contains(" m3, "));
     for expected in ["m3 is replaced and is a voter", "Nothing changed: m3"] {
@@ -108,24 +98,22 @@ fn replaces_a_lost_etcd_member() {
 fn names_select_members_and_a_password_works_without_a_quorum() {
     let settings = [("bcrypt-cost", "4")];
     let mut cluster = Cluster::start_with(&programs::subject_etcd(), 3, "status-auth", &settings);
-    let all = Etcdctl::new(&programs::subject_etcdctl(), &cluster.endpoints());
+    let all = cluster.ctl_all();
     all.ok(&["move-leader", "m1"]);
     assert_eq!(member(&status(&all), "m1")["role"], "leader");
     let urls = format!("--peer-urls={}", cluster.members[1].peer_url);
     let id = member(&status(&all), "m2")["id"].as_str().expect("an ID").to_owned();
     assert!(all.ok(&["member", "update", "m2", &urls]).contains(&id));
-    assert_fails(&all.run(&["member", "promote", "m2"]), "can only promote a learner");
-    assert_fails(&all.run(&["member", "remove", "m4"]), "bad member ID arg");
-    all.ok(&["user", "add", "root:secret"]);
-    all.ok(&["user", "grant-role", "root", "root"]);
-    all.ok(&["auth", "enable"]);
+    all.run(&["member", "promote", "m2"]).assert_fails("can only promote a learner");
+    all.run(&["member", "remove", "m4"]).assert_fails("bad member ID arg");
+    all.enable_auth("secret");
 
     cluster.kill(1);
     cluster.kill(2);
-    let root = ctl(&cluster, 0).env("ETCDCTL_USER", "root:secret");
+    let root = cluster.ctl(0).env("ETCDCTL_USER", "root:secret");
     wait::until("the quorum is lost", || root.run(&["status"]).stdout.contains("LOST, 1 of 3"));
     assert_eq!(member(&status(&root), "m1")["reachable"], true);
-    assert_fails(&root.run(&["member", "replace", "m3"]), "no quorum");
+    root.run(&["member", "replace", "m3"]).assert_fails("no quorum");
     let report = root.run(&["diagnose"]).stdout;
     for expected in [
         "m1 has the newest data of the members that respond: its log ends at term",
@@ -134,6 +122,6 @@ fn names_select_members_and_a_password_works_without_a_quorum() {
     ] {
         assert!(report.contains(expected), "{report}");
     }
-    let mistyped = ctl(&cluster, 0).env("ETCDCTL_USER", "root:wrong").run(&["status"]);
+    let mistyped = cluster.ctl(0).env("ETCDCTL_USER", "root:wrong").run(&["status"]);
     assert_eq!((mistyped.code, mistyped.stdout.as_str()), (2, ""), "{mistyped:?}");
 }

@@ -11,35 +11,25 @@ use quoin_api::etcdserverpb::{
 use quoin_api::healthpb::health_check_response::ServingStatus;
 use quoin_api::healthpb::health_client::HealthClient;
 use quoin_api::healthpb::{HealthCheckRequest, HealthListRequest};
-use quoin_tests::cluster::Member;
+use quoin_tests::cluster::Cluster;
 use quoin_tests::programs::{reference_etcd, subject_etcd};
 use quoin_tests::rpc;
-use quoin_tests::server::Server;
-use quoin_tests::temp_dir::TempDir;
 use quoin_tests::wait;
 use tonic::Code;
 use tonic::codec::CompressionEncoding::Gzip;
 
 const SOON: Duration = wait::DEADLINE;
 
-/// Starts quoin and etcd, and returns each server with its client URL and directory.
-fn servers(label: &str) -> Vec<(Server, String, TempDir)> {
-    let programs = [subject_etcd(), reference_etcd()];
-    let start = |program: &std::path::PathBuf| {
-        let dir = TempDir::new(label);
-        let member = Member::single_member(dir.path(), "m");
-        let launch = member.launch(program, dir.path());
-        let server = Server::start(&launch).unwrap_or_else(|error| panic!("{error}"));
-        (server, member.client_url.clone(), dir)
-    };
-    programs.iter().map(start).collect()
+/// Starts quoin and etcd, and returns each with its client URL.
+fn servers(label: &str) -> [(Cluster, String); 2] {
+    [subject_etcd(), reference_etcd()].map(|program| Cluster::alone(&program, label, &[]))
 }
 
 /// Clients can enable gzip on their channel, in Go and Python for example. Both unary RPCs and
 /// watch streams must then work.
 #[tokio::test]
 async fn gzip_requests_get_gzip_responses() {
-    for (_server, url, _dir) in servers("gzip") {
+    for (_cluster, url) in servers("gzip") {
         let channel = rpc::streams(&url);
         let mut kv = KvClient::new(channel.clone()).send_compressed(Gzip).accept_compressed(Gzip);
         let value = "compressible ".repeat(20_000);
@@ -82,7 +72,8 @@ async fn gzip_requests_get_gzip_responses() {
 /// and `Watch` reports `ServiceUnknown` and stays open.
 #[tokio::test]
 async fn health_service_matches_etcd() {
-    for (mut server, url, _dir) in servers("health") {
+    for (mut cluster, url) in servers("health") {
+        let server = cluster.server(0);
         let mut health = HealthClient::new(rpc::streams(&url));
         let of = |service: &str| HealthCheckRequest { service: service.to_owned() };
         let answer = health.check(of("")).await.unwrap().into_inner();
@@ -106,7 +97,7 @@ async fn health_service_matches_etcd() {
         let more = tokio::time::timeout(Duration::from_millis(300), unknown.message()).await;
         assert!(more.is_err(), "{url}: the stream stays open: {more:?}");
         // Open health streams must not delay shutdown.
-        server.terminate(SOON).unwrap_or_else(|error| panic!("{url}: {error}"));
+        server.stop();
         let end = tokio::time::timeout(SOON, known.message()).await.expect("an end");
         assert!(end.is_err(), "{url}: {end:?}");
     }

@@ -4,20 +4,14 @@
 //! Also tests times in `undo`, `diff` and `history`.
 
 use std::collections::BTreeMap;
-use std::panic::{catch_unwind, resume_unwind};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use quoin_api::etcdserverpb::request_op::Request;
-use quoin_api::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
-use quoin_tests::cluster::{Cluster, Member};
+use quoin_tests::background::Background;
+use quoin_tests::blocking::{BlockingClient, put_all};
+use quoin_tests::cluster::Cluster;
 use quoin_tests::ctl::{Etcdctl, Outcome};
-use quoin_tests::load::runtime;
 use quoin_tests::programs;
 use quoin_tests::rng::Rng;
-use quoin_tests::rpc::{self, Kv};
-use quoin_tests::server::Server;
-use quoin_tests::temp_dir::TempDir;
 use quoin_tests::wait;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -37,78 +31,55 @@ fn key(number: u64) -> String {
     format!("k/{number:05}")
 }
 
-fn put(key: String, value: String) -> PutRequest {
-    PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() }
-}
-
-async fn put_all(kv: &mut Kv, value: &str) -> i64 {
-    let mut revision = 0;
+/// Writes all keys, and returns the last revision.
+fn fill(client: &BlockingClient, value: &str) -> i64 {
     for first in (0..KEYS).step_by(BATCH as usize) {
-        let puts = (first..first + BATCH).map(|number| RequestOp {
-            request: Some(Request::RequestPut(put(key(number), value.to_owned()))),
-        });
-        let txn = TxnRequest { success: puts.collect(), ..TxnRequest::default() };
-        let response = kv.txn(txn).await.expect("the transaction succeeds").into_inner();
-        revision = response.header.expect("every response has a header").revision;
+        let pairs = (first..first + BATCH).map(|number| (key(number), value.into()));
+        client.txn(put_all(pairs)).expect("the transaction succeeds");
     }
-    revision
+    client.status().header.expect("every response has a header").revision
 }
 
-async fn values(kv: &mut Kv) -> BTreeMap<String, String> {
-    let request =
-        RangeRequest { key: "k/".into(), range_end: "k0".into(), ..RangeRequest::default() };
-    let pairs = kv.range(request).await.expect("the server is up").into_inner().kvs;
+fn values(client: &BlockingClient) -> BTreeMap<String, String> {
+    let pairs = client.list("k/").expect("the server is up").kvs;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     pairs.iter().map(|pair| (text(&pair.key), text(&pair.value))).collect()
 }
 
-/// Writes random keys until `stop` is set.
-async fn write(kv: &mut Kv, rng: &mut Rng, stop: &AtomicBool) -> Written {
-    let mut written = Written::new();
-    while !stop.load(Ordering::Relaxed) {
-        let (key, value) = (key(rng.below(KEYS)), format!("rival {}", rng.below(u64::MAX)));
-        let response = kv.put(put(key.clone(), value.clone())).await.expect("the server is up");
-        let header = response.into_inner().header.expect("every response has a header");
-        written.insert(key, (header.revision, value));
-        tokio::time::sleep(PAUSE).await;
-    }
-    written
+/// Starts a client that writes random keys.
+fn start_rival(client: BlockingClient, mut rng: Rng) -> Background<Written> {
+    Background::spawn(move |running| {
+        let mut written = Written::new();
+        while running.is_on() {
+            let (key, value) = (key(rng.below(KEYS)), format!("rival {}", rng.below(u64::MAX)));
+            let revision = client.put(&key, value.as_bytes()).expect("the server is up");
+            written.insert(key, (revision, value));
+            std::thread::sleep(PAUSE);
+        }
+        written
+    })
 }
 
 #[test]
 fn undo_never_overwrites_a_newer_change() {
     let seed = Rng::seed_of_run("undo");
     let mut rng = Rng::new(seed);
-    let dir = TempDir::new("undo");
-    let member = Member::single_member(dir.path(), "m1");
-    let server = Server::start(&member.launch(&programs::subject_etcd(), dir.path()));
-    let _server = server.unwrap_or_else(|error| panic!("{error}"));
-    let url = std::slice::from_ref(&member.client_url);
-    let ctl = Etcdctl::new(&programs::subject_etcdctl(), url);
-    let runtime = runtime();
-    let mut kv = {
-        let _entered = runtime.enter();
-        rpc::kv(rpc::channel(&member.client_url, Duration::from_secs(30)))
-    };
-    let before = runtime.block_on(put_all(&mut kv, "old"));
-    runtime.block_on(put_all(&mut kv, "new"));
+    let (cluster, url) = Cluster::alone(&programs::subject_etcd(), "undo", &[]);
+    let ctl = cluster.ctl(0);
+    let client = BlockingClient::new(&url);
+    let before = fill(&client, "old");
+    fill(&client, "new");
     let undo = || {
         let revision = format!("--rev={before}");
         ctl.run(&["undo", "--prefix", "--yes", &revision, "k/", "-w", "json"])
     };
     let mut kept = 0;
     for round in 0..ROUNDS {
-        let stop = AtomicBool::new(false);
-        let (outcome, written) = std::thread::scope(|scope| {
-            let rivals = scope.spawn(|| runtime.block_on(write(&mut kv, &mut rng, &stop)));
-            // Catch a panic so that the writer is stopped first, or the scope would never exit.
-            let outcome = catch_unwind(undo);
-            stop.store(true, Ordering::Relaxed);
-            let written = rivals.join().expect("the writer does not panic");
-            (outcome.unwrap_or_else(|panic| resume_unwind(panic)), written)
-        });
+        let rival = start_rival(BlockingClient::new(&url), rng.fork());
+        let outcome = undo();
+        let written = rival.stop();
         let seen = revision_seen(&outcome);
-        let now = runtime.block_on(values(&mut kv));
+        let now = values(&client);
         for (key, (revision, value)) in written.iter().filter(|(_, last)| last.0 > seen) {
             let found = now.get(key);
             assert_eq!(found, Some(value), "QUOIN_SEED={seed} round {round}: {key} at {revision}");
@@ -118,14 +89,10 @@ fn undo_never_overwrites_a_newer_change() {
     assert!(kept > 0, "no concurrent write overlapped with undo");
     let restored = undo();
     assert_eq!(restored.code, 0, "QUOIN_SEED={seed} {}", restored.stderr);
-    let now = runtime.block_on(values(&mut kv));
+    let now = values(&client);
     assert_eq!(now.len() as u64, KEYS);
     assert!(now.values().all(|value| value == "old"), "QUOIN_SEED={seed}");
     println!("{kept} newer changes kept");
-}
-
-fn run(ctl: &Etcdctl, line: &str) -> Outcome {
-    ctl.run(&Vec::from_iter(line.split(' ')))
 }
 
 /// Returns a time for which the member reports `revision`, which must be its latest.
@@ -133,7 +100,7 @@ fn time_of(ctl: &Etcdctl, revision: i64) -> String {
     let mut time = String::new();
     wait::until("the member has noted the revision", || {
         time = OffsetDateTime::now_utc().format(&Rfc3339).expect("the year has four digits");
-        run(ctl, &format!("diff --at={time}")).stderr.contains(&format!("--rev={revision},"))
+        ctl.line(&format!("diff --at={time}")).stderr.contains(&format!("--rev={revision},"))
     });
     // Times have a resolution of one millisecond.
     std::thread::sleep(Duration::from_millis(2));
@@ -143,23 +110,22 @@ fn time_of(ctl: &Etcdctl, revision: i64) -> String {
 #[test]
 fn times_select_revisions() {
     let cluster = Cluster::start(&programs::subject_etcd(), 1, "undo-at");
-    let ctl = Etcdctl::new(&programs::subject_etcdctl(), &cluster.endpoints());
+    let ctl = cluster.ctl_all();
     ctl.ok(&["put", "a/1", "good"]);
     let good = time_of(&ctl, 2);
     ctl.ok(&["put", "a/1", "bad"]);
     let bad = time_of(&ctl, 3);
     ctl.ok(&["put", "a/2", "bad"]);
-    assert_eq!(run(&ctl, &format!("diff --at={good} --until={bad} a/")).stdout, "~ a/1\n");
-    let history = run(&ctl, &format!("history --at={good} a/1")).stdout;
+    assert_eq!(ctl.line(&format!("diff --at={good} --until={bad} a/")).stdout, "~ a/1\n");
+    let history = ctl.line(&format!("history --at={good} a/1")).stdout;
     assert_eq!(history, "revision 2: version 1, 4 bytes, \"good\"\n");
-    let json = ctl.ok(&["history", "--times", "--limit=1", "-wjson", "a/1"]);
-    let json: serde_json::Value = serde_json::from_str(&json).unwrap();
+    let json = ctl.json(&["history", "--times", "--limit=1", "-wjson", "a/1"]);
     let bad_ms = OffsetDateTime::parse(&bad, &Rfc3339).unwrap().unix_timestamp_nanos() / 1_000_000;
     assert!(i128::from(json["changes"][0]["latest_unix_ms"].as_u64().unwrap()) <= bad_ms, "{json}");
-    let undone = run(&ctl, &format!("undo --prefix --at={good} --yes a/"));
+    let undone = ctl.line(&format!("undo --prefix --at={good} --yes a/"));
     assert_eq!(undone.stdout, "~ a/1\n- a/2\n2 keys restored\n", "{undone:?}");
     time_of(&ctl, 5);
-    assert!(run(&ctl, "diff --at=0s").stderr.starts_with("--at is --rev=5,"));
+    assert!(ctl.line("diff --at=0s").stderr.starts_with("--at is --rev=5,"));
     ctl.ok(&["compaction", "5"]);
     for (flags, expected) in [
         (format!("--at={good}").as_str(), " restore --from"),
@@ -169,7 +135,7 @@ fn times_select_revisions() {
         ("--at=1s --rev=5", "cannot both be set"),
         ("--rev=5 --unchanged-since=2", "are compacted"),
     ] {
-        let outcome = run(&ctl, &format!("undo --prefix --yes {flags} a/"));
+        let outcome = ctl.line(&format!("undo --prefix --yes {flags} a/"));
         assert!(outcome.code != 0 && outcome.stderr.contains(expected), "{flags}: {outcome:?}");
     }
 }
@@ -178,14 +144,12 @@ fn times_select_revisions() {
 #[test]
 fn history_of_a_prefix_lists_every_change_since_the_compaction() {
     let cluster = Cluster::start(&programs::subject_etcd(), 1, "history-prefix");
-    let ctl = Etcdctl::new(&programs::subject_etcdctl(), &cluster.endpoints());
-    runtime().block_on(async {
-        let mut kv = rpc::kv(rpc::channel(&cluster.endpoints()[0], Duration::from_secs(30)));
-        for revision in 2..=1100 {
-            let key = if revision % 2 == 0 { key(revision % 3) } else { "l".to_owned() };
-            kv.put(put(key, String::new())).await.unwrap();
-        }
-    });
+    let ctl = cluster.ctl_all();
+    let client = cluster.members[0].client();
+    for revision in 2..=1100 {
+        let key = if revision % 2 == 0 { key(revision % 3) } else { "l".to_owned() };
+        client.put(&key, b"").unwrap();
+    }
     ctl.ok(&["del", &key(0)]);
     ctl.ok(&["compaction", "50"]);
     let lines = ctl.ok(&["history", "--prefix", "k/"]);

@@ -27,7 +27,7 @@ const SHOWN_CHARS: usize = 20_000;
 
 #[test]
 fn random_requests_get_equal_responses() {
-    let requests = number_of_requests();
+    let requests = programs::repetitions("V2_REQUESTS", 5_000, 100_000) as u64;
     let seed = Rng::seed_of_run("v2");
     let mut rng = Rng::new(seed);
     let started = Instant::now();
@@ -47,14 +47,6 @@ fn random_requests_get_equal_responses() {
         + run.status.get(&201).copied().unwrap_or_default();
     assert!(good > requests / 3, "too few requests succeeded for a meaningful comparison");
     assert!(run.events > 0, "no watcher received an event");
-}
-
-fn number_of_requests() -> u64 {
-    match std::env::var("V2_REQUESTS") {
-        Ok(text) => text.parse().unwrap_or_else(|_| panic!("V2_REQUESTS={text:?}")),
-        Err(_) if programs::slow_tests() => 100_000,
-        Err(_) => 5_000,
-    }
 }
 
 #[derive(Default)]

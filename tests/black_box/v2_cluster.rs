@@ -27,8 +27,6 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// A client's pause between writes. `PACE_AFTER_ERROR` applies after an unknown outcome.
 const PACE: Duration = Duration::from_millis(5);
 const PACE_AFTER_ERROR: Duration = Duration::from_millis(60);
-/// Timeout for a killed member to serve again, and for all members to converge.
-const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A write that a client sent, and its outcome.
 #[derive(Clone, Debug)]
@@ -49,7 +47,7 @@ enum Outcome {
 
 #[test]
 fn no_acknowledged_write_is_lost() {
-    let writes = number_of_writes();
+    let writes = programs::repetitions("V2_WRITES", 4_000, 10_000) as u64;
     let seed = Rng::seed_of_run("v2_cluster");
     let mut rng = Rng::new(seed);
     let program = programs::subject_etcd();
@@ -78,14 +76,6 @@ fn no_acknowledged_write_is_lost() {
     assert!(changes.len() - unknown > usize::try_from(writes).expect("few") / 4, "too few changes");
 }
 
-fn number_of_writes() -> u64 {
-    match std::env::var("V2_WRITES") {
-        Ok(text) => text.parse().unwrap_or_else(|_| panic!("V2_WRITES={text:?}")),
-        Err(_) if programs::slow_tests() => 10_000,
-        Err(_) => 4_000,
-    }
-}
-
 /// Kills one member, sometimes two or all, and restarts them.
 fn kill_and_restart(cluster: &mut Cluster, rng: &mut Rng) {
     let pause = |rng: &mut Rng, high: u64| {
@@ -95,17 +85,9 @@ fn kill_and_restart(cluster: &mut Cluster, rng: &mut Rng) {
     let first = usize::try_from(rng.below(3)).expect("small");
     let count = *rng.pick(&[1, 1, 1, 1, 1, 1, 2, 2, MEMBERS]);
     let victims: Vec<usize> = (0..count).map(|step| (first + step) % MEMBERS).collect();
-    for &victim in &victims {
-        cluster.kill(victim);
-    }
+    victims.iter().for_each(|victim| cluster.kill(*victim));
     pause(rng, 500);
-    for &victim in &victims {
-        cluster.spawn(victim);
-    }
-    for &victim in &victims {
-        let ready = cluster.wait_ready(victim, RESTART_TIMEOUT);
-        ready.unwrap_or_else(|text| panic!("{victims:?} killed: {text}"));
-    }
+    cluster.start_all().unwrap_or_else(|text| panic!("{victims:?} killed: {text}"));
 }
 
 struct Client {

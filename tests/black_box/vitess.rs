@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use quoin_tests::install::go_tests;
+use quoin_tests::install::{go_tests, printed};
 use quoin_tests::links::isolated;
 use quoin_tests::programs::subject_etcd;
 use quoin_tests::temp_dir::TempDir;
@@ -20,10 +20,7 @@ fn topology_suite_passes() {
         // The skipped test examines the output of `vtctldclient`, which needs a build of all
         // Vitess.
         command.args(["-test.v", "-test.timeout=5m", "-test.skip=GetTabletsPartialResults"]);
-        let output = command.output().expect("the suite was built");
-
-        let report = String::from_utf8_lossy(&output.stdout);
-        assert!(output.status.success(), "{report}{}", String::from_utf8_lossy(&output.stderr));
+        let report = printed(&mut command);
         assert_eq!(report.matches("=== check").count(), 19, "{report}");
     });
 }

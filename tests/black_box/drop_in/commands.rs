@@ -59,7 +59,7 @@ fn tls_errors_name_the_flag_that_fixes_them() {
     assert!(failure.contains("invalid TLS configuration") && failure.contains("missing.key"));
     member.settings[1].1.clone_from(&key);
     member.settings.push(("trusted-ca-file", ca.clone()));
-    let _server = Server::start(&member.launch_by_flags(&subject_etcd(), dir.path())).unwrap();
+    let _server = member.launch_by_flags(&subject_etcd(), dir.path()).start();
 
     let plain = Etcdctl::new(&subject_etcdctl(), &[address]);
     let trusting = plain.clone().env("ETCDCTL_CACERT", &ca);
@@ -83,9 +83,12 @@ fn member_without_quorum_reports_status_across_restarts() {
     let mut cluster = Cluster::start_with(&subject_etcd(), 2, "alone", &[("bcrypt-cost", "4")]);
     let url = cluster.endpoints().remove(0);
     let anonymous = Etcdctl::new(&subject_etcdctl(), std::slice::from_ref(&url));
-    for line in ["put k v", "user add root:pw", "user grant-role root root", "auth enable"] {
-        anonymous.ok(&line.split(' ').collect::<Vec<_>>());
-    }
+    anonymous.ok_lines(&[
+        "put k v",
+        "user add root:pw",
+        "user grant-role root root",
+        "auth enable",
+    ]);
     let root = anonymous.clone().env("ETCDCTL_USER", "root:pw");
     cluster.kill(1);
     for _ in 0..2 {
@@ -133,7 +136,7 @@ async fn history_finds_a_deletion_after_thousands_of_revisions_in_etcd_3_4() {
         }
         assert!(puts.join_all().await.iter().all(Result::is_ok));
     }
-    let ctl = Etcdctl::new(&subject_etcdctl(), &cluster.endpoints());
+    let ctl = cluster.ctl_all();
     ctl.ok(&["del", "k"]);
     assert_eq!(ctl.ok(&["history", "k", "--limit=1"]), "revision 8002: deleted\n");
     ctl.ok(&["put", "other", "v"]);
@@ -149,11 +152,11 @@ fn v2_data_is_backed_up_live_and_detected_before_v2_deprecation() {
     let utl = Etcdctl::bare(&subject_etcdutl());
     for (name, program) in [("etcd", reference_v2_etcd()), ("quoin", subject_etcd())] {
         let mut member = Member::single_member(dir.path(), name);
-        member.settings.push(("enable-v2", "true".to_owned()));
-        let server = Server::start(&member.launch(&program, dir.path())).unwrap();
+        member.set("enable-v2", "true");
+        let server = member.launch(&program, dir.path()).start();
         let source = format!("--data-dir={}", member.data_dir.display());
         assert!(utl.ok(&["check", "v2store", &source]).starts_with("No custom content found"));
-        let ctl = Etcdctl::new(&subject_etcdctl(), std::slice::from_ref(&member.client_url));
+        let ctl = member.ctl();
         ctl.ok(&["set", "/k", "v"]);
         assert_fails(&utl.run(&["check", "v2store", &source]), &["detected custom"]);
         member.data_dir = dir.join(format!("{name}-copy"));

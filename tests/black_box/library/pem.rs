@@ -7,7 +7,6 @@ use quoin_client::{Client, Error, Options, TlsPem};
 use quoin_tests::certificates::CertificateAuthority;
 use quoin_tests::cluster::Member;
 use quoin_tests::ports::free_port;
-use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
 use quoin_tests::{programs, wait};
 
@@ -22,11 +21,10 @@ async fn certificates_connect_and_failures_name_their_cause() -> Result<(), Erro
     let address = format!("127.0.0.1:{}", free_port());
     let mut member = Member::single_member(dir.path(), "m1");
     member.client_url = format!("https://{address}");
-    member.settings.push(("cert-file", ca.path("server.pem")));
-    member.settings.push(("key-file", ca.path("server.key")));
+    member.secure_clients(&ca, "server");
     member.settings.push(("trusted-ca-file", ca.path("ca.pem")));
     let launch = member.launch_by_flags(&programs::subject_etcd(), dir.path());
-    let _server = Server::start(&launch).unwrap();
+    let _server = launch.start();
 
     let mut options = Options { endpoints: vec![address], ..Options::default() };
     let anonymous = TlsPem::default().trusted_ca(read("ca.pem"));

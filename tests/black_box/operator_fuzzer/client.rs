@@ -10,8 +10,10 @@ use quoin_api::etcdserverpb::{
     StatusResponse,
 };
 use quoin_api::mvccpb::KeyValue;
+use quoin_tests::blocking::prefix_request;
+use quoin_tests::load::runtime;
 use quoin_tests::rpc;
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::Runtime;
 use tonic::client::Grpc;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
@@ -20,7 +22,6 @@ use tonic::{Request, Status};
 pub(crate) const PASSWORD: &str = "secret";
 /// All keys of a sequence have this prefix.
 pub(crate) const PREFIX: &str = "/app/";
-const PREFIX_END: &str = "/app0";
 const PAGE_KEYS: i64 = 16;
 const PAGES_MAX: usize = 10_000;
 /// Per-RPC timeout. It is short because requests sent during an election are often dropped, so a
@@ -37,7 +38,7 @@ pub(crate) struct Client {
 
 impl Client {
     pub(crate) fn anonymous(url: &str) -> Self {
-        let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
+        let runtime = runtime();
         let channel = runtime.block_on(async { rpc::channel(url, TIMEOUT) });
         Self { channel, runtime, token: None }
     }
@@ -84,14 +85,7 @@ impl Client {
 
     /// Reads the sequence's keys at one revision, in pages that are small enough for the timeout.
     pub(crate) fn read_all(&self, serializable: bool) -> Result<Vec<KeyValue>, Status> {
-        let (key, range_end) = (PREFIX.into(), PREFIX_END.into());
-        let mut request = RangeRequest {
-            key,
-            range_end,
-            serializable,
-            limit: PAGE_KEYS,
-            ..RangeRequest::default()
-        };
+        let mut request = RangeRequest { serializable, limit: PAGE_KEYS, ..prefix_request(PREFIX) };
         let mut all = Vec::new();
         for _ in 0..PAGES_MAX {
             let page: RangeResponse = self.call("KV/Range", &request)?;

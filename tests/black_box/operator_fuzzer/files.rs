@@ -3,22 +3,15 @@
 use std::path::{Path, PathBuf};
 
 use quoin_tests::ctl::Etcdctl;
+use quoin_tests::member_files::files_under;
 use quoin_tests::rng::Rng;
 
 use super::workload::VALUE_MARK;
 
 /// Returns all files under `dir`, sorted, except preallocated and incomplete ones.
 pub(crate) fn list(dir: &Path) -> Vec<PathBuf> {
-    let mut files = Vec::new();
-    for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
-        let path = entry.path();
-        if path.is_dir() {
-            files.extend(list(&path));
-        } else if path.extension().is_none_or(|it| it != "tmp") && !text(&path).contains('#') {
-            files.push(path);
-        }
-    }
-    files.sort();
+    let mut files = files_under(dir);
+    files.retain(|it| it.extension().is_none_or(|it| it != "tmp") && !text(it).contains('#'));
     files
 }
 

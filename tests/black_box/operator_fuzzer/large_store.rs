@@ -4,8 +4,8 @@
 //! history's keys share the key files with them.
 
 use prost::bytes::Bytes;
-use quoin_api::etcdserverpb::request_op::Request;
-use quoin_api::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
+use quoin_api::etcdserverpb::TxnRequest;
+use quoin_tests::blocking::put_all;
 use quoin_tests::rng::Rng;
 use tonic::Status;
 
@@ -71,11 +71,7 @@ fn has_every_file_kind(world: &World) -> Result<(), Status> {
 }
 
 fn filler(number: usize) -> TxnRequest {
-    let put = |at: usize| {
-        let put = PutRequest { key: format!("/filler/{number}/{at}").into(), ..Default::default() };
-        RequestOp { request: Some(Request::RequestPut(put)) }
-    };
-    TxnRequest { success: (0..TXN_PUTS).map(put).collect(), ..TxnRequest::default() }
+    put_all((0..TXN_PUTS).map(|at| (format!("/filler/{number}/{at}"), Vec::new())))
 }
 
 fn random_bytes(rng: &mut Rng, length: usize) -> Bytes {

@@ -1,6 +1,5 @@
 //! The clients: writes between the steps and during them, all recorded in the history.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -10,8 +9,10 @@ use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::{
     CompactionRequest, Compare, DeleteRangeRequest, DeleteRangeResponse, LeaseGrantRequest,
     LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest, PutResponse,
-    RequestOp, TxnRequest,
+    TxnRequest,
 };
+use quoin_tests::background::Background;
+use quoin_tests::blocking::{operation, put_request};
 use quoin_tests::rng::Rng;
 use tonic::Status;
 
@@ -104,31 +105,22 @@ fn new_key(name: &str) -> Write {
 
 /// Runs a step while a client keeps writing. The step must not replace the history.
 pub(crate) fn with_traffic(world: &mut World, step: fn(&mut World) -> Verdict) -> Verdict {
-    struct StopOnDrop<'a>(&'a AtomicBool);
-    impl Drop for StopOnDrop<'_> {
-        fn drop(&mut self) {
-            self.0.store(true, Ordering::Relaxed);
-        }
-    }
     let voters = world.voters();
     let urls: Vec<String> = voters.iter().map(|at| world.nodes[*at].url().to_owned()).collect();
     let (name, history) = (world.unique("traffic"), Arc::clone(&world.history));
-    let stop = AtomicBool::new(false);
-    std::thread::scope(|scope| {
-        let _stop = StopOnDrop(&stop);
-        scope.spawn(|| {
-            let running = urls.iter().cycle().take_while(|_| !stop.load(Ordering::Relaxed));
-            for (round, url) in running.enumerate() {
-                if let Ok(client) = Client::root(url) {
-                    let keys = (0..3).map(|number| new_key(&format!("{name}/{round}.{number}")));
-                    // Ignore errors: the history records each outcome.
-                    keys.map(|key| write(&client, &history, key, 0)).find(Result::is_err);
-                }
-                std::thread::sleep(2 * POLL);
+    let traffic = Background::spawn(move |running| {
+        for (round, url) in urls.iter().cycle().take_while(|_| running.is_on()).enumerate() {
+            if let Ok(client) = Client::root(url) {
+                let keys = (0..3).map(|number| new_key(&format!("{name}/{round}.{number}")));
+                // Ignore errors: the history records each outcome.
+                keys.map(|key| write(&client, &history, key, 0)).find(Result::is_err);
             }
-        });
-        step(world)
-    })
+            std::thread::sleep(2 * POLL);
+        }
+    });
+    let verdict = step(world);
+    traffic.stop();
+    verdict
 }
 
 /// Grants a lease and attaches a key to it.
@@ -185,7 +177,6 @@ pub(crate) fn compare_value(client: &Client, compared: &Write) -> Result<(), Sta
         target_union: compared.value.clone().map(TargetUnion::Value),
         ..Compare::default()
     };
-    let put = PutRequest { key: "/compared".into(), ..PutRequest::default() };
-    let success = vec![RequestOp { request: Some(Request::RequestPut(put)) }];
+    let success = vec![operation(Request::RequestPut(put_request("/compared", "")))];
     client.send("KV/Txn", &TxnRequest { compare: vec![compare], success, failure: Vec::new() })
 }
