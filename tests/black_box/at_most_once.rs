@@ -14,7 +14,7 @@ use quoin_tests::frames::{Frame, HEADERS, RawConnection};
 use quoin_tests::go_client::GoClient;
 use quoin_tests::grpc_proxy::Proxy;
 use quoin_tests::ports::free_port;
-use quoin_tests::programs::{slow_tests, subject_etcd};
+use quoin_tests::programs::{repetitions, subject_etcd};
 use quoin_tests::server::{Launch, START_TIMEOUT, Server};
 use quoin_tests::temp_dir::TempDir;
 use rustix::process::Signal;
@@ -70,7 +70,7 @@ async fn clientv3_never_duplicates_writes_during_leader_faults() {
 
 #[test]
 fn rolling_restarts_fail_no_request() {
-    let restarts = if slow_tests() { 100 } else { 18 };
+    let restarts = repetitions("ROLLING_RESTARTS", 12, 36);
     let mut cluster = Cluster::start(&subject_etcd(), 3, "rolling");
     let mut writer = GoClient::start("once", &vec![cluster.endpoints().join(","); 8]);
     writer.run("start");

@@ -267,8 +267,7 @@ fn startup_fails_if_audit_log_cannot_be_opened() {
     server.expect_failure(&["cannot open --audit-log"]);
 }
 
-/// Also prints the audit log's overhead. `SLOW_TESTS=1` runs five rounds, alternating between off
-/// and on.
+/// `SLOW_TESTS=1` prints the audit log's overhead in five rounds, alternating between off and on.
 #[test]
 fn no_records_are_lost_under_load() {
     let (rounds, seconds) = if programs::slow_tests() { (5, 4) } else { (1, 1) };
@@ -283,7 +282,9 @@ fn no_records_are_lost_under_load() {
         (puts, page)
     };
     for _ in 0..rounds {
-        measure("off", &Cluster::start(&programs::subject_etcd(), 1, "audit").endpoints()[0]);
+        if programs::slow_tests() {
+            measure("off", &Cluster::start(&programs::subject_etcd(), 1, "audit").endpoints()[0]);
+        }
         let dir = TempDir::new("audit-files");
         let (_cluster, url) = start(&dir, &[]);
         let (puts, page) = measure("on", &url);

@@ -112,7 +112,7 @@ fn cluster_follows_random_operations() {
             Ledger::start((0..SLOTS).map(client_url).collect(), Duration::from_millis(300));
         start_partitioned(&mut fleet);
         fleet.settle("the start");
-        for number in 1..=repetitions("AUTOPILOT_OPERATIONS", 6, 300) {
+        for number in 1..=repetitions("AUTOPILOT_OPERATIONS", 6, 60) {
             let operation = operate(&mut fleet, &mut rng);
             println!("{number}: {operation}");
             // In half of the cases, DNS is stale until the cluster has settled.

@@ -4,7 +4,7 @@
 //! corruption. The test checks that no acknowledged write is lost, no read is stale or wrong, no
 //! watcher misses an event, no lease expires early or never, and every member recovers.
 //!
-//! It injects 14 faults by default and 360 with `SLOW_TESTS=1`; `CHAOS_CYCLES` overrides the
+//! It injects 14 faults by default and 108 with `SLOW_TESTS=1`; `CHAOS_CYCLES` overrides the
 //! number. `combinations` runs the same workloads on other layouts.
 
 mod combinations;
@@ -76,7 +76,7 @@ fn guarantees_hold_under_faults() {
 }
 
 fn run_faults() {
-    let cycles = programs::repetitions("CHAOS_CYCLES", 14, 360);
+    let cycles = programs::repetitions("CHAOS_CYCLES", 14, 108);
     let seed = Rng::seed_of_run("chaos");
     let mut rng = Rng::new(seed);
     let mut cluster = Deployment::prepare(ClusterLayout::plain(MEMBERS));

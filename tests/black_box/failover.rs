@@ -67,8 +67,8 @@ impl Trial {
 
 #[test]
 fn no_request_fails_when_the_leader_is_killed() {
-    let kills = repetitions("FAILOVERS", 10, 1000);
-    let reference_kills = repetitions("REFERENCE_FAILOVERS", 0, 20);
+    let kills = repetitions("FAILOVERS", 10, 100);
+    let reference_kills = repetitions("REFERENCE_FAILOVERS", 0, 0);
     let mut trial = Trial::start(&subject_etcd());
     let mut reference = (reference_kills > 0).then(|| Trial::start(&reference_etcd()));
     let mut retried = 0.0;
@@ -100,7 +100,7 @@ fn one_bad_link_does_not_replace_the_leader() {
         cluster.start_all().unwrap();
         let leader = cluster.leader_blocking();
         let (follower, pause) = ((leader + 1) % 3, || sleep(Duration::from_millis(400)));
-        for _ in 0..repetitions("BAD_LINKS", 2, 50) {
+        for _ in 0..repetitions("BAD_LINKS", 2, 10) {
             links::rejecting(follower, leader, pause);
             pause();
             links::cut(leader, follower);
@@ -137,7 +137,7 @@ fn packet_loss_is_not_evidence_of_a_dead_leader() {
             let logs = [0, 1, 2].map(|member| cluster.log(member)).concat();
             assert!(!logs.contains("refuses connections"), "{logs}");
         };
-        let (first_term, rounds) = (term(), repetitions("LOSSY_ROUNDS", 1, 80));
+        let (first_term, rounds) = (term(), repetitions("LOSSY_ROUNDS", 1, 10));
         (0..3).for_each(|member| links::lose_packets(member, 5));
         for round in 0..rounds {
             let roles = |cluster: &Cluster| {

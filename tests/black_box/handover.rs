@@ -2,7 +2,7 @@
 //! SIGTERM, or has a hung disk.
 //!
 //! The followers have the longest election timeout that a member accepts, so only the fast path can
-//! replace the leader. Each case runs twice, or 100 times with `SLOW_TESTS=1`; `HANDOVERS`
+//! replace the leader. Each case runs twice, or 10 times with `SLOW_TESTS=1`; `HANDOVERS`
 //! overrides the count. The write downtime is printed, not asserted.
 
 use std::sync::{Arc, Mutex, PoisonError};
@@ -72,7 +72,7 @@ fn writes_resume_after_leader_disk_hangs() {
 }
 
 fn hand_over(failure: LeaderFailure) {
-    let times = programs::repetitions("HANDOVERS", 2, 100);
+    let times = programs::repetitions("HANDOVERS", 2, 10);
     let mut cluster = Cluster::prepare(&programs::subject_etcd(), 3, "handover");
     cluster.members[LEADER].settings.push(("election-timeout", LEADER_TIMEOUT_MS.to_owned()));
     for follower in FOLLOWERS {

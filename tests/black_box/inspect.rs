@@ -173,10 +173,12 @@ fn times_on_many_keys() {
         format!("/r/{:03}/{:05}/{number:08}", number * 1000 / keys, number * 10_000 / keys)
     });
     println!("{keys} keys in 1,000 directories written in {:.1?}", began.elapsed());
+    // Only a measurement needs a median.
+    let samples = if std::env::var_os("QUOIN_KEYS").is_some() { 3 } else { 1 };
     let report = |what: &str, line: &str, lines_max| {
-        let mut runs = [(); 3].map(|()| timed(&cluster, line, lines_max));
+        let mut runs = Vec::from_iter((0..samples).map(|_| timed(&cluster, line, lines_max)));
         runs.sort_by_key(|(_, took)| *took);
-        let [_, (last, median), _] = runs;
+        let (last, median) = runs.swap_remove(samples / 2);
         println!("{line:<20} {what:<13} {median:>8.1?}");
         last
     };

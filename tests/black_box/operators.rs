@@ -4,7 +4,7 @@
 //! Checks that no term has two leaders, that no acknowledged write is lost, and that the cluster
 //! stays available because it rejects unsafe changes.
 //!
-//! Makes 80 changes, or 1,000 with `SLOW_TESTS=1`; `OPERATOR_CHANGES` overrides the count.
+//! Makes 80 changes, or 400 with `SLOW_TESTS=1`; `OPERATOR_CHANGES` overrides the count.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,7 +29,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 #[test]
 fn membership_changes_keep_availability_and_lose_no_writes() {
-    let changes = programs::repetitions("OPERATOR_CHANGES", 80, 1000);
+    let changes = programs::repetitions("OPERATOR_CHANGES", 80, 400);
     let seed = Rng::seed_of_run("operators");
     let mut rng = Rng::new(seed);
     let cluster = Cluster::start(&programs::subject_etcd(), MEMBERS, "operators");

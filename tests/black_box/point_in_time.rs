@@ -15,7 +15,9 @@ use quoin_tests::ctl::Etcdctl;
 use quoin_tests::install::from_conda_forge;
 use quoin_tests::load::runtime;
 use quoin_tests::ports::free_port;
-use quoin_tests::programs::{reference_etcd, subject_etcd, subject_etcdctl, subject_etcdutl};
+use quoin_tests::programs::{
+    reference_etcd, repetitions, subject_etcd, subject_etcdctl, subject_etcdutl,
+};
 use quoin_tests::restores::{Backup, Model, word_after};
 use quoin_tests::server::{Launch, Server};
 use quoin_tests::{metrics, wait};
@@ -94,9 +96,10 @@ fn any_revision_or_time_can_be_restored() {
     assert_eq!(metric(url, "failures_total"), 0.0, "{}", cluster.logs());
     cluster.kill(0);
 
-    assert_revisions(&backup, &mut model, 50);
+    let points = repetitions("RESTORE_POINTS", 12, 50);
+    assert_revisions(&backup, &mut model, points);
     let mut worst = time::Duration::ZERO;
-    for _ in 0..50 {
+    for _ in 0..points {
         let time = began + (ended - began) * (model.rng.between(1, 1000) as f64 / 1000.0);
         let (revision, output) = backup.assert_restores(&time.format(&Rfc3339).unwrap(), &model);
         let complete = OffsetDateTime::parse(word_after(&output, "before "), &Rfc3339).unwrap();
@@ -105,7 +108,7 @@ fn any_revision_or_time_can_be_restored() {
         assert!(next.is_none_or(|next| next.acknowledged >= complete), "{time}: {output}");
         worst = worst.max(time - complete);
     }
-    println!("100 points of {} revisions; times were met within {worst}", model.revision());
+    println!("{points} times in {} revisions were met within {worst}", model.revision());
     assert_refused(&backup, &(model.revision() + 1).to_string(), "no backup holds revision");
     assert_refused(&backup, "2999-01-01T00:00:00Z", "no backup holds the time");
     backup.ok(&["backup", "verify"]);

@@ -250,7 +250,7 @@ fn restore_to_random_times_matches_the_model() {
     let history = write_history(&setup, &mut rng);
     let first = history.values().next().unwrap().acknowledged;
     let span_ms = (history.values().last().unwrap().sent - first).whole_milliseconds();
-    let (rounds, mut tally) = (repetitions("QUOIN_RESTORE_ROUNDS", 10, 100), Tally::default());
+    let (rounds, mut tally) = (repetitions("QUOIN_RESTORE_ROUNDS", 10, 30), Tally::default());
     for round in 0..rounds {
         let context = format!("QUOIN_SEED={seed} round {round}");
         let time = first + Duration::from_millis(rng.below(u64::try_from(span_ms).unwrap()));

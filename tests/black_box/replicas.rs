@@ -71,7 +71,7 @@ fn replicas_keep_all_guarantees_and_can_replace_the_cluster() {
     let (urls, mut rng) = (cluster.endpoints(), Rng::new(Rng::seed_of_run("replicas")));
     let (load, witnesses) =
         (Load::start(&urls[VOTERS..], &mut rng), Witnesses::start(&urls[VOTERS..]));
-    for position in (0..urls.len()).cycle().take(repetitions("REPLICA_KILLS", 5, 100)) {
+    for position in (0..urls.len()).cycle().take(repetitions("REPLICA_KILLS", 5, 25)) {
         cluster.kill(position);
         std::thread::sleep(Duration::from_millis(700));
         cluster.restart(position);

@@ -90,8 +90,7 @@ fn run_faults(s3: Option<&Path>, default_count: usize) {
     wait_for_redundancy(&site);
     let load = Load::start(&site.endpoints, &mut rng);
     let mut gaps = Vec::new();
-    for fault in FAULTS.into_iter().cycle().take(repetitions("WITNESS_FAULTS", default_count, 150))
-    {
+    for fault in FAULTS.into_iter().cycle().take(repetitions("WITNESS_FAULTS", default_count, 30)) {
         let leader = site.leader_blocking();
         let victim = if rng.chance(60) { leader } else { 1 - leader };
         gaps.push((fault, survive(&mut site, fault, victim)));

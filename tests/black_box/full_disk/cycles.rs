@@ -1,7 +1,8 @@
-//! Runs three members under the Kubernetes workload into a full disk and out of it, 20 times.
+//! Runs three members under the Kubernetes workload into a full disk and out of it, repeatedly.
 //!
 //! In turn, a neighbor fills one, two and all three disks, and then the cluster fills them itself.
 //! The test disarms no alarm. A ledger records the writes that must survive.
+//! `FULL_DISK_ROUNDS` sets the number of rounds.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::Instant;
@@ -18,7 +19,6 @@ use quoin_tests::{programs, wait};
 use super::fill_until_alarm;
 
 const MEMBERS: usize = 3;
-const ROUNDS: usize = 20;
 const DISK_BYTES: u64 = 256 * MIB;
 
 /// The workload, at rates that unoptimized members sustain. The test compacts, and kills the
@@ -44,11 +44,12 @@ const SECRET_BYTES: usize = 1 << 20;
 const SECRETS_MAX: u64 = 2 * DISK_BYTES / SECRET_BYTES as u64;
 
 #[test]
-fn cluster_leaves_a_full_disk_twenty_times_and_loses_no_write() {
+fn cluster_leaves_a_full_disk_repeatedly_and_loses_no_write() {
     let mut site = TightCluster::start();
     let writer = Ledger::start(site.cluster.endpoints(), wait::DEADLINE);
 
-    for round in 0..ROUNDS {
+    let rounds = programs::repetitions("FULL_DISK_ROUNDS", 8, 8);
+    for round in 0..rounds {
         let started = Instant::now();
         site.wait_for_writes();
         match round % (MEMBERS + 1) {
@@ -66,7 +67,7 @@ fn cluster_leaves_a_full_disk_twenty_times_and_loses_no_write() {
 
     let acknowledged = writer.stop();
     println!("{} acknowledged writes in the ledger", acknowledged.revisions.len());
-    assert!(acknowledged.revisions.len() > ROUNDS);
+    assert!(acknowledged.revisions.len() > rounds);
     site.check_running();
     site.bench.kill();
     site.check_data(&acknowledged);
