@@ -7,7 +7,7 @@
 //! recover by itself.
 //!
 //! In reading order:
-//! - [`plan`]: the parameters drawn from a seed.
+//! - [`RunKind`] and [`plan`]: the parameters drawn from a seed.
 //! - [`simulation`]: the event loop, built on `event`, `member`, `network` and `workload`.
 //! - `history` and `model`: linearizability of client responses.
 //! - [`check`]: Raft safety, durability and state equality.
@@ -20,6 +20,7 @@
 
 #![warn(clippy::wildcard_enum_match_arm)]
 
+mod kind;
 pub mod plan;
 
 pub mod simulation;
@@ -60,6 +61,7 @@ mod trace;
 
 pub use check::Violation;
 pub use coverage::{Coverage, Mark};
+pub use kind::RunKind;
 pub use plan::Plan;
 pub use sabotage::Sabotage;
 pub use simulation::{RunOutcome, Simulation};

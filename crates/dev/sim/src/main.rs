@@ -1,23 +1,11 @@
-//! `quoin-sim`: runs seeds of the simulator.
-//!
-//! ```text
-//! quoin-sim --seed N [--operator | --witness | --finite-disk] [--members M] [--trace]
-//!           [--minimise] [--sabotage NAME [--only-consequences]]
-//!           [--variant V] [--simpler A,B] [--strikes 1,2]
-//! quoin-sim --seeds A..B [--operator | --witness | --finite-disk] [--members M] [--twice]
-//! quoin-sim --planted SEEDS
-//! quoin-sim --autopilot A..B
-//! quoin-sim --forks A..B
-//! ```
+//! `quoin-sim`: runs seeds of the simulator. [`USAGE`] lists the arguments.
 
 use std::process::ExitCode;
 use std::time::Duration;
 
 use quoin_sim::minimize::{minimize, script};
-use quoin_sim::suite::{
-    SuiteReport, finite_disk_members, first_found, operator_members, run_plan, witness_members,
-};
-use quoin_sim::{Plan, Sabotage};
+use quoin_sim::suite::{SuiteReport, first_found, run_plan};
+use quoin_sim::{Plan, RunKind, Sabotage};
 
 /// With the system allocator, a run spends a seventh of its time allocating.
 #[global_allocator]
@@ -58,9 +46,7 @@ struct Arguments {
     minimize: bool,
     trace: bool,
     twice: bool,
-    operator: bool,
-    witness: bool,
-    finite_disk: bool,
+    kind: RunKind,
 }
 
 fn main() -> ExitCode {
@@ -118,31 +104,15 @@ impl Arguments {
                 }
                 "--minimise" => arguments.minimize = true,
                 "--trace" => arguments.trace = true,
-                "--operator" => arguments.operator = true,
-                "--witness" => arguments.witness = true,
-                "--finite-disk" => arguments.finite_disk = true,
                 "--twice" => arguments.twice = true,
-                unknown => return Err(format!("unknown argument {unknown}")),
+                flag => arguments.kind = kind(flag)?,
             }
         }
         Ok(arguments)
     }
 
     fn plan(&self, seed: u64) -> Result<Plan, String> {
-        let default_members = match (self.operator, self.witness) {
-            (true, _) => operator_members(seed),
-            (false, true) => witness_members(seed),
-            (false, false) if self.finite_disk => finite_disk_members(seed),
-            (false, false) => 3,
-        };
-        let mut plan = Plan::draw(seed, self.members.unwrap_or(default_members));
-        if self.witness {
-            plan = plan.with_witness();
-        }
-        if self.finite_disk {
-            plan = plan.with_finite_disk();
-        }
-        plan.operator = self.operator;
+        let mut plan = self.kind.plan(seed, self.members);
         plan.print = self.trace;
         plan.variant = self.variant;
         if let Some(sabotage) = self.sabotage {
@@ -166,6 +136,11 @@ fn number(text: &str) -> Result<u64, String> {
 fn range(text: &str) -> Result<(u64, u64), String> {
     let (first, end) = text.split_once("..").unwrap_or(("0", text));
     Ok((number(first)?, number(end)?))
+}
+
+fn kind(flag: &str) -> Result<RunKind, String> {
+    let known = RunKind::FLAGS.iter().find(|(known, _)| *known == flag);
+    known.map(|(_, kind)| *kind).ok_or_else(|| format!("unknown argument {flag}"))
 }
 
 fn sabotage(name: &str) -> Result<Sabotage, String> {
@@ -203,15 +178,7 @@ fn run_many(seeds: std::ops::Range<u64>, arguments: &Arguments) -> bool {
     let started = now();
     for seed in seeds {
         let before = report.runs;
-        if arguments.operator {
-            report.run_operator(seed, arguments.members, arguments.twice);
-        } else if arguments.witness {
-            report.run_witness(seed, arguments.members, arguments.twice);
-        } else if arguments.finite_disk {
-            report.run_finite_disk(seed, arguments.members, arguments.twice);
-        } else {
-            report.run_sizes(seed, arguments.members, arguments.twice);
-        }
+        report.run(arguments.kind, seed, arguments.members, arguments.twice);
         if before / PROGRESS_RUNS < report.runs / PROGRESS_RUNS {
             println!("up to seed {seed}: {}", progress_line(&report, started));
         }

@@ -9,6 +9,7 @@
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
+use crate::kind::RunKind;
 use crate::plan::{Plan, SIMPLER};
 use crate::simulation::RunOutcome;
 use crate::suite::run_plan;
@@ -86,7 +87,7 @@ impl Minimizer {
     fn simplify(&mut self) -> bool {
         let mut is_simpler = false;
         // Operator runs have none of these faults.
-        for (name, _) in if self.best.plan.operator { &[] } else { SIMPLER } {
+        for (name, _) in if self.best.plan.kind.has_operator() { &[] } else { SIMPLER } {
             let mut plan = self.best.plan.clone();
             if !plan.simpler.contains(name) && plan.simplify(name) {
                 is_simpler |= self.attempt(&plan);
@@ -101,14 +102,8 @@ impl Minimizer {
 pub fn script(outcome: &RunOutcome) -> String {
     let RunOutcome { seed, plan, violation, .. } = outcome;
     let mut text = format!("quoin-sim --seed {seed} --members {}", plan.members);
-    if plan.operator {
-        text += " --operator";
-    }
-    if plan.has_witness() {
-        text += " --witness";
-    }
-    if plan.has_finite_disk() {
-        text += " --finite-disk";
+    if let Some((flag, _)) = RunKind::FLAGS.iter().find(|(_, kind)| *kind == plan.kind) {
+        write!(text, " {flag}").ok();
     }
     if let Some(sabotage) = plan.sabotage {
         write!(text, " --sabotage {sabotage:?}").ok();

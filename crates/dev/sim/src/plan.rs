@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::kind::RunKind;
 use crate::queue::{MS, SECOND, Time};
 use crate::rng::Rng;
 use crate::sabotage::Sabotage;
@@ -38,8 +39,8 @@ pub const SIMPLER: &[(&str, Simplify)] = &[
 pub struct Plan {
     /// The initial number of members.
     pub members: usize,
-    /// Whether the run injects operator actions instead of network and disk faults.
-    pub operator: bool,
+    /// What the run does to its cluster.
+    pub kind: RunKind,
     /// Whether to print every step as it happens.
     pub print: bool,
     /// A bug to plant.
@@ -209,7 +210,7 @@ impl Plan {
         let mut rng = Rng::new(seed ^ ((members as u64) << 56));
         Self {
             members,
-            operator: false,
+            kind: RunKind::Faults,
             print: false,
             sabotage: None,
             only_consequences: false,
@@ -239,8 +240,7 @@ impl Plan {
     }
 
     /// Gives the cluster a witness.
-    #[must_use]
-    pub fn with_witness(mut self) -> Self {
+    pub(crate) fn with_witness(mut self) -> Self {
         self.faults.witness = Some(self.duration / 20);
         self
     }
@@ -252,8 +252,7 @@ impl Plan {
     }
 
     /// Gives each member a finite disk, a neighbor, and enough data to fill the quota.
-    #[must_use]
-    pub fn with_finite_disk(mut self) -> Self {
+    pub(crate) fn with_finite_disk(mut self) -> Self {
         const SEGMENT: u64 = SpacePlan::SEGMENT_BYTES;
         if self.has_finite_disk() {
             return self;

@@ -4,6 +4,7 @@
 //! issue number. The simulator plants them by altering what a member receives, writes or sends (see
 //! `simulation::planted`). The node code is unchanged, and no shipped binary can enable them.
 
+use crate::kind::RunKind;
 use crate::plan::{FaultPlan, Plan, SpacePlan};
 use crate::queue::{MS, SECOND, Time};
 
@@ -149,7 +150,7 @@ impl Sabotage {
     /// Returns true if the bug is planted in operator runs.
     #[must_use]
     pub fn needs_operator(self) -> bool {
-        Plan::draw(0, 1).sabotaged(self).operator
+        Plan::draw(0, 1).sabotaged(self).kind.has_operator()
     }
 
     /// Returns true if the bug is planted in runs with finite disks.
@@ -160,14 +161,14 @@ impl Sabotage {
 
     /// Adjusts `plan` so that this bug can be triggered.
     pub(crate) fn provoke(self, plan: &mut Plan) {
-        let Plan { network, disk, faults, limits, load, operator, .. } = plan;
+        let Plan { network, disk, faults, limits, load, kind, .. } = plan;
         match self {
             Self::LocalLearnerLimit
             | Self::IndexIsIdentity
             | Self::MissingMeansNew
             | Self::CorruptValueIsFatal
             | Self::IndexNotRepaired
-            | Self::LogNotHeld => *operator = true,
+            | Self::LogNotHeld => *kind = RunKind::Operator,
             Self::AckBeforeSync | Self::VoteBeforeSync => {
                 disk.sync = disk.sync.max(200 * MS);
                 disk.written_early = 0;

@@ -1,6 +1,6 @@
 //! Tests the checkers: every planted bug must be detected by some seed.
 
-use quoin_sim::suite::{first_found, operator_members, run_plan, run_sabotaged};
+use quoin_sim::suite::{first_found, run_plan, run_sabotaged};
 use quoin_sim::{RunOutcome, Sabotage};
 
 /// A bug counts as undetectable if this many seeds miss it.
@@ -38,28 +38,20 @@ fn every_planted_bug_is_found() {
     }
 }
 
-/// An operator run can fail in many ways, so each bug must produce its own symptom. The seed known
-/// to detect it is tried first.
+/// An operator run can fail in many ways, so each bug must produce its own symptom.
 #[test]
 fn operator_bugs_are_found_by_their_symptoms() {
-    for (sabotage, hint, symptom) in [
+    let bugs = [
         (Sabotage::LocalLearnerLimit, 17, "diverges: it has"),
         (Sabotage::IndexIsIdentity, 49, "starts, but it has"),
         (Sabotage::MissingMeansNew, 18, "starts, but the history has no state at its index 0"),
         (Sabotage::CorruptValueIsFatal, 208, "one corrupt value stops the only member"),
         (Sabotage::IndexNotRepaired, 0, "/keys-"),
         (Sabotage::LogNotHeld, 40, "although its values are corrupt"),
-    ] {
-        let runs = [hint]
-            .into_iter()
-            .chain(0..SEEDS)
-            .map(|seed| run_sabotaged(seed, operator_members(seed), sabotage, false));
-        let mut violations = runs.filter_map(|outcome| outcome.violation);
-        assert!(violations.any(|violation| violation.message.contains(symptom)), "{sabotage:?}");
-    }
+    ];
+    check_symptoms(Sabotage::needs_operator, &bugs);
 }
 
-/// Each bug must produce its own symptom, and the same run must be clean without it.
 #[test]
 fn disk_space_bugs_are_found_by_their_symptoms() {
     let bugs = [
@@ -69,9 +61,17 @@ fn disk_space_bugs_are_found_by_their_symptoms() {
         (Sabotage::FailingCheckpointsIgnored, 0, "are documented"),
         (Sabotage::LogBytesUncounted, 2, "are documented"),
     ];
-    assert_eq!(bugs.len(), Sabotage::ALL.iter().filter(|it| it.needs_finite_disk()).count());
+    check_symptoms(Sabotage::needs_finite_disk, &bugs);
+}
 
-    for (sabotage, hint, symptom) in bugs {
+/// Checks that `bugs` has every bug of a group, that each produces its symptom, and that the same
+/// run is clean without it. The seed known to detect a bug is tried first.
+fn check_symptoms(is_in_group: fn(Sabotage) -> bool, bugs: &[(Sabotage, u64, &str)]) {
+    for sabotage in Sabotage::ALL.iter().filter(|it| is_in_group(**it)) {
+        assert!(bugs.iter().any(|(bug, ..)| bug == sabotage), "{sabotage:?} has no symptom");
+    }
+
+    for &(sabotage, hint, symptom) in bugs {
         let has_symptom = |run: &RunOutcome| {
             run.violation.as_ref().is_some_and(|violation| violation.message.contains(symptom))
         };

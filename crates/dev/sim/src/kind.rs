@@ -1,0 +1,53 @@
+//! The kinds of runs that have a [`Plan`], and the cluster sizes that their seeds use.
+
+use crate::plan::Plan;
+
+/// What a run does to its cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum RunKind {
+    /// Network and disk faults.
+    #[default]
+    Faults,
+    /// Those faults, in a cluster with a witness.
+    Witness,
+    /// Those faults, on disks that fill up.
+    FiniteDisk,
+    /// Operator actions, after each of which all members have one history.
+    Operator,
+}
+
+impl RunKind {
+    /// The flags of `quoin-sim` that select a kind other than the default.
+    pub const FLAGS: &[(&str, Self)] = &[
+        ("--witness", Self::Witness),
+        ("--finite-disk", Self::FiniteDisk),
+        ("--operator", Self::Operator),
+    ];
+
+    /// Generates the plan for `seed`, which also selects the cluster size unless `members` is set.
+    #[must_use]
+    pub fn plan(self, seed: u64, members: Option<usize>) -> Plan {
+        let plan = Plan { kind: self, ..Plan::draw(seed, members.unwrap_or(self.members(seed))) };
+        match self {
+            Self::Witness => plan.with_witness(),
+            Self::FiniteDisk => plan.with_finite_disk(),
+            Self::Faults | Self::Operator => plan,
+        }
+    }
+
+    /// Returns whether the run injects operator actions instead of network and disk faults.
+    pub(crate) fn has_operator(self) -> bool {
+        self == Self::Operator
+    }
+
+    /// Returns the initial cluster size of a seed.
+    pub(crate) fn members(self, seed: u64) -> usize {
+        let sizes: &[usize] = match self {
+            Self::Faults => &[3],
+            Self::Witness => &[2, 2, 2, 4, 2, 3, 2, 4],
+            Self::FiniteDisk => &[3, 1, 3, 2, 3, 1, 3, 5],
+            Self::Operator => &[1, 3, 1, 3, 1, 3, 1, 3, 1, 3, 1, 3, 1, 3, 2, 5],
+        };
+        sizes[usize::try_from(seed % sizes.len() as u64).expect("the remainder is small")]
+    }
+}
