@@ -16,7 +16,6 @@
 //! - [`Sabotage`]: planted bugs, which prove that the checks can fail.
 //! - `operator`: a second kind of run, in which the faults are operator actions.
 //! - [`autopilot`]: a third kind, in which the cluster founds and repairs itself.
-//! - [`forks`]: a fourth kind, in which several histories run side by side.
 
 #![warn(clippy::wildcard_enum_match_arm)]
 
@@ -38,7 +37,6 @@ mod network;
 
 mod workload;
 
-pub mod forks;
 mod history;
 
 mod model;

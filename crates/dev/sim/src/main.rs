@@ -11,23 +11,18 @@ use quoin_sim::{Plan, RunKind, Sabotage};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-const USAGE: &str = "usage: quoin-sim --seed N [--operator | --witness | --finite-disk]
-                 [--members M] [--trace] [--minimise] [--sabotage NAME [--only-consequences]]
+const USAGE: &str = "usage: quoin-sim [KIND] --seed N [--members M] [--trace] [--minimise]
+                 [--sabotage NAME [--only-consequences]]
                  [--variant V] [--simpler A,B] [--strikes 1,2]
-       quoin-sim --seeds A..B [--operator | --witness | --finite-disk] [--members M] [--twice]
+       quoin-sim [KIND] [--seeds] A..B [--members M] [--twice]
        quoin-sim --planted SEEDS [--sabotage NAME]
        quoin-sim --autopilot A..B
-       quoin-sim --forks A..B";
+KIND is --witness, --finite-disk or --operator";
 
 /// Maximum number of failures to minimize. Minimizing a bug that many seeds hit would take hours.
 const MINIMIZED_MAX: usize = 3;
 /// Number of runs between progress lines.
 const PROGRESS_RUNS: u64 = 1000;
-
-type UnplannedRun = fn(u64) -> Result<(), quoin_sim::Violation>;
-
-const AUTOPILOT: UnplannedRun = |seed| quoin_sim::autopilot::run(seed, None).map(drop);
-const FORKS: UnplannedRun = |seed| quoin_sim::forks::run(seed, None).map(drop);
 
 /// Parsed command-line arguments.
 #[derive(Debug, Default)]
@@ -35,8 +30,7 @@ struct Arguments {
     seed: Option<u64>,
     seeds: Option<(u64, u64)>,
     planted: Option<u64>,
-    /// The seeds of a kind of run that has no plan, and the function that runs one.
-    unplanned: Option<((u64, u64), UnplannedRun)>,
+    autopilot: Option<(u64, u64)>,
     members: Option<usize>,
     sabotage: Option<Sabotage>,
     only_consequences: bool,
@@ -59,8 +53,8 @@ fn main() -> ExitCode {
     };
     // Silence the panic hook: a member's panic is reported as a violation of its run.
     std::panic::set_hook(Box::new(|_| ()));
-    let ok = match (arguments.seed, arguments.seeds, arguments.planted, arguments.unplanned) {
-        (None, None, None, Some(((first, end), run))) => run_unplanned(first..end, run),
+    let ok = match (arguments.seed, arguments.seeds, arguments.planted, arguments.autopilot) {
+        (None, None, None, Some((first, end))) => run_autopilot(first..end),
         (Some(seed), None, None, None) => run_one(seed, &arguments),
         (None, Some((first, end)), None, None) => run_many(first..end, &arguments),
         (None, None, Some(seeds), None) => planted(seeds, arguments.sabotage),
@@ -80,8 +74,7 @@ impl Arguments {
             match word.as_str() {
                 "--seed" => arguments.seed = Some(number(&value()?)?),
                 "--seeds" => arguments.seeds = Some(range(&value()?)?),
-                "--autopilot" => arguments.unplanned = Some((range(&value()?)?, AUTOPILOT)),
-                "--forks" => arguments.unplanned = Some((range(&value()?)?, FORKS)),
+                "--autopilot" => arguments.autopilot = Some(range(&value()?)?),
                 "--planted" => arguments.planted = Some(number(&value()?)?),
                 "--members" => {
                     let members = usize::try_from(number(&value()?)?);
@@ -105,7 +98,8 @@ impl Arguments {
                 "--minimise" => arguments.minimize = true,
                 "--trace" => arguments.trace = true,
                 "--twice" => arguments.twice = true,
-                flag => arguments.kind = kind(flag)?,
+                flag if flag.starts_with('-') => arguments.kind = kind(flag)?,
+                seeds => arguments.seeds = Some(range(seeds)?),
             }
         }
         Ok(arguments)
@@ -200,11 +194,11 @@ fn run_many(seeds: std::ops::Range<u64>, arguments: &Arguments) -> bool {
     is_clean
 }
 
-fn run_unplanned(seeds: std::ops::Range<u64>, run: UnplannedRun) -> bool {
+fn run_autopilot(seeds: std::ops::Range<u64>) -> bool {
     let (mut runs, mut failed) = (0, 0);
     for seed in seeds {
         runs += 1;
-        if let Err(violation) = run(seed) {
+        if let Err(violation) = quoin_sim::autopilot::run(seed, None) {
             println!("seed {seed}: {violation}");
             failed += 1;
         }

@@ -49,11 +49,9 @@ use crate::rng::Rng;
 use crate::simulation::{RunOutcome, panic_message};
 use crate::trace::{Trace, hash_of, line};
 use crate::workload::Workload;
-pub(crate) use actions::write_restored;
 use cluster::Packet;
 use histories::HistoryTree;
 use machine::OperatorMachine;
-pub(crate) use machine::{draw_options, member};
 
 /// Number of operator actions per run.
 const ACTIONS: u64 = 12;
