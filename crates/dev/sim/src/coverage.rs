@@ -264,6 +264,16 @@ marks! {
     KeyFileRepaired,
     /// A member with peers started with `--force-new-cluster` left set.
     ForceFlagLeft,
+    /// The transport rejected a message of another history.
+    OtherHistoryRejected,
+    /// A copy of a running member found its original.
+    TwinIsolated,
+    /// A member was rebuilt because it was blank or had a stale v2 store.
+    RebuiltAmongForks,
+    /// A leader gave the history to members that knew none.
+    HistoryAdopted,
+    /// A follower that had lost acknowledged entries rejected the lowest possible probe.
+    ProbeRejectedAtMatch,
     /// An entry was committed by half of the voters.
     HalfCommitted,
     /// The witness voted for a candidate.

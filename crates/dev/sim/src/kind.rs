@@ -14,6 +14,8 @@ pub enum RunKind {
     FiniteDisk,
     /// Operator actions, after each of which all members have one history.
     Operator,
+    /// Operator actions that leave several histories side by side. It always has three members.
+    Forks,
 }
 
 impl RunKind {
@@ -22,6 +24,7 @@ impl RunKind {
         ("--witness", Self::Witness),
         ("--finite-disk", Self::FiniteDisk),
         ("--operator", Self::Operator),
+        ("--forks", Self::Forks),
     ];
 
     /// Generates the plan for `seed`, which also selects the cluster size unless `members` is set.
@@ -31,19 +34,19 @@ impl RunKind {
         match self {
             Self::Witness => plan.with_witness(),
             Self::FiniteDisk => plan.with_finite_disk(),
-            Self::Faults | Self::Operator => plan,
+            Self::Faults | Self::Operator | Self::Forks => plan,
         }
     }
 
     /// Returns whether the run injects operator actions instead of network and disk faults.
     pub(crate) fn has_operator(self) -> bool {
-        self == Self::Operator
+        matches!(self, Self::Operator | Self::Forks)
     }
 
     /// Returns the initial cluster size of a seed.
     pub(crate) fn members(self, seed: u64) -> usize {
         let sizes: &[usize] = match self {
-            Self::Faults => &[3],
+            Self::Faults | Self::Forks => &[3],
             Self::Witness => &[2, 2, 2, 4, 2, 3, 2, 4],
             Self::FiniteDisk => &[3, 1, 3, 2, 3, 1, 3, 5],
             Self::Operator => &[1, 3, 1, 3, 1, 3, 1, 3, 1, 3, 1, 3, 1, 3, 2, 5],

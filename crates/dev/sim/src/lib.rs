@@ -14,7 +14,8 @@
 //! - [`coverage`], [`suite`] and [`minimize`]: counting what runs reach, running many seeds, and
 //!   shrinking a failure.
 //! - [`Sabotage`]: planted bugs, which prove that the checks can fail.
-//! - `operator`: a second kind of run, in which the faults are operator actions.
+//! - `operator`: a second kind of run, in which the faults are operator actions. In
+//!   `operator::forks`, they leave several histories side by side.
 //! - [`autopilot`]: a third kind, in which the cluster founds and repairs itself.
 
 #![warn(clippy::wildcard_enum_match_arm)]

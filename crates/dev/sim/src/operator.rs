@@ -19,8 +19,9 @@
 //! `undetectable` describes the edits that no member can detect, and what is checked for those.
 //!
 //! In reading order: `actions`, `tamper` (edits to the files of stopped members), `files`, `start`
-//! (recovery and its checks), `histories`, `cluster` (time, messages and clients), `environment`
-//! (one node's I/O), `corruption`, `etcd` (a fake etcd), `planted`.
+//! (recovery and its checks), `histories`, `cluster` (time and clients), `network`, `environment`
+//! (one node's I/O), `corruption`, `etcd` (a fake etcd), `planted`. `forks` has other actions and
+//! invariants for the same machines.
 
 mod actions;
 mod cluster;
@@ -28,8 +29,10 @@ mod corruption;
 mod environment;
 mod etcd;
 pub(crate) mod files;
+mod forks;
 pub(crate) mod histories;
 mod machine;
+mod network;
 mod planted;
 mod start;
 mod tamper;
@@ -38,23 +41,29 @@ mod undetectable;
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use quoin_node::Node;
 use quoin_raft::NodeId;
 use quoin_store::View;
 
 use crate::check::{CheckResult, Violation};
 use crate::coverage::Coverage;
+use crate::kind::RunKind;
+use crate::member::Requests;
 use crate::plan::{Plan, WorkloadPlan};
 use crate::queue::Time;
 use crate::rng::Rng;
 use crate::simulation::{RunOutcome, panic_message};
 use crate::trace::{Trace, hash_of, line};
 use crate::workload::Workload;
-use cluster::Packet;
+use forks::ForkState;
 use histories::HistoryTree;
-use machine::OperatorMachine;
+use machine::{OperatorMachine, OperatorProcess};
+use network::{CatchUp, Packet};
 
 /// Number of operator actions per run.
 const ACTIONS: u64 = 12;
+/// The same for a run of forks.
+const FORK_ACTIONS: u64 = 8;
 
 /// An operator run in progress.
 #[derive(Debug)]
@@ -63,6 +72,7 @@ struct OperatorRun {
     plan: Plan,
     rng: Rng,
     now: Time,
+    /// The machines by address, which is the ID of the member that is listed there.
     machines: BTreeMap<NodeId, OperatorMachine>,
     /// The highest member ID in use so far.
     last_id: u64,
@@ -70,9 +80,11 @@ struct OperatorRun {
     network: VecDeque<Packet>,
     /// The member that is partitioned from all others, if any.
     isolated: Option<NodeId>,
+    catch_up: CatchUp,
     workload: Workload,
     histories: HistoryTree,
     backups: Vec<ClusterBackup>,
+    forks: ForkState,
     coverage: Coverage,
     trace: Trace<u64>,
     script: Vec<String>,
@@ -102,9 +114,11 @@ pub(crate) fn run(seed: u64, plan: Plan) -> RunOutcome {
         last_request: 0,
         network: VecDeque::new(),
         isolated: None,
+        catch_up: CatchUp::Database,
         workload: Workload::new(rng.fork(), &load),
         histories: HistoryTree::new(),
         backups: Vec::new(),
+        forks: ForkState::default(),
         coverage: Coverage::default(),
         trace: Trace::new(false),
         script: Vec::new(),
@@ -133,19 +147,24 @@ pub(crate) fn run(seed: u64, plan: Plan) -> RunOutcome {
 
 impl OperatorRun {
     fn run_to_end(&mut self) -> CheckResult {
-        self.bootstrap_cluster()?;
-        for number in 1..=ACTIONS {
+        let has_forks = self.has_forks();
+        if has_forks { self.found_cluster() } else { self.bootstrap_cluster() }?;
+
+        for number in 1..=if has_forks { FORK_ACTIONS } else { ACTIONS } {
             self.actions = number;
             if self.plan.kept_faults.as_ref().is_some_and(|kept| !kept.contains(&number)) {
                 continue;
             }
             // Each action has its own random sequence, so that the minimizer can omit the others.
             self.rng = Rng::new(hash_of(&[self.seed, number].map(u64::to_le_bytes).concat()));
-            self.serve()?;
-            self.act()?;
-            self.settle()?;
+            if has_forks { self.fork() } else { self.act() }?;
         }
         Ok(())
+    }
+
+    /// Returns whether several histories run at once, so that `histories` does not track them.
+    fn has_forks(&self) -> bool {
+        self.plan.kind == RunKind::Forks
     }
 
     /// Adds a line to the script that is printed after a violation.
@@ -165,9 +184,27 @@ impl OperatorRun {
     fn machine(&mut self, id: NodeId) -> &mut OperatorMachine {
         self.machines.get_mut(&id).expect("callers name existing machines")
     }
+
+    /// Returns the machines that have a process.
+    fn running(&self) -> Vec<NodeId> {
+        self.ids().into_iter().filter(|id| self.node(*id).is_some()).collect()
+    }
+
+    /// Returns the node at an address, if one runs there.
+    fn node(&self, id: NodeId) -> Option<&Node<Requests>> {
+        Some(&self.machines.get(&id)?.process.as_ref()?.node)
+    }
+
+    fn process(&mut self, id: NodeId) -> &mut OperatorProcess {
+        self.machine(id).process.as_mut().expect("callers name running members")
+    }
+
+    fn view(&self, id: NodeId) -> View {
+        self.node(id).expect("callers name running members").store().view()
+    }
 }
 
 /// Converts an unexpected error from the code under test into a violation.
-pub(crate) fn unexpected(error: impl ToString) -> Violation {
+fn unexpected(error: impl ToString) -> Violation {
     error.to_string().into()
 }

@@ -116,6 +116,18 @@ sabotages! {
     IndexNotRepaired,
     /// A member with corrupt values releases WAL segments, which may have the only intact copy.
     LogNotHeld,
+    /// The permission to found a cluster is in the configuration, so it survives the data.
+    PermissionIsConfigured,
+    /// The transport checks only the cluster ID.
+    HistoryIsNotChecked,
+    /// Restores of one snapshot share a history, even if they never meet.
+    OriginIsIdentity,
+    /// Members compare their hashes with any node that has the cluster ID.
+    ForkIsCompared,
+    /// A snapshot from etcd replaces the v2 store.
+    EtcdErasesV2,
+    /// The comparison of states omits the v2 store.
+    V2IsNotCompared,
     /// A leader resumes a state transfer although a compaction may have dropped a tombstone.
     ResumeAfterCompaction,
     /// A fenced proposal is accepted in a later term, although its sender proposes it again.
@@ -169,6 +181,12 @@ impl Sabotage {
             | Self::CorruptValueIsFatal
             | Self::IndexNotRepaired
             | Self::LogNotHeld => *kind = RunKind::Operator,
+            Self::PermissionIsConfigured
+            | Self::HistoryIsNotChecked
+            | Self::OriginIsIdentity
+            | Self::ForkIsCompared
+            | Self::EtcdErasesV2
+            | Self::V2IsNotCompared => *kind = RunKind::Forks,
             Self::AckBeforeSync | Self::VoteBeforeSync => {
                 disk.sync = disk.sync.max(200 * MS);
                 disk.written_early = 0;

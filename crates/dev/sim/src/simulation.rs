@@ -42,7 +42,7 @@ mod planted;
 mod probe;
 mod request;
 mod snapshot_loop;
-mod snapshots;
+pub(crate) mod snapshots;
 mod space;
 mod start;
 mod storage;

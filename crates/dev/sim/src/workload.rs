@@ -10,7 +10,9 @@ use quoin_api::etcdserverpb::{
     LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest, Request as V2Request,
     RequestHeader, RequestOp, TxnRequest,
 };
-use quoin_api::membershippb::{ClusterVersionSetRequest, DowngradeInfoSetRequest};
+use quoin_api::membershippb::{
+    ClusterMemberAttrSetRequest, ClusterVersionSetRequest, DowngradeInfoSetRequest,
+};
 use quoin_api::mvccpb::KeyValue;
 use quoin_node::LeaseCall;
 use quoin_store::{MemberChange, V2Node};
@@ -371,6 +373,7 @@ macro_rules! writes {
 
 writes! {
     AlarmRequest => alarm,
+    ClusterMemberAttrSetRequest => cluster_member_attr_set,
     ClusterVersionSetRequest => cluster_version_set,
     CompactionRequest => compaction,
     DeleteRangeRequest => delete_range,

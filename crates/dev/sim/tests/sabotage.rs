@@ -48,6 +48,13 @@ fn operator_bugs_are_found_by_their_symptoms() {
         (Sabotage::CorruptValueIsFatal, 208, "one corrupt value stops the only member"),
         (Sabotage::IndexNotRepaired, 0, "/keys-"),
         (Sabotage::LogNotHeld, 40, "although its values are corrupt"),
+        (Sabotage::PermissionIsConfigured, 0, "a second cluster is founded"),
+        (Sabotage::HistoryIsNotChecked, 1, "serve as one cluster, but differ"),
+        (Sabotage::HistoryIsNotChecked, 0, "exits: it is reported as removed"),
+        (Sabotage::OriginIsIdentity, 0, "status shows the opposite"),
+        (Sabotage::ForkIsCompared, 1, "finds corruption in intact members"),
+        (Sabotage::EtcdErasesV2, 9, "has lost keys"),
+        (Sabotage::V2IsNotCompared, 9, "status shows the opposite"),
     ];
     check_symptoms(Sabotage::needs_operator, &bugs);
 }

@@ -9,6 +9,7 @@ use quoin_sim::suite::SuiteReport;
 const SAMPLE: &[(RunKind, u64, u64)] = &[
     (RunKind::Faults, 500, 30),
     (RunKind::Operator, 200, 30),
+    (RunKind::Forks, 100, 6),
     (RunKind::Witness, 100, 30),
     (RunKind::FiniteDisk, 60, 6),
 ];

@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use quoin_datadir::etcd_db;
 use quoin_datadir::export::export;
 use quoin_datadir::restored::{write_log, write_store};
-use quoin_datadir::{Marker, etcd_db};
 use quoin_raft::{Index, NodeId};
 use quoin_store::{DEFAULT_MAX_LEARNERS, Member, MemberChange};
 use quoin_vfs::{FileSystem, MemFs};
@@ -23,7 +23,7 @@ use crate::workload::ClientRequest;
 
 const MEMBERS_MAX: usize = 5;
 /// The initial cluster ID. A restore with the same token and members produces the same ID.
-const CLUSTER: u64 = 0xc1;
+pub(super) const CLUSTER: u64 = 0xc1;
 const EXPORT_ROOT: &str = "/export";
 
 impl OperatorRun {
@@ -44,8 +44,9 @@ impl OperatorRun {
         self.back_up()
     }
 
-    /// Performs a random operator action.
+    /// Serves clients, performs a random operator action, and checks the result.
     pub(super) fn act(&mut self) -> CheckResult {
+        self.serve()?;
         match self.rng.between(0, 99) {
             0..42 => self.tamper(),
             42..50 => self.restart(),
@@ -56,7 +57,8 @@ impl OperatorRun {
             85..90 => self.force_new_cluster(),
             90..97 => self.grow(),
             _ => self.shrink(),
-        }
+        }?;
+        self.settle()
     }
 
     /// Restarts some members, each with newly drawn options. Some must repair their index first.
@@ -162,9 +164,8 @@ impl OperatorRun {
         self.histories.restore(snapshot.clone(), members.clone())?;
         self.machines.clear();
         for id in members.iter().map(|member| NodeId(member.id)) {
-            let mut stopped =
-                StoppedMember::new(WalMetadata { node: id, cluster }, members.clone());
-            stopped.files = write_restored(&snapshot, stopped.promises.metadata, &members)?;
+            let metadata = WalMetadata { node: id, cluster };
+            let mut stopped = restored_member(&snapshot, metadata, &members)?;
             stopped.promises.commit = self.histories.last_index();
             self.machines.insert(id, OperatorMachine::new(stopped));
         }
@@ -182,8 +183,7 @@ impl OperatorRun {
         self.stop(id);
         self.machines.retain(|other, _| *other == id);
         let stopped = &mut self.machine(id).stopped;
-        stopped.has_force_flag = true;
-        stopped.files = stopped.files.filter(|path| path != Marker::Forced.path(&data_dir()));
+        stopped.force();
         let commit = stopped.promises.commit;
         self.histories.fork(self.histories.current_number(), commit)?;
         self.start(id)?;
@@ -239,7 +239,7 @@ impl OperatorRun {
         Ok(())
     }
 
-    fn change_members(&mut self, leader: NodeId, change: MemberChange) -> CheckResult {
+    pub(super) fn change_members(&mut self, leader: NodeId, change: MemberChange) -> CheckResult {
         self.note(&format!("{change:?}"));
         let promotes = change.promotes().map(NodeId);
         let data = self.encode(&ClientRequest::Change(Box::new(change)));
@@ -262,12 +262,12 @@ impl OperatorRun {
     }
 }
 
-/// Builds the data directory of a member restored from `snapshot`.
-pub(crate) fn write_restored(
+/// Returns a member that is restored from `snapshot`, and has not run yet.
+pub(super) fn restored_member(
     snapshot: &[u8],
     metadata: WalMetadata,
     members: &[Member],
-) -> Result<DirectoryImage, Violation> {
+) -> Result<StoppedMember, Violation> {
     let disk = MemFs::new();
     let fs: Arc<dyn FileSystem> = Arc::new(disk.clone());
     let mut store = restored(snapshot, members)?;
@@ -276,5 +276,7 @@ pub(crate) fn write_restored(
     etcd_db::write_new(&disk, &data_dir(), &store.view(), 0).map_err(unexpected)?;
     let options = quoin_wal::WalOptions { fill_bytes: 4096, ..quoin_wal::WalOptions::default() };
     write_log(&fs, &data_dir(), &options, metadata, members).map_err(unexpected)?;
-    Ok(DirectoryImage::read(&disk, DATA_ROOT))
+
+    let files = DirectoryImage::read(&disk, DATA_ROOT);
+    Ok(StoppedMember { files, ..StoppedMember::new(metadata, members.to_vec()) })
 }

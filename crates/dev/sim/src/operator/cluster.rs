@@ -1,15 +1,13 @@
-//! Time, messages and clients of an operator run.
+//! Time and clients of an operator run.
 
 use bytes::Bytes;
-use quoin_node::{Urgency, wire};
-use quoin_raft::{Body, Message, NodeId};
-use quoin_store::ReceivedDatabase;
+use quoin_node::Urgency;
+use quoin_raft::NodeId;
 
-use super::{OperatorRun, unexpected};
+use super::OperatorRun;
 use crate::check::{CheckResult, Violation, ensure};
 use crate::member::{SimInput, SimWaiter};
 use crate::queue::{MS, Time};
-use crate::simulation::data_dir;
 use crate::workload::{ClientKnowledge, ClientRequest, Workload, entry, v2};
 
 const TICK: Time = 100 * MS;
@@ -17,15 +15,6 @@ const TICK: Time = 100 * MS;
 const SETTLE_TICKS_MAX: usize = 1000;
 /// Number of ticks that usually suffices for an election.
 const ELECTION_TICKS: usize = 60;
-/// Maximum number of messages that one input may trigger.
-const MESSAGES_MAX: usize = 100_000;
-
-/// A Raft message in flight. A snapshot message also carries its database.
-#[derive(Debug)]
-pub(super) struct Packet {
-    pub(super) message: Message,
-    pub(super) database: Option<Bytes>,
-}
 
 impl OperatorRun {
     /// Sends random client writes. One member may be isolated partway through, so that the next
@@ -86,38 +75,10 @@ impl OperatorRun {
         )
     }
 
-    /// Passes an input to a member and delivers all resulting messages.
-    pub(super) fn submit(&mut self, id: NodeId, input: SimInput) -> CheckResult {
-        self.react(id, input)?;
-        for _ in 0..MESSAGES_MAX {
-            let Some(packet) = self.network.pop_front() else { return Ok(()) };
-            self.deliver(packet)?;
-        }
-        Err("the members never stop exchanging messages".to_owned().into())
-    }
-
-    fn deliver(&mut self, Packet { mut message, database }: Packet) -> CheckResult {
-        self.apply_local_limit(&mut message);
-        let (from, to) = (message.from, message.to);
-        let is_cut = self.isolated.is_some_and(|id| id == from || id == to);
-        let process = self.machines.get(&to).and_then(|machine| machine.process.as_ref());
-        let disk = process.filter(|_| !is_cut).map(|process| process.disk.clone());
-        let Body::Snapshot(snapshot) = &message.body else {
-            return if disk.is_some() {
-                self.react(to, SimInput::Message(message))
-            } else {
-                Ok(())
-            };
-        };
-        let (Some(disk), Some(database)) = (disk, database) else {
-            return self.react(from, SimInput::SnapshotSent(to, false));
-        };
-        let received = ReceivedDatabase::begin(std::sync::Arc::new(disk), &data_dir().store());
-        let mut received = received.map_err(unexpected)?;
-        received.push(&database).map_err(unexpected)?;
-        let loaded = received.finish(&wire::announced(snapshot)).map_err(unexpected)?;
-        self.react(to, SimInput::Snapshot(message, Box::new(loaded.store)))?;
-        self.react(from, SimInput::SnapshotSent(to, true))
+    /// Proposes a write on `member`.
+    pub(super) fn request(&mut self, member: NodeId, request: &ClientRequest) -> CheckResult {
+        let data = self.encode(request);
+        self.propose(member, data)
     }
 
     pub(super) fn tick(&mut self) -> CheckResult {
@@ -154,8 +115,7 @@ impl OperatorRun {
             if let Some(leader) = self.leader() {
                 if self.histories.last_index() == before {
                     let put = self.workload.plain_put();
-                    let data = self.encode(&put);
-                    self.propose(leader, data)?;
+                    self.request(leader, &put)?;
                 }
                 if self.histories.last_index() > before && self.is_settled() {
                     return self.check_states().and_then(|()| self.check_members());

@@ -8,7 +8,7 @@ use quoin_datadir::salvage::salvage;
 use quoin_node::HELD_SEGMENTS;
 use quoin_raft::NodeId;
 use quoin_store::View;
-use quoin_vfs::{FileSystem as _, OpenMode};
+use quoin_vfs::{FileSystem as _, MemFs, OpenMode};
 
 use super::files::DirectoryImage;
 use super::{OperatorRun, unexpected};
@@ -16,7 +16,7 @@ use crate::check::{CheckResult, Violation, ensure};
 use crate::coverage::Mark;
 use crate::member::SimInput;
 use crate::sabotage::Sabotage;
-use crate::simulation::{DATA_ROOT, data_dir};
+use crate::simulation::data_dir;
 use crate::store_files::{self, KEY_FILE};
 use crate::workload::Workload;
 
@@ -82,9 +82,8 @@ impl OperatorRun {
             self.stop(id);
             self.await_leader()?;
             let files = self.machine(id).stopped.files.clone();
-            let disk = files.mount();
-            rebuild::mark_corrupt(&disk, &data_dir(), "corrupt value").map_err(unexpected)?;
-            self.machine(id).stopped.files = DirectoryImage::read(&disk, DATA_ROOT);
+            let mark = |disk: &MemFs| rebuild::mark_corrupt(disk, &data_dir(), "corrupt value");
+            self.machine(id).stopped.files.change(mark)?;
             if !self.start_rebuild(id, true)? {
                 self.check_salvage(id, &files)?;
                 return self.roll_back();
@@ -121,8 +120,7 @@ impl OperatorRun {
                 ..Compare::default()
             };
             let txn = TxnRequest { compare: vec![compare], ..TxnRequest::default() };
-            let data = self.encode(&txn.into());
-            self.propose(leader, data)?;
+            self.request(leader, &txn.into())?;
         }
         Ok(())
     }

@@ -9,12 +9,16 @@ use quoin_node::{
     TurnCounts,
 };
 use quoin_raft::{Message, NodeId, Notice, StepError};
-use quoin_store::{V2Changes, WriteOptions};
+use quoin_store::{
+    Checkpoint, ExportError, TRANSFER_BATCH_BYTES, TransferOffer, TransferOrigin, V2Changes,
+    WriteOptions,
+};
 
-use super::cluster::{Packet, diverged};
-use super::machine::OperatorProcess;
+use super::cluster::diverged;
+use super::machine::{OperatorProcess, Promises};
+use super::network::{CatchUp, Packet};
 use super::{OperatorRun, unexpected};
-use crate::check::{CheckResult, Violation};
+use crate::check::{CheckResult, Violation, ensure};
 use crate::coverage::Mark;
 use crate::member::{Requests, SimInput};
 use crate::sabotage::Sabotage;
@@ -31,6 +35,8 @@ struct OperatorEnvironment<'a> {
 enum OperatorStop {
     /// The process exits with this message.
     Exit(String),
+    /// The process exits because a peer contradicts its log.
+    Conflict(String),
     Violated(Violation),
 }
 
@@ -49,14 +55,34 @@ impl OperatorRun {
         match (OperatorEnvironment { run: self, id }).run_until_idle() {
             Ok(()) => Ok(()),
             Err(OperatorStop::Violated(violation)) => Err(violation),
-            Err(OperatorStop::Exit(reason)) if self.machine(id).is_corrupt => {
-                self.note(&format!("{id} exits: {reason}"));
-                self.stop(id);
-                self.machine(id).exit = Some(reason);
-                Ok(())
-            }
-            Err(OperatorStop::Exit(reason)) => Err(format!("member {id} exits: {reason}").into()),
+            Err(OperatorStop::Exit(reason)) => self.exit(id, &reason, false),
+            Err(OperatorStop::Conflict(reason)) => self.exit_on_conflict(id, &reason),
         }
+    }
+
+    /// Stops a member that a peer contradicts. Among forks, that is harmless if the member has
+    /// never served a client.
+    pub(super) fn exit_on_conflict(&mut self, id: NodeId, reason: &str) -> CheckResult {
+        let Some(node) = self.node(id) else { return Ok(()) };
+        let has_served = node.store().history_id().name.is_some();
+        let Promises { term, vote, .. } = self.machines[&id].stopped.promises;
+        self.exit(id, reason, self.has_forks() && !has_served)?;
+
+        // The peer's message may have raised the term in memory, which no turn has written or sent.
+        let promises = &mut self.machine(id).stopped.promises;
+        promises.term = term;
+        promises.vote = vote;
+        Ok(())
+    }
+
+    fn exit(&mut self, id: NodeId, reason: &str, is_harmless: bool) -> CheckResult {
+        let text = format!("member {id} exits: {reason}");
+        ensure(is_harmless || self.machine(id).is_corrupt, || text.clone())?;
+
+        self.note(&text);
+        self.stop(id);
+        self.machine(id).exit = Some(reason.to_owned());
+        Ok(())
     }
 }
 
@@ -78,7 +104,20 @@ impl OperatorEnvironment<'_> {
     }
 
     fn process(&mut self) -> &mut OperatorProcess {
-        self.run.machine(self.id).process.as_mut().expect("only a running member takes turns")
+        self.run.process(self.id)
+    }
+
+    fn transmit(&mut self, message: Message, chunks: Vec<Bytes>) {
+        let history = self.node().history_claim().current;
+        self.run.network.push_back(Packet { sender: self.id, history, message, chunks });
+    }
+
+    fn encode(&self, message: &Message, state: &Checkpoint) -> Result<Vec<Bytes>, ExportError> {
+        if self.run.catch_up != CatchUp::Transfer {
+            return state.export()?.collect();
+        }
+        let origin = TransferOrigin { process: self.id.0, term: message.term.0 };
+        state.transfer(origin, TransferOffer::default(), TRANSFER_BATCH_BYTES).collect()
     }
 }
 
@@ -99,6 +138,9 @@ impl Environment for OperatorEnvironment<'_> {
     }
 
     fn begin_turn(&mut self) -> Result<(), OperatorStop> {
+        if self.run.has_forks() {
+            return Ok(());
+        }
         let OperatorProcess { node, compared, .. } = self.process();
         let commit = node.raft().commit();
         if commit <= *compared {
@@ -122,8 +164,7 @@ impl Environment for OperatorEnvironment<'_> {
     fn log_notices(&mut self, _: &[Notice]) {}
 
     fn send(&mut self, messages: Vec<Message>) -> Result<(), OperatorStop> {
-        let packets = messages.into_iter().map(|message| Packet { message, database: None });
-        self.run.network.extend(packets);
+        messages.into_iter().for_each(|message| self.transmit(message, Vec::new()));
         Ok(())
     }
 
@@ -150,7 +191,7 @@ impl Environment for OperatorEnvironment<'_> {
         let view = published.view;
         self.run.trace.note(self.run.now, view.state_point().state ^ self.id.0);
         // A joining member has no state until the leader sends it one.
-        if view.applied().0 > 0 {
+        if view.applied().0 > 0 && !self.run.has_forks() {
             let checked = self.run.histories.current().check_summary(&view);
             checked.map_err(|violation| diverged(self.id, &violation))?;
         }
@@ -184,11 +225,9 @@ impl Environment for OperatorEnvironment<'_> {
             }
             NodeEvent::SendSnapshot(snapshot) => {
                 let (message, checkpoint) = snapshot.encode();
-                let chunks = checkpoint.export().and_then(Iterator::collect::<Result<Vec<_>, _>>);
-                match chunks {
+                match self.encode(&message, &checkpoint) {
                     Ok(chunks) => {
-                        let database = Some(Bytes::from(chunks.concat()));
-                        self.run.network.push_back(Packet { message, database });
+                        self.transmit(message, chunks);
                         return Ok(());
                     }
                     Err(_) if self.run.machine(self.id).is_corrupt => {
@@ -197,9 +236,14 @@ impl Environment for OperatorEnvironment<'_> {
                     Err(error) => return Err(unexpected(error).into()),
                 }
             }
-            NodeEvent::Backfill(span) => SimInput::Backfilled(span.read(&disk, &data_dir().wal())),
+            NodeEvent::Backfill(span) => SimInput::Backfilled(match self.run.catch_up {
+                CatchUp::Transfer | CatchUp::Database => span.read(&disk, &data_dir().wal()),
+                CatchUp::Etcd34 | CatchUp::Etcd37 => None,
+            }),
             NodeEvent::Refilled => {
-                self.run.coverage.hit(Mark::RebuiltAfterEdit);
+                let has_forks = self.run.has_forks();
+                let mark = if has_forks { Mark::RebuiltAmongForks } else { Mark::RebuiltAfterEdit };
+                self.run.coverage.hit(mark);
                 self.run.machine(self.id).is_rebuilding = false;
                 return Ok(rebuild::finish(&disk, &data_dir()).map_err(unexpected)?);
             }
@@ -224,7 +268,7 @@ impl Environment for OperatorEnvironment<'_> {
     }
 
     fn verify_sender(&mut self, sender: NodeId) {
-        if self.run.machines.contains_key(&sender) {
+        if self.run.is_listed_by_peer(self.id, sender) {
             self.process().inbox.push_back(SimInput::SenderConfirmed(sender));
         }
     }
@@ -232,6 +276,9 @@ impl Environment for OperatorEnvironment<'_> {
     fn message_rejected(&mut self, _: StepError) {}
 
     fn fail(&mut self, fatal: NodeFatal) -> OperatorStop {
-        OperatorStop::Exit(format!("{fatal:?}"))
+        match fatal {
+            NodeFatal::Apply(reason) => OperatorStop::Exit(reason),
+            NodeFatal::Log(error) => OperatorStop::Conflict(error.to_string()),
+        }
     }
 }

@@ -8,8 +8,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use quoin_datadir::Marker;
 use quoin_vfs::{CrashMode, FileSystem, MemFs, OpenMode};
 
+use super::unexpected;
+use crate::check::CheckResult;
 use crate::rng::Rng;
 use crate::simulation::{DATA_ROOT, data_dir};
 use crate::store_files::{KEY_FILE, VALUE_FILE, has_prefix};
@@ -70,6 +73,21 @@ impl DirectoryImage {
             linked.expect("a new disk does not fail");
         }
         disk.crash(CrashMode::KeepAll)
+    }
+
+    /// Runs `operation` on a disk with these files, and keeps its changes.
+    pub(super) fn change<T, E: ToString>(
+        &mut self,
+        operation: impl FnOnce(&MemFs) -> Result<T, E>,
+    ) -> CheckResult {
+        let disk = self.mount();
+        operation(&disk).map_err(unexpected)?;
+        *self = Self::read(&disk, DATA_ROOT);
+        Ok(())
+    }
+
+    pub(super) fn has(&self, marker: Marker) -> bool {
+        self.content(&marker.path(&data_dir())).is_some()
     }
 
     /// Returns each value file that is also a WAL segment, with the path of that segment.

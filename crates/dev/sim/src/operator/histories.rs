@@ -163,7 +163,7 @@ impl HistoryBranch {
 }
 
 /// Encodes `view` in the format of `snapshot save`.
-pub(crate) fn snapshot_of(view: &View) -> Result<Bytes, Violation> {
+pub(super) fn snapshot_of(view: &View) -> Result<Bytes, Violation> {
     collect(DbExport::with_v2(view.clone(), &view.conf()).map_err(unexpected)?)
 }
 

@@ -1,7 +1,9 @@
 //! One machine of an operator run: its flags, its files and its process.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
+use bytes::Bytes;
+use quoin_datadir::Marker;
 use quoin_datadir::etcd_db::EtcdDb;
 use quoin_node::{Node, NodeOptions};
 use quoin_raft::{Entry, Index, NodeId, Raft, Term};
@@ -12,8 +14,9 @@ use quoin_wal::{Wal, WalMetadata};
 use super::files::DirectoryImage;
 use crate::member::{Requests, SimInput};
 use crate::rng::Rng;
+use crate::simulation::{DATA_ROOT, data_dir};
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct OperatorMachine {
     /// The member as of its last stop.
     pub(super) stopped: StoppedMember,
@@ -24,10 +27,14 @@ pub(super) struct OperatorMachine {
     pub(super) is_corrupt: bool,
     /// The reason the process exited on its own, if it did.
     pub(super) exit: Option<String>,
+    /// Whether a blank node is looking for its cluster.
+    pub(super) is_waiting: bool,
+    /// In a run of forks, the keys that it has had since the operator last replaced its data.
+    pub(super) keys: BTreeSet<Bytes>,
 }
 
 /// The persistent state and configuration of a stopped member.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct StoppedMember {
     pub(super) files: DirectoryImage,
     pub(super) promises: Promises,
@@ -62,11 +69,24 @@ pub(super) struct OperatorProcess {
     pub(super) durable: u64,
     /// Committed entries up to this index were compared with the history.
     pub(super) compared: Index,
+    /// Whether the process has proposed its client URLs.
+    pub(super) is_published: bool,
 }
 
 impl OperatorMachine {
     pub(super) fn new(stopped: StoppedMember) -> Self {
-        Self { stopped, process: None, is_rebuilding: false, is_corrupt: false, exit: None }
+        Self { stopped, ..Self::default() }
+    }
+
+    /// Returns the member as it would be if it stopped now.
+    pub(super) fn capture(&self) -> StoppedMember {
+        let mut stopped = self.stopped.clone();
+        let Some(process) = &self.process else { return stopped };
+        if !self.is_rebuilding {
+            stopped.promises = Promises::of(stopped.promises.metadata, process.node.raft());
+        }
+        stopped.files = DirectoryImage::read(&process.disk, DATA_ROOT);
+        stopped
     }
 }
 
@@ -74,13 +94,19 @@ impl StoppedMember {
     /// Creates a member that has never run.
     pub(super) fn new(metadata: WalMetadata, initial_members: Vec<Member>) -> Self {
         let promises = Promises { metadata, ..Promises::default() };
-        Self { files: DirectoryImage::default(), promises, initial_members, has_force_flag: false }
+        Self { promises, initial_members, ..Self::default() }
+    }
+
+    /// Makes the next start force a new cluster, even if an earlier start did.
+    pub(super) fn force(&mut self) {
+        self.has_force_flag = true;
+        self.files = self.files.filter(|path| path != Marker::Forced.path(&data_dir()));
     }
 }
 
 impl Promises {
     /// Captures the state that `raft` must preserve. All of its log work must be durable.
-    pub(super) fn of(metadata: WalMetadata, raft: &Raft) -> Self {
+    fn of(metadata: WalMetadata, raft: &Raft) -> Self {
         let status = raft.status();
         let tail = raft.entries_from(status.commit.next(), u64::MAX);
         Self { metadata, term: status.term, vote: status.vote, commit: status.commit, tail }
@@ -92,7 +118,7 @@ impl Promises {
 }
 
 /// Draws random node and WAL options. Called for every start of every member.
-pub(crate) fn draw_options(
+pub(super) fn draw_options(
     id: NodeId,
     now_ms: u64,
     rng: &mut Rng,
@@ -126,7 +152,7 @@ pub(super) fn learner(id: u64) -> Member {
 }
 
 /// Returns the configuration of the member with this ID.
-pub(crate) fn member(id: u64) -> Member {
+pub(super) fn member(id: u64) -> Member {
     let peer_urls = vec![format!("http://10.0.0.{id}:2380")];
     Member { id, peer_urls, name: format!("member-{id}"), ..Member::default() }
 }

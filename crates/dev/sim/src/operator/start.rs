@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use quoin_datadir::etcd_db::{EtcdDb, EtcdDbError, MarkerReason};
-use quoin_datadir::{Bootstrap, OtherMembers, RecoverError};
-use quoin_node::Node;
+use quoin_datadir::{Bootstrap, Marker, OtherMembers, RecoverError};
 use quoin_node::recover::recover_with;
+use quoin_node::{Node, NodeOptions};
 use quoin_raft::{Index, NodeId};
 use quoin_store::View;
 use quoin_vfs::FileSystem;
@@ -42,12 +42,9 @@ impl OperatorRun {
             self.refresh_database(id, &process.node.store().view());
         }
         let machine = self.machine(id);
-        let Some(process) = machine.process.take() else { return };
-        let stopped = &mut machine.stopped;
-        if !machine.is_rebuilding {
-            stopped.promises = Promises::of(stopped.promises.metadata, process.node.raft());
-        }
-        stopped.files = DirectoryImage::read(&process.disk, DATA_ROOT);
+        machine.stopped = machine.capture();
+        machine.process = None;
+        machine.is_waiting = false;
     }
 
     /// Randomly refreshes `member/snap/db` from `view`, as the server does periodically.
@@ -77,7 +74,12 @@ impl OperatorRun {
     /// Recovers a member with newly drawn options. On failure, its files keep any changes that the
     /// attempt made.
     pub(super) fn recover(&mut self, id: NodeId) -> Result<RecoveredProcess, RecoverError> {
-        let (options, wal_options) = draw_options(id, self.now / MS, &mut self.rng);
+        let (mut options, wal_options) = draw_options(id, self.now / MS, &mut self.rng);
+        if self.has_forks() {
+            // Forks settle within a fixed time, and a member that misses a few writes needs help.
+            options =
+                NodeOptions { catchup_entries: 2, pre_vote: true, election_ticks: 6, ..options };
+        }
         let stopped = &self.machines[&id].stopped;
         let disk = self.visible_files(&stopped.files).mount();
         let fs: Arc<dyn FileSystem> = Arc::new(disk.clone());
@@ -122,6 +124,7 @@ impl OperatorRun {
             inbox: std::collections::VecDeque::new(),
             durable: 0,
             compared: applied,
+            is_published: false,
         };
         Ok(RecoveredProcess { process, metadata, is_imported, corruption })
     }
@@ -135,7 +138,8 @@ impl OperatorRun {
             self.coverage.hit(Mark::CorruptValue);
             self.note(&format!("{id} runs with corruption: {what}"));
         }
-        if self.machines[&id].stopped.has_force_flag && self.machines.len() > 1 {
+        let stopped = &self.machines[&id].stopped;
+        if stopped.has_force_flag && stopped.files.has(Marker::Forced) && self.machines.len() > 1 {
             self.coverage.hit(Mark::ForceFlagLeft);
         }
         let machine = self.machine(id);
@@ -153,7 +157,7 @@ impl OperatorRun {
         let raft = started.process.node.raft();
         if raft.is_refilling() {
             ensure(machine.is_rebuilding, || "it discarded its log without a rebuild".to_owned())?;
-            return started.check_history(self.histories.current(), Index::ZERO);
+            return self.check_current(started, Index::ZERO);
         }
         let status = raft.status();
         let has_vote = status.term == *term && (vote.is_none() || status.vote == *vote);
@@ -173,7 +177,15 @@ impl OperatorRun {
         ensure(kept.all(|entry| log.contains(entry)), || {
             format!("its entries after {commit} are not those that it acknowledged")
         })?;
-        started.check_history(self.histories.current(), *commit)
+        self.check_current(started, *commit)
+    }
+
+    /// Checks a recovered member against the current history, if the run has one.
+    fn check_current(&self, started: &RecoveredProcess, commit: Index) -> CheckResult {
+        if self.has_forks() {
+            return Ok(());
+        }
+        started.check_history(self.histories.current(), commit)
     }
 
     /// Returns whether a member starts with more entries than it had when it stopped.

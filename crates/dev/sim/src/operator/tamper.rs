@@ -3,11 +3,15 @@
 //! `undetectable` lists the edits that a member cannot detect. Raft guarantees nothing for a
 //! cluster with such a member, so the operator restores its files before it contacts its peers.
 
+use std::path::Path;
+
 use quoin_datadir::rebuild::{Rebuild, SurvivingState};
 use quoin_datadir::{Marker, RecoverError};
 use quoin_raft::NodeId;
+use quoin_vfs::FileSystem as _;
 
 use super::files::{DirectoryImage, EditKind};
+use super::machine::StoppedMember;
 use super::undetectable::{DirectoryEdit, holds_data};
 use super::{OperatorRun, unexpected};
 use crate::check::{CheckResult, Violation, ensure};
@@ -111,8 +115,7 @@ impl OperatorRun {
         let stopped = &mut self.machine(id).stopped;
         stopped.files = edited.clone();
         // Deleting this file with the flag set is the documented way to force a cluster again.
-        stopped.has_force_flag &=
-            edited.contents().any(|it| *it.0 == Marker::Forced.path(&data_dir()));
+        stopped.has_force_flag &= edited.has(Marker::Forced);
         let mut started = match self.recover(id) {
             Ok(started) => started,
             Err(error) => {
@@ -184,9 +187,8 @@ impl OperatorRun {
     /// the WAL may be foreign.
     pub(super) fn start_rebuild(&mut self, id: NodeId, knows_id: bool) -> Result<bool, Violation> {
         let stopped = &self.machines[&id].stopped;
-        let (before, own) = (stopped.files.clone(), stopped.promises.metadata);
-        let disk = before.mount();
-        let remains = SurvivingState::read(&disk, &data_dir());
+        let own = stopped.promises.metadata;
+        let remains = SurvivingState::read(&stopped.files.mount(), &data_dir());
         // The server aborts the rebuild unless its peers list the member that the files identify.
         let is_listed = |it: &quoin_wal::WalMetadata| {
             it.cluster == own.cluster && self.machines.contains_key(&it.node)
@@ -196,18 +198,31 @@ impl OperatorRun {
             return Ok(false);
         }
         ensure(metadata == own, || format!("member {id} is rebuilt as {}", metadata.node))?;
+        self.quarantine(id).map(|()| true)
+    }
+
+    /// Moves the files of a stopped member aside, so that its next start refills an empty log.
+    pub(super) fn quarantine(&mut self, id: NodeId) -> CheckResult {
         self.note(&format!("{id} is rebuilt"));
-        let rebuild = Rebuild { metadata, term: remains.term, contacts: Vec::new() };
-        rebuild.start(&disk, &data_dir()).map_err(unexpected)?;
-        let after = DirectoryImage::read(&disk, DATA_ROOT);
+        let machine = self.machine(id);
+        machine.is_rebuilding = true;
+        let StoppedMember { files, promises, .. } = &mut machine.stopped;
+        let before = files.clone();
+
+        let dir = data_dir();
+        files.change(|disk| {
+            disk.create_dir_all(&Path::new(DATA_ROOT).join("member")).map_err(unexpected)?;
+            let term = SurvivingState::read(disk, &dir).term;
+            let rebuild = Rebuild { metadata: promises.metadata, term, contacts: Vec::new() };
+            rebuild.start(disk, &dir).map_err(unexpected)
+        })?;
+
         for (path, content) in before.contents().filter(|(path, _)| holds_data(path)) {
-            ensure(after.contents().any(|(_, kept)| kept == content), || {
+            ensure(files.contents().any(|(_, kept)| kept == content), || {
                 format!("member {id} deletes {} before it has another copy", path.display())
             })?;
         }
-        let machine = self.machine(id);
-        (machine.stopped.files, machine.is_rebuilding) = (after, true);
-        Ok(true)
+        Ok(())
     }
 
     /// Starts a member that is being rebuilt, and sometimes interrupts the rebuild with another

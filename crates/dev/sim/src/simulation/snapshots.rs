@@ -114,7 +114,8 @@ impl Simulation {
         let receiver = &mut self.process(to).transfer;
         // A restart or another transfer has replaced the records that this stream continues.
         let is_outdated = form.resumes().is_some_and(|offer| offer != receiver.offer());
-        let stored = store(Arc::new(disk.clone()), receiver, &transfer, &wire::announced(snapshot));
+        let announced = wire::announced(snapshot);
+        let stored = store(Arc::new(disk.clone()), receiver, form, &transfer.chunks, &announced);
         // The files of an interrupted transfer stay open, and must not fail the next attempt.
         let is_full = stored.as_ref().is_err_and(ReceiveError::is_full);
         let failed = disk.failed() > 0;
@@ -206,14 +207,15 @@ impl SentForm {
 }
 
 /// Writes a received snapshot to disk and loads it. Returns `None` if a state transfer stops early.
-fn store(
+pub(crate) fn store(
     disk: Arc<dyn FileSystem>,
     receiver: &mut TransferReceiver,
-    transfer: &SnapshotInTransit,
+    form: SentForm,
+    chunks: &[Bytes],
     announced: &AnnouncedSnapshot,
 ) -> Result<Option<LoadedStore>, ReceiveError> {
-    let (fs, mut chunks) = (disk.as_ref(), transfer.chunks.iter());
-    if transfer.form == SentForm::Database {
+    let (fs, mut chunks) = (disk.as_ref(), chunks.iter());
+    if form == SentForm::Database {
         receiver.discard(fs);
         let mut received = ReceivedDatabase::begin(disk, &data_dir().store())?;
         chunks.try_for_each(|chunk| received.push(chunk))?;

@@ -1,0 +1,171 @@
+//! The server's work outside the node: the start of a blank node or a copy, the publication of a
+//! member's attributes, and the comparison of states. The decisions are those of `quoin_node`.
+
+use quoin_api::history::HistoryId;
+use quoin_api::membershippb::{Attributes, ClusterMemberAttrSetRequest};
+use quoin_datadir::Marker;
+use quoin_node::agreement::{Agreement, Relation, StateReport, StateVerdict};
+use quoin_node::founding::{BlankNode, BlankStep, ExistingCluster, PeerAnswer};
+use quoin_raft::NodeId;
+use quoin_store::MemberChange;
+
+use super::{CLUSTER, LISTED, OperatorRun, founders, member, metadata};
+use crate::check::{CheckResult, ensure};
+use crate::coverage::Mark;
+use crate::sabotage::Sabotage;
+
+/// Ticks that suffice for several elections.
+const SETTLE_TICKS_MAX: usize = 100;
+/// Ticks within which a leader without a quorum steps down, and its followers notice that.
+const CALM_TICKS: usize = 25;
+
+impl OperatorRun {
+    /// Runs until every node has had a leader for a while, or is unlikely to get one.
+    pub(super) fn settle_forks(&mut self) -> CheckResult {
+        let mut calm_ticks = 0;
+        for _ in 0..SETTLE_TICKS_MAX {
+            self.run_for(1)?;
+            let is_busy = self.machines.values().any(|it| it.is_waiting || it.is_rebuilding);
+            let is_calm = !is_busy && self.serving() == self.running();
+            calm_ticks = if is_calm { calm_ticks + 1 } else { 0 };
+            if calm_ticks == CALM_TICKS {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Lets time pass, during which blank nodes look for their cluster and members publish.
+    pub(super) fn run_for(&mut self, ticks: usize) -> CheckResult {
+        for _ in 0..ticks {
+            for id in self.ids() {
+                if self.machines[&id].is_waiting {
+                    self.start_blank(id)?;
+                }
+                self.publish_once(id)?;
+            }
+            self.tick()?;
+        }
+        Ok(())
+    }
+
+    /// Takes the next step of a node without data, as `server::boot` does.
+    fn start_blank(&mut self, id: NodeId) -> CheckResult {
+        let own = metadata(id);
+        let others = || LISTED.into_iter().filter(|other| *other != id);
+        let answers: Vec<PeerAnswer> = others().map(|other| self.answer(other)).collect();
+        let files = &self.machines[&id].stopped.files;
+        let step = if self.forks.has_found_once || files.has(Marker::Discarded) {
+            let permitted = files.has(Marker::Founding).then_some(own);
+            BlankNode { peer_urls: member(id.0).peer_urls, permitted }.step(&answers)
+        } else {
+            let mut clusters = answers.iter().filter_map(PeerAnswer::cluster);
+            let is_refused = clusters.any(|cluster| cluster.founding_obstacle(own).is_some());
+            if is_refused { BlankStep::Wait("the process exits") } else { BlankStep::Found }
+        };
+
+        match step {
+            BlankStep::Found => {
+                let is_second = self.forks.has_found_once && self.forks.has_founded;
+                ensure(!is_second, || "a second cluster is founded".to_owned())?;
+                self.machine(id).stopped.initial_members = founders();
+            }
+            BlankStep::Join(metadata) => self.machine(id).stopped.promises.metadata = metadata,
+            BlankStep::Rebuild(_) if others().all(|other| self.is_in_full_cluster(other)) => {
+                self.quarantine(id)?;
+            }
+            BlankStep::Rebuild(_) | BlankStep::Wait(_) => return Ok(()),
+        }
+        self.machine(id).is_waiting = false;
+        self.start(id)
+    }
+
+    fn answer(&self, id: NodeId) -> PeerAnswer {
+        if let Some(node) = self.node(id) {
+            let members = node.store().membership().members().cloned().collect();
+            let history = node.history_claim().applied;
+            return PeerAnswer::Member(ExistingCluster { id: CLUSTER, history, members });
+        }
+        let machine = &self.machines[&id];
+        let is_founder = machine.is_waiting && machine.stopped.files.has(Marker::Founding);
+        if is_founder { PeerAnswer::Founder } else { PeerAnswer::Unavailable }
+    }
+
+    /// Starts `copy` isolated. It stays so if `original` responds at its address with its ID.
+    pub(super) fn start_copy(&mut self, copy: NodeId, original: NodeId) -> CheckResult {
+        self.isolated = Some(copy);
+        self.start(copy)?;
+
+        if self.state_report(copy).relation(&self.state_report(original)) == Relation::Twin {
+            self.coverage.hit(Mark::TwinIsolated);
+        } else {
+            self.isolated = None;
+        }
+        Ok(())
+    }
+
+    /// Proposes the member's client URLs when its process first knows a leader.
+    fn publish_once(&mut self, id: NodeId) -> CheckResult {
+        let Some(process) = &mut self.machine(id).process else { return Ok(()) };
+        if process.is_published || process.node.raft().leader().is_none() {
+            return Ok(());
+        }
+        process.is_published = true;
+
+        let member_id = process.node.options().id.0;
+        let attributes = Attributes { name: format!("host-{id}"), client_urls: vec!["url".into()] };
+        let member_attributes = Some(attributes);
+        self.request(id, &ClusterMemberAttrSetRequest { member_id, member_attributes }.into())
+    }
+
+    /// Runs one round of every member's comparison, as `cluster::state_check` does.
+    pub(super) fn survey(&mut self) -> CheckResult {
+        for id in self.running() {
+            let own = self.state_report(id);
+            let listed = self.running().into_iter().filter(|other| LISTED.contains(other));
+            let others: Vec<StateReport> = listed.map(|other| self.state_report(other)).collect();
+            let agreement = Agreement::of(&own, &others, self.view(id).membership());
+
+            if self.leaders().contains(&id)
+                && let Some(change) = agreement.adoption(&own, &others, own.process)
+            {
+                self.coverage.hit(Mark::HistoryAdopted);
+                self.change_members(id, MemberChange::History(change))?;
+            }
+
+            match agreement.verdict {
+                StateVerdict::StaleV2 { stale, .. } if stale.contains(&own.member) => {
+                    self.stop(id);
+                    self.quarantine(id)?;
+                    self.start(id)?;
+                    self.settle_forks()?;
+                }
+                StateVerdict::Same | StateVerdict::StaleV2 { .. } => {}
+                StateVerdict::Undecided | StateVerdict::Split | StateVerdict::Minority { .. } => {
+                    return Err(format!("member {id} finds corruption in intact members").into());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn state_report(&self, id: NodeId) -> StateReport {
+        let view = self.view(id);
+        let options = self.node(id).expect("only a running member reports").options();
+        let mut report = StateReport {
+            member: options.id.0,
+            process: options.seed,
+            history: view.history_id(),
+            members: view.membership().members().map(|member| member.id).collect(),
+            points: vec![view.state_point()],
+        };
+        if self.has_bug(Sabotage::ForkIsCompared) {
+            report.history = HistoryId::FOUNDING;
+            report.members = LISTED.map(|id| id.0).into();
+        }
+        if self.has_bug(Sabotage::V2IsNotCompared) {
+            report.points[0].v2 = 0;
+        }
+        report
+    }
+}
