@@ -19,6 +19,7 @@ pub(crate) mod states;
 pub(crate) mod watches;
 
 use std::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,6 +42,17 @@ impl From<String> for Violation {
 
 /// The result of a step that checks invariants.
 pub(crate) type CheckResult = Result<(), Violation>;
+
+/// Returns the violation that `run` finds, if any. A panic counts as a violation.
+pub(crate) fn catch_violation(run: impl FnOnce() -> CheckResult) -> Option<Violation> {
+    let panic = match catch_unwind(AssertUnwindSafe(run)) {
+        Ok(checked) => return checked.err(),
+        Err(panic) => panic,
+    };
+    let text = panic.downcast_ref::<String>().map(String::as_str);
+    let text = text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("no message");
+    Some(format!("panic: {text}").into())
+}
 
 /// Returns a violation with the message from `message` unless `condition` is true.
 pub(crate) fn ensure(condition: bool, message: impl FnOnce() -> String) -> CheckResult {

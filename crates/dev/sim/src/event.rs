@@ -1,10 +1,11 @@
 //! The events that the simulator schedules. See `simulation` for how they are handled.
 
 use bytes::Bytes;
-use quoin_raft::{Message, NodeId, SnapshotMeta, WitnessRequest, WitnessResponse};
-use quoin_store::{Checkpoint, Store, WrittenCheckpoint};
+use quoin_raft::{SnapshotMeta, WitnessRequest, WitnessResponse};
+use quoin_store::Checkpoint;
 use quoin_wal::{EntrySpan, SpareJob};
 
+use crate::member::SimInput;
 use crate::network::Cut;
 
 /// A scheduled simulation event.
@@ -96,24 +97,19 @@ pub(crate) enum ProcessEvent {
     /// The log thread finishes a sync.
     Sync,
     WriteCheckpoint(SnapshotMeta, Box<Checkpoint>),
-    CheckpointWritten(Option<Box<(SnapshotMeta, WrittenCheckpoint)>>),
     Spare(SpareJob),
     /// Entries are read from the WAL for a lagging follower.
     Backfill(EntrySpan),
-    /// A peer confirms that this unknown sender is a member.
-    SenderConfirmed(NodeId),
-    /// The transport found a peer unreachable.
-    Unreachable(NodeId),
-    /// The transport found that a peer's address refuses connections.
-    PeerDown(NodeId),
-    /// The transport finished sending a snapshot, successfully or not.
-    SnapshotSent(NodeId, bool),
-    /// A leader's snapshot has been stored on disk.
-    SnapshotStored(Message, Box<Store>),
+    /// Another thread passes an input to the consensus thread.
+    Input(Box<SimInput>),
     /// A confirmed linearizable read is served.
     Serve(u64),
-    /// The witness responds.
-    Witness(Box<WitnessResponse>),
+}
+
+impl From<SimInput> for ProcessEvent {
+    fn from(input: SimInput) -> Self {
+        Self::Input(Box::new(input))
+    }
 }
 
 /// A kind of fault.

@@ -39,20 +39,19 @@ mod tamper;
 mod undetectable;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use quoin_node::Node;
 use quoin_raft::NodeId;
 use quoin_store::View;
 
-use crate::check::{CheckResult, Violation};
+use crate::check::{CheckResult, Violation, catch_violation};
 use crate::coverage::Coverage;
 use crate::kind::RunKind;
 use crate::member::Requests;
 use crate::plan::{Plan, WorkloadPlan};
 use crate::queue::Time;
 use crate::rng::Rng;
-use crate::simulation::{RunOutcome, panic_message};
+use crate::simulation::RunOutcome;
 use crate::trace::{Trace, hash_of, line};
 use crate::workload::Workload;
 use forks::ForkState;
@@ -126,10 +125,7 @@ pub(crate) fn run(seed: u64, plan: Plan) -> RunOutcome {
         rng,
         plan,
     };
-    let violation = match catch_unwind(AssertUnwindSafe(|| run.run_to_end())) {
-        Ok(checked) => checked.err(),
-        Err(panic) => Some(Violation { message: format!("panic: {}", panic_message(&*panic)) }),
-    };
+    let violation = catch_violation(|| run.run_to_end());
     RunOutcome {
         seed,
         hash: run.trace.hash(),

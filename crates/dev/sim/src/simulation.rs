@@ -50,7 +50,6 @@ mod transport;
 mod witness;
 
 use std::collections::BTreeMap;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -67,7 +66,7 @@ use crate::check::linearizability::LinearizabilityChecker;
 use crate::check::shadow::ShadowLog;
 use crate::check::states::StateChecker;
 use crate::check::watches::WatchChecker;
-use crate::check::{CheckResult, Violation};
+use crate::check::{CheckResult, Violation, catch_violation};
 use crate::coverage::Coverage;
 use crate::event::{FaultKind, ProcessEvent, SimEvent, WitnessEvent};
 use crate::history::HistoryChecker;
@@ -303,11 +302,7 @@ impl Simulation {
     #[must_use]
     pub fn run(mut self) -> RunOutcome {
         self.schedule_first();
-        let result = catch_unwind(AssertUnwindSafe(|| self.run_to_end()));
-        let violation = match result {
-            Ok(checked) => checked.err(),
-            Err(panic) => Some(Violation { message: format!("panic: {}", panic_message(&*panic)) }),
-        };
+        let violation = catch_violation(|| self.run_to_end());
         // Run this even after another violation, to show what the search detects on its own.
         let violation = match (violation, self.linearizability.check().err()) {
             (Some(first), Some(second)) => Some(format!("{first}\n{second}").into()),
@@ -443,34 +438,10 @@ impl Simulation {
             ProcessEvent::WriteCheckpoint(meta, checkpoint) => {
                 self.write_checkpoint(member, meta, *checkpoint)
             }
-            ProcessEvent::CheckpointWritten(written) => {
-                self.input(member, SimInput::Checkpointed(written));
-                Ok(())
-            }
             ProcessEvent::Spare(job) => self.prepare_segment(member, job),
             ProcessEvent::Backfill(span) => self.backfill(member, span),
-            ProcessEvent::SenderConfirmed(sender) => {
-                self.input(member, SimInput::SenderConfirmed(sender));
-                Ok(())
-            }
-            ProcessEvent::Unreachable(peer) => {
-                self.input(member, SimInput::Unreachable(peer));
-                Ok(())
-            }
-            ProcessEvent::PeerDown(peer) => {
-                self.input(member, SimInput::PeerDown(peer));
-                Ok(())
-            }
-            ProcessEvent::SnapshotSent(peer, ok) => {
-                self.input(member, SimInput::SnapshotSent(peer, ok));
-                Ok(())
-            }
-            ProcessEvent::SnapshotStored(message, store) => {
-                self.input(member, SimInput::Snapshot(message, store));
-                Ok(())
-            }
-            ProcessEvent::Witness(response) => {
-                self.input(member, SimInput::Witness(response));
+            ProcessEvent::Input(input) => {
+                self.input(member, *input);
                 Ok(())
             }
             ProcessEvent::Serve(request) => self.serve(member, request),
@@ -579,10 +550,4 @@ fn target_member(event: &SimEvent) -> Option<usize> {
         | SimEvent::Space
         | SimEvent::Probe => None,
     }
-}
-
-pub(crate) fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {
-    let text = panic.downcast_ref::<String>().cloned();
-    let literal = || panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-    text.or_else(literal).unwrap_or_else(|| "no message".to_owned())
 }

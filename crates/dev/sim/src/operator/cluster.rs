@@ -1,7 +1,7 @@
 //! Time and clients of an operator run.
 
 use bytes::Bytes;
-use quoin_node::Urgency;
+use quoin_node::{Node, Urgency};
 use quoin_raft::NodeId;
 
 use super::OperatorRun;
@@ -133,13 +133,12 @@ impl OperatorRun {
 
     fn is_settled(&self) -> bool {
         let last = self.histories.last_index();
-        self.machines.values().all(|machine| {
-            let node = machine.process.as_ref().map(|process| &process.node);
-            let has_all = |node: &quoin_node::Node<_>| {
-                node.status().applied == last && node.raft().last_entry().index == last
-            };
-            !machine.is_rebuilding && node.is_some_and(has_all)
-        })
+        let has_all = |node: &Node<_>| {
+            node.status().applied == last && node.raft().last_entry().index == last
+        };
+        self.machines
+            .iter()
+            .all(|(id, it)| !it.is_rebuilding && self.node(*id).is_some_and(has_all))
     }
 
     /// Checks the state of every running member, key by key.

@@ -3,7 +3,6 @@
 //! Like etcd, it reads and writes only the WAL segments and `member/snap`, and leaves all other
 //! files untouched.
 
-use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,7 +11,7 @@ use quoin_store::{ClusterReplay, EntryData};
 use quoin_vfs::{FileSystem, MemFs};
 use quoin_wal::Wal;
 
-use super::files::{DirectoryImage, is_wal_segment};
+use super::files::{DirectoryImage, belongs_to_etcd, is_wal_segment};
 use super::histories::database_of;
 use super::machine::Promises;
 use super::{OperatorRun, unexpected};
@@ -73,10 +72,6 @@ impl OperatorRun {
         }
         self.run_with_corruption()
     }
-}
-
-fn belongs_to_etcd(path: &Path) -> bool {
-    is_wal_segment(path) || path.starts_with(data_dir().snap())
 }
 
 /// Opens a copy of the WAL, if it is intact and its last index is `last`.

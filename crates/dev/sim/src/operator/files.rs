@@ -201,7 +201,11 @@ pub(crate) fn is_wal_segment(path: &Path) -> bool {
     path.starts_with(data_dir().wal()) && path.extension().is_some_and(|it| it == "wal")
 }
 
-fn read_file(disk: &MemFs, path: &Path) -> io::Result<Bytes> {
+pub(crate) fn belongs_to_etcd(path: &Path) -> bool {
+    is_wal_segment(path) || path.starts_with(data_dir().snap())
+}
+
+pub(crate) fn read_file(disk: &MemFs, path: &Path) -> io::Result<Bytes> {
     let file = disk.open(path, OpenMode::Read)?;
     let mut bytes = vec![0; usize::try_from(file.len()?).map_err(io::Error::other)?];
     file.read_exact_at(&mut bytes, 0)?;
@@ -214,7 +218,7 @@ fn read_file(disk: &MemFs, path: &Path) -> io::Result<Bytes> {
 }
 
 /// Returns the length of `bytes` without trailing zeros.
-fn used_bytes(bytes: &[u8]) -> usize {
+pub(crate) fn used_bytes(bytes: &[u8]) -> usize {
     const ZEROS: [u8; 512] = [0; 512];
     let zeros = bytes.rchunks_exact(ZEROS.len()).take_while(|chunk| *chunk == ZEROS).count();
     let rest = &bytes[..bytes.len() - zeros * ZEROS.len()];

@@ -18,6 +18,7 @@ use super::machine::learner;
 use crate::member::Requests;
 use crate::sabotage::Sabotage;
 use crate::simulation::data_dir;
+use crate::store_files::has_prefix;
 
 impl OperatorRun {
     pub(super) fn has_bug(&self, sabotage: Sabotage) -> bool {
@@ -44,16 +45,12 @@ impl OperatorRun {
     /// Returns the files that recovery can see. The `IndexIsIdentity` bug hides a checkpoint's
     /// lineage and the etcd database next to it.
     pub(super) fn visible_files(&self, files: &DirectoryImage) -> DirectoryImage {
-        let starts_with = |path: &std::path::Path, prefix: &str| {
-            path.parent() == Some(&data_dir().store())
-                && path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(prefix))
-        };
-        let has_checkpoint = files.contents().any(|(path, _)| starts_with(path, "checkpoint-"));
+        let has_checkpoint = files.contents().any(|(path, _)| has_prefix(path, "checkpoint-"));
         if !self.has_bug(Sabotage::IndexIsIdentity) || !has_checkpoint {
             return files.clone();
         }
         // Without `log-begun`, a checkpoint needs no lineage.
-        let is_hidden = |path: &_| starts_with(path, "lineage-") || starts_with(path, "log-begun");
+        let is_hidden = |path: &_| has_prefix(path, "lineage-") || has_prefix(path, "log-begun");
         files.filter(|path| !is_hidden(path) && path != data_dir().snap().join("db"))
     }
 

@@ -466,11 +466,8 @@ impl Environment for SimEnvironment<'_> {
         if self.simulation.history.model().members().is_member(sender.0) {
             self.simulation.coverage.hit(Mark::SenderConfirmed);
             let after = self.simulation.rng.between(0, 100 * MS);
-            self.simulation.schedule_in_process(
-                self.member,
-                after,
-                ProcessEvent::SenderConfirmed(sender),
-            );
+            let confirmed = SimInput::SenderConfirmed(sender).into();
+            self.simulation.schedule_in_process(self.member, after, confirmed);
         } else {
             self.simulation.coverage.hit(Mark::NonMemberRejected);
         }

@@ -1,7 +1,6 @@
 //! Checks that interrupted imports leave nothing that keeps the next one from fitting.
 
 use std::error::Error;
-use std::path::Path;
 use std::sync::Arc;
 
 use quoin_datadir::etcd_db::write_snap_file;
@@ -13,7 +12,7 @@ use quoin_wal::Wal;
 use super::{DATA_ROOT, Simulation, data_dir};
 use crate::check::{CheckResult, Violation};
 use crate::coverage::Mark;
-use crate::operator::files::{DirectoryImage, is_wal_segment};
+use crate::operator::files::{DirectoryImage, belongs_to_etcd, is_wal_segment};
 use crate::operator::histories::database_of;
 use crate::plan::SpacePlan;
 use crate::sabotage::Sabotage;
@@ -70,8 +69,7 @@ impl Simulation {
         wal.append(Some(&HardState { commit: Index(index), ..replay.hard_state }), &[])?;
         wal.sync()?;
 
-        let is_etcds = |path: &Path| is_wal_segment(path) || path.starts_with(dir.snap());
-        Ok(DirectoryImage::read(&disk, DATA_ROOT).filter(is_etcds))
+        Ok(DirectoryImage::read(&disk, DATA_ROOT).filter(belongs_to_etcd))
     }
 
     fn import(&self, member: usize, disk: &MemFs) -> Result<(), RecoverError> {

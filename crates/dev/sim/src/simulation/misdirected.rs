@@ -7,6 +7,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use quoin_node::NodeOptions;
 use quoin_node::recover::recover;
 use quoin_vfs::{CrashMode, FileSystem, MemFs, OpenMode};
@@ -16,6 +17,7 @@ use super::{Simulation, data_dir};
 use crate::check::CheckResult;
 use crate::coverage::Mark;
 use crate::member::Requests;
+use crate::operator::files::{read_file, used_bytes};
 use crate::rng::Rng;
 use crate::store_files;
 
@@ -64,7 +66,7 @@ fn misdirect(disk: &MemFs, rng: &mut Rng) -> Option<String> {
         disk.list(&dir).unwrap_or_default().into_iter().map(move |name| dir.join(name))
     };
     let paths = [data_dir().wal(), data_dir().store()].into_iter().flat_map(in_dir);
-    let files: Vec<_> = paths.filter_map(|path| Some((used_bytes(disk, &path)?, path))).collect();
+    let files: Vec<_> = paths.filter_map(|path| Some((used_content(disk, &path)?, path))).collect();
     if files.is_empty() {
         return None;
     }
@@ -80,10 +82,7 @@ fn misdirect(disk: &MemFs, rng: &mut Rng) -> Option<String> {
 }
 
 /// Returns a file's contents without trailing zeros, or `None` if nothing remains.
-fn used_bytes(disk: &MemFs, path: &Path) -> Option<Vec<u8>> {
-    let file = disk.open(path, OpenMode::Read).ok()?;
-    let mut bytes = vec![0; usize::try_from(file.len().ok()?).ok()?];
-    file.read_exact_at(&mut bytes, 0).ok()?;
-    bytes.truncate(bytes.iter().rposition(|byte| *byte != 0)? + 1);
-    Some(bytes)
+fn used_content(disk: &MemFs, path: &Path) -> Option<Bytes> {
+    let content = read_file(disk, path).ok()?;
+    Some(content.slice(..used_bytes(&content))).filter(|used| !used.is_empty())
 }

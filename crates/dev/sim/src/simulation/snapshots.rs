@@ -17,10 +17,11 @@ use quoin_vfs::FileSystem;
 
 use super::forgery::is_learner;
 use super::transport::read;
-use super::{ProcessEvent, SimEvent, Simulation, TraceEvent, data_dir};
+use super::{SimEvent, Simulation, TraceEvent, data_dir};
 use crate::check::{CheckResult, Violation, ensure};
 use crate::coverage::Mark;
 use crate::event::{SentForm, SnapshotInTransit};
+use crate::member::SimInput;
 use crate::queue::{MS, SECOND};
 use crate::sabotage::Sabotage;
 
@@ -42,7 +43,7 @@ impl Simulation {
         };
         let (peer, index) = (message.to, snapshot.meta.index.0);
         let Some(to) = self.position(peer) else {
-            self.schedule_in_process(from, SECOND, ProcessEvent::SnapshotSent(peer, false));
+            self.schedule_in_process(from, SECOND, SimInput::SnapshotSent(peer, false).into());
             return ensure(is_learner(peer), || {
                 format!("a snapshot for {peer}, which is not a member")
             });
@@ -172,7 +173,7 @@ impl Simulation {
         let is_forged = transfer.from_incarnation == u32::MAX;
         let message = self.plant_in_snapshot_message(to, is_forged, message);
         let after = self.rng.between(0, 50 * MS);
-        self.schedule_in_process(to, after, ProcessEvent::SnapshotStored(message, Box::new(store)));
+        self.schedule_in_process(to, after, SimInput::Snapshot(message, Box::new(store)).into());
         Ok(())
     }
 
@@ -180,7 +181,7 @@ impl Simulation {
     fn report_snapshot(&mut self, peer: usize, from: usize, incarnation: u32, ok: bool) {
         let peer = self.members[peer].id;
         let at = self.now + self.rng.between(0, SECOND / 10);
-        let what = ProcessEvent::SnapshotSent(peer, ok);
+        let what = SimInput::SnapshotSent(peer, ok).into();
         self.queue.push(at, SimEvent::ProcessEvent { member: from, incarnation, event: what });
     }
 

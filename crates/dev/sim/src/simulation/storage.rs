@@ -259,7 +259,7 @@ impl Simulation {
                 store_files::count_formats(&self.members[member].disk, &mut self.coverage);
                 self.note(TraceEvent::CheckpointWritten { member, index: written.id.index });
                 let written = Some(Box::new((meta, written)));
-                self.schedule_in_process(member, after, ProcessEvent::CheckpointWritten(written));
+                self.schedule_in_process(member, after, SimInput::Checkpointed(written).into());
                 Ok(())
             }
             Err(error) if failed || error.is_full() => {
@@ -268,7 +268,7 @@ impl Simulation {
                 } else {
                     Mark::CheckpointDoesNotFit
                 });
-                self.schedule_in_process(member, after, ProcessEvent::CheckpointWritten(None));
+                self.schedule_in_process(member, after, SimInput::Checkpointed(None).into());
                 Ok(())
             }
             Err(error) => self.disk_failed(member, &error),

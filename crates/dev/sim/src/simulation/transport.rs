@@ -11,7 +11,7 @@ use quoin_node::wire;
 use quoin_raft::{Body, Message, NodeId};
 
 use super::forgery::is_learner;
-use super::{ProcessEvent, SimEvent, Simulation, TraceEvent};
+use super::{SimEvent, Simulation, TraceEvent};
 use crate::check::{CheckResult, Violation, ensure};
 use crate::coverage::Mark;
 use crate::member::SimInput;
@@ -45,7 +45,7 @@ impl Simulation {
             self.queue.push(at, SimEvent::Arrival { to, message: bytes.clone() });
         }
         if noticed {
-            self.schedule_in_process(from, MS, ProcessEvent::Unreachable(peer));
+            self.schedule_in_process(from, MS, SimInput::Unreachable(peer).into());
         }
         Ok(())
     }
@@ -96,7 +96,7 @@ impl Simulation {
     /// Makes the transport of `observer` report soon that the process of `peer` is gone.
     pub(super) fn report_down(&mut self, observer: usize, peer: usize) {
         let (after, id) = (self.rng.between(0, 40 * MS), self.members[peer].id);
-        self.schedule_in_process(observer, after, ProcessEvent::PeerDown(id));
+        self.schedule_in_process(observer, after, SimInput::PeerDown(id).into());
     }
 
     pub(super) fn receive(&mut self, to: usize, bytes: Bytes) -> CheckResult {

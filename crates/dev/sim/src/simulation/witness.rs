@@ -10,9 +10,10 @@ use quoin_health::{HealthEvidence, VoterReport, assess};
 use quoin_raft::{NodeId, WitnessCall, WitnessRecord, WitnessRequest, WitnessResponse};
 use quoin_store::{MemberChange, Membership, Witness, WitnessChange};
 
-use super::{ProcessEvent, SimEvent, Simulation, TraceEvent};
+use super::{SimEvent, Simulation, TraceEvent};
 use crate::coverage::Mark;
 use crate::event::{WitnessEvent, WitnessSender};
+use crate::member::SimInput;
 use crate::network::Cut;
 use crate::queue::{MS, SECOND, Time};
 use crate::sabotage::Sabotage;
@@ -111,7 +112,7 @@ impl Simulation {
 
     fn respond(&mut self, sender: WitnessSender, response: &WitnessResponse, at: Time) {
         let WitnessSender { member, incarnation } = sender;
-        let event = ProcessEvent::Witness(Box::new(response.clone()));
+        let event = SimInput::Witness(Box::new(response.clone())).into();
         self.queue.push(at, SimEvent::ProcessEvent { member, incarnation, event });
     }
 
