@@ -254,8 +254,7 @@ fn full_disk_drops_records_but_not_requests() {
     let (mut cluster, url) = start(&dir, &[]);
     cluster.wait_log(0, "lost audit log records");
     assert!(page(&url).value("quoin_audit_records_lost_total", &[]) > 0.0);
-    let said = load::runtime().block_on(async { Script::new(&url).run("- put a b").await });
-    assert!(said.contains("header"), "{said}");
+    BlockingClient::new(&url).put("a", b"b").expect("a put");
 }
 
 #[test]

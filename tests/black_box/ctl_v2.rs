@@ -377,12 +377,9 @@ struct Side {
 
 impl Side {
     fn start(server: &Path, tool: &Path, twin: &Member, dir: &TempDir, role: &str) -> Self {
-        let home = dir.join(role);
         // The tools wait one second for a response, and a sync on a busy disk can take longer.
-        let settings = ["enable-v2", "unsafe-no-fsync"].map(|it| (it, "true".to_owned())).to_vec();
-        let member = Member { settings, ..twin.twin(&home) };
-        let server = member.launch(server, &home).start();
-        let endpoint = member.client_url;
+        let twin = twin.with(&[("enable-v2", "true"), ("unsafe-no-fsync", "true")]);
+        let (server, endpoint) = twin.start_twin(server, &dir.join(role));
         let ctl = v2(tool).env("ETCDCTL_ENDPOINTS", &endpoint);
         Self { ctl, endpoint, _server: server }
     }

@@ -443,8 +443,7 @@ fn puts_do_not_wait_for_password_hashing() {
         .await;
 
         for _ in 0..puts() {
-            let said = script.run("root put k v").await;
-            assert!(said.contains("header"), "{said}");
+            script.run_all(&["root put k v"]).await;
         }
         while let Some(said) = logins.try_join_next() {
             let said = said.expect("the client does not panic");
@@ -458,9 +457,7 @@ fn puts_do_not_wait_for_password_hashing() {
 
 async fn enable_auth(url: &str) {
     let mut script = Script::new(url);
-    for line in ["- user-add root secret", "- grant-role root root", "- enable"] {
-        assert!(script.run(line).await.contains("header"), "{line}");
-    }
+    script.run_all(&["- user-addroot secret", "- grant-role root root", "- enable"]).await;
 }
 
 #[test]
@@ -475,8 +472,7 @@ fn flood_of_logins_fails_no_put_of_another_client() {
             let mut times = Vec::new();
             for _ in 0..puts() {
                 let began = Instant::now();
-                let said = script.run("root put k v").await;
-                assert!(said.contains("header"), "{said}");
+                script.run_all(&["root put k v"]).await;
                 times.push(began.elapsed());
             }
             times.sort();

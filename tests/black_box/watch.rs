@@ -15,7 +15,6 @@ use quoin_tests::grpc_proxy::Proxy;
 use quoin_tests::load::runtime;
 use quoin_tests::programs;
 use quoin_tests::rpc::{self, Kv};
-use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
 use quoin_tests::wait;
 use quoin_tests::watch::{WatchStream, watch_request};
@@ -26,14 +25,6 @@ use tonic::transport::Channel;
 const SOON: Duration = wait::DEADLINE;
 /// How long to wait to confirm that no response arrives.
 const SILENCE: Duration = Duration::from_millis(200);
-
-/// Starts a server, and returns it with its client URL.
-fn start(program: &Path, twin: &Member, dir: &TempDir, role: &str) -> (Server, String) {
-    let home = dir.join(role);
-    let member = twin.twin(&home);
-    let server = member.launch(program, &home).start();
-    (server, member.client_url)
-}
 
 /// Whether clients connect directly or through the gRPC proxy.
 #[derive(Clone, Copy)]
@@ -249,13 +240,13 @@ fn responses_match_etcd() {
     let twin = Member::single_member(dir.path(), "twin");
     let golden = golden();
     let reference = programs::reference_etcd();
-    let (_reference, url) = start(&reference, &twin, &dir, "reference");
+    let (_reference, url) = twin.start_twin(&reference, &dir.join("reference"));
     let expected = runtime().block_on(answers(&url));
     if std::env::var_os("UPDATE_GOLDEN").is_some() {
         std::fs::write(&golden, &expected).expect("the golden file can be written");
     }
     assert_eq!(expected, read(&golden), "the golden file does not match etcd's responses");
-    let (_server, url) = start(&programs::subject_etcd(), &twin, &dir, "subject");
+    let (_server, url) = twin.start_twin(&programs::subject_etcd(), &dir.join("subject"));
     let answers = runtime().block_on(answers(&url));
     assert_eq!(answers, read(&golden));
 }

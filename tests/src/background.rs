@@ -4,8 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
-use crate::load::runtime;
-
 /// Handle to the thread. Dropping it tells the thread to stop, without waiting.
 #[derive(Debug)]
 pub struct Background<T> {
@@ -52,4 +50,13 @@ impl<T> Drop for Background<T> {
     fn drop(&mut self) {
         self.running.0.store(true, Ordering::Relaxed);
     }
+}
+
+/// Builds a single-threaded tokio runtime for a test's RPCs.
+///
+/// # Panics
+/// If the runtime cannot be built.
+pub fn runtime() -> tokio::runtime::Runtime {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.expect("a current-thread runtime can be built")
 }

@@ -10,7 +10,8 @@ use tokio::runtime::Runtime;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-use crate::{load, rpc, wait};
+use crate::background::runtime;
+use crate::{rpc, wait};
 
 /// The error message of a write while NOSPACE is active.
 pub const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
@@ -27,7 +28,7 @@ pub struct BlockingClient {
 impl BlockingClient {
     /// Creates a client that connects on first use. Its first RPC after a restart may fail.
     pub fn new(url: &str) -> Self {
-        let runtime = load::runtime();
+        let runtime = runtime();
         let channel = runtime.block_on(async { rpc::channel(url, wait::DEADLINE) });
         Self { channel, runtime }
     }

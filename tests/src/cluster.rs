@@ -84,6 +84,12 @@ impl Member {
         }
     }
 
+    /// Starts a [`Self::twin`] in `home`, and returns it with its client URL.
+    pub fn start_twin(&self, program: &Path, home: &Path) -> (Server, String) {
+        let twin = self.twin(home);
+        (twin.launch(program, home).start(), twin.client_url)
+    }
+
     /// Sets a flag for the next start, in place of an earlier value.
     pub fn set(&mut self, flag: &'static str, value: &str) {
         self.unset(flag);

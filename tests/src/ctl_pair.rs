@@ -47,12 +47,10 @@ impl Side {
     /// # Panics
     /// If the server fails to start.
     pub fn start(server: &Path, tool: &Path, twin: &Member, dir: &TempDir, role: &str) -> Self {
-        let home = dir.join(role);
-        let member = twin.twin(&home);
-        let server = member.launch(server, &home).start();
-        wait_for_versions(&member.client_url);
-        let ctl = Etcdctl::new(tool, std::slice::from_ref(&member.client_url));
-        let address = member.client_url.replace("http://", "");
+        let (server, url) = twin.start_twin(server, &dir.join(role));
+        wait_for_versions(&url);
+        let address = url.replace("http://", "");
+        let ctl = Etcdctl::new(tool, &[url]);
         Self { ctl, address, _server: server }
     }
 

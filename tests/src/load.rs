@@ -10,6 +10,7 @@ use quoin_api::etcdserverpb::{Compare, DeleteRangeRequest, ResponseHeader, TxnRe
 use tokio::task::JoinSet;
 use tonic::Status;
 
+pub use crate::background::runtime;
 use crate::background::{Background, Running};
 use crate::blocking::{get_request, operation, put_request};
 use crate::checker::{Summary, check};
@@ -30,15 +31,6 @@ const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pause between a client's requests.
 const PACE: Duration = Duration::from_millis(10);
 const PACE_AFTER_ERROR: Duration = Duration::from_millis(50);
-
-/// Builds a single-threaded tokio runtime for a test's RPCs.
-///
-/// # Panics
-/// If the runtime cannot be built.
-pub fn runtime() -> tokio::runtime::Runtime {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.expect("a current-thread runtime can be built")
-}
 
 /// Reads the full history from every member and checks that all agree. The caller must ensure that
 /// no writes are in progress.

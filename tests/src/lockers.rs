@@ -10,9 +10,8 @@ use quoin_api::v3lockpb::LockRequest;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use crate::background::Background;
+use crate::background::{Background, runtime};
 use crate::history::History;
-use crate::load::runtime;
 use crate::rpc;
 
 /// Prefix of all keys in the workload.

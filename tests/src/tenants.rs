@@ -14,9 +14,8 @@ use quoin_api::etcdserverpb::{
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
-use crate::background::{Background, Running};
+use crate::background::{Background, Running, runtime};
 use crate::blocking::{prefix_request, put_request, txn_of};
-use crate::load::runtime;
 use crate::rng::Rng;
 use crate::rpc;
 

@@ -58,6 +58,14 @@ impl Script {
         self.tokens.insert(who.to_owned(), token.to_owned());
     }
 
+    /// Runs lines that must succeed.
+    pub async fn run_all(&mut self, lines: &[&str]) {
+        for line in lines {
+            let response = self.run(line).await;
+            assert!(response.contains("header"), "{line}: {response}");
+        }
+    }
+
     /// Runs one line. Returns the response as text, or the error's code and message.
     ///
     /// # Panics

@@ -43,23 +43,22 @@ fn only_stored_bytes_raise_nospace_and_a_burst_stays_within_the_quota() {
 /// Enables authentication. `bob` may access `a/`, and has overdrawn his bandwidth limit for
 /// minutes.
 async fn throttle_bob(script: &mut Script) {
-    for line in [
-        "- user-add root x",
-        "- grant-role root root",
-        "- user-add bob x",
-        "- role-add a",
-        "- allow a READWRITE a/ a0",
-        "- grant-role bob a",
-        "- enable",
-        "- login root x",
-        "- login bob x",
-        "bob lease 7",
-        r#"root put __quoin/limits/user/bob {"bandwidth":1}"#,
-        &format!("bob put a/k {}", "v".repeat(1000)),
-    ] {
-        let response = script.run(line).await;
-        assert!(response.contains("header"), "{line}: {response}");
-    }
+    script
+        .run_all(&[
+            "- user-add root x",
+            "- grant-role root root",
+            "- user-add bob x",
+            "- role-add a",
+            "- allow a READWRITE a/ a0",
+            "- grant-role bob a",
+            "- enable",
+            "- login root x",
+            "- login bob x",
+            "bob lease 7",
+            r#"root put __quoin/limits/user/bob {"bandwidth":1}"#,
+            &format!("bob put a/k {}", "v".repeat(1000)),
+        ])
+        .await;
 }
 
 /// Revoking a live lease is exempt from the rate limit, but concurrent revokes of the same lease
