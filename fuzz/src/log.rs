@@ -53,7 +53,8 @@ pub fn wal_replay(data: &[u8]) {
     drop(wal);
     let (_, third) = open(&fs).expect("the WAL reopens after an append");
     assert_eq!(third.hard_state, state);
-    assert_eq!(third.entries, [&second.entries[..], &[entry]].concat());
+    let load = |replay: &Replay| replay.entries.load(&fs).expect("checked entries are readable");
+    assert_eq!(load(&third), [load(&second), vec![entry]].concat());
 }
 
 fn open(fs: &MemFs) -> Result<(Wal, Replay), WalError> {

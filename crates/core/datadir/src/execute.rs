@@ -160,15 +160,15 @@ impl<'a> Executor<'a> {
             Step::ConfirmBase => self.confirm_base()?,
             Step::WriteInitialEntries => {
                 let members = &self.bootstrap.members;
-                let OpenLog { wal, replay, .. } = self.log();
-                write_initial_entries(wal, replay, members)?;
+                write_initial_entries(&mut self.log().wal, members)?;
+                self.read_log_again()?;
             }
             Step::RemoveOthers => {
-                let name = self.history_name;
-                let OpenLog { wal, replay, state } = self.log();
-                let commit = replay.hard_state.commit;
-                force_new_cluster::remove_others(wal, replay, state.as_ref(), name)?;
-                self.forced_from = Some(commit);
+                let OpenLog { wal, replay, state } = self.log.as_mut().expect("the log is open");
+                let base = state.as_ref();
+                force_new_cluster::remove_others(fs, wal, replay, base, self.history_name)?;
+                self.forced_from = Some(replay.hard_state.commit);
+                self.read_log_again()?;
             }
         }
         Ok(())
@@ -233,7 +233,7 @@ impl<'a> Executor<'a> {
         Ok(wal.sync()?)
     }
 
-    /// Opens the WAL for appending, and reads the entries after `base`, the state chosen for
+    /// Opens the WAL for appending, and finds the entries after `base`, the state chosen for
     /// replay.
     fn open_log(&mut self, scan: &mut Scan, base: Base) -> Result<(), RecoverError> {
         scan.database = None;
@@ -244,6 +244,15 @@ impl<'a> Executor<'a> {
         let (wal, replay) =
             Wal::open(self.budget.fs(Writer::Log), &self.dir.wal(), from, self.wal_options)?;
         self.log = Some(OpenLog { wal, replay, state });
+        Ok(())
+    }
+
+    /// Updates the replay after a step has appended entries to the open log.
+    fn read_log_again(&mut self) -> Result<(), WalError> {
+        let OpenLog { replay, state, .. } = self.log.as_mut().expect("the log is open");
+        let from = state.as_ref().map(|(_, meta)| meta);
+        let current = quoin_wal::read(self.fs.as_ref(), &self.dir.wal(), from)?;
+        *replay = Replay { repaired: replay.repaired.take(), ..current };
         Ok(())
     }
 
@@ -321,13 +330,9 @@ fn save_member_list(
 }
 
 /// Writes the initial entries of a new cluster, which are identical on every member.
-fn write_initial_entries(
-    wal: &mut Wal,
-    replay: &mut Replay,
-    members: &[Member],
-) -> Result<(), WalError> {
-    (replay.hard_state, replay.entries) = restored::first_entries(members);
+fn write_initial_entries(wal: &mut Wal, members: &[Member]) -> Result<(), WalError> {
+    let (hard_state, entries) = restored::first_entries(members);
     // Use one sync: a member with only some of these entries would disagree about the voters.
-    wal.append(Some(&replay.hard_state), &replay.entries)?;
+    wal.append(Some(&hard_state), &entries)?;
     wal.sync()
 }

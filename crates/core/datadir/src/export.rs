@@ -259,18 +259,17 @@ impl ExportSource {
         let Replay { metadata, mut hard_state, mut entries, .. } = replay;
 
         let mut store = loaded.map_or_else(Store::new, |(store, _)| store);
-        let mut applied = 0;
-        for entry in &entries {
+        for entry in entries.read(fs.as_ref()) {
+            let entry = entry?;
             let is_sole_voter = store.view().conf().voters == [metadata.node.0];
             // Another leader may overwrite uncommitted entries, so keep them in the log and do not
             // apply them. A sole voter is its own quorum, so all its entries count.
             if entry.index > hard_state.commit && !is_sole_voter {
                 break;
             }
-            store.apply(entry.index.0, entry.term.0, data_of(entry)?)?;
-            applied += 1;
+            store.apply(entry.index.0, entry.term.0, data_of(&entry)?)?;
         }
-        entries.drain(..applied);
+        let entries = entries.split_off(Index(store.applied().0)).load(fs.as_ref())?;
 
         let dropped_witness = store.take_witness().map(|witness| witness.url);
         let (index, term) = store.applied();

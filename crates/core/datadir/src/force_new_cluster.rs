@@ -16,8 +16,9 @@ use std::collections::BTreeMap;
 
 use prost::Message as _;
 use quoin_api::raftpb::{ConfChange, ConfChangeType};
-use quoin_raft::{Entry, EntryKind, Index, NodeId, SnapshotMeta, Term};
+use quoin_raft::{Entry, EntryKind, HardState, Index, NodeId, SnapshotMeta, Term};
 use quoin_store::{HistoryChange, Member, MemberChange, Store};
+use quoin_vfs::FileSystem;
 use quoin_wal::{Replay, Wal, WalError};
 
 /// The request ID of a forced membership change. No proposal has it.
@@ -45,15 +46,16 @@ fn placeholder_url(base: Option<&Store>) -> String {
 /// Appends and commits entries that make this member the only member. `base` is the checkpoint
 /// that `replay` continues, and `history_name` is a random number.
 pub(crate) fn remove_others(
+    fs: &dyn FileSystem,
     wal: &mut Wal,
-    replay: &mut Replay,
+    replay: &Replay,
     base: Option<&(Store, SnapshotMeta)>,
     history_name: u64,
 ) -> Result<(), WalError> {
     let start = base.map(|(_, meta)| meta.clone()).unwrap_or_default();
     let own = replay.metadata.node;
-    let members = members(&start, &replay.entries);
-    let last = replay.entries.last().map_or(start.id(), |entry| entry.id());
+    let members = members(&start, &replay.entries.of_kind(EntryKind::ConfChange).load(fs)?);
+    let last = replay.entries.last().unwrap_or(start.id());
 
     // Make this member a voter first, because the cluster must always have one.
     let mut changes = match members.get(&own) {
@@ -78,13 +80,10 @@ pub(crate) fn remove_others(
     let indexes = (1..).map(|offset| last.index + offset);
     let entries: Vec<Entry> = indexes.zip(changes).map(entry).collect();
 
-    replay.hard_state.term = term;
-    replay.hard_state.commit = entries.last().map_or(last.index, |entry| entry.index);
+    let commit = entries.last().map_or(last.index, |entry| entry.index);
     // Use one sync: with only some of the removals, the next startup would still lack a quorum.
-    wal.append(Some(&replay.hard_state), &entries)?;
-    wal.sync()?;
-    replay.entries.extend(entries);
-    Ok(())
+    wal.append(Some(&HardState { term, commit, ..replay.hard_state }), &entries)?;
+    wal.sync()
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,14 +92,14 @@ enum MemberRole {
     Learner,
 }
 
-/// Returns the membership at the end of the log. It may include a member whose addition apply will
-/// reject, but removing such a member is a no-op.
-fn members(start: &SnapshotMeta, entries: &[Entry]) -> BTreeMap<NodeId, MemberRole> {
+/// Returns the membership after the `ConfChange` entries `changes`. It may include a member whose
+/// addition apply will reject, but removing such a member is a no-op.
+fn members(start: &SnapshotMeta, changes: &[Entry]) -> BTreeMap<NodeId, MemberRole> {
     let voters = start.conf.voters.iter().map(|id| (*id, MemberRole::Voter));
     let learners = start.conf.learners.iter().map(|id| (*id, MemberRole::Learner));
     let mut members: BTreeMap<NodeId, MemberRole> = voters.chain(learners).collect();
 
-    for entry in entries.iter().filter(|entry| entry.kind == EntryKind::ConfChange) {
+    for entry in changes {
         // Apply reports entries that cannot be decoded.
         let Ok(change) = ConfChange::decode(entry.data.clone()) else { continue };
         let id = NodeId(change.node_id);

@@ -15,12 +15,12 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use quoin_raft::{Entry, Index, SnapshotMeta, Term};
+use quoin_raft::{Index, SnapshotMeta, Term};
 use quoin_store::{
     CheckpointError, ClusterReplay, DbImport, Fatal, ImportError, LoadedStore, SnapFile,
 };
 use quoin_vfs::{FileSystem, OpenMode};
-use quoin_wal::{Wal, WalError};
+use quoin_wal::{LoggedEntries, Wal, WalError};
 use thiserror::Error;
 
 use crate::DataDir;
@@ -127,9 +127,7 @@ pub(crate) fn replay_v2(
 ) -> Result<Option<ClusterReplay>, TakeoverError> {
     let takeover = Takeover { fs, dir };
     let Some(mut replay) = takeover.snap_file(from)? else { return Ok(None) };
-    for entry in &takeover.suffix_after(from.clone())?.entries {
-        replay.apply(entry.index.0, data_of(entry)?)?;
-    }
+    takeover.apply(&mut replay, &takeover.suffix_after(from.clone())?.entries)?;
     Ok(Some(replay))
 }
 
@@ -199,19 +197,30 @@ impl Takeover<'_> {
         Ok(Some((path, loaded)))
     }
 
-    /// Reads the WAL entries after the snapshot `meta`. Loads payloads only for entries that affect
-    /// the membership or the v2 store.
+    /// Finds the WAL entries after the snapshot `meta`.
     fn suffix_after(&self, meta: SnapshotMeta) -> Result<WalSuffix, TakeoverError> {
         let from = if meta.index > Index::ZERO { Some(&meta) } else { None };
-        let wanted = |entry: &Entry| data_of(entry).is_ok_and(ClusterReplay::is_relevant);
-        let replay = quoin_wal::read_filtered(self.fs, &self.dir.wal(), from, &wanted)?;
+        let replay = quoin_wal::read(self.fs, &self.dir.wal(), from)?;
         Ok(WalSuffix { meta, entries: replay.entries })
+    }
+
+    /// Applies the effects of `entries` on the membership and the v2 store.
+    fn apply(
+        &self,
+        replay: &mut ClusterReplay,
+        entries: &LoggedEntries,
+    ) -> Result<(), TakeoverError> {
+        for entry in entries.read(self.fs) {
+            let entry = entry?;
+            replay.apply(entry.index.0, data_of(&entry)?)?;
+        }
+        Ok(())
     }
 
     /// Reconstructs the membership and the v2 store at `index`, from the newest available `.snap`
     /// file and the WAL entries after it.
     ///
-    /// `newest` holds the entries after the last of `snapshots`, which saves reading them again.
+    /// `newest` holds the entries after the last of `snapshots`, which saves a scan.
     fn cluster_at(
         &self,
         index: Index,
@@ -230,10 +239,9 @@ impl Takeover<'_> {
             }
         }
 
-        let suffix = if newest.meta == base { newest } else { self.suffix_after(base)? };
-        for entry in suffix.entries.iter().take_while(|entry| entry.index <= index) {
-            replay.apply(entry.index.0, data_of(entry)?)?;
-        }
+        let mut suffix = if newest.meta == base { newest } else { self.suffix_after(base)? };
+        suffix.entries.split_off(index);
+        self.apply(&mut replay, &suffix.entries)?;
         Ok(replay)
     }
 
@@ -265,7 +273,7 @@ impl Takeover<'_> {
 /// A snapshot record and the WAL entries that follow it.
 struct WalSuffix {
     meta: SnapshotMeta,
-    entries: Vec<Entry>,
+    entries: LoggedEntries,
 }
 
 impl WalSuffix {
@@ -274,7 +282,7 @@ impl WalSuffix {
         if index == self.meta.index {
             return Some(self.meta.term);
         }
-        self.entries.iter().find(|entry| entry.index == index).map(|entry| entry.term)
+        self.entries.term_at(index)
     }
 }
 

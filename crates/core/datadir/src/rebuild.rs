@@ -371,7 +371,7 @@ fn is_superseded(fs: &dyn FileSystem, dir: &DataDir) -> bool {
     let applied = checkpoints.last().map_or(Index::ZERO, |id| Index(id.index));
 
     let has_diverged = reason.is_some_and(|reason| reason.ends_with(DIVERGED.as_bytes()));
-    !has_diverged && refilled.covers(&old, old.commit.max(applied))
+    !has_diverged && refilled.covers(fs, &old, old.commit.max(applied)).unwrap_or(false)
 }
 
 /// Writes the corruption marker, so that the next startup rebuilds this member.

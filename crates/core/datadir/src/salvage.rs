@@ -19,12 +19,12 @@
 use std::path::PathBuf;
 
 use quoin_bbolt::Origin;
-use quoin_raft::{Entry, EntryKind, Index, SnapshotMeta, Term};
+use quoin_raft::{EntryKind, Index, SnapshotMeta, Term};
 use quoin_store::salvage::Salvage;
 pub use quoin_store::salvage::{KeyLoss, SalvageReport, Salvaged};
 use quoin_store::{Checkpoint, CheckpointError, DbImport, ReceivedId, SnapFile, StatePoint, Store};
 use quoin_vfs::{FileSystem, OpenMode};
-use quoin_wal::{Repair, Replay, SalvagedLog, WalError};
+use quoin_wal::{LoggedEntries, Repair, Replay, SalvagedLog, WalError};
 use thiserror::Error;
 
 use crate::DataDir;
@@ -161,7 +161,7 @@ impl<'a> SalvageSource<'a> {
         }
 
         let mut index = newest.as_ref().map_or(logged, |(index, _)| *index);
-        let has_first_entry = self.log.entries.contains_key(&Index(1));
+        let has_first_entry = self.log.entries.term_at(Index(1)).is_some();
         if index == 0 && !has_first_entry {
             index = self.snap_file(|_| true).map_or(0, |file| file.index);
         }
@@ -239,7 +239,7 @@ impl<'a> SalvageSource<'a> {
         head: Option<Store>,
     ) -> Result<Salvage, SalvageError> {
         // If no checkpoint was ever completed, any segments are leftovers of an interrupted one.
-        let has_no_checkpoint = index == 0 && self.log.entries.contains_key(&Index(1));
+        let has_no_checkpoint = index == 0 && self.log.entries.term_at(Index(1)).is_some();
         if has_no_checkpoint && self.intact_log(&Store::new()).is_ok() {
             return Ok(Salvage::new(Store::new()));
         }
@@ -348,22 +348,18 @@ impl<'a> SalvageSource<'a> {
     /// Replays an intact log on `base`. Returns `None` unless the replay passes through the state
     /// `point` and loses no data.
     fn replay_through(&self, mut base: Salvage, point: Option<StatePoint>) -> Option<Salvaged> {
-        let entries = self.intact_log(base.store()).ok()?;
+        let mut entries = self.intact_log(base.store()).ok()?;
         if self.is_log_foreign {
             return None;
         }
 
-        let before = point.map_or(0, |it| entries.partition_point(|e| e.index.0 <= it.index));
-        for entry in &entries[..before] {
-            apply(&mut base, entry);
-        }
+        let later = entries.split_off(point.map_or(Index::ZERO, |point| Index(point.index)));
+        self.apply(&mut base, &entries);
         if point.is_some_and(|point| point != base.store().view().state_point()) {
             return None;
         }
 
-        for entry in &entries[before..] {
-            apply(&mut base, entry);
-        }
+        self.apply(&mut base, &later);
         let salvaged = base.finish();
         if salvaged.report.is_complete() { Some(salvaged) } else { None }
     }
@@ -371,8 +367,7 @@ impl<'a> SalvageSource<'a> {
     /// Returns true if the log can be replayed from the empty state. A restored cluster's log
     /// cannot: it has only the entries that add the members, followed by a snapshot record.
     fn starts_empty(&self) -> bool {
-        let is_request = |entry: &&Entry| entry.kind == EntryKind::Normal;
-        let first = self.log.entries.values().find(is_request).map(|entry| entry.index);
+        let first = self.log.entries.of_kind(EntryKind::Normal).first().map(|entry| entry.index);
         let is_restore = |it: &SnapshotMeta| it.index.0 > 0 && first.is_none_or(|at| it.index < at);
         !self.log.snapshots.iter().any(is_restore)
     }
@@ -393,17 +388,17 @@ impl<'a> SalvageSource<'a> {
     /// Returns the highest index of any intact entry or snapshot record.
     fn last_logged(&self) -> Index {
         let snapshots = self.log.snapshots.iter().map(|it| it.index);
-        snapshots.chain(self.log.entries.keys().next_back().copied()).max().unwrap_or_default()
+        snapshots.chain(self.log.entries.last().map(|last| last.index)).max().unwrap_or_default()
     }
 
     fn logged_term(&self, index: u64) -> Option<u64> {
         let snapshot = self.log.snapshots.iter().rfind(|it| it.index.0 == index).map(|it| it.term);
-        snapshot.or(self.log.entries.get(&Index(index)).map(|it| it.term)).map(|term| term.0)
+        snapshot.or(self.log.entries.term_at(Index(index))).map(|term| term.0)
     }
 
     /// Returns the entries after the applied index of `store`. Fails unless the log is intact from
     /// there on.
-    fn intact_log(&self, store: &Store) -> Result<Vec<Entry>, WalError> {
+    fn intact_log(&self, store: &Store) -> Result<LoggedEntries, WalError> {
         let (index, term) = store.applied();
         let from = SnapshotMeta { index: Index(index), term: Term(term), ..Default::default() };
         let from = if index > 0 { Some(&from) } else { None };
@@ -428,9 +423,7 @@ impl<'a> SalvageSource<'a> {
 
         let error = match self.intact_log(base.store()) {
             Ok(entries) => {
-                for entry in &entries {
-                    apply(&mut base, entry);
-                }
+                self.apply(&mut base, &entries);
                 return base.finish();
             }
             Err(error @ WalError::SnapshotMismatch { .. }) => {
@@ -441,10 +434,7 @@ impl<'a> SalvageSource<'a> {
         };
 
         let start = Index(base.store().applied().0);
-        for entry in self.log.entries.range(start.next()..).map(|(_, entry)| entry) {
-            self.skip_to(&mut base, entry.index.0 - 1);
-            apply(&mut base, entry);
-        }
+        self.apply(&mut base, &self.log.entries.clone().split_off(start));
         self.skip_to(&mut base, self.log.commit.0);
 
         let last = base.store().applied().0;
@@ -452,6 +442,26 @@ impl<'a> SalvageSource<'a> {
         let cause = error.split("; ").next().unwrap_or_default();
         base.record_loss(format!("writes after log entry {last} may be missing: {cause}"));
         base.finish()
+    }
+
+    /// Applies `entries`. Gaps, joint configuration changes and entries that have become unreadable
+    /// are skipped as lost.
+    fn apply(&self, base: &mut Salvage, entries: &LoggedEntries) {
+        for entry in entries.read(self.fs) {
+            let entry = match entry {
+                Ok(entry) => entry,
+                Err(error) => {
+                    base.record_loss(error.to_string());
+                    continue;
+                }
+            };
+
+            self.skip_to(base, entry.index.prev().0);
+            match data_of(&entry) {
+                Ok(data) => base.apply(entry.index.0, entry.term.0, data),
+                Err(_) => base.skip_to(entry.index.0, std::iter::empty()),
+            }
+        }
     }
 
     /// Advances `base` over the lost entries up to `last`. Keys that their corrupt payloads mention
@@ -476,13 +486,5 @@ impl<'a> SalvageSource<'a> {
             }
             read => read.map(Some),
         }
-    }
-}
-
-/// Applies `entry`, or skips it as lost if it is a joint configuration change.
-fn apply(base: &mut Salvage, entry: &Entry) {
-    match data_of(entry) {
-        Ok(data) => base.apply(entry.index.0, entry.term.0, data),
-        Err(_) => base.skip_to(entry.index.0, std::iter::empty()),
     }
 }

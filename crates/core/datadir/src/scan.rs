@@ -202,7 +202,7 @@ impl Scanner<'_> {
         // A lost sector looks like the end of the log too, but intact entries follow it.
         let readable = quoin_wal::summarize_corrupt_log(self.fs, &wal).last;
         let salvaged = quoin_wal::salvage(self.fs, &wal)?;
-        let has_hole = salvaged.entries.keys().next_back().is_some_and(|last| *last > readable);
+        let has_hole = salvaged.entries.last().is_some_and(|last| last.index > readable);
         match quoin_wal::continues(self.fs, &wal, synced, Index::ZERO) {
             Err(error) if !has_hole => Ok(SyncedEnd::Short(fault(error))),
             Ok(_) | Err(_) => Ok(SyncedEnd::Reached),
@@ -304,10 +304,9 @@ impl Scanner<'_> {
         Ok(self.log.snapshots(meta.index)?.iter().any(|record| record.id() == meta.id()))
     }
 
-    /// Checks that the log can be replayed after `from`, and returns how far it reaches. Keeps no
-    /// payloads and applies nothing.
+    /// Checks that the log can be replayed after `from`, and returns how far it reaches.
     fn replay(&self, from: Option<&SnapshotMeta>) -> Result<Replayable, FileFault> {
-        let replay = self.log.read(from, &|_| false).map_err(fault)?;
+        let replay = self.log.read(from).map_err(fault)?;
         let first = from.map_or(Index::ZERO, |from| from.index);
         let is_untouched = replay.hard_state == Default::default();
         Ok(Replayable { last: first + replay.entries.len() as u64, is_untouched })
@@ -333,7 +332,7 @@ impl Scanner<'_> {
         let committed = records.snapshots.into_iter().filter(|it| it.index <= records.commit);
         let from = committed.max_by_key(|record| record.index).unwrap_or_default();
 
-        let replay = self.log.read(Some(&from), &|_| false).map_err(fault)?;
+        let replay = self.log.read(Some(&from)).map_err(fault)?;
         let last = from.index + replay.entries.len() as u64;
         Ok(LogSuffix { last, term: replay.hard_state.term.max(from.term), from })
     }

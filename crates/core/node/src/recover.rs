@@ -7,7 +7,7 @@ use quoin_datadir::{
     Bootstrap, Budget, DataDir, Imported, Opened, OtherMembers, Rebuild, RecoverError,
     RecoveredSnapshots, etcd_db, rebuild,
 };
-use quoin_raft::{Config, EntryId, Index, Raft, RestoreError, Restored, SnapshotMeta, Term};
+use quoin_raft::{Config, EntryId, Index, Raft, Restored, SnapshotMeta, Term};
 use quoin_store::Store;
 use quoin_vfs::FileSystem;
 use quoin_wal::{Repair, Replay, Wal, WalMetadata};
@@ -86,7 +86,7 @@ pub fn recover_with<C: ClientWaiters>(
     let options = NodeOptions { id: metadata.node, ..options };
     let repaired = replay.repaired.take();
     let lost_log = rebuild.as_ref().map(|rebuild| rebuild.term);
-    let node = build_node(options, store, base, replay, lost_log)?;
+    let node = build_node(fs, options, store, base, replay, lost_log)?;
 
     budget.gauge().set_demand(node.disk_demand());
     if node.checkpoints.has_unlogged() {
@@ -119,13 +119,15 @@ pub fn recover_with<C: ClientWaiters>(
 ///
 /// `lost_log` is set while the member is rebuilt from its peers, to the last term that it knew.
 fn build_node<C: ClientWaiters>(
+    fs: &Arc<dyn FileSystem>,
     options: NodeOptions,
     store: Store,
     meta: SnapshotMeta,
     replay: Replay,
     lost_log: Option<Term>,
-) -> Result<Node<C>, RestoreError> {
+) -> Result<Node<C>, RecoverError> {
     let Replay { hard_state, entries, snapshots, .. } = replay;
+    let entries = entries.load(fs.as_ref())?;
     let config = Config {
         id: options.id,
         election_ticks: options.election_ticks,

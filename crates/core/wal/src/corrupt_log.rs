@@ -5,11 +5,10 @@
 
 use std::path::Path;
 
-use bytes::Bytes;
 use quoin_raft::{Entry, EntryKind, Index, Term};
 use quoin_vfs::{FileSystem, OpenMode};
 
-use crate::entry::decode_entry;
+use crate::entry::EntryRef;
 use crate::reader::{ReadStep, WalSegmentReader};
 use crate::record::{self, WalRecord, WalRecordKind};
 use crate::segment::{self, SegmentName};
@@ -92,13 +91,11 @@ impl CorruptLogSummary {
                 self.term = self.term.max(state.term);
             }
             WalRecordKind::Entry => {
-                let Ok(entry) = decode_entry(&Bytes::copy_from_slice(record.payload)) else {
-                    return;
-                };
+                let Ok(entry) = EntryRef::decode(record.payload) else { return };
                 self.term = self.term.max(entry.term);
                 self.last = self.last.max(entry.index);
                 if entry.kind == EntryKind::ConfChange {
-                    self.conf_changes.push(entry);
+                    self.conf_changes.push(entry.to_entry());
                 }
             }
             WalRecordKind::Snapshot => {

@@ -1,26 +1,27 @@
-//! Compares two logs, either of which may be corrupt, without keeping their payloads in memory.
+//! Compares two logs, either of which may be corrupt, without keeping their entries in memory.
 
 use std::path::Path;
 
 use quoin_raft::{Index, Term};
 use quoin_vfs::FileSystem;
 
+use crate::entry::entry_in;
 use crate::error::WalError;
-use crate::record::{self, WalRecord, WalRecordKind};
-use crate::salvage::{entry_of, visit_records};
+use crate::logged::LoggedEntries;
+use crate::record::{self, RecordLocation, WalRecord, WalRecordKind};
+use crate::tolerant::visit_records;
 
 /// Each founder encodes the entries of this term itself, so their bytes can differ between members.
 const FOUNDING_TERM: Term = Term(1);
 
-/// The extent of a log and a checksum of each intact entry, including those after any corruption.
+/// The extent of a log and its intact entries, including those after any corruption.
 #[derive(Clone, Debug, Default)]
 pub struct LogDigest {
     /// The highest commit index in an intact record.
     pub commit: Index,
     /// The highest index of an intact entry or snapshot record.
     pub last: Index,
-    /// The checksum of each entry's term and payload, sorted by index.
-    entries: Vec<(Index, u32)>,
+    entries: LoggedEntries,
 }
 
 impl LogDigest {
@@ -30,9 +31,9 @@ impl LogDigest {
     /// Fails if a file is unreadable for a reason other than corruption, such as permissions.
     pub fn read(fs: &dyn FileSystem, dir: &Path) -> Result<Self, WalError> {
         let mut digest = Self::default();
-        visit_records(fs, dir, |record, is_intact| {
-            if is_intact {
-                digest.add(record);
+        visit_records(fs, dir, &mut |record, location| {
+            if location.checksum.is_some() {
+                digest.add(record, location);
             }
         })?;
         Ok(digest)
@@ -40,26 +41,53 @@ impl LogDigest {
 
     /// Returns true if this log reaches `index`, and no entry up to there differs from that of
     /// `other`. Only the entries that both logs hold can be compared.
-    #[must_use]
-    pub fn covers(&self, other: &Self, index: Index) -> bool {
-        let differs = |&(at, checksum): &(Index, u32)| {
-            let found = self.entries.binary_search_by_key(&at, |entry| entry.0);
-            found.is_ok_and(|position| self.entries[position].1 != checksum)
-        };
-        index <= self.last && !other.entries[..other.count_through(index)].iter().any(differs)
+    ///
+    /// # Errors
+    /// Fails if those entries cannot be read again.
+    pub fn covers(
+        &self,
+        fs: &dyn FileSystem,
+        other: &Self,
+        index: Index,
+    ) -> Result<bool, WalError> {
+        if index > self.last {
+            return Ok(false);
+        }
+
+        let own = self.overlap(other, index);
+        let others = other.overlap(self, index);
+        let mut own = own.read(fs).peekable();
+        for entry in others.read(fs) {
+            let entry = entry?;
+            while let Some(found) =
+                own.next_if(|found| !matches!(found, Ok(found) if found.index > entry.index))
+            {
+                let found = found?;
+                let is_comparable =
+                    found.index == entry.index && found.term.min(entry.term) > FOUNDING_TERM;
+                if is_comparable && (found.term != entry.term || found.data != entry.data) {
+                    return Ok(false);
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    /// Returns the entries up to `index` that do not precede the first one of `other`.
+    fn overlap(&self, other: &Self, index: Index) -> LoggedEntries {
+        let Some(first) = other.entries.first() else { return LoggedEntries::default() };
+        let mut entries = self.entries.clone();
+        entries.split_off(index);
+        entries.split_off(first.index.prev())
     }
 
     /// Adds an intact record. An entry overwrites the log from its index on.
-    fn add(&mut self, record: &WalRecord<'_>) {
+    fn add(&mut self, record: &WalRecord<'_>, location: RecordLocation<'_>) {
         match record.kind {
             WalRecordKind::Entry => {
-                let Some(entry) = entry_of(record) else { return };
+                let Some(entry) = entry_in(record) else { return };
                 self.last = self.last.max(entry.index);
-                self.entries.truncate(self.entries.partition_point(|it| it.0 < entry.index));
-                if entry.term > FOUNDING_TERM {
-                    let of_term = crc32c::crc32c(&entry.term.0.to_le_bytes());
-                    self.entries.push((entry.index, crc32c::crc32c_append(of_term, &entry.data)));
-                }
+                self.entries.push(&entry, location);
             }
             WalRecordKind::State => {
                 let state = record::decode_state(record.payload).unwrap_or_default();
@@ -70,16 +98,10 @@ impl LogDigest {
                 self.last = self.last.max(snapshot.index);
                 // A leader's snapshot may replace entries that never committed.
                 if snapshot.index > self.commit {
-                    let first = self.count_through(self.commit);
-                    self.entries.drain(first..self.count_through(snapshot.index));
+                    self.entries.remove(self.commit, snapshot.index);
                 }
             }
             WalRecordKind::Metadata | WalRecordKind::Checksum => {}
         }
-    }
-
-    /// Returns the number of checksums of entries up to and including `index`.
-    fn count_through(&self, index: Index) -> usize {
-        self.entries.partition_point(|entry| entry.0 <= index)
     }
 }

@@ -13,7 +13,17 @@
 use bytes::Bytes;
 use quoin_raft::{Entry, EntryKind, Index, Term};
 
+use crate::record::{WalRecord, WalRecordKind};
 use crate::wire::{self, DecodeError, WireFields};
+
+/// A decoded entry that borrows its payload.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct EntryRef<'a> {
+    pub(crate) kind: EntryKind,
+    pub(crate) term: Term,
+    pub(crate) index: Index,
+    pub(crate) data: &'a [u8],
+}
 
 /// Appends the protobuf encoding of `entry` to `buffer`.
 pub fn encode_entry(buffer: &mut Vec<u8>, entry: &Entry) {
@@ -27,18 +37,40 @@ pub fn encode_entry(buffer: &mut Vec<u8>, entry: &Entry) {
 /// # Errors
 /// Fails if `message` is not a valid entry.
 pub fn decode_entry(message: &Bytes) -> Result<Entry, DecodeError> {
-    let mut entry = Entry::default();
-    let mut fields = WireFields::new(message);
-    while let Some((field, value)) = fields.next()? {
-        match field {
-            1 => entry.kind = kind(value.number()?)?,
-            2 => entry.term = Term(value.number()?),
-            3 => entry.index = Index(value.number()?),
-            4 => entry.data = message.slice_ref(value.bytes()?),
-            _ => {}
-        }
+    let EntryRef { kind, term, index, data } = EntryRef::decode(message)?;
+    Ok(Entry { kind, term, index, data: message.slice_ref(data) })
+}
+
+/// Returns the entry in `record`, unless it is another kind of record or does not decode.
+pub(crate) fn entry_in<'a>(record: &WalRecord<'a>) -> Option<EntryRef<'a>> {
+    if record.kind != WalRecordKind::Entry {
+        return None;
     }
-    Ok(entry)
+    EntryRef::decode(record.payload).ok()
+}
+
+impl<'a> EntryRef<'a> {
+    /// See [`decode_entry`].
+    pub(crate) fn decode(message: &'a [u8]) -> Result<Self, DecodeError> {
+        let mut entry = Self::default();
+        let mut fields = WireFields::new(message);
+        while let Some((field, value)) = fields.next()? {
+            match field {
+                1 => entry.kind = kind(value.number()?)?,
+                2 => entry.term = Term(value.number()?),
+                3 => entry.index = Index(value.number()?),
+                4 => entry.data = value.bytes()?,
+                _ => {}
+            }
+        }
+        Ok(entry)
+    }
+
+    /// Returns an entry with a copy of the payload.
+    pub(crate) fn to_entry(self) -> Entry {
+        let Self { kind, term, index, data } = self;
+        Entry { kind, term, index, data: Bytes::copy_from_slice(data) }
+    }
 }
 
 /// Encodes all of an entry except the payload bytes.

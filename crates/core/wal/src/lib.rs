@@ -36,6 +36,7 @@
 //!   crash. `scan.rs` explains how torn writes are distinguished from corruption.
 //! - A segment gets its final name only after its header and all earlier segments are durable.
 //! - The last segment contains only zeros after its last record.
+//! - Checking a log leaves its entries on disk. [`LoggedEntries`] reads them in batches.
 //! - A failed sync is never retried. A write is retried only if the disk was full.
 //!
 //! The directory also contains `synced`, which records how far the log is known to be durable
@@ -47,7 +48,7 @@
 
 use std::path::PathBuf;
 
-use quoin_raft::{Entry, HardState, NodeId, SnapshotMeta};
+use quoin_raft::{HardState, NodeId, SnapshotMeta};
 
 mod corrupt_log;
 mod create;
@@ -55,6 +56,7 @@ mod digest;
 mod entry;
 mod error;
 mod frame;
+mod logged;
 mod mark;
 mod open;
 mod position;
@@ -70,6 +72,7 @@ mod spare;
 mod tailer;
 #[cfg(test)]
 mod tests;
+mod tolerant;
 mod wal;
 mod wire;
 
@@ -77,7 +80,8 @@ pub use corrupt_log::{CorruptLogSummary, metadata, summarize_corrupt_log};
 pub use digest::LogDigest;
 pub use entry::{decode_entry, encode_entry};
 pub use error::WalError;
-pub use open::{LogReader, read, read_filtered, snapshots};
+pub use logged::LoggedEntries;
+pub use open::{LogReader, read, snapshots};
 pub use position::{DurablePosition, Passage, WalPosition, continues, synced_position};
 pub use salvage::{SalvagedLog, salvage};
 pub use sealed::{sealed_segments, visit_payloads};
@@ -120,7 +124,7 @@ pub struct Replay {
     /// The last hard state. Its commit index is at least the index of the starting snapshot.
     pub hard_state: HardState,
     /// The contiguous entries after the starting snapshot.
-    pub entries: Vec<Entry>,
+    pub entries: LoggedEntries,
     /// The committed snapshots recorded in the segments that were read, oldest first.
     pub snapshots: Vec<SnapshotMeta>,
     /// The torn tail that a crash left, if any.

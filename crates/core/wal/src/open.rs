@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use quoin_raft::{Entry, Index, SnapshotMeta};
+use quoin_raft::{Index, SnapshotMeta};
 use quoin_vfs::{FileSystem, Lock, OpenMode};
 
 use crate::error::{IoContext, WalError};
@@ -55,7 +55,7 @@ impl Wal {
         fs.sync_dir(dir).context("sync", dir)
     }
 
-    /// Opens a log for writing and reads the entries after snapshot `from`, or all entries.
+    /// Opens a log for writing and finds the entries after snapshot `from`, or all entries.
     ///
     /// A torn tail is removed and reported. All returned state is durable, including records that a
     /// crashed process wrote but did not sync.
@@ -76,7 +76,7 @@ impl Wal {
         let lock = lock_dir(&*fs, dir)?;
         let tail_lock = lock_tail(&*fs, dir)?;
         let reader = LogReader::new(&*fs, dir);
-        let opened = ValidatedLog::read(reader, from, OpenMode::ReadWrite, &|_| true)?;
+        let opened = ValidatedLog::read(reader, from, OpenMode::ReadWrite)?;
 
         // This is the first modification, so a rejected log is left untouched.
         opened.make_durable(&*fs, dir)?;
@@ -102,7 +102,7 @@ impl Wal {
             mark,
             durable: crate::DurablePosition::default(),
             hard_state: replay.hard_state,
-            last: start + replay.entries.len() as u64,
+            last: replay.entries.last().map_or(start, |last| last.index),
             unsynced: 0,
             segments_min: 1,
             space: crate::LogSpace::Ample,
@@ -129,21 +129,7 @@ pub fn read(
     dir: &Path,
     from: Option<&SnapshotMeta>,
 ) -> Result<Replay, WalError> {
-    read_filtered(fs, dir, from, &|_| true)
-}
-
-/// Like [`read`], but drops the payloads of entries for which `wanted` returns false, to limit
-/// memory use on long logs.
-///
-/// # Errors
-/// Same as [`Wal::open`].
-pub fn read_filtered(
-    fs: &dyn FileSystem,
-    dir: &Path,
-    from: Option<&SnapshotMeta>,
-    wanted: &dyn Fn(&Entry) -> bool,
-) -> Result<Replay, WalError> {
-    LogReader::new(fs, dir).read(from, wanted)
+    LogReader::new(fs, dir).read(from)
 }
 
 /// Returns the committed snapshots recorded in a log, oldest first, so that the caller can choose a
@@ -184,18 +170,13 @@ impl<'a> LogReader<'a> {
         if self.uses_mark { SyncedMark::read(self.fs, self.dir) } else { Ok(None) }
     }
 
-    /// Reads the log without changing it. Entries that fail `wanted` are returned without their
-    /// payload. See [`read_filtered`].
+    /// Reads the log without changing it. See [`read`].
     ///
     /// # Errors
     /// Same as [`Wal::open`].
-    pub fn read(
-        self,
-        from: Option<&SnapshotMeta>,
-        wanted: &dyn Fn(&Entry) -> bool,
-    ) -> Result<Replay, WalError> {
+    pub fn read(self, from: Option<&SnapshotMeta>) -> Result<Replay, WalError> {
         ensure_exists(self.fs, self.dir, from)?;
-        Ok(ValidatedLog::read(self, from, OpenMode::Read, wanted)?.replay)
+        Ok(ValidatedLog::read(self, from, OpenMode::Read)?.replay)
     }
 
     /// Returns the committed snapshot records, oldest first, from the segment that covers `index`
@@ -246,12 +227,11 @@ struct ValidatedLog {
 
 impl ValidatedLog {
     /// Replays the log after snapshot `from` without modifying it. `mode` applies to the last
-    /// segment, which stays open. Entries that fail `wanted` lose their payload.
+    /// segment, which stays open.
     fn read(
         reader: LogReader<'_>,
         from: Option<&SnapshotMeta>,
         mode: OpenMode,
-        wanted: &dyn Fn(&Entry) -> bool,
     ) -> Result<Self, WalError> {
         let from = from.cloned().unwrap_or_default();
         let LogReader { fs, dir, .. } = reader;
@@ -262,7 +242,7 @@ impl ValidatedLog {
         let no_segment = || WalError::NoSegment { dir: dir.to_owned(), index: from.index };
         let position = segment::position_of(&segments, from.index).ok_or_else(no_segment)?;
         let scan = LogScan { fs, dir, segments: &segments[position..], mark, mode };
-        let mut replayer = Replayer::new(from.clone(), wanted);
+        let mut replayer = Replayer::new(from.clone());
         let end = scan.run(&mut |record, location| replayer.record(record, location))?;
 
         // Keep the raw bytes: etcd rejects a log whose segments have different metadata bytes.

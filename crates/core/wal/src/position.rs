@@ -7,11 +7,10 @@
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use bytes::Bytes;
 use quoin_raft::{Index, SnapshotMeta};
 use quoin_vfs::{FileSystem, OpenMode};
 
-use crate::entry::decode_entry;
+use crate::entry::EntryRef;
 use crate::mark::SyncedMark;
 use crate::record::WalRecordKind;
 use crate::scan::LogScan;
@@ -173,7 +172,7 @@ impl LogReader<'_> {
                 checksum_at_position = Some(record.checksum);
             } else if record.kind == WalRecordKind::Entry {
                 // etcd's `--force-new-cluster` overwrites entries without a new term.
-                let entry = decode_entry(&Bytes::copy_from_slice(record.payload));
+                let entry = EntryRef::decode(record.payload);
                 let entry = entry.map_err(|error| location.corrupt(error.0))?;
                 is_replaced |= entry.index <= index;
             }

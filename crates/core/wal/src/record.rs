@@ -1,11 +1,14 @@
 //! Encodes and decodes WAL records and their non-entry payloads. The crate docs describe the
 //! format.
 
+use std::path::Path;
+
 use quoin_api::encodings::RESTORED_DIGEST_FIELD;
 use quoin_raft::{ConfState, Entry, HardState, Index, NodeId, SnapshotMeta, Term};
 
 use crate::WalMetadata;
 use crate::entry;
+use crate::error::WalError;
 use crate::frame::FrameSize;
 use crate::wire::{self, DecodeError, WireFields};
 
@@ -31,6 +34,21 @@ pub(crate) struct WalRecord<'a> {
     pub(crate) payload: &'a [u8],
     /// The offset of the payload in the record.
     pub(crate) payload_at: usize,
+}
+
+/// The place of a record in a log.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RecordLocation<'a> {
+    pub(crate) path: &'a Path,
+    pub(crate) offset: u64,
+    /// The running checksum that the record continues, if that is verified.
+    pub(crate) checksum: Option<u32>,
+}
+
+impl RecordLocation<'_> {
+    pub(crate) fn corrupt(self, reason: &'static str) -> WalError {
+        WalError::Corrupt { path: self.path.to_owned(), offset: self.offset, reason }
+    }
 }
 
 impl<'a> WalRecord<'a> {

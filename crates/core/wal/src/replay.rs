@@ -8,25 +8,21 @@
 //! log. Such a record takes effect only once it is committed, because a crash may have interrupted
 //! the install.
 
-use std::path::Path;
+use quoin_raft::{HardState, Index, SnapshotMeta, Term};
 
-use bytes::Bytes;
-use quoin_raft::{Entry, HardState, Index, SnapshotMeta, Term};
-
-use crate::entry::decode_entry;
+use crate::entry::EntryRef;
 use crate::error::WalError;
-use crate::record::{self, WalRecord, WalRecordKind};
+use crate::logged::LoggedEntries;
+use crate::record::{self, RecordLocation, WalRecord, WalRecordKind};
 use crate::{Replay, WalMetadata};
 
-/// Accumulates the hard state, entries and snapshots while a log is scanned.
-pub(crate) struct Replayer<'a> {
+/// Accumulates the hard state, the snapshots and the locations of entries while a log is scanned.
+pub(crate) struct Replayer {
     from: SnapshotMeta,
-    /// Selects the entries whose payloads are kept.
-    wanted: &'a dyn Fn(&Entry) -> bool,
     /// The raw metadata payload, which new segments repeat byte for byte.
     pub(crate) metadata: Option<Vec<u8>>,
     hard_state: HardState,
-    entries: Vec<Entry>,
+    entries: LoggedEntries,
     snapshots: Vec<SnapshotMeta>,
     /// The log's term at the starting snapshot's index, if known.
     term_at_start: Option<Term>,
@@ -34,30 +30,16 @@ pub(crate) struct Replayer<'a> {
     confirmed: bool,
 }
 
-/// The file and offset of a record, for error messages.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct RecordLocation<'a> {
-    pub(crate) path: &'a Path,
-    pub(crate) offset: u64,
-}
-
-impl RecordLocation<'_> {
-    pub(crate) fn corrupt(self, reason: &'static str) -> WalError {
-        WalError::Corrupt { path: self.path.to_owned(), offset: self.offset, reason }
-    }
-}
-
-impl<'a> Replayer<'a> {
-    /// Starts a replay after snapshot `from`. Entries that fail `wanted` lose their payload.
-    pub(crate) fn new(from: SnapshotMeta, wanted: &'a dyn Fn(&Entry) -> bool) -> Self {
+impl Replayer {
+    /// Starts a replay after snapshot `from`.
+    pub(crate) fn new(from: SnapshotMeta) -> Self {
         // Every log starts from the empty state at index 0.
         let confirmed = from.index == Index::ZERO;
         Self {
             from,
-            wanted,
             metadata: None,
             hard_state: HardState::default(),
-            entries: Vec::new(),
+            entries: LoggedEntries::default(),
             snapshots: Vec::new(),
             term_at_start: None,
             confirmed,
@@ -87,7 +69,7 @@ impl<'a> Replayer<'a> {
                 self.snapshot(snapshot.map_err(|error| location.corrupt(error.0))?)?;
             }
             WalRecordKind::Entry => {
-                let entry = decode_entry(&Bytes::copy_from_slice(record.payload));
+                let entry = EntryRef::decode(record.payload);
                 self.entry(entry.map_err(|error| location.corrupt(error.0))?, location)?;
             }
         }
@@ -95,7 +77,7 @@ impl<'a> Replayer<'a> {
     }
 
     /// Adds an entry, which overwrites those collected from its index on.
-    fn entry(&mut self, mut entry: Entry, location: RecordLocation<'_>) -> Result<(), WalError> {
+    fn entry(&mut self, entry: EntryRef<'_>, location: RecordLocation<'_>) -> Result<(), WalError> {
         if entry.index == Index::ZERO || entry.term == Term::ZERO {
             return Err(location.corrupt("an entry has no index or no term"));
         }
@@ -108,12 +90,12 @@ impl<'a> Replayer<'a> {
             return Ok(());
         }
 
-        let position = entry.index - self.from.index - 1;
-        if position > self.entries.len() as u64 {
-            let last = self.last();
+        let last = self.last();
+        if entry.index.prev() > last {
             if self.snapshots.iter().any(|snapshot| snapshot.index > last) {
                 // The entry follows a later snapshot. `finish` checks whether that one is
                 // committed.
+                self.entries.skip();
                 return Ok(());
             }
             return Err(WalError::EntryGap {
@@ -124,12 +106,7 @@ impl<'a> Replayer<'a> {
             });
         }
 
-        self.entries.truncate(position as usize);
-        debug_assert_eq!(entry.index, self.last().next(), "replayed entries are contiguous");
-        if !(self.wanted)(&entry) {
-            entry.data = Bytes::new();
-        }
-        self.entries.push(entry);
+        self.entries.push(&entry, location);
         Ok(())
     }
 
@@ -160,7 +137,7 @@ impl<'a> Replayer<'a> {
     }
 
     fn last(&self) -> Index {
-        self.from.index + self.entries.len() as u64
+        self.entries.last().map_or(self.from.index, |last| last.index)
     }
 
     /// Validates the accumulated state and returns it. The caller fills in `repaired`.
@@ -177,7 +154,9 @@ impl<'a> Replayer<'a> {
         self.snapshots.retain(|snapshot| snapshot.index <= commit);
         self.check_not_replaced()?;
         // Check terms only now, because overwritten entries may have had any term.
-        self.check_terms()?;
+        if let Some(index) = self.entries.first_term_decrease() {
+            return Err(WalError::TermOrder { index });
+        }
         if commit > self.last() {
             return Err(WalError::CommitBeyondLog { commit, last: self.last() });
         }
@@ -210,18 +189,8 @@ impl<'a> Replayer<'a> {
             if snapshot.index <= from {
                 continue;
             }
-            let entry = self.entries.get((snapshot.index - from - 1) as usize);
-            if entry.is_none_or(|entry| entry.term != snapshot.term) {
+            if self.entries.term_at(snapshot.index) != Some(snapshot.term) {
                 return Err(WalError::StaleSnapshot { from, needed: snapshot.index });
-            }
-        }
-        Ok(())
-    }
-
-    fn check_terms(&self) -> Result<(), WalError> {
-        for pair in self.entries.windows(2) {
-            if pair[0].term > pair[1].term {
-                return Err(WalError::TermOrder { index: pair[1].index });
             }
         }
         Ok(())

@@ -21,8 +21,7 @@ use quoin_vfs::{File, FileSystem, OpenMode};
 use crate::error::{IoContext, WalError};
 use crate::mark::SyncedMark;
 use crate::reader::{self, ReadStep, Stop, WalSegmentReader};
-use crate::record::{WalRecord, WalRecordKind};
-use crate::replay::RecordLocation;
+use crate::record::{RecordLocation, WalRecord, WalRecordKind};
 use crate::segment::SegmentName;
 
 const SHORTER_THAN_MARK: &str = "a synced record is missing";
@@ -162,7 +161,8 @@ fn read_segment<'a>(
     let mut reader = WalSegmentReader::new(file, path, checksum)?;
     let mut has_header = false;
     loop {
-        let location = RecordLocation { path, offset: reader.offset() };
+        let location =
+            RecordLocation { path, offset: reader.offset(), checksum: reader.checksum() };
         match reader.next()? {
             ReadStep::Record(record) => {
                 has_header |= record.kind == WalRecordKind::Metadata;
@@ -177,7 +177,7 @@ fn read_segment<'a>(
 
 impl SegmentRead<'_> {
     fn location(&self) -> RecordLocation<'_> {
-        RecordLocation { path: self.path, offset: self.reader.offset() }
+        RecordLocation { path: self.path, offset: self.reader.offset(), checksum: None }
     }
 
     /// Checks a segment that is not the last, and so must be complete. Returns the reason if it is

@@ -1,12 +1,13 @@
 //! Tests of the log as a whole. `model` defines the expected contents, and `trace` compares the log
 //! with it on random histories. `crash` injects a crash at each operation, `corruption` flips bits,
-//! `etcd` uses segments written by etcd, `bulk` covers large batches, and `single` has individual
-//! scenarios.
+//! `etcd` uses segments written by etcd, `bulk` covers large batches, `logged` covers memory use,
+//! and `single` has individual scenarios.
 
 mod bulk;
 mod corruption;
 mod crash;
 mod etcd;
+mod logged;
 mod model;
 mod single;
 mod span;
@@ -20,9 +21,19 @@ use bytes::Bytes;
 use quoin_raft::{ConfState, Entry, EntryKind, HardState, Index, NodeId, SnapshotMeta, Term};
 use quoin_vfs::{FileSystem, MemFs};
 
-use crate::{Replay, Wal, WalError, WalMetadata, WalOptions};
+use crate::{Repair, Replay, Wal, WalError, WalMetadata, WalOptions};
 
 const METADATA: WalMetadata = WalMetadata { node: NodeId(0x1234_5678_9abc_def0), cluster: 77 };
+
+/// A [`Replay`] with its entries in memory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct LoadedReplay {
+    metadata: WalMetadata,
+    hard_state: HardState,
+    entries: Vec<Entry>,
+    snapshots: Vec<SnapshotMeta>,
+    repaired: Option<Repair>,
+}
 
 /// Returns the number of random cases to run: `fast`, or 50 times as many with `SLOW_TESTS=1`.
 fn cases(fast: u64) -> u64 {
@@ -54,8 +65,18 @@ fn create(fs: &MemFs) -> Wal {
     Wal::create(handle(fs), dir(), &METADATA, &options()).unwrap()
 }
 
-fn open(fs: &MemFs, from: Option<&SnapshotMeta>) -> Result<(Wal, Replay), WalError> {
-    Wal::open(handle(fs), dir(), from, &options())
+fn open(fs: &MemFs, from: Option<&SnapshotMeta>) -> Result<(Wal, LoadedReplay), WalError> {
+    let (wal, replay) = Wal::open(handle(fs), dir(), from, &options())?;
+    Ok((wal, load(fs, replay)?))
+}
+
+fn read(fs: &MemFs, from: Option<&SnapshotMeta>) -> Result<LoadedReplay, WalError> {
+    load(fs, crate::read(fs, dir(), from)?)
+}
+
+fn load(fs: &MemFs, replay: Replay) -> Result<LoadedReplay, WalError> {
+    let Replay { metadata, hard_state, entries, snapshots, repaired } = replay;
+    Ok(LoadedReplay { metadata, hard_state, entries: entries.load(fs)?, snapshots, repaired })
 }
 
 fn entry(index: u64, term: u64, size: usize) -> Entry {

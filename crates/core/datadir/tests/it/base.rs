@@ -96,7 +96,7 @@ fn serve(fs: &MemFs, prefix: &str, puts: u64) -> quoin_store::View {
 /// Simulates etcd running on the directory: appends puts in the next term and writes a database.
 /// Returns the resulting store.
 fn serve_as_etcd(fs: &MemFs, prefix: &str, puts: u64) -> Store {
-    let (mut wal, mut replay) = Wal::open(shared(fs), &dir().wal(), None, &OPTIONS).unwrap();
+    let (mut wal, replay) = Wal::open(shared(fs), &dir().wal(), None, &OPTIONS).unwrap();
     let (term, last) = (quoin_raft::Term(replay.hard_state.term.0 + 1), wal.last_index());
     let entry = |id| {
         let data = put(&format!("{prefix}/{id}"));
@@ -105,8 +105,8 @@ fn serve_as_etcd(fs: &MemFs, prefix: &str, puts: u64) -> Store {
     let entries: Vec<Entry> = (1..=puts).map(entry).collect();
     wal.append(Some(&HardState { term, vote: NodeId(1), commit: last + puts }), &entries).unwrap();
     wal.sync().unwrap();
-    replay.entries.extend(entries);
-    let store = crate::fixtures::store_at(&replay.entries, u64::MAX);
+    let entries = [replay.entries.load(fs).unwrap(), entries].concat();
+    let store = crate::fixtures::store_at(&entries, u64::MAX);
     fs.create_dir_all(&dir().snap()).unwrap();
     write_database(fs, &database(), &store);
     store

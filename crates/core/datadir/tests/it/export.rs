@@ -41,7 +41,7 @@ fn log_tail(fs: &Arc<dyn FileSystem>) -> Vec<Entry> {
     let replay = quoin_wal::read(fs.as_ref(), &DataDir::new(target()).wal(), found.last()).unwrap();
     let state = HardState { term: TERM, vote: NodeId(1), commit: Index(18) };
     assert_eq!(replay.hard_state, state, "the vote is kept");
-    replay.entries
+    replay.entries.load(fs.as_ref()).unwrap()
 }
 
 /// With two members, entries after the commit index may have been acknowledged and must be kept.

@@ -48,7 +48,8 @@ fn bulk_growth_survives_a_crash_at_every_operation() {
             let after = fs.crash(mode);
             let (mut wal, replay) = Wal::open(handle(&after), dir(), None, &BULK).unwrap();
             assert!(replay.entries.len() >= synced, "stop {stop} {mode:?}");
-            assert!(replay.entries.iter().all(|it| *it == entry(it.index.0, 1, ENTRY_BYTES)));
+            let entries = replay.entries.load(&after).unwrap();
+            assert!(entries.iter().all(|it| *it == entry(it.index.0, 1, ENTRY_BYTES)));
             append(&mut wal, 10).unwrap();
             let (_, again) = open(&after.crash(CrashMode::KeepSynced), None).unwrap();
             assert_eq!(again.entries.len(), replay.entries.len() + 1, "stop {stop} {mode:?}");

@@ -5,12 +5,12 @@ use std::path::Path;
 use fastrand::Rng;
 use quoin_vfs::{FileSystem, MemFs, OpenMode};
 
-use super::{cases, create, dir, entry, handle, new_fs, open, snapshot, state};
+use super::{LoadedReplay, cases, create, dir, entry, handle, new_fs, open, read, snapshot, state};
 use crate::segment::{self, SegmentName};
-use crate::{Replay, WalError, reader};
+use crate::{WalError, reader};
 
 /// Builds a fully synced log with several segments, and returns it with its contents.
-fn build() -> (MemFs, Replay) {
+fn build() -> (MemFs, LoadedReplay) {
     let fs = new_fs();
     let mut wal = create(&fs);
     let mut index = 0;
@@ -33,7 +33,7 @@ fn build() -> (MemFs, Replay) {
         wal.sync().unwrap();
     }
     drop(wal);
-    let replay = crate::read(&fs, dir(), None).unwrap();
+    let replay = read(&fs, None).unwrap();
     assert_eq!(replay.entries.len() as u64, index);
     assert!(segments(&fs).len() > 2);
     (fs, replay)
@@ -112,8 +112,9 @@ fn every_bit_flip_in_a_short_log_is_reported() {
                 assert!(summary.last.0 <= 3 && !summary.is_mixed, "{offset} {bit}: {summary:?}");
 
                 let salvaged = crate::salvage(&fs, dir()).unwrap();
-                let is_written = |entry| entries.contains(entry);
-                assert!(salvaged.entries.values().all(is_written), "{offset} {bit}: {salvaged:?}");
+                let is_written = |entry: &_| entries.contains(entry);
+                let found = salvaged.entries.load(&fs).unwrap();
+                assert!(found.iter().all(is_written), "{offset} {bit}: {salvaged:?}");
                 assert!(salvaged.commit.0 <= 2, "{offset} {bit}: {salvaged:?}");
                 assert!(salvaged.snapshots.iter().all(|it| it.index.0 <= 1), "{offset} {bit}");
                 flip(&fs, &path, offset, bit);
@@ -134,7 +135,7 @@ fn without_the_mark_corruption_is_reported_or_truncated() {
         let offset = random.u64(..6_000);
         let bit = random.u32(..8);
         flip(&fs, &path, offset, bit);
-        match crate::read(&fs, dir(), None) {
+        match read(&fs, None) {
             Ok(replay) => {
                 ended += u64::from(replay.entries.len() < intact.entries.len());
                 assert!(intact.entries.starts_with(&replay.entries), "offset {offset} bit {bit}");
@@ -168,7 +169,7 @@ fn missing_segment_is_reported() {
         let path = name.path(dir());
         let aside = Path::new("/aside");
         fs.rename(&path, aside).unwrap();
-        match crate::read(&fs, dir(), None) {
+        match read(&fs, None) {
             Err(WalError::NoSegment { index, .. }) => assert_eq!((position, index.0), (0, 0)),
             Err(WalError::MissingSegment { sequence, .. }) => assert_eq!(sequence, name.sequence),
             other => panic!("{name}: {other:?}"),

@@ -3,7 +3,7 @@
 use quoin_raft::{EntryKind, HardState, Index, NodeId, SnapshotMeta, Term};
 use quoin_vfs::{FileSystem, MemFs, OpenMode};
 
-use super::{create, dir, new_fs, open};
+use super::{create, dir, new_fs, open, read};
 use crate::WalMetadata;
 use crate::record::WalRecordEncoder;
 
@@ -70,7 +70,7 @@ fn etcd_segment_can_be_read_and_appended_to() {
     wal.append(None, &more).unwrap();
     wal.sync().unwrap();
     drop(wal);
-    let again = crate::read(&fs, dir(), None).unwrap();
+    let again = read(&fs, None).unwrap();
     assert_eq!((&again.entries[..4], &again.entries[4..]), (&replay.entries[..], &more[..]));
 }
 
@@ -103,7 +103,7 @@ fn metadata_bytes_are_preserved_in_new_segments() {
 
 #[test]
 fn encoding_matches_etcd_3_4_byte_for_byte() {
-    let replay = crate::read(&log_of(SEGMENT_3_4), dir(), None).unwrap();
+    let replay = read(&log_of(SEGMENT_3_4), None).unwrap();
     let mut encoder = WalRecordEncoder::new(0);
     encoder.put_checksum();
     encoder.put_metadata(&crate::record::encode_metadata(&replay.metadata));

@@ -6,8 +6,8 @@ use fastrand::Rng;
 use quoin_raft::{Entry, HardState, Index, SnapshotMeta};
 use quoin_vfs::FileSystem;
 
-use super::{entry, snapshot, state};
-use crate::{Replay, Wal, WalError};
+use super::{LoadedReplay, entry, snapshot, state};
+use crate::{Wal, WalError};
 
 /// A record that was appended to the log.
 #[derive(Clone, Debug)]
@@ -68,8 +68,8 @@ impl ModelLog {
     }
 }
 
-impl From<&Replay> for RecoveredState {
-    fn from(replay: &Replay) -> Self {
+impl From<&LoadedReplay> for RecoveredState {
+    fn from(replay: &LoadedReplay) -> Self {
         Self { state: replay.hard_state, entries: replay.entries.clone() }
     }
 }
@@ -233,7 +233,7 @@ impl ModelMember {
 
     /// Rewinds the model to the prefix of the history that matches the recovered log `found`.
     /// Returns false if no prefix that includes all synced records matches.
-    pub(super) fn restart(&mut self, from: &SnapshotMeta, found: &Replay) -> bool {
+    pub(super) fn restart(&mut self, from: &SnapshotMeta, found: &LoadedReplay) -> bool {
         let found_view = Some(RecoveredState::from(found));
         let mut log = ModelLog::default();
         for (position, appended) in self.history.iter().enumerate() {

@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-use quoin_raft::{Entry, Index};
+use quoin_raft::Index;
 use quoin_vfs::{CrashMode, Fault, FaultFs, FileSystem, OpKind, OpenMode};
 
 use super::{METADATA, create, dir, entry, handle, new_fs, open, options, snapshot, state};
@@ -393,24 +392,6 @@ fn large_entries_are_written_and_oversized_ones_rejected() {
     wal.sync().unwrap();
     drop(wal);
     assert_eq!(open(&fs, None).unwrap().1.entries, [large, entry(2, 1, 1)]);
-}
-
-/// Scanning a long log for membership changes at startup must not keep all payloads in memory.
-#[test]
-fn unwanted_payloads_are_dropped() {
-    let fs = new_fs();
-    let mut wal = create(&fs);
-    let entries: Vec<_> = (1..=20).map(|index| entry(index, 1, 900)).collect();
-    wal.append(None, &entries).unwrap();
-    wal.sync().unwrap();
-    let wanted = |entry: &Entry| entry.index.0.is_multiple_of(5);
-    let found = crate::read_filtered(&fs, dir(), None, &wanted).unwrap().entries;
-    let bytes: usize = found.iter().map(|entry| entry.data.len()).sum();
-    assert_eq!((found.len(), bytes), (20, 4 * 900));
-    for (found, entry) in found.iter().zip(entries) {
-        let data = if wanted(&entry) { entry.data.clone() } else { Bytes::new() };
-        assert_eq!(*found, Entry { data, ..entry });
-    }
 }
 
 #[test]

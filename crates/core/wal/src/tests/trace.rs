@@ -1,7 +1,7 @@
 //! Runs random histories without crashes, and checks that replay returns what was appended.
 
 use super::model::{ModelMember, RecoveredState};
-use super::{METADATA, cases, create, handle, new_fs, open};
+use super::{METADATA, cases, create, new_fs, open};
 
 /// A replay that differs from the node's in-memory state loses votes and committed entries. etcd
 /// issue 22442 is an example: replay skips an entry that overwrites the starting snapshot's index,
@@ -29,7 +29,7 @@ fn check(seed: u64, steps: u64) {
         member.sync(&mut wal).unwrap();
         drop(wal);
         let from = member.any_snapshot();
-        let read_only = crate::read(&*handle(&fs), super::dir(), Some(&from)).unwrap();
+        let read_only = super::read(&fs, Some(&from)).unwrap();
         let (opened, replay) = open(&fs, Some(&from))
             .unwrap_or_else(|error| panic!("seed {seed} step {step} from {from:?}: {error}"));
         assert_eq!(read_only, replay, "seed {seed} step {step}");

@@ -87,7 +87,7 @@ impl OperatorRun {
             first: start.id(),
             applied: start.index,
             conf: start.conf,
-            entries: replay.entries,
+            entries: replay.entries.load(fs.as_ref())?,
             lost_log: None,
         };
         Ok((Node::new(options, Raft::new(config, restored)?, Store::new()), wal, replay.metadata))

@@ -125,7 +125,7 @@ impl Simulation {
         let meta = SnapshotMeta { index: Index(index), term: Term(term), ..Default::default() };
         let disk = &self.members[member].disk;
         let wal = data_dir().wal();
-        let replay = quoin_wal::read_filtered(disk, &wal, Some(&meta), &|_| false);
+        let replay = quoin_wal::read(disk, &wal, Some(&meta));
         let records = replay.expect("recovery has just read the log").snapshots;
         (index > 0 && records.iter().all(|it| it.index != meta.index)).then_some(meta.index)
     }

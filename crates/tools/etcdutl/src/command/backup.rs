@@ -181,17 +181,33 @@ impl DataDirCopy {
         let mut temp_path = self.wal.clone().into_os_string();
         temp_path.push(".unfinished");
         let temp_path = PathBuf::from(temp_path);
-        let write = || -> Result<(), WalError> {
-            let (metadata, options) = (self.cluster.metadata(), WalOptions::default());
-            let mut wal = Wal::create(Arc::clone(fs), &temp_path, &metadata, &options)?;
-            if let Some(snap) = &contents.snap {
-                wal.append_snapshot(&snap::meta(snap))?;
-            }
-            wal.append(Some(&contents.hard_state), &contents.entries)?;
-            wal.sync()
-        };
-        write().map_err(|error| error.to_string())?;
+        self.fill_log(fs, &temp_path, contents)?;
         fs.rename(&temp_path, &self.wal).map_err(|error| failed("rename", &temp_path, &error))?;
         sync_dir(fs.as_ref(), &parent)
+    }
+
+    /// Creates a log at `path`, and copies the entries into it one at a time.
+    fn fill_log(
+        &self,
+        fs: &Arc<dyn FileSystem>,
+        path: &Path,
+        contents: &CopyContents,
+    ) -> Result<(), String> {
+        let text = |error: WalError| error.to_string();
+        let cluster = &self.cluster;
+        let created =
+            Wal::create(Arc::clone(fs), path, &cluster.metadata(), &WalOptions::default());
+        let mut wal = created.map_err(text)?;
+        if let Some(snap) = &contents.snap {
+            wal.append_snapshot(&snap::meta(snap)).map_err(text)?;
+        }
+
+        let has_snapshot = contents.snap.is_some();
+        let source = &contents.entries;
+        for translated in entries::translate(&**fs, source, has_snapshot, self.with_v3, cluster) {
+            wal.append(None, &[translated?.entry]).map_err(text)?;
+        }
+        wal.append(Some(&contents.hard_state), &[]).map_err(text)?;
+        wal.sync().map_err(text)
     }
 }

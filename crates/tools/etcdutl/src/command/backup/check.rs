@@ -63,7 +63,8 @@ fn find(fs: &Arc<dyn FileSystem>, source: &DataDir) -> Result<(bool, bool), Stri
     let from = snap.as_ref().map(snap::meta);
     let replay = quoin_wal::read(fs.as_ref(), &source.wal(), from.as_ref());
     let mut in_log = false;
-    for entry in replay.map_err(|error| error.to_string())?.entries {
+    for entry in replay.map_err(|error| error.to_string())?.entries.read(fs.as_ref()) {
+        let entry = entry.map_err(|error| error.to_string())?;
         if entry.kind == EntryKind::Normal {
             let unreadable = |error| format!("entry {} is not readable: {error}", entry.index);
             let (request, _) = entries::decode(&entry.data).map_err(unreadable)?;

@@ -6,25 +6,34 @@ use bytes::Bytes;
 use prost::Message as _;
 use quoin_api::etcdserverpb::{InternalRaftRequest, Request};
 use quoin_api::raftpb::{ConfChange, ConfChangeType};
-use quoin_cli::output::eprint;
-use quoin_log::capnslog_line;
 use quoin_raft::{ConfState, Entry, EntryKind, NodeId};
+use quoin_vfs::FileSystem;
+use quoin_wal::LoggedEntries;
 
 use super::members::NewCluster;
 
-/// Replaces with no-ops the entries that the new cluster must not apply: membership changes, member
-/// attribute updates and, unless `with_v3` is set, all v3 requests. Prints etcd's message for each.
+/// An entry of the copy.
+pub(super) struct TranslatedEntry {
+    pub(super) entry: Entry,
+    /// etcd's message, if the source's entry is omitted.
+    pub(super) ignored: Option<String>,
+}
+
+/// Reads `entries`, and replaces with no-ops those that the new cluster must not apply: membership
+/// changes, member attribute updates and, unless `with_v3` is set, all v3 requests.
 ///
 /// If the copy has no snapshot to define its membership, the first membership change is instead
 /// replaced with the addition of the new member.
 pub(super) fn translate(
-    entries: &mut [Entry],
+    fs: &dyn FileSystem,
+    entries: &LoggedEntries,
     has_snapshot: bool,
     with_v3: bool,
     cluster: &NewCluster,
-) -> Result<(), String> {
+) -> impl Iterator<Item = Result<TranslatedEntry, String>> {
     let mut is_member_missing = !has_snapshot;
-    for entry in entries {
+    entries.read(fs).map(move |entry| {
+        let mut entry = entry.map_err(|error| error.to_string())?;
         let ignored = match entry.kind {
             EntryKind::ConfChange | EntryKind::ConfChangeV2 => {
                 Some("ignoring EntryConfChange raft entry".to_owned())
@@ -32,16 +41,17 @@ pub(super) fn translate(
             EntryKind::Normal => ignored(&entry.data, with_v3)
                 .map_err(|error| format!("entry {} is not readable: {error}", entry.index))?,
         };
-        let Some(message) = ignored else { continue };
-        eprint(&capnslog_line(&message));
+
         if entry.kind != EntryKind::Normal && is_member_missing {
             is_member_missing = false;
-            (entry.kind, entry.data) = (EntryKind::ConfChange, cluster.addition());
-        } else {
-            (entry.kind, entry.data) = (EntryKind::Normal, Bytes::new());
+            entry.kind = EntryKind::ConfChange;
+            entry.data = cluster.addition();
+        } else if ignored.is_some() {
+            entry.kind = EntryKind::Normal;
+            entry.data = Bytes::new();
         }
-    }
-    Ok(())
+        Ok(TranslatedEntry { entry, ignored })
+    })
 }
 
 /// Decodes an entry into its v2 request and its `InternalRaftRequest` envelope. Either may be
@@ -81,15 +91,15 @@ fn is_attributes(path: &str) -> bool {
     })
 }
 
-/// Returns whether `node` is the only voter after applying the membership changes in `entries`. If
-/// so, its whole log is committed, regardless of the stored commit index.
+/// Returns whether `node` is the only voter after the `ConfChange` entries `changes`. If so,
+/// its whole log is committed, regardless of the stored commit index.
 pub(super) fn is_sole_voter(
     node: NodeId,
     conf: &ConfState,
-    entries: &[Entry],
+    changes: &[Entry],
 ) -> Result<bool, prost::DecodeError> {
     let mut voters: BTreeSet<u64> = conf.voters.iter().map(|id| id.0).collect();
-    for entry in entries.iter().filter(|entry| entry.kind == EntryKind::ConfChange) {
+    for entry in changes {
         let change = ConfChange::decode(entry.data.clone())?;
         match change.r#type() {
             ConfChangeType::ConfChangeAddNode => voters.insert(change.node_id),

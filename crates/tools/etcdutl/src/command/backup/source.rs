@@ -13,10 +13,10 @@ use quoin_cli::output::eprint;
 use quoin_datadir::export::{CommittedState, committed_state, committed_v2_state};
 use quoin_datadir::{DataDir, is_quoin_member};
 use quoin_log::capnslog_line;
-use quoin_raft::{Entry, HardState, Index, NodeId, SnapshotMeta, Term};
+use quoin_raft::{EntryKind, HardState, Index, NodeId, SnapshotMeta, Term};
 use quoin_store::SnapFile;
 use quoin_vfs::{FileSystem, Lock};
-use quoin_wal::{Replay, Wal};
+use quoin_wal::{LoggedEntries, Replay, Wal};
 
 use super::DataDirCopy;
 use super::database::{self, Database};
@@ -30,7 +30,8 @@ pub(super) struct CopyContents {
     /// The snap file with the v2 store, with its membership already replaced.
     pub(super) snap: Option<SnapFile>,
     pub(super) hard_state: HardState,
-    pub(super) entries: Vec<Entry>,
+    /// The source's committed entries, which are translated again while they are copied.
+    pub(super) entries: LoggedEntries,
     pub(super) database: Database,
 }
 
@@ -67,7 +68,7 @@ impl CopyContents {
             true => Database::State(Box::new(view.clone())),
             false => Database::Empty,
         };
-        Ok(Self { snap: Some(snap), hard_state, entries: Vec::new(), database })
+        Ok(Self { snap: Some(snap), hard_state, entries: LoggedEntries::default(), database })
     }
 
     fn from_etcd(
@@ -89,11 +90,16 @@ impl CopyContents {
         let from = snap.as_ref().map(snap::meta);
         let replay = quoin_wal::read(fs, &wal, from.as_ref()).map_err(|error| error.to_string())?;
         let start = from.unwrap_or_default();
-        let commit = committed(&replay, &start, database.as_ref())?;
+        let commit = committed(fs, &replay, &start, database.as_ref())?;
         let Replay { hard_state, mut entries, .. } = replay;
         let cluster = &backup.cluster;
-        entries::translate(&mut entries, snap.is_some(), backup.with_v3, cluster)?;
-        entries.retain(|entry| entry.index <= commit);
+        for translated in entries::translate(fs, &entries, snap.is_some(), backup.with_v3, cluster)
+        {
+            if let Some(message) = translated?.ignored {
+                eprint(&capnslog_line(&message));
+            }
+        }
+        entries.split_off(commit);
         Ok(Self {
             snap: snap.map(|snap| snap::with_new_cluster(snap, cluster)).transpose()?,
             hard_state: HardState { vote: NodeId::NONE, commit, ..hard_state },
@@ -175,13 +181,16 @@ fn find_database(
 
 /// Returns the index of the last entry known to be committed.
 fn committed(
+    fs: &dyn FileSystem,
     replay: &Replay,
     start: &SnapshotMeta,
     database: Option<&LockedDatabase>,
 ) -> Result<Index, String> {
     let Replay { metadata, hard_state, entries, .. } = replay;
     let last = entries.last().map_or(start.index, |entry| entry.index);
-    let alone = entries::is_sole_voter(metadata.node, &start.conf, entries);
+    let changes = entries.of_kind(EntryKind::ConfChange).load(fs);
+    let changes = changes.map_err(|error| error.to_string())?;
+    let alone = entries::is_sole_voter(metadata.node, &start.conf, &changes);
     if alone.map_err(|error| format!("failed to decode a membership change: {error}"))? {
         return Ok(last);
     }

@@ -164,8 +164,9 @@ fn log_of(fs: &MemFs, from: Option<&SnapshotMeta>) -> Replay {
     quoin_wal::read(fs, Path::new("b/member/wal"), from).unwrap()
 }
 
-fn kinds(entries: &[Entry]) -> Vec<(EntryKind, Bytes)> {
-    entries.iter().map(|entry| (entry.kind, entry.data.clone())).collect()
+fn kinds(fs: &MemFs, replay: &Replay) -> Vec<(EntryKind, Bytes)> {
+    let entries = replay.entries.load(fs).unwrap();
+    entries.into_iter().map(|entry| (entry.kind, entry.data)).collect()
 }
 
 fn rows_of(fs: &MemFs, bucket: &str) -> Vec<(String, Bytes)> {
@@ -195,7 +196,7 @@ fn log_without_snapshot_starts_by_adding_the_new_member() {
         assert_eq!(replay.metadata, NEW.metadata());
         let state = HardState { term: TERM, vote: NodeId::NONE, commit: Index(8) };
         assert_eq!(replay.hard_state, state);
-        assert_eq!(kinds(&replay.entries), translated(with_v3));
+        assert_eq!(kinds(&fs, &replay), translated(with_v3));
         assert_eq!(fs.list(Path::new("b/member/snap")).unwrap(), ["db"]);
         check_new_member_only(&fs);
     }
@@ -209,7 +210,7 @@ fn snapshot_keeps_everything_but_the_members() {
     let snap = snap::read(&fs, &Path::new("b/member/snap").join(name)).unwrap().unwrap();
     assert_eq!((snap.index, snap.term, &snap.conf), (SNAPSHOT_INDEX, TERM.0, &NEW.conf()));
     let replay = log_of(&fs, Some(&snap::meta(&snap)));
-    assert_eq!(kinds(&replay.entries), translated(false)[SNAPSHOT_INDEX as usize..]);
+    assert_eq!(kinds(&fs, &replay), translated(false)[SNAPSHOT_INDEX as usize..]);
     let text = String::from_utf8_lossy(&snap.v2_store).into_owned();
     for kept in ["bottom", "\"CurrentIndex\":12", "/0/members/abc/raftAttributes"] {
         assert!(text.contains(kept), "{kept}");

@@ -8,7 +8,7 @@ use quoin_datadir::{DataDir, Marker, data_of, newest_state};
 use quoin_gocompat::one_line;
 use quoin_store::{Member, Membership, Store};
 use quoin_vfs::FileSystem;
-use quoin_wal::WalMetadata;
+use quoin_wal::{LoggedEntries, WalMetadata};
 
 use crate::command::salvage::with_salvage_hint;
 
@@ -47,17 +47,13 @@ impl RecoveryPreview {
 
     fn replay(fs: &Arc<dyn FileSystem>, dir: &DataDir) -> Result<Self, ExportDirError> {
         let loaded = newest_state(fs, dir)?;
-        let log = quoin_wal::read(fs.as_ref(), &dir.wal(), loaded.as_ref().map(|(_, meta)| meta))?;
+        let from = loaded.as_ref().map(|(_, meta)| meta);
+        let mut log = quoin_wal::read(fs.as_ref(), &dir.wal(), from)?;
         let mut store = loaded.map_or_else(Store::new, |(store, _)| store);
-        let committed = log.entries.partition_point(|entry| entry.index <= log.hard_state.commit);
-        let (committed, uncommitted) = log.entries.split_at(committed);
-        for entry in committed {
-            store.apply(entry.index.0, entry.term.0, data_of(entry)?)?;
-        }
+        let uncommitted = log.entries.split_off(log.hard_state.commit);
+        apply(fs.as_ref(), &mut store, &log.entries)?;
         let is_alone_when_committed = is_alone(store.membership(), log.metadata);
-        for entry in uncommitted {
-            store.apply(entry.index.0, entry.term.0, data_of(entry)?)?;
-        }
+        apply(fs.as_ref(), &mut store, &uncommitted)?;
         let (last_index, last_term) = store.applied();
         Ok(Self {
             metadata: log.metadata,
@@ -90,6 +86,18 @@ impl RecoveryPreview {
         };
         format!("{name} ({:x}), {role}, {}", member.id, member.peer_urls.join(","))
     }
+}
+
+fn apply(
+    fs: &dyn FileSystem,
+    store: &mut Store,
+    entries: &LoggedEntries,
+) -> Result<(), ExportDirError> {
+    for entry in entries.read(fs) {
+        let entry = entry?;
+        store.apply(entry.index.0, entry.term.0, data_of(&entry)?)?;
+    }
+    Ok(())
 }
 
 fn is_alone(membership: &Membership, metadata: WalMetadata) -> bool {
