@@ -209,7 +209,12 @@ impl<C: ClientWaiters> Node<C> {
         if self.received_snapshots.is_installing() {
             return;
         }
-        if !self.checkpoints.start_if_due(&self.store) {
+        let is_started = if self.is_reading_log() {
+            self.checkpoints.start_if_backlogged(&self.store)
+        } else {
+            self.checkpoints.start_if_due(&self.store)
+        };
+        if !is_started {
             return;
         }
 

@@ -44,6 +44,8 @@ const BACKLOG_MULTIPLE: usize = 8;
 /// The limit is at least this share of the key files, so that it covers the writes that arrive
 /// while a checkpoint replaces them, and until the next one has flushed those writes.
 const BACKLOG_INDEX_PERCENT: u64 = 250;
+/// Startup waits for a checkpoint when the unflushed bytes reach this multiple of the threshold.
+const STARTUP_MULTIPLE: usize = 2;
 /// Cooldown after a checkpoint if the index exceeds [`COOLDOWN_INDEX_BYTES`]. Without it, heavy
 /// load would cause back-to-back checkpoints.
 const COOLDOWN_TICKS: u64 = 10;
@@ -342,6 +344,18 @@ impl CheckpointScheduler {
         // Until the store has absorbed the previous checkpoint's record locations, it cannot tell
         // which records are already on disk.
         if !is_due || self.is_cooling_down(store) || store.is_installing_checkpoint() {
+            return false;
+        }
+
+        self.start(store);
+        true
+    }
+
+    /// Like [`Self::start_if_due`], for a startup that waits for each checkpoint. Only memory
+    /// justifies that delay. After a failure, as on a full disk, the records stay in memory.
+    pub(crate) fn start_if_backlogged(&mut self, store: &Store) -> bool {
+        let backlog = self.backlog(store);
+        if backlog.factor() < STARTUP_MULTIPLE || backlog.is_flushing || self.has_failed {
             return false;
         }
 

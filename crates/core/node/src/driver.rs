@@ -206,6 +206,11 @@ pub fn handle_input<E: Environment>(
 }
 
 fn dispatch<C: ClientWaiters>(node: &mut Node<C>, input: NodeInput<C>) -> Result<(), StepError> {
+    assert!(
+        !node.is_reading_log() || matches!(input, NodeInput::Checkpointed(_)),
+        "a node gets no input before its store has caught up with Raft"
+    );
+
     match input {
         NodeInput::Tick => node.tick(),
         NodeInput::Propose { id, data, urgency, waiter } => node.propose(id, data, urgency, waiter),

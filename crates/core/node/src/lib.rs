@@ -21,6 +21,7 @@
 //! - [`log_work`]: WAL writes, and the messages that must wait for their sync.
 //! - [`founding`]: whether a blank node founds a cluster, joins one or is rebuilt.
 //! - [`recover`]: building a node from a data directory.
+//! - `replay`: applying a long log at startup.
 //! - [`request_id`], [`wire`]: request IDs, and the raftpb encoding of messages.
 
 #![warn(clippy::wildcard_enum_match_arm)]
@@ -46,6 +47,7 @@ mod options;
 mod reads;
 mod received_snapshots;
 pub mod recover;
+mod replay;
 pub mod request_id;
 mod retention;
 mod senders;
@@ -64,6 +66,7 @@ pub use log_work::{HELD_SEGMENTS, LogWork};
 pub use node::Node;
 pub use options::NodeOptions;
 pub use recover::Recovered;
+pub use replay::RESTORED_BYTES_MAX;
 pub use request_id::RequestIds;
 pub use retention::RETAINED_BYTES_MAX;
 pub use snapshot_to_send::SnapshotToSend;

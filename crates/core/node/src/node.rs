@@ -30,6 +30,7 @@ use crate::lessor::LeaseClock;
 use crate::log_work::HoldRequest;
 use crate::reads::PendingReads;
 use crate::received_snapshots::ReceivedSnapshots;
+use crate::replay::OlderEntries;
 use crate::retention::Retention;
 use crate::senders::ConfirmedSenders;
 use crate::writes::{ExpiredWrite, PendingWrites, Urgency};
@@ -65,6 +66,8 @@ pub struct Node<C: ClientWaiters> {
     // Replicated state. Only the two phases of a turn modify it.
     pub(crate) raft: Raft,
     pub(crate) store: Store,
+    /// At startup, the entries that the store needs before those in Raft's log.
+    pub(crate) older_entries: Option<OlderEntries>,
 
     // Pending requests, and results to deliver in the next turn.
     pub(crate) writes: PendingWrites<C::Write>,
@@ -115,6 +118,7 @@ impl<C: ClientWaiters> Node<C> {
             persisted: 0,
             is_refilling: raft.is_refilling(),
             raft,
+            older_entries: None,
             writes: PendingWrites::new(),
             forwarded: Forwarded::default(),
             reads: PendingReads::new(first_context),
@@ -536,9 +540,13 @@ impl<C: ClientWaiters> Node<C> {
             idle: true,
         };
 
-        self.submit_pending();
-        let committed = self.consensus_turn(&mut turn);
-        self.apply_turn(committed, &mut turn);
+        if self.is_reading_log() {
+            self.replay_turn(&mut turn);
+        } else {
+            self.submit_pending();
+            let committed = self.consensus_turn(&mut turn);
+            self.apply_turn(committed, &mut turn);
+        }
 
         // An empty batch never reaches the WAL, and releases nothing.
         if !turn.log.is_empty() {

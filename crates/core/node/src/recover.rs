@@ -7,17 +7,18 @@ use quoin_datadir::{
     Bootstrap, Budget, DataDir, Imported, Opened, OtherMembers, Rebuild, RecoverError,
     RecoveredSnapshots, etcd_db, rebuild,
 };
-use quoin_raft::{Config, EntryId, Index, Raft, Restored, SnapshotMeta, Term};
+use quoin_raft::{Config, Index, Raft, RestoreError, Restored, SnapshotMeta, Term};
 use quoin_store::Store;
 use quoin_vfs::FileSystem;
 use quoin_wal::{Repair, Replay, Wal, WalMetadata};
 
-use crate::{ClientWaiters, Node, NodeOptions};
+use crate::{ClientWaiters, Node, NodeOptions, RESTORED_BYTES_MAX};
 
 /// A recovered member, ready for its first turn.
 #[derive(Debug)]
 pub struct Recovered<C: ClientWaiters> {
-    /// The node. Its first turns replay the WAL entries after the checkpoint.
+    /// The node. Its first turns replay the WAL entries after the checkpoint, and must run
+    /// before it gets any input; see [`Node::is_reading_log`].
     pub node: Node<C>,
     /// The WAL, open for appending.
     pub wal: Wal,
@@ -126,8 +127,7 @@ fn build_node<C: ClientWaiters>(
     replay: Replay,
     lost_log: Option<Term>,
 ) -> Result<Node<C>, RecoverError> {
-    let Replay { hard_state, entries, snapshots, .. } = replay;
-    let entries = entries.load(fs.as_ref())?;
+    let Replay { hard_state, entries: mut older, snapshots, .. } = replay;
     let config = Config {
         id: options.id,
         election_ticks: options.election_ticks,
@@ -141,14 +141,21 @@ fn build_node<C: ClientWaiters>(
         seed: options.seed,
     };
 
-    let first = EntryId { index: meta.index, term: meta.term };
+    // Raft gets the newest entries, and all that a leader may still overwrite.
+    let newest = older.split_off(older.fitting_after(RESTORED_BYTES_MAX).min(hard_state.commit));
+    let entries = newest.load(fs.as_ref())?;
+    if let Some(oldest) = older.first().filter(|oldest| oldest.term < meta.term) {
+        return Err(RestoreError::Entries { index: oldest.index }.into());
+    }
+
+    let first = older.last().unwrap_or(meta.id());
     let conf = meta.conf.clone();
-    let applied = meta.index;
-    let restored = Restored { hard_state, conf, first, entries, applied, lost_log };
+    let restored = Restored { hard_state, conf, first, entries, applied: first.index, lost_log };
     let mut node = Node::new(options, Raft::new(config, restored)?, store);
+    node.start_reading_log(fs, older);
 
     // The member may have stopped before the WAL recorded the checkpoint.
-    let logged = snapshots.iter().map(|it| it.index).filter(|index| *index <= applied).max();
+    let logged = snapshots.iter().map(|it| it.index).filter(|index| *index <= meta.index).max();
     node.checkpoints.resume(meta, logged.unwrap_or_default());
     Ok(node)
 }

@@ -660,6 +660,11 @@ impl Environment for ConsensusThread {
                 self.deps.member.corruption.set_rebuilt();
                 self.jobs.finish_rebuild();
             }
+            NodeEvent::Checkpoint(meta, checkpoint) if self.node.is_reading_log() => {
+                // The replay would outrun a background job, and no request needs the disk yet.
+                let written = self.jobs.write_checkpoint(checkpoint, &mut |_| ());
+                self.node.checkpointed(written.map(|written| (meta, written)));
+            }
             NodeEvent::Checkpoint(meta, checkpoint) => {
                 self.jobs.checkpoint(meta, checkpoint, Arc::clone(&self.backlog_factor));
             }

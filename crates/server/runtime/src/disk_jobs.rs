@@ -1,7 +1,7 @@
 //! Runs the consensus thread's work on files, each job on a thread of its own.
 //!
 //! Invariant: the consensus thread has no other way to the data directory, so a slow disk cannot
-//! stop its ticks.
+//! stop its ticks. Only the replay at startup waits for the disk.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -94,7 +94,9 @@ impl DiskJobs {
     ) {
         let spawned = self.spawn("checkpoint", move |jobs| {
             yield_to_requests();
-            let written = jobs.write_checkpoint(checkpoint, backlog_factor);
+            let mut pace =
+                BackgroundThrottle::new(Arc::clone(&jobs.member.metrics), backlog_factor);
+            let written = jobs.write_checkpoint(checkpoint, &mut |bytes| pace.wrote(bytes));
             jobs.report(Input::Checkpointed(written.map(|written| Box::new((meta, written)))));
         });
         if let Err(error) = spawned {
@@ -102,20 +104,18 @@ impl DiskJobs {
         }
     }
 
-    /// Writes a checkpoint at a throttled rate. Logs a failure and returns `None`. The log messages
-    /// are etcd's, which call it a snapshot.
-    fn write_checkpoint(
+    /// Writes a checkpoint on the calling thread. Logs a failure and returns `None`. The log
+    /// messages are etcd's, which call it a snapshot.
+    pub(crate) fn write_checkpoint(
         &self,
         checkpoint: Checkpoint,
-        backlog_factor: Arc<AtomicU64>,
+        pace: &mut dyn FnMut(usize),
     ) -> Option<WrittenCheckpoint> {
         let fs = self.fs.as_ref();
         let dir = self.dir();
-        let mut pace = BackgroundThrottle::new(Arc::clone(&self.member.metrics), backlog_factor);
         let options = self.budget.checkpoint_options(WriteOptions::default().segment_bytes);
         let position = self.log_position.get();
-        let mut on_write = |bytes| pace.wrote(bytes);
-        let written = write_checkpoint(fs, dir, &checkpoint, position, &options, &mut on_write);
+        let written = write_checkpoint(fs, dir, &checkpoint, position, &options, pace);
 
         let metrics = &self.member.metrics.disk;
         if written.is_err() {

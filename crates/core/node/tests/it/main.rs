@@ -2,5 +2,6 @@
 
 mod backlog;
 mod crash;
+mod long_log;
 mod machine;
 mod size;
