@@ -56,7 +56,15 @@ impl Db {
     /// specifies.
     pub fn open(fs: &dyn FileSystem, path: &Path) -> Result<Self, BboltError> {
         let io = |action| move |source| BboltError::Io { action, path: path.to_owned(), source };
-        let file = fs.open(path, OpenMode::Read).map_err(io("open"))?;
+        Self::from_file(fs.open(path, OpenMode::Read).map_err(io("open"))?, path)
+    }
+
+    /// Like [`Self::open`], for a file that is already open. `path` only names it in errors.
+    ///
+    /// # Errors
+    /// Same as [`Self::open`].
+    pub fn from_file(file: Box<dyn File>, path: &Path) -> Result<Self, BboltError> {
+        let io = |action| move |source| BboltError::Io { action, path: path.to_owned(), source };
         if Origin::of(file.as_ref()).map_err(io("read"))? == Origin::Marker {
             return Err(BboltError::Marker { path: path.to_owned() });
         }

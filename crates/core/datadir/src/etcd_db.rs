@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quoin_store::{DbUpdate, ExportError, View};
-use quoin_vfs::{File, FileSystem, Lock, OpenMode};
+use quoin_vfs::{File, FileSystem, Lock, OpenMode, create_locked, rename_open};
 use quoin_wal::{Wal, WalError};
 use thiserror::Error;
 
@@ -112,7 +112,13 @@ impl EtcdDb {
             return Ok(db);
         }
 
-        db.lock = Some(lock_file(fs.as_ref(), &db.path())?);
+        let path = db.path();
+        let lock = if is_new {
+            create_locked(fs.as_ref(), &path).map(|(_, lock)| lock)
+        } else {
+            fs.lock(&path)
+        };
+        db.lock = Some(lock.map_err(lock_failed(&path))?);
         if is_new && db.bytes() == 0 {
             db.refresh(&quoin_store::Store::new().view(), 0, &mut |_| Ok(()))?;
         }
@@ -226,10 +232,10 @@ impl EtcdDb {
 pub fn lock_new(fs: &dyn FileSystem, dir: &DataDir) -> Result<Box<dyn Lock>, EtcdDbError> {
     let path = dir.snap().join("db");
     create_snap_dir(fs, dir)?;
-    let lock = lock_file(fs, &path)?;
+    let (file, lock) = create_locked(fs, &path).map_err(lock_failed(&path))?;
 
-    let is_empty = fs.open(&path, OpenMode::Read).and_then(|file| file.is_empty());
-    if is_empty.map_err(failed(&path))? { Ok(lock) } else { Err(EtcdDbError::InUse { path }) }
+    let is_empty = file.is_empty().map_err(failed(&path))?;
+    if is_empty { Ok(lock) } else { Err(EtcdDbError::InUse { path }) }
 }
 
 /// Writes the database and the `.snap` file for `view`. The caller must hold the lock from
@@ -265,12 +271,13 @@ fn publish(
     old_lock: &mut Option<Box<dyn Lock>>,
     fill: impl FnOnce(&dyn File, &Path) -> Result<(), EtcdDbError>,
 ) -> Result<Box<dyn Lock>, EtcdDbError> {
-    let lock = lock_file(fs, draft)?;
+    let (file, lock) = create_locked(fs, draft).map_err(lock_failed(draft))?;
     let write = || {
-        let file = fs.create(draft).map_err(failed(draft))?;
+        // Truncate only under the lock, because another writer may have the same temporary name.
+        file.set_len(0).map_err(failed(draft))?;
         fill(file.as_ref(), draft)?;
         file.sync_all().map_err(failed(draft))?;
-        rename_over_locked(fs, draft, path, old_lock).map_err(failed(path))
+        rename_over_locked(fs, file.as_ref(), draft, path, old_lock).map_err(failed(path))
     };
 
     if let Err(error) = write() {
@@ -281,38 +288,39 @@ fn publish(
     Ok(lock)
 }
 
-/// Renames `draft` over `path`, releasing the `lock` on `path` if it blocks the rename.
+/// Renames `file` from `draft` to `path`, releasing the `lock` on `path` if it blocks the rename.
 ///
 /// SMB cannot replace a file that is open. The WAL's lock keeps others out in the meantime.
 fn rename_over_locked(
     fs: &dyn FileSystem,
+    file: &dyn File,
     draft: &Path,
     path: &Path,
     lock: &mut Option<Box<dyn Lock>>,
 ) -> io::Result<()> {
     use io::ErrorKind::{PermissionDenied, ResourceBusy};
-    match fs.rename(draft, path) {
+    match rename_open(fs, file, draft, path) {
         Err(error) if lock.is_some() && matches!(error.kind(), PermissionDenied | ResourceBusy) => {
         }
         other => return other,
     }
 
     *lock = None;
-    let renamed = fs.rename(draft, path);
+    let renamed = rename_open(fs, file, draft, path);
     if renamed.is_err() {
         *lock = fs.lock(path).ok();
     }
     renamed
 }
 
-fn lock_file(fs: &dyn FileSystem, path: &Path) -> Result<Box<dyn Lock>, EtcdDbError> {
-    fs.lock(path).map_err(|error| {
+fn lock_failed(path: &Path) -> impl Fn(io::Error) -> EtcdDbError {
+    move |error| {
         if error.kind() == io::ErrorKind::WouldBlock {
             EtcdDbError::InUse { path: path.to_owned() }
         } else {
             failed(path)(error)
         }
-    })
+    }
 }
 
 fn create_snap_dir(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), EtcdDbError> {

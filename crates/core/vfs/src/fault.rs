@@ -9,14 +9,14 @@ use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use crate::{File, FileSystem, HeldSpace, Lock, OpenMode};
+use crate::{File, FileSystem, HeldSpace, Lock, NameStatus, OpenMode};
 
 /// The operations that can fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum OpKind {
     /// [`FileSystem::create_dir_all`].
     CreateDir,
-    /// [`FileSystem::create`] and [`FileSystem::link`].
+    /// [`FileSystem::create`], [`FileSystem::link`] and [`OpenMode::OrCreate`].
     Create,
     /// [`FileSystem::open`].
     Open,
@@ -28,7 +28,7 @@ pub enum OpKind {
     List,
     /// [`FileSystem::sync_dir`].
     SyncDir,
-    /// [`FileSystem::lock`].
+    /// [`FileSystem::lock`] and [`File::lock`].
     Lock,
     /// [`File::read_at`].
     Read,
@@ -205,7 +205,7 @@ impl FileSystem for FaultFs {
     }
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn File>> {
-        self.pass(OpKind::Open)?;
+        self.pass(if mode == OpenMode::OrCreate { OpKind::Create } else { OpKind::Open })?;
         Ok(self.wrap(self.inner.open(path, mode)?))
     }
 
@@ -298,5 +298,14 @@ impl File for FaultFile {
     fn len(&self) -> io::Result<u64> {
         self.pass(OpKind::Len)?;
         self.inner.len()
+    }
+
+    fn lock(&self) -> io::Result<Box<dyn Lock>> {
+        self.pass(OpKind::Lock)?;
+        self.inner.lock()
+    }
+
+    fn name_status(&self, path: &Path) -> NameStatus {
+        self.inner.name_status(path)
     }
 }

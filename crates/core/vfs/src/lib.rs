@@ -8,6 +8,9 @@
 //! The traits promise only what all file systems guarantee: data is durable after
 //! [`File::sync_data`], and directory entries are durable after [`FileSystem::sync_dir`].
 //!
+//! Another process can delete or replace any name at any time, and an open file does not notice.
+//! So a new file is locked through its handle, and renamed with [`publish`] or [`rename_open`].
+//!
 //! There is no caching or retrying, and errors are returned unchanged. After a failed write or
 //! sync, a caller must not assume that a later success made the data durable.
 
@@ -17,12 +20,14 @@ use std::path::Path;
 
 mod fault;
 mod mem;
+mod names;
 mod os;
 #[cfg(test)]
 mod tests;
 
 pub use fault::{Fault, FaultFs, OpKind};
 pub use mem::{CrashMode, MemFs};
+pub use names::{NameStatus, create_locked, publish, publish_copy, rename_open};
 pub use os::{OsFs, Reclaimer};
 
 /// How [`FileSystem::open`] opens a file.
@@ -32,6 +37,9 @@ pub enum OpenMode {
     Read,
     /// For reading and writing. The file must exist and keeps its content.
     ReadWrite,
+    /// For reading and writing. An existing file keeps its content, and a missing one is created
+    /// with mode 0600.
+    OrCreate,
 }
 
 /// A tree of directories and files. Used as `Arc<dyn FileSystem>`.
@@ -48,10 +56,10 @@ pub trait FileSystem: Send + Sync + fmt::Debug {
     /// Returns any I/O error.
     fn create(&self, path: &Path) -> io::Result<Box<dyn File>>;
 
-    /// Opens an existing file.
+    /// Opens a file.
     ///
     /// # Errors
-    /// Returns `NotFound` if the file does not exist, or any other I/O error.
+    /// Returns `NotFound` if the file does not exist and is not created, or any other I/O error.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn File>>;
 
     /// Renames a file or directory. Replaces an existing file at `to`, or an existing empty
@@ -114,12 +122,12 @@ pub trait FileSystem: Send + Sync + fmt::Debug {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// Takes an exclusive lock on a file or directory without blocking, creating the file if it is
-    /// missing. The lock follows the file through renames, and is released when the guard is
-    /// dropped or the process exits.
+    /// Takes an exclusive lock on an existing file or directory without blocking. The lock follows
+    /// the file through renames, and is released when the guard is dropped or the process exits.
     ///
     /// # Errors
-    /// Returns `WouldBlock` if this or another process already holds the lock.
+    /// Returns `WouldBlock` if this or another process already holds the lock, and `NotFound` if
+    /// the parent of `path` does not exist. A missing file is created.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>>;
 }
 
@@ -167,6 +175,16 @@ pub trait File: Send + Sync + fmt::Debug {
     /// Returns any I/O error.
     fn len(&self) -> io::Result<u64>;
 
+    /// Locks this file like [`FileSystem::lock`], whatever its name is by now. The file must be
+    /// open for writing, and each handle may be locked only once.
+    ///
+    /// # Errors
+    /// Returns `WouldBlock` if this or another process already holds the lock.
+    fn lock(&self) -> io::Result<Box<dyn Lock>>;
+
+    /// Returns whether `path` names this file.
+    fn name_status(&self, path: &Path) -> NameStatus;
+
     /// Returns true if the file is empty.
     ///
     /// # Errors
@@ -212,8 +230,13 @@ pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// A lock taken by [`FileSystem::lock`], held until it is dropped.
+/// A lock taken by [`FileSystem::lock`] or [`File::lock`], held until it is dropped.
 pub trait Lock: Send + Sync + fmt::Debug {
+    /// Returns whether `path` names the locked file or directory.
+    fn name_status(&self, _path: &Path) -> NameStatus {
+        NameStatus::Kept
+    }
+
     /// Returns whether `path` is the locked file's only name, so that a change affects no backup.
     fn is_only_link(&self, _path: &Path) -> bool {
         true

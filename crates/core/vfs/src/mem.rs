@@ -35,7 +35,7 @@ use std::io;
 use std::path::{Component, Path};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use crate::{Fault, File, FileSystem, HeldSpace, Lock, OpenMode};
+use crate::{Fault, File, FileSystem, HeldSpace, Lock, NameStatus, OpenMode};
 use content::FileContent;
 use directory::{Inode, MemDirectory, lock};
 use space::{MemHeldSpace, MemSpace, OpenContent};
@@ -197,6 +197,31 @@ impl MemFsState {
         Ok((Arc::clone(parent.directory()?), name))
     }
 
+    /// Returns whether `path` names `node`.
+    fn name_status(&self, node: &Inode, path: &Path) -> NameStatus {
+        let is_node = |other: &Inode| other.identity() == node.identity();
+        if self.find(path).is_ok_and(|named| is_node(&named)) {
+            NameStatus::Kept
+        } else if self.named_nodes().iter().any(is_node) {
+            NameStatus::Elsewhere
+        } else {
+            NameStatus::Deleted
+        }
+    }
+
+    /// Returns the root and everything below it, once for each name.
+    fn named_nodes(&self) -> Vec<Inode> {
+        let mut found = Vec::new();
+        let mut pending = vec![Inode::MemDirectory(Arc::clone(&self.root))];
+        while let Some(node) = pending.pop() {
+            if let Inode::MemDirectory(directory) = &node {
+                pending.extend(lock(directory).nodes().cloned());
+            }
+            found.push(node);
+        }
+        found
+    }
+
     fn create_file(&mut self, path: &Path) -> io::Result<Arc<Mutex<FileContent>>> {
         let (parent, name) = self.find_parent(path)?;
         // Reuse an existing file, so that open handles see it truncated, as with `O_TRUNC`.
@@ -302,7 +327,14 @@ impl FileSystem for MemFs {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn File>> {
         let mut state = self.state();
         state.check_running()?;
-        let content = Arc::clone(state.find(path)?.file()?);
+        let content = match state.find(path) {
+            // Opening counts as a mutating operation only if it creates the file.
+            Err(error) if error.kind() == io::ErrorKind::NotFound && mode == OpenMode::OrCreate => {
+                state.count_op()?;
+                state.create_file(path)?
+            }
+            other => Arc::clone(other?.file()?),
+        };
         let content = state.space.open(content);
         Ok(Box::new(MemFile { fs: self.clone(), content, mode }))
     }
@@ -375,20 +407,11 @@ impl FileSystem for MemFs {
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>> {
-        let mut state = self.state();
-        state.check_running()?;
-        let node = match state.find(path) {
-            // Locking counts as a mutating operation only if it creates the file.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                state.count_op()?;
-                Inode::File(state.create_file(path)?)
-            }
-            other => other?,
-        };
-        if !state.locked.insert(node.identity()) {
-            return Err(io::ErrorKind::WouldBlock.into());
+        if !self.exists(path)? {
+            self.create(path)?;
         }
-        Ok(Box::new(MemLock { state: Arc::clone(&self.state), node }))
+        let node = self.state().find(path)?;
+        MemLock::acquire(self, node)
     }
 }
 
@@ -401,6 +424,10 @@ struct MemFile {
 }
 
 impl MemFile {
+    fn node(&self) -> Inode {
+        Inode::File(Arc::clone(&self.content))
+    }
+
     /// Counts a mutating operation and locks the content for it.
     fn change(&self) -> io::Result<MutexGuard<'_, FileContent>> {
         if self.mode == OpenMode::Read {
@@ -456,11 +483,30 @@ impl File for MemFile {
     fn len(&self) -> io::Result<u64> {
         Ok(self.lock_for_read()?.len())
     }
+
+    fn lock(&self) -> io::Result<Box<dyn Lock>> {
+        MemLock::acquire(&self.fs, self.node())
+    }
+
+    fn name_status(&self, path: &Path) -> NameStatus {
+        self.fs.state().name_status(&self.node(), path)
+    }
 }
 
 struct MemLock {
     state: Arc<Mutex<MemFsState>>,
     node: Inode,
+}
+
+impl MemLock {
+    fn acquire(fs: &MemFs, node: Inode) -> io::Result<Box<dyn Lock>> {
+        let mut state = fs.state();
+        state.check_running()?;
+        if !state.locked.insert(node.identity()) {
+            return Err(io::ErrorKind::WouldBlock.into());
+        }
+        Ok(Box::new(Self { state: Arc::clone(&fs.state), node }))
+    }
 }
 
 impl fmt::Debug for MemLock {
@@ -469,7 +515,11 @@ impl fmt::Debug for MemLock {
     }
 }
 
-impl Lock for MemLock {}
+impl Lock for MemLock {
+    fn name_status(&self, path: &Path) -> NameStatus {
+        lock(&self.state).name_status(&self.node, path)
+    }
+}
 
 impl Drop for MemLock {
     fn drop(&mut self) {

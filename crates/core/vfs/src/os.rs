@@ -7,7 +7,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
-use crate::{File, FileSystem, HeldSpace, Lock, OpenMode};
+use crate::{File, FileSystem, HeldSpace, Lock, NameStatus, OpenMode};
 
 mod lock;
 mod reclaim;
@@ -36,11 +36,13 @@ impl FileSystem for OsFs {
     }
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn File>> {
-        let write = match mode {
-            OpenMode::Read => false,
-            OpenMode::ReadWrite => true,
+        let mut options = fs::OpenOptions::new();
+        match mode {
+            OpenMode::Read => options.read(true),
+            OpenMode::ReadWrite => options.read(true).write(true),
+            OpenMode::OrCreate => options.read(true).write(true).create(true).mode(FILE_MODE),
         };
-        OsFile::open(fs::OpenOptions::new().read(true).write(write), path)
+        OsFile::open(&options, path)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -164,5 +166,32 @@ impl File for OsFile {
 
     fn len(&self) -> io::Result<u64> {
         Ok(self.file.metadata()?.len())
+    }
+
+    fn lock(&self) -> io::Result<Box<dyn Lock>> {
+        Ok(Box::new(lock::OsLock::of(self.file.try_clone()?)?))
+    }
+
+    fn name_status(&self, path: &Path) -> NameStatus {
+        name_status(&self.file, path)
+    }
+}
+
+/// Compares `file` with the file at `path`. Both are looked up each time, because some file systems
+/// change an inode number with a rename.
+fn name_status(file: &fs::File, path: &Path) -> NameStatus {
+    use io::ErrorKind::{NotADirectory, NotFound};
+    let Ok(open) = file.metadata() else { return NameStatus::Kept };
+    let is_kept = match fs::metadata(path) {
+        Ok(named) => (named.dev(), named.ino()) == (open.dev(), open.ino()),
+        Err(error) => !matches!(error.kind(), NotFound | NotADirectory),
+    };
+
+    if is_kept {
+        NameStatus::Kept
+    } else if file.metadata().is_ok_and(|open| open.nlink() == 0) {
+        NameStatus::Deleted
+    } else {
+        NameStatus::Elsewhere
     }
 }

@@ -4,7 +4,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::{CrashMode, Fault, FaultFs, FileSystem, MemFs, OpKind, OpenMode, OsFs};
+use crate::{
+    CrashMode, Fault, FaultFs, FileSystem, MemFs, NameStatus, OpKind, OpenMode, OsFs,
+    create_locked, publish, rename_open,
+};
 
 /// A temporary directory that is removed on drop.
 pub(crate) struct Scratch(pub(crate) PathBuf);
@@ -40,6 +43,8 @@ fn check_contract(fs: &dyn FileSystem, root: &Path) {
     check_names(fs, &dir);
     check_links(fs, &dir);
     check_locks(fs, &dir);
+    check_name_status(fs, &dir);
+    check_publishing(fs, &dir);
 }
 
 fn check_files(fs: &dyn FileSystem, dir: &Path) {
@@ -132,10 +137,17 @@ fn check_links(fs: &dyn FileSystem, dir: &Path) {
 
 fn check_locks(fs: &dyn FileSystem, dir: &Path) {
     let path = dir.join("lock");
-    let lock = fs.lock(&path).unwrap();
+    let (file, lock) = create_locked(fs, &path).unwrap();
+    file.write_at(b"1", 0).unwrap();
     assert_eq!(kind(fs.lock(&path)), io::ErrorKind::WouldBlock);
+    assert_eq!(kind(create_locked(fs, &path)), io::ErrorKind::WouldBlock);
+    assert_eq!(file.len().unwrap(), 1, "the holder's file is not truncated");
     drop(lock);
     drop(fs.lock(&path).unwrap());
+
+    fs.remove(&path).unwrap();
+    let _lock = file.lock().unwrap();
+    assert!(!fs.exists(&path).unwrap(), "locking a deleted file creates no other");
 
     fs.create_dir_all(&dir.join("locked")).unwrap();
     let lock = fs.lock(&dir.join("locked")).unwrap();
@@ -143,6 +155,47 @@ fn check_locks(fs: &dyn FileSystem, dir: &Path) {
     assert_eq!(kind(fs.lock(&dir.join("moved"))), io::ErrorKind::WouldBlock);
     drop(lock);
     drop(fs.lock(&dir.join("moved")).unwrap());
+}
+
+fn check_name_status(fs: &dyn FileSystem, dir: &Path) {
+    let (path, link) = (dir.join("named"), dir.join("named-too"));
+    let (file, lock) = create_locked(fs, &path).unwrap();
+    let check = |expected| {
+        assert_eq!(file.name_status(&path), expected);
+        assert_eq!(lock.name_status(&path), expected);
+    };
+    check(NameStatus::Kept);
+
+    fs.link(&path, &link).unwrap();
+    fs.remove(&path).unwrap();
+    check(NameStatus::Elsewhere);
+    fs.create(&path).unwrap();
+    check(NameStatus::Elsewhere);
+    fs.remove(&link).unwrap();
+    check(NameStatus::Deleted);
+}
+
+fn check_publishing(fs: &dyn FileSystem, dir: &Path) {
+    let (draft, path) = (dir.join("draft"), dir.join("published"));
+    let content: Vec<u8> = (0..(1 << 20) + 5).map(|at| (at % 251) as u8).collect();
+    let mut file = fs.create(&draft).unwrap();
+    file.write_at(&content, 0).unwrap();
+
+    // Another file takes the draft's name.
+    fs.remove(&draft).unwrap();
+    fs.create(&draft).unwrap();
+    assert_eq!(kind(rename_open(fs, file.as_ref(), &draft, &path)), io::ErrorKind::NotFound);
+    assert!(!fs.exists(&path).unwrap());
+
+    publish(fs, &mut file, &draft, &path).unwrap();
+    assert_eq!(file.name_status(&path), NameStatus::Kept);
+    assert!(!fs.exists(&draft).unwrap());
+    let mut found = vec![0; file.len().unwrap() as usize];
+    file.read_exact_at(&mut found, 0).unwrap();
+    assert!(found == content);
+
+    // The directory may have been replaced, so a moved file is not copied.
+    assert_eq!(kind(publish(fs, &mut file, &draft, &dir.join("x"))), io::ErrorKind::NotFound);
 }
 
 #[test]
@@ -183,7 +236,7 @@ fn files_and_directories_are_private_to_the_owner() {
     let scratch = Scratch::new("modes");
     OsFs.create_dir_all(&scratch.0.join("x/y")).unwrap();
     OsFs.create(&scratch.0.join("x/f")).unwrap();
-    drop(OsFs.lock(&scratch.0.join("x/l")).unwrap());
+    create_locked(&OsFs, &scratch.0.join("x/l")).unwrap();
     let mode = |name| {
         let metadata = std::fs::metadata(scratch.0.join(name)).unwrap();
         metadata.permissions().mode() & 0o777

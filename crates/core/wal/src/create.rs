@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quoin_raft::{HardState, Index, SnapshotMeta};
-use quoin_vfs::{FileSystem, Lock};
+use quoin_vfs::{FileSystem, Lock, rename_open};
 
 use crate::error::IoContext as _;
 use crate::mark::MarkFile;
@@ -122,7 +122,8 @@ impl Wal {
 
         let mut wal = Self::begin(fs, temp_path.clone(), lock, metadata, options)?;
         wal.sync()?;
-        wal.fs.rename(&temp_path, &FIRST.path(dir)).context("rename", &temp_path)?;
+        let renamed = rename_open(&*wal.fs, &*wal.tail.file, &temp_path, &FIRST.path(dir));
+        renamed.context("rename", &temp_path)?;
         wal.fs.sync_dir(dir).context("sync", dir)?;
 
         // Create the synced mark last, because a mark without a segment indicates a lost log.
@@ -141,7 +142,7 @@ impl Wal {
         options: &WalOptions,
     ) -> Result<Self, WalError> {
         let file = fs.create(&path).context("create", &path)?;
-        let tail_lock = fs.lock(&path).context("lock", &path)?;
+        let tail_lock = file.lock().context("lock", &path)?;
 
         let mut wal = Self {
             fs,

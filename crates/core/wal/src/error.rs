@@ -29,6 +29,15 @@ pub enum WalError {
         /// The underlying I/O error.
         source: io::Error,
     },
+    /// Another process replaced the last segment, or deleted it with its directory.
+    #[error(
+        "{path:?} was deleted or replaced while the member ran, so a restart would lose further \
+         writes; stop a member before changing its files"
+    )]
+    Displaced {
+        /// Path of the segment.
+        path: PathBuf,
+    },
     /// An earlier write or sync failed, so the on-disk state is unknown until the log is reopened.
     #[error("the log rejects writes after an earlier failure; restart the member")]
     Failed,
@@ -174,6 +183,7 @@ impl WalError {
             | Self::CommitBeyondLog { .. } => true,
             Self::Io { source, .. } => source.raw_os_error() == Some(EIO),
             Self::Full { .. }
+            | Self::Displaced { .. }
             | Self::Failed
             | Self::Locked { .. }
             | Self::Exists { .. }

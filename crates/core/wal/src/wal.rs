@@ -1,11 +1,12 @@
 //! The write path of the log: appending, syncing, rotating and releasing segments.
 
 use std::fmt;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
 use quoin_raft::{Entry, HardState, Index, SnapshotMeta};
-use quoin_vfs::{File, FileSystem, Lock, OpenMode};
+use quoin_vfs::{File, FileSystem, Lock, NameStatus, OpenMode, publish_copy, rename_open};
 
 use crate::WalOptions;
 use crate::error::{IoContext, WalError};
@@ -115,7 +116,8 @@ const RECORD_OVERHEAD: u64 = 64;
 /// written.
 const SPARE_RETRIES: u64 = 8;
 
-/// Temporary name of the next segment when no preallocated one is ready.
+/// Temporary name of the next segment when no preallocated one is ready, and of the copy of a
+/// deleted tail.
 const NEXT_FILE_NAME: &str = "next.tmp";
 
 impl Wal {
@@ -276,7 +278,7 @@ impl Wal {
             // Not wrapped in `poison_on_error`: a failed removal wastes space, but the log stays
             // usable.
             match self.fs.remove(&path) {
-                Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 other => other.context("remove", &path)?,
             }
             self.segments.remove(0);
@@ -461,9 +463,37 @@ impl Wal {
     /// Syncs the last segment and publishes the new durable position. The buffer must be empty.
     fn sync_tail(&mut self) -> Result<(), WalError> {
         self.tail.file.sync_data().context("sync", &self.tail.path)?;
+        self.keep_tail_named()?;
         self.growth.synced(self.unsynced);
         self.unsynced = 0;
         self.write_mark()
+    }
+
+    /// Fails unless a restart can find the synced tail. Writes and syncs succeed on a deleted file.
+    ///
+    /// A deleted tail is written again, because the open handle may have the only copy of
+    /// acknowledged records.
+    fn keep_tail_named(&mut self) -> Result<(), WalError> {
+        let path = &self.tail.path;
+        let status = self.tail.file.name_status(path);
+        if status == NameStatus::Kept {
+            return Ok(());
+        }
+
+        match self.lock.name_status(&self.dir) {
+            // The log was moved as a whole.
+            NameStatus::Elsewhere if status == NameStatus::Elsewhere => return Ok(()),
+            // Another file at the path is the operator's, and must stay.
+            NameStatus::Kept if !self.fs.exists(path).context("look for", path)? => {}
+            NameStatus::Kept | NameStatus::Elsewhere | NameStatus::Deleted => {
+                return Err(WalError::Displaced { path: path.clone() });
+            }
+        }
+
+        let copy = publish_copy(&*self.fs, &*self.tail.file, &self.dir.join(NEXT_FILE_NAME), path);
+        self.tail.file = copy.context("restore the deleted", path)?;
+        self.tail_lock = self.tail.file.lock().context("lock", path)?;
+        self.fs.sync_dir(&self.dir).context("sync", &self.dir)
     }
 
     /// Publishes the log's end as durable: in memory for other threads, and in the mark file for
@@ -495,7 +525,8 @@ impl Wal {
         let name = SegmentName { sequence, first: self.last.next() };
 
         // Until the rename below, a crash only leaves a temporary file, which readers ignore.
-        let mut tail = match self.next_tail().and_then(|tail| self.write_header(tail)) {
+        let mut header = self.encode_header();
+        let mut tail = match self.next_tail(&header.buffer) {
             // The current segment grows beyond its size instead, and the next sync tries again.
             Err(WalError::Full { .. }) => {
                 self.fs.remove(&self.dir.join(NEXT_FILE_NAME)).ok();
@@ -507,12 +538,21 @@ impl Wal {
 
         let path = name.path(&self.dir);
         // Lock before the rename, so that the last segment is never unlocked.
-        let lock = self.fs.lock(&tail.path).context("lock", &tail.path)?;
+        let lock = tail.file.lock().context("lock", &tail.path)?;
+        match rename_open(&*self.fs, &*tail.file, &tail.path, &path) {
+            // Another process deleted the temporary file. The next sync makes a new one.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            other => other.context("rename", &tail.path)?,
+        }
         self.previous_lock = Some(std::mem::replace(&mut self.tail_lock, lock));
-        self.fs.rename(&tail.path, &path).context("rename", &tail.path)?;
         // The directory entry must be durable before any entry is appended, or a power loss could
         // drop the file along with acknowledged entries.
         self.fs.sync_dir(&self.dir).context("sync", &self.dir)?;
+
+        self.written = self.written.saturating_add(header.buffer.len() as u64);
+        // Continue from the header's checksum, but keep the allocation of the empty buffer.
+        header.buffer = std::mem::take(&mut self.encoder.buffer);
+        self.encoder = header;
 
         tail.path = path;
         let previous_bytes = self.tail.zeroed.max(self.tail.end);
@@ -522,9 +562,8 @@ impl Wal {
         self.write_mark()
     }
 
-    /// Writes the records that make a segment self-contained, so that earlier ones can be released.
-    /// After an error, the running checksum is unchanged.
-    fn write_header(&mut self, mut tail: Tail) -> Result<Tail, WalError> {
+    /// Encodes the records that make a segment self-contained, so that older ones can be released.
+    fn encode_header(&self) -> WalRecordEncoder {
         assert!(self.encoder.buffer.is_empty(), "a segment is cut only after a sync");
 
         let mut header = WalRecordEncoder::new(self.encoder.checksum());
@@ -534,29 +573,25 @@ impl Wal {
         if self.hard_state != HardState::default() {
             header.put_state(&self.hard_state);
         }
-
-        tail.write(&header.buffer, self.growth)?;
-        self.written = self.written.saturating_add(header.buffer.len() as u64);
-
-        // Continue from the header's checksum, but keep the allocation of the empty buffer.
-        header.buffer = std::mem::take(&mut self.encoder.buffer);
-        self.encoder = header;
-        Ok(tail)
+        header
     }
 
-    /// Returns the preallocated segment, or else a new empty file that grows on demand.
-    fn next_tail(&mut self) -> Result<Tail, WalError> {
+    /// Writes `header` to the preallocated segment, or else to a new file that grows on demand.
+    fn next_tail(&mut self, header: &[u8]) -> Result<Tail, WalError> {
         // Reset the backoff for the following segment's job.
         self.spare.requested_at = None;
-        if let Some(Spare { path, file, len, token: _ }) = self.spare.ready.take() {
-            return Ok(Tail { path, file, end: 0, zeroed: len });
-        }
+        let mut tail = match self.spare.ready.take() {
+            Some(Spare { path, file, len, token: _ }) => Tail { path, file, end: 0, zeroed: len },
+            // Writers will wait for zero-filling as the file grows, which is slower but as safe.
+            None => {
+                let path = self.dir.join(NEXT_FILE_NAME);
+                let file = self.fs.create(&path).repeatable("create", &path)?;
+                Tail { path, file, end: 0, zeroed: 0 }
+            }
+        };
 
-        // No spare is ready. Writers will wait for zero-filling as the file grows, which is slower
-        // but equally safe.
-        let path = self.dir.join(NEXT_FILE_NAME);
-        let file = self.fs.create(&path).repeatable("create", &path)?;
-        Ok(Tail { path, file, end: 0, zeroed: 0 })
+        tail.write(header, self.growth)?;
+        Ok(tail)
     }
 }
 

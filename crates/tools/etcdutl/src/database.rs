@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quoin_bbolt::{BboltError, BucketRow, Db, Layout, Origin, WriteError};
-use quoin_vfs::FileSystem;
+use quoin_vfs::{FileSystem, create_locked, rename_open};
 
 use crate::files::{failed, parent_of, sync_dir, wait_for_lock, write_file};
 
@@ -50,9 +50,11 @@ pub(crate) fn rewrite(
     temp_path.push(".tmp");
     let temp_path = PathBuf::from(temp_path);
     let chunks = layout.write(rows()).map(|chunk| chunk.map_err(|DatabaseError(text)| text));
-    let _draft_lock = fs.lock(&temp_path).map_err(|error| failed("lock", &temp_path, &error))?;
+    let locked = create_locked(fs, &temp_path);
+    let (draft, _draft_lock) = locked.map_err(|error| failed("lock", &temp_path, &error))?;
     let written = write_file(fs, &temp_path, chunks).and_then(|()| {
-        fs.rename(&temp_path, path).map_err(|error| failed("rename", &temp_path, &error))
+        let renamed = rename_open(fs, draft.as_ref(), &temp_path, path);
+        renamed.map_err(|error| failed("rename", &temp_path, &error))
     });
     if written.is_err() {
         // Ignore cleanup errors and report the original failure.

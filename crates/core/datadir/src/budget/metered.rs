@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use quoin_vfs::{File, FileSystem, Lock, OpenMode};
+use quoin_vfs::{File, FileSystem, Lock, NameStatus, OpenMode};
 
 use super::{Budget, Writer};
 
@@ -48,11 +48,11 @@ impl FileSystem for MeteredFs {
     }
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn File>> {
-        let file = self.budget.fs.open(path, mode)?;
         match mode {
-            OpenMode::Read => Ok(file),
+            OpenMode::Read => self.budget.fs.open(path, mode),
             // Only the WAL extends an existing file, and it needs no permission.
-            OpenMode::ReadWrite => Ok(self.wrap(file, u64::MAX)),
+            OpenMode::ReadWrite => Ok(self.wrap(self.budget.fs.open(path, mode)?, u64::MAX)),
+            OpenMode::OrCreate => Ok(self.wrap(self.add_name(|fs| fs.open(path, mode))?, 0)),
         }
     }
 
@@ -89,8 +89,7 @@ impl FileSystem for MeteredFs {
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>> {
-        // Locking creates the file if it is missing.
-        self.add_name(|fs| fs.lock(path))
+        self.budget.fs.lock(path)
     }
 }
 
@@ -127,5 +126,13 @@ impl File for MeteredFile {
 
     fn len(&self) -> io::Result<u64> {
         self.inner.len()
+    }
+
+    fn lock(&self) -> io::Result<Box<dyn Lock>> {
+        self.inner.lock()
+    }
+
+    fn name_status(&self, path: &Path) -> NameStatus {
+        self.inner.name_status(path)
     }
 }

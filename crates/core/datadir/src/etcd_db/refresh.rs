@@ -227,6 +227,11 @@ impl EtcdDb {
         step(0)?;
 
         let file = self.fs.open(&path, OpenMode::ReadWrite).map_err(failed(&path))?;
+        // Another process may have put its own file at the path while `step` waited.
+        if !self.has_one_link() {
+            return Err(EtcdDbError::Canceled);
+        }
+
         let index = write_pages(file.as_ref(), &path, update, &old.index, step)?;
         file.sync_data().map_err(failed(&path))?;
         // A link that was made meanwhile is a backup, whose meta pages must not change.

@@ -80,7 +80,11 @@ impl DbImport {
     /// Reads and validates a database file. Rejects the entire file if any row is invalid or if
     /// this release cannot preserve its contents.
     pub fn read(fs: &dyn FileSystem, path: &Path) -> Result<Self, ImportError> {
-        let db = Db::open(fs, path)?;
+        Self::from_db(Db::open(fs, path)?)
+    }
+
+    /// Like [`Self::read`], for a database that is already open.
+    pub(super) fn from_db(db: Db) -> Result<Self, ImportError> {
         let source = RowReader { db: &db };
         source.check_supported()?;
 

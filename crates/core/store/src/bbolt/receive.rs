@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quoin_api::history::HistoryId;
+use quoin_bbolt::Db;
 use quoin_vfs::{File, FileSystem};
 
 use super::import::{DbImport, ImportError};
@@ -136,15 +137,18 @@ impl ReceivedDatabase {
     /// must adopt or discard it.
     pub fn finish(self, announced: &AnnouncedSnapshot) -> Result<LoadedStore, ReceiveError> {
         let Self { fs, dir, path, file, .. } = self;
-        // The import reopens the file by path.
-        drop(file);
-        let outcome = import_and_stage(fs.as_ref(), &dir, &path, announced);
+        // Read through the handle, because another process may have deleted the temporary file.
+        let outcome = import_and_stage(fs.as_ref(), &dir, file, &path, announced);
 
         // Remove the temporary file whether or not the import succeeded.
         let removed = fs.remove(&path);
         let loaded = outcome?;
-        removed.map_err(|source| ReceiveError::Io { path, source })?;
-        Ok(loaded)
+        match removed {
+            Err(source) if source.kind() != io::ErrorKind::NotFound => {
+                Err(ReceiveError::Io { path, source })
+            }
+            Ok(()) | Err(_) => Ok(loaded),
+        }
     }
 }
 
@@ -161,17 +165,18 @@ pub(crate) fn remove_staged_and_spooled(
     Ok(())
 }
 
-/// Converts the received etcd database at `path` into a staged snapshot in `dir`, and loads that.
+/// Converts the received etcd database `file` into a staged snapshot in `dir`, and loads that.
 /// The snapshot becomes a checkpoint only if Raft accepts it.
 fn import_and_stage(
     fs: &dyn FileSystem,
     dir: &Path,
+    file: Box<dyn File>,
     path: &Path,
     announced: &AnnouncedSnapshot,
 ) -> Result<LoadedStore, ReceiveError> {
     // The temporary file is never synced: after a crash, the leader resends the snapshot.
     let AnnouncedSnapshot { index, term, conf, v2_store, .. } = announced;
-    let import = DbImport::read(fs, path)?;
+    let import = DbImport::from_db(Db::from_file(file, path).map_err(ImportError::from)?)?;
     let found = import.index();
     let found_term = import.term();
     // The log resumes after the announced entry. A state at any other index would skip entries or

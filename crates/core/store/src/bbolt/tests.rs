@@ -387,6 +387,20 @@ fn receive(
     outcome.map(|loaded| (fs, loaded))
 }
 
+#[test]
+fn received_database_survives_the_deletion_of_its_temporary_file() {
+    let (fs, dir) = (MemFs::new(), Path::new("store"));
+    fs.create_dir_all(dir).unwrap();
+    let mut store = full_store();
+    let mut received = ReceivedDatabase::begin(Arc::new(fs.clone()), dir).unwrap();
+    received.push(&bytes_of(&store.checkpoint(conf()))).unwrap();
+    fs.remove(&dir.join("database-received.tmp")).unwrap();
+
+    let (index, term) = store.applied();
+    let announced = AnnouncedSnapshot { index, term, conf: conf(), ..AnnouncedSnapshot::default() };
+    check_same(&received.finish(&announced).unwrap().store.view(), &store.view());
+}
+
 /// Raft asserts that a snapshot matches its metadata, so a mismatch must be rejected earlier.
 /// Otherwise a peer could crash this member.
 #[test]

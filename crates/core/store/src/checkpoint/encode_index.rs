@@ -20,13 +20,13 @@ use crate::history::KeyFile;
 const SYNC_BYTES: usize = 1 << 20;
 
 /// Writes and syncs the checkpoint file, with the rows of all keys unless there are key files.
-/// Returns its size in bytes.
+/// Returns the open file and its size in bytes.
 pub(super) fn write_checkpoint(
     fs: &dyn FileSystem,
     path: &Path,
     source: IndexSource<'_>,
     pace: &mut dyn FnMut(usize),
-) -> Result<u64, CheckpointError> {
+) -> Result<(Box<dyn File>, u64), CheckpointError> {
     let IndexSource { checkpoint, segments, .. } = source;
     let mut blocks = BlockWriter::create(fs, path, pace)?;
     put_head(&mut blocks.content, checkpoint, CheckpointForm::Index);
@@ -67,7 +67,8 @@ pub(super) fn write_checkpoint(
         source.encode_all(&mut |row| blocks.put(row))?;
     }
     blocks.content.put_u8(END);
-    blocks.finish()
+    let length = blocks.finish()?;
+    Ok((blocks.file, length))
 }
 
 /// Writes and syncs key file `number`, with the rows of `changes`, or else of all keys.
@@ -142,7 +143,7 @@ impl<'a> BlockWriter<'a> {
     }
 
     /// Writes the remaining content and the trailer, and syncs the file. Returns its size in bytes.
-    fn finish(mut self) -> Result<u64, CheckpointError> {
+    fn finish(&mut self) -> Result<u64, CheckpointError> {
         self.flush()?;
         let payload = self.content.split();
         if !payload.is_empty() {

@@ -1,4 +1,4 @@
-//! Naming, atomic installation and cleanup of checkpoint files.
+//! Naming and cleanup of checkpoint files.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -77,17 +77,6 @@ pub(super) fn unfinished(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(TEMP_SUFFIX);
     PathBuf::from(name)
-}
-
-/// Renames a complete, synced temporary file to `path` and syncs the directory.
-pub(super) fn install(
-    fs: &dyn FileSystem,
-    dir: &Path,
-    unfinished: &Path,
-    path: PathBuf,
-) -> Result<(), CheckpointError> {
-    fs.rename(unfinished, &path).map_err(|source| CheckpointError::Io { path, source })?;
-    sync(fs, dir)
 }
 
 /// Syncs `dir`, which makes its directory entries durable.

@@ -14,7 +14,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quoin_vfs::FileSystem;
+use quoin_vfs::{File, FileSystem, publish};
 
 use super::encode_index;
 use super::files::{self, CheckpointId};
@@ -123,7 +123,7 @@ pub(super) fn write(
     let is_collection_blocked = flush.is_collection_blocked;
     let segments = flush.segments;
 
-    let BuildOutput { view, moved, index_bytes } = match built {
+    let BuildOutput { view, moved, mut file, index_bytes } = match built {
         Ok(built) => built,
         Err(error) => {
             // Free the space immediately, since the disk may be full. The next job removes any
@@ -140,7 +140,9 @@ pub(super) fn write(
 
     // Do not clean up after errors from here on: the rename may be durable even if the directory
     // sync fails, and startup would then load this checkpoint.
-    files::install(fs, dir, &unfinished, path)?;
+    let published = publish(fs, &mut file, &unfinished, &path);
+    published.map_err(|source| CheckpointError::Io { path, source })?;
+    files::sync(fs, dir)?;
     match target {
         WriteTarget::Checkpoint(_) => files::remove_old(fs, dir, checkpoint.id(), &segments),
         // Keep the old files: the member restarts from them until the WAL records the snapshot.
@@ -161,6 +163,8 @@ struct BuildOutput {
     /// The history with the new record locations.
     view: HistoryView,
     moved: Vec<MovedChunk>,
+    /// The synced checkpoint file.
+    file: Box<dyn File>,
     index_bytes: u64,
 }
 
@@ -218,8 +222,8 @@ impl CheckpointJob<'_> {
         // could leave a checkpoint without its files.
         files::sync(fs, dir)?;
         let source = IndexSource { checkpoint, view: &view, segments: &flush.segments };
-        let index_bytes = encode_index::write_checkpoint(fs, path, source, flush.pace)?;
-        Ok(BuildOutput { view, moved, index_bytes })
+        let (file, index_bytes) = encode_index::write_checkpoint(fs, path, source, flush.pace)?;
+        Ok(BuildOutput { view, moved, file, index_bytes })
     }
 
     /// Returns true if the previous key files stay valid, so that only changes must be written.

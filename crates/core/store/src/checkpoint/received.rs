@@ -50,7 +50,9 @@ impl ReceivedId {
     /// # Errors
     /// Fails if the rename or the directory sync fails. Startup then retries the adoption.
     pub fn adopt(self, fs: &dyn FileSystem, dir: &Path) -> Result<(), CheckpointError> {
-        files::install(fs, dir, &self.path(dir), CheckpointId { index: self.index }.path(dir))
+        let path = CheckpointId { index: self.index }.path(dir);
+        fs.rename(&self.path(dir), &path).map_err(|source| CheckpointError::Io { path, source })?;
+        files::sync(fs, dir)
     }
 
     /// Removes a rejected snapshot. The next checkpoint removes its segments. Errors are ignored:

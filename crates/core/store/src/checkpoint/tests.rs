@@ -464,3 +464,17 @@ fn concurrent_jobs_exclude_each_other() {
     other.write(&fs, Path::new(DIR)).unwrap();
     assert_eq!(load_newest(&fs).unwrap().unwrap().index, other.id().index);
 }
+
+#[test]
+fn checkpoint_survives_the_deletion_of_its_temporary_file() {
+    let fs = new_fs();
+    let mut store = full_store();
+    let checkpoint = store.checkpoint(conf());
+    let draft = super::files::unfinished(&checkpoint.id().path(Path::new(DIR)));
+
+    let mut deleted = 0;
+    let mut delete = |_| deleted += usize::from(fs.remove(&draft).is_ok());
+    checkpoint.write_paced(&fs, Path::new(DIR), &OPTIONS, &mut delete).unwrap();
+    assert_eq!(deleted, 1);
+    check_loaded(&load_newest(&fs.crash(CrashMode::KeepSynced)).unwrap().unwrap(), &store);
+}

@@ -49,16 +49,12 @@ impl MemFs {
 impl MemFsState {
     fn used_bytes(&self) -> u64 {
         let open = self.space.open.iter().filter_map(Weak::upgrade);
-        let mut pending: Vec<Inode> = open.map(|file| Inode::File(Arc::clone(&file))).collect();
-        pending.push(Inode::MemDirectory(Arc::clone(&self.root)));
+        let open = open.map(|file| Inode::File(Arc::clone(&file)));
 
         let mut by_file = BTreeMap::new();
-        while let Some(node) = pending.pop() {
-            match &node {
-                Inode::File(content) => {
-                    by_file.insert(node.identity(), lock(content).allocated());
-                }
-                Inode::MemDirectory(directory) => pending.extend(lock(directory).nodes().cloned()),
+        for node in open.chain(self.named_nodes()) {
+            if let Inode::File(content) = &node {
+                by_file.insert(node.identity(), lock(content).allocated());
             }
         }
         by_file.values().sum::<u64>() + self.space.held

@@ -9,8 +9,8 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
-use super::FILE_MODE;
-use crate::Lock;
+use super::name_status;
+use crate::{Lock, NameStatus};
 
 /// An exclusive file lock, released when it is dropped.
 #[derive(Debug)]
@@ -19,12 +19,9 @@ pub(super) struct OsLock(fs::File);
 impl OsLock {
     pub(super) fn acquire(path: &Path) -> io::Result<Self> {
         let mut options = fs::OpenOptions::new();
-        options.read(true).write(true).create(true).truncate(false).mode(FILE_MODE);
-        let file = match options.open(path) {
-            Ok(file) => {
-                quoin_platform::try_lock(&file)?;
-                file
-            }
+        options.read(true).write(true).create(true).truncate(false).mode(super::FILE_MODE);
+        let lock = match options.open(path) {
+            Ok(file) => Self::of(file)?,
             // Directories cannot be opened for writing, and tools also run on read-only mounts.
             Err(error) if is_not_writable(&error) && path.exists() => {
                 let file = fs::File::open(path)?;
@@ -32,17 +29,22 @@ impl OsLock {
                     Err(fs::TryLockError::WouldBlock) => return Err(ErrorKind::WouldBlock.into()),
                     // NFS rejects this lock. That is safe: the locks on a directory's files protect
                     // it, and a caller without write access cannot modify the file.
-                    Ok(()) | Err(fs::TryLockError::Error(_)) => file,
+                    Ok(()) | Err(fs::TryLockError::Error(_)) => Self(file),
                 }
             }
             Err(error) => return Err(error),
         };
         // The previous holder may have replaced the file between our open and our lock, in which
         // case it holds the lock on the new file.
-        let (locked, named) = (file.metadata()?, fs::metadata(path)?);
-        if (locked.dev(), locked.ino()) != (named.dev(), named.ino()) {
+        if lock.name_status(path) != NameStatus::Kept {
             return Err(ErrorKind::WouldBlock.into());
         }
+        Ok(lock)
+    }
+
+    /// Locks a file that is open for writing.
+    pub(super) fn of(file: fs::File) -> io::Result<Self> {
+        quoin_platform::try_lock(&file)?;
         Ok(Self(file))
     }
 }
@@ -54,6 +56,10 @@ impl Drop for OsLock {
 }
 
 impl Lock for OsLock {
+    fn name_status(&self, path: &Path) -> NameStatus {
+        name_status(&self.0, path)
+    }
+
     fn is_only_link(&self, path: &Path) -> bool {
         let (Ok(locked), Ok(named)) = (self.0.metadata(), fs::symlink_metadata(path)) else {
             return false;
@@ -80,6 +86,7 @@ mod tests {
     #[test]
     fn locks_on_files_and_directories_exclude_this_process() {
         let scratch = Scratch::new("kinds");
+        fs::write(scratch.0.join("file"), "").unwrap();
         for path in [&scratch.0.join("file"), &scratch.0] {
             let lock = OsLock::acquire(path).unwrap();
             assert_eq!(OsLock::acquire(path).unwrap_err().kind(), ErrorKind::WouldBlock);
@@ -92,6 +99,7 @@ mod tests {
     #[test]
     fn copy_of_the_descriptor_does_not_keep_the_lock() {
         let scratch = Scratch::new("inherited");
+        fs::write(scratch.0.join("file"), "").unwrap();
         for path in [&scratch.0.join("file"), &scratch.0] {
             let _copy = OsLock::acquire(path).unwrap().0.try_clone().unwrap();
             OsLock::acquire(path).unwrap();

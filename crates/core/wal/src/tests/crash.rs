@@ -1,5 +1,7 @@
 //! Crash tests: all synced records survive, and the log always reopens.
 
+mod deleted;
+
 use std::sync::Arc;
 
 use fastrand::Rng;

@@ -14,7 +14,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quoin_vfs::{File, FileSystem, OpenMode};
+use quoin_vfs::{File, FileSystem, OpenMode, publish};
 
 use super::timeline::{RevisionMark, RevisionTimeline};
 
@@ -93,11 +93,11 @@ impl TimesFile {
             self.fs.remove(&temporary)?;
         }
 
-        let file = self.fs.create(&temporary)?;
+        let mut file = self.fs.create(&temporary)?;
         file.write_at(bytes, 0)?;
         file.sync_data()?;
 
-        self.fs.rename(&temporary, &self.dir.join(NAME))?;
+        publish(self.fs.as_ref(), &mut file, &temporary, &self.dir.join(NAME))?;
         self.fs.sync_dir(&self.dir)?;
         self.open = Some((file, bytes.len() as u64));
         Ok(())

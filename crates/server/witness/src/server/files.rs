@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quoin_log as log;
-use quoin_vfs::{FileSystem, Lock, OpenMode};
+use quoin_vfs::{FileSystem, Lock, OpenMode, create_locked, publish};
 
 use super::format::{self, FILE_BYTES_MAX, RecordFormatError, StoredRecord};
 
@@ -46,7 +46,8 @@ pub(crate) struct RecordFiles {
     corrupt: BTreeSet<String>,
     /// The error that left the directory's durability unknown.
     failure: Option<String>,
-    _lock: Box<dyn Lock>,
+    /// The lock file works on NFS, and the directory's lock still holds if that file is deleted.
+    _locks: [Box<dyn Lock>; 2],
 }
 
 impl RecordFiles {
@@ -56,7 +57,8 @@ impl RecordFiles {
         let created = dir.ancestors().take_while(|path| matches!(fs.exists(path), Ok(false)));
         let created_count = created.count();
         fs.create_dir_all(dir)?;
-        let lock = fs.lock(&dir.join(LOCK_FILE))?;
+        let (_, file_lock) = create_locked(fs.as_ref(), &dir.join(LOCK_FILE))?;
+        let locks = [file_lock, fs.lock(dir)?];
         // A previous process may have exited before it synced a rename or a new directory. Higher
         // ancestors may be unreadable or read-only, so their errors are ignored.
         for (depth, path) in dir.ancestors().enumerate() {
@@ -65,7 +67,7 @@ impl RecordFiles {
                 Ok(()) | Err(_) => {}
             }
         }
-        Ok(Self { fs, dir: dir.to_owned(), corrupt: BTreeSet::new(), failure: None, _lock: lock })
+        Ok(Self { fs, dir: dir.to_owned(), corrupt: BTreeSet::new(), failure: None, _locks: locks })
     }
 
     pub(crate) fn read(&mut self, name: &str) -> Result<Option<StoredRecord>, RecordFilesError> {
@@ -99,10 +101,10 @@ impl RecordFiles {
             return Err(RecordFilesError::Full);
         }
         let (content, etag) = format::encode(name, value);
-        let file = self.fs.create(&temporary)?;
+        let mut file = self.fs.create(&temporary)?;
         file.write_at(&content, 0)?;
         file.sync_data()?;
-        let renamed = self.fs.rename(&temporary, &path);
+        let renamed = publish(self.fs.as_ref(), &mut file, &temporary, &path);
         self.make_durable(name, renamed)?;
         Ok(etag)
     }

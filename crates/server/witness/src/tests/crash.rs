@@ -67,6 +67,8 @@ fn directory_is_locked_and_bounded() {
     let (fs, dir) = (Arc::new(MemFs::new()), Path::new(DIR));
     let mut files = RecordFiles::open(fs.clone(), dir).unwrap();
     assert_eq!(RecordFiles::open(fs.clone(), dir).unwrap_err().kind(), io::ErrorKind::WouldBlock);
+    fs.remove(&dir.join("lock")).unwrap();
+    assert_eq!(RecordFiles::open(fs.clone(), dir).unwrap_err().kind(), io::ErrorKind::WouldBlock);
     for number in 1..RECORDS_MAX {
         fs.create(&dir.join(format!("{number}.record"))).unwrap();
     }
@@ -186,12 +188,13 @@ impl FileSystem for BuggyFs {
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.has_changed.store(true, Relaxed);
         if self.bug == Some(PlantedWitnessBug::NoFileSync) {
-            // Replace the synced content with an unsynced copy.
-            let file = self.inner.open(from, OpenMode::Read)?;
+            // The file's sync has no effect if its content is dropped and written again.
+            let file = self.inner.open(from, OpenMode::ReadWrite)?;
             let mut content = vec![0; file.len()? as usize];
             file.read_exact_at(&mut content, 0)?;
-            self.inner.remove(from)?;
-            self.inner.create(from)?.write_at(&content, 0)?;
+            file.set_len(0)?;
+            file.sync_data()?;
+            file.write_at(&content, 0)?;
         }
         self.inner.rename(from, to)
     }

@@ -326,3 +326,25 @@ fn refresh_appends_after_a_canceled_rewrite() {
     assert!(db.rewrite(&store_at(&log, 30).view(), 2, &mut cancel_midway).is_err());
     assert!(appends(&mut db, &store_at(&log, 40)));
 }
+
+#[test]
+fn file_that_replaced_the_draft_is_not_published() {
+    let fs = handle(&new_fs());
+    let mut db = EtcdDb::lock(&fs, &dir()).unwrap();
+    let mut store = large_store();
+    appends(&mut db, &store);
+    let old = store.view();
+    put(&mut store, 0, 2 << 20);
+
+    let draft = dir().snap().join("db.tmp");
+    let mut replace = |_| {
+        if fs.remove(&draft).is_ok() {
+            fs.create(&draft).unwrap();
+        }
+        Ok(())
+    };
+    db.rewrite(&store.view(), 1, &mut replace).unwrap_err();
+    check(&db, &[old]);
+    assert!(fs.lock(&db.path()).is_err());
+    appends(&mut db, &store);
+}

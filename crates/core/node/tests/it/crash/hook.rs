@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use quoin_vfs::{File, FileSystem, Lock, MemFs, OpenMode};
+use quoin_vfs::{File, FileSystem, Lock, MemFs, NameStatus, OpenMode};
 
 /// Callback invoked before every mutating operation.
 pub(crate) type Hook = Arc<dyn Fn(&MemFs) + Send + Sync>;
@@ -49,7 +49,8 @@ impl FileSystem for HookFs {
     }
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn File>> {
-        self.disk.open(path, mode).map(|file| self.wrap(file))
+        let disk = if mode == OpenMode::OrCreate { self.changes() } else { &self.disk };
+        disk.open(path, mode).map(|file| self.wrap(file))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -108,5 +109,13 @@ impl File for HookFile {
 
     fn len(&self) -> io::Result<u64> {
         self.file.len()
+    }
+
+    fn lock(&self) -> io::Result<Box<dyn Lock>> {
+        self.file.lock()
+    }
+
+    fn name_status(&self, path: &Path) -> NameStatus {
+        self.file.name_status(path)
     }
 }

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Mutex;
 
 use quoin_api::etcdserverpb::DeleteRangeRequest;
-use quoin_vfs::{CrashMode, Fault, FaultFs, File, Lock, OpKind, OpenMode};
+use quoin_vfs::{CrashMode, Fault, FaultFs, File, Lock, NameStatus, OpKind, OpenMode};
 
 use super::*;
 use crate::checkpoint::tests::logged::noise;
@@ -109,6 +109,14 @@ impl File for ReadsFile {
 
     fn len(&self) -> io::Result<u64> {
         self.inner.len()
+    }
+
+    fn lock(&self) -> io::Result<Box<dyn Lock>> {
+        self.inner.lock()
+    }
+
+    fn name_status(&self, path: &Path) -> NameStatus {
+        self.inner.name_status(path)
     }
 }
 

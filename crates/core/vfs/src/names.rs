@@ -1,0 +1,132 @@
+//! Keeps an open file and its name together, although other processes can delete or replace names.
+//!
+//! Invariant: when one of these functions succeeds, the path named the file behind the handle at
+//! the end of the call. The caller must still sync the directory.
+
+use std::io::{self, ErrorKind};
+use std::path::Path;
+
+use crate::{File, FileSystem, Lock, OpenMode};
+
+/// Maximum number of copies that are made of a file whose temporary name keeps being deleted.
+const COPIES_MAX: usize = 16;
+/// Buffer size for copying a file.
+const COPY_BYTES: usize = 1 << 20;
+
+/// How an open file or directory relates to a path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NameStatus {
+    /// The path names it. A lookup that fails with an I/O error proves nothing, and counts as this.
+    Kept,
+    /// It has only other names: it or a directory above it was moved, or a hard link remains.
+    Elsewhere,
+    /// It has no name, and its content is lost with the last handle.
+    Deleted,
+}
+
+/// Opens and locks the file at `path`, which is created if it is missing and never truncated.
+///
+/// # Errors
+/// Returns `WouldBlock` if the file is locked, or any other I/O error.
+pub fn create_locked(
+    fs: &dyn FileSystem,
+    path: &Path,
+) -> io::Result<(Box<dyn File>, Box<dyn Lock>)> {
+    let file = fs.open(path, OpenMode::OrCreate)?;
+    let lock = file.lock()?;
+
+    // The previous holder may have renamed or replaced the file between the open and the lock.
+    if file.name_status(path) != NameStatus::Kept {
+        return Err(ErrorKind::WouldBlock.into());
+    }
+    Ok((file, lock))
+}
+
+/// Renames the synced `file` from `draft` to `path`. If it was deleted, publishes a copy instead,
+/// which replaces `file` and is not locked.
+///
+/// # Errors
+/// Returns any I/O error, after which `path` may or may not have changed.
+pub fn publish(
+    fs: &dyn FileSystem,
+    file: &mut Box<dyn File>,
+    draft: &Path,
+    path: &Path,
+) -> io::Result<()> {
+    match rename_open(fs, file.as_ref(), draft, path) {
+        Err(error) if was_deleted(file.as_ref(), draft, &error) => {}
+        other => return other,
+    }
+
+    *file = publish_copy(fs, file.as_ref(), draft, path)?;
+    Ok(())
+}
+
+/// Copies `source` to `draft`, syncs the copy, renames it to `path` and returns it.
+///
+/// # Errors
+/// Returns any I/O error, after which `path` may or may not have changed.
+pub fn publish_copy(
+    fs: &dyn FileSystem,
+    source: &dyn File,
+    draft: &Path,
+    path: &Path,
+) -> io::Result<Box<dyn File>> {
+    for _ in 0..COPIES_MAX {
+        let file = fs.create(draft)?;
+        if let Err(error) = copy(source, file.as_ref()) {
+            // The disk may be full.
+            fs.remove(draft).ok();
+            return Err(error);
+        }
+
+        match rename_open(fs, file.as_ref(), draft, path) {
+            Err(error) if was_deleted(file.as_ref(), draft, &error) => {}
+            renamed => return renamed.map(|()| file),
+        }
+    }
+    Err(io::Error::other(format!("another process keeps deleting {draft:?}")))
+}
+
+/// Renames `file` from `draft` to `path`, and never publishes another file that has taken its name.
+///
+/// # Errors
+/// Returns `NotFound` if `draft` does not name `file`, in which case nothing has changed. After any
+/// other error, `path` may have changed.
+pub fn rename_open(
+    fs: &dyn FileSystem,
+    file: &dyn File,
+    draft: &Path,
+    path: &Path,
+) -> io::Result<()> {
+    let lost = |kind, path| io::Error::new(kind, format!("{path:?} was deleted or replaced"));
+    if file.name_status(draft) != NameStatus::Kept {
+        return Err(lost(ErrorKind::NotFound, draft));
+    }
+
+    let renamed = fs.rename(draft, path);
+    let is_published = file.name_status(path) == NameStatus::Kept;
+    match renamed {
+        Ok(()) if !is_published => Err(lost(ErrorKind::Other, path)),
+        // NFS reports this if it sends a successful rename twice.
+        Err(error) if error.kind() == ErrorKind::NotFound && is_published => Ok(()),
+        other => other,
+    }
+}
+
+/// Returns true if `error` from [`rename_open`] means that `file` was deleted before the rename.
+fn was_deleted(file: &dyn File, draft: &Path, error: &io::Error) -> bool {
+    error.kind() == ErrorKind::NotFound && file.name_status(draft) == NameStatus::Deleted
+}
+
+/// Copies all of `from` to the empty file `to`, and syncs it.
+fn copy(from: &dyn File, to: &dyn File) -> io::Result<()> {
+    let len = from.len()?;
+    let mut buffer = vec![0; COPY_BYTES];
+    for offset in (0..len).step_by(COPY_BYTES) {
+        let piece = &mut buffer[..(len - offset).min(COPY_BYTES as u64) as usize];
+        from.read_exact_at(piece, offset)?;
+        to.write_at(piece, offset)?;
+    }
+    to.sync_all()
+}
