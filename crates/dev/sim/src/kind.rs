@@ -2,7 +2,7 @@
 
 use crate::plan::Plan;
 
-/// What a run does to its cluster.
+/// The faults or actions of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RunKind {
     /// Network and disk faults.

@@ -39,7 +39,7 @@ pub const SIMPLER: &[(&str, Simplify)] = &[
 pub struct Plan {
     /// The initial number of members.
     pub members: usize,
-    /// What the run does to its cluster.
+    /// The faults or actions of the run.
     pub kind: RunKind,
     /// Whether to print every step as it happens.
     pub print: bool,

@@ -173,7 +173,7 @@ impl Sabotage {
 
     /// Adjusts `plan` so that this bug can be triggered.
     pub(crate) fn provoke(self, plan: &mut Plan) {
-        let Plan { network, disk, faults, limits, load, kind, .. } = plan;
+        let Plan { network, faults, load, kind, .. } = plan;
         match self {
             Self::LocalLearnerLimit
             | Self::IndexIsIdentity
@@ -187,11 +187,7 @@ impl Sabotage {
             | Self::ForkIsCompared
             | Self::EtcdErasesV2
             | Self::V2IsNotCompared => *kind = RunKind::Forks,
-            Self::AckBeforeSync | Self::VoteBeforeSync => {
-                disk.sync = disk.sync.max(200 * MS);
-                disk.written_early = 0;
-                faults.crash = Some(SECOND);
-            }
+            Self::AckBeforeSync | Self::VoteBeforeSync => crash_during_syncs(plan),
             Self::ForgetVote => {
                 network.late = network.late.max(100);
                 faults.crash = Some(SECOND);
@@ -201,11 +197,7 @@ impl Sabotage {
                 faults.partition = Some(2 * SECOND);
                 faults.new_leader_fault = 500;
             }
-            Self::StaleVoteCounted => {
-                network.late = network.late.max(100);
-                limits.pre_vote = false;
-                faults.new_leader_fault = 800;
-            }
+            Self::StaleVoteCounted => delay_votes(plan),
             Self::TruncatedTail | Self::GhostTail => delay_and_crash(plan),
             Self::IndexWithoutData | Self::DataWithoutIndex | Self::LogReleasedEarly => {
                 faults.crash = Some(2 * SECOND);
@@ -249,6 +241,18 @@ impl Sabotage {
             | Self::SplitRevision => {}
         }
     }
+}
+
+fn crash_during_syncs(plan: &mut Plan) {
+    plan.disk.sync = plan.disk.sync.max(200 * MS);
+    plan.disk.written_early = 0;
+    plan.faults.crash = Some(SECOND);
+}
+
+fn delay_votes(plan: &mut Plan) {
+    plan.network.late = plan.network.late.max(100);
+    plan.limits.pre_vote = false;
+    plan.faults.new_leader_fault = 800;
 }
 
 fn change_members_often(faults: &mut FaultPlan) {
