@@ -158,11 +158,16 @@ impl Assessment {
 
     /// Returns true if the cluster commits after the removal of the voter `id`. A change of the
     /// voters drops the witness's record, so the witness does not count.
+    ///
+    /// If `id` is down, slow voters count: the removal commits only if they store it. Even with a
+    /// witness that takes half of the voters, who are a majority of the remaining ones.
     #[must_use]
     pub fn survives_removal(&self, id: u64) -> bool {
         let needs_election = self.leader == Some(id);
+        let is_down = self.impairment(id) == Some(Impairment::Down);
         let counts = |impairment: &Option<Impairment>| match impairment {
             Some(Impairment::Partitioned) => !needs_election,
+            Some(Impairment::DiskStalled | Impairment::Lagging) => is_down,
             other => other.is_none_or(Impairment::stores_entries),
         };
         let remaining = self.voters.iter().filter(|(voter, _)| **voter != id);

@@ -49,6 +49,26 @@ fn membership_change_needs_a_majority_afterward() {
 }
 
 #[test]
+fn slow_survivors_do_not_prevent_the_removal_of_a_dead_voter() {
+    let survives = |letters: &str| cluster(letters).survives_removal(letters.len() as u64);
+    for letters in ["vsd", "vld", "svd", "ssd", "sd", "vvsdd", "wsdd"] {
+        assert!(survives(letters), "{letters}");
+    }
+
+    // The last voter may be the one that stores entries, or the survivor is more than slow.
+    for letters in ["vss", "vsl", "vsv", "wssw", "vrd", "vcd", "vsddd"] {
+        assert!(!survives(letters), "{letters}");
+    }
+}
+
+#[test]
+fn voters_that_commit_a_removal_need_no_witness_afterward() {
+    for voters in 2..=9 {
+        assert!(quorum_size(voters, true) >= majority(voters - 1), "{voters}");
+    }
+}
+
+#[test]
 fn witness_waits_until_every_voter_has_entries() {
     assert!(cluster("vvvv").admits_witness() && cluster("vl").admits_witness());
     assert!(!cluster("vvvl").admits_witness() && !cluster("vvvd").admits_witness());
