@@ -3,6 +3,7 @@
 //!
 //! See `peers` for TLS between members, and `quoin-tls` for certificates and the handshake itself.
 
+mod auto;
 mod peers;
 
 use std::path::Path;
@@ -15,6 +16,7 @@ use quoin_tls::{
     MaybeTlsStream, SELF_SIGNED_FILE, Socket, TlsOptions, self_signed,
 };
 
+pub use auto::{effective_for_clients, effective_for_peers};
 pub use peers::{PeerTls, peers};
 
 /// The directory of the `--auto-tls` certificate, relative to the data directory, as in etcd.
@@ -60,6 +62,7 @@ impl ListenerTraffic {
 /// # Errors
 /// Returns etcd's error message if the settings are invalid.
 pub fn settings(config: &Config) -> Result<Option<TlsOptions>, String> {
+    let config = &effective_for_clients(config);
     let cipher_suites = CipherSuites::parse(&config.cipher_suites)?;
     let pair = pair(config)?;
     let has_pair = !(pair.cert_file.is_empty() && pair.key_file.is_empty());

@@ -12,7 +12,7 @@ use quoin_tls::{
     Acceptor, AlpnProtocols, CertKeyPaths, CipherSuites, Connector, TlsOptions, self_signed,
 };
 
-use super::{describe, versions};
+use super::{describe, effective_for_peers, versions};
 
 /// The directory of the `--peer-auto-tls` certificate, relative to the data directory, as in etcd.
 pub(super) const SELF_SIGNED: &str = "fixtures/peer";
@@ -30,13 +30,17 @@ pub struct PeerTls {
 /// # Errors
 /// Returns etcd's error message if the settings are invalid.
 pub fn peers(config: &Config) -> Result<PeerTls, String> {
+    let config = &effective_for_peers(config);
+    if config.peer_verify_sender && config.peer_trusted_ca_file.is_empty() {
+        return Err("--peer-verify-sender needs --peer-trusted-ca-file, and does not work with \
+                    --peer-auto-tls"
+            .to_owned());
+    }
+
     let cipher_suites = CipherSuites::parse(&config.cipher_suites)?;
     let (pair, is_self_signed) = pair(config)?;
     let has_pair = !(pair.cert_file.is_empty() && pair.key_file.is_empty());
     let client = client_pair(config, &pair)?;
-    if config.peer_verify_sender && config.peer_trusted_ca_file.is_empty() {
-        return Err("--peer-verify-sender needs --peer-trusted-ca-file".to_owned());
-    }
 
     let settings = TlsOptions {
         cert_file: pair.cert_file,
@@ -81,12 +85,6 @@ fn pair(config: &Config) -> Result<(CertKeyPaths, bool), String> {
     if !(given.cert_file.is_empty() && given.key_file.is_empty()) {
         log::warn!("ignoring peer auto TLS since certs given");
         return Ok((given, false));
-    }
-    // The peers' certificates are self-signed too, so CA verification would reject all of them.
-    if !config.peer_trusted_ca_file.is_empty() {
-        return Err("self-signed peer certificates (--peer-auto-tls) cannot be checked by \
-             --peer-trusted-ca-file"
-            .to_owned());
     }
 
     let hosts: Vec<&str> = config.listen_peer_urls.iter().map(Url::host).collect();
