@@ -590,7 +590,6 @@ fn environment_variables_select_the_endpoints() {
         compare(&lines, &env);
     }
     compare(&["get a".to_owned()], &[("ETCDCTL_ENDPOINTS", "a://b"), ("ETCDCTL_USERNAME", "u:p")]);
-    compare(&["get a".to_owned()], &[("ETCDCTL_API", "4")]);
 }
 
 #[test]

@@ -1,7 +1,7 @@
-//! Chooses between the v2 and v3 APIs when `ETCDCTL_API` is unset.
+//! Chooses between the v2 and v3 APIs.
 //!
-//! A v2-only command selects v2, and a command that exists in both APIs selects v3. `ls` selects v2
-//! if it is used with v2-only flags or environment variables.
+//! Without `ETCDCTL_API`, a v2-only command selects v2, and a command that exists in both APIs
+//! selects v3. `ls` selects v2 if it is used with v2-only flags or environment variables.
 
 use crate::v2::{V2_ONLY_COMMANDS, shared_flags};
 use quoin_cli::flags::{Argument, Flag, FlagKind};
@@ -18,8 +18,25 @@ const V2_ENV_VARS: [&str; 6] = [
     "ETCDCTL_USERNAME",
 ];
 
+/// Returns whether the command uses the v2 API, given the value of `ETCDCTL_API`.
+///
+/// The variable takes precedence over the command name: scripts written for etcd 3.3 set it for a
+/// whole session, and both APIs have a `get`. As in etcd 3.7, an unknown version selects v3.
+pub(crate) fn selects_v2(version: &str, arguments: &[Argument]) -> bool {
+    match version {
+        "" => is_v2(arguments),
+        "2" => true,
+        "3" => false,
+        unknown => {
+            let reason = "unsupported API version; using 3".to_owned();
+            globals::warn_of_invalid_variable(globals::API, unknown, reason);
+            false
+        }
+    }
+}
+
 /// Returns whether `arguments` invoke a v2-only command or request its help.
-pub(crate) fn is_v2(arguments: &[Argument]) -> bool {
+fn is_v2(arguments: &[Argument]) -> bool {
     let mut words = words(arguments);
     let is_v2_only =
         |word: &Argument| V2_ONLY_COMMANDS.iter().any(|(name, _)| name.as_bytes() == word);
@@ -66,6 +83,13 @@ mod tests {
         let words: Vec<Argument> =
             line.split_whitespace().map(|word| word.as_bytes().to_vec()).collect();
         assert_eq!(is_v2(&words), expected, "{line}");
+    }
+
+    #[test]
+    fn variable_overrides_the_command() {
+        let (set, get) = ([b"set".to_vec()], [b"get".to_vec()]);
+        assert!(selects_v2("", &set) && selects_v2("2", &get));
+        assert!(!selects_v2("3", &set) && !selects_v2("v3", &set));
     }
 
     #[test]

@@ -24,11 +24,25 @@ use crate::target::{CommandTarget, DEFAULT_ENDPOINT};
 
 const PREFIX: &str = "ETCDCTL_";
 /// The variable that selects the API version. etcd's own etcdctl honored it until 3.5.
-const API: &str = "ETCDCTL_API";
+pub(crate) const API: &str = "ETCDCTL_API";
 /// Environment variables that `watch` reads itself.
 const WATCH_VARIABLES: &[&str] = &["ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
 /// The environment variable that sets the default of `del --ask`.
 pub(crate) const ASK_VARIABLE: &str = "ETCDCTL_ASK";
+/// The flags whose variable is ignored if its value is invalid, because scripts for etcd's etcdctl
+/// run with such values. The flags that select or authenticate the cluster are not among them.
+const LENIENT_FLAGS: &[&str] = &[
+    "cluster",
+    "command-timeout",
+    "debug",
+    "dial-timeout",
+    "hex",
+    "insecure-skip-tls-verify",
+    "keepalive-time",
+    "keepalive-timeout",
+    "max-recv-bytes",
+    "max-request-bytes",
+];
 
 pub(crate) static FLAGS: &[Flag] = &[
     Flag::list("endpoints", DEFAULT_ENDPOINT, "comma-separated server endpoints"),
@@ -260,11 +274,16 @@ impl Globals {
 
     /// Creates a client without an RPC timeout, unless the user set `--command-timeout`.
     pub(crate) async fn client_without_timeout(&self) -> Result<Client, quoin_client::Error> {
+        self.without_default_timeout().client_of(self.endpoints.clone(), "client").await
+    }
+
+    /// Returns these settings without an RPC timeout, unless the user set `--command-timeout`.
+    pub(crate) fn without_default_timeout(&self) -> Self {
         let mut globals = self.clone();
         if !self.flags.is_set("command-timeout") {
             globals.options.command_timeout = None;
         }
-        globals.client_of(self.endpoints.clone(), "client").await
+        globals
     }
 
     /// Returns the settings of the second cluster. The `--dest-*` flags override `--dest-context`
@@ -372,12 +391,34 @@ fn fill_from_env(
         if value.is_empty() {
             continue;
         }
-        flags.set(flag, &value).map_err(|reason| {
+        set_from_variable(flags, flag, &value).map_err(|reason| {
             let value = quote(value.as_bytes());
             Exit::bad_arguments(format!("invalid value {value} for {name}: {reason}"))
         })?;
     }
     Ok(())
+}
+
+/// Sets `flag` to the `value` of its variable. An invalid value is an error, except for
+/// [`LENIENT_FLAGS`], which stay unset.
+pub(crate) fn set_from_variable(
+    flags: &mut FlagValues,
+    flag: &'static Flag,
+    value: &str,
+) -> Result<(), String> {
+    match flags.set(flag, value) {
+        Err(reason) if LENIENT_FLAGS.contains(&flag.name) => {
+            warn_of_invalid_variable(&variable_of(flag), value, reason);
+            Ok(())
+        }
+        outcome => outcome,
+    }
+}
+
+/// Warns that the command runs without the variable `name`.
+pub(crate) fn warn_of_invalid_variable(name: &str, value: &str, reason: String) {
+    warn!("ignoring invalid environment variable",
+        "environment-variable" => format!("{name}={value}"), "error" => reason);
 }
 
 /// Prints the flags for `--debug`. Secrets come from `given`, which lacks those of the context.
@@ -503,11 +544,37 @@ mod tests {
     }
 
     #[test]
-    fn invalid_variable_is_an_error() {
-        let exit = complete_words("", &[("ETCDCTL_COMMAND_TIMEOUT", "5")]).unwrap_err();
-        let message = "invalid value \"5\" for ETCDCTL_COMMAND_TIMEOUT: \
-                       time: missing unit in duration \"5\"";
-        assert_eq!(exit, Exit::bad_arguments(message));
+    fn invalid_variable_leaves_the_default() {
+        for (name, value, flag) in [
+            ("ETCDCTL_COMMAND_TIMEOUT", "5", "command-timeout"),
+            ("ETCDCTL_INSECURE_SKIP_TLS_VERIFY", "yes", "insecure-skip-tls-verify"),
+            ("ETCDCTL_MAX_RECV_BYTES", "1G", "max-recv-bytes"),
+        ] {
+            assert!(!complete_words("", &[(name, value)]).unwrap().is_set(flag), "{name}");
+        }
+    }
+
+    #[test]
+    fn invalid_variable_that_selects_the_cluster_is_an_error() {
+        for variable in [
+            ("ETCDCTL_ENDPOINTS", "\"a:1"),
+            ("ETCDCTL_INSECURE_DISCOVERY", "no"),
+            ("ETCDCTL_INSECURE_TRANSPORT", "no"),
+        ] {
+            let exit = complete_words("", &[variable]).unwrap_err();
+            assert!(format!("{exit:?}").contains(variable.0), "{exit:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn waiting_commands_obey_only_a_timeout_that_the_user_set() {
+        for (line, expected) in [("", None), ("--command-timeout=5s", Some(5))] {
+            let mut flags = complete_words(line, &[("ETCDCTL_CONTEXT", "none")]).unwrap();
+            let (target, _) = context::apply(&mut flags, FLAGS, &|_| None).unwrap();
+            let globals = Globals::of(flags, target, "").await.unwrap();
+            let timeout = globals.without_default_timeout().command_timeout();
+            assert_eq!(timeout, expected.map(Duration::from_secs), "{line}");
+        }
     }
 
     #[test]

@@ -25,7 +25,7 @@ mod target;
 mod txn;
 mod v2;
 
-use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
 
 use quoin_cli::exit::Exit;
@@ -47,18 +47,11 @@ pub fn main() -> ExitCode {
 }
 
 fn run(arguments: Vec<Argument>) -> Result<(), Exit> {
-    let version = std::env::var_os("ETCDCTL_API").unwrap_or_default();
-    match version.as_bytes() {
-        // `ETCDCTL_API` takes precedence over the command name: scripts written for etcd 3.3 set it
-        // for a whole session, and both APIs have a `get`.
-        b"2" => return v2::run(arguments),
-        b"" if api::is_v2(&arguments) => return v2::run(arguments),
-        b"" | b"3" => {}
-        other => {
-            let other = String::from_utf8_lossy(other);
-            return Err(Exit::line(format!("unsupported API version {other}\n")));
-        }
+    let version = std::env::var_os(globals::API).unwrap_or_default();
+    if api::selects_v2(&version.to_string_lossy(), &arguments) {
+        return v2::run(arguments);
     }
+
     match CtlInvocation::read(&command::ROOT, spelling::canonical(arguments))? {
         Some(invocation) => {
             let is_dry_run =

@@ -3,6 +3,8 @@
 //! The command revokes its lease before exiting, on success or failure, so that the next client
 //! does not wait for the TTL.
 //!
+//! As in etcd, both wait for an unreachable cluster, unless the user set `--command-timeout`.
+//!
 //! See the `quoin-client` crate for the key layout.
 
 use std::ffi::OsStr;
@@ -15,7 +17,7 @@ use quoin_cli::flags::{Argument, Flag};
 use quoin_cli::output;
 use quoin_cli::process::Intercepted;
 use quoin_cli::process::Signal::{Interrupt, Terminate};
-use quoin_client::{Client, Owned, Session};
+use quoin_client::{Client, Error, Owned, Session};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::child::{describe_exit, describe_spawn_error};
@@ -80,6 +82,17 @@ impl Signals {
             _ = self.terminate.recv() => {}
         }
     }
+
+    /// Waits for `call`, failing if a signal arrives first.
+    async fn or_cancel<T>(
+        &mut self,
+        call: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Exit> {
+        tokio::select! {
+            outcome = call => outcome.map_err(rpc_error),
+            () = self.any() => Err(Exit::failure("context canceled")),
+        }
+    }
 }
 
 pub(super) async fn lock(invocation: &CtlInvocation) -> Result<(), Exit> {
@@ -89,17 +102,20 @@ pub(super) async fn lock(invocation: &CtlInvocation) -> Result<(), Exit> {
     };
     let ttl = Some(invocation.flags.int("ttl")).filter(|ttl| *ttl > 0).unwrap_or(TTL_S);
     let globals = Globals::read(invocation).await?;
-    let client = globals.client().await?;
+    let client = globals.without_default_timeout().client().await?;
     let mut signals = Signals::new()?;
-    let mut session = Session::begin(&client, ttl).await.map_err(rpc_error)?;
-    let done = match acquire(&session, name, Bytes::new(), &mut signals).await {
+    let mut session = signals.or_cancel(Session::begin(&client, ttl)).await?;
+    let done = match signals.or_cancel(session.own(name, Bytes::new())).await {
         Err(exit) => Err(exit),
         Ok(owned) if program.is_empty() => {
             hold(&globals.printer, &owned, &mut session, &mut signals, "session expired").await
         }
         Ok(owned) => run(program, &owned).await,
     };
-    close_session(session, done).await
+
+    // A job that has succeeded must not fail because of an outage.
+    let is_job_done = done.is_ok() && !program.is_empty();
+    done.and(close_session(session, &globals, is_job_done.then_some(&mut signals)).await)
 }
 
 pub(super) async fn elect(invocation: &CtlInvocation) -> Result<(), Exit> {
@@ -119,33 +135,20 @@ pub(super) async fn elect(invocation: &CtlInvocation) -> Result<(), Exit> {
         }
     };
     let globals = Globals::read(invocation).await?;
-    let client = globals.client().await?;
+    let client = globals.without_default_timeout().client().await?;
     let mut signals = Signals::new()?;
     let Some(proposal) = proposal else {
         return listen(&client, name, &globals.printer, &mut signals).await;
     };
-    let mut session = Session::begin(&client, TTL_S).await.map_err(rpc_error)?;
-    let done = match acquire(&session, name, proposal, &mut signals).await {
+    let mut session = signals.or_cancel(Session::begin(&client, TTL_S)).await?;
+    let done = match signals.or_cancel(session.own(name, proposal)).await {
         Err(exit) => Err(exit),
         Ok(owned) => {
             let lost = "elect: session expired";
             hold(&globals.printer, &owned, &mut session, &mut signals, lost).await
         }
     };
-    close_session(session, done).await
-}
-
-/// Acquires the lock or leadership `name`, failing if a signal arrives first.
-async fn acquire(
-    session: &Session,
-    name: &[u8],
-    value: Bytes,
-    signals: &mut Signals,
-) -> Result<Owned, Exit> {
-    tokio::select! {
-        owned = session.own(name, value) => owned.map_err(rpc_error),
-        () = signals.any() => Err(Exit::failure("context canceled")),
-    }
+    done.and(close_session(session, &globals, None).await)
 }
 
 /// Prints the acquired key and holds it until a signal arrives. Fails with `lost` if the lease
@@ -185,10 +188,26 @@ async fn run(program: &[Argument], owned: &Owned) -> Result<(), Exit> {
     }
 }
 
-/// Revokes the session's lease. An error in `done` takes precedence over a revoke error.
-async fn close_session(session: Session, done: Result<(), Exit>) -> Result<(), Exit> {
-    let revoked = session.end().await;
-    done.and_then(|()| revoked.map_err(rpc_error))
+/// Revokes the session's lease. Gives up after the command timeout, even the default one, so that
+/// an interrupted command or a lost lock ends the process during an outage.
+///
+/// With `wait_until`, the default timeout starts only when a signal arrives.
+async fn close_session(
+    session: Session,
+    globals: &Globals,
+    wait_until: Option<&mut Signals>,
+) -> Result<(), Exit> {
+    let give_up = async {
+        if let Some(signals) = wait_until {
+            signals.any().await;
+        }
+        tokio::time::sleep(globals.command_timeout().unwrap_or_default()).await;
+    };
+    tokio::select! {
+        biased;
+        revoked = session.end() => revoked.map_err(rpc_error),
+        () = give_up => Err(rpc_error(Error::Deadline { unreachable: None })),
+    }
 }
 
 /// Prints each leader of an election until a signal arrives.

@@ -103,7 +103,7 @@ fn read_env_vars(globals: &mut FlagValues) -> Result<(), Exit> {
         let value = std::env::var(&name).unwrap_or_default();
         if !value.is_empty() && !globals.is_set(flag.name) {
             let invalid = |reason| Exit::with_code(FAILURE, format!("invalid {name}: {reason}\n"));
-            globals.set(flag, &value).map_err(invalid)?;
+            crate::globals::set_from_variable(globals, flag, &value).map_err(invalid)?;
         }
     }
     Ok(())
