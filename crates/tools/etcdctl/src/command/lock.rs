@@ -188,8 +188,8 @@ async fn run(program: &[Argument], owned: &Owned) -> Result<(), Exit> {
     }
 }
 
-/// Revokes the session's lease. Gives up after the command timeout, even the default one, so that
-/// an interrupted command or a lost lock ends the process during an outage.
+/// Revokes the session's lease. Fails after the command timeout, even the default one, so that
+/// an interrupted command or one that lost its lock exits during an outage.
 ///
 /// With `wait_until`, the default timeout starts only when a signal arrives.
 async fn close_session(
