@@ -99,6 +99,7 @@ mod soak;
 mod sockets;
 mod space;
 mod starts;
+mod startup_memory;
 mod status;
 mod supervised;
 mod takeover;
