@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use quoin_raft::{ConfState, Entry, HardState, Index, NodeId, SnapshotMeta, Term};
 use quoin_store::{Checkpoint, ClusterVersion, ExportError, Fatal, SnapFile, Store, View};
-use quoin_vfs::{FileSystem, Lock};
+use quoin_vfs::{FileSystem, Lock, create_locked};
 use quoin_wal::{Replay, Wal, WalError, WalMetadata};
 use thiserror::Error;
 
@@ -143,7 +143,8 @@ pub fn export(
     fs.create_dir_all(&snap).map_err(io_error("create", &snap))?;
     let database = snap.join("db");
     // Blocks a concurrent export to this target, and a member starting there before the final sync.
-    let _target_lock = fs.lock(&database).map_err(io_error("lock", &database))?;
+    let locked = create_locked(fs.as_ref(), &database);
+    let (_, _target_lock) = locked.map_err(io_error("lock", &database))?;
 
     write_database(fs.as_ref(), &database, &checkpoint)?;
     let snap_file = checkpoint.snap_file();

@@ -127,7 +127,7 @@ pub trait FileSystem: Send + Sync + fmt::Debug {
     ///
     /// # Errors
     /// Returns `WouldBlock` if this or another process already holds the lock, and `NotFound` if
-    /// the parent of `path` does not exist. A missing file is created.
+    /// `path` does not exist.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>>;
 }
 
@@ -233,9 +233,7 @@ pub fn is_full(error: &io::Error) -> bool {
 /// A lock taken by [`FileSystem::lock`] or [`File::lock`], held until it is dropped.
 pub trait Lock: Send + Sync + fmt::Debug {
     /// Returns whether `path` names the locked file or directory.
-    fn name_status(&self, _path: &Path) -> NameStatus {
-        NameStatus::Kept
-    }
+    fn name_status(&self, path: &Path) -> NameStatus;
 
     /// Returns whether `path` is the locked file's only name, so that a change affects no backup.
     fn is_only_link(&self, _path: &Path) -> bool {

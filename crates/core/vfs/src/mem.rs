@@ -407,9 +407,6 @@ impl FileSystem for MemFs {
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>> {
-        if !self.exists(path)? {
-            self.create(path)?;
-        }
         let node = self.state().find(path)?;
         MemLock::acquire(self, node)
     }

@@ -137,6 +137,7 @@ fn check_links(fs: &dyn FileSystem, dir: &Path) {
 
 fn check_locks(fs: &dyn FileSystem, dir: &Path) {
     let path = dir.join("lock");
+    assert_eq!(kind(fs.lock(&path)), io::ErrorKind::NotFound);
     let (file, lock) = create_locked(fs, &path).unwrap();
     file.write_at(b"1", 0).unwrap();
     assert_eq!(kind(fs.lock(&path)), io::ErrorKind::WouldBlock);

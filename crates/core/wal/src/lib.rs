@@ -35,6 +35,8 @@
 //! - Records survive any crash once [`Wal::sync`] has returned, and a log can be opened after any
 //!   crash. `scan.rs` explains how torn writes are distinguished from corruption.
 //! - A segment gets its final name only after its header and all earlier segments are durable.
+//! - A sync succeeds only while the last segment has a name. A deleted one is written again, and a
+//!   deleted temporary file only delays a rotation.
 //! - The last segment contains only zeros after its last record.
 //! - Checking a log leaves its entries on disk. [`LoggedEntries`] reads them in batches.
 //! - A failed sync is never retried. A write is retried only if the disk was full.

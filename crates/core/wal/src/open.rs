@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quoin_raft::{Index, SnapshotMeta};
-use quoin_vfs::{FileSystem, Lock, OpenMode};
+use quoin_vfs::{FileSystem, Lock, NameStatus, OpenMode};
 
 use crate::error::{IoContext, WalError};
 use crate::mark::{MarkFile, SyncedMark};
@@ -34,12 +34,10 @@ impl Wal {
     /// # Errors
     /// Returns [`WalError::Locked`] if the log is in use, or an I/O error.
     pub fn lock(fs: &dyn FileSystem, dir: &Path) -> Result<Option<Arc<dyn Lock>>, WalError> {
-        // Locking a missing path would create a file there, which would block creating the
-        // directory.
         if !Self::exists(fs, dir)? {
             return Ok(None);
         }
-        Ok(Some(Arc::new(LogLock { _dir: lock_dir(fs, dir)?, _tail: lock_tail(fs, dir)? })))
+        Ok(Some(Arc::new(LogLock { dir: lock_dir(fs, dir)?, _tail: lock_tail(fs, dir)? })))
     }
 
     /// Durably removes the synced mark, so that a log that stops before it opens. The log must not
@@ -312,11 +310,15 @@ fn ensure_exists(
 /// Holds the directory and tail segment locks of a log that is not open.
 #[derive(Debug)]
 struct LogLock {
-    _dir: Arc<dyn Lock>,
+    dir: Arc<dyn Lock>,
     _tail: Box<dyn Lock>,
 }
 
-impl Lock for LogLock {}
+impl Lock for LogLock {
+    fn name_status(&self, path: &Path) -> NameStatus {
+        self.dir.name_status(path)
+    }
+}
 
 /// Locks the directory against other quoin processes on this machine, even if it has no segment.
 pub(crate) fn lock_dir(fs: &dyn FileSystem, dir: &Path) -> Result<Arc<dyn Lock>, WalError> {

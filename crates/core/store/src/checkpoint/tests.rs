@@ -478,3 +478,11 @@ fn checkpoint_survives_the_deletion_of_its_temporary_file() {
     assert_eq!(deleted, 1);
     check_loaded(&load_newest(&fs.crash(CrashMode::KeepSynced)).unwrap().unwrap(), &store);
 }
+
+/// A file in its place would keep the operator from moving the directory back.
+#[test]
+fn checkpoint_creates_no_file_in_place_of_a_missing_directory() {
+    let fs = MemFs::new();
+    write(&fs, &mut full_store()).unwrap_err();
+    assert!(!fs.exists(Path::new(DIR)).unwrap());
+}

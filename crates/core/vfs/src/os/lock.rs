@@ -6,7 +6,7 @@
 
 use std::fs;
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
 use super::name_status;
@@ -18,12 +18,10 @@ pub(super) struct OsLock(fs::File);
 
 impl OsLock {
     pub(super) fn acquire(path: &Path) -> io::Result<Self> {
-        let mut options = fs::OpenOptions::new();
-        options.read(true).write(true).create(true).truncate(false).mode(super::FILE_MODE);
-        let lock = match options.open(path) {
+        let lock = match fs::OpenOptions::new().read(true).write(true).open(path) {
             Ok(file) => Self::of(file)?,
             // Directories cannot be opened for writing, and tools also run on read-only mounts.
-            Err(error) if is_not_writable(&error) && path.exists() => {
+            Err(error) if is_not_writable(&error) => {
                 let file = fs::File::open(path)?;
                 match file.try_lock() {
                     Err(fs::TryLockError::WouldBlock) => return Err(ErrorKind::WouldBlock.into()),

@@ -36,7 +36,7 @@ use quoin_datadir::DataDir;
 use quoin_gocompat::quote;
 use quoin_log::capnslog_line;
 use quoin_store::SnapFile;
-use quoin_vfs::FileSystem;
+use quoin_vfs::{FileSystem, create_locked};
 use quoin_wal::{Wal, WalError, WalOptions};
 
 use super::{backup_keys, backup_listing};
@@ -130,7 +130,8 @@ impl DataDirCopy {
         let contents = CopyContents::read(fs, &self.source, self)?;
         create_dir_durably(fs.as_ref(), &self.snap)?;
         let database = self.snap.join("db");
-        let _lock = fs.lock(&database).map_err(|error| failed("lock", &database, &error))?;
+        let locked = create_locked(fs.as_ref(), &database);
+        let (_, _lock) = locked.map_err(|error| failed("lock", &database, &error))?;
         if let Some(snap) = &contents.snap {
             let path = self.snap.join(SnapFile::name(snap.index, snap.term));
             write_file(fs.as_ref(), &path, [Ok(snap.encode())])?;
