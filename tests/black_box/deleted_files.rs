@@ -1,0 +1,63 @@
+//! Deletes files of a running member. It must keep every write that it acknowledges.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use quoin_api::etcdserverpb::PutRequest;
+use quoin_tests::cluster::Cluster;
+use quoin_tests::ctl::Etcdctl;
+use quoin_tests::{load, programs, rpc, wait};
+
+const MEGABYTE: usize = 1_000_000;
+const SEGMENT_MEGABYTES: usize = 64;
+/// A member prepares the next segment once a quarter of the current one is used.
+const MEGABYTES_BEFORE_SPARE: usize = 18;
+
+fn fill(url: &str, count: usize, value_bytes: usize) {
+    let value = vec![1; value_bytes].into();
+    let put = PutRequest { key: "filler".into(), value, ..PutRequest::default() };
+    load::runtime().block_on(async {
+        let mut kv = rpc::kv(rpc::channel(url, wait::DEADLINE));
+        for _ in 0..count {
+            kv.put(put.clone()).await.expect("a put");
+        }
+    });
+}
+
+fn last_segment(wal: &Path) -> PathBuf {
+    let entries = fs::read_dir(wal).expect("the member has a log");
+    let paths = entries.map(|entry| entry.expect("an entry can be read").path());
+    let segments = paths.filter(|path| path.extension().is_some_and(|it| it == "wal"));
+    segments.max().expect("the log has a segment")
+}
+
+/// A cleanup deletes the preallocated segment before a rotation, and later the last segment.
+#[test]
+fn writes_survive_the_deletion_of_open_log_files() {
+    let mut cluster = Cluster::start(&programs::subject_etcd(), 1, "deleted-files");
+    let urls = cluster.endpoints();
+    let ctl = Etcdctl::new(&programs::subject_etcdctl(), &urls);
+    let wal = cluster.members[0].data_dir.join("member/wal");
+    let first = last_segment(&wal);
+
+    fill(&urls[0], MEGABYTES_BEFORE_SPARE, MEGABYTE);
+    let spare = wal.join("spare.tmp");
+    wait::until("the next segment is preallocated", || {
+        // Only small writes need preallocation.
+        fill(&urls[0], 20, 1);
+        fs::metadata(&spare).is_ok_and(|it| it.len() >= (SEGMENT_MEGABYTES * MEGABYTE) as u64)
+    });
+    fs::remove_file(&spare).expect("the spare is deleted");
+    fill(&urls[0], SEGMENT_MEGABYTES - MEGABYTES_BEFORE_SPARE + 2, MEGABYTE);
+    ctl.ok(&["put", "key/spare", "1"]);
+
+    let last = last_segment(&wal);
+    assert_ne!(last, first, "the log has rotated");
+    fs::remove_file(&last).expect("the last segment is deleted");
+    ctl.ok(&["put", "key/tail", "2"]);
+
+    cluster.kill(0);
+    cluster.spawn(0);
+    cluster.wait_ready(0, wait::DEADLINE).unwrap_or_else(|text| panic!("{text}"));
+    assert_eq!(ctl.ok(&["get", "key/", "--prefix"]), "key/spare\n1\nkey/tail\n2\n");
+}
