@@ -320,7 +320,7 @@ fn root_changes_the_log_level_at_runtime() {
     runtime().block_on(async {
         let mut script = Script::new(&url);
         script
-            .run_all(&["- user-addroot x", "- grant-role root root", "- enable", "- login root x"])
+            .run_all(&["- user-add root x", "- grant-role root root", "- enable", "- login root x"])
             .await;
         let token = script.token("root").expect("root has logged in").to_owned();
         assert_eq!([set("", "DEBUG"), set(&token, "loud")], ["403", "400"]);

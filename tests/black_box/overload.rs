@@ -457,7 +457,7 @@ fn puts_do_not_wait_for_password_hashing() {
 
 async fn enable_auth(url: &str) {
     let mut script = Script::new(url);
-    script.run_all(&["- user-addroot secret", "- grant-role root root", "- enable"]).await;
+    script.run_all(&["- user-add root secret", "- grant-role root root", "- enable"]).await;
 }
 
 #[test]

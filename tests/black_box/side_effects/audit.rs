@@ -120,7 +120,7 @@ fn calls_on_a_lagging_follower_record_their_user() {
         let follower = (leader + 1) % 3;
         let [mut at_leader, mut reader, mut admin] =
             [leader, follower, follower].map(|position| Script::new(&urls[position]));
-        reader.run_all(&["- user-addroot x", "- grant-role root root", "- enable"]).await;
+        reader.run_all(&["- user-add root x", "- grant-role root root", "- enable"]).await;
         // A member applies only entries that it has synced, so a hung disk makes it lag.
         let disk = HungDisk::under(cluster.server(follower).pid(), PATIENCE);
         at_leader.run("- login root x").await;
