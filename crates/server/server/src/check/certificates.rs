@@ -101,14 +101,12 @@ fn check_ca(flag: &str, file: &str, report: &mut Report) {
 /// Returns a configuration in which auto TLS writes nothing. The loaders then validate the other
 /// settings before they fail to open [`GENERATED`].
 fn without_generation(config: &Config) -> Config {
-    let mut config = config.clone();
+    let mut config = tls::effective_for_peers(&tls::effective_for_clients(config));
     if config.auto_tls && config.cert_file.is_empty() && config.key_file.is_empty() {
         config.auto_tls = false;
         (config.cert_file, config.key_file) = (GENERATED.to_owned(), GENERATED.to_owned());
     }
-    // With a CA file, peer auto TLS fails before it writes.
-    let others = [&config.peer_cert_file, &config.peer_key_file, &config.peer_trusted_ca_file];
-    if config.peer_auto_tls && others.iter().all(|file| file.is_empty()) {
+    if config.peer_auto_tls && config.peer_cert_file.is_empty() && config.peer_key_file.is_empty() {
         config.peer_auto_tls = false;
         (config.peer_cert_file, config.peer_key_file) =
             (GENERATED.to_owned(), GENERATED.to_owned());
