@@ -277,10 +277,11 @@ impl Globals {
         self.without_default_timeout().client_of(self.endpoints.clone(), "client").await
     }
 
-    /// Returns these settings without an RPC timeout, unless the user set `--command-timeout`.
+    /// Returns these settings without an RPC timeout, unless the user set one above zero.
     pub(crate) fn without_default_timeout(&self) -> Self {
         let mut globals = self.clone();
-        if !self.flags.is_set("command-timeout") {
+        let is_zero = self.options.command_timeout == Some(Duration::ZERO);
+        if is_zero || !self.flags.is_set("command-timeout") {
             globals.options.command_timeout = None;
         }
         globals
@@ -568,7 +569,8 @@ mod tests {
 
     #[tokio::test]
     async fn waiting_commands_obey_only_a_timeout_that_the_user_set() {
-        for (line, expected) in [("", None), ("--command-timeout=5s", Some(5))] {
+        let cases = [("", None), ("--command-timeout=5s", Some(5)), ("--command-timeout=0", None)];
+        for (line, expected) in cases {
             let mut flags = complete_words(line, &[("ETCDCTL_CONTEXT", "none")]).unwrap();
             let (target, _) = context::apply(&mut flags, FLAGS, &|_| None).unwrap();
             let globals = Globals::of(flags, target, "").await.unwrap();
