@@ -247,7 +247,7 @@ fn corrupt_snap_file_is_skipped() {
     bytes[100] ^= 1;
     write(&fs, &path, &bytes);
     backup(&fs, "--data-dir d --backup-dir b").unwrap();
-    assert_eq!(kinds(&log_of(&fs, None).entries), translated(false));
+    assert_eq!(kinds(&fs, &log_of(&fs, None)), translated(false));
 }
 
 /// Builds the data directory of a single-member quoin cluster, whose whole log counts as committed.
