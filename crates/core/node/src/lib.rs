@@ -21,7 +21,7 @@
 //! - [`log_work`]: WAL writes, and the messages that must wait for their sync.
 //! - [`founding`]: whether a blank node founds a cluster, joins one or is rebuilt.
 //! - [`recover`]: building a node from a data directory.
-//! - `replay`: applying a long log at startup.
+//! - `replay`, `older_entries`: applying a long log at startup.
 //! - [`request_id`], [`wire`]: request IDs, and the raftpb encoding of messages.
 
 #![warn(clippy::wildcard_enum_match_arm)]
@@ -43,6 +43,7 @@ mod lessor;
 pub mod log_work;
 mod members;
 mod node;
+mod older_entries;
 mod options;
 mod reads;
 mod received_snapshots;

@@ -16,17 +16,11 @@ use quoin_vfs::FileSystem;
 use quoin_wal::LoggedEntries;
 
 use crate::node::Node;
+use crate::older_entries::OlderEntries;
 use crate::{ClientWaiters, NodeFatal, Turn};
 
 /// Maximum bytes of committed entries that Raft starts with.
 pub const RESTORED_BYTES_MAX: usize = 8 << 20;
-
-/// The committed entries between the store and the start of Raft's log.
-#[derive(Debug)]
-pub(crate) struct OlderEntries {
-    fs: Arc<dyn FileSystem>,
-    entries: LoggedEntries,
-}
 
 impl<C: ClientWaiters> Node<C> {
     /// Returns true while the node applies entries straight from the WAL.
@@ -44,15 +38,15 @@ impl<C: ClientWaiters> Node<C> {
         assert_eq!(reached, self.raft.last_compacted().index, "the entries close the gap");
 
         if !entries.is_empty() {
-            self.older_entries = Some(OlderEntries { fs: Arc::clone(fs), entries });
+            self.older_entries = Some(OlderEntries::new(Arc::clone(fs), entries));
         }
     }
 
     /// Reads the next batch of entries from the WAL, and applies it.
     pub(crate) fn replay_turn(&mut self, turn: &mut Turn<C>) {
         turn.idle = false;
-        let OlderEntries { fs, entries } = self.older_entries.as_mut().expect("entries remain");
-        let batch = match entries.take_batch(fs.as_ref()) {
+        let entries = self.older_entries.as_mut().expect("entries remain");
+        let batch = match entries.take_batch() {
             Ok(batch) => batch,
             Err(error) => {
                 turn.fatal = Some(NodeFatal::Apply(error.to_string()));
