@@ -48,9 +48,7 @@
 //! This crate starts no threads. The caller runs [`SpareJob`] and [`ReleasedSegments`] in the
 //! background.
 
-use std::path::PathBuf;
-
-use quoin_raft::{HardState, NodeId, SnapshotMeta};
+use quoin_raft::NodeId;
 
 mod corrupt_log;
 mod create;
@@ -85,6 +83,7 @@ pub use error::WalError;
 pub use logged::LoggedEntries;
 pub use open::{LogReader, read, snapshots};
 pub use position::{DurablePosition, Passage, WalPosition, continues, synced_position};
+pub use replay::{Repair, Replay};
 pub use salvage::{SalvagedLog, salvage};
 pub use sealed::{sealed_segments, visit_payloads};
 pub use span::EntrySpan;
@@ -116,30 +115,4 @@ impl Default for WalOptions {
     fn default() -> Self {
         Self { segment_bytes: 64_000_000, fill_bytes: 1024 * 1024 }
     }
-}
-
-/// The Raft state recovered by reading a log.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Replay {
-    /// The member and cluster that own the log.
-    pub metadata: WalMetadata,
-    /// The last hard state. Its commit index is at least the index of the starting snapshot.
-    pub hard_state: HardState,
-    /// The contiguous entries after the starting snapshot.
-    pub entries: LoggedEntries,
-    /// The committed snapshots recorded in the segments that were read, oldest first.
-    pub snapshots: Vec<SnapshotMeta>,
-    /// The torn tail that a crash left, if any.
-    pub repaired: Option<Repair>,
-}
-
-/// Describes a torn tail that was removed from the end of a log.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Repair {
-    /// Path of the affected segment.
-    pub file: PathBuf,
-    /// Offset of the new end of the log.
-    pub offset: u64,
-    /// Number of bytes from `offset` through the last nonzero byte.
-    pub dropped_bytes: u64,
 }

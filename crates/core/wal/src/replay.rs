@@ -8,13 +8,41 @@
 //! log. Such a record takes effect only once it is committed, because a crash may have interrupted
 //! the install.
 
+use std::path::PathBuf;
+
 use quoin_raft::{HardState, Index, SnapshotMeta, Term};
 
+use crate::WalMetadata;
 use crate::entry::EntryRef;
 use crate::error::WalError;
 use crate::logged::LoggedEntries;
 use crate::record::{self, RecordLocation, WalRecord, WalRecordKind};
-use crate::{Replay, WalMetadata};
+
+/// The Raft state recovered by reading a log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Replay {
+    /// The member and cluster that own the log.
+    pub metadata: WalMetadata,
+    /// The last hard state. Its commit index is at least the index of the starting snapshot.
+    pub hard_state: HardState,
+    /// The contiguous entries after the starting snapshot.
+    pub entries: LoggedEntries,
+    /// The committed snapshots recorded in the segments that were read, oldest first.
+    pub snapshots: Vec<SnapshotMeta>,
+    /// The torn tail that a crash left, if any.
+    pub repaired: Option<Repair>,
+}
+
+/// Describes a torn tail that was removed from the end of a log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Repair {
+    /// Path of the affected segment.
+    pub file: PathBuf,
+    /// Offset of the new end of the log.
+    pub offset: u64,
+    /// Number of bytes from `offset` through the last nonzero byte.
+    pub dropped_bytes: u64,
+}
 
 /// Accumulates the hard state, the snapshots and the locations of entries while a log is scanned.
 pub(crate) struct Replayer {
