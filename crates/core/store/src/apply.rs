@@ -166,11 +166,6 @@ impl Store {
         }
     }
 
-    /// Returns whether [`Self::apply_to_cluster`] would act on the entry or fail to interpret it.
-    pub(crate) fn affects_cluster(entry: &Bytes) -> bool {
-        !matches!(read_cluster_request(entry), Ok(None))
-    }
-
     /// Returns whether etcd of the given version can apply the entry and remain in the cluster
     /// afterward.
     #[must_use]

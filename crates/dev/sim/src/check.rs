@@ -54,6 +54,11 @@ pub(crate) fn catch_violation(run: impl FnOnce() -> CheckResult) -> Option<Viola
     Some(format!("panic: {text}").into())
 }
 
+/// Converts an unexpected error from the code under test into a violation.
+pub(crate) fn unexpected(error: impl ToString) -> Violation {
+    error.to_string().into()
+}
+
 /// Returns a violation with the message from `message` unless `condition` is true.
 pub(crate) fn ensure(condition: bool, message: impl FnOnce() -> String) -> CheckResult {
     if condition { Ok(()) } else { Err(message().into()) }

@@ -44,7 +44,7 @@ use quoin_node::Node;
 use quoin_raft::NodeId;
 use quoin_store::View;
 
-use crate::check::{CheckResult, Violation, catch_violation};
+use crate::check::{CheckResult, catch_violation};
 use crate::coverage::Coverage;
 use crate::kind::RunKind;
 use crate::member::Requests;
@@ -198,9 +198,4 @@ impl OperatorRun {
     fn view(&self, id: NodeId) -> View {
         self.node(id).expect("callers name running members").store().view()
     }
-}
-
-/// Converts an unexpected error from the code under test into a violation.
-fn unexpected(error: impl ToString) -> Violation {
-    error.to_string().into()
 }

@@ -28,15 +28,6 @@ impl ClusterReplay {
         self.cluster.v2().is_used()
     }
 
-    /// Returns whether `entry` must be passed to [`Self::apply`]: it affects the membership or the
-    /// v2 store, or cannot be decoded.
-    pub fn is_relevant(entry: EntryData<'_>) -> bool {
-        match entry {
-            EntryData::Normal(entry) => !entry.is_empty() && Store::affects_cluster(entry),
-            EntryData::ConfChange(_) => true,
-        }
-    }
-
     /// Applies the effects of `entry` on the membership and the v2 store.
     pub fn apply(&mut self, index: u64, entry: EntryData<'_>) -> Result<(), Fatal> {
         match entry {

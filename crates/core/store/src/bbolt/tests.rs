@@ -555,7 +555,6 @@ fn replay_preserves_v2_keys() {
         ..Default::default()
     };
     let entry = Bytes::from(request.encode_to_vec());
-    assert!(ClusterReplay::is_relevant(EntryData::Normal(&entry)));
     replay.apply(6, EntryData::Normal(&entry)).unwrap();
     let view = replay.finish().v2().view();
     let keys: Vec<Bytes> =

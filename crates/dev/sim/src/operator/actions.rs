@@ -3,27 +3,23 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use quoin_datadir::etcd_db;
 use quoin_datadir::export::export;
-use quoin_datadir::restored::{write_log, write_store};
 use quoin_raft::{Index, NodeId};
 use quoin_store::{DEFAULT_MAX_LEARNERS, Member, MemberChange};
-use quoin_vfs::{FileSystem, MemFs};
+use quoin_vfs::FileSystem;
 use quoin_wal::WalMetadata;
 
 use super::files::DirectoryImage;
-use super::histories::{restored, snapshot_of};
-use super::machine::{OperatorMachine, StoppedMember, learner, member};
-use super::{ClusterBackup, OperatorRun, unexpected};
-use crate::check::{CheckResult, Violation, ensure};
+use super::histories::snapshot_of;
+use super::machine::{CLUSTER, OperatorMachine, StoppedMember, learner, member, restored_member};
+use super::{ClusterBackup, OperatorRun};
+use crate::check::{CheckResult, ensure, unexpected};
 use crate::coverage::Mark;
 use crate::member::{SimInput, SimWaiter};
-use crate::simulation::{DATA_ROOT, data_dir};
+use crate::simulation::data_dir;
 use crate::workload::ClientRequest;
 
 const MEMBERS_MAX: usize = 5;
-/// The initial cluster ID. A restore with the same token and members produces the same ID.
-pub(super) const CLUSTER: u64 = 0xc1;
 const EXPORT_ROOT: &str = "/export";
 
 impl OperatorRun {
@@ -260,23 +256,4 @@ impl OperatorRun {
     fn start_all(&mut self) -> CheckResult {
         self.ids().into_iter().try_for_each(|id| self.start(id))
     }
-}
-
-/// Returns a member that is restored from `snapshot`, and has not run yet.
-pub(super) fn restored_member(
-    snapshot: &[u8],
-    metadata: WalMetadata,
-    members: &[Member],
-) -> Result<StoppedMember, Violation> {
-    let disk = MemFs::new();
-    let fs: Arc<dyn FileSystem> = Arc::new(disk.clone());
-    let mut store = restored(snapshot, members)?;
-    let _lock = etcd_db::lock_new(&disk, &data_dir()).map_err(unexpected)?;
-    write_store(&disk, &data_dir(), &mut store).map_err(unexpected)?;
-    etcd_db::write_new(&disk, &data_dir(), &store.view(), 0).map_err(unexpected)?;
-    let options = quoin_wal::WalOptions { fill_bytes: 4096, ..quoin_wal::WalOptions::default() };
-    write_log(&fs, &data_dir(), &options, metadata, members).map_err(unexpected)?;
-
-    let files = DirectoryImage::read(&disk, DATA_ROOT);
-    Ok(StoppedMember { files, ..StoppedMember::new(metadata, members.to_vec()) })
 }

@@ -10,9 +10,9 @@ use quoin_raft::NodeId;
 use quoin_store::View;
 use quoin_vfs::{FileSystem as _, MemFs, OpenMode};
 
+use super::OperatorRun;
 use super::files::DirectoryImage;
-use super::{OperatorRun, unexpected};
-use crate::check::{CheckResult, Violation, ensure};
+use crate::check::{CheckResult, Violation, ensure, unexpected};
 use crate::coverage::Mark;
 use crate::member::SimInput;
 use crate::sabotage::Sabotage;

@@ -14,11 +14,11 @@ use quoin_store::{
     WriteOptions,
 };
 
+use super::OperatorRun;
 use super::cluster::diverged;
 use super::machine::{OperatorProcess, Promises};
 use super::network::{CatchUp, Packet};
-use super::{OperatorRun, unexpected};
-use crate::check::{CheckResult, Violation, ensure};
+use crate::check::{CheckResult, Violation, ensure, unexpected};
 use crate::coverage::Mark;
 use crate::member::{Requests, SimInput};
 use crate::sabotage::Sabotage;

@@ -7,17 +7,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quoin_raft::{Entry, EntryKind, HardState, Index, NodeId, Term};
-use quoin_store::{ClusterReplay, EntryData};
 use quoin_vfs::{FileSystem, MemFs};
 use quoin_wal::Wal;
 
+use super::OperatorRun;
 use super::files::{DirectoryImage, belongs_to_etcd, is_wal_segment};
 use super::histories::database_of;
 use super::machine::Promises;
-use super::{OperatorRun, unexpected};
-use crate::check::{CheckResult, Violation};
+use crate::check::{CheckResult, Violation, unexpected};
 use crate::coverage::Mark;
 use crate::simulation::{DATA_ROOT, data_dir};
+use crate::workload::LoggedRequest;
 
 impl OperatorRun {
     /// Commits writes on all members in a new term. Returns false, and changes nothing, if etcd
@@ -33,8 +33,13 @@ impl OperatorRun {
             let mut data = if offset == 1 { Bytes::new() } else { self.next_write() };
             // Skip the first v2 write, which etcd applies differently from quoin at the simulated
             // cluster version.
-            let is_v2 = ClusterReplay::is_relevant(EntryData::Normal(&data));
-            if is_v2 && !self.histories.latest().v2().is_used() {
+            let affects_cluster = match LoggedRequest::read(&data)? {
+                LoggedRequest::V2(_) => true,
+                LoggedRequest::V3(request) => {
+                    request.cluster_version_set.is_some() || request.downgrade_info_set.is_some()
+                }
+            };
+            if affects_cluster && !self.histories.latest().v2().is_used() {
                 data = Bytes::new();
             }
             let entry = Entry { kind: EntryKind::Normal, term, index: last + offset, data };

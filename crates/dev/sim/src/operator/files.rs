@@ -11,8 +11,7 @@ use bytes::Bytes;
 use quoin_datadir::Marker;
 use quoin_vfs::{CrashMode, FileSystem, MemFs, OpenMode};
 
-use super::unexpected;
-use crate::check::CheckResult;
+use crate::check::{CheckResult, unexpected};
 use crate::rng::Rng;
 use crate::simulation::{DATA_ROOT, data_dir};
 use crate::store_files::{KEY_FILE, VALUE_FILE, has_prefix};

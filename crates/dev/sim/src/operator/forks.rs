@@ -23,10 +23,9 @@ use quoin_store::Member;
 use quoin_wal::WalMetadata;
 
 use super::OperatorRun;
-use super::actions::{CLUSTER, restored_member};
 use super::files::is_wal_segment;
 use super::histories::snapshot_of;
-use super::machine::{OperatorMachine, StoppedMember, member};
+use super::machine::{CLUSTER, OperatorMachine, StoppedMember, member, restored_member};
 use super::network::CatchUp;
 use crate::check::{CheckResult, ensure};
 use crate::sabotage::Sabotage;

@@ -14,8 +14,7 @@ use quoin_raft::{Entry, Index};
 use quoin_store::{DbExport, DbImport, Member, Store, View};
 use quoin_vfs::{FileSystem, MemFs};
 
-use super::unexpected;
-use crate::check::{CheckResult, Violation, ensure};
+use crate::check::{CheckResult, Violation, ensure, unexpected};
 use crate::workload::Workload;
 
 #[derive(Debug)]

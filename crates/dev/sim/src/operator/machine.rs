@@ -1,20 +1,27 @@
 //! One machine of an operator run: its flags, its files and its process.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use quoin_datadir::Marker;
-use quoin_datadir::etcd_db::EtcdDb;
+use quoin_datadir::etcd_db::{self, EtcdDb};
+use quoin_datadir::restored::{write_log, write_store};
 use quoin_node::{Node, NodeOptions};
 use quoin_raft::{Entry, Index, NodeId, Raft, Term};
 use quoin_store::Member;
-use quoin_vfs::MemFs;
+use quoin_vfs::{FileSystem, MemFs};
 use quoin_wal::{Wal, WalMetadata};
 
 use super::files::DirectoryImage;
+use super::histories::restored;
+use crate::check::{Violation, unexpected};
 use crate::member::{Requests, SimInput};
 use crate::rng::Rng;
 use crate::simulation::{DATA_ROOT, data_dir};
+
+/// The initial cluster ID. A restore with the same token and members produces the same ID.
+pub(super) const CLUSTER: u64 = 0xc1;
 
 #[derive(Debug, Default)]
 pub(super) struct OperatorMachine {
@@ -155,4 +162,23 @@ pub(super) fn learner(id: u64) -> Member {
 pub(super) fn member(id: u64) -> Member {
     let peer_urls = vec![format!("http://10.0.0.{id}:2380")];
     Member { id, peer_urls, name: format!("member-{id}"), ..Member::default() }
+}
+
+/// Returns a member that is restored from `snapshot`, and has not run yet.
+pub(super) fn restored_member(
+    snapshot: &[u8],
+    metadata: WalMetadata,
+    members: &[Member],
+) -> Result<StoppedMember, Violation> {
+    let disk = MemFs::new();
+    let fs: Arc<dyn FileSystem> = Arc::new(disk.clone());
+    let mut store = restored(snapshot, members)?;
+    let _lock = etcd_db::lock_new(&disk, &data_dir()).map_err(unexpected)?;
+    write_store(&disk, &data_dir(), &mut store).map_err(unexpected)?;
+    etcd_db::write_new(&disk, &data_dir(), &store.view(), 0).map_err(unexpected)?;
+    let options = quoin_wal::WalOptions { fill_bytes: 4096, ..quoin_wal::WalOptions::default() };
+    write_log(&fs, &data_dir(), &options, metadata, members).map_err(unexpected)?;
+
+    let files = DirectoryImage::read(&disk, DATA_ROOT);
+    Ok(StoppedMember { files, ..StoppedMember::new(metadata, members.to_vec()) })
 }

@@ -11,8 +11,8 @@ use quoin_node::wire;
 use quoin_raft::{Body, Message, NodeId, RaftSnapshot};
 use quoin_store::{Store, TransferReceiver};
 
-use super::{OperatorRun, unexpected};
-use crate::check::{CheckResult, Violation};
+use super::OperatorRun;
+use crate::check::{CheckResult, Violation, unexpected};
 use crate::coverage::Mark;
 use crate::event::SentForm;
 use crate::member::SimInput;

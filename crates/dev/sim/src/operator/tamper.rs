@@ -10,11 +10,11 @@ use quoin_datadir::{Marker, RecoverError};
 use quoin_raft::NodeId;
 use quoin_vfs::FileSystem as _;
 
+use super::OperatorRun;
 use super::files::{DirectoryImage, EditKind};
 use super::machine::StoppedMember;
 use super::undetectable::{DirectoryEdit, holds_data};
-use super::{OperatorRun, unexpected};
-use crate::check::{CheckResult, Violation, ensure};
+use crate::check::{CheckResult, Violation, ensure, unexpected};
 use crate::coverage::Mark;
 use crate::simulation::{DATA_ROOT, data_dir};
 use crate::store_files::{KEY_FILE, VALUE_FILE, has_prefix};
