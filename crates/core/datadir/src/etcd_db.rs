@@ -35,7 +35,7 @@ pub use policy::{
 };
 pub use quoin_bbolt::{Origin, Stamp};
 pub use refresh::RefreshProgress;
-pub use snap_files::{guard_version, write_snap_file};
+pub use snap_files::{add_snap_file, guard_version, write_snap_file};
 
 /// Name prefix of temporary files. etcd also removes files with this prefix.
 const TEMP_PREFIX: &str = "db.tmp";

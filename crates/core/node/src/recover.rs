@@ -93,7 +93,7 @@ pub fn recover_with<C: ClientWaiters>(
     if node.checkpoints.has_unlogged() {
         // The file must precede the checkpoint's WAL record. quoin does not need it, so an error
         // must not block startup. The server retries and reports it.
-        etcd_db::write_snap_file(fs.as_ref(), dir, &node.store().view()).ok();
+        etcd_db::add_snap_file(fs.as_ref(), dir, &node.store().view()).ok();
     }
 
     if rebuild.is_some() && !node.raft().is_refilling() {

@@ -662,7 +662,7 @@ impl Environment for ConsensusThread {
             }
             NodeEvent::Checkpoint(meta, checkpoint) if self.node.is_reading_log() => {
                 // The replay would outrun a background job, and no request needs the disk yet.
-                let written = self.jobs.write_checkpoint(checkpoint, &mut |_| ());
+                let written = self.jobs.checkpoint_replay(checkpoint);
                 self.node.checkpointed(written.map(|written| (meta, written)));
             }
             NodeEvent::Checkpoint(meta, checkpoint) => {

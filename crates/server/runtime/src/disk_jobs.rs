@@ -96,7 +96,13 @@ impl DiskJobs {
             yield_to_requests();
             let mut pace =
                 BackgroundThrottle::new(Arc::clone(&jobs.member.metrics), backlog_factor);
-            let written = jobs.write_checkpoint(checkpoint, &mut |bytes| pace.wrote(bytes));
+            let written = jobs.write_checkpoint(&checkpoint, &mut |bytes| pace.wrote(bytes));
+            if written.is_some() {
+                write_snap_file(jobs.fs.as_ref(), jobs.dir(), checkpoint.view());
+            }
+
+            // Free the view's records on this thread, before the node releases its own references.
+            drop(checkpoint);
             jobs.report(Input::Checkpointed(written.map(|written| Box::new((meta, written)))));
         });
         if let Err(error) = spawned {
@@ -104,18 +110,27 @@ impl DiskJobs {
         }
     }
 
-    /// Writes a checkpoint on the calling thread. Logs a failure and returns `None`. The log
+    /// Writes a checkpoint of the startup replay on the calling thread. The WAL does not record it
+    /// yet, so the older `.snap` files must stay.
+    pub(crate) fn checkpoint_replay(&self, checkpoint: Checkpoint) -> Option<WrittenCheckpoint> {
+        let written = self.write_checkpoint(&checkpoint, &mut |_| ())?;
+        etcd_db::add_snap_file(self.fs.as_ref(), self.dir(), checkpoint.view())
+            .unwrap_or_else(warn_snap_failed);
+        Some(written)
+    }
+
+    /// Writes a checkpoint without its `.snap` file. Logs a failure and returns `None`. The log
     /// messages are etcd's, which call it a snapshot.
-    pub(crate) fn write_checkpoint(
+    fn write_checkpoint(
         &self,
-        checkpoint: Checkpoint,
+        checkpoint: &Checkpoint,
         pace: &mut dyn FnMut(usize),
     ) -> Option<WrittenCheckpoint> {
         let fs = self.fs.as_ref();
         let dir = self.dir();
         let options = self.budget.checkpoint_options(WriteOptions::default().segment_bytes);
         let position = self.log_position.get();
-        let written = write_checkpoint(fs, dir, &checkpoint, position, &options, pace);
+        let written = write_checkpoint(fs, dir, checkpoint, position, &options, pace);
 
         let metrics = &self.member.metrics.disk;
         if written.is_err() {
@@ -138,7 +153,6 @@ impl DiskJobs {
         let metadata =
             WalMetadata { node: NodeId(self.member.id), cluster: self.member.cluster_id };
         rebuild::save_member_list(fs, dir, metadata, members).ok();
-        write_snap_file(fs, dir, checkpoint.view());
         Some(written)
     }
 
@@ -187,7 +201,9 @@ impl DiskJobs {
 /// Writes the `.snap` file that etcd before 3.7 expects for each snapshot record. Must be called
 /// before the record is written to the WAL. quoin does not need the file.
 pub(crate) fn write_snap_file(fs: &dyn FileSystem, dir: &DataDir, view: &View) {
-    if let Err(error) = etcd_db::write_snap_file(fs, dir, view) {
-        log::warn!("failed to update member/snap", "error" => error.to_string());
-    }
+    etcd_db::write_snap_file(fs, dir, view).unwrap_or_else(warn_snap_failed);
+}
+
+fn warn_snap_failed(error: etcd_db::EtcdDbError) {
+    log::warn!("failed to update member/snap", "error" => error.to_string());
 }

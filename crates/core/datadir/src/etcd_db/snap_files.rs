@@ -15,6 +15,21 @@ const SNAP_FILES_MAX: usize = 5;
 /// The first etcd version that does not read `.snap` files.
 const UNREAD_SINCE: (u64, u64) = (3, 7);
 
+/// Writes the `.snap` file for `view` and keeps all others. Does nothing for an empty store.
+///
+/// Startup uses this, because the log records no checkpoint until the replay is over. Any number of
+/// files can then be newer than that of the log's last snapshot record.
+///
+/// # Errors
+/// Fails on an I/O error.
+pub fn add_snap_file(fs: &dyn FileSystem, dir: &DataDir, view: &View) -> Result<(), EtcdDbError> {
+    let (index, term) = view.applied();
+    if index == 0 {
+        return Ok(());
+    }
+    write(fs, dir, view, index, term)
+}
+
 /// Writes the `.snap` file for `view` and removes old ones. Does nothing for an empty store.
 ///
 /// # Errors

@@ -149,6 +149,16 @@ fn newest_snap_files_and_version_guard_are_kept() {
     assert_eq!(fs.list(&dir().snap()).unwrap(), expected[1..]);
 }
 
+#[test]
+fn added_snap_files_stay_until_the_next_regular_one() {
+    let fs = new_fs();
+    (10..=17).for_each(|index| add_snap_file(&fs, &dir(), &view_at(index)).unwrap());
+    assert_eq!(fs.list(&dir().snap()).unwrap().len(), 8);
+
+    write_snap_file(&fs, &dir(), &view_at(18)).unwrap();
+    assert_eq!(fs.list(&dir().snap()).unwrap().len(), 5);
+}
+
 fn behind() -> RefreshInputs {
     let origin = Some(Origin::Copy(Stamp { index: 5, term: 1, written_ms: 0 }));
     RefreshInputs { origin, applied: (6, 1), store_bytes: 0, version: None, is_rebuilding: false }

@@ -129,7 +129,7 @@ impl RefreshWorker {
         quoin_runtime::yield_to_requests();
         // The checkpoint has no snapshot file if an older release wrote it, or if writing the file
         // failed.
-        let written = etcd_db::write_snap_file(self.fs.as_ref(), &self.dir, &checkpoint);
+        let written = etcd_db::add_snap_file(self.fs.as_ref(), &self.dir, &checkpoint);
         self.report(written);
         drop(checkpoint);
         let mut wait = |time| stopped.recv_timeout(time) == Err(RecvTimeoutError::Timeout);
