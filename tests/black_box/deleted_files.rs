@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 
 use quoin_api::etcdserverpb::PutRequest;
 use quoin_tests::cluster::Cluster;
-use quoin_tests::ctl::Etcdctl;
 use quoin_tests::{load, programs, rpc, wait};
 
 const MEGABYTE: usize = 1_000_000;
@@ -36,7 +35,7 @@ fn last_segment(wal: &Path) -> PathBuf {
 fn writes_survive_the_deletion_of_open_log_files() {
     let mut cluster = Cluster::start(&programs::subject_etcd(), 1, "deleted-files");
     let urls = cluster.endpoints();
-    let ctl = Etcdctl::new(&programs::subject_etcdctl(), &urls);
+    let ctl = cluster.ctl(0);
     let wal = cluster.members[0].data_dir.join("member/wal");
     let first = last_segment(&wal);
 
@@ -57,7 +56,27 @@ fn writes_survive_the_deletion_of_open_log_files() {
     ctl.ok(&["put", "key/tail", "2"]);
 
     cluster.kill(0);
-    cluster.spawn(0);
-    cluster.wait_ready(0, wait::DEADLINE).unwrap_or_else(|text| panic!("{text}"));
+    cluster.start_all().unwrap();
     assert_eq!(ctl.ok(&["get", "key/", "--prefix"]), "key/spare\n1\nkey/tail\n2\n");
+}
+
+/// The data directory of a cluster's only member is deleted, and a client goes on writing.
+#[test]
+fn sole_member_without_its_directory_can_still_be_saved() {
+    let mut cluster = Cluster::start(&programs::subject_etcd(), 1, "deleted-directory");
+    let ctl = cluster.ctl(0);
+    ctl.ok(&["put", "key/before", "1"]);
+
+    let data_dir = &cluster.members[0].data_dir;
+    wait::until_ok("the directory is gone", || fs::remove_dir_all(data_dir));
+    assert_ne!(ctl.run(&["put", "key/after", "2", "--command-timeout=1s"]).code, 0);
+    cluster.wait_log(0, "the log was deleted");
+
+    let snapshot = cluster.dir().join("rescued.db");
+    ctl.ok(&["snapshot", "save", &snapshot.display().to_string()]);
+    cluster.stop(0);
+    cluster.wipe(0);
+    cluster.restore(0, &snapshot, &[]);
+    cluster.start_all().unwrap();
+    assert_eq!(ctl.ok(&["get", "key/", "--prefix"]), "key/before\n1\n");
 }

@@ -32,6 +32,7 @@ mod ctl_forms;
 mod ctl_tls;
 mod ctl_v2;
 mod damage;
+mod deleted_files;
 mod diagnose;
 mod differential;
 mod discovery;

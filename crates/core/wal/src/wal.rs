@@ -360,6 +360,12 @@ impl Wal {
         self.failed
     }
 
+    /// Returns true if the last segment has no name, so that its records vanish with this log.
+    #[must_use]
+    pub fn is_tail_deleted(&self) -> bool {
+        self.tail.file.name_status(&self.tail.path) == NameStatus::Deleted
+    }
+
     /// Returns the index of the last entry, or of the snapshot that the log continues from.
     #[must_use]
     pub fn last_index(&self) -> Index {

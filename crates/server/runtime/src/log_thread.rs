@@ -1,7 +1,7 @@
 //! The log thread: writes queued work to the WAL, syncs once per batch, then reports it as durable.
 //!
 //! If the disk is full and the WAL has used up its reserve, the thread waits for space. To the
-//! rest of the member, that is a hung disk.
+//! rest of the member, that is a hung disk. A sole member whose WAL was deleted waits likewise.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -80,6 +80,9 @@ impl LogThread {
             match self.write(&batch) {
                 Ok(true) => {}
                 Ok(false) => return,
+                Err(error) if !self.watch.has_peers() && self.wal.is_tail_deleted() => {
+                    return self.keep_last_copy(error);
+                }
                 Err(error) => {
                     let Halted = halt("failed to save the Raft log", &error);
                     return;
@@ -213,8 +216,7 @@ impl LogThread {
 
             self.set_space(LogSpace::Short);
             self.budget.sample();
-            let is_running = quoin_critical_task::sleep(FULL_RETRY_DELAY);
-            if !is_running || self.is_stopping.load(Ordering::Relaxed) {
+            if !self.pause() {
                 return Ok(false);
             }
         }
@@ -223,6 +225,19 @@ impl LogThread {
             log::info!("the log has free space again", "took" => since.elapsed());
         }
         Ok(true)
+    }
+
+    /// Writes nothing more, but leaves the member running until it is told to stop. It has the only
+    /// copy of its data, which the operator can still read and save.
+    fn keep_last_copy(&self, error: String) {
+        log::error!("the log was deleted; save a snapshot before this member stops",
+            "error" => error);
+        while self.pause() {}
+    }
+
+    /// Sleeps for a moment. Returns false if the member is stopping.
+    fn pause(&self) -> bool {
+        quoin_critical_task::sleep(FULL_RETRY_DELAY) && !self.is_stopping.load(Ordering::Relaxed)
     }
 
     /// Measures the free space often enough that writes cannot outrun the measurement.
