@@ -49,6 +49,7 @@ pub mod restores;
 pub mod rng;
 pub mod rpc;
 pub mod search;
+pub mod seeds;
 pub mod server;
 pub mod small_disk;
 pub mod temp_dir;

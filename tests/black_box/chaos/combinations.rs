@@ -1,8 +1,7 @@
 //! Draws a layout, a workload, and rounds of faults and operator actions from one seed.
 //!
-//! `CHAOS_SEEDS` is a range such as `0..200`, and `CHAOS_JOBS` the number of concurrent seeds.
+//! `CHAOS_SEEDS` lists seeds and ranges, such as `0..200`. `CHAOS_JOBS` seeds run at once.
 
-use std::sync::Mutex;
 use std::time::Duration;
 
 use quoin_tests::checker::check;
@@ -11,6 +10,7 @@ use quoin_tests::load::{Load, read_everywhere, runtime};
 use quoin_tests::lockers::{self, Lockers};
 use quoin_tests::programs::{repetitions, slow_tests};
 use quoin_tests::rng::Rng;
+use quoin_tests::seeds::{self, IsolatedTest};
 use quoin_tests::tenants::Tenants;
 use quoin_tests::witness::Witnesses;
 use quoin_tests::{links, wait};
@@ -24,34 +24,14 @@ const PACE: Duration = Duration::from_millis(300);
 
 #[test]
 fn features_keep_their_promises_together() {
-    let default = if slow_tests() { "0..12" } else { "0..3" };
-    let range = std::env::var(SEEDS).unwrap_or_else(|_| default.to_owned());
-    let bounds: Vec<u64> = range.split("..").map(|it| it.parse().expect("a seed")).collect();
+    let seeds = seeds::selected(SEEDS, if slow_tests() { "0..12" } else { "0..3" });
     if links::is_isolated() {
-        return run(bounds[0]);
+        return seeds.into_iter().for_each(run);
     }
 
-    let runs: Vec<_> =
-        (bounds[0]..bounds[1]).map(|seed| (seed, links::isolated_command())).collect();
-    let runs = Mutex::new(runs.into_iter());
-    let failed = Mutex::new(Vec::new());
-    let work = || {
-        for (seed, mut command) in std::iter::from_fn(|| runs.lock().unwrap().next()) {
-            let range = format!("{seed}..{}", seed + 1);
-            let output = command.env(SEEDS, &range).output().expect("unshare is installed");
-            let printed = String::from_utf8_lossy(&output.stderr);
-            println!("{SEEDS}={range}: {}\n{printed}", output.status);
-            if !output.status.success() {
-                failed.lock().unwrap().push(seed);
-            }
-        }
-    };
-    std::thread::scope(|scope| {
-        for _ in 0..repetitions("CHAOS_JOBS", 3, 2) {
-            scope.spawn(work);
-        }
-    });
-    assert_eq!(*failed.lock().unwrap(), [0; 0]);
+    let test = IsolatedTest::current();
+    let jobs = repetitions("CHAOS_JOBS", 3, 2);
+    seeds::run_all(&seeds, jobs, |seed| test.run(SEEDS, &seed.to_string()));
 }
 
 fn run(seed: u64) {
