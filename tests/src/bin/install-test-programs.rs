@@ -10,7 +10,7 @@ fn main() {
     programs::previous_etcd();
     programs::h2spec();
     install::from_pypi("python");
-    for package in ["./failover", "./keys", "./once"] {
+    for package in ["./failover", "./keys", "./observe", "./once"] {
         install::go_program("go", package);
     }
     // Go builds this tool on first use. With `-n`, it does not run it.

@@ -1,0 +1,121 @@
+//! The machine around one member: its volume, its user and its memory limit.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use quoin_tests::install::succeed;
+use quoin_tests::temp_dir::TempDir;
+
+const NOBODY: &str = "65534";
+const MEMORY_LIMIT_BYTES: u64 = 128 << 20;
+
+pub(super) struct Host {
+    is_mounted: bool,
+    runs_as_root: bool,
+    cgroup: Option<PathBuf>,
+    dir: TempDir,
+}
+
+impl Host {
+    pub(super) fn new(runs_as_root: bool) -> Self {
+        let host =
+            Self { is_mounted: false, runs_as_root, cgroup: None, dir: TempDir::new("host") };
+        fs::create_dir(host.volume()).unwrap();
+        host.hand_over();
+        host
+    }
+
+    /// Makes the volume an ext4 file system of 10 GiB, which reserves a share for root.
+    pub(super) fn mount_ext4(&mut self, reserved_percent: u32) {
+        self.shell("truncate -s 10G ../image");
+        self.shell(&format!("mkfs.ext4 -q -m {reserved_percent} -E lazy_journal_init=1 ../image"));
+        self.shell("mount -o loop,noinit_itable ../image .");
+        self.is_mounted = true;
+        self.hand_over();
+    }
+
+    /// Returns the path of a file that is not on the volume.
+    pub(super) fn file(&self, name: &str) -> PathBuf {
+        self.dir.join(name)
+    }
+
+    pub(super) fn data_dir(&self) -> PathBuf {
+        self.volume().join("data")
+    }
+
+    fn volume(&self) -> PathBuf {
+        self.file("volume")
+    }
+
+    /// Runs a command line at the root of the volume, where the data directory is `data`.
+    pub(super) fn shell(&self, line: &str) {
+        succeed(Command::new("sh").args(["-c", line]).current_dir(self.volume()));
+    }
+
+    /// Copies `source` to the host's file `name`, which any user can read.
+    pub(super) fn install(&self, source: &str, name: &str) {
+        succeed(Command::new("install").args(["-m", "644", source]).arg(self.file(name)));
+    }
+
+    /// Gives the volume and its files to the member's user.
+    pub(super) fn hand_over(&self) {
+        if !self.runs_as_root {
+            // A running member may delete a file before `chown` reaches it.
+            self.shell(&format!("chown -fR {NOBODY}:{NOBODY} . || true"));
+        }
+    }
+
+    /// Gives another program's file all the space that `df` shows as available.
+    pub(super) fn fill(&self) {
+        assert!(self.is_mounted, "only the host's own file system may be filled");
+        let space = rustix::fs::statvfs(self.volume()).unwrap();
+        // This fails for the last blocks if the member takes one meanwhile, and keeps the others.
+        self.shell(&format!("fallocate -l {} neighbor || true", space.f_bavail * space.f_frsize));
+    }
+
+    /// Creates the cgroup that the next [`Self::service`] runs in.
+    pub(super) fn limit_memory(&mut self) {
+        let own = fs::read_to_string("/proc/self/cgroup").unwrap();
+        let version_1 = own.lines().find_map(|line| line.split_once(":memory:"));
+        let (parent, limit) = match version_1 {
+            Some((_, path)) => (format!("/sys/fs/cgroup/memory{path}"), "memory.limit_in_bytes"),
+            None => ("/sys/fs/cgroup".to_owned(), "memory.max"),
+        };
+
+        let cgroup = Path::new(&parent).join(self.dir.path().file_name().unwrap());
+        fs::create_dir(&cgroup).expect("a memory limit needs root");
+        let cgroup = self.cgroup.insert(cgroup);
+        fs::write(cgroup.join(limit), MEMORY_LIMIT_BYTES.to_string()).unwrap();
+    }
+
+    /// Writes a script that runs `program` as this host's service does, and returns its path.
+    pub(super) fn service(&self, program: &Path) -> PathBuf {
+        let mut script = "#!/bin/sh -e\n".to_owned();
+        if let Some(cgroup) = &self.cgroup {
+            script += &format!("echo $$ > '{}/cgroup.procs'\n", cgroup.display());
+        }
+        script += "exec ";
+        if !self.runs_as_root {
+            script += &format!("setpriv --reuid={NOBODY} --regid={NOBODY} --clear-groups ");
+        }
+        script += &format!("'{}' \"$@\"\n", program.display());
+
+        let path = self.file("service");
+        fs::write(&path, script).unwrap();
+        fs::set_permissions(&path, Permissions::from_mode(0o755)).unwrap();
+        path
+    }
+}
+
+impl Drop for Host {
+    fn drop(&mut self) {
+        if self.is_mounted {
+            Command::new("umount").arg("--lazy").arg(self.volume()).status().ok();
+        }
+        if let Some(cgroup) = &self.cgroup {
+            fs::remove_dir(cgroup).ok();
+        }
+    }
+}
