@@ -78,6 +78,7 @@ mod outage;
 mod overload;
 mod packages;
 mod pages;
+mod parity;
 mod parser_limits;
 mod patroni;
 mod peer_port;
