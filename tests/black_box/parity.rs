@@ -40,7 +40,7 @@ const RUN: &str = "PARITY_RUN";
 const ATTEMPTS: usize = 3;
 
 /// These seeds need no root, and take little time.
-const SAMPLE: &str = "0..3";
+const SAMPLE: &str = "0,8,19";
 
 #[test]
 fn no_accident_ends_worse_than_on_etcd() {

@@ -25,7 +25,7 @@ impl Incident {
         let host = &site.hosts[victim];
         match self.accident {
             DeletedTemporaryFiles => delete_temporary_files(site, victim),
-            DeletedFiles => return delete_files(site, victim, DELETED[variant % DELETED.len()]),
+            DeletedFiles => return delete_files(site, victim, variant),
             MovedDirectory => {
                 host.shell("mv data moved || true");
                 std::thread::sleep(UNTIL_PURGE);
@@ -151,15 +151,12 @@ impl Incident {
     }
 }
 
-/// The goal is a snapshot from any member, which an operator tries to save at once.
-fn delete_files(site: &Site, at: usize, files: &str) -> Goal {
-    site.hosts[at].shell(&format!("rm -rf {files} || true"));
-    site.ctl(at, &["put", "key", "value"]).ok();
-    let file = site.cluster.dir().join("rescued.db").display().to_string();
-    let is_saved = site.everyone().any(|at| site.ctl(at, &["snapshot", "save", &file]).is_ok());
-
+/// In half of the variants, the operator notices at once, and tries to save a snapshot.
+fn delete_files(site: &Site, at: usize, variant: usize) -> Goal {
+    site.hosts[at].shell(&format!("rm -rf {} || true", DELETED[variant % DELETED.len()]));
+    let goal = if variant < DELETED.len() { Ok(()) } else { trials::rescue(site, at) };
     std::thread::sleep(UNTIL_PURGE);
-    if is_saved { Ok(()) } else { Err("no member saves a snapshot".to_owned()) }
+    goal
 }
 
 fn delete_temporary_files(site: &mut Site, at: usize) {

@@ -51,3 +51,11 @@ pub(super) fn share_slow_link(site: &mut Site, at: usize) -> Goal {
     let failure = site.user.run(&format!("share {at}"));
     if failure.trim().is_empty() { Ok(()) } else { Err(failure) }
 }
+
+/// Some member must save a snapshot, after one more write through the member that lost its files.
+pub(super) fn rescue(site: &Site, victim: usize) -> Goal {
+    site.ctl(victim, &["put", "key", "value"]).ok();
+    let file = site.cluster.dir().join("rescued.db").display().to_string();
+    let is_saved = site.everyone().any(|at| site.ctl(at, &["snapshot", "save", &file]).is_ok());
+    if is_saved { Ok(()) } else { Err("no member saves a snapshot".to_owned()) }
+}
