@@ -77,14 +77,13 @@ fn judge(test: &IsolatedTest, seed: u64, known: &[KnownCase]) -> Result<String, 
     for attempt in 1..=ATTEMPTS {
         let [ours, theirs] = run_both(test, seed).map_err(|output| format!("{report}{output}"))?;
         let mut found = differences(&Step::parse_all(&ours), &Step::parse_all(&theirs));
-        unseen.retain(|case| !found.iter().any(|difference| case.explains(difference)));
+        unseen.retain(|case| !found.iter().any(|difference| case.shows_in(difference)));
         for difference in &found {
-            let case = known.iter().find(|case| case.explains(difference));
-            let status = case.map_or("not listed".into(), |it| format!("listed as {}", it.step));
+            let status = if difference.is_listed(known) { "listed" } else { "not listed" };
             writeln!(report, "attempt {attempt}: {difference:?}: {status}").unwrap();
         }
 
-        found.retain(|difference| !known.iter().any(|case| case.explains(difference)));
+        found.retain(|difference| !difference.is_listed(known));
         if !found.is_empty() || !unseen.is_empty() {
             writeln!(report, "--- quoin\n{ours}--- etcd\n{theirs}").unwrap();
         }

@@ -11,7 +11,7 @@ pub(super) struct KnownCase {
     /// A seed that shows the case.
     pub(super) seed: u64,
     /// The name of the step. It may end with an accident that overlaps.
-    pub(super) step: String,
+    step: String,
     /// The checks that may be worse.
     checks: BTreeSet<Check>,
 }
@@ -24,6 +24,11 @@ pub(super) struct Difference {
 }
 
 impl Difference {
+    /// Returns whether the `known` cases together account for every failure.
+    pub(super) fn is_listed(&self, known: &[KnownCase]) -> bool {
+        self.worse.iter().all(|(check, _)| known.iter().any(|case| case.explains(self, *check)))
+    }
+
     /// Returns whether an earlier run has shown a part of this difference.
     pub(super) fn repeats(&self, earlier: &Self) -> bool {
         self.causes == earlier.causes && !self.worse.is_disjoint(&earlier.worse)
@@ -45,10 +50,14 @@ impl KnownCase {
         Self { seed: seed.parse().expect("a seed"), step: step.to_owned(), checks }
     }
 
-    pub(super) fn explains(&self, difference: &Difference) -> bool {
+    /// Returns whether this case accounts for a part of `difference`.
+    pub(super) fn shows_in(&self, difference: &Difference) -> bool {
+        difference.worse.iter().any(|(check, _)| self.explains(difference, *check))
+    }
+
+    fn explains(&self, difference: &Difference, check: Check) -> bool {
         let is_cause = |name: &str| difference.causes.iter().any(|cause| cause == name);
-        let is_expected = |(check, _): &Failure| self.checks.contains(check);
-        self.step.split(" with ").all(is_cause) && difference.worse.iter().all(is_expected)
+        self.step.split(" with ").all(is_cause) && self.checks.contains(&check)
     }
 }
 
@@ -87,7 +96,7 @@ fn known_case_hides_neither_another_check_nor_a_later_difference() {
         ("0 | B with A | Goal Lock", [false, true, false]),
         ("0 | D | Read", [false, false, false]),
     ] {
-        let explained = found.iter().map(|it| KnownCase::parse(case).explains(it));
+        let explained = found.iter().map(|it| it.is_listed(&[KnownCase::parse(case)]));
         assert_eq!(explained.collect::<Vec<bool>>(), expected, "{case}");
     }
 }
