@@ -35,7 +35,7 @@ use self::run::Step;
 use self::scenario::Scenario;
 use self::site::Programs;
 
-/// Tells a process in its own namespaces what to run: a side and a seed.
+/// Selects the side and the seed that a process runs in its own namespaces.
 const RUN: &str = "PARITY_RUN";
 const ATTEMPTS: usize = 3;
 

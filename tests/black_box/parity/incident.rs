@@ -256,7 +256,7 @@ fn grow_again(site: &mut Site, survivor: usize) -> Goal {
 
 fn swap_images(site: &mut Site) -> Goal {
     if site.layout.size == 1 {
-        // Frequent snapshots and large entries stand in for weeks of small writes.
+        // Frequent snapshots and large entries imitate weeks of small writes.
         site.cluster.members[0].set("snapshot-count", "20");
         site.restart(0)?;
         site.wait_for_writes(0)?;
@@ -268,7 +268,7 @@ fn swap_images(site: &mut Site) -> Goal {
     restart_in_turn(site)
 }
 
-/// Restarts the enabled members, each once the previous one serves or the operator has given up.
+/// Restarts the enabled members, each once the previous one accepts writes.
 fn restart_in_turn(site: &mut Site) -> Goal {
     for at in site.everyone() {
         if site.is_enabled[at] {

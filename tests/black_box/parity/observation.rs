@@ -1,4 +1,4 @@
-//! What a user sees of a settled cluster, and when one observation is worse than another.
+//! Describes a settled cluster as a user sees it, and compares two such observations.
 
 use std::collections::BTreeSet;
 

@@ -14,8 +14,8 @@ use super::site::{BACKUP, Goal, Programs, Site};
 /// Starts each line of output that describes a step.
 const STEP: &str = "step ";
 
-/// After a step, members that exit are restarted this often. A crash loop then ends as a stopped
-/// member, instead of being observed at a random moment.
+/// After a step, members that exit are restarted this often. A member in a crash loop then stays
+/// down, instead of being observed at a random moment.
 const RESTARTS: usize = 3;
 const RESTART_PAUSE: Duration = Duration::from_secs(2);
 
@@ -54,7 +54,7 @@ struct Run {
 /// # Panics
 /// If the cluster cannot be built, or if quoin panics.
 pub(super) fn run(scenario: &Scenario, programs: Programs) {
-    // The test harness has begun a line.
+    // The test harness has left a line unfinished.
     println!();
     let mut run = Run { site: build(scenario, programs), overlapping: None, last: String::new() };
     let Scenario { first, second, .. } = *scenario;

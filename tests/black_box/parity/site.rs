@@ -31,7 +31,7 @@ const TLS_FILES: [&str; 3] = ["peer.pem", "peer.key", "ca.pem"];
 /// The file of the snapshot that is saved before an accident.
 pub(super) const BACKUP: &str = "backup.db";
 
-/// The result of a procedure. The error says why it missed its goal.
+/// The result of a procedure. The error explains why it missed its goal.
 pub(super) type Goal<T = ()> = Result<T, String>;
 
 /// The programs of one implementation.
@@ -265,7 +265,7 @@ impl Site {
         if outcome.code == 0 { Ok(outcome.stdout) } else { Err(format!("{args:?}: {error}")) }
     }
 
-    /// Repeats an `etcdctl` command until it succeeds, or the operator gives up.
+    /// Repeats an `etcdctl` command until it succeeds, for at most [`PATIENCE`].
     pub(super) fn insist(&mut self, at: usize, args: &[&str]) -> Goal<String> {
         wait::within(PATIENCE, || {
             let outcome = self.ctl(at, args);
