@@ -63,15 +63,15 @@ const EFFECTS: &[(&str, &str, &str)] = &[
     ("peer-cert-file", "tests/black_box/peer_tls.rs", "members_connect_over_tls"),
     (
         "peer-client-cert-auth",
-        "tests/black_box/peer_tls.rs",
-        "peers_without_a_valid_certificate_are_rejected",
+        "tests/black_box/tls_refusals.rs",
+        "tcp_listeners_reject_invalid_certificates",
     ),
     ("peer-client-cert-file", "tests/black_box/peer_tls.rs", "members_connect_over_tls"),
     ("peer-client-key-file", "tests/black_box/peer_tls.rs", "members_connect_over_tls"),
     (
         "peer-crl-file",
-        "tests/black_box/peer_tls.rs",
-        "peers_without_a_valid_certificate_are_rejected",
+        "tests/black_box/tls_refusals.rs",
+        "tcp_listeners_reject_invalid_certificates",
     ),
     ("peer-key-file", "tests/black_box/peer_tls.rs", "members_connect_over_tls"),
     (
@@ -210,7 +210,7 @@ const EFFECTS: &[(&str, &str, &str)] = &[
     (
         "initial-cluster",
         "tests/black_box/faults.rs",
-        "initial_cluster_without_own_name_is_rejected",
+        "initial_cluster_without_own_name_or_url_is_rejected",
     ),
     ("initial-cluster-state", "tests/black_box/members.rs", "cluster_grows_and_shrinks"),
     ("initial-cluster-token", "tests/black_box/single.rs", "member_ids_match_etcd"),
