@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use quoin_api::etcdserverpb::PutRequest;
 use quoin_tests::cluster::Cluster;
-use quoin_tests::{load, programs, rpc, wait};
+use quoin_tests::{load, member_files, programs, rpc, wait};
 
 const MEGABYTE: usize = 1_000_000;
 const SEGMENT_MEGABYTES: usize = 64;
@@ -23,11 +23,8 @@ fn fill(url: &str, count: usize, value_bytes: usize) {
     });
 }
 
-fn last_segment(wal: &Path) -> PathBuf {
-    let entries = fs::read_dir(wal).expect("the member has a log");
-    let paths = entries.map(|entry| entry.expect("an entry can be read").path());
-    let segments = paths.filter(|path| path.extension().is_some_and(|it| it == "wal"));
-    segments.max().expect("the log has a segment")
+fn last_segment(data_dir: &Path) -> PathBuf {
+    member_files::wal_segments(data_dir).into_iter().max().expect("the log has a segment")
 }
 
 /// A cleanup deletes the preallocated segment before a rotation, and later the last segment.
@@ -36,11 +33,11 @@ fn writes_survive_the_deletion_of_open_log_files() {
     let mut cluster = Cluster::start(&programs::subject_etcd(), 1, "deleted-files");
     let urls = cluster.endpoints();
     let ctl = cluster.ctl(0);
-    let wal = cluster.members[0].data_dir.join("member/wal");
-    let first = last_segment(&wal);
+    let data_dir = cluster.members[0].data_dir.clone();
+    let first = last_segment(&data_dir);
 
     fill(&urls[0], MEGABYTES_BEFORE_SPARE, MEGABYTE);
-    let spare = wal.join("spare.tmp");
+    let spare = data_dir.join("member/wal/spare.tmp");
     wait::until("the next segment is preallocated", || {
         // Only small writes need preallocation.
         fill(&urls[0], 20, 1);
@@ -50,7 +47,7 @@ fn writes_survive_the_deletion_of_open_log_files() {
     fill(&urls[0], SEGMENT_MEGABYTES - MEGABYTES_BEFORE_SPARE + 2, MEGABYTE);
     ctl.ok(&["put", "key/spare", "1"]);
 
-    let last = last_segment(&wal);
+    let last = last_segment(&data_dir);
     assert_ne!(last, first, "the log has rotated");
     fs::remove_file(&last).expect("the last segment is deleted");
     ctl.ok(&["put", "key/tail", "2"]);
@@ -60,7 +57,7 @@ fn writes_survive_the_deletion_of_open_log_files() {
     assert_eq!(ctl.ok(&["get", "key/", "--prefix"]), "key/spare\n1\nkey/tail\n2\n");
 }
 
-/// The data directory of a cluster's only member is deleted, and a client goes on writing.
+/// The data directory of a cluster's only member is deleted, and a client continues to write.
 #[test]
 fn sole_member_without_its_directory_can_still_be_saved() {
     let mut cluster = Cluster::start(&programs::subject_etcd(), 1, "deleted-directory");

@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
-/// Handle to the thread. Dropping it tells the thread to stop, without waiting.
+/// Handle to the thread. Dropping it signals the thread to stop, without waiting.
 #[derive(Debug)]
 pub struct Background<T> {
     running: Running,
     thread: Option<JoinHandle<T>>,
 }
 
-/// Tells a thread whether to continue.
+/// Reports whether a thread should continue.
 #[derive(Clone, Debug, Default)]
 pub struct Running(Arc<AtomicBool>);
 

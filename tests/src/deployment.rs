@@ -134,7 +134,8 @@ impl Deployment {
         self.set(at, "listen-metrics-urls", &Self::metrics_url(at));
         let Some(authority) = &self.authority else { return self.endpoints.push(url) };
 
-        let (member, ca_file) = (&mut self.cluster.members[at], authority.path("ca.pem"));
+        let ca_file = authority.path("ca.pem");
+        let member = &mut self.cluster.members[at];
         member.secure_clients(authority, "root");
         member.secure_peers(authority, "root");
         member.set_all(&[("trusted-ca-file", ca_file.as_str()), ("client-cert-auth", "true")]);

@@ -99,7 +99,7 @@ impl WatchStream {
     /// Returns the next response.
     ///
     /// # Panics
-    /// If the stream ends, or the wait times out.
+    /// If the stream closes, or the wait times out.
     pub async fn receive(&mut self) -> WatchResponse {
         self.next(wait::DEADLINE).await.expect("the stream stays open").expect("a response in time")
     }

@@ -55,7 +55,8 @@ impl Secured {
     }
 
     fn v2(&self, position: usize, args: &[&str]) -> String {
-        let (url, ca) = (&self.cluster.members[position].client_url, self.ca.path("ca.pem"));
+        let url = &self.cluster.members[position].client_url;
+        let ca = self.ca.path("ca.pem");
         let ctl = Etcdctl::bare(&reference_v2_etcdctl()).env("ETCDCTL_API", "2");
         ctl.ok(&[&["--no-sync", "--endpoints", url, "--ca-file", &ca], args].concat())
     }

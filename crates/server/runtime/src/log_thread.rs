@@ -227,7 +227,7 @@ impl LogThread {
         Ok(true)
     }
 
-    /// Writes nothing more, but leaves the member running until it is told to stop. It has the only
+    /// Writes nothing more, but leaves the member running until it is stopped. It has the only
     /// copy of its data, which the operator can still read and save.
     fn keep_last_copy(&self, error: String) {
         log::error!("the log was deleted; save a snapshot before this member stops",
