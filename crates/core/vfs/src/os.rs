@@ -11,6 +11,7 @@ use crate::{File, FileSystem, HeldSpace, Lock, NameStatus, OpenMode};
 
 mod lock;
 mod reclaim;
+mod space;
 
 use reclaim::InUse;
 pub use reclaim::Reclaimer;
@@ -86,8 +87,7 @@ impl FileSystem for OsFs {
     }
 
     fn available_bytes(&self, path: &Path) -> u64 {
-        let space = rustix::fs::statvfs(path).ok().filter(|space| space.f_blocks > 0);
-        space.map_or(u64::MAX, |space| space.f_bavail.saturating_mul(space.f_frsize))
+        space::available_bytes(rustix::fs::statvfs(path))
     }
 
     fn volume(&self, path: &Path) -> u64 {
@@ -95,33 +95,11 @@ impl FileSystem for OsFs {
     }
 
     fn hold_space(&self, dir: &Path) -> io::Result<Box<dyn HeldSpace>> {
-        Ok(Box::new(OsHeldSpace { file: quoin_platform::unnamed_file(dir)?, bytes: 0 }))
+        Ok(space::hold(quoin_platform::unnamed_file(dir)?))
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>> {
         Ok(Box::new(lock::OsLock::acquire(path)?))
-    }
-}
-
-#[derive(Debug)]
-struct OsHeldSpace {
-    file: fs::File,
-    bytes: u64,
-}
-
-impl HeldSpace for OsHeldSpace {
-    fn resize(&mut self, bytes: u64) -> io::Result<()> {
-        if bytes <= self.bytes {
-            self.file.set_len(bytes)?;
-        } else if let Err(errno) =
-            rustix::fs::fallocate(&self.file, rustix::fs::FallocateFlags::empty(), 0, bytes)
-        {
-            // A failed allocation can leave a part of the range allocated.
-            self.file.set_len(self.bytes)?;
-            return Err(errno.into());
-        }
-        self.bytes = bytes;
-        Ok(())
     }
 }
 
