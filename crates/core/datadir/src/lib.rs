@@ -14,7 +14,7 @@
 //!
 //! Suggested reading order:
 //! - [`inventory`], [`Marker`], [`plan`]: the facts and the decisions.
-//! - `scan`, `execute`: the I/O.
+//! - `sync`, `scan`, `execute`: the I/O.
 //! - [`lineage`], `import`, [`rebuild`], `force_new_cluster`, [`autopilot`]: single steps.
 //! - [`choice`], for the operator's decisions about histories.
 //! - [`budget`], for disk space.
@@ -45,6 +45,7 @@ pub mod rebuild;
 pub mod restored;
 pub mod salvage;
 mod scan;
+mod sync;
 
 pub use budget::Budget;
 pub use convert::data_of;

@@ -14,6 +14,7 @@ use crate::convert::with_meta;
 use crate::execute::Executor;
 use crate::inventory::{FileFault, Overview, Phase};
 use crate::plan::{Base, Outcome, Purpose, StartFlags, Step, TornCopy, plan, unfinished_move};
+use crate::sync::sync_existing;
 use crate::{
     Budget, DataDir, Imported, OtherMembers, Rebuild, RecoverError, Scan, autopilot, scan,
 };
@@ -93,6 +94,7 @@ pub fn open(
     let mut executor =
         Executor::new(Budget::new(fs, dir, wal_options), wal_options, bootstrap, history_name);
 
+    sync_existing(fs.as_ref(), dir)?;
     for _ in 0..PLANS_MAX {
         // No running quoin or etcd may change the files between the scan and the steps.
         let lock = Wal::lock(fs.as_ref(), &dir.wal())?;
