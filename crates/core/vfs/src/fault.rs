@@ -14,7 +14,7 @@ use crate::{File, FileSystem, HeldSpace, Lock, NameStatus, OpenMode};
 /// The operations that can fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum OpKind {
-    /// [`FileSystem::create_dir_all`].
+    /// [`FileSystem::create_dir_all`] and [`FileSystem::recreate_dir`].
     CreateDir,
     /// [`FileSystem::create`], [`FileSystem::link`] and [`OpenMode::OrCreate`].
     Create,
@@ -254,6 +254,19 @@ impl FileSystem for FaultFs {
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>> {
         self.pass(OpKind::Lock)?;
         self.inner.lock(path)
+    }
+
+    fn anchor(&self, dir: &Path) -> io::Result<()> {
+        self.inner.anchor(dir)
+    }
+
+    fn anchor_status(&self, dir: &Path) -> NameStatus {
+        self.inner.anchor_status(dir)
+    }
+
+    fn recreate_dir(&self, dir: &Path) -> io::Result<()> {
+        self.pass(OpKind::CreateDir)?;
+        self.inner.recreate_dir(dir)
     }
 }
 

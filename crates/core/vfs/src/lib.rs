@@ -1,6 +1,6 @@
 //! A file system abstraction, so that durability can be tested without a disk.
 //!
-//! - [`OsFs`] uses the operating system.
+//! - [`OsFs`] uses the operating system. [`AnchoredFs`] does too, and can hold directories open.
 //! - [`MemFs`] is in memory and tracks which bytes and directory entries have been synced.
 //!   [`MemFs::crash`] returns the state that a power loss would leave.
 //! - [`FaultFs`] wraps another file system and fails selected operations.
@@ -10,6 +10,7 @@
 //!
 //! Another process can delete or replace any name at any time, and an open file does not notice.
 //! So a new file is locked through its handle, and renamed with [`publish`] or [`rename_open`].
+//! A process that outlives one command also [anchors](FileSystem::anchor) its directories.
 //!
 //! There is no caching or retrying, and errors are returned unchanged. After a failed write or
 //! sync, a caller must not assume that a later success made the data durable.
@@ -18,6 +19,7 @@ use std::fmt;
 use std::io;
 use std::path::Path;
 
+mod anchors;
 mod fault;
 mod mem;
 mod names;
@@ -27,8 +29,8 @@ mod tests;
 
 pub use fault::{Fault, FaultFs, OpKind};
 pub use mem::{CrashMode, MemFs};
-pub use names::{NameStatus, create_locked, publish, publish_copy, rename_open};
-pub use os::{OsFs, Reclaimer};
+pub use names::{NameStatus, create_locked, publish, publish_copy, rename_open, write_durably};
+pub use os::{AnchoredFs, OsFs, Reclaimer};
 
 /// How [`FileSystem::open`] opens a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,6 +104,14 @@ pub trait FileSystem: Send + Sync + fmt::Debug {
     /// Fails if existence cannot be determined.
     fn exists(&self, path: &Path) -> io::Result<bool>;
 
+    /// Returns false if `path` is a symbolic link or belongs to another user.
+    ///
+    /// # Errors
+    /// Returns any I/O error.
+    fn is_owned(&self, _path: &Path) -> io::Result<bool> {
+        Ok(true)
+    }
+
     /// Returns the free space of the volume that holds `path`, or `u64::MAX` if it is unknown. A
     /// full disk then shows up as a failed write.
     fn available_bytes(&self, _path: &Path) -> u64 {
@@ -129,6 +139,38 @@ pub trait FileSystem: Send + Sync + fmt::Debug {
     /// Returns `WouldBlock` if this or another process already holds the lock, and `NotFound` if
     /// `path` does not exist.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>>;
+
+    /// Opens the directory `dir`, unless it is anchored already. From then on, `dir` and the paths
+    /// that start with it refer to that directory, wherever another process moves it. If it is
+    /// deleted, they are not found, and [`FileSystem::create_dir_all`] does not bring it back.
+    ///
+    /// Only [`AnchoredFs`] and [`MemFs::anchoring`] keep anchors. The default does nothing.
+    ///
+    /// # Errors
+    /// Returns `NotFound` if `dir` does not exist, or any other I/O error.
+    fn anchor(&self, _dir: &Path) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Returns whether other processes still find the anchored directory at `dir`. A path without
+    /// an anchor counts as kept.
+    fn anchor_status(&self, _dir: &Path) -> NameStatus {
+        NameStatus::Kept
+    }
+
+    /// Creates the deleted directory `dir` again in its parent, and moves any anchor to it.
+    ///
+    /// # Errors
+    /// Returns `AlreadyExists` if its name is taken, and `NotFound` if the parent is gone too.
+    fn recreate_dir(&self, dir: &Path) -> io::Result<()> {
+        if self.exists(dir)? {
+            return Err(io::ErrorKind::AlreadyExists.into());
+        }
+        if !self.exists(dir.parent().unwrap_or(dir))? {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        self.create_dir_all(dir)
+    }
 }
 
 /// An open file. All I/O is positional, so several threads can share one handle.

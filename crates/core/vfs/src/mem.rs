@@ -35,6 +35,7 @@ use std::io;
 use std::path::{Component, Path};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use crate::anchors::Anchors;
 use crate::{Fault, File, FileSystem, HeldSpace, Lock, NameStatus, OpenMode};
 use content::FileContent;
 use directory::{Inode, MemDirectory, lock};
@@ -46,7 +47,10 @@ pub use content::CrashMode;
 #[derive(Clone)]
 pub struct MemFs {
     state: Arc<Mutex<MemFsState>>,
+    anchors: MemAnchors,
 }
+
+type MemAnchors = Anchors<Arc<Mutex<MemDirectory>>>;
 
 /// The shared state. Its lock guards traversal and modification of the tree; each file has its own
 /// lock.
@@ -95,7 +99,14 @@ impl MemFs {
             is_volatile: false,
             space: MemSpace::default(),
         };
-        Self { state: Arc::new(Mutex::new(state)) }
+        Self { state: Arc::new(Mutex::new(state)), anchors: Anchors::DISABLED }
+    }
+
+    /// Returns the same files as a new process sees them, which can [anchor](FileSystem::anchor)
+    /// directories. Its clones share the anchors.
+    #[must_use]
+    pub fn anchoring(&self) -> Self {
+        Self { state: Arc::clone(&self.state), anchors: Anchors::new() }
     }
 
     /// Returns the file system as it would be after a crash at this moment. `self` and its open
@@ -179,10 +190,24 @@ impl MemFsState {
         self.changes
     }
 
+    /// Returns the directory from which `path` resolves, and the rest of `path`.
+    fn locate<'a>(
+        &self,
+        anchors: &MemAnchors,
+        path: &'a Path,
+    ) -> io::Result<(Arc<Mutex<MemDirectory>>, &'a Path)> {
+        match anchors.resolve(path) {
+            Some((anchor, _)) if lock(&anchor).is_deleted => Err(io::ErrorKind::NotFound.into()),
+            Some(anchored) => Ok(anchored),
+            None => Ok((Arc::clone(&self.root), path)),
+        }
+    }
+
     /// Returns the file or directory at `path`.
-    fn find(&self, path: &Path) -> io::Result<Inode> {
-        let mut node = Inode::MemDirectory(Arc::clone(&self.root));
-        for name in components_of(path)? {
+    fn find(&self, anchors: &MemAnchors, path: &Path) -> io::Result<Inode> {
+        let (start, rest) = self.locate(anchors, path)?;
+        let mut node = Inode::MemDirectory(start);
+        for name in components_of(rest)? {
             let child = lock(node.directory()?).get(name).cloned();
             node = child.ok_or(io::ErrorKind::NotFound)?;
         }
@@ -190,17 +215,22 @@ impl MemFsState {
     }
 
     /// Returns the parent directory and the final component of `path`.
-    fn find_parent<'a>(&self, path: &'a Path) -> io::Result<(Arc<Mutex<MemDirectory>>, &'a str)> {
-        let names = components_of(path)?;
+    fn find_parent<'a>(
+        &self,
+        anchors: &MemAnchors,
+        path: &'a Path,
+    ) -> io::Result<(Arc<Mutex<MemDirectory>>, &'a str)> {
+        // An anchored directory has no name that its holder could change.
+        let names = components_of(self.locate(anchors, path)?.1)?;
         let name = names.last().copied().ok_or(io::ErrorKind::InvalidInput)?;
-        let parent = self.find(path.parent().unwrap_or(Path::new("")))?;
+        let parent = self.find(anchors, path.parent().unwrap_or(Path::new("")))?;
         Ok((Arc::clone(parent.directory()?), name))
     }
 
     /// Returns whether `path` names `node`.
-    fn name_status(&self, node: &Inode, path: &Path) -> NameStatus {
+    fn name_status(&self, node: &Inode, anchors: &MemAnchors, path: &Path) -> NameStatus {
         let is_node = |other: &Inode| other.identity() == node.identity();
-        if self.find(path).is_ok_and(|named| is_node(&named)) {
+        if self.find(anchors, path).is_ok_and(|named| is_node(&named)) {
             NameStatus::Kept
         } else if self.named_nodes().iter().any(is_node) {
             NameStatus::Elsewhere
@@ -222,8 +252,19 @@ impl MemFsState {
         found
     }
 
-    fn create_file(&mut self, path: &Path) -> io::Result<Arc<Mutex<FileContent>>> {
-        let (parent, name) = self.find_parent(path)?;
+    fn create_dir(&mut self, parent: &Mutex<MemDirectory>, name: &str) -> Arc<Mutex<MemDirectory>> {
+        let new = Arc::new(Mutex::new(MemDirectory::default()));
+        let change = self.next_change();
+        lock(parent).insert(change, name, Inode::MemDirectory(Arc::clone(&new)));
+        new
+    }
+
+    fn create_file(
+        &mut self,
+        anchors: &MemAnchors,
+        path: &Path,
+    ) -> io::Result<Arc<Mutex<FileContent>>> {
+        let (parent, name) = self.find_parent(anchors, path)?;
         // Reuse an existing file, so that open handles see it truncated, as with `O_TRUNC`.
         let existing = lock(&parent).get(name).cloned();
         if let Some(node) = existing {
@@ -235,9 +276,9 @@ impl MemFsState {
         Ok(content)
     }
 
-    fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {
-        let (old_parent, old_name) = self.find_parent(from)?;
-        let (new_parent, new_name) = self.find_parent(to)?;
+    fn rename(&mut self, anchors: &MemAnchors, from: &Path, to: &Path) -> io::Result<()> {
+        let (old_parent, old_name) = self.find_parent(anchors, from)?;
+        let (new_parent, new_name) = self.find_parent(anchors, to)?;
         let node = lock(&old_parent).get(old_name).cloned().ok_or(io::ErrorKind::NotFound)?;
         if components_of(to)?.starts_with(&components_of(from)?) {
             // Renaming a path to itself is a no-op. Moving a directory into itself is an error.
@@ -251,9 +292,7 @@ impl MemFsState {
         if let Some(replaced) = replaced {
             match (&node, &replaced) {
                 (Inode::File(_), Inode::File(_)) => {}
-                (Inode::MemDirectory(_), Inode::MemDirectory(target)) => {
-                    lock(target).check_empty()?
-                }
+                (Inode::MemDirectory(_), Inode::MemDirectory(target)) => lock(target).delete()?,
                 (Inode::File(_), Inode::MemDirectory(_)) => {
                     return Err(io::ErrorKind::IsADirectory.into());
                 }
@@ -298,17 +337,12 @@ impl FileSystem for MemFs {
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         let mut state = self.state();
         state.count_op()?;
-        let mut directory = Arc::clone(&state.root);
-        for name in components_of(path)? {
+        let (mut directory, rest) = state.locate(&self.anchors, path)?;
+        for name in components_of(rest)? {
             let child = lock(&directory).get(name).cloned();
             let child = match child {
                 Some(node) => Arc::clone(node.directory()?),
-                None => {
-                    let new = Arc::new(Mutex::new(MemDirectory::default()));
-                    let change = state.next_change();
-                    lock(&directory).insert(change, name, Inode::MemDirectory(Arc::clone(&new)));
-                    new
-                }
+                None => state.create_dir(&directory, name),
             };
             directory = child;
         }
@@ -318,7 +352,7 @@ impl FileSystem for MemFs {
     fn create(&self, path: &Path) -> io::Result<Box<dyn File>> {
         let mut state = self.state();
         state.count_op()?;
-        let content = state.create_file(path)?;
+        let content = state.create_file(&self.anchors, path)?;
         lock(&content).set_len(0);
         let content = state.space.open(content);
         Ok(Box::new(MemFile { fs: self.clone(), content, mode: OpenMode::ReadWrite }))
@@ -327,11 +361,11 @@ impl FileSystem for MemFs {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn File>> {
         let mut state = self.state();
         state.check_running()?;
-        let content = match state.find(path) {
+        let content = match state.find(&self.anchors, path) {
             // Opening counts as a mutating operation only if it creates the file.
             Err(error) if error.kind() == io::ErrorKind::NotFound && mode == OpenMode::OrCreate => {
                 state.count_op()?;
-                state.create_file(path)?
+                state.create_file(&self.anchors, path)?
             }
             other => Arc::clone(other?.file()?),
         };
@@ -342,14 +376,14 @@ impl FileSystem for MemFs {
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut state = self.state();
         state.count_op()?;
-        state.rename(from, to)
+        state.rename(&self.anchors, from, to)
     }
 
     fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut state = self.state();
         state.count_op()?;
-        let content = Arc::clone(state.find(from)?.file()?);
-        let (parent, name) = state.find_parent(to)?;
+        let content = Arc::clone(state.find(&self.anchors, from)?.file()?);
+        let (parent, name) = state.find_parent(&self.anchors, to)?;
         if lock(&parent).get(name).is_some() {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
@@ -361,10 +395,10 @@ impl FileSystem for MemFs {
     fn remove(&self, path: &Path) -> io::Result<()> {
         let mut state = self.state();
         state.count_op()?;
-        let (parent, name) = state.find_parent(path)?;
+        let (parent, name) = state.find_parent(&self.anchors, path)?;
         let node = lock(&parent).get(name).cloned().ok_or(io::ErrorKind::NotFound)?;
         if let Inode::MemDirectory(directory) = &node {
-            lock(directory).check_empty()?;
+            lock(directory).delete()?;
         }
         let change = state.next_change();
         lock(&parent).remove(change, name);
@@ -374,7 +408,7 @@ impl FileSystem for MemFs {
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let state = self.state();
         state.check_running()?;
-        let node = state.find(dir)?;
+        let node = state.find(&self.anchors, dir)?;
         let names = lock(node.directory()?).names();
         Ok(names)
     }
@@ -382,7 +416,7 @@ impl FileSystem for MemFs {
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let mut state = self.state();
         state.count_op()?;
-        let node = state.find(dir)?;
+        let node = state.find(&self.anchors, dir)?;
         lock(node.directory()?).sync();
         Ok(())
     }
@@ -390,7 +424,7 @@ impl FileSystem for MemFs {
     fn exists(&self, path: &Path) -> io::Result<bool> {
         let state = self.state();
         state.check_running()?;
-        match state.find(path) {
+        match state.find(&self.anchors, path) {
             Ok(_) => Ok(true),
             // As in `OsFs`, only `NotFound` means that the path does not exist.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
@@ -407,8 +441,35 @@ impl FileSystem for MemFs {
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>> {
-        let node = self.state().find(path)?;
+        let node = self.state().find(&self.anchors, path)?;
         MemLock::acquire(self, node)
+    }
+
+    fn anchor(&self, dir: &Path) -> io::Result<()> {
+        if self.anchors.get(dir).is_none() {
+            let node = self.state().find(&self.anchors, dir)?;
+            self.anchors.set(dir, Arc::clone(node.directory()?));
+        }
+        Ok(())
+    }
+
+    fn anchor_status(&self, dir: &Path) -> NameStatus {
+        let Some(handle) = self.anchors.get(dir) else { return NameStatus::Kept };
+        self.state().name_status(&Inode::MemDirectory(handle), &Anchors::DISABLED, dir)
+    }
+
+    fn recreate_dir(&self, dir: &Path) -> io::Result<()> {
+        let mut state = self.state();
+        state.count_op()?;
+        let name = components_of(dir)?.pop().ok_or(io::ErrorKind::InvalidInput)?;
+        let parent = state.find(&self.anchors, dir.parent().unwrap_or(dir))?;
+        let parent = parent.directory()?;
+
+        if lock(parent).get(name).is_some() {
+            return Err(io::ErrorKind::AlreadyExists.into());
+        }
+        self.anchors.set(dir, state.create_dir(parent, name));
+        Ok(())
     }
 }
 
@@ -486,12 +547,12 @@ impl File for MemFile {
     }
 
     fn name_status(&self, path: &Path) -> NameStatus {
-        self.fs.state().name_status(&self.node(), path)
+        self.fs.state().name_status(&self.node(), &self.fs.anchors, path)
     }
 }
 
 struct MemLock {
-    state: Arc<Mutex<MemFsState>>,
+    fs: MemFs,
     node: Inode,
 }
 
@@ -502,7 +563,7 @@ impl MemLock {
         if !state.locked.insert(node.identity()) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        Ok(Box::new(Self { state: Arc::clone(&fs.state), node }))
+        Ok(Box::new(Self { fs: fs.clone(), node }))
     }
 }
 
@@ -514,12 +575,12 @@ impl fmt::Debug for MemLock {
 
 impl Lock for MemLock {
     fn name_status(&self, path: &Path) -> NameStatus {
-        lock(&self.state).name_status(&self.node, path)
+        self.fs.state().name_status(&self.node, &self.fs.anchors, path)
     }
 }
 
 impl Drop for MemLock {
     fn drop(&mut self) {
-        lock(&self.state).locked.remove(&self.node.identity());
+        self.fs.state().locked.remove(&self.node.identity());
     }
 }

@@ -1,7 +1,7 @@
 //! Keeps an open file and its name together, although other processes can delete or replace names.
 //!
 //! Invariant: when one of these functions succeeds, the path named the file behind the handle at
-//! the end of the call. The caller must still sync the directory.
+//! the end of the call. Except after [`write_durably`], the caller must still sync the directory.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -40,6 +40,34 @@ pub fn create_locked(
         return Err(ErrorKind::WouldBlock.into());
     }
     Ok((file, lock))
+}
+
+/// Creates or replaces the file at `path` atomically and durably, and returns it. `fill` writes the
+/// content under the name `draft`, which is in the same directory and has no other writer.
+///
+/// # Errors
+/// Returns any I/O error, after which `path` has either its old or its new content.
+pub fn write_durably(
+    fs: &dyn FileSystem,
+    draft: &Path,
+    path: &Path,
+    fill: impl FnOnce(&dyn File) -> io::Result<()>,
+) -> io::Result<Box<dyn File>> {
+    debug_assert_eq!(draft.parent(), path.parent(), "one sync must cover both names");
+
+    let mut file = fs.create(draft)?;
+    let written = fill(file.as_ref())
+        .and_then(|()| file.sync_all())
+        .and_then(|()| publish(fs, &mut file, draft, path));
+    if let Err(error) = written {
+        // The disk may be full.
+        fs.remove(draft).ok();
+        return Err(error);
+    }
+
+    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
+    fs.sync_dir(dir.unwrap_or(Path::new(".")))?;
+    Ok(file)
 }
 
 /// Renames the synced `file` from `draft` to `path`. If it was deleted, publishes a copy instead,

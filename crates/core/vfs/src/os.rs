@@ -4,116 +4,183 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::sync::Arc;
+
+use rustix::fs::{AtFlags, Dir, FileType, OFlags};
+use rustix::io::Errno;
 
 use crate::{File, FileSystem, HeldSpace, Lock, NameStatus, OpenMode};
 
+mod by_path;
+mod location;
 mod lock;
 mod reclaim;
 mod space;
 
+pub use by_path::OsFs;
+use location::{Location, OsAnchors, kind, name_status};
 use reclaim::InUse;
 pub use reclaim::Reclaimer;
 
-/// Only the owner may access a member's directories and files.
-const DIR_MODE: u32 = 0o700;
-const FILE_MODE: u32 = 0o600;
+/// The operating system's file system for a running member, which [anchors](FileSystem::anchor)
+/// its directories. Clones share the anchors. Its locks also exclude etcd.
+#[derive(Clone, Debug)]
+pub struct AnchoredFs {
+    anchors: OsAnchors,
+}
 
-/// The operating system's file system. Its locks also exclude etcd.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct OsFs;
+impl AnchoredFs {
+    const UNANCHORED: Self = Self { anchors: OsAnchors::DISABLED };
 
-impl FileSystem for OsFs {
+    fn locate<'a>(&self, path: &'a Path) -> Result<Location<'a>, Errno> {
+        Location::of(&self.anchors, path)
+    }
+
+    fn open_file(&self, path: &Path, flags: OFlags) -> io::Result<Box<dyn File>> {
+        let file = self.locate(path)?.open(flags)?;
+        let _in_use = InUse::register(&file)?;
+        Ok(Box::new(OsFile { file, anchors: self.anchors.clone(), _in_use }))
+    }
+}
+
+impl Default for AnchoredFs {
+    fn default() -> Self {
+        Self { anchors: OsAnchors::new() }
+    }
+}
+
+impl FileSystem for AnchoredFs {
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        // The mode applies only to new directories. Existing ones keep the mode the operator chose.
-        fs::DirBuilder::new().recursive(true).mode(DIR_MODE).create(path)
+        Ok(self.locate(path)?.create_dir_all()?)
     }
 
     fn create(&self, path: &Path) -> io::Result<Box<dyn File>> {
-        let mut options = fs::OpenOptions::new();
-        options.read(true).write(true).create(true).truncate(true).mode(FILE_MODE);
-        OsFile::open(&options, path)
+        self.open_file(path, OFlags::RDWR | OFlags::CREATE | OFlags::TRUNC)
     }
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn File>> {
-        let mut options = fs::OpenOptions::new();
-        match mode {
-            OpenMode::Read => options.read(true),
-            OpenMode::ReadWrite => options.read(true).write(true),
-            OpenMode::OrCreate => options.read(true).write(true).create(true).mode(FILE_MODE),
+        let flags = match mode {
+            OpenMode::Read => OFlags::RDONLY,
+            OpenMode::ReadWrite => OFlags::RDWR,
+            OpenMode::OrCreate => OFlags::RDWR | OFlags::CREATE,
         };
-        OsFile::open(&options, path)
+        self.open_file(path, flags)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        fs::rename(from, to)
+        let from = self.locate(from)?;
+        let to = self.locate(to)?;
+        Ok(rustix::fs::renameat(from.base(), from.path, to.base(), to.path)?)
     }
 
     fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let from = self.locate(from)?;
+        let to = self.locate(to)?;
+
         // A link to a symbolic link would not keep the data alive.
-        if !fs::symlink_metadata(from)?.is_file() {
+        if kind(&from.stat_entry()?) != FileType::RegularFile {
             return Err(io::ErrorKind::InvalidInput.into());
         }
-        fs::hard_link(from, to)
+        Ok(rustix::fs::linkat(from.base(), from.path, to.base(), to.path, AtFlags::empty())?)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         // Do not follow symlinks: remove the link, not the directory that it points to.
-        let metadata = fs::symlink_metadata(path)?;
-        if metadata.is_dir() { fs::remove_dir(path) } else { reclaim::remove(path, &metadata) }
+        let at = self.locate(path)?;
+        let entry = at.stat_entry()?;
+        if kind(&entry) == FileType::Directory {
+            at.unlink(AtFlags::REMOVEDIR)
+        } else {
+            reclaim::remove(&at, &entry)
+        }
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
-        for entry in fs::read_dir(dir)? {
+        for entry in Dir::new(self.locate(dir)?.open(OFlags::RDONLY | OFlags::DIRECTORY)?)? {
             // quoin's file names are all UTF-8. Convert other names lossily, so that a stray file
             // matches nothing instead of preventing startup.
             names.push(entry?.file_name().to_string_lossy().into_owned());
         }
+
+        names.retain(|name| name != "." && name != "..");
         names.sort_unstable();
         Ok(names)
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         // A directory is synced through a read-only descriptor.
-        fs::File::open(dir)?.sync_all()
+        self.locate(dir)?.open(OFlags::RDONLY)?.sync_all()
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
         // A failed lookup must be an error rather than `false`, or the caller would create a new
         // log or store in place of the existing one.
-        path.try_exists()
+        match self.locate(path).and_then(|at| at.stat()) {
+            Ok(_) => Ok(true),
+            Err(Errno::NOENT) => Ok(false),
+            Err(errno) => Err(errno.into()),
+        }
+    }
+
+    fn is_owned(&self, path: &Path) -> io::Result<bool> {
+        let entry = self.locate(path)?.stat_entry()?;
+        Ok(kind(&entry) != FileType::Symlink && entry.st_uid == rustix::process::geteuid().as_raw())
     }
 
     fn available_bytes(&self, path: &Path) -> u64 {
-        space::available_bytes(rustix::fs::statvfs(path))
+        space::available_bytes(self.locate(path).and_then(|at| at.stat_volume()))
     }
 
     fn volume(&self, path: &Path) -> u64 {
-        fs::metadata(path).map_or(0, |metadata| metadata.dev())
+        // The type of a device number differs between systems.
+        let found = self.locate(path).and_then(|at| at.stat());
+        found.map_or(0, |found| i128::from(found.st_dev) as u64)
     }
 
     fn hold_space(&self, dir: &Path) -> io::Result<Box<dyn HeldSpace>> {
-        Ok(space::hold(quoin_platform::unnamed_file(dir)?))
+        let at = self.locate(dir)?;
+        Ok(space::hold(quoin_platform::unnamed_file(at.base(), at.path)?))
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>> {
-        Ok(Box::new(lock::OsLock::acquire(path)?))
+        Ok(Box::new(lock::OsLock::acquire(&self.anchors, path)?))
+    }
+
+    fn anchor(&self, dir: &Path) -> io::Result<()> {
+        if self.anchors.get(dir).is_none() {
+            self.anchors.set(dir, Arc::new(self.locate(dir)?.directory_handle()?));
+        }
+        Ok(())
+    }
+
+    fn anchor_status(&self, dir: &Path) -> NameStatus {
+        let Some(handle) = self.anchors.get(dir) else { return NameStatus::Kept };
+        name_status(handle, &OsAnchors::DISABLED, dir)
+    }
+
+    fn recreate_dir(&self, dir: &Path) -> io::Result<()> {
+        let (Some(parent), Some(name)) = (dir.parent(), dir.file_name()) else {
+            return Err(io::ErrorKind::InvalidInput.into());
+        };
+
+        // `dir` itself would resolve to the deleted directory.
+        let parent = self.locate(parent)?;
+        let path = parent.path.join(name);
+        let at = parent.with_path(&path);
+        at.create_dir()?;
+        self.anchors.set(dir, Arc::new(at.directory_handle()?));
+        Ok(())
     }
 }
 
 #[derive(Debug)]
 struct OsFile {
     file: fs::File,
+    anchors: OsAnchors,
     _in_use: InUse,
-}
-
-impl OsFile {
-    fn open(options: &fs::OpenOptions, path: &Path) -> io::Result<Box<dyn File>> {
-        let file = options.open(path)?;
-        Ok(Box::new(Self { _in_use: InUse::register(&file)?, file }))
-    }
 }
 
 impl File for OsFile {
@@ -147,29 +214,10 @@ impl File for OsFile {
     }
 
     fn lock(&self) -> io::Result<Box<dyn Lock>> {
-        Ok(Box::new(lock::OsLock::of(self.file.try_clone()?)?))
+        Ok(Box::new(lock::OsLock::of(self.file.try_clone()?, &self.anchors)?))
     }
 
     fn name_status(&self, path: &Path) -> NameStatus {
-        name_status(&self.file, path)
-    }
-}
-
-/// Compares `file` with the file at `path`. Both are looked up each time, because some file systems
-/// change an inode number with a rename.
-fn name_status(file: &fs::File, path: &Path) -> NameStatus {
-    use io::ErrorKind::{NotADirectory, NotFound};
-    let Ok(open) = file.metadata() else { return NameStatus::Kept };
-    let is_kept = match fs::metadata(path) {
-        Ok(named) => (named.dev(), named.ino()) == (open.dev(), open.ino()),
-        Err(error) => !matches!(error.kind(), NotFound | NotADirectory),
-    };
-
-    if is_kept {
-        NameStatus::Kept
-    } else if file.metadata().is_ok_and(|open| open.nlink() == 0) {
-        NameStatus::Deleted
-    } else {
-        NameStatus::Elsewhere
+        name_status(&self.file, &self.anchors, path)
     }
 }

@@ -5,9 +5,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::{
-    CrashMode, Fault, FaultFs, FileSystem, MemFs, NameStatus, OpKind, OpenMode, OsFs,
-    create_locked, publish, rename_open,
+    AnchoredFs, CrashMode, Fault, FaultFs, FileSystem, MemFs, NameStatus, OpKind, OpenMode, OsFs,
+    create_locked, publish, rename_open, write_durably,
 };
+
+mod anchors;
 
 /// A temporary directory that is removed on drop.
 pub(crate) struct Scratch(pub(crate) PathBuf);
@@ -208,6 +210,45 @@ fn every_file_system_satisfies_the_contract() {
 }
 
 #[test]
+fn contract_holds_in_an_anchored_directory_that_was_moved() {
+    fn check(fs: &dyn FileSystem, other: &dyn FileSystem, root: &Path) {
+        let dir = root.join("own");
+        fs.create_dir_all(&dir).unwrap();
+        fs.anchor(&dir).unwrap();
+        other.rename(&dir, &root.join("moved")).unwrap();
+
+        check_contract(fs, &dir);
+        assert_eq!(other.list(root).unwrap(), ["moved"]);
+    }
+
+    check(&AnchoredFs::default(), &OsFs, &Scratch::new("anchored").0);
+    let memory = MemFs::new();
+    check(&memory.anchoring(), &memory, Path::new("/"));
+}
+
+#[test]
+fn durable_write_is_atomic_and_leaves_no_draft_after_an_error() {
+    let (draft, path) = (Path::new("draft"), Path::new("file"));
+    let write = |fs: &dyn FileSystem, len| {
+        write_durably(fs, draft, path, |file| file.write_at(&vec![1; len], 0))
+    };
+    let len = |fs: &MemFs| fs.open(path, OpenMode::Read).unwrap().len().unwrap();
+
+    // The steps are create, write, sync, rename and sync of the directory.
+    for failing in 1..=6 {
+        let disk = MemFs::new();
+        write(&disk, 1).unwrap();
+        let fs = FaultFs::new(Arc::new(disk.clone()));
+        fs.fail_nth(failing, Fault::Device);
+
+        let is_written = write(&fs, 2000).is_ok();
+        assert_eq!(is_written, failing == 6);
+        assert_eq!(disk.list(Path::new("/")).unwrap(), ["file"]);
+        assert_eq!(len(&disk.crash(CrashMode::KeepSynced)), if is_written { 2000 } else { 1 });
+    }
+}
+
+#[test]
 fn link_survives_a_crash_once_its_directory_is_synced() {
     let (fs, from, to) = (MemFs::new(), Path::new("/a/from"), Path::new("/b/to"));
     ["/a", "/b"].iter().for_each(|dir| fs.create_dir_all(Path::new(dir)).unwrap());
@@ -223,12 +264,13 @@ fn link_survives_a_crash_once_its_directory_is_synced() {
 
 /// A second name for a symbolic link would not keep the target's data alive.
 #[test]
-fn symbolic_link_cannot_be_linked() {
+fn symbolic_link_is_neither_linked_nor_owned() {
     let scratch = Scratch::new("symlink");
     let [target, from, to] = ["target", "from", "to"].map(|name| scratch.0.join(name));
     OsFs.create(&target).unwrap();
     std::os::unix::fs::symlink(&target, &from).unwrap();
     assert_eq!(kind(OsFs.link(&from, &to)), io::ErrorKind::InvalidInput);
+    assert!(OsFs.is_owned(&target).unwrap() && !OsFs.is_owned(&from).unwrap());
 }
 
 #[test]

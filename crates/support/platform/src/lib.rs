@@ -21,11 +21,12 @@ compile_error!("quoin supports only Linux and macOS");
 
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{BorrowedFd, OwnedFd};
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 use rustix::net::AddressFamily;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -68,12 +69,21 @@ pub fn flush_volume(dir: &Path) {
     system::flush_volume(dir);
 }
 
-/// Creates a file without a name on the volume of `dir`. Closing it frees its space.
+/// Opens the directory `dir` below `base`, only to resolve other paths from it.
+///
+/// # Errors
+/// Fails if `dir` is not a directory. On macOS, also fails if the process may not list it.
+pub fn directory_handle(base: BorrowedFd<'_>, dir: &Path) -> io::Result<OwnedFd> {
+    let flags = system::HANDLE_ACCESS | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    Ok(rustix::fs::openat(base, dir, flags, Mode::empty())?)
+}
+
+/// Creates a file without a name on the volume of `dir` below `base`. Closing it frees its space.
 ///
 /// # Errors
 /// Fails on macOS, and on file systems without such files, such as NFS and SMB.
-pub fn unnamed_file(dir: &Path) -> io::Result<File> {
-    system::unnamed_file(dir)
+pub fn unnamed_file(base: BorrowedFd<'_>, dir: &Path) -> io::Result<File> {
+    system::unnamed_file(base, dir)
 }
 
 /// Returns whether `dir` is a mount point, which cannot be renamed.

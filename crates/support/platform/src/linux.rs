@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::io;
 use std::ops::RangeInclusive;
-use std::os::fd::OwnedFd;
+use std::os::fd::{BorrowedFd, OwnedFd};
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -16,6 +16,8 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType};
 use rustix::process::Rlimit;
 
 pub(crate) const UNWIND_UNSAFE_LIBRARIES: &[&str] = &["libc", "libgcc", "pthread", "vdso"];
+
+pub(crate) const HANDLE_ACCESS: OFlags = OFlags::PATH;
 
 /// The real-time signals that Go ignores. Signal 34 terminates Go programs, and the lower ones
 /// belong to the C library.
@@ -74,9 +76,9 @@ pub(crate) fn flush_volume(dir: &Path) {
     }
 }
 
-pub(crate) fn unnamed_file(dir: &Path) -> io::Result<File> {
+pub(crate) fn unnamed_file(base: BorrowedFd<'_>, dir: &Path) -> io::Result<File> {
     let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
-    Ok(rustix::fs::open(dir, flags, Mode::RUSR | Mode::WUSR)?.into())
+    Ok(rustix::fs::openat(base, dir, flags, Mode::RUSR | Mode::WUSR)?.into())
 }
 
 /// Detects a bind mount too, which may be on the same device as its parent.

@@ -2,15 +2,19 @@
 
 use std::fs::File;
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{BorrowedFd, OwnedFd};
 use std::os::unix::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use rustix::fs::OFlags;
 use rustix::io::{Errno, FdFlags, fcntl_setfd, ioctl_fionbio};
 use rustix::net::{AddressFamily, SocketType, sockopt};
 use rustix::process::Rlimit;
 
 pub(crate) const UNWIND_UNSAFE_LIBRARIES: &[&str] = &["libsystem_", "libdyld", "libunwind"];
+
+/// macOS has no `O_PATH`.
+pub(crate) const HANDLE_ACCESS: OFlags = OFlags::RDONLY;
 
 /// The highest soft limit of open files that every version accepts, from `sys/syslimits.h`.
 const OPEN_MAX: u64 = 10_240;
@@ -28,7 +32,7 @@ pub(crate) fn release_pages(_: &File, _: u64, _: u64) {}
 
 pub(crate) fn flush_volume(_: &Path) {}
 
-pub(crate) fn unnamed_file(_: &Path) -> io::Result<File> {
+pub(crate) fn unnamed_file(_: BorrowedFd<'_>, _: &Path) -> io::Result<File> {
     Err(io::ErrorKind::Unsupported.into())
 }
 

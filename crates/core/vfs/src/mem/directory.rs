@@ -46,6 +46,8 @@ pub(super) struct MemDirectory {
     synced: BTreeMap<String, Inode>,
     /// Changes since the last sync, oldest first.
     changes: Vec<DirectoryChange>,
+    /// Whether the directory was deleted. Only an anchor can still reach it.
+    pub(super) is_deleted: bool,
 }
 
 /// An atomic directory change: an optional removal followed by an optional insertion.
@@ -69,8 +71,13 @@ impl MemDirectory {
         self.names.values()
     }
 
-    pub(super) fn check_empty(&self) -> io::Result<()> {
-        if self.names.is_empty() { Ok(()) } else { Err(io::ErrorKind::DirectoryNotEmpty.into()) }
+    /// Marks the directory as deleted, if it is empty. The caller must remove its name.
+    pub(super) fn delete(&mut self) -> io::Result<()> {
+        if !self.names.is_empty() {
+            return Err(io::ErrorKind::DirectoryNotEmpty.into());
+        }
+        self.is_deleted = true;
+        Ok(())
     }
 
     pub(super) fn insert(&mut self, number: u64, name: &str, node: Inode) {
@@ -216,7 +223,7 @@ impl CrashCopier {
             copied.insert(name, self.node(&node));
         }
         // Everything that survives a crash is on disk, so it counts as synced.
-        MemDirectory { synced: copied.clone(), names: copied, changes: Vec::new() }
+        MemDirectory { synced: copied.clone(), names: copied, ..MemDirectory::default() }
     }
 
     fn node(&mut self, original: &Inode) -> Inode {

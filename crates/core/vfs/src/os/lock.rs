@@ -9,25 +9,33 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
-use super::name_status;
+use rustix::fs::OFlags;
+
+use super::location::{Location, OsAnchors, is_same, name_status};
 use crate::{Lock, NameStatus};
 
 /// An exclusive file lock, released when it is dropped.
 #[derive(Debug)]
-pub(super) struct OsLock(fs::File);
+pub(super) struct OsLock {
+    file: fs::File,
+    anchors: OsAnchors,
+}
 
 impl OsLock {
-    pub(super) fn acquire(path: &Path) -> io::Result<Self> {
-        let lock = match fs::OpenOptions::new().read(true).write(true).open(path) {
-            Ok(file) => Self::of(file)?,
+    pub(super) fn acquire(anchors: &OsAnchors, path: &Path) -> io::Result<Self> {
+        let at = Location::of(anchors, path)?;
+        let lock = match at.open(OFlags::RDWR) {
+            Ok(file) => Self::of(file, anchors)?,
             // Directories cannot be opened for writing, and tools also run on read-only mounts.
             Err(error) if is_not_writable(&error) => {
-                let file = fs::File::open(path)?;
+                let file = at.open(OFlags::RDONLY)?;
                 match file.try_lock() {
                     Err(fs::TryLockError::WouldBlock) => return Err(ErrorKind::WouldBlock.into()),
                     // NFS rejects this lock. That is safe: the locks on a directory's files protect
                     // it, and a caller without write access cannot modify the file.
-                    Ok(()) | Err(fs::TryLockError::Error(_)) => Self(file),
+                    Ok(()) | Err(fs::TryLockError::Error(_)) => {
+                        Self { file, anchors: anchors.clone() }
+                    }
                 }
             }
             Err(error) => return Err(error),
@@ -41,33 +49,32 @@ impl OsLock {
     }
 
     /// Locks a file that is open for writing.
-    pub(super) fn of(file: fs::File) -> io::Result<Self> {
+    pub(super) fn of(file: fs::File, anchors: &OsAnchors) -> io::Result<Self> {
         quoin_platform::try_lock(&file)?;
-        Ok(Self(file))
+        Ok(Self { file, anchors: anchors.clone() })
     }
 }
 
 impl Drop for OsLock {
     fn drop(&mut self) {
-        quoin_platform::unlock(&self.0);
+        quoin_platform::unlock(&self.file);
     }
 }
 
 impl Lock for OsLock {
     fn name_status(&self, path: &Path) -> NameStatus {
-        name_status(&self.0, path)
+        name_status(&self.file, &self.anchors, path)
     }
 
     fn is_only_link(&self, path: &Path) -> bool {
-        let (Ok(locked), Ok(named)) = (self.0.metadata(), fs::symlink_metadata(path)) else {
-            return false;
-        };
-        locked.nlink() == 1 && (locked.dev(), locked.ino()) == (named.dev(), named.ino())
+        let Ok(locked) = rustix::fs::fstat(&self.file) else { return false };
+        let named = Location::of(&self.anchors, path).and_then(|at| at.stat_entry());
+        locked.st_nlink == 1 && named.is_ok_and(|named| is_same(&locked, &named))
     }
 
     fn invalidate_if_unlinked(&self, head: &[u8]) -> io::Result<()> {
         // A remaining link may be a hard-linked backup, which must stay intact.
-        if self.0.metadata()?.nlink() == 0 { self.0.write_all_at(head, 0) } else { Ok(()) }
+        if self.file.metadata()?.nlink() == 0 { self.file.write_all_at(head, 0) } else { Ok(()) }
     }
 }
 
@@ -81,15 +88,19 @@ mod tests {
     use super::*;
     use crate::tests::Scratch;
 
+    fn acquire(path: &Path) -> io::Result<OsLock> {
+        OsLock::acquire(&OsAnchors::DISABLED, path)
+    }
+
     #[test]
     fn locks_on_files_and_directories_exclude_this_process() {
         let scratch = Scratch::new("kinds");
         fs::write(scratch.0.join("file"), "").unwrap();
         for path in [&scratch.0.join("file"), &scratch.0] {
-            let lock = OsLock::acquire(path).unwrap();
-            assert_eq!(OsLock::acquire(path).unwrap_err().kind(), ErrorKind::WouldBlock);
+            let lock = acquire(path).unwrap();
+            assert_eq!(acquire(path).unwrap_err().kind(), ErrorKind::WouldBlock);
             drop(lock);
-            OsLock::acquire(path).unwrap();
+            acquire(path).unwrap();
         }
     }
 
@@ -99,8 +110,8 @@ mod tests {
         let scratch = Scratch::new("inherited");
         fs::write(scratch.0.join("file"), "").unwrap();
         for path in [&scratch.0.join("file"), &scratch.0] {
-            let _copy = OsLock::acquire(path).unwrap().0.try_clone().unwrap();
-            OsLock::acquire(path).unwrap();
+            let _copy = acquire(path).unwrap().file.try_clone().unwrap();
+            acquire(path).unwrap();
         }
     }
 
@@ -110,7 +121,7 @@ mod tests {
         let (path, link) = (scratch.0.join("file"), scratch.0.join("link"));
         fs::write(&path, "data").unwrap();
         fs::hard_link(&path, &link).unwrap();
-        let (lock, waiter) = (OsLock::acquire(&path).unwrap(), fs::File::open(&path).unwrap());
+        let (lock, waiter) = (acquire(&path).unwrap(), fs::File::open(&path).unwrap());
         for (name, expected) in [(&path, b"data"), (&link, b"gone")] {
             fs::remove_file(name).unwrap();
             lock.invalidate_if_unlinked(b"gone").unwrap();

@@ -11,9 +11,12 @@ use std::collections::btree_map::Entry;
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread::{self, Thread, ThreadId};
+
+use rustix::fs::{AtFlags, FileType, OFlags, Stat};
+
+use super::location::{Location, kind};
 
 /// Files up to this size are freed at once.
 const SMALL_BYTES_MAX: u64 = 1 << 20;
@@ -76,16 +79,18 @@ fn has_space(file: &fs::File) -> bool {
     space.is_ok_and(|space| space.f_bavail.saturating_mul(space.f_frsize) >= AVAILABLE_BYTES_MIN)
 }
 
-/// Removes the file at `path`, which has `metadata`, and leaves its blocks to a reclaimer.
-pub(super) fn remove(path: &Path, metadata: &fs::Metadata) -> io::Result<()> {
-    let is_large = metadata.is_file() && metadata.len() > SMALL_BYTES_MAX;
+/// Removes the file `at`, which `entry` describes, and leaves its blocks to a reclaimer.
+pub(super) fn remove(at: &Location<'_>, entry: &Stat) -> io::Result<()> {
+    let bytes = u64::try_from(entry.st_size).unwrap_or(0);
+    let is_large = kind(entry) == FileType::RegularFile && bytes > SMALL_BYTES_MAX;
     if !is_large || files().reclaimers.is_empty() {
-        return fs::remove_file(path);
+        return at.unlink(AtFlags::empty());
     }
-    let file = fs::File::open(path).ok().filter(has_space);
-    fs::remove_file(path)?;
+    let file = at.open(OFlags::RDONLY).ok().filter(has_space);
+    at.unlink(AtFlags::empty())?;
 
     let Some(file) = file else { return Ok(()) };
+    let Ok(metadata) = file.metadata() else { return Ok(()) };
     let mut files = files();
     if files.removed.len() < FILES_MAX && !files.reclaimers.is_empty() {
         files.removed.push(RemovedFile { id: (metadata.dev(), metadata.ino()), _file: file });

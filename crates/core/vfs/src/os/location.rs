@@ -1,0 +1,136 @@
+//! Resolves a path to a directory handle and a name below it, the arguments of `openat` and the
+//! related system calls.
+
+use std::fs;
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::path::Path;
+use std::sync::Arc;
+
+use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, Stat, StatVfs};
+use rustix::io::{Errno, retry_on_intr};
+
+use crate::NameStatus;
+use crate::anchors::Anchors;
+
+/// Only the owner may access a member's directories and files.
+const DIR_MODE: Mode = Mode::RWXU;
+const FILE_MODE: Mode = Mode::RUSR.union(Mode::WUSR);
+
+pub(super) type OsAnchors = Anchors<Arc<OwnedFd>>;
+
+/// A path below an anchored directory, or else as the process would resolve it.
+pub(super) struct Location<'a> {
+    anchor: Option<Arc<OwnedFd>>,
+    pub(super) path: &'a Path,
+}
+
+impl<'a> Location<'a> {
+    /// Resolves `path`. Fails if it is an anchored directory that was deleted, which the kernel
+    /// would still open as an empty one.
+    pub(super) fn of(anchors: &OsAnchors, path: &'a Path) -> Result<Self, Errno> {
+        let Some((anchor, rest)) = anchors.resolve(path) else {
+            return Ok(Self { anchor: None, path });
+        };
+        if !rest.as_os_str().is_empty() {
+            return Ok(Self { anchor: Some(anchor), path: rest });
+        }
+
+        // Some network file systems report no links for any directory, so check the name too.
+        let is_unlinked = rustix::fs::fstat(&anchor).is_ok_and(|open| open.st_nlink == 0);
+        if is_unlinked && name_status(&anchor, &Anchors::DISABLED, path) == NameStatus::Deleted {
+            return Err(Errno::NOENT);
+        }
+        Ok(Self { anchor: Some(anchor), path: Path::new(".") })
+    }
+
+    /// Returns the location of another `path` from the same directory.
+    pub(super) fn with_path<'b>(&self, path: &'b Path) -> Location<'b> {
+        Location { anchor: self.anchor.clone(), path }
+    }
+
+    pub(super) fn base(&self) -> BorrowedFd<'_> {
+        self.anchor.as_ref().map_or(CWD, AsFd::as_fd)
+    }
+
+    pub(super) fn open(&self, flags: OFlags) -> io::Result<fs::File> {
+        let flags = flags | OFlags::CLOEXEC;
+        Ok(retry_on_intr(|| rustix::fs::openat(self.base(), self.path, flags, FILE_MODE))?.into())
+    }
+
+    pub(super) fn directory_handle(&self) -> io::Result<OwnedFd> {
+        quoin_platform::directory_handle(self.base(), self.path)
+    }
+
+    pub(super) fn stat(&self) -> Result<Stat, Errno> {
+        rustix::fs::statat(self.base(), self.path, AtFlags::empty())
+    }
+
+    /// Like [`Self::stat`], but describes a symbolic link instead of its target.
+    pub(super) fn stat_entry(&self) -> Result<Stat, Errno> {
+        rustix::fs::statat(self.base(), self.path, AtFlags::SYMLINK_NOFOLLOW)
+    }
+
+    pub(super) fn stat_volume(&self) -> Result<StatVfs, Errno> {
+        let Some(anchor) = &self.anchor else { return rustix::fs::statvfs(self.path) };
+        if self.path == Path::new(".") {
+            return rustix::fs::fstatvfs(anchor);
+        }
+
+        // A subdirectory may be a mount point.
+        match self.directory_handle() {
+            Ok(dir) => rustix::fs::fstatvfs(dir),
+            Err(_) => rustix::fs::fstatvfs(anchor),
+        }
+    }
+
+    pub(super) fn create_dir(&self) -> Result<(), Errno> {
+        rustix::fs::mkdirat(self.base(), self.path, DIR_MODE)
+    }
+
+    /// Creates the missing directories up to the anchor. Existing ones keep their mode.
+    pub(super) fn create_dir_all(&self) -> Result<(), Errno> {
+        let dirs = self.path.ancestors().filter(|dir| !dir.as_os_str().is_empty());
+        let dirs: Vec<Self> = dirs.map(|path| self.with_path(path)).collect();
+        let is_missing = |dir: &&Self| dir.stat().err() == Some(Errno::NOENT);
+        let missing_parents = dirs.iter().skip(1).take_while(is_missing).count();
+
+        for dir in dirs.iter().take(1 + missing_parents).rev() {
+            match dir.create_dir() {
+                Err(_) if dir.stat().is_ok_and(|found| kind(&found) == FileType::Directory) => {}
+                other => other?,
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn unlink(&self, flags: AtFlags) -> io::Result<()> {
+        Ok(rustix::fs::unlinkat(self.base(), self.path, flags)?)
+    }
+}
+
+/// Compares `file` with the file at `path`. Both are looked up each time, because some file systems
+/// change an inode number with a rename.
+pub(super) fn name_status(file: impl AsFd, anchors: &OsAnchors, path: &Path) -> NameStatus {
+    let Ok(open) = rustix::fs::fstat(&file) else { return NameStatus::Kept };
+    let is_kept = match Location::of(anchors, path).and_then(|at| at.stat()) {
+        Ok(named) => is_same(&named, &open),
+        Err(errno) => !matches!(errno, Errno::NOENT | Errno::NOTDIR),
+    };
+
+    if is_kept {
+        NameStatus::Kept
+    } else if rustix::fs::fstat(&file).is_ok_and(|open| open.st_nlink == 0) {
+        NameStatus::Deleted
+    } else {
+        NameStatus::Elsewhere
+    }
+}
+
+pub(super) fn is_same(one: &Stat, other: &Stat) -> bool {
+    (one.st_dev, one.st_ino) == (other.st_dev, other.st_ino)
+}
+
+pub(super) fn kind(stat: &Stat) -> FileType {
+    FileType::from_raw_mode(stat.st_mode)
+}
