@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use quoin_vfs::{FileSystem, OpenMode, publish};
+use quoin_vfs::{FileSystem, OpenMode, write_durably};
 
 use crate::DataDir;
 
@@ -97,16 +97,8 @@ pub(crate) fn read_text(fs: &dyn FileSystem, path: &Path) -> io::Result<Option<V
 
 /// Writes a small file atomically and durably.
 pub(crate) fn write_text(fs: &dyn FileSystem, path: &Path, text: &str) -> io::Result<()> {
-    let unfinished = with_suffix(path, ".tmp");
-    let mut file = fs.create(&unfinished)?;
-    let written = file.write_at(text.as_bytes(), 0).and_then(|()| file.sync_all());
-    if let Err(error) = written {
-        fs.remove(&unfinished).ok();
-        return Err(error);
-    }
-
-    publish(fs, &mut file, &unfinished, path)?;
-    sync_parent(fs, path)
+    let draft = with_suffix(path, ".tmp");
+    write_durably(fs, &draft, path, |file| file.write_at(text.as_bytes(), 0)).map(drop)
 }
 
 /// Creates an empty file durably, unless it exists.

@@ -128,13 +128,23 @@ pub(crate) fn write_file<B: AsRef<[u8]>>(
 ) -> Result<(), String> {
     let write = |error: io::Error| failed("write", path, &error);
     let file = fs.create(path).map_err(|error| failed("open", path, &error))?;
+    write_chunks(file.as_ref(), chunks, write)?;
+    file.sync_all().map_err(write)
+}
+
+/// Writes `chunks` to the start of `file`. `convert` turns a write error into their error type.
+pub(crate) fn write_chunks<B: AsRef<[u8]>, E>(
+    file: &dyn File,
+    chunks: impl IntoIterator<Item = Result<B, E>>,
+    convert: impl Fn(io::Error) -> E,
+) -> Result<(), E> {
     let mut offset = 0;
     for chunk in chunks {
         let chunk = chunk?;
-        file.write_at(chunk.as_ref(), offset).map_err(write)?;
+        file.write_at(chunk.as_ref(), offset).map_err(&convert)?;
         offset += chunk.as_ref().len() as u64;
     }
-    file.sync_all().map_err(write)
+    Ok(())
 }
 
 /// Syncs a directory, which makes its entries durable.

@@ -14,7 +14,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quoin_vfs::{File, FileSystem, OpenMode, publish};
+use quoin_vfs::{File, FileSystem, OpenMode, write_durably};
 
 use super::timeline::{RevisionMark, RevisionTimeline};
 
@@ -88,17 +88,8 @@ impl TimesFile {
     /// Replaces the file durably, so that discarded marks do not return after a crash.
     fn replace(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.open = None;
-        let temporary = self.dir.join(TEMPORARY_NAME);
-        if self.fs.exists(&temporary)? {
-            self.fs.remove(&temporary)?;
-        }
-
-        let mut file = self.fs.create(&temporary)?;
-        file.write_at(bytes, 0)?;
-        file.sync_data()?;
-
-        publish(self.fs.as_ref(), &mut file, &temporary, &self.dir.join(NAME))?;
-        self.fs.sync_dir(&self.dir)?;
+        let (draft, path) = (self.dir.join(TEMPORARY_NAME), self.dir.join(NAME));
+        let file = write_durably(self.fs.as_ref(), &draft, &path, |file| file.write_at(bytes, 0))?;
         self.open = Some((file, bytes.len() as u64));
         Ok(())
     }

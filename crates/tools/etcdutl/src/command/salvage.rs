@@ -6,6 +6,7 @@
 //! - The snapshot is renamed to its final name only once it is complete and durable. The command
 //!   fails if that name already exists.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -19,11 +20,11 @@ use quoin_datadir::export::ExportDirError;
 use quoin_datadir::salvage::{KeyLoss, SalvageReport, Salvaged, salvage};
 use quoin_gocompat::quote;
 use quoin_store::{DbExport, Store};
-use quoin_vfs::{FileSystem, Lock};
+use quoin_vfs::{FileSystem, Lock, write_durably};
 use quoin_wal::{Wal, WalError};
 
 use crate::action::{UtlAction, UtlCommand, UtlInvocation};
-use crate::files::{check_exists, failed, parent_of, path_of, sync_dir, write_file};
+use crate::files::{check_exists, failed, path_of, write_chunks};
 
 const HELP: &str = "\
 Recovers the intact keys of a stopped member whose files are corrupt or missing.
@@ -137,15 +138,10 @@ fn write_snapshot(fs: &dyn FileSystem, path: &Path, store: &Store) -> Result<(),
             hash.as_mut()?.update(&chunk);
             Some(Ok(chunk))
         }
-        Some(Err(error)) => Some(Err(error.to_string())),
+        Some(Err(error)) => Some(Err(io::Error::other(error.to_string()))),
         None => hash.take().map(|hash| Ok(Bytes::copy_from_slice(hash.finish().as_ref()))),
     });
-    let written = write_file(fs, &temp_path, chunks).and_then(|()| {
-        fs.rename(&temp_path, path).map_err(|error| failed("rename", &temp_path, &error))
-    });
-    if written.is_err() {
-        // Ignore cleanup errors and report the original failure.
-        fs.remove(&temp_path).ok();
-    }
-    written.and_then(|()| sync_dir(fs, &parent_of(path)))
+    let written =
+        write_durably(fs, &temp_path, path, |file| write_chunks(file, chunks, |error| error));
+    written.map(drop).map_err(|error| failed("write", path, &error))
 }
