@@ -81,7 +81,8 @@ impl Peers {
         runtime: Handle,
     ) -> Self {
         let removed = Arc::new(Notify::new());
-        let snapshots = Arc::new(SnapshotReceiver::new(Arc::clone(&budget)));
+        let schedule = Arc::clone(&member.background);
+        let snapshots = Arc::new(SnapshotReceiver::new(Arc::clone(&budget), schedule));
         let unknown_senders = UnknownSenders::new(seed_urls, dialer, runtime.clone());
         Self {
             member,

@@ -5,7 +5,6 @@
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -16,7 +15,7 @@ use quoin_metrics::Direction;
 use quoin_node::wire;
 use quoin_peer::{SnapshotBody, SnapshotForm, SnapshotOffer};
 use quoin_raft::Body;
-use quoin_runtime::{Input, NodeHandle};
+use quoin_runtime::{BackgroundSchedule, Input, NodeHandle};
 use quoin_store::{
     AnnouncedSnapshot, LoadedStore, ReceiveError, ReceivedDatabase, ReceivedId, Store,
     TransferReceiver, WriteOptions,
@@ -30,10 +29,6 @@ const QUEUED_CHUNKS: usize = 16;
 /// How long the records of an interrupted transfer wait for another attempt. None comes if the
 /// member catches up from the log of a new leader.
 const RESUME_PERIOD: Duration = Duration::from_secs(600);
-/// How long a complete transfer waits for the member's own checkpoint, and how often it checks. The
-/// sender waits five minutes for the response.
-const LOCK_DEADLINE: Duration = Duration::from_secs(120);
-const LOCK_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// How long the member declines snapshots after one did not fit, unless more space becomes free.
 /// The leader's state may shrink, so it cannot decline for good.
 const FULL_PAUSE: Duration = Duration::from_secs(60);
@@ -41,6 +36,7 @@ const FULL_PAUSE: Duration = Duration::from_secs(60);
 /// The receiving side of all snapshot transfers to one member.
 pub(crate) struct SnapshotReceiver {
     budget: Arc<Budget>,
+    schedule: Arc<BackgroundSchedule>,
     fs: Arc<dyn FileSystem>,
     /// The store directory.
     dir: PathBuf,
@@ -61,13 +57,22 @@ enum SnapshotItem {
 }
 
 impl SnapshotReceiver {
-    pub(crate) fn new(budget: Arc<Budget>) -> Self {
+    pub(crate) fn new(budget: Arc<Budget>, schedule: Arc<BackgroundSchedule>) -> Self {
         let fs = budget.fs(Writer::Store);
         let dir = budget.dir().store();
         let transfer = TransferReceiver::new(&dir, WriteOptions::default().segment_bytes);
         let permit = Arc::new(Semaphore::new(1));
         let transfer = Mutex::new(transfer);
-        Self { budget, fs, dir, permit, transfer, expiry: Mutex::new(None), full: Mutex::new(None) }
+        Self {
+            budget,
+            schedule,
+            fs,
+            dir,
+            permit,
+            transfer,
+            expiry: Mutex::new(None),
+            full: Mutex::new(None),
+        }
     }
 
     /// Reports where an interrupted state transfer can resume. Returns `Unavailable` while
@@ -177,7 +182,10 @@ impl SnapshotReceiver {
         while let Some(item) = items.blocking_recv() {
             match item {
                 SnapshotItem::Chunk(chunk) => received.push(&chunk)?,
-                SnapshotItem::End => return received.finish(announced).map(Some),
+                SnapshotItem::End => {
+                    let _turn = self.schedule.lock_store();
+                    return received.finish(announced).map(Some);
+                }
             }
         }
         Ok(None)
@@ -199,13 +207,8 @@ impl SnapshotReceiver {
                 SnapshotItem::Chunk(chunk) => transfer.push(fs, &chunk)?,
                 SnapshotItem::End if !transfer.is_complete() => break,
                 SnapshotItem::End => {
-                    // `finish` calls `wait` while this member's own checkpoint locks the directory.
-                    let deadline = Instant::now() + LOCK_DEADLINE;
-                    let mut wait = || {
-                        thread::sleep(LOCK_RETRY_DELAY);
-                        Instant::now() < deadline
-                    };
-                    return transfer.finish(fs, announced, &mut wait).map(Some);
+                    let _turn = self.schedule.lock_store();
+                    return transfer.finish(fs, announced).map(Some);
                 }
             }
         }
@@ -252,4 +255,54 @@ impl SnapshotReceiver {
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+    use std::thread;
+
+    use quoin_datadir::DataDir;
+    use quoin_store::StoredConfState;
+    use quoin_vfs::MemFs;
+    use quoin_wal::WalOptions;
+
+    use super::*;
+
+    const ROUNDS: usize = 200;
+
+    /// A follower writes checkpoints while the databases of an etcd leader arrive.
+    #[test]
+    fn snapshots_and_checkpoints_take_turns() {
+        let fs: Arc<dyn FileSystem> = Arc::new(MemFs::new());
+        let dir = DataDir::new(Path::new("/data"));
+        fs.create_dir_all(&dir.store()).unwrap();
+        let budget = Budget::new(&fs, &dir, &WalOptions::default());
+        let receiver = SnapshotReceiver::new(budget, Arc::default());
+
+        let mut sent = Store::new();
+        sent.skip_entries(5, 1);
+        let export = sent.checkpoint(StoredConfState::default()).export().unwrap();
+        let database = Bytes::from(export.map(Result::unwrap).collect::<Vec<_>>().concat());
+        let announced = AnnouncedSnapshot { index: 5, term: 1, ..AnnouncedSnapshot::default() };
+
+        thread::scope(|scope| {
+            let receiving = scope.spawn(|| {
+                for _ in 0..ROUNDS {
+                    let (sender, items) = mpsc::channel(2);
+                    sender.try_send(SnapshotItem::Chunk(database.clone())).unwrap();
+                    sender.try_send(SnapshotItem::End).unwrap();
+                    let staged = receiver.write_database(items, &announced).unwrap();
+                    assert_eq!(staged.unwrap().store.applied(), (5, 1));
+                }
+            });
+
+            let checkpoint = Store::new().checkpoint(StoredConfState::default());
+            while !receiving.is_finished() {
+                thread::yield_now();
+                let _turn = receiver.schedule.lock_store();
+                checkpoint.write(fs.as_ref(), &dir.store()).unwrap();
+            }
+        });
+    }
 }

@@ -5,8 +5,8 @@
 //! Watch replays have a share of their own, because there can be thousands of them. The refresh of
 //! `member/snap/db` also yields to snapshots, for which a member or an operator is waiting.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
@@ -44,6 +44,7 @@ pub struct BackgroundSchedule {
     log_us: AtomicU64,
     /// The time at which the snapshot bytes sent so far are paid for, at the background rate.
     snapshots_until: AtomicU64,
+    store_writer: Mutex<()>,
 }
 
 /// The pauses of one class of work.
@@ -72,6 +73,12 @@ impl Share {
     }
 }
 
+impl Default for BackgroundSchedule {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl BackgroundSchedule {
     pub(crate) fn new() -> Self {
         Self {
@@ -80,7 +87,14 @@ impl BackgroundSchedule {
             replays: Share::default(),
             log_us: AtomicU64::new(0),
             snapshots_until: AtomicU64::new(0),
+            store_writer: Mutex::new(()),
         }
+    }
+
+    /// Waits until no other thread writes a checkpoint or stages a received snapshot. Both number
+    /// and remove files in the store directory, so they take turns.
+    pub fn lock_store(&self) -> MutexGuard<'_, ()> {
+        self.store_writer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records a WAL sync that completed at `now`.

@@ -128,9 +128,11 @@ impl DiskJobs {
     ) -> Option<WrittenCheckpoint> {
         let fs = self.fs.as_ref();
         let dir = self.dir();
+        let turn = self.member.background.lock_store();
         let options = self.budget.checkpoint_options(WriteOptions::default().segment_bytes);
         let position = self.log_position.get();
         let written = write_checkpoint(fs, dir, checkpoint, position, &options, pace);
+        drop(turn);
 
         let metrics = &self.member.metrics.disk;
         if written.is_err() {

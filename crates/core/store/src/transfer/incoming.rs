@@ -129,8 +129,8 @@ pub(super) fn directory(store_dir: &Path) -> PathBuf {
     store_dir.join(INCOMING)
 }
 
-/// Moves the segments `moving` into the store directory, all or none. The caller must hold the lock
-/// of that directory.
+/// Moves the segments `moving` into the store directory, all or none. No checkpoint may be written
+/// meanwhile.
 pub(super) fn move_up(
     fs: &dyn FileSystem,
     store_dir: &Path,

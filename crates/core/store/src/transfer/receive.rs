@@ -5,7 +5,6 @@
 //! - Records are kept for a later attempt only if a stream stops without an error. They are
 //!   described only in memory, so a restart discards them.
 
-use std::io;
 use std::path::{Path, PathBuf};
 
 use bytes::{Buf, Bytes};
@@ -16,7 +15,6 @@ use super::incoming::{self, IncomingSegments, io_error};
 use super::resume::{ResumePoint, StreamStart, TransferOffer, read_revision};
 use crate::bbolt::{AnnouncedSnapshot, ReceiveError, remove_staged_and_spooled};
 use crate::checkpoint::{Checkpoint, CheckpointId, LoadedStore, ReceivedId};
-use crate::file_error::CheckpointError;
 use crate::key_loader::KeyLoader;
 use crate::kv::Kv;
 use crate::record::Record;
@@ -105,14 +103,13 @@ impl TransferReceiver {
     /// under the [`ReceivedId`] of the announced entry, and the caller must adopt or discard it. An
     /// error discards everything received.
     ///
-    /// While a checkpoint is being written, this calls `wait`, which returns false to give up.
+    /// No checkpoint may be written meanwhile.
     pub fn finish(
         &mut self,
         fs: &dyn FileSystem,
         announced: &AnnouncedSnapshot,
-        wait: &mut dyn FnMut() -> bool,
     ) -> Result<LoadedStore, ReceiveError> {
-        let staged = self.stage(fs, announced, wait);
+        let staged = self.stage(fs, announced);
         self.discard(fs);
         staged
     }
@@ -187,12 +184,11 @@ impl TransferReceiver {
     }
 
     /// Builds the state from a complete stream, verifies it, and saves it for Raft to accept or
-    /// reject. While a checkpoint locks the directory, calls `wait`; false means to give up.
+    /// reject.
     fn stage(
         &mut self,
         fs: &dyn FileSystem,
         announced: &AnnouncedSnapshot,
-        wait: &mut dyn FnMut() -> bool,
     ) -> Result<LoadedStore, ReceiveError> {
         let ReceivedRecords { start, keys, segments } = match self.records.take() {
             Some(records) if self.is_complete() => records,
@@ -214,15 +210,8 @@ impl TransferReceiver {
 
         announced.keep_local_v2(&mut store);
         let checkpoint = store.checkpoint(announced.conf.clone());
-        let lock =
-            || fs.lock(dir).map_err(|source| CheckpointError::Io { path: dir.clone(), source });
-        let lock = when_unlocked(wait, lock)?;
         incoming::move_up(fs, dir, numbers.clone())?;
-
-        // The write takes the lock again. If a checkpoint gets it first and removes the segments,
-        // the write copies the records from the open files.
-        drop(lock);
-        let written = when_unlocked(wait, || checkpoint.write_received(fs, dir));
+        let written = checkpoint.write_received(fs, dir);
 
         // Free the index before loading it again. Loading proves that a restart could use it.
         drop((checkpoint, store));
@@ -314,18 +303,4 @@ fn load_head(
         return Err(ReceiveError::Stream("a head that contradicts the start frame"));
     }
     Ok(store)
-}
-
-/// Repeats `action` while it fails because the directory is locked and `wait` returns true.
-fn when_unlocked<T>(
-    wait: &mut dyn FnMut() -> bool,
-    mut action: impl FnMut() -> Result<T, CheckpointError>,
-) -> Result<T, CheckpointError> {
-    loop {
-        match action() {
-            Err(CheckpointError::Io { source, .. })
-                if source.kind() == io::ErrorKind::WouldBlock && wait() => {}
-            outcome => return outcome,
-        }
-    }
 }

@@ -118,7 +118,7 @@ fn receive(
 ) -> Result<LoadedStore, ReceiveError> {
     receiver.begin(fs)?;
     bytes.chunks(777).try_for_each(|chunk| receiver.push(fs, chunk))?;
-    receiver.finish(fs, &announce(source), &mut || false)
+    receiver.finish(fs, &announce(source))
 }
 
 #[test]
@@ -266,16 +266,6 @@ fn abandoned_attempts_do_not_pile_up() {
     });
     let files: Vec<usize> = files.collect();
     assert!(files[0] > 3 && files.iter().all(|count| *count == files[0]), "{files:?}");
-}
-
-#[test]
-fn complete_transfer_waits_for_a_checkpoint_in_progress() {
-    let (mut source, mut receiver, fs) = (store_of(30), receiver(), disk_with(&mut store_of(5)));
-    interrupt(&mut receiver, &fs, &whole(&mut source));
-    let mut lock = Some(fs.lock(dir()).unwrap());
-    let loaded = receiver.finish(&fs, &announce(&source), &mut || lock.take().is_some()).unwrap();
-    assert!(lock.is_none());
-    check_same(&loaded.store.view(), &source.view());
 }
 
 #[test]

@@ -224,8 +224,8 @@ pub(crate) fn store(
     }
     receiver.begin(fs)?;
     chunks.try_for_each(|chunk| receiver.push(fs, chunk))?;
-    // A checkpoint is a single event here, so the directory is never locked.
-    receiver.is_complete().then(|| receiver.finish(fs, announced, &mut || false)).transpose()
+    // A checkpoint is a single event here, so none is in progress.
+    receiver.is_complete().then(|| receiver.finish(fs, announced)).transpose()
 }
 
 /// Truncates a stream to `kept` thousandths of its bytes.
