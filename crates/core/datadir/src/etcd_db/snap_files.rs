@@ -4,6 +4,8 @@
 //! every installed snapshot gets one before the log records it. Without it, etcd falls back to an
 //! older file, and refuses to start if the log no longer reaches back that far.
 
+use std::io;
+
 use quoin_store::{SnapFile, View};
 use quoin_vfs::FileSystem;
 
@@ -49,7 +51,11 @@ pub fn write_snap_file(fs: &dyn FileSystem, dir: &DataDir, view: &View) -> Resul
     let newest = SnapFile::name(index, term);
     let is_old = |name: &&String| name.ends_with(".snap") && guard < **name && **name <= newest;
     for name in names.iter().filter(is_old).rev().skip(SNAP_FILES_MAX) {
-        fs.remove(&snap.join(name)).map_err(failed(&snap))?;
+        match fs.remove(&snap.join(name)) {
+            // The checkpoint thread and the log thread both prune.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            other => other.map_err(failed(&snap))?,
+        }
     }
     Ok(())
 }

@@ -149,6 +149,28 @@ fn newest_snap_files_and_version_guard_are_kept() {
     assert_eq!(fs.list(&dir().snap()).unwrap(), expected[1..]);
 }
 
+/// The checkpoint thread and the log thread write a file each, and find the same old ones.
+#[test]
+fn two_threads_may_prune_the_same_snap_files() {
+    const OLD_FILES: u64 = 2000;
+    let views = [view_at(17), view_at(18)];
+    for _ in 0..10 {
+        let fs = new_fs();
+        fs.create_dir_all(&dir().snap()).unwrap();
+        for index in 1..=OLD_FILES {
+            fs.create(&dir().snap().join(SnapFile::name(index, 0))).unwrap();
+        }
+
+        std::thread::scope(|scope| {
+            for view in &views {
+                scope.spawn(|| write_snap_file(&fs, &dir(), view).unwrap());
+            }
+        });
+        let kept = fs.list(&dir().snap()).unwrap();
+        assert!((5..=6).contains(&kept.len()), "{kept:?}");
+    }
+}
+
 #[test]
 fn added_snap_files_stay_until_the_next_regular_one() {
     let fs = new_fs();
