@@ -186,17 +186,16 @@ fn reports_failing_checkpoints_until_one_succeeds() {
     // Short ticks shorten the delay before a failed checkpoint is repeated.
     let settings = [("snapshot-count", "20"), ("heartbeat-interval", "20")];
     let etcd = programs::subject_etcd();
-    let mut cluster = Cluster::start_with(&etcd, 1, "diagnose-checkpoints", &settings);
+    let cluster = Cluster::start_with(&etcd, 1, "diagnose-checkpoints", &settings);
     let urls = cluster.endpoints();
     let tool = Etcdctl::new(&programs::subject_etcdctl(), &urls);
     let metric = |name| page(&urls[0]).value(name, &[]);
     assert_eq!(metric("quoin_checkpoints_failing"), 0.0);
 
-    // A file in place of the directory stops root too, which permissions would not.
+    // Directories in place of the temporary files stop root too, which permissions would not.
     let store = cluster.members[0].data_dir.join("member/store");
-    let aside = cluster.dir().join("aside");
-    std::fs::rename(&store, &aside).expect("the store is moved");
-    std::fs::write(&store, "").expect("a file replaces it");
+    let obstacles = (20..300).map(|index| store.join(format!("lineage-{index:016x}.tmp")));
+    obstacles.clone().try_for_each(std::fs::create_dir).expect("the names are free");
     wait::until("a checkpoint fails", || {
         tool.ok(&["put", "key", "value"]);
         metric("quoin_checkpoints_failing") == 1.0
@@ -204,11 +203,8 @@ fn reports_failing_checkpoints_until_one_succeeds() {
     let report = check(&urls, &[], &["checkpoints-failing"]);
     assert!(report.contains("m1 cannot write checkpoints"), "{report}");
 
-    // A checkpoint between these steps would create the directory again, so pause the member.
-    cluster.server(0).signal(Signal::STOP);
-    std::fs::remove_file(&store).expect("the file is removed");
-    std::fs::rename(&aside, &store).expect("the store is moved back");
-    cluster.server(0).signal(Signal::CONT);
+    // The member may remove some of them itself.
+    obstacles.for_each(|path| drop(std::fs::remove_dir(path)));
     wait::until("a checkpoint succeeds", || metric("quoin_checkpoints_failing") == 0.0);
     check_healthy(&urls);
     assert!(metric("quoin_checkpoint_failures_total") >= 1.0);

@@ -23,7 +23,7 @@ use quoin_store::{
 use quoin_vfs::FileSystem;
 use quoin_wal::WalPosition;
 
-use crate::files::{checked, create_durably, read_text, with_checksum, write_text};
+use crate::files::{checked, read_text, with_checksum, write_text};
 use crate::{DataDir, Marker};
 
 const PREFIX: &str = "lineage-";
@@ -77,16 +77,16 @@ pub fn write_checkpoint(
     written
 }
 
-/// Creates the store directory again if it alone was removed. The checkpoint then fills it from the
-/// files that the member has open.
+/// Creates the store directory again if it alone was deleted. The checkpoint then fills it from the
+/// files that the member has open, which may be the last copy of the data.
 fn restore_store_directory(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
     let store = dir.store();
-    let member = store.parent().expect("the store is in `member`");
-    if fs.exists(&store)? || !fs.exists(member)? {
+    if fs.exists(&store)? || !fs.exists(&dir.wal())? {
         return Ok(());
     }
 
-    create_durably(fs, &store)?;
+    fs.recreate_dir(&store)?;
+    fs.sync_dir(dir.member())?;
     Marker::LogBegun.set(fs, dir)
 }
 

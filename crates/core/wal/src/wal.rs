@@ -478,22 +478,18 @@ impl Wal {
     /// Fails unless a restart can find the synced tail. Writes and syncs succeed on a deleted file.
     ///
     /// A deleted tail is written again, because the open handle may have the only copy of
-    /// acknowledged records.
+    /// acknowledged records. The log follows its directory to another place only if that is
+    /// [anchored](FileSystem::anchor).
     fn keep_tail_named(&mut self) -> Result<(), WalError> {
         let path = &self.tail.path;
-        let status = self.tail.file.name_status(path);
-        if status == NameStatus::Kept {
+        if self.tail.file.name_status(path) == NameStatus::Kept {
             return Ok(());
         }
 
-        match self.lock.name_status(&self.dir) {
-            // The log was moved as a whole.
-            NameStatus::Elsewhere if status == NameStatus::Elsewhere => return Ok(()),
-            // Another file at the path is the operator's, and must stay.
-            NameStatus::Kept if !self.fs.exists(path).context("look for", path)? => {}
-            NameStatus::Kept | NameStatus::Elsewhere | NameStatus::Deleted => {
-                return Err(WalError::Displaced { path: path.clone() });
-            }
+        // Another file at the path is the operator's, and must stay.
+        let has_directory = self.lock.name_status(&self.dir) == NameStatus::Kept;
+        if !has_directory || self.fs.exists(path).context("look for", path)? {
+            return Err(WalError::Displaced { path: path.clone() });
         }
 
         let copy = publish_copy(&*self.fs, &*self.tail.file, &self.dir.join(NEXT_FILE_NAME), path);

@@ -10,7 +10,6 @@ use quoin_datadir::data_of;
 use quoin_log as log;
 use quoin_raft::Entry;
 use quoin_store::{Checkpoint, Store};
-use quoin_vfs::{FileSystem, OsFs};
 
 use crate::batch::LogBatch;
 use crate::error::Error;
@@ -230,9 +229,10 @@ impl<'a> TimelineReplay<'a> {
         // The first checkpoint copies the whole snapshot, and a later one may rewrite as much.
         self.scratch.check_space(self.store.view().size() as u64)?;
         let dir = self.scratch.path().join("store");
-        OsFs.create_dir_all(&dir).map_err(|error| failed(&dir, &error))?;
+        let fs = self.scratch.fs().as_ref();
+        fs.create_dir_all(&dir).map_err(|error| failed(&dir, &error))?;
         let conf = self.store.view().conf();
-        let written = self.store.checkpoint(conf).write(&OsFs, &dir).map_err(Error::local)?;
+        let written = self.store.checkpoint(conf).write(fs, &dir).map_err(Error::local)?;
         self.store.install_checkpoint(written);
         while self.store.continue_install(1) {}
         self.is_flushed = true;
@@ -242,8 +242,9 @@ impl<'a> TimelineReplay<'a> {
     /// Writes the state as a checkpoint and loads it back, as a member does at startup.
     pub(crate) fn reload(mut self) -> Result<Store, Error> {
         let dir = self.flush()?;
+        let fs = self.scratch.fs().as_ref();
         drop(self);
-        let loaded = Checkpoint::load_newest(&OsFs, &dir).map_err(Error::local)?;
+        let loaded = Checkpoint::load_newest(fs, &dir).map_err(Error::local)?;
         Ok(loaded.ok_or_else(|| Error::Local(format!("{dir:?} has no checkpoint")))?.store)
     }
 

@@ -3,13 +3,12 @@
 //! By default, a write fails if it would leave less than [`RESERVED_BYTES`] free. The directory
 //! often shares a disk with a member, whose disk budget may ask for more.
 
-use std::fs::{File, TryLockError};
-use std::io::{self, Write};
-use std::os::unix::fs::MetadataExt;
+use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use quoin_gocompat::size;
-use quoin_vfs::{FileSystem, OsFs};
+use quoin_vfs::{FileSystem, Lock, OsFs};
 
 use crate::error::Error;
 
@@ -19,13 +18,16 @@ pub const RESTORE_SCRATCH: &str = "restore.tmp";
 const RESERVED_BYTES: u64 = 512 << 20;
 /// Files are synced after this many bytes, so that a WAL sync never waits behind one large flush.
 const SYNC_BYTES: usize = 4 << 20;
+/// The directory levels that a cleanup descends. A restore creates three.
+const DEPTH_MAX: usize = 16;
 
 /// An exclusively locked temporary directory, removed on drop.
 #[derive(Debug)]
 pub struct Scratch {
+    fs: Arc<dyn FileSystem>,
     path: PathBuf,
     reserved_bytes: u64,
-    _lock: File,
+    _lock: Box<dyn Lock>,
 }
 
 impl Scratch {
@@ -34,24 +36,25 @@ impl Scratch {
     /// # Errors
     /// Fails on I/O errors, or if another process holds the lock.
     pub fn create(path: &Path) -> Result<Self, Error> {
+        Self::create_in(Arc::new(OsFs), path)
+    }
+
+    /// Like [`Self::create`], in `fs`.
+    pub(crate) fn create_in(fs: Arc<dyn FileSystem>, path: &Path) -> Result<Self, Error> {
         let create = || {
-            OsFs.create_dir_all(path)?;
+            fs.create_dir_all(path)?;
             // In a shared temporary directory, another user could have created this path in
             // advance.
-            let found = path.symlink_metadata()?;
-            if found.is_symlink() || found.uid() != rustix::process::geteuid().as_raw() {
+            if !fs.is_owned(path)? {
                 return Err(io::Error::other("it is a symbolic link or is owned by another user"));
             }
-            let lock = File::open(path)?;
-            lock.try_lock().map_err(|error| match error {
-                TryLockError::WouldBlock => io::Error::other("another process is using it"),
-                TryLockError::Error(error) => error,
+
+            let lock = fs.lock(path).map_err(|error| match error.kind() {
+                io::ErrorKind::WouldBlock => io::Error::other("another process is using it"),
+                _ => error,
             })?;
-            for entry in std::fs::read_dir(path)? {
-                let left = entry?.path();
-                std::fs::remove_file(&left).or_else(|_| std::fs::remove_dir_all(&left))?;
-            }
-            Ok(Self { path: path.to_owned(), reserved_bytes: RESERVED_BYTES, _lock: lock })
+            remove_contents(fs.as_ref(), path, DEPTH_MAX)?;
+            Ok(Self { fs, path: path.to_owned(), reserved_bytes: RESERVED_BYTES, _lock: lock })
         };
         create().map_err(|error| failed(path, &error))
     }
@@ -76,14 +79,17 @@ impl Scratch {
         &self.path
     }
 
-    /// Fails if writing `bytes` more would leave less than the reserved free space.
+    pub(crate) fn fs(&self) -> &Arc<dyn FileSystem> {
+        &self.fs
+    }
+
+    /// Checks that `bytes` more fit.
     ///
     /// # Errors
-    /// Also fails if the free space cannot be determined.
+    /// Fails if they would leave less than the reserved free space.
     pub fn check_space(&self, bytes: u64) -> Result<(), Error> {
         let path = &self.path;
-        let disk = rustix::fs::statvfs(path).map_err(|error| failed(path, &error.into()))?;
-        let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+        let free = self.fs.available_bytes(path);
         if free >= bytes.saturating_add(self.reserved_bytes) {
             return Ok(());
         }
@@ -102,11 +108,13 @@ impl Scratch {
     ) -> Result<PathBuf, Error> {
         let path = self.path.join(name);
         let io = |error| failed(&path, &error);
-        let mut file = File::create(&path).map_err(io)?;
+        let file = self.fs.create(&path).map_err(io)?;
+        let mut offset = 0;
         let mut unsynced_bytes = 0;
         for chunk in chunks {
             let chunk = chunk?;
-            file.write_all(chunk.as_ref()).map_err(io)?;
+            file.write_at(chunk.as_ref(), offset).map_err(io)?;
+            offset += chunk.as_ref().len() as u64;
             unsynced_bytes += chunk.as_ref().len();
             if unsynced_bytes >= SYNC_BYTES {
                 unsynced_bytes = 0;
@@ -121,8 +129,24 @@ impl Scratch {
 impl Drop for Scratch {
     fn drop(&mut self) {
         // Ignore errors: the next `create` removes any leftovers.
-        std::fs::remove_dir_all(&self.path).ok();
+        remove_contents(self.fs.as_ref(), &self.path, DEPTH_MAX).ok();
+        self.fs.remove(&self.path).ok();
     }
+}
+
+/// Empties `dir`, down to `depth` levels of subdirectories. Follows no symbolic link.
+fn remove_contents(fs: &dyn FileSystem, dir: &Path, depth: usize) -> io::Result<()> {
+    for name in fs.list(dir)? {
+        let path = dir.join(name);
+        match fs.remove(&path) {
+            Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty && depth > 0 => {
+                remove_contents(fs, &path, depth - 1)?;
+                fs.remove(&path)?;
+            }
+            other => other?,
+        }
+    }
+    Ok(())
 }
 
 pub(crate) fn failed(path: &Path, error: &io::Error) -> Error {

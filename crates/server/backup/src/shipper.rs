@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quoin_log as log;
-use quoin_vfs::OsFs;
+use quoin_vfs::FileSystem;
 
 use crate::clock::SystemClock;
 use crate::error::Error;
@@ -48,8 +48,8 @@ pub struct Shipper {
 }
 
 impl Shipper {
-    /// Starts backing up a member. An unreachable object store is not an error: the threads retry
-    /// until it responds.
+    /// Starts backing up a member, whose WAL and scratch directory are in `fs`. An unreachable
+    /// object store is not an error: the threads retry until it responds.
     ///
     /// # Errors
     /// Fails if a thread cannot be spawned.
@@ -57,8 +57,9 @@ impl Shipper {
         repository: Repository,
         source: Box<dyn BackupSource>,
         settings: BackupSettings,
+        fs: Arc<dyn FileSystem>,
     ) -> Result<Self, Error> {
-        let (clock, fs) = (Box::new(SystemClock), Arc::new(OsFs));
+        let clock = Box::new(SystemClock);
         let shared = Arc::new(ShipperContext::new(repository, source, settings, clock, fs));
         let spawn = |name: &str, body: fn(&Arc<ShipperContext>)| {
             let shared = Arc::clone(&shared);

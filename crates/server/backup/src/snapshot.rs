@@ -3,9 +3,8 @@
 //! A snapshot is staged in a local file before the upload. The server therefore pins the old state
 //! only for the duration of a local write, however slow the object store is.
 
-use std::fs::File;
-use std::io::Read;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use aws_lc_rs::digest;
 use bytes::Bytes;
@@ -13,7 +12,7 @@ use prost::Message;
 use quoin_api::etcdserverpb::RangeRequest;
 use quoin_api::history::HistoryId;
 use quoin_store::{ClusterReplay, DbExport, DbImport, SnapFile, Store, View};
-use quoin_vfs::OsFs;
+use quoin_vfs::{FileSystem, OpenMode};
 
 use crate::clock::Timestamp;
 use crate::error::Error;
@@ -33,6 +32,7 @@ const EXPORTED: &str = "exported.db";
 /// A snapshot staged in a scratch directory.
 #[derive(Debug)]
 pub struct SnapshotFile {
+    fs: Arc<dyn FileSystem>,
     path: PathBuf,
     pub(crate) point: Point,
     pub(crate) manifest: Manifest,
@@ -80,7 +80,7 @@ impl SnapshotFile {
             history: view.history_id().to_string(),
         };
         let path = scratch.write(EXPORTED, export.map(|chunk| chunk.map_err(Error::local)))?;
-        Ok(Self { path, point, manifest })
+        Ok(Self { fs: Arc::clone(scratch.fs()), path, point, manifest })
     }
 
     /// Saves a database streamed from a server that has applied at least index `applied`.
@@ -94,26 +94,30 @@ impl SnapshotFile {
     ) -> Result<Self, Error> {
         let path = scratch.write(RECEIVED, chunks)?;
         let time = Timestamp::now();
-        let import = DbImport::read(&OsFs, &path).map_err(Error::local)?.with_min_index(applied);
+        let fs = Arc::clone(scratch.fs());
+        let file_bytes = fs.open(&path, OpenMode::Read).and_then(|file| file.len());
+        let import =
+            DbImport::read(fs.as_ref(), &path).map_err(Error::local)?.with_min_index(applied);
         let (index, term) = (import.index(), import.term().unwrap_or(0));
         let view = import.into_loaded(term).store.view();
         let manifest = Manifest {
-            database_bytes: path.metadata().map_err(|error| failed(&path, &error))?.len(),
+            database_bytes: file_bytes.map_err(|error| failed(&path, &error))?,
             term,
             digest: digest(&view)?,
             ..Manifest::default()
         };
-        Ok(Self { path, point: Point { time, index, revision: view.revision() }, manifest })
+        Ok(Self { fs, path, point: Point { time, index, revision: view.revision() }, manifest })
     }
 
     /// Uploads the parts, then the manifest. Returns the total stored size in bytes.
     pub(crate) fn upload(&self, repository: &Repository, id: TimelineId) -> Result<u64, Error> {
         let io = |error| failed(&self.path, &error);
-        let file = File::open(&self.path).map_err(io)?;
+        let file = self.fs.open(&self.path, OpenMode::Read).map_err(io)?;
         let (mut part, mut bytes) = (Vec::new(), 0);
         for number in 0..self.manifest.parts() {
-            part.clear();
-            (&file).take(PART_BYTES).read_to_end(&mut part).map_err(io)?;
+            let offset = number * PART_BYTES;
+            part.resize(PART_BYTES.min(self.manifest.database_bytes - offset) as usize, 0);
+            file.read_exact_at(&mut part, offset).map_err(io)?;
             bytes += repository.put(&id.part(self.point, number), &part)?;
         }
         Ok(bytes + repository.put(&id.manifest(self.point), &self.manifest.encode_to_vec())?)
@@ -135,14 +139,15 @@ impl SnapshotFile {
         scratch.check_space(manifest.database_bytes)?;
         let names = (0..manifest.parts()).map(|number| id.part(point, number));
         let path = scratch.write(RECEIVED, repository.read_all(names))?;
-        Ok(Self { path, point, manifest })
+        Ok(Self { fs: Arc::clone(scratch.fs()), path, point, manifest })
     }
 
     /// Loads the snapshot and checks it against the manifest. The returned store reads its values
     /// from the file.
     pub(crate) fn load(&self) -> Result<Store, String> {
         let Manifest { term, v2_store, .. } = &self.manifest;
-        let import = DbImport::read(&OsFs, &self.path).map_err(|error| error.to_string())?;
+        let import =
+            DbImport::read(self.fs.as_ref(), &self.path).map_err(|error| error.to_string())?;
         let import = import.with_min_index(self.point.index);
         let mut store = if v2_store.is_empty() {
             import.into_loaded(*term).store

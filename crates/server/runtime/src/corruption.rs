@@ -133,6 +133,10 @@ pub fn restart_for_rebuild(fs: &dyn FileSystem, dir: &DataDir, reason: &str) -> 
     if let Err(error) = rebuild::mark_corrupt(fs, dir, reason) {
         return halt("failed to write the corruption marker", &error.to_string());
     }
+    // The new run would create the directory again, or start on the one that has replaced it.
+    if let Some(path) = dir.moved(fs) {
+        return halt("failed to restart the process", &format!("{path:?} was moved"));
+    }
     restart_member(&format!("rebuild it from its peers; its data is corrupt: {reason}"))
 }
 

@@ -14,6 +14,7 @@ use quoin_config::Config;
 use quoin_datadir::Budget;
 use quoin_raft::{EntryId, Index, NodeId, Term};
 use quoin_runtime::NodeHandle;
+use quoin_vfs::FileSystem;
 use quoin_wal::WalMetadata;
 
 /// How long to wait for a read index. Without a quorum, the local state is backed up anyway.
@@ -35,7 +36,7 @@ impl PreparedBackup {
         let settings = BackupSettings {
             wal_dir: config.wal_path(),
             scratch_dir: match config.backup_scratch_dir.as_str() {
-                "" => Path::new(&config.data_dir).join("member"),
+                "" => config.member_dir(),
                 dir => dir.into(),
             },
             log_interval: config.backup_log_interval.std(),
@@ -53,9 +54,12 @@ impl PreparedBackup {
         self,
         member: &Arc<NodeHandle>,
         budget: &Arc<Budget>,
+        fs: &Arc<dyn FileSystem>,
     ) -> Result<Shipper, Error> {
         let source = LocalBackupSource { member: Arc::clone(member), budget: Arc::clone(budget) };
-        Shipper::start(self.repository, Box::new(source), self.settings)
+        // `fs` has anchored the WAL under this path, which has its symbolic links resolved.
+        let settings = BackupSettings { wal_dir: budget.dir().wal(), ..self.settings };
+        Shipper::start(self.repository, Box::new(source), settings, Arc::clone(fs))
     }
 }
 

@@ -76,7 +76,7 @@ pub fn run_with(
         data_dir::check_contents(&config.data_dir)
             .map_err(|data_dir::InvalidDataDir| BootError::Logged)?;
     }
-    let (fs, dir) = (storage.fs(), data_dir::of(&config));
+    let (fs, dir) = (storage.new_fs(), data_dir::of(&config));
     if initial_root::needs_password(&config) && !data_dir::holds_member_in(fs.as_ref(), &dir)? {
         initial_root::read_password(&config).map_err(BootError::Bootstrap)?;
     }
@@ -99,7 +99,7 @@ pub fn run_with(
     }
     let config = Arc::new(config);
     let (mut recovered, db) =
-        recover_member(&config, has_run, storage, &dir, &listeners.peer, &runtime)?;
+        recover_member(&config, has_run, storage, &fs, &dir, &listeners.peer, &runtime)?;
     if backup.is_some() {
         // WAL segments buffer entries while the backup repository is unavailable. With only one
         // retained segment, any rotation could leave a gap in the backup.
@@ -109,7 +109,7 @@ pub fn run_with(
     let mut running =
         RunningMember::start(&config, auth, recovered, db, storage, dialer, runtime.handle())?;
     running.backup =
-        backup.map(|backup| backup.start(&running.member, &running.budget)).transpose()?;
+        backup.map(|backup| backup.start(&running.member, &running.budget, &fs)).transpose()?;
     let reason = runtime.block_on(running.serve(listeners, &watchdog, report))?;
     // Flush the audit log, because a restart runs no destructors.
     drop(audit_log);

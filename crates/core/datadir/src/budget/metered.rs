@@ -91,6 +91,14 @@ impl FileSystem for MeteredFs {
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>> {
         self.budget.fs.lock(path)
     }
+
+    fn anchor_status(&self, dir: &Path) -> NameStatus {
+        self.budget.fs.anchor_status(dir)
+    }
+
+    fn recreate_dir(&self, dir: &Path) -> io::Result<()> {
+        self.add_name(|fs| fs.recreate_dir(dir))
+    }
 }
 
 impl File for MeteredFile {

@@ -177,7 +177,7 @@ impl Snapshots {
     /// get removed.
     fn scratch(&self, id: TimelineId) -> Result<Scratch, Error> {
         let path = self.shared.settings.scratch_dir.join(format!("backup-{:x}.tmp", id.member));
-        let scratch = Scratch::create(&path)?;
+        let scratch = Scratch::create_in(Arc::clone(&self.shared.fs), &path)?;
         Ok(scratch.with_reserve(self.shared.source.reserved_bytes(&path)))
     }
 }

@@ -4,6 +4,7 @@
 //! the clock, the disk budget, throttling and logging.
 
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
@@ -134,11 +135,13 @@ impl RefreshWorker {
         drop(checkpoint);
         let mut wait = |time| stopped.recv_timeout(time) == Err(RecvTimeoutError::Timeout);
         let mut poll = FIRST_POLL;
+        let mut moved = None;
         loop {
             if self.member.wants_defragment.swap(false, Relaxed) {
                 self.policy.defragment();
             }
             self.release_space();
+            self.warn_if_moved(&mut moved);
 
             let (view, facts) = self.observe();
             let action = self.policy.decide(self.elapsed_ms(), &facts);
@@ -259,6 +262,17 @@ impl RefreshWorker {
                 }
             }
         }
+    }
+
+    /// Logs a move of one of the member's directories, unless it is `known`. This thread is the one
+    /// that looks at them regularly.
+    fn warn_if_moved(&self, known: &mut Option<PathBuf>) {
+        let moved = self.dir.moved(self.fs.as_ref());
+        if let Some(path) = moved.as_ref().filter(|_| moved != *known) {
+            log::warn!("this member's directory was moved; a restart will not find its writes",
+                "path" => path.display().to_string());
+        }
+        *known = moved;
     }
 
     fn release_space(&mut self) {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quoin_vfs::{FileSystem, MemFs, OsFs};
+use quoin_vfs::{AnchoredFs, FileSystem, MemFs};
 use quoin_wal::WalOptions;
 
 /// The WAL segment size for data that is discarded at shutdown. Every start preallocates a segment.
@@ -21,9 +21,11 @@ pub enum Storage {
 }
 
 impl Storage {
-    pub(super) fn fs(&self) -> Arc<dyn FileSystem> {
+    /// Returns the file system for one run of a member. All its threads must share the result,
+    /// which holds its directories open.
+    pub(super) fn new_fs(&self) -> Arc<dyn FileSystem> {
         match self {
-            Self::Persistent | Self::Temporary => Arc::new(OsFs),
+            Self::Persistent | Self::Temporary => Arc::new(AnchoredFs::default()),
             Self::Memory(fs) => Arc::new(fs.clone()),
         }
     }

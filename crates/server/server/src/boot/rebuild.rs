@@ -3,6 +3,8 @@
 //!
 //! See `quoin_datadir::rebuild` for what happens to the files.
 
+use std::sync::Arc;
+
 use quoin_cluster::{join, rebuild::wait_for_peer_quorum};
 use quoin_config::{Config, url_strings};
 use quoin_datadir::inventory::Overview;
@@ -81,15 +83,15 @@ pub(super) fn prepare(
     config: &Config,
     corruption: RecoverError,
     storage: &Storage,
+    shared: &Arc<dyn FileSystem>,
     dir: &DataDir,
     peer_listeners: &PeerListeners,
     runtime: &Runtime,
 ) -> Result<(), BootError> {
-    let shared = storage.fs();
     let fs = shared.as_ref();
     // A rebuild that starts over deletes its partial files, so it needs no more space than it had.
     let is_restart = Overview::read(fs, dir)?.rebuild().is_some();
-    let shortfall = || Budget::new(&shared, dir, &storage.wal_options()).rebuild_shortfall();
+    let shortfall = || Budget::new(shared, dir, &storage.wal_options()).rebuild_shortfall();
     let site = RebuildSite {
         seed_urls: join::seed_urls(config),
         advertised_urls: url_strings(&config.initial_advertise_peer_urls),

@@ -2,6 +2,7 @@
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use quoin_cluster::autopilot::stored_bootstrap;
@@ -19,6 +20,7 @@ use quoin_node::recover::{Recovered, recover_with};
 use quoin_raft::NodeId;
 use quoin_runtime::RuntimeWaiters;
 use quoin_store::WriteOptions;
+use quoin_vfs::FileSystem;
 use tokio::runtime::Runtime;
 
 use super::error::BootError;
@@ -41,6 +43,7 @@ pub(super) fn recover_member(
     config: &Config,
     initialized: bool,
     storage: &Storage,
+    fs: &Arc<dyn FileSystem>,
     dir: &DataDir,
     peer_listeners: &PeerListeners,
     runtime: &Runtime,
@@ -51,7 +54,6 @@ pub(super) fn recover_member(
     }
     log::write(&config.starting_record(initialized));
     warn_about_settings(config);
-    let fs = &storage.fs();
     if !initialized {
         // Check before contacting the peers, whose response would hide this cause.
         check_blank(&Overview::read(fs.as_ref(), dir)?)?;
@@ -61,6 +63,7 @@ pub(super) fn recover_member(
         false => fs.create_dir_all(&config.member_dir()).map_err(BootError::System),
     };
     let bootstrap = prepared
+        .and_then(|()| Ok(dir.anchor_parents(fs.as_ref())?))
         .and_then(|()| match stored_bootstrap(fs.as_ref(), dir)? {
             Some(stored) => Ok(stored),
             None if config.autopilot_size > 0 && !initialized => {
@@ -84,7 +87,7 @@ pub(super) fn recover_member(
             return Err(rebuild::unrepaired(config, error, fs.as_ref(), dir));
         }
         Err(error) if error.is_corruption() => {
-            rebuild::prepare(config, error, storage, dir, peer_listeners, runtime)?;
+            rebuild::prepare(config, error, storage, fs, dir, peer_listeners, runtime)?;
             recover()?
         }
         other => other?,
@@ -96,6 +99,7 @@ pub(super) fn recover_member(
     if let Err(error) = db.recovered() {
         log::warn!("failed to update member/snap", "error" => error.to_string());
     }
+    dir.anchor(fs.as_ref())?;
     log_recovery(&recovered);
     rebuild::log_kept(fs.as_ref(), dir);
     log_member(&recovered, initialized);

@@ -5,6 +5,7 @@
 //! position come from its gRPC API.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use quoin_api::etcdserverpb::{RangeRequest, ResponseHeader, StatusResponse};
@@ -18,6 +19,7 @@ use quoin_client::{Client, Credentials, Options, Tls};
 use quoin_datadir::DataDir;
 use quoin_log::warn;
 use quoin_raft::{EntryId, Index, NodeId, Term};
+use quoin_vfs::OsFs;
 use quoin_wal::WalMetadata;
 use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
@@ -67,7 +69,8 @@ async fn ship(
     settings: BackupSettings,
 ) -> Result<(), Exit> {
     let server = Box::new(RemoteSource::connect(flags)?);
-    let shipper = Shipper::start(repository, server, settings).map_err(Exit::failure)?;
+    let shipper =
+        Shipper::start(repository, server, settings, Arc::new(OsFs)).map_err(Exit::failure)?;
     let mut terminate = signal(SignalKind::terminate()).map_err(Exit::failure)?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(Exit::failure)?;
     let _intercepted = [Signal::Terminate, Signal::Interrupt].map(Signal::intercept);

@@ -102,13 +102,20 @@ fn deleted_directory_fails_the_log_and_its_successor_stays_empty() {
 }
 
 #[test]
-fn moved_directory_keeps_receiving_entries() {
+fn moved_directory_keeps_receiving_entries_and_its_successor_stays_empty() {
     let (fs, moved) = (new_fs(), Path::new("/member/moved"));
-    let mut wal = create(&fs);
+    let own = fs.anchoring();
+    let mut wal = create(&own);
+    own.anchor(dir()).unwrap();
     fs.rename(dir(), moved).unwrap();
-    write(&mut wal, 1).unwrap();
+    fs.create_dir_all(dir()).unwrap();
+
+    own.remove(&tail(&own)).unwrap();
+    (1..=ENTRIES).for_each(|index| write(&mut wal, index).unwrap());
     drop(wal);
 
+    assert_eq!(fs.list(dir()).unwrap(), [""; 0]);
+    assert!(segment::list(&fs, moved).unwrap().len() >= 3);
     let (wal, _) = Wal::open(handle(&fs), moved, None, &options()).unwrap();
-    assert_eq!(wal.last_index().0, 1);
+    assert_eq!(wal.last_index().0, ENTRIES);
 }
