@@ -66,6 +66,14 @@ marks! {
     MemberRemoved,
     /// A member confirmed that an unknown sender belongs to the cluster.
     SenderConfirmed,
+    /// A temporary file of a running member was deleted.
+    TemporaryFileDeleted,
+    /// The last WAL segment of a running member was deleted.
+    LogTailDeleted,
+    /// A directory of a running member was moved away.
+    DirectoryMoved,
+    /// A directory of a running member was moved away, and another took its place.
+    DirectoryReplaced,
     /// A member refused to start without its log.
     LostLogRefused,
     /// Recovery, or the scrub after it, detected a misdirected write.

@@ -144,6 +144,8 @@ pub(crate) enum FaultKind {
     Neighbor,
     /// All checkpoints of a member fail for a long time.
     BrokenCheckpoints,
+    /// Another process deletes files of a running member, or moves one of its directories.
+    EditFiles,
 }
 
 /// The form of a snapshot in transit.

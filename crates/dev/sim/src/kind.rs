@@ -2,6 +2,10 @@
 
 use crate::plan::Plan;
 
+/// One in this many seeds of the default kind edits the files of running members. The number is
+/// odd, so that those seeds have all cluster sizes.
+const FILE_EDITS_PERIOD: u64 = 9;
+
 /// The faults or actions of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RunKind {
@@ -34,6 +38,7 @@ impl RunKind {
         match self {
             Self::Witness => plan.with_witness(),
             Self::FiniteDisk => plan.with_finite_disk(),
+            Self::Faults if seed % FILE_EDITS_PERIOD == 1 => plan.with_file_edits(),
             Self::Faults | Self::Operator | Self::Forks => plan,
         }
     }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -14,6 +15,7 @@ use quoin_wal::Wal;
 
 use crate::check::shadow::ShadowLog;
 use crate::event::SimEvent;
+use crate::operator::files::DirectoryImage;
 use crate::queue::Time;
 
 /// A simulated machine that hosts one member.
@@ -21,7 +23,7 @@ use crate::queue::Time;
 pub(crate) struct SimMachine {
     pub(crate) id: NodeId,
     pub(crate) disk: MemFs,
-    /// The process's handle to `disk`, which counts reads.
+    /// The process's handle to `disk`, which has its anchors and counts reads.
     pub(crate) files: FaultFs,
     /// The model of the log that the disk must contain.
     pub(crate) shadow: ShadowLog,
@@ -44,10 +46,22 @@ pub(crate) struct SimMachine {
     pub(crate) crash_on_next_write: bool,
     /// Whether the machine crashed while its corrupt files were being moved aside for a rebuild.
     pub(crate) crashed_starting_rebuild: bool,
+    /// Whether the last WAL segment is deleted before its next sync.
+    pub(crate) loses_log_tail: bool,
+    /// The directory that was moved away under the process, if any.
+    pub(crate) moved: Option<MovedDirectory>,
     /// The process that is filling the disk, if any.
     pub(crate) neighbor: Option<Neighbor>,
     /// Checkpoints fail until this time.
     pub(crate) checkpoints_fail_until: Time,
+}
+
+/// A directory of a running member that is not at its path.
+#[derive(Debug)]
+pub(crate) struct MovedDirectory {
+    pub(crate) path: PathBuf,
+    /// The directory that was put at `path`, if any.
+    pub(crate) successor: Option<DirectoryImage>,
 }
 
 /// Another process on a member's volume.

@@ -190,6 +190,8 @@ pub(crate) struct FaultPlan {
     pub(crate) neighbor: Option<Time>,
     /// Mean time between long periods in which all checkpoints of a member fail.
     pub(crate) broken_checkpoints: Option<Time>,
+    /// Mean time between edits of the files of a running member.
+    pub(crate) edit_files: Option<Time>,
     /// Probability, in thousandths, that a start is first attempted without the WAL, which must
     /// fail.
     pub(crate) lost_log: u64,
@@ -237,6 +239,12 @@ impl Plan {
         simplify(self);
         self.simpler.push(name);
         true
+    }
+
+    /// Lets other processes edit the files of running members.
+    pub(crate) fn with_file_edits(mut self) -> Self {
+        self.faults.edit_files = Some(self.duration / 30);
+        self
     }
 
     /// Gives the cluster a witness.
@@ -304,6 +312,8 @@ impl Plan {
     #[must_use]
     pub fn sabotaged(mut self, sabotage: Sabotage) -> Self {
         self.sabotage = Some(sabotage);
+        // Other bugs are planted by path, which would count as a write to a replaced directory.
+        self.faults.edit_files = None;
         sabotage.provoke(&mut self);
         self
     }
@@ -406,6 +416,7 @@ impl FaultPlan {
             witness: None,
             neighbor: None,
             broken_checkpoints: None,
+            edit_files: None,
             new_leader_fault,
             crash_at_snapshot,
         }

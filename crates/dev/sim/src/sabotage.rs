@@ -78,6 +78,10 @@ sabotages! {
     KeyFileUnsynced,
     /// A checkpoint that a crash left without its WAL record never gets one.
     CheckpointUnrecorded,
+    /// A running member opens its files by path, even in a directory that replaced its own.
+    PathBasedAccess,
+    /// A member syncs and acknowledges entries in a WAL segment that was deleted.
+    AckToDeletedFile,
     /// A member that lost its disk restarts as a new member and may vote immediately.
     Amnesia,
     /// A member installs a snapshot from a past term.
@@ -204,6 +208,7 @@ impl Sabotage {
             }
             Self::ValueFileRecycled => load.large_values = 800,
             Self::KeyFileUnsynced | Self::CheckpointUnrecorded => faults.crash = Some(SECOND),
+            Self::PathBasedAccess | Self::AckToDeletedFile => edit_files_and_crash(plan),
             Self::Amnesia => faults.corrupt_disk = 500,
             Self::StaleSnapshot => faults.stale_snapshot = Some(2 * SECOND),
             Self::VoterForgotten => faults.long_isolation = Some(4 * SECOND),
@@ -247,6 +252,11 @@ fn crash_during_syncs(plan: &mut Plan) {
     plan.disk.sync = plan.disk.sync.max(200 * MS);
     plan.disk.written_early = 0;
     plan.faults.crash = Some(SECOND);
+}
+
+fn edit_files_and_crash(plan: &mut Plan) {
+    plan.faults.crash = Some(2 * SECOND);
+    *plan = plan.clone().with_file_edits();
 }
 
 fn delay_votes(plan: &mut Plan) {

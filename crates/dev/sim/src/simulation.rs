@@ -9,6 +9,7 @@
 //! - `clients`: client requests and the checks on their responses.
 //! - `effects`: checks that apply reads no stored values to build replies.
 //! - `faults`: fault scheduling and injection.
+//! - `edits`: changes to the files of running members.
 //! - `forgery`: messages that no quoin member would send.
 //! - `hung_disk`: checks that a leader with a hung disk steps down.
 //! - `space`: finite disks, their neighbors, and the checks on their use.
@@ -30,6 +31,7 @@ mod clients;
 mod consensus;
 mod disk_alarm;
 mod drill;
+mod edits;
 mod effects;
 mod faults;
 mod forgery;
@@ -109,6 +111,7 @@ pub(crate) enum TraceEvent {
     CheckpointsBroken { member: usize },
     Alarm { member: usize, step: &'static str },
     CrashOnNextWrite { member: usize },
+    FilesEdited { member: usize, edit: &'static str },
     Cut { links: usize, hash: u64 },
     Reconnected { links: usize, hash: u64 },
     Turn { member: usize, term: u64, leader: u64, commit: u64, applied: u64 },
@@ -156,6 +159,7 @@ impl TraceEvent {
             | Self::CheckpointsBroken { .. }
             | Self::Alarm { .. }
             | Self::CrashOnNextWrite { .. }
+            | Self::FilesEdited { .. }
             | Self::Cut { .. }
             | Self::Reconnected { .. }
             | Self::Elected { .. }
@@ -494,6 +498,8 @@ fn machine(id: NodeId, limits: &SharedSettings, rng: &mut Rng) -> SimMachine {
         hung_ticks: 0,
         crash_on_next_write: false,
         crashed_starting_rebuild: false,
+        loses_log_tail: false,
+        moved: None,
         neighbor: None,
         checkpoints_fail_until: 0,
     }
@@ -519,9 +525,9 @@ fn drifting(length: Time, drift: u64, rng: &mut Rng) -> Time {
     length * rng.between(1000 - drift, 1000 + drift) / 1000
 }
 
-/// Wraps `disk` in a file system that counts reads.
+/// Returns a new process's handle to `disk`, which counts reads.
 fn counting_reads(disk: &MemFs) -> FaultFs {
-    let files = FaultFs::new(Arc::new(disk.clone()));
+    let files = FaultFs::new(Arc::new(disk.anchoring()));
     files.count_only(&[OpKind::Read]);
     files
 }

@@ -108,6 +108,18 @@ fn lost_files_and_records_are_found() {
     }
 }
 
+#[test]
+fn bugs_in_the_handling_of_edited_files_are_found_by_their_symptoms() {
+    let bugs = [
+        (Sabotage::PathBasedAccess, 7, "no longer its directory"),
+        (Sabotage::AckToDeletedFile, 0, "whose log is not in"),
+    ];
+    check_symptoms(
+        |it| matches!(it, Sabotage::PathBasedAccess | Sabotage::AckToDeletedFile),
+        &bugs,
+    );
+}
+
 /// These bugs must be found by the checks of at-most-once delivery, not by a side effect.
 #[test]
 fn repeated_and_revived_writes_are_found() {

@@ -13,7 +13,7 @@ use crate::rng::Rng;
 use crate::trace::hash_of;
 
 /// All fault kinds, in scheduling order.
-const KINDS: [FaultKind; 19] = [
+const KINDS: [FaultKind; 20] = [
     FaultKind::Crash,
     FaultKind::CrashAll,
     FaultKind::CrashInWrite,
@@ -33,6 +33,7 @@ const KINDS: [FaultKind; 19] = [
     FaultKind::Witness,
     FaultKind::Neighbor,
     FaultKind::BrokenCheckpoints,
+    FaultKind::EditFiles,
 ];
 
 /// Multiplier that turns a fault's sequence number into a seed.
@@ -75,6 +76,7 @@ impl Simulation {
             FaultKind::Witness => faults.witness,
             FaultKind::Neighbor => faults.neighbor,
             FaultKind::BrokenCheckpoints => faults.broken_checkpoints,
+            FaultKind::EditFiles => faults.edit_files,
         }
     }
 
@@ -122,6 +124,7 @@ impl Simulation {
             FaultKind::Witness => self.inject_witness_fault(victim),
             FaultKind::Neighbor => self.admit_neighbors(victim),
             FaultKind::BrokenCheckpoints => self.break_checkpoints(victim),
+            FaultKind::EditFiles => self.edit_files(victim)?,
         }
         Ok(())
     }

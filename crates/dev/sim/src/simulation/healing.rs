@@ -34,6 +34,7 @@ impl Simulation {
             self.members[member].crash_on_next_write = false;
             self.members[member].clock_ahead_ms = 0;
             self.members[member].checkpoints_fail_until = 0;
+            self.put_directory_back(member)?;
             self.evict_neighbor(member);
             let incarnation = self.members[member].incarnation;
             self.resume(member, incarnation);

@@ -75,7 +75,7 @@ impl Simulation {
     /// Returns whether any member is being rebuilt, or will be at its next start.
     fn is_rebuilding(&self) -> bool {
         self.members.iter().any(|machine| {
-            let is_noted = Rebuild::read(&machine.disk, &data_dir()).is_ok_and(|it| it.is_some());
+            let is_noted = Rebuild::read(&machine.files, &data_dir()).is_ok_and(|it| it.is_some());
             let process = machine.process.as_ref();
             is_noted || process.is_some_and(|process| process.node.raft().is_refilling())
         })

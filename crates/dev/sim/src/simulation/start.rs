@@ -14,8 +14,8 @@ use quoin_store::{TransferReceiver, View};
 use quoin_vfs::{CrashMode, FileSystem};
 
 use super::{ProcessEvent, SimEvent, Simulation, TICK, TraceEvent, data_dir};
-use crate::check::CheckResult;
 use crate::check::shadow::ShadowLog;
+use crate::check::{CheckResult, unexpected};
 use crate::coverage::Mark;
 use crate::member::{AlarmTask, PlantedBugState, Requests, SimMachine, SimProcess};
 use crate::plan::{LocalSettings, SharedSettings, SpacePlan};
@@ -61,6 +61,9 @@ impl Simulation {
             return self.disk_failed(member, &"stopped");
         }
         self.members[member].disk.stop_after(u64::MAX);
+        if !self.has_bug(Sabotage::PathBasedAccess) {
+            data_dir().anchor(disk.as_ref()).map_err(unexpected)?;
+        }
         self.count_recovery(&recovered);
         // A rebuilding member does not bootstrap the cluster.
         let founders = if recovered.rebuild.is_some() { 0 } else { bootstrap.members.len() };

@@ -112,11 +112,15 @@ impl Simulation {
         let mut batch = process.syncing.take().expect("a sync is in progress");
         let must_sync = batch.iter().any(|work| work.must_sync);
         let lies = self.plan.sabotage == Some(Sabotage::LyingDisk);
+        let deleted_tail = self.delete_log_tail(member, &batch);
         let wal = &mut self.process(member).wal;
         let sealed = wal.sealed_index();
         let synced = if must_sync && !lies { wal.sync() } else { Ok(()) };
         if let Err(error) = synced {
             return self.disk_failed(member, &error);
+        }
+        if let Some(tail) = deleted_tail {
+            self.plant_in_deleted_tail(member, &tail);
         }
         self.report_seal(member, sealed);
         if must_sync {
@@ -331,6 +335,8 @@ impl Simulation {
         machine.disk = machine.disk.crash(mode);
         machine.files = counting_reads(&machine.disk);
         machine.incarnation += 1;
+        // A panic counts as a violation.
+        self.put_directory_back(member).unwrap_or_else(|violation| panic!("{violation}"));
         // A host that lost power refuses no connections.
         if self.rng.chance(700) {
             (0..self.members.len()).for_each(|observer| self.report_down(observer, member));
