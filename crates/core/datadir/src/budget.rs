@@ -3,35 +3,38 @@
 //! Writers get their file system from the budget, which checks each write against the band of
 //! their class (`rules`, `metered`). The budget also allocates its reserve, so that a neighbor
 //! that fills the volume cannot take it, and returns a part when a permitted write finds the
-//! volume full. A file system that cannot hold space still gets the bands.
+//! volume full. A file system that cannot hold space still gets the bands. What the kernel grants
+//! counts for more than what `statvfs` shows (`volume`, `probe`).
 //!
 //! Invariants:
 //! - The last free bytes are the WAL's.
-//! - Optional files never cause a shortage.
+//! - Optional files never cause a shortage, except by finding a limit that `statvfs` hides.
+//! - Polling alone ends a shortage once there is space.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quoin_store::WriteOptions;
-use quoin_vfs::{FileSystem, HeldSpace, is_full};
+use quoin_vfs::FileSystem;
 use quoin_wal::WalOptions;
 
 use crate::DataDir;
 
 mod alarm;
 mod metered;
+mod probe;
 mod rules;
+mod volume;
 
 pub use alarm::{AlarmFacts, AlarmStep, awaits_marker};
 use metered::MeteredFs;
 pub use rules::{Demand, LogBacklog, Pressure, Space, Writer};
+use volume::Volume;
 
 /// The WAL's reserve is this fraction of a WAL segment.
 const LOG_RESERVE_DIVISOR: u64 = 8;
-/// The held space changes in steps of this fraction of the WAL's reserve.
-const STEP_DIVISOR: u64 = 8;
 
 /// The space on a member's volumes.
 #[derive(Debug)]
@@ -45,17 +48,13 @@ pub struct Budget {
     gauge: Arc<SpaceGauge>,
 }
 
-#[derive(Debug)]
-struct Volume {
-    /// A directory on the volume.
-    path: PathBuf,
-    reserve: Mutex<Reserve>,
-}
-
-#[derive(Debug, Default)]
-struct Reserve {
-    holder: Option<Box<dyn HeldSpace>>,
-    bytes: u64,
+/// The free space of a member's volumes, without the reserve. `None` if it is unknown.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct AvailableBytes {
+    /// On the volume of the store.
+    pub store: Option<u64>,
+    /// On the volume of the WAL.
+    pub log: Option<u64>,
 }
 
 /// The numbers that the budget shares with threads that must not touch the disk.
@@ -64,6 +63,8 @@ pub struct SpaceGauge {
     demand: Mutex<Demand>,
     is_low: AtomicBool,
     is_short: AtomicBool,
+    is_log_waiting: AtomicBool,
+    available: Mutex<AvailableBytes>,
     /// `u64::MAX` minus the headroom, so that a new gauge is unlimited.
     scarcity: AtomicU64,
 }
@@ -85,9 +86,19 @@ impl SpaceGauge {
         *locked(&self.demand)
     }
 
+    /// Sets whether the WAL waits for space. That is a shortage, whatever the measurements say.
+    pub fn set_log_waiting(&self, is_waiting: bool) {
+        self.is_log_waiting.store(is_waiting, Ordering::Relaxed);
+    }
+
+    /// Returns the free space at the last sample.
+    pub fn available(&self) -> AvailableBytes {
+        *locked(&self.available)
+    }
+
     /// Returns how scarce disk space was at the last sample, on the member's worst volume.
     pub fn pressure(&self) -> Pressure {
-        if self.is_short.load(Ordering::Relaxed) {
+        if self.is_short.load(Ordering::Relaxed) || self.is_log_waiting.load(Ordering::Relaxed) {
             Pressure::Short
         } else if self.is_low.load(Ordering::Relaxed) {
             Pressure::Low
@@ -108,14 +119,8 @@ impl Budget {
     /// Creates the budget for `dir`. It holds no space until the first [`Self::poll`].
     #[must_use]
     pub fn new(fs: &Arc<dyn FileSystem>, dir: &DataDir, wal: &WalOptions) -> Arc<Self> {
-        let volume = |path: &Path| {
-            let existing = path.ancestors().find(|path| fs.exists(path).unwrap_or(false));
-            let path = existing.unwrap_or(Path::new(".")).to_owned();
-            Volume { path, reserve: Mutex::default() }
-        };
-        let store = volume(&dir.store());
-        let log = volume(&dir.wal());
-        let log = if fs.volume(&log.path) == fs.volume(&store.path) { None } else { Some(log) };
+        let store = Volume::new(fs, &dir.store());
+        let log = Some(Volume::new(fs, &dir.wal())).filter(|log| log.id() != store.id());
 
         Arc::new(Self {
             fs: Arc::clone(fs),
@@ -166,11 +171,11 @@ impl Budget {
     /// Returns 0 if `dir` is on none of the member's volumes.
     pub fn optional_floor(&self, dir: &Path) -> u64 {
         let id = self.fs.volume(dir);
-        let volume = self.volumes().find(|volume| self.fs.volume(&volume.path) == id);
+        let volume = self.volumes().find(|volume| volume.id() == id);
         let Some(volume) = volume else { return 0 };
 
-        let floor = self.space(volume).floor(Writer::Optional);
-        floor.saturating_sub(locked(&volume.reserve).bytes)
+        let floor = self.needs(volume).floor(Writer::Optional);
+        floor.saturating_sub(volume.held_bytes())
     }
 
     /// Returns the options of the next checkpoint, which grant its garbage collection the space
@@ -193,107 +198,56 @@ impl Budget {
 
     /// Measures the volumes, updates the gauge, and returns the highest pressure among them.
     pub fn sample(&self) -> Pressure {
-        let mut pressure = Pressure::Ample;
-        let mut headroom = u64::MAX;
-        for volume in self.volumes() {
-            let space = self.space(volume);
-            pressure = pressure.max(space.pressure());
-            headroom = headroom.min(space.headroom());
-        }
+        let (store, store_bytes) = self.store.measure(self.needs(&self.store));
+        let log = self.log.as_ref().map(|log| log.measure(self.needs(log)));
+        let (log, log_bytes) = log.unwrap_or((store, store_bytes));
 
+        let known = |space: Space, bytes| (space.free_bytes < u64::MAX).then_some(bytes);
+        *locked(&self.gauge.available) =
+            AvailableBytes { store: known(store, store_bytes), log: known(log, log_bytes) };
+
+        let pressure = store.pressure().max(log.pressure());
+        let headroom = store.headroom().min(log.headroom());
         self.gauge.is_low.store(pressure >= Pressure::Low, Ordering::Relaxed);
         self.gauge.is_short.store(pressure == Pressure::Short, Ordering::Relaxed);
         self.gauge.scarcity.store(u64::MAX - headroom, Ordering::Relaxed);
-        pressure
+        self.gauge.pressure()
     }
 
-    /// Resizes the space allocated in advance for the WAL and the next checkpoint, and returns how
-    /// scarce space is. Call this periodically.
+    /// Resizes the space allocated in advance for the WAL and the next checkpoint, probes a volume
+    /// that has refused a write, and returns how scarce space is. Call this about once per second.
     pub fn poll(&self) -> Pressure {
         for volume in self.volumes() {
-            self.hold_reserve(volume);
+            volume.poll(self.needs(volume));
         }
         self.sample()
     }
 
-    /// Allocates the space reserved for the WAL and the next checkpoint, as far as it is free, so
-    /// that other processes cannot take it. Best effort.
-    fn hold_reserve(&self, volume: &Volume) {
-        let space = self.space(volume);
-        // The free space is unknown.
-        if space.free_bytes == u64::MAX {
-            return;
-        }
-
-        let step = self.step_bytes();
-        let wanted = space.reserve_bytes().next_multiple_of(step);
-        let bytes = wanted.min(space.free_bytes / step * step);
-
-        // Each change costs a journal commit, so give space back only when much of it is unneeded.
-        let mut reserve = locked(&volume.reserve);
-        if reserve.bytes >= bytes && reserve.bytes <= 2 * wanted {
-            return;
-        }
-
-        if reserve.holder.is_none() {
-            reserve.holder = self.fs.hold_space(&volume.path).ok();
-        }
-        reserve.resize(bytes);
-    }
-
-    /// Runs `write`, which adds about `bytes` bytes, unless that exceeds the allowance of `writer`.
-    ///
-    /// While the volume is full, releases part of the preallocated reserve and retries, down to the
-    /// floor that `writer` must leave to writers of higher priority.
+    /// Runs `write`, which adds about `bytes` bytes, within the space that `writer` may use.
     fn spend<T>(
         &self,
         writer: Writer,
         bytes: u64,
-        mut write: impl FnMut() -> io::Result<T>,
+        write: impl FnMut() -> io::Result<T>,
     ) -> io::Result<T> {
-        // The WAL may use everything, so its hot path measures nothing.
         let volume = self.volume_of(writer);
-        if writer != Writer::Log && bytes > 0 && self.space(volume).allowance(writer) < bytes {
-            let reason = "no space left on device; the rest is reserved for the WAL";
-            return Err(io::Error::new(io::ErrorKind::StorageFull, reason));
-        }
-
-        let mut result = write();
-        if !result.as_ref().is_err_and(is_full) {
-            return result;
-        }
-
-        // The lock keeps `poll` from taking the space back before the write has it.
-        let floor = self.space(volume).floor(writer);
-        let mut reserve = locked(&volume.reserve);
-        while result.as_ref().is_err_and(is_full) && reserve.bytes > floor {
-            let kept = reserve.bytes.saturating_sub(bytes.max(self.step_bytes())).max(floor);
-            if !reserve.resize(kept) {
-                break;
-            }
-            result = write();
-        }
-        result
+        volume.spend(&|| self.needs(volume), writer, bytes, write)
     }
 
     /// Measures `volume`. The member's own preallocated reserve counts as free space.
     fn space(&self, volume: &Volume) -> Space {
-        let has_store = std::ptr::eq(volume, &self.store);
-        let demand = if has_store { self.gauge.demand() } else { Demand::default() };
-
-        // Measure under the lock, so that no space is counted twice or missed.
-        let reserve = locked(&volume.reserve);
-        Space {
-            free_bytes: self.fs.available_bytes(&volume.path).saturating_add(reserve.bytes),
-            log_reserve_bytes: self.log_segment_bytes / LOG_RESERVE_DIVISOR,
-            has_log: !has_store || self.log.is_none(),
-            demand,
-        }
+        volume.measure(self.needs(volume)).0
     }
 
-    /// Returns the granularity in which the preallocated reserve grows and shrinks.
-    fn step_bytes(&self) -> u64 {
-        (self.log_segment_bytes / LOG_RESERVE_DIVISOR / STEP_DIVISOR).max(1)
+    /// Returns what the member needs of `volume`, as if that had no free space.
+    fn needs(&self, volume: &Volume) -> Space {
+        let has_store = std::ptr::eq(volume, &self.store);
+        Space {
+            free_bytes: 0,
+            log_reserve_bytes: self.log_segment_bytes / LOG_RESERVE_DIVISOR,
+            has_log: !has_store || self.log.is_none(),
+            demand: if has_store { self.gauge.demand() } else { Demand::default() },
+        }
     }
 
     fn volume_of(&self, writer: Writer) -> &Volume {
@@ -305,18 +259,6 @@ impl Budget {
 
     fn volumes(&self) -> impl Iterator<Item = &Volume> {
         [&self.store].into_iter().chain(&self.log)
-    }
-}
-
-impl Reserve {
-    /// Sets the preallocated disk space to `bytes`. Returns false, and changes nothing, on failure.
-    fn resize(&mut self, bytes: u64) -> bool {
-        let Some(holder) = &mut self.holder else { return false };
-        let is_resized = holder.resize(bytes).is_ok();
-        if is_resized {
-            self.bytes = bytes;
-        }
-        is_resized
     }
 }
 

@@ -1,7 +1,7 @@
 //! The log thread: writes queued work to the WAL, syncs once per batch, then reports it as durable.
 //!
-//! If the disk is full and the WAL has used up its reserve, the thread waits for space. To the
-//! rest of the member, that is a hung disk. A sole member whose WAL was deleted waits likewise.
+//! If the disk is full and the WAL has used up its reserve, the thread waits for space, and the
+//! member is short of space meanwhile. A sole member whose WAL was deleted waits likewise.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -207,6 +207,7 @@ impl LogThread {
                 Ok(()) => break,
                 Err(error @ WalError::Full { .. }) if full_since.is_none() => {
                     full_since = Some(Instant::now());
+                    self.budget.gauge().set_log_waiting(true);
                     log::error!("the disk is full; the log waits for free space",
                         "error" => error.to_string());
                 }
@@ -222,6 +223,7 @@ impl LogThread {
         }
 
         if let Some(since) = full_since {
+            self.budget.gauge().set_log_waiting(false);
             log::info!("the log has free space again", "took" => since.elapsed());
         }
         Ok(true)

@@ -5,7 +5,7 @@
 //! | band | size | who may use it |
 //! |---|---|---|
 //! | the WAL's reserve | an eighth of a WAL segment | the WAL; the store, except the last eighth |
-//! | slack | as much again, for the writes in flight when the alarm is raised | also the store |
+//! | slack | as much again, for the writes in flight when a shortage begins | also the store |
 //! | working space | the index, and the live records of the largest segment | also the store |
 //! | the next checkpoint | the records that are only in memory | also the store |
 //! | margin | 128 MB and an eighth of the store, at most four times the store | also the store |
@@ -15,6 +15,11 @@
 //! used, and optional files give way once part of it is.
 
 use quoin_wal::LogSpace;
+
+use super::LOG_RESERVE_DIVISOR;
+
+/// The held space changes in steps of this fraction of the WAL's reserve.
+const STEP_DIVISOR: u64 = 8;
 
 /// The margin of a store is this many times the WAL's reserve, plus an eighth of the store.
 const MARGIN_LOG_RESERVES: u64 = 16;
@@ -71,9 +76,10 @@ pub enum Pressure {
     /// More data fits.
     #[default]
     Ample,
-    /// There is so little space that an active alarm stays. Otherwise it would return at once.
+    /// There is so little space that a shortage does not end, because it would return at once.
     Low,
-    /// The next checkpoint may not fit, or checkpoints fail. Writes that add data must stop.
+    /// The next checkpoint may not fit, or a required write fails. The member must take no more
+    /// data.
     Short,
 }
 
@@ -94,7 +100,7 @@ impl Space {
     /// Returns the space that the member keeps from other processes.
     ///
     /// It covers the next checkpoint and garbage collection. The WAL's reserve counts twice, to
-    /// allow for the writes in flight when NOSPACE is raised.
+    /// allow for the writes in flight when a shortage begins.
     #[must_use]
     pub fn reserve_bytes(&self) -> u64 {
         let Demand { unflushed_bytes, index_bytes, collection_bytes, .. } = self.demand;
@@ -168,18 +174,41 @@ impl Space {
 
     /// Returns how scarce space is on this volume.
     ///
-    /// `Short` raises NOSPACE, and `Low` keeps an active alarm so that it does not flap. A WAL that
-    /// checkpoints do not keep short also counts as pressure.
+    /// A shortage lasts from `Short` until `Ample`, so that it does not flap. A WAL that checkpoints
+    /// do not keep short also counts as pressure.
     #[must_use]
     pub fn pressure(&self) -> Pressure {
-        let resume_bytes = self.log_reserve_bytes.min(self.reserve_bytes());
         if self.headroom() == 0 || self.demand.log == LogBacklog::Stuck {
             Pressure::Short
-        } else if self.headroom() < resume_bytes || self.demand.log == LogBacklog::Large {
+        } else if self.free_bytes < self.resumption_bytes() || self.demand.log == LogBacklog::Large
+        {
             Pressure::Low
         } else {
             Pressure::Ample
         }
+    }
+
+    /// Returns the free space at which a shortage ends.
+    pub(super) fn resumption_bytes(&self) -> u64 {
+        self.reserve_bytes() + self.log_reserve_bytes.min(self.reserve_bytes())
+    }
+
+    /// Returns the free space in which all optional files fit: two WAL segments, and
+    /// `member/snap/db`, which can take twice the size of the stored data.
+    pub(super) fn plenty_bytes(&self) -> u64 {
+        let segment_bytes = self.log_reserve_bytes * LOG_RESERVE_DIVISOR;
+        let optional_bytes = 2 * segment_bytes + 2 * self.demand.stored_bytes;
+        self.floor(Writer::Optional) + self.margin_bytes() + optional_bytes
+    }
+
+    /// Returns the space to allocate in advance: the reserve, in whole steps.
+    pub(super) fn held_bytes(&self) -> u64 {
+        self.reserve_bytes().next_multiple_of(self.step_bytes())
+    }
+
+    /// Returns the granularity in which the allocated reserve grows.
+    pub(super) fn step_bytes(&self) -> u64 {
+        (self.log_reserve_bytes / STEP_DIVISOR).max(1)
     }
 
     /// Returns the space reserved for the WAL, or 0 if the WAL is on another volume.

@@ -7,6 +7,7 @@ mod budget;
 mod etcd_db;
 mod export;
 mod fixtures;
+mod hidden_limits;
 mod import;
 mod plan;
 mod rebuild;

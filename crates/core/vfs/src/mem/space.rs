@@ -21,6 +21,9 @@ pub(super) struct MemSpace {
     pub(super) capacity: Option<u64>,
     open: Vec<Weak<Arc<Mutex<FileContent>>>>,
     held: u64,
+    /// The free space that the volume reports beyond its capacity.
+    hidden: u64,
+    reserves_nothing: bool,
 }
 
 impl MemSpace {
@@ -37,6 +40,17 @@ impl MemFs {
     /// Limits the volume to `bytes`, which may be less than it holds. The limit survives crashes.
     pub fn set_capacity(&self, bytes: u64) {
         self.state().space.capacity = Some(bytes);
+    }
+
+    /// Makes the capacity a quota on a volume with `bytes` more free space, which is what
+    /// [`available_bytes`](crate::FileSystem::available_bytes) reports. A crash undoes this.
+    pub fn hide_quota(&self, bytes: u64) {
+        self.state().space.hidden = bytes;
+    }
+
+    /// Makes a [`HeldSpace`] unable to grow, as on ZFS. A crash undoes this.
+    pub fn reserve_nothing(&self) {
+        self.state().space.reserves_nothing = true;
     }
 
     /// Returns the space that files and [`HeldSpace`] take.
@@ -61,6 +75,10 @@ impl MemFsState {
     }
 
     pub(super) fn available_bytes(&self) -> u64 {
+        self.free_bytes().saturating_add(self.space.hidden)
+    }
+
+    fn free_bytes(&self) -> u64 {
         self.space.capacity.map_or(u64::MAX, |capacity| capacity.saturating_sub(self.used_bytes()))
     }
 
@@ -70,7 +88,7 @@ impl MemFsState {
         if offset.saturating_add(len as u64) <= allocated {
             return len;
         }
-        let end = allocated.saturating_add(self.available_bytes());
+        let end = allocated.saturating_add(self.free_bytes());
         let end = end - end % BLOCK as u64;
         usize::try_from(end.saturating_sub(offset)).map_or(len, |fitting| fitting.min(len))
     }
@@ -85,7 +103,10 @@ pub(super) struct MemHeldSpace {
 impl HeldSpace for MemHeldSpace {
     fn resize(&mut self, bytes: u64) -> io::Result<()> {
         let mut state = self.fs.state();
-        if bytes.saturating_sub(self.bytes) > state.available_bytes() {
+        if state.space.reserves_nothing && bytes > self.bytes {
+            return Err(io::ErrorKind::Unsupported.into());
+        }
+        if bytes.saturating_sub(self.bytes) > state.free_bytes() {
             return Err(Fault::NoSpace.error());
         }
         state.space.held = state.space.held - self.bytes + bytes;

@@ -2,10 +2,14 @@
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 
-use rustix::fs::StatVfs;
+use rustix::fs::{FallocateFlags, StatVfs, fallocate};
 
 use crate::HeldSpace;
+
+/// The unit of `st_blocks`.
+const STAT_BLOCK_BYTES: u64 = 512;
 
 /// Returns the free space in the result of `statvfs` or `fstatvfs`, or `u64::MAX` if it is unknown.
 pub(super) fn available_bytes(volume: rustix::io::Result<StatVfs>) -> u64 {
@@ -24,16 +28,25 @@ struct OsHeldSpace {
     bytes: u64,
 }
 
+impl OsHeldSpace {
+    /// Extends the file to `bytes`. A failure can leave a part of the range allocated.
+    fn allocate(&self, bytes: u64) -> io::Result<()> {
+        // Some file systems want free space for the whole range, even for its allocated part.
+        fallocate(&self.file, FallocateFlags::empty(), self.bytes, bytes - self.bytes)?;
+
+        // ZFS only checks the free space, and extends the file with a hole.
+        let allocated = self.file.metadata()?.blocks().saturating_mul(STAT_BLOCK_BYTES);
+        if allocated < bytes { Err(io::ErrorKind::Unsupported.into()) } else { Ok(()) }
+    }
+}
+
 impl HeldSpace for OsHeldSpace {
     fn resize(&mut self, bytes: u64) -> io::Result<()> {
         if bytes <= self.bytes {
             self.file.set_len(bytes)?;
-        } else if let Err(errno) =
-            rustix::fs::fallocate(&self.file, rustix::fs::FallocateFlags::empty(), 0, bytes)
-        {
-            // A failed allocation can leave a part of the range allocated.
+        } else if let Err(error) = self.allocate(bytes) {
             self.file.set_len(self.bytes)?;
-            return Err(errno.into());
+            return Err(error);
         }
         self.bytes = bytes;
         Ok(())

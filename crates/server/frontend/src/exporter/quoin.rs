@@ -76,14 +76,14 @@ impl Exporter {
     fn write_disk_space(&self, page: &mut MetricsPage) {
         let help = "The free bytes on the file system of this directory.";
         let mut family = page.family(MetricKind::Gauge, "quoin_disk_available_bytes", help);
-        let config = &self.config;
-        for (dir, path) in [("data", config.data_dir.clone().into()), ("wal", config.wal_path())] {
-            if let Ok(space) = rustix::fs::statvfs(&path) {
-                family.sample(&[("dir", dir)], space.f_bavail as f64 * space.f_frsize as f64);
+        let space = &self.member.space;
+        let available = space.available();
+        for (dir, bytes) in [("data", available.store), ("wal", available.log)] {
+            if let Some(bytes) = bytes {
+                family.sample(&[("dir", dir)], bytes as f64);
             }
         }
 
-        let space = &self.member.space;
         // The headroom is close to `u64::MAX` if no file system reports its size.
         if let Ok(headroom) = i64::try_from(space.headroom()) {
             let help = "The bytes that this member can write before it is short of disk space.";
