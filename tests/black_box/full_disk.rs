@@ -3,6 +3,7 @@
 
 mod cycles;
 mod growth;
+mod kernel;
 mod learners;
 mod sizing;
 

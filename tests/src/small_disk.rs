@@ -1,7 +1,8 @@
 //! A real file system of a given size, and a neighbor that fills it.
 //!
-//! The file system is a tmpfs in the mount namespace of a process that does nothing else. Members
-//! and tests reach it through `/proc`, so it outlives a member, and disappears with the test.
+//! The file system is a tmpfs or an image, in the mount namespace of a process that does nothing
+//! else. Members and tests reach it through `/proc`, so it outlives a member, and disappears with
+//! the test.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
@@ -18,8 +19,6 @@ const INODES: usize = 4096;
 
 /// Root needs no user namespace, and some machines do not allow one.
 const NAMESPACES: [&[&str]; 2] = [&["--mount"], &["--user", "--map-root-user", "--mount"]];
-/// `cat` keeps the namespace until the test closes its input.
-const SCRIPT: &str = r#"mount -t tmpfs -o "$1" none "$0" && echo mounted && exec cat"#;
 
 /// An empty file system, which is unmounted on drop.
 #[derive(Debug)]
@@ -35,9 +34,26 @@ impl SmallDisk {
     /// # Panics
     /// If the machine allows no mount namespace.
     pub fn new(bytes: u64) -> Self {
+        Self::mounted_by(&format!(r#"mount -t tmpfs -o size={bytes},nr_inodes={INODES} none "$0""#))
+    }
+
+    /// Formats an image of `bytes` bytes with the command `mkfs`, and mounts it. Then runs the
+    /// command line `setup` in its root.
+    ///
+    /// # Panics
+    /// If a command is missing, or the test does not run as root.
+    pub fn formatted(mkfs: &str, bytes: u64, setup: &str) -> Self {
+        let image = r#""$0/image""#;
+        let create = format!("truncate -s {bytes} {image} && {mkfs} {image}");
+        let mount = format!(r#"mount -o loop {image} "$0" && cd "$0""#);
+        Self::mounted_by(&format!("({create} && {mount} && {setup}) >&2"))
+    }
+
+    /// Runs `script`, which mounts a file system on the directory `$0`.
+    fn mounted_by(script: &str) -> Self {
         let mount_point = TempDir::new("small-disk");
-        let holder = NAMESPACES.iter().find_map(|flags| mount(flags, mount_point.path(), bytes));
-        let holder = holder.expect("this machine allows a tmpfs in a mount namespace");
+        let holder = NAMESPACES.iter().find_map(|flags| mount(flags, mount_point.path(), script));
+        let holder = holder.unwrap_or_else(|| panic!("`{script}` fails in a mount namespace"));
         let path = format!("/proc/{}/root{}", holder.id(), mount_point.path().display());
         Self { holder, path: path.into(), _mount_point: mount_point }
     }
@@ -111,10 +127,11 @@ impl Drop for SmallDisk {
 }
 
 /// Returns the process that holds the new mount, or `None` if `unshare` refuses `flags`.
-fn mount(flags: &[&str], mount_point: &Path, bytes: u64) -> Option<Child> {
+fn mount(flags: &[&str], mount_point: &Path, script: &str) -> Option<Child> {
     let mut command = Command::new("unshare");
-    command.args(flags).args(["sh", "-c", SCRIPT]).arg(mount_point);
-    command.arg(format!("size={bytes},nr_inodes={INODES}"));
+    // `cat` keeps the namespace until the test closes its input.
+    let script = format!("{script} && echo mounted && exec cat");
+    command.args(flags).args(["sh", "-c", &script]).arg(mount_point);
     command.stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut holder = command.spawn().expect("unshare is installed");
 
