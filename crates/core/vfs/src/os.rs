@@ -131,7 +131,7 @@ impl FileSystem for AnchoredFs {
     }
 
     fn available_bytes(&self, path: &Path) -> u64 {
-        space::available_bytes(self.locate(path).and_then(|at| at.stat_volume()))
+        self.locate(path).map_or(u64::MAX, |at| space::available_bytes(&at))
     }
 
     fn volume(&self, path: &Path) -> u64 {

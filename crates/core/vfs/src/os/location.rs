@@ -7,7 +7,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::Path;
 use std::sync::Arc;
 
-use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, Stat, StatVfs};
+use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, Stat};
 use rustix::io::{Errno, retry_on_intr};
 
 use crate::NameStatus;
@@ -71,16 +71,21 @@ impl<'a> Location<'a> {
         rustix::fs::statat(self.base(), self.path, AtFlags::SYMLINK_NOFOLLOW)
     }
 
-    pub(super) fn stat_volume(&self) -> Result<StatVfs, Errno> {
-        let Some(anchor) = &self.anchor else { return rustix::fs::statvfs(self.path) };
+    /// Asks about the volume of this location, with one of two forms of a system call.
+    pub(super) fn ask_volume<T>(
+        &self,
+        by_path: impl Fn(&Path) -> Result<T, Errno>,
+        by_handle: impl Fn(BorrowedFd<'_>) -> Result<T, Errno>,
+    ) -> Result<T, Errno> {
+        let Some(anchor) = &self.anchor else { return by_path(self.path) };
         if self.path == Path::new(".") {
-            return rustix::fs::fstatvfs(anchor);
+            return by_handle(anchor.as_fd());
         }
 
         // A subdirectory may be a mount point.
         match self.directory_handle() {
-            Ok(dir) => rustix::fs::fstatvfs(dir),
-            Err(_) => rustix::fs::fstatvfs(anchor),
+            Ok(dir) => by_handle(dir.as_fd()),
+            Err(_) => by_handle(anchor.as_fd()),
         }
     }
 
