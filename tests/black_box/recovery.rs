@@ -146,9 +146,11 @@ fn lost_checkpoint_is_rebuilt_and_lost_disk_is_replaced() {
     secure.cluster.wait_log(1, "the checkpoint is missing");
     secure.cluster.wait_log(1, REBUILT);
     secure.check(1);
-    for name in ["store.damaged", "store.kept-1"] {
-        assert!(!secure.path(1, name).exists(), "{name}");
-    }
+    assert!(!secure.path(1, "store.damaged").exists());
+    assert!(secure.path(1, "store.kept-1").exists());
+    quoin_tests::wait::until("diagnose names the kept files", || {
+        secure.root(1).run(&["diagnose"]).stdout.contains("in member/*.kept-N")
+    });
 
     secure.cluster.kill(2);
     secure.retry(0, &["member", "remove", &secure.root(0).member_id("m3")]);

@@ -8,6 +8,7 @@ mod backups;
 mod disk;
 mod health;
 mod histories;
+mod kept;
 mod load;
 mod members;
 mod migration;
@@ -22,7 +23,7 @@ use crate::{Finding, FindingKind, Observed};
 /// Runs all checks and returns the findings, unordered. If the quorum is lost, drops the
 /// remediation steps that need one.
 pub(crate) fn all(observed: &Observed) -> Vec<Finding> {
-    const CHECKS: [fn(&Observed) -> Vec<Finding>; 34] = [
+    const CHECKS: [fn(&Observed) -> Vec<Finding>; 35] = [
         members::foreign,
         histories::conflict,
         histories::stale_v2,
@@ -41,6 +42,7 @@ pub(crate) fn all(observed: &Observed) -> Vec<Finding> {
         space::full,
         disk::free_space,
         disk::checkpoints,
+        kept::files,
         space::history,
         space::free,
         space::large_values,

@@ -201,6 +201,8 @@ pub enum FindingKind {
     CertificateEnding,
     /// Much of the database file is unused and could be reclaimed by defragmentation.
     FreeSpace,
+    /// A member has kept replaced files, which only the operator deletes.
+    KeptFiles,
     /// Members run different versions.
     VersionsDiffer,
     /// A learner has caught up and can be promoted.
@@ -253,6 +255,7 @@ impl FindingKind {
             | Self::BackupStale
             | Self::CertificateEnding => Severity::Warning,
             Self::FreeSpace
+            | Self::KeptFiles
             | Self::VersionsDiffer
             | Self::LearnerReady
             | Self::TwoMembers
@@ -318,6 +321,7 @@ impl FindingKind {
             | Self::ForgottenLeases
             | Self::CertificateEnding
             | Self::FreeSpace
+            | Self::KeptFiles
             | Self::VersionsDiffer
             | Self::LearnerReady
             | Self::TwoMembers

@@ -400,6 +400,16 @@ fn little_headroom_is_a_warning_until_the_disk_is_full() {
 }
 
 #[test]
+fn kept_files_are_reported() {
+    check_metrics("quoin_disk_kept_bytes 0\n", &[]);
+    let page = "quoin_disk_kept_bytes 5000000\nquoin_disk_headroom_bytes 1000\n";
+    let kept = |it: &mut Observed| it.members[1].metrics = metrics(page);
+    let text = check(kept, &[FindingKind::DiskFull, FindingKind::KeptFiles]).to_string();
+    assert_eq!(text.matches("m2 keeps 5.0 MB").count(), 1, "{text}");
+    assert!(text.contains("rm -r DATA_DIR/member/*.kept-*"), "{text}");
+}
+
+#[test]
 fn failing_checkpoints_are_reported() {
     let alone = check(|it| budget(it, AMPLE_BYTES, 0, true), &[FindingKind::CheckpointsFailing]);
     assert!(alone.to_string().contains("m2 cannot write checkpoints (warning)"), "{alone}");

@@ -12,7 +12,7 @@
 //! - Polling alone ends a shortage once there is space.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -20,7 +20,8 @@ use quoin_store::WriteOptions;
 use quoin_vfs::FileSystem;
 use quoin_wal::WalOptions;
 
-use crate::DataDir;
+use crate::files::{directory_bytes, kept_versions};
+use crate::{DataDir, kept_directories};
 
 mod alarm;
 mod metered;
@@ -30,11 +31,13 @@ mod volume;
 
 pub use alarm::{AlarmFacts, AlarmStep, awaits_marker};
 use metered::MeteredFs;
-pub use rules::{Demand, LogBacklog, Pressure, Space, Writer};
+pub use rules::{Demand, LogBacklog, Pressure, RebuildBytes, Space, Writer};
 use volume::Volume;
 
 /// The WAL's reserve is this fraction of a WAL segment.
 const LOG_RESERVE_DIVISOR: u64 = 8;
+/// The kept files rarely change, so only one in this many polls measures them.
+const KEPT_POLLS: u64 = 8;
 
 /// The space on a member's volumes.
 #[derive(Debug)]
@@ -65,6 +68,7 @@ pub struct SpaceGauge {
     is_short: AtomicBool,
     is_log_waiting: AtomicBool,
     available: Mutex<AvailableBytes>,
+    kept_bytes: AtomicU64,
     /// `u64::MAX` minus the headroom, so that a new gauge is unlimited.
     scarcity: AtomicU64,
 }
@@ -94,6 +98,11 @@ impl SpaceGauge {
     /// Returns the free space at the last sample.
     pub fn available(&self) -> AvailableBytes {
         *locked(&self.available)
+    }
+
+    /// Returns a recent value of [`Budget::kept_bytes`].
+    pub fn kept_bytes(&self) -> u64 {
+        self.kept_bytes.load(Ordering::Relaxed)
     }
 
     /// Returns how scarce disk space was at the last sample, on the member's worst volume.
@@ -184,16 +193,32 @@ impl Budget {
         WriteOptions { segment_bytes, collection_bytes: self.store_space().collection_allowance() }
     }
 
-    /// Returns how many more free bytes a rebuild from the other members needs, or 0 if it fits.
-    /// The old files stay until the new copy is complete.
-    pub fn rebuild_shortfall(&self) -> u64 {
-        let bytes = |dir: &Path| crate::files::directory_bytes(self.fs.as_ref(), dir);
-        // The data since the last checkpoint is only in the WAL, and fills about a segment at most.
-        let logged_bytes = bytes(&self.dir.wal()).min(self.log_segment_bytes);
-        let data_bytes = bytes(&self.dir.store()) + logged_bytes;
+    /// Returns the size of the [`kept_directories`], which only the operator deletes.
+    pub fn kept_bytes(&self) -> u64 {
+        self.total_bytes(&kept_directories(self.fs.as_ref(), &self.dir))
+    }
 
-        let of_log = self.log.as_ref().map_or(0, |log| self.space(log).rebuild_shortfall(0));
-        self.store_space().rebuild_shortfall(data_bytes) + of_log
+    /// Returns how many more free bytes a rebuild from the other members needs, or 0 if it fits.
+    /// See [`Space::rebuild_shortfall`].
+    pub fn rebuild_shortfall(&self) -> u64 {
+        let fs = self.fs.as_ref();
+        let measure = |path: PathBuf| RebuildBytes {
+            copied: 0,
+            replaced: directory_bytes(fs, &path),
+            kept: self.total_bytes(&kept_versions(fs, &path)),
+        };
+        let wal = measure(self.dir.wal());
+        let store = measure(self.dir.store());
+
+        // The data since the last checkpoint is only in the WAL, and fills about a segment at most.
+        let copied = store.replaced + wal.replaced.min(self.log_segment_bytes);
+        let store = RebuildBytes { copied, ..store }.plus(measure(self.dir.snap()));
+        match &self.log {
+            Some(log) => {
+                self.store_space().rebuild_shortfall(store) + self.space(log).rebuild_shortfall(wal)
+            }
+            None => self.store_space().rebuild_shortfall(store.plus(wal)),
+        }
     }
 
     /// Measures the volumes, updates the gauge, and returns the highest pressure among them.
@@ -217,6 +242,9 @@ impl Budget {
     /// Resizes the space allocated in advance for the WAL and the next checkpoint, probes a volume
     /// that has refused a write, and returns how scarce space is. Call this about once per second.
     pub fn poll(&self) -> Pressure {
+        if self.store.polls().is_multiple_of(KEPT_POLLS) {
+            self.gauge.kept_bytes.store(self.kept_bytes(), Ordering::Relaxed);
+        }
         for volume in self.volumes() {
             volume.poll(self.needs(volume));
         }
@@ -248,6 +276,10 @@ impl Budget {
             has_log: !has_store || self.log.is_none(),
             demand: if has_store { self.gauge.demand() } else { Demand::default() },
         }
+    }
+
+    fn total_bytes(&self, dirs: &[PathBuf]) -> u64 {
+        dirs.iter().map(|dir| directory_bytes(self.fs.as_ref(), dir)).sum()
     }
 
     fn volume_of(&self, writer: Writer) -> &Volume {

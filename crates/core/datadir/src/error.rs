@@ -108,22 +108,6 @@ impl RecoverError {
             | Self::Io { .. } => false,
         }
     }
-
-    /// Returns true if the files are intact but come from different histories.
-    ///
-    /// For example, the WAL was rolled back, or comes from another copy of the directory.
-    #[must_use]
-    pub fn is_divergence(&self) -> bool {
-        matches!(
-            self,
-            Self::Mismatch(
-                MismatchError::ForeignCheckpoint { .. }
-                    | MismatchError::ForeignTail { .. }
-                    | MismatchError::ShortLog { .. }
-                    | MismatchError::RolledBack { .. }
-            ) | Self::Wal(WalError::SnapshotMismatch { .. } | WalError::SnapshotMissing { .. })
-        )
-    }
 }
 
 /// A member's checkpoint, WAL and database do not belong together.

@@ -20,14 +20,15 @@ const KEPT_MAX: u32 = 1000;
 /// only copy of another history, and only the operator deletes it.
 #[must_use]
 pub fn kept_directories(fs: &dyn FileSystem, dir: &DataDir) -> Vec<PathBuf> {
-    let mut kept = Vec::new();
-    for path in [dir.wal(), dir.store(), dir.snap()] {
-        let prefix = format!("{}{KEPT}", path.file_name().unwrap_or_default().to_string_lossy());
-        let names = fs.list(parent(&path)).unwrap_or_default();
-        let names = names.iter().filter(|name| name.starts_with(&prefix));
-        kept.extend(names.map(|name| path.with_file_name(name)));
-    }
-    kept
+    [dir.wal(), dir.store(), dir.snap()].iter().flat_map(|path| kept_versions(fs, path)).collect()
+}
+
+/// Returns the directories `<path>.kept-<n>`.
+pub(crate) fn kept_versions(fs: &dyn FileSystem, path: &Path) -> Vec<PathBuf> {
+    let prefix = format!("{}{KEPT}", path.file_name().unwrap_or_default().to_string_lossy());
+    let names = fs.list(parent(path)).unwrap_or_default();
+    let names = names.iter().filter(|name| name.starts_with(&prefix));
+    names.map(|name| path.with_file_name(name)).collect()
 }
 
 /// Renames `from` to `<name>.kept-<n>` with the first free number.

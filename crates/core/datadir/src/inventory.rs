@@ -61,7 +61,7 @@ pub enum Phase {
     Quarantining(Rebuild),
     /// The directories hold what the leader has sent since a rebuild started.
     Refilling(Rebuild),
-    /// A rebuild has left files to delete or to rename.
+    /// A rebuild has left files to rename, or partial ones to delete.
     CleaningUp,
     /// The member was removed from its cluster, and its files are being set aside.
     Removed,

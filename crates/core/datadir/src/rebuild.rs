@@ -7,8 +7,6 @@
 //!
 //! ```text
 //! <data-dir>/member/rebuild          the rebuild marker: a rebuild is in progress
-//! <data-dir>/member/rebuild.done     the marker after a rebuild, until the old files are deleted
-//! <data-dir>/member/rebuild.keep     likewise, until the old files are renamed to `*.kept-<n>`
 //! <data-dir>/member/rebuilt          empty file: an alarm from before the rebuild may be active
 //! <data-dir>/member/wal.damaged/     the old WAL; next to the WAL directory if that is elsewhere
 //! <data-dir>/member/store.damaged/   the old checkpoints
@@ -24,9 +22,10 @@
 //! Invariants:
 //! - The rebuild marker is durable before any file is moved, and is removed only after the log is
 //!   refilled. Every startup in between resumes the refill.
-//! - The quarantined files remain until then, in case the operator loses the other members too.
-//! - They are deleted only on evidence that the member has recovered all their data. If the member
-//!   had a different or longer history than its peers, they may be the only good copy and are kept.
+//! - The quarantined files are then renamed to `*.kept-<n>`, and only the operator deletes them. No
+//!   member can prove that its peers have all their data. The [budget](crate::budget) bounds them.
+//! - The WAL is the first directory to enter the quarantine, and the first to leave it. So
+//!   `wal.damaged` tells an unfinished rebuild from the leftovers of a finished one.
 //!
 //! Before starting a rebuild, the caller must verify that the cluster has a quorum without this
 //! member.
@@ -35,22 +34,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use quoin_raft::{Index, NodeId, Term};
+use quoin_raft::{NodeId, Term};
 use quoin_store::{Checkpoint, EntryData, Member, Store};
 use quoin_vfs::FileSystem;
-use quoin_wal::{LogDigest, Wal, WalError, WalMetadata};
+use quoin_wal::{Wal, WalError, WalMetadata};
 use thiserror::Error;
 
 use crate::files::{
-    checked, keep, read_text, remove_file, sync_parent, with_checksum, with_suffix, write_text,
+    checked, keep, kept_versions, read_text, remove_file, sync_parent, with_checksum, with_suffix,
+    write_text,
 };
 use crate::inventory::Phase;
 use crate::{DataDir, Marker};
-
-/// Suffix of the corruption reason when the files are intact but disagree with each other or with
-/// the other members. [`finish`] then keeps the files, because it may be the majority that lost
-/// data.
-pub const DIVERGED: &str = "the files are kept after the rebuild";
 
 /// An error from starting, resuming or finishing a rebuild.
 #[derive(Debug, Error)]
@@ -280,7 +275,7 @@ pub(crate) fn read_members(
 /// Returns how far a rebuild from the peers has come, for a member that was not removed.
 ///
 /// A rebuild moves the old directories aside (`Quarantining`), receives the data from the leader
-/// (`Refilling`), and then deletes or keeps the old files (`CleaningUp`).
+/// (`Refilling`), and then renames the old files (`CleaningUp`).
 pub(crate) fn phase(
     fs: &dyn FileSystem,
     dir: &DataDir,
@@ -297,8 +292,9 @@ pub(crate) fn phase(
         Ok(existing)
     };
 
-    let has_leftovers = markers.contains(&Marker::RebuildDone)
-        || markers.contains(&Marker::RebuildKeep)
+    let is_finishing = is_finishing(fs, dir).map_err(|source| failed(&dir.wal(), source))?;
+    let has_leftovers = is_finishing
+        || OLD_OUTCOMES.iter().any(|marker| markers.contains(marker))
         || count(REMOVED)? > 0;
     let Some(rebuild) = Rebuild::read(fs, dir)? else {
         return Ok(if has_leftovers { Phase::CleaningUp } else { Phase::Normal });
@@ -317,35 +313,45 @@ pub(crate) fn phase(
 /// Returns true if a rebuild is unfinished although its marker is missing. An operator might use
 /// one of these names by chance, so three of the four paths that a rebuild creates must exist.
 fn is_marker_lost(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<bool> {
-    let mut signs = 0;
-    if Marker::Rebuilt.is_set(fs, dir)? {
-        signs += 1;
-    }
-    for path in directories(dir) {
-        if fs.exists(&quarantine_path(&path))? {
-            signs += 1;
-        }
-    }
-    if signs < 3 {
+    if !fs.exists(&quarantine_path(&dir.wal()))? {
         return Ok(false);
     }
 
-    Ok(!Marker::RebuildDone.is_set(fs, dir)? && !Marker::RebuildKeep.is_set(fs, dir)?)
+    let mut signs = usize::from(Marker::Rebuilt.is_set(fs, dir)?);
+    for path in directories(dir) {
+        signs += usize::from(fs.exists(&quarantine_path(&path))?);
+    }
+    Ok(signs >= 3 && !has_old_outcome(fs, dir)?)
 }
 
-/// Marks the rebuild as complete, then deletes or keeps the quarantined files.
+/// Returns true if a rebuild is complete, but some of its files are still in quarantine.
+fn is_finishing(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<bool> {
+    if Marker::Rebuild.is_set(fs, dir)? {
+        return Ok(false);
+    }
+    if has_old_outcome(fs, dir)? {
+        return Ok(true);
+    }
+
+    let is_quarantined = |path: PathBuf| fs.exists(&quarantine_path(&path));
+    let has_rest = is_quarantined(dir.store())? || is_quarantined(dir.snap())?;
+    Ok(has_rest && !is_quarantined(dir.wal())? && !kept_versions(fs, &dir.wal()).is_empty())
+}
+
+fn has_old_outcome(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<bool> {
+    Ok(Marker::RebuildDone.is_set(fs, dir)? || Marker::RebuildKeep.is_set(fs, dir)?)
+}
+
+/// Marks the rebuild as complete, and renames the quarantined directories to `*.kept-<n>`.
 ///
 /// # Errors
 /// Fails on an I/O error. The next startup retries.
 pub fn finish(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
-    let path = Marker::Rebuild.path(dir);
-    let outcome = if is_superseded(fs, dir) { Marker::RebuildDone } else { Marker::RebuildKeep };
-
-    // Durably rename the marker first. While it exists, startup would quarantine the current files
+    // Durably remove the marker first. While it exists, startup would quarantine the current files
     // once the old ones are gone.
-    fs.rename(&path, &outcome.path(dir)).map_err(|source| failed(&path, source))?;
-    sync_parent(fs, &path).map_err(|source| failed(&path, source))?;
-    clean_up(fs, dir)
+    let marker = Marker::Rebuild;
+    marker.clear(fs, dir).map_err(|source| failed(&marker.path(dir), source))?;
+    keep_quarantined(fs, dir)
 }
 
 /// Aborts any rebuild in progress, and keeps its quarantined files.
@@ -359,34 +365,13 @@ pub(crate) fn abandon(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildE
     Ok(())
 }
 
-/// Returns true if the quarantined files are safe to delete: they did not diverge, and the refilled
-/// log reaches their commit index with the same entries.
-fn is_superseded(fs: &dyn FileSystem, dir: &DataDir) -> bool {
-    let store = quarantine_path(&dir.store());
-    let Ok(reason) = read_text(fs, &store.join(Marker::Corrupt.name())) else { return false };
-
-    let Ok(old) = LogDigest::read(fs, &quarantine_path(&dir.wal())) else { return false };
-    let Ok(refilled) = LogDigest::read(fs, &dir.wal()) else { return false };
-    let checkpoints = Checkpoint::list(fs, &store).unwrap_or_default();
-    let applied = checkpoints.last().map_or(Index::ZERO, |id| Index(id.index));
-
-    let has_diverged = reason.is_some_and(|reason| reason.ends_with(DIVERGED.as_bytes()));
-    !has_diverged && refilled.covers(fs, &old, old.commit.max(applied)).unwrap_or(false)
-}
-
-/// Writes the corruption marker, so that the next startup rebuilds this member.
+/// Atomically writes the corruption marker, so that the next startup rebuilds this member.
 ///
 /// # Errors
 /// Fails on an I/O error.
 pub fn mark_corrupt(fs: &dyn FileSystem, dir: &DataDir, reason: &str) -> Result<(), RebuildError> {
     let path = Marker::Corrupt.path(dir);
-    let written = || {
-        let file = fs.create(&path)?;
-        file.write_at(reason.as_bytes(), 0)?;
-        file.sync_all()?;
-        fs.sync_dir(&dir.store())
-    };
-    written().map_err(|source| failed(&path, source))
+    write_text(fs, &path, reason).map_err(|source| failed(&path, source))
 }
 
 /// Returns the text of the corruption marker, if it exists.
@@ -403,6 +388,8 @@ pub(crate) fn read_corruption_marker(
 const MEMBERS: &str = "members";
 /// Suffix of a quarantined directory.
 const QUARANTINED: &str = ".damaged";
+/// The markers with which earlier releases record that a rebuild is complete.
+const OLD_OUTCOMES: [Marker; 2] = [Marker::RebuildDone, Marker::RebuildKeep];
 
 fn failed(path: &Path, source: io::Error) -> RebuildError {
     RebuildError::Io { path: path.to_owned(), source }
@@ -440,22 +427,10 @@ fn quarantine(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
     Ok(())
 }
 
-/// Deletes or keeps the quarantined directories, if [`finish`] has recorded a decision.
+/// Completes a [`finish`] or a [`discard`] that a crash interrupted.
 pub(crate) fn clean_up(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
-    let done = Marker::RebuildDone.path(dir);
-    let kept = Marker::RebuildKeep.path(dir);
-    let exists = |path: &Path| fs.exists(path).map_err(|source| failed(path, source));
-
-    // A new rebuild marker overrides an earlier decision.
-    if !exists(&Marker::Rebuild.path(dir))? {
-        if exists(&kept)? {
-            keep_quarantined(fs, dir)?;
-        } else if exists(&done)? {
-            for name in directories(dir) {
-                let path = quarantine_path(&name);
-                remove_directory(fs, &path, &name).map_err(|source| failed(&path, source))?;
-            }
-        }
+    if is_finishing(fs, dir).map_err(|source| failed(&dir.wal(), source))? {
+        keep_quarantined(fs, dir)?;
     }
 
     for name in directories(dir) {
@@ -463,8 +438,8 @@ pub(crate) fn clean_up(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), Rebuild
         remove_directory(fs, &path, &name).map_err(|source| failed(&path, source))?;
     }
 
-    for path in [done, kept] {
-        remove_file(fs, &path).map_err(|source| failed(&path, source))?;
+    for marker in OLD_OUTCOMES {
+        marker.clear(fs, dir).map_err(|source| failed(&marker.path(dir), source))?;
     }
     Ok(())
 }
@@ -519,11 +494,12 @@ fn remove_directory(fs: &dyn FileSystem, path: &Path, name: &Path) -> io::Result
 /// Returns whether quoin or etcd writes a file with this name in one of a member's directories.
 fn is_own_file(name: &str) -> bool {
     /// `#` matches 16 hexadecimal digits.
-    const PATTERNS: [&str; 20] = [
+    const PATTERNS: [&str; 21] = [
         "#-#.wal",
         "synced",
         "spare",
         "next",
+        "probe",
         "first",
         "0",
         "1",

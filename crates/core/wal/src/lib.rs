@@ -52,7 +52,6 @@ use quoin_raft::NodeId;
 
 mod corrupt_log;
 mod create;
-mod digest;
 mod entry;
 mod error;
 mod frame;
@@ -77,7 +76,6 @@ mod wal;
 mod wire;
 
 pub use corrupt_log::{CorruptLogSummary, metadata, summarize_corrupt_log};
-pub use digest::LogDigest;
 pub use entry::{decode_entry, encode_entry};
 pub use error::WalError;
 pub use logged::LoggedEntries;

@@ -190,14 +190,6 @@ impl LoggedEntries {
         self.batches.clear();
     }
 
-    /// Removes the entries in the index range `(after, to]`.
-    pub(crate) fn remove(&mut self, after: Index, to: Index) {
-        let later = self.split_off(to);
-        self.split_off(after);
-        self.skip();
-        self.batches.extend(later.batches);
-    }
-
     /// Returns the index of the first entry whose term is lower than its predecessor's.
     pub(crate) fn first_term_decrease(&self) -> Option<Index> {
         let mut pairs = self.batches.iter().zip(self.batches.iter().skip(1));

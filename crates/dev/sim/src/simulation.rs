@@ -38,6 +38,7 @@ mod forgery;
 mod healing;
 mod hung_disk;
 mod import;
+mod kept;
 mod membership;
 mod misdirected;
 mod planted;

@@ -159,7 +159,8 @@ pub async fn monitor(peers: Arc<Peers>, dialer: Dialer, can_rebuild: bool) {
             Some(_) | None if !fits => {
                 has_logged = true;
                 log::error!("found corruption; the affected data is not served, and the disk has \
-                    no room for a rebuild", "error" => reason, "missing-bytes" => shortfall);
+                    no room for a rebuild", "error" => reason, "missing-bytes" => shortfall,
+                    "kept-bytes" => peers.budget.kept_bytes());
             }
             Some(_) | None => {
                 has_logged = true;

@@ -158,10 +158,10 @@ impl DiskJobs {
         Some(written)
     }
 
-    /// Marks the rebuild as complete and cleans up the corrupt files.
+    /// Marks the rebuild as complete and renames the corrupt files for the operator.
     pub(crate) fn finish_rebuild(&self) {
         let warn =
-            |error: String| log::warn!("failed to remove the corrupt files", "error" => error);
+            |error: String| log::warn!("failed to rename the corrupt files", "error" => error);
         let spawned = self.spawn("rebuilt", move |jobs| {
             match rebuild::finish(jobs.fs.as_ref(), jobs.dir()) {
                 Ok(()) => log::info!("rebuilt this member from its peers"),

@@ -96,6 +96,28 @@ pub struct Space {
     pub demand: Demand,
 }
 
+/// The sizes that decide whether a rebuild fits on a volume.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RebuildBytes {
+    /// The new copy of the data.
+    pub copied: u64,
+    /// The current files, which the rebuild keeps.
+    pub replaced: u64,
+    /// The files that are already kept.
+    pub kept: u64,
+}
+
+impl RebuildBytes {
+    /// Returns the sizes of two directories together.
+    pub(super) fn plus(self, other: Self) -> Self {
+        Self {
+            copied: self.copied + other.copied,
+            replaced: self.replaced + other.replaced,
+            kept: self.kept + other.kept,
+        }
+    }
+}
+
 impl Space {
     /// Returns the space that the member keeps from other processes.
     ///
@@ -165,11 +187,15 @@ impl Space {
         rest - (rest / 2).min(self.log_bytes() - self.floor(Writer::Store))
     }
 
-    /// Returns the free space that a rebuild lacks, if the member's data takes `data_bytes`. The
-    /// old files stay until the new ones are complete.
+    /// Returns the free space that a rebuild lacks.
+    ///
+    /// The old files stay until the operator deletes them, so the new copy must fit next to them
+    /// without a shortage. If files are kept already, the rebuild must also leave as much free as
+    /// all kept files will take. Repeated rebuilds thus use at most half of the unused space.
     #[must_use]
-    pub fn rebuild_shortfall(&self, data_bytes: u64) -> u64 {
-        (data_bytes + self.reserve_bytes()).saturating_sub(self.free_bytes)
+    pub fn rebuild_shortfall(&self, bytes: RebuildBytes) -> u64 {
+        let left_free = if bytes.kept == 0 { 0 } else { bytes.kept + bytes.replaced };
+        (bytes.copied + self.resumption_bytes() + left_free).saturating_sub(self.free_bytes)
     }
 
     /// Returns how scarce space is on this volume.

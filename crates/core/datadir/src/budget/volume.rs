@@ -70,6 +70,11 @@ impl Volume {
         self.fs.volume(&self.path)
     }
 
+    /// Returns the number of finished polls.
+    pub(super) fn polls(&self) -> u64 {
+        self.polls.load(Ordering::Relaxed)
+    }
+
     /// Returns the size of the reserve that is allocated.
     pub(super) fn held_bytes(&self) -> u64 {
         locked(&self.reserve).bytes
@@ -111,7 +116,7 @@ impl Volume {
             return Err(io::Error::new(io::ErrorKind::StorageFull, reason));
         }
 
-        let polls = self.polls.load(Ordering::Relaxed);
+        let polls = self.polls();
         let mut result = write();
         if !result.as_ref().is_err_and(is_full) {
             return result;
@@ -120,7 +125,7 @@ impl Volume {
         // The lock keeps `poll` from taking the space back before the write has it.
         let needs = needs();
         let mut reserve = locked(&self.reserve);
-        if self.polls.load(Ordering::Relaxed) != polls {
+        if self.polls() != polls {
             // That poll may have had the space for a moment.
             result = write();
             if !result.as_ref().is_err_and(is_full) {

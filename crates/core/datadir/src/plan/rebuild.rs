@@ -16,6 +16,8 @@ pub struct RebuildSite {
     pub immovable: Option<String>,
     /// See [`Budget::rebuild_shortfall`](crate::Budget::rebuild_shortfall).
     pub shortfall_bytes: u64,
+    /// See [`Budget::kept_bytes`](crate::Budget::kept_bytes).
+    pub kept_bytes: u64,
 }
 
 /// Why a member cannot be rebuilt.
@@ -36,6 +38,17 @@ pub enum RebuildObstacle {
          this member with `etcdctl --endpoints=URL member replace`"
     )]
     NoRoom(u64),
+    /// There is no room either, but the operator can make some by deleting kept files.
+    #[error(
+        "the disk needs {missing_bytes} more free bytes, and member/*.kept-N take {kept_bytes}; \
+         delete those directories if the cluster has all its data, or move them to another disk"
+    )]
+    KeptFiles {
+        /// The free space that the rebuild lacks.
+        missing_bytes: u64,
+        /// The size of the kept files.
+        kept_bytes: u64,
+    },
 }
 
 /// Decides whether a corrupt member can be rebuilt from its peers, and which URLs to contact.
@@ -67,10 +80,13 @@ pub fn plan_rebuild(
     if let Some(reason) = site.immovable {
         return Err(RebuildObstacle::Immovable(reason));
     }
-    if site.shortfall_bytes > 0 {
-        return Err(RebuildObstacle::NoRoom(site.shortfall_bytes));
+    match (site.shortfall_bytes, site.kept_bytes) {
+        (0, _) => Ok(Rebuild { metadata, term: remains.term, contacts }),
+        (missing_bytes, 0) => Err(RebuildObstacle::NoRoom(missing_bytes)),
+        (missing_bytes, kept_bytes) => {
+            Err(RebuildObstacle::KeptFiles { missing_bytes, kept_bytes })
+        }
     }
-    Ok(Rebuild { metadata, term: remains.term, contacts })
 }
 
 #[cfg(test)]

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use quoin_datadir::plan::{RebuildObstacle, RebuildSite, plan_rebuild};
 use quoin_datadir::rebuild::*;
-use quoin_datadir::{Bootstrap, Marker, OtherMembers, RecoverError, kept_directories};
-use quoin_raft::{Entry, Index, NodeId, Term};
+use quoin_datadir::{Bootstrap, Budget, Marker, OtherMembers, RecoverError, kept_directories};
+use quoin_raft::{Index, NodeId, Term};
 use quoin_vfs::{CrashMode, FileSystem, MemFs, OpenMode};
 use quoin_wal::WalMetadata;
 
@@ -61,10 +62,7 @@ fn rebuild() -> Rebuild {
 
 /// Appends `count` entries to the empty WAL, as if replicated by a leader.
 fn refill(fs: &MemFs, count: u64) {
-    refill_with(fs, &entries(Some("3.7.0"), 30)[..usize::try_from(count).unwrap()]);
-}
-
-fn refill_with(fs: &MemFs, entries: &[Entry]) {
+    let entries = &entries(Some("3.7.0"), 30)[..usize::try_from(count).unwrap()];
     let Recovered { mut wal, .. } = start(fs).unwrap();
     // A leader accepts a member that lost its log only in a later term.
     let state = quoin_raft::HardState { term: Term(TERM.0 + 1), ..Default::default() };
@@ -158,7 +156,7 @@ fn corruption_marker_fails_next_startup() {
 }
 
 /// After a crash at any point, the next startup either finds the original files or refills an empty
-/// log. No quarantined files remain after the rebuild finishes.
+/// log. A finished rebuild has kept the quarantined files.
 #[test]
 fn crash_leaves_original_or_empty_member() {
     for operations in 0.. {
@@ -180,7 +178,10 @@ fn crash_leaves_original_or_empty_member() {
                 refill(&fs, ENTRIES);
                 finish(&fs, &dir()).unwrap();
                 let names = fs.list(Path::new("/d/member")).unwrap();
-                assert_eq!(names, ["rebuilt", "store", "wal"]);
+                assert_eq!(
+                    names,
+                    ["rebuilt", "snap.kept-1", "store", "store.kept-1", "wal", "wal.kept-1"]
+                );
                 // The pending alarm marker survives a crash.
                 let fs = fs.crash(CrashMode::Subset { seed });
                 assert!(Marker::Rebuilt.is_set(&fs, &dir()).unwrap());
@@ -258,72 +259,106 @@ fn force_new_cluster_is_rejected_during_rebuild() {
     assert!(!alone.node.raft().is_refilling());
 }
 
+/// Returns a disk on which a rebuild has refilled the log, but is not finished.
+fn refilled() -> MemFs {
+    let fs = prepared();
+    rebuild().start(&fs, &dir()).unwrap();
+    refill(&fs, ENTRIES - 1);
+    fs.crash(CrashMode::KeepAll)
+}
+
+/// Starts the member, and checks that it has its new log and has kept all its old directories.
+fn assert_finished(fs: &MemFs) {
+    let recovered = start(fs).unwrap();
+    assert_eq!(recovered.node.raft().last_entry().index, Index(ENTRIES - 1));
+    if recovered.rebuild.is_some() {
+        finish(fs, &dir()).unwrap();
+    }
+
+    let names = fs.list(Path::new("/d/member")).unwrap();
+    let is_left = |name: &String| name.ends_with(".damaged") || name.starts_with("rebuild");
+    assert!(!names.iter().any(is_left), "{names:?}");
+    let kept = kept_directories(fs, &dir());
+    assert_eq!(kept.len(), 3, "{kept:?}");
+    assert_eq!(quoin_wal::summarize_corrupt_log(fs, &kept[0]).last, Index(ENTRIES));
+}
+
 /// If two members restart empty and outvote the third, the third must not delete the only copy of
-/// the data.
+/// the data. The member may have cleared its alarm by then.
 #[test]
-fn files_are_kept_if_peers_diverged_or_have_less_data() {
-    for (reason, refilled) in [(DIVERGED, ENTRIES), ("a wrong checksum", ENTRIES - 1)] {
-        for operations in 0..100 {
-            let fs = prepared();
-            mark_corrupt(&fs, &dir(), reason).unwrap();
-            rebuild().start(&fs, &dir()).unwrap();
-            refill(&fs, refilled);
-            let fs = fs.crash(CrashMode::KeepAll);
+fn files_are_kept_wherever_the_end_of_a_rebuild_crashes() {
+    for is_alarm_cleared in [false, true] {
+        let is_finished = (0..100).any(|operations| {
+            let fs = refilled();
+            if is_alarm_cleared {
+                Marker::Rebuilt.clear(&fs, &dir()).unwrap();
+            }
             fs.stop_after(operations);
             let is_finished = finish(&fs, &dir()).is_ok();
-            assert!(is_finished || operations < 99);
-            let fs = fs.crash(CrashMode::Subset { seed: operations });
-            if start(&fs).unwrap().rebuild.is_some() {
-                finish(&fs, &dir()).unwrap();
+            (0..4).for_each(|seed| assert_finished(&fs.crash(CrashMode::Subset { seed })));
+            is_finished
+        });
+        assert!(is_finished);
+    }
+}
+
+/// The last release renames the marker at the end of a rebuild, and may stop at any later point.
+#[test]
+fn rebuild_that_an_earlier_release_has_finished_is_cleaned_up() {
+    for marker in [Marker::RebuildDone, Marker::RebuildKeep] {
+        for renamed in 0..=3 {
+            let fs = refilled();
+            fs.rename(&marker_path(), &marker.path(&dir())).unwrap();
+            for path in &[dir().wal(), dir().store(), dir().snap()][..renamed] {
+                fs.rename(&quarantine_path(path), &path.with_extension("kept-1")).unwrap();
             }
-            let kept = kept_directories(&fs, &dir());
-            assert_eq!(kept.len(), 3, "{reason} {operations}: {kept:?}");
-            assert_eq!(quoin_wal::summarize_corrupt_log(&fs, &kept[0]).last, Index(ENTRIES));
-            if is_finished {
-                break;
-            }
+            assert!(start(&fs).unwrap().rebuild.is_none());
+            assert_finished(&fs);
         }
     }
 }
 
-/// The peers were restored from old copies, and may have written other entries since. The entries
-/// that they lack follow a corrupt record in this member's log.
+/// The last release deletes the quarantined files after `rebuild.done`, the log first.
 #[test]
-fn files_are_kept_if_peers_lack_an_entry_after_the_corruption() {
-    let last = usize::try_from(ENTRIES).unwrap() - 1;
-    let same = entries(Some("3.7.0"), 30);
-    let shorter = same[..last].to_vec();
-    let mut other_data = same.clone();
-    other_data[last].data = "other".into();
-    let mut other_term = same.clone();
-    other_term[last..].iter_mut().for_each(|entry| entry.term = TERM.next());
+fn deletion_that_an_earlier_release_has_begun_keeps_the_rest() {
+    let fs = refilled();
+    fs.rename(&marker_path(), &Marker::RebuildDone.path(&dir())).unwrap();
+    let wal = quarantine_path(&dir().wal());
+    fs.list(&wal).unwrap().iter().for_each(|name| fs.remove(&wal.join(name)).unwrap());
+    fs.remove(&wal).unwrap();
 
-    for (refilled, kept) in [(same, 0), (shorter, 3), (other_data, 3), (other_term, 3)] {
-        let fs = prepared();
-        corrupt(&fs, &only_file(&fs, &dir().wal(), "0"), 200);
-        rebuild().start(&fs, &dir()).unwrap();
-        refill_with(&fs, &refilled);
-        finish(&fs, &dir()).unwrap();
-        assert_eq!(kept_directories(&fs, &dir()).len(), kept, "{:?}", refilled.get(last));
-    }
+    assert!(start(&fs).unwrap().rebuild.is_none());
+    assert!(!Marker::RebuildDone.is_set(&fs, &dir()).unwrap());
+    assert_eq!(kept_directories(&fs, &dir()).len(), 2);
 }
 
-/// A deposed leader has entries that never committed, which are no reason to keep its files.
 #[test]
-fn files_are_deleted_if_only_uncommitted_entries_differ() {
+fn repeated_rebuilds_stop_with_half_of_the_disk_free_and_name_the_kept_files() {
+    const CAPACITY: u64 = 256 << 10;
     let fs = prepared();
-    let log = entries(Some("3.7.0"), 30);
-    let mut uncommitted = log[usize::try_from(ENTRIES).unwrap()].clone();
-    uncommitted.data = "other".into();
-    let mut wal = start(&fs).unwrap().wal;
-    wal.append(None, &[uncommitted]).unwrap();
-    wal.sync().unwrap();
-    drop(wal);
+    fs.set_capacity(CAPACITY);
+    let budget = Budget::new(&(Arc::new(fs.clone()) as Arc<dyn FileSystem>), &dir(), &OPTIONS);
+    let remains = SurvivingState::read(&fs, &dir());
 
-    rebuild().start(&fs, &dir()).unwrap();
-    refill_with(&fs, &log);
-    finish(&fs, &dir()).unwrap();
-    assert!(kept_directories(&fs, &dir()).is_empty());
+    let obstacle = (0..500).find_map(|_| {
+        let site = RebuildSite {
+            shortfall_bytes: budget.rebuild_shortfall(),
+            kept_bytes: budget.kept_bytes(),
+            ..RebuildSite::default()
+        };
+        let planned = plan_rebuild(&remains, site).map(|rebuild| {
+            rebuild.start(&fs, &dir()).unwrap();
+            refill(&fs, ENTRIES);
+            finish(&fs, &dir()).unwrap();
+        });
+        planned.err()
+    });
+    assert!(matches!(obstacle, Some(RebuildObstacle::KeptFiles { .. })), "{obstacle:?}");
+    assert!(kept_directories(&fs, &dir()).len() > 3);
+    assert!(budget.kept_bytes() <= fs.available_bytes(&dir().store()));
+
+    budget.poll();
+    assert_eq!(budget.gauge().kept_bytes(), budget.kept_bytes());
 }
 
 /// A missing marker must not make startup delete the quarantined files and vote with a partial log.
@@ -340,31 +375,18 @@ fn rebuild_continues_if_marker_is_deleted() {
     );
 }
 
+/// A rebuild that starts over deletes its partial files, but not the operator's among them.
 #[test]
-fn operator_subdirectory_is_kept_and_does_not_block_startup() {
-    let fs = prepared();
-    fs.create_dir_all(&dir().snap().join("old/copy")).unwrap();
+fn operator_files_survive_a_rebuild_that_starts_over() {
+    let fs = refilled();
+    fs.create_dir_all(&dir().store().join("old/copy")).unwrap();
+    fs.create(&dir().store().join("notes")).unwrap();
     rebuild().start(&fs, &dir()).unwrap();
-    refill(&fs, ENTRIES);
-    finish(&fs, &dir()).unwrap();
-    assert!(start(&fs).unwrap().rebuild.is_none());
-    assert!(fs.exists(&kept_directories(&fs, &dir())[0].join("old/copy")).unwrap());
-}
-
-#[test]
-fn operator_file_survives_a_rebuild_without_the_files_next_to_it() {
-    let fs = prepared();
-    fs.create_dir_all(&dir().snap()).unwrap();
-    for name in ["db", "db.bak", "0000000000000002-0000000000000008.snap"] {
-        fs.create(&dir().snap().join(name)).unwrap();
-    }
-    rebuild().start(&fs, &dir()).unwrap();
-    refill(&fs, ENTRIES);
-    finish(&fs, &dir()).unwrap();
+    assert!(start(&fs).unwrap().node.raft().is_refilling());
 
     let kept = kept_directories(&fs, &dir());
-    assert_eq!(kept, [Path::new("/d/member/snap.kept-1")]);
-    assert_eq!(fs.list(&kept[0]).unwrap(), ["db.bak"]);
+    assert_eq!(kept, [Path::new("/d/member/store.kept-1")]);
+    assert_eq!(fs.list(&kept[0]).unwrap(), ["notes", "old"]);
 }
 
 /// The directories hold only what the leader has sent so far.

@@ -4,7 +4,7 @@ use quoin_vfs::OpenMode;
 
 use super::*;
 use crate::logged::BATCH_BYTES;
-use crate::{LogDigest, LoggedEntries, segment};
+use crate::{LoggedEntries, segment};
 
 const LONG: WalOptions = WalOptions { segment_bytes: 1 << 20, fill_bytes: 64 << 10 };
 
@@ -79,20 +79,4 @@ fn change_after_the_scan_is_reported() {
     for logged in scans {
         assert!(matches!(logged.load(&fs), Err(WalError::Corrupt { .. })));
     }
-}
-
-#[test]
-fn logs_are_compared_up_to_an_index() {
-    let fs = new_fs();
-    let common = entries(1..=300, 2, 1_000);
-    let other_dir = Path::new("/member/other");
-    write(&fs, dir(), &[&common]);
-    write(&fs, other_dir, &[&common[..250], &entries(251..=260, 2, 999)]);
-
-    let own = LogDigest::read(&fs, dir()).unwrap();
-    let other = LogDigest::read(&fs, other_dir).unwrap();
-    assert!(own.covers(&fs, &other, Index(250)).unwrap());
-    assert!(!own.covers(&fs, &other, Index(251)).unwrap());
-    assert!(own.covers(&fs, &own, Index(300)).unwrap());
-    assert!(!own.covers(&fs, &own, Index(301)).unwrap());
 }

@@ -118,6 +118,7 @@ impl Simulation {
         self.check_hung_leader(member)?;
         self.forget_caught_up(member);
         self.watches.tick(Incarnation { member, number: self.members[member].incarnation });
+        self.delete_kept_files(member);
         self.measure_space(member);
         self.process(member).ticks += 1;
         Ok(())

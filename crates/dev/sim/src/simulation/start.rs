@@ -202,11 +202,12 @@ impl Simulation {
         let site = RebuildSite {
             seed_urls: super::peer_urls(0),
             shortfall_bytes: if ignores_space { 0 } else { budget.rebuild_shortfall() },
+            kept_bytes: budget.kept_bytes(),
             ..RebuildSite::default()
         };
         let rebuild = match plan_rebuild(&SurvivingState::read(&disk, &data_dir()), site) {
             Ok(rebuild) => rebuild,
-            Err(RebuildObstacle::NoRoom(_)) => {
+            Err(RebuildObstacle::NoRoom(_) | RebuildObstacle::KeptFiles { .. }) => {
                 self.coverage.hit(Mark::RebuildDoesNotFit);
                 return Ok(());
             }

@@ -100,7 +100,10 @@ impl Simulation {
             self.crash(member, CrashMode::Subset { seed });
             return Ok(());
         }
-        match self.process(member).wal.flush() {
+        let flushed = self.process(member).wal.flush();
+        let is_waiting = matches!(flushed, Err(WalError::Full { .. }));
+        self.process(member).budget.gauge().set_log_waiting(is_waiting);
+        match flushed {
             Ok(()) => {}
             Err(WalError::Full { .. }) => {
                 self.wait_for_log_space(member);

@@ -7,7 +7,6 @@
 
 use quoin_api::history::HistoryId;
 use quoin_datadir::kept_directories;
-use quoin_datadir::rebuild::DIVERGED;
 use quoin_log as log;
 use quoin_node::agreement::{Agreement, StateReport, StateVerdict};
 use quoin_raft::NodeId;
@@ -75,7 +74,7 @@ impl StateMonitor {
                 }
                 // An etcd member could become the leader, and send another snapshot without v2.
                 if stale.contains(&member.id) && agreement.is_complete {
-                    self.refresh_v2(current, stale);
+                    self.refresh_v2(current, stale, is_new);
                 }
             }
         }
@@ -103,8 +102,7 @@ impl StateMonitor {
         let corruption = &self.member.corruption;
         if !corruption.was_rebuilt() {
             let reason = format!(
-                "the state after entry {index} differs from that of the majority of members; \
-                 {DIVERGED}"
+                "the state after entry {index} differs from that of the majority of members"
             );
             corruption.report(FindingKind::Diverged, reason);
         } else if is_new {
@@ -120,7 +118,7 @@ impl StateMonitor {
     /// The snapshot must come from one of the `current` members, which have the right v2 store, so
     /// a stale leader first transfers leadership. Each rebuild keeps the old directories, and their
     /// number bounds the attempts.
-    fn refresh_v2(&self, current: &[u64], stale: &[u64]) {
+    fn refresh_v2(&self, current: &[u64], stale: &[u64], is_new: bool) {
         let member = &self.member;
         if member.is_leader() {
             let voters = member.view().conf().voters;
@@ -128,12 +126,15 @@ impl StateMonitor {
                 // The next round repeats the request.
                 member.input(Input::TransferLeader(NodeId(*id))).ok();
             }
-        } else if current.contains(&member.leader())
-            && stale.first() == Some(&member.id)
-            && kept_directories(self.fs.as_ref(), &self.dir).len() < KEPT_DIRECTORIES_MAX
-        {
-            let reason = format!("the v2 store is stale; {DIVERGED}");
-            member.corruption.report(FindingKind::Diverged, reason);
+        } else if current.contains(&member.leader()) && stale.first() == Some(&member.id) {
+            if kept_directories(self.fs.as_ref(), &self.dir).len() < KEPT_DIRECTORIES_MAX {
+                member.corruption.report(FindingKind::Diverged, "the v2 store is stale".to_owned());
+            } else if is_new {
+                log::error!(
+                    "this member is not rebuilt for its v2 store until its kept files are \
+                    deleted"
+                );
+            }
         }
     }
 }

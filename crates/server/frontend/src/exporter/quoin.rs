@@ -89,6 +89,8 @@ impl Exporter {
             let help = "The bytes that this member can write before it is short of disk space.";
             page.gauge("quoin_disk_headroom_bytes", headroom as f64, help);
         }
+        let help = "The size of the replaced files that are kept until the operator deletes them.";
+        page.gauge("quoin_disk_kept_bytes", space.kept_bytes() as f64, help);
         let help = "The pressure on the disk budget: 0 is ample, 1 is low, and 2 is short.";
         page.gauge("quoin_disk_pressure", f64::from(space.pressure() as u8), help);
     }

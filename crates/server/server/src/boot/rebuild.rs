@@ -11,7 +11,7 @@ use quoin_datadir::inventory::Overview;
 use quoin_datadir::plan::{
     Outcome, Purpose, RebuildObstacle, RebuildSite, Remedy, StartFlags, plan, plan_rebuild,
 };
-use quoin_datadir::rebuild::{DIVERGED, SurvivingState, mark_corrupt};
+use quoin_datadir::rebuild::SurvivingState;
 use quoin_datadir::{Budget, DataDir, Marker, MismatchError, RecoverError, kept_directories, scan};
 use quoin_log as log;
 use quoin_vfs::FileSystem;
@@ -91,12 +91,13 @@ pub(super) fn prepare(
     let fs = shared.as_ref();
     // A rebuild that starts over deletes its partial files, so it needs no more space than it had.
     let is_restart = Overview::read(fs, dir)?.rebuild().is_some();
-    let shortfall = || Budget::new(shared, dir, &storage.wal_options()).rebuild_shortfall();
+    let budget = Budget::new(shared, dir, &storage.wal_options());
     let site = RebuildSite {
         seed_urls: join::seed_urls(config),
         advertised_urls: url_strings(&config.initial_advertise_peer_urls),
         immovable: rebuild_blocker(dir),
-        shortfall_bytes: if is_restart { 0 } else { shortfall() },
+        shortfall_bytes: if is_restart { 0 } else { budget.rebuild_shortfall() },
+        kept_bytes: budget.kept_bytes(),
     };
     let rebuild = match plan_rebuild(&SurvivingState::read(fs, dir), site) {
         Ok(rebuild) => rebuild,
@@ -116,9 +117,6 @@ pub(super) fn prepare(
     if let Err(reason) = runtime.block_on(while_serving_peers(peer_listeners, quorum_check))? {
         log::error!("cannot rebuild this member from its peers", "error" => reason);
         return Err(unrepaired(config, corruption, fs, dir));
-    }
-    if corruption.is_divergence() {
-        mark_corrupt(fs, dir, &format!("{corruption}; {DIVERGED}")).map_err(RecoverError::from)?;
     }
     rebuild.start(fs, dir).map_err(RecoverError::from)?;
     log::warn!("moved the corrupt files aside; rebuilding from the leader",

@@ -178,7 +178,7 @@ impl Restore {
     /// Points out a log next to the database that continues after its entry `index`.
     fn warn_of_newer_log(&self, fs: &dyn FileSystem, index: u64) {
         let Some(dir) = DataDir::of_database(&self.snapshot) else { return };
-        let last = quoin_wal::LogDigest::read(fs, &dir.wal()).unwrap_or_default().last.0;
+        let last = quoin_wal::summarize_corrupt_log(fs, &dir.wal()).last.0;
         if last > index {
             let command = salvage_command(&dir);
             let remedy = format!("to keep them, run `{command}` and restore that file");
