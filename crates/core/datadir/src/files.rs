@@ -137,7 +137,11 @@ pub(crate) fn create_durably(fs: &dyn FileSystem, path: &Path) -> io::Result<()>
     fs.create_dir_all(path)?;
     // Sync top down, because an entry is durable only if its parent directory is.
     for dir in unsynced.into_iter().rev() {
-        sync_parent(fs, dir)?;
+        match sync_parent(fs, dir) {
+            // The member may be allowed to enter a directory above its own, but not to open it.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
+            synced => synced?,
+        }
     }
     Ok(())
 }
