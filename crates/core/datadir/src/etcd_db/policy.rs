@@ -1,5 +1,9 @@
 //! Decides when `member/snap/db` is refreshed, and when a marker replaces it.
 //!
+//! A *scheduled* refresh keeps the file within its maximum age. A *prompt* one follows a write at
+//! once, so that a copy of the file is nearly as current as one of etcd's. Even an append scans the
+//! whole index, so prompt refreshes need a light load, and have a small budget of their own.
+//!
 //! Times are milliseconds of a monotonic clock that starts with the member.
 
 use quoin_store::ClusterVersion;
@@ -9,6 +13,14 @@ use crate::budget::{Space, Writer};
 
 /// Limits refreshes to 1/20 (5%) of the disk's time.
 const DUTY_DIVISOR: u64 = 20;
+/// Limits prompt refreshes to 1/500 (0.2%) of the time.
+const PROMPT_DIVISOR: u64 = 500;
+/// The most work for prompt refreshes that a quiet member saves up.
+const PROMPT_CREDIT_MS_MAX: u64 = 2_000;
+/// The most entries between two polls that count as a light load.
+const LIGHT_ENTRIES_MAX: u64 = 200;
+/// The first refresh after a start writes the whole file, so it is prompt only for a smaller store.
+const SMALL_STORE_BYTES: u64 = 16 << 20;
 /// Delay after startup before refreshing a database that is valid but stale.
 const START_DELAY_MS: u64 = 10_000;
 /// Delay before retrying a failed refresh.
@@ -31,6 +43,8 @@ pub struct RefreshPolicy {
     refreshed_at_ms: Option<u64>,
     /// Earliest time of the next refresh, except at shutdown.
     cooldown_until_ms: u64,
+    /// The time from which the budget of prompt refreshes is unused.
+    paid_until_ms: u64,
     /// The cluster version at the last refresh, or at startup.
     version: Option<ClusterVersion>,
     /// The duration of the last refresh that wrote the whole file, or of a longer one since.
@@ -50,6 +64,8 @@ pub struct RefreshInputs {
     pub origin: Option<Origin>,
     /// Index and term of the last applied entry.
     pub applied: (u64, u64),
+    /// The number of entries applied since the previous poll.
+    pub recent_entries: u64,
     /// The size of the member's data.
     pub store_bytes: u64,
     /// The cluster version.
@@ -141,6 +157,7 @@ impl RefreshPolicy {
             max_age_ms,
             refreshed_at_ms: None,
             cooldown_until_ms: 0,
+            paid_until_ms: 0,
             version,
             rewrite_ms: 0,
             rewrite_busy_ms: 0,
@@ -160,17 +177,27 @@ impl RefreshPolicy {
         // start.
         let is_recent = matches!(facts.origin, Some(Origin::Copy(stamp)) if stamp.index > 0);
         let is_urgent = !is_recent || facts.version != self.version;
+        let is_due = is_urgent || self.may_be_prompt(now_ms, facts) || now_ms >= self.due_ms(facts);
 
         let write = if now_ms < self.cooldown_until_ms {
             RefreshAction::Keep
         } else if now_ms >= self.reuse_until_ms && (self.has_old_pages || !facts.is_current()) {
             RefreshAction::Rewrite
-        } else if !facts.is_current() && (is_urgent || now_ms >= self.due_ms(facts)) {
+        } else if !facts.is_current() && is_due {
             RefreshAction::Refresh
         } else {
             RefreshAction::Keep
         };
         self.unless_marked(facts, write)
+    }
+
+    /// Returns whether a refresh ahead of the schedule is cheap enough.
+    fn may_be_prompt(&self, now_ms: u64, facts: &RefreshInputs) -> bool {
+        let is_light = facts.recent_entries <= LIGHT_ENTRIES_MAX;
+        let can_append = self.refreshed_at_ms.is_some();
+        let debt_ms = self.paid_until_ms.saturating_sub(now_ms);
+        let has_credit = debt_ms <= PROMPT_CREDIT_MS_MAX * PROMPT_DIVISOR;
+        is_light && has_credit && (can_append || facts.store_bytes < SMALL_STORE_BYTES)
     }
 
     /// Returns the time at which a refresh must start to keep the file within the maximum age.
@@ -260,6 +287,13 @@ impl RefreshPolicy {
             self.rewrite_busy_ms = busy_ms;
             self.reuse_until_ms = started_ms + REUSE_MS_MAX;
         }
+
+        // Bytes count too, because they wear a fast disk as much as a slow one. The debt is
+        // limited, so that one large rewrite delays prompt refreshes by at most the maximum age.
+        let cost_ms = busy_ms.max(outcome.written_bytes / REWRITE_BYTES_PER_MS);
+        let debt_ms = self.paid_until_ms.saturating_sub(started_ms) + cost_ms * PROMPT_DIVISOR;
+        let debt_ms_max = self.max_age_ms.saturating_add(PROMPT_CREDIT_MS_MAX * PROMPT_DIVISOR);
+        self.paid_until_ms = started_ms + debt_ms.min(debt_ms_max);
 
         let took_ms = finished_ms - started_ms;
         self.rewrite_ms = if is_append { self.rewrite_ms.max(took_ms) } else { took_ms };

@@ -12,6 +12,7 @@ use quoin_vfs::{CrashMode, Fault, FaultFs, FileSystem, MemFs, OpKind};
 use crate::fixtures::{check_same, entries, store_at};
 
 mod append;
+mod prompt;
 
 const REWRITTEN: Refreshed = Refreshed { file_bytes: 1 << 20, written_bytes: 1 << 20 };
 const TEN_MINUTES: u64 = 600_000;
@@ -181,9 +182,17 @@ fn added_snap_files_stay_until_the_next_regular_one() {
     assert_eq!(fs.list(&dir().snap()).unwrap().len(), 5);
 }
 
+/// Returns the inputs of a member under heavy load, whose database is stale.
 fn behind() -> RefreshInputs {
     let origin = Some(Origin::Copy(Stamp { index: 5, term: 1, written_ms: 0 }));
-    RefreshInputs { origin, applied: (6, 1), store_bytes: 0, version: None, is_rebuilding: false }
+    RefreshInputs {
+        origin,
+        applied: (6, 1),
+        recent_entries: 5_000,
+        store_bytes: 0,
+        version: None,
+        is_rebuilding: false,
+    }
 }
 
 #[test]

@@ -34,8 +34,10 @@ const FIRST_POLL: Duration = Duration::from_millis(50);
 /// The final refresh is canceled this long before the shutdown deadline, to leave time to delete
 /// its temporary file.
 const CLEANUP: Duration = Duration::from_millis(250);
-/// The minimum interval between warnings about a persistent failure.
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+/// The minimum interval between the log lines of small refreshes, or of a persistent failure.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+/// A refresh that writes this much is always logged.
+const LOGGED_BYTES_MIN: u64 = 1 << 20;
 
 /// The handle of the thread that refreshes `member/snap/db`.
 pub(super) struct DbRefresher {
@@ -66,6 +68,8 @@ impl DbRefresher {
             member,
             status: Arc::clone(&status),
             started: Instant::now(),
+            polled_index: checkpoint.applied().0,
+            logged_at: None,
             warned_at: None,
         };
         status.current_at_ms.store(
@@ -121,6 +125,9 @@ struct RefreshWorker {
     dir: DataDir,
     status: Arc<DbStatus>,
     started: Instant,
+    /// The applied index at the previous poll.
+    polled_index: u64,
+    logged_at: Option<Instant>,
     warned_at: Option<Instant>,
 }
 
@@ -144,6 +151,7 @@ impl RefreshWorker {
             self.warn_if_moved(&mut moved);
 
             let (view, facts) = self.observe();
+            self.polled_index = facts.applied.0;
             let action = self.policy.decide(self.elapsed_ms(), &facts);
             self.perform(action, &view, &facts, &mut wait);
             self.guard(&view);
@@ -172,6 +180,7 @@ impl RefreshWorker {
         let facts = RefreshInputs {
             origin: self.db.origin(),
             applied: view.applied(),
+            recent_entries: view.applied().0.saturating_sub(self.polled_index),
             store_bytes: view.size() as u64,
             version: view.membership().version(),
             is_rebuilding: matches!(Rebuild::read(self.fs.as_ref(), &self.dir), Ok(Some(_))),
@@ -243,13 +252,11 @@ impl RefreshWorker {
 
         let busy_ms = millis(started.elapsed().saturating_sub(slept));
         match refreshed {
-            Ok(outcome @ Refreshed { file_bytes, written_bytes }) => {
+            Ok(outcome) => {
                 self.policy.refreshed(facts, started_ms, self.elapsed_ms(), busy_ms, outcome);
                 self.status.current_at_ms.store(at_ms, Relaxed);
                 self.observe();
-                log::info!("refreshed member/snap/db", "index" => facts.applied.0,
-                    "revision" => view.revision(), "bytes" => file_bytes,
-                    "written-bytes" => written_bytes, "took" => started.elapsed());
+                self.log_refresh(action, view, outcome, started.elapsed());
             }
             Err(EtcdDbError::Canceled) => {}
             Err(error) => {
@@ -275,6 +282,25 @@ impl RefreshWorker {
         *known = moved;
     }
 
+    /// Logs a refresh, unless it is one of the small ones that can happen every second.
+    fn log_refresh(
+        &mut self,
+        action: RefreshAction,
+        view: &View,
+        outcome: Refreshed,
+        took: Duration,
+    ) {
+        let is_small = action == RefreshAction::Refresh && outcome.written_bytes < LOGGED_BYTES_MIN;
+        if is_small && self.logged_at.is_some_and(|at| at.elapsed() < LOG_INTERVAL) {
+            return;
+        }
+
+        self.logged_at = Some(Instant::now());
+        log::info!("refreshed member/snap/db", "index" => view.applied().0,
+            "revision" => view.revision(), "bytes" => outcome.file_bytes,
+            "written-bytes" => outcome.written_bytes, "took" => took);
+    }
+
     fn release_space(&mut self) {
         if etcd_db::should_release(&self.budget.store_space(), self.db.bytes()) {
             self.mark(MarkerReason::NoSpace);
@@ -296,7 +322,7 @@ impl RefreshWorker {
     }
 
     fn report(&mut self, result: Result<(), EtcdDbError>) {
-        let is_due = self.warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL);
+        let is_due = self.warned_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL);
         if let (Err(error), true) = (result, is_due) {
             self.warned_at = Some(Instant::now());
             log::warn!("failed to update member/snap", "error" => error.to_string());

@@ -1,0 +1,62 @@
+//! Tests the refreshes that follow a write at once.
+
+use super::*;
+
+const HOUR: u64 = 6 * TEN_MINUTES;
+
+fn light(store_bytes: u64) -> RefreshInputs {
+    RefreshInputs { recent_entries: 2, store_bytes, ..behind() }
+}
+
+/// Polls each second for a day, and returns the times of the refreshes.
+fn refresh_times(facts: &RefreshInputs, busy_ms: u64, written_bytes: u64) -> Vec<u64> {
+    let mut policy = RefreshPolicy::new(TEN_MINUTES, None);
+    let outcome = Refreshed { file_bytes: u64::MAX, written_bytes };
+    let mut times = Vec::new();
+    for now in (0..24 * HOUR).step_by(1000) {
+        if policy.decide(now, facts) == RefreshAction::Refresh {
+            policy.refreshed(facts, now, now + busy_ms, busy_ms, outcome);
+            times.push(now);
+        }
+    }
+    times
+}
+
+#[test]
+fn cheap_refresh_follows_each_light_write() {
+    assert_eq!(refresh_times(&light(0), 2, 30_000).len() as u64, 24 * HOUR / 1000);
+
+    let current = RefreshInputs { applied: (5, 1), ..light(0) };
+    assert_eq!(refresh_times(&current, 2, 30_000), []);
+}
+
+#[test]
+fn prompt_refreshes_keep_to_their_budget_of_time_and_bytes() {
+    for (busy_ms, written_bytes) in [(50, 0), (0, 2_500_000)] {
+        let times = refresh_times(&light(0), busy_ms, written_bytes);
+        assert_eq!(times[30], 30_000, "a quiet member has saved up");
+
+        let late: Vec<u64> = times.into_iter().filter(|time| *time > HOUR).collect();
+        assert!(late.windows(2).all(|pair| pair[1] - pair[0] == 25_000), "{late:?}");
+    }
+}
+
+#[test]
+fn heavy_load_and_large_stores_keep_to_the_schedule() {
+    assert!(refresh_times(&behind(), 2, 30_000).len() < 150);
+
+    let large = refresh_times(&light(1 << 30), 5_000, 30_000);
+    assert_eq!(large[0], 10_000);
+    assert!(large.len() < 160, "{}", large.len());
+}
+
+#[test]
+fn large_rewrite_delays_prompt_refreshes_only_once() {
+    let mut policy = RefreshPolicy::new(TEN_MINUTES, None);
+    policy.refreshed(&light(0), 0, 20_000, 20_000, REWRITTEN);
+    assert_eq!(policy.decide(500_000, &light(0)), RefreshAction::Keep);
+
+    let appended = Refreshed { written_bytes: 4096, ..REWRITTEN };
+    policy.refreshed(&light(0), TEN_MINUTES, TEN_MINUTES, 0, appended);
+    assert_eq!(policy.decide(TEN_MINUTES + 1000, &light(0)), RefreshAction::Refresh);
+}
