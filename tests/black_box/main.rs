@@ -84,6 +84,7 @@ mod patroni;
 mod peer_port;
 mod peer_tls;
 mod point_in_time;
+mod power;
 mod prefix_restore;
 mod proxy;
 mod python_v2;

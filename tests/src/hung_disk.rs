@@ -1,4 +1,4 @@
-//! Simulates a hung or slow disk for one process by delaying its system calls with `strace`.
+//! Simulates a hung, slow or lying disk for one process by altering its system calls with `strace`.
 
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -8,7 +8,7 @@ use rustix::process::Pid;
 
 use crate::wait;
 
-/// Delays a process's syncs or writes until dropped.
+/// Delays or skips a process's syncs or writes until dropped.
 #[derive(Debug)]
 pub struct HungDisk {
     strace: Child,
@@ -39,8 +39,20 @@ impl HungDisk {
         Self::delay("pwrite64", process, write)
     }
 
+    /// Makes each `fsync` and `fdatasync` of `process` succeed without any effect.
+    ///
+    /// # Panics
+    /// See [`HungDisk::under`].
+    pub fn ignore_syncs(process: Pid) -> Self {
+        Self::inject("fsync,fdatasync", process, "retval=0")
+    }
+
     fn delay(calls: &str, process: Pid, time: Duration) -> Self {
-        let inject = format!("inject={calls}:delay_enter={}", time.as_micros());
+        Self::inject(calls, process, &format!("delay_enter={}", time.as_micros()))
+    }
+
+    fn inject(calls: &str, process: Pid, effect: &str) -> Self {
+        let inject = format!("inject={calls}:{effect}");
         let mut command = Command::new("strace");
         command.args(["-f", "-qq", "-o", "/dev/null", "-e", &format!("trace={calls}")]);
         command.args(["-e", &inject, "-p", &process.as_raw_nonzero().to_string()]);

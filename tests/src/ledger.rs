@@ -42,11 +42,21 @@ impl Ledger {
     /// Asserts that one cluster has acknowledged all writes, and that `client` reads each of them.
     pub fn check(&self, client: &BlockingClient) {
         assert_eq!(self.cluster_ids.len(), 1, "{:x?}", self.cluster_ids);
+        assert_eq!(self.lost(client), [] as [&str; 0]);
+    }
+
+    /// Returns the acknowledged keys that `client` does not read with their value and revision.
+    pub fn lost(&self, client: &BlockingClient) -> Vec<&str> {
         let list = wait::until_ok("a read succeeds", || client.list(PREFIX));
         let stored: BTreeMap<_, _> = list.kvs.iter().map(|kv| (&kv.key[..], kv)).collect();
+
+        let mut lost = Vec::new();
         for (key, revision) in &self.revisions {
             let found = stored.get(key.as_bytes()).map(|kv| (&kv.value[..], kv.mod_revision));
-            assert_eq!(found, Some((key.as_bytes(), *revision)), "{key} in {:?}", list.header);
+            if found != Some((key.as_bytes(), *revision)) {
+                lost.push(key.as_str());
+            }
         }
+        lost
     }
 }

@@ -37,6 +37,7 @@ pub mod ledger;
 pub mod links;
 pub mod load;
 pub mod lockers;
+pub mod loop_disk;
 pub mod member_files;
 pub mod metrics;
 pub mod pages;

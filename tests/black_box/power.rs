@@ -1,0 +1,258 @@
+//! Cuts the power of members on real ext4 and xfs. A member must restart from its own files, with
+//! every write that it has acknowledged. These tests need root, for loop devices.
+
+use std::path::Path;
+use std::time::Duration;
+
+use quoin_tests::background::Background;
+use quoin_tests::blocking::{BlockingClient, get_request};
+use quoin_tests::cluster::Cluster;
+use quoin_tests::hung_disk::HungDisk;
+use quoin_tests::ledger::Ledger;
+use quoin_tests::loop_disk::LoopDisk;
+use quoin_tests::member_files::{copy, files_under, wait_for_checkpoint};
+use quoin_tests::rng::Rng;
+use quoin_tests::server::READY;
+use quoin_tests::{links, programs, wait};
+
+const FILE_SYSTEMS: [&str; 2] = ["ext4", "xfs"];
+const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+const VALUE_BYTES: usize = 200_000;
+/// The log lines of a member that does not start from its own files as they are.
+const REPAIRS: [&str; 3] = ["corrupt", "incomplete", "rebuild"];
+
+/// Members that each have a disk of their own.
+struct Machines {
+    cluster: Cluster,
+    // Declared last, so that the processes are killed before their disks are removed.
+    disks: Vec<LoopDisk>,
+}
+
+impl Machines {
+    /// Configures members with frequent checkpoints, and starts none.
+    fn prepare(kind: &str, size: usize) -> Self {
+        println!("{size} on {kind}");
+        let mut cluster = Cluster::prepare(&programs::subject_etcd(), size, "power");
+        cluster.set_all(&[("snapshot-count", "50"), ("snapshot-catchup-entries", "10")]);
+        let disks: Vec<LoopDisk> = (0..size).map(|_| LoopDisk::new(kind)).collect();
+        for (member, disk) in cluster.members.iter_mut().zip(&disks) {
+            member.data_dir = disk.path().join("lib/etcd");
+        }
+        Self { cluster, disks }
+    }
+
+    /// Starts the stopped members, which must need no repair.
+    fn start(&mut self) {
+        self.cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
+        for position in 0..self.disks.len() {
+            let log = self.cluster.log(position);
+            let is_repair = |line: &&str| {
+                !line.contains("\"info\"") && REPAIRS.iter().any(|word| line.contains(word))
+            };
+            assert_eq!(log.lines().find(is_repair), None);
+        }
+    }
+
+    fn cut_power(&mut self, positions: &[usize]) {
+        positions.iter().for_each(|position| self.cluster.kill(*position));
+        positions.iter().for_each(|position| self.disks[*position].cut_power());
+    }
+
+    fn client(&self, position: usize) -> BlockingClient {
+        self.cluster.members[position].client()
+    }
+
+    /// Waits until the cluster has committed `count` more writes.
+    fn wait_for_writes(&self, count: i64) {
+        let client = self.client(0);
+        let revision = || {
+            let response = wait::until_ok("a read succeeds", || client.range(get_request("any")));
+            response.header.expect("a header").revision
+        };
+        let goal = revision() + count;
+        wait::until_value("the writes are committed", revision, |it| *it >= goal);
+    }
+
+    /// Waits until a member has a file whose path contains `stage`, or has logged `last_stage`.
+    /// Returns whether it is still before that.
+    fn wait_for_stage(&self, position: usize, stage: &str, last_stage: &str) -> bool {
+        let dir = self.cluster.members[position].data_dir.join("member");
+        let is_over = || self.cluster.log(position).contains(last_stage);
+        let has_file = || files_under(&dir).iter().any(|it| it.to_string_lossy().contains(stage));
+        wait::until(stage, || has_file() || is_over());
+        !is_over()
+    }
+}
+
+fn on_each_file_system(test: impl Fn(&str)) {
+    links::isolated(|| FILE_SYSTEMS.into_iter().for_each(test));
+}
+
+/// Writes `count` incompressible values, and returns their hash.
+fn fill(client: &BlockingClient, count: usize, rng: &mut Rng) -> (u32, i64) {
+    for key in 0..count {
+        let value = rng.bytes(VALUE_BYTES);
+        wait::until_ok("a put succeeds", || client.put(&format!("large/{key}"), &value));
+    }
+    client.latest_hash()
+}
+
+/// Overwrites large values, so that segments of the WAL and the store come and go.
+fn churn(url: String, mut rng: Rng) -> Background<()> {
+    Background::spawn(move |running| {
+        let client = BlockingClient::new(&url);
+        let value = rng.bytes(2 * VALUE_BYTES);
+        while running.is_on() {
+            let start = rng.below(VALUE_BYTES as u64) as usize;
+            let written = client.put(&format!("large/{}", rng.below(40)), &value[start..]);
+            if written.is_err() {
+                std::thread::sleep(Duration::from_millis(50));
+            }
+        }
+    })
+}
+
+#[test]
+fn cuts_under_load_lose_no_write() {
+    const CUTS: usize = 6;
+    on_each_file_system(|kind| {
+        let mut rng = Rng::new(Rng::seed_of_run("power"));
+        // The peers of a member can hide its loss, so a sole member runs too.
+        for size in [1, 3] {
+            let mut machines = Machines::prepare(kind, size);
+            machines.start();
+            let urls = machines.cluster.endpoints();
+            let churn = churn(urls[0].clone(), rng.fork());
+            let ledger = Ledger::start(urls, WRITE_TIMEOUT);
+
+            for _ in 0..CUTS {
+                machines.wait_for_writes(rng.between(10, 100));
+                // This fails if the leader changes.
+                machines.client(0).compact().ok();
+                machines.wait_for_writes(rng.between(1, 60));
+                machines.cut_power(&Vec::from_iter(0..size));
+                machines.start();
+            }
+
+            churn.stop();
+            let ledger = ledger.stop();
+            (0..size).for_each(|position| ledger.check(&machines.client(position)));
+        }
+    });
+}
+
+/// The control: the same cut loses writes if the syncs have no effect. The member still starts.
+#[test]
+fn cut_without_syncs_loses_writes() {
+    on_each_file_system(|kind| {
+        let mut machines = Machines::prepare(kind, 1);
+        // The kernel may write any of a checkpoint's files by itself, which would be corruption.
+        machines.cluster.set_all(&[("snapshot-count", "100000"), ("snap-db-max-age", "0")]);
+        machines.start();
+        let _disk = HungDisk::ignore_syncs(machines.cluster.server(0).pid());
+        let ledger = Ledger::start(machines.cluster.endpoints(), WRITE_TIMEOUT);
+        machines.wait_for_writes(30);
+
+        let ledger = ledger.stop();
+        machines.cut_power(&[0]);
+        machines.cluster.restart(0);
+        assert_ne!(ledger.lost(&machines.client(0)), [] as [&str; 0]);
+    });
+}
+
+/// Runs `program` elsewhere with the settings of the only member, and copies its directory to the
+/// member's disk, without a sync. Returns the hash of its data.
+fn copy_of_a_run(machines: &mut Machines, program: &Path, values: usize) -> (u32, i64) {
+    let mut source = machines.cluster.members[0].clone();
+    source.data_dir = machines.cluster.dir().join("source");
+    let mut server = source.launch(program, machines.cluster.dir()).start();
+    let hash = fill(&source.client(), values, &mut Rng::new(1));
+    if !programs::is_upstream(program) {
+        wait_for_checkpoint(&source.data_dir, 1);
+    }
+    server.stop();
+
+    copy(&source.data_dir, &machines.cluster.members[0].data_dir);
+    hash
+}
+
+#[test]
+fn directory_that_was_just_copied_survives_a_cut() {
+    on_each_file_system(|kind| {
+        let mut machines = Machines::prepare(kind, 1);
+        let (hash, revision) = copy_of_a_run(&mut machines, &programs::subject_etcd(), 60);
+        machines.start();
+        machines.client(0).put("new", b"value").expect("a put");
+
+        machines.cut_power(&[0]);
+        machines.start();
+        assert_eq!(machines.client(0).hash(revision), hash);
+        assert_eq!(machines.client(0).get("new").expect("a read"), Some(b"value".to_vec()));
+    });
+}
+
+/// Each round starts from a new copy of etcd's directory, which is not synced either.
+#[test]
+fn cuts_during_an_import_lose_no_key() {
+    const STAGES: [&str; 5] =
+        ["store/segment-", "store/checkpoint-", "store/lineage-", "store/log-begun", "snap/db.tmp"];
+    on_each_file_system(|kind| {
+        let mut machines = Machines::prepare(kind, 1);
+        let (hash, revision) = copy_of_a_run(&mut machines, &programs::reference_etcd(), 200);
+
+        let mut interrupted = 0;
+        for stage in STAGES {
+            machines.cluster.wipe(0);
+            copy(&machines.cluster.dir().join("source"), &machines.cluster.members[0].data_dir);
+            machines.cluster.spawn(0);
+            let last_stage =
+                if stage.starts_with("snap") { "refreshed member/snap" } else { READY };
+            machines.wait_for_stage(0, stage, last_stage);
+            machines.cut_power(&[0]);
+
+            machines.start();
+            if machines.cluster.log(0).contains("imported the existing etcd database") {
+                interrupted += 1;
+            }
+            assert_eq!(machines.client(0).hash(revision), hash, "{stage}");
+        }
+        assert!(interrupted > 0, "no cut came before the end of the import");
+    });
+}
+
+#[test]
+fn cuts_during_a_snapshot_transfer_lose_no_key() {
+    const STAGES: [&str; 3] = ["store/incoming/", "store/received-", "no file"];
+    const APPLIED: &str = "applied snapshot";
+    on_each_file_system(|kind| {
+        let mut rng = Rng::new(Rng::seed_of_run("power"));
+        let mut machines = Machines::prepare(kind, 3);
+        machines.cluster.set_all(&[("snapshot-send-rate-bytes", "10000000")]);
+        machines.start();
+
+        let mut interrupted = 0;
+        for stage in STAGES {
+            let leader = machines.cluster.leader_blocking();
+            let follower = (leader + 1) % 3;
+            machines.cluster.kill(follower);
+            let (hash, revision) = fill(&machines.client(leader), 60, &mut rng);
+
+            machines.cluster.spawn(follower);
+            if machines.wait_for_stage(follower, stage, APPLIED) {
+                interrupted += 1;
+            }
+            machines.cut_power(&[follower]);
+
+            machines.start();
+            let client = machines.client(follower);
+            assert_eq!(
+                wait::until_ok("it catches up", || client.try_hash(revision)),
+                hash,
+                "{stage}"
+            );
+            machines.client(leader).delete_prefix("large/").expect("a delete");
+            machines.client(leader).compact().expect("a compaction");
+        }
+        assert!(interrupted > 0, "no cut came before the end of a transfer");
+    });
+}
