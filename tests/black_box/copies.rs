@@ -137,7 +137,7 @@ fn copy_of_snap_and_wal_starts_as_inspect_predicts() {
 
 /// The log was copied first, and the other files after more writes.
 #[test]
-fn torn_copy_needs_force_as_inspect_predicts() {
+fn torn_copy_starts_as_inspect_predicts() {
     let mut source = CopiedMember::new();
     let mut member = CopiedMember::new();
     source.write_and_stop("early");
@@ -147,9 +147,10 @@ fn torn_copy_needs_force_as_inspect_predicts() {
         member.copy_from(&source, part);
     }
 
-    member.check_plan(&[], 3, &["result: refuses to start: ", "remedy: ", FORCE]);
-    member.check_plan(&["--force-new-cluster"], 0, &["step: continue member/snap/db", "lacks: "]);
-    assert_eq!(counts(&member.start_forced()), [KEYS, KEYS]);
+    for flags in [&[][..], &["--force-new-cluster"]] {
+        member.check_plan(flags, 0, &["step: continue member/snap/db", "lacks: "]);
+    }
+    assert_eq!(counts(&member.start()), [KEYS, KEYS]);
     member.cluster.wait_log(0, "started from an incomplete copy of a data directory");
 }
 

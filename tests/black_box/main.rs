@@ -96,6 +96,7 @@ mod rights;
 mod salvage;
 mod session;
 mod settings;
+mod short_log;
 mod side_effects;
 mod single;
 mod soak;

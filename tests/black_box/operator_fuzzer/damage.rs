@@ -14,6 +14,7 @@ use super::client::{Client, PREFIX};
 use super::files::{self, text};
 use super::world::{Node, Program, World, wait_for};
 use super::{Verdict, backups, members, workload};
+use crate::short_log::ACCEPTED;
 
 /// Path fragments that identify kinds of files. The kind is drawn before the file, so that kinds
 /// with many files do not dominate.
@@ -95,7 +96,7 @@ fn has_cluster_id_mismatch(world: &mut World, at: usize) -> Verdict<bool> {
 }
 
 /// Stops the cluster and applies the same corruption to one or more members. If any member then
-/// refuses to serve, restores all of them from intact copies.
+/// refuses to serve or reports a loss, restores all of them from intact copies.
 fn corrupt_stopped_cluster(world: &mut World, first: usize) -> Verdict {
     world.stop_all(first)?;
     let (rng, mut copies, mut damages) = (world.rng.fork(), Vec::new(), Vec::new());
@@ -107,18 +108,21 @@ fn corrupt_stopped_cluster(world: &mut World, first: usize) -> Verdict {
         }
     }
     world.start_all();
-    let refusal = check::survey(world)?.map(|(_, refusal)| refusal);
-    world.note(format!("refusal: {refusal:?}"));
+    let surveyed = check::survey(world);
+    // Without an intact quorum, members start on a log that has lost its end, and say so.
+    let reports_loss = world.nodes.iter_mut().any(|it| it.server().log_text().contains(ACCEPTED));
+    let refusal = if reports_loss { None } else { surveyed?.map(|(_, refusal)| refusal) };
+    world.note(format!("refusal: {refusal:?}, reported loss: {reports_loss}"));
     let is_single = world.nodes.len() == 1;
     if is_single && damages[0].is_bit_flip && matches!(refusal, Some(NotServingReason::Corrupt)) {
         check_one_key_is_lost(world)?;
     }
     let mut needs_repair =
         refusal.is_some() || damages.iter().any(InjectedCorruption::is_still_present);
-    if world.rng.chance(60) && is_single && needs_repair {
+    if world.rng.chance(60) && is_single && needs_repair && !reports_loss {
         needs_repair = !salvage(world, &damages[0])?;
     }
-    if needs_repair {
+    if needs_repair || reports_loss {
         world.kill_all();
         world.note("restore the intact copies");
         for (node, copy) in world.nodes.iter().zip(&copies) {

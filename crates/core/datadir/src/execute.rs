@@ -6,7 +6,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use quoin_raft::{HardState, Index, SnapshotMeta};
+use quoin_raft::{HardState, Index, NodeId, SnapshotMeta, Term};
 use quoin_store::{Checkpoint, Member, ReceivedDatabase, Store, TransferReceiver};
 use quoin_vfs::{FileSystem, Lock};
 use quoin_wal::{Replay, Wal, WalError, WalMetadata, WalOptions};
@@ -20,6 +20,10 @@ use crate::lineage::{self, Lineage};
 use crate::plan::{Base, StartupPlan, Step, TornCopy};
 use crate::{Bootstrap, DataDir, Imported, Opened, RecoverError, RecoveredSnapshots, Scan};
 use crate::{TakeoverError, autopilot, force_new_cluster, import, rebuild, restored};
+
+/// A member that has lost the end of its log skips this many terms. It then cannot vote twice in
+/// one term, and deposes a leader that still counts on its lost acknowledgments.
+const TERMS_SKIPPED: u64 = 100;
 
 /// Executes the plans of one start, and collects what they did.
 pub(crate) struct Executor<'a> {
@@ -163,6 +167,7 @@ impl<'a> Executor<'a> {
                 write_initial_entries(&mut self.log().wal, members)?;
                 self.read_log_again()?;
             }
+            Step::SkipTerms => self.skip_terms()?,
             Step::RemoveOthers => {
                 let OpenLog { wal, replay, state } = self.log.as_mut().expect("the log is open");
                 let base = state.as_ref();
@@ -193,11 +198,11 @@ impl<'a> Executor<'a> {
         Ok(())
     }
 
-    /// Makes a state usable with a log that does not connect to it, when `--force-new-cluster`
-    /// accepts a copy of a running member.
+    /// Makes a state usable with a log that does not connect to it, in a torn copy.
     ///
-    /// Writes `base` as the checkpoint of `index`, which is beyond the whole log, and records it
-    /// there as a committed snapshot. The v3 writes of the skipped entries are lost.
+    /// Makes `base` the checkpoint of `index`, which no entry of the log follows, and records it
+    /// there as a committed snapshot. If that renumbers the state, the v3 writes of the skipped
+    /// entries are lost.
     fn rebase(
         &self,
         scan: &mut Scan,
@@ -210,10 +215,12 @@ impl<'a> Executor<'a> {
             Base::Checkpoint | Base::Empty => scan.checkpoint.take(),
         };
         let (mut store, meta) = state.expect("the plan chose a state that is loaded");
+        let is_renumbered = index > meta.index;
 
         // The `.snap` file is what `etcdctl backup` saves of the v2 store. One that cannot be read
         // leaves the keys of the base, and the loss is reported either way.
         if base == Base::Database
+            && is_renumbered
             && let Ok(Some(replayed)) = import::replay_v2(self.fs.as_ref(), &self.dir, &log.from)
         {
             replayed.update_v2_keys(&mut store);
@@ -224,12 +231,21 @@ impl<'a> Executor<'a> {
             Wal::open(log_fs, &self.dir.wal(), Some(&log.from), self.wal_options)?;
 
         // After a crash before the record, the checkpoint is ahead of the log: a torn copy again.
-        let meta = SnapshotMeta { index, term: log.term.max(meta.term), ..meta };
-        store.skip_entries(index.0, meta.term.0);
-        store.checkpoint(store.view().conf()).write(self.fs.as_ref(), &self.dir.store())?;
+        let term = log.term.max(meta.term);
+        let meta =
+            SnapshotMeta { index, term: if is_renumbered { term } else { meta.term }, ..meta };
+        let path = self.dir.store();
+        if is_renumbered || base == Base::Database {
+            store.skip_entries(index.0, meta.term.0);
+            store.checkpoint(store.view().conf()).write(self.fs.as_ref(), &path)?;
+        } else {
+            // The old lineage file names a position in the lost end of the log.
+            lineage::write(self.fs.as_ref(), &path, index, wal.position())
+                .map_err(io_error(&path))?;
+        }
 
         wal.append_snapshot(&meta)?;
-        wal.append(Some(&HardState { term: meta.term, commit: index, ..replay.hard_state }), &[])?;
+        wal.append(Some(&HardState { term, commit: index, ..replay.hard_state }), &[])?;
         Ok(wal.sync()?)
     }
 
@@ -245,6 +261,14 @@ impl<'a> Executor<'a> {
             Wal::open(self.budget.fs(Writer::Log), &self.dir.wal(), from, self.wal_options)?;
         self.log = Some(OpenLog { wal, replay, state });
         Ok(())
+    }
+
+    fn skip_terms(&mut self) -> Result<(), WalError> {
+        let OpenLog { wal, replay, .. } = self.log();
+        let term = Term(replay.hard_state.term.0.saturating_add(TERMS_SKIPPED));
+        wal.append(Some(&HardState { term, vote: NodeId::NONE, ..replay.hard_state }), &[])?;
+        wal.sync()?;
+        self.read_log_again()
     }
 
     /// Updates the replay after a step has appended entries to the open log.

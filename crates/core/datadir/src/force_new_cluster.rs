@@ -29,6 +29,9 @@ pub const FORCED_REQUEST_ID: u64 = 0;
 pub enum OtherMembers {
     /// Keep the membership recorded in the log.
     Kept,
+    /// Keep the membership, and accept a [short log](crate::short_log), because the other members
+    /// have no quorum of intact ones.
+    WithoutQuorum,
     /// Remove all other members, as `--force-new-cluster` does. Takes effect only once; see
     /// `force_new_cluster`.
     Removed,
@@ -87,14 +90,14 @@ pub(crate) fn remove_others(
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum MemberRole {
+pub(crate) enum MemberRole {
     Voter,
     Learner,
 }
 
 /// Returns the membership after the `ConfChange` entries `changes`. It may include a member whose
 /// addition apply will reject, but removing such a member is a no-op.
-fn members(start: &SnapshotMeta, changes: &[Entry]) -> BTreeMap<NodeId, MemberRole> {
+pub(crate) fn members(start: &SnapshotMeta, changes: &[Entry]) -> BTreeMap<NodeId, MemberRole> {
     let voters = start.conf.voters.iter().map(|id| (*id, MemberRole::Voter));
     let learners = start.conf.learners.iter().map(|id| (*id, MemberRole::Learner));
     let mut members: BTreeMap<NodeId, MemberRole> = voters.chain(learners).collect();

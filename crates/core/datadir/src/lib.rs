@@ -17,6 +17,7 @@
 //! - `sync`, `scan`, `execute`: the I/O.
 //! - [`lineage`], `import`, [`rebuild`], `force_new_cluster`, [`autopilot`]: single steps.
 //! - [`choice`], for the operator's decisions about histories.
+//! - [`short_log`], for a log that has lost its end.
 //! - [`budget`], for disk space.
 //! - [`etcd_db`], for `member/snap/db`.
 //! - [`export`], [`restored`], [`salvage`]: directories for etcd, from a snapshot, and from corrupt
@@ -45,6 +46,7 @@ pub mod rebuild;
 pub mod restored;
 pub mod salvage;
 mod scan;
+pub mod short_log;
 mod sync;
 
 pub use budget::Budget;

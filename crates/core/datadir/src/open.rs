@@ -1,7 +1,8 @@
 //! The entry points: each scans the directory, plans, and executes the plan.
 //!
 //! Invariant: a start either resumes exactly at the end of the synced data, or fails and names the
-//! offending file. Only `--force-new-cluster` accepts less, and it reports what is missing.
+//! offending file. It accepts less only if it is forced or no peers can rebuild it, and then
+//! reports what is missing.
 
 use std::sync::Arc;
 
@@ -53,7 +54,7 @@ pub struct Opened {
     /// The commit index before `--force-new-cluster` removed the other members, if this startup did
     /// so.
     pub forced_from: Option<Index>,
-    /// The missing entries, if `--force-new-cluster` accepted a torn copy.
+    /// The missing entries, if the start accepted a torn copy.
     pub torn: Option<TornCopy>,
     /// The rebuild in progress, if any.
     pub rebuild: Option<Rebuild>,
@@ -88,6 +89,7 @@ pub fn open(
 ) -> Result<Opened, RecoverError> {
     let mut flags = StartFlags {
         force_new_cluster: others == OtherMembers::Removed,
+        accepts_short_log: others == OtherMembers::WithoutQuorum,
         founders: bootstrap.members.iter().map(|member| member.id).collect(),
         ..StartFlags::default()
     };

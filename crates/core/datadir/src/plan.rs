@@ -45,6 +45,8 @@ pub enum Purpose {
 pub struct StartFlags {
     /// `--force-new-cluster`.
     pub force_new_cluster: bool,
+    /// Whether a log that has lost its end is used. [`crate::short_log`] decides that.
+    pub accepts_short_log: bool,
     /// Whether a removed member becomes a blank node, as under autopilot.
     pub rejoins: bool,
     /// The IDs of the initial members, if the flags found a new cluster.
@@ -101,7 +103,7 @@ pub enum Step {
     Rebase {
         /// The state to continue from.
         base: Base,
-        /// An index after all that the files mention.
+        /// The last entry of `base`, or an index after all that the files mention.
         index: Index,
         /// The log that gets the record.
         log: LogSuffix,
@@ -112,6 +114,8 @@ pub enum Step {
     ConfirmBase,
     /// Appends the entries that add the initial members.
     WriteInitialEntries,
+    /// Enters a term above any in which the lost end of the log may have recorded a vote.
+    SkipTerms,
     /// Appends entries that remove all other members.
     RemoveOthers,
 }
@@ -255,9 +259,11 @@ impl StartupPlan {
 
         match base::choose(inventory, log) {
             Ok(choice) => self.add_open(inventory, flags, choice),
-            Err(cause) if !is_forced => return Err(cause),
             Err(cause) => {
-                let torn = torn::accept(inventory, log).ok_or(cause)?;
+                let is_allowed = |torn: &torn::Acceptance| {
+                    is_forced || (flags.accepts_short_log && torn.is_short_log(overview))
+                };
+                let torn = torn::accept(inventory, log).filter(is_allowed).ok_or(cause)?;
                 self.add_torn(inventory, flags, torn);
             }
         }
@@ -279,12 +285,14 @@ impl StartupPlan {
         Ok(())
     }
 
-    /// Plans a forced start from a torn copy: files copied one by one from a running member.
+    /// Plans a start from a torn copy, such as files copied one by one from a running member.
     ///
-    /// If the log does not connect to the chosen state, a copy of the log is kept, and the state is
-    /// renumbered to follow every known entry.
+    /// If the log does not connect to the chosen state, a copy of the log is kept. A forced start
+    /// renumbers the state to follow every known entry. Any other keeps the index and term, which
+    /// its peers compare with their logs.
     fn add_torn(&mut self, inventory: &Inventory, flags: &StartFlags, torn: torn::Acceptance) {
-        assert!(flags.force_new_cluster, "only a forced start accepts a torn copy");
+        let is_forced = flags.is_forced(&inventory.overview);
+        assert!(is_forced || flags.accepts_short_log, "no other start accepts a torn copy");
 
         self.torn = Some(torn.report);
         if torn.report.is_log_short {
@@ -299,11 +307,8 @@ impl StartupPlan {
                 assert!(torn.report.known >= log.last, "a rebased state follows the whole log");
                 self.steps.push(Step::KeepLog);
                 self.add_store_for(inventory, torn.base);
-                self.steps.push(Step::Rebase {
-                    base: torn.base,
-                    index: torn.report.known.next(),
-                    log,
-                });
+                let index = if is_forced { torn.report.known.next() } else { torn.report.kept };
+                self.steps.push(Step::Rebase { base: torn.base, index, log });
             }
         }
     }
@@ -354,6 +359,10 @@ impl StartupPlan {
         if base == Base::Empty && replay.is_untouched && is_founder && overview.rebuild().is_none()
         {
             self.steps.push(Step::WriteInitialEntries);
+        }
+
+        if flags.accepts_short_log {
+            self.steps.push(Step::SkipTerms);
         }
 
         if flags.is_forced(overview) {

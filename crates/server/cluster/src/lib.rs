@@ -47,6 +47,7 @@ pub mod publish;
 mod quorum;
 pub mod rebuild;
 mod send_rate;
+pub mod short_log;
 mod snapshot_receiver;
 mod snapshot_sender;
 mod state_check;

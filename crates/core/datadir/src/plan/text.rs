@@ -107,6 +107,7 @@ impl fmt::Display for Step {
             Self::OpenLog(base) => write!(f, "open the log after {base}"),
             Self::ConfirmBase => write!(f, "delete unused store files, and record the lineage"),
             Self::WriteInitialEntries => write!(f, "add the initial members"),
+            Self::SkipTerms => write!(f, "enter a later term than the lost entries"),
             Self::RemoveOthers => write!(f, "remove all other members"),
         }
     }

@@ -1,8 +1,9 @@
 //! Accepts a torn copy: files that were copied one by one from a running member.
 //!
 //! Each file of such a copy is intact, but they are from different moments, and some were gone by
-//! the time they were read. Only `--force-new-cluster` accepts it, because the member may have
-//! acknowledged more than the copy holds.
+//! the time they were read. A power cut leaves the same on a disk that ignores flushes. The member
+//! may have acknowledged more than the copy holds, so only `--force-new-cluster` and the rule of
+//! [`crate::short_log`] accept it.
 //!
 //! Invariants:
 //! - The v3 keys and the v2 keys are each as the member once had them: no entry is applied after a
@@ -19,8 +20,8 @@ use quoin_wal::WalError;
 use super::Base;
 use crate::RecoverError;
 use crate::inventory::{
-    CheckpointFacts, Continuity, FileFault, Inventory, LineageProof, LogFacts, LogSuffix,
-    Replayable, SyncedEnd,
+    CheckpointFacts, Continuity, FileFault, Inventory, LineageProof, LogFacts, LogSuffix, Overview,
+    Phase, Replayable, SyncedEnd,
 };
 
 /// The extent of an accepted copy.
@@ -94,6 +95,14 @@ pub(super) fn accept(inventory: &Inventory, log: &LogFacts) -> Option<Acceptance
     };
     let is_log_short = matches!(log.synced, SyncedEnd::Short(_));
     Some(Acceptance { base: best.base, link, report: TornCopy { kept, known, is_log_short } })
+}
+
+impl Acceptance {
+    /// Returns whether only the end of the log is lost, so that the start drops no entry that a
+    /// file mentions. A rebuild starts over instead.
+    pub(super) fn is_short_log(&self, overview: &Overview) -> bool {
+        self.report.kept == self.report.known && overview.phase == Phase::Normal
+    }
 }
 
 impl Candidate {

@@ -23,6 +23,7 @@ use quoin_node::recover::recover_with;
 use quoin_node::{NodeEvent, NodeOptions, Recovered, Urgency};
 
 mod copies;
+mod short_log;
 mod unsynced;
 
 const CHECKPOINT_ENTRIES: u64 = 10;

@@ -121,6 +121,7 @@ fn for_all(check: impl Fn(&Inventory, &StartFlags, &StartupPlan) -> bool) {
         let inventory = inventory(random);
         let flags = StartFlags {
             force_new_cluster: random.bool(),
+            accepts_short_log: random.bool(),
             rejoins: random.bool(),
             ..StartFlags::default()
         };
@@ -168,14 +169,16 @@ fn files_that_may_be_the_only_copy_are_kept() {
 }
 
 #[test]
-fn only_a_forced_start_accepts_less_than_was_synced() {
+fn start_accepts_less_than_was_synced_only_with_permission() {
     for_all(|inventory, flags, plan| {
         let is_short =
             inventory.log.as_ref().is_some_and(|log| matches!(log.synced, SyncedEnd::Short(_)));
         if is_short && matches!(plan.outcome, Outcome::Use(_)) {
             assert!(plan.torn.is_some_and(|torn| torn.is_log_short), "{inventory:?}");
         }
-        assert!(plan.torn.is_none() || flags.force_new_cluster, "{inventory:?}");
+        if let Some(torn) = plan.torn.filter(|_| !flags.is_forced(&inventory.overview)) {
+            assert!(flags.accepts_short_log && torn.kept == torn.known, "{inventory:?}");
+        }
         plan.torn.is_some()
     });
 }

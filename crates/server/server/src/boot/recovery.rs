@@ -6,12 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quoin_cluster::autopilot::stored_bootstrap;
+use quoin_cluster::short_log::ShortLogOutcome;
 use quoin_cluster::wall_clock::now_ms;
 use quoin_config::{Config, Feature};
 use quoin_datadir::etcd_db::EtcdDb;
 use quoin_datadir::inventory::Overview;
 use quoin_datadir::plan::check_blank;
-use quoin_datadir::{DataDir, OtherMembers};
+use quoin_datadir::{DataDir, OtherMembers, RecoverError};
 use quoin_gocompat::size;
 use quoin_grpc::watch::PROGRESS_PERIOD_MIN;
 use quoin_log as log;
@@ -26,7 +27,7 @@ use tokio::runtime::Runtime;
 use super::error::BootError;
 use super::host::Storage;
 use super::listeners::PeerListeners;
-use super::{autopilot, blank, bootstrap, data_dir, initial_root, rebuild};
+use super::{autopilot, blank, bootstrap, data_dir, initial_root, rebuild, short_log};
 use quoin_frontend::clock::{request_timeout_ticks, ticks_of};
 
 /// The largest `--max-request-bytes` that etcd recommends.
@@ -80,15 +81,15 @@ pub(super) fn recover_member(
     let wal_options = storage.wal_options();
     let mut db = EtcdDb::lock(fs, dir)?;
     initial_root::update_marker(fs.as_ref(), config, initialized)?;
-    let recover = || recover_with(fs, dir, &wal_options, options.clone(), &bootstrap, others);
+    let recover = |others| recover_with(fs, dir, &wal_options, options.clone(), &bootstrap, others);
     let is_forced = rebuild::is_forced(config, &Overview::read(fs.as_ref(), dir)?);
-    let recovered = match recover() {
+    let recovered = match recover(others) {
         Err(error) if error.is_corruption() && is_forced => {
             return Err(rebuild::unrepaired(config, error, fs.as_ref(), dir));
         }
         Err(error) if error.is_corruption() => {
-            rebuild::prepare(config, error, storage, fs, dir, peer_listeners, runtime)?;
-            recover()?
+            let repaired = repair(config, error, storage, fs, dir, peer_listeners, runtime)?;
+            recover(repaired.unwrap_or(others))?
         }
         other => other?,
     };
@@ -104,6 +105,32 @@ pub(super) fn recover_member(
     rebuild::log_kept(fs.as_ref(), dir);
     log_member(&recovered, initialized);
     Ok((recovered, db))
+}
+
+/// Prepares the second recovery of corrupt files. Returns the role of the other members in it, if
+/// that changes.
+fn repair(
+    config: &Config,
+    corruption: RecoverError,
+    storage: &Storage,
+    fs: &Arc<dyn FileSystem>,
+    dir: &DataDir,
+    peer_listeners: &PeerListeners,
+    runtime: &Runtime,
+) -> Result<Option<OtherMembers>, BootError> {
+    match short_log::decide(storage, fs, dir, peer_listeners, runtime)? {
+        Some(ShortLogOutcome::Start) => {
+            log::error!("starting with incomplete files, because no quorum of intact members \
+                         exists; acknowledged writes may be lost",
+                "error" => corruption.to_string());
+            Ok(Some(OtherMembers::WithoutQuorum))
+        }
+        Some(ShortLogOutcome::Rebuild) => {
+            rebuild::prepare(config, corruption, storage, fs, dir, peer_listeners, runtime)?;
+            Ok(None)
+        }
+        None => Err(rebuild::unrepaired(config, corruption, fs.as_ref(), dir)),
+    }
 }
 
 fn node_options(config: &Config, id: NodeId) -> NodeOptions {

@@ -10,6 +10,7 @@ use quoin_datadir::inventory::{
     CheckpointFacts, FileFault, Inventory, LineageProof, LogFacts, Overview, Replayable, SyncedEnd,
 };
 use quoin_datadir::plan::{Outcome, Purpose, StartFlags, StartupPlan, plan};
+use quoin_datadir::short_log::{ShortLog, VoterSurvey};
 use quoin_datadir::{DataDir, scan};
 use quoin_wal::Wal;
 
@@ -53,9 +54,13 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     };
 
     let _lock = Wal::lock(fs, &dir.wal()).map_err(Exit::failure)?;
-    let inventory = scan(fs, &dir).map_err(Exit::failure)?.inventory;
+    let scan = scan(fs, &dir).map_err(Exit::failure)?;
     let force_new_cluster = invocation.flags.bool("force-new-cluster");
-    let flags = StartFlags { force_new_cluster, ..StartFlags::default() };
+    // Only a sole voter decides this without its peers.
+    let must_start = |log: ShortLog| log.must_start(&VoterSurvey::default(), true);
+    let accepts_short_log = !force_new_cluster && ShortLog::of(fs, &scan).is_some_and(must_start);
+    let flags = StartFlags { force_new_cluster, accepts_short_log, ..StartFlags::default() };
+    let inventory = scan.inventory;
     let plan = plan(&inventory, &Purpose::Start(flags));
 
     let lines = [inventory_lines(&inventory), plan_lines(&plan, &dir)].concat();

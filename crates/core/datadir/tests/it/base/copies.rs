@@ -1,6 +1,7 @@
 //! Tests starts from file backups, and starts that are interrupted.
 
 use quoin_datadir::plan::{Outcome, Purpose, Remedy, StartFlags, plan};
+use quoin_datadir::short_log::{ShortLog, VoterSurvey};
 use quoin_datadir::{etcd_db, scan};
 use quoin_store::View;
 
@@ -76,7 +77,7 @@ fn copy_of_snap_and_wal_starts_with_every_write() {
 }
 
 #[test]
-fn torn_copy_starts_only_when_forced() {
+fn torn_copy_is_refused_at_first_and_starts_when_forced() {
     let (copy, expected) = with_older_log();
     assert!(start(&copy.crash(CrashMode::KeepAll)).is_err());
     assert_eq!(remedy(&copy), Some(Remedy::ForceNewCluster));
@@ -86,12 +87,80 @@ fn torn_copy_starts_only_when_forced() {
     check_interruptions(&copy, OtherMembers::Removed, &expected);
 }
 
+/// Returns a disk whose WAL segments lack the last `lost` writes, and the state that survives.
+/// `member/snap/db` has all writes if it `has_database`.
+fn with_short_log(lost: u64, has_database: bool) -> (MemFs, View) {
+    let fs = MemFs::new();
+    let mut expected = serve(&fs, "kept", CHECKPOINT_ENTRIES + 1);
+    let older = fs.crash(CrashMode::KeepAll);
+    let latest = serve(&fs, "lost", lost);
+
+    let (checkpoint, _) = newest_state(&shared(&fs), &dir()).unwrap().unwrap();
+    if has_database {
+        etcd_db::write_new(&fs, &dir(), &latest, 0).unwrap();
+        expected = latest;
+    } else if checkpoint.applied() > expected.applied() {
+        expected = checkpoint.view();
+    }
+
+    remove(&older, &dir().wal(), "synced");
+    remove(&fs, &dir().wal(), "0");
+    unpack(&older, &fs, &dir().wal());
+    (fs, expected)
+}
+
+/// The log, the checkpoint and the database each reach furthest once.
+#[test]
+fn sole_voter_starts_on_a_short_log_with_all_that_its_files_hold() {
+    for (lost, has_database) in [(2, false), (2 * CHECKPOINT_ENTRIES, false), (2, true)] {
+        let (fs, expected) = with_short_log(lost, has_database);
+        assert!(start(&fs.crash(CrashMode::KeepAll)).is_err());
+        let log = ShortLog::read(&fs, &dir()).unwrap();
+        assert_eq!((log.last.index.0, log.last.term.0), expected.applied());
+        assert!(log.must_start(&VoterSurvey::default(), true));
+        check_interruptions(&fs, OtherMembers::WithoutQuorum, &expected);
+
+        let opened = quoin_datadir::open(
+            &shared(&fs),
+            &dir(),
+            &OPTIONS,
+            &Bootstrap { metadata: METADATA, members: Vec::new() },
+            OtherMembers::WithoutQuorum,
+            0,
+        );
+        let quoin_datadir::Opened { base, replay, torn, .. } = opened.unwrap();
+        assert_eq!(replay.entries.last().unwrap_or(base.id()), log.last, "peers compare this ID");
+        assert_eq!(torn.map(|torn| torn.kept), Some(log.last.index));
+        assert!(replay.hard_state.term.0 >= log.last.term.0 + 100, "{:?}", replay.hard_state);
+    }
+}
+
+#[test]
+fn log_that_was_accepted_is_not_short_again() {
+    let (fs, _) = with_short_log(2 * CHECKPOINT_ENTRIES, false);
+    drop(start_with(&fs, OtherMembers::WithoutQuorum).unwrap());
+    let expected = serve(&fs, "new", 1);
+
+    assert_eq!(ShortLog::read(&fs, &dir()), None);
+    check_same(&start(&fs).unwrap().node.store().view(), &expected);
+}
+
+#[test]
+fn lost_segment_of_the_store_is_not_a_short_log() {
+    let (fs, _) = with_stale_database();
+    remove(&fs, &dir().store(), "segment-");
+    remove(&fs, &dir().snap(), "db");
+    assert_eq!(ShortLog::read(&fs, &dir()), None);
+    assert!(start_with(&fs, OtherMembers::WithoutQuorum).is_err());
+}
+
 #[test]
 fn log_of_another_history_is_not_a_torn_copy() {
     let (fs, other) = with_older_copy();
     serve(&other, "other", 3 * CHECKPOINT_ENTRIES);
     unpack(&other, &fs, &dir().wal());
     assert_eq!(remedy(&fs), Some(Remedy::Salvage));
+    assert_eq!(ShortLog::read(&fs, &dir()), None);
     assert!(start_with(&fs, OtherMembers::Removed).is_err());
 }
 

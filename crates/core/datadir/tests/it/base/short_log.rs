@@ -1,0 +1,78 @@
+//! Checks the rule for short logs on every combination of up to five voters.
+
+use quoin_datadir::short_log::{ShortLog, VoterSurvey};
+use quoin_raft::{EntryId, Index, NodeId, Term};
+use quoin_wal::WalMetadata;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Voter {
+    Running,
+    Down,
+    /// The voter has a short log that ends at this index.
+    Short(u64),
+}
+
+const STATES: [Voter; 4] = [Voter::Running, Voter::Down, Voter::Short(1), Voter::Short(2)];
+
+fn clusters() -> impl Iterator<Item = Vec<Voter>> {
+    let cluster =
+        |size, number: usize| (0..size).map(|at| STATES[(number >> (2 * at)) % 4]).collect();
+    (1..=5).flat_map(move |size| (0..1 << (2 * size)).map(move |number| cluster(size, number)))
+}
+
+/// Returns the last index of each voter that starts on its short log.
+fn starting(voters: &[Voter], has_waited: bool, can_rebuild: bool) -> Vec<u64> {
+    let ids = || (1..=voters.len() as u64).map(NodeId);
+    let mut survey = VoterSurvey { has_waited, ..VoterSurvey::default() };
+    for (id, voter) in ids().zip(voters) {
+        match *voter {
+            Voter::Running => {
+                survey.running.insert(id);
+            }
+            Voter::Down => {}
+            Voter::Short(last) => {
+                survey.short.insert(id, EntryId { index: Index(last), term: Term(1) });
+            }
+        }
+    }
+
+    let log = |(&node, &last)| ShortLog {
+        metadata: WalMetadata { node, cluster: 1 },
+        last,
+        other_voters: ids().filter(|id| *id != node).map(|id| (id, Vec::new())).collect(),
+    };
+    let logs = survey.short.iter().map(log);
+    logs.filter(|log| log.must_start(&survey, can_rebuild)).map(|log| log.last.index.0).collect()
+}
+
+fn count(voters: &[Voter], state: Voter) -> usize {
+    voters.iter().filter(|voter| **voter == state).count()
+}
+
+#[test]
+fn exactly_the_best_logs_that_a_quorum_needs_start() {
+    for voters in clusters() {
+        let quorum = voters.len() / 2 + 1;
+        let running = count(&voters, Voter::Running);
+        let down = count(&voters, Voter::Down);
+        let is_needed = running + down < quorum && voters.len() - down >= quorum;
+
+        let started = starting(&voters, true, true);
+        assert_eq!(started.len(), if is_needed { quorum - running } else { 0 }, "{voters:?}");
+        let longer = started.iter().filter(|last| **last == 2).count();
+        assert_eq!(longer, started.len().min(count(&voters, Voter::Short(2))), "{voters:?}");
+
+        let short = voters.len() - running - down;
+        let unrebuildable = starting(&voters, true, false).len();
+        assert_eq!(unrebuildable, if is_needed { short } else { 0 }, "{voters:?}");
+    }
+}
+
+#[test]
+fn silent_voter_gets_time_to_start() {
+    for voters in clusters() {
+        let has_silent = voters.contains(&Voter::Down);
+        let expected = if has_silent { Vec::new() } else { starting(&voters, true, true) };
+        assert_eq!(starting(&voters, false, true), expected, "{voters:?}");
+    }
+}

@@ -1,0 +1,174 @@
+//! Runs the rule of `quoin_datadir::short_log` against the other voters.
+//!
+//! A member with a short log sends `GET /quoin/short-log?<report>` to each of them, and one in the
+//! same state responds with its own report. A report is the cluster ID, the member ID, and the term
+//! and index of the last entry, in hexadecimal and separated by `-`.
+//!
+//! Both sides remember a report, because a member that has decided to start responds no more.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use http::Response;
+use quoin_datadir::short_log::{ShortLog, VoterSurvey};
+use quoin_peer::{Dialer, StartupHandler};
+use quoin_raft::{EntryId, Index, NodeId, Term};
+use tokio::time::{Instant, sleep};
+
+use crate::join::fetch_cluster;
+use crate::peer_http;
+use crate::rebuild::wait_for_peer_quorum;
+
+const PATH: &str = "/quoin/short-log";
+
+const PAUSE: Duration = Duration::from_millis(250);
+/// How long a member waits for voters that do not respond, if the others are a quorum.
+const GRACE: Duration = Duration::from_secs(5);
+
+/// The way in which a member with a short log continues.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ShortLogOutcome {
+    /// The member starts without the lost entries.
+    Start,
+    /// The other voters have a quorum, and can rebuild the member.
+    Rebuild,
+}
+
+/// A member with a short log, and what it has learned about the other voters.
+#[derive(Debug)]
+pub struct ShortLogMember {
+    log: ShortLog,
+    can_rebuild: bool,
+    survey: Mutex<VoterSurvey>,
+}
+
+impl ShortLogMember {
+    /// Creates a member that has not asked any voter yet.
+    #[must_use]
+    pub fn new(log: ShortLog, can_rebuild: bool) -> Arc<Self> {
+        Arc::new(Self { log, can_rebuild, survey: Mutex::default() })
+    }
+
+    /// Returns the handler that must serve the peer port during [`Self::wait`].
+    #[must_use]
+    pub fn handler(self: &Arc<Self>) -> StartupHandler {
+        let member = Arc::clone(self);
+        Arc::new(move |request| {
+            let mut response = None;
+            if request.uri().path() == PATH {
+                member.record(request.uri().query().unwrap_or_default());
+                response = Some(Response::new(member.report()));
+            }
+            Box::pin(async move { response })
+        })
+    }
+
+    /// Waits until the member must start, or the other voters have a quorum without it.
+    ///
+    /// # Errors
+    /// Returns a message for the operator if neither happens.
+    pub async fn wait(&self, dialer: &Dialer) -> Result<ShortLogOutcome, String> {
+        let started = Instant::now();
+        let urls: Vec<String> = self.log.other_voters.values().flatten().cloned().collect();
+        let until_needed = async {
+            while !self.must_start(dialer, started.elapsed() >= GRACE).await {
+                sleep(PAUSE).await;
+            }
+        };
+
+        // The wait for a quorum has a time limit, which ends the other wait too.
+        let quorum = tokio::select! {
+            biased;
+            () = until_needed => return Ok(ShortLogOutcome::Start),
+            quorum = wait_for_peer_quorum(dialer, &urls, &self.log.metadata) => quorum,
+        };
+        match quorum {
+            Ok(()) => Ok(ShortLogOutcome::Rebuild),
+            // With two voters, that wait fails as soon as the other one runs.
+            Err(_) if self.must_start(dialer, true).await => Ok(ShortLogOutcome::Start),
+            Err(reason) => Err(reason),
+        }
+    }
+
+    /// Asks each other voter once, and applies the rule.
+    async fn must_start(&self, dialer: &Dialer, has_waited: bool) -> bool {
+        let voters = &self.log.other_voters;
+        let answers = join_all(voters.values().map(|urls| self.ask(dialer, urls))).await;
+        let running = voters.keys().zip(answers).filter(|(_, is_running)| *is_running);
+
+        let mut survey = self.survey();
+        survey.running = running.map(|(id, _)| *id).collect();
+        survey.has_waited = has_waited;
+        self.log.must_start(&survey, self.can_rebuild)
+    }
+
+    /// Exchanges reports with the voter at `urls`. Returns whether it is running instead.
+    async fn ask(&self, dialer: &Dialer, urls: &[String]) -> bool {
+        let path = format!("{PATH}?{}", self.report());
+        for url in urls {
+            if let Some(response) = peer_http::get(dialer, url, &path).await {
+                self.record(&String::from_utf8_lossy(&response.body));
+                return false;
+            }
+
+            let cluster = fetch_cluster(dialer, url).await;
+            if cluster.is_ok_and(|cluster| cluster.id == self.log.metadata.cluster) {
+                return true;
+            }
+        }
+        false
+    }
+
+    fn report(&self) -> String {
+        let ShortLog { metadata, last, .. } = &self.log;
+        format!("{:x}-{:x}-{:x}-{:x}", metadata.cluster, metadata.node.0, last.term.0, last.index.0)
+    }
+
+    /// Remembers `report`, if it is valid and from another voter of this cluster.
+    fn record(&self, report: &str) {
+        let numbers = report.split('-').map(|digits| u64::from_str_radix(digits, 16).ok());
+        let numbers: Option<Vec<u64>> = numbers.collect();
+        let Some(&[cluster, id, term, index]) = numbers.as_deref() else { return };
+
+        if cluster == self.log.metadata.cluster && self.log.other_voters.contains_key(&NodeId(id)) {
+            let last = EntryId { index: Index(index), term: Term(term) };
+            self.survey().short.insert(NodeId(id), last);
+        }
+    }
+
+    fn survey(&self) -> MutexGuard<'_, VoterSurvey> {
+        self.survey.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quoin_wal::WalMetadata;
+
+    use super::*;
+
+    const LAST: EntryId = EntryId { index: Index(30), term: Term(2) };
+
+    fn member(cluster: u64, id: u64) -> Arc<ShortLogMember> {
+        let metadata = WalMetadata { node: NodeId(id), cluster };
+        let others = [1, 2].into_iter().filter(|other| *other != id);
+        let other_voters = others.map(|other| (NodeId(other), Vec::new())).collect();
+        ShortLogMember::new(ShortLog { metadata, last: LAST, other_voters }, true)
+    }
+
+    #[test]
+    fn only_the_report_of_another_voter_counts() {
+        let own = member(7, 1);
+        for stranger in [member(8, 2), member(7, 3), member(7, 1)] {
+            own.record(&stranger.report());
+        }
+        for invalid in ["", "7-2", "7-2-x-1", "7-2-1-1-1"] {
+            own.record(invalid);
+        }
+        assert!(own.survey().short.is_empty());
+
+        own.record(&member(7, 2).report());
+        assert_eq!(own.survey().short, [(NodeId(2), LAST)].into());
+    }
+}
