@@ -27,7 +27,7 @@ fn cheap_refresh_follows_each_light_write() {
     assert_eq!(refresh_times(&light(0), 2, 30_000).len() as u64, 24 * HOUR / 1000);
 
     let current = RefreshInputs { applied: (5, 1), ..light(0) };
-    assert_eq!(refresh_times(&current, 2, 30_000), []);
+    assert!(refresh_times(&current, 2, 30_000).is_empty());
 }
 
 #[test]
