@@ -49,6 +49,14 @@ pub fn save_newcomer(fs: &dyn FileSystem, dir: &DataDir, text: &str) -> Result<(
     Marker::Newcomer.write(fs, dir, text).map_err(io_error(&path))
 }
 
+/// Records that the cluster has removed this member, so that its next start sets its files aside.
+///
+/// # Errors
+/// Fails on an I/O error.
+pub fn record_removal(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
+    Marker::Removed.set(fs, dir)
+}
+
 /// Renames the directories of a removed member to `*.kept-<n>`, which leaves a blank node. Resumes
 /// after a crash.
 pub(crate) fn set_aside(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RecoverError> {

@@ -1,6 +1,7 @@
-//! The markers with which an operator permits a founding, and chooses between histories.
+//! The markers that record an operator's decisions until they have taken effect: to found a
+//! cluster, to choose between histories, to enable authentication, and to force a new cluster.
 //!
-//! Both are files, because a blank node serves no clients, and a member without a quorum cannot
+//! They are files, because a blank node serves no clients, and a member without a quorum cannot
 //! authorize a request.
 
 use std::io;
@@ -22,6 +23,14 @@ pub fn permit_founding(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
         create_durably(fs, parent)?;
     }
     Marker::Founding.set(fs, dir)
+}
+
+/// Withdraws the permission of [`permit_founding`], if there is one.
+///
+/// # Errors
+/// Fails on an I/O error.
+pub fn withdraw_founding(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
+    Marker::Founding.clear(fs, dir)
 }
 
 /// Asks the member that runs in `dir` to tell the nodes of `histories` to discard them.
@@ -50,6 +59,14 @@ pub fn requested_discard(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<Vec<H
     text.lines().map(|line| line.parse().map_err(io::Error::other)).collect()
 }
 
+/// Ends a [`request_discard`], which is either done or canceled.
+///
+/// # Errors
+/// Fails on an I/O error.
+pub fn end_discard(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
+    Marker::Chosen.clear(fs, dir)
+}
+
 /// Makes the next start of a stopped member rename its files to `*.kept-<n>` and join its peers.
 ///
 /// # Errors
@@ -57,4 +74,37 @@ pub fn requested_discard(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<Vec<H
 pub fn discard_history(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
     Marker::Discarded.set(fs, dir)?;
     Marker::Removed.set(fs, dir)
+}
+
+/// Records that `--initial-root-password-file` has yet to take effect.
+///
+/// # Errors
+/// Fails on an I/O error.
+pub fn begin_initial_auth(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
+    Marker::InitialAuth.set(fs, dir)
+}
+
+/// Records that `--initial-root-password-file` has taken effect, or never will.
+///
+/// # Errors
+/// Fails on an I/O error.
+pub fn end_initial_auth(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
+    Marker::InitialAuth.clear(fs, dir)
+}
+
+/// Records that a forced member has yet to retire the witness's record, which the line `json`
+/// describes.
+///
+/// # Errors
+/// Fails on an I/O error.
+pub fn begin_retirement(fs: &dyn FileSystem, dir: &DataDir, json: &str) -> io::Result<()> {
+    Marker::Tombstone.write(fs, dir, &format!("{json}\n"))
+}
+
+/// Records that the witness's record is retired.
+///
+/// # Errors
+/// Fails on an I/O error.
+pub fn end_retirement(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
+    Marker::Tombstone.clear(fs, dir)
 }

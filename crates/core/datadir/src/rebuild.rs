@@ -354,6 +354,14 @@ pub fn finish(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
     keep_quarantined(fs, dir)
 }
 
+/// Records that no CORRUPT alarm from before a rebuild is active any more.
+///
+/// # Errors
+/// Fails on an I/O error.
+pub fn end_rebuild_alarm(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
+    Marker::Rebuilt.clear(fs, dir)
+}
+
 /// Aborts any rebuild in progress, and keeps its quarantined files.
 pub(crate) fn abandon(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
     clean_up(fs, dir)?;

@@ -14,7 +14,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quoin_datadir::Marker;
+use quoin_datadir::rebuild::end_rebuild_alarm;
 use quoin_log as log;
 use quoin_node::founding::ExistingCluster;
 use quoin_peer::{CLUSTER_ID, Dialer};
@@ -211,7 +211,7 @@ async fn clear_rebuild_alarm(peers: &Peers) -> bool {
         return false;
     }
 
-    if let Err(error) = Marker::Rebuilt.clear(fs.as_ref(), dir) {
+    if let Err(error) = end_rebuild_alarm(fs.as_ref(), dir) {
         log::warn!("failed to remove the rebuild marker", "error" => error.to_string());
     }
     true

@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use quoin_datadir::choice::withdraw_founding;
 use quoin_datadir::etcd_db::EtcdDbError;
 #[cfg(test)]
 pub(crate) use quoin_datadir::restored::addition;
@@ -70,9 +71,10 @@ impl NewMember {
         if self.has_only_permission(fs.as_ref()) {
             // A node that was meant to be restored must not found an empty cluster, even if the
             // restore fails.
-            for path in [Marker::Founding.path(&self.dir()), self.data_dir.join("member")] {
-                fs.remove(&path).map_err(|error| failed("remove", &path, &error))?;
-            }
+            let member = self.data_dir.join("member");
+            let removed =
+                withdraw_founding(fs.as_ref(), &self.dir()).and_then(|()| fs.remove(&member));
+            removed.map_err(|error| failed("remove", &member, &error))?;
         }
         self.write_files(fs, store)
     }

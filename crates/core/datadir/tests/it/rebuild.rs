@@ -185,7 +185,7 @@ fn crash_leaves_original_or_empty_member() {
                 // The pending alarm marker survives a crash.
                 let fs = fs.crash(CrashMode::Subset { seed });
                 assert!(Marker::Rebuilt.is_set(&fs, &dir()).unwrap());
-                Marker::Rebuilt.clear(&fs, &dir()).unwrap();
+                end_rebuild_alarm(&fs, &dir()).unwrap();
                 assert!(!Marker::Rebuilt.is_set(&fs, &dir()).unwrap());
             }
         }
@@ -291,7 +291,7 @@ fn files_are_kept_wherever_the_end_of_a_rebuild_crashes() {
         let is_finished = (0..100).any(|operations| {
             let fs = refilled();
             if is_alarm_cleared {
-                Marker::Rebuilt.clear(&fs, &dir()).unwrap();
+                end_rebuild_alarm(&fs, &dir()).unwrap();
             }
             fs.stop_after(operations);
             let is_finished = finish(&fs, &dir()).is_ok();

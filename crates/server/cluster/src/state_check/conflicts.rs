@@ -8,8 +8,7 @@ use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 use quoin_config::url_strings;
-use quoin_datadir::Marker;
-use quoin_datadir::choice::requested_discard;
+use quoin_datadir::choice::{end_discard, requested_discard};
 use quoin_log::{self as log, record};
 use quoin_node::agreement::{Relation, StateReport};
 
@@ -133,7 +132,7 @@ impl StateMonitor {
         let is_pending = !discards.is_empty();
         let earlier = std::mem::replace(&mut self.findings().discards, discards);
         let is_done = !is_pending && !earlier.is_empty();
-        if is_done && let Err(error) = Marker::Chosen.clear(fs, &self.dir) {
+        if is_done && let Err(error) = end_discard(fs, &self.dir) {
             log::warn!("failed to follow the choice of a history", "error" => error.to_string());
         }
         is_pending

@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use quoin_datadir::{DataDir, Marker};
+use quoin_datadir::{DataDir, Marker, choice};
 use quoin_log as log;
 use quoin_node::RetiredRecord;
 use quoin_peer::Dialer;
@@ -28,7 +28,7 @@ impl WitnessClient {
     pub(crate) fn retire(&self, retired: RetiredRecord, fs: &dyn FileSystem, dir: &DataDir) {
         if retired.is_forced {
             let json = serde_json::to_string(&retired.witness).expect("a witness serializes");
-            Marker::Tombstone.write(fs, dir, &(json + "\n")).unwrap_or_else(log_marker_error);
+            choice::begin_retirement(fs, dir, &json).unwrap_or_else(log_marker_error);
             self.observations().forced = Some(retired.witness);
         } else if let Witness { url, record: Some(name) } = retired.witness {
             self.runtime.spawn(delete(url, self.record_name(name), self.dialer.clone()));
@@ -63,7 +63,7 @@ impl WitnessClient {
         }
 
         self.observations().fence_error = None;
-        Marker::Tombstone.clear(fs.as_ref(), &dir).unwrap_or_else(log_marker_error);
+        choice::end_retirement(fs.as_ref(), &dir).unwrap_or_else(log_marker_error);
     }
 
     /// Retries until the record `name` is a tombstone, which denies the witness to the members that

@@ -3,7 +3,8 @@
 
 use quoin_cluster::autopilot::NewcomerRounds;
 use quoin_config::Config;
-use quoin_datadir::{Bootstrap, DataDir, Marker, set_aside_if_removed};
+use quoin_datadir::autopilot::record_removal;
+use quoin_datadir::{Bootstrap, DataDir, set_aside_if_removed};
 use quoin_log as log;
 use quoin_peer::serve_starting;
 use quoin_runtime::{Halted, restart_member};
@@ -53,7 +54,7 @@ pub(super) fn rejoin(config: &Config, fs: &dyn FileSystem, dir: &DataDir) -> Res
             "this member was removed and cannot rejoin, because {obstacle}; empty its directories"
         )));
     }
-    Marker::Removed.set(fs, dir)?;
+    record_removal(fs, dir)?;
     let Halted = restart_member("rejoin the cluster, which has removed it");
     Ok(())
 }

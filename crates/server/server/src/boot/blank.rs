@@ -6,7 +6,7 @@ use std::sync::Arc;
 use quoin_cluster::founding::{self, PeerCallers};
 use quoin_cluster::join;
 use quoin_config::{ClusterState, Config, url_strings};
-use quoin_datadir::choice::discard_history;
+use quoin_datadir::choice::{discard_history, withdraw_founding};
 use quoin_datadir::{Bootstrap, DataDir, Marker, Rebuild, RecoverError};
 use quoin_log as log;
 use quoin_node::founding::{BlankNode, BlankStep};
@@ -78,7 +78,7 @@ pub(super) fn find_cluster(
         }
     };
     // Otherwise a restart before the first entry would found a cluster.
-    Marker::Founding.clear(fs, dir)?;
+    withdraw_founding(fs, dir)?;
     Ok(Bootstrap { metadata, members: Vec::new() })
 }
 

@@ -24,7 +24,7 @@ use quoin_api::etcdserverpb::{
     InternalRaftRequest,
 };
 use quoin_config::Config;
-use quoin_datadir::{DataDir, Marker};
+use quoin_datadir::{DataDir, Marker, choice};
 use quoin_gocompat::{read_file, system_error};
 use quoin_log as log;
 use quoin_runtime::NodeHandle;
@@ -106,14 +106,14 @@ pub(super) fn update_marker(fs: &dyn FileSystem, config: &Config, has_run: bool)
     }
     // Autopilot adds members so quickly that they could serve before the founder has finished.
     if is_set && (needs_password(config) || config.autopilot_size > 0) {
-        return Marker::InitialAuth.set(fs, &data_dir(config));
+        return choice::begin_initial_auth(fs, &data_dir(config));
     }
     remove_marker(fs, config)
 }
 
 /// Removes the marker, if there is one.
 pub(super) fn remove_marker(fs: &dyn FileSystem, config: &Config) -> io::Result<()> {
-    Marker::InitialAuth.clear(fs, &data_dir(config))
+    choice::end_initial_auth(fs, &data_dir(config))
 }
 
 fn data_dir(config: &Config) -> DataDir {

@@ -12,7 +12,7 @@ use quoin_api::history::HistoryId;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
-use quoin_datadir::choice::{permit_founding, request_discard};
+use quoin_datadir::choice::{end_discard, permit_founding, request_discard};
 use quoin_datadir::inventory::Overview;
 use quoin_datadir::{DataDir, Marker};
 
@@ -98,7 +98,7 @@ pub(super) fn keep(invocation: &UtlInvocation) -> Result<(), Exit> {
     let deadline = Instant::now() + KEEP_TIMEOUT;
     while Marker::Chosen.is_set(fs, dir).map_err(failure)? {
         if Instant::now() >= deadline {
-            Marker::Chosen.clear(fs, dir).map_err(failure)?;
+            end_discard(fs, dir).map_err(failure)?;
             return Err(Exit::failure(format!(
                 "the choice was not followed, and is withdrawn; check that the member in {root} \
                  runs, and logs a conflict with these histories; a node that it has no contact \

@@ -13,7 +13,7 @@ fn quoin_member() -> MemFs {
     let fs = MemFs::new();
     let view = serve(&fs, "old", 2 * CHECKPOINT_ENTRIES + 3);
     etcd_db::write_new(&fs, &dir(), &view, 0).unwrap();
-    Marker::Chosen.write(&fs, &dir(), "histories").unwrap();
+    quoin_datadir::choice::request_discard(&fs, &dir(), &[]).unwrap();
     fs
 }
 

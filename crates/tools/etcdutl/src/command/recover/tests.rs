@@ -111,7 +111,7 @@ fn a_corruption_marker_is_reported_and_cleared() {
 fn a_removed_or_rebuilding_member_is_rejected() {
     let error = |disk: &MemFs| RecoveryPreview::read(&shared(disk), &dir()).err().unwrap();
     let disk = stopped(1);
-    Marker::Removed.set(&disk, &dir()).unwrap();
+    quoin_datadir::autopilot::record_removal(&disk, &dir()).unwrap();
     assert!(error(&disk).contains("was removed from its cluster"));
     let disk = stopped(1);
     let rebuild = rebuild::Rebuild { metadata: metadata(1), term: Term(1), contacts: Vec::new() };
