@@ -125,9 +125,10 @@ fn volume_of_btrfs_that_is_kept_full_takes_deletes() {
         member.client.put(&format!("/{number}/"), b"value").expect("a put");
     }
 
-    wait::until("the member is short of space", || {
+    let value = Rng::new(1).bytes(VALUE_BYTES);
+    wait::until("a put is rejected", || {
         disk.fill();
-        member.pressure() == SHORT
+        member.client.put("more", &value).is_err_and(|error| error.message() == NO_SPACE)
     });
     for number in 0..KEYS {
         disk.fill();
