@@ -147,8 +147,10 @@ fn bodies() -> Vec<Body> {
         },
         Body::AppendResponse { index: Index(8), reject: None },
         Body::AppendResponse { index: Index(7), reject: Some(rejection) },
-        Body::Heartbeat { commit: Index(6), context: context.clone() },
-        Body::HeartbeatResponse { context: context.clone() },
+        Body::Heartbeat { commit: Index(6), context: context.clone(), short_voter: NodeId::NONE },
+        Body::Heartbeat { commit: Index(6), context: context.clone(), short_voter: NodeId(3) },
+        Body::HeartbeatResponse { context: context.clone(), lacks_space: false },
+        Body::HeartbeatResponse { context: context.clone(), lacks_space: true },
         Body::Vote { last_index: Index(8), last_term: Term(2), transfer: true },
         Body::Vote { last_index: Index(8), last_term: Term(2), transfer: false },
         Body::VoteResponse { reject: true, is_blank: false },
@@ -190,7 +192,8 @@ fn empty_snapshot_in_other_messages_is_ignored() {
     };
     let mut wire = raftpb::Message { snapshot: Some(empty), ..raftpb::Message::default() };
     wire.set_type(raftpb::MessageType::MsgHeartbeat);
-    let body = Body::Heartbeat { commit: Index(0), context: Bytes::new() };
+    let body =
+        Body::Heartbeat { commit: Index(0), context: Bytes::new(), short_voter: NodeId::NONE };
     assert_eq!(wire::decode(wire).map(|message| message.body), Ok(body));
 }
 
@@ -499,7 +502,7 @@ fn messages_from_unknown_sender_are_rejected() {
     settle(&mut node, &mut wal);
     let before = (node.status(), node.raft().last_entry());
     let context = Bytes::new();
-    let deadly = Body::Heartbeat { commit: Index(99), context };
+    let deadly = Body::Heartbeat { commit: Index(99), context, short_voter: NodeId::NONE };
     for body in bodies().into_iter().chain([deadly.clone()]) {
         let unknown_sender = Message { to: NodeId(1), from: NodeId(66), term: Term(7), body };
         let heard = if let Body::Snapshot(snapshot) = &unknown_sender.body {
@@ -519,7 +522,11 @@ fn messages_from_unknown_sender_are_rejected() {
 
     // A leader that joined while this member was down is accepted once another member confirms it.
     let beat = |from, commit| {
-        let body = Body::Heartbeat { commit: Index(commit), context: Bytes::new() };
+        let body = Body::Heartbeat {
+            commit: Index(commit),
+            context: Bytes::new(),
+            short_voter: NodeId::NONE,
+        };
         Message { to: NodeId(1), from: NodeId(from), term: Term(7), body }
     };
     node.confirm_sender(NodeId(66));
@@ -573,7 +580,8 @@ fn election_can_be_hastened_until_leader_is_known() {
 
     let (mut node, mut wal) = follower();
     settle(&mut node, &mut wal);
-    let body = Body::Heartbeat { commit: Index::ZERO, context: Bytes::new() };
+    let body =
+        Body::Heartbeat { commit: Index::ZERO, context: Bytes::new(), short_voter: NodeId::NONE };
     let heartbeat = Message { to: NodeId(1), from: NodeId(2), term: Term(2), body };
     node.step(heartbeat).expect("the heartbeat is valid");
     node.advance_election_timer(u32::MAX);

@@ -59,12 +59,15 @@ fn encode_body(body: Body, wire: &mut raftpb::Message) -> i32 {
             Type::MsgApp
         }
         Body::AppendResponse { index, reject } => append_response(index, reject, wire),
-        Body::Heartbeat { commit, context } => {
+        // etcd reads neither `reject_hint` nor `reject` in these two messages.
+        Body::Heartbeat { commit, context, short_voter } => {
+            wire.reject_hint = short_voter.0;
             wire.commit = commit.0;
             wire.context = context;
             Type::MsgHeartbeat
         }
-        Body::HeartbeatResponse { context } => {
+        Body::HeartbeatResponse { context, lacks_space } => {
+            wire.reject = lacks_space;
             wire.context = context;
             Type::MsgHeartbeatResp
         }
@@ -204,8 +207,14 @@ fn decode_body(kind: Type, wire: raftpb::Message) -> Result<Body, WireError> {
             let reject = if wire.reject { Some(hint) } else { None };
             Body::AppendResponse { index, reject }
         }
-        Type::MsgHeartbeat => Body::Heartbeat { commit: Index(wire.commit), context: wire.context },
-        Type::MsgHeartbeatResp => Body::HeartbeatResponse { context: wire.context },
+        Type::MsgHeartbeat => Body::Heartbeat {
+            commit: Index(wire.commit),
+            context: wire.context,
+            short_voter: NodeId(wire.reject_hint),
+        },
+        Type::MsgHeartbeatResp => {
+            Body::HeartbeatResponse { context: wire.context, lacks_space: wire.reject }
+        }
         Type::MsgVote => {
             let transfer = wire.context == CAMPAIGN_TRANSFER;
             Body::Vote { last_index: index, last_term: log_term, transfer }

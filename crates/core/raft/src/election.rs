@@ -225,9 +225,14 @@ impl Raft {
     }
 
     /// Handles a heartbeat response, which may let a removed leader step down.
-    pub(crate) fn handle_heartbeat_response(&mut self, from: NodeId, context: &[u8]) {
+    pub(crate) fn handle_heartbeat_response(
+        &mut self,
+        from: NodeId,
+        context: &[u8],
+        lacks_space: bool,
+    ) {
         if let Some(mut leader) = self.as_leader() {
-            let outcome = leader.handle_heartbeat_response(from, context);
+            let outcome = leader.handle_heartbeat_response(from, context, lacks_space);
             self.step_down_if_due(outcome);
         }
     }

@@ -87,7 +87,7 @@ impl Raft {
         self.report_relay(from);
 
         let term = self.ballot.term();
-        let body = Body::HeartbeatResponse { context };
+        let body = Body::HeartbeatResponse { context, lacks_space: self.space.lacks_space };
         // Persist a commit index that covers a membership change before responding. A removed
         // leader exits once a majority responds, and a follower that lost the commit in a crash
         // would wait for that leader's vote forever.

@@ -9,6 +9,7 @@
 //! - `proposals` appends entries.
 //! - `replication` sends and commits them.
 //! - `reads` confirms read index requests.
+//! - `space` keeps entries away from full disks.
 //! - `transfer` transfers leadership.
 //! - `witness_grants` asks the witness to let half of the voters act as a quorum.
 //! - `members` reacts to membership changes.
@@ -18,6 +19,7 @@ mod proposals;
 mod reads;
 mod removal;
 mod replication;
+mod space;
 mod transfer;
 mod witness_grants;
 
@@ -33,6 +35,7 @@ use crate::outbox::Outbox;
 use crate::progress::Progress;
 use crate::quorum::Quorum;
 use crate::read_only::ReadOnly;
+use crate::space::SpaceState;
 use crate::types::{ConfState, Index, NodeId, Term};
 use crate::witness_link::WitnessLink;
 use crate::write_queue::WriteQueue;
@@ -129,6 +132,8 @@ struct Transfer {
 enum TransferReason {
     /// The driver or another node requested it.
     Request,
+    /// The leader is short of disk space.
+    Space,
     /// The leader's disk has stalled.
     Stall,
 }
@@ -152,6 +157,7 @@ pub(crate) struct Leader<'a> {
     pub(crate) witness: Option<&'a WitnessLink>,
     pub(crate) writes: &'a WriteQueue,
     pub(crate) log: &'a mut Log,
+    pub(crate) space: &'a mut SpaceState,
     pub(crate) outbox: &'a mut Outbox,
     pub(crate) state: &'a mut LeaderState,
 }

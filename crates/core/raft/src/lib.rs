@@ -79,6 +79,7 @@
 //! state modules, never the reverse.
 //!
 //! `quorum` decides which voters are enough to elect, commit or confirm, with or without a witness.
+//! `space` keeps entries away from a member whose disk is full.
 
 mod ballot;
 mod config;
@@ -104,6 +105,7 @@ mod ready;
 mod replica_relay;
 mod replica_reset;
 mod role;
+mod space;
 mod status;
 mod subscription;
 mod tiebreak;

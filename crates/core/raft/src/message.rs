@@ -52,11 +52,15 @@ pub enum Body {
         commit: Index,
         /// Identifies a read round. The receiver echoes it unchanged.
         context: Bytes,
+        /// A voter that is short of disk space, if the voters with space are no quorum.
+        short_voter: NodeId,
     },
     /// The response to a heartbeat.
     HeartbeatResponse {
         /// The heartbeat's context, byte for byte.
         context: Bytes,
+        /// Set if the sender is short of disk space.
+        lacks_space: bool,
     },
     /// A candidate's request for a vote.
     Vote {

@@ -14,6 +14,7 @@ impl Raft {
         // Build appends only now, so that all proposals and commits since the last `Ready` share
         // one message per follower, and all reads share one heartbeat round.
         if let Some(mut leader) = self.as_leader() {
+            leader.update_space();
             leader.update_grants();
             leader.send_appends();
             leader.send_due_round();

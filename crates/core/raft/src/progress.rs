@@ -54,6 +54,12 @@ pub(crate) struct Progress {
     paused: bool,
     /// Ticks for which a follower feeds this read replica, so that the leader sends no appends.
     fed_ticks: u32,
+    /// Ticks since the follower last responded to a heartbeat.
+    silent_ticks: u32,
+    /// Whether the follower has reported that it is short of disk space.
+    lacks_space: bool,
+    /// The last entry that the follower gets although it lacks space.
+    offered: Index,
     pub(crate) pace: Pace,
     flow: Flow,
     max_inflight: usize,
@@ -70,6 +76,9 @@ impl Progress {
             sent_commit: Index::ZERO,
             paused: false,
             fed_ticks: 0,
+            silent_ticks: 0,
+            lacks_space: false,
+            offered: Index::ZERO,
             pace: Pace::new(next),
             flow: Flow::Probe,
             max_inflight,
@@ -119,6 +128,46 @@ impl Progress {
     pub(crate) fn tick(&mut self, last_index: Index) {
         self.pace.tick(self.match_index, last_index);
         self.fed_ticks = self.fed_ticks.saturating_sub(1);
+        self.silent_ticks = self.silent_ticks.saturating_add(1);
+    }
+
+    /// Counts the follower as silent and late, until it responds and keeps up again.
+    pub(crate) fn assume_down(&mut self) {
+        self.silent_ticks = u32::MAX;
+        self.pace.assume_down();
+    }
+
+    /// Returns true if the follower has responded to a heartbeat in the last `ticks`, or is new.
+    pub(crate) fn is_heard_within(&self, ticks: u32) -> bool {
+        self.silent_ticks <= ticks
+    }
+
+    pub(crate) fn lacks_space(&self) -> bool {
+        self.lacks_space
+    }
+
+    /// Records the follower's report. After the first report of a shortage, a follower whose
+    /// position is known still gets the entry after those that it has stored.
+    pub(crate) fn set_lacks_space(&mut self, lacks_space: bool) {
+        if lacks_space && !self.lacks_space {
+            let is_known = self.match_index > Index::ZERO;
+            self.offered = if is_known { self.match_index.next() } else { Index::ZERO };
+        }
+        self.lacks_space = lacks_space;
+    }
+
+    /// Lets the follower have the entries up to `index` although it lacks space.
+    pub(crate) fn offer(&mut self, index: Index) {
+        self.offered = self.offered.max(index);
+    }
+
+    pub(crate) fn offered(&self) -> Index {
+        self.offered
+    }
+
+    /// Returns true if the follower lacks offered entries, and needs none before `available`.
+    pub(crate) fn has_offer(&self, available: Index) -> bool {
+        self.match_index < self.offered && self.next_index >= available
     }
 
     /// Updates the leader's own progress with its durable index. Only the match index affects
@@ -259,6 +308,7 @@ impl Progress {
     /// Records a heartbeat response, which allows one more append even if the follower was paused.
     pub(crate) fn record_heartbeat_response(&mut self) {
         self.recent_active = true;
+        self.silent_ticks = 0;
         self.paused = false;
     }
 

@@ -28,6 +28,7 @@ use crate::outbox::Outbox;
 use crate::quorum::Quorum;
 use crate::ready::SoftState;
 use crate::role::{Failover, RoleState};
+use crate::space::SpaceState;
 use crate::subscription::RelayState;
 use crate::timer::ElectionTimer;
 use crate::types::{ConfChange, ConfState, Entry, EntryId, EntryKind, Index, NodeId, Term};
@@ -58,6 +59,7 @@ pub struct Raft {
     /// and have sent nothing since. If elected, it does not wait for them. Empty on a leader.
     pub(crate) suspects: BTreeSet<NodeId>,
     pub(crate) relay: RelayState,
+    pub(crate) space: SpaceState,
     pub(crate) witness: Option<WitnessLink>,
     /// Storage writes in flight.
     pub(crate) writes: WriteQueue,
@@ -104,6 +106,7 @@ impl Raft {
             failover: None,
             suspects: BTreeSet::new(),
             relay: RelayState::default(),
+            space: SpaceState::default(),
             witness: None,
             writes: WriteQueue::new(hard_state, config.election_ticks),
             outbox: Outbox::new(config.id),
@@ -142,11 +145,18 @@ impl Raft {
         if is_response(&body) && !self.conf().contains(from) {
             return Ok(());
         }
+        let followed = (self.ballot.term(), self.role.followed());
         // Forwarded requests carry no term, unless they are fenced.
         if term != Term::ZERO && !self.check_term(from, term, &body) {
             return Ok(());
         }
-        self.dispatch(from, term, body)
+        self.dispatch(from, term, body)?;
+
+        // A new leader assumes that every follower has space.
+        if self.space.lacks_space && followed != (self.ballot.term(), self.role.followed()) {
+            self.report_space(self.role.followed());
+        }
+        Ok(())
     }
 
     /// Proposes payloads to be appended all together or not at all. Success does not guarantee that
@@ -297,6 +307,7 @@ impl Raft {
             witness: self.witness.as_ref().filter(|link| !link.is_retired),
             writes: &self.writes,
             log: &mut self.log,
+            space: &mut self.space,
             outbox: &mut self.outbox,
             state: self.role.leadership_mut()?,
         })
@@ -432,8 +443,9 @@ impl Raft {
                 let prev = EntryId { index: prev_index, term: prev_term };
                 return self.handle_append(from, prev, entries, commit);
             }
-            Body::Heartbeat { commit, context } => {
+            Body::Heartbeat { commit, context, short_voter } => {
                 self.follow(from)?;
+                self.space.short_voter = short_voter;
                 return self.handle_heartbeat(from, commit, context);
             }
             Body::Snapshot(snapshot) => {
@@ -450,7 +462,9 @@ impl Raft {
                     leader.handle_append_response(from, index, reject);
                 }
             }
-            Body::HeartbeatResponse { context } => self.handle_heartbeat_response(from, &context),
+            Body::HeartbeatResponse { context, lacks_space } => {
+                self.handle_heartbeat_response(from, &context, lacks_space);
+            }
             Body::Vote { last_index, last_term, transfer: _ } => {
                 self.handle_vote(from, EntryId { index: last_index, term: last_term });
             }

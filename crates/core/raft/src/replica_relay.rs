@@ -104,7 +104,8 @@ impl Raft {
         mut prev: EntryId,
         mut entries: Vec<Entry>,
     ) -> Result<(), StepError> {
-        if !self.is_replica() || from != self.relay.source || self.log.is_installing() {
+        let is_ready = !self.log.is_installing() && !self.space.is_sitting_out();
+        if !self.is_replica() || from != self.relay.source || !is_ready {
             return Ok(());
         }
 
@@ -166,7 +167,7 @@ impl Raft {
     /// message renews the subscription and acknowledges earlier batches.
     fn subscribe(&mut self, to: NodeId) {
         // Without a leader, this node's term may be one that would depose the leader.
-        if !to.is_none() && !self.leader().is_none() {
+        if !to.is_none() && !self.leader().is_none() && !self.space.is_sitting_out() {
             let body = Body::Subscribe { source: self.relay.source, commit: self.log.commit() };
             self.outbox.send_after_sync(to, self.ballot.term(), body);
         }

@@ -416,7 +416,11 @@ fn hold_keeps_its_initial_size_until_canceled() {
 
         // A new term produces a batch without a release.
         let term = node.raft().term().next();
-        let body = Body::Heartbeat { commit: Index::ZERO, context: Bytes::new() };
+        let body = Body::Heartbeat {
+            commit: Index::ZERO,
+            context: Bytes::new(),
+            short_voter: NodeId::NONE,
+        };
         node.step(Message { from: NodeId(2), to: METADATA.node, term, body }).unwrap();
         node.turn().log.append_to(&mut wal).unwrap();
 

@@ -122,7 +122,11 @@ impl LeaderFixture {
     fn tick(&mut self) {
         self.node.tick();
         let term = self.node.raft().term();
-        self.deliver(2, term, Body::HeartbeatResponse { context: Bytes::new() });
+        self.deliver(
+            2,
+            term,
+            Body::HeartbeatResponse { context: Bytes::new(), lacks_space: false },
+        );
     }
 
     /// Returns the number of applied entries that are still in memory.
@@ -146,7 +150,11 @@ impl LeaderFixture {
 
     fn heartbeat_from_third(&mut self) {
         let term = self.node.raft().term();
-        self.deliver(3, term, Body::HeartbeatResponse { context: Bytes::new() });
+        self.deliver(
+            3,
+            term,
+            Body::HeartbeatResponse { context: Bytes::new(), lacks_space: false },
+        );
     }
 
     /// Reconnects member 3 and returns the index of the snapshot that the leader sends it.
@@ -194,7 +202,7 @@ fn snapshot_is_not_sent_if_obsolete_by_end_of_turn() {
     let refused = quoin_raft::Rejection { hint_index: Index(3), hint_term: Term(1) };
     for body in [
         Body::AppendResponse { index, reject: Some(refused) },
-        Body::HeartbeatResponse { context: Bytes::new() },
+        Body::HeartbeatResponse { context: Bytes::new(), lacks_space: false },
         Body::AppendResponse { index, reject: None },
     ] {
         world.node.step(Message { from, to, term, body }).expect("the message is valid");

@@ -131,7 +131,10 @@ fn lost_write_is_retried_before_newer_writes() {
     follower.write(1);
     assert_eq!(follower.forwarded(), [1]);
 
-    follower.receive(3, Body::Heartbeat { commit: Index::ZERO, context: Bytes::new() });
+    follower.receive(
+        3,
+        Body::Heartbeat { commit: Index::ZERO, context: Bytes::new(), short_voter: NodeId::NONE },
+    );
     follower.write(2);
     assert_eq!(follower.forwarded(), NONE);
 

@@ -48,6 +48,7 @@ impl Leader<'_> {
         let context =
             if needs_round { Bytes::copy_from_slice(&round.to_le_bytes()) } else { Bytes::new() };
 
+        let short_voter = self.space.short_voter;
         for node in nodes {
             let Some(progress) = self.state.progress.get_mut(&node) else { continue };
             // A heartbeat has no log consistency check, so cap the commit index at the match index.
@@ -57,7 +58,7 @@ impl Leader<'_> {
             if let Some(removal) = &mut self.state.removal {
                 removal.notified(node, commit, round);
             }
-            self.send(node, Body::Heartbeat { commit, context: context.clone() });
+            self.send(node, Body::Heartbeat { commit, context: context.clone(), short_voter });
         }
         self.state.reads.round_sent();
     }
@@ -135,10 +136,12 @@ impl Leader<'_> {
         &mut self,
         from: NodeId,
         context: &[u8],
+        lacks_space: bool,
     ) -> LeaderOutcome {
         let last_index = self.log.last_index();
         let Some(progress) = self.follower_mut(from) else { return LeaderOutcome::Continue };
         progress.record_heartbeat_response();
+        progress.set_lacks_space(lacks_space);
         progress.pace.record_response();
 
         // Lost appends are not reported, so send another, even if it is empty. If an earlier one
@@ -212,8 +215,9 @@ impl Leader<'_> {
     /// Returns false if nothing was sent, for example because the follower is paused, or because
     /// there are no entries to send and `may_be_empty` is false.
     fn send_append(&mut self, to: NodeId, may_be_empty: bool) -> bool {
+        let sits_out = self.sits_out(to);
         let Some(progress) = self.state.progress.get_mut(&to) else { return false };
-        if progress.is_paused() {
+        if progress.is_paused() || (sits_out && !progress.has_offer(self.log.first_index())) {
             return false;
         }
 
@@ -221,11 +225,14 @@ impl Leader<'_> {
         // The follower's consistency check needs the previous entry's term. If that entry is
         // compacted, send a snapshot.
         let Some(prev_term) = self.log.term(prev_index) else { return self.send_snapshot(to) };
-        let entries = if progress.can_send_entries() {
+        let mut entries = if progress.can_send_entries() {
             self.log.slice(progress.next_index(), self.config.max_size_per_message)
         } else {
             Vec::new()
         };
+        if sits_out {
+            entries.retain(|entry| entry.index <= progress.offered());
+        }
         if entries.is_empty() && !may_be_empty {
             return false;
         }

@@ -1,4 +1,4 @@
-//! Transfers leadership, either on request or because the leader's disk has stalled.
+//! Transfers leadership, on request or because the leader's disk has stalled or is full.
 //!
 //! Heartbeats and commits do not depend on the leader's disk, so followers cannot detect a stall.
 //! They keep committing while the leader can neither apply entries nor respond to clients. Only the
@@ -20,6 +20,10 @@ impl Leader<'_> {
     pub(crate) fn transfer_to(&mut self, to: NodeId) {
         let is_in_progress = self.state.transfer.is_some_and(|it| it.to == to);
         if !self.conf.is_voter(to) || self.state.removal.is_some() || is_in_progress {
+            return;
+        }
+        // It would never catch up, and this node would reject proposals until the timeout.
+        if to != self.config.id && self.sits_out(to) {
             return;
         }
 
@@ -66,6 +70,22 @@ impl Leader<'_> {
         let Some(to) = self.successor() else { return };
         self.outbox.notice(Notice::DiskStalled { to, term: self.term });
         self.start_transfer(to, TransferReason::Stall);
+    }
+
+    /// Starts a transfer to the most up-to-date voter that has disk space. A failed transfer is
+    /// retried every election timeout.
+    pub(super) fn transfer_for_space(&mut self) {
+        if self.state.transfer.is_some() || self.state.removal.is_some() {
+            return;
+        }
+
+        // A voter that has stored nothing in this term may have yet to report its shortage.
+        let is_fit =
+            |voter: &NodeId| self.has_space(*voter) && self.match_index(*voter) > Index::ZERO;
+        let fit = self.conf.voters.iter().copied().filter(is_fit);
+        if let Some(to) = fit.max_by_key(|&voter| self.match_index(voter)) {
+            self.start_transfer(to, TransferReason::Space);
+        }
     }
 
     /// Aborts a transfer caused by a disk stall if the disk has recovered.

@@ -83,7 +83,7 @@ impl Leader<'_> {
     /// Stops counting on a follower that seems to be down, until it keeps up again.
     pub(crate) fn handle_down(&mut self, node: NodeId) {
         if let Some(progress) = self.follower_mut(node) {
-            progress.pace.assume_down();
+            progress.assume_down();
         }
     }
 
@@ -246,6 +246,14 @@ impl Leader<'_> {
         let is_usable = is_active && choice.accepted.is_some();
         let granted_half = if is_usable { choice.half.as_deref() } else { None };
         WitnessSupport { is_active, granted_half, confirmed_round: *confirmed_round }
+    }
+
+    /// Returns true unless there is no witness, or it has ignored a request for a grant. It then
+    /// counts again once it has accepted the release.
+    pub(super) fn may_get_grant(&self) -> bool {
+        let GrantState { choice, excluded, .. } = &self.state.grants;
+        let is_granting = choice.half.is_some() && self.witness_support().is_active;
+        self.witness.is_some() && (excluded.is_empty() || is_granting)
     }
 
     /// Returns true if `node` is this node or keeps up with it. The time limit is shorter than an

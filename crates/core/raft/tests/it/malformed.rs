@@ -94,8 +94,11 @@ fn body() -> impl Strategy<Value = Body> {
     prop_oneof![
         4 => append(),
         3 => append_response(),
-        1 => (index(), context()).prop_map(|(commit, context)| Body::Heartbeat { commit, context }),
-        2 => context().prop_map(|context| Body::HeartbeatResponse { context }),
+        1 => (index(), context(), 0..5u64).prop_map(|(commit, context, voter)| {
+            Body::Heartbeat { commit, context, short_voter: NodeId(voter) }
+        }),
+        2 => (context(), any::<bool>())
+            .prop_map(|(context, lacks_space)| Body::HeartbeatResponse { context, lacks_space }),
         1 => (index(), term(), any::<bool>()).prop_map(|(last_index, last_term, transfer)| {
             Body::Vote { last_index, last_term, transfer }
         }),
@@ -189,7 +192,8 @@ fn append_one(prev: EntryId, entry: EntryId) -> Body {
 #[test]
 fn heartbeat_commit_beyond_log_is_fatal() {
     let mut member = Member::new(config(1), conf(&[1, 2, 3], &[]));
-    let heartbeat = Body::Heartbeat { commit: Index(7), context: Bytes::new() };
+    let heartbeat =
+        Body::Heartbeat { commit: Index(7), context: Bytes::new(), short_voter: NodeId::NONE };
     let error = member.raft.step(message(1, heartbeat)).unwrap_err();
     assert_eq!(error, StepError::LogLost { commit: Index(7), last_index: Index(0) });
     assert!(error.is_fatal());
@@ -214,7 +218,13 @@ fn responses_from_non_members_are_ignored() {
         .raft
         .step(from_non_member(Body::VoteResponse { reject: true, is_blank: false }))
         .unwrap();
-    member.raft.step(from_non_member(Body::HeartbeatResponse { context: Bytes::new() })).unwrap();
+    member
+        .raft
+        .step(from_non_member(Body::HeartbeatResponse {
+            context: Bytes::new(),
+            lacks_space: false,
+        }))
+        .unwrap();
     assert_eq!(member.raft.term(), Term(0), "their term is ignored too");
 }
 
@@ -224,10 +234,14 @@ fn heartbeat_contexts_are_returned_byte_for_byte() {
     for context in ["", "x", "12345678", "a longer one than ours"] {
         let mut member = Member::new(config(1), conf(&[1, 2, 3], &[]));
         let context = Bytes::from_static(context.as_bytes());
-        let heartbeat = Body::Heartbeat { commit: Index(0), context: context.clone() };
+        let heartbeat = Body::Heartbeat {
+            commit: Index(0),
+            context: context.clone(),
+            short_voter: NodeId::NONE,
+        };
         member.raft.step(message(1, heartbeat)).unwrap();
         let ready = member.raft.ready().unwrap();
-        assert_eq!(ready.messages[0].body, Body::HeartbeatResponse { context });
+        assert_eq!(ready.messages[0].body, Body::HeartbeatResponse { context, lacks_space: false });
     }
 }
 
@@ -265,7 +279,8 @@ fn settle(raft: &mut Raft) {
 fn vote_counts_only_when_its_write_is_durable() {
     let mut member = Member::new(config(1), conf(&[1], &[]));
     let raft = &mut member.raft;
-    let heartbeat = Body::Heartbeat { commit: Index(0), context: Bytes::new() };
+    let heartbeat =
+        Body::Heartbeat { commit: Index(0), context: Bytes::new(), short_voter: NodeId::NONE };
     raft.step(message(4, heartbeat)).unwrap();
     let older = raft.ready().unwrap();
     raft.campaign();

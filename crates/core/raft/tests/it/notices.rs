@@ -62,10 +62,26 @@ fn startup_and_campaign_notices_are_in_order() {
 #[test]
 fn heartbeats_in_current_term_emit_no_notices() {
     let mut raft = raft();
-    step(&mut raft, 1, Body::Heartbeat { commit: Index::ZERO, context: Default::default() });
+    step(
+        &mut raft,
+        1,
+        Body::Heartbeat {
+            commit: Index::ZERO,
+            context: Default::default(),
+            short_voter: NodeId::NONE,
+        },
+    );
     raft.take_notices();
     for _ in 0..3 {
-        step(&mut raft, 1, Body::Heartbeat { commit: Index::ZERO, context: Default::default() });
+        step(
+            &mut raft,
+            1,
+            Body::Heartbeat {
+                commit: Index::ZERO,
+                context: Default::default(),
+                short_voter: NodeId::NONE,
+            },
+        );
     }
     assert_eq!(raft.take_notices(), []);
 }
@@ -73,7 +89,15 @@ fn heartbeats_in_current_term_emit_no_notices() {
 #[test]
 fn notices_are_bounded_under_stale_message_flood() {
     let mut raft = raft();
-    step(&mut raft, 5, Body::Heartbeat { commit: Index::ZERO, context: Default::default() });
+    step(
+        &mut raft,
+        5,
+        Body::Heartbeat {
+            commit: Index::ZERO,
+            context: Default::default(),
+            short_voter: NodeId::NONE,
+        },
+    );
     for _ in 0..10 * NOTICES_MAX {
         step(&mut raft, 3, Body::VoteResponse { reject: true, is_blank: false });
     }

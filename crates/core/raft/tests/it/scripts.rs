@@ -149,6 +149,7 @@ impl ScriptCluster {
             "tick" => (0..arguments.first().map_or(1, |_| number(0))).for_each(|_| raft.tick()),
             "campaign" => raft.campaign(),
             "down" => raft.report_down(NodeId(number(0))),
+            "disk" => raft.set_lacks_space(arguments[0] == "full"),
             "replica" => raft.set_replica(true),
             "fenced" => {
                 let payloads = (0..arguments.len()).map(bytes).collect();
@@ -417,10 +418,15 @@ fn describe(message: &Message) -> String {
             let (hint_index, hint_term) = (rejection.hint_index, rejection.hint_term);
             format!("mismatch at {index}, try {hint_index}@{hint_term}")
         }
-        Body::Heartbeat { commit, context } => {
-            format!("heartbeat commit={commit} {}", text(context))
+        Body::Heartbeat { commit, context, short_voter } => {
+            let space =
+                if short_voter.is_none() { String::new() } else { format!("short={short_voter} ") };
+            format!("heartbeat commit={commit} {space}{}", text(context))
         }
-        Body::HeartbeatResponse { context } => format!("heartbeat response {}", text(context)),
+        Body::HeartbeatResponse { context, lacks_space } => {
+            let space = if *lacks_space { "lacks-space " } else { "" };
+            format!("heartbeat response {space}{}", text(context))
+        }
         Body::Vote { last_index, last_term, transfer } => {
             let why = if *transfer { " by order" } else { "" };
             format!("vote? last={last_index}@{last_term}{why}")

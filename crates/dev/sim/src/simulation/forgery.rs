@@ -93,13 +93,19 @@ impl Simulation {
                 let entries = vec![entry];
                 ("append", Body::Append { prev_index, prev_term, entries, commit: next })
             }
-            1 => ("heartbeat", Body::Heartbeat { commit: next, context: Bytes::new() }),
+            1 => (
+                "heartbeat",
+                Body::Heartbeat { commit: next, context: Bytes::new(), short_voter: NodeId::NONE },
+            ),
             2 => {
                 let (last_index, last_term) = (next, term);
                 ("vote", Body::Vote { last_index, last_term, transfer: true })
             }
             3 => ("timeout now", Body::TimeoutNow),
-            _ => ("heartbeat", Body::Heartbeat { commit, context: Bytes::new() }),
+            _ => (
+                "heartbeat",
+                Body::Heartbeat { commit, context: Bytes::new(), short_voter: NodeId::NONE },
+            ),
         };
         let message = Message { to, from: NON_MEMBER, term, body };
         self.note(TraceEvent::NonMemberMessage { member: victim, kind });
