@@ -35,15 +35,20 @@ impl Client {
     pub async fn authenticate_for_status(&self) -> Result<(), Error> {
         let limit = Some(self.options.dial_timeout).filter(|limit| !limit.is_zero());
         let method = Method::new(AUTHENTICATE, RetryPolicy::IfUnavailable).requiring_leader();
-        match self.log_in(method, deadline_after(limit)).await {
-            // A member detects leader loss only after an election timeout, so treat a timeout like
-            // `NoLeader`.
-            Err(Error::Server(EtcdError::NoLeader) | Error::Deadline { unreachable: None }) => {
-                self.token.is_deferred.store(true, Ordering::Relaxed);
-                Ok(())
-            }
-            other => other,
+        let Err(error) = self.log_in(method, deadline_after(limit)).await else { return Ok(()) };
+
+        // A member detects leader loss only after an election timeout, so treat a timeout like
+        // `NoLeader`.
+        let lacks_leader = matches!(
+            error,
+            Error::Server(EtcdError::NoLeader) | Error::Deadline { unreachable: None }
+        );
+        if !lacks_leader && !error.is_withdrawal() {
+            return Err(error);
         }
+
+        self.token.is_deferred.store(true, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Returns whether status requests send the password, because

@@ -89,6 +89,7 @@ impl RetryPolicy {
             // The client's own deadline has passed.
             Error::Deadline { .. } => return false,
             Error::Server(EtcdError::NotSupportedForLearner) if endpoints > 1 => return true,
+            _ if error.is_withdrawal() => return endpoints > 1,
             // A server without a leader times out before the client does, and has not proposed the
             // request.
             Error::Server(EtcdError::ContextDeadlineExceeded) if left >= WRITE_RETRY_MARGIN => {

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use quoin_api::error::Error as EtcdError;
+use quoin_api::rpc::WITHDRAWN_MESSAGE;
 use ref_cast::RefCast;
 use tonic::{Code, Status};
 
@@ -78,6 +79,11 @@ impl Error {
     /// Returns whether the cluster was unreachable, had no leader or did not respond in time.
     pub(crate) fn is_outage(&self) -> bool {
         matches!(self.code(), Some(Code::Unavailable | Code::DeadlineExceeded))
+    }
+
+    /// Returns whether a member has rejected the request unread, because it is out of service.
+    pub(crate) fn is_withdrawal(&self) -> bool {
+        matches!(self, Self::Status { code: Code::Unavailable, message } if message == WITHDRAWN_MESSAGE)
     }
 
     /// Formats the error as grpc-go does (`rpc error: code = ... desc = ...`), for logs.

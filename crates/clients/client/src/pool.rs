@@ -316,6 +316,7 @@ async fn lacks_leader(connection: EndpointConnection) -> bool {
     let origin = connection.origin.clone();
 
     let checked = Grpc::with_origin(connection, origin).unary(request, path, BytesCodec).await;
-    let error = checked.err().map(Error::from);
-    matches!(error, Some(Error::Server(EtcdError::NoLeader | EtcdError::NotSupportedForLearner)))
+    let Err(error) = checked.map_err(Error::from) else { return false };
+    error.is_withdrawal()
+        || matches!(error, Error::Server(EtcdError::NoLeader | EtcdError::NotSupportedForLearner))
 }

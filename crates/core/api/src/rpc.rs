@@ -8,6 +8,10 @@
 use crate::etcdserverpb::request_op::Request;
 use crate::raftpb;
 
+/// The message of the `Unavailable` status with which a withdrawn member rejects an RPC. It is the
+/// only text after which clientv3 repeats a write at another endpoint.
+pub const WITHDRAWN_MESSAGE: &str = "there is no connection available";
+
 /// The directions in which an RPC carries more than one message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Streaming {

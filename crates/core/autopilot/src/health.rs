@@ -81,7 +81,7 @@ impl Health {
             let found = response_of(seat.id);
             let stores = assessment.impairment(seat.id).is_none_or(Impairment::stores_entries);
             let condition = match found {
-                // Its promotion would stop all writes. A voter that lacks space still votes.
+                // It would be an impaired voter. The assessment covers the disks of the voters.
                 Some((_, it)) if it.lacks_space && seat.role == SeatRole::Learner => {
                     Condition::Unhealthy
                 }

@@ -23,13 +23,11 @@ use quoin_wal::WalOptions;
 use crate::files::{directory_bytes, kept_versions};
 use crate::{DataDir, kept_directories};
 
-mod alarm;
 mod metered;
 mod probe;
 mod rules;
 mod volume;
 
-pub use alarm::{AlarmFacts, AlarmStep, awaits_marker};
 use metered::MeteredFs;
 pub use rules::{Demand, LogBacklog, Pressure, RebuildBytes, Space, Writer};
 use volume::Volume;

@@ -6,9 +6,7 @@ use std::path::PathBuf;
 use quoin_vfs::FileSystem;
 
 use crate::DataDir;
-use crate::files::{
-    checked, read_text, remove_file, sync_parent, touch, with_checksum, write_text,
-};
+use crate::files::{checked, read_text, remove_file, touch, with_checksum, write_text};
 
 /// A marker file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,7 +31,7 @@ pub enum Marker {
     Newcomer,
     /// The cluster removed the member, and its files are being set aside.
     Removed,
-    /// The member raised NOSPACE for its disk, and disarms it when space returns.
+    /// An earlier release raised NOSPACE for its disk. The member disarms that alarm.
     NoSpace,
     /// The operator has allowed this blank node to found a cluster under `--found-once`.
     Founding,
@@ -110,12 +108,6 @@ impl Marker {
     /// # Errors
     /// Fails on an I/O error.
     pub fn set(self, fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
-        // Renaming a preallocated file needs no free inode, which a full disk may lack.
-        if let Some(spare) = self.spare_path(dir)
-            && fs.exists(&spare)?
-        {
-            fs.rename(&spare, &self.path(dir))?;
-        }
         touch(fs, &self.path(dir))
     }
 
@@ -142,34 +134,10 @@ impl Marker {
     /// # Errors
     /// Fails on an I/O error.
     pub fn clear(self, fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
-        // Keep the file under its spare name, so that the marker can be set on a full disk.
-        if let Some(spare) = self.spare_path(dir)
-            && self.is_set(fs, dir)?
-        {
-            fs.rename(&self.path(dir), &spare)?;
-            return sync_parent(fs, &spare);
+        // Earlier releases kept this file under another name while the marker was not set.
+        if self == Self::NoSpace {
+            remove_file(fs, &self.path(dir).with_extension("spare"))?;
         }
         remove_file(fs, &self.path(dir))
-    }
-
-    /// Allocates the file of a marker that is set on a full disk, which may have no free inode.
-    ///
-    /// # Errors
-    /// Fails on an I/O error.
-    pub fn preallocate(self, fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
-        if let Some(spare) = self.spare_path(dir)
-            && !self.is_set(fs, dir)?
-            && !fs.exists(&spare)?
-        {
-            touch(fs, &spare)?;
-        }
-        Ok(())
-    }
-
-    /// Returns the path that a preallocated marker has while it is not set.
-    ///
-    /// Only `NoSpace` has one, because it must be set when no new file may fit.
-    fn spare_path(self, dir: &DataDir) -> Option<PathBuf> {
-        if self == Self::NoSpace { Some(self.path(dir).with_extension("spare")) } else { None }
     }
 }

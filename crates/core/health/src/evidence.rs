@@ -10,7 +10,7 @@ use crate::Impairment;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HealthEvidence {
-    /// Whether a write to its log is overdue.
+    /// Whether a write to its log is overdue, or it takes no entries for lack of disk space.
     pub is_disk_stalled: bool,
     /// Whether it has discarded its log, or is about to.
     pub is_rebuilding: bool,

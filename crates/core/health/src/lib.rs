@@ -36,7 +36,7 @@ pub struct VoterReport {
 pub enum Impairment {
     /// It does not respond.
     Down,
-    /// A write to its log is overdue.
+    /// A write to its log is overdue, or it takes no entries for lack of disk space.
     DiskStalled,
     /// It does not vote until it has been rebuilt.
     Rebuilding,

@@ -63,6 +63,7 @@ impl<C: ClientWaiters> Node<C> {
                     turn.completions.push(Completion::Read(waiter, Ok(())))
                 }
                 ReadIndexWaiter::Lease(call, waiter) => self.serve_lease(call, waiter),
+                ReadIndexWaiter::CatchUp => self.shortage.read_ended(true),
                 ReadIndexWaiter::Lessor(term) => {
                     self.lessor_confirmed(term);
                     // The next turn proposes the revocations of the expired leases.
@@ -111,7 +112,10 @@ impl<C: ClientWaiters> Node<C> {
         if self.store.membership().version() < previous_version {
             self.checkpoints.applied_downgrade(entry.index);
         }
-        turn.events.extend(self.store.take_compaction().map(NodeEvent::Compacted));
+        if let Some(compaction) = self.store.take_compaction() {
+            self.shortage.compacted(entry.index);
+            turn.events.push(NodeEvent::Compacted(compaction));
+        }
         turn.events.extend(self.store.take_state_point().map(NodeEvent::StateHashed));
 
         // Pass rejected changes to Raft too: it tracks pending changes and must see each one

@@ -13,6 +13,8 @@ use crate::{ClientWaiters, Completion, NodeEvent, RequestFailure, SnapshotToSend
 impl<C: ClientWaiters> Node<C> {
     /// Passes pending proposals and reads to Raft.
     pub(crate) fn submit_pending(&mut self) {
+        self.update_service();
+
         let leader = self.raft.leader();
         let can_propose = self.leadership.accepts_proposals(leader, self.options.id);
         if self.writes.has_proposals() {

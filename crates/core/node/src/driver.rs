@@ -12,6 +12,7 @@
 //! - After a fatal error, the member sends and publishes nothing more.
 
 use bytes::Bytes;
+use quoin_datadir::budget::Pressure;
 use quoin_raft::{Entry, Index, Message, NodeId, Notice, SnapshotMeta, StepError, WitnessResponse};
 use quoin_store::{Store, V2Changes, View, WrittenCheckpoint};
 
@@ -80,8 +81,13 @@ pub enum NodeInput<C: ClientWaiters> {
     /// A file is corrupt. A new checkpoint replaces the index files with the index in memory.
     /// Startup then skips the WAL segments before the one with the checkpoint's last entry.
     RepairCheckpoint,
-    /// Whether the disk budget is short of space. Checkpoints then free even small amounts.
-    ShortOfSpace(bool),
+    /// The disk budget has taken a new sample.
+    Space {
+        /// How scarce space is.
+        pressure: Pressure,
+        /// The bytes that fit before a shortage.
+        headroom: u64,
+    },
     /// Transfer leadership to this member.
     TransferLeader(NodeId),
     /// Advance the election timer by this many ticks, so that the first election starts sooner.
@@ -232,7 +238,7 @@ fn dispatch<C: ClientWaiters>(node: &mut Node<C>, input: NodeInput<C>) -> Result
         NodeInput::LogSealed(index) => node.checkpoints.log_sealed(index),
         NodeInput::HoldLog(holds) => node.hold_log(holds),
         NodeInput::RepairCheckpoint => node.repair_checkpoint(),
-        NodeInput::ShortOfSpace(is_short) => node.checkpoints.set_short_of_space(is_short),
+        NodeInput::Space { pressure, headroom } => node.set_space(pressure, headroom),
         NodeInput::TransferLeader(to) => node.transfer_leader(to),
         NodeInput::AdvanceElectionTimer(ticks) => node.advance_election_timer(ticks),
         NodeInput::Campaign => node.campaign(),

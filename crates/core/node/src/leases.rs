@@ -50,6 +50,8 @@ pub(crate) enum ReadIndexWaiter<C: ClientWaiters> {
     Lease(LeaseCall, C::Lease),
     /// The lessor of this term, which has expired leases to revoke.
     Lessor(Term),
+    /// The member itself, which serves again once it has caught up.
+    CatchUp,
 }
 
 /// A renewal that waits for a log entry about its lease to be applied.

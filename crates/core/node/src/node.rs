@@ -33,6 +33,7 @@ use crate::reads::PendingReads;
 use crate::received_snapshots::ReceivedSnapshots;
 use crate::retention::Retention;
 use crate::senders::ConfirmedSenders;
+use crate::shortage::Shortage;
 use crate::writes::{ExpiredWrite, PendingWrites, Urgency};
 use crate::{
     ClientWaiters, Completion, LogWork, NodeEvent, NodeOptions, NodeStatus, RequestFailure,
@@ -84,6 +85,7 @@ pub struct Node<C: ClientWaiters> {
 
     /// Whether the member lost its log and is still recovering it from the leader.
     is_refilling: bool,
+    pub(crate) shortage: Shortage,
 
     // Snapshots, checkpoints and background work in the store.
     pub(crate) received_snapshots: ReceivedSnapshots,
@@ -117,6 +119,7 @@ impl<C: ClientWaiters> Node<C> {
             settled_at: None,
             persisted: 0,
             is_refilling: raft.is_refilling(),
+            shortage: Shortage::default(),
             raft,
             older_entries: None,
             writes: PendingWrites::new(),
@@ -141,6 +144,13 @@ impl<C: ClientWaiters> Node<C> {
     /// Proposes the encoded request `data` with request ID `id`. A later turn returns the result
     /// for `waiter`.
     pub fn propose(&mut self, id: u64, data: Bytes, urgency: Urgency, waiter: C::Write) {
+        // Clients are rejected earlier. An urgent write is the member's own, such as for an alarm,
+        // and is useful even if the member never learns its outcome.
+        if self.shortage.is_withdrawn() && urgency == Urgency::Normal {
+            self.completions.push(Completion::Write(waiter, Err(RequestFailure::Withdrawn)));
+            return;
+        }
+
         let apply_lag = self.raft.commit().0.saturating_sub(self.applied().0);
         // If apply falls behind commit, accepting more proposals would grow latency without bound.
         let apply_lag_max = match urgency {
@@ -166,6 +176,10 @@ impl<C: ClientWaiters> Node<C> {
 
     /// Queues a linearizable read. A later turn completes `waiter` once the read can be served.
     pub fn read(&mut self, waiter: C::Read) {
+        if self.shortage.is_withdrawn() {
+            self.completions.push(Completion::Read(waiter, Err(RequestFailure::Withdrawn)));
+            return;
+        }
         self.push_read(ReadIndexWaiter::Client(waiter));
     }
 
@@ -189,6 +203,7 @@ impl<C: ClientWaiters> Node<C> {
                 self.completions.push(Completion::Lease(waiter, Err(failure)))
             }
             ReadIndexWaiter::Lessor(term) => self.lessor_unconfirmed(term),
+            ReadIndexWaiter::CatchUp => self.shortage.read_ended(false),
         }
     }
 
@@ -227,6 +242,10 @@ impl<C: ClientWaiters> Node<C> {
             return Ok(());
         }
 
+        // The leader sends the entries again, as after a loss.
+        if !self.shortage.admit(&message.body) {
+            return Ok(());
+        }
         self.raft.step(message)
     }
 
@@ -261,6 +280,7 @@ impl<C: ClientWaiters> Node<C> {
     pub fn tick(&mut self) {
         self.now += 1;
         self.raft.tick();
+        self.offer_compaction();
         self.retention.tick(&self.raft, self.applied(), self.now);
 
         self.housekeeping.tick();
@@ -268,7 +288,8 @@ impl<C: ClientWaiters> Node<C> {
         self.housekeeping.slice(&mut self.store, backlog_factor);
         self.checkpoints.tick(self.now, &self.store, self.housekeeping.is_pending());
 
-        while let Some(expired) = self.writes.take_expired(self.now) {
+        let expires_until = if self.abandons_writes() { u64::MAX } else { self.now };
+        while let Some(expired) = self.writes.take_expired(expires_until) {
             let failure = self.timeout_reason(&expired);
             // A proposed write can still be applied, and its audit record needs that outcome.
             if expired.was_proposed
@@ -304,6 +325,7 @@ impl<C: ClientWaiters> Node<C> {
             || self.raft.last_entry().index > self.applied()
             || self.writes.waiting() > 0
             || self.reads.len() > 0
+            || self.shortage.is_withdrawn()
             || self.store.has_leases()
             || self.housekeeping.is_pending()
             || self.checkpoints.has_timers()
@@ -331,6 +353,7 @@ impl<C: ClientWaiters> Node<C> {
 
         self.persisted = ready;
         self.raft.persisted(ready);
+        self.shortage.persisted(ready);
         self.received_snapshots.persisted(ready);
     }
 
@@ -435,6 +458,8 @@ impl<C: ClientWaiters> Node<C> {
             last_entry: self.raft.last_entry(),
             is_leader: self.raft.role() == Role::Leader,
             is_refilling: self.raft.is_refilling(),
+            is_withdrawn: self.shortage.is_withdrawn(),
+            short_voter: self.raft.short_voter(),
             is_sole_and_current: self.is_sole_and_current(),
         }
     }
@@ -545,6 +570,7 @@ impl<C: ClientWaiters> Node<C> {
         } else {
             self.submit_pending();
             let committed = self.consensus_turn(&mut turn);
+            self.shortage.write_started(turn.log.ready);
             self.apply_turn(committed, &mut turn);
         }
 

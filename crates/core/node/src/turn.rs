@@ -127,6 +127,12 @@ pub struct NodeStatus {
     pub is_leader: bool,
     /// True if this node lost its log and does not vote until the leader has refilled it.
     pub is_refilling: bool,
+    /// True if this node rejects requests, because it is short of disk space or has yet to catch up
+    /// after a shortage.
+    pub is_withdrawn: bool,
+    /// A voter that is short of disk space, if those with space are no quorum. No write may then
+    /// add data.
+    pub short_voter: NodeId,
     /// True if the latest published view is linearizable without a read index, until the next
     /// status is published. This holds for the only member of a cluster: no client can observe a
     /// write before this member publishes it.
@@ -209,6 +215,8 @@ pub enum RequestFailure {
     LearnerNotReady,
     /// Too many requests are pending.
     Overloaded,
+    /// The node is withdrawn from service. Nothing was proposed.
+    Withdrawn,
     /// The node is shutting down.
     Stopped,
 }

@@ -292,12 +292,14 @@ marks! {
     WitnessDeleted,
     /// A record of the witness was replaced by an older version.
     WitnessRolledBack,
-    /// A member raised NOSPACE because its disk was nearly full.
-    DiskAlarmRaised,
-    /// A member raised NOSPACE because its checkpoints kept failing.
-    LogAlarmRaised,
-    /// A member disarmed that alarm.
-    DiskAlarmDisarmed,
+    /// A member withdrew from service, because its disk was nearly full.
+    WithdrawnForSpace,
+    /// A member withdrew from service, because its checkpoints kept failing.
+    WithdrawnForCheckpoints,
+    /// The voters with space were no quorum.
+    QuorumShort,
+    /// The cluster kept writing while the disks of a minority were full.
+    WroteWithoutMinority,
     /// The WAL had used up its reserve.
     LogWaitedForSpace,
     /// A checkpoint failed for lack of space.

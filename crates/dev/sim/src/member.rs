@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use quoin_datadir::budget::{AlarmStep, Budget};
+use quoin_datadir::budget::{Budget, Pressure};
 use quoin_node::{ClientWaiters, LogWork, Node, RequestIds};
 use quoin_raft::{Entry, Index, NodeId, Term};
 use quoin_store::{TransferReceiver, View};
@@ -73,14 +73,18 @@ pub(crate) struct Neighbor {
     pub(crate) is_greedy: bool,
 }
 
-/// The state of the task that owns a member's NOSPACE alarm.
+/// What a member knows of its disk space, and the timers of the checks on that.
 #[derive(Debug, Default)]
-pub(crate) struct AlarmTask {
-    /// The verdict that the node last received.
-    pub(crate) is_short: bool,
-    pub(crate) is_marked: bool,
-    /// The request that the task waits for, and the step that it proposes. A read has no step.
-    pub(crate) request: Option<(u64, Option<AlarmStep>)>,
+pub(crate) struct SpaceWatch {
+    /// The pressure and the headroom that the node last received.
+    pub(crate) pressure: Pressure,
+    pub(crate) headroom: u64,
+    /// Ticks for which it has rejected writes although a quorum has space.
+    pub(crate) wrong_ticks: u64,
+    /// Ticks for which it has been short of space while a quorum is not.
+    pub(crate) spared_ticks: u64,
+    /// The end of its log at the last tick.
+    pub(crate) last_index: Index,
 }
 
 /// A running member: the state that the server's threads would own.
@@ -89,7 +93,7 @@ pub(crate) struct SimProcess {
     pub(crate) node: Node<Requests>,
     pub(crate) wal: Wal,
     pub(crate) budget: Arc<Budget>,
-    pub(crate) alarm: AlarmTask,
+    pub(crate) space: SpaceWatch,
     pub(crate) ids: RequestIds,
     /// The view published to readers.
     pub(crate) view: View,

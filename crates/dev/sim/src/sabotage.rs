@@ -160,6 +160,10 @@ sabotages! {
     FailingCheckpointsIgnored,
     /// Only the number of entries triggers a checkpoint, not their size.
     LogBytesUncounted,
+    /// One full disk makes the followers reject writes.
+    OneDiskStopsWrites,
+    /// The leader keeps sending entries to a follower whose disk is full.
+    ShortageUnreported,
 }
 
 impl Sabotage {
@@ -223,7 +227,10 @@ impl Sabotage {
             | Self::WitnessRecordRecreated
             | Self::WitnessGrantRolledBack => disturb_witness(plan, SECOND),
             Self::CollectionUnbudgeted => store_many_segments(plan),
-            Self::RebuildWithoutSpace | Self::ImportLeftoversKept => limit_disks(plan),
+            Self::RebuildWithoutSpace
+            | Self::ImportLeftoversKept
+            | Self::OneDiskStopsWrites
+            | Self::ShortageUnreported => limit_disks(plan),
             Self::FailingCheckpointsIgnored => break_checkpoints(plan),
             Self::LogBytesUncounted => grow_log_quickly(plan),
             Self::ZombieHeard => faults.unknown_sender = Some(SECOND),

@@ -13,7 +13,7 @@
 //! - `forgery`: messages that no quoin member would send.
 //! - `hung_disk`: checks that a leader with a hung disk steps down.
 //! - `space`: finite disks, their neighbors, and the checks on their use.
-//! - `disk_alarm`: a member's NOSPACE alarm.
+//! - `shortage`: members that are short of disk space, and the check that writes continue.
 //! - `membership`: membership changes.
 //! - `witness`: the witness and its faults.
 //! - `snapshot_loop`: checks that a follower is not sent one snapshot after another.
@@ -29,7 +29,6 @@
 
 mod clients;
 mod consensus;
-mod disk_alarm;
 mod drill;
 mod edits;
 mod effects;
@@ -44,6 +43,7 @@ mod misdirected;
 mod planted;
 mod probe;
 mod request;
+mod shortage;
 mod snapshot_loop;
 pub(crate) mod snapshots;
 mod space;
@@ -110,7 +110,7 @@ pub(crate) enum TraceEvent {
     DiskFreed { member: usize },
     LogWaits { member: usize },
     CheckpointsBroken { member: usize },
-    Alarm { member: usize, step: &'static str },
+    Pressure { member: usize, level: u8 },
     CrashOnNextWrite { member: usize },
     FilesEdited { member: usize, edit: &'static str },
     Cut { links: usize, hash: u64 },
@@ -158,7 +158,7 @@ impl TraceEvent {
             | Self::DiskFilled { .. }
             | Self::DiskFreed { .. }
             | Self::CheckpointsBroken { .. }
-            | Self::Alarm { .. }
+            | Self::Pressure { .. }
             | Self::CrashOnNextWrite { .. }
             | Self::FilesEdited { .. }
             | Self::Cut { .. }

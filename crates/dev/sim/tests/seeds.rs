@@ -50,16 +50,10 @@ fn crashes_at_rare_moments_cause_no_violation() {
     assert_clean(RunKind::Witness, None, &[5540, 5605]);
 }
 
-/// A sole member needs no ticks while a v2 key is due, or while its alarm can be disarmed.
+/// A sole member needs no ticks while a v2 key is due, or while its disk space returns.
 #[test]
 fn idle_member_runs_its_periodic_tasks() {
     assert_clean(RunKind::FiniteDisk, None, &[421, 577]);
-}
-
-/// A member crashes while it sets the marker of a NOSPACE alarm.
-#[test]
-fn crash_before_the_marker_raises_no_alarm() {
-    assert_clean(RunKind::FiniteDisk, None, &[1552]);
 }
 
 /// One of four voters has never had an entry, another loses its log, and a change is pending.

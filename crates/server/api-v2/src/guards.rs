@@ -99,7 +99,7 @@ impl V2Service {
     }
 
     fn is_raised(&self, alarm: AlarmType) -> bool {
-        !self.member.peek().alarms(alarm).is_empty()
+        self.member.alarms().iter().any(|raised| raised.alarm() == alarm)
     }
 
     /// Returns whether v3 authentication applies to v2 keys, member lists and statistics. Warns

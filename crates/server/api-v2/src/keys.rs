@@ -13,6 +13,7 @@ use http::request::Parts;
 use http::{Method, Response, StatusCode};
 use quoin_api::etcdserverpb::Request;
 use quoin_gocompat::{Base, parse_bool, parse_uint};
+use quoin_runtime::WITHDRAWAL_REASON;
 use quoin_store::{V2Action, V2Event, V2WatchOptions};
 use tonic::body::Body;
 
@@ -76,6 +77,11 @@ where
     B::Error: std::fmt::Display,
 {
     let form = v2.form(parts, body).await?;
+    // Even a local read would be stale without a bound. Clients retry this error elsewhere.
+    if v2.member.is_withdrawn() {
+        return Err(KeyError::request(KeyErrorCode::RaftInternal, WITHDRAWAL_REASON));
+    }
+
     let key = path.get(URL_PREFIX.len()..).unwrap_or_default();
     let KeyRequest { request, no_value_on_success } = parse(&parts.method, key, &form, now_ns())?;
     let recursive = request.recursive;

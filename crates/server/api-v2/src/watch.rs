@@ -22,6 +22,7 @@ use std::task::{Context, Poll, Waker};
 use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame};
 use quoin_api::error::Error;
+use quoin_runtime::NodeHandle;
 use quoin_store::{
     V2Changes, V2Delivery, V2Event, V2Notice, V2Store, V2Watch, V2WatchHub, V2WatchOptions,
     V2WatcherId,
@@ -233,6 +234,15 @@ impl V2Watchers {
         }
         let registered = id.map(|id| (Arc::clone(self), id));
         Ok(V2WatchBody { start_index, queue, anonymous_on: None, registered })
+    }
+
+    /// Closes all watchers whenever `member` withdraws from service, so that their clients move
+    /// on. Never returns.
+    pub async fn close_on_withdrawal(self: Arc<Self>, member: Arc<NodeHandle>) {
+        loop {
+            member.next_withdrawal().await;
+            locked(&self.registry).close_all();
+        }
     }
 
     /// Closes all watchers and rejects new ones.

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use quoin_datadir::budget::Pressure;
 use quoin_health::HealthEvidence;
 use quoin_peer::Transport;
 use quoin_runtime::NodeHandle;
@@ -40,8 +41,9 @@ impl EvidenceSources {
             Some(witness) if !self.member.is_leader() => witness.excluded.clone(),
             Some(_) | None => lag.excluded.iter().map(|id| id.0).collect(),
         };
+        let is_full = self.member.is_withdrawn() && self.member.space.pressure() != Pressure::Ample;
         HealthEvidence {
-            is_disk_stalled: self.member.disk.waited() > stall_time,
+            is_disk_stalled: is_full || self.member.disk.waited() > stall_time,
             is_rebuilding: !self.member.is_intact(),
             writes_witness: witness.is_some_and(|it| it.state == WitnessState::Ready),
             unreachable: voters.filter(|id| !self.can_elect_with(*id)).collect(),

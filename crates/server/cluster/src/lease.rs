@@ -150,6 +150,7 @@ pub(crate) async fn handle_forwarded(
         RequestFailure::ProposalDropped
         | RequestFailure::LearnerNotReady
         | RequestFailure::Overloaded
+        | RequestFailure::Withdrawn
         | RequestFailure::Stopped => LeaseRejection::Failed(error_of(failure).to_string()),
     })
 }

@@ -211,7 +211,7 @@ impl MemberStates {
 /// A reason why a learner that has caught up could stop all writes as a voter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PromotionObstacle {
-    /// It would raise NOSPACE, or keep it raised.
+    /// It is short of disk space, or nearly so.
     LacksSpace,
     /// It would not acknowledge the next entry.
     Impaired(Impairment),

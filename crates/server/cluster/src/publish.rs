@@ -49,7 +49,7 @@ pub async fn attributes(
 
     wait_until_added(member).await;
     loop {
-        let form = form(peer_versions).await;
+        let form = if member.is_withdrawn() { None } else { form(peer_versions).await };
         if let Some(form) = form {
             match propose_attributes(member, form, name, client_urls).await {
                 Ok(_) => break,

@@ -416,7 +416,7 @@ fn health_body(reason: String, witness: Option<WitnessStatus>) -> String {
 ///
 /// `excluded` names the alarms to ignore. With `serializable`, a local read is enough.
 async fn unhealthy(member: &NodeHandle, excluded: &[String], serializable: bool) -> String {
-    for alarm in member.view().alarms(AlarmType::None) {
+    for alarm in member.alarms() {
         let (name, reason) = match alarm.alarm() {
             AlarmType::Nospace => ("NOSPACE", "ALARM NOSPACE"),
             AlarmType::Corrupt => ("CORRUPT", "ALARM CORRUPT"),
@@ -434,7 +434,7 @@ async fn unhealthy(member: &NodeHandle, excluded: &[String], serializable: bool)
     if member.leader() == 0 {
         return "RAFT NO LEADER".to_owned();
     }
-    let read = member.linearize().await;
+    let read = checks::linearizable_read(member).await;
     read.err().map(|error| format!("RANGE ERROR:{error}")).unwrap_or_default()
 }
 

@@ -118,7 +118,7 @@ where
     };
 
     let preflight = Preflight::new(rpc, request.headers()).check(&services.member);
-    let preflight = preflight.map_err(|error| (StatusCode::OK, Status::from(error)));
+    let preflight = preflight.map_err(|status| (StatusCode::OK, status));
     let options = match preflight.and_then(|()| check(&request)) {
         Ok(options) => options,
         Err((code, status)) => {

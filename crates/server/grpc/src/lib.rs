@@ -192,7 +192,9 @@ of_entry!(
 impl Services {
     /// Proposes a request and returns its response once this member has applied the entry.
     async fn propose<T: FromEntryReply>(&self, request: InternalRaftRequest) -> Reply<T> {
-        let reply = self.member.propose(request).await?.result?.build()?;
+        let applied = self.member.propose(request).await;
+        let applied = applied.map_err(|error| preflight::proposal_status(&self.member, error))?;
+        let reply = applied.result?.build()?;
         let mut response = T::of(reply)?;
         self.member.fill(response.header());
         Ok(response)

@@ -17,7 +17,7 @@ use quoin_api::rpc::Privilege;
 use quoin_cluster::{downgrade, storage_version};
 use quoin_config::version;
 use quoin_raft::NodeId;
-use quoin_runtime::{Input, store_bytes};
+use quoin_runtime::{Input, WITHDRAWAL_REASON, store_bytes};
 use quoin_store::View;
 use tonic::Status;
 
@@ -40,11 +40,18 @@ pub(super) async fn alarm(
         return Err(Status::invalid_argument("etcdserver: unknown alarm action"));
     }
 
+    let lists_no_space = is_get && matches!(request.alarm(), AlarmType::None | AlarmType::Nospace);
+
     // Even a GET goes through the log, as in etcd, because a lagging member may not know of an
     // alarm yet.
     let alarm = Some(request);
     let request = InternalRaftRequest { alarm, ..Default::default() };
-    services.propose(services.with_auth_header(&caller, request)?).await
+    let request = services.with_auth_header(&caller, request)?;
+    let mut response: AlarmResponse = services.propose(request).await?;
+    if lists_no_space {
+        services.member.add_disk_alarm(&mut response.alarms);
+    }
+    Ok(response)
 }
 
 pub(super) async fn status(
@@ -61,7 +68,10 @@ pub(super) async fn status(
     if leader == 0 {
         errors.push(Error::NoLeader.message().to_owned());
     }
-    errors.extend(view.alarms(AlarmType::None).iter().map(alarm_text));
+    if member.is_withdrawn() {
+        errors.push(WITHDRAWAL_REASON.to_owned());
+    }
+    errors.extend(member.alarms().iter().map(alarm_text));
 
     let bytes = i64::try_from(store_bytes(&view)).unwrap_or(i64::MAX);
     Ok(StatusResponse {

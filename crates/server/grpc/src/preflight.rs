@@ -1,5 +1,5 @@
-//! The checks that every RPC passes before its request is read: the learner rule, the client's API
-//! version, and the leader that the client may require.
+//! The checks that every RPC passes before its request is read: a withdrawal from service, the
+//! learner rule, the client's API version, and the leader that the client may require.
 //!
 //! The KV pipeline additionally rejects linearizable ranges on a learner.
 
@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use http::HeaderMap;
 use quoin_api::error::Error;
-use quoin_api::rpc::Rpc;
+use quoin_api::rpc::{Rpc, WITHDRAWN_MESSAGE};
 use quoin_runtime::NodeHandle;
+use tonic::Status;
 
 use super::compression::Encoding;
 
@@ -30,6 +31,7 @@ pub(super) const LEADERLESS_MAX: u32 = 3;
 #[derive(Clone, Copy, Debug)]
 pub struct Preflight {
     is_served_by_learners: bool,
+    is_status: bool,
     /// Whether the `client-api-version` header is absent or well formed.
     pub has_valid_version: bool,
     requires_leader: bool,
@@ -42,6 +44,7 @@ impl Preflight {
         let version = headers.get("client-api-version");
         Self {
             is_served_by_learners: rpc.is_some_and(Rpc::is_served_by_learners),
+            is_status: rpc.is_some_and(Rpc::is_served_early),
             has_valid_version: version.is_none_or(|it| str::from_utf8(it.as_bytes()).is_ok()),
             requires_leader: requires_leader(headers),
         }
@@ -50,7 +53,14 @@ impl Preflight {
     /// Rejects the request if the member must not serve it in its current state.
     ///
     /// A restricted member is a learner that is not a read replica.
-    pub fn check(self, member: &NodeHandle) -> Result<(), Error> {
+    pub fn check(self, member: &NodeHandle) -> Result<(), Status> {
+        if member.is_withdrawn() && !self.is_status {
+            return Err(withdrawn());
+        }
+        Ok(self.check_as_etcd(member)?)
+    }
+
+    fn check_as_etcd(self, member: &NodeHandle) -> Result<(), Error> {
         if member.is_restricted() && !self.is_served_by_learners {
             return Err(Error::NotSupportedForLearner);
         }
@@ -62,6 +72,17 @@ impl Preflight {
         }
         Ok(())
     }
+}
+
+/// Returns the status with which a withdrawn member sends a client to another one.
+pub fn withdrawn() -> Status {
+    Status::unavailable(WITHDRAWN_MESSAGE)
+}
+
+/// Returns the status for a proposal's `error`. The node fails a proposal with `NoLeader` only if
+/// the member has withdrawn since the request passed its checks.
+pub(crate) fn proposal_status(member: &NodeHandle, error: Error) -> Status {
+    if error == Error::NoLeader && member.is_withdrawn() { withdrawn() } else { error.into() }
 }
 
 /// Returns true if the client wants the RPC to fail while the member has no leader.

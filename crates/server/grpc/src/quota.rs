@@ -5,8 +5,8 @@
 //! writes on every member. The quota counts the size of the retained records, so space freed by a
 //! compaction is available immediately.
 //!
-//! The same check rejects a write while the alarm is active or the disk budget is short of space,
-//! because even a write that apply rejects takes space in the WAL.
+//! The same check rejects a write while the alarm is active or the voters that have disk space are
+//! no quorum, because even a write that apply rejects takes space in the WAL.
 //!
 //! In-flight writes are charged too, so that a burst cannot exceed the quota. They never trigger
 //! the alarm, because they may end up storing nothing. A write that is blocked only by in-flight
@@ -17,10 +17,8 @@ use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use quoin_api::error::Error;
-use quoin_api::etcdserverpb::alarm_request::AlarmAction;
 use quoin_api::etcdserverpb::request_op::Request as Operation;
 use quoin_api::etcdserverpb::{AlarmType, PutRequest, RequestOp, TxnRequest};
-use quoin_datadir::budget::Pressure;
 use quoin_log as log;
 use quoin_runtime::{NodeHandle, next_period};
 use quoin_store::View;
@@ -93,7 +91,7 @@ pub(crate) struct StoreSize {
     lease_bytes: usize,
     /// Whether a compaction is still freeing records.
     is_shrinking: bool,
-    /// The disk budget's headroom, or `None` if it is short of space or NOSPACE is active.
+    /// The disk budget's headroom, or `None` if the quorum is short of space or NOSPACE is active.
     disk_bytes: Option<u64>,
 }
 
@@ -102,14 +100,11 @@ impl StoreSize {
     /// writes must be rejected.
     pub(crate) fn of(member: &NodeHandle) -> Self {
         let view = member.peek();
-        let is_short = member.space.pressure() == Pressure::Short;
-        let disk_bytes = if view.has_no_space_alarm() {
+        let disk_bytes = if view.has_no_space_alarm() || member.is_quorum_short() {
             None
         } else if member.is_learner() {
             // Rejecting would save no space: a read replica also stores writes sent to others.
             Some(u64::MAX)
-        } else if is_short {
-            None
         } else {
             Some(member.space.headroom())
         };
@@ -132,7 +127,7 @@ pub(crate) enum QuotaShortage {
     Compacting,
     /// The store is too large. Only this case raises the NOSPACE alarm.
     Full,
-    /// The alarm is active, or the disk budget is about to raise it.
+    /// The alarm is active, or the quorum is short of disk space.
     Alarm,
 }
 
@@ -209,7 +204,7 @@ impl Quota {
     /// the other writes that are admitted but not yet applied.
     ///
     /// Only `Full` makes the caller raise NOSPACE. `Alarm` means that it is already active, or that
-    /// the disk is short of space.
+    /// the quorum is short of disk space.
     fn check(&self, cost: i64, in_flight: i64, size: StoreSize) -> Result<(), QuotaShortage> {
         let limit = self.limit.unwrap_or(i64::MAX);
         let stored = self.without_free_leases(size.bytes, size.lease_bytes);
@@ -319,8 +314,8 @@ pub async fn monitor(member: Arc<NodeHandle>, quota: Arc<Quota>, auto_disarm: bo
     loop {
         let size = quota.counted_bytes(&member.view());
         quota.check_thresholds(size);
-        // A full disk raises NOSPACE too, so the disk must also have ample space.
-        if auto_disarm && quota.can_disarm(size) && member.space.pressure() == Pressure::Ample {
+        // A withdrawn member would never see its alarm disarmed.
+        if auto_disarm && quota.can_disarm(size) && !member.is_withdrawn() {
             disarm(&member).await;
         }
         next_period(POLL_INTERVAL).await;
@@ -335,7 +330,7 @@ async fn disarm(member: &NodeHandle) {
         if member_id != member.id && member.view().membership().member(member_id).is_some() {
             continue;
         }
-        match member.set_no_space(member_id, AlarmAction::Deactivate).await {
+        match member.disarm_no_space(member_id).await {
             Ok(()) => log::info!("disarmed the NOSPACE alarm; the database is below its quota",
                 "alarm-member-id" => format!("{member_id:x}")),
             Err(error) => log::warn!("failed to clear an alarm", "error" => error.to_string()),

@@ -80,6 +80,7 @@ pub(crate) fn is_unknown(completion: &Result<Applied, RequestFailure>) -> bool {
         | RequestFailure::LeaderChanged
         | RequestFailure::Stopped => true,
         RequestFailure::NeverProposed
+        | RequestFailure::Withdrawn
         | RequestFailure::NotLeader
         | RequestFailure::ProposalDropped
         | RequestFailure::LearnerNotReady

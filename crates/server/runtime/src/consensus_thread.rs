@@ -17,7 +17,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use quoin_api::history::HistoryClaim;
 use quoin_critical_task::{AbortOnPanic, spawn_thread};
 use quoin_datadir::Marker;
-use quoin_datadir::budget::{Pressure, Writer};
+use quoin_datadir::budget::Writer;
 use quoin_log as log;
 use quoin_node::driver::{self, PublishedView};
 use quoin_node::{
@@ -162,7 +162,6 @@ pub fn start(
         deps,
         jobs,
         is_stopping,
-        is_short_of_space: false,
         receiver,
         batch: RequestBatch::default(),
         admission: AdmissionController::new(Instant::now()),
@@ -225,7 +224,6 @@ struct ConsensusThread {
     jobs: DiskJobs,
     /// Cancels the log thread's wait for disk space.
     is_stopping: Arc<AtomicBool>,
-    is_short_of_space: bool,
     receiver: InputReceiver,
     /// The requests that were drained from the queue and have not reached the node.
     batch: RequestBatch,
@@ -474,16 +472,10 @@ impl ConsensusThread {
         self.last_leader_tick = Some(now);
     }
 
-    /// Notifies the node and the task that owns the NOSPACE alarm when disk space becomes short or
-    /// returns.
+    /// Passes the disk budget's last sample to the node.
     fn check_space(&mut self) {
         let space = &self.deps.member.space;
-        let is_short = space.pressure() == Pressure::Short;
-        if self.is_short_of_space != is_short {
-            self.is_short_of_space = is_short;
-            self.deps.member.space_changed.notify_one();
-            self.react(Input::ShortOfSpace(is_short));
-        }
+        self.react(Input::Space { pressure: space.pressure(), headroom: space.headroom() });
     }
 
     /// Fetches the number of the last Raft `Ready` that the log thread has persisted, for the next

@@ -67,7 +67,7 @@ pub use disk_watch::DiskWatch;
 pub use halt::{Halted, before_restart, restart_member};
 pub use hashes::{CompactionHashes, store_bytes};
 pub use inputs::{Input, InputReceiver, InputSender, PeerQueuePermit, QueuedInput, input_channel};
-pub use member::{NodeHandle, QueueStats, RequestLimits};
+pub use member::{NodeHandle, QueueStats, RequestLimits, WITHDRAWAL_REASON};
 pub use peer_messages::ReceiveError;
 pub use peer_network::PeerNetwork;
 pub use polling::{Changes, Poller, next_period};

@@ -17,7 +17,7 @@ use quoin_api::error::Error;
 use quoin_api::etcdserverpb::alarm_request::AlarmAction;
 use quoin_api::etcdserverpb::request_op::Request as Operation;
 use quoin_api::etcdserverpb::{
-    AlarmRequest, AlarmType, InternalRaftRequest, Request as V2Request, ResponseHeader,
+    AlarmMember, AlarmRequest, AlarmType, InternalRaftRequest, Request as V2Request, ResponseHeader,
 };
 use quoin_api::replica::is_replica_id;
 use quoin_datadir::budget::SpaceGauge;
@@ -27,7 +27,7 @@ use quoin_node::{
 };
 use quoin_raft::{FollowerLag, NodeId};
 use quoin_store::{Applied, MemberChange, RequestUser, View};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::oneshot;
 
 use crate::admission::WriteDemand;
 use crate::audit::{self, SharedRecord};
@@ -37,6 +37,7 @@ use crate::disk_watch::DiskWatch;
 use crate::hashes::CompactionHashes;
 use crate::inputs::{InputSender, PeerQueuePermit, QueuedInput};
 use crate::lending::{Errand, Lender};
+use crate::member_log_lines::{log_service, log_shortage};
 use crate::polling::Changes;
 use crate::presence::PresenceObserver;
 use crate::proposal::{EncodedProposal, ProposalCallback, ProposalOutcome, Proposer};
@@ -48,6 +49,10 @@ use crate::view_notifier::ViewNotifiers;
 /// Maximum total size of queued peer messages; a single message may be larger. Messages over the
 /// limit are dropped, as if the network had lost them.
 const PEERS_BYTES_MAX: usize = 256 << 20;
+
+/// The reason that probes and status reports give while [`NodeHandle::is_withdrawn`].
+pub const WITHDRAWAL_REASON: &str =
+    "etcdserver: this member is short of disk space, or is catching up after that";
 
 /// The configured limits that requests are validated against.
 #[derive(Clone, Debug)]
@@ -83,8 +88,8 @@ pub struct NodeHandle {
     pub corruption: CorruptionState,
     /// The disk budget's verdict on the free space.
     pub space: Arc<SpaceGauge>,
-    /// Notified when the member becomes short of space, and when space returns.
-    pub space_changed: Notify,
+    /// Counts the times that the member has withdrawn from service or returned to it.
+    pub service_changes: Changes,
     /// Set by a `Defragment` request, until the writer of `member/snap/db` has seen it.
     pub wants_defragment: AtomicBool,
     /// The schedule of deferrable background jobs.
@@ -140,6 +145,8 @@ struct LeadershipStatus {
     is_leader: AtomicBool,
     is_learner: AtomicBool,
     is_refilling: AtomicBool,
+    is_withdrawn: AtomicBool,
+    short_voter: AtomicU64,
     /// Unlike the other fields, it is ordered after the view of its turn.
     is_sole_and_current: AtomicBool,
 }
@@ -202,7 +209,7 @@ impl NodeHandle {
             space: Arc::default(),
             disk: Arc::default(),
             follower_lag: ArcSwap::default(),
-            space_changed: Notify::new(),
+            service_changes: Changes::default(),
             wants_defragment: AtomicBool::new(false),
             background: Arc::new(BackgroundSchedule::new()),
             view_notifiers: ViewNotifiers::default(),
@@ -263,6 +270,15 @@ impl NodeHandle {
 
         if leadership.is_refilling.load(Ordering::Relaxed) != status.is_refilling {
             leadership.is_refilling.store(status.is_refilling, Ordering::Relaxed);
+        }
+        if self.is_withdrawn() != status.is_withdrawn {
+            leadership.is_withdrawn.store(status.is_withdrawn, Ordering::Relaxed);
+            self.service_changes.record();
+            log_service(status.is_withdrawn);
+        }
+        if self.short_voter() != status.short_voter.0 {
+            let before = leadership.short_voter.swap(status.short_voter.0, Ordering::Relaxed);
+            log_shortage(NodeId(before), status.short_voter);
         }
         if self.is_sole_and_current() != status.is_sole_and_current {
             leadership.is_sole_and_current.store(status.is_sole_and_current, Ordering::SeqCst);
@@ -338,6 +354,49 @@ impl NodeHandle {
             && !self.corruption.is_leaving()
     }
 
+    /// Returns true if this member rejects requests, because it is short of disk space or has yet
+    /// to catch up after a shortage.
+    pub fn is_withdrawn(&self) -> bool {
+        self.progress.leadership.is_withdrawn.load(Ordering::Relaxed)
+    }
+
+    /// Waits for the next withdrawal from service. A member that is withdrawn now does not count.
+    pub async fn next_withdrawal(&self) {
+        let mut seen = self.service_changes.count();
+        loop {
+            self.service_changes.after(seen).await;
+            seen = self.service_changes.count();
+            if self.is_withdrawn() {
+                return;
+            }
+        }
+    }
+
+    /// Returns true if the voters that have disk space are no quorum, so that no write may add data.
+    pub fn is_quorum_short(&self) -> bool {
+        self.short_voter() != 0
+    }
+
+    fn short_voter(&self) -> u64 {
+        self.progress.leadership.short_voter.load(Ordering::Relaxed)
+    }
+
+    /// Returns the stored alarms, and NOSPACE while the quorum is short of disk space.
+    pub fn alarms(&self) -> Vec<AlarmMember> {
+        let mut alarms = self.peek().alarms(AlarmType::None);
+        self.add_disk_alarm(&mut alarms);
+        alarms
+    }
+
+    /// Adds NOSPACE to `alarms` while the quorum is short of disk space. That alarm is not stored,
+    /// so it ends by itself and cannot be disarmed.
+    pub fn add_disk_alarm(&self, alarms: &mut Vec<AlarmMember>) {
+        let alarm = AlarmMember { member_id: self.short_voter(), alarm: AlarmType::Nospace.into() };
+        if alarm.member_id != 0 && !alarms.contains(&alarm) {
+            alarms.push(alarm);
+        }
+    }
+
     /// Returns the commit index and the applied index.
     pub fn indexes(&self) -> (u64, u64) {
         let commit = self.progress.position.commit.load(Ordering::Relaxed);
@@ -371,9 +430,9 @@ impl NodeHandle {
         self.wait_for(EncodedProposal::new(self.ids.next(), request)).await
     }
 
-    /// Activates or deactivates the NOSPACE alarm of `member_id`.
-    pub async fn set_no_space(&self, member_id: u64, action: AlarmAction) -> Result<(), Error> {
-        let action = action.into();
+    /// Disarms the stored NOSPACE alarm of `member_id`.
+    pub async fn disarm_no_space(&self, member_id: u64) -> Result<(), Error> {
+        let action = AlarmAction::Deactivate.into();
         let alarm = AlarmType::Nospace.into();
         let alarm = Some(AlarmRequest { action, member_id, alarm });
         let applied = self.propose(InternalRaftRequest { alarm, ..Default::default() }).await?;

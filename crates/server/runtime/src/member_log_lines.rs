@@ -139,6 +139,26 @@ fn capabilities(version: &str) -> LogRecord {
     )
 }
 
+/// Logs that the member has withdrawn from service, or has returned to it.
+pub(crate) fn log_service(is_withdrawn: bool) {
+    if is_withdrawn {
+        quoin_log::error!("this member is short of disk space; it rejects client requests");
+    } else {
+        quoin_log::info!("this member has caught up; it serves client requests again");
+    }
+}
+
+/// Logs the start or the end of a shortage of disk space in the quorum. The IDs name a voter that
+/// is short, if there is such a shortage.
+pub(crate) fn log_shortage(before: quoin_raft::NodeId, short_voter: quoin_raft::NodeId) {
+    if short_voter.is_none() {
+        quoin_log::info!("a quorum has disk space again; accepting all writes");
+    } else if before.is_none() {
+        quoin_log::error!("no quorum has disk space; rejecting writes that add data",
+            "alarm" => "NOSPACE", "alarm-member-id" => format!("{:x}", short_voter.0));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

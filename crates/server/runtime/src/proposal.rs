@@ -218,6 +218,7 @@ fn is_lost(failure: RequestFailure) -> bool {
         | RequestFailure::ProposalDropped
         | RequestFailure::LearnerNotReady
         | RequestFailure::Overloaded
+        | RequestFailure::Withdrawn
         | RequestFailure::Stopped => false,
     }
 }

@@ -373,6 +373,8 @@ pub fn error_of(failure: RequestFailure) -> Error {
         RequestFailure::ProposalDropped => Error::ProposalDropped,
         RequestFailure::LearnerNotReady => Error::LearnerNotReady,
         RequestFailure::Overloaded => Error::TooManyRequests,
+        // Of etcd's errors, this one says that the request had no effect, and may succeed elsewhere.
+        RequestFailure::Withdrawn => Error::NoLeader,
         RequestFailure::Stopped => Error::Stopped,
     }
 }

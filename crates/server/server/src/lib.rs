@@ -16,7 +16,7 @@ pub mod boot;
 mod check;
 mod compactor;
 pub mod configure;
-mod disk_alarm;
+mod disk_space;
 mod memory;
 mod network;
 mod notify;

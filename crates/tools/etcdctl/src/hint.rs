@@ -3,6 +3,7 @@
 //! Errors are matched by text, because commands wrap server errors in their own messages.
 
 use quoin_api::error::Error;
+use quoin_api::rpc::WITHDRAWN_MESSAGE;
 use quoin_cli::exit::Exit;
 
 use crate::target;
@@ -83,6 +84,10 @@ pub(crate) fn add(exit: Exit, may_write: bool) -> Exit {
 
 /// Returns the hint for the error message `text`, if there is one.
 fn for_message(text: &str) -> Option<&'static str> {
+    if text.contains(WITHDRAWN_MESSAGE) {
+        return Some("this member is short of disk space; add the others to --endpoints");
+    }
+
     let occurs = |error: &Error| text.contains(error.message());
     HINTS.iter().find(|(errors, _)| errors.iter().any(occurs)).map(|(_, hint)| *hint)
 }

@@ -1,5 +1,5 @@
 //! Checks of a member's disk budget: free space, failing checkpoints, and the NOSPACE alarm that
-//! either of them raises.
+//! either of them causes on a quorum.
 //!
 //! etcd reports none of this. A quoin without a disk budget reports only its free space, and exits
 //! on a full disk.
@@ -59,7 +59,7 @@ pub(super) fn free_space(observed: &Observed) -> Vec<Finding> {
 }
 
 /// Describes the first directory of `member` that lacks free space. The reserve that a member holds
-/// does not count as free, because the member raises NOSPACE before it uses that.
+/// does not count as free, because the member is short of space before it uses that.
 fn directory_shortage(member: &ObservedMember, status: &ObservedStatus) -> Option<String> {
     member.metrics.labeled("quoin_disk_available_bytes").find_map(|(labels, available)| {
         let dir = label(labels, "dir")?;
@@ -109,7 +109,7 @@ pub(super) fn alarm(member: &ObservedMember) -> Option<Finding> {
     let what = format!("the cluster rejects writes because {title} {reason}");
     let why = vec![format!("{title} has an active NOSPACE alarm")];
     let finding = Finding::new(FindingKind::NoSpace, what, why)
-        .fix("", format!("{remedy}; {title} then disarms the alarm automatically"));
+        .fix("", format!("{remedy}; the alarm then ends by itself"));
     Some(finding.caused_by(cause))
 }
 

@@ -171,7 +171,6 @@ impl Simulation {
         } else {
             self.probe_failed(member, number);
         }
-        self.continue_alarm_task(member, number, has_succeeded);
     }
 
     /// Checks a member's response to a request and passes it to the client.
@@ -364,6 +363,7 @@ impl Simulation {
             RequestFailure::ProposalDropped => "proposal dropped",
             RequestFailure::LearnerNotReady => "learner not ready",
             RequestFailure::Overloaded => "overloaded",
+            RequestFailure::Withdrawn => "withdrawn",
             RequestFailure::Stopped => "stopped",
         };
         self.note(TraceEvent::Responded { member, request: number, what });
@@ -376,7 +376,9 @@ impl Simulation {
             }
             (
                 ClientRequest::Write(_) | ClientRequest::V2(_),
-                RequestFailure::NeverProposed | RequestFailure::Overloaded,
+                RequestFailure::NeverProposed
+                | RequestFailure::Overloaded
+                | RequestFailure::Withdrawn,
             ) => {
                 self.coverage.hit(Mark::NeverProposed);
                 self.linearizability.record_rejection(number);

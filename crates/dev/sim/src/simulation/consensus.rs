@@ -119,7 +119,7 @@ impl Simulation {
         self.forget_caught_up(member);
         self.watches.tick(Incarnation { member, number: self.members[member].incarnation });
         self.delete_kept_files(member);
-        self.measure_space(member);
+        self.measure_space(member)?;
         self.process(member).ticks += 1;
         Ok(())
     }

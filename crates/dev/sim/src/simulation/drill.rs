@@ -1,8 +1,9 @@
 //! The last phase of a run with finite disks: the cluster must free space on disks that stay full.
 //!
-//! Neighbors take every free byte, and one member restarts with a corrupt file. An operator then
-//! deletes most keys and compacts. Every member must apply that and give the dead bytes back,
-//! using only its reserve. Afterwards the neighbors leave, and the cluster must recover again.
+//! After a step in which only a minority is full (see `shortage`), neighbors take every free byte,
+//! and one member restarts with a corrupt file. An operator then deletes most keys and compacts.
+//! Every member must apply that and give the dead bytes back, using only its reserve. Afterwards
+//! the neighbors leave, and the cluster must recover again.
 
 use quoin_api::etcdserverpb::CompactionRequest;
 use quoin_vfs::CrashMode;
@@ -30,9 +31,13 @@ impl Simulation {
         if !self.plan.has_finite_disk() || self.drill.step == DrillStep::Done {
             return Ok(false);
         }
-        self.check_interrupted_import()?;
-        self.drill =
-            Drill { step: DrillStep::Fill, started_at: self.now, acts_at: self.now + SETTLE };
+
+        let mut step = DrillStep::Fill;
+        if self.drill.step == DrillStep::NotStarted {
+            self.check_interrupted_import()?;
+            step = DrillStep::FillMinority;
+        }
+        self.drill = Drill { step, started_at: self.now, acts_at: self.now + SETTLE };
         Ok(true)
     }
 
@@ -42,8 +47,17 @@ impl Simulation {
         let view = self.process(leader).view.clone();
 
         let command = match self.drill.step {
-            DrillStep::NotStarted | DrillStep::Done => unreachable!("the drill is running"),
-            DrillStep::Fill if self.now < self.drill.acts_at => return Ok(()),
+            DrillStep::NotStarted | DrillStep::MinorityCatchesUp | DrillStep::Done => {
+                unreachable!("the drill is running")
+            }
+            DrillStep::FillMinority | DrillStep::Fill if self.now < self.drill.acts_at => {
+                return Ok(());
+            }
+            DrillStep::FillMinority => {
+                self.fill_minority(leader);
+                return Ok(());
+            }
+            DrillStep::WriteWithoutMinority { until } => return self.write_without_minority(until),
             DrillStep::Fill => return self.fill_all_disks(leader),
             DrillStep::Delete => match Workload::delete_most(&view) {
                 Some(deletes) => deletes,

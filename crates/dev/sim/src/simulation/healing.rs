@@ -86,18 +86,20 @@ impl Simulation {
         self.plan.has_witness() && processes.any(|process| is_stuck(process))
     }
 
-    fn probe_member(&mut self, member: usize) {
+    /// Continues the probe of `member`. Returns true once its write and its read have succeeded.
+    pub(super) fn probe_member(&mut self, member: usize) -> bool {
         let now = self.now;
-        let Some(probe) = self.probe_of(member) else { return };
+        let Some(probe) = self.probe_of(member) else { return false };
         let waits = probe.waits_for.is_some_and(|(_, since)| now - since < PROBE_TIMEOUT);
         if waits || probe.succeeded == STEPS {
-            return;
+            return !waits;
         }
         let ask = if probe.succeeded == 0 { self.workload.plain_put() } else { read_everything() };
         let request = self.send_request(member, ask, None);
         if let Some(probe) = self.probe_of(member) {
             probe.waits_for = Some((request, now));
         }
+        false
     }
 
     fn probe_of(&mut self, member: usize) -> Option<&mut RecoveryProbe> {

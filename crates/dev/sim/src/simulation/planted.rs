@@ -38,6 +38,7 @@ impl Simulation {
         let Some(sabotage) = self.plan.sabotage else { return message };
         let committed = self.agreement.last();
         let serves = to.is_multiple_of(2);
+        let full = self.members.iter().find(|it| it.neighbor.is_some()).map(|it| it.id);
         let Some(process) = &mut self.members[to].process else { return message };
         let raft = process.node.raft();
         let last = raft.last_entry();
@@ -76,6 +77,12 @@ impl Simulation {
             }
             (Sabotage::StrippedRanges, Body::Append { entries, .. }) if !serves => {
                 entries.iter_mut().for_each(strip_ranges);
+            }
+            (Sabotage::OneDiskStopsWrites, Body::Heartbeat { short_voter, .. }) => {
+                *short_voter = full.unwrap_or(*short_voter);
+            }
+            (Sabotage::ShortageUnreported, Body::HeartbeatResponse { lacks_space, .. }) => {
+                *lacks_space = false;
             }
             (Sabotage::FenceIgnored, Body::Propose { .. }) => *term = Term::ZERO,
             (_, _) => {}

@@ -38,6 +38,13 @@ pub(super) struct Drill {
 pub(super) enum DrillStep {
     #[default]
     NotStarted,
+    FillMinority,
+    /// The disks of a minority are full until this time.
+    WriteWithoutMinority {
+        until: Time,
+    },
+    /// The drill pauses until the cluster is healthy again.
+    MinorityCatchesUp,
     Fill,
     Delete,
     /// Compact up to this revision.
@@ -47,7 +54,7 @@ pub(super) enum DrillStep {
 
 impl Drill {
     pub(super) fn is_running(&self) -> bool {
-        !matches!(self.step, DrillStep::NotStarted | DrillStep::Done)
+        !matches!(self.step, DrillStep::NotStarted | DrillStep::MinorityCatchesUp | DrillStep::Done)
     }
 
     pub(super) fn go_to(&mut self, step: DrillStep) {

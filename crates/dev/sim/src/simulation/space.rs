@@ -3,7 +3,6 @@
 //! A neighbor has no files. It lowers the capacity of the member's file system instead.
 
 use quoin_api::etcdserverpb::request_op::Request as Operation;
-use quoin_datadir::budget::Pressure;
 use quoin_vfs::{FileSystem as _, OpenMode};
 use quoin_wal::LogSpace;
 
@@ -95,7 +94,7 @@ impl Simulation {
         // The probes of the healing phase test the disk, not the quota.
         let is_over_quota =
             request.client.is_some() && process.view.size() as u64 >= space.quota_bytes;
-        let is_short = process.budget.gauge().pressure() == Pressure::Short;
+        let is_short = !process.node.status().short_voter.is_none();
         is_over_quota || is_short || process.view.has_no_space_alarm()
     }
 
@@ -118,6 +117,7 @@ impl Simulation {
             let process = self.process(member);
             process.budget.sample();
             process.wal.set_space(process.budget.log_space().for_log());
+            self.report_space(member);
         }
     }
 

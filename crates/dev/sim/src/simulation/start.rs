@@ -17,7 +17,7 @@ use super::{ProcessEvent, SimEvent, Simulation, TICK, TraceEvent, data_dir};
 use crate::check::shadow::ShadowLog;
 use crate::check::{CheckResult, unexpected};
 use crate::coverage::Mark;
-use crate::member::{AlarmTask, PlantedBugState, Requests, SimMachine, SimProcess};
+use crate::member::{PlantedBugState, Requests, SimMachine, SimProcess, SpaceWatch};
 use crate::plan::{LocalSettings, SharedSettings, SpacePlan};
 use crate::queue::{MS, SECOND};
 use crate::sabotage::Sabotage;
@@ -82,7 +82,7 @@ impl Simulation {
             unrecorded: self.unrecorded_checkpoint(member, &view),
             node: recovered.node,
             wal: recovered.wal,
-            alarm: AlarmTask::load(&recovered.budget, self.plan.has_finite_disk()),
+            space: SpaceWatch::default(),
             budget: recovered.budget,
             ids: RequestIds::new(self.members[member].id, self.clock_ms(member)),
             view,

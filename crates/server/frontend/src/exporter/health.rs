@@ -4,7 +4,7 @@ use quoin_cluster::HealthMonitor;
 use quoin_metrics::MetricsPage;
 
 pub(super) fn write(page: &mut MetricsPage, health: &HealthMonitor, is_leader: bool) {
-    let help = "Whether a write to this member's log has taken more than 1.5 election timeouts.";
+    let help = "Whether this member cannot write its log, because its disk is too slow or full.";
     page.gauge("quoin_disk_stalled", f64::from(health.evidence().is_disk_stalled), help);
 
     // Only the leader has the evidence.

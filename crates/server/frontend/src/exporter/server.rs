@@ -174,8 +174,7 @@ impl Exporter {
     }
 
     fn write_alarms(&self, page: &mut MetricsPage, sample: &ScrapeSample) {
-        // `None` selects the alarms of all types.
-        let raised = sample.view.alarms(AlarmType::None);
+        let raised = self.member.alarms();
         // An alarm can also name a removed member, or the whole cluster by the ID 0.
         let mut member_ids: BTreeSet<u64> = raised.iter().map(|alarm| alarm.member_id).collect();
         member_ids.extend(sample.view.membership().members().map(|member| member.id));

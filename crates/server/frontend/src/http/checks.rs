@@ -12,7 +12,7 @@ use http::{Method, Response, StatusCode, Uri};
 use http_body_util::Full;
 use quoin_api::etcdserverpb::{AlarmType, RangeRequest};
 use quoin_log as log;
-use quoin_runtime::NodeHandle;
+use quoin_runtime::{NodeHandle, WITHDRAWAL_REASON};
 
 use super::responses::{failure, method_not_allowed, text};
 use crate::exporter::Exporter;
@@ -82,7 +82,7 @@ impl ProbeCheck {
                 if is_corrupt { Err("alarm activated: CORRUPT".to_owned()) } else { Ok(()) }
             }
             Self::SerializableRead => serializable_read(member),
-            Self::LinearizableRead => member.linearize().await.map_err(|error| error.to_string()),
+            Self::LinearizableRead => linearizable_read(member).await,
             // A read replica is a learner too, but it serves clients, so it passes.
             Self::NonLearner if member.is_restricted() => {
                 Err("not supported for learner".to_owned())
@@ -93,6 +93,15 @@ impl ProbeCheck {
             }
         }
     }
+}
+
+/// Confirms that the member could serve a linearizable read.
+pub(super) async fn linearizable_read(member: &NodeHandle) -> Result<(), String> {
+    let read = member.linearize().await;
+    read.map_err(|error| {
+        let reason = if member.is_withdrawn() { WITHDRAWAL_REASON } else { error.message() };
+        reason.to_owned()
+    })
 }
 
 /// Performs a serializable read of at most one key.

@@ -113,8 +113,8 @@ impl Router {
 
     /// Returns true if a request must wait until the member is ready.
     ///
-    /// Status requests pass only while there is no leader, so that operators can diagnose a lost
-    /// quorum. With a leader, the member is about to be ready.
+    /// Status requests pass only while there is no leader or the member is withdrawn, so that
+    /// operators can diagnose that. Otherwise the member is about to be ready.
     fn must_wait<B>(&self, request: &Request<B>) -> bool {
         if self.is_ready() {
             return false;
@@ -126,7 +126,8 @@ impl Router {
         if self.config.enable_console && quoin_console::owns(path.as_bytes()) {
             return false;
         }
-        self.member.leader() != 0 || !gate::is_status(path)
+        let is_stuck = self.member.leader() == 0 || self.member.is_withdrawn();
+        !is_stuck || !gate::is_status(path)
     }
 
     /// Returns a router for one network thread, with its own watch shard.
@@ -149,6 +150,10 @@ impl Router {
         }
 
         if self.must_wait(&request) {
+            if self.member.is_withdrawn() {
+                let rejection = gateway::error_response(&preflight::withdrawn());
+                return Box::pin(async move { rejection });
+            }
             if self.member.leader() == 0 && gate::fails_without_leader(request.headers()) {
                 let rejection = gateway::error_response(&Error::NoLeader.into());
                 return Box::pin(async move { rejection });
@@ -189,6 +194,9 @@ impl Router {
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
     {
         if self.must_wait(&request) {
+            if self.member.is_withdrawn() {
+                return Box::pin(async { preflight::withdrawn().into_http() });
+            }
             if preflight::requires_leader(request.headers()) && self.member.leader() == 0 {
                 return Box::pin(async { Status::from(Error::NoLeader).into_http() });
             }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quoin_api::error::Error;
-use quoin_api::etcdserverpb::{AlarmType, AuthenticateRequest, AuthenticateResponse};
+use quoin_api::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 use quoin_api::quoinpb::{
     AssessResponse, HistoriesRequest, HistoriesResponse, MemberState, MemberStatesRequest,
     MemberStatesResponse,
@@ -56,8 +56,7 @@ pub(crate) async fn assess(
 
     let view = member.view();
     let header = Some(member.header(view.revision()));
-    response.states =
-        Some(MemberStatesResponse { header, members, alarms: view.alarms(AlarmType::None) });
+    response.states = Some(MemberStatesResponse { header, members, alarms: member.alarms() });
     Ok(response)
 }
 

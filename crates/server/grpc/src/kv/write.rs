@@ -12,6 +12,7 @@ use tonic::Status;
 use super::large_reads::{InlineOutcome, ResponseSource};
 use crate::Services;
 use crate::encoded::{KvResponse, KvResult};
+use crate::preflight::proposal_status;
 use crate::stats::RpcStats;
 
 /// A write that holds a quota reservation.
@@ -73,7 +74,10 @@ impl CompletedWrite {
         let Self { write, reply } = self;
         let pending = match reply {
             Ok(pending) => pending,
-            Err(error) => return InlineOutcome::Done(write.end(services, Err(error.into()))),
+            Err(error) => {
+                let status = proposal_status(&services.member, error);
+                return InlineOutcome::Done(write.end(services, Err(status)));
+            }
         };
 
         let mut bound = INLINE;

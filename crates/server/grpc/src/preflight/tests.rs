@@ -66,7 +66,7 @@ fn rejected(
     let (mut paths, mut errors) = (Vec::new(), Vec::new());
     for path in STREAMS.into_iter().chain(CALLS) {
         if let Err(error) =
-            Preflight::new(Rpc::from_path(path), &headers(needs_leader)).check(member)
+            Preflight::new(Rpc::from_path(path), &headers(needs_leader)).check_as_etcd(member)
         {
             paths.push(path);
             errors.push(error);

@@ -29,7 +29,7 @@ use tokio::sync::{Notify, watch};
 use tonic::{Code, Status};
 
 use super::replay::Replay;
-use crate::preflight::LEADERLESS_MAX;
+use crate::preflight::{LEADERLESS_MAX, withdrawn};
 
 /// A response is fragmented if it exceeds the maximum request size by more than this, as in etcd.
 const FRAGMENT_OVERHEAD_BYTES: usize = 512 << 10;
@@ -168,11 +168,13 @@ impl WatchShard {
     /// streams.
     pub async fn run(self: Arc<Self>, mut stopped: watch::Receiver<bool>) {
         let mut leaderless = pin!(self.end_streams_without_leader());
+        let mut withdrawals = pin!(self.end_streams_on_withdrawal());
         loop {
             tokio::select! {
                 () = self.notifier.notified() => self.dispatch().await,
                 () = self.catch_up_wanted.notified() => self.wake_next_catch_up().await,
                 never = &mut leaderless => match never {},
+                never = &mut withdrawals => match never {},
                 _ = stopped.changed() => break,
             }
         }
@@ -193,6 +195,15 @@ impl WatchShard {
             if leaderless == LEADERLESS_MAX {
                 self.lock().end(&Error::NoLeader.into(), |stream| stream.requires_leader);
             }
+        }
+    }
+
+    /// Terminates all streams whenever the member withdraws from service, so that their clients
+    /// resume them at a member that gets new events.
+    async fn end_streams_on_withdrawal(&self) -> Infallible {
+        loop {
+            self.member.next_withdrawal().await;
+            self.lock().end(&withdrawn(), |_| true);
         }
     }
 
@@ -234,11 +245,14 @@ impl WatchShard {
         }
     }
 
-    /// Opens a stream. Fails if the member is shutting down.
+    /// Opens a stream. Fails if the member is shutting down or withdrawn.
     pub(super) fn open(&self, requires_leader: bool) -> Result<StreamId, Status> {
         let opened = self.with_hub(|streams| {
             if streams.is_stopped {
                 return Err(Status::from(Error::Stopped));
+            }
+            if self.member.is_withdrawn() {
+                return Err(withdrawn());
             }
 
             // Activate the notifier before loading the view, so that no later view is missed.

@@ -1,8 +1,8 @@
 //! Decides when the client port opens and when the member is ready.
 //!
 //! A member is ready once it has published itself through Raft, which needs a quorum. If there is
-//! no leader, the port opens earlier, restricted by `serve::gate`, so that an operator can see why
-//! the member is not ready.
+//! no leader or no disk space, the port opens earlier, restricted by `serve::gate`, so that an
+//! operator can see why the member is not ready.
 
 use std::io;
 use std::time::Duration;
@@ -89,7 +89,8 @@ impl RunningMember {
         let published = publish::attributes(peer_versions, &config.name, &urls, timeout);
         let mut published = std::pin::pin!(published);
         while tokio::time::timeout(EARLY_OPEN, &mut published).await.is_err() {
-            if member.leader() == 0 && member.view().membership().member(member.id).is_some() {
+            let is_stuck = member.leader() == 0 || member.is_withdrawn();
+            if is_stuck && member.view().membership().member(member.id).is_some() {
                 port.open()?;
             }
         }

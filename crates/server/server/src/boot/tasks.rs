@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 
 use super::error::BootError;
 use super::running::RunningMember;
-use crate::{compactor, disk_alarm, memory};
+use crate::{compactor, disk_space, memory};
 use quoin_api_v2 as v2;
 use quoin_frontend::clock::request_timeout;
 
@@ -29,7 +29,14 @@ impl RunningMember {
             quoin_critical_task::spawn(Arc::clone(&self.watchers).run()),
             quoin_critical_task::spawn(v2::sync::run(Arc::clone(peer_versions))),
             quoin_critical_task::spawn(compactor::run(Arc::clone(&self.member), retention)),
-            quoin_critical_task::spawn(disk_alarm::run(
+            quoin_critical_task::spawn(
+                Arc::clone(&self.watchers).close_on_withdrawal(Arc::clone(&self.member)),
+            ),
+            quoin_critical_task::spawn(disk_space::poll(
+                Arc::clone(&self.member),
+                Arc::clone(&self.budget),
+            )),
+            quoin_critical_task::spawn(disk_space::retire_stored_alarm(
                 Arc::clone(&self.member),
                 Arc::clone(&self.budget),
             )),
