@@ -23,6 +23,7 @@ tests:
       - {series: 'quoin_client_connections_refused_total{job="etcd",instance="a"}', values: '3x60'}
       - {series: 'quoin_client_calls_refused_total{job="etcd",instance="a"}', values: '0x30 1+1x30'}
       - {series: 'quoin_unfinished_requests_refused_total{job="etcd",instance="a"}', values: '0x60'}
+      - {series: 'quoin_disk_pressure{job="etcd",instance="a"}', values: '1x30 2x30'}
       - {series: 'quoin_held_turns_total{job="etcd",instance="a"}', values: '5x30 6+1x30'}
       - {series: 'etcd_debugging_mvcc_slow_watcher_total{job="etcd",instance="a"}', values: '0x30 1x30'}
     promql_expr_test:
@@ -37,6 +38,7 @@ tests:
           - {labels: '{alertname="QuoinAlarmRaised"}', value: 1}
           - {labels: '{alertname="QuoinQuotaNearlyFull"}', value: 1}
           - {labels: '{alertname="QuoinDiskNearlyFull"}', value: 1}
+          - {labels: '{alertname="QuoinDiskFull"}', value: 1}
           - {labels: '{alertname="QuoinHistoryConflict"}', value: 1}
           - {labels: '{alertname="QuoinCheckpointsFailing"}', value: 1}
           - {labels: '{alertname="QuoinRequestQueueFilling"}', value: 1}

@@ -52,6 +52,13 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} can write only {{ $value | humanize }}B more before its disk is full.'
           description: 'Enlarge the disk, remove other files, or compact. See "A full disk" in docs/guides/disk.md.'
+      - alert: QuoinDiskFull
+        expr: quoin_disk_pressure == 2 or (quoin_disk_pressure == 1 and quoin_disk_stalled == 1)
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $labels.instance }} is short of disk space, and rejects requests.'
+          description: '`etcdctl diagnose` shows the cause. See "A full disk" in docs/guides/disk.md.'
       - alert: QuoinHistoryConflict
         expr: quoin_history_conflicts > 0 or quoin_v2_store_is_stale == 1
         for: 1m
@@ -64,7 +71,7 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.instance }} cannot write checkpoints, so its WAL grows until it raises NOSPACE.'
+          summary: '{{ $labels.instance }} cannot write checkpoints, so its WAL grows until it is short of space.'
           description: 'Its log line `failed to save snapshot` has the cause. The member retries automatically.'
       - alert: QuoinRequestQueueFilling
         expr: quoin_requests_waiting / quoin_requests_waiting_max > 0.5 or quoin_requests_waiting_bytes / quoin_requests_waiting_max_bytes > 0.5

@@ -5,8 +5,10 @@ mod cycles;
 mod growth;
 mod kernel;
 mod learners;
+mod minority;
 mod sizing;
 
+use quoin_api::rpc::WITHDRAWN_MESSAGE;
 use quoin_tests::blocking::{BlockingClient, NO_SPACE};
 use quoin_tests::cluster::Cluster;
 use quoin_tests::rng::Rng;
@@ -57,6 +59,20 @@ pub(crate) fn fill_until_alarm(disks: &[&SmallDisk], client: &BlockingClient) ->
     })
 }
 
+/// Keeps `disk` full, and writes through `writer`, until the member at `url` rejects requests.
+pub(crate) fn fill_until_withdrawn(disk: &SmallDisk, url: &str, writer: &BlockingClient) {
+    let value = Rng::new(1).bytes(VALUE_BYTES);
+    let full = BlockingClient::new(url);
+    wait::until_ok("the member withdraws", || {
+        disk.fill();
+        writer.put("probe", &value).expect("a quorum has space");
+        match full.get("missing") {
+            Err(error) if error.message() == WITHDRAWN_MESSAGE => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    });
+}
+
 #[test]
 fn member_survives_a_disk_that_another_process_fills() {
     let mut member = SmallMember::start(DISK_BYTES, &[]);
@@ -92,11 +108,9 @@ fn member_that_fills_its_disk_frees_it_by_compaction() {
 
 /// The operator stops the member, frees the disk and starts the member, twice.
 #[test]
-fn alarm_is_raised_without_free_inodes_and_disarmed_after_a_restart() {
+fn alarm_needs_no_free_inode_and_ends_after_a_restart() {
     let mut member = SmallMember::start(DISK_BYTES, &[]);
     for _ in 0..2 {
-        let spare = member.cluster.members[0].data_dir.join("member/nospace.spare");
-        wait::until("the marker has its inode", || spare.exists());
         let inodes = member.disk.take_inodes();
         fill_until_alarm(&[&member.disk], &member.client);
 
@@ -106,6 +120,27 @@ fn alarm_is_raised_without_free_inodes_and_disarmed_after_a_restart() {
         member.cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
         wait::until_ok("writes succeed again", || member.client.put("key", b"value"));
     }
+}
+
+/// Such a release stored the alarm, and marked it as that of its disk.
+#[test]
+fn disk_alarm_of_an_earlier_release_is_disarmed() {
+    let quota = [("quota-backend-bytes", MIB.to_string())];
+    let mut member = SmallMember::start(DISK_BYTES, &quota);
+    member.client.put("large", &vec![0; VALUE_BYTES]).expect_err("the quota is too small");
+    let file = |name| member.cluster.members[0].data_dir.join("member").join(name);
+    let [marker, spare] = ["nospace", "nospace.spare"].map(file);
+
+    std::fs::write(&spare, "").expect("a new file");
+    member.cluster.restart(0);
+    wait::until("the spare marker is removed", || !spare.exists());
+    let client = BlockingClient::new(&member.cluster.members[0].client_url);
+    assert_eq!(client.members_without_space().expect("the alarms").len(), 1, "that of the quota");
+
+    std::fs::write(&marker, "").expect("a new file");
+    member.cluster.restart(0);
+    wait::until("the marker is removed", || !marker.exists());
+    wait::until_ok("writes succeed", || client.put("key", b"value"));
 }
 
 /// The snapshot has the alarm of a member that the restored cluster lacks.

@@ -1,22 +1,24 @@
 //! Runs three members under the Kubernetes workload into a full disk and out of it, repeatedly.
 //!
-//! In turn, a neighbor fills one, two and all three disks, and then the cluster fills them itself.
-//! The test disarms no alarm. A ledger records the writes that must survive.
-//! `FULL_DISK_ROUNDS` sets the number of rounds.
+//! One test fills each disk in turn. In the other, a neighbor fills two and all three disks, and
+//! then the cluster fills them itself. Neither disarms an alarm. A ledger records the writes that
+//! must survive. `FULL_DISK_ROUNDS` sets the number of rounds.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::Instant;
 
 use quoin_api::etcdserverpb::RangeRequest;
 use quoin_tests::blocking::{BlockingClient, NO_SPACE, prefix_request};
-use quoin_tests::cluster::Cluster;
+use quoin_tests::cluster::{Cluster, make_leader};
+use quoin_tests::go_client::GoClient;
 use quoin_tests::ledger::{Ledger, PREFIX as LEDGER};
+use quoin_tests::load::runtime;
 use quoin_tests::rng::Rng;
 use quoin_tests::server::{Launch, READY, Server};
 use quoin_tests::small_disk::{MIB, SmallDisk};
 use quoin_tests::{programs, wait};
 
-use super::fill_until_alarm;
+use super::{fill_until_alarm, fill_until_withdrawn};
 
 const MEMBERS: usize = 3;
 const DISK_BYTES: u64 = 256 * MIB;
@@ -43,41 +45,57 @@ const SECRET_BYTES: usize = 1 << 20;
 /// More secrets than a disk holds.
 const SECRETS_MAX: u64 = 2 * DISK_BYTES / SECRET_BYTES as u64;
 
+/// With etcd the full member exits, so clientv3 may see the writes in flight there fail.
+#[test]
+fn clientv3_sees_no_error_while_each_disk_fills_in_turn() {
+    let mut site = TightCluster::start();
+    let endpoints = site.cluster.endpoints();
+    let writer = Ledger::start(endpoints.clone(), wait::DEADLINE);
+    let mut client = GoClient::start("failover", &[endpoints.join(",")]);
+
+    let rounds = programs::repetitions("FULL_DISK_ROUNDS", 20, 20);
+    for round in 0..rounds {
+        let full = round % MEMBERS;
+        let other = (full + 1) % MEMBERS;
+        let leader = if round.is_multiple_of(2) { full } else { other };
+        runtime().block_on(make_leader(&endpoints, leader));
+        client.run("start -1");
+
+        fill_until_withdrawn(&site.disks[full], &endpoints[full], &site.clients[other]);
+        site.wait_for_writes(other);
+        assert!(site.clients[other].members_without_space().expect("the alarms").is_empty());
+        site.disks[full].free_all();
+        wait::until_ok("the member serves again", || site.clients[full].put("/last", b""));
+
+        let counts: serde_json::Value = serde_json::from_str(&client.run("stop")).expect("JSON");
+        println!("round {round}: {counts}");
+        assert_eq!([&counts["failed"], &counts["wrong"]], [0, 0], "round {round}");
+        site.compact();
+        site.check_running();
+    }
+    site.check_nothing_is_lost(&writer.stop(), rounds);
+}
+
 #[test]
 fn cluster_leaves_a_full_disk_repeatedly_and_loses_no_write() {
     let mut site = TightCluster::start();
     let writer = Ledger::start(site.cluster.endpoints(), wait::DEADLINE);
 
-    let rounds = programs::repetitions("FULL_DISK_ROUNDS", 8, 8);
+    let rounds = programs::repetitions("FULL_DISK_ROUNDS", 6, 6);
     for round in 0..rounds {
         let started = Instant::now();
-        site.wait_for_writes();
-        match round % (MEMBERS + 1) {
-            MEMBERS => site.fill_with_secrets(round),
-            others => {
-                let full: Vec<_> = (round..=round + others).map(|it| it % MEMBERS).collect();
-                site.fill_by_neighbor(&full);
-            }
+        site.wait_for_writes(0);
+        match round % 3 {
+            0 => site.fill_by_neighbor(&[round / 3 % MEMBERS, (round / 3 + 1) % MEMBERS]),
+            1 => site.fill_by_neighbor(&[0, 1, 2]),
+            _ => site.fill_with_secrets(round),
         }
         site.wait_for_no_alarm();
         site.check_running();
         println!("round {round}: {:.1?}", started.elapsed());
     }
-    site.wait_for_writes();
-
-    let acknowledged = writer.stop();
-    println!("{} acknowledged writes in the ledger", acknowledged.revisions.len());
-    assert!(acknowledged.revisions.len() > rounds);
-    site.check_running();
-    site.bench.kill();
-    site.check_data(&acknowledged);
-
-    // The files must have the writes too.
-    (0..MEMBERS).for_each(|position| site.cluster.kill(position));
-    site.cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
-    site.clients = clients_of(&site.cluster.endpoints());
-    site.check_data(&acknowledged);
-    site.check_members();
+    site.wait_for_writes(0);
+    site.check_nothing_is_lost(&writer.stop(), rounds);
 }
 
 /// A cluster under load, with a small disk for each member.
@@ -114,9 +132,25 @@ impl TightCluster {
         Self { bench, cluster, clients, disks }
     }
 
-    /// Waits until pods, node leases and the ledger are being written.
-    fn wait_for_writes(&self) {
-        let client = &self.clients[0];
+    /// Ends the workload, and checks the `acknowledged` writes before and after a restart.
+    fn check_nothing_is_lost(mut self, acknowledged: &Ledger, rounds: usize) {
+        println!("{} acknowledged writes in the ledger", acknowledged.revisions.len());
+        assert!(acknowledged.revisions.len() > rounds);
+        self.check_running();
+        self.bench.kill();
+        self.check_data(acknowledged);
+
+        // The files must have the writes too.
+        (0..MEMBERS).for_each(|position| self.cluster.kill(position));
+        self.cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
+        self.clients = clients_of(&self.cluster.endpoints());
+        self.check_data(acknowledged);
+        self.check_members();
+    }
+
+    /// Waits until the member at `position` sees writes of pods, node leases and the ledger.
+    fn wait_for_writes(&self, position: usize) {
+        let client = &self.clients[position];
         let revision = client.status().header.unwrap_or_default().revision + WORKLOAD_WRITES;
         for prefix in ["/registry/leases/", LEDGER, "/registry/pods/"] {
             let request = RangeRequest {
@@ -136,7 +170,7 @@ impl TightCluster {
         let fill = || disks.iter().for_each(|disk| disk.fill());
         let id = |at: &usize| self.clients[*at].status().header.unwrap_or_default().member_id;
         let ids: Vec<u64> = full.iter().map(id).collect();
-        // The first alarm stops the writes, so the other members may keep some headroom.
+        // The alarm stops the writes, so a third member may keep some headroom.
         let raised = || fill_until_alarm(&disks, &self.clients[0]);
         let has_full = |raised: &Vec<u64>| ids.iter().any(|id| raised.contains(id));
         wait::until_value("a full member raises NOSPACE", raised, has_full);

@@ -3,15 +3,12 @@
 use quoin_tests::blocking::BlockingClient;
 use quoin_tests::cluster::{Cluster, Member};
 use quoin_tests::programs::subject_etcd;
-use quoin_tests::small_disk::{MIB, SmallDisk};
-use quoin_tests::{metrics, wait};
+use quoin_tests::small_disk::SmallDisk;
+use quoin_tests::wait;
 
-use super::DISK_BYTES;
+use super::{DISK_BYTES, fill_until_withdrawn};
 
-/// Enough to start, but less than the reserve.
-const FREE_BYTES: u64 = 8 * MIB;
-const SETTINGS: [(&str, &str); 3] =
-    [("auto-promote", "true"), ("max-learners", "2"), ("strict-reconfig-check", "false")];
+const SETTINGS: [(&str, &str); 2] = [("max-learners", "2"), ("strict-reconfig-check", "false")];
 
 fn learners(cluster: &Cluster) -> Vec<String> {
     let list = cluster.reference_ctl(0).ok(&["member", "list"]);
@@ -22,14 +19,13 @@ fn learners(cluster: &Cluster) -> Vec<String> {
 #[test]
 fn full_learner_is_promoted_only_once_it_has_space() {
     let disk = SmallDisk::new(DISK_BYTES);
-    disk.fill();
-    disk.free(FREE_BYTES);
     let mut cluster = Cluster::start_with(&subject_etcd(), 1, "learners", &SETTINGS);
     let mut full = Member::single_member(cluster.dir(), "full").with(&SETTINGS);
     full.data_dir = disk.path().join("data");
     let id = cluster.join(full, &subject_etcd(), &["--learner"]);
-    let pressure = || metrics::page(&cluster.endpoints()[1]).value("quoin_disk_pressure", &[]);
-    wait::until_value("the learner is short of space", pressure, |pressure| *pressure > 1.0);
+    fill_until_withdrawn(&disk, &cluster.members[1].client_url, &cluster.members[0].client());
+    cluster.members[0].set("auto-promote", "true");
+    cluster.restart(0);
 
     let refused = cluster.reference_ctl(0).run(&["member", "promote", &id]);
     assert!(refused.stderr.contains("in sync with leader"), "{refused:?}");

@@ -142,7 +142,7 @@ fn check_sizing(
 
 fn check_no_shortage(member: &mut SmallMember) {
     let log = member.cluster.server(0).log_text();
-    for event in ["the disk is nearly full", "too little free", "failed to save snapshot"] {
+    for event in ["no quorum has disk space", "too little free", "failed to save snapshot"] {
         assert!(!log.contains(event), "the member logged {event:?}");
     }
 }

@@ -1,9 +1,9 @@
 // Writes, reads and renews a lease with clientv3 while the leader is killed, and checks the results.
 //
-// Each argument is one member's endpoint. tests/black_box/failover.rs sends one command per line, each of
-// which gets one line in response:
+// Each argument lists the endpoints of one client, separated by commas. The test sends one command per
+// line, each of which gets one line in response:
 //
-//	start N  starts the workers at every member except number N, and returns once all have written
+//	start N  starts the workers of every client except number N, and returns once all have written
 //	stop     lets each worker make a few more rounds, and prints the counts since the start
 //
 // Revisions give the order of all operations. The history is linearizable if each write gets its own
@@ -18,6 +18,7 @@ import (
 	"fmt"
 	"log"
 	"os"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -148,7 +149,7 @@ func start(clients []*clientv3.Client, skipped, number int, lease clientv3.Lease
 func main() {
 	var clients []*clientv3.Client
 	for _, endpoint := range os.Args[1:] {
-		client, err := clientv3.New(clientv3.Config{Endpoints: []string{endpoint}, Logger: zap.NewNop()})
+		client, err := clientv3.New(clientv3.Config{Endpoints: strings.Split(endpoint, ","), Logger: zap.NewNop()})
 		if err != nil {
 			log.Fatal(err)
 		}

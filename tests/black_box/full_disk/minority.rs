@@ -1,0 +1,170 @@
+//! A full disk costs only its own member, as long as the other voters are a quorum.
+
+use std::path::PathBuf;
+
+use quoin_api::etcdserverpb::RangeRequest;
+use quoin_api::rpc::WITHDRAWN_MESSAGE;
+use quoin_tests::blocking::{BlockingClient, NO_SPACE, get_request};
+use quoin_tests::cluster::{Cluster, make_leader};
+use quoin_tests::http::{self, Connection, Request};
+use quoin_tests::load::runtime;
+use quoin_tests::programs::{reference_etcd, subject_etcd};
+use quoin_tests::rng::Rng;
+use quoin_tests::small_disk::{MIB, SmallDisk};
+use quoin_tests::wait;
+
+use super::{DISK_BYTES, VALUE_BYTES, fill_until_alarm, fill_until_withdrawn};
+
+/// More values than a member's reserve holds.
+const VALUES: usize = 40;
+
+/// Starts a cluster in which each of the first members has one of `disks`, and `leader` leads.
+fn start(programs: &[PathBuf], disks: &[&SmallDisk], leader: usize) -> Cluster {
+    let mut cluster = Cluster::prepare_mixed(programs, "minority");
+    for (member, disk) in cluster.members.iter_mut().zip(disks) {
+        member.data_dir = disk.path().join("data");
+    }
+    cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
+    runtime().block_on(make_leader(&cluster.endpoints(), leader));
+    cluster
+}
+
+fn quoins() -> [PathBuf; 3] {
+    [(); 3].map(|()| subject_etcd())
+}
+
+/// Writes more than the full member could store, and returns the last revision.
+fn write_much(client: &BlockingClient) -> i64 {
+    let value = Rng::new(2).bytes(VALUE_BYTES);
+    let revisions = (0..VALUES).map(|_| client.put("key", &value).expect("a quorum has space"));
+    revisions.max().expect("a revision")
+}
+
+/// Frees the disk of the first member, and waits until it serves the others' data.
+fn check_catches_up(cluster: &mut Cluster, disk: &SmallDisk, revision: i64) {
+    disk.free_all();
+    let [full, other] = [0, 1].map(|position| cluster.members[position].client());
+    wait::until_ok("the member serves again", || full.put("last", b""));
+    assert_eq!(full.hash(revision), other.hash(revision));
+    assert_eq!(http::get(&cluster.members[0].client_url, "/readyz").head.status, 200);
+    assert_eq!(cluster.server(0).try_exit(), None);
+}
+
+/// Checks what clients, probes and tools see of the first member, whose disk is full.
+fn check_withdrawn(cluster: &Cluster) {
+    let url = &cluster.members[0].client_url;
+    let client = cluster.members[0].client();
+    let local = RangeRequest { serializable: true, ..get_request("key") };
+    for error in [client.put("key", b"").err(), client.range(local).err()] {
+        let error = error.expect("the member is withdrawn");
+        assert_eq!((error.code(), error.message()), (tonic::Code::Unavailable, WITHDRAWN_MESSAGE));
+    }
+
+    let statuses = ["/livez", "/readyz", "/health"].map(|path| http::get(url, path).head.status);
+    assert_eq!(statuses, [200, 503, 503]);
+    assert!(http::get(url, "/v2/keys/key").head.status >= 500, "v2 clients try another member");
+    assert!(client.status().errors.concat().contains("short of disk space"));
+    assert!(cluster.members[0].metric("quoin_disk_pressure") > 0.0);
+
+    let status = cluster.ctl_all().run(&["status"]);
+    assert!(status.stdout.contains("m1 cannot write its log; its disk"), "{status:?}");
+    let report = cluster.ctl_all().run(&["diagnose"]);
+    assert!(report.stdout.contains("m1 has little more than its reserve left"), "{report:?}");
+}
+
+#[test]
+fn full_leader_hands_over_and_sends_its_clients_away() {
+    let disk = SmallDisk::new(2 * DISK_BYTES);
+    let mut cluster = start(&quoins(), &[&disk], 0);
+    let url = cluster.members[0].client_url.clone();
+    let writer = cluster.members[1].client();
+
+    let deadline = std::time::Instant::now() + wait::DEADLINE;
+    let create = r#"{"create_request":{"key":"eA=="}}"#;
+    let v3 = Request::new("POST", "/v3/watch").body("application/json", create);
+    let v2 = Request::new("GET", "/v2/keys/x?wait=true");
+    let watches = [v3, v2].map(|request| {
+        let mut connection = Connection::new(&url);
+        let head = connection.open(&request, deadline).expect("a watch");
+        (connection, head)
+    });
+
+    fill_until_withdrawn(&disk, &url, &writer);
+    let revision = write_much(&writer);
+    assert_ne!(cluster.leader_blocking(), 0);
+    assert!(writer.members_without_space().expect("the alarms").is_empty());
+    assert!(!cluster.log(0).contains("the log waits"), "the member keeps its reserve");
+
+    let [v3, v2] = watches.map(|(mut connection, head)| connection.read_body(&head, deadline));
+    assert!(String::from_utf8_lossy(&v3.expect("the watch ends")).contains(WITHDRAWN_MESSAGE));
+    assert_eq!(v2.expect("the watch ends"), b"");
+
+    disk.fill();
+    check_withdrawn(&cluster);
+    // Each tool sends its first request to any of the endpoints.
+    let upstream = quoin_tests::programs::reference_etcdctl();
+    for ctl in [cluster.ctl_all(), quoin_tests::ctl::Etcdctl::new(&upstream, &cluster.endpoints())]
+    {
+        ctl.ok_lines(&["put small value"; 6]);
+    }
+    check_catches_up(&mut cluster, &disk, revision);
+}
+
+#[test]
+fn member_that_starts_on_a_full_disk_says_so() {
+    let disk = SmallDisk::new(2 * DISK_BYTES);
+    let mut cluster = start(&quoins(), &[&disk], 1);
+    cluster.stop(0);
+    let revision = write_much(&cluster.members[1].client());
+    disk.fill();
+    disk.free(4 * MIB);
+
+    cluster.spawn(0);
+    let url = cluster.members[0].client_url.clone();
+    wait::until("the member responds", || cluster.ctl(0).run(&["status"]).stdout.contains("disk"));
+    let put = Request::new("POST", "/v3/kv/put").body("application/json", r#"{"key":"eA=="}"#);
+    let rejection = wait::until_ok("a response", || Connection::new(&url).send(&put));
+    assert!(rejection.text().contains(WITHDRAWN_MESSAGE), "{}", rejection.text());
+    assert_eq!(http::get(&url, "/readyz").head.status, 503);
+
+    check_catches_up(&mut cluster, &disk, revision);
+}
+
+#[test]
+fn full_member_is_needed_while_another_is_down() {
+    let disk = SmallDisk::new(DISK_BYTES);
+    let mut cluster = start(&quoins(), &[&disk], 1);
+    let [full, other] = [0, 1].map(|position| cluster.members[position].client());
+    let id = full.status().header.unwrap_or_default().member_id;
+    fill_until_withdrawn(&disk, &cluster.members[0].client_url, &other);
+
+    cluster.kill(2);
+    assert_eq!(fill_until_alarm(&[&disk], &other), [id]);
+    wait::until_ok("the full member deletes", || full.delete_prefix("probe"));
+    assert_eq!(full.put("key", b"").expect_err("no quorum has space").message(), NO_SPACE);
+
+    cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
+    wait::until_ok("writes succeed", || other.put("key", b""));
+    assert!(other.members_without_space().expect("the alarms").is_empty());
+}
+
+/// etcd sends entries to a full follower, which uses up its reserve and then waits for space.
+#[test]
+fn full_member_of_a_mixed_cluster_stops_no_write() {
+    let disk = SmallDisk::new(2 * DISK_BYTES);
+    let mut cluster = start(&[subject_etcd(), reference_etcd(), reference_etcd()], &[&disk], 0);
+    let writer = cluster.members[1].client();
+
+    // etcd fails a write that meets the transfer of leadership, so none is sent until then.
+    let full = cluster.members[0].client();
+    wait::until("the full member hands over", || {
+        disk.fill();
+        full.put("probe", &vec![0; VALUE_BYTES]).is_err() && cluster.leader_blocking() != 0
+    });
+    wait::until_ok("writes succeed", || writer.put("key", b""));
+    let revision = write_much(&writer);
+
+    fill_until_withdrawn(&disk, &cluster.members[0].client_url, &writer);
+    assert!(writer.members_without_space().expect("the alarms").is_empty());
+    check_catches_up(&mut cluster, &disk, revision);
+}
