@@ -147,8 +147,9 @@ fn torn_copy_starts_as_inspect_predicts() {
         member.copy_from(&source, part);
     }
 
+    // The checkpoint is used instead of the database if it has the last write too.
     for flags in [&[][..], &["--force-new-cluster"]] {
-        member.check_plan(flags, 0, &["step: continue member/snap/db", "lacks: "]);
+        member.check_plan(flags, 0, &["step: continue ", "lacks: "]);
     }
     assert_eq!(counts(&member.start()), [KEYS, KEYS]);
     member.cluster.wait_log(0, "started from an incomplete copy of a data directory");

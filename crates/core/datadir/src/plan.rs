@@ -295,18 +295,20 @@ impl StartupPlan {
         assert!(is_forced || flags.accepts_short_log, "no other start accepts a torn copy");
 
         self.torn = Some(torn.report);
-        if torn.report.is_log_short {
-            self.steps.push(Step::ForgetSyncedMark);
-        }
-
+        let forget_mark = torn.report.is_log_short.then_some(Step::ForgetSyncedMark);
         match torn.link {
             torn::Link::Replay(replay) => {
+                self.steps.extend(forget_mark);
                 self.add_open(inventory, flags, Choice { base: torn.base, replay })
             }
             torn::Link::Gap(log) => {
                 assert!(torn.report.known >= log.last, "a rebased state follows the whole log");
                 self.steps.push(Step::KeepLog);
                 self.add_store_for(inventory, torn.base);
+
+                // The mark may be the only proof of the loss. After a crash between the next two
+                // steps, the start may need `--force-new-cluster`.
+                self.steps.extend(forget_mark);
                 let index = if is_forced { torn.report.known.next() } else { torn.report.kept };
                 self.steps.push(Step::Rebase { base: torn.base, index, log });
             }

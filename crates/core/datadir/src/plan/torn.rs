@@ -101,7 +101,13 @@ impl Acceptance {
     /// Returns whether only the end of the log is lost, so that the start drops no entry that a
     /// file mentions. A rebuild starts over instead.
     pub(super) fn is_short_log(&self, overview: &Overview) -> bool {
-        self.report.kept == self.report.known && overview.phase == Phase::Normal
+        // A checkpoint beyond the log is no proof. An archive that is unpacked over the directory
+        // leaves one too, whose writes the operator wants to discard.
+        let is_proven = match &self.link {
+            Link::Replay(_) => true,
+            Link::Gap(log) => self.report.is_log_short || overview.copy_index() > log.last,
+        };
+        is_proven && self.report.kept == self.report.known && overview.phase == Phase::Normal
     }
 }
 

@@ -77,10 +77,11 @@ fn copy_of_snap_and_wal_starts_with_every_write() {
 }
 
 #[test]
-fn torn_copy_is_refused_at_first_and_starts_when_forced() {
+fn checkpoint_beyond_a_whole_log_starts_only_when_forced() {
     let (copy, expected) = with_older_log();
     assert!(start(&copy.crash(CrashMode::KeepAll)).is_err());
     assert_eq!(remedy(&copy), Some(Remedy::ForceNewCluster));
+    assert_eq!(ShortLog::read(&copy, &dir()), None, "an unpacked archive looks the same");
 
     let forced = start_with(&copy.crash(CrashMode::KeepAll), OtherMembers::Removed).unwrap();
     assert_eq!(forced.torn.map(|torn| torn.kept.0), Some(expected.applied().0));
@@ -118,7 +119,11 @@ fn sole_voter_starts_on_a_short_log_with_all_that_its_files_hold() {
         let log = ShortLog::read(&fs, &dir()).unwrap();
         assert_eq!((log.last.index.0, log.last.term.0), expected.applied());
         assert!(log.must_start(&VoterSurvey::default(), true));
-        check_interruptions(&fs, OtherMembers::WithoutQuorum, &expected);
+        // Only the synced mark proves the loss before a checkpoint, and the start removes it.
+        let is_repeatable = lost < CHECKPOINT_ENTRIES;
+        let others =
+            if is_repeatable { OtherMembers::WithoutQuorum } else { OtherMembers::Removed };
+        check_interruptions(&fs, others, &expected);
 
         let opened = quoin_datadir::open(
             &shared(&fs),
