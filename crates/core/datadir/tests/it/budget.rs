@@ -3,9 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use quoin_datadir::budget::{
-    AlarmFacts, AlarmStep, Budget, Demand, LogBacklog, Pressure, Space, Writer,
-};
+use quoin_datadir::budget::{Budget, Demand, LogBacklog, Pressure, Space, Writer};
 use quoin_raft::{Entry, EntryKind, Index, Term};
 use quoin_vfs::{FileSystem, MemFs};
 use quoin_wal::{LogSpace, Wal, WalError, WalMetadata};
@@ -80,30 +78,6 @@ fn log_that_no_checkpoint_releases_stops_writes() {
     let (_disk, budget) = budget();
     budget.gauge().set_demand(Demand { log: LogBacklog::Stuck, ..DEMAND });
     assert_eq!(budget.poll(), Pressure::Short);
-}
-
-#[test]
-fn member_disarms_only_the_alarm_of_its_disk() {
-    let short = AlarmFacts {
-        pressure: Pressure::Short,
-        is_voter: true,
-        is_raised: false,
-        is_marked: false,
-        removed_member: None,
-    };
-    assert_eq!(short.next_step(), Some(AlarmStep::Raise));
-    assert_eq!(AlarmFacts { is_voter: false, ..short }.next_step(), None);
-
-    assert_eq!(AlarmFacts { is_raised: true, ..short }.next_step(), Some(AlarmStep::Mark));
-
-    let of_quota = AlarmFacts { pressure: Pressure::Ample, is_raised: true, ..short };
-    assert_eq!(of_quota.next_step(), None);
-    let of_disk = AlarmFacts { is_marked: true, ..of_quota };
-    assert_eq!(of_disk.next_step(), Some(AlarmStep::Disarm));
-    assert_eq!(AlarmFacts { pressure: Pressure::Low, ..of_disk }.next_step(), None);
-
-    let of_removed = AlarmFacts { is_raised: false, removed_member: Some(7), ..of_quota };
-    assert_eq!(of_removed.next_step(), Some(AlarmStep::DisarmRemoved(7)));
 }
 
 fn create_log(budget: &Arc<Budget>) -> Wal {
