@@ -33,7 +33,7 @@ pub struct ShortLog {
     pub other_voters: BTreeMap<NodeId, Vec<String>>,
 }
 
-/// The answers of the other voters to a member with a short log.
+/// The responses of the other voters to a member with a short log.
 #[derive(Clone, Debug, Default)]
 pub struct VoterSurvey {
     /// The last entry of each voter that has reported a short log, even if it has started since.

@@ -77,7 +77,7 @@ impl ShortLogMember {
             }
         };
 
-        // The wait for a quorum has a time limit, which ends the other wait too.
+        // The wait for a quorum has a time limit, which bounds the other wait too.
         let quorum = tokio::select! {
             biased;
             () = until_needed => return Ok(ShortLogOutcome::Start),

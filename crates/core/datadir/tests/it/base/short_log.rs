@@ -8,7 +8,7 @@ use quoin_wal::WalMetadata;
 enum Voter {
     Running,
     Down,
-    /// The voter has a short log that ends at this index.
+    /// The voter has a short log with this last index.
     Short(u64),
 }
 
