@@ -36,7 +36,7 @@ impl Simulation {
         }
         let crash = self.plan.faults.crash_in_write.is_some() && self.healing.is_none();
         if crash && self.faults.chance(100) {
-            let operations = self.faults.between(0, 25);
+            let operations = self.faults.between(0, 45);
             self.members[member].disk.stop_after(operations);
         }
         self.size_disk(member);
