@@ -405,7 +405,7 @@ fn kept_files_are_reported() {
     let page = "quoin_disk_kept_bytes 5000000\nquoin_disk_headroom_bytes 1000\n";
     let kept = |it: &mut Observed| it.members[1].metrics = metrics(page);
     let text = check(kept, &[FindingKind::DiskFull, FindingKind::KeptFiles]).to_string();
-    assert_eq!(text.matches("m2 keeps 5.0 MB").count(), 1, "{text}");
+    assert_eq!(text.matches("m2 keeps 5.0 MB").count(), 2, "{text}");
     assert!(text.contains("rm -r DATA_DIR/member/*.kept-*"), "{text}");
 }
 

@@ -32,6 +32,7 @@ pub(super) fn free_space(observed: &Observed) -> Vec<Finding> {
 
         let title = member.title();
         why.extend(shortage);
+        why.extend(super::kept::describe(member));
         why.push(match headroom {
             None => format!("{title} exits if a write fails"),
             Some(_) if is_full(member) => format!("{title} has little more than its reserve left"),
