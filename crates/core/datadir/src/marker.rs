@@ -1,4 +1,6 @@
 //! The marker files. Each records one fact by its existence, and some have content too.
+//!
+//! Invariant: only this crate changes a marker. Others call an operation that names the fact.
 
 use std::io;
 use std::path::PathBuf;
@@ -17,9 +19,9 @@ pub enum Marker {
     Corrupt,
     /// The member is being rebuilt from its peers. The file holds a [`Rebuild`](crate::Rebuild).
     Rebuild,
-    /// A rebuild is complete, and the quarantined files are to be deleted.
+    /// A rebuild is complete. Only earlier releases write this.
     RebuildDone,
-    /// A rebuild is complete, and the quarantined files are to be kept.
+    /// Like [`Self::RebuildDone`].
     RebuildKeep,
     /// A CORRUPT alarm from before a rebuild may still be active.
     Rebuilt,
@@ -107,7 +109,7 @@ impl Marker {
     ///
     /// # Errors
     /// Fails on an I/O error.
-    pub fn set(self, fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
+    pub(crate) fn set(self, fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
         touch(fs, &self.path(dir))
     }
 
@@ -115,11 +117,11 @@ impl Marker {
     ///
     /// # Errors
     /// Fails on an I/O error.
-    pub fn write(self, fs: &dyn FileSystem, dir: &DataDir, text: &str) -> io::Result<()> {
+    pub(crate) fn write(self, fs: &dyn FileSystem, dir: &DataDir, text: &str) -> io::Result<()> {
         write_text(fs, &self.path(dir), &with_checksum(text))
     }
 
-    /// Returns the text from [`Self::write`], if the marker exists.
+    /// Returns the marker's text without its checksum, if the marker exists.
     ///
     /// # Errors
     /// Fails on an I/O error or a wrong checksum.
@@ -133,7 +135,7 @@ impl Marker {
     ///
     /// # Errors
     /// Fails on an I/O error.
-    pub fn clear(self, fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
+    pub(crate) fn clear(self, fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
         // Earlier releases kept this file under another name while the marker was not set.
         if self == Self::NoSpace {
             remove_file(fs, &self.path(dir).with_extension("spare"))?;

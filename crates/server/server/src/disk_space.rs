@@ -40,7 +40,7 @@ pub(crate) async fn retire_stored_alarm(member: Arc<NodeHandle>, budget: Arc<Bud
         }
     }
 
-    let forget = move || Marker::NoSpace.clear(budget.fs(Writer::Store).as_ref(), budget.dir());
+    let forget = move || budget.forget_old_alarm();
     if let Ok(Err(error)) = spawn_blocking(forget).await {
         log::warn!("failed to update member/nospace", "error" => error.to_string());
     }
