@@ -1,14 +1,16 @@
 //! A full disk costs only its own member, as long as the other voters are a quorum.
 
 use std::path::PathBuf;
+use std::time::Instant;
 
 use quoin_api::etcdserverpb::RangeRequest;
 use quoin_api::rpc::WITHDRAWN_MESSAGE;
 use quoin_tests::blocking::{BlockingClient, NO_SPACE, get_request};
 use quoin_tests::cluster::{Cluster, make_leader};
+use quoin_tests::ctl::Etcdctl;
 use quoin_tests::http::{self, Connection, Request};
 use quoin_tests::load::runtime;
-use quoin_tests::programs::{reference_etcd, subject_etcd};
+use quoin_tests::programs::{reference_etcd, reference_etcdctl, subject_etcd};
 use quoin_tests::rng::Rng;
 use quoin_tests::small_disk::{MIB, SmallDisk};
 use quoin_tests::wait;
@@ -16,7 +18,7 @@ use quoin_tests::wait;
 use super::{DISK_BYTES, VALUE_BYTES, fill_until_alarm, fill_until_withdrawn};
 
 /// More values than a member's reserve holds.
-const VALUES: usize = 40;
+const VALUES: usize = 60;
 
 /// Starts a cluster in which each of the first members has one of `disks`, and `leader` leads.
 fn start(programs: &[PathBuf], disks: &[&SmallDisk], leader: usize) -> Cluster {
@@ -79,7 +81,7 @@ fn full_leader_hands_over_and_sends_its_clients_away() {
     let url = cluster.members[0].client_url.clone();
     let writer = cluster.members[1].client();
 
-    let deadline = std::time::Instant::now() + wait::DEADLINE;
+    let deadline = Instant::now() + wait::DEADLINE;
     let create = r#"{"create_request":{"key":"eA=="}}"#;
     let v3 = Request::new("POST", "/v3/watch").body("application/json", create);
     let v2 = Request::new("GET", "/v2/keys/x?wait=true");
@@ -93,7 +95,6 @@ fn full_leader_hands_over_and_sends_its_clients_away() {
     let revision = write_much(&writer);
     assert_ne!(cluster.leader_blocking(), 0);
     assert!(writer.members_without_space().expect("the alarms").is_empty());
-    assert!(!cluster.log(0).contains("the log waits"), "the member keeps its reserve");
 
     let [v3, v2] = watches.map(|(mut connection, head)| connection.read_body(&head, deadline));
     assert!(String::from_utf8_lossy(&v3.expect("the watch ends")).contains(WITHDRAWN_MESSAGE));
@@ -101,12 +102,21 @@ fn full_leader_hands_over_and_sends_its_clients_away() {
 
     disk.fill();
     check_withdrawn(&cluster);
+
     // Each tool sends its first request to any of the endpoints.
-    let upstream = quoin_tests::programs::reference_etcdctl();
-    for ctl in [cluster.ctl_all(), quoin_tests::ctl::Etcdctl::new(&upstream, &cluster.endpoints())]
-    {
+    let upstream = reference_etcdctl();
+    for ctl in [cluster.ctl_all(), Etcdctl::new(&upstream, &cluster.endpoints())] {
         ctl.ok_lines(&["put small value"; 6]);
     }
+
+    // This is too little to catch up, and the leader must not send more than fits.
+    let applied = || cluster.members[0].client().status().raft_applied_index;
+    let before = applied();
+    disk.free(12 * MIB);
+    wait::until("the member takes entries", || applied() > before + 1);
+    let pressure = || cluster.members[0].metric("quoin_disk_pressure");
+    wait::until("the member is short again", || pressure() > 1.0);
+    assert!(!cluster.log(0).contains("the log waits"), "the member keeps its reserve");
     check_catches_up(&mut cluster, &disk, revision);
 }
 

@@ -17,4 +17,6 @@ mod scripts;
 #[cfg(test)]
 mod slow_disks;
 #[cfg(test)]
+mod space;
+#[cfg(test)]
 mod witness;
