@@ -242,8 +242,17 @@ fn restored_member_serves_the_snapshot_and_never_starts_empty() {
     secure.cluster.restore(0, &snapshot, &[]);
     secure.cluster.restart(0);
     secure.check(0);
+
+    // As on etcd, the database and the log are enough for a member that no peer can rebuild.
+    secure.cluster.stop(0);
+    secure.lose_checkpoint(0);
+    secure.cluster.restart(0);
+    assert!(secure.cluster.log(0).contains("the checkpoint is missing"));
+    secure.check(0);
+
     secure.cluster.kill(0);
     secure.lose_checkpoint(0);
+    std::fs::remove_file(secure.path(0, "snap/db")).expect("the file exists");
     secure.check_refused(0, "the checkpoint is missing");
 }
 

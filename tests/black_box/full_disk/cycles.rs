@@ -132,7 +132,7 @@ impl TightCluster {
         Self { bench, cluster, clients, disks }
     }
 
-    /// Ends the workload, and checks the `acknowledged` writes before and after a restart.
+    /// Stops the workload, and checks the `acknowledged` writes before and after a restart.
     fn check_nothing_is_lost(mut self, acknowledged: &Ledger, rounds: usize) {
         println!("{} acknowledged writes in the ledger", acknowledged.revisions.len());
         assert!(acknowledged.revisions.len() > rounds);

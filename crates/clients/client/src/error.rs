@@ -83,7 +83,8 @@ impl Error {
 
     /// Returns whether a member has rejected the request unread, because it is out of service.
     pub(crate) fn is_withdrawal(&self) -> bool {
-        matches!(self, Self::Status { code: Code::Unavailable, message } if message == WITHDRAWN_MESSAGE)
+        let Self::Status { code, message } = self else { return false };
+        *code == Code::Unavailable && message == WITHDRAWN_MESSAGE
     }
 
     /// Formats the error as grpc-go does (`rpc error: code = ... desc = ...`), for logs.

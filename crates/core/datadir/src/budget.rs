@@ -3,13 +3,13 @@
 //! Writers get their file system from the budget, which checks each write against the band of
 //! their class (`rules`, `metered`). The budget also allocates its reserve, so that a neighbor
 //! that fills the volume cannot take it, and returns a part when a permitted write finds the
-//! volume full. A file system that cannot hold space still gets the bands. What the kernel grants
-//! counts for more than what `statvfs` shows (`volume`, `probe`).
+//! volume full. A file system that cannot hold space still gets the bands. The kernel's responses
+//! count for more than the figures of `statvfs` (`volume`, `probe`).
 //!
 //! Invariants:
 //! - The last free bytes are the WAL's.
 //! - Optional files never cause a shortage, except by finding a limit that `statvfs` hides.
-//! - Polling alone ends a shortage once there is space.
+//! - Polling alone clears a shortage once there is space.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -29,11 +29,10 @@ mod rules;
 mod volume;
 
 use metered::MeteredFs;
+use rules::LOG_RESERVE_DIVISOR;
 pub use rules::{Demand, LogBacklog, Pressure, RebuildBytes, Space, Writer};
 use volume::Volume;
 
-/// The WAL's reserve is this fraction of a WAL segment.
-const LOG_RESERVE_DIVISOR: u64 = 8;
 /// The kept files rarely change, so only one in this many polls measures them.
 const KEPT_POLLS: u64 = 8;
 

@@ -59,7 +59,7 @@ pub fn requested_discard(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<Vec<H
     text.lines().map(|line| line.parse().map_err(io::Error::other)).collect()
 }
 
-/// Ends a [`request_discard`], which is either done or canceled.
+/// Removes a [`request_discard`], which is either done or canceled.
 ///
 /// # Errors
 /// Fails on an I/O error.

@@ -25,7 +25,7 @@
 //! - The quarantined files are then renamed to `*.kept-<n>`, and only the operator deletes them. No
 //!   member can prove that its peers have all their data. The [budget](crate::budget) bounds them.
 //! - The WAL is the first directory to enter the quarantine, and the first to leave it. So
-//!   `wal.damaged` tells an unfinished rebuild from the leftovers of a finished one.
+//!   `wal.damaged` distinguishes an unfinished rebuild from the leftovers of a finished one.
 //!
 //! Before starting a rebuild, the caller must verify that the cluster has a quorum without this
 //! member.

@@ -113,7 +113,7 @@ impl<C: ClientWaiters> Node<C> {
             self.checkpoints.applied_downgrade(entry.index);
         }
         if let Some(compaction) = self.store.take_compaction() {
-            self.shortage.compacted(entry.index);
+            self.shortage.compaction = entry.index;
             turn.events.push(NodeEvent::Compacted(compaction));
         }
         turn.events.extend(self.store.take_state_point().map(NodeEvent::StateHashed));

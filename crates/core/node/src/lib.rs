@@ -18,7 +18,7 @@
 //! - `received_snapshots`: snapshots from the leader.
 //! - `checkpoints`, `housekeeping`: checkpoint scheduling and background work in the store.
 //! - `retention`: log entries kept in memory for followers.
-//! - `shortage`: withdrawing from service while the disk is full.
+//! - `withdrawal`, `shortage`, `unwritten`: a disk that is full, or nearly so.
 //! - [`log_work`]: WAL writes, and the messages that must wait for their sync.
 //! - [`founding`]: whether a blank node founds a cluster, joins one or is rebuilt.
 //! - [`recover`]: building a node from a data directory.
@@ -56,8 +56,10 @@ mod senders;
 mod shortage;
 mod snapshot_to_send;
 mod turn;
+mod unwritten;
 mod waiters;
 pub mod wire;
+mod withdrawal;
 mod writes;
 
 pub use checkpoints::Backlog;

@@ -34,6 +34,7 @@ use crate::received_snapshots::ReceivedSnapshots;
 use crate::retention::Retention;
 use crate::senders::ConfirmedSenders;
 use crate::shortage::Shortage;
+use crate::unwritten::UnwrittenEntries;
 use crate::writes::{ExpiredWrite, PendingWrites, Urgency};
 use crate::{
     ClientWaiters, Completion, LogWork, NodeEvent, NodeOptions, NodeStatus, RequestFailure,
@@ -86,6 +87,7 @@ pub struct Node<C: ClientWaiters> {
     /// Whether the member lost its log and is still recovering it from the leader.
     is_refilling: bool,
     pub(crate) shortage: Shortage,
+    pub(crate) unwritten: UnwrittenEntries,
 
     // Snapshots, checkpoints and background work in the store.
     pub(crate) received_snapshots: ReceivedSnapshots,
@@ -120,6 +122,7 @@ impl<C: ClientWaiters> Node<C> {
             persisted: 0,
             is_refilling: raft.is_refilling(),
             shortage: Shortage::default(),
+            unwritten: UnwrittenEntries::default(),
             raft,
             older_entries: None,
             writes: PendingWrites::new(),
@@ -243,7 +246,7 @@ impl<C: ClientWaiters> Node<C> {
         }
 
         // The leader sends the entries again, as after a loss.
-        if !self.shortage.admit(&message.body) {
+        if !self.unwritten.admit(&message.body) {
             return Ok(());
         }
         self.raft.step(message)
@@ -353,7 +356,7 @@ impl<C: ClientWaiters> Node<C> {
 
         self.persisted = ready;
         self.raft.persisted(ready);
-        self.shortage.persisted(ready);
+        self.unwritten.persisted(ready);
         self.received_snapshots.persisted(ready);
     }
 
@@ -570,7 +573,7 @@ impl<C: ClientWaiters> Node<C> {
         } else {
             self.submit_pending();
             let committed = self.consensus_turn(&mut turn);
-            self.shortage.write_started(turn.log.ready);
+            self.unwritten.write_started(turn.log.ready);
             self.apply_turn(committed, &mut turn);
         }
 

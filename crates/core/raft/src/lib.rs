@@ -106,6 +106,7 @@ mod replica_relay;
 mod replica_reset;
 mod role;
 mod space;
+mod space_reports;
 mod status;
 mod subscription;
 mod tiebreak;

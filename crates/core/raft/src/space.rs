@@ -11,11 +11,7 @@
 //! Nothing of this is stored, and safety does not depend on it. etcd and earlier releases ignore
 //! both fields: they count as having space, and as leaders they send entries to every follower.
 
-use bytes::Bytes;
-
-use crate::message::Body;
-use crate::raft::Raft;
-use crate::types::{Index, NodeId};
+use crate::types::NodeId;
 
 /// A node's knowledge of the disk space in its group.
 #[derive(Clone, Copy, Debug, Default)]
@@ -24,60 +20,6 @@ pub(crate) struct SpaceState {
     pub(crate) lacks_space: bool,
     /// While the quorum is short, a voter that lacks space. The latest leader has decided that.
     pub(crate) short_voter: NodeId,
-}
-
-impl Raft {
-    /// Sets whether this node is short of disk space.
-    pub fn set_lacks_space(&mut self, lacks_space: bool) {
-        if self.space.lacks_space == lacks_space {
-            return;
-        }
-
-        self.space.lacks_space = lacks_space;
-        self.report_space(self.role.followed());
-    }
-
-    /// Returns a voter that is short of disk space if the responsive voters with space are no
-    /// quorum, and otherwise [`NodeId::NONE`].
-    #[must_use]
-    pub fn short_voter(&self) -> NodeId {
-        self.space.short_voter
-    }
-
-    /// Returns true if a leader is known that would commit without this node, were it short of
-    /// space. A follower assumes so until its leader says otherwise.
-    pub fn can_spare_own_disk(&mut self) -> bool {
-        match self.as_leader() {
-            Some(leader) => leader.followers_have_space(),
-            None => !self.leader().is_none() && !self.space.is_quorum_short(),
-        }
-    }
-
-    /// Lets the followers that sit out have the entries up to `index`, unless those that they lack
-    /// exceed `bytes_max`. Does nothing unless this node is the leader.
-    pub fn offer_entries(&mut self, index: Index, bytes_max: u64) {
-        if let Some(mut leader) = self.as_leader() {
-            leader.offer_entries(index, bytes_max);
-        }
-    }
-
-    /// Returns true if a write has been in flight for an election timeout.
-    #[must_use]
-    pub fn is_disk_stalled(&self) -> bool {
-        self.writes.is_stalled()
-    }
-
-    /// Tells `leader` whether this node is short of space, without waiting for a heartbeat. The
-    /// entries that arrive in one heartbeat interval could fill the rest of the disk.
-    pub(crate) fn report_space(&mut self, leader: NodeId) {
-        if leader.is_none() {
-            return;
-        }
-
-        let lacks_space = self.space.lacks_space;
-        let body = Body::HeartbeatResponse { context: Bytes::new(), lacks_space };
-        self.outbox.send(leader, self.ballot.term(), body);
-    }
 }
 
 impl SpaceState {

@@ -73,7 +73,7 @@ pub(crate) struct Neighbor {
     pub(crate) is_greedy: bool,
 }
 
-/// What a member knows of its disk space, and the timers of the checks on that.
+/// A member's knowledge of its disk space, and the timers of the checks on that.
 #[derive(Debug, Default)]
 pub(crate) struct SpaceWatch {
     /// The pressure and the headroom that the node last received.

@@ -196,10 +196,7 @@ impl Sabotage {
             | Self::EtcdErasesV2
             | Self::V2IsNotCompared => *kind = RunKind::Forks,
             Self::AckBeforeSync | Self::VoteBeforeSync => crash_during_syncs(plan),
-            Self::ForgetVote => {
-                network.late = network.late.max(100);
-                faults.crash = Some(SECOND);
-            }
+            Self::ForgetVote => crash_with_late_messages(plan),
             Self::ProposalResent => network.broken = network.broken.max(100),
             Self::VoteForStaleLog | Self::UncheckedAppend | Self::UnclampedCommit => {
                 faults.partition = Some(2 * SECOND);
@@ -264,6 +261,11 @@ fn crash_during_syncs(plan: &mut Plan) {
 fn edit_files_and_crash(plan: &mut Plan) {
     plan.faults.crash = Some(2 * SECOND);
     *plan = plan.clone().with_file_edits();
+}
+
+fn crash_with_late_messages(plan: &mut Plan) {
+    plan.network.late = plan.network.late.max(100);
+    plan.faults.crash = Some(SECOND);
 }
 
 fn delay_votes(plan: &mut Plan) {

@@ -53,10 +53,9 @@ mod transport;
 mod witness;
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::Arc;
 
-use quoin_datadir::{Bootstrap, DataDir};
+use quoin_datadir::Bootstrap;
 use quoin_raft::NodeId;
 use quoin_store::{cluster_id, member_id};
 use quoin_vfs::{FaultFs, MemFs, OpKind};
@@ -78,6 +77,7 @@ use crate::network::Network;
 use crate::plan::{Plan, SharedSettings};
 use crate::queue::{MS, Queue, Time};
 use crate::rng::Rng;
+pub(crate) use crate::store_files::{DATA_ROOT, data_dir};
 use crate::trace::{Trace, line};
 use crate::workload::Workload;
 use probe::{Drill, HealingPhase};
@@ -85,9 +85,6 @@ use request::{PendingRequest, SimClient};
 
 /// The tick length on a clock without drift.
 const TICK: Time = 100 * MS;
-
-/// The data directory of every member.
-pub(crate) const DATA_ROOT: &str = "/data";
 
 /// Maximum number of events per run. A run that exceeds it is considered non-terminating.
 const EVENTS_MAX: u64 = 5_000_000;
@@ -531,10 +528,6 @@ fn counting_reads(disk: &MemFs) -> FaultFs {
     let files = FaultFs::new(Arc::new(disk.anchoring()));
     files.count_only(&[OpKind::Read]);
     files
-}
-
-pub(crate) fn data_dir() -> DataDir {
-    DataDir::new(Path::new(DATA_ROOT))
 }
 
 /// Returns the member whose process handles the event, if any. Such events wait while it is paused.

@@ -2,17 +2,22 @@
 
 use std::path::{Path, PathBuf};
 
-use quoin_datadir::scrub_checkpoint;
+use quoin_datadir::{DataDir, scrub_checkpoint};
 use quoin_store::Checkpoint;
 use quoin_vfs::{FileSystem, MemFs, OpenMode};
 
 use crate::coverage::{Coverage, Mark};
-use crate::simulation::data_dir;
 
+/// The data directory of every member.
+pub(crate) const DATA_ROOT: &str = "/data";
 pub(crate) const VALUE_FILE: &str = "values-";
 pub(crate) const KEY_FILE: &str = "keys-";
 /// The first bytes of a Zstandard frame.
 const FRAME_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
+
+pub(crate) fn data_dir() -> DataDir {
+    DataDir::new(Path::new(DATA_ROOT))
+}
 
 /// Returns whether `path` is in the store directory and has a name that starts with `prefix`.
 pub(crate) fn has_prefix(path: &Path, prefix: &str) -> bool {

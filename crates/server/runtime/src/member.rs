@@ -372,7 +372,7 @@ impl NodeHandle {
         }
     }
 
-    /// Returns true if the voters that have disk space are no quorum, so that no write may add data.
+    /// Returns true if the voters with disk space are no quorum, so that no write may add data.
     pub fn is_quorum_short(&self) -> bool {
         self.short_voter() != 0
     }
@@ -389,7 +389,7 @@ impl NodeHandle {
     }
 
     /// Adds NOSPACE to `alarms` while the quorum is short of disk space. That alarm is not stored,
-    /// so it ends by itself and cannot be disarmed.
+    /// so it clears by itself and cannot be disarmed.
     pub fn add_disk_alarm(&self, alarms: &mut Vec<AlarmMember>) {
         let alarm = AlarmMember { member_id: self.short_voter(), alarm: AlarmType::Nospace.into() };
         if alarm.member_id != 0 && !alarms.contains(&alarm) {

@@ -373,7 +373,7 @@ pub fn error_of(failure: RequestFailure) -> Error {
         RequestFailure::ProposalDropped => Error::ProposalDropped,
         RequestFailure::LearnerNotReady => Error::LearnerNotReady,
         RequestFailure::Overloaded => Error::TooManyRequests,
-        // Of etcd's errors, this one says that the request had no effect, and may succeed elsewhere.
+        // With this error, a request had no effect and may succeed at another member.
         RequestFailure::Withdrawn => Error::NoLeader,
         RequestFailure::Stopped => Error::Stopped,
     }

@@ -110,7 +110,7 @@ pub(super) fn alarm(member: &ObservedMember) -> Option<Finding> {
     let what = format!("the cluster rejects writes because {title} {reason}");
     let why = vec![format!("{title} has an active NOSPACE alarm")];
     let finding = Finding::new(FindingKind::NoSpace, what, why)
-        .fix("", format!("{remedy}; the alarm then ends by itself"));
+        .fix("", format!("{remedy}; the alarm then clears by itself"));
     Some(finding.caused_by(cause))
 }
 

@@ -5,7 +5,7 @@
 //! | band | size | who may use it |
 //! |---|---|---|
 //! | the WAL's reserve | an eighth of a WAL segment | the WAL; the store, except the last eighth |
-//! | slack | as much again, for the writes in flight when a shortage begins | also the store |
+//! | slack | as much again, for the writes in flight when a shortage starts | also the store |
 //! | working space | the index, and the live records of the largest segment | also the store |
 //! | the next checkpoint | the records that are only in memory | also the store |
 //! | margin | 128 MB and an eighth of the store, at most four times the store | also the store |
@@ -16,8 +16,8 @@
 
 use quoin_wal::LogSpace;
 
-use super::LOG_RESERVE_DIVISOR;
-
+/// The WAL's reserve is this fraction of a WAL segment.
+pub(super) const LOG_RESERVE_DIVISOR: u64 = 8;
 /// The held space changes in steps of this fraction of the WAL's reserve.
 const STEP_DIVISOR: u64 = 8;
 
@@ -122,7 +122,7 @@ impl Space {
     /// Returns the space that the member keeps from other processes.
     ///
     /// It covers the next checkpoint and garbage collection. The WAL's reserve counts twice, to
-    /// allow for the writes in flight when a shortage begins.
+    /// allow for the writes in flight when a shortage starts.
     #[must_use]
     pub fn reserve_bytes(&self) -> u64 {
         let Demand { unflushed_bytes, index_bytes, collection_bytes, .. } = self.demand;
@@ -200,8 +200,8 @@ impl Space {
 
     /// Returns how scarce space is on this volume.
     ///
-    /// A shortage lasts from `Short` until `Ample`, so that it does not flap. A WAL that checkpoints
-    /// do not keep short also counts as pressure.
+    /// A shortage lasts from `Short` until `Ample`, so that it does not flap. A WAL that
+    /// checkpoints do not keep short also counts as pressure.
     #[must_use]
     pub fn pressure(&self) -> Pressure {
         if self.headroom() == 0 || self.demand.log == LogBacklog::Stuck {
@@ -214,7 +214,7 @@ impl Space {
         }
     }
 
-    /// Returns the free space at which a shortage ends.
+    /// Returns the free space at which a shortage is over.
     pub(super) fn resumption_bytes(&self) -> u64 {
         self.reserve_bytes() + self.log_reserve_bytes.min(self.reserve_bytes())
     }

@@ -14,6 +14,7 @@
 //!
 //! The last row is a backup of the directories that etcd has. If a store has lost its checkpoint,
 //! quoin's copy is not used, because it has no checksums and the peers can repair the member.
+//! Without such peers, [`crate::short_log`] may still accept it.
 //!
 //! A database has no lineage. As in etcd, it is matched to the log by its index.
 

@@ -38,7 +38,7 @@ pub enum RebuildObstacle {
          this member with `etcdctl --endpoints=URL member replace`"
     )]
     NoRoom(u64),
-    /// There is no room either, but the operator can make some by deleting kept files.
+    /// A second copy does not fit either, but the operator can delete kept files.
     #[error(
         "the disk needs {missing_bytes} more free bytes, and member/*.kept-N take {kept_bytes}; \
          delete those directories if the cluster has all its data, or move them to another disk"

@@ -9,7 +9,7 @@ use crate::quorum::VoterShare;
 use crate::types::{EntryKind, Index, NodeId};
 
 impl Leader<'_> {
-    /// Decides whether the quorum is short of space, and tells the followers of a change. Transfers
+    /// Decides whether the quorum is short of space, and broadcasts a change. Transfers
     /// leadership if only this node has to sit out.
     pub(crate) fn update_space(&mut self) {
         let first_short = self.conf.voters.iter().copied().find(|&voter| self.lacks_space(voter));
@@ -21,7 +21,7 @@ impl Leader<'_> {
             self.broadcast_heartbeat();
             if !was_quorum_short {
                 // A member can release its last WAL segment only after a later entry. This one is
-                // dropped during a transfer, which ends with such an entry.
+                // dropped during a transfer, after which the new leader appends one.
                 self.propose(vec![Proposal { kind: EntryKind::Normal, data: Bytes::new() }]).ok();
             }
         }

@@ -1,4 +1,4 @@
-//! The real file system for tools, which resolves each path anew.
+//! The real file system for tools, which resolves each path on every call.
 
 use std::io;
 use std::path::Path;

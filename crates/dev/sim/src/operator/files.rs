@@ -13,8 +13,7 @@ use quoin_vfs::{CrashMode, FileSystem, MemFs, OpenMode};
 
 use crate::check::{CheckResult, unexpected};
 use crate::rng::Rng;
-use crate::simulation::{DATA_ROOT, data_dir};
-use crate::store_files::{KEY_FILE, VALUE_FILE, has_prefix};
+use crate::store_files::{DATA_ROOT, KEY_FILE, VALUE_FILE, data_dir, has_prefix};
 
 /// Trailing zeros kept from a preallocated WAL segment. The rest are dropped to keep runs fast.
 const PREALLOCATED_BYTES_MAX: usize = 8 << 10;

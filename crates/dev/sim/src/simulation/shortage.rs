@@ -1,4 +1,4 @@
-//! Tells the members how scarce their disk space is, and checks that writes continue whenever a
+//! Reports the free disk space to the members, and checks that writes continue whenever a
 //! quorum has space.
 //!
 //! The check runs whenever there is no other fault. The first step of the drill also fills the

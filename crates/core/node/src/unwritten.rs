@@ -1,0 +1,102 @@
+//! Bounds the received entries that are not on disk yet by the free disk space.
+//!
+//! A follower that catches up could receive more than its disk holds before it notices a shortage.
+//! So it drops entries while those that it has yet to write would take much of its headroom.
+
+use std::collections::VecDeque;
+
+use quoin_raft::Body;
+
+/// The unwritten entries may take this fraction of the headroom. Each is stored twice, and the
+/// headroom is one batch out of date.
+const UNWRITTEN_DIVISOR: u64 = 4;
+
+/// Counts the bytes of the received entries until they are durable.
+#[derive(Debug, Default)]
+pub(crate) struct UnwrittenEntries {
+    /// The bytes that fit before a shortage, if they are known.
+    headroom: Option<u64>,
+    /// The bytes in each write in flight, by its number.
+    writes: VecDeque<(u64, u64)>,
+    /// The bytes since the last turn.
+    new_bytes: u64,
+    total_bytes: u64,
+}
+
+impl UnwrittenEntries {
+    pub(crate) fn set_headroom(&mut self, bytes: u64) {
+        self.headroom = Some(bytes);
+    }
+
+    /// Returns false if the entries in `body` may not fit on the disk, so that it must be dropped.
+    pub(crate) fn admit(&mut self, body: &Body) -> bool {
+        let (Body::Append { entries, .. } | Body::Feed { entries, .. }) = body else { return true };
+        let bytes: u64 = entries.iter().map(|entry| entry.data.len() as u64).sum();
+
+        let bytes_max = self.headroom.unwrap_or(u64::MAX) / UNWRITTEN_DIVISOR;
+        if bytes > 0 && self.total_bytes > 0 && self.total_bytes + bytes > bytes_max {
+            return false;
+        }
+
+        self.new_bytes += bytes;
+        self.total_bytes += bytes;
+        true
+    }
+
+    /// Assigns the entries since the last turn to the write `number`, or forgets them if this turn
+    /// writes nothing.
+    pub(crate) fn write_started(&mut self, number: Option<u64>) {
+        let bytes = std::mem::take(&mut self.new_bytes);
+        match number {
+            Some(number) if bytes > 0 => self.writes.push_back((number, bytes)),
+            Some(_) | None => self.total_bytes -= bytes,
+        }
+    }
+
+    /// Records that the writes up to `number` are durable.
+    pub(crate) fn persisted(&mut self, number: u64) {
+        while let Some(&(write, bytes)) = self.writes.front()
+            && write <= number
+        {
+            self.writes.pop_front();
+            self.total_bytes -= bytes;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quoin_raft::{Entry, Index, Term};
+
+    use super::*;
+
+    fn append(bytes: usize) -> Body {
+        let entries = vec![Entry { data: vec![0; bytes].into(), ..Entry::default() }];
+        Body::Append {
+            prev_index: Index::ZERO,
+            prev_term: Term::ZERO,
+            entries,
+            commit: Index::ZERO,
+        }
+    }
+
+    #[test]
+    fn entries_beyond_the_bound_wait_for_the_earlier_ones() {
+        let mut unwritten = UnwrittenEntries::default();
+        unwritten.set_headroom(100 * UNWRITTEN_DIVISOR);
+        assert_eq!(
+            [60, 60, 40, 0].map(|bytes| unwritten.admit(&append(bytes))),
+            [true, false, true, true]
+        );
+
+        unwritten.write_started(Some(7));
+        unwritten.persisted(6);
+        assert!(!unwritten.admit(&append(1)));
+        unwritten.persisted(7);
+        assert!(unwritten.admit(&append(500)), "one message always fits");
+
+        // Raft has rejected that message.
+        unwritten.write_started(None);
+        assert!(unwritten.admit(&append(100)));
+    }
+}

@@ -1,0 +1,92 @@
+//! Withdraws a member from service while it is short of disk space.
+//!
+//! Such a member gets no entries unless the cluster needs it (see `quoin_raft`), so its clients
+//! would wait in vain. A *withdrawn* member fails their requests at once. It serves again when it
+//! has space, or is needed, and has caught up.
+//!
+//! A member whose log is stalled during a shortage is withdrawn too, even if it is needed.
+
+use quoin_datadir::budget::Pressure;
+
+use crate::leases::ReadIndexWaiter;
+use crate::node::Node;
+use crate::shortage::Service;
+use crate::{ClientWaiters, RequestFailure};
+
+/// The writes in flight get this fraction of an election timeout to complete.
+const DRAIN_DIVISOR: u32 = 2;
+/// A follower that sits out gets the entries up to a compaction if they take at most this fraction
+/// of a segment. Its reserve holds that much twice.
+const OFFER_DIVISOR: u64 = 8;
+
+impl<C: ClientWaiters> Node<C> {
+    /// Records how scarce disk space is, and how many bytes fit before a shortage.
+    pub fn set_space(&mut self, pressure: Pressure, headroom: u64) {
+        self.unwritten.set_headroom(headroom);
+        self.checkpoints.set_short_of_space(pressure == Pressure::Short);
+        match pressure {
+            Pressure::Short => self.shortage.is_short = true,
+            Pressure::Low => {}
+            Pressure::Ample => {
+                self.shortage.is_short = false;
+                self.raft.set_lacks_space(false);
+            }
+        }
+    }
+
+    /// Withdraws the member or brings it back. Runs at the start of each turn.
+    pub(crate) fn update_service(&mut self) {
+        let is_short = self.shortage.is_short;
+        let sits_out = is_short && self.raft.can_spare_own_disk();
+        let must_withdraw = sits_out || (is_short && self.raft.is_disk_stalled());
+
+        match (self.shortage.service, must_withdraw) {
+            (Service::Serving | Service::CatchingUp { .. }, true) => self.withdraw(),
+            (Service::Withdrawn { .. } | Service::CatchingUp { is_reading: false }, false) => {
+                self.shortage.service = Service::CatchingUp { is_reading: true };
+                self.push_read(ReadIndexWaiter::CatchUp);
+            }
+            (Service::Withdrawn { .. }, true)
+            | (Service::Serving | Service::CatchingUp { is_reading: true }, false) => {}
+        }
+
+        // After this report, the outcome of a write in flight would never arrive.
+        let is_draining = sits_out && self.writes.waiting() > 0 && !self.is_drain_over();
+        if is_short && !is_draining {
+            self.raft.set_lacks_space(true);
+        }
+    }
+
+    /// Lets the followers that sit out reach the last compaction, if they are close to it. It may
+    /// be their own data that fills their disks.
+    pub(crate) fn offer_compaction(&mut self) {
+        if self.now.is_multiple_of(u64::from(self.options.election_ticks)) {
+            let bytes_max = self.options.segment_bytes / OFFER_DIVISOR;
+            self.raft.offer_entries(self.shortage.compaction, bytes_max);
+        }
+    }
+
+    /// Returns true if the pending writes must fail, because no entries arrive to complete them.
+    pub(crate) fn abandons_writes(&mut self) -> bool {
+        self.is_drain_over() && self.raft.can_spare_own_disk()
+    }
+
+    fn withdraw(&mut self) {
+        let drain_ticks = self.options.election_ticks / DRAIN_DIVISOR;
+        let drain_until = self.now.saturating_add(u64::from(drain_ticks));
+        self.shortage.service = Service::Withdrawn { drain_until };
+
+        // A lease request waits only on the leader, and can be served by the next one.
+        for reader in self.reads.take_all() {
+            let is_client = matches!(reader, ReadIndexWaiter::Client(_));
+            let failure =
+                if is_client { RequestFailure::Withdrawn } else { RequestFailure::LeaderChanged };
+            self.fail_read(reader, failure);
+        }
+    }
+
+    fn is_drain_over(&self) -> bool {
+        let Service::Withdrawn { drain_until } = self.shortage.service else { return false };
+        self.now >= drain_until
+    }
+}
