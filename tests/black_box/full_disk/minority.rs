@@ -1,5 +1,7 @@
 //! A full disk costs only its own member, as long as the other voters are a quorum.
 
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
 use std::path::PathBuf;
 use std::time::Instant;
 
@@ -35,6 +37,14 @@ fn quoins() -> [PathBuf; 3] {
     [(); 3].map(|()| subject_etcd())
 }
 
+/// Opens an HTTP/2 connection as a gRPC client does, which then waits for the server's settings.
+fn connect(url: &str) -> TcpStream {
+    let mut stream = TcpStream::connect(url.trim_start_matches("http://")).expect("a listener");
+    stream.set_read_timeout(Some(wait::DEADLINE)).expect("a socket");
+    stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").expect("a write");
+    stream
+}
+
 /// Writes more than the full member could store, and returns the last revision.
 fn write_much(client: &BlockingClient) -> i64 {
     let value = Rng::new(2).bytes(VALUE_BYTES);
@@ -55,9 +65,10 @@ fn check_catches_up(cluster: &mut Cluster, disk: &SmallDisk, revision: i64) {
 /// Checks what clients, probes and tools see of the first member, whose disk is full.
 fn check_withdrawn(cluster: &Cluster) {
     let url = &cluster.members[0].client_url;
-    let client = cluster.members[0].client();
+    // The member closes a connection soon, so each request has its own.
+    let client = || cluster.members[0].client();
     let local = RangeRequest { serializable: true, ..get_request("key") };
-    for error in [client.put("key", b"").err(), client.range(local).err()] {
+    for error in [client().put("key", b"").err(), client().range(local).err()] {
         let error = error.expect("the member is withdrawn");
         assert_eq!((error.code(), error.message()), (tonic::Code::Unavailable, WITHDRAWN_MESSAGE));
     }
@@ -65,7 +76,7 @@ fn check_withdrawn(cluster: &Cluster) {
     let statuses = ["/livez", "/readyz", "/health"].map(|path| http::get(url, path).head.status);
     assert_eq!(statuses, [200, 503, 503]);
     assert!(http::get(url, "/v2/keys/key").head.status >= 500, "v2 clients try another member");
-    assert!(client.status().errors.concat().contains("short of disk space"));
+    assert!(client().status().errors.concat().contains("short of disk space"));
     assert!(cluster.members[0].metric("quoin_disk_pressure") > 0.0);
 
     let status = cluster.ctl_all().run(&["status"]);
@@ -91,6 +102,8 @@ fn full_leader_hands_over_and_sends_its_clients_away() {
         (connection, head)
     });
 
+    let mut open = connect(&url);
+
     fill_until_withdrawn(&disk, &url, &writer);
     let revision = write_much(&writer);
     assert_ne!(cluster.leader_blocking(), 0);
@@ -100,7 +113,10 @@ fn full_leader_hands_over_and_sends_its_clients_away() {
     assert!(String::from_utf8_lossy(&v3.expect("the watch ends")).contains(WITHDRAWN_MESSAGE));
     assert_eq!(v2.expect("the watch ends"), b"");
 
+    // A client that stays with one member leaves only when it loses its connection.
     disk.fill();
+    assert!(open.read_to_end(&mut Vec::new()).expect("the connection closes") > 0);
+    assert_eq!(connect(&url).read_to_end(&mut Vec::new()).expect("the connection closes"), 0);
     check_withdrawn(&cluster);
 
     // Each tool sends its first request to any of the endpoints.
@@ -108,6 +124,8 @@ fn full_leader_hands_over_and_sends_its_clients_away() {
     for ctl in [cluster.ctl_all(), Etcdctl::new(&upstream, &cluster.endpoints())] {
         ctl.ok_lines(&["put small value"; 6]);
     }
+    let v2 = cluster.ctl_all().env("ETCDCTL_API", "2");
+    (0..6).for_each(|_| v2.ok_lines(&["--no-sync set small value", "--no-sync rm small"]));
 
     // This is too little to catch up, and the leader must not send more than fits.
     let applied = || cluster.members[0].client().status().raft_applied_index;
@@ -137,6 +155,37 @@ fn member_that_starts_on_a_full_disk_says_so() {
     assert!(rejection.text().contains(WITHDRAWN_MESSAGE), "{}", rejection.text());
     assert_eq!(http::get(&url, "/readyz").head.status, 503);
 
+    check_catches_up(&mut cluster, &disk, revision);
+}
+
+#[test]
+fn member_is_short_of_space_while_its_snapshot_does_not_fit() {
+    let disk = SmallDisk::new(4 * DISK_BYTES);
+    let mut cluster = start(&quoins(), &[&disk], 1);
+    cluster.stop(0);
+    write_much(&cluster.members[1].client());
+
+    // The others forget the entries that it lacks.
+    cluster.set_all(&[
+        ("snapshot-count", "5"),
+        ("snapshot-catchup-entries", "1"),
+        ("max-wals", "1"),
+    ]);
+    [1, 2].into_iter().for_each(|position| cluster.restart(position));
+    let writer = cluster.members[1].client();
+    let revision = write_much(&writer);
+    writer.advance(20);
+    [1, 2].into_iter().for_each(|position| cluster.restart(position));
+    disk.fill();
+    disk.free(40 * MIB);
+
+    cluster.spawn(0);
+    cluster.wait_log(0, "a snapshot from the leader does not fit");
+    let url = cluster.members[0].client_url.clone();
+    let status = || Connection::new(&url).send(&Request::new("GET", "/metrics"));
+    wait::until("the metric names the disk", || {
+        status().is_ok_and(|page| page.text().contains("quoin_disk_pressure 2"))
+    });
     check_catches_up(&mut cluster, &disk, revision);
 }
 

@@ -23,6 +23,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use base64::Engine;
+use quoin_api::rpc::WITHDRAWN_MESSAGE;
 use tokio::time::Instant;
 
 use transport::{Limits, MAX_BODY_BYTES, Response, V2HttpRequest, dial_error, round_trip};
@@ -197,7 +198,14 @@ impl Client {
                     return Ok(response);
                 }
                 Ok(response) => {
-                    server_error(&self.endpoints[index], response.status, &response.body)
+                    let error =
+                        server_error(&self.endpoints[index], response.status, &response.body);
+                    // A withdrawn member has not executed the request, so any request moves on.
+                    if String::from_utf8_lossy(&response.body).contains(WITHDRAWN_MESSAGE) {
+                        errors.push(error);
+                        continue;
+                    }
+                    error
                 }
                 Err(Error::Deadline) => return Err(Error::Deadline),
                 Err(error) => error,

@@ -64,6 +64,7 @@ pub struct SpaceGauge {
     is_low: AtomicBool,
     is_short: AtomicBool,
     is_log_waiting: AtomicBool,
+    is_snapshot_waiting: AtomicBool,
     available: Mutex<AvailableBytes>,
     kept_bytes: AtomicU64,
     /// `u64::MAX` minus the headroom, so that a new gauge is unlimited.
@@ -92,6 +93,11 @@ impl SpaceGauge {
         self.is_log_waiting.store(is_waiting, Ordering::Relaxed);
     }
 
+    /// Sets whether a snapshot that the member needs does not fit. That is a shortage too.
+    pub fn set_snapshot_waiting(&self, is_waiting: bool) {
+        self.is_snapshot_waiting.store(is_waiting, Ordering::Relaxed);
+    }
+
     /// Returns the free space at the last sample.
     pub fn available(&self) -> AvailableBytes {
         *locked(&self.available)
@@ -104,7 +110,8 @@ impl SpaceGauge {
 
     /// Returns how scarce disk space was at the last sample, on the member's worst volume.
     pub fn pressure(&self) -> Pressure {
-        if self.is_short.load(Ordering::Relaxed) || self.is_log_waiting.load(Ordering::Relaxed) {
+        let causes = [&self.is_short, &self.is_log_waiting, &self.is_snapshot_waiting];
+        if causes.iter().any(|cause| cause.load(Ordering::Relaxed)) {
             Pressure::Short
         } else if self.is_low.load(Ordering::Relaxed) {
             Pressure::Low

@@ -89,7 +89,8 @@ impl ShortLog {
 
     /// Returns whether the member starts on this log, instead of waiting to be rebuilt.
     ///
-    /// A member that cannot be rebuilt starts even if the others are a quorum without its log.
+    /// If a quorum needs short logs, a member that cannot be rebuilt starts even if others have
+    /// longer ones.
     #[must_use]
     pub fn must_start(&self, survey: &VoterSurvey, can_rebuild: bool) -> bool {
         let voters = self.other_voters.len() + 1;

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use http::request::Parts;
 use http::{Method, Response, StatusCode};
 use quoin_api::etcdserverpb::Request;
+use quoin_api::rpc::WITHDRAWN_MESSAGE;
 use quoin_gocompat::{Base, parse_bool, parse_uint};
 use quoin_runtime::WITHDRAWAL_REASON;
 use quoin_store::{V2Action, V2Event, V2WatchOptions};
@@ -77,9 +78,10 @@ where
     B::Error: std::fmt::Display,
 {
     let form = v2.form(parts, body).await?;
-    // Even a local read would be stale without a bound. Clients retry this error elsewhere.
+    // Even a local read would be stale without a bound. Clients try another member after a 5xx.
     if v2.member.is_withdrawn() {
-        return Err(KeyError::request(KeyErrorCode::RaftInternal, WITHDRAWAL_REASON));
+        let cause = format!("{WITHDRAWAL_REASON}: {WITHDRAWN_MESSAGE}");
+        return Err(KeyError::request(KeyErrorCode::RaftInternal, cause));
     }
 
     let key = path.get(URL_PREFIX.len()..).unwrap_or_default();

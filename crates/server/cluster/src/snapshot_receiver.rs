@@ -32,6 +32,8 @@ const RESUME_PERIOD: Duration = Duration::from_secs(600);
 /// How long the member declines snapshots after one did not fit, unless more space becomes free.
 /// The leader's state may shrink, so it cannot decline for good.
 const FULL_PAUSE: Duration = Duration::from_secs(60);
+/// How often the free space is measured during that pause.
+const FULL_POLL: Duration = Duration::from_secs(1);
 
 /// The receiving side of all snapshot transfers to one member.
 pub(crate) struct SnapshotReceiver {
@@ -215,13 +217,28 @@ impl SnapshotReceiver {
         Ok(None)
     }
 
-    /// Frees the space of a snapshot that did not fit, and declines the next ones for a while.
-    fn give_up_space(&self) {
+    /// Frees the space of a snapshot that did not fit, and declines the next ones for a while. The
+    /// member is short of space until then.
+    fn give_up_space(self: &Arc<Self>) {
         locked(&self.transfer).discard(self.fs.as_ref());
         let allowance = self.budget.store_space().allowance(Writer::Store);
         *locked(&self.full) = Some((Instant::now(), allowance));
         log::warn!("a snapshot from the leader does not fit on the disk",
             "free-bytes" => allowance);
+
+        self.budget.gauge().set_snapshot_waiting(true);
+        tokio::spawn(Arc::clone(self).clear_shortage());
+    }
+
+    /// Waits until the next snapshot may fit, which takes at most `FULL_PAUSE`.
+    async fn clear_shortage(self: Arc<Self>) {
+        let mut is_waiting = true;
+        while is_waiting {
+            tokio::time::sleep(FULL_POLL).await;
+            let receiver = Arc::clone(&self);
+            is_waiting = spawn_blocking(move || receiver.lacks_space()).await.unwrap_or(false);
+        }
+        self.budget.gauge().set_snapshot_waiting(false);
     }
 
     /// Returns whether a snapshot recently did not fit, and little space has become free since. The

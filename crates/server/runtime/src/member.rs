@@ -360,6 +360,15 @@ impl NodeHandle {
         self.progress.leadership.is_withdrawn.load(Ordering::Relaxed)
     }
 
+    /// Waits until [`Self::is_withdrawn`] returns `is_withdrawn`.
+    pub async fn until_withdrawn(&self, is_withdrawn: bool) {
+        let mut seen = self.service_changes.count();
+        while self.is_withdrawn() != is_withdrawn {
+            self.service_changes.after(seen).await;
+            seen = self.service_changes.count();
+        }
+    }
+
     /// Waits for the next withdrawal from service. A member that is withdrawn now does not count.
     pub async fn next_withdrawal(&self) {
         let mut seen = self.service_changes.count();

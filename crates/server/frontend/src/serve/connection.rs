@@ -4,6 +4,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use quoin_log as log;
 use quoin_tls::{Acceptor, MaybeTlsStream, Socket};
 use rustix::net::{RecvFlags, recv};
@@ -21,6 +23,9 @@ use crate::tls::{self, ListenerTraffic};
 const STOP_GRACE: Duration = Duration::from_secs(1);
 /// How often shutdown checks for in-flight writes after the grace period.
 const DRAIN_POLL: Duration = Duration::from_millis(50);
+/// How long a withdrawn member keeps a connection. A status request is sent sooner, and a brief
+/// withdrawal disturbs no connection.
+const WITHDRAWN_GRACE: Duration = Duration::from_secs(1);
 /// How long a client may take to send the bytes that identify its protocol.
 const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -107,25 +112,30 @@ fn log_closed(error: &str) {
     log::debug!("client connection closed", "error" => error.to_owned());
 }
 
-/// Serves a connection. After a stop, reads and streams get `STOP_GRACE`, and pending writes get up
-/// to the request timeout.
+/// Serves a connection. After a stop or a withdrawal, reads and streams get `STOP_GRACE`, and
+/// pending writes get up to the request timeout.
 async fn serve_http2(opened: ClientSocket, router: Arc<Router>, mut stopped: StopSignal) {
     let mut connection = http2::Http2Connection::new(opened, Arc::clone(&router));
     let served = async {
-        if router.is_ready() {
+        if router.is_serving() {
             connection.run().await
         } else {
             // Without the SETTINGS frame, gRPC clients keep using other members.
             Box::pin(connection.run_withholding_settings()).await
         }
     };
+    // The set polls its future only when that is woken, which spares each request a shared lock.
+    let mut withdrawal = FuturesUnordered::from_iter([lasting_withdrawal(&router)]);
     let end = tokio::select! {
         end = served => Some(end),
         _ = stopped.changed() => None,
+        _ = withdrawal.next() => None,
     };
 
     let end = match end {
         Some(end) => end,
+        // To the client, the connection attempt has failed.
+        None if connection.is_muted() && router.member.is_withdrawn() => return,
         None => {
             connection.shut_down();
             let end = tokio::select! {
@@ -141,6 +151,18 @@ async fn serve_http2(opened: ClientSocket, router: Arc<Router>, mut stopped: Sto
 
     if let Err(error) = end {
         log_closed(&error.to_string());
+    }
+}
+
+/// Completes once the member has been withdrawn for `WITHDRAWN_GRACE`. Many clients, and all that
+/// are behind a TCP load balancer, try another member only when they lose their connection.
+async fn lasting_withdrawal(router: &Router) {
+    loop {
+        router.member.until_withdrawn(true).await;
+        tokio::time::sleep(WITHDRAWN_GRACE).await;
+        if router.member.is_withdrawn() {
+            return;
+        }
     }
 }
 

@@ -197,7 +197,9 @@ impl Http1Connection {
             }
         };
 
-        let is_closing = response.headers().contains_key(http::header::CONNECTION);
+        // A client behind a load balancer reaches another member only with a new connection.
+        let is_closing = response.headers().contains_key(http::header::CONNECTION)
+            || self.router.member.is_withdrawn();
         let keeps_alive = keeps_alive && is_body_read && !is_closing;
         let responded = self.respond(response, &method, version, keeps_alive);
         let Some(cutoff) = cutoff else { return responded.await };
@@ -222,7 +224,10 @@ impl Http1Connection {
         self.input.drain(..*decoded.as_ref().unwrap_or(&0));
         let is_complete = decoder.is_end() && !expects_continue;
 
-        if is_complete && keeps_alive && version == http::Version::HTTP_11 && self.router.is_ready()
+        if is_complete
+            && keeps_alive
+            && version == http::Version::HTTP_11
+            && self.router.is_serving()
         {
             match self.try_v2_fast_path(&method, &target, &headers, &first).await {
                 Some(FastPathResponse::Key(reply)) => return Ok(HandlerOutput::Key(reply)),

@@ -111,6 +111,11 @@ impl Router {
         self.gate.is_open()
     }
 
+    /// Returns true if the member is ready, and has not withdrawn from service.
+    pub(super) fn is_serving(&self) -> bool {
+        self.is_ready() && !self.member.is_withdrawn()
+    }
+
     /// Returns true if a request must wait until the member is ready.
     ///
     /// Status requests pass only while there is no leader or the member is withdrawn, so that
