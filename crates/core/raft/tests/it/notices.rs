@@ -31,6 +31,10 @@ fn step(raft: &mut Raft, term: u64, body: Body) {
     raft.step(message).expect("the message is well formed");
 }
 
+fn heartbeat() -> Body {
+    Body::Heartbeat { commit: Index::ZERO, context: Default::default(), short_voter: NodeId::NONE }
+}
+
 #[test]
 fn startup_and_campaign_notices_are_in_order() {
     let mut raft = raft();
@@ -62,26 +66,10 @@ fn startup_and_campaign_notices_are_in_order() {
 #[test]
 fn heartbeats_in_current_term_emit_no_notices() {
     let mut raft = raft();
-    step(
-        &mut raft,
-        1,
-        Body::Heartbeat {
-            commit: Index::ZERO,
-            context: Default::default(),
-            short_voter: NodeId::NONE,
-        },
-    );
+    step(&mut raft, 1, heartbeat());
     raft.take_notices();
     for _ in 0..3 {
-        step(
-            &mut raft,
-            1,
-            Body::Heartbeat {
-                commit: Index::ZERO,
-                context: Default::default(),
-                short_voter: NodeId::NONE,
-            },
-        );
+        step(&mut raft, 1, heartbeat());
     }
     assert_eq!(raft.take_notices(), []);
 }
@@ -89,15 +77,7 @@ fn heartbeats_in_current_term_emit_no_notices() {
 #[test]
 fn notices_are_bounded_under_stale_message_flood() {
     let mut raft = raft();
-    step(
-        &mut raft,
-        5,
-        Body::Heartbeat {
-            commit: Index::ZERO,
-            context: Default::default(),
-            short_voter: NodeId::NONE,
-        },
-    );
+    step(&mut raft, 5, heartbeat());
     for _ in 0..10 * NOTICES_MAX {
         step(&mut raft, 3, Body::VoteResponse { reject: true, is_blank: false });
     }
