@@ -376,6 +376,12 @@ impl Raft {
                 let body = Body::PreVoteResponse { reject: true, is_blank: self.is_blank() };
                 self.outbox.send_after_sync(from, term, body);
             }
+            // Without pre-vote or a leader, the candidate would need one election for each term
+            // that this node has skipped.
+            Body::Vote { .. } if self.leader().is_none() && message_term.next() < term => {
+                let body = Body::VoteResponse { reject: true, is_blank: self.is_blank() };
+                self.outbox.send_after_sync(from, term, body);
+            }
             Body::AppendResponse { .. }
             | Body::HeartbeatResponse { .. }
             | Body::Vote { .. }
