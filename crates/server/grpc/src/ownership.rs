@@ -77,13 +77,17 @@ pub(super) async fn acquire(
     // Use a separate task, because the RPC may be canceled while the transaction is in flight. The
     // task still receives the claim, and dropping it releases the key.
     let presence = ClientPresence::default();
-    let task = async move { drop(sender.send(claim(client, &name, lease, value).await)) };
+    let task = async move {
+        let claimed = claim(client, &name, lease, value, || sender.is_closed()).await;
+        drop(sender.send(claimed));
+    };
     tokio::spawn(presence.scope(task));
     receiver.await.map_err(|_| Status::from(Error::Stopped))?
 }
 
 /// Joins the queue of a lock or election by creating the key `name/<lease>`, or takes over that key
-/// from an earlier call with the same lease. Retries if the queue changes meanwhile.
+/// from an earlier call with the same lease. Retries if the queue changes meanwhile, unless
+/// the call `is_canceled`.
 ///
 /// A key written through `cleanup` is deleted unless the claim is kept.
 async fn claim(
@@ -91,6 +95,7 @@ async fn claim(
     name: &[u8],
     lease: i64,
     value: Option<Bytes>,
+    is_canceled: impl Fn() -> bool,
 ) -> Reply<NewClaim> {
     let has_own_lease = lease == 0;
     let lease = lease_or_grant(&client, lease).await?;
@@ -138,6 +143,9 @@ async fn claim(
                 cleanup.write(&client, rewrite).await?
             }
         };
+        if !rewritten.succeeded && is_canceled() {
+            return Err(Status::cancelled("context canceled"));
+        }
         if !rewritten.succeeded {
             continue;
         }
