@@ -18,7 +18,7 @@ use crate::{DataDir, RecoverError};
 pub(crate) fn sync_existing(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RecoverError> {
     let wal = dir.wal();
     let store = dir.store();
-    let member = store.parent().expect("the store is in `member`");
+    let member = dir.member();
 
     // The log is first, because no other file may be ahead of it.
     for path in [&wal, &store, &dir.snap(), member] {

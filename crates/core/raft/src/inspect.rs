@@ -124,7 +124,7 @@ impl Raft {
             let stored = progress.match_index();
             let keeps_up = stored > Index::ZERO && progress.pace.is_within(limit);
             let has_caught_up = stored == self.log.last_index() && progress.pace.is_responding();
-            let sits_out = progress.lacks_space() && !self.space.is_quorum_short();
+            let sits_out = self.space.sits_out(progress.lacks_space());
             let is_fit = (keeps_up || has_caught_up) && !sits_out;
             if node != self.config.id && !progress.is_learner() && !is_fit {
                 lagging.push(node);

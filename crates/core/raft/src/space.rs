@@ -30,6 +30,11 @@ impl SpaceState {
 
     /// Returns true if this node should get no entries.
     pub(crate) fn is_sitting_out(self) -> bool {
-        self.lacks_space && !self.is_quorum_short()
+        self.sits_out(self.lacks_space)
+    }
+
+    /// Returns true if a node should get no entries, given whether it `lacks_space`.
+    pub(crate) fn sits_out(self, lacks_space: bool) -> bool {
+        lacks_space && !self.is_quorum_short()
     }
 }

@@ -360,6 +360,11 @@ impl NodeHandle {
         self.progress.leadership.is_withdrawn.load(Ordering::Relaxed)
     }
 
+    /// Returns true if the member can complete no write now: it has no leader, or is withdrawn.
+    pub fn is_stuck(&self) -> bool {
+        self.leader() == 0 || self.is_withdrawn()
+    }
+
     /// Waits until [`Self::is_withdrawn`] returns `is_withdrawn`.
     pub async fn until_withdrawn(&self, is_withdrawn: bool) {
         let mut seen = self.service_changes.count();

@@ -53,7 +53,7 @@ impl Leader<'_> {
 
     /// Returns true if `node` is short of space and is not needed.
     pub(super) fn sits_out(&self, node: NodeId) -> bool {
-        self.lacks_space(node) && !self.space.is_quorum_short()
+        self.space.sits_out(self.lacks_space(node))
     }
 
     /// Returns true if `node` responds and has space. It may still have to catch up.

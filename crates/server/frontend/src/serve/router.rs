@@ -131,8 +131,7 @@ impl Router {
         if self.config.enable_console && quoin_console::owns(path.as_bytes()) {
             return false;
         }
-        let is_stuck = self.member.leader() == 0 || self.member.is_withdrawn();
-        !is_stuck || !gate::is_status(path)
+        !self.member.is_stuck() || !gate::is_status(path)
     }
 
     /// Returns a router for one network thread, with its own watch shard.

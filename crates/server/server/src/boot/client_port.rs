@@ -89,8 +89,7 @@ impl RunningMember {
         let published = publish::attributes(peer_versions, &config.name, &urls, timeout);
         let mut published = std::pin::pin!(published);
         while tokio::time::timeout(EARLY_OPEN, &mut published).await.is_err() {
-            let is_stuck = member.leader() == 0 || member.is_withdrawn();
-            if is_stuck && member.view().membership().member(member.id).is_some() {
+            if member.is_stuck() && member.view().membership().member(member.id).is_some() {
                 port.open()?;
             }
         }
