@@ -2,16 +2,20 @@
 
 use std::path::PathBuf;
 
-use quoin_tests::cluster::Cluster;
+use quoin_tests::cluster::{Cluster, Member};
 use quoin_tests::member_files::{copy, wal_segments};
+use quoin_tests::small_disk::{MIB, SmallDisk};
 use quoin_tests::{programs, wait};
 
 pub(crate) const ACCEPTED: &str = "starting with incomplete files";
+const SPARED: &str = "starting with a short log";
 const REBUILT: &str = "rebuilt this member from its peers";
 
-/// Starts members whose writes are only in the WAL.
+/// With these settings, the writes are only in the WAL.
+const SETTINGS: [(&str, &str); 1] = [("snap-db-max-age", "0")];
+
 fn start(size: usize) -> Cluster {
-    Cluster::start_with(&programs::subject_etcd(), size, "short-log", &[("snap-db-max-age", "0")])
+    Cluster::start_with(&programs::subject_etcd(), size, "short-log", &SETTINGS)
 }
 
 fn put(cluster: &Cluster, position: usize, key: &str) {
@@ -25,6 +29,13 @@ fn keys(cluster: &Cluster, position: usize) -> Vec<String> {
     list.kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key["key/".len()..]).into()).collect()
 }
 
+/// Waits until a serializable read finds `key`. A learner serves no other read.
+fn wait_for_key(cluster: &Cluster, position: usize, key: &str) {
+    let key = format!("key/{key}");
+    let get = || cluster.ctl(position).run(&["get", "--consistency=s", &key]).stdout;
+    wait::until_value("the member has the key", get, |found| found.contains(&key));
+}
+
 fn saved_log(cluster: &Cluster, position: usize) -> PathBuf {
     cluster.dir().join(format!("saved-{position}.wal"))
 }
@@ -32,6 +43,10 @@ fn saved_log(cluster: &Cluster, position: usize) -> PathBuf {
 /// Saves a member's only segment, once it has all writes.
 fn save_log(cluster: &Cluster, position: usize) {
     keys(cluster, position);
+    copy_log(cluster, position);
+}
+
+fn copy_log(cluster: &Cluster, position: usize) {
     copy(&wal_segments(&cluster.members[position].data_dir)[0], &saved_log(cluster, position));
 }
 
@@ -84,6 +99,53 @@ fn short_log_waits_while_an_intact_quorum_may_exist() {
     cluster.wait_log(0, REBUILT);
     assert!(!cluster.log(0).contains(ACCEPTED), "{}", cluster.logs());
     (0..3).for_each(|position| assert_eq!(keys(&cluster, position), ["committed"]));
+}
+
+#[test]
+fn short_log_completes_a_quorum_while_the_third_voter_stays_away() {
+    let mut cluster = start(3);
+    save_log(&cluster, 0);
+    put(&cluster, 1, "committed");
+    keys(&cluster, 0);
+    cluster.kill(2);
+    lose_log_end(&mut cluster, 0);
+
+    cluster.restart(0);
+    cluster.wait_log(0, ACCEPTED);
+    put(&cluster, 0, "new");
+    cluster.restart(2);
+    (0..3).for_each(|position| assert_eq!(keys(&cluster, position), ["committed", "new"]));
+}
+
+/// The member is once a voter and once a learner. The leader has counted its lost acknowledgments.
+#[test]
+fn short_log_catches_up_if_a_rebuild_does_not_fit() {
+    for options in [&[][..], &["--learner"]] {
+        let disk = SmallDisk::new(320 * MIB);
+        let mut cluster = start(2);
+        let mut member = Member::single_member(cluster.dir(), "tight").with(&SETTINGS);
+        member.data_dir = disk.path().join("data");
+        cluster.join(member, &programs::subject_etcd(), options);
+        let short = 2;
+
+        put(&cluster, 0, "saved");
+        wait_for_key(&cluster, short, "saved");
+        copy_log(&cluster, short);
+        put(&cluster, 0, "committed");
+        wait_for_key(&cluster, short, "committed");
+        lose_log_end(&mut cluster, short);
+
+        // The files of an earlier rebuild leave enough space to serve, but not for another rebuild.
+        let kept = cluster.members[short].data_dir.join("member/wal.kept-1");
+        std::fs::create_dir(&kept).expect("a new directory");
+        std::fs::write(kept.join("old"), vec![1; 160 << 20]).expect("a new file");
+
+        cluster.restart(short);
+        cluster.wait_log(short, SPARED);
+        put(&cluster, 0, "new");
+        wait_for_key(&cluster, short, "new");
+        wait_for_key(&cluster, short, "committed");
+    }
 }
 
 /// The leader keeps running, and has counted acknowledgments that the follower has lost.

@@ -29,9 +29,8 @@ pub const FORCED_REQUEST_ID: u64 = 0;
 pub enum OtherMembers {
     /// Keep the membership recorded in the log.
     Kept,
-    /// Keep the membership, and accept a [short log](crate::short_log), because the other members
-    /// have no quorum of intact ones.
-    WithoutQuorum,
+    /// Keep the membership, and accept a [short log](crate::short_log).
+    MayBeAhead,
     /// Remove all other members, as `--force-new-cluster` does. Takes effect only once; see
     /// `force_new_cluster`.
     Removed,

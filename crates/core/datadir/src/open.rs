@@ -89,7 +89,7 @@ pub fn open(
 ) -> Result<Opened, RecoverError> {
     let mut flags = StartFlags {
         force_new_cluster: others == OtherMembers::Removed,
-        accepts_short_log: others == OtherMembers::WithoutQuorum,
+        accepts_short_log: others == OtherMembers::MayBeAhead,
         founders: bootstrap.members.iter().map(|member| member.id).collect(),
         ..StartFlags::default()
     };

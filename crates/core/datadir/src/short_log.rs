@@ -1,16 +1,19 @@
-//! Decides whether a member starts on a log that has lost its end.
+//! Decides when a member starts on a log that has lost its end.
 //!
 //! A disk that ignores flushes, or a copy of a running member, leaves such a *short log*. The
 //! member may have acknowledged the lost entries, so its vote could elect a leader that overwrites
-//! them. It is therefore rebuilt from its peers, unless those cannot have a quorum of intact logs.
-//! The cluster then continues without the entries, as etcd does.
+//! them. It therefore waits until the other voters have a healthy majority, which has every
+//! committed entry. It is then rebuilt, or starts on its files if it cannot be rebuilt.
+//!
+//! If no such majority appears, the cluster continues without the entries, as etcd does.
 //!
 //! Invariants:
-//! - No short log is used while the voters that may be intact are a quorum.
+//! - No short log votes before every silent voter has had time to start.
 //! - Only as many short logs are used as a quorum needs, and they are the most recent ones. The
-//!   election then needs all of their votes, so the most recent log wins. The others are rebuilt.
+//!   election then needs all of their votes, so the most recent log wins.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use quoin_raft::{EntryId, EntryKind, NodeId, SnapshotMeta};
 use quoin_vfs::FileSystem;
@@ -19,16 +22,23 @@ use quoin_wal::{LogReader, WalMetadata};
 use crate::convert::meta_of;
 use crate::force_new_cluster::{MemberRole, members};
 use crate::plan::{Base, Outcome, Purpose, StartFlags, StartupPlan, Step, plan};
-use crate::rebuild::{SurvivingState, read_members};
+use crate::rebuild::SurvivingState;
 use crate::{DataDir, Scan, scan};
 
-/// A voter whose files are intact, except that the log has lost its end.
+/// The wait for silent voters if entries may be lost even with them.
+const SILENT_WAIT: Duration = Duration::from_secs(5);
+/// The wait for silent voters that would complete a quorum of intact logs, and so prevent any loss.
+const INTACT_QUORUM_WAIT: Duration = Duration::from_secs(30);
+
+/// A member whose files are intact, except that the log has lost its end.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShortLog {
     /// The member and cluster IDs.
     pub metadata: WalMetadata,
     /// The last entry that the member would start with.
     pub last: EntryId,
+    /// Whether the member is a voter in that log.
+    pub is_voter: bool,
     /// The peer URLs of the other voters.
     pub other_voters: BTreeMap<NodeId, Vec<String>>,
 }
@@ -40,12 +50,10 @@ pub struct VoterSurvey {
     pub short: BTreeMap<NodeId, EntryId>,
     /// The voters that are running.
     pub running: BTreeSet<NodeId>,
-    /// Whether the voters that do not respond have had time to start.
-    pub has_waited: bool,
 }
 
 impl ShortLog {
-    /// Returns `None` if the files in `dir` have no fault or another one, or are not a voter's.
+    /// Returns `None` if the files in `dir` have no fault, or another one.
     #[must_use]
     pub fn read(fs: &dyn FileSystem, dir: &DataDir) -> Option<Self> {
         Self::of(fs, &scan(fs, dir).ok()?)
@@ -71,50 +79,48 @@ impl ShortLog {
 
         // A database of another cluster does not have this member.
         let mut roles = members(&start, &changes);
-        if roles.get(&metadata.node) != Some(&MemberRole::Voter) {
-            return None;
-        }
+        let is_voter = *roles.get(&metadata.node)? == MemberRole::Voter;
 
-        // The lost entries may have added voters, which the saved member list still has.
-        let (_, listed) = read_members(fs, dir).unwrap_or((metadata, BTreeMap::new()));
-        for id in listed.into_keys() {
-            roles.entry(NodeId(id)).or_insert(MemberRole::Voter);
+        // The lost entries may have added voters, which the saved member list still has. That list
+        // may also have members that the log has removed since.
+        let mut urls = SurvivingState::read(fs, dir).members;
+        let original = members(&start, &[]);
+        for id in urls.keys().copied().map(NodeId).filter(|id| !original.contains_key(id)) {
+            roles.entry(id).or_insert(MemberRole::Voter);
         }
         roles.retain(|id, role| *role == MemberRole::Voter && *id != metadata.node);
 
-        let mut urls = SurvivingState::read(fs, dir).members;
         let with_urls = |id: NodeId| (id, urls.remove(&id.0).unwrap_or_default());
-        Some(Self { metadata, last, other_voters: roles.into_keys().map(with_urls).collect() })
+        let other_voters = roles.into_keys().map(with_urls).collect();
+        Some(Self { metadata, last, is_voter, other_voters })
     }
 
-    /// Returns whether the member starts on this log, instead of waiting to be rebuilt.
-    ///
-    /// If a quorum needs short logs, a member that cannot be rebuilt starts even if others have
-    /// longer ones.
+    /// Returns how long a quorum must need this log before the member starts on it, or `None` if
+    /// no quorum needs it.
     #[must_use]
-    pub fn must_start(&self, survey: &VoterSurvey, can_rebuild: bool) -> bool {
+    pub fn start_delay(&self, survey: &VoterSurvey) -> Option<Duration> {
         let voters = self.other_voters.len() + 1;
         let quorum = voters / 2 + 1;
         let others = || self.other_voters.keys();
-        let is_short = |id: &NodeId| survey.short.contains_key(id);
-
-        let maybe_intact = others().filter(|id| !is_short(id)).count();
-        if maybe_intact >= quorum {
-            return false;
-        }
-
-        // A voter that does not respond may have the lost entries, so wait for it at first.
-        let intact = others().filter(|id| !is_short(id) && survey.running.contains(id)).count();
-        let present = voters - (maybe_intact - intact);
-        if present < quorum || (present < voters && !survey.has_waited) {
-            return false;
-        }
+        let not_short = || others().filter(|id| !survey.short.contains_key(id));
+        let intact = not_short().filter(|id| survey.running.contains(id)).count();
+        let silent = not_short().count() - intact;
 
         let rank = |id: NodeId, last: EntryId| (last.term, last.index, id);
         let own = rank(self.metadata.node, self.last);
         let ranks = others().filter_map(|id| Some(rank(*id, *survey.short.get(id)?)));
         let ahead = ranks.filter(|other| *other > own).count();
-        intact + ahead < quorum || !can_rebuild
+
+        let is_needed = self.is_voter && intact + ahead < quorum;
+        if !is_needed || voters - silent < quorum {
+            None
+        } else if silent == 0 {
+            Some(Duration::ZERO)
+        } else if intact + silent < quorum {
+            Some(SILENT_WAIT)
+        } else {
+            Some(INTACT_QUORUM_WAIT)
+        }
     }
 }
 

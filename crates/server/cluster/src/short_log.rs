@@ -23,31 +23,28 @@ use crate::rebuild::wait_for_peer_quorum;
 const PATH: &str = "/quoin/short-log";
 
 const PAUSE: Duration = Duration::from_millis(250);
-/// How long a member waits for voters that do not respond, if the others are a quorum.
-const GRACE: Duration = Duration::from_secs(5);
 
-/// The way in which a member with a short log continues.
+/// The reason that a member with a short log stops waiting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ShortLogOutcome {
-    /// The member starts without the lost entries.
-    Start,
-    /// The other voters have a quorum, and can rebuild the member.
-    Rebuild,
+    /// A quorum needs the member, which must start without the lost entries.
+    Needed,
+    /// The other voters are a healthy majority, so they have every committed entry.
+    Spared,
 }
 
 /// A member with a short log, and what it has learned about the other voters.
 #[derive(Debug)]
 pub struct ShortLogMember {
     log: ShortLog,
-    can_rebuild: bool,
     survey: Mutex<VoterSurvey>,
 }
 
 impl ShortLogMember {
     /// Creates a member that has not asked any voter yet.
     #[must_use]
-    pub fn new(log: ShortLog, can_rebuild: bool) -> Arc<Self> {
-        Arc::new(Self { log, can_rebuild, survey: Mutex::default() })
+    pub fn new(log: ShortLog) -> Arc<Self> {
+        Arc::new(Self { log, survey: Mutex::default() })
     }
 
     /// Returns the handler that must serve the peer port during [`Self::wait`].
@@ -69,38 +66,47 @@ impl ShortLogMember {
     /// # Errors
     /// Returns a message for the operator if neither happens.
     pub async fn wait(&self, dialer: &Dialer) -> Result<ShortLogOutcome, String> {
-        let started = Instant::now();
         let urls: Vec<String> = self.log.other_voters.values().flatten().cloned().collect();
-        let until_needed = async {
-            while !self.must_start(dialer, started.elapsed() >= GRACE).await {
-                sleep(PAUSE).await;
-            }
-        };
 
         // The wait for a quorum has a time limit, which bounds the other wait too.
         let quorum = tokio::select! {
             biased;
-            () = until_needed => return Ok(ShortLogOutcome::Start),
+            () = self.until_needed(dialer) => return Ok(ShortLogOutcome::Needed),
             quorum = wait_for_peer_quorum(dialer, &urls, &self.log.metadata) => quorum,
         };
         match quorum {
-            Ok(()) => Ok(ShortLogOutcome::Rebuild),
+            Ok(()) => Ok(ShortLogOutcome::Spared),
             // With two voters, that wait fails as soon as the other one runs.
-            Err(_) if self.must_start(dialer, true).await => Ok(ShortLogOutcome::Start),
+            Err(_) if self.start_delay(dialer).await.is_some() => Ok(ShortLogOutcome::Needed),
             Err(reason) => Err(reason),
         }
     }
 
+    /// Waits until a quorum has needed this member for as long as the rule demands.
+    async fn until_needed(&self, dialer: &Dialer) {
+        let mut needed_since = None;
+        loop {
+            if let Some(delay) = self.start_delay(dialer).await {
+                let since = needed_since.get_or_insert_with(Instant::now);
+                if since.elapsed() >= delay {
+                    return;
+                }
+            } else {
+                needed_since = None;
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
     /// Asks each other voter once, and applies the rule.
-    async fn must_start(&self, dialer: &Dialer, has_waited: bool) -> bool {
+    async fn start_delay(&self, dialer: &Dialer) -> Option<Duration> {
         let voters = &self.log.other_voters;
         let answers = join_all(voters.values().map(|urls| self.ask(dialer, urls))).await;
         let running = voters.keys().zip(answers).filter(|(_, is_running)| *is_running);
 
         let mut survey = self.survey();
         survey.running = running.map(|(id, _)| *id).collect();
-        survey.has_waited = has_waited;
-        self.log.must_start(&survey, self.can_rebuild)
+        self.log.start_delay(&survey)
     }
 
     /// Exchanges reports with the voter at `urls`. Returns whether it is running instead.
@@ -154,7 +160,7 @@ mod tests {
         let metadata = WalMetadata { node: NodeId(id), cluster };
         let others = [1, 2].into_iter().filter(|other| *other != id);
         let other_voters = others.map(|other| (NodeId(other), Vec::new())).collect();
-        ShortLogMember::new(ShortLog { metadata, last: LAST, other_voters }, true)
+        ShortLogMember::new(ShortLog { metadata, last: LAST, is_voter: true, other_voters })
     }
 
     #[test]

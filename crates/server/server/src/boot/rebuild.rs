@@ -44,6 +44,12 @@ pub(super) fn is_possible(dir: &DataDir) -> bool {
     obstacle.is_none()
 }
 
+/// Returns whether the directory layout and the free space allow a rebuild now.
+pub(super) fn fits(storage: &Storage, fs: &Arc<dyn FileSystem>, dir: &DataDir) -> bool {
+    let shortfall = Budget::new(fs, dir, &storage.wal_options()).rebuild_shortfall();
+    shortfall == 0 && rebuild_blocker(dir).is_none()
+}
+
 /// Warns about replaced directories that were kept for the operator to inspect and delete.
 pub(super) fn log_kept(fs: &dyn FileSystem, dir: &DataDir) {
     for path in kept_directories(fs, dir) {

@@ -12,6 +12,7 @@ use quoin_config::{Config, Feature};
 use quoin_datadir::etcd_db::EtcdDb;
 use quoin_datadir::inventory::Overview;
 use quoin_datadir::plan::check_blank;
+use quoin_datadir::short_log::ShortLog;
 use quoin_datadir::{DataDir, OtherMembers, RecoverError};
 use quoin_gocompat::size;
 use quoin_grpc::watch::PROGRESS_PERIOD_MIN;
@@ -118,19 +119,27 @@ fn repair(
     peer_listeners: &PeerListeners,
     runtime: &Runtime,
 ) -> Result<Option<OtherMembers>, BootError> {
-    match short_log::decide(storage, fs, dir, peer_listeners, runtime)? {
-        Some(ShortLogOutcome::Start) => {
-            log::error!("starting with incomplete files, because no quorum of intact members \
-                         exists; acknowledged writes may be lost",
-                "error" => corruption.to_string());
-            Ok(Some(OtherMembers::WithoutQuorum))
+    if let Some(log) = ShortLog::read(fs.as_ref(), dir) {
+        match short_log::wait(log, peer_listeners, runtime)? {
+            Some(ShortLogOutcome::Needed) => {
+                log::error!("starting with incomplete files, because no quorum of intact members \
+                             exists; acknowledged writes may be lost",
+                    "error" => corruption.to_string());
+                return Ok(Some(OtherMembers::MayBeAhead));
+            }
+            Some(ShortLogOutcome::Spared) if rebuild::fits(storage, fs, dir) => {}
+            Some(ShortLogOutcome::Spared) => {
+                log::warn!("starting with a short log, because this member cannot be rebuilt; the \
+                            other members have every committed entry",
+                    "error" => corruption.to_string());
+                return Ok(Some(OtherMembers::MayBeAhead));
+            }
+            None => return Err(rebuild::unrepaired(config, corruption, fs.as_ref(), dir)),
         }
-        Some(ShortLogOutcome::Rebuild) => {
-            rebuild::prepare(config, corruption, storage, fs, dir, peer_listeners, runtime)?;
-            Ok(None)
-        }
-        None => Err(rebuild::unrepaired(config, corruption, fs.as_ref(), dir)),
     }
+
+    rebuild::prepare(config, corruption, storage, fs, dir, peer_listeners, runtime)?;
+    Ok(None)
 }
 
 fn node_options(config: &Config, id: NodeId) -> NodeOptions {

@@ -1,38 +1,24 @@
-//! Decides at startup whether a member whose log has lost its end starts without those entries.
+//! Makes a member whose log has lost its end wait for the other voters at startup.
 //!
 //! See `quoin_datadir::short_log` for the rule.
 
-use std::sync::Arc;
-
 use quoin_cluster::short_log::{ShortLogMember, ShortLogOutcome};
 use quoin_datadir::short_log::ShortLog;
-use quoin_datadir::{Budget, DataDir};
 use quoin_log as log;
 use quoin_peer::serve_starting;
-use quoin_vfs::FileSystem;
 use tokio::runtime::Runtime;
 
-use super::data_dir::rebuild_blocker;
 use super::error::BootError;
-use super::host::Storage;
 use super::listeners::PeerListeners;
 use super::stop_source::unless_stopped;
 
-/// Waits for the other voters, if a short log is the only fault of the files. Any other fault needs
-/// a rebuild. Returns `None` if the member can neither start nor be rebuilt.
-pub(super) fn decide(
-    storage: &Storage,
-    fs: &Arc<dyn FileSystem>,
-    dir: &DataDir,
+/// Waits until a quorum needs the member or can spare it. Returns `None` if neither happens.
+pub(super) fn wait(
+    log: ShortLog,
     peer_listeners: &PeerListeners,
     runtime: &Runtime,
 ) -> Result<Option<ShortLogOutcome>, BootError> {
-    let Some(log) = ShortLog::read(fs.as_ref(), dir) else {
-        return Ok(Some(ShortLogOutcome::Rebuild));
-    };
-
-    let shortfall = Budget::new(fs, dir, &storage.wal_options()).rebuild_shortfall();
-    let member = ShortLogMember::new(log, shortfall == 0 && rebuild_blocker(dir).is_none());
+    let member = ShortLogMember::new(log);
     let outcome = runtime.block_on(async {
         let serving = serve_starting(peer_listeners.open()?, Some(member.handler()));
         tokio::select! {

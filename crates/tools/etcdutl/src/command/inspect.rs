@@ -57,7 +57,7 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     let scan = scan(fs, &dir).map_err(Exit::failure)?;
     let force_new_cluster = invocation.flags.bool("force-new-cluster");
     // Only a sole voter decides this without its peers.
-    let must_start = |log: ShortLog| log.must_start(&VoterSurvey::default(), true);
+    let must_start = |log: ShortLog| log.start_delay(&VoterSurvey::default()).is_some();
     let accepts_short_log = !force_new_cluster && ShortLog::of(fs, &scan).is_some_and(must_start);
     let flags = StartFlags { force_new_cluster, accepts_short_log, ..StartFlags::default() };
     let inventory = scan.inventory;

@@ -118,11 +118,10 @@ fn sole_voter_starts_on_a_short_log_with_all_that_its_files_hold() {
         assert!(start(&fs.crash(CrashMode::KeepAll)).is_err());
         let log = ShortLog::read(&fs, &dir()).unwrap();
         assert_eq!((log.last.index.0, log.last.term.0), expected.applied());
-        assert!(log.must_start(&VoterSurvey::default(), true));
+        assert_eq!(log.start_delay(&VoterSurvey::default()), Some(std::time::Duration::ZERO));
         // Only the synced mark proves the loss before a checkpoint, and the start removes it.
         let is_repeatable = lost < CHECKPOINT_ENTRIES;
-        let others =
-            if is_repeatable { OtherMembers::WithoutQuorum } else { OtherMembers::Removed };
+        let others = if is_repeatable { OtherMembers::MayBeAhead } else { OtherMembers::Removed };
         check_interruptions(&fs, others, &expected);
 
         let opened = quoin_datadir::open(
@@ -130,7 +129,7 @@ fn sole_voter_starts_on_a_short_log_with_all_that_its_files_hold() {
             &dir(),
             &OPTIONS,
             &Bootstrap { metadata: METADATA, members: Vec::new() },
-            OtherMembers::WithoutQuorum,
+            OtherMembers::MayBeAhead,
             0,
         );
         let quoin_datadir::Opened { base, replay, torn, .. } = opened.unwrap();
@@ -143,7 +142,7 @@ fn sole_voter_starts_on_a_short_log_with_all_that_its_files_hold() {
 #[test]
 fn log_that_was_accepted_is_not_short_again() {
     let (fs, _) = with_short_log(2 * CHECKPOINT_ENTRIES, false);
-    drop(start_with(&fs, OtherMembers::WithoutQuorum).unwrap());
+    drop(start_with(&fs, OtherMembers::MayBeAhead).unwrap());
     let expected = serve(&fs, "new", 1);
 
     assert_eq!(ShortLog::read(&fs, &dir()), None);
@@ -156,7 +155,7 @@ fn lost_segment_of_the_store_is_not_a_short_log() {
     remove(&fs, &dir().store(), "segment-");
     remove(&fs, &dir().snap(), "db");
     assert_eq!(ShortLog::read(&fs, &dir()), None);
-    assert!(start_with(&fs, OtherMembers::WithoutQuorum).is_err());
+    assert!(start_with(&fs, OtherMembers::MayBeAhead).is_err());
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Checks the rule for short logs on every combination of up to five voters.
 
+use std::time::Duration;
+
 use quoin_datadir::short_log::{ShortLog, VoterSurvey};
 use quoin_raft::{EntryId, Index, NodeId, Term};
 use quoin_wal::WalMetadata;
@@ -20,10 +22,10 @@ fn clusters() -> impl Iterator<Item = Vec<Voter>> {
     (1..=5).flat_map(move |size| (0..1 << (2 * size)).map(move |number| cluster(size, number)))
 }
 
-/// Returns the last index of each voter that starts on its short log.
-fn starting(voters: &[Voter], has_waited: bool, can_rebuild: bool) -> Vec<u64> {
+/// Returns the last index of each voter that starts on its short log within `seconds`.
+fn starting(voters: &[Voter], seconds: u64) -> Vec<u64> {
     let ids = || (1..=voters.len() as u64).map(NodeId);
-    let mut survey = VoterSurvey { has_waited, ..VoterSurvey::default() };
+    let mut survey = VoterSurvey::default();
     for (id, voter) in ids().zip(voters) {
         match *voter {
             Voter::Running => {
@@ -39,10 +41,13 @@ fn starting(voters: &[Voter], has_waited: bool, can_rebuild: bool) -> Vec<u64> {
     let log = |(&node, &last)| ShortLog {
         metadata: WalMetadata { node, cluster: 1 },
         last,
+        is_voter: true,
         other_voters: ids().filter(|id| *id != node).map(|id| (id, Vec::new())).collect(),
     };
     let logs = survey.short.iter().map(log);
-    logs.filter(|log| log.must_start(&survey, can_rebuild)).map(|log| log.last.index.0).collect()
+    let waited = Duration::from_secs(seconds);
+    let starts = |log: &ShortLog| log.start_delay(&survey).is_some_and(|delay| delay <= waited);
+    logs.filter(starts).map(|log| log.last.index.0).collect()
 }
 
 fn count(voters: &[Voter], state: Voter) -> usize {
@@ -55,24 +60,36 @@ fn exactly_the_best_logs_that_a_quorum_needs_start() {
         let quorum = voters.len() / 2 + 1;
         let running = count(&voters, Voter::Running);
         let down = count(&voters, Voter::Down);
-        let is_needed = running + down < quorum && voters.len() - down >= quorum;
+        let is_needed = running < quorum && voters.len() - down >= quorum;
 
-        let started = starting(&voters, true, true);
+        let started = starting(&voters, 30);
         assert_eq!(started.len(), if is_needed { quorum - running } else { 0 }, "{voters:?}");
         let longer = started.iter().filter(|last| **last == 2).count();
         assert_eq!(longer, started.len().min(count(&voters, Voter::Short(2))), "{voters:?}");
-
-        let short = voters.len() - running - down;
-        let unrebuildable = starting(&voters, true, false).len();
-        assert_eq!(unrebuildable, if is_needed { short } else { 0 }, "{voters:?}");
     }
 }
 
 #[test]
 fn silent_voter_gets_time_to_start() {
     for voters in clusters() {
-        let has_silent = voters.contains(&Voter::Down);
-        let expected = if has_silent { Vec::new() } else { starting(&voters, true, true) };
-        assert_eq!(starting(&voters, false, true), expected, "{voters:?}");
+        let down = count(&voters, Voter::Down);
+        let may_be_intact = count(&voters, Voter::Running) + down > voters.len() / 2;
+
+        for (seconds, must_wait) in [(4, down > 0), (29, may_be_intact)] {
+            let expected = if must_wait { Vec::new() } else { starting(&voters, 30) };
+            assert_eq!(starting(&voters, seconds), expected, "{voters:?}");
+        }
     }
+}
+
+#[test]
+fn no_quorum_needs_a_learner() {
+    let learner = ShortLog {
+        metadata: WalMetadata { node: NodeId(2), cluster: 1 },
+        last: EntryId { index: Index(1), term: Term(1) },
+        is_voter: false,
+        other_voters: [(NodeId(1), Vec::new())].into(),
+    };
+    let survey = VoterSurvey { running: [NodeId(1)].into(), ..VoterSurvey::default() };
+    assert_eq!(learner.start_delay(&survey), None);
 }
