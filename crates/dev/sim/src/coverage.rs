@@ -268,6 +268,10 @@ marks! {
     CorruptValue,
     /// Keys were salvaged from corrupt files.
     Salvaged,
+    /// A member started on a short log, because a quorum needed it.
+    ShortLogNeeded,
+    /// A member started on a short log after the others had elected a leader without it.
+    ShortLogSpared,
     /// A running member replaced a corrupt key file.
     KeyFileRepaired,
     /// A member with peers started with `--force-new-cluster` left set.

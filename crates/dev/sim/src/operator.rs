@@ -11,7 +11,8 @@
 //!   Otherwise it refuses to start, with an error that names the cause.
 //! - Every state that a member publishes equals the current history's state at that index.
 //! - A refused start destroys nothing: the member starts once the operator has undone the edit.
-//! - Only a restore, a cluster-wide rollback or a forced new cluster changes the current history.
+//! - Only a restore, a cluster-wide rollback, a forced new cluster or the loss of every copy of an
+//!   entry changes the current history.
 //! - A corrupt value does not keep a single-member cluster from serving the other keys, and salvage
 //!   returns every key that it does not report as lost.
 //! - A running member that finds a corrupt index file replaces it before it stops.
@@ -20,8 +21,8 @@
 //!
 //! In reading order: `actions`, `tamper` (edits to the files of stopped members), `files`, `start`
 //! (recovery and its checks), `histories`, `cluster` (time and clients), `network`, `environment`
-//! (one node's I/O), `corruption`, `etcd` (a fake etcd), `planted`. `forks` has other actions and
-//! invariants for the same machines.
+//! (one node's I/O), `corruption`, `short_logs`, `etcd` (a fake etcd), `planted`. `forks` has other
+//! actions and invariants for the same machines.
 
 mod actions;
 mod cluster;
@@ -34,6 +35,7 @@ pub(crate) mod histories;
 mod machine;
 mod network;
 mod planted;
+mod short_logs;
 mod start;
 mod tamper;
 mod undetectable;
@@ -59,8 +61,8 @@ use histories::HistoryTree;
 use machine::{OperatorMachine, OperatorProcess};
 use network::{CatchUp, Packet};
 
-/// Number of operator actions per run.
-const ACTIONS: u64 = 12;
+/// Number of operator actions per run. The last one is a power cut that leaves short logs.
+const ACTIONS: u64 = 13;
 /// The same for a run of forks.
 const FORK_ACTIONS: u64 = 8;
 
@@ -153,7 +155,13 @@ impl OperatorRun {
             }
             // Each action has its own random sequence, so that the minimizer can omit the others.
             self.rng = Rng::new(hash_of(&[self.seed, number].map(u64::to_le_bytes).concat()));
-            if has_forks { self.fork() } else { self.act() }?;
+            if has_forks {
+                self.fork()?;
+            } else if number < ACTIONS {
+                self.act()?;
+            } else {
+                self.lose_log_ends()?;
+            }
         }
         Ok(())
     }

@@ -120,6 +120,10 @@ sabotages! {
     IndexNotRepaired,
     /// A member with corrupt values releases WAL segments, which may have the only intact copy.
     LogNotHeld,
+    /// A member whose log has lost its end starts without waiting for the other voters.
+    ShortLogVotesAtOnce,
+    /// Such a member waits forever for a voter that may be intact.
+    ShortLogWaitsForever,
     /// The permission to found a cluster is in the configuration, so it survives the data.
     PermissionIsConfigured,
     /// The transport checks only the cluster ID.
@@ -188,7 +192,9 @@ impl Sabotage {
             | Self::MissingMeansNew
             | Self::CorruptValueIsFatal
             | Self::IndexNotRepaired
-            | Self::LogNotHeld => *kind = RunKind::Operator,
+            | Self::LogNotHeld
+            | Self::ShortLogVotesAtOnce
+            | Self::ShortLogWaitsForever => *kind = RunKind::Operator,
             Self::PermissionIsConfigured
             | Self::HistoryIsNotChecked
             | Self::OriginIsIdentity

@@ -48,6 +48,8 @@ fn operator_bugs_are_found_by_their_symptoms() {
         (Sabotage::CorruptValueIsFatal, 208, "one corrupt value stops the only member"),
         (Sabotage::IndexNotRepaired, 0, "/keys-"),
         (Sabotage::LogNotHeld, 40, "although its values are corrupt"),
+        (Sabotage::ShortLogVotesAtOnce, 7, "is not the committed one"),
+        (Sabotage::ShortLogWaitsForever, 0, "commit nothing"),
         (Sabotage::PermissionIsConfigured, 0, "a second cluster is founded"),
         (Sabotage::HistoryIsNotChecked, 1, "serve as one cluster, but differ"),
         (Sabotage::HistoryIsNotChecked, 0, "exits: it is reported as removed"),

@@ -68,6 +68,12 @@ fn idle_member_frees_the_files_of_old_views() {
     assert_clean(RunKind::FiniteDisk, None, &[3917]);
 }
 
+/// A short log skips terms beside a voter without pre-vote, or follows the removal of members.
+#[test]
+fn short_log_completes_a_quorum() {
+    assert_clean(RunKind::Operator, None, &[78, 79]);
+}
+
 #[track_caller]
 fn assert_clean(kind: RunKind, members: Option<usize>, seeds: &[u64]) {
     let mut report = SuiteReport::default();

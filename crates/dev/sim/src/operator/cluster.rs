@@ -123,12 +123,16 @@ impl OperatorRun {
             }
             self.tick()?;
         }
+        Err(format!("the cluster does not recover: {:?}", self.describe_members()).into())
+    }
+
+    /// Returns the status of each member, for a violation's message.
+    pub(super) fn describe_members(&self) -> Vec<String> {
         let describe = |machine: &super::OperatorMachine| match &machine.process {
             Some(process) => format!("{:?}", process.node.status()),
             None => format!("exited: {:?}", machine.exit),
         };
-        let members: Vec<String> = self.machines.values().map(describe).collect();
-        Err(format!("the cluster does not recover: {members:?}").into())
+        self.machines.values().map(describe).collect()
     }
 
     fn is_settled(&self) -> bool {

@@ -122,6 +122,12 @@ impl Promises {
     pub(super) fn last_index(&self) -> Index {
         self.commit + self.tail.len() as u64
     }
+
+    /// Releases the member from the entries after `last`, which its disk has lost.
+    pub(super) fn forget_after(&mut self, last: Index) {
+        self.commit = self.commit.min(last);
+        self.tail.retain(|entry| entry.index <= last);
+    }
 }
 
 /// Draws random node and WAL options. Called for every start of every member.

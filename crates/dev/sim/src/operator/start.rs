@@ -74,6 +74,16 @@ impl OperatorRun {
     /// Recovers a member with newly drawn options. On failure, its files keep any changes that the
     /// attempt made.
     pub(super) fn recover(&mut self, id: NodeId) -> Result<RecoveredProcess, RecoverError> {
+        let has_force_flag = self.machines[&id].stopped.has_force_flag;
+        self.recover_as(id, if has_force_flag { OtherMembers::Removed } else { OtherMembers::Kept })
+    }
+
+    /// Like `recover`, with the given role of the other members.
+    pub(super) fn recover_as(
+        &mut self,
+        id: NodeId,
+        others: OtherMembers,
+    ) -> Result<RecoveredProcess, RecoverError> {
         let (mut options, wal_options) = draw_options(id, self.now / MS, &mut self.rng);
         if self.has_forks() {
             // Forks settle within a fixed time, and a member that misses a few writes needs help.
@@ -87,8 +97,6 @@ impl OperatorRun {
         let is_new = stopped.promises.last_index() == Index::ZERO || self.rng.chance(700);
         let members = if is_new { stopped.initial_members.clone() } else { Vec::new() };
         let bootstrap = Bootstrap { metadata: stopped.promises.metadata, members };
-        let others =
-            if stopped.has_force_flag { OtherMembers::Removed } else { OtherMembers::Kept };
         let (dir, mut is_imported) = (data_dir(), false);
         let mut database = EtcdDb::lock(&fs, &dir).expect(DISK_WORKS);
         let recovered = recover_with(&fs, &dir, &wal_options, options.clone(), &bootstrap, others)
