@@ -28,13 +28,12 @@ const DISK_BYTES: u64 = 256 * MIB;
 const WORKLOAD: &str = "kubernetes --members=3 --no-tls --no-compaction --seconds=600 \
     --pods=1000 --nodes=200 --events=500 --applications=40 --pod-rate=50 --lease-rate=150 \
     --watchers=3 --list-every=2 --list-pods=500";
-/// The benchmark starts its own servers. This program takes their place and reports their client
-/// URLs, so that the test can run the members.
+/// The benchmark starts its own servers, and ends if a connection closes. A gRPC proxy takes the
+/// place of each, and moves to another member as the client of an API server does.
 const PLACEHOLDER: &str = r#"#!/bin/sh
-name=$2
 while [ "$1" != --listen-client-urls ]; do shift; done
-echo "$2" > "$name.new" && mv "$name.new" "$name.url"
-exec tail --pid="$PPID" -f /dev/null
+exec setpriv --pdeathsig KILL ETCD grpc-proxy start --endpoints=ENDPOINTS \
+    --listen-addr="${2#http://}" --advertise-client-url="${2#http://}"
 "#;
 /// The writes of the workload that each round waits for before the disks fill up.
 const WORKLOAD_WRITES: i64 = 300;
@@ -110,24 +109,25 @@ impl TightCluster {
     fn start() -> Self {
         let disks: Vec<_> = (0..MEMBERS).map(|_| SmallDisk::new(DISK_BYTES)).collect();
         let mut cluster = Cluster::prepare(&programs::subject_etcd(), MEMBERS, "full-disks");
-        let dir = cluster.dir().to_owned();
+        for (member, disk) in cluster.members.iter_mut().zip(&disks) {
+            member.data_dir = disk.path().join("data");
+            // Refreshes of this file compete for the space.
+            member.set("snap-db-max-age", "5000000000");
+        }
+        cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
 
+        let dir = cluster.dir().to_owned();
         let placeholder = dir.join("placeholder");
-        std::fs::write(&placeholder, PLACEHOLDER).expect("a new file");
+        let script = PLACEHOLDER
+            .replace("ENDPOINTS", &cluster.endpoints().join(","))
+            .replace("ETCD", &programs::subject_etcd().to_string_lossy());
+        std::fs::write(&placeholder, script).expect("a new file");
         let executable = std::fs::Permissions::from_mode(0o755);
         std::fs::set_permissions(&placeholder, executable).expect("the file exists");
         let launch = Launch::new(&programs::bench(), &dir, "bench");
         let launch = launch.args(&WORKLOAD.split_whitespace().collect::<Vec<_>>());
         let bench = Server::spawn(&launch.args(&["--ours=./placeholder", "--dir=."]));
 
-        for (position, member) in cluster.members.iter_mut().enumerate() {
-            let read = || std::fs::read_to_string(dir.join(format!("m{position}.url")));
-            member.client_url = wait::until_ok("the benchmark starts", read).trim().to_owned();
-            member.data_dir = disks[position].path().join("data");
-            // Refreshes of this file compete for the space.
-            member.set("snap-db-max-age", "5000000000");
-        }
-        cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
         let clients = clients_of(&cluster.endpoints());
         Self { bench, cluster, clients, disks }
     }
