@@ -117,6 +117,22 @@ fn short_log_completes_a_quorum_while_the_third_voter_stays_away() {
     (0..3).for_each(|position| assert_eq!(keys(&cluster, position), ["committed", "new"]));
 }
 
+#[test]
+fn one_of_two_voters_starts_without_its_own_promotion() {
+    let mut cluster = start(1);
+    let id = cluster.grow(&programs::subject_etcd(), "promoted", &SETTINGS, &["--learner"]);
+    put(&cluster, 0, "saved");
+    wait_for_key(&cluster, 1, "saved");
+    copy_log(&cluster, 1);
+    wait::until("the promotion", || cluster.ctl(0).run(&["member", "promote", &id]).code == 0);
+    put(&cluster, 0, "committed");
+    lose_log_end(&mut cluster, 1);
+
+    cluster.restart(1);
+    cluster.wait_log(1, ACCEPTED);
+    assert_eq!(keys(&cluster, 1), ["committed", "saved"]);
+}
+
 /// The member is once a voter and once a learner. The leader has counted its lost acknowledgments.
 #[test]
 fn short_log_catches_up_if_a_rebuild_does_not_fit() {

@@ -9,25 +9,25 @@
 //!
 //! Invariants:
 //! - No short log votes before every silent voter has had time to start.
-//! - Only as many short logs are used as a quorum needs, and they are the most recent ones. The
-//!   election then needs all of their votes, so the most recent log wins.
+//! - Short logs start in turn, the most recent one first, until a quorum works. The election then
+//!   needs all of their votes, so the most recent log wins.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quoin_raft::{EntryId, EntryKind, NodeId, SnapshotMeta};
+use quoin_raft::{Entry, EntryId, EntryKind, NodeId, SnapshotMeta};
 use quoin_vfs::FileSystem;
 use quoin_wal::{LogReader, WalMetadata};
 
 use crate::convert::meta_of;
 use crate::force_new_cluster::{MemberRole, members};
 use crate::plan::{Base, Outcome, Purpose, StartFlags, StartupPlan, Step, plan};
-use crate::rebuild::SurvivingState;
+use crate::rebuild::{SurvivingState, read_members};
 use crate::{DataDir, Scan, scan};
 
 /// The wait for silent voters if entries may be lost even with them.
 const SILENT_WAIT: Duration = Duration::from_secs(5);
-/// The wait for silent voters that would complete a quorum of intact logs, and so prevent any loss.
+/// The wait for voters that would complete a quorum of intact logs, and so prevent any loss.
 const INTACT_QUORUM_WAIT: Duration = Duration::from_secs(30);
 
 /// A member whose files are intact, except that the log has lost its end.
@@ -81,22 +81,22 @@ impl ShortLog {
         let mut roles = members(&start, &changes);
         let is_voter = *roles.get(&metadata.node)? == MemberRole::Voter;
 
-        // The lost entries may have added voters, which the saved member list still has. That list
-        // may also have members that the log has removed since.
-        let mut urls = SurvivingState::read(fs, dir).members;
-        let original = members(&start, &[]);
-        for id in urls.keys().copied().map(NodeId).filter(|id| !original.contains_key(id)) {
-            roles.entry(id).or_insert(MemberRole::Voter);
+        // The lost entries may have added voters, which the saved member list still has.
+        let (_, listed) = read_members(fs, dir).unwrap_or((metadata, BTreeMap::new()));
+        let known = past_members(scan, &start, &changes);
+        for id in listed.into_keys().map(NodeId).filter(|id| !known.contains(id)) {
+            roles.insert(id, MemberRole::Voter);
         }
         roles.retain(|id, role| *role == MemberRole::Voter && *id != metadata.node);
 
+        let mut urls = SurvivingState::read(fs, dir).members;
         let with_urls = |id: NodeId| (id, urls.remove(&id.0).unwrap_or_default());
         let other_voters = roles.into_keys().map(with_urls).collect();
         Some(Self { metadata, last, is_voter, other_voters })
     }
 
-    /// Returns how long a quorum must need this log before the member starts on it, or `None` if
-    /// no quorum needs it.
+    /// Returns how long the other voters may lack a healthy majority before the member starts on
+    /// this log. Returns `None` while too few voters respond for any quorum.
     #[must_use]
     pub fn start_delay(&self, survey: &VoterSurvey) -> Option<Duration> {
         let voters = self.other_voters.len() + 1;
@@ -112,8 +112,12 @@ impl ShortLog {
         let ahead = ranks.filter(|other| *other > own).count();
 
         let is_needed = self.is_voter && intact + ahead < quorum;
-        if !is_needed || voters - silent < quorum {
+        if voters - silent < quorum {
             None
+        } else if !is_needed {
+            // A voter can respond although its disk hangs, or can have died since its report.
+            let turns = u32::try_from(ahead + 2).unwrap_or(u32::MAX);
+            Some(INTACT_QUORUM_WAIT.saturating_mul(turns))
         } else if silent == 0 {
             Some(Duration::ZERO)
         } else if intact + silent < quorum {
@@ -122,6 +126,21 @@ impl ShortLog {
             Some(INTACT_QUORUM_WAIT)
         }
     }
+}
+
+/// Returns the members of `start`, those that `changes` add, and those that were removed earlier.
+fn past_members(scan: &Scan, start: &SnapshotMeta, changes: &[Entry]) -> BTreeSet<NodeId> {
+    let mut ids: BTreeSet<NodeId> = members(start, &[]).into_keys().collect();
+    for change in changes.chunks(1) {
+        ids.extend(members(&SnapshotMeta::default(), change).into_keys());
+    }
+
+    let checkpoint = scan.checkpoint.iter().map(|(store, _)| store);
+    let database = scan.database.iter().map(|(_, loaded)| &loaded.store);
+    for store in checkpoint.chain(database) {
+        ids.extend(store.membership().removed().map(NodeId));
+    }
+    ids
 }
 
 /// Returns the state that `plan` continues, or `None` unless it accepts a short log.

@@ -82,17 +82,17 @@ impl ShortLogMember {
         }
     }
 
-    /// Waits until a quorum has needed this member for as long as the rule demands.
+    /// Waits until enough voters for a quorum have responded for as long as the rule demands.
     async fn until_needed(&self, dialer: &Dialer) {
-        let mut needed_since = None;
+        let mut possible_since = None;
         loop {
             if let Some(delay) = self.start_delay(dialer).await {
-                let since = needed_since.get_or_insert_with(Instant::now);
+                let since = possible_since.get_or_insert_with(Instant::now);
                 if since.elapsed() >= delay {
                     return;
                 }
             } else {
-                needed_since = None;
+                possible_since = None;
             }
             sleep(PAUSE).await;
         }

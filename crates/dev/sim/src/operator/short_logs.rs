@@ -1,6 +1,7 @@
 //! Cuts the power while some disks ignore flushes, so that their logs lose their ends.
 //!
-//! One intact voter may be silent afterward. It either starts while the others wait, or is lost.
+//! One intact voter may be silent afterward. It either starts while the others wait, or is lost. A
+//! lost voter may still respond, as one with a hung disk does.
 //!
 //! Invariants:
 //! - Every committed entry survives, unless no remaining member has it.
@@ -25,6 +26,10 @@ const WRITES: u64 = 6;
 /// Maximum number of elections until the members commit a write.
 const ELECTIONS_MAX: usize = 20;
 
+/// The members check their turn to start at this interval, up to `WAITS_MAX` times.
+const WAIT: Duration = Duration::from_secs(30);
+const WAITS_MAX: u32 = 6;
+
 /// The members whose logs have lost their ends.
 type ShortLogs = BTreeMap<NodeId, ShortLog>;
 
@@ -47,22 +52,27 @@ impl OperatorRun {
         let has_silent = !intact.is_empty() && self.rng.chance(800);
         let silent = has_silent.then(|| *self.rng.pick(&intact));
         let lost = silent.filter(|_| self.machines.len() > 2 && self.rng.chance(500));
-        self.note(&format!("silent: {silent:?}, lost: {lost:?}"));
+        let stuck = lost.filter(|_| self.rng.chance(300));
+        self.note(&format!("silent: {silent:?}, lost: {lost:?}, stuck: {stuck:?}"));
         self.drop_lost_entries(lost)?;
 
         intact.iter().filter(|id| Some(**id) != silent).try_for_each(|id| self.start(*id))?;
-        self.start_needed(&short, Duration::ZERO)?;
+        self.start_needed(&short, stuck, Duration::ZERO)?;
         self.await_leader()?;
         silent.filter(|_| lost.is_none()).map_or(Ok(()), |id| self.start(id))?;
-        self.start_needed(&short, Duration::MAX)?;
+        for waits in 1..=WAITS_MAX {
+            if self.running().len() <= self.machines.len() / 2 {
+                self.start_needed(&short, stuck, WAIT * waits)?;
+            }
+        }
         self.commit_write()?;
 
         self.start_spared(&short, lost)?;
         self.settle()
     }
 
-    /// Commits writes that one follower may miss, and stops all members. Returns the files that some
-    /// of them had before the last writes.
+    /// Commits writes that one follower may miss, and stops all members. Returns the files that
+    /// some of them had before the last writes.
     fn write_and_cut_power(&mut self) -> Result<BTreeMap<NodeId, DirectoryImage>, Violation> {
         let ids = self.ids();
         let leader = self.leader().ok_or("a settled cluster has no leader".to_owned())?;
@@ -104,11 +114,16 @@ impl OperatorRun {
         self.histories.fork(self.histories.current_number(), longest.unwrap_or(Index::ZERO))
     }
 
-    /// Starts the short logs that a quorum has needed for `waited`.
-    fn start_needed(&mut self, short: &ShortLogs, waited: Duration) -> CheckResult {
+    /// Starts the short logs whose turn has come after `waited`.
+    fn start_needed(
+        &mut self,
+        short: &ShortLogs,
+        stuck: Option<NodeId>,
+        waited: Duration,
+    ) -> CheckResult {
         let survey = VoterSurvey {
             short: short.iter().map(|(id, log)| (*id, log.last)).collect(),
-            running: self.running().into_iter().collect(),
+            running: self.running().into_iter().chain(stuck).collect(),
         };
 
         for (id, log) in short.iter().filter(|(id, _)| !survey.running.contains(id)) {

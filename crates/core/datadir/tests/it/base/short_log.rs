@@ -83,7 +83,15 @@ fn silent_voter_gets_time_to_start() {
 }
 
 #[test]
-fn no_quorum_needs_a_learner() {
+fn longer_log_replaces_a_stuck_voter_first() {
+    let voters = [Voter::Running, Voter::Running, Voter::Running, Voter::Short(1), Voter::Short(2)];
+    let started = [59, 60, 90].map(|seconds| starting(&voters, seconds));
+    assert_eq!(started, [vec![], vec![2], vec![1, 2]]);
+}
+
+/// The lost entries may have promoted it.
+#[test]
+fn learner_starts_only_if_the_voters_stay_without_a_majority() {
     let learner = ShortLog {
         metadata: WalMetadata { node: NodeId(2), cluster: 1 },
         last: EntryId { index: Index(1), term: Term(1) },
@@ -91,5 +99,5 @@ fn no_quorum_needs_a_learner() {
         other_voters: [(NodeId(1), Vec::new())].into(),
     };
     let survey = VoterSurvey { running: [NodeId(1)].into(), ..VoterSurvey::default() };
-    assert_eq!(learner.start_delay(&survey), None);
+    assert_eq!(learner.start_delay(&survey), Some(Duration::from_secs(60)));
 }
