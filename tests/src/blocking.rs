@@ -86,9 +86,9 @@ impl BlockingClient {
         index
     }
 
-    /// Returns the member's status.
+    /// Returns the member's status. Retries, because a member with a full disk closes connections.
     pub fn status(&self) -> StatusResponse {
-        self.call(self.maintenance().status(StatusRequest {})).expect("a status")
+        wait::until_ok("a status", || self.call(self.maintenance().status(StatusRequest {})))
     }
 
     /// Returns the hash of the history up to `revision`.

@@ -28,7 +28,7 @@ const DISK_BYTES: u64 = 256 * MIB;
 const WORKLOAD: &str = "kubernetes --members=3 --no-tls --no-compaction --seconds=600 \
     --pods=1000 --nodes=200 --events=500 --applications=40 --pod-rate=50 --lease-rate=150 \
     --watchers=3 --list-every=2 --list-pods=500";
-/// The benchmark starts its own servers, and ends if a connection closes. A gRPC proxy takes the
+/// The benchmark starts its own servers, and exits if a connection closes. A gRPC proxy takes the
 /// place of each, and moves to another member as the client of an API server does.
 const PLACEHOLDER: &str = r#"#!/bin/sh
 while [ "$1" != --listen-client-urls ]; do shift; done

@@ -68,7 +68,7 @@ fn idle_member_frees_the_files_of_old_views() {
     assert_clean(RunKind::FiniteDisk, None, &[3917]);
 }
 
-/// A short log skips terms beside a voter without pre-vote, or follows the removal of members.
+/// A short log skips terms while a voter has no pre-vote, or follows the removal of members.
 #[test]
 fn short_log_completes_a_quorum() {
     assert_clean(RunKind::Operator, None, &[78, 79, 239, 954]);

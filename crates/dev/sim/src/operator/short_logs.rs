@@ -107,7 +107,7 @@ impl OperatorRun {
         Some(log)
     }
 
-    /// Ends the current history with the longest log of the members other than `lost`.
+    /// Truncates the current history to the longest log of the members other than `lost`.
     fn drop_lost_entries(&mut self, lost: Option<NodeId>) -> CheckResult {
         let remaining = self.machines.iter().filter(|(id, _)| Some(**id) != lost);
         let longest = remaining.map(|(_, it)| it.stopped.promises.last_index()).max();
