@@ -72,7 +72,8 @@ impl BlockingClient {
 
     /// Compacts all history, and waits until that is complete.
     pub fn compact(&self) -> Result<(), Status> {
-        let revision = self.status().header.unwrap_or_default().revision;
+        let status = self.call(self.maintenance().status(StatusRequest {}))?;
+        let revision = status.header.unwrap_or_default().revision;
         self.call(self.kv().compact(CompactionRequest { revision, physical: true })).map(drop)
     }
 
@@ -86,9 +87,9 @@ impl BlockingClient {
         index
     }
 
-    /// Returns the member's status. Retries, because a member with a full disk closes connections.
+    /// Returns the member's status.
     pub fn status(&self) -> StatusResponse {
-        wait::until_ok("a status", || self.call(self.maintenance().status(StatusRequest {})))
+        self.call(self.maintenance().status(StatusRequest {})).expect("a status")
     }
 
     /// Returns the hash of the history up to `revision`.
