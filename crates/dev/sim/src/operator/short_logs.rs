@@ -1,4 +1,4 @@
-//! Cuts the power while some disks ignore flushes, so that their logs lose their ends.
+//! Cuts the power while some disks ignore flushes, so that their logs lose the newest entries.
 //!
 //! One intact voter may be silent afterward. It either starts while the others wait, or is lost. A
 //! lost voter may still respond, as one with a hung disk does.
@@ -30,14 +30,15 @@ const ELECTIONS_MAX: usize = 20;
 const WAIT: Duration = Duration::from_secs(30);
 const WAITS_MAX: u32 = 6;
 
-/// The members whose logs have lost their ends.
+/// The members whose logs lack their newest entries.
 type ShortLogs = BTreeMap<NodeId, ShortLog>;
 
 impl OperatorRun {
     /// Cuts the power, and starts the members as the server would.
     pub(super) fn lose_log_ends(&mut self) -> CheckResult {
-        // A learner may be ahead of every voter that remains, which no start can repair.
         self.settle()?;
+
+        // A learner may be ahead of every voter that remains, which no start can repair.
         if !self.histories.latest().conf().learners.is_empty() {
             return Ok(());
         }
