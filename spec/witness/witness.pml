@@ -21,6 +21,7 @@ hidden byte WRITES;   /* Client writes, in addition to the empty entry of each l
 hidden byte SERIALS;  /* Grant and release requests per term and record. */
 hidden byte CHANGES;  /* Membership changes, at most 3. */
 hidden byte MOVABLE;  /* The set of members that a change may add or remove. */
+hidden byte NEUTRAL;  /* 1: a change may keep both the voters and the record. */
 hidden byte DELAY;    /* 1: a request may time out and reach the witness later. */
 hidden byte RESTART;  /* 1: members may restart. */
 hidden byte DELETE;   /* 1: records may be deleted. */
@@ -55,6 +56,9 @@ hidden byte GOAL;     /* The event to report as a violation, to show that it is 
 #define EARLY_REFILL 17
 #define HALF_RENEWS 18
 #define RECOVERY_KEEPS_RECORD 19
+#define PENDING_ADDITION 20     /* Rule 5 ignores a change that adds a voter, */
+#define PENDING_OWN_REMOVAL 21  /* one that removes a voter of the half, */
+#define PENDING_RECORD 22       /* or one that changes only the record. */
 
 /* Values of GOAL. */
 #define HALF_COMMITS 1
@@ -67,6 +71,9 @@ hidden byte GOAL;     /* The event to report as a violation, to show that it is 
 #define RECORD_REWRITTEN 8    /* A leader overwrites a rolled-back record. */
 #define WITNESS_READS 9       /* A half without a grant confirms a read. */
 #define BLANK_REFILLED 10
+#define REMOVAL_ELECTS 11     /* A half elects a leader that has not applied a removal. */
+#define NEUTRAL_ELECTS 12     /* The same for a change that keeps the voters and the record. */
+#define REMOVAL_READS 13      /* A half confirms a read before a removal is applied. */
 
 c_code {
     static int parameter(const char *name) {
@@ -204,6 +211,19 @@ inline find_unapplied(n) {
     for (k : 1 .. m[n].last) { WHEN(x == 0 && CHANGE_AT(n, k) > m[n].applied, x = k) }
 }
 
+/*
+ * Rule 5: whether the half s may elect member n or confirm its reads, after find_unapplied(n).
+ * A candidate or a leader has at most one unapplied change.
+ */
+#define OLD_VOTERS(n) voters_of[m[n].applied]
+#define NEW_VOTERS(n) voters_of[CHANGE_AT(n, x)]
+#define ADDED(n) (NEW_VOTERS(n) & ~OLD_VOTERS(n))
+#define REMOVED(n) (OLD_VOTERS(n) & ~NEW_VOTERS(n))
+#define KEEPS_RECORD(n) (name_of[CHANGE_AT(n, x)] == name_of[m[n].applied])
+#define MAY_DECIDE(n, s) (x == 0 || (ADDED(n) != 0 -> WEAKEN == PENDING_ADDITION \
+    : (REMOVED(n) != 0 -> ((s) & REMOVED(n)) == 0 || WEAKEN == PENDING_OWN_REMOVAL \
+    : KEEPS_RECORD(n) || WEAKEN == PENDING_RECORD)))
+
 inline become_leader() {
     printf("%d leads term %d\n", i, m[i].term);
     CHECK(election_safety, !HAS(elected, m[i].term));
@@ -327,10 +347,9 @@ inline apply_change() {
     if
     :: x != 0 && x <= m[i].commit ->
         printf("%d applies change %d\n", i, CHANGE_AT(i, x));
-        WHEN(name_of[CHANGE_AT(i, x)] != MY_RECORD, m[i].serial = 0);
-        m[i].applied = CHANGE_AT(i, x);
-        m[i].half = 0;
-        stop_awaiting(i)
+        WHEN(!KEEPS_RECORD(i), m[i].serial = 0);
+        WHEN(!KEEPS_RECORD(i) || NEW_VOTERS(i) != MY_VOTERS, m[i].half = 0; stop_awaiting(i));
+        m[i].applied = CHANGE_AT(i, x)
     :: else -> skip
     fi
 }
@@ -351,9 +370,10 @@ inline apply_change() {
     && 2 * SIZE((s) & voters_of[m[n].applied]) == SIZE(voters_of[m[n].applied]) \
     && (TERM_OF(RECORD_OF(n).position) <= m[n].term && TERM_OF(intact.position) <= m[n].term \
         || WEAKEN == CONFIRM_IGNORES_TERM))
+#define MAY_READ(n, s) (MAY_DECIDE(n, s) || WEAKEN == NO_RULE_5_READ)
 #define CONFIRMS(n, s) (2 * SIZE((s) & voters_of[m[n].applied]) > SIZE(voters_of[m[n].applied]) \
-    || (m[n].half != 0 && ((s) & m[n].half) == m[n].half || WITNESS_CONFIRMS(n, s)) \
-        && (x == 0 || WEAKEN == NO_RULE_5_READ))
+    || m[n].half != 0 && ((s) & m[n].half) == m[n].half && MAY_READ(n, m[n].half) \
+    || WITNESS_CONFIRMS(n, s) && MAY_READ(n, s))
 
 inline check_rounds(n) {
     for (n : 0 .. MEMBERS - 1) {
@@ -367,6 +387,8 @@ inline check_rounds(n) {
                 CHECK(linearizable_reads, m[n].commit == chosen_last || !CONFIRMS(n, set));
                 CHECK(lease_safety, !CONFIRMS(n, m[n].deposed));
                 REACHED(WITNESS_READS, m[n].half == 0 && WITNESS_CONFIRMS(n, set));
+                REACHED(REMOVAL_READS, x != 0 && REMOVED(n) != 0 && set == m[n].half
+                    && CONFIRMS(n, set));
                 REACHED(HALF_READS, set == m[n].half && CONFIRMS(n, set))
             :: else -> skip
             fi
@@ -453,6 +475,9 @@ inline evaluate() {
             REACHED(HALF_ELECTS, true);
             REACHED(OVERLAP_ELECTS, set != 0 && set != request.half);
             REACHED(LATER_ENTRY_ELECTS, set == 0 && TARGET.grant_half != 0);
+            find_unapplied(i);
+            REACHED(REMOVAL_ELECTS, x != 0 && REMOVED(i) != 0);
+            REACHED(NEUTRAL_ELECTS, x != 0 && REMOVED(i) == 0);
             become_leader()
         :: else -> m[i].half = request.half
         fi
@@ -463,7 +488,7 @@ inline evaluate() {
 /* Rules 1 and 5. Sets `ok` if there is a request to send. */
 inline request_vote() {
     find_unapplied(i);
-    ok = (x == 0 || WEAKEN == NO_RULE_5_VOTE);
+    ok = (MAY_DECIDE(i, m[i].half) || WEAKEN == NO_RULE_5_VOTE);
     set_request(request, vote, true, MY_RECORD, i, POSITION(m[i].term, 0), m[i].half, LAST_TERM(i))
 }
 
@@ -554,6 +579,8 @@ end:
                 names++; record[names].exists = true; c = names; q = MY_VOTERS
             /* Remove the witness. */
             :: b == 0 && a == 0 && MY_RECORD != 0 && !RECOVER -> q = MY_VOTERS
+            /* Update a member, or add or remove a learner. */
+            :: b == 0 && a == 0 && NEUTRAL -> c = MY_RECORD; q = MY_VOTERS
             :: else
             fi;
             d_step { WHEN(q != 0, propose_change(q, c)) }
@@ -671,7 +698,7 @@ init {
             RESTART = parameter("RESTART"); DELETE = parameter("DELETE");
             ROLLBACK = parameter("ROLLBACK"); WEAKEN = parameter("WEAKEN");
             WIPE = parameter("WIPE"); RECOVER = parameter("RECOVER");
-            GOAL = parameter("GOAL");
+            NEUTRAL = parameter("NEUTRAL"); GOAL = parameter("GOAL");
         };
         d_step {
             WHEN(MEMBERS == 0, MEMBERS = VOTERS);

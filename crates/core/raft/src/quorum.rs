@@ -5,8 +5,9 @@
 //! witness. `docs/internals/witness.md` gives the reasons for its rules.
 //!
 //! Invariants, with a witness:
-//! - While the log has an unapplied membership change, a half elects no leader, confirms no read
-//!   and commits nothing after that change. It may be disjoint from a majority of the new voters.
+//! - A half elects a leader or confirms a read only if no unapplied membership change adds a voter,
+//!   changes the witness or removes a voter of the half. Those allow a disjoint quorum.
+//! - A half commits nothing after an unapplied membership change.
 //! - A half commits only under a grant, and never commits the removal of one of its own voters.
 //! - A candidate does not win, even with a majority, if it lacks the record's committed entry.
 //! - The vote of a blank node does not count. That node may have had the only copy of an entry.
@@ -17,7 +18,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use crate::log::Log;
-use crate::types::{Index, NodeId, Term};
+use crate::types::{Entry, Index, NodeId, Term};
 use crate::witness::Candidacy;
 use crate::witness_link::WitnessLink;
 
@@ -125,17 +126,16 @@ impl<'a> Quorum<'a> {
             VoteResult::Lost => ElectionStep::Concede,
             VoteResult::Pending => ElectionStep::Wait,
         };
-        let Some(link) = self.tiebreaker() else { return without_witness };
+        let Some(link) = self.tiebreaker(&[candidate]) else { return without_witness };
         if self.is_majority(|voter| votes.of(voter) == Some(false)) {
             return ElectionStep::Concede;
         }
 
         let has_granted = |voter| votes.of(voter) == Some(true);
-        let has_own_vote = self.voters.contains(&candidate) && has_granted(candidate);
-        let is_tied = has_own_vote && self.share(has_granted) == VoterShare::Half;
+        let half = self.select(has_granted);
+        let is_tied = half.contains(&candidate) && self.share(has_granted) == VoterShare::Half;
         match new_vote {
-            Some(true) if is_tied => {
-                let half = self.select(has_granted);
+            Some(true) if is_tied && self.can_break_tie(&half) => {
                 ElectionStep::BreakTie(Candidacy { half, seen: link.seen })
             }
             Some(false) => ElectionStep::BackOff,
@@ -143,10 +143,10 @@ impl<'a> Quorum<'a> {
         }
     }
 
-    /// Returns true if exactly half of the voters and the witness together may decide an election
-    /// or confirm a read.
-    pub(crate) fn can_break_tie(&self) -> bool {
-        self.tiebreaker().is_some()
+    /// Returns true if `nodes` may be in a half of the voters that, together with the witness,
+    /// decides an election or confirms a read.
+    pub(crate) fn can_break_tie(&self, nodes: &[NodeId]) -> bool {
+        self.tiebreaker(nodes).is_some()
     }
 
     /// Returns true if the voters for which `is_included` holds are enough to elect a leader.
@@ -193,13 +193,18 @@ impl<'a> Quorum<'a> {
     /// The granted half is the half of the voters that the witness has allowed to act as a quorum.
     pub(crate) fn confirmed_round(&self, acked_round: impl Fn(NodeId) -> u64) -> u64 {
         let by_majority = reached_by_majority(self.voters, &acked_round).unwrap_or(0);
-        if !self.can_break_tie() {
+        if self.live_witness().is_none() {
             return by_majority;
         }
 
+        // An unapplied change may keep a voter out of every half. Without one, scan the log once.
+        let has_change = self.log.next_conf_change().is_some();
+        let counts = |voter| !has_change || self.can_break_tie(&[voter]);
+        let acked_round = |voter| if counts(voter) { acked_round(voter) } else { 0 };
+
         // The granted half confirms a round by itself. Any other half needs the witness.
         let granted_half = self.support.granted_half.unwrap_or_default();
-        let by_granted_half = reached_by_all(granted_half, &acked_round).unwrap_or(0);
+        let by_granted_half = reached_by_all(granted_half, acked_round).unwrap_or(0);
         let by_any_half = reached_by(self.voters.len() / 2, self.voters, acked_round).unwrap_or(0);
         let with_witness = by_any_half.min(self.support.confirmed_round);
         by_majority.max(by_granted_half).max(with_witness)
@@ -267,12 +272,18 @@ impl<'a> Quorum<'a> {
         Some(stored.min(limit))
     }
 
-    /// Returns the live witness, unless the log has an unapplied membership change.
+    /// Returns the live witness, unless an unapplied membership change allows a quorum that is
+    /// disjoint from a half with `nodes` and does not use the same record.
     ///
-    /// Half of the old voters may be disjoint from a majority of the new ones.
-    fn tiebreaker(&self) -> Option<&'a WitnessLink> {
+    /// After the removal of another voter, the half is a majority. A change of a learner or of a
+    /// member's URLs keeps both the voters and the record.
+    fn tiebreaker(&self, nodes: &[NodeId]) -> Option<&'a WitnessLink> {
         let link = self.live_witness()?;
-        if self.log.next_conf_change().is_some() { None } else { Some(link) }
+        let is_obstacle = |change: &Entry| {
+            link.may_add_quorums(&change.data) || nodes.contains(&link.removed_by(&change.data))
+        };
+        let mut unapplied = self.log.conf_changes(self.log.applied(), self.log.last_index());
+        if unapplied.any(is_obstacle) { None } else { Some(link) }
     }
 
     /// Returns the witness, unless a member that was forced into a new cluster has retired its

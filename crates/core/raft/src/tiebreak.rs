@@ -50,7 +50,10 @@ impl Raft {
             self.wait_for_witness();
         } else if let Some(mut leader) = self.as_leader() {
             leader.handle_witness_response(response);
-        } else if *accepted && self.quorum().can_break_tie() {
+        } else if *accepted
+            && let WitnessCall::PreVote(candidacy) | WitnessCall::Vote(candidacy) = &request.call
+            && self.quorum().can_break_tie(&candidacy.half)
+        {
             match (&request.call, self.role()) {
                 (WitnessCall::PreVote(_), Role::PreCandidate) if asked == term.next() => {
                     self.request_votes(false);

@@ -7,6 +7,8 @@ use crate::types::{ConfChange, ConfChangeKind, EntryId, NodeId};
 use crate::witness::{WitnessCall, WitnessPosition, WitnessRequest, WitnessResponse};
 
 /// Decodes the payload of a membership change, whose format only the driver knows.
+///
+/// A change of the witness or of its record must decode as an update of [`NodeId::NONE`].
 pub type ConfChangeDecoder = fn(&[u8]) -> Option<ConfChange>;
 
 /// A node's state for one record.
@@ -97,6 +99,17 @@ impl WitnessLink {
         match change.kind {
             ConfChangeKind::Remove | ConfChangeKind::AddLearner => change.node,
             ConfChangeKind::AddVoter | ConfChangeKind::Update => NodeId::NONE,
+        }
+    }
+
+    /// Returns true if the membership change `data` may add a voter, or change the witness or its
+    /// record. Either allows a quorum that is disjoint from any given half of the current voters.
+    pub(crate) fn may_add_quorums(&self, data: &[u8]) -> bool {
+        let Some(change) = (self.decode)(data) else { return true };
+        match change.kind {
+            ConfChangeKind::AddVoter => true,
+            ConfChangeKind::Update => change.node.is_none(),
+            ConfChangeKind::Remove | ConfChangeKind::AddLearner => false,
         }
     }
 }

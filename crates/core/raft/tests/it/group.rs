@@ -15,6 +15,8 @@ pub(crate) struct Group {
     pub(crate) record: WitnessRecord,
     /// The ticks that one read or write of the record takes.
     pub(crate) latency: u64,
+    /// Whether the witness loses the requests that would change the record.
+    pub(crate) is_witness_read_only: bool,
     /// The ticks that one sync takes.
     pub(crate) sync_ticks: u64,
     /// The ticks that a message from or to each of these members takes. Others take no time.
@@ -40,6 +42,7 @@ impl Group {
             down: BTreeSet::new(),
             record: WitnessRecord::default(),
             latency,
+            is_witness_read_only: false,
             sync_ticks: 0,
             distances: BTreeMap::new(),
             messages: Vec::new(),
@@ -137,6 +140,10 @@ impl Group {
             }
         }
         for (_, request) in self.requests.extract_if(.., |(due, _)| *due <= self.now) {
+            if self.is_witness_read_only && request.call.is_write() {
+                continue;
+            }
+
             let at = request.from.0 as usize - 1;
             let response = self.record.respond(request);
             self.members[at].raft.step_witness(&response);

@@ -1,7 +1,7 @@
 //! Elections, exclusion and removal with a witness.
 
 use bytes::Bytes;
-use quoin_raft::{ConfChangeKind, NodeId, ProposalDropped, WitnessRecord};
+use quoin_raft::{ConfChangeKind, ConfState, NodeId, ProposalDropped, WitnessRecord};
 
 use crate::group::Group;
 use crate::harness::{Member, conf, config, encode_conf_change};
@@ -16,6 +16,33 @@ fn alone() -> Group {
     group.down.insert(1);
     assert!(group.commits());
     group
+}
+
+/// Returns a group whose leader has appended `change` but gets no grant to commit it, because the
+/// members at `down` have just failed and the witness is read-only.
+fn with_pending_change(conf: &ConfState, down: &[usize], change: (ConfChangeKind, u64)) -> Group {
+    let mut group = Group::start(conf, 0);
+    group.is_witness_read_only = true;
+    group.down.extend(down);
+    group.members[0].raft.propose_conf_change(encode_conf_change(change.0, change.1)).unwrap();
+    group.run(10);
+    group
+}
+
+/// Waits until the leader has stepped down, and then gives its half time for an election.
+fn repair_witness_after_step_down(group: &mut Group) {
+    group.run(100);
+    assert_eq!(group.leader(), None);
+    group.is_witness_read_only = false;
+    group.run(100);
+}
+
+/// Returns whether the member at `at` confirms a new read.
+fn confirms_read(group: &mut Group, at: usize) -> bool {
+    let before = group.members[at].reads.len();
+    group.members[at].raft.read_index(Bytes::new()).unwrap();
+    group.run(5);
+    group.members[at].reads.len() > before
 }
 
 fn assert_second_is_elected_without_a_grant(group: &mut Group) {
@@ -181,6 +208,84 @@ fn half_removes_only_the_other_half() {
     group.down.clear();
     group.run(50);
     assert_eq!(group.leader(), Some(1));
+}
+
+#[test]
+fn half_completes_a_pending_change_that_allows_no_disjoint_quorum() {
+    let changes = [
+        ((ConfChangeKind::Remove, 2), conf(&[1], &[3])),
+        ((ConfChangeKind::Update, 1), conf(&[1, 2], &[3])),
+        ((ConfChangeKind::Remove, 3), conf(&[1, 2], &[])),
+        ((ConfChangeKind::AddLearner, 4), conf(&[1, 2], &[3, 4])),
+    ];
+    for (change, changed) in changes {
+        let mut group = with_pending_change(&conf(&[1, 2], &[3]), &[1, 3], change);
+        assert!(confirms_read(&mut group, 0), "{change:?}");
+
+        repair_witness_after_step_down(&mut group);
+        assert_eq!(group.members[0].app.conf, changed);
+        assert!(group.commits() && confirms_read(&mut group, 0), "{change:?}");
+    }
+}
+
+/// The other voter may have committed the change, and be in a quorum without the first.
+#[test]
+fn pending_promotion_witness_change_or_own_removal_needs_a_majority() {
+    let witness_change = (ConfChangeKind::Update, 0);
+    for change in [(ConfChangeKind::AddVoter, 3), witness_change, (ConfChangeKind::Remove, 1)] {
+        let mut group = with_pending_change(&conf(&[1, 2], &[3]), &[1], change);
+        assert!(!confirms_read(&mut group, 0), "{change:?}");
+
+        let record = group.record.clone();
+        repair_witness_after_step_down(&mut group);
+        assert_eq!((group.leader(), &group.record), (None, &record), "{change:?}");
+
+        group.down.clear();
+        group.run(100);
+        assert!(group.commits(), "{change:?}");
+    }
+}
+
+#[test]
+fn pending_removal_stops_only_a_half_with_the_removed_voter() {
+    for (removed, may_decide) in [(2, false), (3, true)] {
+        let change = (ConfChangeKind::Remove, removed);
+        let mut group = with_pending_change(&conf(&[1, 2, 3, 4], &[]), &[2, 3], change);
+        assert_eq!(confirms_read(&mut group, 0), may_decide);
+
+        let record = group.record.clone();
+        repair_witness_after_step_down(&mut group);
+        assert_eq!(group.record != record, may_decide);
+        assert_eq!(group.commits(), may_decide);
+    }
+}
+
+#[test]
+fn granted_half_confirms_no_read_before_its_own_removal() {
+    let mut group = with_pending_change(&conf(&[1, 2], &[]), &[1], (ConfChangeKind::Remove, 1));
+    group.is_witness_read_only = false;
+    group.run(20);
+    assert!(group.record.grant.is_some());
+    assert!(!confirms_read(&mut group, 0));
+}
+
+/// Both have the removal, so each is a half that could ask for the witness's vote.
+#[test]
+fn removal_on_both_sides_of_a_partition_elects_the_remaining_voter() {
+    let mut group = pair();
+    group.distances.insert(0, 1);
+    let removal = encode_conf_change(ConfChangeKind::Remove, 1);
+    group.members[0].raft.propose_conf_change(removal).unwrap();
+    group.run(1);
+    group.distances.insert(0, 1_000_000);
+    group.run(1);
+    assert_eq!(group.members[0].disk.entries, group.members[1].disk.entries);
+
+    (0..2).for_each(|at| group.restart(at));
+    group.run(100);
+    assert_eq!(group.leader(), Some(1));
+    assert_eq!(group.members[1].app.conf, conf(&[2], &[]));
+    assert!(group.commits());
 }
 
 #[test]
