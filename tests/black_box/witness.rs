@@ -183,6 +183,30 @@ fn witness_and_members_are_replaced_online() {
     });
 }
 
+/// The removal stays in the survivor's log, which must not keep it from the witness's vote.
+#[test]
+fn removal_that_timed_out_completes_when_the_witness_returns() {
+    isolated(|| {
+        let mut site = Deployment::start(pair());
+        wait_for_redundancy(&site);
+        let survivor = site.leader_blocking();
+        let lost = site.ctl([survivor]).member_id(&format!("m{}", 1 - survivor));
+        let full = site.inject(Fault::UnwritableWitness, survivor);
+        site.kill(1 - survivor);
+
+        // An idle leader needs no grant, so it stays until it has appended the removal.
+        wait::until("the survivor steps down", || {
+            assert_ne!(site.ctl([survivor]).run(&["member", "remove", &lost]).code, 0);
+            site.members[survivor].metric("etcd_server_has_leader") == 0.0
+        });
+
+        site.clear(full);
+        wait::until("the survivor writes", || writes(&site, survivor, ATTEMPT));
+        let members = site.ctl([survivor]).ok(&["member", "list"]);
+        assert_eq!(members.lines().count(), 1, "{members}");
+    });
+}
+
 #[test]
 fn restored_or_forced_member_causes_no_second_history() {
     isolated(|| {
