@@ -76,6 +76,22 @@ pub fn discard_history(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
     Marker::Removed.set(fs, dir)
 }
 
+/// Lets `--force-new-cluster` take effect although the last start had it too.
+///
+/// # Errors
+/// Fails on an I/O error.
+pub fn force_again(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
+    Marker::Forced.clear(fs, dir)
+}
+
+/// Records that `--force-new-cluster` was given to a blank node, which has no data to force.
+///
+/// # Errors
+/// Fails on an I/O error.
+pub fn spend_force(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
+    Marker::Forced.set(fs, dir)
+}
+
 /// Records that `--initial-root-password-file` has yet to take effect.
 ///
 /// # Errors

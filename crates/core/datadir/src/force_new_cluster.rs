@@ -7,10 +7,9 @@
 //! Entries not known to be committed are kept. They may have been acknowledged to a client, and the
 //! members that would know are gone.
 //!
-//! The flag takes effect only once. A forced startup creates the empty file `member/forced`, and
-//! the flag is ignored while that file exists. Otherwise a flag left in the configuration would
-//! remove the members added since. A startup without the flag deletes the file, and so can the
-//! operator.
+//! A forced startup creates the empty file `member/forced`, and a startup without the flag deletes
+//! it. While it exists, [`repeated_force`](crate::repeated_force) decides whether the flag takes
+//! effect. Otherwise a flag left in the configuration would remove the members added since.
 
 use std::collections::BTreeMap;
 
@@ -31,8 +30,8 @@ pub enum OtherMembers {
     Kept,
     /// Keep the membership, and accept a [short log](crate::short_log).
     MayBeAhead,
-    /// Remove all other members, as `--force-new-cluster` does. Takes effect only once; see
-    /// `force_new_cluster`.
+    /// Remove all other members, as `--force-new-cluster` does. Has no effect while
+    /// `member/forced` exists.
     Removed,
 }
 
@@ -83,8 +82,10 @@ pub(crate) fn remove_others(
     let entries: Vec<Entry> = indexes.zip(changes).map(entry).collect();
 
     let commit = entries.last().map_or(last.index, |entry| entry.index);
+    // A new term has no vote, which shows until the first election that the member has not served.
+    let hard_state = HardState { term: term.next(), vote: NodeId::NONE, commit };
     // Use one sync: with only some of the removals, the next startup would still lack a quorum.
-    wal.append(Some(&HardState { term, commit, ..replay.hard_state }), &entries)?;
+    wal.append(Some(&hard_state), &entries)?;
     wal.sync()
 }
 

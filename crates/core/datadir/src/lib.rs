@@ -17,6 +17,7 @@
 //! - `sync`, `scan`, `execute`: the I/O.
 //! - [`lineage`], `import`, [`rebuild`], `force_new_cluster`, [`autopilot`]: single steps.
 //! - [`choice`], for the operator's decisions about histories.
+//! - [`repeated_force`], for `--force-new-cluster` at a second start.
 //! - [`short_log`], for a log that has lost its end.
 //! - [`budget`], for disk space.
 //! - [`etcd_db`], for `member/snap/db`.
@@ -43,6 +44,7 @@ mod marker;
 mod open;
 pub mod plan;
 pub mod rebuild;
+pub mod repeated_force;
 pub mod restored;
 pub mod salvage;
 mod scan;

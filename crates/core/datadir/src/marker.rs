@@ -25,7 +25,7 @@ pub enum Marker {
     RebuildKeep,
     /// A CORRUPT alarm from before a rebuild may still be active.
     Rebuilt,
-    /// The last start had `--force-new-cluster`, so the next one ignores the flag.
+    /// The last start had `--force-new-cluster`, so the flag may have been left by mistake.
     Forced,
     /// `--initial-root-password-file` has yet to take effect.
     InitialAuth,

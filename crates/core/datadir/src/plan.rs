@@ -1,8 +1,9 @@
 //! Decides from an inventory what happens to a data directory. Everything here is a pure function.
 //!
 //! A plan is a list of steps and an outcome. Steps that move directories end the plan, and the next
-//! one starts from a new inventory. `base` chooses the state that the log continues, `torn` handles
-//! a copy of a running member, and `rebuild` decides whether the peers can repair a refusal.
+//! one starts from a new inventory. `kind` decides where the IDs come from, `base` chooses the
+//! state that the log continues, `torn` handles a copy of a running member, and `rebuild` decides
+//! whether the peers can repair a refusal.
 //!
 //! Invariants:
 //! - A plan deletes only files whose data the chosen state and the log also hold. Everything else
@@ -21,12 +22,14 @@ use crate::inventory::{FileFault, Inventory, LogFacts, LogSuffix, Overview, Phas
 use crate::{Marker, MismatchError, Rebuild, RecoverError};
 
 mod base;
+mod kind;
 mod rebuild;
 mod text;
 mod torn;
 
 pub use base::Base;
 use base::Choice;
+pub use kind::{BlankRule, FoundingFlags, StartKind};
 pub use rebuild::{RebuildObstacle, RebuildSite, plan_rebuild};
 pub use text::salvage_command;
 pub use torn::TornCopy;
@@ -145,8 +148,6 @@ pub struct Refusal {
 pub enum Remedy {
     /// Start with `--force-new-cluster`, which accepts this incomplete copy.
     ForceNewCluster,
-    /// Remove the marker of an earlier forced start, and then start with that flag.
-    ForceAgain,
     /// Recover the keys with `etcdutl salvage`.
     Salvage,
     /// Discard quoin's files, and continue with etcd's.
@@ -189,7 +190,8 @@ pub fn plan(inventory: &Inventory, purpose: &Purpose) -> StartupPlan {
 }
 
 impl StartFlags {
-    /// Returns whether `--force-new-cluster` takes effect, which it does only once.
+    /// Returns whether `--force-new-cluster` takes effect. A repeated flag needs
+    /// [`force_again`](crate::choice::force_again) first.
     #[must_use]
     pub fn is_forced(&self, overview: &Overview) -> bool {
         self.force_new_cluster && !overview.has(Marker::Forced)
@@ -477,8 +479,6 @@ fn refuse(inventory: &Inventory, cause: FileFault) -> Outcome {
                 Remedy::FixAccess
             } else if !may_force || !is_torn() {
                 Remedy::Salvage
-            } else if overview.has(Marker::Forced) {
-                Remedy::ForceAgain
             } else {
                 Remedy::ForceNewCluster
             }

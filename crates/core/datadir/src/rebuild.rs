@@ -34,16 +34,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use quoin_raft::{NodeId, Term};
+use quoin_raft::{NodeId, SnapshotMeta, Term};
 use quoin_store::{Checkpoint, EntryData, Member, Store};
 use quoin_vfs::FileSystem;
 use quoin_wal::{Wal, WalError, WalMetadata};
 use thiserror::Error;
 
+use crate::convert::meta_of;
 use crate::files::{
     checked, keep, kept_versions, read_text, remove_file, sync_parent, with_checksum, with_suffix,
     write_text,
 };
+use crate::force_new_cluster::{MemberRole, members};
 use crate::inventory::Phase;
 use crate::{DataDir, Marker};
 
@@ -72,6 +74,8 @@ pub struct SurvivingState {
     pub term: Term,
     /// The peer URLs of all members, by member ID. Empty if the membership is unknown.
     pub members: BTreeMap<u64, Vec<String>>,
+    /// The members that are known to be learners.
+    pub learners: BTreeSet<u64>,
 }
 
 /// The contents of the rebuild marker, which identify the member being rebuilt.
@@ -106,7 +110,9 @@ impl SurvivingState {
         let checkpoints = Checkpoint::list(fs, &dir.store()).unwrap_or_default();
         let mut newest_first = checkpoints.into_iter().rev();
         let loaded = newest_first.find_map(|id| Checkpoint::load(fs, &dir.store(), id).ok());
+        let mut start = SnapshotMeta::default();
         if let Some(loaded) = loaded {
+            start = meta_of(&loaded);
             remains.term = remains.term.max(Term(loaded.term));
             remains.add_members(&loaded.store);
         }
@@ -118,6 +124,16 @@ impl SurvivingState {
             store.apply(index, entry.term.0, EntryData::ConfChange(&entry.data)).ok();
         }
         remains.add_members(&store);
+
+        // `store` has skipped the removal of a member whose addition precedes the log.
+        let roles = members(&start, &log.conf_changes);
+        let before = members(&start, &[]);
+        remains
+            .members
+            .retain(|id, _| roles.contains_key(&NodeId(*id)) || !before.contains_key(&NodeId(*id)));
+
+        let learners = roles.into_iter().filter(|(_, role)| *role == MemberRole::Learner);
+        remains.learners = learners.map(|(id, _)| id.0).collect();
         remains
     }
 

@@ -20,12 +20,6 @@ impl Remedy {
                 "if this is a copy of a running member and its cluster is gone, start once with \
                  `etcd {flags} --force-new-cluster` and the member's other flags"
             ),
-            Self::ForceAgain => format!(
-                "if this is a copy of a running member and its cluster is gone, run `rm -f {}`, \
-                 and start once with `etcd {flags} --force-new-cluster` and the member's other \
-                 flags",
-                quoted(&crate::Marker::Forced.path(dir))
-            ),
             Self::Salvage => {
                 format!("if no other member has the data, run `{}`", salvage_command(dir))
             }

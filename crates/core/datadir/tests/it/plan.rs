@@ -193,11 +193,7 @@ fn refusal_changes_no_data_and_names_a_way_out() {
 
         let outcome = |flags| start(inventory, flags).outcome;
         let is_cured = match refusal.remedy {
-            Remedy::ForceNewCluster => !matches!(
-                outcome(StartFlags { force_new_cluster: true, ..flags.clone() }),
-                Outcome::Refuse(_)
-            ),
-            Remedy::ForceAgain => {
+            Remedy::ForceNewCluster => {
                 let mut unmarked = inventory.clone();
                 unmarked.overview.markers.remove(&Marker::Forced);
                 let flags = StartFlags { force_new_cluster: true, ..flags.clone() };

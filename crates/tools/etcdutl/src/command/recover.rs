@@ -20,6 +20,7 @@ use std::sync::Arc;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::{output, progress};
+use quoin_datadir::choice::force_again;
 use quoin_datadir::etcd_db::{EtcdDb, EtcdDbError};
 use quoin_datadir::export::ExportDirError;
 use quoin_datadir::{Bootstrap, DataDir, Marker, OtherMembers};
@@ -40,8 +41,8 @@ The member then starts with its usual configuration.
 Writes that only the other members had are lost. If several members survive, run --dry-run on each,
 and recover the one whose last entry has the highest term, and then the highest index.
 
-Stop all other members first, and never start them on their data directories again: they could
-continue the old cluster. Add them back with `etcdctl member add` and empty data directories.
+Stop the other members that still run. Any that start later stay out of service once they reach this
+one. Add them back with `etcdctl member add` and empty data directories.
 ";
 
 static FLAGS: &[Flag] = &[
@@ -60,8 +61,8 @@ pub(super) const COMMAND: UtlCommand = UtlCommand {
 };
 
 const WARNING: &str = "
-Writes that only the other members had are lost. Stop those members, and never
-start them on their data directories again: they could continue the old cluster.
+Writes that only the other members had are lost. Stop those that still run.
+Any that start later stay out of service once they reach this member.
 ";
 
 const DONE: &str = "
@@ -170,12 +171,8 @@ fn confirm() -> Result<(), Exit> {
 
 /// Removes the other members, as a start with `--force-new-cluster` does.
 fn force(fs: &Arc<dyn FileSystem>, dir: &DataDir, metadata: WalMetadata) -> Result<(), String> {
-    // The marker of an earlier forced start would make recovery keep the other members.
-    let marker = Marker::Forced.path(dir);
-    match fs.remove(&marker) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        other => other.map_err(|error| failed("remove", &marker, &error))?,
-    }
+    force_again(fs.as_ref(), dir)
+        .map_err(|error| failed("remove", &Marker::Forced.path(dir), &error))?;
     let bootstrap = Bootstrap { metadata, members: Vec::new() };
     let (wal, options) = (WalOptions::default(), idle_options(metadata));
     let recovered = recover_with::<()>(fs, dir, &wal, options, &bootstrap, OtherMembers::Removed);

@@ -87,7 +87,8 @@ initial-cluster-token: "{token}"
 initial-cluster-state: new
 initial-root-password-file: {PASSWORD_FILE}
 
-# A member that has lost its data joins the others, and never founds a second cluster.
+# A member that has lost its data joins the others. Founding needs the permission in the data
+# directory of every member, so deploying all the generated directories again founds a new cluster.
 found-once: true
 
 {optional}client-transport-security:
