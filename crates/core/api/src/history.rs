@@ -52,6 +52,12 @@ impl HistoryId {
         differ(self.origin, other.origin) || differ(self.name, other.name)
     }
 
+    /// Returns whether the history is known to start from a restored snapshot with data.
+    #[must_use]
+    pub fn is_restored(self) -> bool {
+        self.origin.is_some_and(|origin| origin > Self::DECLARED_ORIGIN)
+    }
+
     /// Returns whether the two are proved to be the same history.
     #[must_use]
     pub fn is_shared_with(self, other: Self) -> bool {

@@ -7,13 +7,18 @@
 //! Raft repeats it on every heartbeat. Afterward, Raft either finds the entries in memory or
 //! requests the snapshot again, and this time the node sends it.
 //!
+//! A snapshot needs a connection to the follower, whereas entries also travel on the streams that
+//! the follower opens. One that cannot be dialed therefore gets entries whenever etcd would still
+//! have them in memory.
+//!
 //! Invariants:
 //! - At most one span of entries is being read at a time.
 //! - No entry is read twice for the same follower, so a follower that backfill does not help
 //!   receives a snapshot.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use quoin_api::history::HistoryId;
 use quoin_raft::{Entry, Index, NodeId};
 use quoin_wal::EntrySpan;
 
@@ -26,6 +31,8 @@ pub(crate) struct Backfill {
     is_reading: bool,
     /// The last index of the most recent span requested for each follower.
     tried: BTreeMap<NodeId, Index>,
+    /// The followers whose last snapshot failed because they could not be dialed.
+    undialable: BTreeSet<NodeId>,
 }
 
 impl<C: ClientWaiters> Node<C> {
@@ -43,10 +50,19 @@ impl<C: ClientWaiters> Node<C> {
         }
     }
 
+    /// Reports that a snapshot was not sent, because follower `to` could not be dialed.
+    pub fn report_undialable(&mut self, to: NodeId) {
+        if self.raft.conf().contains(to) {
+            self.backfill.undialable.insert(to);
+        }
+    }
+
     /// Tries to serve follower `to` from the WAL instead of sending a snapshot. Returns true if the
     /// snapshot was deferred.
     pub(crate) fn try_backfill(&mut self, to: NodeId, turn: &mut Turn<C>) -> bool {
-        let Some(span) = self.missing_span(to) else { return false };
+        let is_undialable = self.backfill.undialable.remove(&to);
+        let span = if is_undialable { self.short_span(to) } else { None };
+        let Some(span) = span.or_else(|| self.missing_span(to)) else { return false };
         if !self.backfill.is_reading {
             // These entries were already read for this follower, and that did not help.
             if self.backfill.tried.get(&to).is_some_and(|tried| span.first < *tried) {
@@ -63,6 +79,19 @@ impl<C: ClientWaiters> Node<C> {
         // Raft asks again on the next heartbeat, so a follower can also wait for another's read.
         self.raft.defer_snapshot(to);
         true
+    }
+
+    /// Like `missing_span`, whatever it costs, if the follower lacks few entries.
+    fn short_span(&self, follower: NodeId) -> Option<EntrySpan> {
+        let first = self.raft.stalled_at(follower)?;
+        let last = self.raft.last_compacted();
+        let is_short = last.index.0.saturating_sub(first.0) <= self.options.catchup_entries;
+        // Only the state and the history of a founded cluster follow from its entries.
+        let is_founded = self.store.history_id().origin == HistoryId::FOUNDING.origin;
+        let is_enough = first > Index::ZERO || is_founded;
+
+        let span = EntrySpan { first, last, max_bytes: self.retention.backfill_bytes() };
+        (is_short && is_enough).then_some(span)
     }
 
     /// Returns the span from the follower's last entry to the start of the in-memory log, or `None`

@@ -16,6 +16,7 @@ use quoin_datadir::budget::Pressure;
 use quoin_raft::{Entry, Index, Message, NodeId, Notice, SnapshotMeta, StepError, WitnessResponse};
 use quoin_store::{Store, V2Changes, View, WrittenCheckpoint};
 
+use crate::standing::Standing;
 use crate::{
     ClientWaiters, Completion, LeaderLink, LeaseCall, LogWork, Node, NodeEvent, NodeFatal,
     NodeStatus, Turn, TurnCounts, Urgency,
@@ -69,6 +70,8 @@ pub enum NodeInput<C: ClientWaiters> {
     Witness(Box<WitnessResponse>),
     /// A snapshot transfer to this peer finished. The flag is true on success.
     SnapshotSent(NodeId, bool),
+    /// A snapshot was not sent, because this peer could not be dialed.
+    Undialable(NodeId),
     /// The entries read from the WAL for a lagging follower, or `None` if the read failed.
     Backfilled(Option<Vec<Entry>>),
     /// The checkpoint that was written, or `None` if the write failed.
@@ -88,6 +91,8 @@ pub enum NodeInput<C: ClientWaiters> {
         /// The bytes that fit before a shortage.
         headroom: u64,
     },
+    /// The member's claim to serve has changed.
+    Standing(Standing),
     /// Transfer leadership to this member.
     TransferLeader(NodeId),
     /// Advance the election timer by this many ticks, so that the first election starts sooner.
@@ -233,12 +238,14 @@ fn dispatch<C: ClientWaiters>(node: &mut Node<C>, input: NodeInput<C>) -> Result
         NodeInput::PeerDown(peer) => node.report_down(peer),
         NodeInput::Witness(response) => node.raft.step_witness(&response),
         NodeInput::SnapshotSent(peer, ok) => node.report_snapshot(peer, ok),
+        NodeInput::Undialable(peer) => node.report_undialable(peer),
         NodeInput::Backfilled(entries) => node.backfilled(entries),
         NodeInput::Checkpointed(written) => node.checkpointed(written.map(|written| *written)),
         NodeInput::LogSealed(index) => node.checkpoints.log_sealed(index),
         NodeInput::HoldLog(holds) => node.hold_log(holds),
         NodeInput::RepairCheckpoint => node.repair_checkpoint(),
         NodeInput::Space { pressure, headroom } => node.set_space(pressure, headroom),
+        NodeInput::Standing(standing) => node.set_standing(standing),
         NodeInput::TransferLeader(to) => node.transfer_leader(to),
         NodeInput::AdvanceElectionTimer(ticks) => node.advance_election_timer(ticks),
         NodeInput::Campaign => node.campaign(),

@@ -15,10 +15,12 @@
 //! - `lessor`: lease expiry.
 //! - `leadership`, `senders`: the current leader, and which peers' messages are accepted.
 //! - [`agreement`]: whether the members have the same history and state, and who is right if not.
+//! - [`standing`]: which side serves when two have one cluster ID.
 //! - `received_snapshots`: snapshots from the leader.
 //! - `checkpoints`, `housekeeping`: checkpoint scheduling and background work in the store.
 //! - `retention`: log entries kept in memory for followers.
-//! - `withdrawal`, `shortage`, `unwritten`: a disk that is full, or nearly so.
+//! - `withdrawal`: when a member rejects requests.
+//! - `shortage`, `unwritten`: a disk that is full, or nearly so.
 //! - [`log_work`]: WAL writes, and the messages that must wait for their sync.
 //! - [`founding`]: whether a blank node founds a cluster, joins one or is rebuilt.
 //! - [`recover`]: building a node from a data directory.
@@ -55,6 +57,7 @@ mod retention;
 mod senders;
 mod shortage;
 mod snapshot_to_send;
+pub mod standing;
 mod turn;
 mod unwritten;
 mod waiters;

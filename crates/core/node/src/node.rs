@@ -34,6 +34,7 @@ use crate::received_snapshots::ReceivedSnapshots;
 use crate::retention::Retention;
 use crate::senders::ConfirmedSenders;
 use crate::shortage::Shortage;
+use crate::standing::Standing;
 use crate::unwritten::UnwrittenEntries;
 use crate::writes::{ExpiredWrite, PendingWrites, Urgency};
 use crate::{
@@ -86,6 +87,7 @@ pub struct Node<C: ClientWaiters> {
 
     /// Whether the member lost its log and is still recovering it from the leader.
     is_refilling: bool,
+    pub(crate) standing: Standing,
     pub(crate) shortage: Shortage,
     pub(crate) unwritten: UnwrittenEntries,
 
@@ -121,6 +123,7 @@ impl<C: ClientWaiters> Node<C> {
             settled_at: None,
             persisted: 0,
             is_refilling: raft.is_refilling(),
+            standing: Standing::default(),
             shortage: Shortage::default(),
             unwritten: UnwrittenEntries::default(),
             raft,
@@ -149,7 +152,7 @@ impl<C: ClientWaiters> Node<C> {
     pub fn propose(&mut self, id: u64, data: Bytes, urgency: Urgency, waiter: C::Write) {
         // Clients are rejected earlier. An urgent write is the member's own, such as for an alarm,
         // and is useful even if the member never learns its outcome.
-        if self.shortage.is_withdrawn() && urgency == Urgency::Normal {
+        if self.is_withdrawn() && urgency == Urgency::Normal {
             self.completions.push(Completion::Write(waiter, Err(RequestFailure::Withdrawn)));
             return;
         }
@@ -179,7 +182,7 @@ impl<C: ClientWaiters> Node<C> {
 
     /// Queues a linearizable read. A later turn completes `waiter` once the read can be served.
     pub fn read(&mut self, waiter: C::Read) {
-        if self.shortage.is_withdrawn() {
+        if self.is_withdrawn() {
             self.completions.push(Completion::Read(waiter, Err(RequestFailure::Withdrawn)));
             return;
         }
@@ -461,7 +464,8 @@ impl<C: ClientWaiters> Node<C> {
             last_entry: self.raft.last_entry(),
             is_leader: self.raft.role() == Role::Leader,
             is_refilling: self.raft.is_refilling(),
-            is_withdrawn: self.shortage.is_withdrawn(),
+            is_withdrawn: self.is_withdrawn(),
+            standing: self.standing,
             short_voter: self.raft.short_voter(),
             is_sole_and_current: self.is_sole_and_current(),
         }

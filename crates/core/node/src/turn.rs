@@ -15,6 +15,7 @@ use quoin_store::{
 use quoin_wal::EntrySpan;
 
 use crate::lessor::LeaseTime;
+use crate::standing::Standing;
 use crate::{LogWork, SnapshotToSend};
 
 /// A notification or work request from the node to its environment.
@@ -127,9 +128,11 @@ pub struct NodeStatus {
     pub is_leader: bool,
     /// True if this node lost its log and does not vote until the leader has refilled it.
     pub is_refilling: bool,
-    /// True if this node rejects requests, because it is short of disk space or has yet to catch up
-    /// after a shortage.
+    /// True if this node rejects requests, because it has conceded to another side, is short of
+    /// disk space, or has yet to catch up after a shortage.
     pub is_withdrawn: bool,
+    /// The node's claim to serve.
+    pub standing: Standing,
     /// A voter that is short of disk space, if those with space are no quorum. No write may then
     /// add data.
     pub short_voter: NodeId,

@@ -1,8 +1,9 @@
-//! Withdraws a member from service while it is short of disk space.
+//! Withdraws a member from service while it is short of disk space, or has conceded to another
+//! side (see [`standing`](crate::standing)).
 //!
-//! Such a member gets no entries unless the cluster needs it (see `quoin_raft`), so its clients
-//! would wait in vain. A *withdrawn* member fails their requests at once. It serves again when it
-//! has space, or is needed, and has caught up.
+//! A member that is short of space gets no entries unless the cluster needs it (see `quoin_raft`),
+//! so its clients would wait in vain. A *withdrawn* member fails their requests at once. It serves
+//! again when it has space, or is needed, and has caught up.
 //!
 //! A member whose log is stalled during a shortage is withdrawn too, even if it is needed.
 
@@ -11,6 +12,7 @@ use quoin_datadir::budget::Pressure;
 use crate::leases::ReadIndexWaiter;
 use crate::node::Node;
 use crate::shortage::Service;
+use crate::standing::Standing;
 use crate::{ClientWaiters, RequestFailure};
 
 /// The writes in flight get this fraction of an election timeout to complete.
@@ -34,8 +36,40 @@ impl<C: ClientWaiters> Node<C> {
         }
     }
 
+    /// Records the member's claim to serve. A sole voter that gains it campaigns at once.
+    pub fn set_standing(&mut self, standing: Standing) {
+        self.standing = standing;
+        self.update_abstention();
+        if self.is_sole_voter() && self.raft.leader().is_none() {
+            self.raft.campaign();
+        }
+    }
+
+    /// Returns true if the member rejects requests.
+    pub(crate) fn is_withdrawn(&self) -> bool {
+        let has_conceded = self.standing.concession().is_some();
+        self.shortage.is_withdrawn() || (has_conceded && self.raft.leader().is_none())
+    }
+
+    /// Keeps the member out of elections if its standing demands that. Replay can change whether it
+    /// is the only voter.
+    fn update_abstention(&mut self) {
+        let abstains = match self.standing {
+            Standing::Uncontested => false,
+            Standing::Listening => self.is_sole_voter(),
+            Standing::Outsider | Standing::Superseded | Standing::Premature => true,
+        };
+        self.raft.set_abstains(abstains);
+    }
+
+    fn is_sole_voter(&self) -> bool {
+        self.raft.conf().voters == [self.options.id]
+    }
+
     /// Withdraws the member or brings it back. Runs at the start of each turn.
     pub(crate) fn update_service(&mut self) {
+        self.update_abstention();
+
         let is_short = self.shortage.is_short;
         let sits_out = is_short && self.raft.can_spare_own_disk();
         let must_withdraw = sits_out || (is_short && self.raft.is_disk_stalled());

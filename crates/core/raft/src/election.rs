@@ -87,6 +87,15 @@ impl Raft {
         self.start_campaign(if self.config.pre_vote { Campaign::Pre } else { Campaign::Real });
     }
 
+    /// Sets whether this node stays out of elections. It then neither votes, campaigns nor leads,
+    /// but still follows a leader that the others elect.
+    pub fn set_abstains(&mut self, abstains: bool) {
+        self.abstains = abstains;
+        if abstains && self.role() != Role::Follower {
+            self.become_follower(self.ballot.term(), NodeId::NONE);
+        }
+    }
+
     /// Transfers leadership to the voter `to`. A follower forwards the request to the leader.
     ///
     /// The leader rejects proposals until the transfer completes or `election_ticks` elapse. Does
@@ -290,9 +299,9 @@ impl Raft {
         is_voter && self.can_vote() && !self.log.is_installing() && !self.writes.is_stalled()
     }
 
-    /// Returns true unless this node is recovering from a lost log.
+    /// Returns true unless this node abstains, or is recovering from a lost log.
     fn can_vote(&self) -> bool {
-        self.lost_log == LostLog::Intact
+        !self.abstains && self.lost_log == LostLog::Intact
     }
 
     pub(crate) fn can_campaign(&self) -> bool {
@@ -339,7 +348,7 @@ impl Raft {
     /// Becomes a candidate in the next term. `transfer` marks an election that the leader asked
     /// for, in which the voters ignore its lease.
     pub(crate) fn request_votes(&mut self, transfer: bool) {
-        assert!(self.can_vote(), "a node that lost its log does not campaign");
+        assert!(self.can_vote(), "a node that cannot vote does not campaign");
 
         let term = self.ballot.term().next();
         self.ballot.enter(term);

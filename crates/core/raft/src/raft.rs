@@ -53,6 +53,8 @@ pub struct Raft {
     pub(crate) membership: ActiveConf,
     /// Progress in recovering from a lost log, if any.
     pub(crate) lost_log: LostLog,
+    /// See [`Raft::set_abstains`].
+    pub(crate) abstains: bool,
     /// The election in progress because the leader is down, if any.
     pub(crate) failover: Option<Failover>,
     /// The voters that were reported down or timed out since this node last heard from a leader,
@@ -103,6 +105,7 @@ impl Raft {
             log,
             membership: ActiveConf::new(conf),
             lost_log: LostLog::restored(lost_log, hard_state.term),
+            abstains: false,
             failover: None,
             suspects: BTreeSet::new(),
             relay: RelayState::default(),

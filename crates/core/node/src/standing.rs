@@ -1,0 +1,290 @@
+//! Decides which side serves when two sides have one cluster ID.
+//!
+//! A member of the side without a claim *concedes*: it keeps its data, stays out of elections, and
+//! rejects requests while it has no leader.
+//!
+//! | this member | the other side | result |
+//! |---|---|---|
+//! | does not know all its members | works, and dials this member | [`Standing::Outsider`] |
+//! | was removed by it | was forced, and has served | [`Standing::Superseded`] |
+//! | was forced, and has not served | works, and dials this member | [`Standing::Premature`] |
+//!
+//! A side *works* if it completes a linearizable read. The first rule compares member lists, so it
+//! also applies to etcd members, and to an old copy of the same history.
+//!
+//! Invariants:
+//! - A forced member either concedes before it first leads, or never. Its former peers concede only
+//!   in the second case, so a forced start never stops both sides.
+//! - A member that merely lags never concedes.
+//! - Silence does not end a concession to or by a forced member, because that would reverse it.
+//!
+//! A forced read replica is a standby at another site. It never concedes, and supersedes only the
+//! members that have had no leader since their start.
+
+use std::time::Duration;
+
+use quoin_api::history::HistoryId;
+use quoin_api::replica::is_replica_id;
+use quoin_store::{Member, Membership};
+
+use crate::founding::ExistingCluster;
+
+#[cfg(test)]
+mod tests;
+
+/// How long a node that could serve alone first waits to be dialed. Members redial every 100 ms.
+pub const LISTENING_TIME: Duration = Duration::from_millis(250);
+
+/// How long an outsider stays one without new evidence.
+pub const OUTSIDER_MS: u64 = 10_000;
+
+/// A member's claim to serve.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Standing {
+    /// No other side has a better claim.
+    #[default]
+    Uncontested,
+    /// The member is starting. As the only voter, it does not lead yet.
+    Listening,
+    /// A working cluster dials the member, whose files are empty, restored or reverted.
+    Outsider,
+    /// A forced member has removed this one, and has served since.
+    Superseded,
+    /// The member was forced while its cluster still works.
+    Premature,
+}
+
+/// This member, at the end of a round.
+#[derive(Clone, Copy, Debug)]
+pub struct OwnSide<'a> {
+    /// The member ID.
+    pub id: u64,
+    /// The history of the applied state.
+    pub history: HistoryId,
+    /// The applied membership.
+    pub membership: &'a Membership,
+    /// Whether the member is being rebuilt, so that its membership may be an early one.
+    pub is_refilling: bool,
+    /// Whether the member knows a leader.
+    pub has_leader: bool,
+    /// Whether it has known one since its start.
+    pub has_had_leader: bool,
+    /// Whether a linearizable read that started after the sightings has completed.
+    pub is_current: bool,
+}
+
+/// A node that has responded during a round.
+#[derive(Clone, Debug)]
+pub enum Sighting {
+    /// It has no data.
+    Blank,
+    /// It has this member's cluster ID.
+    Member(OtherSide),
+}
+
+/// A member with the same cluster ID, which may belong to another side.
+#[derive(Clone, Debug)]
+pub struct OtherSide {
+    /// Its history and members.
+    pub cluster: ExistingCluster,
+    /// Whether it has dialed this member's address. A clone at another address is never dialed.
+    pub has_dialed: bool,
+    /// Whether it has completed a linearizable read.
+    pub is_working: bool,
+    /// Its ID, if this member lists it, and it [supersedes](Standing::supersedes) this member.
+    pub superseding: Option<u64>,
+}
+
+/// Derives a member's standing from rounds of sightings.
+#[derive(Debug)]
+pub struct Arbiter {
+    standing: Standing,
+    /// Whether the member is the only voter of a declared history, and has never led alone.
+    is_untried: bool,
+    /// The history that the member has conceded to.
+    rival: HistoryId,
+    /// The time of the last evidence that the member is an outsider.
+    outsider_at_ms: u64,
+}
+
+impl Standing {
+    /// All standings, in the order of their discriminants.
+    pub const ALL: [Self; 5] =
+        [Self::Uncontested, Self::Listening, Self::Outsider, Self::Superseded, Self::Premature];
+
+    /// Returns why the member concedes, and how to resolve that. Returns `None` if it does not.
+    #[must_use]
+    pub fn concession(self) -> Option<&'static str> {
+        match self {
+            Self::Uncontested | Self::Listening => None,
+            Self::Outsider => Some(
+                "etcdserver: this member's data is not that of the working cluster that lists it; \
+                 stop it and run `etcdctl member replace` on that cluster, or stop that cluster",
+            ),
+            Self::Superseded => Some(
+                "etcdserver: a member that was forced into a new cluster has removed this one; \
+                 run `etcdutl cluster keep` on the side to keep",
+            ),
+            Self::Premature => Some(
+                "etcdserver: this member was forced into a new cluster while the old one works; \
+                 run `etcdutl cluster keep` on the side to keep",
+            ),
+        }
+    }
+
+    /// Returns whether a member with this standing and `membership` replaces member `id` of another
+    /// history.
+    #[must_use]
+    pub fn supersedes(self, membership: &Membership, id: u64) -> bool {
+        self == Self::Uncontested && membership.is_removed(id)
+    }
+}
+
+impl Arbiter {
+    /// Creates the arbiter of a starting member, which listens until its first round.
+    ///
+    /// `has_own_vote` is whether its stored vote is for itself. A forced start clears the vote.
+    #[must_use]
+    pub fn new(own: &OwnSide<'_>, has_own_vote: bool) -> Self {
+        let is_declared = own.history.origin == Some(HistoryId::DECLARED_ORIGIN);
+        let is_untried =
+            is_declared && own.is_sole_voter() && !has_own_vote && !is_replica_id(own.id);
+        Self {
+            standing: Standing::Listening,
+            is_untried,
+            rival: HistoryId::UNKNOWN,
+            outsider_at_ms: 0,
+        }
+    }
+
+    /// Returns the standing after the last round.
+    #[must_use]
+    pub fn standing(&self) -> Standing {
+        self.standing
+    }
+
+    /// Returns whether the first round must wait for [`LISTENING_TIME`]. `is_remote` is whether
+    /// members on other hosts can dial this one, so that a local server starts at once.
+    #[must_use]
+    pub fn must_listen(&self, own: &OwnSide<'_>, is_remote: bool) -> bool {
+        self.is_untried || (is_remote && own.is_sole_voter())
+    }
+
+    /// Updates the standing from the nodes that have responded in one round.
+    pub fn round(&mut self, own: &OwnSide<'_>, sightings: &[Sighting], now_ms: u64) {
+        let sides: Vec<&OtherSide> = sightings.iter().filter_map(Sighting::side).collect();
+        let is_first = self.standing == Standing::Listening;
+
+        let holds = match self.standing {
+            Standing::Uncontested | Standing::Listening => false,
+            Standing::Outsider => self.stays_outsider(own, &sides, now_ms),
+            Standing::Superseded if sides.iter().any(|it| it.is_outlasted_standby(own)) => false,
+            Standing::Superseded | Standing::Premature => true,
+        };
+        if holds && !self.is_rival_gone(own, sightings) {
+            return;
+        }
+
+        let concession = |side: &OtherSide| {
+            if side.superseding.is_some() && !side.is_outlasted_standby(own) {
+                Some(Standing::Superseded)
+            } else if !side.has_dialed || !side.is_working {
+                None
+            } else if is_first && self.is_untried && side.has_other_history(own) {
+                Some(Standing::Premature)
+            } else {
+                side.excludes(own).then_some(Standing::Outsider)
+            }
+        };
+        let found = sides.iter().find_map(|side| Some((concession(side)?, side.cluster.history)));
+        let (standing, rival) = found.unwrap_or_default();
+
+        debug_assert!(is_first || standing != Standing::Premature, "it may have served");
+        self.standing = standing;
+        self.rival = rival;
+        self.outsider_at_ms = now_ms;
+    }
+
+    /// Returns whether there is recent evidence that this member is an outsider.
+    ///
+    /// The other side loses its quorum whenever another member restarts. That makes no empty or
+    /// reverted member right, but a restore is the operator's replacement for such a cluster.
+    fn stays_outsider(&mut self, own: &OwnSide<'_>, sides: &[&OtherSide], now_ms: u64) -> bool {
+        let is_restored = own.history.is_restored();
+        let is_evidence = |side: &&OtherSide| {
+            side.has_unknown_members(own.membership) && (side.is_working || !is_restored)
+        };
+        if sides.iter().any(is_evidence) {
+            self.outsider_at_ms = now_ms;
+        }
+        now_ms.saturating_sub(self.outsider_at_ms) < OUTSIDER_MS
+    }
+
+    /// Returns whether a node has given up the data of the rival side, and none responds with it.
+    fn is_rival_gone(&self, own: &OwnSide<'_>, sightings: &[Sighting]) -> bool {
+        let is_rival = |side: &OtherSide| {
+            let is_apart = side.has_other_history(own) || side.has_unknown_members(own.membership);
+            is_apart && !side.cluster.history.conflicts_with(self.rival)
+        };
+        !sightings.is_empty() && !sightings.iter().filter_map(Sighting::side).any(is_rival)
+    }
+}
+
+impl OwnSide<'_> {
+    fn is_sole_voter(&self) -> bool {
+        let voters = self.membership.members().filter(|member| !member.is_learner);
+        !self.is_refilling && voters.map(|voter| voter.id).eq([self.id])
+    }
+
+    /// Returns the members of a working cluster that this one has lost touch with, because all the
+    /// peers that it knows have been replaced. It must accept them in order to catch up.
+    #[must_use]
+    pub fn missed_members<'a>(&self, side: &'a OtherSide) -> &'a [Member] {
+        let members = side.cluster.members.as_slice();
+        let is_listed = members.iter().any(|member| member.id == self.id);
+        let is_stranded = !self.has_leader && !self.is_sole_voter();
+        let is_own_side = side.has_dialed && side.is_working && !side.has_other_history(self);
+        if is_stranded && is_own_side && is_listed { members } else { &[] }
+    }
+}
+
+impl Sighting {
+    /// Returns the node's side, unless it is blank.
+    #[must_use]
+    pub fn side(&self) -> Option<&OtherSide> {
+        match self {
+            Self::Blank => None,
+            Self::Member(side) => Some(side),
+        }
+    }
+}
+
+impl OtherSide {
+    /// Returns whether this side has a member that `membership` neither lists nor has removed.
+    #[must_use]
+    pub fn has_unknown_members(&self, membership: &Membership) -> bool {
+        self.member_ids().any(|id| membership.member(id).is_none() && !membership.is_removed(id))
+    }
+
+    /// Returns whether this side's member list proves that `own` is not part of it.
+    fn excludes(&self, own: &OwnSide<'_>) -> bool {
+        // A current member of the same side would know every member of the earlier list.
+        let is_current = own.is_current || (own.is_sole_voter() && !own.has_leader);
+        let is_apart = is_current || self.has_other_history(own);
+        // Only a forced start removes a member that another side still works with.
+        let is_forced = self.member_ids().any(|id| own.membership.is_removed(id));
+        is_apart && !is_forced && self.has_unknown_members(own.membership)
+    }
+
+    fn is_outlasted_standby(&self, own: &OwnSide<'_>) -> bool {
+        own.has_had_leader && self.superseding.is_some_and(is_replica_id)
+    }
+
+    fn has_other_history(&self, own: &OwnSide<'_>) -> bool {
+        self.cluster.history.conflicts_with(own.history)
+    }
+
+    fn member_ids(&self) -> impl Iterator<Item = u64> {
+        self.cluster.members.iter().map(|member| member.id)
+    }
+}
