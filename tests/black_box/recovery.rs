@@ -160,7 +160,7 @@ fn lost_checkpoint_is_rebuilt_and_lost_disk_is_replaced() {
 }
 
 /// If `--force-new-cluster` stays in the configuration, the next restart must not remove the
-/// members that were added since.
+/// members that were added since, unless they are lost too.
 #[test]
 fn forced_cluster_can_grow_and_be_forced_again() {
     let mut secure = Secure::start(&subject_etcd(), 2, "forced");
@@ -176,7 +176,6 @@ fn forced_cluster_can_grow_and_be_forced_again() {
 
     secure.cluster.kill(1);
     secure.cluster.kill(0);
-    std::fs::remove_file(secure.path(0, "forced")).unwrap();
     secure.cluster.restart(0);
     assert_eq!(secure.members(), 1);
     secure.check(0);

@@ -1,33 +1,54 @@
-//! Decides how a blank node starts if it needs permission to found a cluster.
+//! Decides how a blank node starts, unless autopilot gives it a new ID.
 //!
 //! A node without data cannot tell a first start from the loss of its disk, and its configuration
-//! is the same in both cases.
+//! is the same in both cases. It therefore asks the other members.
 //!
 //! Invariants:
-//! - A cluster is founded only while all initial members are blank and have the permission. A
-//!   majority is not enough, because their files may have been installed a second time.
-//! - A node never votes under an ID that has had a log, until it has been rebuilt.
+//! - With `--found-once`, a cluster is founded only while all initial members are blank and have
+//!   the permission. A majority is not enough, because their files may have been installed again.
+//! - A node does not vote under an ID that is known to have had a log, while a silent voter may
+//!   hold entries that this log had too.
+
+use std::collections::BTreeMap;
 
 use quoin_api::history::HistoryId;
+use quoin_api::replica::is_replica_id;
+use quoin_datadir::plan::BlankRule;
 use quoin_raft::NodeId;
 use quoin_store::Member;
 use quoin_wal::WalMetadata;
 
+#[cfg(test)]
+mod tests;
+
+const NO_QUORUM: &str = "this member has lost its data, and the others have no quorum without it; \
+                         start them, or run `etcdutl recover` on one";
+
 /// A blank node, as its configuration describes it.
 #[derive(Clone, Debug)]
 pub struct BlankNode {
+    /// The operator's intent.
+    pub rule: BlankRule,
     /// Its advertised peer URLs.
     pub peer_urls: Vec<String>,
-    /// The IDs that it would found a cluster with, if it has the permission.
-    pub permitted: Option<WalMetadata>,
+    /// The IDs that it would found a cluster with or has been added under. `None` if it is
+    /// [forbidden](BlankRule::Forbidden) to found one.
+    pub planned: Option<WalMetadata>,
+    /// Whether it is the only initial member.
+    pub is_alone: bool,
 }
 
-/// The response of another initial member to a blank node.
+/// The responses of the other nodes, by their peer URLs.
+pub type PeerAnswers = BTreeMap<Vec<String>, PeerAnswer>;
+
+/// The response of another node to a blank node.
 #[derive(Clone, Debug)]
 pub enum PeerAnswer {
-    /// It is down, starting, or blank without the permission.
+    /// It is down or starting.
     Unavailable,
-    /// It is blank and has the permission.
+    /// It is blank, and has no permission to found the same cluster.
+    Blank,
+    /// It is blank and has that permission.
     Founder,
     /// It is a member of a cluster.
     Member(ExistingCluster),
@@ -45,10 +66,12 @@ pub struct ExistingCluster {
 }
 
 /// The next step of a blank node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BlankStep {
     /// Ask again later. The text is the reason, for the operator.
     Wait(&'static str),
+    /// Exit with this message, as etcd does.
+    Refuse(String),
     /// Write the first entries of a new cluster.
     Found,
     /// Start with an empty log, as a member that has never run.
@@ -57,15 +80,59 @@ pub enum BlankStep {
     Rebuild(WalMetadata),
 }
 
+impl BlankStep {
+    /// The step of a node that must be rebuilt, while the others have no quorum without it.
+    pub const NO_QUORUM: Self = Self::Wait(NO_QUORUM);
+}
+
 impl BlankNode {
     /// Decides whether this node, which has no data, founds a cluster, joins one, is rebuilt or
-    /// waits. `answers` has one response from each of the other initial members.
+    /// waits.
+    ///
+    /// `answers` has one response from each of the other initial members, from the members that
+    /// those list, and from the nodes that have dialed this one.
     #[must_use]
-    pub fn step(&self, answers: &[PeerAnswer]) -> BlankStep {
-        let clusters: Vec<&ExistingCluster> =
-            answers.iter().filter_map(PeerAnswer::cluster).collect();
-        let Some(first) = clusters.first() else { return self.step_without_cluster(answers) };
+    pub fn step(&self, answers: &PeerAnswers) -> BlankStep {
+        let mut clusters: Vec<&ExistingCluster> =
+            answers.values().filter_map(PeerAnswer::cluster).collect();
+        match (self.rule, self.planned) {
+            (BlankRule::New, Some(own)) if !self.is_alone => {
+                let obstacle = clusters.iter().find_map(|it| it.founding_obstacle(own));
+                return obstacle.map_or(BlankStep::Found, BlankStep::Refuse);
+            }
+            // The first member of a grown cluster lists only itself, and is found by its peers.
+            (BlankRule::New | BlankRule::Existing, Some(own)) => {
+                clusters.retain(|it| it.id == own.cluster && self.seat(it).is_some());
+            }
+            (BlankRule::Permitted | BlankRule::Forbidden, _) | (_, None) => {}
+        }
 
+        if clusters.is_empty() {
+            self.step_without_cluster(answers)
+        } else {
+            self.step_in_cluster(&clusters, answers)
+        }
+    }
+
+    /// Decides the step if no peer reports a cluster.
+    fn step_without_cluster(&self, answers: &PeerAnswers) -> BlankStep {
+        let all_agree = answers.values().all(|answer| matches!(answer, PeerAnswer::Founder));
+        match self.rule {
+            BlankRule::New => BlankStep::Found,
+            BlankRule::Existing => BlankStep::Wait("no member that lists this node responds"),
+            BlankRule::Permitted if all_agree => BlankStep::Found,
+            BlankRule::Permitted => {
+                BlankStep::Wait("all initial members must run, and be allowed to found the cluster")
+            }
+            BlankRule::Forbidden => BlankStep::Wait(
+                "no member responds; start one, restore a backup, or allow an empty cluster with \
+                 `etcdutl cluster found`",
+            ),
+        }
+    }
+
+    /// Decides the step from the reports of one or more members.
+    fn step_in_cluster(&self, clusters: &[&ExistingCluster], answers: &PeerAnswers) -> BlankStep {
         let differs = |one: &&ExistingCluster| {
             clusters
                 .iter()
@@ -88,46 +155,69 @@ impl BlankNode {
             return BlankStep::Wait("the other members list this node under different IDs");
         }
 
-        let metadata = WalMetadata { node: NodeId(seat.id), cluster: first.id };
+        let metadata = WalMetadata { node: NodeId(seat.id), cluster: clusters[0].id };
         let is_restored = clusters.iter().any(|it| it.history.conflicts_with(HistoryId::FOUNDING));
+        let is_founder = self.rule == BlankRule::Permitted && self.planned == Some(metadata);
         // A member that has published client URLs has run before, so it has lost its log and votes.
         if seats.iter().any(|seat| !seat.client_urls.is_empty()) {
-            BlankStep::Rebuild(metadata)
-        } else if self.permitted == Some(metadata) && !is_restored {
+            self.step_after_loss(metadata, clusters, answers)
+        } else if is_founder && !is_restored {
             BlankStep::Found
         } else {
             BlankStep::Join(metadata)
         }
     }
 
-    /// Decides the step if no peer reports a cluster. A first start looks like a lost disk, so
-    /// founding needs every initial member to be empty and to have the operator's permission.
-    fn step_without_cluster(&self, answers: &[PeerAnswer]) -> BlankStep {
-        if self.permitted.is_none() {
-            return BlankStep::Wait(
-                "no member responds; start one, restore a backup, or allow an empty cluster with \
-                 `etcdutl cluster found`",
-            );
+    /// Decides the step of a member that has lost its log.
+    ///
+    /// If the intact voters are no majority and none is silent, waiting saves no entry. The member
+    /// then votes, as in etcd. The survivor of two voters has every entry.
+    fn step_after_loss(
+        &self,
+        own: WalMetadata,
+        clusters: &[&ExistingCluster],
+        answers: &PeerAnswers,
+    ) -> BlankStep {
+        if matches!(self.rule, BlankRule::Permitted | BlankRule::Forbidden) {
+            return BlankStep::Rebuild(own);
         }
-        if answers.iter().all(|answer| matches!(answer, PeerAnswer::Founder)) {
-            return BlankStep::Found;
+        if is_replica_id(own.node.0) {
+            return BlankStep::Join(own);
         }
-        BlankStep::Wait("all initial members must run, and be allowed to found the cluster")
+
+        let counts: Vec<VoterCount> = clusters.iter().map(|it| it.count(own, answers)).collect();
+        if counts.iter().any(|count| count.intact > count.all / 2) {
+            BlankStep::Rebuild(own)
+        } else if counts.iter().all(|count| count.silent == 0) {
+            BlankStep::Join(own)
+        } else {
+            BlankStep::NO_QUORUM
+        }
     }
 
-    /// Returns this node's entry in the member list of `cluster`, matched by peer URL.
+    /// Returns this node's entry in the member list of `cluster`.
     fn seat<'a>(&self, cluster: &'a ExistingCluster) -> Option<&'a Member> {
-        let is_own =
-            |member: &&Member| member.peer_urls.iter().any(|url| self.peer_urls.contains(url));
+        // The flags of an added member may name its address in another way than the list does.
+        let added = self.planned.filter(|_| self.rule == BlankRule::Existing);
+        let is_own = |member: &&Member| match added {
+            Some(own) => member.id == own.node.0,
+            None => member.peer_urls.iter().any(|url| self.peer_urls.contains(url)),
+        };
         cluster.members.iter().find(is_own)
     }
+}
+
+/// The voters of a cluster, and how those other than the blank node have responded.
+struct VoterCount {
+    all: usize,
+    intact: usize,
+    silent: usize,
 }
 
 impl ExistingCluster {
     /// Returns why a node without data must not bootstrap a new cluster under the IDs in `own`, or
     /// `None` if this report from a peer shows no reason.
-    #[must_use]
-    pub fn founding_obstacle(&self, own: WalMetadata) -> Option<String> {
+    fn founding_obstacle(&self, own: WalMetadata) -> Option<String> {
         let NodeId(id) = own.node;
         // The member has lost its data, including its votes.
         if self.members.iter().any(|member| member.id == id && !member.client_urls.is_empty()) {
@@ -144,6 +234,20 @@ impl ExistingCluster {
         }
         None
     }
+
+    fn count(&self, own: WalMetadata, answers: &PeerAnswers) -> VoterCount {
+        let voters: Vec<&Member> = self.members.iter().filter(|it| !it.is_learner).collect();
+        let mut count = VoterCount { all: voters.len(), intact: 0, silent: 0 };
+
+        for voter in voters.iter().filter(|voter| voter.id != own.node.0) {
+            match answers.get(&voter.peer_urls) {
+                Some(answer) if answer.cluster().is_some() => count.intact += 1,
+                Some(PeerAnswer::Blank | PeerAnswer::Founder | PeerAnswer::Member(_)) => {}
+                Some(PeerAnswer::Unavailable) | None => count.silent += 1,
+            }
+        }
+        count
+    }
 }
 
 impl PeerAnswer {
@@ -152,61 +256,7 @@ impl PeerAnswer {
     pub fn cluster(&self) -> Option<&ExistingCluster> {
         match self {
             Self::Member(cluster) if !cluster.members.is_empty() => Some(cluster),
-            Self::Member(_) | Self::Unavailable | Self::Founder => None,
+            Self::Member(_) | Self::Unavailable | Self::Blank | Self::Founder => None,
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::PeerAnswer::{Founder, Unavailable};
-    use super::*;
-
-    const OWN: WalMetadata = WalMetadata { node: NodeId(1), cluster: 7 };
-
-    /// Returns a member that lists this node as `id`, with `client_urls` once it has started.
-    fn listing(history: &str, id: u64, client_urls: &[&str]) -> PeerAnswer {
-        let client_urls = client_urls.iter().map(ToString::to_string).collect();
-        let own =
-            Member { id, peer_urls: vec!["own".to_owned()], client_urls, ..Member::default() };
-        PeerAnswer::Member(ExistingCluster {
-            id: 7,
-            history: history.parse().unwrap(),
-            members: vec![own],
-        })
-    }
-
-    /// Returns the steps with and without the permission, or `None` for a wait.
-    fn steps(answers: &[PeerAnswer]) -> [Option<BlankStep>; 2] {
-        [Some(OWN), None].map(|permitted| {
-            let step = BlankNode { peer_urls: vec!["own".to_owned()], permitted }.step(answers);
-            Some(step).filter(|step| !matches!(step, BlankStep::Wait(_)))
-        })
-    }
-
-    #[test]
-    fn founding_needs_every_member_and_the_permission() {
-        assert_eq!(steps(&[]), [Some(BlankStep::Found), None]);
-        assert_eq!(steps(&[Founder, Founder]), [Some(BlankStep::Found), None]);
-        assert_eq!(steps(&[Founder, Unavailable]), [None, None]);
-        let begun = [listing("0-x", 1, &[]), Unavailable];
-        assert_eq!(steps(&begun), [Some(BlankStep::Found), Some(BlankStep::Join(OWN))]);
-    }
-
-    #[test]
-    fn node_joins_a_restored_cluster_with_an_empty_log() {
-        assert_eq!(steps(&[listing("5-x", 1, &[]), Founder]), [Some(BlankStep::Join(OWN)); 2]);
-    }
-
-    #[test]
-    fn node_that_has_run_is_rebuilt() {
-        let answers = [listing("0-a", 1, &[]), listing("0-a", 1, &["client"])];
-        assert_eq!(steps(&answers), [Some(BlankStep::Rebuild(OWN)); 2]);
-    }
-
-    #[test]
-    fn node_waits_while_the_members_disagree() {
-        assert_eq!(steps(&[listing("0-a", 1, &[]), listing("0-b", 1, &[])]), [None, None]);
-        assert_eq!(steps(&[listing("0-a", 1, &[]), listing("0-a", 2, &[])]), [None, None]);
     }
 }

@@ -280,6 +280,12 @@ marks! {
     OtherHistoryRejected,
     /// A copy of a running member found its original.
     TwinIsolated,
+    /// An emptied, restored or reverted member conceded to a working cluster.
+    OutsiderConceded,
+    /// A member conceded to a forced one that had removed it.
+    SupersededConceded,
+    /// A forced member conceded to its working cluster.
+    PrematureConceded,
     /// A member was rebuilt because it was blank or had a stale v2 store.
     RebuiltAmongForks,
     /// A leader gave the history to members that knew none.

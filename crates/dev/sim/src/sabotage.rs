@@ -136,6 +136,20 @@ sabotages! {
     EtcdErasesV2,
     /// The comparison of states omits the v2 store.
     V2IsNotCompared,
+    /// A member serves although a working cluster with other members dials it.
+    OutsiderServes,
+    /// Only a history ID shows that a member is an outsider, so an old copy of it is none.
+    MembersAreNotCompared,
+    /// Members that a forced member has removed elect a leader.
+    FormerMembersServe,
+    /// A member that is forced next to its working cluster serves, and so stops that cluster.
+    PrematureForceServes,
+    /// An emptied member with `--initial-cluster-state=existing` votes at once.
+    EmptiedMemberVotes,
+    /// `--force-new-cluster` is ignored whenever the last start had it too.
+    ForceActsOnce,
+    /// `--force-new-cluster` acts at every start.
+    ForceActsAlways,
     /// A leader resumes a state transfer although a compaction may have dropped a tombstone.
     ResumeAfterCompaction,
     /// A fenced proposal is accepted in a later term, although its sender proposes it again.
@@ -200,6 +214,13 @@ impl Sabotage {
             | Self::OriginIsIdentity
             | Self::ForkIsCompared
             | Self::EtcdErasesV2
+            | Self::OutsiderServes
+            | Self::MembersAreNotCompared
+            | Self::FormerMembersServe
+            | Self::PrematureForceServes
+            | Self::EmptiedMemberVotes
+            | Self::ForceActsOnce
+            | Self::ForceActsAlways
             | Self::V2IsNotCompared => *kind = RunKind::Forks,
             Self::AckBeforeSync | Self::VoteBeforeSync => crash_during_syncs(plan),
             Self::ForgetVote => crash_with_late_messages(plan),

@@ -57,6 +57,13 @@ fn operator_bugs_are_found_by_their_symptoms() {
         (Sabotage::ForkIsCompared, 1, "finds corruption in intact members"),
         (Sabotage::EtcdErasesV2, 9, "has lost keys"),
         (Sabotage::V2IsNotCompared, 9, "status shows the opposite"),
+        (Sabotage::OutsiderServes, 0, "both acknowledge writes"),
+        (Sabotage::MembersAreNotCompared, 0, "both acknowledge writes"),
+        (Sabotage::FormerMembersServe, 0, "both acknowledge writes"),
+        (Sabotage::PrematureForceServes, 0, "stops the running cluster"),
+        (Sabotage::EmptiedMemberVotes, 0, "lacks an acknowledged write"),
+        (Sabotage::ForceActsOnce, 0, "stays without a quorum"),
+        (Sabotage::ForceActsAlways, 0, "removes members that respond"),
     ];
     check_symptoms(Sabotage::needs_operator, &bugs);
 }

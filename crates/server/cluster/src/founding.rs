@@ -1,8 +1,8 @@
-//! Runs the rule of `quoin_node::founding` against the members in `--initial-cluster`.
+//! Runs the rule of `quoin_node::founding` against the other members.
 //!
-//! A blank node with the permission to found a cluster responds to `GET /quoin/founding` with the
-//! ID of that cluster. One without it also asks the members that dial it, because its cluster may
-//! have grown or moved since `--initial-cluster` was written.
+//! A blank node responds to `GET /quoin/founding`, with the ID of its cluster if it has the
+//! permission to found one. One without it also asks the members that dial it, because its cluster
+//! may have grown or moved since `--initial-cluster` was written.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,8 +10,9 @@ use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use http::Response;
+use quoin_datadir::plan::BlankRule;
 use quoin_log as log;
-use quoin_node::founding::{BlankNode, BlankStep, PeerAnswer};
+use quoin_node::founding::{BlankNode, BlankStep, PeerAnswer, PeerAnswers};
 use quoin_peer::{CLUSTER_ID, Dialer, StartupHandler, sender_url};
 use tokio::time::{Instant, sleep};
 
@@ -54,32 +55,29 @@ impl PeerCallers {
 
 /// Returns the handler that must serve the peer port during [`wait_for_step`].
 ///
-/// A node that may found a cluster responds with that cluster's ID, so that the founders can agree.
-/// Any other node serves nothing, and records in `callers` the members that dial it.
+/// A node with the permission to found a cluster responds with that cluster's ID, so that the
+/// founders can agree. Any other node records in `callers` the members that dial it.
 #[must_use]
 pub fn handler(node: &BlankNode, callers: Arc<PeerCallers>) -> StartupHandler {
-    let Some(own) = node.permitted else {
-        return Arc::new(move |request| {
-            if let Some(url) = sender_url(request.headers()) {
-                callers.add(url);
-            }
-            Box::pin(async { None })
-        });
-    };
-
+    let permitted = permitted_cluster(node);
     Arc::new(move |request| {
         let mut response = Response::new(String::new());
-        peer_http::set_id(&mut response, CLUSTER_ID, own.cluster);
+        match (permitted, sender_url(request.headers())) {
+            (Some(cluster), _) => peer_http::set_id(&mut response, CLUSTER_ID, cluster),
+            (None, Some(url)) => callers.add(url),
+            (None, None) => {}
+        }
+
         let is_served = request.uri().path() == PATH;
-        Box::pin(async move { if is_served { Some(response) } else { None } })
+        Box::pin(async move { is_served.then_some(response) })
     })
 }
 
 /// Waits, without a time limit, until a node without data can found a cluster, join one or be
-/// rebuilt.
+/// rebuilt, or must exit.
 ///
-/// It polls the other initial members, each at its URLs in `peers`, and the `callers` that have
-/// dialed this node.
+/// It polls the other initial members, each at its URLs in `peers`, the `callers` that have dialed
+/// this node, and the members that any of them list.
 pub async fn wait_for_step(
     dialer: &Dialer,
     node: &BlankNode,
@@ -88,12 +86,17 @@ pub async fn wait_for_step(
 ) -> BlankStep {
     let started = Instant::now();
     let mut logged = "";
+    let mut listed = BTreeSet::new();
     loop {
         let mut members: BTreeSet<Vec<String>> = peers.iter().cloned().collect();
         members.extend(callers.urls().into_iter().map(|url| vec![url]));
+        members.append(&mut listed);
         let answers = join_all(members.iter().map(|urls| ask(dialer, node, urls))).await;
+        let answers: PeerAnswers = members.into_iter().zip(answers).collect();
+
         let step = confirm(dialer, node, &answers).await;
         let BlankStep::Wait(reason) = step else { return step };
+        listed = listed_voters(node, &answers);
 
         if reason != logged && started.elapsed() > PAUSE_MAX {
             log::warn!("this node has no data, and is waiting for its cluster", "reason" => reason);
@@ -103,9 +106,23 @@ pub async fn wait_for_step(
     }
 }
 
+/// Returns whether the node at `url` has no data, and is waiting for its cluster.
+pub(crate) async fn is_blank(dialer: &Dialer, url: &str) -> bool {
+    peer_http::get(dialer, url, PATH).await.is_some()
+}
+
+/// Returns the peer URLs of the other voters in the lists that have `node`'s planned cluster ID.
+fn listed_voters(node: &BlankNode, answers: &PeerAnswers) -> BTreeSet<Vec<String>> {
+    let Some(own) = node.planned else { return BTreeSet::new() };
+    let clusters = answers.values().filter_map(PeerAnswer::cluster);
+    let members = clusters.filter(|it| it.id == own.cluster).flat_map(|it| &it.members);
+    let voters = members.filter(|member| !member.is_learner && member.id != own.node.0);
+    voters.take(CALLERS_MAX).map(|voter| voter.peer_urls.clone()).collect()
+}
+
 /// Returns the next step of a node without data. A rebuild under its former ID waits until no other
 /// process serves its peer URL, and the other voters have a quorum without it.
-async fn confirm(dialer: &Dialer, node: &BlankNode, answers: &[PeerAnswer]) -> BlankStep {
+async fn confirm(dialer: &Dialer, node: &BlankNode, answers: &PeerAnswers) -> BlankStep {
     let step = node.step(answers);
     let BlankStep::Rebuild(metadata) = step else { return step };
 
@@ -113,32 +130,33 @@ async fn confirm(dialer: &Dialer, node: &BlankNode, answers: &[PeerAnswer]) -> B
         return BlankStep::Wait("another process responds at this node's peer URL");
     }
 
-    for cluster in answers.iter().filter_map(PeerAnswer::cluster) {
+    for cluster in answers.values().filter_map(PeerAnswer::cluster) {
         if has_peer_quorum(dialer, cluster, &metadata).await {
             return step;
         }
     }
-
-    BlankStep::Wait(
-        "this member has lost its data, and the others have no quorum without it; start them, or \
-         run `etcdutl recover` on one",
-    )
+    BlankStep::NO_QUORUM
 }
 
-/// Asks the node at `urls` whether it is a member of a cluster, or a `Founder`: a node without data
-/// that may found the same cluster as `node`.
+/// Asks the node at `urls` whether it is a member of a cluster, or blank.
 async fn ask(dialer: &Dialer, node: &BlankNode, urls: &[String]) -> PeerAnswer {
-    for url in urls {
-        let is_founder = async {
-            let Some(own) = node.permitted else { return false };
-            let response = peer_http::get(dialer, url, PATH).await;
-            response.is_some_and(|response| response.has_id(&CLUSTER_ID, own.cluster))
-        };
-        match join(fetch_cluster(dialer, url), is_founder).await {
+    // A member's URLs are asked together, so that a silent one delays a start only once.
+    let ask_at = |url| join(fetch_cluster(dialer, url), peer_http::get(dialer, url, PATH));
+    for responses in join_all(urls.iter().map(|url| ask_at(url.as_str()))).await {
+        match responses {
             (Ok(cluster), _) => return PeerAnswer::Member(cluster),
-            (Err(_), true) => return PeerAnswer::Founder,
-            (Err(_), false) => {}
+            (Err(_), Some(blank)) => {
+                let agrees =
+                    permitted_cluster(node).is_some_and(|id| blank.has_id(&CLUSTER_ID, id));
+                return if agrees { PeerAnswer::Founder } else { PeerAnswer::Blank };
+            }
+            (Err(_), None) => {}
         }
     }
     PeerAnswer::Unavailable
+}
+
+/// Returns the ID of the cluster that `node` has the operator's permission to found.
+fn permitted_cluster(node: &BlankNode) -> Option<u64> {
+    node.planned.filter(|_| node.rule == BlankRule::Permitted).map(|own| own.cluster)
 }

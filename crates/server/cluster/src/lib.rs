@@ -12,7 +12,8 @@
 //! - [`LeaseRouter`]: forwarding lease requests to the leader.
 //! - [`MemberChanges`]: adding, updating, promoting and removing members.
 //! - [`join`]: joining an existing cluster.
-//! - [`founding`]: a blank node that may not simply found a cluster.
+//! - [`founding`]: a blank node that founds a cluster or finds its own.
+//! - [`repeated_force`]: whether `--force-new-cluster` takes effect a second time.
 //! - [`autopilot`]: founding a cluster and managing its members without an operator.
 //! - [`witness`]: the client of the cluster's witness.
 //! - `quorum`: checks that a membership change preserves quorum.
@@ -46,6 +47,7 @@ mod promotion;
 pub mod publish;
 mod quorum;
 pub mod rebuild;
+pub mod repeated_force;
 mod send_rate;
 pub mod short_log;
 mod snapshot_receiver;

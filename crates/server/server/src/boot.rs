@@ -13,6 +13,7 @@ mod discovery;
 mod election;
 mod error;
 mod etcd_db;
+mod force;
 mod host;
 pub(crate) mod initial_root;
 pub(crate) mod listeners;

@@ -1,15 +1,24 @@
 //! Resolves host names, and finds this machine's address.
 
-use std::net::{SocketAddr, ToSocketAddrs as _, UdpSocket};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::time::{Duration, Instant};
 
-use quoin_config::Url;
+use quoin_config::{Config, Url};
 use quoin_gocompat::system_error;
 use quoin_log as log;
 
 /// How long a new member waits for peer host names to resolve, and its retry interval, as in etcd.
 const RESOLVE_TIME_MAX: Duration = Duration::from_secs(30);
 const RESOLVE_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Returns whether members on other hosts could dial this one.
+pub(crate) fn has_remote_peer_url(config: &Config) -> bool {
+    let is_local = |url: &Url| {
+        let is_loopback = url.host().parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+        is_loopback || url.is_unix() || url.host() == "localhost"
+    };
+    !config.initial_advertise_peer_urls.iter().all(is_local)
+}
 
 /// Returns a [`resolve_host`] that retries, because a pod's DNS record appears after the pod has
 /// started. All names share one deadline.

@@ -1,17 +1,20 @@
 //! Runs of forks: several histories side by side, with the same cluster and member IDs.
 //!
 //! The operator wipes, restores, copies and forces any members while the others run, and etcd sends
-//! snapshots without v2 keys. No member lags when another is wiped. Since no history is the current
-//! one, members are compared with each other instead of the tree of histories.
+//! snapshots without v2 keys. Since no history is the current one, members are compared with each
+//! other instead of the tree of histories.
 //!
-//! This file has the operator's actions, `tasks` has the server's work outside the node, and
-//! `checks` has the invariants:
+//! This file has the operator's random actions, and `accidents` those with a known right outcome.
+//! `tasks` and `standing` have the server's work outside the node, and `checks` has the invariants:
+//! - Of two sides, at most one acknowledges writes if a member of one dials a member of the other.
 //! - A member and its leader have the same state at the same index.
 //! - No member loses a key, is stopped or is called corrupt, except by the operator's command.
 //! - Two members that accept writes and have different keys state conflicting histories.
 //! - Files with `--found-once` found one cluster.
 
+mod accidents;
 mod checks;
+mod standing;
 mod tasks;
 
 use bytes::Bytes;
@@ -19,7 +22,7 @@ use quoin_api::etcdserverpb::{PutRequest, Request};
 use quoin_datadir::choice::{discard_history, permit_founding};
 use quoin_datadir::set_aside_if_removed;
 use quoin_raft::NodeId;
-use quoin_store::Member;
+use quoin_store::{Member, MemberChange};
 use quoin_wal::WalMetadata;
 
 use super::OperatorRun;
@@ -43,6 +46,11 @@ pub(super) struct ForkState {
     /// Whether the members have `--found-once`.
     has_found_once: bool,
     has_founded: bool,
+    /// Whether the first member's flags list only itself, and those of the others have
+    /// `--initial-cluster-state=existing`.
+    is_grown: bool,
+    /// The first member of a grown cluster, from when it was alone.
+    alone: Option<StoppedMember>,
     /// A snapshot of each cluster from before each action.
     snapshots: Vec<Bytes>,
 }
@@ -52,9 +60,13 @@ impl OperatorRun {
     pub(super) fn found_cluster(&mut self) -> CheckResult {
         self.forks.has_found_once = self.rng.chance(400);
         self.catch_up = CatchUp::Transfer;
-        for id in LISTED {
-            self.wipe(id, true)?;
-            self.boot(id)?;
+        self.forks.is_grown = !self.forks.has_found_once && self.rng.chance(600);
+        self.last_id = SPARE.0;
+        LISTED.into_iter().try_for_each(|id| self.wipe(id, true))?;
+        if self.forks.is_grown {
+            self.found_and_grow()?;
+        } else {
+            LISTED.into_iter().try_for_each(|id| self.boot(id))?;
         }
 
         self.settle_and_check()?;
@@ -73,7 +85,9 @@ impl OperatorRun {
         let mut named = self.running();
         named.retain(|id| self.view(*id).history_id().name.is_some());
         let id = named.get(self.rng.below(named.len().max(1))).copied();
+        let meets_accident = self.is_whole() && self.rng.chance(400);
         match (self.rng.between(0, 99), id) {
+            _ if meets_accident => self.meet_accident(),
             (0..15, Some(id)) => self.copy(id, id, true),
             (15..20, Some(id)) => self.copy(id, SPARE, true),
             // The copy of a sole member is a twin that no peer could tell from the original.
@@ -88,9 +102,33 @@ impl OperatorRun {
         self.settle_and_check()
     }
 
+    /// Founds the cluster on its first member, and adds the others.
+    fn found_and_grow(&mut self) -> CheckResult {
+        let first = LISTED[0];
+        self.boot(first)?;
+        self.settle_forks()?;
+        self.write()?;
+        self.forks.alone = Some(self.machines[&first].capture());
+
+        for id in LISTED.into_iter().skip(1) {
+            self.add_voter(id)?;
+        }
+        Ok(())
+    }
+
+    /// Adds a voter to the only cluster, and starts it without data.
+    fn add_voter(&mut self, id: NodeId) -> CheckResult {
+        let leader = *self.leaders().first().ok_or_else(|| "no leader adds a member".to_owned())?;
+        self.change_members(leader, MemberChange::Add(member(id.0)))?;
+        self.wipe(id, false)?;
+        self.start(id)?;
+        self.settle_forks()
+    }
+
     fn settle_and_check(&mut self) -> CheckResult {
         self.settle_forks()?;
         self.write()?;
+        self.check_one_side_serves()?;
         self.survey()?;
         self.check_forks()
     }
@@ -240,7 +278,9 @@ impl OperatorRun {
 
     /// Returns whether all members run as one cluster.
     fn is_whole(&self) -> bool {
+        let history = |id| self.view(id).history_id();
         LISTED.into_iter().all(|id| self.is_in_full_cluster(id))
+            && LISTED.into_iter().all(|id| !history(id).conflicts_with(history(LISTED[0])))
     }
 
     fn is_in_full_cluster(&self, id: NodeId) -> bool {

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use quoin_datadir::Marker;
 use quoin_datadir::etcd_db::{self, EtcdDb};
 use quoin_datadir::restored::{write_log, write_store};
+use quoin_node::standing::Arbiter;
 use quoin_node::{Node, NodeOptions};
 use quoin_raft::{Entry, Index, NodeId, Raft, Term};
 use quoin_store::Member;
@@ -78,6 +79,10 @@ pub(super) struct OperatorProcess {
     pub(super) compared: Index,
     /// Whether the process has proposed its client URLs.
     pub(super) is_published: bool,
+    /// In a run of forks, the source of the node's standing, from its first round on.
+    pub(super) arbiter: Option<Arbiter>,
+    /// Whether the node has known a leader.
+    pub(super) has_had_leader: bool,
 }
 
 impl OperatorMachine {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use quoin_datadir::etcd_db::{EtcdDb, EtcdDbError, MarkerReason};
 use quoin_datadir::{Bootstrap, Marker, OtherMembers, RecoverError};
 use quoin_node::recover::recover_with;
+use quoin_node::standing::Standing;
 use quoin_node::{Node, NodeOptions};
 use quoin_raft::{Index, NodeId};
 use quoin_store::View;
@@ -103,7 +104,7 @@ impl OperatorRun {
             .inspect(|recovered| is_imported = recovered.imported.is_some())
             .map(|recovered| (recovered.node, recovered.wal, recovered.metadata))
             .or_else(|error| self.recover_without_checkpoint(&fs, options, &wal_options, error));
-        let (node, mut wal, metadata) = match recovered {
+        let (mut node, mut wal, metadata) = match recovered {
             Ok(recovered) => recovered,
             Err(error) => {
                 self.note(&format!("{id} refuses: {error}"));
@@ -115,6 +116,9 @@ impl OperatorRun {
             }
         };
         database.recovered().expect(DISK_WORKS);
+        if self.has_forks() {
+            node.set_standing(Standing::Listening);
+        }
         // With etcd's default for `--max-wals`, the newest value files are also WAL segments.
         if self.plan.load.large_values > 0 {
             wal.keep_segments(5);
@@ -133,6 +137,8 @@ impl OperatorRun {
             durable: 0,
             compared: applied,
             is_published: false,
+            arbiter: None,
+            has_had_leader: false,
         };
         Ok(RecoveredProcess { process, metadata, is_imported, corruption })
     }

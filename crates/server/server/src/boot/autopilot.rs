@@ -11,7 +11,6 @@ use quoin_runtime::{Halted, restart_member};
 use quoin_vfs::FileSystem;
 use tokio::runtime::Runtime;
 
-use super::blank;
 use super::data_dir::rebuild_blocker;
 use super::error::BootError;
 use super::listeners::PeerListeners;
@@ -20,15 +19,16 @@ use super::stop_source::unless_stopped;
 /// Waits until this blank node has founded a cluster or has been added to one.
 pub(super) fn find_cluster(
     config: &Config,
+    may_found: bool,
     fs: &dyn FileSystem,
     dir: &DataDir,
     peer_listeners: &PeerListeners,
     runtime: &Runtime,
 ) -> Result<Bootstrap, BootError> {
-    if config.found_once && !blank::may_found(config) {
+    if config.found_once && !may_found {
         log::info!("this node may only join a cluster; etcdutl cluster found allows a new one");
     }
-    let rounds = NewcomerRounds::new(config, blank::may_found(config), fs, dir)?;
+    let rounds = NewcomerRounds::new(config, may_found, fs, dir)?;
     runtime.block_on(async {
         let serving = serve_starting(peer_listeners.open()?, Some(rounds.handler()));
         tokio::select! {

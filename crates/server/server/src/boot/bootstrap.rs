@@ -3,10 +3,10 @@
 
 use std::io;
 
-use futures_util::future::join_all;
 use quoin_cluster::join;
 use quoin_config::{ClusterState, Config, InitialCluster, Url, url_strings};
 use quoin_datadir::Bootstrap;
+use quoin_datadir::plan::BlankRule;
 use quoin_log as log;
 use quoin_peer as peer;
 use quoin_raft::NodeId;
@@ -17,7 +17,7 @@ use tokio::runtime::Runtime;
 use super::error::BootError;
 use super::listeners::PeerListeners;
 use super::stop_source::unless_stopped;
-use super::{blank, discovery, srv};
+use super::{discovery, srv};
 use crate::network::{resolve_host, retrying_resolver};
 
 /// Resolves the initial cluster from the DNS SRV records of the `--discovery-srv` domain.
@@ -41,61 +41,57 @@ pub(super) fn cluster_from_srv(
     }
 }
 
-/// Returns the IDs and initial members of a member that has no log yet.
-///
-/// For an initialized member, the log takes precedence over the initial-cluster flags. The initial
-/// members are then needed only if the first start crashed before it wrote any entry.
-pub(super) fn bootstrap(
+/// Returns the initial members of a member that has a log. Its log takes precedence over the flags,
+/// so they are needed only if its first start crashed before it wrote any entry.
+pub(super) fn restart(config: &Config, may_found: bool) -> Bootstrap {
+    let metadata = WalMetadata { node: NodeId::NONE, cluster: 0 };
+    if config.uses_v3_discovery() {
+        log::warn!("discovery token is ignored since cluster already initialized; valid logs \
+                    are found", "wal-dir" => config.wal_path().display().to_string());
+    }
+
+    // The discovered members are unknown now, and bootstrapping alone would create another cluster.
+    let is_founder = may_found && !config.uses_v3_discovery();
+    let initial_members = config.initial_cluster().ok().filter(|_| is_founder).unwrap_or_default();
+    Bootstrap { metadata, members: members(&initial_members, &config.initial_cluster_token) }
+}
+
+/// Returns the initial members of a blank node, and the IDs and first entries that it would start
+/// with if it had never run. A node that may not found a cluster learns those from its peers.
+pub(super) fn plan(
     config: &Config,
-    initialized: bool,
+    rule: BlankRule,
     peer_listeners: &PeerListeners,
     runtime: &Runtime,
-) -> Result<Bootstrap, BootError> {
-    if initialized {
-        let metadata = WalMetadata { node: NodeId::NONE, cluster: 0 };
-        let mut is_new_cluster = blank::may_found(config);
-        if config.uses_v3_discovery() {
-            log::warn!("discovery token is ignored since cluster already initialized; valid logs \
-                        are found", "wal-dir" => config.wal_path().display().to_string());
-            // The discovered members are unknown now, and bootstrapping alone would create a
-            // different cluster.
-            is_new_cluster = false;
+) -> Result<(InitialCluster, Option<Bootstrap>), BootError> {
+    match rule {
+        BlankRule::New if config.uses_v3_discovery() => {
+            let (own, planned) = configured_cluster(config)?;
+            let NodeId(id) = planned.metadata.node;
+            log::info!("Bootstrapping cluster using v3 discovery.");
+            let joined = discovery::join(config, id, &own);
+            let found = runtime.block_on(while_serving_peers(peer_listeners, joined))?;
+            let found = found.map_err(BootError::Discovery)?;
+            let members = discovered(config, id, &found)?;
+            Ok((found, Some(new_cluster(id, members))))
         }
-        let initial_members =
-            config.initial_cluster().ok().filter(|_| is_new_cluster).unwrap_or_default();
-        let members = members(&initial_members, &config.initial_cluster_token);
-        return Ok(Bootstrap { metadata, members });
+        BlankRule::New | BlankRule::Permitted => {
+            configured_cluster(config).map(|(initial, planned)| (initial, Some(planned)))
+        }
+        BlankRule::Existing => {
+            let identified =
+                join::identify(config, &peer_listeners.tls.dialer, retrying_resolver());
+            let metadata = runtime.block_on(while_serving_peers(peer_listeners, identified))?;
+            let metadata = metadata.map_err(BootError::Bootstrap)?;
+            let initial = config.check_join().map_err(BootError::Bootstrap)?;
+            Ok((initial, Some(Bootstrap { metadata, members: Vec::new() })))
+        }
+        BlankRule::Forbidden => Ok((config.check_join().map_err(BootError::Bootstrap)?, None)),
     }
-    if config.initial_cluster_state == ClusterState::Existing {
-        let identified = join::identify(config, &peer_listeners.tls.dialer, retrying_resolver());
-        let metadata = runtime.block_on(while_serving_peers(peer_listeners, identified))?;
-        let metadata = metadata.map_err(BootError::Bootstrap)?;
-        return Ok(Bootstrap { metadata, members: Vec::new() });
-    }
-    let (initial_members, Bootstrap { metadata, mut members }) = configured_cluster(config)?;
-    let NodeId(id) = metadata.node;
-    let others = members.iter().filter(|member| member.id != id);
-    let urls: Vec<&String> = others.flat_map(|member| &member.peer_urls).collect();
-    // Query all peers concurrently.
-    let queries =
-        join_all(urls.iter().map(|url| join::fetch_cluster(&peer_listeners.tls.dialer, url)));
-    let answers = runtime.block_on(while_serving_peers(peer_listeners, queries))?;
-    if let Some(reason) = answers.iter().flatten().find_map(|it| it.founding_obstacle(metadata)) {
-        return Err(BootError::Bootstrap(reason));
-    }
-    if config.uses_v3_discovery() {
-        log::info!("Bootstrapping cluster using v3 discovery.");
-        let joined = discovery::join(config, id, &initial_members);
-        let found = runtime.block_on(while_serving_peers(peer_listeners, joined))?;
-        members = discovered(config, id, &found.map_err(BootError::Discovery)?)?;
-    }
-    Ok(new_cluster(id, members))
 }
 
 /// Validates the settings of a founder, and returns its `--initial-cluster` and first entries.
-pub(super) fn configured_cluster(
-    config: &Config,
-) -> Result<(InitialCluster, Bootstrap), BootError> {
+fn configured_cluster(config: &Config) -> Result<(InitialCluster, Bootstrap), BootError> {
     check_not_replica(config).map_err(BootError::Bootstrap)?;
     let initial_members = config.check_bootstrap(retrying_resolver()).map_err(|reason| {
         for hint in config.bootstrap_hints() {

@@ -12,7 +12,7 @@ use quoin_datadir::plan::{
     Outcome, Purpose, RebuildObstacle, RebuildSite, Remedy, StartFlags, plan, plan_rebuild,
 };
 use quoin_datadir::rebuild::SurvivingState;
-use quoin_datadir::{Budget, DataDir, Marker, MismatchError, RecoverError, kept_directories, scan};
+use quoin_datadir::{Budget, DataDir, MismatchError, RecoverError, kept_directories, scan};
 use quoin_log as log;
 use quoin_vfs::FileSystem;
 use tokio::runtime::Runtime;
@@ -22,18 +22,6 @@ use super::data_dir::rebuild_blocker;
 use super::error::BootError;
 use super::host::Storage;
 use super::listeners::PeerListeners;
-
-/// Returns true if `--force-new-cluster` takes effect at this start. Warns if it is ignored.
-pub(super) fn is_forced(config: &Config, overview: &Overview) -> bool {
-    let flags = StartFlags { force_new_cluster: config.force_new_cluster, ..StartFlags::default() };
-    let is_forced = flags.is_forced(overview);
-    if config.force_new_cluster && !is_forced {
-        log::warn!("ignored --force-new-cluster because the previous start had it too; remove the \
-                    flag, or delete this file to force a new cluster again",
-            "path" => Marker::Forced.path(&overview.dir).display().to_string());
-    }
-    is_forced
-}
 
 /// Returns whether the directory layout allows an automatic rebuild, and warns if it does not.
 pub(super) fn is_possible(dir: &DataDir) -> bool {

@@ -9,11 +9,13 @@ use quoin_cluster::autopilot::stored_bootstrap;
 use quoin_cluster::short_log::ShortLogOutcome;
 use quoin_cluster::wall_clock::now_ms;
 use quoin_config::{Config, Feature};
+use quoin_datadir::choice::force_again;
 use quoin_datadir::etcd_db::EtcdDb;
 use quoin_datadir::inventory::Overview;
-use quoin_datadir::plan::check_blank;
+use quoin_datadir::plan::{StartKind, check_blank};
+use quoin_datadir::repeated_force::ForceEffect;
 use quoin_datadir::short_log::ShortLog;
-use quoin_datadir::{DataDir, OtherMembers, RecoverError};
+use quoin_datadir::{Bootstrap, DataDir, OtherMembers, RecoverError};
 use quoin_gocompat::size;
 use quoin_grpc::watch::PROGRESS_PERIOD_MIN;
 use quoin_log as log;
@@ -28,7 +30,7 @@ use tokio::runtime::Runtime;
 use super::error::BootError;
 use super::host::Storage;
 use super::listeners::PeerListeners;
-use super::{autopilot, blank, bootstrap, data_dir, initial_root, rebuild, short_log};
+use super::{autopilot, blank, bootstrap, data_dir, force, initial_root, rebuild, short_log};
 use quoin_frontend::clock::{request_timeout_ticks, ticks_of};
 
 /// The largest `--max-request-bytes` that etcd recommends.
@@ -56,9 +58,10 @@ pub(super) fn recover_member(
     }
     log::write(&config.starting_record(initialized));
     warn_about_settings(config);
+    let overview = Overview::read(fs.as_ref(), dir)?;
     if !initialized {
         // Check before contacting the peers, whose response would hide this cause.
-        check_blank(&Overview::read(fs.as_ref(), dir)?)?;
+        check_blank(&overview)?;
     }
     let prepared = match storage.is_on_disk() {
         true => data_dir::prepare(Path::new(&config.data_dir)).map_err(BootError::Bootstrap),
@@ -66,16 +69,7 @@ pub(super) fn recover_member(
     };
     let bootstrap = prepared
         .and_then(|()| Ok(dir.anchor_parents(fs.as_ref())?))
-        .and_then(|()| match stored_bootstrap(fs.as_ref(), dir)? {
-            Some(stored) => Ok(stored),
-            None if config.autopilot_size > 0 && !initialized => {
-                autopilot::find_cluster(config, fs.as_ref(), dir, peer_listeners, runtime)
-            }
-            None if blank::needs_permission(config) && !initialized => {
-                blank::find_cluster(config, fs.as_ref(), dir, peer_listeners, runtime)
-            }
-            None => bootstrap::bootstrap(config, initialized, peer_listeners, runtime),
-        })
+        .and_then(|()| identify(config, &overview, fs.as_ref(), peer_listeners, runtime))
         .map_err(|error| bootstrap_failed(config, error))?;
     let options = node_options(config, bootstrap.metadata.node);
     let others = if config.force_new_cluster { OtherMembers::Removed } else { OtherMembers::Kept };
@@ -83,8 +77,17 @@ pub(super) fn recover_member(
     let mut db = EtcdDb::lock(fs, dir)?;
     initial_root::update_marker(fs.as_ref(), config, initialized)?;
     let recover = |others| recover_with(fs, dir, &wal_options, options.clone(), &bootstrap, others);
-    let is_forced = rebuild::is_forced(config, &Overview::read(fs.as_ref(), dir)?);
-    let recovered = match recover(others) {
+    let force = force::decide(config, fs.as_ref(), dir, peer_listeners, runtime)?;
+    let mut is_forced = force == ForceEffect::Forces;
+    let mut recovered = recover(others);
+    if force == ForceEffect::IfCorrupt && recovered.as_ref().is_err_and(RecoverError::is_corruption)
+    {
+        force_again(fs.as_ref(), dir)?;
+        is_forced = true;
+        recovered = recover(others);
+    }
+
+    let recovered = match recovered {
         Err(error) if error.is_corruption() && is_forced => {
             return Err(rebuild::unrepaired(config, error, fs.as_ref(), dir));
         }
@@ -106,6 +109,32 @@ pub(super) fn recover_member(
     rebuild::log_kept(fs.as_ref(), dir);
     log_member(&recovered, initialized);
     Ok((recovered, db))
+}
+
+/// Returns the IDs and initial members for a log that may have to be created.
+fn identify(
+    config: &Config,
+    overview: &Overview,
+    fs: &dyn FileSystem,
+    peer_listeners: &PeerListeners,
+    runtime: &Runtime,
+) -> Result<Bootstrap, BootError> {
+    let dir = &overview.dir;
+    if let Some(stored) = stored_bootstrap(fs, dir)? {
+        return Ok(stored);
+    }
+
+    let flags = blank::flags(config);
+    let may_found = flags.may_found(overview);
+    match flags.kind(overview) {
+        StartKind::Restart => Ok(bootstrap::restart(config, may_found)),
+        StartKind::Autopilot => {
+            autopilot::find_cluster(config, may_found, fs, dir, peer_listeners, runtime)
+        }
+        StartKind::Blank(rule) => {
+            blank::find_cluster(config, rule, fs, dir, peer_listeners, runtime)
+        }
+    }
 }
 
 /// Prepares the second recovery of corrupt files. Returns the role of the other members in it, if

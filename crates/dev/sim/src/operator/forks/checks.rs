@@ -31,6 +31,25 @@ impl OperatorRun {
         Ok(())
     }
 
+    /// Checks that two settled sides do not both have a leader if one dials the other.
+    pub(super) fn check_one_side_serves(&self) -> CheckResult {
+        let leaders = self.leaders();
+        for (one, other) in leaders.iter().flat_map(|one| leaders.iter().map(|it| (*one, *it))) {
+            // Every side has its own leader, which dials all the members that it lists.
+            let reaches = |to: &NodeId| self.dials(one, *to) && self.is_on_side_of(*to, other);
+            let is_in_contact = one != other && self.running().iter().any(reaches);
+            ensure(!is_in_contact, || {
+                format!("the sides of members {one} and {other} both acknowledge writes")
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the member at address `id` has applied the last write of `leader`.
+    pub(super) fn is_on_side_of(&self, id: NodeId, leader: NodeId) -> bool {
+        self.view(id).state_point() == self.view(leader).state_point()
+    }
+
     /// Checks the keys of each running member against those that it had, and records them.
     pub(super) fn check_no_key_is_lost(&mut self) -> CheckResult {
         for id in self.running() {

@@ -4,15 +4,18 @@
 use quoin_api::history::HistoryId;
 use quoin_api::membershippb::{Attributes, ClusterMemberAttrSetRequest};
 use quoin_datadir::Marker;
+use quoin_datadir::inventory::Overview;
+use quoin_datadir::plan::{BlankRule, FoundingFlags, StartKind};
 use quoin_node::agreement::{Agreement, Relation, StateReport, StateVerdict};
-use quoin_node::founding::{BlankNode, BlankStep, ExistingCluster, PeerAnswer};
+use quoin_node::founding::{BlankNode, BlankStep, ExistingCluster, PeerAnswer, PeerAnswers};
 use quoin_raft::NodeId;
 use quoin_store::MemberChange;
 
 use super::{CLUSTER, LISTED, OperatorRun, founders, member, metadata};
-use crate::check::{CheckResult, ensure};
+use crate::check::{CheckResult, Violation, ensure, unexpected};
 use crate::coverage::Mark;
 use crate::sabotage::Sabotage;
+use crate::simulation::data_dir;
 
 /// Ticks that suffice for several elections.
 const SETTLE_TICKS_MAX: usize = 100;
@@ -42,6 +45,7 @@ impl OperatorRun {
                 if self.machines[&id].is_waiting {
                     self.start_blank(id)?;
                 }
+                self.arbitrate(id)?;
                 self.publish_once(id)?;
             }
             self.tick()?;
@@ -51,44 +55,75 @@ impl OperatorRun {
 
     /// Takes the next step of a node without data, as `server::boot` does.
     fn start_blank(&mut self, id: NodeId) -> CheckResult {
-        let own = metadata(id);
+        let node = self.blank_node(id)?;
         let others = || LISTED.into_iter().filter(|other| *other != id);
-        let answers: Vec<PeerAnswer> = others().map(|other| self.answer(other)).collect();
-        let files = &self.machines[&id].stopped.files;
-        let step = if self.forks.has_found_once || files.has(Marker::Discarded) {
-            let permitted = files.has(Marker::Founding).then_some(own);
-            BlankNode { peer_urls: member(id.0).peer_urls, permitted }.step(&answers)
-        } else {
-            let mut clusters = answers.iter().filter_map(PeerAnswer::cluster);
-            let is_refused = clusters.any(|cluster| cluster.founding_obstacle(own).is_some());
-            if is_refused { BlankStep::Wait("the process exits") } else { BlankStep::Found }
-        };
+        // A sole founder knows no peer until one dials it.
+        let knows_peers = !node.is_alone || others().any(|other| self.dials(other, id));
+        let answer = |other: NodeId| (member(other.0).peer_urls, self.answer(other));
+        let answers: PeerAnswers = others().filter(|_| knows_peers).map(answer).collect();
+
+        let mut step = node.step(&answers);
+        if node.rule == BlankRule::Existing && self.has_bug(Sabotage::EmptiedMemberVotes) {
+            step = if step == BlankStep::NO_QUORUM { BlankStep::Join(metadata(id)) } else { step };
+        }
 
         match step {
             BlankStep::Found => {
                 let is_second = self.forks.has_found_once && self.forks.has_founded;
                 ensure(!is_second, || "a second cluster is founded".to_owned())?;
-                self.machine(id).stopped.initial_members = founders();
+                let members = if node.is_alone { vec![member(id.0)] } else { founders() };
+                self.machine(id).stopped.initial_members = members;
             }
+            // The process would exit until that leader has stepped down, as etcd's does.
+            BlankStep::Join(_) if self.is_counted_on(id) => return Ok(()),
             BlankStep::Join(metadata) => self.machine(id).stopped.promises.metadata = metadata,
             BlankStep::Rebuild(_) if others().all(|other| self.is_in_full_cluster(other)) => {
                 self.quarantine(id)?;
             }
-            BlankStep::Rebuild(_) | BlankStep::Wait(_) => return Ok(()),
+            BlankStep::Rebuild(_) | BlankStep::Wait(_) | BlankStep::Refuse(_) => return Ok(()),
         }
         self.machine(id).is_waiting = false;
         self.start(id)
     }
 
-    fn answer(&self, id: NodeId) -> PeerAnswer {
+    /// Returns a blank node as its flags and its directory describe it.
+    fn blank_node(&self, id: NodeId) -> Result<BlankNode, Violation> {
+        let is_alone = self.forks.is_grown && id == LISTED[0];
+        let flags = FoundingFlags {
+            is_new: is_alone || !self.forks.is_grown,
+            found_once: self.forks.has_found_once,
+            has_autopilot: false,
+        };
+        let disk = self.machines[&id].stopped.files.mount();
+        let overview = Overview::read(&disk, &data_dir()).map_err(unexpected)?;
+        let StartKind::Blank(rule) = flags.kind(&overview) else {
+            return Err(unexpected("a waiting node has a log"));
+        };
+
+        let planned = (rule != BlankRule::Forbidden).then(|| metadata(id));
+        Ok(BlankNode { rule, peer_urls: member(id.0).peer_urls, planned, is_alone })
+    }
+
+    /// Returns whether a leader remembers entries that member `id` has acknowledged.
+    fn is_counted_on(&self, id: NodeId) -> bool {
+        let statuses =
+            self.running().into_iter().filter_map(|it| Some(self.node(it)?.raft().status()));
+        statuses.filter_map(|it| Some(it.progress.get(&id)?.match_index)).any(|it| it.0 > 0)
+    }
+
+    pub(super) fn answer(&self, id: NodeId) -> PeerAnswer {
         if let Some(node) = self.node(id) {
             let members = node.store().membership().members().cloned().collect();
             let history = node.history_claim().applied;
             return PeerAnswer::Member(ExistingCluster { id: CLUSTER, history, members });
         }
         let machine = &self.machines[&id];
-        let is_founder = machine.is_waiting && machine.stopped.files.has(Marker::Founding);
-        if is_founder { PeerAnswer::Founder } else { PeerAnswer::Unavailable }
+        let is_founder = self.forks.has_found_once && machine.stopped.files.has(Marker::Founding);
+        match (machine.is_waiting, is_founder) {
+            (true, true) => PeerAnswer::Founder,
+            (true, false) => PeerAnswer::Blank,
+            (false, _) => PeerAnswer::Unavailable,
+        }
     }
 
     /// Starts `copy` isolated. It stays so if `original` responds at its address with its ID.

@@ -1,0 +1,166 @@
+//! Accidents of a whole cluster, each of which has one right outcome.
+
+use std::time::Duration;
+
+use quoin_datadir::choice::force_again;
+use quoin_datadir::inventory::Overview;
+use quoin_datadir::repeated_force::{
+    BOOT_WAIT, ForceEffect, ForceSurvey, OwnAddress, RepeatedForce,
+};
+use quoin_raft::NodeId;
+
+use super::{LISTED, OperatorMachine, OperatorRun, member};
+use crate::check::{CheckResult, ensure, unexpected};
+use crate::sabotage::Sabotage;
+use crate::simulation::data_dir;
+
+impl OperatorRun {
+    pub(super) fn meet_accident(&mut self) -> CheckResult {
+        let mut order = LISTED;
+        order.rotate_left(self.rng.below(LISTED.len()));
+
+        match self.rng.between(0, 5) {
+            0 if self.forks.is_grown => self.lose_first_member(),
+            1 if self.forks.is_grown => self.lose_disk_while_one_lags(order),
+            0..=2 => self.return_after_force(order),
+            3 => self.force_next_to_cluster(order[0]),
+            _ => self.force_twice(order[0]),
+        }
+    }
+
+    /// Empties, restores or reverts the member that lists only itself, before or while the others
+    /// run.
+    fn lose_first_member(&mut self) -> CheckResult {
+        let [first, others @ ..] = LISTED;
+        let keys = self.view(first).keys();
+        let starts_alone = self.rng.chance(500);
+        self.stop(first);
+        if starts_alone {
+            others.into_iter().for_each(|id| self.stop(id));
+        }
+
+        match self.rng.between(0, 2) {
+            0 => self.wipe(first, false)?,
+            1 => self.restore_one(first, 0, &[member(first.0)])?,
+            _ => {
+                self.note(&format!("revert {first}"));
+                let alone = self.forks.alone.clone().expect("the cluster was grown");
+                self.machines.insert(first, OperatorMachine::new(alone));
+            }
+        }
+        self.boot(first)?;
+        self.run_for(10)?;
+        if starts_alone {
+            others.into_iter().try_for_each(|id| self.boot(id))?;
+        }
+
+        self.settle_forks()?;
+        let serves = |id: &NodeId| self.serving().contains(id) && self.view(*id).keys() >= keys;
+        ensure(others.iter().all(serves), || "one member stops the running cluster".to_owned())
+    }
+
+    /// Two members acknowledge a write. One reboots and the other loses its disk, while the third
+    /// returns.
+    fn lose_disk_while_one_lags(
+        &mut self,
+        [lagging, emptied, rebooted]: [NodeId; 3],
+    ) -> CheckResult {
+        self.stop(lagging);
+        self.settle_forks()?;
+        self.write()?;
+        let keys = self.view(rebooted).keys();
+
+        self.stop(rebooted);
+        self.wipe(emptied, false)?;
+        self.boot(lagging)?;
+        self.boot(emptied)?;
+        self.settle_forks()?;
+        for id in self.serving() {
+            ensure(self.view(id).keys() >= keys, || format!("{id} lacks an acknowledged write"))?;
+        }
+
+        self.boot(rebooted)?;
+        self.settle_forks()?;
+        ensure(self.is_whole(), || "the emptied member does not return".to_owned())
+    }
+
+    /// Forces a survivor. The other machines boot while it runs, or while it is down.
+    fn return_after_force(&mut self, [survivor, former @ ..]: [NodeId; 3]) -> CheckResult {
+        self.force_alone(survivor)?;
+        let is_down = self.rng.chance(500);
+        if is_down {
+            self.stop(survivor);
+        }
+
+        former.into_iter().try_for_each(|id| self.boot(id))?;
+        self.settle_forks()?;
+        if is_down {
+            self.boot(survivor)?;
+            self.settle_forks()?;
+        }
+        ensure(self.leaders().contains(&survivor), || "the forced member stops".to_owned())
+    }
+
+    /// Forces a member while the others work, and restarts it.
+    fn force_next_to_cluster(&mut self, id: NodeId) -> CheckResult {
+        self.stop(id);
+        self.settle_forks()?;
+        self.copy(id, id, true)?;
+        self.settle_forks()?;
+        self.stop(id);
+        self.boot(id)?;
+        self.settle_forks()?;
+
+        let is_serving = self.serving().iter().any(|other| *other != id);
+        ensure(is_serving, || "a forced member stops the running cluster".to_owned())
+    }
+
+    /// Forces a survivor and grows its cluster. It restarts with the flag, first while the new
+    /// members run, and then after they are lost.
+    fn force_twice(&mut self, survivor: NodeId) -> CheckResult {
+        self.force_alone(survivor)?;
+        let added: Vec<NodeId> =
+            (1..=self.rng.between(1, 2)).map(|it| NodeId(self.last_id + it)).collect();
+        self.last_id += added.len() as u64;
+        added.iter().try_for_each(|id| self.add_voter(*id))?;
+
+        self.restart_with_flag(survivor, added.len())?;
+        let voters = self.view(survivor).conf().voters.len();
+        ensure(voters == added.len() + 1, || "the flag removes members that respond".to_owned())?;
+
+        self.machines.retain(|id, _| !added.contains(id));
+        self.restart_with_flag(survivor, 0)?;
+        ensure(self.leaders() == [survivor], || "the survivor stays without a quorum".to_owned())
+    }
+
+    /// Stops all members, and lets `survivor` serve as a new cluster.
+    fn force_alone(&mut self, survivor: NodeId) -> CheckResult {
+        LISTED.into_iter().for_each(|id| self.stop(id));
+        self.copy(survivor, survivor, true)?;
+        self.settle_forks()?;
+        self.write()
+    }
+
+    /// Restarts a member whose last start had `--force-new-cluster` too, as `server::boot::force`
+    /// does. `ready` other voters respond.
+    fn restart_with_flag(&mut self, id: NodeId, ready: usize) -> CheckResult {
+        self.stop(id);
+        let disk = self.machines[&id].stopped.files.mount();
+        let overview = Overview::read(&disk, &data_dir()).map_err(unexpected)?;
+        let force = RepeatedForce::read(&disk, &overview, &member(id.0).peer_urls, false);
+        let survey = ForceSurvey { ready, starting: 0, address: OwnAddress::ThisProcess };
+        let effect = force.effect(&survey, Duration::ZERO).or(force.effect(&survey, BOOT_WAIT));
+
+        let forces = (effect == Some(ForceEffect::Forces)
+            && !self.has_bug(Sabotage::ForceActsOnce))
+            || self.has_bug(Sabotage::ForceActsAlways);
+        let stopped = &mut self.machine(id).stopped;
+        if forces {
+            stopped.files.change(|disk| force_again(disk, &data_dir()))?;
+        }
+        stopped.has_force_flag = true;
+        self.start(id)?;
+        self.machine(id).stopped.has_force_flag = false;
+        self.settle_forks()
+    }
+}
