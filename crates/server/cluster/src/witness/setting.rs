@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quoin_api::error::Error;
+use quoin_api::etcdserverpb::{AlarmRequest, InternalRaftRequest};
 use quoin_log as log;
 use quoin_raft::WitnessRecord;
 use quoin_store::{MemberChange, Membership, Witness, WitnessChange};
@@ -114,6 +115,13 @@ impl WitnessClient {
         if is_renewal && !changes.has_healthy_majority().await {
             let reason = "a new record needs a majority of the voters";
             return Err(WitnessError::Rejected(reason.to_owned()));
+        }
+
+        // If the change could not commit, it would also keep a half from electing a leader.
+        if has_record && !changes.has_healthy_majority().await {
+            let alarm = Some(AlarmRequest::default());
+            let probe = self.member.propose(InternalRaftRequest { alarm, ..Default::default() });
+            probe.await.map_err(WitnessError::Cluster)?;
         }
 
         let created = async {
