@@ -60,7 +60,7 @@ groups:
           summary: '{{ $labels.instance }} is short of disk space, and rejects requests.'
           description: '`etcdctl diagnose` shows the cause. See "A full disk" in docs/guides/disk.md.'
       - alert: QuoinHistoryConflict
-        expr: quoin_history_conflicts > 0 or quoin_v2_store_is_stale == 1
+        expr: quoin_history_conflicts > 0 or quoin_history_conceded == 1 or quoin_v2_store_is_stale == 1
         for: 1m
         labels: {severity: critical}
         annotations:

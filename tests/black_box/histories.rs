@@ -1,11 +1,15 @@
-//! Nodes with one cluster ID and different histories keep their data, and report each other.
+//! Nodes with one cluster ID and different histories keep their data and report each other, and
+//! only one side serves.
 
 mod clients;
 mod etcd;
 mod founding;
 mod fuzzer;
+mod procedures;
+mod sides;
 
 use std::fs;
+use std::path::PathBuf;
 
 use quoin_api::history::HistoryId;
 use quoin_api::quoinpb::history_client::HistoryClient;
@@ -18,6 +22,9 @@ use quoin_tests::server::{START_TIMEOUT, Server};
 use quoin_tests::{member_files, metrics, rpc, wait};
 
 const OTHER_HISTORY: &str = "another node has another history";
+const FORCE: &str = "force-new-cluster";
+/// With the check, every addition waits until the members have been connected for 5 s.
+const NO_HEALTH_CHECK: (&str, &str) = ("strict-reconfig-check", "false");
 
 fn utl() -> Etcdctl {
     Etcdctl::bare(&subject_etcdutl())
@@ -48,6 +55,22 @@ fn start(size: usize, label: &str) -> (Cluster, String) {
     let snapshot = cluster.dir().join("saved.db").display().to_string();
     cluster.ctl(0).ok(&["snapshot", "save", &snapshot]);
     (cluster, snapshot)
+}
+
+/// Founds a cluster on one member and adds the others, as kubeadm does. Every member has the key
+/// `old`. The directory `alone` is a copy of the first member's from before that.
+fn start_grown(programs: &[PathBuf], label: &str) -> Cluster {
+    let mut cluster = Cluster::start_with(&programs[0], 1, label, &[NO_HEALTH_CHECK]);
+    cluster.stop(0);
+    member_files::copy(&cluster.members[0].data_dir, &cluster.dir().join("alone"));
+    cluster.restart(0);
+
+    for (number, program) in (2..).zip(&programs[1..]) {
+        cluster.grow(program, &format!("m{number}"), &[NO_HEALTH_CHECK], &[]);
+    }
+    cluster.ctl(0).until_ok(&["put", "old", "1"]);
+    cluster.members.iter().for_each(|member| assert_eq!(keys(member), "old"));
+    cluster
 }
 
 /// Returns the keys that a linearizable read finds, once one succeeds.
@@ -140,20 +163,6 @@ fn three_restores_with_one_id_fail_status_and_can_be_joined() {
     for member in &cluster.members {
         assert_eq!(keys(member), "old own");
     }
-}
-
-#[test]
-fn forced_member_does_not_stop_the_original_cluster() {
-    let (mut cluster, _) = start(3, "forced");
-    cluster.stop(2);
-    cluster.members[2].set("force-new-cluster", "true");
-    cluster.start_all().unwrap();
-    (0..3).for_each(|position| cluster.wait_log(position, OTHER_HISTORY));
-
-    cluster.ctl(0).until_ok(&["put", "original", "1"]);
-    cluster.ctl(2).until_ok(&["put", "fork", "1"]);
-    let found: Vec<String> = cluster.members.iter().map(keys).collect();
-    assert_eq!(found, ["old original", "old original", "fork old"]);
 }
 
 #[test]

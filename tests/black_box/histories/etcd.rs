@@ -13,7 +13,8 @@ use super::*;
 /// Restarts a member with `program`, on the same directory.
 fn switch(cluster: &mut Cluster, position: usize, program: &Path) {
     let log = cluster.log(position);
-    assert!(!log.contains("history mismatch") && !log.contains(OTHER_HISTORY), "{log}");
+    let conflicts = ["history mismatch", OTHER_HISTORY, "stays out of elections"];
+    assert!(!conflicts.iter().any(|text| log.contains(text)), "{log}");
     cluster.switch(position, program);
 }
 

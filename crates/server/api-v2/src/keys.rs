@@ -14,7 +14,6 @@ use http::{Method, Response, StatusCode};
 use quoin_api::etcdserverpb::Request;
 use quoin_api::rpc::WITHDRAWN_MESSAGE;
 use quoin_gocompat::{Base, parse_bool, parse_uint};
-use quoin_runtime::WITHDRAWAL_REASON;
 use quoin_store::{V2Action, V2Event, V2WatchOptions};
 use tonic::body::Body;
 
@@ -80,7 +79,7 @@ where
     let form = v2.form(parts, body).await?;
     // Even a local read would be stale without a bound. Clients try another member after a 5xx.
     if v2.member.is_withdrawn() {
-        let cause = format!("{WITHDRAWAL_REASON}: {WITHDRAWN_MESSAGE}");
+        let cause = format!("{}: {WITHDRAWN_MESSAGE}", v2.member.withdrawal_reason());
         return Err(KeyError::request(KeyErrorCode::RaftInternal, cause));
     }
 

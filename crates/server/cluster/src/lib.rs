@@ -23,6 +23,7 @@
 //! - [`HealthMonitor`] and `evidence`: the health model on a member.
 //! - [`CorruptionChecker`] and `hash_kv`: etcd's corruption checks.
 //! - [`StateMonitor`]: quoin's continuous comparison of histories and states.
+//! - [`standing`]: which side serves when two have one cluster ID.
 //! - [`downgrade`]: cluster downgrade.
 //! - [`rebuild`]: deciding when a corrupted member can safely be rebuilt.
 //! - [`peer_http`]: one-off HTTP requests to peers.
@@ -52,6 +53,7 @@ mod send_rate;
 pub mod short_log;
 mod snapshot_receiver;
 mod snapshot_sender;
+pub mod standing;
 mod state_check;
 mod unknown_senders;
 pub mod wall_clock;

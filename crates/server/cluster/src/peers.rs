@@ -21,6 +21,7 @@ use quoin_peer::{
 };
 use quoin_raft::{Message, NodeId, WitnessRequest};
 use quoin_runtime::{Input, NodeHandle, PeerNetwork, ReceiveError};
+use quoin_store::Member;
 use quoin_vfs::FileSystem;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
@@ -32,6 +33,7 @@ use crate::peer_versions::versions;
 use crate::send_rate::SendRate;
 use crate::snapshot_receiver::SnapshotReceiver;
 use crate::snapshot_sender::{SnapshotSender, report_snapshot};
+use crate::standing::Strangers;
 use crate::state_check::{HASHES_PATH, StateMonitor};
 use crate::unknown_senders::UnknownSenders;
 use crate::{downgrade, hash_kv, lease, member_list, promotion};
@@ -39,6 +41,9 @@ use crate::{downgrade, hash_kv, lease, member_list, promotion};
 /// How long connections to a removed member stay open. A removed etcd keeps running for the same
 /// time.
 const REMOVAL_GRACE_PERIOD: Duration = Duration::from_secs(1);
+
+/// The maximum number of members to dial ahead of the local log.
+const INTRODUCED_MAX: usize = 32;
 
 /// Adapter between the consensus thread and the peer transport, in both directions.
 pub struct Peers {
@@ -61,7 +66,10 @@ pub struct Peers {
     run_id: u64,
     runtime: Handle,
     snapshots: Arc<SnapshotReceiver>,
-    unknown_senders: UnknownSenders,
+    pub(crate) unknown_senders: UnknownSenders,
+    pub(crate) strangers: Strangers,
+    /// Members that a peer lists, and whose addition this member has yet to apply.
+    introduced: Mutex<Vec<Member>>,
     /// Notified when this member has been removed from the cluster and must stop.
     pub removed: Arc<Notify>,
 }
@@ -99,6 +107,8 @@ impl Peers {
             runtime,
             snapshots,
             unknown_senders,
+            strangers: Strangers::default(),
+            introduced: Mutex::default(),
             removed,
         }
     }
@@ -131,6 +141,29 @@ impl Peers {
     pub async fn run_autopilot(self: Arc<Self>) {
         if let (Some(autopilot), Some(transport)) = (self.autopilot.get(), self.transport()) {
             autopilot.run(&transport, &*self).await;
+        }
+    }
+
+    /// Dials the `members` that a peer lists, and accepts their messages, ahead of the local log.
+    pub(crate) fn introduce(&self, members: &[Member]) {
+        let view = self.member.view();
+        let mut introduced = self.introduced.lock().unwrap_or_else(PoisonError::into_inner);
+        for other in members {
+            let is_known = other.id == self.member.id
+                || view.membership().member(other.id).is_some()
+                || view.membership().is_removed(other.id)
+                || introduced.iter().any(|known| known.id == other.id);
+            if !is_known && introduced.len() < INTRODUCED_MAX {
+                self.unknown_senders.confirm(&self.member, other.id);
+                log::info!("accepted a sender that a peer lists as a member",
+                    "sender-id" => format!("{:x}", other.id));
+                introduced.push(other.clone());
+            }
+        }
+
+        drop(introduced);
+        if !members.is_empty() {
+            self.members_changed();
         }
     }
 
@@ -226,12 +259,18 @@ impl PeerNetwork for Peers {
         }
     }
 
-    /// Updates the transport's peers and their URLs to match the applied membership.
+    /// Updates the transport's peers and their URLs to match the applied membership, and the
+    /// members that were introduced ahead of it.
     fn members_changed(&self) {
         let Some(transport) = self.transport() else { return };
+        // The lock also orders the calls from different threads.
+        let mut introduced = self.introduced.lock().unwrap_or_else(PoisonError::into_inner);
         let view = self.member.view();
-        let wanted: Vec<_> =
-            view.membership().members().filter(|other| other.id != self.member.id).collect();
+        let membership = view.membership();
+        introduced.retain(|it| membership.member(it.id).is_none() && !membership.is_removed(it.id));
+
+        let members = membership.members().chain(introduced.iter());
+        let wanted: Vec<_> = members.filter(|other| other.id != self.member.id).collect();
 
         for id in transport.peers() {
             if !wanted.iter().any(|other| other.id == id) {
@@ -354,6 +393,17 @@ impl Inbound for Peers {
         self.monitor.suspect(url);
     }
 
+    fn dialed_by_stranger(&self, url: &str) {
+        self.strangers.add(url, true);
+    }
+
+    fn peer_has_other_history(&self, peer: u64) {
+        let view = self.member.view();
+        for url in view.membership().member(peer).iter().flat_map(|peer| &peer.peer_urls) {
+            self.strangers.add(url, false);
+        }
+    }
+
     fn members(&self) -> String {
         member_list::write(self.member.view().membership().members())
     }
@@ -373,7 +423,7 @@ impl Inbound for Peers {
                 downgrade::PATH => Some(downgrade::reply(&member, request.method()).await),
                 hash_kv::PATH => Some(hash_kv::reply(&member, request).await),
                 member_states::PATH => Some(states?.reply(request.method())),
-                path @ (HISTORY_PATH | HASHES_PATH) => Some(monitor.reply(path, request.method())),
+                HISTORY_PATH | HASHES_PATH => Some(monitor.reply(request.uri(), request.method())),
                 _ => promotion::reply(changes, member.cluster_id, request).await,
             }
         })

@@ -239,7 +239,7 @@ async fn healthy_peers(dialer: &Dialer, voters: &[&StoredMember], local: &WalMet
 
 /// Returns whether the member at `url` belongs to `cluster`, has its data, can vote, and has a
 /// leader.
-async fn is_healthy(dialer: &Dialer, url: &str, cluster: u64) -> bool {
+pub(crate) async fn is_healthy(dialer: &Dialer, url: &str, cluster: u64) -> bool {
     // Both etcd and quoin serve this path with a linearizable read, so it works as a health check.
     match peer_http::try_get(dialer, url, downgrade::PATH).await {
         Ok(response) => response.has_id(&CLUSTER_ID, cluster),

@@ -55,6 +55,11 @@ impl SnapshotSender {
                 SnapshotOffer::Transfer(bytes) => TransferOffer::decode(&bytes),
                 SnapshotOffer::DatabaseOnly => None,
                 SnapshotOffer::Unavailable => return report_snapshot(&runtime, member, to, false),
+                SnapshotOffer::Unreachable => {
+                    // Best effort: the next attempt reports it again.
+                    member.input(Input::Undialable(snapshot.to)).ok();
+                    return report_snapshot(&runtime, member, to, false);
+                }
             };
 
             // Use a new thread, because a pool thread could not regain its priority.

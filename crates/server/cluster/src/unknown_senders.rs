@@ -39,7 +39,7 @@ const CONFIRMED_MAX: usize = 32;
 pub(crate) struct UnknownSenders {
     state: Arc<Mutex<SenderLookups>>,
     /// The peer URLs that the operator configured.
-    seed_urls: Arc<[String]>,
+    pub(crate) seed_urls: Arc<[String]>,
     dialer: Dialer,
     runtime: Handle,
 }

@@ -17,7 +17,7 @@ use quoin_api::rpc::Privilege;
 use quoin_cluster::{downgrade, storage_version};
 use quoin_config::version;
 use quoin_raft::NodeId;
-use quoin_runtime::{Input, WITHDRAWAL_REASON, store_bytes};
+use quoin_runtime::{Input, store_bytes};
 use quoin_store::View;
 use tonic::Status;
 
@@ -69,7 +69,7 @@ pub(super) async fn status(
         errors.push(Error::NoLeader.message().to_owned());
     }
     if member.is_withdrawn() {
-        errors.push(WITHDRAWAL_REASON.to_owned());
+        errors.push(member.withdrawal_reason().to_owned());
     }
     errors.extend(member.alarms().iter().map(alarm_text));
 

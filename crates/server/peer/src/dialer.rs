@@ -17,6 +17,7 @@ use super::urls::{PeerScheme, PeerUrl, UrlError};
 #[derive(Clone, Debug, Default)]
 pub struct Dialer {
     shared: Arc<DialerState>,
+    is_anonymous: bool,
 }
 
 #[derive(Debug, Default)]
@@ -77,7 +78,14 @@ impl Dialer {
         let tls = tls.map_or_else(OnceLock::new, OnceLock::from);
         Self {
             shared: Arc::new(DialerState { tls, local_address, history: HistoryGate::default() }),
+            is_anonymous: false,
         }
+    }
+
+    /// Returns a dialer whose requests state no history, so that every history responds to them.
+    #[must_use]
+    pub fn anonymous(&self) -> Self {
+        Self { shared: Arc::clone(&self.shared), is_anonymous: true }
     }
 
     /// Returns the history that all requests of this member state.
@@ -115,7 +123,9 @@ impl Dialer {
     /// Adds this member's history to `request`. If [`Self::connect`] uses an HTTP proxy for `url`,
     /// also rewrites it for that proxy.
     pub fn prepare<B>(&self, request: &mut hyper::Request<B>, url: &str) {
-        self.history().add_header(request.headers_mut());
+        if !self.is_anonymous {
+            self.history().add_header(request.headers_mut());
+        }
         if let Some(address) = url.strip_prefix("http://") {
             quoin_tls::prepare_request(request, address.trim_end_matches('/'));
         }

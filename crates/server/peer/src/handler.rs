@@ -52,6 +52,7 @@ impl Transport {
 
         if let Some(url) = headers::sender_url(fields) {
             self.shared.inbound.other_history(url);
+            self.shared.inbound.dialed_by_stranger(url);
         }
         Err(HttpRejection::new(StatusCode::PRECONDITION_FAILED, HISTORY_MISMATCH))
     }
@@ -126,6 +127,9 @@ impl Transport {
             // The sender may be a member, even the leader, whose addition is not in the local log
             // yet. Record its URLs so that Raft can respond to it.
             self.record_remote(Some(from), request.headers());
+            if let Some(url) = headers::sender_url(request.headers()) {
+                self.shared.inbound.dialed_by_stranger(url);
+            }
             self.log_rejected("failed to find remote peer in cluster", from);
             return refuse(StatusCode::NOT_FOUND, "error sender not found");
         }
@@ -198,7 +202,7 @@ impl Transport {
         let response = offer.and_then(|offer| match offer {
             SnapshotOffer::Transfer(bytes) => Ok(Response::new(PeerBody::from(bytes))),
             SnapshotOffer::DatabaseOnly => Ok(not_found()),
-            SnapshotOffer::Unavailable => {
+            SnapshotOffer::Unavailable | SnapshotOffer::Unreachable => {
                 let text = "another snapshot is being received";
                 Err(HttpRejection::new(StatusCode::SERVICE_UNAVAILABLE, text))
             }

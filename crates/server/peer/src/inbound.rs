@@ -66,6 +66,13 @@ pub trait Inbound: Send + Sync + 'static {
     /// Reports that a request of another history was rejected. `url` is its sender's peer URL.
     fn other_history(&self, _url: &str) {}
 
+    /// Reports that a stream was requested by an unknown sender, or one of another history. `url`
+    /// is its peer URL.
+    fn dialed_by_stranger(&self, _url: &str) {}
+
+    /// Reports that `peer` has responded to a dial with another history.
+    fn peer_has_other_history(&self, _peer: u64) {}
+
     /// Returns the JSON array for the `/members` response.
     fn members(&self) -> String;
 

@@ -195,6 +195,7 @@ impl StreamReader {
         let is_own_cluster =
             response.headers().get(headers::CLUSTER_ID) == Some(shared.identity.cluster_id());
         if is_own_cluster && !shared.history().admits(claimed_history(response.headers()).current) {
+            shared.inbound.peer_has_other_history(self.link.id);
             return Err(AttachError::History);
         }
         // Check the version before the status: a 404 from a server without stream support does not

@@ -42,9 +42,11 @@ pub enum SnapshotOffer {
     Transfer(Bytes),
     /// It accepts only a database: it is an etcd, or a quoin that predates the state transfer.
     DatabaseOnly,
-    /// It is unreachable, starting, or busy with another snapshot. Ask again later, because a
-    /// database would replace what it has kept of an interrupted transfer.
+    /// It is starting, or busy with another snapshot. Ask again later, because a database would
+    /// replace what it has kept of an interrupted transfer.
     Unavailable,
+    /// It has not responded. Ask again later, as above.
+    Unreachable,
 }
 
 /// The encoding of the state in a snapshot upload.

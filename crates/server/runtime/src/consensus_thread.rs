@@ -717,6 +717,9 @@ impl Environment for ConsensusThread {
         let conf = self.node.raft().conf();
         let is_learner = conf.learners.contains(&self.node.options().id);
         let has_others = is_learner || conf.voters.len() > 2;
+        // Its leader may stem from an earlier restore of the same snapshot, and would undo this one.
+        let history = self.node.store().history_id();
+        let is_newly_restored = history.is_restored() && history.name.is_none();
         match (fatal, self.node.store().corruption()) {
             (NodeFatal::Apply(_), Some(corruption)) if has_others => {
                 self.jobs.restart_for_rebuild(&corruption)
@@ -725,7 +728,9 @@ impl Environment for ConsensusThread {
             // Only a log known to have lost entries is rebuilt. On any other conflict, the other
             // log may be the corrupt one, and this member may hold the last copy of a committed
             // entry.
-            (NodeFatal::Log(error @ StepError::LogLost { .. }), _) if has_others => {
+            (NodeFatal::Log(error @ StepError::LogLost { .. }), _)
+                if has_others && !is_newly_restored =>
+            {
                 self.jobs.restart_for_rebuild(&error.to_string())
             }
             (NodeFatal::Log(error), _) => halt(

@@ -9,7 +9,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::TrySendError;
 
 use arc_swap::ArcSwap;
@@ -22,6 +22,7 @@ use quoin_api::etcdserverpb::{
 use quoin_api::replica::is_replica_id;
 use quoin_datadir::budget::SpaceGauge;
 use quoin_metrics::Metrics;
+use quoin_node::standing::Standing;
 use quoin_node::{
     LeaseCall, LeaseTime, NodeStatus, PROPOSALS_BYTES_MAX, RequestFailure, RequestIds,
 };
@@ -50,8 +51,8 @@ use crate::view_notifier::ViewNotifiers;
 /// limit are dropped, as if the network had lost them.
 const PEERS_BYTES_MAX: usize = 256 << 20;
 
-/// The reason that probes and status reports give while [`NodeHandle::is_withdrawn`].
-pub const WITHDRAWAL_REASON: &str =
+/// The reason that probes and status reports give for a withdrawal because of the disk.
+const SHORTAGE_REASON: &str =
     "etcdserver: this member is short of disk space, or is catching up after that";
 
 /// The configured limits that requests are validated against.
@@ -146,6 +147,8 @@ struct LeadershipStatus {
     is_learner: AtomicBool,
     is_refilling: AtomicBool,
     is_withdrawn: AtomicBool,
+    /// An index into [`Standing::ALL`].
+    standing: AtomicU8,
     short_voter: AtomicU64,
     /// Unlike the other fields, it is ordered after the view of its turn.
     is_sole_and_current: AtomicBool,
@@ -271,10 +274,13 @@ impl NodeHandle {
         if leadership.is_refilling.load(Ordering::Relaxed) != status.is_refilling {
             leadership.is_refilling.store(status.is_refilling, Ordering::Relaxed);
         }
+        if self.standing() != status.standing {
+            leadership.standing.store(status.standing as u8, Ordering::Relaxed);
+        }
         if self.is_withdrawn() != status.is_withdrawn {
             leadership.is_withdrawn.store(status.is_withdrawn, Ordering::Relaxed);
             self.service_changes.record();
-            log_service(status.is_withdrawn);
+            log_service(status.is_withdrawn, status.standing);
         }
         if self.short_voter() != status.short_voter.0 {
             let before = leadership.short_voter.swap(status.short_voter.0, Ordering::Relaxed);
@@ -354,8 +360,18 @@ impl NodeHandle {
             && !self.corruption.is_leaving()
     }
 
-    /// Returns true if this member rejects requests, because it is short of disk space or has yet
-    /// to catch up after a shortage.
+    /// Returns this member's claim to serve.
+    pub fn standing(&self) -> Standing {
+        Standing::ALL[usize::from(self.progress.leadership.standing.load(Ordering::Relaxed))]
+    }
+
+    /// Returns the reason that probes and status reports give while [`Self::is_withdrawn`].
+    pub fn withdrawal_reason(&self) -> &'static str {
+        self.standing().concession().unwrap_or(SHORTAGE_REASON)
+    }
+
+    /// Returns true if this member rejects requests, because it has conceded to another side, is
+    /// short of disk space, or has yet to catch up after a shortage.
     pub fn is_withdrawn(&self) -> bool {
         self.progress.leadership.is_withdrawn.load(Ordering::Relaxed)
     }

@@ -85,7 +85,7 @@ pub(crate) fn add(exit: Exit, may_write: bool) -> Exit {
 /// Returns the hint for the error message `text`, if there is one.
 fn for_message(text: &str) -> Option<&'static str> {
     if text.contains(WITHDRAWN_MESSAGE) {
-        return Some("this member is short of disk space; add the others to --endpoints");
+        return Some("this member has withdrawn; `endpoint status` says why, and others may serve");
     }
 
     let occurs = |error: &Error| text.contains(error.message());

@@ -6,6 +6,9 @@ use crate::english::list;
 use crate::metrics::label;
 use crate::{Finding, FindingKind, Observed, ObservedMember};
 
+/// The gauge of a member that leaves the service to another side.
+pub(super) const CONCEDED: &str = "quoin_history_conceded";
+
 /// Reports nodes with different histories, or with the same member ID.
 pub(super) fn conflict(observed: &Observed) -> Vec<Finding> {
     let mut nodes = BTreeMap::new();
@@ -21,10 +24,11 @@ pub(super) fn conflict(observed: &Observed) -> Vec<Finding> {
     let why = nodes.iter().map(|([history, name, url], (revision, keys))| {
         format!("{name} at {url}: history {history}, revision {revision}, keys: {keys}")
     });
+    let why = why.chain(concessions(observed));
 
     let kind = FindingKind::HistoryConflict;
     match histories.len() {
-        0 => Vec::new(),
+        0 => Vec::from_iter(reverted(observed)),
         1 => vec![
             Finding::new(kind, "two nodes run on copies of one member's files", why.collect())
                 .ctl("member list", "shows the member's address; stop the other node"),
@@ -41,6 +45,20 @@ pub(super) fn conflict(observed: &Observed) -> Vec<Finding> {
             ),
         ],
     }
+}
+
+/// Reports members that concede to another side, although no history ID differs.
+fn reverted(observed: &Observed) -> Option<Finding> {
+    let member = members_with(observed, CONCEDED).next()?;
+    let what = "a member's data is not that of its cluster, as after a reverted disk";
+    let finding = Finding::new(FindingKind::HistoryConflict, what, concessions(observed).collect());
+    let command = format!("member replace {:x}", member.id);
+    Some(finding.ctl(&command, "stop the member first, and move its data directory away"))
+}
+
+fn concessions(observed: &Observed) -> impl Iterator<Item = String> {
+    members_with(observed, CONCEDED)
+        .map(|member| format!("{} leaves the service to the other side", member.title()))
 }
 
 /// Reports members that lack v2 keys because their state has passed through etcd.

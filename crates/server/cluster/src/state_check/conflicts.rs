@@ -1,7 +1,8 @@
 //! Reports nodes with another history or this member's ID, and passes on the operator's choice.
 //!
 //! Invariants:
-//! - A conflict alone changes no data, raises no alarm and stops no process.
+//! - A conflict alone changes no data, raises no alarm and stops no process. `standing` decides
+//!   which side serves.
 //! - Of two processes with one member ID, only the one at the listed address takes part in Raft.
 
 use std::collections::BTreeSet;

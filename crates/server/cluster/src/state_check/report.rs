@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 
 use futures_util::future::join_all;
-use http::{Method, Response, StatusCode};
+use http::{Method, Response, StatusCode, Uri};
 use quoin_api::quoinpb::NodeHistory;
 use quoin_config::url_strings;
 use quoin_node::agreement::StateReport;
@@ -38,6 +38,9 @@ pub(super) struct NodeReport {
     points: Vec<[u64; 3]>,
     /// The histories that the operator has discarded in favor of this one.
     pub(super) discards: Vec<String>,
+    /// Whether the node supersedes the member whose ID is the request's query, in hexadecimal.
+    #[serde(default)]
+    supersedes: bool,
 }
 
 impl NodeReport {
@@ -75,13 +78,18 @@ impl NodeReport {
 impl StateMonitor {
     /// Serves this member's report as JSON. `HASHES_PATH` has only the log indexes and state
     /// hashes, for releases without histories.
-    pub(crate) fn reply(&self, path: &str, method: &Method) -> Response<String> {
+    pub(crate) fn reply(&self, target: &Uri, method: &Method) -> Response<String> {
         if method != Method::GET {
             return wrong_method(Method::GET);
         }
 
-        let report = self.report();
-        let mut response = if path == HASHES_PATH {
+        let mut report = self.report();
+        if let Some(id) = target.query().and_then(|id| u64::from_str_radix(id, 16).ok()) {
+            report.supersedes =
+                self.member.standing().supersedes(self.member.peek().membership(), id);
+        }
+
+        let mut response = if target.path() == HASHES_PATH {
             let lines =
                 report.points.iter().map(|[index, state, _]| format!("{index:x} {state:x}"));
             plain_text(StatusCode::OK, &lines.collect::<Vec<_>>().join("\n"))
@@ -114,7 +122,21 @@ impl StateMonitor {
             hash_version: STATE_HASH_VERSION,
             points: points.iter().map(|point| [point.index, point.state, point.v2]).collect(),
             discards: self.findings().discards.iter().map(ToString::to_string).collect(),
+            supersedes: false,
         }
+    }
+
+    /// Returns the ID of the node at `url`, if that is a peer's URL and the node supersedes this
+    /// member. A forced clone at another address supersedes none.
+    pub(crate) async fn superseding(&self, url: &str) -> Option<u64> {
+        let view = self.member.view();
+        let peers = view.membership().members().filter(|other| other.id != self.member.id);
+        peers.flat_map(|peer| &peer.peer_urls).find(|listed| *listed == url)?;
+
+        let path = format!("{HISTORY_PATH}?{:x}", self.member.id);
+        let response = peer_http::get(&self.dialer, url, &path).await?;
+        let report: NodeReport = serde_json::from_slice(&response.body).ok()?;
+        report.supersedes.then_some(report.member)
     }
 
     /// Returns the reports of the nodes of this cluster at `url`. A name in `--autopilot-peers` may

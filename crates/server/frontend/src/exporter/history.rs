@@ -2,12 +2,15 @@
 
 use quoin_api::quoinpb::{HistoriesResponse, NodeHistory};
 use quoin_metrics::{MetricKind, MetricsPage};
+use quoin_runtime::Standing;
 
 /// Writes the metrics that reveal a split cluster. A history identifies the founding, restore or
 /// forced start that a node's data stems from.
-pub(super) fn write(page: &mut MetricsPage, histories: &HistoriesResponse) {
+pub(super) fn write(page: &mut MetricsPage, histories: &HistoriesResponse, standing: Standing) {
     let help = "The number of nodes with another history, or with a member's ID twice.";
     page.gauge("quoin_history_conflicts", histories.conflicts.len() as f64, help);
+    let help = "Whether this member leaves the cluster to another side with the same cluster ID.";
+    page.gauge("quoin_history_conceded", f64::from(standing.concession().is_some()), help);
     let help = "Whether this member rejects v2 requests because etcd has dropped its v2 keys.";
     page.gauge("quoin_v2_store_is_stale", f64::from(histories.has_stale_v2), help);
 

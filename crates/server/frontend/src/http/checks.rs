@@ -12,7 +12,7 @@ use http::{Method, Response, StatusCode, Uri};
 use http_body_util::Full;
 use quoin_api::etcdserverpb::{AlarmType, RangeRequest};
 use quoin_log as log;
-use quoin_runtime::{NodeHandle, WITHDRAWAL_REASON};
+use quoin_runtime::NodeHandle;
 
 use super::responses::{failure, method_not_allowed, text};
 use crate::exporter::Exporter;
@@ -99,7 +99,8 @@ impl ProbeCheck {
 pub(super) async fn linearizable_read(member: &NodeHandle) -> Result<(), String> {
     let read = member.linearize().await;
     read.map_err(|error| {
-        let reason = if member.is_withdrawn() { WITHDRAWAL_REASON } else { error.message() };
+        let reason =
+            if member.is_withdrawn() { member.withdrawal_reason() } else { error.message() };
         reason.to_owned()
     })
 }

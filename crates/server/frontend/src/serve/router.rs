@@ -131,6 +131,10 @@ impl Router {
         if self.config.enable_console && quoin_console::owns(path.as_bytes()) {
             return false;
         }
+        // The probe fails at once, and gives the reason.
+        if self.member.is_withdrawn() && path == "/readyz" {
+            return false;
+        }
         !self.member.is_stuck() || !gate::is_status(path)
     }
 

@@ -28,7 +28,7 @@ pub(crate) async fn request_offer(link: Arc<PeerLink>) -> SnapshotOffer {
     };
     link.log(record!(Warn, "failed to negotiate the form of a snapshot", "error" => error));
     link.url_failed(&url);
-    SnapshotOffer::Unavailable
+    SnapshotOffer::Unreachable
 }
 
 async fn get(link: &PeerLink, url: &PeerUrl) -> Result<(StatusCode, Bytes), PeerRequestError> {

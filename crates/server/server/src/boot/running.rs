@@ -6,6 +6,7 @@ use std::time::Duration;
 use quoin_auth::Authenticator;
 use quoin_backup::Shipper;
 use quoin_cluster::autopilot::Autopilot;
+use quoin_cluster::standing::StandingStart;
 use quoin_cluster::wall_clock::now_ms;
 use quoin_cluster::witness::WitnessClient;
 use quoin_cluster::{MemberChanges, Peers, SendRate, StateMonitor, join};
@@ -17,6 +18,7 @@ use quoin_log::{self as log, record};
 use quoin_metrics::Metrics;
 use quoin_node::RequestIds;
 use quoin_node::recover::Recovered;
+use quoin_node::standing::Standing;
 use quoin_peer::{self as peer, Dialer, Transport};
 use quoin_runtime::{
     Dependencies, DiskSettings, InputSender, NodeHandle, NodeThreads, PeerNetwork, RequestLimits,
@@ -29,6 +31,7 @@ use super::error::BootError;
 use super::etcd_db::DbRefresher;
 use super::host::Storage;
 use super::rebuild;
+use crate::network::has_remote_peer_url;
 use quoin_api_v2::V2Watchers;
 use quoin_frontend::clock::request_timeout;
 
@@ -51,6 +54,7 @@ pub(super) struct RunningMember {
     pub(super) db: DbRefresher,
     /// The commit index recovered from the WAL.
     pub(super) recovered_commit: u64,
+    pub(super) standing: StandingStart,
     pub(super) can_rebuild: bool,
     /// Whether this startup imported an etcd database.
     pub(super) has_imported: bool,
@@ -83,8 +87,13 @@ impl RunningMember {
     ) -> Result<Self, BootError> {
         let (inputs, receiver) = input_channel();
         let member = Arc::new(new_member(config, &recovered, inputs.clone()));
-        let Recovered { node, wal, budget, rebuild, imported, .. } = recovered;
+        let Recovered { mut node, wal, budget, rebuild, imported, .. } = recovered;
         let recovered_commit = node.raft().commit().0;
+        let standing = StandingStart {
+            has_own_vote: node.raft().status().vote.0 == member.id,
+            is_remote: has_remote_peer_url(config),
+        };
+        node.set_standing(Standing::Listening);
         let can_rebuild = storage.is_on_disk() && rebuild::is_possible(db.dir());
         let fs = budget.fs(Writer::Store);
         let dir = db.dir().clone();
@@ -138,6 +147,7 @@ impl RunningMember {
             inputs,
             backup: None,
             recovered_commit,
+            standing,
             can_rebuild,
             has_imported: imported.is_some(),
             budget,

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use quoin_cluster::{CorruptionChecker, PeerVersions, downgrade, publish, rebuild as rebuilding};
+use quoin_cluster::{
+    CorruptionChecker, PeerVersions, downgrade, join, publish, rebuild as rebuilding, standing,
+};
 use quoin_config::Feature;
 use quoin_grpc::quota::{self, Quota};
 use quoin_log as log;
@@ -63,7 +65,14 @@ impl RunningMember {
     fn spawn_cluster_monitors(&self, peer_versions: &Arc<PeerVersions>) -> Vec<JoinHandle<()>> {
         let (member, config, comparison) = (&self.member, &self.config, self.comparison());
         let period = config.downgrade_check_time.std();
+        let (peers, dialer) = (&self.peers, &comparison.dialer);
         let mut tasks = vec![
+            quoin_critical_task::spawn(standing::monitor(
+                Arc::clone(peers),
+                dialer.clone(),
+                self.standing,
+            )),
+            quoin_critical_task::spawn(join::dial_members(Arc::clone(peers), dialer.clone())),
             quoin_critical_task::spawn(publish::cluster_version(Arc::clone(peer_versions))),
             quoin_critical_task::spawn(self.changes.clone().admit_deferred_learners()),
             quoin_critical_task::spawn(Arc::clone(&self.peers).run_autopilot()),
