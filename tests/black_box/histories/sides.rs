@@ -7,7 +7,7 @@ use quoin_tests::programs::reference_etcd;
 use super::*;
 
 const OUTSIDER: &str = "is not that of the working cluster that lists it";
-const SUPERSEDED: &str = "forced into a new cluster has removed this one";
+const SUPERSEDED: &str = "another history has removed this member";
 const PREMATURE: &str = "forced into a new cluster while the old one works";
 const REBUILDING: &str = "this member has lost its data; rebuilding from the leader";
 
@@ -169,6 +169,27 @@ fn forced_member_does_not_stop_the_original_cluster() {
 
     keep(&cluster.members[0], &[history(&cluster.members[2])]);
     assert_eq!(keys(&cluster.members[2]), "old original");
+}
+
+#[test]
+fn premature_member_takes_over_only_by_the_operators_choice() {
+    let (mut cluster, _) = start(3, "premature");
+    cluster.stop(2);
+    cluster.ctl(0).until_ok(&["put", "original", "1"]);
+    utl().ok(&["recover", "--yes", &data_dir_flag(&cluster.members[2])]);
+    cluster.spawn(2);
+    wait_until_withdrawn(&mut cluster, 2, PREMATURE);
+
+    (0..3).for_each(|position| cluster.kill(position));
+    cluster.spawn(2);
+    wait_until_withdrawn(&mut cluster, 2, PREMATURE);
+    let diagnosis = cluster.ctl(2).run(&["diagnose"]);
+    assert!(diagnosis.stdout.contains("etcdutl cluster keep --data-dir DIR"), "{diagnosis:?}");
+
+    utl().ok(&["cluster", "keep", &data_dir_flag(&cluster.members[2])]);
+    assert_eq!(keys(&cluster.members[2]), "old");
+    cluster.stop(2);
+    cluster.restart(2);
 }
 
 /// The member listens on another port than it advertises, as if behind a firewall.

@@ -67,6 +67,40 @@ pub fn end_discard(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
     Marker::Chosen.clear(fs, dir)
 }
 
+/// Records that the forced history `own` has conceded to the history `rival`. Otherwise it would
+/// take over at any start at which that one does not respond.
+///
+/// # Errors
+/// Fails on an I/O error.
+pub fn concede(
+    fs: &dyn FileSystem,
+    dir: &DataDir,
+    own: HistoryId,
+    rival: HistoryId,
+) -> io::Result<()> {
+    Marker::Conceded.write(fs, dir, &format!("{own} {rival}\n"))
+}
+
+/// Returns the two histories of [`concede`], unless [`end_concession`] has followed. The record is
+/// void for a member that no longer has the first one.
+///
+/// # Errors
+/// Fails if the file is corrupt or unreadable.
+pub fn concession(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<Option<[HistoryId; 2]>> {
+    let Some(text) = Marker::Conceded.read(fs, dir)? else { return Ok(None) };
+    let (own, rival) = text.trim_end().split_once(' ').unwrap_or_default();
+    let parse = |id: &str| id.parse().map_err(io::Error::other);
+    Ok(Some([parse(own)?, parse(rival)?]))
+}
+
+/// Removes the record of [`concede`], if there is one.
+///
+/// # Errors
+/// Fails on an I/O error.
+pub fn end_concession(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
+    Marker::Conceded.clear(fs, dir)
+}
+
 /// Makes the next start of a stopped member rename its files to `*.kept-<n>` and join its peers.
 ///
 /// # Errors

@@ -43,11 +43,13 @@ pub enum Marker {
     Chosen,
     /// The member was forced, and the file names the witness's record that it has yet to retire.
     Tombstone,
+    /// The member was forced while its cluster worked. The file names both histories.
+    Conceded,
 }
 
 impl Marker {
     /// All markers.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::LogBegun,
         Self::Corrupt,
         Self::Rebuild,
@@ -63,6 +65,7 @@ impl Marker {
         Self::Discarded,
         Self::Chosen,
         Self::Tombstone,
+        Self::Conceded,
     ];
 
     /// Returns the marker's file name.
@@ -84,6 +87,7 @@ impl Marker {
             Self::Discarded => "discarded",
             Self::Chosen => "chosen",
             Self::Tombstone => "tombstone",
+            Self::Conceded => "conceded",
         }
     }
 

@@ -117,9 +117,15 @@ impl BlankNode {
     /// Decides the step if no peer reports a cluster.
     fn step_without_cluster(&self, answers: &PeerAnswers) -> BlankStep {
         let all_agree = answers.values().all(|answer| matches!(answer, PeerAnswer::Founder));
+        let has_cluster = answers.values().any(|answer| answer.cluster().is_some());
         match self.rule {
             BlankRule::New => BlankStep::Found,
-            BlankRule::Existing => BlankStep::Wait("no member that lists this node responds"),
+            BlankRule::Existing if has_cluster => BlankStep::Refuse(
+                "the cluster no longer lists this member; run `etcdctl member add`, and start it \
+                 with the settings that the command prints"
+                    .to_owned(),
+            ),
+            BlankRule::Existing => BlankStep::Wait("no member responds"),
             BlankRule::Permitted if all_agree => BlankStep::Found,
             BlankRule::Permitted => {
                 BlankStep::Wait("all initial members must run, and be allowed to found the cluster")
@@ -185,10 +191,11 @@ impl BlankNode {
             return BlankStep::Join(own);
         }
 
-        let counts: Vec<VoterCount> = clusters.iter().map(|it| it.count(own, answers)).collect();
+        let counts: Vec<VoterResponses> =
+            clusters.iter().map(|it| it.count(own, answers)).collect();
         if counts.iter().any(|count| count.intact > count.all / 2) {
             BlankStep::Rebuild(own)
-        } else if counts.iter().all(|count| count.silent == 0) {
+        } else if counts.iter().all(|count| count.silent == 0 && count.intact > 0) {
             BlankStep::Join(own)
         } else {
             BlankStep::NO_QUORUM
@@ -208,7 +215,7 @@ impl BlankNode {
 }
 
 /// The voters of a cluster, and how those other than the blank node have responded.
-struct VoterCount {
+struct VoterResponses {
     all: usize,
     intact: usize,
     silent: usize,
@@ -235,9 +242,9 @@ impl ExistingCluster {
         None
     }
 
-    fn count(&self, own: WalMetadata, answers: &PeerAnswers) -> VoterCount {
+    fn count(&self, own: WalMetadata, answers: &PeerAnswers) -> VoterResponses {
         let voters: Vec<&Member> = self.members.iter().filter(|it| !it.is_learner).collect();
-        let mut count = VoterCount { all: voters.len(), intact: 0, silent: 0 };
+        let mut count = VoterResponses { all: voters.len(), intact: 0, silent: 0 };
 
         for voter in voters.iter().filter(|voter| voter.id != own.node.0) {
             match answers.get(&voter.peer_urls) {

@@ -56,7 +56,7 @@ impl<C: ClientWaiters> Node<C> {
     fn update_abstention(&mut self) {
         let abstains = match self.standing {
             Standing::Uncontested => false,
-            Standing::Listening => self.is_sole_voter(),
+            Standing::Listening | Standing::Untried => self.is_sole_voter(),
             Standing::Outsider | Standing::Superseded | Standing::Premature => true,
         };
         self.raft.set_abstains(abstains);

@@ -10,7 +10,7 @@ use crate::tailer::Tailer;
 /// A request for a contiguous range of committed entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntrySpan {
-    /// Index of the first entry. At 0, an empty entry of term 0 stands for the start of the log.
+    /// Index of the first entry. At 0, an empty entry of term 0 represents the start of the log.
     pub first: Index,
     /// Index and term of the last entry.
     pub last: EntryId,

@@ -144,6 +144,8 @@ sabotages! {
     FormerMembersServe,
     /// A member that is forced next to its working cluster serves, and so stops that cluster.
     PrematureForceServes,
+    /// Such a member forgets at a restart that it has conceded.
+    ConcessionIsForgotten,
     /// An emptied member with `--initial-cluster-state=existing` votes at once.
     EmptiedMemberVotes,
     /// `--force-new-cluster` is ignored whenever the last start had it too.
@@ -218,6 +220,7 @@ impl Sabotage {
             | Self::MembersAreNotCompared
             | Self::FormerMembersServe
             | Self::PrematureForceServes
+            | Self::ConcessionIsForgotten
             | Self::EmptiedMemberVotes
             | Self::ForceActsOnce
             | Self::ForceActsAlways

@@ -61,6 +61,7 @@ fn operator_bugs_are_found_by_their_symptoms() {
         (Sabotage::MembersAreNotCompared, 0, "both acknowledge writes"),
         (Sabotage::FormerMembersServe, 0, "both acknowledge writes"),
         (Sabotage::PrematureForceServes, 0, "stops the running cluster"),
+        (Sabotage::ConcessionIsForgotten, 0, "stops the running cluster"),
         (Sabotage::EmptiedMemberVotes, 0, "lacks an acknowledged write"),
         (Sabotage::ForceActsOnce, 0, "stays without a quorum"),
         (Sabotage::ForceActsAlways, 0, "removes members that respond"),

@@ -20,7 +20,7 @@ use crate::join::fetch_cluster;
 use crate::peer_http;
 use crate::rebuild::has_peer_quorum;
 
-const PATH: &str = "/quoin/founding";
+pub(crate) const PATH: &str = "/quoin/founding";
 
 /// The bounds of the pause between two rounds, which grows with the wait. A wait is logged once it
 /// is longer than the longest pause.

@@ -354,8 +354,9 @@ impl Inbound for Peers {
         report_snapshot(&self.runtime, Arc::clone(&self.member), peer, ok);
     }
 
+    /// A member without a history exits when it is told that, which needs a claim to replace it.
     fn is_removed(&self, peer: u64) -> bool {
-        self.member.is_removed(peer)
+        self.member.is_removed(peer) && !self.member.standing().is_provisional()
     }
 
     /// Returns whether `peer` is in the local membership, or was confirmed as a member elsewhere.

@@ -5,10 +5,13 @@
 //! etcd and older releases respond to both. A member without such nodes runs no rounds.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quoin_api::history::HistoryId;
+use quoin_datadir::choice::{concede, concession, end_concession, end_discard, requested_discard};
 use quoin_log as log;
 use quoin_node::standing::{Arbiter, LISTENING_TIME, OtherSide, OwnSide, Sighting, Standing};
 use quoin_peer::Dialer;
@@ -61,35 +64,38 @@ impl Strangers {
 }
 
 /// Keeps the member's standing up to date. Never returns. The node must start as
-/// [`Standing::Listening`].
+/// [`Standing::Untried`].
 pub async fn monitor(peers: Arc<Peers>, dialer: Dialer, start: StandingStart) {
     let member = &peers.member;
     let dialer = dialer.anonymous();
     let started = Instant::now();
 
-    let mut arbiter = Arbiter::new(&own_side(member, &member.view(), false), start.has_own_vote);
-    if arbiter.must_listen(&own_side(member, &member.view(), false), start.is_remote) {
+    let view = member.view();
+    let own = own_side(member, &view, false);
+    let mut arbiter = Arbiter::new(&own, start.has_own_vote, stored_rival(&peers));
+    let must_listen = arbiter.must_listen(&own, start.is_remote);
+    drop(view);
+
+    let mut published = Standing::Untried;
+    publish(&peers, &arbiter, &mut published);
+    if must_listen {
         sleep(LISTENING_TIME).await;
     }
 
-    let mut published = Standing::Listening;
     loop {
         let urls = std::mem::take(&mut *peers.strangers.locked());
-        let asked = urls.iter().map(|(url, has_dialed)| sight(&peers, &dialer, url, *has_dialed));
-        let sightings: Vec<Sighting> = join_all(asked).await.into_iter().flatten().collect();
+        let before = arbiter.standing();
+        let asked = urls.iter().map(|(url, dialed)| sight(&peers, &dialer, before, url, *dialed));
+        let sightings = join_all(asked).await;
         let now_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
         judge(&peers, &mut arbiter, &sightings, now_ms).await;
 
-        let standing = arbiter.standing();
-        if standing != published && member.input(Input::Standing(standing)).is_ok() {
-            if let Some(reason) = standing.concession() {
-                log::warn!("this member stays out of elections", "reason" => reason,
-                    "peer-urls" => Vec::from_iter(urls.keys().cloned()));
-            }
-            published = standing;
+        if let Err(error) = update_files(&peers, before, &mut arbiter, &sightings) {
+            log::warn!("failed to follow the choice of a history", "error" => error.to_string());
         }
+        publish(&peers, &arbiter, &mut published);
 
-        if standing.concession().is_some() || standing != published {
+        if arbiter.rival().is_some() || arbiter.standing() != published {
             urls.iter().for_each(|(url, has_dialed)| peers.strangers.add(url, *has_dialed));
             sleep(CONCEDING_PAUSE).await;
             continue;
@@ -98,6 +104,62 @@ pub async fn monitor(peers: Arc<Peers>, dialer: Dialer, start: StandingStart) {
             sleep(PAUSE).await;
         }
         peers.strangers.added.notified().await;
+    }
+}
+
+/// Returns the history to which an earlier process of this forced member has conceded.
+fn stored_rival(peers: &Peers) -> Option<HistoryId> {
+    let (fs, dir) = (peers.fs.as_ref(), &peers.dir);
+    match concession(fs, dir) {
+        Ok(None) => None,
+        Ok(Some([own, rival])) if own == peers.member.peek().history_id() => Some(rival),
+        Ok(Some(_)) => {
+            // The record is void, so it does no harm if it stays.
+            end_concession(fs, dir).ok();
+            None
+        }
+        // The file exists, so a concession is the safe reading.
+        Err(_) => Some(HistoryId::UNKNOWN),
+    }
+}
+
+/// Stores or removes a premature member's concession, and follows `etcdutl cluster keep` on it.
+fn update_files(
+    peers: &Peers,
+    before: Standing,
+    arbiter: &mut Arbiter,
+    sightings: &[Sighting],
+) -> io::Result<()> {
+    let (fs, dir) = (peers.fs.as_ref(), &peers.dir);
+    if let (Standing::Premature, Some(rival)) = (arbiter.standing(), arbiter.rival()) {
+        if before != Standing::Premature {
+            return concede(fs, dir, peers.member.peek().history_id(), rival);
+        }
+        if requested_discard(fs, dir)?.iter().all(|chosen| chosen.conflicts_with(rival)) {
+            return Ok(());
+        }
+
+        arbiter.keep_own_side();
+        // Otherwise `state_check` passes the choice on, and then removes it.
+        if sightings.iter().all(|sighting| sighting.side().is_none()) {
+            end_discard(fs, dir)?;
+        }
+    }
+
+    if before == Standing::Premature { end_concession(fs, dir) } else { Ok(()) }
+}
+
+/// Passes a new standing to the node. `published` stays unchanged if its queue is full.
+fn publish(peers: &Peers, arbiter: &Arbiter, published: &mut Standing) {
+    let standing = arbiter.standing();
+    if standing == *published || peers.member.input(Input::Standing(standing)).is_err() {
+        return;
+    }
+
+    *published = standing;
+    if let (Some(reason), Some(rival)) = (standing.concession(), arbiter.rival()) {
+        log::warn!("this member stays out of elections", "reason" => reason,
+            "other-history" => rival.to_string());
     }
 }
 
@@ -116,7 +178,8 @@ async fn judge(peers: &Peers, arbiter: &mut Arbiter, sightings: &[Sighting], now
     }
 }
 
-fn own_side<'a>(member: &NodeHandle, view: &'a View, is_current: bool) -> OwnSide<'a> {
+/// Describes `member`, whose state is `view`. See [`OwnSide::is_current`].
+pub(crate) fn own_side<'a>(member: &NodeHandle, view: &'a View, is_current: bool) -> OwnSide<'a> {
     OwnSide {
         id: member.id,
         history: view.history_id(),
@@ -128,20 +191,27 @@ fn own_side<'a>(member: &NodeHandle, view: &'a View, is_current: bool) -> OwnSid
     }
 }
 
-/// Asks the node at `url` about its side. Returns `None` if it is silent or of another cluster.
-async fn sight(peers: &Peers, dialer: &Dialer, url: &str, has_dialed: bool) -> Option<Sighting> {
+/// Asks the node at `url` about its side.
+async fn sight(
+    peers: &Peers,
+    dialer: &Dialer,
+    standing: Standing,
+    url: &str,
+    has_dialed: bool,
+) -> Sighting {
     let member = &peers.member;
-    let Ok(cluster) = fetch_cluster(dialer, url).await else {
-        return founding::is_blank(dialer, url).await.then_some(Sighting::Blank);
+    let cluster = match fetch_cluster(dialer, url).await {
+        Ok(cluster) if cluster.id == member.cluster_id => cluster,
+        Err(_) if founding::is_blank(dialer, url).await => return Sighting::Blank,
+        Ok(_) | Err(_) => return Sighting::Silent,
     };
-    if cluster.id != member.cluster_id {
-        return None;
-    }
 
     let has_other_history = cluster.history.conflicts_with(member.peek().history_id());
     let superseding = if has_other_history { peers.monitor.superseding(url).await } else { None };
-    // The read waits for a leader, which would delay the concession.
-    let is_working =
-        has_dialed && superseding.is_none() && is_healthy(dialer, url, cluster.id).await;
-    Some(Sighting::Member(OtherSide { cluster, has_dialed, is_working, superseding }))
+    let mut side = OtherSide { cluster, has_dialed, is_working: false, superseding };
+
+    if Arbiter::needs_read(standing, &own_side(member, &member.view(), false), &side) {
+        side.is_working = is_healthy(dialer, url, side.cluster.id).await;
+    }
+    Sighting::Member(side)
 }

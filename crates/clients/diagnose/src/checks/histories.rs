@@ -2,12 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::members::replace_command;
 use crate::english::list;
 use crate::metrics::label;
 use crate::{Finding, FindingKind, Observed, ObservedMember};
-
-/// The gauge of a member that leaves the service to another side.
-pub(super) const CONCEDED: &str = "quoin_history_conceded";
 
 /// Reports nodes with different histories, or with the same member ID.
 pub(super) fn conflict(observed: &Observed) -> Vec<Finding> {
@@ -24,11 +22,11 @@ pub(super) fn conflict(observed: &Observed) -> Vec<Finding> {
     let why = nodes.iter().map(|([history, name, url], (revision, keys))| {
         format!("{name} at {url}: history {history}, revision {revision}, keys: {keys}")
     });
-    let why = why.chain(concessions(observed));
+    let why = why.chain(observed.members.iter().filter_map(concession_text));
 
     let kind = FindingKind::HistoryConflict;
     match histories.len() {
-        0 => Vec::from_iter(reverted(observed)),
+        0 => observed.members.iter().filter_map(|it| without_conflict(observed, it)).collect(),
         1 => vec![
             Finding::new(kind, "two nodes run on copies of one member's files", why.collect())
                 .ctl("member list", "shows the member's address; stop the other node"),
@@ -47,18 +45,37 @@ pub(super) fn conflict(observed: &Observed) -> Vec<Finding> {
     }
 }
 
-/// Reports members that concede to another side, although no history ID differs.
-fn reverted(observed: &Observed) -> Option<Finding> {
-    let member = members_with(observed, CONCEDED).next()?;
-    let what = "a member's data is not that of its cluster, as after a reverted disk";
-    let finding = Finding::new(FindingKind::HistoryConflict, what, concessions(observed).collect());
-    let command = format!("member replace {:x}", member.id);
-    Some(finding.ctl(&command, "stop the member first, and move its data directory away"))
+/// Reports a member that concedes, although no node with another history responds.
+fn without_conflict(observed: &Observed, member: &ObservedMember) -> Option<Finding> {
+    let why = vec![concession_text(member)?];
+    let finding = |what: &str| {
+        Finding::new(
+            FindingKind::HistoryConflict,
+            format!("{} {what}", member.title()),
+            why.clone(),
+        )
+    };
+
+    Some(match concession(member)? {
+        "outsider" => finding("does not have the data of its cluster, as after a reverted disk")
+            .ctl(replace_command(observed, member), "then stop it, and move its data away"),
+        "premature" => finding("was forced while its cluster worked").fix(
+            "etcdutl cluster keep --data-dir DIR",
+            "on its host, if that cluster is gone for good; its later writes are lost",
+        ),
+        _ => finding("was removed by another history, which does not respond")
+            .fix("systemctl restart etcd", "on its host, if that history is gone for good"),
+    })
 }
 
-fn concessions(observed: &Observed) -> impl Iterator<Item = String> {
-    members_with(observed, CONCEDED)
-        .map(|member| format!("{} leaves the service to the other side", member.title()))
+/// Returns the reason for which `member` leaves the service to another side, if it does.
+pub(super) fn concession(member: &ObservedMember) -> Option<&str> {
+    let mut reasons = member.metrics.labeled("quoin_history_conceded");
+    label(reasons.find(|(_, value)| *value > 0.0)?.0, "reason")
+}
+
+fn concession_text(member: &ObservedMember) -> Option<String> {
+    concession(member).map(|_| format!("{} leaves the service to the other side", member.title()))
 }
 
 /// Reports members that lack v2 keys because their state has passed through etcd.

@@ -167,7 +167,7 @@ fn stalled_reads(member: &ObservedMember, members: &[&ObservedMember]) -> Option
 fn partitioned(member: &ObservedMember, members: &[&ObservedMember]) -> Option<String> {
     let reads = |member: &ObservedMember| member.read_failure.is_empty();
     let other = members.iter().find(|it| !it.is_learner && reads(it) && !has_lost_leader(it))?;
-    let has_conceded = member.metrics.value(super::histories::CONCEDED) > Some(0.0);
+    let has_conceded = super::histories::concession(member).is_some();
     (!reads(member) && has_lost_leader(member) && !has_conceded).then(|| {
         format!(
             "{}: reads fail; it lost contact with the leader, while {} did not",

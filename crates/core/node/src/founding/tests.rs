@@ -84,8 +84,16 @@ fn emptied_member_votes_only_if_waiting_can_save_no_entry() {
         assert_eq!(step(&[intact(3), intact(3)]), Some(BlankStep::Rebuild(OWN)));
         assert_eq!(step(&[intact(3), Unavailable]), None);
         assert_eq!(step(&[intact(3)]), None);
+        // Only a learner has the data.
+        assert_eq!(step(&[intact(1)]), None);
         assert_eq!(step(&[intact(3), Blank]), Some(BlankStep::Join(OWN)));
         assert_eq!(step(&[intact(2)]), Some(BlankStep::Join(OWN)));
         assert_eq!(step(&[listing("0-a", 1, &[]), Unavailable]), Some(BlankStep::Join(OWN)));
     }
+}
+
+#[test]
+fn added_member_exits_once_the_cluster_has_removed_it() {
+    let step = step(BlankRule::Existing, false, &[listing("1-f", 2, &[])]);
+    assert!(matches!(step, Some(BlankStep::Refuse(_))), "{step:?}");
 }

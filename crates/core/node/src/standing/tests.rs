@@ -53,7 +53,7 @@ fn round(arbiter: &mut Arbiter, own: &OwnSide<'_>, sides: &[OtherSide], now_ms: 
 }
 
 fn first_round(own: &OwnSide<'_>, side: OtherSide) -> Standing {
-    round(&mut Arbiter::new(own, false), own, &[side], 0)
+    round(&mut Arbiter::new(own, false, None), own, &[side], 0)
 }
 
 #[test]
@@ -65,7 +65,8 @@ fn sole_member_concedes_only_to_a_working_cluster_that_dials_it() {
             let (own, side) = (own(history, &store), caller(theirs, &[1, 2, 3]));
             assert_eq!(first_round(&own, side.clone()), Outsider);
             let stuck = OtherSide { is_working: false, ..side.clone() };
-            assert_eq!(first_round(&own, stuck), Uncontested);
+            let is_copy = (history, theirs) == (ORIGINAL, ORIGINAL);
+            assert_eq!(first_round(&own, stuck), if is_copy { Outsider } else { Uncontested });
             assert_eq!(first_round(&own, OtherSide { has_dialed: false, ..side }), Uncontested);
         }
     }
@@ -96,11 +97,11 @@ fn only_a_restored_outsider_replaces_a_cluster_without_a_quorum() {
     let stuck = [OtherSide { is_working: false, ..working.clone() }];
     for (history, expected) in [("5-b", Uncontested), ("0-b", Outsider), (ORIGINAL, Outsider)] {
         let own = own(history, &store);
-        let arbiter = &mut Arbiter::new(&own, false);
+        let arbiter = &mut Arbiter::new(&own, false, None);
         assert_eq!(round(arbiter, &own, std::slice::from_ref(&working), 0), Outsider);
-        assert_eq!(round(arbiter, &own, &stuck, OUTSIDER_MS - 1), Outsider);
-        assert_eq!(round(arbiter, &own, &stuck, OUTSIDER_MS), expected);
-        assert_eq!(round(arbiter, &own, &[], 2 * OUTSIDER_MS), Uncontested);
+        assert_eq!(round(arbiter, &own, &stuck, LAPSE_MS - 1), Outsider);
+        assert_eq!(round(arbiter, &own, &stuck, LAPSE_MS), expected);
+        assert_eq!(round(arbiter, &own, &[], 2 * LAPSE_MS), Uncontested);
     }
 }
 
@@ -109,20 +110,55 @@ fn forced_member_concedes_before_it_serves_or_never() {
     let store = state(&[1], &[2, 3]);
     let (own, original) = (own(FORCED, &store), [caller(ORIGINAL, &[1, 2, 3, 4])]);
 
-    let early = &mut Arbiter::new(&own, false);
+    let early = &mut Arbiter::new(&own, false, None);
     assert!(early.must_listen(&own, false));
     assert_eq!(round(early, &own, &original, 0), Premature);
     assert_eq!(round(early, &own, &[], u64::MAX), Premature);
-    assert!(!early.standing().supersedes(own.membership, 2));
+    assert!(!early.standing().supersedes(&own, 2));
 
-    let late = &mut Arbiter::new(&own, false);
+    let late = &mut Arbiter::new(&own, false, None);
     assert_eq!(round(late, &own, &[], 0), Uncontested);
     assert_eq!(round(late, &own, &original, 1), Uncontested);
-    assert!(late.standing().supersedes(own.membership, 2));
+    assert!(late.standing().supersedes(&own, 2));
 
-    let restarted = &mut Arbiter::new(&own, true);
+    let restarted = &mut Arbiter::new(&own, true, None);
     assert!(!restarted.must_listen(&own, false));
+    assert!(restarted.standing().supersedes(&own, 2));
     assert_eq!(round(restarted, &own, &original, 0), Uncontested);
+}
+
+#[test]
+fn premature_member_concedes_across_restarts_until_every_rival_is_blank() {
+    let store = state(&[1], &[2, 3]);
+    let own = own(FORCED, &store);
+    let arbiter = &mut Arbiter::new(&own, false, ORIGINAL.parse().ok());
+    for sightings in [&[][..], &[Sighting::Blank, Sighting::Silent]] {
+        arbiter.round(&own, sightings, u64::MAX);
+        assert_eq!(arbiter.standing(), Premature);
+    }
+    arbiter.round(&own, &[Sighting::Blank, Sighting::Blank], u64::MAX);
+    assert_eq!(arbiter.standing(), Uncontested);
+}
+
+#[test]
+fn cluster_does_not_concede_to_an_emptied_member_that_adds_its_address() {
+    let store = state(&[2, 3, 4], &[]);
+    let own = OwnSide { has_leader: true, is_current: true, ..own(ORIGINAL, &store) };
+    for members in [&[3, 7, 8, 9][..], &[2, 7, 8]] {
+        assert_eq!(first_round(&own, caller("0-b", members)), Uncontested);
+    }
+}
+
+#[test]
+fn stale_member_does_not_stop_a_restored_cluster_for_good() {
+    let stale = state(&[1, 2], &[3]);
+    assert!(!Uncontested.supersedes(&own(ORIGINAL, &stale), 3));
+
+    let store = state(&[3, 4, 5], &[]);
+    let own = own("5-b", &store);
+    let arbiter = &mut Arbiter::new(&own, false, None);
+    assert_eq!(round(arbiter, &own, &[forced(4)], 0), Superseded);
+    assert_eq!(round(arbiter, &own, &[], LAPSE_MS), Uncontested);
 }
 
 #[test]
@@ -130,7 +166,7 @@ fn removed_member_concedes_until_the_forced_data_is_gone() {
     let store = state(&[2, 3, 9], &[]);
     let own = OwnSide { has_leader: true, has_had_leader: true, ..own(ORIGINAL, &store) };
     for successor in [Sighting::Blank, Sighting::Member(caller(ORIGINAL, &[2, 3, 9]))] {
-        let arbiter = &mut Arbiter::new(&own, false);
+        let arbiter = &mut Arbiter::new(&own, false, None);
         assert_eq!(round(arbiter, &own, &[forced(9)], 0), Superseded);
         assert_eq!(round(arbiter, &own, &[], u64::MAX), Superseded);
 
@@ -149,7 +185,7 @@ fn forced_replica_stops_only_members_that_have_had_no_leader() {
 
     let store = state(&[2, 3, replica], &[]);
     let starting = own(ORIGINAL, &store);
-    let arbiter = &mut Arbiter::new(&starting, false);
+    let arbiter = &mut Arbiter::new(&starting, false, None);
     assert_eq!(round(arbiter, &starting, &[forced(replica)], 0), Superseded);
     let running = OwnSide { has_had_leader: true, ..starting };
     assert_eq!(round(arbiter, &running, &[forced(replica)], 1), Uncontested);

@@ -83,6 +83,8 @@ pub(super) struct OperatorProcess {
     pub(super) arbiter: Option<Arbiter>,
     /// Whether the node has known a leader.
     pub(super) has_had_leader: bool,
+    /// The addresses that the node keeps asking while it concedes.
+    pub(super) watched: BTreeSet<NodeId>,
 }
 
 impl OperatorMachine {

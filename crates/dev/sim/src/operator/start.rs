@@ -117,7 +117,7 @@ impl OperatorRun {
         };
         database.recovered().expect(DISK_WORKS);
         if self.has_forks() {
-            node.set_standing(Standing::Listening);
+            node.set_standing(Standing::Untried);
         }
         // With etcd's default for `--max-wals`, the newest value files are also WAL segments.
         if self.plan.load.large_values > 0 {
@@ -139,6 +139,7 @@ impl OperatorRun {
             is_published: false,
             arbiter: None,
             has_had_leader: false,
+            watched: std::collections::BTreeSet::new(),
         };
         Ok(RecoveredProcess { process, metadata, is_imported, corruption })
     }

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::StateMonitor;
 use crate::peer_http;
+use crate::standing::own_side;
 
 /// The state hashes alone, for releases without histories. The number is the version of the hash.
 pub(crate) const HASHES_PATH: &str = "/quoin/states/2";
@@ -85,8 +86,9 @@ impl StateMonitor {
 
         let mut report = self.report();
         if let Some(id) = target.query().and_then(|id| u64::from_str_radix(id, 16).ok()) {
-            report.supersedes =
-                self.member.standing().supersedes(self.member.peek().membership(), id);
+            let view = self.member.view();
+            let own = own_side(&self.member, &view, false);
+            report.supersedes = self.member.standing().supersedes(&own, id);
         }
 
         let mut response = if target.path() == HASHES_PATH {

@@ -9,8 +9,16 @@ use quoin_runtime::Standing;
 pub(super) fn write(page: &mut MetricsPage, histories: &HistoriesResponse, standing: Standing) {
     let help = "The number of nodes with another history, or with a member's ID twice.";
     page.gauge("quoin_history_conflicts", histories.conflicts.len() as f64, help);
-    let help = "Whether this member leaves the cluster to another side with the same cluster ID.";
-    page.gauge("quoin_history_conceded", f64::from(standing.concession().is_some()), help);
+    let help = "Whether this member leaves the cluster to another side, by the reason.";
+    let mut family = page.family(MetricKind::Gauge, "quoin_history_conceded", help);
+    for (reason, conceding) in [
+        ("outsider", Standing::Outsider),
+        ("superseded", Standing::Superseded),
+        ("premature", Standing::Premature),
+    ] {
+        family.sample(&[("reason", reason)], f64::from(standing == conceding));
+    }
+
     let help = "Whether this member rejects v2 requests because etcd has dropped its v2 keys.";
     page.gauge("quoin_v2_store_is_stale", f64::from(histories.has_stale_v2), help);
 

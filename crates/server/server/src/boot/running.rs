@@ -93,7 +93,7 @@ impl RunningMember {
             has_own_vote: node.raft().status().vote.0 == member.id,
             is_remote: has_remote_peer_url(config),
         };
-        node.set_standing(Standing::Listening);
+        node.set_standing(Standing::Untried);
         let can_rebuild = storage.is_on_disk() && rebuild::is_possible(db.dir());
         let fs = budget.fs(Writer::Store);
         let dir = db.dir().clone();

@@ -101,14 +101,17 @@ impl OperatorRun {
         ensure(self.leaders().contains(&survivor), || "the forced member stops".to_owned())
     }
 
-    /// Forces a member while the others work, and restarts it.
+    /// Forces a member while the others work. All then restart, that member first.
     fn force_next_to_cluster(&mut self, id: NodeId) -> CheckResult {
         self.stop(id);
         self.settle_forks()?;
         self.copy(id, id, true)?;
         self.settle_forks()?;
-        self.stop(id);
+
+        LISTED.into_iter().for_each(|any| self.stop(any));
         self.boot(id)?;
+        self.run_for(10)?;
+        LISTED.into_iter().filter(|other| *other != id).try_for_each(|other| self.boot(other))?;
         self.settle_forks()?;
 
         let is_serving = self.serving().iter().any(|other| *other != id);
