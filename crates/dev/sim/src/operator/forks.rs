@@ -126,8 +126,15 @@ impl OperatorRun {
     }
 
     fn settle_and_check(&mut self) -> CheckResult {
-        self.settle_forks()?;
-        self.write()?;
+        // A concession can lapse during the write, and each side needs a key of its own.
+        for _ in 0..LISTED.len() {
+            self.settle_forks()?;
+            let leaders = self.leaders();
+            self.write()?;
+            if self.leaders() == leaders {
+                break;
+            }
+        }
         self.check_one_side_serves()?;
         self.survey()?;
         self.check_forks()
