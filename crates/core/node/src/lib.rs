@@ -20,6 +20,7 @@
 //! - `checkpoints`, `housekeeping`: checkpoint scheduling and background work in the store.
 //! - `retention`: log entries kept in memory for followers.
 //! - `withdrawal`: when a member rejects requests.
+//! - `write_stall`: when it completes no write.
 //! - `shortage`, `unwritten`: a disk that is full, or nearly so.
 //! - [`log_work`]: WAL writes, and the messages that must wait for their sync.
 //! - [`founding`]: whether a blank node founds a cluster, joins one or is rebuilt.
@@ -63,6 +64,7 @@ mod unwritten;
 mod waiters;
 pub mod wire;
 mod withdrawal;
+mod write_stall;
 mod writes;
 
 pub use checkpoints::Backlog;

@@ -36,6 +36,7 @@ use crate::senders::ConfirmedSenders;
 use crate::shortage::Shortage;
 use crate::standing::Standing;
 use crate::unwritten::UnwrittenEntries;
+use crate::write_stall::WriteStall;
 use crate::writes::{ExpiredWrite, PendingWrites, Urgency};
 use crate::{
     ClientWaiters, Completion, LogWork, NodeEvent, NodeOptions, NodeStatus, RequestFailure,
@@ -87,6 +88,7 @@ pub struct Node<C: ClientWaiters> {
 
     /// Whether the member lost its log and is still recovering it from the leader.
     is_refilling: bool,
+    write_stall: WriteStall,
     pub(crate) standing: Standing,
     pub(crate) shortage: Shortage,
     pub(crate) unwritten: UnwrittenEntries,
@@ -123,6 +125,7 @@ impl<C: ClientWaiters> Node<C> {
             settled_at: None,
             persisted: 0,
             is_refilling: raft.is_refilling(),
+            write_stall: WriteStall::default(),
             standing: Standing::default(),
             shortage: Shortage::default(),
             unwritten: UnwrittenEntries::default(),
@@ -286,6 +289,7 @@ impl<C: ClientWaiters> Node<C> {
     pub fn tick(&mut self) {
         self.now += 1;
         self.raft.tick();
+        self.write_stall.tick(self.applied(), self.raft.last_entry().index);
         self.offer_compaction();
         self.retention.tick(&self.raft, self.applied(), self.now);
 
@@ -466,6 +470,9 @@ impl<C: ClientWaiters> Node<C> {
             is_refilling: self.raft.is_refilling(),
             is_withdrawn: self.is_withdrawn(),
             standing: self.standing,
+            is_write_stalled: self
+                .write_stall
+                .has_lasted(self.applied(), self.options.request_timeout_ticks),
             short_voter: self.raft.short_voter(),
             is_sole_and_current: self.is_sole_and_current(),
         }

@@ -133,6 +133,8 @@ pub struct NodeStatus {
     pub is_withdrawn: bool,
     /// The node's claim to serve.
     pub standing: Standing,
+    /// True if entries have waited for a whole request timeout, and none was applied.
+    pub is_write_stalled: bool,
     /// A voter that is short of disk space, if those with space are no quorum. No write may then
     /// add data.
     pub short_voter: NodeId,

@@ -74,12 +74,13 @@ impl HealthMonitor {
         for report in reports.values_mut() {
             report.leader = None;
         }
-        self.assess_with(reports)
+        self.assess_with(reports, self.evidence())
     }
 
     /// Asks the other voters, and assesses the cluster.
     pub(crate) async fn current(&self) -> Assessment {
-        self.assess_with(self.ask(|_| true).await)
+        let reports = self.ask(|_| true).await;
+        self.assess_with(reports, self.evidence())
     }
 
     /// Runs the `failover` check of `/readyz`. Fails if this voter's own condition would keep it
@@ -102,7 +103,9 @@ impl HealthMonitor {
         };
         let reports = timeout(LEADER_WAIT, from_leader).await.unwrap_or_default();
 
-        let Some(impairment) = self.assess_with(reports).impairment(member.id) else {
+        // All disks may be slow at once, and a member must stay ready while it completes writes.
+        let evidence = self.sources.gather_with(self.sources.hang_time());
+        let Some(impairment) = self.assess_with(reports, evidence).impairment(member.id) else {
             return Ok(());
         };
         match impairment {
@@ -131,11 +134,10 @@ impl HealthMonitor {
         join_all(requests).await.into_iter().flatten().collect()
     }
 
-    /// Assesses the cluster from the other voters' `reports` and this member's current evidence. A
+    /// Assesses the cluster from the other voters' `reports` and this member's `evidence`. A
     /// voter counts as up if it is connected now, with or without a report.
-    fn assess_with(&self, mut reports: PeerReports) -> Assessment {
+    fn assess_with(&self, mut reports: PeerReports, evidence: HealthEvidence) -> Assessment {
         let own = &self.sources.member;
-        let evidence = self.evidence();
         let leader = Some(own.leader());
         reports.insert(
             own.id,

@@ -29,11 +29,20 @@ pub struct EvidenceSources {
 impl EvidenceSources {
     /// Returns this member's current observations for the health model, without contacting a peer.
     pub(crate) fn gather(&self) -> HealthEvidence {
+        self.gather_with(self.election_timeout.mul_f64(STALL_TIMEOUTS))
+    }
+
+    /// Returns the duration of a write to the log at which clients' writes time out, as in etcd.
+    pub(crate) fn hang_time(&self) -> Duration {
+        Duration::from_secs(5) + 2 * self.election_timeout
+    }
+
+    /// Like [`Self::gather`], where a write to the log is overdue after `stall_time`.
+    pub(crate) fn gather_with(&self, stall_time: Duration) -> HealthEvidence {
         let view = self.member.view();
         let voters = view.membership().members().filter(|it| !it.is_learner).map(|it| it.id);
         let lag = self.member.follower_lag();
         let witness = self.witness.status();
-        let stall_time = self.election_timeout.mul_f64(STALL_TIMEOUTS);
 
         // These are the voters that the witness lets the cluster commit without. The leader knows
         // them from Raft, and a follower from the witness's record.

@@ -149,6 +149,7 @@ struct LeadershipStatus {
     is_withdrawn: AtomicBool,
     /// An index into [`Standing::ALL`].
     standing: AtomicU8,
+    is_write_stalled: AtomicBool,
     short_voter: AtomicU64,
     /// Unlike the other fields, it is ordered after the view of its turn.
     is_sole_and_current: AtomicBool,
@@ -282,6 +283,9 @@ impl NodeHandle {
             self.service_changes.record();
             log_service(status.is_withdrawn, status.standing);
         }
+        if self.is_write_stalled() != status.is_write_stalled {
+            leadership.is_write_stalled.store(status.is_write_stalled, Ordering::Relaxed);
+        }
         if self.short_voter() != status.short_voter.0 {
             let before = leadership.short_voter.swap(status.short_voter.0, Ordering::Relaxed);
             log_shortage(NodeId(before), status.short_voter);
@@ -358,6 +362,11 @@ impl NodeHandle {
     pub fn is_intact(&self) -> bool {
         !self.progress.leadership.is_refilling.load(Ordering::Relaxed)
             && !self.corruption.is_leaving()
+    }
+
+    /// Returns true if entries have waited for a whole request timeout, and none was applied.
+    pub fn is_write_stalled(&self) -> bool {
+        self.progress.leadership.is_write_stalled.load(Ordering::Relaxed)
     }
 
     /// Returns this member's claim to serve.

@@ -17,6 +17,8 @@ use quoin_runtime::NodeHandle;
 use super::responses::{failure, method_not_allowed, text};
 use crate::exporter::Exporter;
 
+const WRITE_STALL: &str = "etcdserver: request timed out; no write has completed on this member";
+
 /// One health check of a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ProbeCheck {
@@ -95,8 +97,14 @@ impl ProbeCheck {
     }
 }
 
-/// Confirms that the member could serve a linearizable read.
+/// Confirms that the member could serve a linearizable read, and that its writes complete.
+///
+/// etcd's reads wait for its disk, so monitors take this check for proof of both.
 pub(super) async fn linearizable_read(member: &NodeHandle) -> Result<(), String> {
+    if member.is_write_stalled() && !member.is_stuck() {
+        return Err(WRITE_STALL.to_owned());
+    }
+
     let read = member.linearize().await;
     read.map_err(|error| {
         let reason =
