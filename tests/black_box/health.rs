@@ -12,8 +12,10 @@ use quoin_tests::ctl::Etcdctl;
 use quoin_tests::deployment::{ClusterLayout, Deployment, DeploymentFault as Fault};
 use quoin_tests::http::{Connection, Request};
 use quoin_tests::hung_disk::HungDisk;
+use quoin_tests::install::succeed;
 use quoin_tests::links::{self, isolated};
 use quoin_tests::programs::subject_etcd;
+use quoin_tests::rpc::http_get;
 use quoin_tests::temp_dir::TempDir;
 use quoin_tests::{metrics, wait};
 
@@ -38,7 +40,7 @@ fn idle_follower_with_a_hung_disk_does_not_count() {
         wait::until("the leader knows", || metric(leader, "quoin_impaired_voters") == 1.0);
         wait::until("the member knows", || metric(sick, "quoin_disk_stalled") == 1.0);
         assert_eq!(metric(leader, "quoin_failure_tolerance"), 0.0);
-        assert_eq!(Deployment::probe(sick, "/readyz/failover"), None);
+        wait::until("it is not ready", || Deployment::probe(sick, "/readyz/failover").is_none());
 
         let ctl = site.ctl([leader]);
         for (command, verdict) in [("status", "tolerates no failure"), ("diagnose", "one more")] {
@@ -54,6 +56,60 @@ fn idle_follower_with_a_hung_disk_does_not_count() {
         site.wait_log(leader, "too few voters would store entries");
 
         site.clear(hung);
+        assert_eq!(site.repair().tolerance(), 1);
+    });
+}
+
+/// Reads need no disk, and still succeed.
+#[test]
+fn probes_fail_while_no_write_commits() {
+    for (size, hung) in [(1, &[0][..]), (3, &[1, 2])] {
+        let mut cluster = Cluster::start(&subject_etcd(), size, "no-commit");
+        let leader = cluster.leader_blocking();
+        let pids = Vec::from_iter(hung.iter().map(|at| cluster.server((leader + at) % size).pid()));
+        let _hung = Vec::from_iter(pids.into_iter().map(HungDisk::hang));
+
+        let put = cluster.ctl(leader).run(&["--command-timeout=1s", "put", "k", "v"]);
+        assert_ne!(put.code, 0, "{put:?}");
+        let status = |path| http_get(&cluster.members[leader].client_url, path).0;
+        wait::until("the probes fail", || [status("/health"), status("/readyz")] == [503; 2]);
+        assert_eq!([status("/livez"), status("/health?serializable=true")], [200; 2]);
+    }
+}
+
+/// The hung voter still completes reads.
+#[test]
+fn member_is_not_rebuilt_next_to_a_hung_disk() {
+    with_cluster(ClusterLayout::plain(3), |site, voters| {
+        let [_, sick, emptied] = voters[..] else { panic!("{voters:?}") };
+        let hung = site.inject(Fault::HungDisk, sick);
+        wait::until("the member knows", || metric(sick, "quoin_disk_stalled") == 1.0);
+        site.wipe(emptied);
+        site.set(emptied, "found-once", "true");
+        site.spawn(emptied);
+        site.wait_log(emptied, "the others have no quorum without it");
+
+        site.clear(hung);
+        site.wait_log(emptied, "rebuilt this member from its peers");
+    });
+}
+
+/// Raft continues on its open streams, but the followers could not forward a lease renewal.
+#[test]
+fn leader_that_accepts_no_new_connection_fails_status() {
+    with_cluster(ClusterLayout::plain(3), |site, voters| {
+        let rule = format!("ip daddr {} tcp dport 2380 tcp flags syn", links::address(voters[0]));
+        let chain = format!("type filter hook input priority 0; {rule} reject with tcp reset;");
+        succeed(
+            Command::new("nft").arg(format!("table ip closed {{ chain input {{ {chain} }}; }}")),
+        );
+        wait::until("status shows it", || {
+            let status = site.status();
+            status.members[voters[0]]["impairment"] == "partitioned" && status.tolerance() == 0
+        });
+        assert!(site.accepts_write(voters[1]));
+
+        succeed(Command::new("nft").arg("delete table ip closed"));
         assert_eq!(site.repair().tolerance(), 1);
     });
 }
@@ -128,7 +184,7 @@ fn follower_that_is_too_far_for_an_election_tolerates_no_failure() {
         let delayed = site.inject(Fault::Delayed(Duration::from_millis(1200)), voters[1]);
         wait::until("status shows it", || {
             let status = site.status();
-            status.members[voters[2]]["impairment"] == "partitioned" && status.tolerance() == 0
+            status.members[voters[1]]["impairment"] == "partitioned" && status.tolerance() == 0
         });
 
         site.clear(delayed);

@@ -46,7 +46,7 @@ pub enum Impairment {
     Lagging,
     /// The witness would not vote for it.
     Excluded,
-    /// It could not hold an election with another follower.
+    /// It cannot connect to another voter, or too slowly for an election.
     Partitioned,
 }
 
@@ -69,10 +69,9 @@ pub fn assess(reports: &[VoterReport]) -> Assessment {
     let mut voters: BTreeMap<u64, Option<Impairment>> =
         reports.iter().map(|it| (it.id, own_impairment(it, leader))).collect();
 
-    // The leader's acknowledgments already prove its own connections.
-    let is_fit_follower = |it: &&VoterReport| voters[&it.id].is_none() && Some(*it) != leader;
-    let followers: Vec<&VoterReport> = reports.iter().filter(is_fit_follower).collect();
-    for id in partitioned(followers) {
+    // The leader's open streams prove nothing: lease renewals and snapshots need new connections.
+    let candidates = reports.iter().filter(|it| voters[&it.id].is_none()).collect();
+    for id in partitioned(candidates) {
         voters.insert(id, Some(Impairment::Partitioned));
     }
 
@@ -83,19 +82,19 @@ pub fn assess(reports: &[VoterReport]) -> Assessment {
     Assessment { voters, leader: leader.map(|it| it.id), has_witness, leader_has_witness }
 }
 
-/// Returns the followers without which all others reach each other. It first takes those with the
+/// Returns the voters without which all others reach each other. It first takes those with the
 /// most broken links, and among them those that report one.
-fn partitioned(mut followers: Vec<&VoterReport>) -> Vec<u64> {
+fn partitioned(mut voters: Vec<&VoterReport>) -> Vec<u64> {
     let misses = |from: &VoterReport, to: &VoterReport| from.evidence.unreachable.contains(&to.id);
     let mut found = Vec::new();
-    for _ in 0..followers.len() {
+    for _ in 0..voters.len() {
         let blame = |it: &VoterReport| {
-            let links = followers.iter().filter(|other| misses(it, other) || misses(other, it));
-            (links.count(), followers.iter().any(|other| misses(it, other)))
+            let links = voters.iter().filter(|other| misses(it, other) || misses(other, it));
+            (links.count(), voters.iter().any(|other| misses(it, other)))
         };
-        let Some(worst @ (1.., _)) = followers.iter().map(|it| blame(it)).max() else { break };
-        found.extend(followers.iter().filter(|it| blame(it) == worst).map(|it| it.id));
-        followers.retain(|it| !found.contains(&it.id));
+        let Some(worst @ (1.., _)) = voters.iter().map(|it| blame(it)).max() else { break };
+        found.extend(voters.iter().filter(|it| blame(it) == worst).map(|it| it.id));
+        voters.retain(|it| !found.contains(&it.id));
     }
     found
 }
@@ -147,6 +146,25 @@ impl Assessment {
     #[must_use]
     pub fn has_majority(&self) -> bool {
         self.storing().count() >= majority(self.voters.len())
+    }
+
+    /// Returns true if member `id` may discard its log: the other voters can then elect a leader
+    /// and commit.
+    ///
+    /// The witness does not count if `id` is a voter, because its record may name that one.
+    #[must_use]
+    pub fn can_spare(&self, id: u64) -> bool {
+        let is_fit = |(voter, impairment): &(&u64, &Option<Impairment>)| {
+            **voter != id && matches!(impairment, None | Some(Impairment::Excluded))
+        };
+        let has_witness = self.has_witness && !self.voters.contains_key(&id);
+        self.voters.iter().filter(is_fit).count()
+            >= quorum_size(self.voters.len(), has_witness).max(1)
+    }
+
+    /// Returns the voters that the cluster can count on.
+    pub fn fit_voters(&self) -> impl Iterator<Item = u64> {
+        self.voters.iter().filter(|(_, impairment)| impairment.is_none()).map(|(id, _)| *id)
     }
 
     /// Returns true if these voters may get their first record in the witness. From then on, the
@@ -234,7 +252,7 @@ impl fmt::Display for Impairment {
             Self::CutOff => "has no leader",
             Self::Lagging => "does not store new entries in time",
             Self::Excluded => "is excluded by the witness",
-            Self::Partitioned => "has no connection to another follower, or a very slow one",
+            Self::Partitioned => "has no connection to another voter, or a very slow one",
         })
     }
 }

@@ -73,3 +73,28 @@ fn witness_waits_until_every_voter_has_entries() {
     assert!(cluster("vvvv").admits_witness() && cluster("vl").admits_witness());
     assert!(!cluster("vvvl").admits_witness() && !cluster("vvvd").admits_witness());
 }
+
+#[test]
+fn member_is_spared_only_if_the_others_can_elect_and_commit() {
+    for letters in ["vvv", "vvd", "vvvdv", "wwwww"] {
+        assert!(cluster(letters).can_spare(3), "{letters}");
+    }
+    for letters in ["vsv", "vlv", "vrv", "vdv", "wwwd", "vvvpd"] {
+        assert!(!cluster(letters).can_spare(3), "{letters}");
+    }
+
+    // A learner needs only the quorum that the voters have.
+    assert!(cluster("wd").can_spare(9) && !cluster("vd").can_spare(9));
+}
+
+#[test]
+fn leader_that_no_follower_can_dial_is_partitioned() {
+    let report = |id| {
+        let unreachable = if id == 1 { Vec::new() } else { vec![1] };
+        let evidence = HealthEvidence { unreachable, ..HealthEvidence::default() };
+        VoterReport { id, is_up: true, leader: Some(1), term: 2, evidence }
+    };
+    let assessment = assess(&[1, 2, 3].map(report));
+    assert_eq!(Vec::from_iter(assessment.impaired()), [(1, Impairment::Partitioned)]);
+    assert_eq!(assessment.tolerance(), Some(0));
+}

@@ -22,9 +22,6 @@ const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of addresses used per host name.
 const ADDRESSES_MAX: usize = 64;
 
-/// Error text for a peer that does not serve the requested path.
-pub(crate) const UNKNOWN_PATH: &str = "unexpected status 404";
-
 /// An HTTP response from a peer, without its status.
 #[derive(Debug)]
 pub struct PeerResponse {
@@ -61,6 +58,16 @@ pub(crate) async fn try_get(
     path: &str,
 ) -> Result<PeerResponse, String> {
     try_get_at(dialer, url, None, path).await
+}
+
+/// Sends `GET <url><path>`. Returns the response with any status, or `None` if there is none.
+pub(crate) async fn get_with_status(
+    dialer: &Dialer,
+    url: &str,
+    path: &str,
+) -> Option<(StatusCode, PeerResponse)> {
+    let request = empty_request(Method::GET, path);
+    exchange_with_timeout(dialer, url, None, request, REQUEST_TIMEOUT).await.ok()
 }
 
 /// Like [`try_get`]. If `address` is given, it is dialed in place of the URL's host.

@@ -2,19 +2,19 @@
 //!
 //! The check must pass before the member discards its data. A rebuilding member cannot vote, so if
 //! the others needed its vote, no leader could ever be elected again. The other healthy voters must
-//! therefore form a majority of all voters. A healthy voter serves linearizable reads and is
-//! neither rebuilding nor about to. Two members that want to rebuild at the same time do not count
-//! each other as healthy.
-//!
-//! A learner needs that majority too. Its rebuild forces an election, which half of the voters
-//! cannot win if their witness has stopped accepting writes.
+//! therefore be a quorum (`Assessment::can_spare`). A healthy voter serves linearizable reads, and
+//! has no impairment such as a hung disk or a rebuild of its own. Two members that want to rebuild
+//! at the same time do not count each other as healthy.
 //!
 //! See `quoin_datadir::rebuild` for the rebuild itself.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::{join, join_all};
+use http::StatusCode;
 use quoin_datadir::rebuild::end_rebuild_alarm;
+use quoin_health::{Assessment, VoterReport, assess};
 use quoin_log as log;
 use quoin_node::founding::ExistingCluster;
 use quoin_peer::{CLUSTER_ID, Dialer};
@@ -26,7 +26,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::corruption::{clear_alarm, has_alarm};
 use crate::join::fetch_cluster;
-use crate::{Peers, downgrade, peer_http};
+use crate::{Peers, downgrade, member_states, peer_http};
 
 /// Maximum wait for the other members to become healthy. Members that lost power together restart
 /// together, and one of them may have to be rebuilt first.
@@ -93,14 +93,14 @@ pub async fn wait_for_peer_quorum(
     }
 }
 
-/// Returns whether the other voters of `cluster` form a healthy majority.
+/// Returns whether the other voters of `cluster` are a healthy quorum.
 pub(crate) async fn has_peer_quorum(
     dialer: &Dialer,
     cluster: &ExistingCluster,
     local: &WalMetadata,
 ) -> bool {
     let voters: Vec<&StoredMember> = voters(&cluster.members).collect();
-    healthy_peers(dialer, &voters, local).await.len() > voters.len() / 2
+    assess_peers(dialer, &voters, local).await.can_spare(local.node.0)
 }
 
 /// Handles corruption that is detected at runtime. Returns only in an embedded member, which halts
@@ -129,16 +129,17 @@ pub async fn monitor(peers: Arc<Peers>, dialer: Dialer, can_rebuild: bool) {
         let shortfall = peers.budget.rebuild_shortfall();
         let fits = can_rebuild && shortfall == 0;
 
-        let mut healthy = healthy_peers(&dialer, &voters, &local).await;
-        if fits && healthy.len() > voters.len() / 2 {
+        let mut assessment = assess_peers(&dialer, &voters, &local).await;
+        if fits && assessment.can_spare(member.id) {
             // Announce the rebuild, then check again: a peer may be running the same check and must
             // not count on this member from now on. Announcing before the first check would let a
             // member that is needed for quorum block the rebuild of another corrupted member that
             // is down.
             member.corruption.set_leaving(true);
-            healthy = healthy_peers(&dialer, &voters, &local).await;
+            assessment = assess_peers(&dialer, &voters, &local).await;
         }
 
+        let healthy: Vec<u64> = assessment.fit_voters().collect();
         match healthy.first() {
             // Transfer leadership first: a corrupted leader cannot send a snapshot, so no other
             // member could be rebuilt. Repeat as needed, because a transfer can fail or this member
@@ -147,7 +148,7 @@ pub async fn monitor(peers: Arc<Peers>, dialer: Dialer, can_rebuild: bool) {
                 let target = transfers.next_target(&healthy, Instant::now());
                 member.input(Input::TransferLeader(NodeId(target))).ok();
             }
-            Some(_) if fits && healthy.len() > voters.len() / 2 => {
+            Some(_) if fits && assessment.can_spare(member.id) => {
                 let Halted = restart_for_rebuild(fs.as_ref(), dir, &reason);
                 return;
             }
@@ -223,32 +224,42 @@ fn voters<'a>(
     members.into_iter().filter(|member| !member.is_learner)
 }
 
-/// Returns the IDs of the other voters that are healthy and have a leader.
-async fn healthy_peers(dialer: &Dialer, voters: &[&StoredMember], local: &WalMetadata) -> Vec<u64> {
-    let mut healthy = Vec::new();
-    for voter in voters.iter().filter(|voter| voter.id != local.node.0) {
-        for url in &voter.peer_urls {
-            if is_healthy(dialer, url, local.cluster).await {
-                healthy.push(voter.id);
-                break;
-            }
-        }
+/// Assesses the cluster as it would be without this member. A voter counts as up only if it
+/// completes a linearizable read, which is the only evidence that etcd gives.
+async fn assess_peers(
+    dialer: &Dialer,
+    voters: &[&StoredMember],
+    local: &WalMetadata,
+) -> Assessment {
+    assess(&join_all(voters.iter().map(|voter| report_of(dialer, voter, local))).await)
+}
+
+async fn report_of(dialer: &Dialer, voter: &StoredMember, local: &WalMetadata) -> VoterReport {
+    let id = voter.id;
+    if id == local.node.0 {
+        return VoterReport { id, ..VoterReport::default() };
     }
-    healthy
+
+    let reads = voter.peer_urls.iter().map(|url| is_healthy(dialer, url, local.cluster));
+    let (reads, report) =
+        join(join_all(reads), member_states::fetch(dialer, local.cluster, voter)).await;
+    let report = report.map(|report| report.of_voter(id));
+    let is_up = report.is_ok() && reads.contains(&true);
+    VoterReport { id, is_up, ..report.unwrap_or_default() }
 }
 
 /// Returns whether the member at `url` belongs to `cluster`, has its data, can vote, and has a
 /// leader.
 pub(crate) async fn is_healthy(dialer: &Dialer, url: &str, cluster: u64) -> bool {
     // Both etcd and quoin serve this path with a linearizable read, so it works as a health check.
-    match peer_http::try_get(dialer, url, downgrade::PATH).await {
-        Ok(response) => response.has_id(&CLUSTER_ID, cluster),
+    match peer_http::get_with_status(dialer, url, downgrade::PATH).await {
+        Some((StatusCode::OK, response)) => response.has_id(&CLUSTER_ID, cluster),
         // etcd 3.4 lacks this endpoint. Treat it as healthy if it responds with the right cluster
         // ID.
-        Err(reason) if reason.contains(peer_http::UNKNOWN_PATH) => {
+        Some((StatusCode::NOT_FOUND, _)) => {
             fetch_cluster(dialer, url).await.is_ok_and(|existing| existing.id == cluster)
         }
-        Err(_) => false,
+        Some(_) | None => false,
     }
 }
 
@@ -266,7 +277,7 @@ fn check_listed(existing: &ExistingCluster, local: &WalMetadata) -> Result<(), S
 
 #[cfg(test)]
 mod tests {
-    use http::{Response, StatusCode};
+    use http::Response;
 
     use super::*;
     use crate::peer_http::tests::serve;

@@ -8,14 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
-use http::{Method, Response, StatusCode};
+use http::{Response, StatusCode};
 use quoin_datadir::repeated_force::{ForceEffect, ForceSurvey, OwnAddress, RepeatedForce};
 use quoin_log as log;
 use quoin_peer::{CLUSTER_ID, Dialer, SERVER_FROM, StartupHandler};
 use tokio::time::{Instant, sleep};
 
 use crate::join::fetch_cluster;
-use crate::peer_http::{self, PeerResponse, REQUEST_TIMEOUT};
+use crate::peer_http::{self, get_with_status};
 
 const PATH: &str = "/quoin/forced";
 
@@ -87,7 +87,9 @@ impl ForcedMember {
     async fn ask(&self, dialer: &Dialer, urls: &[String]) -> VoterResponse {
         let own = self.force.metadata;
         for url in urls {
-            let Some((status, response)) = probe(dialer, url).await else { continue };
+            let Some((status, response)) = get_with_status(dialer, url, PATH).await else {
+                continue;
+            };
             if status == StatusCode::SERVICE_UNAVAILABLE {
                 return VoterResponse::Starting;
             }
@@ -105,7 +107,9 @@ impl ForcedMember {
 
     /// Finds out which process responds at the URLs that the membership has for this member.
     async fn own_address(&self, dialer: &Dialer) -> OwnAddress {
-        let probes = join_all(self.force.listed_urls.iter().map(|url| probe(dialer, url))).await;
+        let probes =
+            join_all(self.force.listed_urls.iter().map(|url| get_with_status(dialer, url, PATH)))
+                .await;
         let responses: Vec<_> = probes.into_iter().flatten().collect();
         if responses.iter().any(|(_, response)| response.has_id(&SERVER_FROM, self.process)) {
             return OwnAddress::ThisProcess;
@@ -118,10 +122,4 @@ impl ForcedMember {
         }
         OwnAddress::Silent
     }
-}
-
-/// Returns the response to [`PATH`], with any status.
-async fn probe(dialer: &Dialer, url: &str) -> Option<(StatusCode, PeerResponse)> {
-    let request = peer_http::empty_request(Method::GET, PATH);
-    peer_http::exchange_with_timeout(dialer, url, None, request, REQUEST_TIMEOUT).await.ok()
 }

@@ -62,6 +62,8 @@ pub const REDIAL_INTERVAL: Duration = Duration::from_millis(100);
 pub const REJECTION_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Interval between probes of a peer. Shorter than the idle timeout of a connection.
 pub const PROBE_INTERVAL: Duration = Duration::from_secs(4);
+/// The round-trip time that a failed probe counts as. It exceeds every election timeout.
+pub const FAILED_PROBE: Duration = Duration::from_secs(3600);
 /// Timeout of a pipeline POST, from dialing to the response.
 pub const POST_DEADLINE: Duration = Duration::from_secs(10);
 /// Maximum time without upload progress while waiting for the peer to store a snapshot and respond.

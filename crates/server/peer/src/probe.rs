@@ -47,11 +47,10 @@ pub(super) async fn run(link: Arc<PeerLink>) {
         ticks.tick().await;
         drift_quiet = drift_quiet.saturating_sub(1);
         let url = link.pick();
-        let started_at = Instant::now();
         let probed = timeout(limits::IO_DEADLINE, probe(&link, &url)).await;
         let probed = probed.unwrap_or_else(|_| Err("i/o timeout".to_owned()));
-        // A link can be so slow that its streams stay open while no new connection succeeds.
-        link.record_probe(probed.as_ref().map_or(started_at.elapsed(), |(time, _)| *time));
+        // Streams stay open while no new connection succeeds, as after a wrong change of a CA.
+        link.record_probe(probed.as_ref().map_or(limits::FAILED_PROBE, |(time, _)| *time));
 
         match probed {
             Ok((time, now)) => {

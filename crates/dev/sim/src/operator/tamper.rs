@@ -7,6 +7,7 @@ use std::path::Path;
 
 use quoin_datadir::rebuild::{Rebuild, SurvivingState};
 use quoin_datadir::{Marker, RecoverError};
+use quoin_health::{HealthEvidence, VoterReport, assess};
 use quoin_raft::NodeId;
 use quoin_vfs::FileSystem as _;
 
@@ -239,16 +240,18 @@ impl OperatorRun {
         }
     }
 
-    /// Returns whether the cluster has a leader and an intact majority of voters without member
-    /// `id`.
+    /// Returns whether the cluster has a leader, and can spare member `id`.
     fn can_spare(&self, id: NodeId) -> bool {
-        let voters = self.histories.latest().conf().voters;
-        let is_intact = |voter: &&u64| {
-            let machine = &self.machines[&NodeId(**voter)];
-            let is_healthy = !machine.is_rebuilding && !machine.is_corrupt;
-            **voter != id.0 && machine.process.is_some() && is_healthy
+        let report = |voter: u64| {
+            let machine = &self.machines[&NodeId(voter)];
+            // A corrupt member is about to be rebuilt.
+            let is_rebuilding = machine.is_rebuilding || machine.is_corrupt;
+            let evidence = HealthEvidence { is_rebuilding, ..HealthEvidence::default() };
+            let is_up = machine.process.is_some();
+            VoterReport { id: voter, is_up, evidence, ..VoterReport::default() }
         };
-        self.leader().is_some() && voters.iter().filter(is_intact).count() > voters.len() / 2
+        let voters = self.histories.latest().conf().voters.into_iter();
+        self.leader().is_some() && assess(&Vec::from_iter(voters.map(report))).can_spare(id.0)
     }
 }
 
