@@ -165,6 +165,20 @@ fn three_restores_with_one_id_fail_status_and_can_be_joined() {
     }
 }
 
+/// No member dials another, so only a client that asks all of them sees the conflict.
+#[test]
+fn three_restores_that_do_not_know_each_other_fail_diagnose() {
+    let (mut cluster, snapshot) = start(3, "restored-apart");
+    for position in 0..3 {
+        cluster.wipe(position);
+        utl().ok(&["snapshot", "restore", &snapshot, &data_dir_flag(&cluster.members[position])]);
+    }
+    cluster.start_all().unwrap();
+
+    let outcome = cluster.ctl_all().run(&["diagnose"]);
+    assert!(outcome.code == 1 && outcome.stdout.contains("3 different histories"), "{outcome:?}");
+}
+
 #[test]
 fn copy_of_a_member_at_another_address_takes_no_part() {
     let (mut cluster, _) = start(3, "twin");

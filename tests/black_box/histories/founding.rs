@@ -63,6 +63,24 @@ fn emptied_member_that_lists_only_itself_is_rebuilt_from_its_callers() {
 }
 
 #[test]
+fn member_that_waits_for_a_founder_says_so() {
+    let mut cluster = Cluster::prepare(&subject_etcd(), 2, "waiting");
+    cluster.set_all(&[("found-once", "true")]);
+    utl().ok(&["cluster", "found", &data_dir_flag(&cluster.members[0])]);
+    cluster.spawn(0);
+    cluster.wait_log(0, "waiting for its cluster");
+
+    let [waiting, missing] = &cluster.members[..] else { panic!("two members") };
+    assert_eq!(rpc::http_get(&waiting.client_url, "/livez").0, 200);
+    let (status, body) = rpc::http_get(&waiting.client_url, "/health");
+    assert!(status == 503 && body.contains(&missing.peer_url), "{status} {body}");
+
+    let diagnosis = waiting.ctl().run(&["diagnose"]);
+    assert!(diagnosis.stdout.contains("waits for other members"), "{diagnosis:?}");
+    assert!(diagnosis.code == 1 && !diagnosis.stdout.contains("restart"), "{diagnosis:?}");
+}
+
+#[test]
 fn autopilot_founds_only_with_permission() {
     let mut cluster = Cluster::prepare(&subject_etcd(), 1, "permission");
     let member = &mut cluster.members[0];

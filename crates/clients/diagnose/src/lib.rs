@@ -32,7 +32,8 @@ pub use hot::{HotPrefix, WriteStats};
 pub use large_values::{LargeValue, ValueStats};
 pub use metrics::ScrapedMetrics;
 pub use observed::{
-    Alarm, CertificateValidity, ClockOffset, Gap, Observed, ObservedMember, ObservedStatus,
+    Alarm, CertificateValidity, ClockOffset, Gap, Observed, ObservedHistory, ObservedMember,
+    ObservedStatus,
 };
 pub use report::Diagnosis;
 pub use shell::shell_quote;

@@ -21,6 +21,8 @@ pub struct Observed {
     pub members: Vec<ObservedMember>,
     /// Endpoints whose cluster ID differs from that of the other endpoints.
     pub foreign_endpoints: Vec<String>,
+    /// The nodes behind the endpoints that conflict with another. They may not know of each other.
+    pub conflicts: Vec<ObservedHistory>,
     /// The active alarms.
     pub alarms: Vec<Alarm>,
     /// The number of keys, if known.
@@ -49,6 +51,21 @@ impl Observed {
     pub(crate) fn revision(&self) -> u64 {
         self.responding().map(|(_, status)| status.revision).max().unwrap_or(0)
     }
+}
+
+/// A node and the history of its data.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct ObservedHistory {
+    /// The history's ID.
+    pub history: String,
+    /// The node's name.
+    pub name: String,
+    /// Its advertised peer URL.
+    pub peer_url: String,
+    /// Its revision.
+    pub revision: i64,
+    /// Its number of keys.
+    pub keys: u64,
 }
 
 /// The data collected about one member.

@@ -77,12 +77,13 @@ pub fn handler(node: &BlankNode, callers: Arc<PeerCallers>) -> StartupHandler {
 /// rebuilt, or must exit.
 ///
 /// It polls the other initial members, each at its URLs in `peers`, the `callers` that have dialed
-/// this node, and the members that any of them list.
+/// this node, and the members that any of them list. `report` gets the reason for each wait.
 pub async fn wait_for_step(
     dialer: &Dialer,
     node: &BlankNode,
     peers: &[Vec<String>],
     callers: &PeerCallers,
+    report: impl Fn(String),
 ) -> BlankStep {
     let started = Instant::now();
     let mut logged = "";
@@ -97,12 +98,24 @@ pub async fn wait_for_step(
         let step = confirm(dialer, node, &answers).await;
         let BlankStep::Wait(reason) = step else { return step };
         listed = listed_voters(node, &answers);
+        report(describe_wait(reason, &answers));
 
         if reason != logged && started.elapsed() > PAUSE_MAX {
             log::warn!("this node has no data, and is waiting for its cluster", "reason" => reason);
             logged = reason;
         }
         sleep((started.elapsed() / 4).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+    }
+}
+
+/// Returns `reason`, with the URLs of the nodes that do not respond.
+fn describe_wait(reason: &str, answers: &PeerAnswers) -> String {
+    let silent = answers.iter().filter(|(_, answer)| matches!(answer, PeerAnswer::Unavailable));
+    let urls: Vec<&str> = silent.flat_map(|(urls, _)| urls).map(String::as_str).collect();
+    if urls.is_empty() {
+        format!("it has no data: {reason}")
+    } else {
+        format!("it has no data: {reason}; no response from {}", urls.join(" "))
     }
 }
 

@@ -26,6 +26,7 @@
 //! - [`standing`]: which side serves when two have one cluster ID.
 //! - [`downgrade`]: cluster downgrade.
 //! - [`rebuild`]: deciding when a corrupted member can safely be rebuilt.
+//! - [`waiting`]: the responses of a member that waits for others at startup.
 //! - [`peer_http`]: one-off HTTP requests to peers.
 //! - [`wall_clock`]: the current Unix time.
 
@@ -56,6 +57,7 @@ mod snapshot_sender;
 pub mod standing;
 mod state_check;
 mod unknown_senders;
+pub mod waiting;
 pub mod wall_clock;
 pub mod witness;
 

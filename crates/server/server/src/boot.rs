@@ -28,6 +28,7 @@ mod sockets;
 mod srv;
 mod stop_source;
 mod tasks;
+mod waiting;
 
 use std::path::Path;
 use std::sync::Arc;

@@ -18,6 +18,11 @@ pub(super) fn conflict(observed: &Observed) -> Vec<Finding> {
             nodes.insert(node, (revision, counts.get(labels).copied().unwrap_or(0.0)));
         }
     }
+    for node in &observed.conflicts {
+        let labels = [&node.history, &node.name, &node.peer_url].map(String::as_str);
+        nodes.insert(labels, (node.revision as f64, node.keys as f64));
+    }
+
     let histories: BTreeSet<&str> = nodes.keys().map(|[history, ..]| *history).collect();
     let why = nodes.iter().map(|([history, name, url], (revision, keys))| {
         format!("{name} at {url}: history {history}, revision {revision}, keys: {keys}")
@@ -68,8 +73,13 @@ fn without_conflict(observed: &Observed, member: &ObservedMember) -> Option<Find
     })
 }
 
+/// Returns whether `member` is cut off by a conflict, rather than by the network.
+pub(super) fn is_in_conflict(member: &ObservedMember) -> bool {
+    concession(member).is_some() || member.metrics.value("quoin_history_conflicts") > Some(0.0)
+}
+
 /// Returns the reason for which `member` leaves the service to another side, if it does.
-pub(super) fn concession(member: &ObservedMember) -> Option<&str> {
+fn concession(member: &ObservedMember) -> Option<&str> {
     let mut reasons = member.metrics.labeled("quoin_history_conceded");
     label(reasons.find(|(_, value)| *value > 0.0)?.0, "reason")
 }

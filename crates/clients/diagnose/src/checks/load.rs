@@ -167,8 +167,8 @@ fn stalled_reads(member: &ObservedMember, members: &[&ObservedMember]) -> Option
 fn partitioned(member: &ObservedMember, members: &[&ObservedMember]) -> Option<String> {
     let reads = |member: &ObservedMember| member.read_failure.is_empty();
     let other = members.iter().find(|it| !it.is_learner && reads(it) && !has_lost_leader(it))?;
-    let has_conceded = super::histories::concession(member).is_some();
-    (!reads(member) && has_lost_leader(member) && !has_conceded).then(|| {
+    let is_in_conflict = super::histories::is_in_conflict(member);
+    (!reads(member) && has_lost_leader(member) && !is_in_conflict).then(|| {
         format!(
             "{}: reads fail; it lost contact with the leader, while {} did not",
             member.title(),

@@ -1,6 +1,7 @@
 //! Checks of individual members: reachability, lag, version and learner status.
 
 use crate::english::{count, list};
+use crate::metrics::label;
 use crate::shell::shell_quote;
 use crate::{Finding, FindingKind, Observed, ObservedMember};
 
@@ -36,6 +37,11 @@ pub(super) fn unresponsive(observed: &Observed) -> Vec<Finding> {
 
 fn diagnose_unresponsive(observed: &Observed, member: &ObservedMember) -> Finding {
     let title = member.title();
+    if let Some(reason) = wait_reason(member) {
+        let what = format!("{title} waits for other members before it starts");
+        return Finding::new(FindingKind::MemberDown, what, vec![reason.to_owned()])
+            .fix("journalctl -u etcd -n 50", "on its host; it continues once they respond");
+    }
     if member.id != 0 && member.name.is_empty() {
         let why = vec!["it is in the member list but has not published its name".to_owned()];
         return Finding::new(
@@ -121,7 +127,13 @@ pub(super) fn is_alive(observed: &Observed, member: &ObservedMember) -> bool {
 /// Returns whether a member accepts connections, but the TLS or HTTP/2 handshake with this client
 /// fails.
 fn has_handshake_error(member: &ObservedMember) -> bool {
-    member.takes_connections && HANDSHAKE_ERRORS.iter().any(|text| member.failure.contains(text))
+    let has_failed = HANDSHAKE_ERRORS.iter().any(|text| member.failure.contains(text));
+    member.takes_connections && has_failed && wait_reason(member).is_none()
+}
+
+/// Returns what `member` waits for, if it has not started yet.
+fn wait_reason(member: &ObservedMember) -> Option<&str> {
+    label(member.metrics.labeled("quoin_startup_waiting").next()?.0, "reason")
 }
 
 /// Returns whether a member is connected to its peers and is unreachable only from this client. A

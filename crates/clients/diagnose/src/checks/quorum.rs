@@ -99,7 +99,10 @@ pub(super) fn one_voter(observed: &Observed) -> Vec<Finding> {
     let why =
         vec!["it was recovered, restored or migrated, and no other voter has its data".to_owned()];
     let add = "member add NAME --learner --peer-urls=URL";
-    vec![Finding::new(FindingKind::OneVoter, what, why).ctl(add, "for each member to add back")]
+    let finding = Finding::new(FindingKind::OneVoter, what, why)
+        .ctl(add, "adds one member back; start it with the settings that this prints")
+        .ctl("member promote NAME", "once it has caught up; only then add the next one");
+    vec![finding]
 }
 
 /// Reports members that have no leader even though a quorum of voters is alive.

@@ -6,7 +6,6 @@ use quoin_config::Config;
 use quoin_datadir::autopilot::record_removal;
 use quoin_datadir::{Bootstrap, DataDir, set_aside_if_removed};
 use quoin_log as log;
-use quoin_peer::serve_starting;
 use quoin_runtime::{Halted, restart_member};
 use quoin_vfs::FileSystem;
 use tokio::runtime::Runtime;
@@ -14,7 +13,7 @@ use tokio::runtime::Runtime;
 use super::data_dir::rebuild_blocker;
 use super::error::BootError;
 use super::listeners::PeerListeners;
-use super::stop_source::unless_stopped;
+use super::waiting;
 
 /// Waits until this blank node has founded a cluster or has been added to one.
 pub(super) fn find_cluster(
@@ -29,13 +28,11 @@ pub(super) fn find_cluster(
         log::info!("this node may only join a cluster; etcdutl cluster found allows a new one");
     }
     let rounds = NewcomerRounds::new(config, may_found, fs, dir)?;
-    runtime.block_on(async {
-        let serving = serve_starting(peer_listeners.open()?, Some(rounds.handler()));
-        tokio::select! {
-            bootstrap = unless_stopped(rounds.run(&peer_listeners.tls.dialer)) => Ok(bootstrap??),
-            never = serving => match never {},
-        }
-    })
+    let reason =
+        waiting::because("it has no data, and autopilot has yet to found or join a cluster");
+    let handler = rounds.handler();
+    let search = rounds.run(&peer_listeners.tls.dialer);
+    Ok(waiting::wait(peer_listeners, runtime, handler, reason, search)??)
 }
 
 /// Returns whether the member restarts after its removal.

@@ -14,17 +14,17 @@ use quoin_datadir::{Bootstrap, DataDir, Rebuild, RecoverError};
 use quoin_log as log;
 use quoin_node::founding::{BlankNode, BlankStep};
 use quoin_node::standing::LISTENING_TIME;
-use quoin_peer::serve_starting;
 use quoin_raft::Term;
 use quoin_runtime::{Halted, restart_member};
 use quoin_vfs::{FileSystem, OsFs};
 use tokio::runtime::Runtime;
+use tokio::sync::watch;
 
 use super::bootstrap;
 use super::data_dir::{self, rebuild_blocker};
 use super::error::BootError;
 use super::listeners::PeerListeners;
-use super::stop_source::unless_stopped;
+use super::waiting;
 use crate::network::has_remote_peer_url;
 
 /// Returns the settings that decide how a blank node starts.
@@ -64,17 +64,14 @@ pub(super) fn find_cluster(
     let listens = rule == BlankRule::New && node.is_alone && has_remote_peer_url(config);
     let callers = Arc::new(PeerCallers::default());
     let handler = founding::handler(&node, Arc::clone(&callers));
-    let waiting = async {
+    let (report, reason) = watch::channel("it has no data, and looks for its cluster".to_owned());
+    let search = async {
         tokio::time::sleep(if listens { LISTENING_TIME } else { Duration::ZERO }).await;
-        founding::wait_for_step(&peer_listeners.tls.dialer, &node, &peers, &callers).await
+        let dialer = &peer_listeners.tls.dialer;
+        let report = |reason| drop(report.send_replace(reason));
+        founding::wait_for_step(dialer, &node, &peers, &callers, report).await
     };
-    let step = runtime.block_on(async {
-        let serving = serve_starting(peer_listeners.open()?, Some(handler));
-        tokio::select! {
-            step = unless_stopped(waiting) => step,
-            never = serving => match never {},
-        }
-    })?;
+    let step = waiting::wait(peer_listeners, runtime, handler, reason, search)?;
 
     let metadata = match step {
         BlankStep::Wait(_) => unreachable!("the wait is over"),

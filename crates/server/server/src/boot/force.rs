@@ -9,13 +9,12 @@ use quoin_datadir::inventory::Overview;
 use quoin_datadir::repeated_force::{ForceEffect, RepeatedForce};
 use quoin_datadir::{DataDir, Marker};
 use quoin_log as log;
-use quoin_peer::serve_starting;
 use quoin_vfs::FileSystem;
 use tokio::runtime::Runtime;
 
 use super::error::BootError;
 use super::listeners::PeerListeners;
-use super::stop_source::unless_stopped;
+use super::waiting;
 
 /// Returns the effect of the flag on this start, and prepares the directory for it. If the last
 /// start had the flag too, this may wait for the other voters.
@@ -37,13 +36,10 @@ pub(super) fn decide(
     let advertised = url_strings(&config.initial_advertise_peer_urls);
     let force = RepeatedForce::read(fs, &overview, &advertised, !config.witness.is_empty());
     let member = ForcedMember::new(force);
-    let effect = runtime.block_on(async {
-        let serving = serve_starting(peer_listeners.open()?, Some(member.handler()));
-        tokio::select! {
-            effect = unless_stopped(member.wait(&peer_listeners.tls.dialer)) => effect,
-            never = serving => match never {},
-        }
-    })?;
+    let reason =
+        waiting::because("it has --force-new-cluster again, and gives its peers time to boot");
+    let decision = member.wait(&peer_listeners.tls.dialer);
+    let effect = waiting::wait(peer_listeners, runtime, member.handler(), reason, decision)?;
 
     if effect == ForceEffect::Forces {
         force_again(fs, dir)?;

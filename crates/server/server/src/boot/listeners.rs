@@ -3,11 +3,12 @@
 //! See `sockets` for binding a single socket.
 
 use std::io;
+use std::sync::Arc;
 
 use quoin_config::{Config, Url};
 use quoin_log as log;
 use quoin_peer as peer;
-use quoin_tls::{AlpnProtocols, BoundSocket, TlsOptions};
+use quoin_tls::{Acceptor, AlpnProtocols, BoundSocket, TlsOptions};
 
 use super::error::BootError;
 use super::sockets::{self, SocketBindError, has_descriptors};
@@ -78,6 +79,8 @@ pub(super) struct PeerListeners {
     /// Each socket, with whether it uses TLS.
     pub(super) sockets: Vec<(BoundSocket, bool)>,
     pub(super) tls: PeerTls,
+    /// Clones of the client and metrics sockets, on which a waiting member reports its reason.
+    clients: Vec<(BoundSocket, Option<Arc<Acceptor>>)>,
 }
 
 impl PeerListeners {
@@ -86,7 +89,7 @@ impl PeerListeners {
         let reuse = config.socket_reuse_port;
         let bind = |url: &Url| bind_one(url, reuse).map(|socket| (socket, url.is_tls()));
         let sockets = config.listen_peer_urls.iter().map(bind).collect::<Result<_, _>>()?;
-        Ok(Self { sockets, tls })
+        Ok(Self { sockets, tls, clients: Vec::new() })
     }
 
     /// Clones the sockets and registers the clones with the current tokio runtime.
@@ -98,11 +101,19 @@ impl PeerListeners {
         };
         self.sockets.iter().map(open).collect()
     }
+
+    /// Like [`Self::open`], for the client and metrics sockets.
+    pub(super) fn open_clients(&self) -> io::Result<Vec<peer::PeerListener>> {
+        let open = |(socket, tls): &(BoundSocket, Option<Arc<Acceptor>>)| {
+            Ok(peer::PeerListener { socket: socket.try_clone()?.attach()?, tls: tls.clone() })
+        };
+        self.clients.iter().map(open).collect()
+    }
 }
 
 pub(super) fn bind(config: &Config) -> Result<Listeners, BootError> {
     log::write(&config.peer_listeners_record());
-    let peer = PeerListeners::bind(config)?;
+    let mut peer = PeerListeners::bind(config)?;
     log::write(&config.client_listeners_record());
     let settings = tls::settings(config).map_err(BootError::Tls)?;
     let reuse_port = config.socket_reuse_port;
@@ -121,6 +132,9 @@ pub(super) fn bind(config: &Config) -> Result<Listeners, BootError> {
         let (protocols, traffic) = (AlpnProtocols::Http1, ListenerTraffic::Http);
         let listeners = listen(settings.as_ref(), only, protocols, traffic, reuse_port)?;
         metrics.extend(listeners.into_iter().map(|listener| (url.to_string(), listener)));
+    }
+    for listener in client.iter().chain(metrics.iter().map(|(_, listener)| listener)) {
+        peer.clients.push((listener.socket.try_clone()?, listener.tls.clone()));
     }
     Ok(Listeners { client, peer, metrics })
 }

@@ -17,6 +17,7 @@ use quoin_cli::exit::Exit;
 use quoin_cli::output;
 
 pub(super) use self::health::QuorumState;
+pub(super) use self::histories::HistoryRequests;
 pub(super) use self::probe::scrape;
 pub(super) use self::survey::{Survey, survey};
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};

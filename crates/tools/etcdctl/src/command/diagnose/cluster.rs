@@ -7,10 +7,13 @@ use bytes::Bytes;
 use quoin_api::etcdserverpb::{
     AlarmType, MemberListResponse, RangeRequest, ResponseHeader, WatchCreateRequest,
 };
+use quoin_api::quoinpb::NodeHistory;
 use quoin_api::replica::is_replica_id;
 use quoin_cli::exit::Exit;
 use quoin_client::{Client, certificate_of_file};
-use quoin_diagnose::{Alarm, Gap, Observed, ObservedMember, ValueStats, WriteStats};
+use quoin_diagnose::{
+    Alarm, Gap, Observed, ObservedHistory, ObservedMember, ValueStats, WriteStats,
+};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
@@ -23,6 +26,7 @@ use crate::command::du::next_page_keys;
 use crate::command::key::ZERO;
 use crate::command::list::PathSplitter;
 use crate::command::scan::Scan;
+use crate::command::status::HistoryRequests;
 use crate::command::top::WriteSample;
 use crate::globals::Globals;
 
@@ -59,6 +63,11 @@ pub(super) async fn observe(globals: &Globals) -> Result<Observed, Exit> {
     let certificates = certificate_of_file(&own).ok();
     observed.certificates =
         certificates.map(|validity| certificate(own, validity)).into_iter().collect();
+
+    let mut histories = HistoryRequests::default();
+    for endpoint in globals.endpoints.iter().take(MEMBERS_MAX) {
+        histories.ask(globals, endpoint, MEMBER_LIST_TIMEOUT);
+    }
 
     let mut replies = fetch_member_lists(globals).await;
     let proxy = replies.extract_if(.., |it| it.list.as_ref().is_some_and(is_of_proxy)).last();
@@ -100,9 +109,16 @@ pub(super) async fn observe(globals: &Globals) -> Result<Observed, Exit> {
             observed.gaps.push(gap("keys, alarms and leases", "timed out"));
         }
     };
-    let (members, ()) = tokio::join!(members, contents);
+    let (members, histories, ()) =
+        tokio::join!(members, histories.finish(cluster_id, RPC_TIMEOUT), contents);
     observed.members = members;
+    observed.conflicts = histories.conflicts().map(observed_history).collect();
     Ok(observed)
+}
+
+fn observed_history(node: &NodeHistory) -> ObservedHistory {
+    let NodeHistory { history, name, peer_url, revision, keys, .. } = node.clone();
+    ObservedHistory { history, name, peer_url, revision, keys }
 }
 
 /// Requests the member list from all endpoints concurrently. Each response header also identifies

@@ -70,6 +70,8 @@ async fn probe(globals: &Globals, target: &ProbeTarget, member: &mut ObservedMem
         Ok(connected) => connected,
         Err(error) => {
             member.failure = failure_reason(error);
+            // A member that waits to start serves nothing else.
+            (member.metrics, _) = metrics(globals, endpoint).await;
             return;
         }
     };

@@ -22,13 +22,13 @@ pub(crate) struct SurveyedHistories {
 
 /// The requests in flight.
 #[derive(Default)]
-pub(super) struct HistoryRequests {
+pub(crate) struct HistoryRequests {
     tasks: JoinSet<Option<HistoriesResponse>>,
 }
 
 impl HistoryRequests {
     /// Asks `endpoint` in the background.
-    pub(super) fn ask(&mut self, globals: &Globals, endpoint: &str, limit: Duration) {
+    pub(crate) fn ask(&mut self, globals: &Globals, endpoint: &str, limit: Duration) {
         let globals = globals.clone();
         let endpoint = endpoint.to_owned();
         self.tasks.spawn(async move {
@@ -38,7 +38,7 @@ impl HistoryRequests {
     }
 
     /// Waits up to `limit` for the responses from cluster `cluster_id`.
-    pub(super) async fn finish(mut self, cluster_id: u64, limit: Duration) -> SurveyedHistories {
+    pub(crate) async fn finish(mut self, cluster_id: u64, limit: Duration) -> SurveyedHistories {
         let deadline = Instant::now() + limit;
         let mut responses = Vec::new();
         while let Ok(Some(joined)) = timeout_at(deadline, self.tasks.join_next()).await {
@@ -60,7 +60,7 @@ impl HistoryRequests {
 
 impl SurveyedHistories {
     /// Returns the nodes that conflict with another.
-    pub(super) fn conflicts(&self) -> impl Iterator<Item = &NodeHistory> {
+    pub(crate) fn conflicts(&self) -> impl Iterator<Item = &NodeHistory> {
         self.nodes.iter().filter(|node| self.nodes.iter().any(|other| node.conflicts_with(other)))
     }
 
