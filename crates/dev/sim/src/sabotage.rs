@@ -186,6 +186,26 @@ sabotages! {
     ShortageUnreported,
 }
 
+/// The pattern of the bugs that are planted in runs of forks.
+macro_rules! bug_of_forks {
+    () => {
+        Sabotage::PermissionIsConfigured
+            | Sabotage::HistoryIsNotChecked
+            | Sabotage::OriginIsIdentity
+            | Sabotage::ForkIsCompared
+            | Sabotage::EtcdErasesV2
+            | Sabotage::OutsiderServes
+            | Sabotage::MembersAreNotCompared
+            | Sabotage::FormerMembersServe
+            | Sabotage::PrematureForceServes
+            | Sabotage::ConcessionIsForgotten
+            | Sabotage::EmptiedMemberVotes
+            | Sabotage::ForceActsOnce
+            | Sabotage::ForceActsAlways
+            | Sabotage::V2IsNotCompared
+    };
+}
+
 impl Sabotage {
     /// Returns true if the bug is planted in operator runs.
     #[must_use]
@@ -211,20 +231,7 @@ impl Sabotage {
             | Self::LogNotHeld
             | Self::ShortLogVotesAtOnce
             | Self::ShortLogWaitsForever => *kind = RunKind::Operator,
-            Self::PermissionIsConfigured
-            | Self::HistoryIsNotChecked
-            | Self::OriginIsIdentity
-            | Self::ForkIsCompared
-            | Self::EtcdErasesV2
-            | Self::OutsiderServes
-            | Self::MembersAreNotCompared
-            | Self::FormerMembersServe
-            | Self::PrematureForceServes
-            | Self::ConcessionIsForgotten
-            | Self::EmptiedMemberVotes
-            | Self::ForceActsOnce
-            | Self::ForceActsAlways
-            | Self::V2IsNotCompared => *kind = RunKind::Forks,
+            bug_of_forks!() => *kind = RunKind::Forks,
             Self::AckBeforeSync | Self::VoteBeforeSync => crash_during_syncs(plan),
             Self::ForgetVote => crash_with_late_messages(plan),
             Self::ProposalResent => network.broken = network.broken.max(100),

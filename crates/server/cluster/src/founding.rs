@@ -17,10 +17,8 @@ use quoin_peer::{CLUSTER_ID, Dialer, StartupHandler, sender_url};
 use tokio::time::{Instant, sleep};
 
 use crate::join::fetch_cluster;
-use crate::peer_http;
+use crate::peer_http::{self, BLANK_PATH};
 use crate::rebuild::has_peer_quorum;
-
-pub(crate) const PATH: &str = "/quoin/founding";
 
 /// The bounds of the pause between two rounds, which grows with the wait. A wait is logged once it
 /// is longer than the longest pause.
@@ -68,7 +66,7 @@ pub fn handler(node: &BlankNode, callers: Arc<PeerCallers>) -> StartupHandler {
             (None, None) => {}
         }
 
-        let is_served = request.uri().path() == PATH;
+        let is_served = request.uri().path() == BLANK_PATH;
         Box::pin(async move { is_served.then_some(response) })
     })
 }
@@ -121,7 +119,7 @@ fn describe_wait(reason: &str, answers: &PeerAnswers) -> String {
 
 /// Returns whether the node at `url` has no data, and is waiting for its cluster.
 pub(crate) async fn is_blank(dialer: &Dialer, url: &str) -> bool {
-    peer_http::get(dialer, url, PATH).await.is_some()
+    peer_http::get(dialer, url, BLANK_PATH).await.is_some()
 }
 
 /// Returns the peer URLs of the other voters in the lists that have `node`'s planned cluster ID.
@@ -154,7 +152,7 @@ async fn confirm(dialer: &Dialer, node: &BlankNode, answers: &PeerAnswers) -> Bl
 /// Asks the node at `urls` whether it is a member of a cluster, or blank.
 async fn ask(dialer: &Dialer, node: &BlankNode, urls: &[String]) -> PeerAnswer {
     // A member's URLs are asked together, so that a silent one delays a start only once.
-    let ask_at = |url| join(fetch_cluster(dialer, url), peer_http::get(dialer, url, PATH));
+    let ask_at = |url| join(fetch_cluster(dialer, url), peer_http::get(dialer, url, BLANK_PATH));
     for responses in join_all(urls.iter().map(|url| ask_at(url.as_str()))).await {
         match responses {
             (Ok(cluster), _) => return PeerAnswer::Member(cluster),

@@ -2,16 +2,11 @@
 //! IDs from the other members.
 //!
 //! The member starts with an empty log and receives everything from the leader. Until it has
-//! applied its own addition, it learns its peers from the members in `--initial-cluster`, and dials
-//! them, because they may be unable to dial it yet.
+//! applied its own addition, it knows its peers only from `--initial-cluster`.
 //!
-//! See `unknown_senders` for how it accepts Raft messages in the meantime.
+//! See `introductions` for how it dials them in the meantime, and `unknown_senders` for how it
+//! accepts their messages.
 
-use std::sync::Arc;
-use std::time::Duration;
-
-use futures_util::StreamExt as _;
-use futures_util::stream::FuturesUnordered;
 use quoin_api::error::Error;
 use quoin_api::replica::is_replica_id;
 use quoin_config::{Config, InitialCluster, Url, url_strings, version};
@@ -25,10 +20,7 @@ use serde::Deserialize;
 
 use crate::member_list::read_members;
 use crate::peer_versions::{UNDECIDED, minor};
-use crate::{Peers, downgrade, peer_http, publish};
-
-/// The pause between two requests for the members of the cluster that is being joined.
-const LOOKUP_PAUSE: Duration = Duration::from_secs(1);
+use crate::{downgrade, peer_http, publish};
 
 /// The cluster version in a peer's `/version` response.
 #[derive(Deserialize)]
@@ -73,25 +65,6 @@ pub async fn identify(
     }
 
     Ok(WalMetadata { node: NodeId(local_id), cluster: existing.id })
-}
-
-/// Dials the members that the configured peers list, until this member has applied its own
-/// addition.
-pub async fn dial_members(peers: Arc<Peers>, dialer: Dialer) {
-    let member = &peers.member;
-    while member.view().membership().member(member.id).is_none() {
-        let urls = peers.unknown_senders.seed_urls.iter();
-        let mut lookups: FuturesUnordered<_> =
-            urls.map(|url| fetch_cluster(&dialer, url)).collect();
-        while let Some(lookup) = lookups.next().await {
-            if let Ok(cluster) = lookup
-                && cluster.id == member.cluster_id
-            {
-                peers.introduce(&cluster.members);
-            }
-        }
-        tokio::time::sleep(LOOKUP_PAUSE).await;
-    }
 }
 
 /// Returns the peer URLs of the other members in `--initial-cluster` and `--autopilot-peers`,

@@ -23,7 +23,8 @@
 //! - [`HealthMonitor`] and `evidence`: the health model on a member.
 //! - [`CorruptionChecker`] and `hash_kv`: etcd's corruption checks.
 //! - [`StateMonitor`]: quoin's continuous comparison of histories and states.
-//! - [`standing`]: which side serves when two have one cluster ID.
+//! - [`introductions`]: dialing peers ahead of the local log.
+//! - [`standing`] and `strangers`: which side serves when two have one cluster ID.
 //! - [`downgrade`]: cluster downgrade.
 //! - [`rebuild`]: deciding when a corrupted member can safely be rebuilt.
 //! - [`waiting`]: the responses of a member that waits for others at startup.
@@ -38,6 +39,7 @@ pub mod downgrade;
 mod evidence;
 pub mod founding;
 mod hash_kv;
+pub mod introductions;
 pub mod join;
 mod lease;
 mod member_list;
@@ -56,6 +58,7 @@ mod snapshot_receiver;
 mod snapshot_sender;
 pub mod standing;
 mod state_check;
+mod strangers;
 mod unknown_senders;
 pub mod waiting;
 pub mod wall_clock;

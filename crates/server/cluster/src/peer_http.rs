@@ -22,6 +22,9 @@ const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of addresses used per host name.
 const ADDRESSES_MAX: usize = 64;
 
+/// The path at which a node without data responds while it looks for its cluster.
+pub(crate) const BLANK_PATH: &str = "/quoin/founding";
+
 /// An HTTP response from a peer, without its status.
 #[derive(Debug)]
 pub struct PeerResponse {

@@ -33,8 +33,8 @@ use crate::peer_versions::versions;
 use crate::send_rate::SendRate;
 use crate::snapshot_receiver::SnapshotReceiver;
 use crate::snapshot_sender::{SnapshotSender, report_snapshot};
-use crate::standing::Strangers;
 use crate::state_check::{HASHES_PATH, StateMonitor};
+use crate::strangers::Strangers;
 use crate::unknown_senders::UnknownSenders;
 use crate::{downgrade, hash_kv, lease, member_list, promotion};
 
@@ -354,7 +354,7 @@ impl Inbound for Peers {
         report_snapshot(&self.runtime, Arc::clone(&self.member), peer, ok);
     }
 
-    /// A member without a history exits when it is told that, which needs a claim to replace it.
+    /// A member without a history exits on this response, which needs a claim to replace it.
     fn is_removed(&self, peer: u64) -> bool {
         self.member.is_removed(peer) && !self.member.standing().is_provisional()
     }

@@ -4,32 +4,28 @@
 //! A round asks each node for its members and for a linearizable read, without stating a history.
 //! etcd and older releases respond to both. A member without such nodes runs no rounds.
 
-use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use quoin_api::history::HistoryId;
 use quoin_datadir::choice::{concede, concession, end_concession, end_discard, requested_discard};
 use quoin_log as log;
-use quoin_node::standing::{Arbiter, LISTENING_TIME, OtherSide, OwnSide, Sighting, Standing};
+use quoin_node::standing::{Arbiter, LISTENING_TIME, OtherSide, Sighting, Standing};
 use quoin_peer::Dialer;
-use quoin_runtime::{Input, NodeHandle};
-use quoin_store::View;
-use tokio::sync::Notify;
+use quoin_runtime::Input;
 use tokio::time::{Instant, sleep};
 
 use crate::join::fetch_cluster;
 use crate::rebuild::is_healthy;
+use crate::state_check::own_side;
 use crate::{Peers, founding};
 
 /// The pause after a round that has asked a node.
 const PAUSE: Duration = Duration::from_millis(250);
 /// The pause between the rounds of a member that concedes.
 const CONCEDING_PAUSE: Duration = Duration::from_secs(1);
-/// The maximum number of nodes to ask in one round.
-const NODES_MAX: usize = 16;
 
 /// The facts about a start that the first round needs.
 #[derive(Clone, Copy, Debug)]
@@ -38,29 +34,6 @@ pub struct StandingStart {
     pub has_own_vote: bool,
     /// See [`Arbiter::must_listen`].
     pub is_remote: bool,
-}
-
-/// The nodes to ask in the next round.
-#[derive(Debug, Default)]
-pub(crate) struct Strangers {
-    /// By peer URL, whether the node has dialed this member.
-    urls: Mutex<BTreeMap<String, bool>>,
-    added: Notify,
-}
-
-impl Strangers {
-    /// Includes the node at `url` in the next round.
-    pub(crate) fn add(&self, url: &str, has_dialed: bool) {
-        let mut urls = self.locked();
-        if urls.len() < NODES_MAX || urls.contains_key(url) {
-            *urls.entry(url.to_owned()).or_default() |= has_dialed;
-        }
-        self.added.notify_one();
-    }
-
-    fn locked(&self) -> MutexGuard<'_, BTreeMap<String, bool>> {
-        self.urls.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 /// Keeps the member's standing up to date. Never returns. The node must start as
@@ -83,7 +56,7 @@ pub async fn monitor(peers: Arc<Peers>, dialer: Dialer, start: StandingStart) {
     }
 
     loop {
-        let urls = std::mem::take(&mut *peers.strangers.locked());
+        let urls = peers.strangers.take();
         let before = arbiter.standing();
         let asked = urls.iter().map(|(url, dialed)| sight(&peers, &dialer, before, url, *dialed));
         let sightings = join_all(asked).await;
@@ -103,7 +76,7 @@ pub async fn monitor(peers: Arc<Peers>, dialer: Dialer, start: StandingStart) {
         if !urls.is_empty() {
             sleep(PAUSE).await;
         }
-        peers.strangers.added.notified().await;
+        peers.strangers.wait().await;
     }
 }
 
@@ -175,19 +148,6 @@ async fn judge(peers: &Peers, arbiter: &mut Arbiter, sightings: &[Sighting], now
     arbiter.round(&own, sightings, now_ms);
     if arbiter.standing() == Standing::Uncontested {
         sides().for_each(|side| peers.introduce(own.missed_members(side)));
-    }
-}
-
-/// Describes `member`, whose state is `view`. See [`OwnSide::is_current`].
-pub(crate) fn own_side<'a>(member: &NodeHandle, view: &'a View, is_current: bool) -> OwnSide<'a> {
-    OwnSide {
-        id: member.id,
-        history: view.history_id(),
-        membership: view.membership(),
-        is_refilling: !member.is_intact(),
-        has_leader: member.leader() != 0,
-        has_had_leader: member.metrics.consensus.leader_changes.load() > 0,
-        is_current,
     }
 }
 

@@ -1,4 +1,4 @@
-//! Tells clients what a member waits for before it can open its data.
+//! Reports to clients what a member waits for before it can open its data.
 
 use std::sync::Arc;
 

@@ -717,7 +717,7 @@ impl Environment for ConsensusThread {
         let conf = self.node.raft().conf();
         let is_learner = conf.learners.contains(&self.node.options().id);
         let has_others = is_learner || conf.voters.len() > 2;
-        // Its leader may stem from an earlier restore of the same snapshot, and would undo this one.
+        // Its leader may stem from an earlier restore of that snapshot, and would undo this one.
         let history = self.node.store().history_id();
         let is_newly_restored = history.is_restored() && history.name.is_none();
         match (fatal, self.node.store().corruption()) {

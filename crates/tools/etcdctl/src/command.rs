@@ -28,6 +28,7 @@ mod find;
 pub(crate) mod get;
 mod history;
 mod history_id;
+mod history_survey;
 mod import;
 pub(crate) mod key;
 mod lease;

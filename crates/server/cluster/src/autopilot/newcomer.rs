@@ -96,7 +96,7 @@ impl<'a> NewcomerRounds<'a> {
                 let report = |hello: &_| locked(&newcomer).respond(hello, ms_since(started));
                 match request.uri().path() {
                     PATH => Some(probe::reply(request, report).await),
-                    crate::founding::PATH => Some(http::Response::new(String::new())),
+                    crate::peer_http::BLANK_PATH => Some(http::Response::new(String::new())),
                     _ => None,
                 }
             })

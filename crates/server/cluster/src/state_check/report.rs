@@ -8,13 +8,14 @@ use http::{Method, Response, StatusCode, Uri};
 use quoin_api::quoinpb::NodeHistory;
 use quoin_config::url_strings;
 use quoin_node::agreement::StateReport;
+use quoin_node::standing::OwnSide;
 use quoin_peer::{CLUSTER_ID, Dialer, HISTORY_PATH, SERVER_FROM, plain_text, wrong_method};
-use quoin_store::{STATE_HASH_VERSION, StatePoint};
+use quoin_runtime::NodeHandle;
+use quoin_store::{STATE_HASH_VERSION, StatePoint, View};
 use serde::{Deserialize, Serialize};
 
 use super::StateMonitor;
 use crate::peer_http;
-use crate::standing::own_side;
 
 /// The state hashes alone, for releases without histories. The number is the version of the hash.
 pub(crate) const HASHES_PATH: &str = "/quoin/states/2";
@@ -155,6 +156,19 @@ impl StateMonitor {
         let cluster = self.member.cluster_id;
         let fetches = targets.into_iter().map(|address| fetch(&self.dialer, url, address, cluster));
         join_all(fetches).await.into_iter().flatten().collect()
+    }
+}
+
+/// Describes `member`, whose state is `view`. See [`OwnSide::is_current`].
+pub(crate) fn own_side<'a>(member: &NodeHandle, view: &'a View, is_current: bool) -> OwnSide<'a> {
+    OwnSide {
+        id: member.id,
+        history: view.history_id(),
+        membership: view.membership(),
+        is_refilling: !member.is_intact(),
+        has_leader: member.leader() != 0,
+        has_had_leader: member.metrics.consensus.leader_changes.load() > 0,
+        is_current,
     }
 }
 

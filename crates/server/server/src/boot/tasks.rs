@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use quoin_cluster::{
-    CorruptionChecker, PeerVersions, downgrade, join, publish, rebuild as rebuilding, standing,
+    CorruptionChecker, PeerVersions, downgrade, introductions, publish, rebuild as rebuilding,
+    standing,
 };
 use quoin_config::Feature;
 use quoin_grpc::quota::{self, Quota};
@@ -72,7 +73,10 @@ impl RunningMember {
                 dialer.clone(),
                 self.standing,
             )),
-            quoin_critical_task::spawn(join::dial_members(Arc::clone(peers), dialer.clone())),
+            quoin_critical_task::spawn(introductions::dial_members(
+                Arc::clone(peers),
+                dialer.clone(),
+            )),
             quoin_critical_task::spawn(publish::cluster_version(Arc::clone(peer_versions))),
             quoin_critical_task::spawn(self.changes.clone().admit_deferred_learners()),
             quoin_critical_task::spawn(Arc::clone(&self.peers).run_autopilot()),

@@ -1,10 +1,9 @@
 //! `status`: shows the members and the health of the cluster on one screen.
 //!
-//! `survey`, `probe` and `histories` collect the states, `health` draws the conclusions, and
+//! `survey` and `probe` collect the states, `health` draws the conclusions, and
 //! `report` formats them.
 
 mod health;
-mod histories;
 mod probe;
 mod report;
 mod survey;
@@ -17,7 +16,6 @@ use quoin_cli::exit::Exit;
 use quoin_cli::output;
 
 pub(super) use self::health::QuorumState;
-pub(super) use self::histories::HistoryRequests;
 pub(super) use self::probe::scrape;
 pub(super) use self::survey::{Survey, survey};
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};

@@ -23,10 +23,10 @@ use super::{
     without_user,
 };
 use crate::command::du::next_page_keys;
+use crate::command::history_survey::HistoryRequests;
 use crate::command::key::ZERO;
 use crate::command::list::PathSplitter;
 use crate::command::scan::Scan;
-use crate::command::status::HistoryRequests;
 use crate::command::top::WriteSample;
 use crate::globals::Globals;
 

@@ -19,11 +19,11 @@ use quoin_health::HealthEvidence;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-use super::histories::{HistoryRequests, SurveyedHistories};
 use super::probe::{self, MemberProbe};
 use crate::command::diagnose::{
     IS_PROXY, failure_reason, is_of_proxy, learner_client, without_user,
 };
+use crate::command::history_survey::{HistoryRequests, SurveyedHistories};
 use crate::command::member_states::read_states;
 use crate::globals::Globals;
 

@@ -5,19 +5,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quoin_api::quoinpb::{HistoriesResponse, NodeHistory};
+use quoin_client::certificate_of;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-use super::probe::check_connection;
 use crate::globals::Globals;
 
 /// The histories that the nodes of one cluster ID report.
 #[derive(Debug, Default)]
 pub(crate) struct SurveyedHistories {
     /// The nodes that responded, and those that they conflict with, sorted by history and name.
-    pub(super) nodes: Vec<NodeHistory>,
+    pub(crate) nodes: Vec<NodeHistory>,
     /// The names of the members that reject v2 requests.
-    pub(super) stale_v2: BTreeSet<String>,
+    pub(crate) stale_v2: BTreeSet<String>,
 }
 
 /// The requests in flight.
@@ -32,7 +32,8 @@ impl HistoryRequests {
         let globals = globals.clone();
         let endpoint = endpoint.to_owned();
         self.tasks.spawn(async move {
-            check_connection(&endpoint, globals.tls().as_ref()).await.ok()?;
+            // Fail at once if nothing listens. An RPC would redial until its timeout.
+            certificate_of(&endpoint, globals.tls().as_ref(), limit).await.ok()?;
             globals.anonymous_client(vec![endpoint], Some(limit)).ok()?.histories().await.ok()
         });
     }
@@ -65,7 +66,7 @@ impl SurveyedHistories {
     }
 
     /// Returns the cluster's history, if it has exactly one.
-    pub(super) fn agreed(&self) -> Option<&str> {
+    pub(crate) fn agreed(&self) -> Option<&str> {
         let named = self.nodes.iter().find(|node| node.id().name.is_some())?;
         if self.conflicts().next().is_some() { None } else { Some(&named.history) }
     }
