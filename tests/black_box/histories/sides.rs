@@ -192,6 +192,23 @@ fn premature_member_takes_over_only_by_the_operators_choice() {
     cluster.restart(2);
 }
 
+#[test]
+fn flag_does_not_force_a_member_that_a_forced_peer_has_removed() {
+    let (mut cluster, _) = start(2, "both-forced");
+    (0..2).for_each(|position| cluster.kill(position));
+    cluster.set_all(&[(FORCE, "true")]);
+    cluster.restart(0);
+    cluster.ctl(0).ok(&["put", "new", "1"]);
+
+    // The second start has the flag for the second time.
+    for _ in 0..2 {
+        cluster.kill(1);
+        cluster.spawn(1);
+        wait_until_withdrawn(&mut cluster, 1, SUPERSEDED);
+    }
+    assert_eq!(keys(&cluster.members[0]), "new old");
+}
+
 /// The member listens on another port than it advertises, as if behind a firewall.
 #[test]
 fn member_joins_over_its_own_connections() {

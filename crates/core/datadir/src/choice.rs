@@ -118,7 +118,7 @@ pub fn force_again(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
     Marker::Forced.clear(fs, dir)
 }
 
-/// Records that `--force-new-cluster` was given to a blank node, which has no data to force.
+/// Records that `--force-new-cluster` has had no effect, so that it counts as repeated from now on.
 ///
 /// # Errors
 /// Fails on an I/O error.

@@ -1,17 +1,20 @@
-//! Decides whether `--force-new-cluster` takes effect if the last start had it too.
+//! Decides whether `--force-new-cluster` takes effect, above all if the last start had it too.
 //!
-//! The flag may be the next order of a failover manager, or may have been left in the
+//! The flag may then be the next order of a failover manager, or may have been left in the
 //! configuration. Both look the same, so the state of the cluster decides.
 //!
 //! Invariants:
 //! - A member is never forced again while a quorum responds, unless it runs on a copy.
+//! - No start forces a member that a forced peer has replaced, not even the first with the flag.
 //! - Unless it has every write, it first gives the other voters time to boot.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quoin_vfs::FileSystem;
 use quoin_wal::WalMetadata;
 
+use crate::Marker;
 use crate::inventory::Overview;
 use crate::rebuild::SurvivingState;
 
@@ -29,16 +32,18 @@ pub enum ForceEffect {
     Forces,
 }
 
-/// A member that starts with the flag again, as its files and settings describe it.
+/// A member that starts with the flag, as its files and settings describe it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RepeatedForce {
     /// The member and cluster IDs.
     pub metadata: WalMetadata,
     /// Whether the member is a voter.
     pub is_voter: bool,
-    /// The peer URLs of each other voter.
-    pub other_voters: Vec<Vec<String>>,
-    /// Its own peer URLs in the membership. Empty if it has no peers, or is being rebuilt.
+    /// Whether the last start had the flag too. Otherwise only a forced peer can stop it.
+    pub is_repeated: bool,
+    /// The peer URLs of each other voter, by its ID.
+    pub other_voters: BTreeMap<u64, Vec<String>>,
+    /// Its own peer URLs in the membership. Empty if a copy would need no forced start.
     pub listed_urls: Vec<String>,
     /// Whether it advertises none of those.
     pub has_moved: bool,
@@ -46,13 +51,15 @@ pub struct RepeatedForce {
     pub has_witness: bool,
 }
 
-/// The responses to a member that starts with the flag again.
+/// The responses to a member that starts with the flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ForceSurvey {
     /// The number of other voters that could form a quorum with it.
     pub ready: usize,
     /// The number of other voters that are starting.
     pub starting: usize,
+    /// Whether one of them serves as a forced member that has removed it.
+    pub is_superseded: bool,
     /// The process at its listed URLs.
     pub address: OwnAddress,
 }
@@ -77,23 +84,26 @@ impl RepeatedForce {
         advertised_urls: &[String],
         has_witness: bool,
     ) -> Self {
-        // The files of a rebuild are incomplete, and are never forced.
+        let is_repeated = overview.has(Marker::Forced);
+        // The files of a rebuild are incomplete, and the plan never forces them.
         if overview.rebuild().is_some() {
-            return Self::default();
+            return Self { is_repeated, ..Self::default() };
         }
 
         let SurvivingState { metadata, mut members, learners, .. } =
             SurvivingState::read(fs, &overview.dir);
         let metadata = metadata.unwrap_or_default();
         let own_urls = members.remove(&metadata.node.0).unwrap_or_default();
-        let listed_urls = if members.is_empty() { Vec::new() } else { own_urls };
+        let serves_alone = members.is_empty() && !overview.has(Marker::Conceded);
+        let listed_urls = if serves_alone { Vec::new() } else { own_urls };
         members.retain(|id, _| !learners.contains(id));
 
         let is_advertised = listed_urls.iter().any(|url| advertised_urls.contains(url));
         Self {
             metadata,
             is_voter: !learners.contains(&metadata.node.0),
-            other_voters: members.into_values().collect(),
+            is_repeated,
+            other_voters: members,
             has_moved: !listed_urls.is_empty() && !is_advertised,
             listed_urls,
             has_witness,
@@ -115,6 +125,10 @@ impl RepeatedForce {
 
         if is_copy {
             Some(ForceEffect::Forces)
+        } else if survey.is_superseded {
+            Some(ForceEffect::Ignored)
+        } else if !self.is_repeated {
+            Some(ForceEffect::Forces)
         } else if self.is_voter && voters == 1 {
             Some(ForceEffect::IfCorrupt)
         } else if !self.is_voter || self.has_witness || survey.ready + 1 > voters / 2 {
@@ -130,12 +144,21 @@ mod tests {
     use super::ForceEffect::{Forces, IfCorrupt, Ignored};
     use super::*;
 
-    const NONE_READY: ForceSurvey =
-        ForceSurvey { ready: 0, starting: 0, address: OwnAddress::ThisProcess };
+    const NONE_READY: ForceSurvey = ForceSurvey {
+        ready: 0,
+        starting: 0,
+        is_superseded: false,
+        address: OwnAddress::ThisProcess,
+    };
 
     fn voter_of(voters: usize) -> RepeatedForce {
-        let other_voters = vec![Vec::new(); voters - 1];
-        RepeatedForce { is_voter: true, other_voters, ..RepeatedForce::default() }
+        let other_voters = (2..=voters as u64).map(|id| (id, Vec::new())).collect();
+        RepeatedForce {
+            is_voter: true,
+            is_repeated: true,
+            other_voters,
+            ..RepeatedForce::default()
+        }
     }
 
     /// Returns the effects at once and after the wait.
@@ -165,15 +188,27 @@ mod tests {
     fn learner_and_member_with_a_witness_keep_their_cluster() {
         let learner = RepeatedForce { is_voter: false, ..voter_of(2) };
         let witnessed = RepeatedForce { has_witness: true, ..voter_of(2) };
-        for force in [learner, witnessed, RepeatedForce::default()] {
+        for force in
+            [learner, witnessed, RepeatedForce { is_repeated: true, ..RepeatedForce::default() }]
+        {
             assert_eq!(effects(&force, NONE_READY), [Some(Ignored); 2]);
+        }
+    }
+
+    #[test]
+    fn only_a_forced_peer_stops_the_first_forced_start() {
+        let first = RepeatedForce { is_repeated: false, ..voter_of(2) };
+        assert_eq!(effects(&first, ForceSurvey { ready: 1, ..NONE_READY }), [Some(Forces); 2]);
+        for force in [first, voter_of(2), voter_of(3)] {
+            let survey = ForceSurvey { is_superseded: true, ..NONE_READY };
+            assert_eq!(effects(&force, survey), [Some(Ignored); 2]);
         }
     }
 
     #[test]
     fn copy_is_forced_although_the_original_cluster_responds() {
         let effect = |has_moved, address| {
-            let survey = ForceSurvey { ready: 2, starting: 0, address };
+            let survey = ForceSurvey { ready: 2, starting: 0, is_superseded: false, address };
             RepeatedForce { has_moved, ..voter_of(3) }.effect(&survey, Duration::ZERO)
         };
         assert_eq!(effect(false, OwnAddress::AnotherProcess), Some(Forces));

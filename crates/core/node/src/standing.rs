@@ -162,12 +162,12 @@ impl Standing {
 impl Arbiter {
     /// Creates the arbiter of a starting member, which listens until its first round.
     ///
-    /// `has_own_vote` is whether its stored vote is for itself. A forced start clears the vote.
+    /// `has_own_vote` is whether its stored vote is for itself. A forced start clears the vote,
+    /// except on a read replica.
     /// `conceded` is the history to which an earlier process has conceded as premature.
     #[must_use]
     pub fn new(own: &OwnSide<'_>, has_own_vote: bool, conceded: Option<HistoryId>) -> Self {
-        let is_untried =
-            own.is_declared() && own.is_sole_voter() && !has_own_vote && !is_replica_id(own.id);
+        let is_untried = own.is_declared() && own.is_sole_voter() && !has_own_vote;
         let standing = match (is_untried, conceded) {
             (true, Some(_)) => Standing::Premature,
             (true, None) => Standing::Untried,
@@ -350,7 +350,9 @@ impl OtherSide {
     }
 
     fn is_outlasted_standby(&self, own: &OwnSide<'_>) -> bool {
-        own.has_had_leader && self.superseding.is_some_and(is_replica_id)
+        // A standby that has become a voter keeps its ID.
+        let listed = self.superseding.and_then(|id| own.membership.member(id));
+        own.has_had_leader && listed.is_some_and(|it| it.is_learner && is_replica_id(it.id))
     }
 
     fn has_other_history(&self, own: &OwnSide<'_>) -> bool {

@@ -9,10 +9,12 @@ use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use http::{Response, StatusCode};
+use quoin_api::history::HistoryId;
 use quoin_datadir::repeated_force::{ForceEffect, ForceSurvey, OwnAddress, RepeatedForce};
 use quoin_log as log;
-use quoin_peer::{CLUSTER_ID, Dialer, SERVER_FROM, StartupHandler};
-use tokio::time::{Instant, sleep};
+use quoin_peer::{CLUSTER_ID, Dialer, HISTORY_PATH, SERVER_FROM, StartupHandler};
+use serde::Deserialize;
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::join::fetch_cluster;
 use crate::peer_http::{self, get_with_status};
@@ -21,7 +23,18 @@ const PATH: &str = "/quoin/forced";
 
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// A member that starts with `--force-new-cluster` a second time.
+/// How long the first forced start waits for a voter. It is usually lost, and clients are waiting.
+const FIRST_WAIT: Duration = Duration::from_millis(500);
+
+/// The fields of a node's report at [`HISTORY_PATH`] that matter here.
+#[derive(Deserialize)]
+struct SupersedingReport {
+    history: String,
+    #[serde(default)]
+    supersedes: bool,
+}
+
+/// A member that starts with `--force-new-cluster`.
 #[derive(Debug)]
 pub struct ForcedMember {
     force: RepeatedForce,
@@ -34,6 +47,8 @@ enum VoterResponse {
     /// It lists this member, or is deciding like it.
     Ready,
     Starting,
+    /// It was forced, has served, and has removed this member.
+    Superseding,
     /// It is down, or is no longer in one cluster with this member.
     Absent,
 }
@@ -77,14 +92,22 @@ impl ForcedMember {
     }
 
     async fn survey(&self, dialer: &Dialer) -> ForceSurvey {
-        let voters = self.force.other_voters.iter().map(|urls| self.ask(dialer, urls));
-        let (responses, address) = join(join_all(voters), self.own_address(dialer)).await;
-        let count = |wanted| responses.iter().filter(|response| **response == wanted).count();
-        let (ready, starting) = (count(VoterResponse::Ready), count(VoterResponse::Starting));
-        ForceSurvey { ready, starting, address }
+        let limit = if self.force.is_repeated { Duration::MAX } else { FIRST_WAIT };
+        let voters = self.force.other_voters.iter();
+        let voters = voters.map(|(id, urls)| timeout(limit, self.ask(dialer, *id, urls)));
+        let (responses, address) =
+            join(join_all(voters), timeout(limit, self.own_address(dialer))).await;
+
+        let count = |wanted| responses.iter().flatten().filter(|it| **it == wanted).count();
+        ForceSurvey {
+            ready: count(VoterResponse::Ready),
+            starting: count(VoterResponse::Starting),
+            is_superseded: count(VoterResponse::Superseding) > 0,
+            address: address.unwrap_or(OwnAddress::Silent),
+        }
     }
 
-    async fn ask(&self, dialer: &Dialer, urls: &[String]) -> VoterResponse {
+    async fn ask(&self, dialer: &Dialer, voter: u64, urls: &[String]) -> VoterResponse {
         let own = self.force.metadata;
         for url in urls {
             let Some((status, response)) = get_with_status(dialer, url, PATH).await else {
@@ -98,11 +121,31 @@ impl ForcedMember {
             }
 
             let Ok(cluster) = fetch_cluster(dialer, url).await else { continue };
-            if cluster.id == own.cluster && cluster.members.iter().any(|it| it.id == own.node.0) {
+            if cluster.id != own.cluster {
+                continue;
+            }
+            // A former member at the voter's address lists this member too.
+            let lists = |id| cluster.members.iter().any(|member| member.id == id);
+            if lists(own.node.0) && lists(voter) {
                 return VoterResponse::Ready;
+            }
+            if self.is_superseded_at(dialer, url).await {
+                return VoterResponse::Superseding;
             }
         }
         VoterResponse::Absent
+    }
+
+    /// Returns whether the node at `url` supersedes this member, and may have been forced.
+    async fn is_superseded_at(&self, dialer: &Dialer, url: &str) -> bool {
+        let path = format!("{HISTORY_PATH}?{:x}", self.force.metadata.node.0);
+        let Some(response) = peer_http::get(dialer, url, &path).await else { return false };
+        let Ok(report) = serde_json::from_slice::<SupersedingReport>(&response.body) else {
+            return false;
+        };
+
+        let history: HistoryId = report.history.parse().unwrap_or_default();
+        report.supersedes && history.origin == Some(HistoryId::DECLARED_ORIGIN)
     }
 
     /// Finds out which process responds at the URLs that the membership has for this member.

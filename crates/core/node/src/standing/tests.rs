@@ -180,13 +180,16 @@ fn removed_member_concedes_until_the_forced_data_is_gone() {
 #[test]
 fn forced_replica_stops_only_members_that_have_had_no_leader() {
     let replica = replica_id(9);
-    let standby = state(&[replica], &[2, 3]);
-    assert_eq!(first_round(&own(FORCED, &standby), caller(ORIGINAL, &[2, 3])), Uncontested);
-
-    let store = state(&[2, 3, replica], &[]);
+    let mut store = state(&[2, 3], &[]);
+    let addition = MemberChange::Add(Member { is_learner: true, ..member(replica) });
+    store.apply(3, 1, EntryData::ConfChange(&addition.encode(0))).unwrap();
     let starting = own(ORIGINAL, &store);
     let arbiter = &mut Arbiter::new(&starting, false, None);
     assert_eq!(round(arbiter, &starting, &[forced(replica)], 0), Superseded);
     let running = OwnSide { has_had_leader: true, ..starting };
     assert_eq!(round(arbiter, &running, &[forced(replica)], 1), Uncontested);
+
+    let promoted = state(&[2, 3, replica], &[]);
+    let running = OwnSide { has_had_leader: true, ..own(ORIGINAL, &promoted) };
+    assert_eq!(first_round(&running, forced(replica)), Superseded);
 }

@@ -4,7 +4,7 @@
 
 use quoin_cluster::repeated_force::ForcedMember;
 use quoin_config::{Config, url_strings};
-use quoin_datadir::choice::force_again;
+use quoin_datadir::choice::{force_again, spend_force};
 use quoin_datadir::inventory::Overview;
 use quoin_datadir::repeated_force::{ForceEffect, RepeatedForce};
 use quoin_datadir::{DataDir, Marker};
@@ -29,7 +29,7 @@ pub(super) fn decide(
         return Ok(ForceEffect::Ignored);
     }
     let overview = Overview::read(fs, dir)?;
-    if !overview.has(Marker::Forced) {
+    if !overview.has_run() && !overview.has(Marker::Forced) {
         return Ok(ForceEffect::Forces);
     }
 
@@ -44,9 +44,10 @@ pub(super) fn decide(
     if effect == ForceEffect::Forces {
         force_again(fs, dir)?;
     } else {
+        spend_force(fs, dir)?;
         log::warn!(
-            "ignored --force-new-cluster because the previous start had it too, and this \
-                    member needs no new cluster; remove the flag"
+            "ignored --force-new-cluster because this member needs no new cluster, or another \
+                    one has replaced it; remove the flag"
         );
     }
     Ok(effect)

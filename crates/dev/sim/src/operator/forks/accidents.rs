@@ -151,7 +151,12 @@ impl OperatorRun {
         let disk = self.machines[&id].stopped.files.mount();
         let overview = Overview::read(&disk, &data_dir()).map_err(unexpected)?;
         let force = RepeatedForce::read(&disk, &overview, &member(id.0).peer_urls, false);
-        let survey = ForceSurvey { ready, starting: 0, address: OwnAddress::ThisProcess };
+        let survey = ForceSurvey {
+            ready,
+            starting: 0,
+            is_superseded: false,
+            address: OwnAddress::ThisProcess,
+        };
         let effect = force.effect(&survey, Duration::ZERO).or(force.effect(&survey, BOOT_WAIT));
 
         let forces = (effect == Some(ForceEffect::Forces)
