@@ -24,7 +24,8 @@ impl EntrySpan {
     pub fn read(self, fs: &dyn FileSystem, dir: &Path) -> Option<Vec<Entry>> {
         let mut entries = Vec::new();
         if self.first == Index::ZERO {
-            let (kind, data) = (EntryKind::Normal, Default::default());
+            let kind = EntryKind::Normal;
+            let data = Default::default();
             entries.push(Entry { kind, term: Term::ZERO, index: Index::ZERO, data });
         }
 

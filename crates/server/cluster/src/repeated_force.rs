@@ -63,7 +63,8 @@ impl ForcedMember {
     /// Returns the handler that must serve the peer port during [`Self::wait`].
     #[must_use]
     pub fn handler(&self) -> StartupHandler {
-        let (cluster, process) = (self.force.metadata.cluster, self.process);
+        let cluster = self.force.metadata.cluster;
+        let process = self.process;
         Arc::new(move |request| {
             let mut response = Response::new(String::new());
             peer_http::set_id(&mut response, CLUSTER_ID, cluster);

@@ -82,7 +82,8 @@ pub async fn monitor(peers: Arc<Peers>, dialer: Dialer, start: StandingStart) {
 
 /// Returns the history to which an earlier process of this forced member has conceded.
 fn stored_rival(peers: &Peers) -> Option<HistoryId> {
-    let (fs, dir) = (peers.fs.as_ref(), &peers.dir);
+    let fs = peers.fs.as_ref();
+    let dir = &peers.dir;
     match concession(fs, dir) {
         Ok(None) => None,
         Ok(Some([own, rival])) if own == peers.member.peek().history_id() => Some(rival),
@@ -103,7 +104,8 @@ fn update_files(
     arbiter: &mut Arbiter,
     sightings: &[Sighting],
 ) -> io::Result<()> {
-    let (fs, dir) = (peers.fs.as_ref(), &peers.dir);
+    let fs = peers.fs.as_ref();
+    let dir = &peers.dir;
     if let (Standing::Premature, Some(rival)) = (arbiter.standing(), arbiter.rival()) {
         if before != Standing::Premature {
             return concede(fs, dir, peers.member.peek().history_id(), rival);

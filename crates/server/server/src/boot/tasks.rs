@@ -66,7 +66,8 @@ impl RunningMember {
     fn spawn_cluster_monitors(&self, peer_versions: &Arc<PeerVersions>) -> Vec<JoinHandle<()>> {
         let (member, config, comparison) = (&self.member, &self.config, self.comparison());
         let period = config.downgrade_check_time.std();
-        let (peers, dialer) = (&self.peers, &comparison.dialer);
+        let peers = &self.peers;
+        let dialer = &comparison.dialer;
         let mut tasks = vec![
             quoin_critical_task::spawn(standing::monitor(
                 Arc::clone(peers),
