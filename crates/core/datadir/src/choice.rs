@@ -158,3 +158,23 @@ pub fn begin_retirement(fs: &dyn FileSystem, dir: &DataDir, json: &str) -> io::R
 pub fn end_retirement(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
     Marker::Tombstone.clear(fs, dir)
 }
+
+#[cfg(test)]
+mod tests {
+    use quoin_vfs::MemFs;
+
+    use super::*;
+    use crate::files::write_text;
+
+    #[test]
+    fn sample_of_a_concession_is_read() {
+        let fs = MemFs::new();
+        let dir = DataDir::new(std::path::Path::new("/data"));
+        create_durably(&fs, &dir.snap()).unwrap();
+        write_text(&fs, &Marker::Conceded.path(&dir), "f63daf7d\n1-9f3c 0-5a17\n").unwrap();
+
+        let own = HistoryId { origin: Some(1), name: Some(0x9f3c) };
+        let rival = HistoryId { origin: Some(0), name: Some(0x5a17) };
+        assert_eq!(concession(&fs, &dir).unwrap(), Some([own, rival]));
+    }
+}
