@@ -62,7 +62,8 @@ fn sole_member_concedes_only_to_a_working_cluster_that_dials_it() {
     // Emptied, restored and reverted, and each next to etcd too.
     for (history, theirs) in [("0-b", ORIGINAL), ("5-b", ORIGINAL), (ORIGINAL, ORIGINAL)] {
         for theirs in [theirs, "x-x"] {
-            let (own, side) = (own(history, &store), caller(theirs, &[1, 2, 3]));
+            let own = own(history, &store);
+            let side = caller(theirs, &[1, 2, 3]);
             assert_eq!(first_round(&own, side.clone()), Outsider);
             let stuck = OtherSide { is_working: false, ..side.clone() };
             let is_copy = (history, theirs) == (ORIGINAL, ORIGINAL);
@@ -75,7 +76,8 @@ fn sole_member_concedes_only_to_a_working_cluster_that_dials_it() {
 #[test]
 fn member_that_may_lag_accepts_the_new_members_instead() {
     let store = state(&[1, 2], &[]);
-    let (lagging, side) = (own(ORIGINAL, &store), caller(ORIGINAL, &[1, 4, 5]));
+    let lagging = own(ORIGINAL, &store);
+    let side = caller(ORIGINAL, &[1, 4, 5]);
     assert_eq!(first_round(&lagging, side.clone()), Uncontested);
     assert_eq!(lagging.missed_members(&side).len(), 3);
     assert_eq!(lagging.missed_members(&caller("0-b", &[1, 4, 5])), []);
@@ -108,7 +110,8 @@ fn only_a_restored_outsider_replaces_a_cluster_without_a_quorum() {
 #[test]
 fn forced_member_concedes_before_it_serves_or_never() {
     let store = state(&[1], &[2, 3]);
-    let (own, original) = (own(FORCED, &store), [caller(ORIGINAL, &[1, 2, 3, 4])]);
+    let own = own(FORCED, &store);
+    let original = [caller(ORIGINAL, &[1, 2, 3, 4])];
 
     let early = &mut Arbiter::new(&own, false, None);
     assert!(early.must_listen(&own, false));

@@ -112,7 +112,8 @@ impl OperatorRun {
 
     /// Returns the side of `other`, if one of the two has rejected the other's dial.
     fn other_side(&self, id: NodeId, other: NodeId) -> Option<OtherSide> {
-        let (own, theirs) = (self.node(id)?, self.node(other)?);
+        let own = self.node(id)?;
+        let theirs = self.node(other)?;
         let cluster = self.answer(other).cluster()?.clone();
         let has_other_history = cluster.history.conflicts_with(own.store().history_id());
         let is_unknown = own.store().membership().member(theirs.options().id.0).is_none()
