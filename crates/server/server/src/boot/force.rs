@@ -36,8 +36,7 @@ pub(super) fn decide(
     let advertised = url_strings(&config.initial_advertise_peer_urls);
     let force = RepeatedForce::read(fs, &overview, &advertised, !config.witness.is_empty());
     let member = ForcedMember::new(force);
-    let reason =
-        waiting::because("it has --force-new-cluster again, and gives its peers time to boot");
+    let reason = waiting::because("it has --force-new-cluster, and asks the other voters first");
     let decision = member.wait(&peer_listeners.tls.dialer);
     let effect = waiting::wait(peer_listeners, runtime, member.handler(), reason, decision)?;
 
