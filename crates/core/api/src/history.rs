@@ -52,6 +52,12 @@ impl HistoryId {
         differ(self.origin, other.origin) || differ(self.name, other.name)
     }
 
+    /// Returns whether an entry has declared the history, as a forced start's does.
+    #[must_use]
+    pub fn is_declared(self) -> bool {
+        self.origin == Some(Self::DECLARED_ORIGIN)
+    }
+
     /// Returns whether the history is known to start from a restored snapshot with data.
     #[must_use]
     pub fn is_restored(self) -> bool {

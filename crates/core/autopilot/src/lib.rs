@@ -27,7 +27,9 @@ mod tests;
 pub use newcomer::{Newcomer, NewcomerStep};
 pub use pilot::{Pilot, PilotStep};
 pub use policy::{Action, Decision};
-pub use report::{Hello, MemberState, NodeState, Probe, Profile, Report, Seat, SeatRole};
+pub use report::{
+    Hello, MemberState, NodeState, Probe, ProbeFailure, Profile, Report, Seat, SeatRole,
+};
 
 /// A node's own settings, beyond those that it reports in its [`Profile`].
 #[derive(Clone, Debug)]

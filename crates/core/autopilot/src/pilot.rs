@@ -7,7 +7,8 @@ use crate::contacts::Contacts;
 use crate::health::Health;
 use crate::policy::{Action, Decision, Situation};
 use crate::report::{
-    Hello, MemberState, NodeState, Probe, Profile, Report, Seat, quorum, reports, verified,
+    Hello, MemberState, NodeState, Probe, ProbeFailure, Profile, Report, Seat, quorum, reports,
+    verified,
 };
 
 /// The pause after a leadership transfer doubles up to this many times, and is reset after twice
@@ -160,8 +161,7 @@ impl Pilot {
 
     /// Forgets the settings of members that have moved back to etcd.
     fn forget_unsupported(&mut self, state: &MemberState, probes: &[Probe]) {
-        let is_unsupported =
-            |it: &&Probe| it.result.as_ref().is_err_and(|it| it == Probe::UNSUPPORTED);
+        let is_unsupported = |it: &&Probe| matches!(it.result, Err(ProbeFailure::Unsupported));
         for probe in probes.iter().filter(is_unsupported) {
             self.sizes.retain(|id, _| {
                 state.seat(*id).is_none_or(|it| !it.peer_urls.contains(&probe.url))

@@ -122,12 +122,25 @@ pub struct Probe {
     /// The probed URL.
     pub url: String,
     /// The response, or the reason why there is none.
-    pub result: Result<Report, String>,
+    pub result: Result<Report, ProbeFailure>,
 }
 
-impl Probe {
-    /// The error of a probe whose target runs, but has no autopilot.
-    pub const UNSUPPORTED: &str = "unexpected status 404 Not Found";
+/// The reason why a probe has no response.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ProbeFailure {
+    /// The target runs, but has no autopilot, as etcd does not.
+    Unsupported,
+    /// Any other reason, for the operator.
+    Failed(String),
+}
+
+impl std::fmt::Display for ProbeFailure {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Unsupported => out.write_str("it has no autopilot"),
+            Self::Failed(reason) => out.write_str(reason),
+        }
+    }
 }
 
 impl Report {

@@ -73,9 +73,9 @@ fn lead_round(pilot: &mut Pilot, members: &str, size: usize, now_ms: u64) -> Str
             'q' => {
                 report(Profile { is_retiring: true, ..profile }, NodeState::Member(state.clone()))
             }
-            'e' => Err(Probe::UNSUPPORTED.to_owned()),
+            'e' => Err(ProbeFailure::Unsupported),
             'v' | 'p' | 'l' | 'r' => report(profile, NodeState::Member(state.clone())),
-            _ => Err("refused".to_owned()),
+            _ => Err(ProbeFailure::Failed("refused".to_owned())),
         };
         Probe { url: url(id), result }
     };
@@ -219,8 +219,9 @@ fn start(size: usize, peers: &[&[u64]]) -> Vec<NewcomerStep> {
         let (hello, urls) = nodes[at].probes();
         let mut probe = |target: String| {
             let node = (1..).zip(&mut nodes).find(|(id, _)| url(*id) == target);
-            let result =
-                node.map(|(_, node)| node.respond(&hello, now_ms)).ok_or("refused".to_owned());
+            let result = node
+                .map(|(_, node)| node.respond(&hello, now_ms))
+                .ok_or(ProbeFailure::Failed("refused".to_owned()));
             Probe { url: target, result }
         };
         let probes: Vec<Probe> = urls.into_iter().map(&mut probe).collect();

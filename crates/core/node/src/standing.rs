@@ -155,7 +155,7 @@ impl Standing {
     #[must_use]
     pub fn supersedes(self, own: &OwnSide<'_>, id: u64) -> bool {
         let has_claim = matches!(self, Self::Uncontested | Self::Listening);
-        has_claim && (own.is_declared() || own.has_leader) && own.membership.is_removed(id)
+        has_claim && (own.history.is_declared() || own.has_leader) && own.membership.is_removed(id)
     }
 }
 
@@ -167,7 +167,7 @@ impl Arbiter {
     /// `conceded` is the history to which an earlier process has conceded as premature.
     #[must_use]
     pub fn new(own: &OwnSide<'_>, has_own_vote: bool, conceded: Option<HistoryId>) -> Self {
-        let is_untried = own.is_declared() && own.is_sole_voter() && !has_own_vote;
+        let is_untried = own.history.is_declared() && own.is_sole_voter() && !has_own_vote;
         let standing = match (is_untried, conceded) {
             (true, Some(_)) => Standing::Premature,
             (true, None) => Standing::Untried,
@@ -282,11 +282,6 @@ impl Arbiter {
 }
 
 impl OwnSide<'_> {
-    /// Returns whether an entry has declared the history, as a forced start's does.
-    fn is_declared(&self) -> bool {
-        self.history.origin == Some(HistoryId::DECLARED_ORIGIN)
-    }
-
     fn is_sole_voter(&self) -> bool {
         let voters = self.membership.members().filter(|member| !member.is_learner);
         !self.is_refilling && voters.map(|voter| voter.id).eq([self.id])

@@ -25,6 +25,7 @@ use crate::assessment::HealthMonitor;
 use crate::evidence::EvidenceSources;
 use crate::member_states;
 use crate::member_states::PromotionObstacle;
+use crate::peer_http::PeerPort;
 use crate::promotion;
 use crate::quorum::{self, Voter};
 use crate::wall_clock::since_epoch;
@@ -336,8 +337,8 @@ impl MemberChanges {
             let leader = view.membership().member(self.member.leader());
             for url in leader.iter().flat_map(|leader| &leader.peer_urls) {
                 let left = deadline.saturating_duration_since(Instant::now());
-                let dialer = self.transport.dialer();
-                if let Some(outcome) = promotion::forward(dialer, url, id, token, left).await {
+                let port = PeerPort::new(self.transport.dialer(), url);
+                if let Some(outcome) = promotion::forward(port, id, token, left).await {
                     return outcome;
                 }
             }

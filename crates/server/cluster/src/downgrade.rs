@@ -18,16 +18,14 @@ use quoin_api::etcdserverpb::InternalRaftRequest;
 use quoin_api::membershippb::DowngradeInfoSetRequest;
 use quoin_config::version;
 use quoin_log as log;
-use quoin_peer::{CLUSTER_ID, plain_text, wrong_method};
+use quoin_peer::{plain_text, wrong_method};
 use quoin_runtime::NodeHandle;
 use quoin_store::{ClusterVersion, Membership};
 use tokio::time::Instant;
 
-use crate::peer_http;
+use crate::peer_http::identify;
 use crate::peer_versions::{PeerVersions, VersionsByPeer, minor};
 
-/// Peer endpoint that reports whether a downgrade is in progress.
-pub(crate) const PATH: &str = "/downgrade/enabled";
 /// The first etcd version that supports the downgrade log entry. Older versions crash when they
 /// apply it.
 const MIN_DOWNGRADE_VERSION: ClusterVersion = ClusterVersion { major: 3, minor: 5, patch: 0 };
@@ -193,7 +191,7 @@ pub(crate) async fn reply(member: &NodeHandle, method: &Method) -> Response<Stri
     let confirmed =
         if member.is_intact() { member.linearize().await } else { Err(Error::Unhealthy) };
 
-    let mut response = match confirmed {
+    let response = match confirmed {
         Ok(()) => {
             let is_enabled = target(member.view().membership()).is_some();
             let mut response = Response::new(is_enabled.to_string());
@@ -206,8 +204,7 @@ pub(crate) async fn reply(member: &NodeHandle, method: &Method) -> Response<Stri
         }
     };
 
-    peer_http::set_id(&mut response, CLUSTER_ID, member.cluster_id);
-    response
+    identify(response, member.cluster_id, None)
 }
 
 #[cfg(test)]

@@ -13,11 +13,10 @@ use http::Response;
 use quoin_datadir::plan::BlankRule;
 use quoin_log as log;
 use quoin_node::founding::{BlankNode, BlankStep, PeerAnswer, PeerAnswers};
-use quoin_peer::{CLUSTER_ID, Dialer, StartupHandler, sender_url};
+use quoin_peer::{Dialer, StartupHandler, sender_url};
 use tokio::time::{Instant, sleep};
 
-use crate::join::fetch_cluster;
-use crate::peer_http::{self, BLANK_PATH};
+use crate::peer_http::{BLANK_PATH, PeerPort, identify};
 use crate::rebuild::has_peer_quorum;
 
 /// The bounds of the pause between two rounds, which grows with the wait. A wait is logged once it
@@ -61,7 +60,7 @@ pub fn handler(node: &BlankNode, callers: Arc<PeerCallers>) -> StartupHandler {
     Arc::new(move |request| {
         let mut response = Response::new(String::new());
         match (permitted, sender_url(request.headers())) {
-            (Some(cluster), _) => peer_http::set_id(&mut response, CLUSTER_ID, cluster),
+            (Some(cluster), _) => response = identify(response, cluster, None),
             (None, Some(url)) => callers.add(url),
             (None, None) => {}
         }
@@ -117,11 +116,6 @@ fn describe_wait(reason: &str, answers: &PeerAnswers) -> String {
     }
 }
 
-/// Returns whether the node at `url` has no data, and is waiting for its cluster.
-pub(crate) async fn is_blank(dialer: &Dialer, url: &str) -> bool {
-    peer_http::get(dialer, url, BLANK_PATH).await.is_some()
-}
-
 /// Returns the peer URLs of the other voters in the lists that have `node`'s planned cluster ID.
 fn listed_voters(node: &BlankNode, answers: &PeerAnswers) -> BTreeSet<Vec<String>> {
     let Some(own) = node.planned else { return BTreeSet::new() };
@@ -152,16 +146,16 @@ async fn confirm(dialer: &Dialer, node: &BlankNode, answers: &PeerAnswers) -> Bl
 /// Asks the node at `urls` whether it is a member of a cluster, or blank.
 async fn ask(dialer: &Dialer, node: &BlankNode, urls: &[String]) -> PeerAnswer {
     // A member's URLs are asked together, so that a silent one delays a start only once.
-    let ask_at = |url| join(fetch_cluster(dialer, url), peer_http::get(dialer, url, BLANK_PATH));
-    for responses in join_all(urls.iter().map(|url| ask_at(url.as_str()))).await {
+    let ports = urls.iter().map(|url| PeerPort::new(dialer, url));
+    for responses in join_all(ports.map(|port| join(port.any_cluster(), port.blank()))).await {
         match responses {
             (Ok(cluster), _) => return PeerAnswer::Member(cluster),
-            (Err(_), Some(blank)) => {
+            (Err(_), Ok(blank)) => {
                 let agrees =
-                    permitted_cluster(node).is_some_and(|id| blank.has_id(&CLUSTER_ID, id));
+                    permitted_cluster(node).is_some_and(|id| blank.expect(id, None).is_ok());
                 return if agrees { PeerAnswer::Founder } else { PeerAnswer::Blank };
             }
-            (Err(_), None) => {}
+            (Err(_), Err(_)) => {}
         }
     }
     PeerAnswer::Unavailable

@@ -17,7 +17,7 @@ use quoin_runtime::NodeHandle;
 use quoin_store::{HashKv, Member as StoredMember};
 use serde::{Deserialize, Serialize};
 
-use crate::peer_http;
+use crate::peer_http::{PeerPort, PeerResponse};
 
 pub(crate) const PATH: &str = "/members/hashkv";
 const MISMATCH: &str = "cluster ID mismatch";
@@ -82,7 +82,7 @@ pub(crate) async fn fetch(
 ) -> Result<PeerHash, Error> {
     let mut last_error = Error::Unhealthy;
     for url in &member.peer_urls {
-        match fetch_from(dialer, cluster_id, url, revision, timeout).await {
+        match fetch_from(PeerPort::new(dialer, url), cluster_id, revision, timeout).await {
             Ok(hash) => return Ok(hash),
             Err((error, reason)) => {
                 log::warn!("failed hash kv request", "requested-revision" => revision,
@@ -97,9 +97,8 @@ pub(crate) async fn fetch(
 /// Requests the KV hash at one peer URL. An error has the text to log, and its kind is `Unhealthy`
 /// unless the response has one of etcd's known messages.
 async fn fetch_from(
-    dialer: &Dialer,
+    port: PeerPort<'_>,
     cluster_id: u64,
-    url: &str,
     revision: i64,
     timeout: Duration,
 ) -> Result<PeerHash, (Error, String)> {
@@ -110,7 +109,8 @@ async fn fetch_from(
     let request = request.body(Full::from(request_body)).expect("the header values are ASCII");
 
     let unknown = |reason: String| (Error::Unhealthy, reason);
-    let (status, body) = peer_http::send(dialer, url, request, timeout).await.map_err(unknown)?;
+    let response = port.send(request, timeout).await;
+    let PeerResponse { status, body, .. } = response.map_err(|error| unknown(error.to_string()))?;
     if status == StatusCode::OK {
         let reply: HashKvPeerResponse =
             serde_json::from_slice(&body).map_err(|error| unknown(error.to_string()))?;

@@ -6,11 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
-use futures_util::stream::FuturesUnordered;
 use quoin_peer::Dialer;
 
 use crate::Peers;
-use crate::join::fetch_cluster;
+use crate::peer_http::member_lists;
 
 /// The pause between two requests for the members of the cluster that is being joined.
 const LOOKUP_PAUSE: Duration = Duration::from_secs(1);
@@ -20,15 +19,9 @@ const LOOKUP_PAUSE: Duration = Duration::from_secs(1);
 pub async fn dial_members(peers: Arc<Peers>, dialer: Dialer) {
     let member = &peers.member;
     while member.view().membership().member(member.id).is_none() {
-        let urls = peers.unknown_senders.seed_urls.iter();
-        let mut lookups: FuturesUnordered<_> =
-            urls.map(|url| fetch_cluster(&dialer, url)).collect();
-        while let Some(lookup) = lookups.next().await {
-            if let Ok(cluster) = lookup
-                && cluster.id == member.cluster_id
-            {
-                peers.introduce(&cluster.members);
-            }
+        let mut lists = member_lists(&dialer, &peers.unknown_senders.seed_urls, member.cluster_id);
+        while let Some(cluster) = lists.next().await {
+            peers.introduce(&cluster.members);
         }
         tokio::time::sleep(LOOKUP_PAUSE).await;
     }

@@ -12,21 +12,14 @@ use quoin_api::replica::is_replica_id;
 use quoin_config::{Config, InitialCluster, Url, url_strings, version};
 use quoin_log::{self as log, record};
 use quoin_node::founding::ExistingCluster;
-use quoin_peer::{CLUSTER_ID, Dialer, claimed_history};
+use quoin_peer::Dialer;
 use quoin_raft::NodeId;
 use quoin_store::{ClusterVersion, Member};
 use quoin_wal::WalMetadata;
-use serde::Deserialize;
 
-use crate::member_list::read_members;
+use crate::peer_http::{DOWNGRADE_PATH, PeerPort};
 use crate::peer_versions::{UNDECIDED, minor};
-use crate::{downgrade, peer_http, publish};
-
-/// The cluster version in a peer's `/version` response.
-#[derive(Deserialize)]
-struct ClusterVersionResponse {
-    etcdcluster: String,
-}
+use crate::publish;
 
 /// Fetches this member's ID and the cluster ID from the peers in `--initial-cluster`. `resolve`
 /// resolves a URL's host to an address.
@@ -84,30 +77,16 @@ async fn existing_cluster(
     urls: &[String],
 ) -> Result<ExistingCluster, &'static str> {
     for url in urls {
-        match fetch_cluster(dialer, url).await {
+        match PeerPort::new(dialer, url).any_cluster().await {
             Ok(existing) if existing.members.is_empty() => {
                 return Err("failed to get raft cluster member(s) from the given URLs");
             }
             Ok(existing) => return Ok(existing),
             Err(error) => log::warn!("failed to get cluster response",
-                "address" => format!("{url}/members"), "error" => error),
+                "address" => format!("{url}/members"), "error" => error.to_string()),
         }
     }
     Err("could not retrieve cluster information from the given URLs")
-}
-
-/// Asks the member at the peer URL `url` for its cluster.
-///
-/// # Errors
-/// Fails if no member responds.
-pub async fn fetch_cluster(dialer: &Dialer, url: &str) -> Result<ExistingCluster, String> {
-    let response = peer_http::try_get(dialer, url, "/members").await?;
-    let members = read_members(&response.body).map_err(|error| error.to_string())?;
-
-    let id = response.headers.get(CLUSTER_ID).and_then(|id| id.to_str().ok());
-    let id = id.and_then(|id| u64::from_str_radix(id, 16).ok());
-    let id = id.ok_or("the response has no valid cluster ID header")?;
-    Ok(ExistingCluster { id, history: claimed_history(&response.headers).applied, members })
 }
 
 /// Matches every cluster member to an `--initial-cluster` entry by its peer URLs. Returns the ID of
@@ -189,7 +168,7 @@ async fn is_compatible(dialer: &Dialer, others: impl Iterator<Item = &Member>) -
 async fn is_downgrading(dialer: &Dialer, others: &[&Member]) -> bool {
     for url in others.iter().flat_map(|other| &other.peer_urls) {
         // One response is enough, because the peer serves it with a linearizable read.
-        if let Ok(response) = peer_http::try_get(dialer, url, downgrade::PATH).await {
+        if let Ok(response) = PeerPort::new(dialer, url).get(DOWNGRADE_PATH).await {
             return response.body == "true";
         }
     }
@@ -199,8 +178,7 @@ async fn is_downgrading(dialer: &Dialer, others: &[&Member]) -> bool {
 /// Returns the cluster version that `member` reports, or `None` if it is unreachable or has none.
 async fn cluster_version(dialer: &Dialer, member: &Member) -> Option<ClusterVersion> {
     for url in &member.peer_urls {
-        if let Ok(response) = peer_http::try_get(dialer, url, "/version").await {
-            let versions: ClusterVersionResponse = serde_json::from_slice(&response.body).ok()?;
+        if let Ok(versions) = PeerPort::new(dialer, url).versions().await {
             return versions.etcdcluster.parse().ok();
         }
     }

@@ -28,7 +28,7 @@
 //! - [`downgrade`]: cluster downgrade.
 //! - [`rebuild`]: deciding when a corrupted member can safely be rebuilt.
 //! - [`waiting`]: the responses of a member that waits for others at startup.
-//! - [`peer_http`]: one-off HTTP requests to peers.
+//! - `peer_http`: the HTTP client for other nodes' peer ports, with the check of their identity.
 //! - [`wall_clock`]: the current Unix time.
 
 mod assessment;
@@ -44,7 +44,7 @@ pub mod join;
 mod lease;
 mod member_list;
 mod member_states;
-pub mod peer_http;
+mod peer_http;
 mod peer_versions;
 mod peers;
 mod promotion;

@@ -12,13 +12,13 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join, join_all, select_ok};
+use futures_util::future::{join_all, select_ok, try_join};
 use http::{HeaderValue, Method, Response, StatusCode};
 use quoin_api::quoinpb::MemberState;
 use quoin_config::version;
 use quoin_datadir::budget::Pressure;
 use quoin_health::{HealthEvidence, Impairment, VoterReport};
-use quoin_peer::{CLUSTER_ID, Dialer, QUOIN_VERSION, SERVER_FROM, wrong_method};
+use quoin_peer::{Dialer, wrong_method};
 use quoin_runtime::{NodeHandle, store_bytes};
 use quoin_store::Member;
 use serde::{Deserialize, Serialize};
@@ -26,8 +26,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::evidence::EvidenceSources;
-use crate::peer_http::{self, PeerResponse};
-use crate::peer_versions::ServerVersionResponse;
+use crate::peer_http::{PeerError, PeerPort, VersionBody, identify};
 
 pub(crate) const PATH: &str = "/quoin/member-state";
 /// The response has this header while the member's disk budget is under pressure.
@@ -223,15 +222,15 @@ pub(crate) async fn promotion_obstacle(
     dialer: &Dialer,
     learner: &Member,
 ) -> Option<PromotionObstacle> {
-    let asks = learner.peer_urls.iter().map(|url| get(dialer, url, PATH));
-    let responses: Vec<_> = join_all(asks).await.into_iter().flatten().collect();
+    let asks = learner.peer_urls.iter().map(|url| PeerPort::new(dialer, url).get(PATH));
+    let mut responses = join_all(asks).await;
+    responses.retain(|it| matches!(it, Ok(_) | Err(PeerError::Status(StatusCode::NOT_FOUND))));
     if responses.is_empty() {
         return Some(PromotionObstacle::Impaired(Impairment::Down));
     }
 
     // etcd responds without a report.
-    let response =
-        responses.into_iter().flatten().find(|it| it.has_id(&SERVER_FROM, learner.id))?;
+    let response = responses.into_iter().flatten().next()?;
     if response.headers.contains_key(LACKS_SPACE) {
         return Some(PromotionObstacle::LacksSpace);
     }
@@ -243,10 +242,8 @@ pub(crate) async fn promotion_obstacle(
 /// Encodes `report`, with the IDs that let the peer check that it reached the intended member.
 fn respond(cluster_id: u64, member_id: u64, report: MemberReport) -> Response<String> {
     let body = serde_json::to_string(&report);
-    let mut response = Response::new(body.expect("a member state serializes to JSON"));
-    peer_http::set_id(&mut response, CLUSTER_ID, cluster_id);
-    peer_http::set_id(&mut response, SERVER_FROM, member_id);
-    response
+    let response = Response::new(body.expect("a member state serializes to JSON"));
+    identify(response, cluster_id, Some(member_id))
 }
 
 /// Asks a peer at all of its URLs concurrently, so that an unresponsive URL does not hide the peer.
@@ -261,8 +258,9 @@ pub(crate) async fn fetch(
 
     let requests = peer.peer_urls.iter().map(|url| {
         Box::pin(async move {
-            let state = timeout(PEER_TIMEOUT, fetch_at(dialer, url, cluster_id, peer.id)).await;
-            let state = state.unwrap_or_else(|_| Err(format!("no response in {PEER_TIMEOUT:?}")));
+            let port = PeerPort::new(dialer, url);
+            let state = timeout(PEER_TIMEOUT, fetch_at(port, cluster_id, peer.id)).await;
+            let state = state.map_err(|_| format!("{url}: no response in {PEER_TIMEOUT:?}"))?;
             state.map_err(|reason| format!("{url}: {reason}"))
         })
     });
@@ -271,64 +269,18 @@ pub(crate) async fn fetch(
 
 /// Fetches a member's report from one URL. etcd lacks the route, and reports only its version.
 async fn fetch_at(
-    dialer: &Dialer,
-    url: &str,
+    port: PeerPort<'_>,
     cluster_id: u64,
     member_id: u64,
-) -> Result<MemberReport, String> {
-    let Some(response) = get(dialer, url, PATH).await? else {
-        return fetch_version_at(dialer, url, cluster_id).await;
-    };
-
-    check_cluster(&response, cluster_id)?;
-    if !response.has_id(&SERVER_FROM, member_id) {
-        return Err("another member responds at this URL".to_owned());
-    }
-    serde_json::from_slice(&response.body).map_err(malformed)
-}
-
-/// Returns the versions of a peer that cannot report its state.
-async fn fetch_version_at(
-    dialer: &Dialer,
-    url: &str,
-    cluster_id: u64,
-) -> Result<MemberReport, String> {
-    // The response to `/version` has no cluster ID, but the response to `/members` does.
-    let (versions, members) =
-        join(get(dialer, url, "/version"), get(dialer, url, "/members")).await;
-    let (versions, members) = versions?.zip(members?).ok_or("this is not an etcd peer port")?;
-    check_cluster(&members, cluster_id)?;
-
-    let body: ServerVersionResponse = serde_json::from_slice(&versions.body).map_err(malformed)?;
-    let quoin_version = versions.headers.get(QUOIN_VERSION).and_then(|it| it.to_str().ok());
-    let quoin_version = quoin_version.unwrap_or_default().to_owned();
-    Ok(MemberState { version: body.etcdserver, quoin_version, ..MemberState::default() }.into())
-}
-
-/// Sends a `GET` request. Returns `None` if the peer does not serve the path.
-async fn get(dialer: &Dialer, url: &str, path: &str) -> Result<Option<PeerResponse>, String> {
-    let request = peer_http::empty_request(Method::GET, path);
-    // The timeout of `fetch` is shorter, and names its duration in the error.
-    match peer_http::exchange_with_timeout(dialer, url, None, request, 2 * PEER_TIMEOUT).await? {
-        (StatusCode::OK, response) => Ok(Some(response)),
-        (StatusCode::NOT_FOUND, _) => Ok(None),
-        (StatusCode::SERVICE_UNAVAILABLE, _) => Err("the member is starting".to_owned()),
-        (StatusCode::PRECONDITION_FAILED, _) => {
-            Err("a node of another history responds at this URL".to_owned())
+) -> Result<MemberReport, PeerError> {
+    match port.get(PATH).await {
+        Err(PeerError::Status(StatusCode::NOT_FOUND)) => {
+            let (versions, _) = try_join(port.versions(), port.cluster(cluster_id)).await?;
+            let VersionBody { etcdserver: version, quoin: quoin_version, .. } = versions;
+            Ok(MemberState { version, quoin_version, ..MemberState::default() }.into())
         }
-        (status, _) => Err(format!("unexpected status {status}")),
+        response => response?.expect(cluster_id, Some(member_id))?.json(),
     }
-}
-
-fn check_cluster(response: &PeerResponse, cluster_id: u64) -> Result<(), String> {
-    if response.has_id(&CLUSTER_ID, cluster_id) {
-        return Ok(());
-    }
-    Err("a member of another cluster responds at this URL".to_owned())
-}
-
-fn malformed(error: impl fmt::Display) -> String {
-    format!("malformed response: {error}")
 }
 
 #[cfg(test)]

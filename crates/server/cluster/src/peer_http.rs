@@ -1,6 +1,14 @@
-//! HTTP requests to another member's peer port, outside the Raft transport.
+//! The HTTP client for another node's peer port, outside the Raft transport.
+//!
+//! [`PeerPort`] sends a request, and `queries` has the requests that several modules share.
+//!
+//! Invariant: a caller that knows whom it asks checks the response with [`PeerResponse::expect`],
+//! because another member or cluster may have taken over the URL.
+
+mod queries;
 
 use std::collections::BTreeSet;
+use std::fmt::{self, Display, Formatter};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -11,9 +19,12 @@ use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use quoin_config::Url;
-use quoin_peer::Dialer;
+use quoin_peer::{CLUSTER_ID, ConnectError, Dialer, SERVER_FROM};
+use serde::de::DeserializeOwned;
 use tokio::net::lookup_host;
 use tokio::task::AbortHandle;
+
+pub(crate) use self::queries::{BLANK_PATH, DOWNGRADE_PATH, VersionBody, member_lists};
 
 /// Timeout of a `GET` request, including the dial.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -22,95 +33,135 @@ const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of addresses used per host name.
 const ADDRESSES_MAX: usize = 64;
 
-/// The path at which a node without data responds while it looks for its cluster.
-pub(crate) const BLANK_PATH: &str = "/quoin/founding";
+/// The peer port of the node at one URL.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PeerPort<'a> {
+    pub(crate) dialer: &'a Dialer,
+    pub(crate) url: &'a str,
+    /// The address to dial in place of the URL's host.
+    pub(crate) address: Option<SocketAddr>,
+}
 
-/// An HTTP response from a peer, without its status.
+/// An HTTP response from a peer.
 #[derive(Debug)]
-pub struct PeerResponse {
-    /// The response headers.
-    pub headers: HeaderMap,
-    /// The response body.
-    pub body: Bytes,
+pub(crate) struct PeerResponse {
+    pub(crate) status: StatusCode,
+    pub(crate) headers: HeaderMap,
+    pub(crate) body: Bytes,
+}
+
+/// The reason why a request to a peer port has no usable response.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum PeerError {
+    /// The URL's host has no address.
+    Unresolved,
+    /// Nothing listens at the address. The text is in Go's format.
+    Refused(String),
+    /// The connection failed in another way.
+    Broken(String),
+    TimedOut,
+    /// The status does not indicate success.
+    Status(StatusCode),
+    Malformed(String),
+    OtherCluster,
+    OtherMember,
+}
+
+impl<'a> PeerPort<'a> {
+    pub(crate) fn new(dialer: &'a Dialer, url: &'a str) -> Self {
+        Self { dialer, url, address: None }
+    }
+
+    /// Returns a port for each address of the URL's host, which may name several nodes. With a
+    /// single address, the host is dialed by its name.
+    pub(crate) async fn each_address(self, within: Duration) -> Result<Vec<Self>, PeerError> {
+        // A Unix socket has no addresses.
+        if !self.url.starts_with("http") {
+            return Ok(vec![self]);
+        }
+
+        let url = Url::parse(self.url).map_err(PeerError::Broken)?;
+        let Ok(Ok(found)) = tokio::time::timeout(within, lookup_host(url.address())).await else {
+            return Err(PeerError::Unresolved);
+        };
+        Ok(self.at_each(found.take(ADDRESSES_MAX).collect()))
+    }
+
+    fn at_each(self, addresses: BTreeSet<SocketAddr>) -> Vec<Self> {
+        if addresses.len() < 2 {
+            return vec![self];
+        }
+        addresses.into_iter().map(|at| Self { address: Some(at), ..self }).collect()
+    }
+
+    /// Sends `GET <path>`, and returns a response that indicates success.
+    pub(crate) async fn get(self, path: &str) -> Result<PeerResponse, PeerError> {
+        self.send(empty_request(Method::GET, path), REQUEST_TIMEOUT).await?.successful()
+    }
+
+    /// Sends `request` on a new connection, and returns the response with any status.
+    pub(crate) async fn send(
+        self,
+        request: Request<Full<Bytes>>,
+        within: Duration,
+    ) -> Result<PeerResponse, PeerError> {
+        with_timeout(within, async { self.connect().await?.exchange(request).await }).await
+    }
+
+    /// Opens a connection for several requests.
+    pub(crate) async fn connect(self) -> Result<RequestConnection, PeerError> {
+        let stream = match self.address {
+            Some(address) => self.dialer.connect_at(self.url, address).await?,
+            None => self.dialer.connect(self.url).await?,
+        };
+
+        let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
+        // The connection's errors reach the pending request.
+        let driver = tokio::spawn(connection).abort_handle();
+        let dialer = self.dialer.clone();
+        Ok(RequestConnection { sender, dialer, url: self.url.to_owned(), driver })
+    }
 }
 
 impl PeerResponse {
-    /// Returns whether `header` holds `id` in hex. Callers check this because a known URL may since
-    /// have been taken over by another member or cluster.
-    pub(crate) fn has_id(&self, header: &HeaderName, id: u64) -> bool {
-        self.headers.get(header).is_some_and(|value| value == &format!("{id:x}"))
+    /// Fails unless the status indicates success.
+    pub(crate) fn successful(self) -> Result<Self, PeerError> {
+        if self.status.is_success() { Ok(self) } else { Err(PeerError::Status(self.status)) }
+    }
+
+    /// Fails unless the sender belongs to `cluster`, and is `member` if that is given.
+    pub(crate) fn expect(self, cluster: u64, member: Option<u64>) -> Result<Self, PeerError> {
+        if self.id(&CLUSTER_ID) != Some(cluster) {
+            Err(PeerError::OtherCluster)
+        } else if member.is_some() && self.id(&SERVER_FROM) != member {
+            Err(PeerError::OtherMember)
+        } else {
+            Ok(self)
+        }
+    }
+
+    /// Decodes the body.
+    pub(crate) fn json<T: DeserializeOwned>(&self) -> Result<T, PeerError> {
+        Ok(serde_json::from_slice(&self.body)?)
+    }
+
+    fn id(&self, header: &HeaderName) -> Option<u64> {
+        u64::from_str_radix(self.headers.get(header)?.to_str().ok()?, 16).ok()
     }
 }
 
-/// Sets a response header to `id` in hex, the format that [`PeerResponse::has_id`] checks.
-pub(crate) fn set_id(response: &mut Response<String>, header: HeaderName, id: u64) {
-    if let Ok(value) = HeaderValue::from_str(&format!("{id:x}")) {
-        response.headers_mut().insert(header, value);
+/// Adds the sender's identity to `response`, for [`PeerResponse::expect`].
+pub(crate) fn identify(
+    mut response: Response<String>,
+    cluster: u64,
+    member: Option<u64>,
+) -> Response<String> {
+    for (header, id) in [(CLUSTER_ID, Some(cluster)), (SERVER_FROM, member)] {
+        let Some(id) = id else { continue };
+        let value = HeaderValue::try_from(format!("{id:x}"));
+        response.headers_mut().insert(header, value.expect("digits are a valid header value"));
     }
-}
-
-/// Sends `GET <url><path>`. Returns `None` on any error or non-2xx status.
-pub async fn get(dialer: &Dialer, url: &str, path: &str) -> Option<PeerResponse> {
-    try_get(dialer, url, path).await.ok()
-}
-
-/// Sends `GET <url><path>`. Returns an error in Go's format on any failure or non-2xx status.
-pub(crate) async fn try_get(
-    dialer: &Dialer,
-    url: &str,
-    path: &str,
-) -> Result<PeerResponse, String> {
-    try_get_at(dialer, url, None, path).await
-}
-
-/// Sends `GET <url><path>`. Returns the response with any status, or `None` if there is none.
-pub(crate) async fn get_with_status(
-    dialer: &Dialer,
-    url: &str,
-    path: &str,
-) -> Option<(StatusCode, PeerResponse)> {
-    let request = empty_request(Method::GET, path);
-    exchange_with_timeout(dialer, url, None, request, REQUEST_TIMEOUT).await.ok()
-}
-
-/// Like [`try_get`]. If `address` is given, it is dialed in place of the URL's host.
-pub(crate) async fn try_get_at(
-    dialer: &Dialer,
-    url: &str,
-    address: Option<SocketAddr>,
-    path: &str,
-) -> Result<PeerResponse, String> {
-    let request = empty_request(Method::GET, path);
-    let reply = exchange_with_timeout(dialer, url, address, request, REQUEST_TIMEOUT).await;
-    let reply = match reply {
-        Ok((status, reply)) if status.is_success() => Ok(reply),
-        Ok((status, _)) => Err(format!("unexpected status {status}")),
-        Err(reason) => Err(reason),
-    };
-    reply.map_err(|reason| format!("Get \"{url}{path}\": {reason}"))
-}
-
-/// Resolves the host of `url`. A Unix socket has no addresses.
-pub(crate) async fn addresses(url: &str, within: Duration) -> Result<BTreeSet<SocketAddr>, String> {
-    if !url.starts_with("http") {
-        return Ok(BTreeSet::new());
-    }
-
-    match tokio::time::timeout(within, lookup_host(Url::parse(url)?.address())).await {
-        Ok(Ok(addresses)) => Ok(addresses.take(ADDRESSES_MAX).collect()),
-        Ok(Err(_)) | Err(_) => Err("its host name does not resolve".to_owned()),
-    }
-}
-
-/// Sends `request` to `url` and returns the response's status and body.
-pub(crate) async fn send(
-    dialer: &Dialer,
-    url: &str,
-    request: Request<Full<Bytes>>,
-    timeout: Duration,
-) -> Result<(StatusCode, Bytes), String> {
-    let (status, reply) = exchange_with_timeout(dialer, url, None, request, timeout).await?;
-    Ok((status, reply.body))
+    response
 }
 
 /// Builds a request with an empty body.
@@ -119,28 +170,12 @@ pub(crate) fn empty_request(method: Method, path: &str) -> Request<Full<Bytes>> 
     request.expect("peer API paths are valid URIs")
 }
 
-/// Sends `request` to `url`. If `address` is given, it is dialed in place of the URL's host.
-pub(crate) async fn exchange_with_timeout(
-    dialer: &Dialer,
-    url: &str,
-    address: Option<SocketAddr>,
-    request: Request<Full<Bytes>>,
-    within: Duration,
-) -> Result<(StatusCode, PeerResponse), String> {
-    let exchanged = async {
-        let mut connection = RequestConnection::open(dialer, url, address).await?;
-        connection.exchange(request).await
-    };
-    with_timeout(within, exchanged).await
-}
-
-/// Awaits `work`, or fails with Go's message for a timeout.
+/// Awaits `work` for at most `within`.
 pub(crate) async fn with_timeout<T>(
     within: Duration,
-    work: impl Future<Output = Result<T, String>>,
-) -> Result<T, String> {
-    let result = tokio::time::timeout(within, work).await;
-    result.unwrap_or_else(|_| Err("context deadline exceeded".to_owned()))
+    work: impl Future<Output = Result<T, PeerError>>,
+) -> Result<T, PeerError> {
+    tokio::time::timeout(within, work).await.unwrap_or(Err(PeerError::TimedOut))
 }
 
 /// A connection to a peer URL, which closes when it is dropped.
@@ -153,25 +188,6 @@ pub(crate) struct RequestConnection {
 }
 
 impl RequestConnection {
-    /// Connects to `url`. If `address` is given, it is dialed in place of the URL's host.
-    pub(crate) async fn open(
-        dialer: &Dialer,
-        url: &str,
-        address: Option<SocketAddr>,
-    ) -> Result<Self, String> {
-        let stream = match address {
-            Some(address) => dialer.connect_at(url, address).await,
-            None => dialer.connect(url).await,
-        };
-        let stream = stream.map_err(|error| error.to_string())?;
-
-        let (sender, connection) =
-            http1::handshake(TokioIo::new(stream)).await.map_err(|error| error.to_string())?;
-        // The connection's errors reach the pending request.
-        let driver = tokio::spawn(connection).abort_handle();
-        Ok(Self { sender, dialer: dialer.clone(), url: url.to_owned(), driver })
-    }
-
     /// Waits until the connection can take another request. Returns false if it has closed.
     pub(crate) async fn is_reusable(&mut self) -> bool {
         self.sender.ready().await.is_ok()
@@ -181,21 +197,18 @@ impl RequestConnection {
     pub(crate) async fn exchange(
         &mut self,
         mut request: Request<Full<Bytes>>,
-    ) -> Result<(StatusCode, PeerResponse), String> {
+    ) -> Result<PeerResponse, PeerError> {
         let authority = match self.url.split_once("://") {
             // A Unix socket path may not be a valid `Host` value.
             Some(("http" | "https", authority)) => authority,
             Some(_) | None => "localhost",
         };
-        let authority = HeaderValue::from_str(authority).map_err(|error| error.to_string())?;
-        request.headers_mut().insert(HOST, authority);
+        request.headers_mut().insert(HOST, HeaderValue::from_str(authority).map_err(broken)?);
         self.dialer.prepare(&mut request, &self.url);
 
-        let response = self.sender.send_request(request).await;
-        let (head, body) = response.map_err(|error| error.to_string())?.into_parts();
-        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
-        let body = body.map_err(|error| error.to_string())?.to_bytes();
-        Ok((head.status, PeerResponse { headers: head.headers, body }))
+        let (head, body) = self.sender.send_request(request).await.map_err(broken)?.into_parts();
+        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await.map_err(broken)?;
+        Ok(PeerResponse { status: head.status, headers: head.headers, body: body.to_bytes() })
     }
 }
 
@@ -203,6 +216,42 @@ impl Drop for RequestConnection {
     /// Closes the connection by aborting the task that owns its socket.
     fn drop(&mut self) {
         self.driver.abort();
+    }
+}
+
+pub(crate) fn broken(error: impl Display) -> PeerError {
+    PeerError::Broken(error.to_string())
+}
+
+impl From<ConnectError> for PeerError {
+    fn from(error: ConnectError) -> Self {
+        if error.is_refused() { Self::Refused(error.to_string()) } else { broken(error) }
+    }
+}
+
+impl From<serde_json::Error> for PeerError {
+    fn from(error: serde_json::Error) -> Self {
+        Self::Malformed(error.to_string())
+    }
+}
+
+impl Display for PeerError {
+    fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unresolved => out.write_str("its host name does not resolve"),
+            Self::Refused(reason) | Self::Broken(reason) => out.write_str(reason),
+            Self::TimedOut => out.write_str("context deadline exceeded"),
+            Self::Status(StatusCode::SERVICE_UNAVAILABLE) => {
+                out.write_str("the member is starting")
+            }
+            Self::Status(StatusCode::PRECONDITION_FAILED) => {
+                out.write_str("a node of another history responds at this URL")
+            }
+            Self::Status(status) => write!(out, "unexpected status {status}"),
+            Self::Malformed(reason) => write!(out, "malformed response: {reason}"),
+            Self::OtherCluster => out.write_str("a member of another cluster responds at this URL"),
+            Self::OtherMember => out.write_str("another member responds at this URL"),
+        }
     }
 }
 

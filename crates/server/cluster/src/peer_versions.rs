@@ -23,12 +23,11 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use quoin_config::version;
 use quoin_log::{self as log, LogRecord, RepeatFilter, record};
-use quoin_peer::{Dialer, QUOIN_VERSION};
+use quoin_peer::Dialer;
 use quoin_runtime::NodeHandle;
 use quoin_store::{ClusterVersion, Member as StoredMember, View};
-use serde::{Deserialize, Serialize};
 
-use crate::peer_http;
+use crate::peer_http::{PeerPort, VersionBody};
 
 /// From this cluster version on, no member needs v2 requests for member attributes or the cluster
 /// version.
@@ -261,12 +260,6 @@ impl Display for PeerVersion {
     }
 }
 
-/// The server version in a peer's `/version` response.
-#[derive(Deserialize)]
-pub(crate) struct ServerVersionResponse {
-    pub(crate) etcdserver: String,
-}
-
 /// Fetches a peer's version, or returns `None` if it is unreachable. Tries all of its URLs
 /// concurrently, so that an unresponsive URL does not delay the others.
 async fn fetch_version(
@@ -275,19 +268,18 @@ async fn fetch_version(
     warn: impl Fn(LogRecord),
 ) -> Option<PeerVersion> {
     let id = format!("{:x}", other.id);
-    let ask = async |url: &String| (url.clone(), peer_http::try_get(dialer, url, "/version").await);
+    let ask = async |url: &String| (url.clone(), PeerPort::new(dialer, url).versions().await);
     let mut responses: FuturesUnordered<_> = other.peer_urls.iter().map(ask).collect();
 
     let mut last_error = None;
     while let Some((url, response)) = responses.next().await {
         match response {
-            Ok(response) => {
-                let versions: ServerVersionResponse =
-                    serde_json::from_slice(&response.body).ok()?;
-                let is_quoin = response.headers.contains_key(QUOIN_VERSION);
+            Ok(versions) => {
+                let is_quoin = !versions.quoin.is_empty();
                 return Some(PeerVersion { version: minor(&versions.etcdserver)?, is_quoin });
             }
             Err(error) => {
+                let error = format!("Get \"{url}/version\": {error}");
                 warn(record!(Warn, "failed to reach the peer URL",
                     "address" => format!("{url}/version"),
                     "remote-member-id" => &id, "error" => &error));
@@ -301,14 +293,6 @@ async fn fetch_version(
     None
 }
 
-/// The JSON body of the `/version` response.
-#[derive(Serialize)]
-struct VersionBody {
-    etcdserver: String,
-    etcdcluster: String,
-    storage: String,
-}
-
 /// Returns the body of `/version`.
 pub fn versions(member: &NodeHandle) -> String {
     let cluster = member.view().membership().version();
@@ -316,6 +300,7 @@ pub fn versions(member: &NodeHandle) -> String {
         etcdserver: version::ETCD_VERSION.to_owned(),
         etcdcluster: cluster.map_or_else(|| "not_decided".to_owned(), |it| it.to_string()),
         storage: storage_version(&member.view()).unwrap_or_else(|| "unknown".to_owned()),
+        ..VersionBody::default()
     };
     serde_json::to_string(&versions).expect("strings serialize to JSON")
 }

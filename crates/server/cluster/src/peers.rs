@@ -29,6 +29,7 @@ use tokio::sync::Notify;
 use crate::autopilot::{self, Autopilot, PilotEffects};
 use crate::changes::MemberChanges;
 use crate::member_states::{self, MemberStates};
+use crate::peer_http::DOWNGRADE_PATH;
 use crate::peer_versions::versions;
 use crate::send_rate::SendRate;
 use crate::snapshot_receiver::SnapshotReceiver;
@@ -421,7 +422,7 @@ impl Inbound for Peers {
         Box::pin(async move {
             match request.uri().path() {
                 autopilot::PATH => Some(pilot?.reply(request).await),
-                downgrade::PATH => Some(downgrade::reply(&member, request.method()).await),
+                DOWNGRADE_PATH => Some(downgrade::reply(&member, request.method()).await),
                 hash_kv::PATH => Some(hash_kv::reply(&member, request).await),
                 member_states::PATH => Some(states?.reply(request.method())),
                 HISTORY_PATH | HASHES_PATH => Some(monitor.reply(request.uri(), request.method())),

@@ -9,11 +9,12 @@ use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 use quoin_api::error::Error;
 use quoin_log as log;
-use quoin_peer::{CLUSTER_ID, Dialer, plain_text, wrong_method};
+use quoin_peer::{plain_text, wrong_method};
 use quoin_store::Member;
 
 use crate::changes::MemberChanges;
-use crate::{member_list, peer_http};
+use crate::member_list;
+use crate::peer_http::{PeerPort, PeerResponse, empty_request, identify};
 
 const PATH: &str = "/members/promote/";
 /// etcd's internal error message for an unknown member.
@@ -21,22 +22,21 @@ const NOT_FOUND: &str = "membership: ID not found";
 /// etcd's internal error message for a member that is already a voter.
 const NOT_LEARNER: &str = "membership: can only promote a learner member";
 
-/// Asks the member at `url` to promote learner `id`, passing on the client's auth token. Returns
+/// Asks the member at `port` to promote learner `id`, passing on the client's auth token. Returns
 /// `None` if the failure is retryable.
 pub(crate) async fn forward(
-    dialer: &Dialer,
-    url: &str,
+    port: PeerPort<'_>,
     id: u64,
     token: Option<&str>,
     timeout: Duration,
 ) -> Option<Result<Vec<Member>, Error>> {
-    let mut request = peer_http::empty_request(Method::POST, &format!("{PATH}{id}"));
+    let mut request = empty_request(Method::POST, &format!("{PATH}{id}"));
     // A token that is not a valid header value cannot have been issued by a member, so omit it.
     if let Some(Ok(token)) = token.map(HeaderValue::from_str) {
         request.headers_mut().insert(AUTHORIZATION, token);
     }
 
-    let (status, body) = peer_http::send(dialer, url, request, timeout).await.ok()?;
+    let PeerResponse { status, body, .. } = port.send(request, timeout).await.ok()?;
     let text = String::from_utf8_lossy(&body);
     match status {
         StatusCode::OK => member_list::read_members(&body).ok().map(Ok),
@@ -65,7 +65,7 @@ pub(crate) async fn reply<B>(
         return Some(wrong_method(Method::POST));
     }
 
-    let mut response = match (id.parse(), changes) {
+    let response = match (id.parse(), changes) {
         (Ok(id), Some(changes)) => promote(&changes, id).await,
         (Ok(_), None) => internal_error(),
         (Err(_), _) => {
@@ -73,8 +73,7 @@ pub(crate) async fn reply<B>(
             plain_text(StatusCode::NOT_FOUND, &text)
         }
     };
-    peer_http::set_id(&mut response, CLUSTER_ID, cluster_id);
-    Some(response)
+    Some(identify(response, cluster_id, None))
 }
 
 async fn promote(changes: &MemberChanges, id: u64) -> Response<String> {
@@ -132,8 +131,9 @@ mod tests {
             stream.write_all(reply).await.expect("the connection is open");
             String::from_utf8(head).expect("the request head is UTF-8").to_lowercase()
         });
-        let dialer = Dialer::default();
-        let outcome = forward(&dialer, &url, 7, Some("Secret.5"), Duration::from_secs(10)).await;
+        let dialer = quoin_peer::Dialer::default();
+        let port = PeerPort::new(&dialer, &url);
+        let outcome = forward(port, 7, Some("Secret.5"), Duration::from_secs(10)).await;
         assert_eq!(outcome, Some(Err(Error::MemberNotFound)));
         let head = leader.await.expect("no panic");
         assert!(head.starts_with("post /members/promote/7 http/1.1\r\n"), "{head}");

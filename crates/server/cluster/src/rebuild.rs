@@ -12,12 +12,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
-use http::StatusCode;
 use quoin_datadir::rebuild::end_rebuild_alarm;
 use quoin_health::{Assessment, VoterReport, assess};
 use quoin_log as log;
 use quoin_node::founding::ExistingCluster;
-use quoin_peer::{CLUSTER_ID, Dialer};
+use quoin_peer::Dialer;
 use quoin_raft::NodeId;
 use quoin_runtime::{Halted, Input, next_period, restart_for_rebuild};
 use quoin_store::Member as StoredMember;
@@ -25,8 +24,8 @@ use quoin_wal::WalMetadata;
 use tokio::time::{Instant, sleep};
 
 use crate::corruption::{clear_alarm, has_alarm};
-use crate::join::fetch_cluster;
-use crate::{Peers, downgrade, member_states, peer_http};
+use crate::peer_http::PeerPort;
+use crate::{Peers, member_states};
 
 /// Maximum wait for the other members to become healthy. Members that lost power together restart
 /// together, and one of them may have to be rebuilt first.
@@ -55,25 +54,18 @@ pub async fn wait_for_peer_quorum(
     let deadline = Instant::now() + QUORUM_WAIT_MAX;
     let mut has_logged = false;
     loop {
-        for url in urls {
-            let Ok(existing) = fetch_cluster(dialer, url).await else { continue };
+        for port in urls.iter().map(|url| PeerPort::new(dialer, url)) {
+            let Ok(existing) = port.any_cluster().await else { continue };
             if let Err(reason) = check_listed(&existing, local) {
                 // Trust the member list only if the peer is healthy: a rebuilding peer's list is
                 // still empty.
-                if is_healthy(dialer, url, existing.id).await {
+                if port.serves_reads(existing.id).await {
                     return Err(reason);
                 }
                 continue;
             }
 
-            let voters: Vec<&StoredMember> = voters(&existing.members).collect();
-            let others = voters.iter().filter(|voter| voter.id != local.node.0).count();
-            if others <= voters.len() / 2 {
-                return Err(format!(
-                    "the other {others} of {} voters do not form a majority",
-                    voters.len()
-                ));
-            }
+            check_sparable(&existing, local)?;
             if has_peer_quorum(dialer, &existing, local).await {
                 return Ok(());
             }
@@ -240,7 +232,8 @@ async fn report_of(dialer: &Dialer, voter: &StoredMember, local: &WalMetadata) -
         return VoterReport { id, ..VoterReport::default() };
     }
 
-    let reads = voter.peer_urls.iter().map(|url| is_healthy(dialer, url, local.cluster));
+    let reads =
+        voter.peer_urls.iter().map(|url| PeerPort::new(dialer, url).serves_reads(local.cluster));
     let (reads, report) =
         join(join_all(reads), member_states::fetch(dialer, local.cluster, voter)).await;
     let report = report.map(|report| report.of_voter(id));
@@ -248,19 +241,16 @@ async fn report_of(dialer: &Dialer, voter: &StoredMember, local: &WalMetadata) -
     VoterReport { id, is_up, ..report.unwrap_or_default() }
 }
 
-/// Returns whether the member at `url` belongs to `cluster`, has its data, can vote, and has a
-/// leader.
-pub(crate) async fn is_healthy(dialer: &Dialer, url: &str, cluster: u64) -> bool {
-    // Both etcd and quoin serve this path with a linearizable read, so it works as a health check.
-    match peer_http::get_with_status(dialer, url, downgrade::PATH).await {
-        Some((StatusCode::OK, response)) => response.has_id(&CLUSTER_ID, cluster),
-        // etcd 3.4 lacks this endpoint. Treat it as healthy if it responds with the right cluster
-        // ID.
-        Some((StatusCode::NOT_FOUND, _)) => {
-            fetch_cluster(dialer, url).await.is_ok_and(|existing| existing.id == cluster)
-        }
-        Some(_) | None => false,
+/// Fails if the cluster could not spare this member even with all voters healthy.
+fn check_sparable(existing: &ExistingCluster, local: &WalMetadata) -> Result<(), String> {
+    let healthy = |it: &StoredMember| VoterReport { id: it.id, is_up: true, ..Default::default() };
+    let reports: Vec<VoterReport> = voters(&existing.members).map(healthy).collect();
+    if assess(&reports).can_spare(local.node.0) {
+        return Ok(());
     }
+
+    let others = reports.iter().filter(|voter| voter.id != local.node.0).count();
+    Err(format!("the other {others} of {} voters do not form a majority", reports.len()))
 }
 
 fn check_listed(existing: &ExistingCluster, local: &WalMetadata) -> Result<(), String> {
@@ -277,22 +267,7 @@ fn check_listed(existing: &ExistingCluster, local: &WalMetadata) -> Result<(), S
 
 #[cfg(test)]
 mod tests {
-    use http::Response;
-
     use super::*;
-    use crate::peer_http::tests::serve;
-
-    /// If another cluster's member takes over a peer's address and is counted as healthy, this
-    /// member could discard the last copy of its data.
-    #[tokio::test]
-    async fn peer_of_another_cluster_is_not_healthy() {
-        for (status, body) in [(StatusCode::OK, "false"), (StatusCode::NOT_FOUND, "")] {
-            let response = Response::builder().status(status).header(CLUSTER_ID, "1f");
-            let url = serve(&response.body(body.to_owned()).unwrap(), 9).await;
-            let is_healthy = async |cluster| is_healthy(&Dialer::default(), &url, cluster).await;
-            assert_eq!((is_healthy(0x1f).await, is_healthy(7).await), (status.is_success(), false));
-        }
-    }
 
     /// A corrupted leader that is reelected must transfer leadership again. Otherwise a member that
     /// needs a snapshot waits forever.

@@ -9,15 +9,13 @@ use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use http::{Response, StatusCode};
-use quoin_api::history::HistoryId;
 use quoin_datadir::repeated_force::{ForceEffect, ForceSurvey, OwnAddress, RepeatedForce};
 use quoin_log as log;
-use quoin_peer::{CLUSTER_ID, Dialer, HISTORY_PATH, SERVER_FROM, StartupHandler};
-use serde::Deserialize;
+use quoin_peer::{Dialer, StartupHandler};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::join::fetch_cluster;
-use crate::peer_http::{self, get_with_status};
+use crate::peer_http::{PeerError, PeerPort, identify};
+use crate::state_check::NodeReport;
 
 const PATH: &str = "/quoin/forced";
 
@@ -25,14 +23,6 @@ const PAUSE: Duration = Duration::from_millis(250);
 
 /// How long the first forced start waits for a voter. It is usually lost, and clients are waiting.
 const FIRST_WAIT: Duration = Duration::from_millis(500);
-
-/// The fields of a node's report at [`HISTORY_PATH`] that matter here.
-#[derive(Deserialize)]
-struct SupersedingReport {
-    history: String,
-    #[serde(default)]
-    supersedes: bool,
-}
 
 /// A member that starts with `--force-new-cluster`.
 #[derive(Debug)]
@@ -66,9 +56,7 @@ impl ForcedMember {
         let cluster = self.force.metadata.cluster;
         let process = self.process;
         Arc::new(move |request| {
-            let mut response = Response::new(String::new());
-            peer_http::set_id(&mut response, CLUSTER_ID, cluster);
-            peer_http::set_id(&mut response, SERVER_FROM, process);
+            let response = identify(Response::new(String::new()), cluster, Some(process));
             let is_served = request.uri().path() == PATH;
             Box::pin(async move { is_served.then_some(response) })
         })
@@ -110,60 +98,46 @@ impl ForcedMember {
 
     async fn ask(&self, dialer: &Dialer, voter: u64, urls: &[String]) -> VoterResponse {
         let own = self.force.metadata;
-        for url in urls {
-            let Some((status, response)) = get_with_status(dialer, url, PATH).await else {
-                continue;
-            };
-            if status == StatusCode::SERVICE_UNAVAILABLE {
-                return VoterResponse::Starting;
-            }
-            if status.is_success() && response.has_id(&CLUSTER_ID, own.cluster) {
-                return VoterResponse::Ready;
+        for port in urls.iter().map(|url| PeerPort::new(dialer, url)) {
+            match port.get(PATH).await.and_then(|response| response.expect(own.cluster, None)) {
+                Ok(_) => return VoterResponse::Ready,
+                Err(PeerError::Status(StatusCode::SERVICE_UNAVAILABLE)) => {
+                    return VoterResponse::Starting;
+                }
+                Err(PeerError::Status(_)) => {}
+                Err(_) => continue,
             }
 
-            let Ok(cluster) = fetch_cluster(dialer, url).await else { continue };
-            if cluster.id != own.cluster {
-                continue;
-            }
+            let Ok(cluster) = port.cluster(own.cluster).await else { continue };
             // A former member at the voter's address lists this member too.
             let lists = |id| cluster.members.iter().any(|member| member.id == id);
             if lists(own.node.0) && lists(voter) {
                 return VoterResponse::Ready;
             }
-            if self.is_superseded_at(dialer, url).await {
+
+            let superseding = NodeReport::of_superseding(port, own.cluster, own.node.0).await;
+            if superseding.is_some_and(|report| report.state().history.is_declared()) {
                 return VoterResponse::Superseding;
             }
         }
         VoterResponse::Absent
     }
 
-    /// Returns whether the node at `url` supersedes this member, and may have been forced.
-    async fn is_superseded_at(&self, dialer: &Dialer, url: &str) -> bool {
-        let path = format!("{HISTORY_PATH}?{:x}", self.force.metadata.node.0);
-        let Some(response) = peer_http::get(dialer, url, &path).await else { return false };
-        let Ok(report) = serde_json::from_slice::<SupersedingReport>(&response.body) else {
-            return false;
-        };
-
-        let history: HistoryId = report.history.parse().unwrap_or_default();
-        report.supersedes && history.origin == Some(HistoryId::DECLARED_ORIGIN)
-    }
-
     /// Finds out which process responds at the URLs that the membership has for this member.
     async fn own_address(&self, dialer: &Dialer) -> OwnAddress {
-        let probes =
-            join_all(self.force.listed_urls.iter().map(|url| get_with_status(dialer, url, PATH)))
-                .await;
-        let responses: Vec<_> = probes.into_iter().flatten().collect();
-        if responses.iter().any(|(_, response)| response.has_id(&SERVER_FROM, self.process)) {
-            return OwnAddress::ThisProcess;
-        }
+        let ports = self.force.listed_urls.iter().map(|url| PeerPort::new(dialer, url));
+        let asked = ports.map(|port| join(port.get(PATH), port.any_cluster()));
 
-        for url in &self.force.listed_urls {
-            if !responses.is_empty() && fetch_cluster(dialer, url).await.is_ok() {
-                return OwnAddress::AnotherProcess;
+        let mut address = OwnAddress::Silent;
+        for (deciding, running) in join_all(asked).await {
+            let cluster = self.force.metadata.cluster;
+            if deciding.and_then(|it| it.expect(cluster, Some(self.process))).is_ok() {
+                return OwnAddress::ThisProcess;
+            }
+            if running.is_ok() {
+                address = OwnAddress::AnotherProcess;
             }
         }
-        OwnAddress::Silent
+        address
     }
 }

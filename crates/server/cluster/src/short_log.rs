@@ -16,8 +16,7 @@ use quoin_peer::{Dialer, StartupHandler};
 use quoin_raft::{EntryId, Index, NodeId, Term};
 use tokio::time::{Instant, sleep};
 
-use crate::join::fetch_cluster;
-use crate::peer_http;
+use crate::peer_http::PeerPort;
 use crate::rebuild::wait_for_peer_quorum;
 
 const PATH: &str = "/quoin/short-log";
@@ -112,14 +111,12 @@ impl ShortLogMember {
     /// Exchanges reports with the voter at `urls`. Returns whether it is running instead.
     async fn ask(&self, dialer: &Dialer, urls: &[String]) -> bool {
         let path = format!("{PATH}?{}", self.report());
-        for url in urls {
-            if let Some(response) = peer_http::get(dialer, url, &path).await {
+        for port in urls.iter().map(|url| PeerPort::new(dialer, url)) {
+            if let Ok(response) = port.get(&path).await {
                 self.record(&String::from_utf8_lossy(&response.body));
                 return false;
             }
-
-            let cluster = fetch_cluster(dialer, url).await;
-            if cluster.is_ok_and(|cluster| cluster.id == self.log.metadata.cluster) {
+            if port.cluster(self.log.metadata.cluster).await.is_ok() {
                 return true;
             }
         }

@@ -17,10 +17,9 @@ use quoin_peer::Dialer;
 use quoin_runtime::Input;
 use tokio::time::{Instant, sleep};
 
-use crate::join::fetch_cluster;
-use crate::rebuild::is_healthy;
-use crate::state_check::own_side;
-use crate::{Peers, founding};
+use crate::Peers;
+use crate::peer_http::PeerPort;
+use crate::state_check::{NodeReport, own_side};
 
 /// The pause after a round that has asked a node.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -58,7 +57,9 @@ pub async fn monitor(peers: Arc<Peers>, dialer: Dialer, start: StandingStart) {
     loop {
         let urls = peers.strangers.take();
         let before = arbiter.standing();
-        let asked = urls.iter().map(|(url, dialed)| sight(&peers, &dialer, before, url, *dialed));
+        let asked = urls.iter().map(|(url, has_dialed)| {
+            sight(&peers, PeerPort::new(&dialer, url), before, *has_dialed)
+        });
         let sightings = join_all(asked).await;
         let now_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
         judge(&peers, &mut arbiter, &sightings, now_ms).await;
@@ -153,27 +154,33 @@ async fn judge(peers: &Peers, arbiter: &mut Arbiter, sightings: &[Sighting], now
     }
 }
 
-/// Asks the node at `url` about its side.
+/// Asks the node at `port` about its side.
 async fn sight(
     peers: &Peers,
-    dialer: &Dialer,
+    port: PeerPort<'_>,
     standing: Standing,
-    url: &str,
     has_dialed: bool,
 ) -> Sighting {
     let member = &peers.member;
-    let cluster = match fetch_cluster(dialer, url).await {
-        Ok(cluster) if cluster.id == member.cluster_id => cluster,
-        Err(_) if founding::is_blank(dialer, url).await => return Sighting::Blank,
-        Ok(_) | Err(_) => return Sighting::Silent,
+    let cluster = match port.cluster(member.cluster_id).await {
+        Ok(cluster) => cluster,
+        Err(_) if port.blank().await.is_ok() => return Sighting::Blank,
+        Err(_) => return Sighting::Silent,
     };
 
-    let has_other_history = cluster.history.conflicts_with(member.peek().history_id());
-    let superseding = if has_other_history { peers.monitor.superseding(url).await } else { None };
-    let mut side = OtherSide { cluster, has_dialed, is_working: false, superseding };
+    let view = member.view();
+    let has_other_history = cluster.history.conflicts_with(view.history_id());
+    let mut others = view.membership().members().filter(|other| other.id != member.id);
+    let is_at_peer_url = others.any(|other| other.peer_urls.iter().any(|url| url == port.url));
+    let mut side = OtherSide { cluster, has_dialed, is_working: false, superseding: None };
 
+    // A forced clone at another address supersedes no member.
+    if has_other_history && is_at_peer_url {
+        let report = NodeReport::of_superseding(port, member.cluster_id, member.id).await;
+        side.superseding = report.map(|report| report.member);
+    }
     if Arbiter::needs_read(standing, &own_side(member, &member.view(), false), &side) {
-        side.is_working = is_healthy(dialer, url, side.cluster.id).await;
+        side.is_working = port.serves_reads(member.cluster_id).await;
     }
     Sighting::Member(side)
 }

@@ -26,8 +26,7 @@ use quoin_vfs::FileSystem;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
-use self::report::NodeReport;
-pub(crate) use self::report::{HASHES_PATH, own_side};
+pub(crate) use self::report::{HASHES_PATH, NodeReport, own_side};
 
 /// The time between rounds if `--state-check-interval` is 0. Histories are still compared.
 const DEFAULT_PERIOD: Duration = Duration::from_secs(5);

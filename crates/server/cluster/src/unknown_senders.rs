@@ -13,12 +13,10 @@
 //! See `quoin_node` for how Raft messages are filtered by sender.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures_util::StreamExt as _;
-use futures_util::stream::FuturesUnordered;
 use quoin_log as log;
 use quoin_peer::Dialer;
 use quoin_raft::NodeId;
@@ -26,8 +24,7 @@ use quoin_runtime::{Input, NodeHandle};
 use quoin_store::Membership;
 use tokio::runtime::Handle;
 
-use crate::member_list::read_members;
-use crate::peer_http;
+use crate::peer_http::member_lists;
 
 /// Minimum interval between lookups.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
@@ -116,8 +113,7 @@ fn confirm(state: &mut SenderLookups, member: &NodeHandle, sender: u64) {
     }
 }
 
-/// Returns whether any peer lists `sender` as a member, querying the peers sequentially. Returns
-/// false at once for a removed member.
+/// Returns whether any peer lists `sender` as a member. Returns false at once for a removed one.
 async fn is_listed(
     member: &NodeHandle,
     dialer: &Dialer,
@@ -131,75 +127,22 @@ async fn is_listed(
     }
 
     let others = membership.members().filter(|other| other.id != member.id);
-    for url in others.flat_map(|other| &other.peer_urls) {
-        if lists(dialer, url, None, sender).await {
-            return true;
-        }
-    }
-
+    let mut urls: Vec<String> = others.flat_map(|other| other.peer_urls.clone()).collect();
     // The configured URLs are trusted only until this member has applied its own addition.
-    if membership.member(member.id).is_some() {
-        return false;
+    if membership.member(member.id).is_none() {
+        urls.extend_from_slice(seed_urls);
     }
 
-    for url in seed_urls {
-        // A name that does not resolve here may still be reachable through a proxy.
-        let addresses = peer_http::addresses(url, peer_http::REQUEST_TIMEOUT).await;
-        if any_lists(dialer, url, &addresses.unwrap_or_default(), sender).await {
+    let mut lists = member_lists(dialer, &urls, member.cluster_id);
+    while let Some(cluster) = lists.next().await {
+        if cluster.members.iter().any(|listed| listed.id == sender) {
             return true;
         }
     }
     false
 }
 
-/// Returns whether a node at one of the `addresses` of `url` lists `sender`. A name can resolve to
-/// all nodes, so its first address may be that of this member, whose list is still empty.
-async fn any_lists(
-    dialer: &Dialer,
-    url: &str,
-    addresses: &BTreeSet<SocketAddr>,
-    sender: u64,
-) -> bool {
-    // A proxy may accept only the name.
-    let mut targets = vec![None];
-    if addresses.len() > 1 {
-        targets.extend(addresses.iter().copied().map(Some));
-    }
-
-    let lookups = targets.into_iter().map(|address| lists(dialer, url, address, sender));
-    lookups.collect::<FuturesUnordered<_>>().any(std::future::ready).await
-}
-
-/// Returns whether the member list at `url` has `sender`, or false on any failure. If `address` is
-/// given, it is dialed in place of the URL's host.
-async fn lists(dialer: &Dialer, url: &str, address: Option<SocketAddr>, sender: u64) -> bool {
-    let Ok(response) = peer_http::try_get_at(dialer, url, address, "/members").await else {
-        return false;
-    };
-    read_members(&response.body).unwrap_or_default().iter().any(|listed| listed.id == sender)
-}
-
 /// Locks `state`, ignoring poisoning: no update can leave it inconsistent.
 fn locked(state: &Mutex<SenderLookups>) -> std::sync::MutexGuard<'_, SenderLookups> {
     state.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-#[cfg(test)]
-mod tests {
-    use http::Response;
-
-    use super::*;
-    use crate::peer_http::tests::serve;
-
-    /// A name resolves to the joining member first, and then to a member that knows the leader.
-    #[tokio::test]
-    async fn every_address_of_a_name_is_asked() {
-        let joining = serve(&Response::new("[]".to_owned()), 4).await;
-        let informed = serve(&Response::new(r#"[{"id":7}]"#.to_owned()), 2).await;
-        let address = |url: &String| url.trim_start_matches("http://").parse().unwrap();
-        let addresses = BTreeSet::from([&joining, &informed].map(address));
-
-        assert!(!any_lists(&Dialer::default(), &joining, &addresses, 8).await);
-        assert!(any_lists(&Dialer::default(), &joining, &addresses, 7).await);
-    }
 }

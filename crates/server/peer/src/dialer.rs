@@ -56,7 +56,8 @@ pub enum ConnectError {
 
 impl ConnectError {
     /// Returns true if the host responded that nothing listens at the address.
-    pub(super) fn is_refused(&self) -> bool {
+    #[must_use]
+    pub fn is_refused(&self) -> bool {
         match self {
             Self::Unreachable { reason, .. } | Self::Dial(DialError::Connect(_, reason)) => {
                 reason.kind() == io::ErrorKind::ConnectionRefused

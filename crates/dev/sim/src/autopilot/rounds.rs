@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 
 use quoin_api::replica::{is_replica_id, replica_id};
 use quoin_autopilot::{
-    Action, Decision, Hello, MemberState, NewcomerStep, NodeState, Probe, Report, Seat, SeatRole,
+    Action, Decision, Hello, MemberState, NewcomerStep, NodeState, Probe, ProbeFailure, Report,
+    Seat, SeatRole,
 };
 use quoin_raft::NodeId;
 
@@ -102,7 +103,8 @@ impl World {
                 let is_planted = self.bug == Some(AutopilotBug::FoundsWithoutAll);
                 let other = other.or(Some(at).filter(|_| is_planted && state.cluster == 0));
                 let result = other.and_then(|other| self.respond(other, &hello));
-                probes.push(Probe { url: url.clone(), result: result.ok_or("timeout".to_owned()) });
+                let result = result.ok_or(ProbeFailure::Failed("timeout".to_owned()));
+                probes.push(Probe { url: url.clone(), result });
             }
         }
         Some(Round { state, connected, probes })

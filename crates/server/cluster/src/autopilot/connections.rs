@@ -14,14 +14,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use http::{Request, StatusCode};
+use http::Request;
 use http_body_util::Full;
-use quoin_autopilot::{Probe, Report};
+use quoin_autopilot::Report;
 use quoin_peer::Dialer;
 use tokio::sync::OwnedMutexGuard;
 use tokio::task::JoinHandle;
 
-use crate::peer_http::{self, RequestConnection};
+use crate::peer_http::{self, PeerError, PeerPort, RequestConnection};
 
 /// How long a connection is reused. It notices no change of DNS records or certificates.
 const CONNECTION_AGE_MAX: Duration = Duration::from_secs(10);
@@ -67,7 +67,7 @@ impl ProbeConnections {
         &self,
         target: ProbeTarget,
         request: Request<Full<Bytes>>,
-    ) -> Result<Report, String> {
+    ) -> Result<Report, PeerError> {
         let kept = {
             let mut slots = self.slots();
             let slot = slots.entry(target.clone()).or_default();
@@ -76,7 +76,7 @@ impl ProbeConnections {
         };
 
         let task = self.start(target, kept.lock_owned().await, request);
-        task.await.map_err(|error| error.to_string())?
+        task.await.map_err(peer_http::broken)?
     }
 
     /// Sends `request` to each target that has no exchange in flight, and ignores the responses.
@@ -95,7 +95,7 @@ impl ProbeConnections {
         target: ProbeTarget,
         mut kept: OwnedMutexGuard<Option<KeptConnection>>,
         request: Request<Full<Bytes>>,
-    ) -> JoinHandle<Result<Report, String>> {
+    ) -> JoinHandle<Result<Report, PeerError>> {
         let dialer = self.dialer.clone();
         let exchanged = async move { exchange(&dialer, &target, &mut kept, request).await };
         tokio::spawn(peer_http::with_timeout(self.exchange_timeout, exchanged))
@@ -123,7 +123,7 @@ async fn exchange(
     target: &ProbeTarget,
     kept: &mut Option<KeptConnection>,
     request: Request<Full<Bytes>>,
-) -> Result<Report, String> {
+) -> Result<Report, PeerError> {
     // The node may have restarted. A probe is idempotent, so it can be sent again.
     if let Some(mut old) = kept.take()
         && old.opened.elapsed() < CONNECTION_AGE_MAX
@@ -134,7 +134,8 @@ async fn exchange(
         return Ok(report);
     }
 
-    let mut connection = RequestConnection::open(dialer, &target.url, target.address).await?;
+    let port = PeerPort { dialer, url: &target.url, address: target.address };
+    let mut connection = port.connect().await?;
     let report = fetch_report(&mut connection, request).await?;
 
     // Another URL may be that of a load balancer, where the next connection finds another node.
@@ -144,20 +145,12 @@ async fn exchange(
     Ok(report)
 }
 
-/// Sends a probe and decodes the response. A 404 comes from a node without autopilot, such as etcd.
+/// Sends a probe and decodes the response.
 async fn fetch_report(
     connection: &mut RequestConnection,
     request: Request<Full<Bytes>>,
-) -> Result<Report, String> {
-    let (status, response) = connection.exchange(request).await?;
-    if status == StatusCode::NOT_FOUND {
-        return Err(Probe::UNSUPPORTED.to_owned());
-    }
-    if !status.is_success() {
-        return Err(format!("unexpected status {status}"));
-    }
-
-    serde_json::from_slice(&response.body).map_err(|error| error.to_string())
+) -> Result<Report, PeerError> {
+    connection.exchange(request).await?.successful()?.json()
 }
 
 #[cfg(test)]

@@ -4,7 +4,6 @@
 //! other, so joining takes the same peer credentials in both directions as replication does.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,13 +11,13 @@ use futures_util::future::join_all;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
-use quoin_autopilot::{Hello, Probe, Report};
+use quoin_autopilot::{Hello, Probe, ProbeFailure, Report};
 use quoin_config::{Config, Url};
 use quoin_peer::{Dialer, plain_text, wrong_method};
 use tokio::time::timeout;
 
 use super::connections::{ProbeConnections, ProbeTarget};
-use crate::peer_http;
+use crate::peer_http::{self, PeerError, PeerPort};
 
 pub(crate) const PATH: &str = "/quoin/autopilot";
 
@@ -31,6 +30,7 @@ const LATE_RESPONSE_WAIT: Duration = Duration::from_secs(1);
 /// Sends probes over the peer port.
 #[derive(Debug)]
 pub(super) struct Prober {
+    dialer: Dialer,
     connections: ProbeConnections,
     /// The configured URLs, each of which stands for all addresses of its host.
     expanded: Vec<Url>,
@@ -41,7 +41,12 @@ impl Prober {
     pub(super) fn new(config: &Config, dialer: &Dialer) -> Self {
         let timeout = Duration::from_millis(config.election_timeout as u64);
         let connections = ProbeConnections::new(dialer.clone(), timeout + LATE_RESPONSE_WAIT);
-        Self { connections, expanded: config.autopilot_peers.clone(), timeout }
+        Self {
+            dialer: dialer.clone(),
+            connections,
+            expanded: config.autopilot_peers.clone(),
+            timeout,
+        }
     }
 
     /// Probes all `urls` concurrently.
@@ -81,48 +86,43 @@ impl Prober {
     /// Probes `url`. A name in `--autopilot-peers` may resolve to several nodes, and then gives one
     /// result per address.
     async fn probe_url(&self, url: &str, body: &Bytes) -> Vec<Probe> {
-        let probe = |result| Probe { url: url.to_owned(), result };
-        let addresses = match self.addresses(url).await {
-            Ok(addresses) => addresses,
+        let probe =
+            |result: Result<_, _>| Probe { url: url.to_owned(), result: result.map_err(failure) };
+        let port = PeerPort::new(&self.dialer, url);
+        let is_expanded = self.expanded.iter().any(|it| it.as_str() == url);
+        let ports =
+            if is_expanded { port.each_address(self.timeout).await } else { Ok(vec![port]) };
+        let ports = match ports {
+            Ok(ports) => ports,
             Err(error) => return vec![probe(Err(error))],
         };
-        if addresses.len() < 2 {
-            return vec![probe(self.exchange(url, None, body).await)];
-        }
-
-        let exchanges = addresses.iter().map(|at| self.exchange(url, Some(*at), body));
-        let results: Vec<_> = addresses.iter().zip(join_all(exchanges).await).collect();
 
         // Nodes often listen on only one of their IPv4 and IPv6 addresses, so ignore a family in
         // which every address refuses the connection.
-        let is_used = |address: &SocketAddr| {
-            let mut family = results.iter().filter(|(at, _)| at.is_ipv4() == address.is_ipv4());
-            family.any(|(_, result)| !result.as_ref().is_err_and(|it| it.ends_with("refused")))
-        };
-        let any_used = addresses.iter().any(is_used);
-        let kept = results.iter().filter(|(address, _)| !any_used || is_used(address));
-        kept.map(|(_, result)| probe(result.clone())).collect()
+        let families = ports.iter().map(|port| port.address.is_some_and(|it| it.is_ipv4()));
+        let results = join_all(ports.iter().map(|port| self.exchange(*port, body))).await;
+        let results: Vec<(bool, _)> = families.zip(results).collect();
+        let unrefused = results.iter().filter(|(_, it)| !matches!(it, Err(PeerError::Refused(_))));
+        let used: BTreeSet<bool> = unrefused.map(|(family, _)| *family).collect();
+
+        let kept =
+            results.into_iter().filter(|(family, _)| used.is_empty() || used.contains(family));
+        kept.map(|(_, result)| probe(result)).collect()
     }
 
-    /// Resolves a URL from `--autopilot-peers`, whose host may name several nodes. Returns an
-    /// empty set for any other URL, which is dialed by name.
-    async fn addresses(&self, url: &str) -> Result<BTreeSet<SocketAddr>, String> {
-        if self.expanded.iter().all(|it| it.as_str() != url) {
-            return Ok(BTreeSet::new());
-        }
-        peer_http::addresses(url, self.timeout).await
-    }
-
-    /// Sends one probe. If `address` is given, it is dialed in place of the URL's host.
-    async fn exchange(
-        &self,
-        url: &str,
-        address: Option<SocketAddr>,
-        body: &Bytes,
-    ) -> Result<Report, String> {
+    /// Sends one probe.
+    async fn exchange(&self, port: PeerPort<'_>, body: &Bytes) -> Result<Report, PeerError> {
         let request = request(body.clone());
-        let target = ProbeTarget { url: url.to_owned(), address };
+        let target = ProbeTarget { url: port.url.to_owned(), address: port.address };
         peer_http::with_timeout(self.timeout, self.connections.send(target, request)).await
+    }
+}
+
+fn failure(error: PeerError) -> ProbeFailure {
+    if error == PeerError::Status(StatusCode::NOT_FOUND) {
+        ProbeFailure::Unsupported
+    } else {
+        ProbeFailure::Failed(error.to_string())
     }
 }
 

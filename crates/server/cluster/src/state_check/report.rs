@@ -1,33 +1,31 @@
 //! The report that a node serves at `GET /quoin/history` on its peer port, as JSON. Fields may only
 //! be added.
 
-use std::net::SocketAddr;
-
 use futures_util::future::join_all;
 use http::{Method, Response, StatusCode, Uri};
 use quoin_api::quoinpb::NodeHistory;
 use quoin_config::url_strings;
 use quoin_node::agreement::StateReport;
 use quoin_node::standing::OwnSide;
-use quoin_peer::{CLUSTER_ID, Dialer, HISTORY_PATH, SERVER_FROM, plain_text, wrong_method};
+use quoin_peer::{HISTORY_PATH, plain_text, wrong_method};
 use quoin_runtime::NodeHandle;
 use quoin_store::{STATE_HASH_VERSION, StatePoint, View};
 use serde::{Deserialize, Serialize};
 
 use super::StateMonitor;
-use crate::peer_http;
+use crate::peer_http::{PeerPort, REQUEST_TIMEOUT, identify};
 
 /// The state hashes alone, for releases without histories. The number is the version of the hash.
 pub(crate) const HASHES_PATH: &str = "/quoin/states/2";
 const _: () = assert!(STATE_HASH_VERSION == 2, "remove the path, which promises the old hash");
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct NodeReport {
+pub(crate) struct NodeReport {
     /// The URL that the report came from.
     #[serde(skip)]
     pub(super) fetched_at: String,
     cluster: u64,
-    member: u64,
+    pub(crate) member: u64,
     pub(super) process: u64,
     name: String,
     peer_url: String,
@@ -46,9 +44,20 @@ pub(super) struct NodeReport {
 }
 
 impl NodeReport {
+    /// Returns the report of the node at `port`, if it supersedes member `id` of `cluster`.
+    pub(crate) async fn of_superseding(port: PeerPort<'_>, cluster: u64, id: u64) -> Option<Self> {
+        let report = Self::fetch(port, &format!("{HISTORY_PATH}?{id:x}"), cluster).await;
+        report.filter(|report| report.supersedes)
+    }
+
+    async fn fetch(port: PeerPort<'_>, path: &str, cluster: u64) -> Option<Self> {
+        let response = port.get(path).await.ok()?.expect(cluster, None).ok()?;
+        Some(Self { fetched_at: port.url.to_owned(), ..response.json().ok()? })
+    }
+
     /// Returns the input for comparing members. Each point has the state hashes at one log index.
     /// Those of another hash version are omitted, because they would look like corruption.
-    pub(super) fn state(&self) -> StateReport {
+    pub(crate) fn state(&self) -> StateReport {
         let is_comparable = self.hash_version == STATE_HASH_VERSION;
         let points = if is_comparable { self.points.as_slice() } else { &[] };
         StateReport {
@@ -92,7 +101,7 @@ impl StateMonitor {
             report.supersedes = self.member.standing().supersedes(&own, id);
         }
 
-        let mut response = if target.path() == HASHES_PATH {
+        let response = if target.path() == HASHES_PATH {
             let lines =
                 report.points.iter().map(|[index, state, _]| format!("{index:x} {state:x}"));
             plain_text(StatusCode::OK, &lines.collect::<Vec<_>>().join("\n"))
@@ -100,9 +109,7 @@ impl StateMonitor {
             Response::new(serde_json::to_string(&report).expect("a report serializes to JSON"))
         };
 
-        peer_http::set_id(&mut response, CLUSTER_ID, report.cluster);
-        peer_http::set_id(&mut response, SERVER_FROM, report.member);
-        response
+        identify(response, report.cluster, Some(report.member))
     }
 
     /// Builds the report that peers compare themselves with: this member's identity, its history,
@@ -129,32 +136,17 @@ impl StateMonitor {
         }
     }
 
-    /// Returns the ID of the node at `url`, if that is a peer's URL and the node supersedes this
-    /// member. A forced clone at another address supersedes none.
-    pub(crate) async fn superseding(&self, url: &str) -> Option<u64> {
-        let view = self.member.view();
-        let peers = view.membership().members().filter(|other| other.id != self.member.id);
-        peers.flat_map(|peer| &peer.peer_urls).find(|listed| *listed == url)?;
-
-        let path = format!("{HISTORY_PATH}?{:x}", self.member.id);
-        let response = peer_http::get(&self.dialer, url, &path).await?;
-        let report: NodeReport = serde_json::from_slice(&response.body).ok()?;
-        report.supersedes.then_some(report.member)
-    }
-
     /// Returns the reports of the nodes of this cluster at `url`. A name in `--autopilot-peers` may
     /// resolve to several.
     pub(super) async fn fetch_all(&self, url: &str) -> Vec<NodeReport> {
-        let mut targets = vec![None];
-        if self.config.autopilot_peers.iter().any(|peer| peer.as_str() == url)
-            && let Ok(addresses) = peer_http::addresses(url, peer_http::REQUEST_TIMEOUT).await
-            && addresses.len() > 1
-        {
-            targets = addresses.into_iter().map(Some).collect();
+        let port = PeerPort::new(&self.dialer, url);
+        let mut ports = vec![port];
+        if self.config.autopilot_peers.iter().any(|peer| peer.as_str() == url) {
+            ports = port.each_address(REQUEST_TIMEOUT).await.unwrap_or(ports);
         }
 
         let cluster = self.member.cluster_id;
-        let fetches = targets.into_iter().map(|address| fetch(&self.dialer, url, address, cluster));
+        let fetches = ports.into_iter().map(|port| NodeReport::fetch(port, HISTORY_PATH, cluster));
         join_all(fetches).await.into_iter().flatten().collect()
     }
 }
@@ -172,25 +164,10 @@ pub(crate) fn own_side<'a>(member: &NodeHandle, view: &'a View, is_current: bool
     }
 }
 
-/// Fetches a node's history and state hashes. If `address` is given, it is dialed in place of the
-/// URL's host.
-async fn fetch(
-    dialer: &Dialer,
-    url: &str,
-    address: Option<SocketAddr>,
-    cluster: u64,
-) -> Option<NodeReport> {
-    let response = peer_http::try_get_at(dialer, url, address, HISTORY_PATH).await.ok()?;
-    let report: NodeReport = serde_json::from_slice(&response.body).ok()?;
-    // Another cluster may have taken over the address.
-    if report.cluster != cluster {
-        return None;
-    }
-    Some(NodeReport { fetched_at: url.to_owned(), ..report })
-}
-
 #[cfg(test)]
 mod tests {
+    use quoin_peer::Dialer;
+
     use super::*;
     use crate::peer_http::tests::serve;
 
@@ -202,13 +179,17 @@ mod tests {
     #[tokio::test]
     async fn only_a_valid_report_of_the_same_cluster_counts() {
         let sent = report(STATE_HASH_VERSION);
-        let url = serve(&Response::new(serde_json::to_string(&sent).unwrap()), 2).await;
         let dialer = Dialer::default();
-        assert_eq!(fetch(&dialer, &url, None, 7).await.unwrap().state(), sent.state());
-        assert_eq!(fetch(&dialer, &url, None, 8).await, None);
+        let fetch = async |body: &str, cluster| {
+            let url = serve(&identify(Response::new(body.to_owned()), 7, None), 1).await;
+            let report = NodeReport::fetch(PeerPort::new(&dialer, &url), HISTORY_PATH, cluster);
+            report.await.map(|report| report.state())
+        };
 
-        let url = serve(&Response::new("{}".to_owned()), 1).await;
-        assert_eq!(fetch(&dialer, &url, None, 0).await, None);
+        let body = serde_json::to_string(&sent).unwrap();
+        assert_eq!(fetch(&body, 7).await, Some(sent.state()));
+        assert_eq!(fetch(&body, 8).await, None);
+        assert_eq!(fetch("{}", 7).await, None);
     }
 
     #[test]

@@ -18,7 +18,7 @@ use tokio::time::sleep;
 use super::status::UNUSABLE;
 use super::{RETRY_DELAY, WitnessClient, record};
 use crate::MemberChanges;
-use crate::peer_http::with_timeout;
+use crate::peer_http::PeerError;
 
 /// Interval at which a member checks whether the witness needs a record.
 pub(super) const CHECK_PERIOD: Duration = Duration::from_millis(250);
@@ -133,7 +133,8 @@ impl WitnessClient {
             }
             self.create_record(url).await.map(Some)
         };
-        let record = with_timeout(SETUP_TIMEOUT, created).await;
+        let record = tokio::time::timeout(SETUP_TIMEOUT, created).await;
+        let record = record.unwrap_or_else(|_| Err(PeerError::TimedOut.to_string()));
         let record = record.map_err(|it| WitnessError::Rejected(format!("{UNUSABLE}: {it}")))?;
 
         let to = Some(Witness { url: url.to_owned(), record });
