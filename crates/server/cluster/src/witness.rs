@@ -21,9 +21,8 @@ use quoin_witness::Store;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
-pub use setting::WitnessError;
 use status::Observations;
-pub use status::{WitnessState, WitnessStatus};
+pub use status::{WitnessError, WitnessState, WitnessStatus};
 
 /// Maximum number of requests in flight. Further ones are dropped, and Raft repeats them.
 const REQUESTS_MAX: usize = 32;

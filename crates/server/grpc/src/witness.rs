@@ -71,7 +71,9 @@ pub(super) fn audited_url(url: &str) -> &str {
 
 fn to_status(error: WitnessError) -> Status {
     match error {
-        WitnessError::Rejected(reason) => Status::failed_precondition(reason),
+        WitnessError::Rejected(_) | WitnessError::Unusable(_) => {
+            Status::failed_precondition(error.to_string())
+        }
         WitnessError::Cluster(error) => error.into(),
     }
 }

@@ -8,14 +8,13 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quoin_api::error::Error;
 use quoin_api::etcdserverpb::{AlarmRequest, InternalRaftRequest};
 use quoin_log as log;
 use quoin_raft::WitnessRecord;
 use quoin_store::{MemberChange, Membership, Witness, WitnessChange};
 use tokio::time::sleep;
 
-use super::status::UNUSABLE;
+use super::status::WitnessError;
 use super::{RETRY_DELAY, WitnessClient, record};
 use crate::MemberChanges;
 use crate::peer_http::PeerError;
@@ -26,24 +25,6 @@ pub(super) const CHECK_PERIOD: Duration = Duration::from_millis(250);
 const FOLLOWER_CHECKS: u32 = 40;
 /// Time limit for testing a store and creating a record.
 const SETUP_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// The reason why the witness was not changed.
-#[derive(Debug, PartialEq, Eq)]
-pub enum WitnessError {
-    /// The change is invalid or unsafe. Nothing was proposed.
-    Rejected(String),
-    /// The cluster did not commit the change in time, or at all.
-    Cluster(Error),
-}
-
-impl std::fmt::Display for WitnessError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Rejected(reason) => f.write_str(reason),
-            Self::Cluster(error) => error.fmt(f),
-        }
-    }
-}
 
 impl WitnessClient {
     /// Makes the store at `url` the cluster's witness, in place of any other. A witness breaks the
@@ -135,7 +116,7 @@ impl WitnessClient {
         };
         let record = tokio::time::timeout(SETUP_TIMEOUT, created).await;
         let record = record.unwrap_or_else(|_| Err(PeerError::TimedOut.to_string()));
-        let record = record.map_err(|it| WitnessError::Rejected(format!("{UNUSABLE}: {it}")))?;
+        let record = record.map_err(WitnessError::Unusable)?;
 
         let to = Some(Witness { url: url.to_owned(), record });
         self.propose(changes, WitnessChange { to, if_url }).await
@@ -204,14 +185,13 @@ impl WitnessClient {
 
             let if_url = known.as_ref().map(|witness| witness.url.clone()).unwrap_or_default();
             let error = self.install(&changes, url, Some(if_url)).await.err();
-            let error = error.map(|error| error.to_string());
             let before = std::mem::replace(&mut self.observations().setup_error, error.clone());
             due_checks = 0;
 
             if let Some(error) = error {
                 if before.as_ref() != Some(&error) {
                     log::warn!("failed to set up the witness; retrying",
-                        "url" => url.to_owned(), "error" => error);
+                        "url" => url.to_owned(), "error" => error.to_string());
                 }
                 sleep(RETRY_DELAY).await;
             }

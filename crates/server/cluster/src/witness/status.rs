@@ -1,11 +1,9 @@
 //! Derives the witness's state from the outcomes of requests, and logs its changes.
 
+use quoin_api::error::Error;
 use quoin_log as log;
 use quoin_raft::{WitnessCall, WitnessRecord, WitnessRequest, WitnessResponse};
 use quoin_store::{Membership, Witness};
-
-/// Prefix of an error that the store caused.
-pub(super) const UNUSABLE: &str = "unusable witness";
 
 const UNTRIED: &str = "this member has not written the record; only voters do";
 const MISSING: &str = "the record is missing";
@@ -40,6 +38,27 @@ pub struct WitnessStatus {
     pub is_tombstone_pending: bool,
 }
 
+/// The reason why the witness was not changed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum WitnessError {
+    /// The change is invalid or unsafe. Nothing was proposed.
+    Rejected(String),
+    /// The store failed. Nothing was proposed.
+    Unusable(String),
+    /// The cluster did not commit the change in time, or at all.
+    Cluster(Error),
+}
+
+impl std::fmt::Display for WitnessError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Rejected(reason) => f.write_str(reason),
+            Self::Unusable(reason) => write!(f, "unusable witness: {reason}"),
+            Self::Cluster(error) => error.fmt(f),
+        }
+    }
+}
+
 /// The outcomes of the latest requests.
 #[derive(Debug, Default)]
 pub(super) struct Observations {
@@ -54,7 +73,7 @@ pub(super) struct Observations {
     /// Whether a refused vote has been logged since the record last changed.
     has_logged_refusal: bool,
     /// Why the last attempt to create a record failed.
-    pub(super) setup_error: Option<String>,
+    pub(super) setup_error: Option<WitnessError>,
     /// The record that this start must retire, even if the disk is too full for its marker.
     pub(super) forced: Option<Witness>,
     /// Why that has not succeeded.
@@ -188,11 +207,14 @@ impl Observations {
         let loss = if is_current { self.loss } else { None };
         let has_written = is_current && self.last_write.is_some();
 
-        let (state, error) = match (self.error(), &self.setup_error) {
+        let is_unusable = matches!(self.setup_error, Some(WitnessError::Unusable(_)));
+        let setup_error = self.setup_error.as_ref().map(ToString::to_string);
+
+        let (state, error) = match (self.error(), &setup_error) {
             _ if !membership.can_tie() => (WitnessState::Unused, "the number of voters is odd"),
             (Some(error), _) if is_current => (WitnessState::Unreachable, error.as_str()),
             _ if has_written && loss.is_none() => (WitnessState::Ready, ""),
-            (_, Some(it)) if it.starts_with(UNUSABLE) => (WitnessState::Unreachable, it.as_str()),
+            (_, Some(it)) if is_unusable => (WitnessState::Unreachable, it.as_str()),
             (_, Some(error)) => (WitnessState::Pending, loss.unwrap_or(error)),
             _ => (WitnessState::Pending, loss.unwrap_or(UNTRIED)),
         };
