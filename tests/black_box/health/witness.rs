@@ -47,6 +47,18 @@ fn unwritable_witness_tolerates_no_failure() {
 }
 
 #[test]
+fn follower_reports_an_exclusion_before_it_has_read_the_record() {
+    with_cluster(ClusterLayout { has_witness: true, ..ClusterLayout::plain(4) }, |site, voters| {
+        site.inject(Fault::WitnessCut, voters[1]);
+        site.kill(voters[2]);
+        exclude(site, voters[3]);
+
+        let health = Deployment::probe(voters[1], "/health").expect("the follower is healthy");
+        assert!(health.contains(r#""reduced_redundancy":true"#), "{health}");
+    });
+}
+
+#[test]
 fn ready_member_takes_over() {
     with_cluster(pair(), |site, voters| {
         exclude(site, voters[1]);

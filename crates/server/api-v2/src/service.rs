@@ -11,7 +11,7 @@ use http::request::Parts;
 use http_body_util::BodyExt;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::Request as V2Request;
-use quoin_cluster::{MemberChanges, PeerVersions, StateMonitor};
+use quoin_cluster::{MemberChanges, PeerView, StateMonitor, V2Rejection};
 use quoin_config::Config;
 use quoin_metrics::Counter;
 use quoin_peer::Transport;
@@ -38,7 +38,7 @@ const FORM_BYTES_MAX: usize = 10 << 20;
 /// The v2 API of one member.
 pub struct V2Service {
     pub(crate) member: Arc<NodeHandle>,
-    pub(crate) peer_versions: Arc<PeerVersions>,
+    pub(crate) peers: Arc<PeerView>,
     pub(crate) config: Arc<Config>,
     pub(crate) watchers: Arc<V2Watchers>,
     pub(crate) transport: Arc<Transport>,
@@ -71,9 +71,9 @@ pub(crate) enum V2Output {
 }
 
 impl V2Service {
-    /// Creates the v2 API for the member in `peer_versions`.
+    /// Creates the v2 API for the member in `peers`.
     pub fn new(
-        peer_versions: Arc<PeerVersions>,
+        peers: Arc<PeerView>,
         config: Arc<Config>,
         watchers: Arc<V2Watchers>,
         transport: Arc<Transport>,
@@ -82,8 +82,8 @@ impl V2Service {
         monitor: Arc<StateMonitor>,
     ) -> Self {
         let v2 = Self {
-            member: Arc::clone(&peer_versions.member),
-            peer_versions,
+            member: Arc::clone(&peers.member),
+            peers,
             config,
             watchers,
             transport,
@@ -151,7 +151,7 @@ impl V2Service {
     /// requests, or while this member lacks v2 keys that etcd has dropped. That includes quorum
     /// reads.
     pub(crate) async fn propose(&self, request: V2Request) -> Result<V2Output, KeyError> {
-        if let Some(reason) = self.peer_versions.rejection_after_poll().await {
+        if let Some(V2Rejection { reason, .. }) = self.peers.v2_rejection_after_poll().await {
             return Err(KeyError::request(KeyErrorCode::RaftInternal, reason));
         }
         if self.monitor.has_stale_v2().await {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quoin_api::etcdserverpb::{AlarmType, Request};
-use quoin_cluster::PeerVersions;
+use quoin_cluster::PeerView;
 use quoin_log as log;
 
 use super::render::now_ns;
@@ -15,8 +15,8 @@ const INTERVAL: Duration = Duration::from_millis(500);
 
 /// Proposes `SYNC` periodically while this member is the leader and any node has a TTL. Never
 /// returns.
-pub async fn run(peer_versions: Arc<PeerVersions>) {
-    let member = &peer_versions.member;
+pub async fn run(peers: Arc<PeerView>) {
+    let member = &peers.member;
     let mut poller = member.view_changes.poller(INTERVAL);
     loop {
         let has_expiring = member.peek().v2().has_expiring();
@@ -26,7 +26,7 @@ pub async fn run(peer_versions: Arc<PeerVersions>) {
         }
         // Expiry is a delete, so the CORRUPT alarm suspends it, as it does for leases.
         let is_corrupt = !member.view().alarms(AlarmType::Corrupt).is_empty();
-        if is_corrupt || peer_versions.rejection().is_some() {
+        if is_corrupt || peers.v2_rejection().is_some() {
             continue;
         }
         let request = Request { method: "SYNC".to_owned(), time: now_ns(), ..Request::default() };

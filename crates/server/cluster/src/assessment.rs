@@ -1,23 +1,21 @@
 //! Applies the health model on a member: for its metrics, its readiness and membership changes.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use quoin_health::{Assessment, HealthEvidence, Impairment, VoterReport, assess};
-use quoin_peer::Dialer;
-use quoin_runtime::next_period;
 use quoin_store::Member;
+use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use crate::evidence::EvidenceSources;
-use crate::member_states::{self, MemberReport};
-use crate::witness::WitnessState;
+use crate::member_report::MemberReport;
+use crate::peer_view::PeerView;
+use crate::witness::{WitnessState, WitnessStatus};
 
-/// The interval at which the leader asks the other voters for their evidence.
-const REFRESH_PERIOD: Duration = Duration::from_secs(5);
-/// How long a readiness check waits for the leader. Kubernetes allows a probe 1 s by default.
+/// How long a probe waits for the leader. Kubernetes allows a probe 1 s by default.
 const LEADER_WAIT: Duration = Duration::from_millis(500);
 
 /// The reports of other voters, by ID.
@@ -28,11 +26,10 @@ type PeerReports = BTreeMap<u64, VoterReport>;
 pub struct HealthMonitor {
     /// The sources of this member's own evidence.
     pub sources: EvidenceSources,
-    dialer: Dialer,
-    /// The result of the leader's last round.
-    recent: Mutex<PeerReports>,
-    /// Lets one readiness check at a time ask the leader, because such checks need no login.
-    leader_turn: tokio::sync::Mutex<()>,
+    /// The view of the other members.
+    pub peers: Arc<PeerView>,
+    /// Lets one probe at a time ask the leader, because probes need no login.
+    leader_turn: Mutex<()>,
 }
 
 /// Assesses a cluster from the result of [`MemberStates::all`](crate::MemberStates::all).
@@ -43,13 +40,8 @@ pub fn assess_reports(reports: &[(Member, MemberReport)]) -> Assessment {
 }
 
 impl HealthMonitor {
-    pub(crate) fn new(sources: EvidenceSources, dialer: Dialer) -> Self {
-        Self {
-            sources,
-            dialer,
-            recent: Mutex::default(),
-            leader_turn: tokio::sync::Mutex::default(),
-        }
+    pub(crate) fn new(sources: EvidenceSources, peers: Arc<PeerView>) -> Self {
+        Self { sources, peers, leader_turn: Mutex::default() }
     }
 
     /// Returns this member's current observations of its disk, its peers and the witness.
@@ -57,22 +49,13 @@ impl HealthMonitor {
         self.sources.gather()
     }
 
-    /// Keeps the other voters' evidence recent while this member leads. Never returns.
-    pub async fn run(self: Arc<Self>) {
-        loop {
-            next_period(REFRESH_PERIOD).await;
-            let is_leader = self.sources.member.is_leader();
-            let reports = if is_leader { self.ask(|_| true).await } else { PeerReports::new() };
-            *self.recent_reports() = reports;
-        }
-    }
-
-    /// Assesses the cluster without contacting a peer. A follower knows only its connections.
+    /// Assesses the cluster from the last poll, without contacting a peer.
     pub fn recent(&self) -> Assessment {
-        let mut reports = self.recent_reports().clone();
-        // The leader's own evidence shows more recently who follows it.
-        for report in reports.values_mut() {
-            report.leader = None;
+        let mut reports = PeerReports::new();
+        for (id, report) in &self.peers.rounds().borrow().reports {
+            let Ok(report) = report else { continue };
+            // The leader's own evidence shows more recently who follows it.
+            reports.insert(*id, VoterReport { leader: None, ..report.of_voter(*id) });
         }
         self.assess_with(reports, self.evidence())
     }
@@ -97,14 +80,10 @@ impl HealthMonitor {
         // An exclusion cannot be lifted while the witness is down, and then changes nothing.
         let state = witness.status().map(|status| status.state);
         let has_witness = matches!(state, Some(WitnessState::Pending | WitnessState::Ready));
-        let from_leader = async {
-            let _turn = self.leader_turn.lock().await;
-            self.ask(|id| has_witness && id == member.leader()).await
-        };
-        let reports = timeout(LEADER_WAIT, from_leader).await.unwrap_or_default();
+        let reports = if has_witness { self.ask_leader().await } else { PeerReports::new() };
 
         // All disks may be slow at once, and a member must stay ready while it completes writes.
-        let evidence = self.sources.gather_with(self.sources.hang_time());
+        let evidence = self.sources.gather_with(self.sources.request_timeout);
         let Some(impairment) = self.assess_with(reports, evidence).impairment(member.id) else {
             return Ok(());
         };
@@ -121,6 +100,25 @@ impl HealthMonitor {
         }
     }
 
+    /// Returns the witness's status with the exclusions that the leader knows. A follower reads
+    /// them from the witness only periodically.
+    pub async fn witness_status(&self) -> Option<WitnessStatus> {
+        let mut status = self.sources.witness.status()?;
+        if let Some((_, leader)) = self.ask_leader().await.pop_first() {
+            status.excluded = leader.evidence.excluded;
+        }
+        Some(status)
+    }
+
+    /// Returns the report of the leader, if that is another voter and responds in time.
+    async fn ask_leader(&self) -> PeerReports {
+        let asked = async {
+            let _turn = self.leader_turn.lock().await;
+            self.ask(|id| id == self.sources.member.leader()).await
+        };
+        timeout(LEADER_WAIT, asked).await.unwrap_or_default()
+    }
+
     /// Returns the reports of the connected voters for which `is_wanted` holds, if they respond.
     async fn ask(&self, is_wanted: impl Fn(u64) -> bool) -> PeerReports {
         let own = &self.sources.member;
@@ -128,7 +126,7 @@ impl HealthMonitor {
         voters.retain(|it| it.id != own.id && is_wanted(it.id) && self.sources.is_connected(it.id));
 
         let requests = voters.into_iter().map(|voter| async move {
-            let report = member_states::fetch(&self.dialer, own.cluster_id, &voter).await.ok()?;
+            let report = self.peers.ask(&voter).await.ok()?;
             Some((voter.id, report.of_voter(voter.id)))
         });
         join_all(requests).await.into_iter().flatten().collect()
@@ -154,9 +152,5 @@ impl HealthMonitor {
     fn voters(&self) -> Vec<Member> {
         let view = self.sources.member.view();
         view.membership().members().filter(|it| !it.is_learner).cloned().collect()
-    }
-
-    fn recent_reports(&self) -> MutexGuard<'_, PeerReports> {
-        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

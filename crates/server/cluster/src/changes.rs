@@ -23,9 +23,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::assessment::HealthMonitor;
 use crate::evidence::EvidenceSources;
-use crate::member_states;
-use crate::member_states::PromotionObstacle;
 use crate::peer_http::PeerPort;
+use crate::peer_view::PeerView;
 use crate::promotion;
 use crate::quorum::{self, Voter};
 use crate::wall_clock::since_epoch;
@@ -64,6 +63,15 @@ const PROMOTE_REJECTED: RejectionMessages = RejectionMessages {
     unhealthy: "rejecting member promote request; not enough healthy members",
 };
 
+/// A reason why a learner that has caught up could stop all writes as a voter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum PromotionObstacle {
+    /// It is short of disk space, or nearly so.
+    LacksSpace,
+    /// It would not acknowledge the next entry.
+    Impaired(Impairment),
+}
+
 /// Performs membership changes on behalf of all APIs.
 #[derive(Clone)]
 pub struct MemberChanges {
@@ -74,8 +82,6 @@ pub struct MemberChanges {
     is_strict: bool,
     max_learners: usize,
     election_timeout: Duration,
-    /// Time limit for forwarding a request to the leader, including retries.
-    forward_timeout: Duration,
 }
 
 impl std::fmt::Debug for MemberChanges {
@@ -86,13 +92,13 @@ impl std::fmt::Debug for MemberChanges {
 
 impl MemberChanges {
     /// Creates a handler that proposes changes through `member`. Leader-only changes are forwarded
-    /// to the leader and retried for up to `forward_timeout`.
+    /// to the leader and retried for up to `request_timeout`.
     pub fn new(
         member: Arc<NodeHandle>,
         transport: Arc<Transport>,
         witness: WitnessClient,
         config: &Config,
-        forward_timeout: Duration,
+        request_timeout: Duration,
     ) -> Self {
         let election_timeout = Duration::from_millis(config.election_timeout as u64);
         let is_strict = config.strict_reconfig_check;
@@ -103,16 +109,17 @@ impl MemberChanges {
             transport: Arc::downgrade(&transport),
             witness: Arc::clone(&witness),
             election_timeout,
+            request_timeout,
         };
+        let peers = Arc::new(PeerView::new(Arc::clone(&member), transport.dialer().clone()));
         Self {
-            health: Arc::new(HealthMonitor::new(sources, transport.dialer().clone())),
+            health: Arc::new(HealthMonitor::new(sources, peers)),
             member,
             transport,
             witness,
             is_strict,
             max_learners,
             election_timeout,
-            forward_timeout,
         }
     }
 
@@ -326,7 +333,7 @@ impl MemberChanges {
     /// # Errors
     /// Same as [`Self::add`]. Also fails if the learner has not caught up.
     pub async fn promote(&self, id: u64, token: Option<&str>) -> Result<Vec<store::Member>, Error> {
-        let deadline = Instant::now() + self.forward_timeout;
+        let deadline = Instant::now() + self.health.sources.request_timeout;
         loop {
             match self.promote_locally(id).await {
                 Err(Error::NotLeader) => {}
@@ -433,7 +440,12 @@ impl MemberChanges {
     async fn promotion_obstacle(&self, id: u64) -> Option<PromotionObstacle> {
         let member = self.member.view().membership().member(id).cloned();
         let learner = member.filter(|member| member.is_learner)?;
-        member_states::promotion_obstacle(self.transport.dialer(), &learner).await
+        match self.health.peers.ask(&learner).await {
+            Err(_) => Some(PromotionObstacle::Impaired(Impairment::Down)),
+            Ok(report) if report.lacks_space => Some(PromotionObstacle::LacksSpace),
+            // etcd reports no evidence.
+            Ok(report) => report.evidence?.impairment().map(PromotionObstacle::Impaired),
+        }
     }
 
     /// Proposes `change`, and returns the member list once it is applied.

@@ -24,7 +24,8 @@ use quoin_store::{ClusterVersion, Membership};
 use tokio::time::Instant;
 
 use crate::peer_http::identify;
-use crate::peer_versions::{PeerVersions, VersionsByPeer, minor};
+use crate::peer_versions::{VersionsByPeer, minor};
+use crate::peer_view::PeerView;
 
 /// The first etcd version that supports the downgrade log entry. Older versions crash when they
 /// apply it.
@@ -126,8 +127,8 @@ fn text(version: ClusterVersion) -> String {
 /// Monitors a downgrade: logs when the cluster is ready for older members, and completes the
 /// downgrade once all members run the target version. The leader checks for completion every
 /// `period`; zero disables that check. Never returns.
-pub async fn monitor(peer_versions: Arc<PeerVersions>, period: Duration) {
-    let member = &peer_versions.member;
+pub async fn monitor(peers: Arc<PeerView>, period: Duration) {
+    let member = &peers.member;
     let mut announced = None;
     let mut next_check = Instant::now() + period;
     let mut poller = member.view_changes.poller(POLL);
@@ -155,11 +156,7 @@ pub async fn monitor(peer_versions: Arc<PeerVersions>, period: Duration) {
 
         if let Some(target) = target
             && member.is_leader()
-            && is_complete(
-                target,
-                minor(version::ETCD_VERSION),
-                &peer_versions.poll_peers(false).await,
-            )
+            && is_complete(target, minor(version::ETCD_VERSION), &peers.ask_all().await.versions())
         {
             log::info!("the cluster has been downgraded", "cluster-version" => target.to_string());
             // As in etcd, a completed downgrade ends with the entry that cancels one.
@@ -186,7 +183,7 @@ pub(crate) async fn reply(member: &NodeHandle, method: &Method) -> Response<Stri
         return wrong_method(Method::GET);
     }
 
-    // `rebuild` uses this endpoint as a health check, so a member that is rebuilding, or about to,
+    // A peer uses this endpoint as a health check, so a member that is rebuilding, or about to,
     // must fail it.
     let confirmed =
         if member.is_intact() { member.linearize().await } else { Err(Error::Unhealthy) };

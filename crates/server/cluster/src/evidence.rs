@@ -24,17 +24,14 @@ pub struct EvidenceSources {
     pub(crate) transport: Weak<Transport>,
     pub(crate) witness: Arc<WitnessClient>,
     pub(crate) election_timeout: Duration,
+    /// The time after which a client's write fails.
+    pub(crate) request_timeout: Duration,
 }
 
 impl EvidenceSources {
     /// Returns this member's current observations for the health model, without contacting a peer.
     pub(crate) fn gather(&self) -> HealthEvidence {
         self.gather_with(self.election_timeout.mul_f64(STALL_TIMEOUTS))
-    }
-
-    /// Returns the duration of a write to the log at which clients' writes time out, as in etcd.
-    pub(crate) fn hang_time(&self) -> Duration {
-        Duration::from_secs(5) + 2 * self.election_timeout
     }
 
     /// Like [`Self::gather`], where a write to the log is overdue after `stall_time`.

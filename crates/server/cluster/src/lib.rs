@@ -7,7 +7,9 @@
 //! - `peers`: outgoing and incoming Raft messages.
 //! - `snapshot_sender` and `snapshot_receiver`: the two sides of a snapshot transfer.
 //! - `unknown_senders`: messages from senders that are not in the local membership.
-//! - [`PeerVersions`]: the server version of each peer.
+//! - `peer_http`: the HTTP client for other nodes' peer ports, with the check of their identity.
+//! - [`PeerView`] and `member_report`: the reports of the other members, and the task that polls.
+//! - `peer_versions`: the log entries that the members' versions allow.
 //! - [`publish`]: publishing member attributes and the cluster version.
 //! - [`LeaseRouter`]: forwarding lease requests to the leader.
 //! - [`MemberChanges`]: adding, updating, promoting and removing members.
@@ -28,7 +30,6 @@
 //! - [`downgrade`]: cluster downgrade.
 //! - [`rebuild`]: deciding when a corrupted member can safely be rebuilt.
 //! - [`waiting`]: the responses of a member that waits for others at startup.
-//! - `peer_http`: the HTTP client for other nodes' peer ports, with the check of their identity.
 //! - [`wall_clock`]: the current Unix time.
 
 mod assessment;
@@ -43,9 +44,11 @@ pub mod introductions;
 pub mod join;
 mod lease;
 mod member_list;
+mod member_report;
 mod member_states;
 mod peer_http;
 mod peer_versions;
+mod peer_view;
 mod peers;
 mod promotion;
 pub mod publish;
@@ -70,8 +73,10 @@ pub use corruption::CorruptionChecker;
 pub use evidence::EvidenceSources;
 pub use lease::LeaseRouter;
 pub use member_list::read_members;
-pub use member_states::{BackupProgress, MemberReport, MemberStates};
-pub use peer_versions::{PeerVersions, V2Rejection, storage_version, versions};
+pub use member_report::MemberReport;
+pub use member_states::{BackupProgress, MemberStates};
+pub use peer_versions::{V2Rejection, storage_version, versions};
+pub use peer_view::PeerView;
 pub use peers::Peers;
 pub use quoin_autopilot::SeatRole;
 pub use send_rate::SendRate;

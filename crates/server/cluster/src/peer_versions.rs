@@ -1,4 +1,4 @@
-//! Tracks each peer's reported etcd version, and whether the peer is quoin or etcd.
+//! Decides which log entries the members can apply, from their reported versions.
 //!
 //! etcd releases differ in the log entries that they can apply, and crash on an unsupported entry.
 //! A member therefore checks its peers' versions before it proposes one of these:
@@ -11,23 +11,17 @@
 //!
 //! quoin also reports an etcd version, and identifies itself with an extra response header.
 //!
-//! See `publish` for when peers are polled.
+//! `peer_view` collects the versions.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Display, Formatter};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
-use futures_util::StreamExt as _;
-use futures_util::future::join_all;
-use futures_util::stream::FuturesUnordered;
 use quoin_config::version;
-use quoin_log::{self as log, LogRecord, RepeatFilter, record};
-use quoin_peer::Dialer;
 use quoin_runtime::NodeHandle;
-use quoin_store::{ClusterVersion, Member as StoredMember, View};
+use quoin_store::{ClusterVersion, View};
 
-use crate::peer_http::{PeerPort, VersionBody};
+use crate::member_report::MemberReport;
+use crate::peer_http::VersionBody;
 
 /// From this cluster version on, no member needs v2 requests for member attributes or the cluster
 /// version.
@@ -38,11 +32,6 @@ const V2_CLIENTS_UNTIL: ClusterVersion = ClusterVersion { major: 3, minor: 6, pa
 const V2_REQUESTS_UNTIL: ClusterVersion = ClusterVersion { major: 3, minor: 7, patch: 0 };
 /// The cluster version used until all members have reported their versions, as in etcd.
 pub(crate) const UNDECIDED: ClusterVersion = ClusterVersion { major: 3, minor: 0, patch: 0 };
-
-/// Maximum time that a v2 request waits for peers of unknown version to report it.
-const VERSION_WAIT_MAX: Duration = Duration::from_secs(2);
-/// Minimum interval between version polls on behalf of waiting v2 requests.
-const REPOLL_DELAY: Duration = Duration::from_millis(100);
 
 /// The server version and implementation that a peer runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,104 +64,11 @@ pub struct V2Rejection {
     pub is_version_unknown: bool,
 }
 
-/// Cache of the version that each peer last reported.
-#[derive(Debug)]
-pub struct PeerVersions {
-    /// The local member.
-    pub member: Arc<NodeHandle>,
-    dialer: Dialer,
-    known: Mutex<BTreeMap<u64, PeerVersion>>,
-    /// Held by the one request that polls the peers on behalf of all waiting requests.
-    poll_lock: tokio::sync::Mutex<()>,
-    warnings: RepeatFilter,
-}
-
-impl PeerVersions {
-    /// Creates an empty cache.
-    pub fn new(member: Arc<NodeHandle>, dialer: Dialer) -> Self {
-        Self {
-            member,
-            dialer,
-            known: Mutex::default(),
-            poll_lock: tokio::sync::Mutex::default(),
-            warnings: RepeatFilter::default(),
-        }
-    }
-
-    /// Polls all peers concurrently, updates the cache, and returns this round's results. If `logs`
-    /// is set, logs unreachable peers as an etcd leader does.
-    pub(crate) async fn poll_peers(&self, logs: bool) -> VersionsByPeer {
-        let view = self.member.view();
-        let others = view.membership().members().filter(|other| other.id != self.member.id);
-        let warn = |record: LogRecord| {
-            if logs && self.warnings.admits(&record, std::time::Instant::now()) {
-                log::write(&record);
-            }
-        };
-        let responses =
-            others.map(async |other| (other.id, fetch_version(&self.dialer, other, &warn).await));
-        let responses: VersionsByPeer = join_all(responses).await.into_iter().collect();
-
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        // Forget removed members, but keep the last version of unreachable ones.
-        known.retain(|id, _| responses.contains_key(id));
-        for (id, response) in &responses {
-            if let Some(version) = response {
-                known.insert(*id, *version);
-            }
-        }
-        responses
-    }
-
-    /// Polls the peers for a request that is blocked on a peer of unknown version. Polls run one at
-    /// a time, at least [`REPOLL_DELAY`] apart.
-    async fn poll_throttled(&self) {
-        let _guard = self.poll_lock.lock().await;
-        let is_version_unknown = || self.last_known().values().any(Option::is_none);
-        if is_version_unknown() {
-            self.poll_peers(false).await;
-        }
-        if is_version_unknown() {
-            tokio::time::sleep(REPOLL_DELAY).await;
-        }
-    }
-
-    /// Returns the last reported version of each current peer.
-    pub(crate) fn last_known(&self) -> VersionsByPeer {
-        let view = self.member.peek();
-        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        let others = view.membership().members().filter(|other| other.id != self.member.id);
-        others.map(|other| (other.id, known.get(&other.id).copied())).collect()
-    }
-
-    /// Returns the reason to reject client v2 requests, if a member may crash when it applies one.
-    /// Uses cached versions only.
-    pub fn rejection(&self) -> Option<V2Rejection> {
-        let view = self.member.peek();
-        let others = self.last_known();
-        v2_rejection(view.membership().version(), view.v2().is_used(), &others)
-    }
-
-    /// Returns the error message for a client's v2 request if a member may be unable to apply it.
-    /// Members that start together can serve before they know each other's versions, so this polls
-    /// peers of unknown version and waits briefly for them.
-    pub async fn rejection_after_poll(&self) -> Option<String> {
-        // Fast path: nothing blocks the request, so skip the timer.
-        self.rejection()?;
-
-        let resolved = async {
-            loop {
-                let rejection = self.rejection()?;
-                if !rejection.is_version_unknown {
-                    return Some(rejection.reason);
-                }
-                self.poll_throttled().await;
-            }
-        };
-        match tokio::time::timeout(VERSION_WAIT_MAX, resolved).await {
-            Ok(reason) => reason,
-            Err(_) => self.rejection().map(|rejection| rejection.reason),
-        }
+impl PeerVersion {
+    /// Returns the version in a peer's report, if it is valid.
+    pub(crate) fn of(report: &MemberReport) -> Option<Self> {
+        let is_quoin = !report.state.quoin_version.is_empty();
+        Some(Self { version: minor(&report.state.version)?, is_quoin })
     }
 }
 
@@ -258,39 +154,6 @@ impl Display for PeerVersion {
     fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
         write!(out, "etcd {}.{}", self.version.major, self.version.minor)
     }
-}
-
-/// Fetches a peer's version, or returns `None` if it is unreachable. Tries all of its URLs
-/// concurrently, so that an unresponsive URL does not delay the others.
-async fn fetch_version(
-    dialer: &Dialer,
-    other: &StoredMember,
-    warn: impl Fn(LogRecord),
-) -> Option<PeerVersion> {
-    let id = format!("{:x}", other.id);
-    let ask = async |url: &String| (url.clone(), PeerPort::new(dialer, url).versions().await);
-    let mut responses: FuturesUnordered<_> = other.peer_urls.iter().map(ask).collect();
-
-    let mut last_error = None;
-    while let Some((url, response)) = responses.next().await {
-        match response {
-            Ok(versions) => {
-                let is_quoin = !versions.quoin.is_empty();
-                return Some(PeerVersion { version: minor(&versions.etcdserver)?, is_quoin });
-            }
-            Err(error) => {
-                let error = format!("Get \"{url}/version\": {error}");
-                warn(record!(Warn, "failed to reach the peer URL",
-                    "address" => format!("{url}/version"),
-                    "remote-member-id" => &id, "error" => &error));
-                last_error = Some(error);
-            }
-        }
-    }
-
-    let error = last_error.unwrap_or_else(|| "the member has no peer URLs".to_owned());
-    warn(record!(Warn, "failed to get version", "remote-member-id" => id, "error" => error));
-    None
 }
 
 /// Returns the body of `/version`.

@@ -28,7 +28,7 @@ use tokio::sync::Notify;
 
 use crate::autopilot::{self, Autopilot, PilotEffects};
 use crate::changes::MemberChanges;
-use crate::member_states::{self, MemberStates};
+use crate::member_states::MemberStates;
 use crate::peer_http::DOWNGRADE_PATH;
 use crate::peer_versions::versions;
 use crate::send_rate::SendRate;
@@ -37,7 +37,7 @@ use crate::snapshot_sender::{SnapshotSender, report_snapshot};
 use crate::state_check::{HASHES_PATH, StateMonitor};
 use crate::strangers::Strangers;
 use crate::unknown_senders::UnknownSenders;
-use crate::{downgrade, hash_kv, lease, member_list, promotion};
+use crate::{downgrade, hash_kv, lease, member_list, member_report, promotion};
 
 /// How long connections to a removed member stay open. A removed etcd keeps running for the same
 /// time.
@@ -424,7 +424,7 @@ impl Inbound for Peers {
                 autopilot::PATH => Some(pilot?.reply(request).await),
                 DOWNGRADE_PATH => Some(downgrade::reply(&member, request.method()).await),
                 hash_kv::PATH => Some(hash_kv::reply(&member, request).await),
-                member_states::PATH => Some(states?.reply(request.method())),
+                member_report::PATH => Some(states?.reply(request.method())),
                 HISTORY_PATH | HASHES_PATH => Some(monitor.reply(request.uri(), request.method())),
                 _ => promotion::reply(changes, member.cluster_id, request).await,
             }

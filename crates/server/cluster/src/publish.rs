@@ -13,34 +13,27 @@ use quoin_api::etcdserverpb::{InternalRaftRequest, Request as V2Request};
 use quoin_api::membershippb::{Attributes, ClusterMemberAttrSetRequest, ClusterVersionSetRequest};
 use quoin_config::version;
 use quoin_gocompat::json_string;
-use quoin_log::{self as log, LogRecord, record};
-use quoin_runtime::{NodeHandle, next_period};
+use quoin_log::{self as log, LogRecord, RepeatFilter, record};
+use quoin_runtime::NodeHandle;
 use quoin_store::{Applied, ClusterVersion, EntryReply};
 use tokio::time::Instant;
 
 use crate::downgrade;
-use crate::peer_versions::{self, PeerVersions, PublishFormat, UNDECIDED, VersionsByPeer};
+use crate::member_report::ReportFailure;
+use crate::peer_versions::{self, PublishFormat, UNDECIDED, VersionsByPeer};
+use crate::peer_view::PeerView;
 
-/// Interval at which every member polls its peers' versions. In etcd, only the leader does this.
-const VERSION_POLL: Duration = Duration::from_secs(4);
 /// Poll interval and time limit (below) of a starting member's wait for the initial cluster
 /// version. The leader first polls all peers, which takes 2 s if one is unreachable.
 const DECISION_POLL: Duration = Duration::from_millis(10);
 const DECISION_WAIT_MAX: Duration = Duration::from_secs(5);
-/// Version poll interval while a peer has never responded or the cluster version is undecided.
-const EARLY_POLL: Duration = Duration::from_millis(500);
 /// Delay before retrying a failed publish.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Publishes this member's name and client URLs, retrying until it succeeds. `timeout` is the limit
 /// of one attempt and is used only in log messages.
-pub async fn attributes(
-    peer_versions: &PeerVersions,
-    name: &str,
-    client_urls: &[String],
-    timeout: Duration,
-) {
-    let member = &peer_versions.member;
+pub async fn attributes(peers: &PeerView, name: &str, client_urls: &[String], timeout: Duration) {
+    let member = &peers.member;
     let with_member_fields = |record: LogRecord| {
         record
             .with("local-member-id", format!("{:x}", member.id))
@@ -49,7 +42,7 @@ pub async fn attributes(
 
     wait_until_added(member).await;
     loop {
-        let form = if member.is_withdrawn() { None } else { form(peer_versions).await };
+        let form = if member.is_withdrawn() { None } else { form(peers).await };
         if let Some(form) = form {
             match propose_attributes(member, form, name, client_urls).await {
                 Ok(_) => break,
@@ -82,14 +75,14 @@ async fn wait_until_added(member: &NodeHandle) {
 
 /// Returns the entry type that all members can apply, polling the peers if needed. Returns `None`
 /// if it is still unknown.
-async fn form(peer_versions: &PeerVersions) -> Option<PublishFormat> {
-    let member = &peer_versions.member;
+async fn form(peers: &PeerView) -> Option<PublishFormat> {
+    let member = &peers.member;
     let version = || member.view().membership().version();
     if let Some(form) = peer_versions::form_by_version(version()) {
         return Some(form);
     }
 
-    let others = peer_versions.poll_peers(false).await;
+    let others = peers.ask_all().await.versions();
     if peer_versions::form(version(), &others).is_none() {
         // A cluster that bootstraps with an unreachable member decides its version soon. Wait for
         // that, then reuse the poll results.
@@ -141,36 +134,44 @@ pub async fn wait_for_cluster_version(member: &NodeHandle) {
     tokio::time::timeout(DECISION_WAIT_MAX, decided).await.ok();
 }
 
-/// Polls the peers' versions and, while this member is the leader, updates the cluster version.
-/// Never returns.
-pub async fn cluster_version(peer_versions: Arc<PeerVersions>) {
-    let member = &peer_versions.member;
+/// Updates the cluster version after each round that this member has polled as the leader. Never
+/// returns.
+pub async fn cluster_version(peers: Arc<PeerView>) {
+    let warnings = RepeatFilter::default();
+    let mut rounds = peers.rounds();
     loop {
-        let elections = member.leader_changes.count();
-        let is_leader = member.is_leader();
-        let others = peer_versions.poll_peers(is_leader).await;
-        if is_leader {
-            update_cluster_version(member, &others).await;
+        let round = rounds.borrow_and_update().clone();
+        if round.as_leader {
+            for (id, report) in &round.reports {
+                if let Err(failure) = report {
+                    log_unreachable(&warnings, *id, failure);
+                }
+            }
+            update_cluster_version(&peers.member, &round.versions()).await;
         }
-
-        // A new leader polls immediately, because a new cluster has no version until it does.
-        tokio::select! {
-            () = next_period(poll_interval(&peer_versions)) => {}
-            () = member.leader_changes.after(elections) => {}
-        }
+        rounds.changed().await.expect("the view owns the sender");
     }
+}
+
+/// Logs a peer that has not reported its version, as an etcd leader does.
+fn log_unreachable(warnings: &RepeatFilter, id: u64, failure: &ReportFailure) {
+    let id = format!("{id:x}");
+    let address = format!("{}/version", failure.url);
+    let error = format!("Get \"{address}\": {}", failure.error);
+
+    let records = [
+        record!(Warn, "failed to reach the peer URL",
+            "address" => address, "remote-member-id" => &id, "error" => &error),
+        record!(Warn, "failed to get version", "remote-member-id" => id, "error" => error),
+    ];
+    let now = std::time::Instant::now();
+    records.iter().filter(|record| warnings.admits(record, now)).for_each(log::write);
 }
 
 /// Sleeps between two polls. The interval grows with the time since `started`, up to `longest`, so
 /// that a single member starts without delay and a long wait costs little.
 async fn pause(started: Instant, longest: Duration) {
     tokio::time::sleep((started.elapsed() / 16).clamp(Duration::from_micros(1), longest)).await;
-}
-
-fn poll_interval(peer_versions: &PeerVersions) -> Duration {
-    let all_known = peer_versions.last_known().values().all(Option::is_some);
-    let is_decided = peer_versions.member.view().membership().version().is_some();
-    if all_known && is_decided { VERSION_POLL } else { EARLY_POLL }
 }
 
 /// Proposes a new cluster version if one is due: the initial one, a higher one that all members

@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::corruption::{clear_alarm, has_alarm};
 use crate::peer_http::PeerPort;
-use crate::{Peers, member_states};
+use crate::{Peers, member_report};
 
 /// Maximum wait for the other members to become healthy. Members that lost power together restart
 /// together, and one of them may have to be rebuilt first.
@@ -235,7 +235,7 @@ async fn report_of(dialer: &Dialer, voter: &StoredMember, local: &WalMetadata) -
     let reads =
         voter.peer_urls.iter().map(|url| PeerPort::new(dialer, url).serves_reads(local.cluster));
     let (reads, report) =
-        join(join_all(reads), member_states::fetch(dialer, local.cluster, voter)).await;
+        join(join_all(reads), member_report::fetch(dialer, local.cluster, voter)).await;
     let report = report.map(|report| report.of_voter(id));
     let is_up = report.is_ok() && reads.contains(&true);
     VoterReport { id, is_up, ..report.unwrap_or_default() }

@@ -383,7 +383,12 @@ async fn health(exporter: &Exporter, method: &Method, query: &str) -> Response<F
 
     let serializable = parameters(query, "serializable").first().is_some_and(|it| it == "true");
     let reason = unhealthy(member, &parameters(query, "exclude"), serializable).await;
-    let body = health_body(reason.clone(), exporter.witness.status());
+    let witness = if serializable {
+        exporter.witness.status()
+    } else {
+        exporter.health.witness_status().await
+    };
+    let body = health_body(reason.clone(), witness);
 
     // etcd sends this JSON as plain text.
     if reason.is_empty() {

@@ -7,7 +7,7 @@
 use std::io;
 use std::time::Duration;
 
-use quoin_cluster::{PeerVersions, publish};
+use quoin_cluster::publish;
 use quoin_config::{Config, Feature, Url};
 use quoin_grpc::Services;
 use quoin_log as log;
@@ -73,7 +73,6 @@ impl RunningMember {
     pub(super) async fn become_ready(
         &self,
         port: &mut ClientPort,
-        peer_versions: &PeerVersions,
         services: &Services,
     ) -> Result<(), BootError> {
         let (member, config) = (&self.member, &self.config);
@@ -86,7 +85,7 @@ impl RunningMember {
         }
         let urls: Vec<String> = config.advertise_client_urls.iter().map(Url::to_string).collect();
         let timeout = request_timeout(config);
-        let published = publish::attributes(peer_versions, &config.name, &urls, timeout);
+        let published = publish::attributes(self.peer_view(), &config.name, &urls, timeout);
         let mut published = std::pin::pin!(published);
         while tokio::time::timeout(EARLY_OPEN, &mut published).await.is_err() {
             if member.is_stuck() && member.view().membership().member(member.id).is_some() {

@@ -9,7 +9,7 @@ use quoin_cluster::autopilot::Autopilot;
 use quoin_cluster::standing::StandingStart;
 use quoin_cluster::wall_clock::now_ms;
 use quoin_cluster::witness::WitnessClient;
-use quoin_cluster::{MemberChanges, Peers, SendRate, StateMonitor, join};
+use quoin_cluster::{MemberChanges, PeerView, Peers, SendRate, StateMonitor, join};
 use quoin_config::{Config, Url, version};
 use quoin_datadir::budget::{Budget, Writer};
 use quoin_datadir::etcd_db::EtcdDb;
@@ -155,6 +155,10 @@ impl RunningMember {
             dir,
             _disconnect,
         })
+    }
+
+    pub(super) fn peer_view(&self) -> &Arc<PeerView> {
+        &self.changes.health().peers
     }
 }
 

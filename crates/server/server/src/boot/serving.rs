@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use quoin_backup::Shipper;
-use quoin_cluster::{LeaseRouter, MemberStates, PeerVersions};
+use quoin_cluster::{LeaseRouter, MemberStates};
 use quoin_config::Config;
 use quoin_grpc::limits::Limiter;
 use quoin_grpc::quota::Quota;
@@ -52,11 +52,9 @@ impl RunningMember {
         );
         tokio::spawn(first_election);
         let mut stop_source = StopSource::new()?;
-        let peer_versions =
-            Arc::new(PeerVersions::new(Arc::clone(&self.member), self.transport.dialer().clone()));
         let quota = Arc::new(Quota::new(self.config.quota_bytes()));
         quota.log_config();
-        let mut tasks = self.start_tasks(&peer_versions, &quota)?;
+        let mut tasks = self.start_tasks(&quota)?;
         let (stop, stopped) = watch::channel(false);
         let (times, sampling) =
             revision_times::open(&self.member, &self.fs, &self.dir, self.has_imported);
@@ -66,7 +64,7 @@ impl RunningMember {
         let exporter = self.exporter(&services);
         tasks.push(quoin_critical_task::spawn(exporter.clone().record_recent()));
         let metrics = MetricsServer::start(listeners.metrics, &exporter)?;
-        let v2 = self.v2_service(&peer_versions, &services);
+        let v2 = self.v2_service(&services);
         let manager = ServiceManager::from_env();
         let router = Router::new(services.clone(), exporter, v2, &self.config);
         #[cfg(feature = "telemetry")]
@@ -75,7 +73,7 @@ impl RunningMember {
         let router = router.with_tracing(tracing.clone());
         let mut port = ClientPort::new(listeners.client, router, self.config.network_threads, stop);
         let stopped_by = {
-            let mut ready = pin!(self.become_ready(&mut port, &peer_versions, &services));
+            let mut ready = pin!(self.become_ready(&mut port, &services));
             let mut watching = pin!(watchdog.watch(&self.member));
             let mut is_ready = false;
             loop {
@@ -128,9 +126,9 @@ impl RunningMember {
 
     fn member_states(&self) -> Arc<MemberStates> {
         let sources = self.changes.health().sources.clone();
-        let dialer = self.transport.dialer().clone();
+        let peers = Arc::clone(self.peer_view());
         let backup = self.backup.as_ref().map(crate::backup::progress);
-        Arc::new(MemberStates::new(sources, dialer, self.config.quota_bytes(), backup))
+        Arc::new(MemberStates::new(sources, peers, self.config.quota_bytes(), backup))
     }
 
     /// Builds the dependencies of the gRPC handlers.
@@ -165,9 +163,9 @@ impl RunningMember {
         }
     }
 
-    fn v2_service(&self, peer_versions: &Arc<PeerVersions>, services: &Services) -> Arc<V2Service> {
+    fn v2_service(&self, services: &Services) -> Arc<V2Service> {
         Arc::new(V2Service::new(
-            Arc::clone(peer_versions),
+            Arc::clone(self.peer_view()),
             Arc::clone(&self.config),
             Arc::clone(&self.watchers),
             Arc::clone(&self.transport),

@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use quoin_cluster::{
-    CorruptionChecker, PeerVersions, downgrade, introductions, publish, rebuild as rebuilding,
-    standing,
+    CorruptionChecker, downgrade, introductions, publish, rebuild as rebuilding, standing,
 };
 use quoin_config::Feature;
 use quoin_grpc::quota::{self, Quota};
@@ -20,17 +19,13 @@ use quoin_frontend::clock::request_timeout;
 
 impl RunningMember {
     /// Spawns the background tasks, which run until they are aborted.
-    pub(super) fn start_tasks(
-        &self,
-        peer_versions: &Arc<PeerVersions>,
-        quota: &Arc<Quota>,
-    ) -> Result<Vec<JoinHandle<()>>, BootError> {
+    pub(super) fn start_tasks(&self, quota: &Arc<Quota>) -> Result<Vec<JoinHandle<()>>, BootError> {
         let retention = self.config.auto_compaction().map_err(BootError::Bootstrap)?;
         let auto_disarm = self.config.auto_disarm;
-        let mut tasks = self.spawn_cluster_monitors(peer_versions);
+        let mut tasks = self.spawn_cluster_monitors();
         tasks.extend([
             quoin_critical_task::spawn(Arc::clone(&self.watchers).run()),
-            quoin_critical_task::spawn(v2::sync::run(Arc::clone(peer_versions))),
+            quoin_critical_task::spawn(v2::sync::run(Arc::clone(self.peer_view()))),
             quoin_critical_task::spawn(compactor::run(Arc::clone(&self.member), retention)),
             quoin_critical_task::spawn(
                 Arc::clone(&self.watchers).close_on_withdrawal(Arc::clone(&self.member)),
@@ -63,7 +58,7 @@ impl RunningMember {
 
     /// Spawns the cluster maintenance tasks: version and downgrade monitoring, learner promotion,
     /// rebuilds, and the enabled consistency checks.
-    fn spawn_cluster_monitors(&self, peer_versions: &Arc<PeerVersions>) -> Vec<JoinHandle<()>> {
+    fn spawn_cluster_monitors(&self) -> Vec<JoinHandle<()>> {
         let (member, config, comparison) = (&self.member, &self.config, self.comparison());
         let period = config.downgrade_check_time.std();
         let peers = &self.peers;
@@ -78,7 +73,8 @@ impl RunningMember {
                 Arc::clone(peers),
                 dialer.clone(),
             )),
-            quoin_critical_task::spawn(publish::cluster_version(Arc::clone(peer_versions))),
+            quoin_critical_task::spawn(Arc::clone(self.peer_view()).run()),
+            quoin_critical_task::spawn(publish::cluster_version(Arc::clone(self.peer_view()))),
             quoin_critical_task::spawn(self.changes.clone().admit_deferred_learners()),
             quoin_critical_task::spawn(Arc::clone(&self.peers).run_autopilot()),
             quoin_critical_task::spawn(
@@ -86,12 +82,11 @@ impl RunningMember {
                     .maintain(self.changes.clone(), config.witness.clone()),
             ),
             quoin_critical_task::spawn(Arc::clone(self.changes.witness()).check_writes()),
-            quoin_critical_task::spawn(Arc::clone(self.changes.health()).run()),
             quoin_critical_task::spawn(
                 Arc::clone(self.changes.witness()).fence(Arc::clone(&self.fs), self.dir.clone()),
             ),
             quoin_critical_task::spawn(Arc::clone(&self.peers.monitor).run()),
-            quoin_critical_task::spawn(downgrade::monitor(Arc::clone(peer_versions), period)),
+            quoin_critical_task::spawn(downgrade::monitor(Arc::clone(self.peer_view()), period)),
             quoin_critical_task::spawn(rebuilding::monitor(
                 Arc::clone(&self.peers),
                 comparison.dialer.clone(),

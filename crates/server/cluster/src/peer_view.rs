@@ -1,0 +1,150 @@
+//! This member's view of the others, and the one task that polls them.
+//!
+//! The cluster version, downgrades, the v2 API, the health model and membership changes read it.
+//! A decision that needs the present state asks through it, which also updates it.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quoin_peer::Dialer;
+use quoin_runtime::{NodeHandle, next_period};
+use quoin_store::Member;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep_until, timeout};
+
+use crate::member_report::{self, MemberReport, ReportFailure};
+use crate::peer_http::PeerError;
+use crate::peer_versions::{PeerVersion, V2Rejection, VersionsByPeer, v2_rejection};
+
+/// The interval between rounds, which is that of an etcd leader's requests for versions.
+const PERIOD: Duration = Duration::from_secs(4);
+/// The interval while a peer has never responded, or the cluster version is undecided.
+const EARLY_PERIOD: Duration = Duration::from_millis(500);
+/// The interval while a v2 request waits for a peer's version.
+const HURRIED_PERIOD: Duration = Duration::from_millis(100);
+/// Maximum time that a v2 request waits for that.
+const VERSION_WAIT_MAX: Duration = Duration::from_secs(2);
+/// The time that a peer has to respond while a client waits.
+pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The latest knowledge about the other members.
+#[derive(Debug)]
+pub struct PeerView {
+    /// The local member.
+    pub member: Arc<NodeHandle>,
+    dialer: Dialer,
+    round: watch::Sender<PeerRound>,
+    /// The last reported version of each peer, which stays while the peer is unreachable.
+    versions: Mutex<BTreeMap<u64, PeerVersion>>,
+    hurry: Notify,
+}
+
+/// The result of asking every peer once.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PeerRound {
+    /// Whether this member was the leader when it asked.
+    pub(crate) as_leader: bool,
+    pub(crate) reports: BTreeMap<u64, Result<MemberReport, ReportFailure>>,
+}
+
+impl PeerRound {
+    pub(crate) fn versions(&self) -> VersionsByPeer {
+        let version = |report: &Result<_, _>| PeerVersion::of(report.as_ref().ok()?);
+        self.reports.iter().map(|(id, report)| (*id, version(report))).collect()
+    }
+}
+
+impl PeerView {
+    /// Creates a view that knows no peer yet.
+    pub fn new(member: Arc<NodeHandle>, dialer: Dialer) -> Self {
+        let round = watch::Sender::default();
+        Self { member, dialer, round, versions: Mutex::default(), hurry: Notify::new() }
+    }
+
+    /// Polls the peers. Never returns.
+    pub async fn run(self: Arc<Self>) {
+        loop {
+            let elections = self.member.leader_changes.count();
+            let started = Instant::now();
+            self.round.send_replace(self.ask_all().await);
+
+            let is_decided = self.member.peek().membership().version().is_some();
+            let is_complete = self.last_versions().values().all(Option::is_some);
+            let hurried = async {
+                self.hurry.notified().await;
+                sleep_until(started + HURRIED_PERIOD).await;
+            };
+            // A new leader polls immediately, because a new cluster has no version until it does.
+            tokio::select! {
+                () = next_period(if is_decided && is_complete { PERIOD } else { EARLY_PERIOD }) => {}
+                () = self.member.leader_changes.after(elections) => {}
+                () = hurried => {}
+            }
+        }
+    }
+
+    /// Returns a receiver that holds the latest round of [`Self::run`], and signals the next ones.
+    pub(crate) fn rounds(&self) -> watch::Receiver<PeerRound> {
+        self.round.subscribe()
+    }
+
+    /// Asks `peer` now, and waits for at most [`PEER_TIMEOUT`].
+    pub(crate) async fn ask(&self, peer: &Member) -> Result<MemberReport, ReportFailure> {
+        let silent = || ReportFailure { url: peer.peer_urls.join(","), error: PeerError::TimedOut };
+        timeout(PEER_TIMEOUT, self.fetch(peer)).await.map_err(|_| silent())?
+    }
+
+    /// Asks all peers now.
+    pub(crate) async fn ask_all(&self) -> PeerRound {
+        let as_leader = self.member.is_leader();
+        let mut peers: Vec<Member> = self.member.peek().membership().members().cloned().collect();
+        peers.retain(|peer| peer.id != self.member.id);
+        self.versions().retain(|id, _| peers.iter().any(|peer| peer.id == *id));
+
+        let reports = join_all(peers.iter().map(|peer| self.fetch(peer))).await;
+        PeerRound { as_leader, reports: peers.iter().map(|peer| peer.id).zip(reports).collect() }
+    }
+
+    /// Returns the reason to reject client v2 requests, if a member may crash when it applies one.
+    pub fn v2_rejection(&self) -> Option<V2Rejection> {
+        let view = self.member.peek();
+        v2_rejection(view.membership().version(), view.v2().is_used(), &self.last_versions())
+    }
+
+    /// Like [`Self::v2_rejection`], but waits briefly for peers of unknown version. Members that
+    /// start together can serve before they know each other's versions.
+    pub async fn v2_rejection_after_poll(&self) -> Option<V2Rejection> {
+        // Fast path: nothing blocks the request, so skip the timer.
+        self.v2_rejection()?;
+
+        let mut rounds = self.rounds();
+        let known = async {
+            while self.v2_rejection().is_some_and(|it| it.is_version_unknown) {
+                self.hurry.notify_one();
+                rounds.changed().await.expect("this view owns the sender");
+            }
+        };
+        timeout(VERSION_WAIT_MAX, known).await.ok();
+        self.v2_rejection()
+    }
+
+    async fn fetch(&self, peer: &Member) -> Result<MemberReport, ReportFailure> {
+        let report = member_report::fetch(&self.dialer, self.member.cluster_id, peer).await?;
+        self.versions().extend(PeerVersion::of(&report).map(|version| (peer.id, version)));
+        Ok(report)
+    }
+
+    /// Returns the last reported version of each current peer.
+    fn last_versions(&self) -> VersionsByPeer {
+        let view = self.member.peek();
+        let known = self.versions();
+        let others = view.membership().members().filter(|other| other.id != self.member.id);
+        others.map(|other| (other.id, known.get(&other.id).copied())).collect()
+    }
+
+    fn versions(&self) -> MutexGuard<'_, BTreeMap<u64, PeerVersion>> {
+        self.versions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
