@@ -4,6 +4,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use quoin_tests::cluster::Cluster;
+use quoin_tests::ctl::Etcdctl;
 use quoin_tests::http::{Connection, Request};
 use quoin_tests::temp_dir::TempDir;
 use quoin_tests::{programs, rpc, wait};
@@ -117,6 +118,27 @@ fn members_report_their_states_while_the_quorum_is_lost() {
     ] {
         assert_eq!(call_as(&urls[0], route, &token, &request)["message"], INVALID_TOKEN, "{route}");
     }
+}
+
+#[test]
+fn etcdctl_reads_and_saves_a_snapshot_with_a_password_and_no_quorum() {
+    let mut cluster = start_with_auth("outage-ctl", "simple");
+    let all = cluster.ctl_all().env("ETCDCTL_USER", "root:old");
+    let survivor = cluster.ctl(2).env("ETCDCTL_USER", "root:old");
+    survivor.ok(&["put", "k", "v"]);
+    cluster.kill(0);
+    cluster.kill(1);
+
+    assert_eq!(all.until_ok(&["get", "k", "--consistency=s"]), "k\nv\n");
+    assert_eq!(survivor.ok(&["get", "k", "--consistency=s", "--stream"]), "k\nv\n");
+    let dir = TempDir::new("outage-snapshot");
+    let file = dir.path().join("saved").display().to_string();
+    survivor.ok(&["snapshot", "save", &file]);
+    let etcdutl = Etcdctl::bare(&programs::subject_etcdutl());
+    assert_eq!(etcdutl.json(&["snapshot", "status", &file])["revision"], 2);
+
+    let mistyped = cluster.ctl(2).env("ETCDCTL_USER", "root:wrong");
+    mistyped.run(&["snapshot", "save", &file]).assert_fails("authentication failed");
 }
 
 /// Every member would accept a JWT for administrative requests, whatever its auth revision.

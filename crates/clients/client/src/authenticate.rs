@@ -6,6 +6,7 @@
 
 use std::sync::atomic::Ordering;
 
+use futures_util::future::select_ok;
 use prost::Message as _;
 use quoin_api::error::Error as EtcdError;
 use quoin_api::etcdserverpb as pb;
@@ -16,7 +17,8 @@ use tonic::Request;
 use tonic::metadata::{Ascii, MetadataValue};
 
 use crate::call::{Method, RetryPolicy, deadline_after};
-use crate::{Client, Credentials, Error};
+use crate::pool::Readiness;
+use crate::{Client, Credentials, Error, Options, TlsPem};
 
 const AUTHENTICATE: &str = Rpc::Authenticate.path();
 
@@ -49,6 +51,24 @@ impl Client {
 
         self.token.is_deferred.store(true, Ordering::Relaxed);
         Ok(())
+    }
+
+    /// Returns a client of the first endpoint that checks the password without a quorum. Its token
+    /// may allow only serializable reads and snapshots. etcd returns `Unimplemented`.
+    #[doc(hidden)]
+    pub async fn log_in_locally(&self) -> Result<Self, Error> {
+        let limit = Some(self.options.dial_timeout).filter(|limit| !limit.is_zero());
+        let logins = self.options.endpoints.iter().map(|endpoint| {
+            let endpoints = vec![endpoint.clone()];
+            let options = Options { endpoints, ..Options::clone(&self.options) };
+            Box::pin(async move {
+                let client = Self::dial(options, TlsPem::clone(&self.pem), Readiness::Preface)?;
+                let method = Method::of(Rpc::AuthenticateLocally);
+                client.without_observer().log_in(method, deadline_after(limit)).await?;
+                Ok(client)
+            })
+        });
+        select_ok(logins).await.map(|(client, _)| client)
     }
 
     /// Returns whether status requests send the password, because

@@ -37,9 +37,11 @@ const STATUS_CONFIRM_WAIT: Duration = Duration::from_millis(500);
 /// for its own RPCs.
 ///
 /// The password behind such a token may have been replaced in an entry that this member has not
-/// applied. A write could commit after that entry, and a stream could deliver later changes.
+/// applied. A write could commit after that entry, and a watch could deliver later changes. A
+/// snapshot holds one state.
 pub(super) fn is_single_read(rpc: Rpc) -> bool {
     rpc.is_served_early()
+        || matches!(rpc, Rpc::Snapshot | Rpc::RangeStream)
         || matches!(rpc, Rpc::Browse | Rpc::Search | Rpc::RevisionAt | Rpc::RevisionTimes)
 }
 

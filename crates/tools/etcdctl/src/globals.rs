@@ -108,6 +108,8 @@ pub(crate) struct Globals {
     /// All flags of the command, including values from the environment and the context.
     pub(crate) flags: FlagValues,
     pub(crate) target: CommandTarget,
+    /// Whether the command reads only one member's state, and so needs no quorum.
+    pub(crate) reads_locally: bool,
     /// The name of the context in effect.
     context: Option<String>,
 }
@@ -155,7 +157,15 @@ impl Globals {
         if format == CtlFormat::Protobuf {
             output::disable_escaping();
         }
-        let globals = Self { endpoints, printer, options, flags, target, context: None };
+        let globals = Self {
+            endpoints,
+            printer,
+            options,
+            flags,
+            target,
+            reads_locally: false,
+            context: None,
+        };
         cause::remember(globals.servers());
         Ok(globals)
     }
@@ -321,8 +331,16 @@ impl Globals {
         let observer = Observer::new(move |attempt| log::failed_attempt(logger, attempt));
         let options = Options { endpoints, observer: Some(observer), ..self.options.clone() };
         let client = Client::connect_preferring_leader(options)?;
-        client.authenticate().await?;
-        Ok(client)
+        match client.authenticate().await {
+            Ok(()) => Ok(client),
+            // A login is a log entry, which cannot commit without a quorum.
+            Err(error @ quoin_client::Error::Deadline { .. }) if self.reads_locally => {
+                let rejected = quoin_client::Error::Server(quoin_api::error::Error::AuthFailed);
+                let login = client.log_in_locally().await;
+                login.map_err(|local| if local == rejected { local } else { error })
+            }
+            Err(error) => Err(error),
+        }
     }
 }
 

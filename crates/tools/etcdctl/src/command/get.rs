@@ -54,7 +54,8 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let flags = &invocation.flags;
     let request = request(flags, &invocation.arguments)?;
     let form = DocumentFormat::read(flags)?;
-    let globals = Globals::read(invocation).await?;
+    let mut globals = Globals::read(invocation).await?;
+    globals.reads_locally = request.serializable;
     let client = globals.client().await?;
     let keys = KeySelection { key: request.key.clone(), range_end: request.range_end.clone() };
     let may_be_v2 = form.is_none() && fallback::applies(&globals, &request);

@@ -62,6 +62,7 @@ pub(super) async fn save(invocation: &CtlInvocation) -> Result<(), Exit> {
     let mut globals = Globals::read(invocation).await?;
     let endpoint = &choose_endpoint(&globals).await?;
     globals.endpoints = vec![endpoint.clone()];
+    globals.reads_locally = true;
     let client = globals.client_without_timeout().await.map_err(Exit::interrupted)?;
     let path = Path::new(OsStr::from_bytes(path));
     let mut part = path.as_os_str().to_owned();
