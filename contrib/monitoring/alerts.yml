@@ -11,11 +11,11 @@ groups:
           summary: '{{ $labels.instance }} cannot be scraped.'
           description: 'Run `etcdctl diagnose`, and read `journalctl -u etcd` on its machine.'
       - alert: QuoinVoterImpaired
-        expr: max by (job) (quoin_impaired_voters) > 0
+        expr: max by (job) (quoin_impaired_voters) > 0 or max by (job) (quoin_disk_stalled) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.job }} cannot count on all of its voters.'
+          summary: '{{ $labels.job }} cannot count on all of its members.'
           description: '`etcdctl status` names them, and shows how many more failures the cluster survives.'
       - alert: QuoinCertificateExpiring
         expr: quoin_certificate_expiry_timestamp_seconds - time() < 21 * 24 * 3600
