@@ -22,7 +22,7 @@ use tonic::client::Grpc;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Status};
 
-use crate::connection::{EndpointConnection, PREFACE_ERROR, Unprocessed};
+use crate::connection::{EndpointConnection, Unprocessed};
 use crate::pool::Pool;
 use crate::{API_VERSION, Addresses, Client, Error, FailedAttempt};
 
@@ -302,10 +302,7 @@ impl Client {
 /// Returns the error for an RPC that found no connection, with the last connection failure.
 fn unreachable(pool: &Pool) -> Error {
     let reason = match pool.last_failure() {
-        Some(reason) => {
-            let transport = if reason.starts_with(PREFACE_ERROR) { "" } else { "transport: " };
-            format!("latest balancer error: connection error: desc = \"{transport}{reason}\"")
-        }
+        Some(failure) => failure.grpc_text(),
         None => "context deadline exceeded while waiting for connections to become ready".into(),
     };
     Error::Deadline { unreachable: Some(reason) }

@@ -45,7 +45,7 @@ pub async fn certificate_of(
     let endpoint = Endpoint::parse(endpoint);
     let socket = match &endpoint.address {
         Address::Tcp(address) => match timeout(limit, connect(address)).await {
-            Ok(connected) => connected.map_err(strip_dial_prefix)?,
+            Ok(connected) => connected?,
             Err(_) => return Err(format!("dial tcp {address}: i/o timeout")),
         },
         // A Unix socket needs no certificate to be trusted.
@@ -73,9 +73,4 @@ pub async fn certificate_of(
 /// Fails if the file cannot be read or contains no certificate.
 pub fn certificate_of_file(path: &str) -> Result<Validity, String> {
     quoin_tls::validity_of_file(path).map(Validity::from)
-}
-
-/// Strips gRPC's dial error prefix, which is redundant because dialing is the only operation here.
-fn strip_dial_prefix(error: String) -> String {
-    error.strip_prefix("Error while dialing: ").map(str::to_owned).unwrap_or(error)
 }

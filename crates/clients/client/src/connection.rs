@@ -28,12 +28,13 @@ use quoin_tls::{DialError, ProxyMode, Socket, dial};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout};
 use tonic::Status;
 use tonic::body::Body;
 
 use crate::endpoint::{Address, Endpoint};
 use crate::tls::Handshake;
-use crate::{Addresses, Options};
+use crate::{Addresses, ConnectFailure, ConnectStage, Options};
 
 /// The sending half of a connection; clones share it.
 #[derive(Clone, Debug)]
@@ -49,37 +50,54 @@ pub(crate) struct EndpointConnection {
 pub(crate) type Driver = Pin<Box<dyn Future<Output = hyper::Result<()>> + Send>>;
 
 impl EndpointConnection {
-    /// Connects and waits for the server's HTTP/2 preface. If `preface_wait` is set, proceeds
-    /// without the preface after that time. The error is a user-facing message.
+    /// Connects and waits for the server's HTTP/2 preface, within the dial timeout. If
+    /// `preface_wait` is set, proceeds without the preface after that time.
     pub(crate) async fn dial(
         endpoint: &Endpoint,
         handshake: Option<&Handshake>,
         options: &Options,
         preface_wait: Option<Duration>,
-    ) -> Result<(Self, Driver), String> {
-        match &endpoint.address {
-            Address::Tcp(address) => {
-                let failed = |error| dial_error("tcp", address, &error);
-                let stream = connect(address).await?;
-                let remote = stream.peer_addr().map_err(failed)?;
-                let local = stream.local_addr().map_err(failed)?;
-                let is_secure = handshake.is_some();
-                let addresses = Some(Addresses { remote, local, is_secure });
-                open(Socket::Tcp(stream), endpoint, handshake, addresses, options, preface_wait)
-                    .await
-            }
-            Address::Unix(path) => {
-                let failed = |error| dial_error("unix", path, &error);
-                let stream = UnixStream::connect(path).await.map_err(failed)?;
-                open(Socket::Unix(stream), endpoint, handshake, None, options, preface_wait).await
-            }
-            Address::Invalid(reason) => Err(format!("Error while dialing: dial tcp: {reason}")),
-        }
+    ) -> Result<(Self, Driver), ConnectFailure> {
+        let limit =
+            if options.dial_timeout.is_zero() { Duration::MAX } else { options.dial_timeout };
+        let timed_out =
+            |stage| ConnectFailure::new(stage, format!("dial {}: i/o timeout", endpoint.authority));
+
+        let started_at = Instant::now();
+        let dialed = timeout(limit, open_socket(&endpoint.address, handshake.is_some())).await;
+        let dialed = dialed.map_err(|_| timed_out(ConnectStage::Dial))?;
+        let (socket, addresses) =
+            dialed.map_err(|reason| ConnectFailure::new(ConnectStage::Dial, reason))?;
+
+        let left = limit.saturating_sub(started_at.elapsed());
+        let opened = open(socket, endpoint, handshake, addresses, options, preface_wait);
+        timeout(left, opened).await.map_err(|_| timed_out(ConnectStage::Stalled))?
     }
 
     /// Returns whether the connection can accept requests.
     pub(crate) fn is_open(&self) -> bool {
         !self.sender.is_closed()
+    }
+}
+
+async fn open_socket(
+    address: &Address,
+    is_secure: bool,
+) -> Result<(Socket, Option<Addresses>), String> {
+    match address {
+        Address::Tcp(address) => {
+            let failed = |error| dial_error("tcp", address, &error);
+            let stream = connect(address).await?;
+            let remote = stream.peer_addr().map_err(failed)?;
+            let local = stream.local_addr().map_err(failed)?;
+            Ok((Socket::Tcp(stream), Some(Addresses { remote, local, is_secure })))
+        }
+        Address::Unix(path) => {
+            let failed = |error| dial_error("unix", path, &error);
+            let stream = UnixStream::connect(path).await.map_err(failed)?;
+            Ok((Socket::Unix(stream), None))
+        }
+        Address::Invalid(reason) => Err(format!("dial tcp: {reason}")),
     }
 }
 
@@ -90,7 +108,7 @@ pub(crate) async fn connect(address: &str) -> Result<TcpStream, String> {
         DialError::Connect(_, error) if address.starts_with(':') => {
             dial_error("tcp", address, &error)
         }
-        error => format!("Error while dialing: {error}"),
+        error => error.to_string(),
     })
 }
 
@@ -102,12 +120,12 @@ async fn open(
     addresses: Option<Addresses>,
     options: &Options,
     preface_wait: Option<Duration>,
-) -> Result<(EndpointConnection, Driver), String> {
+) -> Result<(EndpointConnection, Driver), ConnectFailure> {
     let origin = origin(endpoint, handshake.is_some());
     let Some(handshake) = handshake else {
         return http2_handshake(socket, origin, addresses, options, preface_wait).await;
     };
-    let rejected = |reason| format!("authentication handshake failed: {reason}");
+    let rejected = |error| ConnectFailure::of_io(ConnectStage::Tls, &error);
     let stream = handshake.make(socket, endpoint.host()).await.map_err(rejected)?;
     http2_handshake(stream, origin, addresses, options, preface_wait).await
 }
@@ -118,7 +136,7 @@ fn dial_error(network: &str, address: &str, error: &io::Error) -> String {
         Some(_) => format!("connect: {}", system_error(error)),
         None => error.to_string(),
     };
-    format!("Error while dialing: dial {network} {address}: {what}")
+    format!("dial {network} {address}: {what}")
 }
 
 /// Returns the scheme and authority for requests, or `http://localhost` if the endpoint is not a
@@ -140,8 +158,8 @@ async fn http2_handshake(
     addresses: Option<Addresses>,
     options: &Options,
     preface_wait: Option<Duration>,
-) -> Result<(EndpointConnection, Driver), String> {
-    let failed = |error: &dyn fmt::Display| format!("{PREFACE_ERROR}: {error}");
+) -> Result<(EndpointConnection, Driver), ConnectFailure> {
+    let failed = |error: &dyn fmt::Display| ConnectFailure::new(ConnectStage::Preface, error);
     let (preface_sender, preface) = oneshot::channel();
     let stream = PrefaceSniffer { stream, head: Vec::new(), preface_sender: Some(preface_sender) };
     let mut builder = http2::Builder::new(TokioExecutor::new());
@@ -163,7 +181,7 @@ async fn http2_handshake(
                 Ok((EndpointConnection { sender, origin, addresses }, driver))
             }
             ServerPreface::Http1 => Err(failed(&HTTP1_PREFACE_ERROR)),
-            ServerPreface::Failed(reason) => Err(failed(&reason)),
+            ServerPreface::Failed(failure) => Err(failure),
             ServerPreface::Other => Err(failed(&"http2: frame too large")),
         },
         () = tokio::time::sleep(preface_wait.unwrap_or_default()), if preface_wait.is_some() => {
@@ -176,8 +194,6 @@ async fn http2_handshake(
     }
 }
 
-/// The error prefix for a server that accepts the connection but does not speak HTTP/2.
-pub(crate) const PREFACE_ERROR: &str = "error reading server preface";
 /// grpc-go's error message for a server that responds with HTTP/1.1.
 const HTTP1_PREFACE_ERROR: &str = "http2: failed reading the frame payload: http2: frame too \
     large, note that the frame header looked like an HTTP/1.1 header";
@@ -187,9 +203,8 @@ enum ServerPreface {
     Settings,
     Http1,
     Other,
-    /// The read failed, for a reason that hyper does not report. With TLS 1.3, this is where a
-    /// client learns that its certificate was rejected.
-    Failed(String),
+    /// The read failed, for a reason that hyper does not report.
+    Failed(ConnectFailure),
 }
 
 /// A stream wrapper that inspects the server's first frame header and reports it on a channel.
@@ -216,7 +231,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for PrefaceSniffer<S> {
         if let Poll::Ready(Err(error)) = &polled
             && let Some(preface_sender) = self.preface_sender.take()
         {
-            preface_sender.send(ServerPreface::Failed(quoin_tls::reason(error))).ok();
+            let failure = ConnectFailure::of_io(ConnectStage::Preface, error);
+            preface_sender.send(ServerPreface::Failed(failure)).ok();
         }
 
         if self.preface_sender.is_some() {

@@ -52,6 +52,7 @@ mod call;
 mod certificate;
 mod changes;
 mod concurrency;
+mod connect_failure;
 mod connection;
 mod credentials;
 mod discovery;
@@ -100,6 +101,8 @@ pub use bytes::Bytes;
 pub use certificate::{Validity, certificate_of, certificate_of_file};
 pub use changes::{Change, Changes};
 pub use concurrency::{Leaders, Owned, Session};
+#[doc(hidden)]
+pub use connect_failure::{ConnectFailure, ConnectStage};
 pub use credentials::Credentials;
 pub use discovery::{Discovered, Target, discover, discover_records, look_up_service};
 pub use election::{Election, ElectionObserver, Leadership};
@@ -180,6 +183,22 @@ impl Client {
     /// status requests.
     pub fn connect_for_status(options: Options) -> Result<Self, Error> {
         Self::dial(options, TlsPem::default(), Readiness::PrefaceOrAfter(PREFACE_WAIT))
+    }
+
+    /// Like [`Self::connect_for_status`], for another member and with this client's login.
+    #[doc(hidden)]
+    pub fn for_status_of(&self, endpoint: &str) -> Result<Self, Error> {
+        let options =
+            Options { endpoints: vec![endpoint.to_owned()], ..Options::clone(&self.options) };
+        let client =
+            Self::dial(options, TlsPem::clone(&self.pem), Readiness::PrefaceOrAfter(PREFACE_WAIT))?;
+        Ok(Self { token: Arc::clone(&self.token), ..client })
+    }
+
+    /// Waits for the first attempt to connect. An RPC would redial until its timeout.
+    #[doc(hidden)]
+    pub async fn connected(&self) -> Result<(), ConnectFailure> {
+        self.pool.connected().await
     }
 
     fn dial(options: Options, pem: TlsPem, readiness: Readiness) -> Result<Self, Error> {

@@ -21,15 +21,15 @@ use quoin_api::rpc::Rpc;
 use quoin_tls::AlpnProtocols;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Request;
 use tonic::client::Grpc;
 use tonic::metadata::MetadataValue;
 
-use crate::connection::EndpointConnection;
+use crate::connection::{Driver, EndpointConnection};
 use crate::endpoint::{Endpoint, Security};
 use crate::tls::{Handshake, Tls, TlsPem};
-use crate::{Error, Options};
+use crate::{ConnectFailure, ConnectStage, Error, Options};
 
 const MIN_BACKOFF: Duration = Duration::from_millis(20);
 const MAX_BACKOFF: Duration = Duration::from_secs(20);
@@ -77,7 +77,7 @@ enum EndpointState {
         has_responded: bool,
     },
     /// Not connected. Holds the last error, or `None` before the first failure.
-    Down(Option<String>),
+    Down(Option<ConnectFailure>),
 }
 
 impl Pool {
@@ -184,8 +184,20 @@ impl Pool {
         self.slots.lock().iter().any(|state| !matches!(state, EndpointState::Down(_)))
     }
 
+    /// Waits until an endpoint has a connection, or has failed to get one.
+    pub(crate) async fn connected(&self) -> Result<(), ConnectFailure> {
+        let mut changed = self.slots.changed.subscribe();
+        while !self.is_connected() {
+            if let Some(failure) = self.last_failure() {
+                return Err(failure);
+            }
+            drop(changed.changed().await);
+        }
+        Ok(())
+    }
+
     /// Returns the last connection error of the first endpoint that has one.
-    pub(crate) fn last_failure(&self) -> Option<String> {
+    pub(crate) fn last_failure(&self) -> Option<ConnectFailure> {
         self.slots.lock().iter().find_map(|state| match state {
             EndpointState::Down(reason) => reason.clone(),
             EndpointState::Up(_) | EndpointState::Standby { .. } => None,
@@ -250,7 +262,8 @@ impl Reconnector {
                         Ok(()) => "connection closed by the server".to_owned(),
                         Err(error) => format!("connection lost: {error}"),
                     };
-                    self.slots.set(self.index, EndpointState::Down(Some(reason)));
+                    let failure = ConnectFailure::new(ConnectStage::Lost, reason);
+                    self.slots.set(self.index, EndpointState::Down(Some(failure)));
                     backoff = MIN_BACKOFF;
                     // Back off after a short-lived connection, to avoid a busy loop against a
                     // server that accepts and immediately closes.
@@ -284,27 +297,13 @@ impl Reconnector {
         std::future::pending().await
     }
 
-    async fn dial(&self) -> Result<(EndpointConnection, crate::connection::Driver), String> {
+    async fn dial(&self) -> Result<(EndpointConnection, Driver), ConnectFailure> {
         let preface_wait = match self.readiness {
             Readiness::PrefaceOrAfter(wait) => Some(wait),
             Readiness::Preface | Readiness::Leader => None,
         };
-        let dial = EndpointConnection::dial(
-            &self.endpoint,
-            self.handshake.as_ref(),
-            &self.options,
-            preface_wait,
-        );
-        if self.options.dial_timeout.is_zero() {
-            return dial.await;
-        }
-        match timeout(self.options.dial_timeout, dial).await {
-            Ok(dialed) => dialed,
-            Err(_) => {
-                let address = &self.endpoint.authority;
-                Err(format!("Error while dialing: dial {address}: i/o timeout"))
-            }
-        }
+        let handshake = self.handshake.as_ref();
+        EndpointConnection::dial(&self.endpoint, handshake, &self.options, preface_wait).await
     }
 }
 

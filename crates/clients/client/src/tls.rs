@@ -3,11 +3,10 @@
 //! See the `quoin-tls` crate for certificate verification, and `endpoint` for which endpoints use
 //! TLS.
 
+use std::io;
 use std::sync::Arc;
 
-use quoin_tls::{
-    AlpnProtocols, Connector, InMemoryPem, MaybeTlsStream, Socket, TlsOptions, reason,
-};
+use quoin_tls::{AlpnProtocols, Connector, InMemoryPem, MaybeTlsStream, Socket, TlsOptions};
 
 /// Client TLS settings. An empty string leaves a field unset.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -78,9 +77,9 @@ impl Handshake {
         Ok(Self { connector: Arc::new(connector), server_name: tls.server_name.clone() })
     }
 
-    /// Performs the TLS handshake with the server at `host`. The error is a user-facing message.
-    pub(crate) async fn make(&self, socket: Socket, host: &str) -> Result<MaybeTlsStream, String> {
+    /// Performs the TLS handshake with the server at `host`.
+    pub(crate) async fn make(&self, socket: Socket, host: &str) -> io::Result<MaybeTlsStream> {
         let name = if self.server_name.is_empty() { host } else { &self.server_name };
-        self.connector.connect(socket, name).await.map_err(|error| reason(&error))
+        self.connector.connect(socket, name).await
     }
 }

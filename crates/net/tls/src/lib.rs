@@ -53,7 +53,7 @@ pub use files::InMemoryPem;
 pub use listener::{BoundSocket, SocketFile, SocketListener};
 pub use names::SubjectAltNames;
 pub use proxy::{ProxyMode, is_forwarded, prepare_request};
-pub use reason::{reason, tls_reason};
+pub use reason::{TlsRejection, reason, tls_reason};
 pub use self_signed::{CertKeyPaths, SELF_SIGNED_FILE, self_signed};
 pub use settings::{AlpnProtocols, CipherSuites, EnabledTlsVersions, TlsOptions};
 pub use socket::{DetachedSocket, Socket};

@@ -13,6 +13,37 @@ use crate::names::{SubjectAltNames, texts};
 /// Prefix of Go's certificate verification errors.
 const UNVERIFIED: &str = "tls: failed to verify certificate: x509: ";
 
+/// The side that ended a TLS handshake, from the client's point of view.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TlsRejection {
+    /// The client does not trust the server's certificate.
+    ServerCertificate,
+    /// The server wants a client certificate, or another one.
+    ClientCertificate,
+    /// The server sent any other alert.
+    Alert,
+}
+
+impl TlsRejection {
+    /// Returns the rejection behind a client's connection error, if there is one.
+    pub fn of(error: &io::Error) -> Option<Self> {
+        match error.get_ref()?.downcast_ref()? {
+            Error::InvalidCertificate(_) => Some(Self::ServerCertificate),
+            Error::AlertReceived(
+                AlertDescription::BadCertificate
+                | AlertDescription::CertificateExpired
+                | AlertDescription::CertificateRequired
+                | AlertDescription::CertificateRevoked
+                | AlertDescription::CertificateUnknown
+                | AlertDescription::UnknownCA
+                | AlertDescription::UnsupportedCertificate,
+            ) => Some(Self::ClientCertificate),
+            Error::AlertReceived(_) => Some(Self::Alert),
+            _ => None,
+        }
+    }
+}
+
 /// Returns the log message for a connection error. Errors that are not from TLS use the OS's
 /// message.
 pub fn reason(error: &io::Error) -> String {

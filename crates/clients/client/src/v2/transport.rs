@@ -132,7 +132,8 @@ async fn exchange(
     let (host, _) = url.host_and_port();
     let secure = handshake.make(Socket::Tcp(stream), host.trim_matches(['[', ']'])).await;
     sent.store(secure.is_ok(), Ordering::Relaxed);
-    send(&request, secure.map_err(Error::Text)?, local, address).await
+    let secure = secure.map_err(|error| Error::Text(quoin_tls::reason(&error)))?;
+    send(&request, secure, local, address).await
 }
 
 /// Sends the request on `stream` and returns once the response headers arrive.
