@@ -16,6 +16,7 @@ mod checks;
 mod english;
 mod finding;
 mod hot;
+mod kind;
 mod large_values;
 mod metrics;
 mod observed;
@@ -27,8 +28,9 @@ mod target;
 #[cfg(test)]
 mod tests;
 
-pub use finding::{Finding, FindingKind, RemediationStep, Severity};
+pub use finding::{Finding, RemediationStep};
 pub use hot::{HotPrefix, WriteStats};
+pub use kind::{FindingKind, Severity};
 pub use large_values::{LargeValue, ValueStats};
 pub use metrics::ScrapedMetrics;
 pub use observed::{

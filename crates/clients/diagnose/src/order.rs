@@ -12,7 +12,7 @@ pub(crate) fn arrange(mut findings: Vec<Finding>) -> Vec<Finding> {
     findings.sort_by_key(|finding| Reverse(finding.kind));
     let mut urgency: Vec<(FindingKind, Severity)> = Vec::new();
     for finding in &mut findings {
-        let causes = finding.kind.causes().iter().filter(|cause| found.contains(cause));
+        let causes = finding.kind.facts().causes.iter().filter(|cause| found.contains(cause));
         finding.follows_from.extend(causes);
         let raised = urgency.iter().filter(|(kind, _)| *kind == finding.kind);
         let urgent = raised.map(|(_, urgent)| *urgent).fold(finding.severity, Severity::max);
