@@ -1,18 +1,17 @@
 //! `POST /console/diagnose`: runs the checks of `etcdctl diagnose` on what the page has read.
 //!
-//! The request is a `MemberStates` response in the gateway's JSON, with two readings of the polled
-//! member's metrics. For etcd, the page builds the same shape from `Status` and `MemberList`.
+//! The request has the `members` and `alarms` of a `MemberStates` response and the `evidence` of an
+//! `Assess` response, in the gateway's JSON, with two readings of the polled member's metrics. For
+//! etcd, the page builds the same shape from `Status` and `MemberList`.
 //!
 //! Invariant: a member that the page could not query counts as down only if the polled member has
 //! no connection to it.
 
-use quoin_diagnose::{
-    Alarm, CtlTarget, Diagnosis, FindingKind, Observed, ObservedMember, ObservedStatus,
-    ScrapedMetrics,
-};
+use quoin_client::api::quoinpb::{AssessResponse, MemberState, MemberStatesResponse};
+use quoin_diagnose::{CtlTarget, Diagnosis, Observed, ObservedMember, ScrapedMetrics};
 use quoin_gocompat::{JsonLimits, JsonReader};
-use quoin_health::HealthEvidence;
-use serde::{Deserialize, Deserializer};
+use quoin_json_gateway::{GatewayMethod, read_response};
+use serde::Deserialize;
 
 use crate::worker::BoundedWorker;
 
@@ -30,193 +29,80 @@ const COMMAND_BYTES_MAX: usize = 4096;
 /// Responds with a JSON array of findings, in the order in which they should be fixed.
 pub(crate) static DIAGNOSER: BoundedWorker = BoundedWorker::new(REQUEST_BYTES_MAX, diagnose);
 
+/// The fields of the request that are not from a response.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct PageObservation {
+struct PageReadings {
     target: CtlTarget,
     /// The polled member's clock, in Unix seconds.
     time: f64,
-    /// The member that `metrics` and `earlier_metrics` belong to.
-    polled_member: Decimal,
+    /// The decimal ID of the member that `metrics` and `earlier_metrics` belong to.
+    polled_member: Option<String>,
     metrics: String,
     earlier_metrics: String,
-    members: Vec<ReportedState>,
-    alarms: Vec<ReportedAlarm>,
-    evidence: Vec<ReportedHealth>,
-}
-
-/// A `quoinpb.MemberHealth`.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct ReportedHealth {
-    member_id: Decimal,
-    is_disk_stalled: bool,
-    is_rebuilding: bool,
-    writes_witness: bool,
-    unreachable: Vec<Decimal>,
-    lagging: Vec<Decimal>,
-    excluded: Vec<Decimal>,
-}
-
-/// A `quoinpb.MemberState`.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct ReportedState {
-    member: ReportedMember,
-    is_read_replica: bool,
-    error: String,
-    version: String,
-    quoin_version: String,
-    leader: Decimal,
-    raft_term: Decimal,
-    last_log_term: Decimal,
-    last_log_index: Decimal,
-    commit_index: Decimal,
-    applied_index: Decimal,
-    revision: Decimal,
-    db_size: Decimal,
-    db_size_in_use: Decimal,
-    db_size_quota: Decimal,
-    has_backup: bool,
-    backup_unix_ms: Decimal,
-}
-
-/// An `etcdserverpb.Member`.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct ReportedMember {
-    #[serde(rename = "ID")]
-    id: Decimal,
-    name: String,
-    #[serde(rename = "peerURLs")]
-    peer_urls: Vec<String>,
-    #[serde(rename = "clientURLs")]
-    client_urls: Vec<String>,
-    #[serde(rename = "isLearner")]
-    is_learner: bool,
-}
-
-/// An `etcdserverpb.AlarmMember`.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct ReportedAlarm {
-    #[serde(rename = "memberID")]
-    member_id: Decimal,
-    alarm: String,
-}
-
-/// A 64-bit number, which the gateway writes as a string.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-struct Decimal(u64);
-
-impl<'de> Deserialize<'de> for Decimal {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        String::deserialize(deserializer)?.parse().map(Self).map_err(serde::de::Error::custom)
-    }
 }
 
 fn diagnose(body: &[u8]) -> Result<String, String> {
     JsonReader::new(body, REQUEST_LIMITS)?;
-    let page: PageObservation = serde_json::from_slice(body).map_err(|error| error.to_string())?;
-    if page.members.len().max(page.alarms.len()).max(page.evidence.len()) > MEMBERS_MAX {
+    let page: PageReadings = serde_json::from_slice(body).map_err(|error| error.to_string())?;
+    let states: MemberStatesResponse = decode("/v3/quoin/member-states", body)?;
+    let assessed: AssessResponse = decode("/v3/quoin/assess", body)?;
+
+    if states.members.len().max(states.alarms.len()).max(assessed.evidence.len()) > MEMBERS_MAX {
         return Err(format!("more than {MEMBERS_MAX} members or alarms; use etcdctl diagnose"));
     }
     if page.target.command("").len() > COMMAND_BYTES_MAX {
         return Err("the connection settings are too long".to_owned());
     }
-    let diagnosis = Diagnosis::new(page.observed());
-    // This kind is about the network between etcdctl and a member, which the page does not use.
-    let findings = diagnosis.findings().iter();
-    let findings: Vec<_> =
-        findings.filter(|it| it.kind != FindingKind::MemberUnreachable).collect();
-    serde_json::to_string(&findings).map_err(|error| error.to_string())
+
+    let diagnosis = Diagnosis::new(observe(page, states, assessed)?);
+    serde_json::to_string(diagnosis.findings()).map_err(|error| error.to_string())
 }
 
-impl PageObservation {
-    fn observed(&self) -> Observed {
-        let metrics = ScrapedMetrics::read(&self.metrics);
-        let mut members: Vec<_> = self.members.iter().map(ReportedState::observed).collect();
-        let keys = metrics.value("etcd_debugging_mvcc_keys_total").map(|keys| keys as u64);
-        if let Some(polled) = members.iter_mut().find(|it| it.id == self.polled_member.0) {
-            polled.before = ScrapedMetrics::read(&self.earlier_metrics);
-            polled.metrics = metrics;
-        }
-        for member in &mut members {
-            let reported = self.evidence.iter().find(|it| it.member_id.0 == member.id);
-            member.evidence = reported.map(ReportedHealth::evidence);
-        }
-        let alarm =
-            |it: &ReportedAlarm| Alarm { member_id: it.member_id.0, name: it.alarm.clone() };
-        let alarms = self.alarms.iter().map(alarm).collect();
-        Observed {
-            target: self.target.clone(),
-            time: self.time,
-            members,
-            alarms,
-            keys,
-            ..Observed::default()
-        }
-    }
+/// Reads the fields of `body` that belong to a response of `route`.
+fn decode<T: prost::Message + Default>(route: &str, body: &[u8]) -> Result<T, String> {
+    let method = GatewayMethod::at(route.as_bytes()).expect("the gateway has the route");
+    T::decode(&*read_response(method, body)?).map_err(|error| error.to_string())
 }
 
-impl ReportedHealth {
-    fn evidence(&self) -> HealthEvidence {
-        let ids = |ids: &[Decimal]| ids.iter().take(MEMBERS_MAX).map(|id| id.0).collect();
-        HealthEvidence {
-            is_disk_stalled: self.is_disk_stalled,
-            is_rebuilding: self.is_rebuilding,
-            writes_witness: self.writes_witness,
-            unreachable: ids(&self.unreachable),
-            lagging: ids(&self.lagging),
-            excluded: ids(&self.excluded),
-        }
+fn observe(
+    page: PageReadings,
+    mut states: MemberStatesResponse,
+    mut assessed: AssessResponse,
+) -> Result<Observed, String> {
+    let polled_id = page.polled_member.map(|id| id.parse::<u64>()).transpose();
+    let polled_id = polled_id.map_err(|error| format!("polled_member: {error}"))?;
+    let metrics = ScrapedMetrics::read(&page.metrics);
+    let keys = metrics.value("etcd_debugging_mvcc_keys_total").map(|keys| keys as u64);
+
+    let members = states.members.iter_mut().map(|state| listed(state, &metrics)).collect();
+    let mut observed =
+        Observed { target: page.target, time: page.time, members, keys, ..Observed::default() };
+    for evidence in &mut assessed.evidence {
+        evidence.unreachable.truncate(MEMBERS_MAX);
     }
+    assessed.states = Some(states);
+    observed.add_relayed(&assessed);
+
+    if let Some(polled) = observed.members.iter_mut().find(|it| Some(it.id) == polled_id) {
+        polled.before = ScrapedMetrics::read(&page.earlier_metrics);
+        polled.metrics = metrics;
+    }
+    Ok(observed)
 }
 
-impl ReportedState {
-    fn observed(&self) -> ObservedMember {
-        let ReportedMember { id, name, peer_urls, client_urls, is_learner } = &self.member;
-        let short = |text: &str| text.chars().take(NAME_CHARS_MAX).collect();
-        let has_status =
-            self.error.is_empty() && (self.raft_term.0 != 0 || !self.version.is_empty());
-        let error = if self.error.is_empty() { "no peer connection" } else { &self.error };
-        let url = if has_status { client_urls.first() } else { peer_urls.first() };
-        let url = url.map_or("", String::as_str);
-        // A finding prints the URL before the failure, so it must not be in both.
-        let failure = error.strip_prefix(&format!("{url}: ")).unwrap_or(error);
-        ObservedMember {
-            id: id.0,
-            name: short(name),
-            is_learner: *is_learner,
-            is_read_replica: self.is_read_replica,
-            endpoint: short(url),
-            // A hung member keeps its peer connections for a while. Without this, it would pass as
-            // a running member that only the page cannot reach.
-            takes_connections: has_status || self.error.contains("no response"),
-            failure: if has_status { String::new() } else { failure.to_owned() },
-            status: has_status.then(|| self.status()),
-            ..ObservedMember::default()
-        }
-    }
+/// Returns the member of `state`. Gives `state` an error if the member was not queried, and has no
+/// connection to the polled one.
+fn listed(state: &mut MemberState, metrics: &ScrapedMetrics) -> ObservedMember {
+    let mut member = state.member.as_ref().map(ObservedMember::from).unwrap_or_default();
+    member.name = member.name.chars().take(NAME_CHARS_MAX).collect();
+    member.endpoint = member.endpoint.chars().take(NAME_CHARS_MAX).collect();
 
-    fn status(&self) -> ObservedStatus {
-        ObservedStatus {
-            version: self.version.clone(),
-            member_id: self.member.id.0,
-            leader: self.leader.0,
-            revision: self.revision.0,
-            last_log_term: self.last_log_term.0,
-            last_log_index: self.last_log_index.0,
-            commit_index: self.commit_index.0,
-            applied_index: self.applied_index.0,
-            db_bytes: self.db_size.0,
-            db_used_bytes: self.db_size_in_use.0,
-            quota_bytes: self.db_size_quota.0,
-            quoin_version: self.quoin_version.clone(),
-            has_backup: self.has_backup,
-            backup_unix_ms: self.backup_unix_ms.0,
-        }
+    let is_queried = state.raft_term != 0 || !state.version.is_empty() || !state.error.is_empty();
+    if !is_queried && metrics.is_connected_to(member.id) != Some(true) {
+        state.error = "no peer connection".to_owned();
     }
+    member
 }
 
 #[cfg(test)]

@@ -23,7 +23,7 @@ use crate::{Finding, FindingKind, Observed};
 /// Runs all checks and returns the findings, unordered. If the quorum is lost, drops the
 /// remediation steps that need one.
 pub(crate) fn all(observed: &Observed) -> Vec<Finding> {
-    const CHECKS: [fn(&Observed) -> Vec<Finding>; 35] = [
+    const CHECKS: [fn(&Observed) -> Vec<Finding>; 36] = [
         members::foreign,
         histories::conflict,
         histories::stale_v2,
@@ -40,6 +40,7 @@ pub(crate) fn all(observed: &Observed) -> Vec<Finding> {
         witness::half,
         space::corrupt,
         space::full,
+        space::unknown_alarms,
         disk::free_space,
         disk::checkpoints,
         kept::files,

@@ -1,20 +1,24 @@
 //! Diagnoses problems in a cluster from a set of observations.
 //!
 //! Suggested reading order: [`Observed`] (the input, with the [`ScrapedMetrics`] of each member),
-//! `checks` (one check for each kind of problem), `order` (sorts causes before effects),
-//! [`Diagnosis`] (output as text, JSON or a bug report bundle).
+//! `health` (who is up, and the state of the quorum), `checks` (one check for each kind of
+//! problem), `order` (sorts causes before effects), [`Diagnosis`] (the verdict, and its output as
+//! text, JSON or a bug report bundle).
 //!
 //! Invariants:
 //! - Data that a member did not report never causes a finding.
+//! - `etcdctl status`, `etcdctl diagnose` and the console take their verdict from
+//!   [`Finding::affects_health`]. No such finding needs the samples that only `diagnose` takes.
 //! - A finding is listed after the findings that caused it.
 //! - The bug report bundle contains no values and no key names.
 //!
-//! This crate does no I/O and reads no clock. `etcdctl diagnose` collects the observations.
+//! This crate does no I/O and reads no clock. `etcdctl` and the console collect the observations.
 
 mod anonymize;
 mod checks;
 mod english;
 mod finding;
+mod health;
 mod hot;
 mod kind;
 mod large_values;
@@ -22,6 +26,7 @@ mod metrics;
 mod observed;
 mod order;
 mod report;
+mod reported;
 mod shell;
 mod target;
 
@@ -29,13 +34,14 @@ mod target;
 mod tests;
 
 pub use finding::{Finding, RemediationStep};
+pub use health::QuorumState;
 pub use hot::{HotPrefix, WriteStats};
 pub use kind::{FindingKind, Severity};
 pub use large_values::{LargeValue, ValueStats};
 pub use metrics::ScrapedMetrics;
 pub use observed::{
     Alarm, CertificateValidity, ClockOffset, Gap, Observed, ObservedHistory, ObservedMember,
-    ObservedStatus,
+    ObservedStatus, RejectedStep,
 };
 pub use report::Diagnosis;
 pub use shell::shell_quote;

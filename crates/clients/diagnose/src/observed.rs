@@ -3,6 +3,9 @@
 //! All of it goes into the bug report bundle, so it must not contain stored values. Keys appear
 //! only in [`WriteStats`] and [`ValueStats`], where they can be anonymized.
 
+use std::collections::BTreeSet;
+
+use quoin_api::quoinpb::WitnessStatusResponse;
 use quoin_health::HealthEvidence;
 use serde::{Serialize, Serializer};
 
@@ -16,6 +19,11 @@ pub struct Observed {
     pub target: CtlTarget,
     /// The time of the observation in Unix seconds, by the client's clock.
     pub time: f64,
+    /// The cluster's ID, or zero if unknown.
+    #[serde(serialize_with = "hexadecimal")]
+    pub cluster_id: u64,
+    /// The cluster's history, if it is known to have exactly one.
+    pub history: Option<String>,
     /// The members in the member list. If no server returned a list, one entry for each queried
     /// endpoint.
     pub members: Vec<ObservedMember>,
@@ -24,7 +32,7 @@ pub struct Observed {
     /// The nodes behind the endpoints that conflict with another. They may not know of each other.
     pub conflicts: Vec<ObservedHistory>,
     /// The active alarms.
-    pub alarms: Vec<Alarm>,
+    pub alarms: BTreeSet<Alarm>,
     /// The number of keys, if known.
     pub keys: Option<u64>,
     /// The number of leases, if known.
@@ -58,6 +66,9 @@ impl Observed {
 pub struct ObservedHistory {
     /// The history's ID.
     pub history: String,
+    /// The node's member ID.
+    #[serde(serialize_with = "hexadecimal")]
+    pub member_id: u64,
     /// The node's name.
     pub name: String,
     /// Its advertised peer URL.
@@ -81,14 +92,30 @@ pub struct ObservedMember {
     pub is_learner: bool,
     /// Whether the member is a read replica, which is a learner that is never promoted.
     pub is_read_replica: bool,
+    /// The member's peer URLs.
+    pub peer_urls: Vec<String>,
+    /// The client URLs that the member advertises.
+    pub client_urls: Vec<String>,
+    /// The user's endpoints that lead to this member. They may contain a password.
+    #[serde(skip)]
+    pub given_endpoints: Vec<String>,
     /// The client endpoint used to query the member.
     pub endpoint: String,
     /// Whether a connection to the endpoint could be opened.
     pub takes_connections: bool,
-    /// The error if the member did not respond, and empty otherwise.
+    /// The step at which the endpoint rejected this client, if it did.
+    pub rejected_step: Option<RejectedStep>,
+    /// The error of the query at the endpoint, or empty if there was none.
     pub failure: String,
-    /// The member's status at the end of the observation, or `None` if it did not respond.
+    /// The error of the member that relays the states, or empty if there was none.
+    pub peer_failure: String,
+    /// The member's latest status, from itself or through a peer, if it responded to either.
     pub status: Option<ObservedStatus>,
+    /// The member's knowledge of the witness. Has no header if the member did not report it.
+    #[serde(skip)]
+    pub witness: WitnessStatusResponse,
+    /// Whether the member reported that it lacks v2 keys. See also [`Self::rejects_v2`].
+    pub has_stale_v2: bool,
     /// The member's evidence of its health. etcd and older releases report none.
     pub evidence: Option<HealthEvidence>,
     /// The member's metrics at the start of the observation.
@@ -109,7 +136,27 @@ pub struct ObservedMember {
     pub certificates: Vec<CertificateValidity>,
 }
 
+/// The step at which a running server rejected this client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum RejectedStep {
+    /// The TLS or HTTP/2 handshake.
+    Handshake,
+    /// The login or the request.
+    Request,
+}
+
 impl ObservedMember {
+    /// Returns whether the member rejects v2 requests, because etcd has dropped some v2 keys.
+    pub fn rejects_v2(&self) -> bool {
+        self.has_stale_v2 || self.is_set("quoin_v2_store_is_stale")
+    }
+
+    /// Returns whether the member exports `gauge`, with a value above zero.
+    pub(crate) fn is_set(&self, gauge: &str) -> bool {
+        self.metrics.value(gauge) > Some(0.0)
+    }
+
     /// Returns the name to use for this member in reports.
     pub(crate) fn title(&self) -> String {
         match self.name.as_str() {
@@ -143,6 +190,8 @@ pub struct ObservedStatus {
     /// The leader's member ID, or zero if the member has no leader.
     #[serde(serialize_with = "hexadecimal")]
     pub leader: u64,
+    /// The member's Raft term.
+    pub term: u64,
     /// The current revision.
     pub revision: u64,
     /// The index of the last applied Raft entry.
@@ -170,18 +219,23 @@ pub struct ObservedStatus {
 impl ObservedStatus {
     /// Returns whether the member reported its Raft state. An etcd member that is observed through
     /// a peer reports only its version, so its zero `leader` does not mean that it has none.
-    pub(crate) fn has_raft_state(&self) -> bool {
-        self.leader != 0 || self.revision != 0 || self.applied_index != 0
+    pub fn has_raft_state(&self) -> bool {
+        self.leader != 0 || self.term != 0 || self.revision != 0 || self.applied_index != 0
     }
 
     /// Returns whether the member reported that it has no leader.
-    pub(crate) fn is_leaderless(&self) -> bool {
+    pub fn is_leaderless(&self) -> bool {
         self.leader == 0 && self.has_raft_state()
+    }
+
+    /// Returns the highest index that the member is known to have committed.
+    pub(crate) fn committed(&self) -> u64 {
+        self.commit_index.max(self.applied_index)
     }
 }
 
 /// An active cluster alarm.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Alarm {
     /// The ID of the member for which the alarm was raised, or [`Self::WHOLE_CLUSTER`].
     #[serde(serialize_with = "hexadecimal")]

@@ -43,6 +43,16 @@ impl Diagnosis {
         Self { observed, findings, notes }
     }
 
+    /// Returns the observation.
+    pub fn observed(&self) -> &Observed {
+        &self.observed
+    }
+
+    /// Returns the verdict on the cluster: true if no finding [`Finding::affects_health`].
+    pub fn is_cluster_healthy(&self) -> bool {
+        !self.findings.iter().any(Finding::affects_health)
+    }
+
     /// Returns the findings in the order in which they should be fixed.
     pub fn findings(&self) -> &[Finding] {
         &self.findings

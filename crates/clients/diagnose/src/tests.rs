@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 
 use super::*;
 
+mod verdict;
+
 const NOW: f64 = 1_800_000_000.0;
 const DAY: u64 = 24 * 3600;
 
@@ -201,7 +203,7 @@ fn unresponsive_members_are_reported() {
     check(
         |it| {
             down(it, 2, true, 1);
-            it.members[2].failure = "transport: authentication handshake failed".to_owned();
+            it.members[2].rejected_step = Some(RejectedStep::Handshake);
         },
         &[FindingKind::MemberUnreachable],
     );
@@ -262,7 +264,7 @@ fn frequent_leader_changes_are_reported() {
 fn alarm_for_the_whole_cluster_names_no_member() {
     for (name, kind) in [("CORRUPT", FindingKind::Corrupt), ("NOSPACE", FindingKind::NoSpace)] {
         let alarm = Alarm { member_id: 0, name: name.to_owned() };
-        let report = check(|it| it.alarms = vec![alarm], &[kind]).to_string();
+        let report = check(|it| it.alarms = [alarm].into(), &[kind]).to_string();
         assert!(report.contains("the whole cluster"), "{report}");
         assert!(report.contains("alarm disarm"), "{report}");
     }
@@ -271,10 +273,14 @@ fn alarm_for_the_whole_cluster_names_no_member() {
 #[test]
 fn alarms_and_quota_usage_are_reported() {
     let alarm = |name: &str| Alarm { member_id: 2, name: name.to_owned() };
-    let full = check(|it| it.alarms = vec![alarm("NOSPACE")], &[FindingKind::NoSpace]);
+    let full = check(|it| it.alarms = [alarm("NOSPACE")].into(), &[FindingKind::NoSpace]);
     assert!(full.to_string().contains("--context=c compaction --physical 1000"), "{full}");
     assert!(!full.to_string().contains(" defrag"), "quoin reclaims space automatically");
-    check(|it| it.alarms = vec![alarm("CORRUPT")], &[FindingKind::Corrupt]);
+    check(|it| it.alarms = [alarm("CORRUPT")].into(), &[FindingKind::Corrupt]);
+    assert!(
+        !check(|it| it.alarms = [alarm("NONE")].into(), &[FindingKind::UnknownAlarm])
+            .is_cluster_healthy()
+    );
     check(|it| status(it, 1).db_bytes = 1_490_000_000, &[]);
     check(|it| status(it, 1).db_bytes = 1_510_000_000, &[FindingKind::QuotaNear]);
     let of_etcd = check(
@@ -295,7 +301,7 @@ fn full_database_is_listed_before_failing_requests() {
     let alarm = Alarm { member_id: 2, name: "NOSPACE".to_owned() };
     let fault = |it: &mut Observed| {
         it.members[1].metrics = metrics(seen);
-        it.alarms = vec![alarm];
+        it.alarms = [alarm].into();
     };
     check(fault, &[FindingKind::NoSpace, FindingKind::FailingRequests]);
 }
@@ -383,7 +389,7 @@ fn budget(observed: &mut Observed, headroom: u64, pressure: u8, is_failing: bool
 }
 
 fn no_space(observed: &mut Observed, member_id: u64) {
-    observed.alarms.push(Alarm { member_id, name: "NOSPACE".to_owned() });
+    observed.alarms.insert(Alarm { member_id, name: "NOSPACE".to_owned() });
 }
 
 const AMPLE_BYTES: u64 = 10_000_000_000;

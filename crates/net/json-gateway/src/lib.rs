@@ -21,7 +21,7 @@ mod status;
 
 pub use method::GatewayMethod;
 pub use quoin_api::rpc::Streaming;
-pub use request::{InvalidJsonRequest, RequestReader};
+pub use request::{InvalidJsonRequest, RequestReader, read_response};
 pub use response::{MalformedResponse, ResponseWriter};
 pub use status::{http_status, status_json, stream_error_json};
 

@@ -100,6 +100,16 @@ impl RequestReader {
     }
 }
 
+/// Converts the JSON of one of `method`'s responses back to protobuf. Ignores unknown fields.
+///
+/// # Errors
+/// Fails if `json` is not such a response.
+pub fn read_response(method: &GatewayMethod, json: &[u8]) -> Result<Vec<u8>, String> {
+    let mut out = Vec::new();
+    write_message(&mut JsonTokens::new(json), &method.response, &mut out, 1)?;
+    Ok(out)
+}
+
 /// Encodes the next JSON value as `message` and appends it to `out`.
 fn write_message(
     tokens: &mut JsonTokens<'_>,

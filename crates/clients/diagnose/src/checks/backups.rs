@@ -80,8 +80,8 @@ pub(super) fn missing(observed: &Observed) -> Option<String> {
 
 /// Returns the endpoint of the voter with the newest data. A snapshot comes from one member.
 fn snapshot_endpoint(observed: &Observed) -> &str {
-    let newest = observed
-        .responding()
-        .max_by_key(|(member, status)| (!member.is_learner, status.applied_index));
+    let newest = observed.responding().max_by_key(|(member, status)| {
+        (member.failure.is_empty(), !member.is_learner, status.applied_index)
+    });
     newest.map_or("", |(member, _)| &member.endpoint)
 }

@@ -10,7 +10,7 @@ use crate::{Finding, FindingKind, Observed, ObservedMember};
 /// Reports nodes with different histories, or with the same member ID.
 pub(super) fn conflict(observed: &Observed) -> Vec<Finding> {
     let mut nodes = BTreeMap::new();
-    for member in members_with(observed, "quoin_history_conflicts") {
+    for member in observed.members.iter().filter(|it| it.is_set("quoin_history_conflicts")) {
         let counts: BTreeMap<&str, f64> = member.metrics.labeled("quoin_history_keys").collect();
         for (labels, revision) in member.metrics.labeled("quoin_history_revision") {
             let node =
@@ -73,9 +73,19 @@ fn without_conflict(observed: &Observed, member: &ObservedMember) -> Option<Find
     })
 }
 
-/// Returns whether `member` is cut off by a conflict, rather than by the network.
-pub(super) fn is_in_conflict(member: &ObservedMember) -> bool {
-    concession(member).is_some() || member.metrics.value("quoin_history_conflicts") > Some(0.0)
+/// Returns whether a conflict, rather than the network, keeps members apart.
+pub(super) fn has_conflict(observed: &Observed) -> bool {
+    let reports_one =
+        |it: &ObservedMember| concession(it).is_some() || it.is_set("quoin_history_conflicts");
+    !observed.conflicts.is_empty() || observed.members.iter().any(reports_one)
+}
+
+/// Returns the next step for members that do not work together.
+pub(super) fn link_advice(observed: &Observed) -> &'static str {
+    match has_conflict(observed) {
+        true => "resolve the conflict first: nodes in conflict reject each other",
+        false => "check the network: can the members reach each other's peer URLs quickly?",
+    }
 }
 
 /// Returns the reason for which `member` leaves the service to another side, if it does.
@@ -90,7 +100,7 @@ fn concession_text(member: &ObservedMember) -> Option<String> {
 
 /// Reports members that lack v2 keys because their state has passed through etcd.
 pub(super) fn stale_v2(observed: &Observed) -> Vec<Finding> {
-    let stale = members_with(observed, "quoin_v2_store_is_stale");
+    let stale = observed.members.iter().filter(|it| it.rejects_v2());
     let names: Vec<String> = stale.map(ObservedMember::title).collect();
     if names.is_empty() {
         return Vec::new();
@@ -104,11 +114,4 @@ pub(super) fn stale_v2(observed: &Observed) -> Vec<Finding> {
         "run quoin on all members; with three voters or more, they then repair this"
     };
     vec![Finding::new(FindingKind::StaleV2, what, why).fix("", note)]
-}
-
-fn members_with<'a>(
-    observed: &'a Observed,
-    gauge: &'a str,
-) -> impl Iterator<Item = &'a ObservedMember> {
-    observed.members.iter().filter(move |member| member.metrics.value(gauge) > Some(0.0))
 }

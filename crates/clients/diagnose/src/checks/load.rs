@@ -1,5 +1,6 @@
 //! Checks for slow disks, slow networks, overload, and slow or failing requests.
 
+use super::histories::has_conflict;
 use crate::metrics::{LatencyCounts, label};
 use crate::shell::shell_quote;
 use crate::{Finding, FindingKind, Observed, ObservedMember, ObservedStatus, ScrapedMetrics};
@@ -115,7 +116,9 @@ pub(super) fn networks(observed: &Observed) -> Vec<Finding> {
         if let Some(seen) = others.filter_map(|other| slower_than(member, other)).next() {
             why.push(seen);
         }
-        why.extend(partitioned(member, &members).or_else(|| stalled_reads(member, &members)));
+        if !has_conflict(observed) {
+            why.extend(partitioned(member, &members).or_else(|| stalled_reads(member, &members)));
+        }
     }
     if why.is_empty() {
         return Vec::new();
@@ -167,8 +170,7 @@ fn stalled_reads(member: &ObservedMember, members: &[&ObservedMember]) -> Option
 fn partitioned(member: &ObservedMember, members: &[&ObservedMember]) -> Option<String> {
     let reads = |member: &ObservedMember| member.read_failure.is_empty();
     let other = members.iter().find(|it| !it.is_learner && reads(it) && !has_lost_leader(it))?;
-    let is_in_conflict = super::histories::is_in_conflict(member);
-    (!reads(member) && has_lost_leader(member) && !is_in_conflict).then(|| {
+    (!reads(member) && has_lost_leader(member)).then(|| {
         format!(
             "{}: reads fail; it lost contact with the leader, while {} did not",
             member.title(),

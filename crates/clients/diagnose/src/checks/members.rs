@@ -1,18 +1,14 @@
 //! Checks of individual members: reachability, lag, version and learner status.
 
 use crate::english::{count, list};
-use crate::metrics::label;
 use crate::shell::shell_quote;
-use crate::{Finding, FindingKind, Observed, ObservedMember};
+use crate::{Finding, FindingKind, Observed, ObservedMember, RejectedStep, Severity};
 
 /// A member is lagging if it is this many entries behind. Under heavy write load, a few hundred are
 /// always in flight.
 const LAG_ENTRIES: u64 = 10_000;
 /// A learner is ready for promotion if it is fewer than this many entries behind.
 const LEARNER_LAG_ENTRIES: u64 = 1_000;
-
-/// Fragments of client errors that indicate a TLS or protocol mismatch with a running server.
-const HANDSHAKE_ERRORS: [&str; 4] = ["handshake", "x509:", "tls:", "server preface"];
 
 /// Reports endpoints that belong to a different cluster.
 pub(super) fn foreign(observed: &Observed) -> Vec<Finding> {
@@ -29,15 +25,15 @@ pub(super) fn foreign(observed: &Observed) -> Vec<Finding> {
     )]
 }
 
-/// Reports members that do not respond.
+/// Reports members that do not serve, or that this client cannot query.
 pub(super) fn unresponsive(observed: &Observed) -> Vec<Finding> {
-    let unresponsive = observed.members.iter().filter(|member| member.status.is_none());
+    let unresponsive = observed.members.iter().filter(|it| !it.serves() || !it.failure.is_empty());
     unresponsive.map(|member| diagnose_unresponsive(observed, member)).collect()
 }
 
 fn diagnose_unresponsive(observed: &Observed, member: &ObservedMember) -> Finding {
     let title = member.title();
-    if let Some(reason) = wait_reason(member) {
+    if let Some(reason) = member.wait_reason() {
         let what = format!("{title} waits for other members before it starts");
         return Finding::new(FindingKind::MemberDown, what, vec![reason.to_owned()])
             .fix("journalctl -u etcd -n 50", "on its host; it continues once they respond");
@@ -52,30 +48,26 @@ fn diagnose_unresponsive(observed: &Observed, member: &ObservedMember) -> Findin
         .fix("", "start it with the settings printed by `member add`")
         .ctl(format!("member remove {:x}", member.id), "if it will never be started");
     }
-    let mut why = vec![format!("{}: {}", member.endpoint, member.failure)];
-    if has_handshake_error(member) {
-        return Finding::new(
-            FindingKind::MemberUnreachable,
-            format!("{title} cannot be queried"),
-            why,
-        )
-        .fix("", "pass the correct certificates with --cacert, --cert and --key");
+
+    let mut why = Vec::new();
+    if !member.failure.is_empty() {
+        why.push(format!("{}: {}", member.endpoint, member.failure));
     }
-    let (linked, unlinked) = connected(observed, member.id);
-    if is_connected_to_peers(observed, member) {
-        why.push(format!("but these members are connected to it: {}", list(&linked)));
-        let what = format!("{title} is running but is unreachable from this host");
-        return Finding::new(FindingKind::MemberUnreachable, what, why)
-            .fix("", "set --endpoints to an address at which this host can reach the member")
-            .ctl("member list", "shows the member's advertised client URLs");
+    if observed.is_up(member) && (member.rejected_step.is_some() || !member.takes_connections) {
+        return unreachable(observed, member, why);
     }
+
+    let unlinked = titles(observed.peers_of(member, false));
     if !unlinked.is_empty() {
         why.push(format!("these members are not connected to it either: {}", list(&unlinked)));
+    } else if !member.peer_failure.is_empty() {
+        why.push(format!("a peer reports: {}", member.peer_failure));
     }
-    let (what, remedy) = match member.takes_connections {
-        true => (format!("{title} is not responding"), "systemctl restart etcd"),
-        false => (format!("{title} is down"), "systemctl start etcd"),
-    };
+    let state = if member.takes_connections { "is not responding" } else { "is down" };
+    let what = format!("{title} {state}");
+    // Only a failed connection from this client shows that no hung process is left.
+    let is_gone = !member.takes_connections && !member.failure.is_empty();
+    let remedy = if is_gone { "systemctl start etcd" } else { "systemctl restart etcd" };
     let finding = Finding::new(FindingKind::MemberDown, what, why)
         .fix("journalctl -u etcd -n 50; df -h", "on its host: why did it stop? Is the disk full?")
         .fix(remedy, "on its host");
@@ -87,6 +79,42 @@ fn diagnose_unresponsive(observed: &Observed, member: &ObservedMember) -> Findin
         return finding.fix("", note);
     }
     finding.ctl(replace_command(observed, member), "only if its data or its host is lost")
+}
+
+/// Reports a running member that this client cannot query. That is only advice if a peer has
+/// relayed its state, because the cluster's health is then known.
+fn unreachable(observed: &Observed, member: &ObservedMember, mut why: Vec<String>) -> Finding {
+    let title = member.title();
+    let kind = FindingKind::MemberUnreachable;
+    let linked = titles(observed.peers_of(member, true));
+    if !linked.is_empty() {
+        why.push(format!("but these members are connected to it: {}", list(&linked)));
+    }
+
+    let mut finding = match member.rejected_step {
+        Some(step) => Finding::new(kind, format!("{title} cannot be queried"), why).fix(
+            "",
+            match step {
+                RejectedStep::Handshake => {
+                    "pass the correct certificates with --cacert, --cert and --key"
+                }
+                RejectedStep::Request => "check --user, and include a voter in --endpoints",
+            },
+        ),
+        None => {
+            Finding::new(kind, format!("{title} is running but is unreachable from this host"), why)
+                .fix("", "set --endpoints to an address at which this host can reach the member")
+                .ctl("member list", "shows the member's advertised client URLs")
+        }
+    };
+    if member.serves() {
+        finding.severity = Severity::Advice;
+    }
+    finding
+}
+
+fn titles<'a>(members: impl Iterator<Item = &'a ObservedMember>) -> Vec<String> {
+    members.map(ObservedMember::title).collect()
 }
 
 /// Returns the command that replaces `member` with an empty one of the same role.
@@ -114,45 +142,7 @@ fn argument(observed: &Observed, member: &ObservedMember) -> String {
 }
 
 fn has_autopilot(observed: &Observed) -> bool {
-    observed.members.iter().any(|it| it.metrics.value("quoin_autopilot_size") > Some(0.0))
-}
-
-/// Returns whether a member is running, even if it does not respond to this client.
-pub(super) fn is_alive(observed: &Observed, member: &ObservedMember) -> bool {
-    member.status.is_some()
-        || has_handshake_error(member)
-        || is_connected_to_peers(observed, member)
-}
-
-/// Returns whether a member accepts connections, but the TLS or HTTP/2 handshake with this client
-/// fails.
-fn has_handshake_error(member: &ObservedMember) -> bool {
-    let has_failed = HANDSHAKE_ERRORS.iter().any(|text| member.failure.contains(text));
-    member.takes_connections && has_failed && wait_reason(member).is_none()
-}
-
-/// Returns what `member` waits for, if it has not started yet.
-fn wait_reason(member: &ObservedMember) -> Option<&str> {
-    label(member.metrics.labeled("quoin_startup_waiting").next()?.0, "reason")
-}
-
-/// Returns whether a member is connected to its peers and is unreachable only from this client. A
-/// hung member also keeps its peer connections for a while, but it still accepts TCP connections.
-fn is_connected_to_peers(observed: &Observed, member: &ObservedMember) -> bool {
-    let (linked, unlinked) = connected(observed, member.id);
-    !member.takes_connections && !linked.is_empty() && unlinked.is_empty()
-}
-
-/// Returns the members that report an active peer connection to member `id`, and those that report
-/// an inactive one.
-fn connected(observed: &Observed, id: u64) -> (Vec<String>, Vec<String>) {
-    let (mut linked, mut unlinked) = (Vec::new(), Vec::new());
-    for (member, _) in observed.responding() {
-        if let Some(is_active) = member.metrics.is_connected_to(id) {
-            if is_active { &mut linked } else { &mut unlinked }.push(member.title());
-        }
-    }
-    (linked, unlinked)
+    observed.members.iter().any(|it| it.is_set("quoin_autopilot_size"))
 }
 
 /// Reports members whose applied index is far behind.
@@ -168,11 +158,11 @@ pub(super) fn lagging(observed: &Observed) -> Vec<Finding> {
     vec![finding.fix("", "check its CPU, disk and network; it catches up automatically")]
 }
 
-/// Returns how far each responding member is behind the highest applied index.
+/// Returns how far each member is behind. A member that this client cannot query is left out,
+/// because its state is seconds older than the others'.
 fn lags(observed: &Observed) -> impl Iterator<Item = (&ObservedMember, u64)> {
-    let newest = observed.responding().map(|(_, status)| status.applied_index).max().unwrap_or(0);
-    let reported = observed.responding().filter(|(_, status)| status.has_raft_state());
-    reported.map(move |(member, status)| (member, newest - status.applied_index))
+    let current = observed.members.iter().filter(|member| member.failure.is_empty());
+    current.filter_map(|member| Some((member, observed.lag(member)?)))
 }
 
 /// Reports members that run different minor versions.
@@ -201,9 +191,7 @@ pub(super) fn versions(observed: &Observed) -> Vec<Finding> {
 pub(super) fn learners(observed: &Observed) -> Vec<Finding> {
     // Replicas and the spares of autopilot are meant to stay learners.
     let stays = |member: &ObservedMember| {
-        has_autopilot(observed)
-            || member.is_read_replica
-            || member.metrics.value("quoin_is_read_replica") > Some(0.0)
+        has_autopilot(observed) || member.is_read_replica || member.is_set("quoin_is_read_replica")
     };
     let learners = lags(observed).filter(|(member, _)| member.is_learner && !stays(member));
     let ready = learners.filter(|(member, lag)| {

@@ -1,9 +1,9 @@
 //! Checks of the quorum, fault tolerance and leader stability.
 
-use quoin_health::Impairment;
+use quoin_health::{Impairment, quorum_size};
 
-use super::members::is_alive;
-use super::{health, recovery, witness};
+use super::histories::link_advice;
+use super::{recovery, witness};
 use crate::english::count;
 use crate::metrics::label;
 use crate::{Finding, FindingKind, Observed};
@@ -12,43 +12,29 @@ use crate::{Finding, FindingKind, Observed};
 const LEADER_CHANGES: f64 = 4.0;
 const QUARTER_OF_AN_HOUR_S: f64 = 900.0;
 
-/// The number of voters, how many of them are alive, and the quorum size.
-struct VoterCount {
-    voters: u64,
-    alive: u64,
-    needed: u64,
-}
-
-impl VoterCount {
-    /// Counts the voters. Returns `None` if the member list is unknown.
-    fn count(observed: &Observed) -> Option<Self> {
-        let voters = observed.members.iter().filter(|member| member.id != 0 && !member.is_learner);
-        let alive = voters.clone().filter(|voter| is_alive(observed, voter)).count() as u64;
-        let voters = voters.count() as u64;
-        (voters > 0).then_some(Self { voters, alive, needed: voters / 2 + 1 })
-    }
-}
-
 /// Reports a lost quorum, or a cluster that cannot tolerate another failure.
 pub(super) fn voters(observed: &Observed) -> Vec<Finding> {
-    let Some(VoterCount { voters, alive, needed }) = VoterCount::count(observed) else {
-        return Vec::new();
-    };
-    let live = count(alive, "is up", "are up");
-    let mut why = vec![format!("of {voters} voting members, {live}; a quorum needs {needed}")];
+    let voters = observed.voters().count();
+    let alive = observed.voters_up();
     // `witness::half` reports a cluster that runs on a half.
-    if 2 * alive >= voters && witness::excluded_voters(observed).is_some() {
+    let is_half =
+        alive >= quorum_size(voters, true) && witness::excluded_voters(observed).is_some();
+    if voters == 0 || is_half {
         return Vec::new();
     }
-    let health = health::assessment(observed);
-    if alive < needed && health.tolerance().is_none() {
-        if witness::has_grant(observed) {
+
+    let needed = quorum_size(voters, false);
+    let live = count(alive as u64, "is up", "are up");
+    let mut why = vec![format!("of {voters} voting members, {live}; a quorum needs {needed}")];
+    let health = observed.assessment();
+    if lacks_majority(observed) && health.tolerance().is_none() {
+        if observed.has_grant() {
             let grant = "the witness has chosen a half, which may still accept writes if it is \
                 only cut off from this host";
             why.push(grant.to_owned());
         }
         let what = "the cluster has lost its quorum and cannot accept writes";
-        let missing = count(needed - alive, "more voter", "more voters");
+        let missing = count((needed - alive) as u64, "more voter", "more voters");
         let first = format!("first try to bring back {missing}, which loses no data");
         let finding = Finding::new(FindingKind::QuorumLost, what, why).fix("", first);
         return vec![recovery::advise(observed, finding)];
@@ -69,7 +55,7 @@ pub(super) fn voters(observed: &Observed) -> Vec<Finding> {
         };
         return vec![finding.fix("", remedy)];
     }
-    if voters == 2 && !witness::is_ready(observed) {
+    if voters == 2 && !observed.is_witness_ready() {
         let why = vec!["every write needs both members".to_owned()];
         let what = "a two-member cluster is unavailable if either member fails";
         let finding = Finding::new(FindingKind::TwoMembers, what, why);
@@ -82,6 +68,11 @@ pub(super) fn voters(observed: &Observed) -> Vec<Finding> {
     Vec::new()
 }
 
+/// Returns whether too few voters are up to elect a leader without a witness.
+fn lacks_majority(observed: &Observed) -> bool {
+    observed.voters_up() < quorum_size(observed.voters().count(), false)
+}
+
 /// Reports the single voter that a recovery leaves. A member that was founded alone is meant to be.
 pub(super) fn one_voter(observed: &Observed) -> Vec<Finding> {
     let has_earlier_data = observed.responding().any(|(member, _)| {
@@ -91,23 +82,31 @@ pub(super) fn one_voter(observed: &Observed) -> Vec<Finding> {
             histories.filter_map(|(labels, _)| label(labels, "history")?.split('-').next());
         origins.any(|origin| u64::from_str_radix(origin, 16).is_ok_and(|origin| origin != 0))
     });
-    if !has_earlier_data || VoterCount::count(observed).is_none_or(|votes| votes.voters > 1) {
+    if !has_earlier_data || observed.voters().count() != 1 {
         return Vec::new();
     }
 
     let what = "the cluster has one voter, and tolerates no failure";
     let why =
         vec!["it was recovered, restored or migrated, and no other voter has its data".to_owned()];
-    let add = "member add NAME --learner --peer-urls=URL";
-    let finding = Finding::new(FindingKind::OneVoter, what, why)
-        .ctl(add, "adds one member back; start it with the settings that this prints")
-        .ctl("member promote NAME", "once it has caught up; only then add the next one");
-    vec![finding]
+    let mut finding = Finding::new(FindingKind::OneVoter, what, why);
+    // By default, the cluster rejects a second learner.
+    if !observed.members.iter().any(|it| it.is_learner && !it.is_read_replica) {
+        let add = "member add NAME --learner --peer-urls=URL";
+        finding =
+            finding.ctl(add, "adds one member back; start it with the settings that this prints");
+    }
+    vec![
+        finding.ctl(
+            "member promote NAME",
+            "once the learner has caught up; only then add the next one",
+        ),
+    ]
 }
 
 /// Reports members that have no leader even though a quorum of voters is alive.
 pub(super) fn leader(observed: &Observed) -> Vec<Finding> {
-    let is_possible = VoterCount::count(observed).is_none_or(|votes| votes.alive >= votes.needed);
+    let is_possible = !lacks_majority(observed);
     let lost = observed.responding().filter(|(_, status)| is_possible && status.is_leaderless());
     let why: Vec<String> =
         lost.map(|(member, _)| format!("{} has no leader", member.title())).collect();
@@ -117,7 +116,7 @@ pub(super) fn leader(observed: &Observed) -> Vec<Finding> {
     let finding = Finding::new(FindingKind::NoLeader, "some members have no leader", why);
     vec![
         finding
-            .fix("", "check the network: can the members reach each other's peer URLs?")
+            .fix("", link_advice(observed))
             .fix("journalctl -u etcd -n 50", "on the members' hosts: shows the election results"),
     ]
 }

@@ -14,7 +14,7 @@ pub(super) fn advise(observed: &Observed, mut finding: Finding) -> Finding {
     let has_logs = known.iter().all(|(_, status)| status.last_log_index > 0);
     let position = |status: &ObservedStatus| match has_logs {
         true => (status.last_log_term, status.last_log_index),
-        false => (0, committed(status)),
+        false => (0, status.committed()),
     };
     known.sort_by_key(|(member, status)| (Reverse(position(status)), member.is_learner));
     for (rank, (member, status)) in known.iter().enumerate() {
@@ -68,9 +68,5 @@ fn is_excluded(observed: &Observed, member: &ObservedMember) -> bool {
 }
 
 fn has_position(member: &ObservedMember) -> bool {
-    member.status.as_ref().is_some_and(|it| it.last_log_index > 0 || committed(it) > 0)
-}
-
-fn committed(status: &ObservedStatus) -> u64 {
-    status.commit_index.max(status.applied_index)
+    member.status.as_ref().is_some_and(|it| it.last_log_index > 0 || it.committed() > 0)
 }

@@ -81,6 +81,17 @@ pub(super) fn full(observed: &Observed) -> Vec<Finding> {
     findings
 }
 
+/// Reports the alarms that no other check knows.
+pub(super) fn unknown_alarms(observed: &Observed) -> Vec<Finding> {
+    let unknown = observed.alarms.iter().filter(|it| !["CORRUPT", "NOSPACE"].contains(&&*it.name));
+    let finding = |alarm: &Alarm| {
+        let why = vec![format!("it was raised for member {:x}", alarm.member_id)];
+        Finding::new(FindingKind::UnknownAlarm, "an alarm of an unknown type is active", why)
+            .ctl("alarm list", "shows its type")
+    };
+    unknown.map(finding).collect()
+}
+
 /// Returns whether `member` may run quoin, but its metrics were not observed.
 fn hides_disk(observed: &Observed, member: &ObservedMember) -> bool {
     match member.status {

@@ -117,8 +117,8 @@ pub(super) async fn observe(globals: &Globals) -> Result<Observed, Exit> {
 }
 
 fn observed_history(node: &NodeHistory) -> ObservedHistory {
-    let NodeHistory { history, name, peer_url, revision, keys, .. } = node.clone();
-    ObservedHistory { history, name, peer_url, revision, keys }
+    let NodeHistory { history, member_id, name, peer_url, revision, keys, .. } = node.clone();
+    ObservedHistory { history, member_id, name, peer_url, revision, keys }
 }
 
 /// Requests the member list from all endpoints concurrently. Each response header also identifies

@@ -6,7 +6,7 @@ use quoin_api::error::Error as EtcdError;
 use quoin_api::etcdserverpb::{RangeRequest, ResponseHeader, StatusResponse};
 use quoin_api::quoinpb::{MemberState, MemberStatesRequest};
 use quoin_client::{Client, Code, Error, certificate_of};
-use quoin_diagnose::{ClockOffset, ObservedMember, ObservedStatus, ScrapedMetrics};
+use quoin_diagnose::{ClockOffset, ObservedMember, ObservedStatus, RejectedStep, ScrapedMetrics};
 use quoin_health::HealthEvidence;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc2822;
@@ -69,6 +69,8 @@ async fn probe(globals: &Globals, target: &ProbeTarget, member: &mut ObservedMem
     let (client, status) = match connect(globals, endpoint).await {
         Ok(connected) => connected,
         Err(error) => {
+            let is_unconnected = matches!(error, Error::Deadline { unreachable: Some(_) });
+            member.rejected_step = is_unconnected.then_some(RejectedStep::Handshake);
             member.failure = failure_reason(error);
             // A member that waits to start serves nothing else.
             (member.metrics, _) = metrics(globals, endpoint).await;
@@ -167,6 +169,7 @@ fn status_of(
         version: status.version.clone(),
         member_id: header.member_id,
         leader: status.leader,
+        term: status.raft_term,
         revision: size(header.revision),
         applied_index: status.raft_applied_index,
         commit_index: status.raft_index,

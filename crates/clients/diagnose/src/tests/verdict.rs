@@ -1,0 +1,68 @@
+//! Tests the verdict on a cluster's health, where the sources of a member's state disagree.
+
+use quoin_api::quoinpb::{MemberHealth, MemberState};
+
+use super::*;
+
+#[test]
+fn load_and_expiring_certificates_leave_the_cluster_healthy() {
+    let fault = |it: &mut Observed| {
+        it.leases = Some(5000);
+        it.certificates = vec![certificate("client.pem", 3)];
+    };
+    let diagnosis = check(fault, &[FindingKind::ForgottenLeases, FindingKind::CertificateEnding]);
+    assert!(diagnosis.is_cluster_healthy() && !diagnosis.is_healthy());
+}
+
+#[test]
+fn relayed_state_covers_an_unreachable_member_but_not_a_silent_one() {
+    let relayed = |takes_connections| {
+        move |it: &mut Observed| {
+            it.members[2].takes_connections = takes_connections;
+            it.members[2].failure = "failed".to_owned();
+        }
+    };
+    assert!(check(relayed(false), &[FindingKind::MemberUnreachable]).is_healthy());
+    assert!(!check(relayed(true), &[FindingKind::MemberDown]).is_cluster_healthy());
+
+    let unknown = check(|it| down(it, 2, false, 1), &[FindingKind::MemberUnreachable]);
+    assert!(!unknown.is_cluster_healthy());
+}
+
+#[test]
+fn failed_request_of_a_peer_outweighs_its_open_connection() {
+    let fault = |it: &mut Observed| {
+        down(it, 2, false, 1);
+        it.members[2].peer_failure = "no response in 1s".to_owned();
+    };
+    let diagnosis = check(fault, &[FindingKind::MemberDown, FindingKind::NoRedundancy]);
+    assert_eq!(diagnosis.observed().quorum(), QuorumState::Available { tolerance: 0 });
+}
+
+#[test]
+fn deposed_leader_is_unhealthy() {
+    let fault = |it: &mut Observed| {
+        status(it, 0).term = 3;
+        status(it, 2).term = 2;
+        status(it, 2).leader = 3;
+    };
+    assert!(!check(fault, &[FindingKind::VoterImpaired]).is_cluster_healthy());
+}
+
+#[test]
+fn later_state_wins_unless_it_says_less() {
+    let state = |raft_term| MemberState { raft_term, ..MemberState::default() };
+    let evidence = [MemberHealth { member_id: 1, ..MemberHealth::default() }];
+    let mut member = ObservedMember { id: 1, ..ObservedMember::default() };
+    for (term, evidence, expected) in [
+        (0, &[][..], 0),
+        (2, &[], 2),
+        (0, &[], 2),
+        (3, &evidence, 3),
+        (4, &[], 3),
+        (5, &evidence, 5),
+    ] {
+        member.add_state(&state(term), evidence);
+        assert_eq!(member.status.as_ref().map(|it| it.term), Some(expected));
+    }
+}
