@@ -3,12 +3,11 @@
 import * as api from "./api.js";
 import { visible } from "./bytes.js";
 import { badge, card, empty, h, words } from "./dom.js";
-import { state } from "./monitor.js";
 
 /**
  * @typedef {{ command: string, note: string }} Step
  * @typedef {{ kind: string, severity: keyof SEVERITIES, what: string, why: string[],
- *   fix: Step[] }} Finding
+ *   fix: Step[], affects_health: boolean }} Finding
  */
 
 const SEVERITIES = {
@@ -19,29 +18,6 @@ const SEVERITIES = {
 
 const NO_BACKUPS = "No continuous backup was found, so schedule snapshots. The other checks pass.";
 const SCOPE = " also checks certificates, clocks, values, and the other members' disks.";
-
-/**
- * @param {import("./members.js").States} states
- * @returns {Promise<Finding[] | undefined>} Undefined if too little is known for a diagnosis.
- */
-export async function readFindings({ members, alarms }) {
-  const { status, metrics, earlierMetrics } = state;
-  // Only the metrics tell whether a member that was not queried is running.
-  const isKnown = members.every((each) => each.raft_term || each.error) || metrics?.hasMember;
-  if (!status || !members.length || !isKnown) return undefined;
-  const observation = {
-    time: metrics?.time ?? Date.now() / 1000,
-    polled_member: status.header.member_id,
-    metrics: metrics?.samplesText(),
-    earlier_metrics: earlierMetrics?.samplesText(),
-    members,
-    alarms,
-    evidence: state.assessment?.evidence,
-  };
-  const findings = await api.diagnose(observation).catch(() => undefined);
-  // Without the evidence, the absence of findings proves nothing.
-  return state.assessment === null && !findings?.length ? undefined : findings;
-}
 
 /**
  * @param {Finding[] | undefined} findings

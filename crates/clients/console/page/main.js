@@ -24,6 +24,7 @@ import { forgetPermissions } from "./keys/source.js";
 import { v2Keys } from "./keys/v2.js";
 import { parseAlarm } from "./members.js";
 import * as monitor from "./monitor.js";
+import { health, refresh, surveys } from "./survey.js";
 import * as access from "./views/access.js";
 import * as keys from "./views/keys.js";
 import * as leases from "./views/leases.js";
@@ -74,6 +75,8 @@ async function start() {
 
   const { signal } = session;
   api.signIns.addEventListener("needed", askForSignIn, { signal });
+  surveys.addEventListener("change", showHealth, { signal });
+  monitor.subscribe(refresh, signal);
   monitor.subscribe(showHealth, signal);
   monitor.subscribe(findLiveEndpoint, signal);
   monitor.repeat(monitor.poll, monitor.POLL_MS, signal);
@@ -212,7 +215,7 @@ function showHealth() {
   const steps = () => isElsewhere && [" ", h("a", { href: PAGES[0].href }, "See the next steps.")];
   const notices = [isLeaderless && NO_LEADER, ...texts].filter(Boolean);
   document.body.classList.toggle("cannot-write", isLeaderless || monitor.isDown());
-  patch(find("#health"), badge(...monitor.health()));
+  patch(find("#health"), badge(...health()));
   patch(
     find("#problem"),
     monitor.isDown() ? downNotice(error) : isFault && h("p.notice.bad", explain(error)),

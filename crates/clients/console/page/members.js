@@ -17,7 +17,8 @@ import { isConnected, state } from "./monitor.js";
  *   quoin_version?: string, leader?: string, raft_term?: string, commit_index?: string,
  *   applied_index?: string, revision?: string, db_size?: string, db_size_in_use?: string,
  *   db_size_quota?: string, has_backup?: boolean, isFromStatus?: boolean }} MemberState
- * @typedef {{ members: MemberState[], alarms: { memberID?: string, alarm: string }[] }} States
+ * @typedef {{ members: MemberState[], alarms: { memberID?: string, alarm: string }[],
+ *   evidence?: any[], isPartial?: boolean }} States
  */
 
 /** Endpoints of etcd that are queried. A browser has six connections, and polling needs three. */
@@ -27,17 +28,21 @@ const ENDPOINT_TIMEOUT_MS = 2000;
 /** The lag in entries from which a member is marked, as in `etcdctl diagnose`. */
 const LAG_ENTRIES = 10_000;
 
-let hasMemberStates = true;
+/** The routes that may return all states. Older releases lack the first, and etcd has neither. */
+const routes = new Set(["quoin/assess", "quoin/member-states"]);
 
-/** @returns {Promise<States>} The states. Never fails: what cannot be read is left out. */
+/** @returns {Promise<States>} The states. Never fails, but sets `isPartial` if a route does. */
 export async function readStates() {
-  if (hasMemberStates) {
+  let isPartial = false;
+  for (const route of routes) {
     try {
-      const options = { timeoutMs: api.SHORT_TIMEOUT_MS };
-      const { members = [], alarms = [] } = await api.call("quoin/member-states", {}, options);
-      return { members, alarms };
-    } catch (error) {
-      hasMemberStates = !api.isUnsupported(error);
+      const response = await api.call(route, {}, { timeoutMs: api.SHORT_TIMEOUT_MS });
+      const { members = [], alarms = [] } = response.states ?? response;
+      return { members, alarms, evidence: response.evidence, isPartial };
+    } catch (/** @type {any} */ error) {
+      if (api.isUnsupported(error)) routes.delete(route);
+      else isPartial = true;
+      if (api.isUnavailable(error)) break;
     }
   }
   const selected = Number(sessionStorage.endpoint ?? 0);
@@ -46,7 +51,7 @@ export async function readStates() {
     const options = { endpoint, timeoutMs: ENDPOINT_TIMEOUT_MS };
     return api.call("maintenance/status", {}, options).catch(() => undefined);
   });
-  return fromStatuses(await Promise.all(statuses));
+  return { ...fromStatuses(await Promise.all(statuses)), isPartial };
 }
 
 /**

@@ -51,7 +51,7 @@ export const SERIES = {
  * The latest poll. What failed is undefined or empty, never stale; `error` says why.
  * `earlierMetrics` is from the poll before.
  * @type {{ status?: any, members: any[], metrics?: Metrics, earlierMetrics?: Metrics,
- *   assessment?: { evidence?: any[], impaired?: string[] } | null, error?: any }}
+ *   error?: any }}
  */
 export const state = { members: [] };
 
@@ -90,25 +90,6 @@ export async function poll() {
   api.member.isLeaderless = isLeaderless;
   hasPolled = true;
   polls.dispatchEvent(new Event("poll"));
-  // This waits for members that are down, so the next poll shows it.
-  void assess();
-}
-
-/** Reads the verdict of the health model, or null if that fails. etcd has none. */
-async function assess() {
-  const options = { timeoutMs: api.SHORT_TIMEOUT_MS };
-  const read = () => api.call("quoin/assess", {}, options).catch(() => null);
-  const isSupported = Number.isFinite(state.metrics?.value("quoin_disk_stalled"));
-  state.assessment = isSupported && state.members.length > 1 ? await read() : undefined;
-}
-
-/** @returns {boolean} Whether a voter needs the witness and cannot write it. */
-export function isWitnessUnusable() {
-  const { members, metrics, assessment } = state;
-  if (!metrics?.value("quoin_witness_needed")) return false;
-  const voters = members.filter((member) => !member.isLearner).map((member) => member.ID);
-  const evidence = assessment?.evidence?.filter((each) => voters.includes(each.member_id)) ?? [];
-  return !metrics.value("quoin_witness_ready") || evidence.some((each) => !each.writes_witness);
 }
 
 const readMetrics = async () => new Metrics(await api.metrics());
@@ -147,20 +128,4 @@ export function isConnected(member) {
   if (member.ID === status?.header.member_id) return true;
   if (!status || !metrics?.hasMember) return undefined;
   return metrics.value("etcd_network_active_peers", `Remote="${format.id(member.ID)}"`) > 0;
-}
-
-/** Returns the health of the cluster as the text and the tone of a badge. */
-export function health() {
-  const { status, members, metrics } = state;
-  if (api.member.isLeaderless) return ["No leader", "bad"];
-  if (!status) return metrics ? ["Health unknown", "plain"] : ["No connection", "bad"];
-  if (status.errors) return ["Alarm raised", "bad"];
-  if (metrics?.value("quoin_witness_excluded_voters")) return ["Reduced redundancy", "warn"];
-  const missing = members.filter((member) => isConnected(member) === false).length;
-  if (missing) return [`${format.plural(missing, "member")} unreachable`, "warn"];
-  if (isWitnessUnusable()) return ["Witness unusable", "warn"];
-  const impaired = state.assessment?.impaired?.length;
-  if (impaired) return [`${format.plural(impaired, "voter")} impaired`, "warn"];
-  const isKnown = members.length && members.every(isConnected) && state.assessment !== null;
-  return isKnown ? ["Healthy", "good"] : ["Has a leader", "plain"];
 }

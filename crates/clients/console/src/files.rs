@@ -56,6 +56,7 @@ static FILES: &[StaticFile] = embed! {
     "members.js",
     "monitor.js",
     "prometheus.js",
+    "survey.js",
     "tree.js",
     "value.js",
     "views/access.js",

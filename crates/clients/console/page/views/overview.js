@@ -4,50 +4,27 @@ import { command } from "../api.js";
 import { visible } from "../bytes.js";
 import { chart } from "../chart.js";
 import { badge, card, empty, facts, h, patch } from "../dom.js";
-import { findingsCard, readFindings } from "../findings.js";
+import { findingsCard } from "../findings.js";
 import * as format from "../format.js";
-import { fromStatuses, membersCard, readStates } from "../members.js";
-import { health, isDown, isWitnessUnusable, state, subscribe } from "../monitor.js";
+import { fromStatuses, membersCard } from "../members.js";
+import { state, subscribe } from "../monitor.js";
+import { survey, surveys } from "../survey.js";
 
 /** Ages beyond which a backup is marked, as `etcdctl diagnose` has them. */
 const BACKUP_AGES_MAX_S = { shipped: 15 * 60, snapshot: 48 * 3600, verified: 48 * 3600 };
-
-/** The pause between diagnoses while the health stays the same. Each uploads the metrics. */
-const DIAGNOSIS_INTERVAL_MS = 10_000;
 
 const metric = (name) => state.metrics?.value(name) ?? NaN;
 
 export function show(root, { signal }) {
   // Separate containers keep one section's refresh from moving the others' nodes.
   const [urgent, figures, rest, calm] = Array.from({ length: 4 }, () => h("div.stack"));
-  let states;
-  let diagnosis;
-  let isReading = false;
   patch(figures, empty("Loading…"));
   root.append(urgent, figures, rest, calm);
-  subscribe(() => {
-    draw();
-    // Hung peers can delay the states, so they do not hold up the poll.
-    if (!isReading) read();
-  }, signal);
-
-  async function read() {
-    isReading = true;
-    states = await readStates();
-    draw();
-    const leaders = states.members.map(({ leader, error }) => [leader, !error]);
-    const situation = JSON.stringify([health(), leaders]);
-    const isDue = !diagnosis?.findings || Date.now() - diagnosis.time > DIAGNOSIS_INTERVAL_MS;
-    if (isDue || situation !== diagnosis.situation) {
-      diagnosis = { situation, time: Date.now(), findings: await readFindings(states) };
-      draw();
-    }
-    isReading = false;
-  }
+  subscribe(draw, signal);
+  surveys.addEventListener("change", draw, { signal });
 
   function draw() {
-    // The next reading can take several timeouts, and the last one describes a live member.
-    if (isDown()) [states, diagnosis] = [{ members: [], alarms: [] }, { time: 0 }];
+    const { states, diagnosis } = survey;
     const isUrgent = diagnosis?.findings?.some(({ severity }) => severity !== "advice");
     const findings = diagnosis && findingsCard(diagnosis.findings, hasBackups(states));
     const members = membersCard(states ?? fromStatuses());
@@ -95,7 +72,8 @@ function witness() {
 
 /** @returns {Element} A badge that shows whether the voters can use the witness. */
 function witnessState() {
-  if (isWitnessUnusable()) return badge("Unusable", "bad");
+  const findings = survey.diagnosis?.findings ?? [];
+  if (findings.some(({ kind }) => kind === "witness-unusable")) return badge("Unusable", "bad");
   return metric("quoin_witness_ready") ? badge("Ready", "good") : badge("Not used");
 }
 
