@@ -48,6 +48,7 @@ mod role;
 mod scan;
 mod snapshot;
 mod status;
+mod survey;
 mod throttle;
 mod top;
 mod transaction;

@@ -6,10 +6,10 @@ use quoin_cli::output;
 use quoin_console::{ConsoleEndpoint, ConsoleSettings, RemoteConsole};
 use quoin_tls::BoundSocket;
 
-use super::diagnose::without_user;
 use super::metric;
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::globals::Globals;
+use crate::target::without_user;
 
 static FLAGS: &[Flag] = &[
     Flag::text("listen", "address to listen on (port 0 picks a free port)")

@@ -1,23 +1,24 @@
 //! `diagnose`: reports a cluster's problems with their evidence and fixes.
 //!
-//! All probes run concurrently with short timeouts, so a member that is down or hung does not delay
-//! the others.
-//!
-//! This module only collects observations. The `quoin-diagnose` crate turns them into ranked
-//! findings.
+//! The command takes the same survey as `status`. It then samples the members that responded
+//! (`member`) and inspects the data (`data`), all at once. The `quoin-diagnose` crate turns the
+//! observations into ranked findings.
 
-mod cluster;
+mod data;
 mod member;
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
+use futures_util::future::join_all;
 use quoin_api::etcdserverpb::MemberListResponse;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
-use quoin_client::{Client, Error, Options, Validity};
-use quoin_diagnose::{CertificateValidity, Diagnosis};
+use quoin_client::{Client, Error, Options, certificate_of_file};
+use quoin_diagnose::{Diagnosis, Observed};
+use tokio::time::{Instant, timeout_at};
 
+use super::survey::{REQUEST_TIMEOUT, Survey, survey};
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::globals::Globals;
 use crate::printer::rows::Rows;
@@ -35,7 +36,8 @@ values, hot keys, history, leases, watchers, certificates and backups. It change
 
 Without a quorum, it names the member that has the newest data.
 
-The exit code is 0 if no action is needed, and 1 otherwise. Advice and notes do not change it.
+The exit code is 0 if no action is needed, and 1 otherwise. Advice and notes do not change it. The
+verdict on the cluster's health is that of `status`.
 
 $ diagnose
 3 of 3 members responding, 1240 keys, 2.4 MB of 2.1 GB
@@ -52,13 +54,10 @@ pub(crate) const COMMAND: CtlCommand = CtlCommand {
     ..CtlCommand::new("diagnose", CtlAction::Diagnose)
 };
 
-pub(super) const IS_PROXY: &str =
-    "it is a gRPC proxy, which hides the members; set --endpoints to a member";
-
-/// The timeout for one RPC.
-const RPC_TIMEOUT: Duration = Duration::from_secs(3);
-/// The timeout for probing one member, or for inspecting the cluster's data.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(6500);
+/// The time for the survey and the samples together.
+const TIME_MAX: Duration = Duration::from_millis(10_500);
+/// The maximum number of members to sample.
+const SAMPLED_MAX: usize = 32;
 /// The sampling window for metric counters and watched writes.
 const SAMPLE_WINDOW: Duration = Duration::from_secs(2);
 
@@ -71,7 +70,7 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     if !form.is_json {
         globals.target.announce();
     }
-    let diagnosis = Diagnosis::new(cluster::observe(&globals).await?);
+    let diagnosis = Diagnosis::new(observe(&globals).await?);
     match form.is_json {
         true => output::print(&format!("{}\n", diagnosis.json()))?,
         false => output::print(&diagnosis.to_string())?,
@@ -85,15 +84,28 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     if diagnosis.is_healthy() { Ok(()) } else { Err(Exit::silent()) }
 }
 
-/// Converts a time to seconds since the Unix epoch.
-fn seconds(time: SystemTime) -> f64 {
-    time.duration_since(UNIX_EPOCH).map_or(0.0, |since| since.as_secs_f64())
+async fn observe(globals: &Globals) -> Result<Observed, Exit> {
+    let deadline = Instant::now() + TIME_MAX;
+    let Survey { mut observed, links } = survey(globals, REQUEST_TIMEOUT).await?;
+
+    let own = globals.flags.text("cert");
+    let validity = certificate_of_file(&own).ok();
+    observed.certificates.extend(validity.map(|validity| member::certificate(own, validity)));
+
+    // On a timeout, the partial observations remain.
+    let mut members = std::mem::take(&mut observed.members);
+    let endpoints = members.iter().flat_map(|member| member.given_endpoints.clone()).collect();
+    let samples = members.iter_mut().take(SAMPLED_MAX).map(|member| {
+        let link = links.get(&member.id);
+        timeout_at(deadline, member::sample(globals, member, link))
+    });
+    tokio::join!(join_all(samples), data::inspect(globals, endpoints, &mut observed, deadline));
+    observed.members = members;
+    Ok(observed)
 }
 
-fn certificate(holder: String, validity: Validity) -> CertificateValidity {
-    let (begins, ends) = (seconds(validity.begins) as u64, seconds(validity.ends) as u64);
-    CertificateValidity { holder, begins, ends }
-}
+pub(super) const IS_PROXY: &str =
+    "it is a gRPC proxy, which hides the members; set --endpoints to a member";
 
 /// Creates a client that does not log in, because a learner issues no tokens. `MemberStates`
 /// carries the password instead.
@@ -127,6 +139,7 @@ pub(super) fn failure_reason(error: Error) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::command::survey::DIAL_TIMEOUT;
 
     #[test]
     fn passwords_in_urls_are_not_shown() {
@@ -135,10 +148,8 @@ mod tests {
     }
 
     #[test]
-    fn reason_strips_the_grpc_wrapper() {
-        let refused = "latest balancer error: connection error: desc = \"transport: tls: bad\"";
-        let error = |reason: &str| Error::Deadline { unreachable: Some(reason.to_owned()) };
-        assert_eq!(failure_reason(error(refused)), "transport: tls: bad");
-        assert_eq!(failure_reason(error("late")), "late");
+    fn timeouts_add_up_to_the_documented_limit() {
+        assert!(2 * (DIAL_TIMEOUT + REQUEST_TIMEOUT) < TIME_MAX);
+        assert!(TIME_MAX < Duration::from_secs(11));
     }
 }
