@@ -10,11 +10,10 @@ mod member;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quoin_api::etcdserverpb::MemberListResponse;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
-use quoin_client::{Client, Error, Options, certificate_of_file};
+use quoin_client::certificate_of_file;
 use quoin_diagnose::{Diagnosis, Observed};
 use tokio::time::{Instant, timeout_at};
 
@@ -22,7 +21,6 @@ use super::survey::{REQUEST_TIMEOUT, Survey, survey};
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::globals::Globals;
 use crate::printer::rows::Rows;
-pub(super) use crate::target::without_user;
 
 static FLAGS: &[Flag] =
     &[Flag::text("bundle", "write the observations, without values, to a file for a bug report")];
@@ -104,42 +102,11 @@ async fn observe(globals: &Globals) -> Result<Observed, Exit> {
     Ok(observed)
 }
 
-pub(super) const IS_PROXY: &str =
-    "it is a gRPC proxy, which hides the members; set --endpoints to a member";
-
-/// Creates a client that does not log in, because a learner issues no tokens. `MemberStates`
-/// carries the password instead.
-pub(super) fn learner_client(
-    globals: &Globals,
-    endpoint: &str,
-    limit: Duration,
-) -> Result<Client, Error> {
-    let (endpoints, command_timeout) = (vec![endpoint.to_owned()], Some(limit));
-    Client::connect(Options { endpoints, command_timeout, ..globals.options.clone() })
-}
-
-/// Returns whether a gRPC proxy has listed itself in place of the members.
-pub(super) fn is_of_proxy(list: &MemberListResponse) -> bool {
-    list.header.is_none()
-}
-
-/// Describes an RPC failure, without gRPC's wrapper text.
-pub(super) fn failure_reason(error: Error) -> String {
-    match error {
-        Error::Deadline { unreachable: Some(reason) } => {
-            let plain =
-                reason.split_once("desc = \"").map(|(_, plain)| plain.trim_end_matches('"'));
-            plain.unwrap_or(&reason).to_owned()
-        }
-        Error::Deadline { unreachable: None } => "no response in time".to_owned(),
-        other => other.to_string(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::command::survey::DIAL_TIMEOUT;
+    use crate::target::without_user;
 
     #[test]
     fn passwords_in_urls_are_not_shown() {

@@ -1,12 +1,8 @@
 //! `status`: shows the members and the health of the cluster on one screen.
 //!
-//! `survey` and `probe` collect the states, `health` draws the conclusions, and
-//! `report` formats them.
+//! The survey and the verdict are those of `diagnose`. `report` formats them.
 
-mod health;
-mod probe;
 mod report;
-mod survey;
 #[cfg(test)]
 pub(super) mod tests;
 
@@ -14,10 +10,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use quoin_cli::exit::Exit;
 use quoin_cli::output;
+use quoin_diagnose::Diagnosis;
 
-pub(super) use self::health::QuorumState;
-pub(super) use self::probe::scrape;
-pub(super) use self::survey::{Survey, survey};
+use super::survey::survey_listed;
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::globals::Globals;
 use crate::printer::CtlFormat;
@@ -61,13 +56,13 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     if !is_json {
         globals.target.announce();
     }
-    let survey = survey(&globals).await?;
-    if let Some(Ok(history)) = survey.histories.agreed().map(str::parse) {
+    let diagnosis = Diagnosis::new(survey_listed(&globals).await?.observed);
+    if let Some(Ok(history)) = diagnosis.observed().history.as_deref().map(str::parse) {
         globals.note_history(history);
     }
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let now_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
     let format = if is_json { report::json } else { report::text };
-    output::print(&format(&survey, now_ms))?;
-    if survey.is_healthy() { Ok(()) } else { Err(Exit::silent()) }
+    output::print(&format(&diagnosis, now_ms))?;
+    if diagnosis.is_cluster_healthy() { Ok(()) } else { Err(Exit::silent()) }
 }

@@ -41,6 +41,19 @@ pub(super) struct Survey {
     pub(super) links: BTreeMap<u64, MemberLink>,
 }
 
+/// Surveys the cluster, with `--command-timeout` for each request if the user has set it. Fails if
+/// no endpoint returns a member list.
+pub(super) async fn survey_listed(globals: &Globals) -> Result<Survey, Exit> {
+    let is_set = globals.flags.is_set("command-timeout");
+    let limit = globals.command_timeout().filter(|_| is_set).unwrap_or(REQUEST_TIMEOUT);
+    let survey = survey(globals, limit).await?;
+    let members = &survey.observed.members;
+    if members.iter().all(|member| member.id == 0) {
+        return Err(no_status(members));
+    }
+    Ok(survey)
+}
+
 /// Surveys the cluster in at most twice `DIAL_TIMEOUT + limit`, where `limit` is the timeout of
 /// each request. Fails if only gRPC proxies respond.
 pub(super) async fn survey(globals: &Globals, limit: Duration) -> Result<Survey, Exit> {

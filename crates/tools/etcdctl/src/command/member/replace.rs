@@ -14,7 +14,7 @@ use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
 use quoin_client::{Client, Code, Error};
-use quoin_diagnose::ScrapedMetrics;
+use quoin_diagnose::{Observed, ObservedMember, QuorumState};
 use quoin_gocompat::{Base, parse_uint};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -23,7 +23,7 @@ use self::plan::{FinalRole, ReplaceRequest, ReplaceStep, Roster, has_urls, next_
 use super::name::title;
 use super::{checked, settings};
 use crate::action::{CtlAction, CtlCommand, CtlInvocation};
-use crate::command::status::{QuorumState, Survey, scrape, survey};
+use crate::command::survey::{Survey, survey_listed};
 use crate::command::user::single_argument;
 use crate::errors::{connect_error, rpc_error};
 use crate::globals::Globals;
@@ -74,12 +74,12 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     if globals.printer.format != CtlFormat::Simple {
         return Err(Exit::bad_feature("member replace supports only the simple output format"));
     }
-    let survey = survey(&globals).await?;
+    let survey = survey_listed(&globals).await?.observed;
     check_cluster(&request, survey.cluster_id)?;
     globals.endpoints = remaining_endpoints(&survey, &request.argument)?;
     let client = globals.silent_client_of(globals.endpoints.clone(), globals.command_timeout());
     let client = client.await.map_err(connect_error)?;
-    let roster = roster(&globals, &client, &survey).await?;
+    let roster = roster(&client, &survey).await?;
     let step = next_step(&request, &roster)?;
     let has_changed = !matches!(step, ReplaceStep::Finish(_));
     let new = match step {
@@ -165,7 +165,7 @@ fn check_cluster(request: &ReplaceRequest, actual: u64) -> Result<(), Exit> {
 
 /// Returns endpoints of voters that outlast the replacement of `argument`. Fails if the cluster
 /// cannot change its members.
-fn remaining_endpoints(survey: &Survey, argument: &str) -> Result<Vec<String>, Exit> {
+fn remaining_endpoints(survey: &Observed, argument: &str) -> Result<Vec<String>, Exit> {
     if let Some(foreign) = survey.foreign_endpoints.first() {
         return Err(Exit::failure(format!(
             "{foreign} belongs to another cluster; fix --endpoints"
@@ -175,51 +175,46 @@ fn remaining_endpoints(survey: &Survey, argument: &str) -> Result<Vec<String>, E
         return Err(Exit::failure(NO_QUORUM));
     }
     let id = parse_uint(argument, Base::Sixteen).ok();
-    let led = survey.voters().filter(|it| it.responds() && it.state.leader != 0);
+    let led =
+        survey.voters().filter(|it| it.status.as_ref().is_some_and(|status| status.leader != 0));
     let (named, others): (Vec<_>, Vec<_>) =
-        led.partition(|it| it.listed.name == argument || Some(it.listed.id) == id);
+        led.partition(|it| it.name == argument || Some(it.id) == id);
     // With no other voter, `plan` rejects a removal.
     let voters = if others.is_empty() { named } else { others };
-    let given: Vec<String> = voters.iter().flat_map(|it| it.endpoints.clone()).collect();
-    let advertised = voters.iter().flat_map(|it| it.listed.client_ur_ls.clone());
+    let given: Vec<String> = voters.iter().flat_map(|it| it.given_endpoints.clone()).collect();
+    let advertised = voters.iter().flat_map(|it| it.client_urls.clone());
     Ok(if given.is_empty() { advertised.collect() } else { given })
 }
 
 /// Combines the current member list with the evidence of which members are running.
-async fn roster(globals: &Globals, client: &Client, survey: &Survey) -> Result<Roster, Exit> {
+async fn roster(client: &Client, survey: &Observed) -> Result<Roster, Exit> {
     let list = client.member_list(true).await.map_err(|error| match is_transient(&error) {
-        true => Exit::failure(format!("{error}; the cluster may have lost its quorum")),
+        true => {
+            Exit::failure(format!("{error}; the cluster may have lost its quorum"))
+        }
         false => rpc_error(error),
     })?;
-    let surveyed = |id| survey.members.iter().any(|it| it.listed.id == id);
+    let surveyed = |id| survey.members.iter().any(|it| it.id == id);
     if list.header.is_some_and(|it| it.cluster_id != survey.cluster_id)
         || !list.members.iter().all(|it| surveyed(it.id))
     {
         return Err(Exit::failure("the member list changed during the check; try again"));
     }
-    let metrics = any_metrics(globals).await;
     let ids = list.members.iter().map(|member| member.id);
+    let has_autopilot = |it: &ObservedMember| it.metrics.value("quoin_autopilot_size") > Some(0.0);
     Ok(Roster {
-        up: ids.filter(|id| is_up(survey, &metrics, *id)).collect(),
-        has_autopilot: metrics.value("quoin_autopilot_size") > Some(0.0),
+        up: ids.filter(|id| may_run(survey, *id)).collect(),
+        assessment: survey.assessment(),
+        has_autopilot: survey.voters().any(has_autopilot),
         members: list.members,
     })
 }
 
-async fn any_metrics(globals: &Globals) -> ScrapedMetrics {
-    for endpoint in &globals.endpoints {
-        let metrics = scrape(endpoint, globals.tls()).await;
-        if !metrics.is_empty() {
-            return metrics;
-        }
-    }
-    ScrapedMetrics::default()
-}
-
-/// Returns whether a member runs. This host may be unable to reach one that its peers can.
-fn is_up(survey: &Survey, metrics: &ScrapedMetrics, id: u64) -> bool {
-    survey.members.iter().any(|it| it.listed.id == id && it.responds())
-        || metrics.is_connected_to(id) == Some(true)
+/// Returns whether a member responds, or has a connection to a voter. The health model asks for
+/// more, but a removal must spare a member that may be running.
+fn may_run(survey: &Observed, id: u64) -> bool {
+    let Some(member) = survey.members.iter().find(|it| it.id == id) else { return false };
+    member.status.is_some() || survey.peers_of(member, true).any(|peer| !peer.is_learner)
 }
 
 async fn list(client: &Client) -> Result<Vec<Member>, Exit> {
@@ -271,13 +266,14 @@ async fn finish(globals: &Globals, client: &Client, id: u64, role: FinalRole) ->
         };
         // The leader would also promote a learner that caught up and then stopped.
         if !new.name.is_empty()
-            && let Ok(survey) = survey(globals).await
-            && is_up(&survey, &any_metrics(globals).await, id)
+            && let Ok(Survey { observed, links }) = survey_listed(globals).await
+            && may_run(&observed, id)
         {
             let mut obstacle = None;
             if role == FinalRole::Voter && new.is_learner {
-                let leader = leader_client(globals, &survey).await;
-                obstacle = promote(leader.as_ref().unwrap_or(client), id).await?;
+                // With authentication enabled, an etcd 3.4 follower cannot forward a promotion.
+                let leader = observed.leader().and_then(|leader| links.get(&leader));
+                obstacle = promote(leader.map_or(client, |link| &link.client), id).await?;
             }
             let Some(error) = &obstacle else { return Ok(()) };
             if obstacle != reported {
@@ -287,17 +283,6 @@ async fn finish(globals: &Globals, client: &Client, id: u64, role: FinalRole) ->
         }
         sleep(POLL_INTERVAL).await;
     }
-}
-
-/// Returns a client of the leader, if this host can reach it. With authentication enabled, an etcd
-/// 3.4 follower cannot forward a promotion.
-async fn leader_client(globals: &Globals, survey: &Survey) -> Option<Client> {
-    let leader = survey.voters().find(|it| Some(it.listed.id) == survey.leader())?;
-    let addresses = leader.endpoints.iter().chain(&leader.listed.client_ur_ls).cloned();
-    let client = globals.silent_client_of(addresses.collect(), globals.command_timeout());
-    let client = client.await.ok()?;
-    let status = client.any_status().await.ok()?;
-    (status.header?.member_id == leader.listed.id).then_some(client)
 }
 
 /// Tries to promote a learner. Returns the error if the caller should check again.

@@ -1,14 +1,15 @@
 //! Formats a survey as a table of at most 80 columns, or as JSON.
 
-use quoin_api::quoinpb::NodeHistory;
+use quoin_api::quoinpb::WitnessStatusResponse;
 use quoin_api::quoinpb::witness_status_response::State;
-use quoin_diagnose::Alarm;
+use quoin_diagnose::{
+    Alarm, Diagnosis, FindingKind, Observed, ObservedHistory, ObservedMember, ObservedStatus,
+    QuorumState,
+};
 use quoin_gocompat::{json_string, one_line, size};
 use quoin_health::{Assessment, Impairment};
 
-use super::health::QuorumState;
-use super::survey::{Survey, SurveyedMember};
-use crate::command::member::name::title;
+use crate::command::member::name;
 use crate::printer::json::JsonObjectBuilder;
 use crate::target;
 
@@ -22,59 +23,46 @@ const VERSION_WIDTH_MAX: usize = 20;
 const LABEL_WIDTH: usize = 10;
 
 /// Formats the table and the lines below it.
-pub(super) fn text(survey: &Survey, now_ms: u64) -> String {
-    let mut text = table(survey, now_ms) + "\n";
-    let mut line = |label: &str, value: &str| text += &labeled(label, value);
-    line("Quorum:", &quorum_text(survey));
-    if survey.witness.state() != State::None {
-        line("Witness:", &witness_text(survey));
+pub(super) fn text(diagnosis: &Diagnosis, now_ms: u64) -> String {
+    let observed = diagnosis.observed();
+    let mut text = table(observed, now_ms) + "\n";
+    let mut line = |label: &str, value: &str| text += &labeled(label, &one_line(value.as_bytes()));
+
+    line("Quorum:", &quorum_text(observed));
+    if let Some(witness) = observed.witness() {
+        line("Witness:", &witness_text(witness));
     }
-    if survey.alarms.is_empty() {
+    if observed.alarms.is_empty() {
         line("Alarms:", "none");
     }
-    for (id, alarm) in &survey.alarms {
-        let member = survey.members.iter().find(|it| it.listed.id == *id);
-        let name = match member {
-            Some(member) => title(&member.listed),
-            None if *id == Alarm::WHOLE_CLUSTER => "the whole cluster".to_owned(),
-            None => format!("{id:x}"),
+    for Alarm { member_id, name } in &observed.alarms {
+        let holder = match observed.members.iter().find(|it| it.id == *member_id) {
+            Some(member) => title(member),
+            None if *member_id == Alarm::WHOLE_CLUSTER => "the whole cluster".to_owned(),
+            None => format!("{member_id:x}"),
         };
-        line("Alarm:", &format!("{} on {name}", one_line(alarm.as_bytes())));
+        line("Alarm:", &format!("{name} on {holder}"));
     }
-    for member in survey.members.iter().filter(|it| !it.responds()) {
-        let error = one_line(member.state.error.as_bytes());
-        line("Down:", &format!("{}: {error}", title(&member.listed)));
-    }
-    for member in survey.cut_off() {
-        line("Cut off:", &format!("{} has no leader", title(&member.listed)));
-    }
-    let assessment = survey.assessment();
-    for voter in survey.voters() {
-        match assessment.impairment(voter.listed.id) {
-            None | Some(Impairment::Down) => {}
-            Some(Impairment::CutOff) if voter.state.leader == 0 => {}
-            Some(impairment) => {
-                line("Impaired:", &format!("{} {impairment}", title(&voter.listed)))
-            }
-        }
-    }
-    for voter in survey.without_witness().filter(|it| assessment.impairment(it.listed.id).is_none())
-    {
-        line("Impaired:", &format!("{} cannot write the witness", title(&voter.listed)));
-    }
-    for endpoint in &survey.foreign_endpoints {
+
+    member_lines(observed, &mut line);
+
+    for endpoint in &observed.foreign_endpoints {
         line("Foreign:", &format!("{endpoint} belongs to another cluster"));
     }
-    for node in survey.histories.conflicts() {
-        let NodeHistory { name, peer_url, history, revision, keys, .. } = node;
-        let text =
-            format!("{name} at {peer_url}: history {history}, revision {revision}, keys: {keys}");
-        line("Conflict:", &one_line(text.as_bytes()));
+    for ObservedHistory { name, peer_url, history, revision, keys, .. } in &observed.conflicts {
+        let node = format!("history {history}, revision {revision}, keys: {keys}");
+        line("Conflict:", &format!("{name} at {peer_url}: {node}"));
     }
-    for name in &survey.histories.stale_v2 {
-        line("Stale v2:", &format!("{} rejects v2 requests", one_line(name.as_bytes())));
+    if observed.conflicts.is_empty() {
+        let found =
+            diagnosis.findings().iter().filter(|it| it.kind == FindingKind::HistoryConflict);
+        found.for_each(|finding| line("Conflict:", &finding.what));
     }
-    if !survey.is_healthy() {
+    for member in observed.members.iter().filter(|it| it.rejects_v2()) {
+        line("Stale v2:", &format!("{} rejects v2 requests", title(member)));
+    }
+
+    if !diagnosis.is_cluster_healthy() {
         // This line is not wrapped, so that its command can be pasted.
         let next = target::aim("run `etcdctl diagnose` for causes and fixes");
         text += &format!("{:LABEL_WIDTH$}{next}\n", "Next:");
@@ -82,9 +70,62 @@ pub(super) fn text(survey: &Survey, now_ms: u64) -> String {
     text
 }
 
-fn table(survey: &Survey, now_ms: u64) -> String {
+/// Adds a line for each member that does not serve, or that the cluster cannot count on.
+fn member_lines(observed: &Observed, line: &mut impl FnMut(&str, &str)) {
+    for member in observed.members.iter().filter(|it| !it.serves()) {
+        let label = if observed.is_up(member) { "No reply:" } else { "Down:" };
+        line(label, &format!("{}: {}", title(member), error(member)));
+    }
+
+    let is_leaderless =
+        |it: &ObservedMember| it.status.as_ref().is_some_and(|it| it.is_leaderless());
+    if observed.leader().is_some() {
+        for member in observed.members.iter().filter(|it| is_leaderless(it)) {
+            line("Cut off:", &format!("{} has no leader", title(member)));
+        }
+    }
+
+    let assessment = observed.assessment();
+    for voter in observed.voters() {
+        match assessment.impairment(voter.id) {
+            None | Some(Impairment::Down) => {}
+            Some(Impairment::CutOff) if is_leaderless(voter) => {}
+            Some(impairment) => line("Impaired:", &format!("{} {impairment}", title(voter))),
+        }
+    }
+    for voter in observed.without_witness().filter(|it| assessment.impairment(it.id).is_none()) {
+        line("Impaired:", &format!("{} cannot write the witness", title(voter)));
+    }
+}
+
+/// Returns the member's name, or its ID if it has never started.
+fn title(member: &ObservedMember) -> String {
+    match member.name.as_str() {
+        "" => format!("{:x}", member.id),
+        name => one_line(name.as_bytes()),
+    }
+}
+
+/// Returns why the member does not serve, or nothing if it does.
+fn error(member: &ObservedMember) -> &str {
+    let reasons = [member.wait_reason().unwrap_or_default(), &member.failure, &member.peer_failure];
+    let reason = reasons.into_iter().find(|it| !it.is_empty());
+    if member.serves() { "" } else { reason.unwrap_or("no response") }
+}
+
+fn role(observed: &Observed, member: &ObservedMember) -> &'static str {
+    match member.is_learner {
+        true if member.is_read_replica => "replica",
+        true => "learner",
+        false if member.status.is_none() => "voter",
+        false if observed.leader() == Some(member.id) => "leader",
+        false => "follower",
+    }
+}
+
+fn table(observed: &Observed, now_ms: u64) -> String {
     let mut rows = vec![HEADINGS.map(str::to_owned)];
-    rows.extend(survey.members.iter().map(|member| row(survey, member, now_ms)));
+    rows.extend(observed.members.iter().map(|member| row(observed, member, now_ms)));
     let mut widths: [usize; 6] =
         std::array::from_fn(|at| rows.iter().map(|row| width(&row[at])).max().unwrap_or(0));
     let others: usize = widths[1..].iter().map(|width| width + GAP.len()).sum();
@@ -100,23 +141,24 @@ fn table(survey: &Survey, now_ms: u64) -> String {
     rows.iter().map(line).collect()
 }
 
-fn row(survey: &Survey, member: &SurveyedMember, now_ms: u64) -> [String; 6] {
-    let state = &member.state;
-    let bytes = member.has_raft_state().then(|| size(state.db_size.max(0).unsigned_abs()));
-    let version = match (member.responds(), state.quoin_version.as_str()) {
-        (false, _) if member.listed.name.is_empty() => "(not started)".to_owned(),
-        (false, _) => "(down)".to_owned(),
-        (true, "") => format!("etcd {}", state.version),
-        (true, version) => format!("quoin {version}"),
+fn row(observed: &Observed, member: &ObservedMember, now_ms: u64) -> [String; 6] {
+    let status = member.status.as_ref();
+    let bytes = status.filter(|it| it.has_raft_state()).map(|it| size(it.db_bytes));
+    let version = match status {
+        None if member.name.is_empty() => "(not started)".to_owned(),
+        None if observed.is_up(member) => "(no reply)".to_owned(),
+        None => "(down)".to_owned(),
+        Some(status) if status.quoin_version.is_empty() => format!("etcd {}", status.version),
+        Some(status) => format!("quoin {}", status.quoin_version),
     };
-    let backup = state.has_backup.then(|| match state.backup_unix_ms {
+    let backup = status.filter(|it| it.has_backup).map(|it| match it.backup_unix_ms {
         0 => "none yet".to_owned(),
         time => age(now_ms.saturating_sub(time) / 1000),
     });
     [
-        Some(title(&member.listed)),
-        Some(survey.role(member).to_owned()),
-        survey.lag(member).map(|lag| lag.to_string()),
+        Some(title(member)),
+        Some(role(observed, member).to_owned()),
+        observed.lag(member).map(|lag| lag.to_string()),
         bytes,
         Some(shorten(&one_line(version.as_bytes()), VERSION_WIDTH_MAX)),
         backup,
@@ -133,9 +175,9 @@ fn age(seconds: u64) -> String {
     }
 }
 
-fn quorum_text(survey: &Survey) -> String {
-    let up = format!("{} of {} voters up", survey.responding_voters(), survey.voters().count());
-    match survey.quorum() {
+fn quorum_text(observed: &Observed) -> String {
+    let up = format!("{} of {} voters up", observed.voters_up(), observed.voters().count());
+    match observed.quorum() {
         QuorumState::Available { tolerance: 0 } => format!("ok, {up}, tolerates no failure"),
         QuorumState::Available { tolerance: 1 } => format!("ok, {up}, tolerates 1 failure"),
         QuorumState::Available { tolerance } => format!("ok, {up}, tolerates {tolerance} failures"),
@@ -146,21 +188,20 @@ fn quorum_text(survey: &Survey) -> String {
     }
 }
 
-fn witness_text(survey: &Survey) -> String {
-    let witness = &survey.witness;
-    let mut text = format!("{}, {}", witness_state(survey), one_line(witness.url.as_bytes()));
+fn witness_text(witness: &WitnessStatusResponse) -> String {
+    let mut text = format!("{}, {}", witness_state(witness), witness.url);
     if witness.state() == State::Unreachable {
-        text += &format!(": {}", one_line(witness.error.as_bytes()));
+        text += &format!(": {}", witness.error);
     }
     if !witness.excluded.is_empty() {
-        let names: Vec<String> = witness.excluded.iter().map(title).collect();
+        let names: Vec<String> = witness.excluded.iter().map(name::title).collect();
         text += &format!("; the cluster continues without {}", names.join(", "));
     }
     text
 }
 
-fn witness_state(survey: &Survey) -> String {
-    survey.witness.state().as_str_name().to_ascii_lowercase()
+fn witness_state(witness: &WitnessStatusResponse) -> String {
+    witness.state().as_str_name().to_ascii_lowercase()
 }
 
 /// Formats a label and a value, which wraps at spaces.
@@ -202,44 +243,47 @@ fn char_width(c: char) -> usize {
 }
 
 /// Formats the survey as one line of JSON. IDs are hexadecimal strings, which no parser rounds.
-pub(super) fn json(survey: &Survey, now_ms: u64) -> String {
-    let (quorum, tolerance) = match survey.quorum() {
+pub(super) fn json(diagnosis: &Diagnosis, now_ms: u64) -> String {
+    let observed = diagnosis.observed();
+    let (quorum, tolerance) = match observed.quorum() {
         QuorumState::Available { tolerance } => ("ok", tolerance),
         QuorumState::Stalled => ("stalled", 0),
         QuorumState::NoLeader => ("no-leader", 0),
         QuorumState::Unconfirmed => ("unconfirmed", 0),
         QuorumState::Lost => ("lost", 0),
     };
-    let assessment = survey.assessment();
-    let members =
-        survey.members.iter().map(|member| member_json(survey, &assessment, member, now_ms));
-    let alarms = survey.alarms.iter().map(|(id, alarm)| {
-        JsonObjectBuilder::new().text("alarm", alarm).text("member_id", &format!("{id:x}")).end()
-    });
-    let witness = (survey.witness.state() != State::None).then(|| {
-        let excluded: Vec<String> = survey.witness.excluded.iter().map(title).collect();
+    let assessment = observed.assessment();
+    let members = observed.members.iter().map(|it| member_json(observed, &assessment, it, now_ms));
+    let alarms = observed.alarms.iter().map(|Alarm { member_id, name }| {
         JsonObjectBuilder::new()
-            .text("url", &survey.witness.url)
-            .text("state", &witness_state(survey))
-            .text("error", &survey.witness.error)
+            .text("alarm", name)
+            .text("member_id", &format!("{member_id:x}"))
+            .end()
+    });
+    let witness = observed.witness().map(|witness| {
+        let excluded: Vec<String> = witness.excluded.iter().map(name::title).collect();
+        JsonObjectBuilder::new()
+            .text("url", &witness.url)
+            .text("state", &witness_state(witness))
+            .text("error", &witness.error)
             .texts("excluded", &excluded)
             .end()
     });
     let object = JsonObjectBuilder::new()
-        .with("healthy", &survey.is_healthy().to_string())
-        .text("cluster_id", &format!("{:x}", survey.cluster_id))
+        .with("healthy", &diagnosis.is_cluster_healthy().to_string())
+        .text("cluster_id", &format!("{:x}", observed.cluster_id))
         .text("quorum", quorum)
         .with("failure_tolerance", &tolerance.to_string())
         .list("members", members.collect())
         .with("alarms", &format!("[{}]", alarms.collect::<Vec<String>>().join(",")))
         .with_some("witness", witness)
-        .texts("foreign_endpoints", &survey.foreign_endpoints)
-        .text("history", survey.histories.agreed().unwrap_or_default())
-        .list("conflicts", survey.histories.conflicts().map(conflict_json).collect());
+        .texts("foreign_endpoints", &observed.foreign_endpoints)
+        .text("history", observed.history.as_deref().unwrap_or_default())
+        .list("conflicts", observed.conflicts.iter().map(conflict_json).collect());
     object.end() + "\n"
 }
 
-fn conflict_json(node: &NodeHistory) -> String {
+fn conflict_json(node: &ObservedHistory) -> String {
     JsonObjectBuilder::new()
         .text("id", &format!("{:x}", node.member_id))
         .text("name", &node.name)
@@ -251,30 +295,30 @@ fn conflict_json(node: &NodeHistory) -> String {
 }
 
 fn member_json(
-    survey: &Survey,
+    observed: &Observed,
     assessment: &Assessment,
-    member: &SurveyedMember,
+    member: &ObservedMember,
     now_ms: u64,
 ) -> String {
-    let SurveyedMember { listed, state, .. } = member;
+    let status: ObservedStatus = member.status.clone().unwrap_or_default();
     let backup_age_s =
-        (state.backup_unix_ms > 0).then(|| now_ms.saturating_sub(state.backup_unix_ms) / 1000);
+        (status.backup_unix_ms > 0).then(|| now_ms.saturating_sub(status.backup_unix_ms) / 1000);
     JsonObjectBuilder::new()
-        .text("id", &format!("{:x}", listed.id))
-        .with("name", &json_string(listed.name.as_bytes()))
-        .text("role", survey.role(member))
-        .with("reachable", &member.responds().to_string())
-        .text("error", &state.error)
-        .text("impairment", assessment.impairment(listed.id).map_or("", Impairment::name))
-        .with_some("lag", survey.lag(member).map(|lag| lag.to_string()))
-        .number("db_size", state.db_size)
-        .number("db_size_quota", state.db_size_quota)
-        .text("etcd_version", &state.version)
-        .text("quoin_version", &state.quoin_version)
-        .number("revision", state.revision)
-        .bool("has_backup", state.has_backup)
+        .text("id", &format!("{:x}", member.id))
+        .with("name", &json_string(member.name.as_bytes()))
+        .text("role", role(observed, member))
+        .with("reachable", &member.status.is_some().to_string())
+        .text("error", error(member))
+        .text("impairment", assessment.impairment(member.id).map_or("", Impairment::name))
+        .with_some("lag", observed.lag(member).map(|lag| lag.to_string()))
+        .number("db_size", status.db_bytes)
+        .number("db_size_quota", status.quota_bytes)
+        .text("etcd_version", &status.version)
+        .text("quoin_version", &status.quoin_version)
+        .number("revision", status.revision)
+        .bool("has_backup", status.has_backup)
         .with_some("backup_age_seconds", backup_age_s.map(|age| age.to_string()))
-        .texts("peer_urls", &listed.peer_ur_ls)
-        .texts("client_urls", &listed.client_ur_ls)
+        .texts("peer_urls", &member.peer_urls)
+        .texts("client_urls", &member.client_urls)
         .end()
 }

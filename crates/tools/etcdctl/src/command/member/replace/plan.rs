@@ -14,6 +14,7 @@ use quoin_api::etcdserverpb::Member;
 use quoin_api::replica::is_replica_id;
 use quoin_cli::exit::Exit;
 use quoin_gocompat::{Base, Url, parse_uint};
+use quoin_health::{Assessment, Impairment, VoterReport, assess};
 
 use crate::command::member::name::{find, title, unknown};
 
@@ -65,6 +66,7 @@ pub(super) struct Roster {
     pub(super) members: Vec<Member>,
     /// The IDs of the members that are running.
     pub(super) up: Vec<u64>,
+    pub(super) assessment: Assessment,
     pub(super) has_autopilot: bool,
 }
 
@@ -164,10 +166,8 @@ fn step_after_removal<'a>(
 
 /// Checks for obstacles that the operator may know to be harmless.
 fn check_unforced(old: &Member, roster: &Roster) -> Result<(), String> {
-    let voters = roster.members.iter().filter(|it| !it.is_learner);
-    let up = voters.clone().filter(|it| roster.up.contains(&it.id)).count();
     // Autopilot does not act on half of the voters and a witness.
-    if roster.has_autopilot && 2 * up > voters.count() {
+    if roster.has_autopilot && roster.assessment.has_majority() {
         return Err("autopilot replaces members. Start the node with its name and an empty data \
             directory"
             .to_owned());
@@ -190,24 +190,34 @@ fn check_urls_are_free(request: &ReplaceRequest, roster: &Roster, old: u64) -> R
     }
 }
 
-/// Applies the server's rule for adding a member to the voters that remain: unless there is only
-/// one, those that are up must be a majority even with one more voter.
+/// Checks that the cluster commits after the removal of `old`, and that the server then accepts a
+/// learner. Unless one voter remains, it counts the learner as a voter that is down.
 fn check_voters(roster: &Roster, old: &Member) -> Result<(), String> {
-    let others = roster.members.iter().filter(|it| !it.is_learner && it.id != old.id);
-    let (up, down): (Vec<&Member>, Vec<&Member>) =
-        others.partition(|it| roster.up.contains(&it.id));
     let name = title(old);
-    if up.is_empty() && down.is_empty() {
+    let others: Vec<&Member> =
+        roster.members.iter().filter(|it| !it.is_learner && it.id != old.id).collect();
+    if others.is_empty() {
         return Err(format!("{name} is the only voter; add another member, then remove {name}"));
     }
-    if !down.is_empty() && 2 * up.len() <= up.len() + down.len() + 1 {
-        let down: Vec<String> = down.into_iter().map(title).collect();
-        return Err(format!(
-            "too few voters would be up to replace {name}; first start or remove {}",
-            down.join(", ")
-        ));
+
+    // For a learner, the server looks only at connections.
+    let report = |it: &&Member| VoterReport {
+        id: it.id,
+        is_up: roster.up.contains(&it.id),
+        ..VoterReport::default()
+    };
+    let remaining = assess(&others.iter().map(report).collect::<Vec<_>>());
+    let accepts_learner = others.len() == 1 || remaining.survives_addition(Some(Impairment::Down));
+    if accepts_learner && roster.assessment.survives_removal(old.id) {
+        return Ok(());
     }
-    Ok(())
+
+    let impaired = others.into_iter().filter(|it| roster.assessment.impairment(it.id).is_some());
+    let impaired: Vec<String> = impaired.map(title).collect();
+    Err(format!(
+        "too few voters would be up to replace {name}; first start or remove {}",
+        impaired.join(", ")
+    ))
 }
 
 /// Returns whether `member` has exactly these peer URLs, in any order.
@@ -222,16 +232,17 @@ fn parsed(urls: &[String]) -> Vec<Url> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::status::tests::cluster;
+    use crate::command::status::tests::{cluster, listed};
 
     /// Plans `line` for `cluster(roles)`, and asserts that the outcome contains `expected`. After
     /// the name, `@HOST` sets the peer URL, `!ID` forces and `#` passes the cluster ID.
     #[track_caller]
     fn check(roles: &str, line: &str, expected: &str) {
-        let surveyed = cluster(roles).members;
+        let survey = cluster(roles);
         let roster = Roster {
-            up: surveyed.iter().filter(|it| it.responds()).map(|it| it.listed.id).collect(),
-            members: surveyed.into_iter().map(|it| it.listed).collect(),
+            up: survey.members.iter().filter(|it| survey.is_up(it)).map(|it| it.id).collect(),
+            members: listed(roles),
+            assessment: survey.assessment(),
             has_autopilot: line.contains("autopilot"),
         };
         let option = |mark| line.split(' ').find_map(|word| word.strip_prefix(mark));
