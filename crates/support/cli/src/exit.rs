@@ -1,5 +1,6 @@
 //! Exit codes and error messages for failed commands.
 
+use std::error::Error;
 use std::fmt::Display;
 use std::io;
 use std::process::ExitCode;
@@ -24,16 +25,25 @@ const BAD_ARGUMENTS: u8 = 128;
 const BROKEN_PIPE: u8 = 128 + 13;
 
 /// A command failure: the exit code and the message for stderr.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub struct Exit {
     code: u8,
     /// The message for stderr, including newlines.
     text: String,
+    /// The error that the message describes, for the program to decide on.
+    cause: Option<Box<dyn Error + Send + Sync>>,
+}
+
+/// Failures are equal if the user cannot tell them apart.
+impl PartialEq for Exit {
+    fn eq(&self, other: &Self) -> bool {
+        self.code == other.code && self.text == other.text
+    }
 }
 
 impl Exit {
     fn error(code: u8, message: impl Display) -> Self {
-        Self { code, text: format!("Error: {message}\n") }
+        Self::with_code(code, format!("Error: {message}\n"))
     }
 
     /// Returns a general failure (exit code 1).
@@ -68,33 +78,44 @@ impl Exit {
 
     /// Returns a flag parsing failure that prints `error` followed by the command's `usage` text.
     pub fn usage(error: &impl Display, usage: &str) -> Self {
-        Self { code: FAILURE, text: format!("Error: {error}\n{usage}\n") }
+        Self::with_code(FAILURE, format!("Error: {error}\n{usage}\n"))
     }
 
     /// Returns an unknown-command failure that prints `message` and points to `program --help`.
     #[must_use]
     pub fn unknown(program: &str, message: &str) -> Self {
         let text = format!("Error: {message}\nRun '{program} --help' for usage.\n");
-        Self { code: FAILURE, text }
+        Self::with_code(FAILURE, text)
     }
 
     /// Returns a failure that prints `line` verbatim, without the `Error:` prefix.
     ///
     /// Used for log lines and messages about child processes. `line` must include its newline.
     pub fn line(line: String) -> Self {
-        Self { code: FAILURE, text: line }
+        Self::with_code(FAILURE, line)
     }
 
     /// Returns a failure with a custom exit code. `text` is printed verbatim, so it must include
     /// its newline.
     #[must_use]
     pub fn with_code(code: u8, text: String) -> Self {
-        Self { code, text }
+        Self { code, text, cause: None }
     }
 
     /// Returns a failure that prints nothing, for errors that were already reported.
     pub fn silent() -> Self {
-        Self { code: FAILURE, text: String::new() }
+        Self::with_code(FAILURE, String::new())
+    }
+
+    /// Attaches the error behind this failure. The message does not change.
+    #[must_use]
+    pub fn caused_by(self, cause: impl Error + Send + Sync + 'static) -> Self {
+        Self { cause: Some(Box::new(cause)), ..self }
+    }
+
+    /// Returns the attached error, if it is an `E`.
+    pub fn cause<E: Error + 'static>(&self) -> Option<&E> {
+        self.cause.as_ref()?.downcast_ref()
     }
 
     /// Returns the message that `report` prints to stderr.
@@ -126,7 +147,7 @@ impl From<io::Error> for Exit {
         // The reader (`head`, for example) closed the pipe. Exit silently, like a Go program killed
         // by SIGPIPE.
         if error.kind() == io::ErrorKind::BrokenPipe {
-            return Self { code: BROKEN_PIPE, text: String::new() };
+            return Self::with_code(BROKEN_PIPE, String::new());
         }
         Self::error(INPUT_OUTPUT, error)
     }

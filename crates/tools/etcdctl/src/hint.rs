@@ -1,11 +1,9 @@
 //! Next-step hints for errors whose messages must stay the same as etcd's.
-//!
-//! Errors are matched by text, because commands wrap server errors in their own messages.
 
 use quoin_api::error::Error;
-use quoin_api::rpc::WITHDRAWN_MESSAGE;
 use quoin_cli::exit::Exit;
 
+use crate::errors::{RequestFailure, reasons};
 use crate::target;
 
 /// The hint for each group of errors. The first matching row wins.
@@ -72,24 +70,26 @@ const UNKNOWN_OUTCOMES: [Error; 4] =
 
 /// Adds the hint for a command's failure, with commands that are directed at its target.
 pub(crate) fn add(exit: Exit, may_write: bool) -> Exit {
-    let mut hint = for_message(exit.text()).map(target::aim);
+    let reasons = reasons(&exit);
+    let mut hint = for_reasons(&reasons).map(target::aim);
     if let Some(hint) = &mut hint
         && may_write
-        && UNKNOWN_OUTCOMES.iter().any(|error| exit.text().contains(error.message()))
+        && has_any(&reasons, &UNKNOWN_OUTCOMES)
     {
         hint.push_str(". A write may still have taken effect");
     }
     exit.with_hint(hint.as_deref())
 }
 
-/// Returns the hint for the error message `text`, if there is one.
-fn for_message(text: &str) -> Option<&'static str> {
-    if text.contains(WITHDRAWN_MESSAGE) {
+fn for_reasons(reasons: &[RequestFailure]) -> Option<&'static str> {
+    if reasons.contains(&RequestFailure::Withdrawn) {
         return Some("this member has withdrawn; `endpoint status` says why, and others may serve");
     }
+    HINTS.iter().find(|(errors, _)| has_any(reasons, errors)).map(|(_, hint)| *hint)
+}
 
-    let occurs = |error: &Error| text.contains(error.message());
-    HINTS.iter().find(|(errors, _)| errors.iter().any(occurs)).map(|(_, hint)| *hint)
+fn has_any(reasons: &[RequestFailure], errors: &[Error]) -> bool {
+    errors.iter().any(|error| reasons.contains(&RequestFailure::Etcd(*error)))
 }
 
 #[cfg(test)]
@@ -100,7 +100,7 @@ mod tests {
     fn no_hint_shadows_a_later_one() {
         for (errors, hint) in HINTS {
             for error in *errors {
-                assert_eq!(for_message(error.message()), Some(*hint), "{error:?}");
+                assert_eq!(for_reasons(&[RequestFailure::Etcd(*error)]), Some(*hint), "{error:?}");
             }
         }
     }

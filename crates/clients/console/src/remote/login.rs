@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::uri::PathAndQuery;
+use quoin_client::api::error::Error as EtcdError;
 use quoin_client::{Client, Credentials, ForwardedCall};
 use quoin_json_gateway::GatewayMethod;
 use serde_json::{Value, json};
@@ -77,7 +78,9 @@ async fn log_in(client: &Client, request: &Value) -> Result<String, Status> {
         result = authenticate(client, "/v3/auth/authenticate", request, None).await;
     }
     match result {
-        Err(status) if status.message().ends_with("authentication is not enabled") => {
+        Err(status)
+            if EtcdError::from_message(status.message()) == Some(EtcdError::AuthNotEnabled) =>
+        {
             Ok(String::new())
         }
         other => other,

@@ -107,7 +107,8 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         Err(error) => Err(Exit::failure(format!(
             "{error}\nThe change may or may not have been stored; your text is in {}",
             draft.path.display()
-        ))),
+        ))
+        .caused_by(error)),
     }
 }
 

@@ -156,7 +156,7 @@ pub(super) async fn hash_kv(invocation: &CtlInvocation) -> Result<(), Exit> {
         }
     }
     output::with(|output| globals.printer.print(output, &list))?;
-    failure.map_or(Ok(()), |error| Err(Exit::failure(error)))
+    failure.map_or(Ok(()), |error| Err(Exit::failure(&error).caused_by(error)))
 }
 
 /// Returns the endpoints to query: those in `--endpoints`, or with `--cluster` the client URLs of
@@ -165,11 +165,11 @@ pub(super) async fn endpoints(globals: &Globals) -> Result<Vec<String>, Exit> {
     if !globals.flags.bool("cluster") {
         return Ok(globals.endpoints.clone());
     }
-    let client =
-        globals.client_of(globals.endpoints.clone(), "etcd-client").await.map_err(Exit::failure)?;
+    let client = globals.client_of(globals.endpoints.clone(), "etcd-client").await;
+    let client = client.map_err(|error| Exit::failure(&error).caused_by(error))?;
     let response = client.member_list(true).await.map_err(|error| {
         let what = "failed to fetch endpoints from etcd cluster member list";
-        Exit::failure(format!("{what}: {error}"))
+        Exit::failure(format!("{what}: {error}")).caused_by(error)
     })?;
     Ok(response.members.into_iter().flat_map(|member| member.client_ur_ls).collect())
 }

@@ -252,18 +252,20 @@ impl<S: ClusterStore> Import<'_, S> {
         if count == 0 {
             return Ok(());
         }
-        let reason = match self.store.txn(txn).await {
+        let stopped = |reason: &str| {
+            Exit::failure(format!(
+                "{place}: {reason}; the keys before this line are imported, and running the \
+                 command again continues here"
+            ))
+        };
+        match self.store.txn(txn).await {
             Ok(response) if response.succeeded => {
                 progress::advance(count);
-                return Ok(());
+                Ok(())
             }
-            Ok(_) => "a key changed during the import, and was not overwritten".to_owned(),
-            Err(error) => error.to_string(),
-        };
-        Err(Exit::failure(format!(
-            "{place}: {reason}; the keys before this line are imported, and running the command \
-             again continues here"
-        )))
+            Ok(_) => Err(stopped("a key changed during the import, and was not overwritten")),
+            Err(error) => Err(stopped(&error.to_string()).caused_by(error)),
+        }
     }
 }
 

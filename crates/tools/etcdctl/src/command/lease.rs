@@ -7,6 +7,7 @@ use quoin_cli::output;
 use quoin_gocompat::{Base, format_id, parse_int};
 
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
+use crate::errors::connect_error;
 use crate::globals::Globals;
 use crate::printer::CtlFormat;
 use crate::printer::lease::{LiveLease, Revoked, TimeToLive};
@@ -52,8 +53,9 @@ pub(super) async fn grant(invocation: &CtlInvocation) -> Result<(), Exit> {
     let globals = Globals::read(invocation).await?;
     let request = LeaseGrantRequest { ttl, id: 0 };
     let response = globals.client().await?.lease_grant(request).await;
-    let response =
-        response.map_err(|error| Exit::failure(format!("failed to grant lease ({error})")))?;
+    let response = response.map_err(|error| {
+        Exit::failure(format!("failed to grant lease ({error})")).caused_by(error)
+    })?;
     let granted = LiveLease::Granted(response);
     output::with(|output| globals.printer.print(output, &granted))
 }
@@ -62,8 +64,9 @@ pub(super) async fn revoke(invocation: &CtlInvocation) -> Result<(), Exit> {
     let id = id(&invocation.arguments, "lease revoke command needs 1 argument")?;
     let globals = Globals::read(invocation).await?;
     let response = globals.client().await?.lease_revoke(id).await;
-    let response =
-        response.map_err(|error| Exit::failure(format!("failed to revoke lease ({error})")))?;
+    let response = response.map_err(|error| {
+        Exit::failure(format!("failed to revoke lease ({error})")).caused_by(error)
+    })?;
     let revoked = Revoked { id, response };
     output::with(|output| globals.printer.print(output, &revoked))
 }
@@ -77,13 +80,13 @@ pub(super) async fn time_to_live(invocation: &CtlInvocation) -> Result<(), Exit>
     let response = globals.client().await?.lease_time_to_live(request).await;
     // etcdctl reports every failure of `timetolive`, `list` and `keep-alive --once` as a bad
     // connection, and scripts check that exit code.
-    let shown = TimeToLive { response: response.map_err(Exit::bad_connection)?, with_keys };
+    let shown = TimeToLive { response: response.map_err(connect_error)?, with_keys };
     output::with(|output| globals.printer.print(output, &shown))
 }
 
 pub(super) async fn list(invocation: &CtlInvocation) -> Result<(), Exit> {
     let globals = Globals::read(invocation).await?;
-    let response = globals.client().await?.lease_list().await.map_err(Exit::bad_connection)?;
+    let response = globals.client().await?.lease_list().await.map_err(connect_error)?;
     output::with(|output| globals.printer.print(output, &response))
 }
 
@@ -93,7 +96,7 @@ pub(super) async fn keep_alive(invocation: &CtlInvocation) -> Result<(), Exit> {
     let globals = Globals::read(invocation).await?;
     let client = globals.client().await?;
     if invocation.flags.bool("once") {
-        let response = client.lease_keep_alive_once(id).await.map_err(Exit::bad_connection)?;
+        let response = client.lease_keep_alive_once(id).await.map_err(connect_error)?;
         let renewed = LiveLease::Renewed(response);
         return output::with(|output| globals.printer.print(output, &renewed));
     }

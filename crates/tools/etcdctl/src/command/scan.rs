@@ -228,7 +228,8 @@ pub(super) fn read_error(error: Error, revision: i64) -> Exit {
         return Exit::failure(format!(
             "{error}: revision {revision} is gone; run the command again, or specify a \
              newer revision"
-        ));
+        ))
+        .caused_by(error);
     }
     rpc_error(error)
 }

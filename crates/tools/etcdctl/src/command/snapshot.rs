@@ -63,19 +63,18 @@ pub(super) async fn save(invocation: &CtlInvocation) -> Result<(), Exit> {
     let endpoint = &choose_endpoint(&globals).await?;
     globals.endpoints = vec![endpoint.clone()];
     globals.reads_locally = true;
-    let client = globals.client_without_timeout().await.map_err(Exit::interrupted)?;
+    let client = globals.client_without_timeout().await.map_err(interrupted)?;
     let path = Path::new(OsStr::from_bytes(path));
     let mut part = path.as_os_str().to_owned();
     part.push(".part");
     let part = PathBuf::from(part);
     let saved = fetch(&client, endpoint, &part).await.and_then(|version| {
-        publish(&part, path)?;
+        publish(&part, path).map_err(Exit::interrupted)?;
         Ok(version)
     });
-    let version = saved.map_err(|message| {
+    let version = saved.inspect_err(|_| {
         // Best-effort cleanup; the original error is the one to report.
         fs::remove_file(&part).ok();
-        Exit::interrupted(message)
     })?;
     info!("saved", "path" => shown(path));
     let mut text = format!("Snapshot saved at {}\n", path.display());
@@ -83,6 +82,10 @@ pub(super) async fn save(invocation: &CtlInvocation) -> Result<(), Exit> {
         text.push_str(&format!("Server version {version}\n"));
     }
     output::print(&text)
+}
+
+fn interrupted(error: Error) -> Exit {
+    Exit::interrupted(&error).caused_by(error)
 }
 
 /// Returns the endpoint that the user named, or else the context's voter with the newest data.
@@ -113,16 +116,16 @@ async fn choose_endpoint(globals: &Globals) -> Result<String, Exit> {
         Some((!status.is_learner, status.raft_applied_index))
     };
     let best = probes.join_all().await.into_iter().max_by_key(rank);
-    let (_, endpoint) = best.unwrap_or(Err(Error::NoEndpoints)).map_err(Exit::interrupted)?;
+    let (_, endpoint) = best.unwrap_or(Err(Error::NoEndpoints)).map_err(interrupted)?;
     Ok(endpoint)
 }
 
 /// Downloads a snapshot to `part`, syncs it and returns the server's storage version.
-async fn fetch(client: &Client, endpoint: &str, part: &Path) -> Result<String, String> {
+async fn fetch(client: &Client, endpoint: &str, part: &Path) -> Result<String, Exit> {
     let open = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(part);
     let mut file = open.map_err(|error| {
         let part = part.display();
-        format!("could not open {part} (open {part}: {})", system_error(&error))
+        Exit::interrupted(format!("could not open {part} (open {part}: {})", system_error(&error)))
     })?;
     // These log lines match etcd's client library, because backup scripts search for them.
     info!("created temporary db file", "path" => shown(part));
@@ -130,7 +133,7 @@ async fn fetch(client: &Client, endpoint: &str, part: &Path) -> Result<String, S
     let opened = client.snapshot().await;
     let mut snapshot = opened.map_err(|error| {
         log::failed_stream(&error);
-        error.to_string()
+        interrupted(error)
     })?;
     info!("opened snapshot stream; downloading");
     info!("fetching snapshot", "endpoint" => endpoint.to_owned());
@@ -138,8 +141,9 @@ async fn fetch(client: &Client, endpoint: &str, part: &Path) -> Result<String, S
     info!("completed snapshot read; closing");
     // Sync before the rename, so that a power loss cannot leave a partial file under the final
     // name.
-    file.sync_all()
-        .map_err(|error| format!("could not fsync snapshot: {}", failed("sync", part, &error)))?;
+    file.sync_all().map_err(|error| {
+        Exit::interrupted(format!("could not fsync snapshot: {}", failed("sync", part, &error)))
+    })?;
     let version = snapshot.version().to_owned();
     info!(
         "fetched snapshot",
@@ -152,10 +156,11 @@ async fn fetch(client: &Client, endpoint: &str, part: &Path) -> Result<String, S
 }
 
 /// Writes the whole snapshot to `file` and returns its size in bytes.
-async fn write(snapshot: &mut Snapshot, file: &mut File) -> Result<u64, String> {
+async fn write(snapshot: &mut Snapshot, file: &mut File) -> Result<u64, Exit> {
     let _progress = ProgressGuard::start("saving", Measure::BytesOf(snapshot.announced_bytes()));
-    let not_written =
-        |error: io::Error| format!("could not write snapshot: {}", system_error(&error));
+    let not_written = |error: io::Error| {
+        Exit::interrupted(format!("could not write snapshot: {}", system_error(&error)))
+    };
     let (requests, requested) = mpsc::sync_channel(0);
     let synced_file = file.try_clone().map_err(not_written)?;
     let syncer = thread::Builder::new().spawn(move || sync_and_evict(&synced_file, &requested));
@@ -166,9 +171,12 @@ async fn write(snapshot: &mut Snapshot, file: &mut File) -> Result<u64, String> 
             Ok(Some(bytes)) => bytes,
             Ok(None) => break,
             Err(error @ (Error::ChecksumMissing { .. } | Error::ChecksumMismatch)) => {
-                return Err(error.to_string());
+                return Err(interrupted(error));
             }
-            Err(error) => return Err(format!("could not write snapshot: {error}")),
+            Err(error) => {
+                return Err(Exit::interrupted(format!("could not write snapshot: {error}"))
+                    .caused_by(error));
+            }
         };
         let before = size;
         size = size.saturating_add(bytes.len() as u64);

@@ -12,7 +12,7 @@ pub(super) async fn run(invocation: &V2Invocation, enable: bool) -> Result<(), E
         return Err(fail::plain("No arguments accepted"));
     }
     let (globals, mut client) = client(invocation).await?;
-    client.enable_auth(enable, globals.deadline()).await.map_err(fail::plain)?;
+    client.enable_auth(enable, globals.deadline()).await.map_err(fail::request)?;
     let word = if enable { "Enabled" } else { "Disabled" };
     output::print(&format!("Authentication {word}\n"))
 }

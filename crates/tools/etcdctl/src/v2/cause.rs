@@ -2,25 +2,28 @@
 //!
 //! etcdctl reports both a TLS mismatch and a lost quorum as `context deadline exceeded`, and
 //! scripts match that line. After such an error, this module probes `/health` and prints the real
-//! cause on a `RejectionCause:` line before the error. The probe sends no password.
+//! cause on a `Cause:` line before the error. The probe sends no password.
 
 use std::io::IsTerminal as _;
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use quoin_api::error::Error as EtcdError;
 use quoin_cli::exit::Exit;
 use quoin_cli::output;
-use quoin_client::Tls;
 use quoin_client::v2::fetch;
+use quoin_client::{Client, ConnectFailure, ConnectStage, Options, Tls};
+use quoin_tls::TlsRejection;
 
+use crate::errors::{RequestFailure, reasons};
 use crate::v2::Servers;
 
-/// Error messages that hide their root cause.
-const GENERIC_ERRORS: [&str; 4] = [
-    "context deadline exceeded",
-    "request timed out",
-    "unavailable or misconfigured",
-    "unhealthy cluster",
+/// The failures that hide their root cause.
+const GENERIC_FAILURES: [RequestFailure; 4] = [
+    RequestFailure::Etcd(EtcdError::ContextDeadlineExceeded),
+    RequestFailure::Etcd(EtcdError::Timeout),
+    RequestFailure::Etcd(EtcdError::Unhealthy),
+    RequestFailure::NoServer,
 ];
 const PROBE_TIME_MAX: Duration = Duration::from_millis(500);
 const PROBES_MAX: usize = 5;
@@ -39,10 +42,10 @@ pub(crate) fn servers() -> Option<&'static Servers> {
 
 /// Returns whether a command failed because it could not reach the cluster.
 pub(crate) fn is_generic(exit: &Exit) -> bool {
-    GENERIC_ERRORS.iter().any(|text| exit.text().contains(text))
+    reasons(exit).iter().any(|reason| GENERIC_FAILURES.contains(reason))
 }
 
-/// Prints the root cause of `exit` if its message is one of the generic connection errors.
+/// Prints the root cause of `exit` if it is one of the generic connection errors.
 pub(crate) fn explain(exit: &Exit) {
     // Scripts that set `ETCDCTL_API=2` get exactly the output of etcd's v2 tool.
     let is_v2_script = std::env::var_os("ETCDCTL_API").is_some_and(|version| version == "2")
@@ -71,53 +74,62 @@ pub(crate) async fn report() {
 async fn find(url: String, tls: &Tls) -> Option<String> {
     let (scheme, address) = url.split_once("://")?;
     let address = address.rsplit('@').next()?.trim_end_matches('/');
-    let error = match health(scheme, address, tls).await? {
-        Ok(body) if body.contains("RAFT NO LEADER") => {
+    match health(scheme, address, tls).await {
+        Some(body) if body.contains("RAFT NO LEADER") => {
             return Some(format!(
                 "{address} has no leader; a majority of the members must be running and connected"
             ));
         }
-        Ok(body) if body.starts_with('{') => return None,
+        Some(body) if body.starts_with('{') => return None,
         // Go servers respond to plain HTTP on a TLS port with a plain-text error.
-        Ok(text) | Err(text) => text,
-    };
-    if let Some(cause) = explain_handshake_error(address, &error, tls) {
-        return Some(cause);
+        Some(_) | None => {}
     }
+
     if scheme == "https" {
-        let plain = health("http", address, tls).await?.ok()?;
+        let failure = handshake(address, tls.clone()).await.err()?;
+        if let Some(rejection) = failure.rejection {
+            return Some(explain_rejection(address, rejection, &failure.reason, tls));
+        }
+        let plain = health("http", address, tls).await?;
         let cause = "does not use TLS; use http:// in --endpoints, and no TLS flags";
         return plain.starts_with('{').then(|| format!("{address} {cause}"));
     }
-    let secure = health("https", address, &Tls { trusts_all: true, ..Tls::default() }).await?;
+
+    let secure = handshake(address, Tls { trusts_all: true, ..Tls::default() }).await;
+    let is_tls =
+        secure.err().is_none_or(|it| it.rejection.is_some() || it.stage == ConnectStage::Preface);
     let cause = "requires TLS; use https:// in --endpoints, and name its CA with --cacert";
-    let is_tls = secure.err().is_none_or(|error| error.contains("remote error: tls:"));
     is_tls.then(|| format!("{address} {cause}"))
 }
 
-/// Explains a TLS handshake error. Returns `None` if `error` is not one.
-fn explain_handshake_error(address: &str, error: &str, tls: &Tls) -> Option<String> {
-    if let Some(at) = error.find("x509: ") {
-        let remedy = match error.contains("unknown authority") {
-            true => "name the CA that signed it with --cacert",
-            false => "check the host in --endpoints, the certificate and the clock",
-        };
-        let reason = &error[at..];
-        return Some(format!("the certificate of {address} is not trusted ({reason}); {remedy}"));
+fn explain_rejection(address: &str, rejection: TlsRejection, reason: &str, tls: &Tls) -> String {
+    match rejection {
+        TlsRejection::ServerCertificate => format!(
+            "the certificate of {address} is not trusted ({reason}); name the CA that signed it \
+             with --cacert, and check the host in --endpoints and the clock"
+        ),
+        TlsRejection::ClientCertificate if tls.cert_file.is_empty() => {
+            format!("{address} requires a client certificate; pass one with --cert and --key")
+        }
+        TlsRejection::ClientCertificate => {
+            format!("{address} rejected the client certificate ({reason}); check --cert")
+        }
+        TlsRejection::Alert => format!("{address} rejected the TLS handshake ({reason})"),
     }
-    let (_, alert) = error.split_once("remote error: ")?;
-    if !alert.contains("certificate") {
-        return Some(format!("{address} rejected the TLS handshake ({alert})"));
-    }
-    Some(match tls.cert_file.is_empty() {
-        true => format!("{address} requires a client certificate; pass one with --cert and --key"),
-        false => format!("{address} rejected the client certificate ({alert}); check --cert"),
-    })
 }
 
-/// Returns the body of `/health` or the error message, or `None` if the probe times out.
-async fn health(scheme: &str, address: &str, tls: &Tls) -> Option<Result<String, String>> {
+/// Opens one TLS connection. Files that cannot be loaded are the command's own error, not a cause.
+async fn handshake(address: &str, tls: Tls) -> Result<(), ConnectFailure> {
+    let endpoints = vec![format!("https://{address}")];
+    let options =
+        Options { endpoints, tls: Some(tls), dial_timeout: PROBE_TIME_MAX, ..Options::default() };
+    let Ok(client) = Client::connect_for_status(options) else { return Ok(()) };
+    client.connected().await
+}
+
+/// Returns the body of `/health`, or `None` if the request fails.
+async fn health(scheme: &str, address: &str, tls: &Tls) -> Option<String> {
     let url = format!("{scheme}://{address}/health");
-    let page = tokio::time::timeout(PROBE_TIME_MAX, fetch(&url, tls, PROBE_TIME_MAX)).await.ok()?;
-    Some(page.map(|body| String::from_utf8_lossy(&body).into_owned()).map_err(|it| it.to_string()))
+    let page = tokio::time::timeout(PROBE_TIME_MAX, fetch(&url, tls, PROBE_TIME_MAX)).await;
+    Some(String::from_utf8_lossy(&page.ok()?.ok()?).into_owned())
 }

@@ -33,7 +33,7 @@ impl V2ExitCode {
 /// cluster error appears twice: in the message, then with one line per endpoint.
 pub(super) fn prefixed(code: V2ExitCode, error: &Error) -> Exit {
     let detail = error.detail().map(|detail| format!("{detail}\n")).unwrap_or_default();
-    Exit::with_code(code.number(), format!("Error:  {error}\n{detail}"))
+    Exit::with_code(code.number(), format!("Error:  {error}\n{detail}")).caused_by(error.clone())
 }
 
 /// Returns the failure for a password that could not be read.
@@ -49,6 +49,11 @@ pub(super) fn missing(what: &str) -> Exit {
 /// Returns a failure in the format of the member, user and role commands: only the reason.
 pub(super) fn plain(reason: impl Display) -> Exit {
     Exit::with_code(V2ExitCode::BadArguments.number(), format!("{reason}\n"))
+}
+
+/// Like [`plain`], for the error of a request.
+pub(super) fn request(error: Error) -> Exit {
+    plain(&error).caused_by(error)
 }
 
 /// Returns a failure that prints `text` without adding a newline.

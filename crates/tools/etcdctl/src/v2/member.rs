@@ -20,9 +20,10 @@ pub(super) async fn list(invocation: &V2Invocation) -> Result<(), Exit> {
     let globals = V2Globals::of(invocation);
     let mut client = globals.client().await?;
     let deadline = globals.deadline();
-    let members = client.members(deadline).await.map_err(fail::plain)?;
+    let members = client.members(deadline).await.map_err(fail::request)?;
     let leader = client.leader(deadline).await;
-    let leader = leader.map_err(|error| fail::plain(format!("Failed to get leader:  {error}")))?;
+    let leader = leader
+        .map_err(|error| fail::plain(format!("Failed to get leader:  {error}")).caused_by(error))?;
     let lines: Vec<String> =
         members.iter().map(|member| line(member, member.id == leader.id)).collect();
     output::print(&lines.concat())
@@ -45,10 +46,10 @@ pub(super) async fn add(invocation: &V2Invocation) -> Result<(), Exit> {
     let globals = V2Globals::of(invocation);
     let mut client = globals.client().await?;
     let deadline = globals.deadline();
-    let added = client.add_member(url, deadline).await.map_err(fail::plain)?;
+    let added = client.add_member(url, deadline).await.map_err(fail::request)?;
     output::print(&format!("Added member named {name} with ID {} to cluster\n", added.id))?;
     // List the members after the add, so that the settings include members added concurrently.
-    let members = client.members(deadline).await.map_err(fail::plain)?;
+    let members = client.members(deadline).await.map_err(fail::request)?;
     output::print(&settings(name, &added.id, &members))
 }
 
@@ -78,6 +79,7 @@ pub(super) async fn remove(invocation: &V2Invocation) -> Result<(), Exit> {
     let deadline = globals.deadline();
     let members = client.members(deadline).await.map_err(|error| {
         fail::plain(format!("Error while verifying ID against known members: {error}"))
+            .caused_by(error)
     })?;
     for member in members.iter().filter(|member| member.name == *id) {
         // Names are not unique, so suggest the ID instead of removing by name.
@@ -94,6 +96,7 @@ pub(super) async fn remove(invocation: &V2Invocation) -> Result<(), Exit> {
     }
     client.remove_member(id, deadline).await.map_err(|error| {
         fail::without_newline(format!("Received an error trying to remove member {id}: {error}"))
+            .caused_by(error)
     })?;
     output::print(&format!("Removed member {id} from cluster\n"))
 }
@@ -109,7 +112,7 @@ pub(super) async fn update(invocation: &V2Invocation) -> Result<(), Exit> {
     let globals = V2Globals::of(invocation);
     let mut client = globals.client().await?;
     let urls: Vec<&str> = urls.split(',').collect();
-    client.update_member(id, &urls, globals.deadline()).await.map_err(fail::plain)?;
+    client.update_member(id, &urls, globals.deadline()).await.map_err(fail::request)?;
     output::print(&format!("Updated member with ID {id} in cluster\n"))
 }
 

@@ -25,13 +25,13 @@ pub(super) async fn add(invocation: &V2Invocation) -> Result<(), Exit> {
     if client.role(&name, deadline).await.is_ok() {
         return Err(fail::plain(format!("Role {name} already exists")));
     }
-    client.add_role(&name, deadline).await.map_err(fail::plain)?;
+    client.add_role(&name, deadline).await.map_err(fail::request)?;
     output::print(&format!("Role {name} created\n"))
 }
 
 pub(super) async fn get(invocation: &V2Invocation) -> Result<(), Exit> {
     let (globals, mut client, name) = named(invocation).await?;
-    let role = client.role(&name, globals.deadline()).await.map_err(fail::plain)?;
+    let role = client.role(&name, globals.deadline()).await.map_err(fail::request)?;
     output::print(&format_role(&role))
 }
 
@@ -49,13 +49,13 @@ pub(super) async fn list(invocation: &V2Invocation) -> Result<(), Exit> {
         return Err(fail::plain("No arguments accepted"));
     }
     let (globals, mut client) = client(invocation).await?;
-    let roles = client.roles(globals.deadline()).await.map_err(fail::plain)?;
+    let roles = client.roles(globals.deadline()).await.map_err(fail::request)?;
     output::print(&roles.iter().map(|role| format!("{role}\n")).collect::<String>())
 }
 
 pub(super) async fn remove(invocation: &V2Invocation) -> Result<(), Exit> {
     let (globals, mut client, name) = named(invocation).await?;
-    client.remove_role(&name, globals.deadline()).await.map_err(fail::plain)?;
+    client.remove_role(&name, globals.deadline()).await.map_err(fail::request)?;
     output::print(&format!("Role {name} removed\n"))
 }
 
@@ -65,9 +65,9 @@ pub(super) async fn change_access(invocation: &V2Invocation, grant: bool) -> Res
     let access = access(invocation, &path)?;
     let (globals, mut client, name) = named(invocation).await?;
     let deadline = globals.deadline();
-    let before = client.role(&name, deadline).await.map_err(fail::plain)?;
+    let before = client.role(&name, deadline).await.map_err(fail::request)?;
     let after = client.change_access(&name, &path, access, grant, deadline).await;
-    if after.map_err(fail::plain)? == before {
+    if after.map_err(fail::request)? == before {
         let word = if grant { "granted" } else { "revoked" };
         // etcd's tool prints no newline here.
         output::print(&format!("Role unchanged; already {word}"))?;

@@ -33,13 +33,13 @@ pub(super) async fn add(invocation: &V2Invocation) -> Result<(), Exit> {
     let (user, password) =
         password::credentials(target::current(), "New password: ", &name, no_password).await?;
     // Start the deadline only after the password prompt.
-    client.add_user(&user, &password, globals.deadline()).await.map_err(fail::plain)?;
+    client.add_user(&user, &password, globals.deadline()).await.map_err(fail::request)?;
     output::print(&format!("User {user} created\n"))
 }
 
 pub(super) async fn get(invocation: &V2Invocation) -> Result<(), Exit> {
     let (globals, mut client, name) = named(invocation).await?;
-    let user = client.user(&name, globals.deadline()).await.map_err(fail::plain)?;
+    let user = client.user(&name, globals.deadline()).await.map_err(fail::request)?;
     output::print(&format_user(&user))
 }
 
@@ -54,13 +54,13 @@ pub(super) async fn list(invocation: &V2Invocation) -> Result<(), Exit> {
         return Err(fail::plain("No arguments accepted"));
     }
     let (globals, mut client) = client(invocation).await?;
-    let users = client.users(globals.deadline()).await.map_err(fail::plain)?;
+    let users = client.users(globals.deadline()).await.map_err(fail::request)?;
     output::print(&users.iter().map(|user| format!("{user}\n")).collect::<String>())
 }
 
 pub(super) async fn remove(invocation: &V2Invocation) -> Result<(), Exit> {
     let (globals, mut client, name) = named(invocation).await?;
-    client.remove_user(&name, globals.deadline()).await.map_err(fail::plain)?;
+    client.remove_user(&name, globals.deadline()).await.map_err(fail::request)?;
     output::print(&format!("User {name} removed\n"))
 }
 
@@ -72,7 +72,7 @@ pub(super) async fn change_roles(invocation: &V2Invocation, grant: bool) -> Resu
     }
     let (globals, mut client, name) = named(invocation).await?;
     let changed = client.change_roles(&name, &roles, grant, globals.deadline()).await;
-    changed.map_err(fail::plain)?;
+    changed.map_err(fail::request)?;
     output::print(&format!("User {name} updated\n"))
 }
 
@@ -81,7 +81,7 @@ pub(super) async fn passwd(invocation: &V2Invocation) -> Result<(), Exit> {
     let password =
         password::read_password(target::current(), "New password: ", no_password).await?;
     let changed = client.change_password(&name, &password, globals.deadline()).await;
-    changed.map_err(fail::plain)?;
+    changed.map_err(fail::request)?;
     output::print("Password updated\n")
 }
 

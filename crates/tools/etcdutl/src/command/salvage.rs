@@ -15,9 +15,9 @@ use bytes::Bytes;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
-use quoin_datadir::DataDir;
 use quoin_datadir::export::ExportDirError;
 use quoin_datadir::salvage::{KeyLoss, SalvageReport, Salvaged, salvage};
+use quoin_datadir::{DataDir, MismatchError, RecoverError};
 use quoin_gocompat::quote;
 use quoin_store::{DbExport, Store};
 use quoin_vfs::{FileSystem, Lock, write_durably};
@@ -89,12 +89,20 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
 /// Formats an error from reading a member, and suggests `etcdutl salvage` if the cause is
 /// corruption.
 pub(super) fn with_salvage_hint(error: &ExportDirError) -> String {
-    let text = error.to_string();
-    let is_corruption = matches!(error, ExportDirError::Source(source) if source.is_corruption())
-        || matches!(error, ExportDirError::Wal(source) if source.is_corruption());
-    match is_corruption && !text.contains("etcdutl salvage") {
-        true => format!("{text}; `etcdutl salvage` recovers the intact keys"),
-        false => text,
+    let needs_hint = match error {
+        // These errors name the command themselves.
+        ExportDirError::Wal(WalError::Corrupt { .. })
+        | ExportDirError::Source(
+            RecoverError::Wal(WalError::Corrupt { .. })
+            | RecoverError::Mismatch(MismatchError::NoLineage { .. }),
+        ) => false,
+        ExportDirError::Source(source) => source.is_corruption(),
+        ExportDirError::Wal(source) => source.is_corruption(),
+        _ => false,
+    };
+    match needs_hint {
+        true => format!("{error}; `etcdutl salvage` recovers the intact keys"),
+        false => error.to_string(),
     }
 }
 

@@ -190,7 +190,7 @@ fn remaining_endpoints(survey: &Observed, argument: &str) -> Result<Vec<String>,
 async fn roster(client: &Client, survey: &Observed) -> Result<Roster, Exit> {
     let list = client.member_list(true).await.map_err(|error| match is_transient(&error) {
         true => {
-            Exit::failure(format!("{error}; the cluster may have lost its quorum"))
+            Exit::failure(format!("{error}; the cluster may have lost its quorum")).caused_by(error)
         }
         false => rpc_error(error),
     })?;
