@@ -117,6 +117,7 @@ fn survivor_of_a_second_founding_is_reported_until_the_operator_chooses() {
         let outcome = founder.ctl().run(&[command]);
         let text = outcome.stdout.split_whitespace().collect::<Vec<_>>().join(" ");
         assert_ne!(outcome.code, 0, "{outcome:?}");
+        assert!(!text.contains("network") && !text.contains("peer URLs"), "{outcome:?}");
         for id in [first, history(founder)] {
             assert!(text.contains(&format!("history {id}, revision 2, keys: 1")), "{outcome:?}");
         }

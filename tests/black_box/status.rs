@@ -1,5 +1,7 @@
 //! Tests `etcdctl status`, member names as arguments, and `etcdctl member replace`.
 
+mod verdict;
+
 use std::path::Path;
 
 use quoin_tests::cluster::Cluster;
