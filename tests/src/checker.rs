@@ -20,7 +20,7 @@
 use std::collections::BTreeMap;
 
 use crate::history::{Call, Change, Entry, History, Nanos, Operation, Outcome, Seen};
-use crate::{lockers, search, tenants};
+use crate::{indicators, lockers, search, tenants};
 
 /// Maximum number of violations to report.
 const MAX_VIOLATIONS: usize = 20;
@@ -186,6 +186,7 @@ impl<'a> Checker<'a> {
             let is_under = |prefix| change.keys().all(|key| key.starts_with(prefix));
             if is_under(tenants::PREFIX)
                 || is_under(lockers::PREFIX)
+                || is_under(indicators::KEY)
                 || self.owners.contains_key(&revision)
             {
                 continue;

@@ -7,7 +7,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use crate::certificates::CertificateAuthority;
-use crate::server::shell_code;
+use crate::server::{Launch, shell_code};
 use crate::wait;
 
 /// Timeout of one process run. etcdctl's own default command timeout is five seconds.
@@ -78,6 +78,14 @@ impl Etcdctl {
     pub fn presenting(self, authority: &CertificateAuthority, name: &str) -> Self {
         let [certificate, key] = authority.files(name);
         self.trusting(authority).env("ETCDCTL_CERT", &certificate).env("ETCDCTL_KEY", &key)
+    }
+
+    /// Returns the launch of a `command` that runs until it is killed, with its log in `dir`.
+    pub fn launch(&self, dir: &Path, command: &str) -> Launch {
+        let mut launch = Launch::new(&self.program, dir, command).args(&[command]);
+        launch.args.extend(self.endpoints.iter().map(|list| format!("--endpoints={list}")));
+        launch.env.clone_from(&self.env);
+        launch
     }
 
     /// Runs a command with empty standard input.

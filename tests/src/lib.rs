@@ -9,6 +9,7 @@
 //! |---|---|
 //! | `QUOIN_ETCD`, `QUOIN_ETCDCTL` | paths of the subject |
 //! | `QUOIN_REFERENCE_ETCD`, `QUOIN_REFERENCE_ETCDCTL` | paths of the reference |
+//! | `QUOIN_OLDER_ETCD` | path of an older release of quoin, for mixed clusters and upgrades |
 //! | `QUOIN_CACHE` | directory for the installed reference programs and client libraries |
 //! | `QUOIN_SEED` | seed that reproduces a random run; `new` picks a fresh one |
 //! | `QUOIN_KEEP=1` | keeps the temporary directories |
@@ -32,6 +33,7 @@ pub mod grpc_proxy;
 pub mod history;
 pub mod http;
 pub mod hung_disk;
+pub mod indicators;
 pub mod install;
 pub mod ledger;
 pub mod links;

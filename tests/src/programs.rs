@@ -55,6 +55,12 @@ pub fn previous_etcd() -> PathBuf {
     install::upstream_etcd("previous").join("etcd")
 }
 
+/// Returns the path of the `etcd` of an older release of quoin, if one is given.
+pub fn older_etcd() -> Option<PathBuf> {
+    const VARIABLE: &str = "QUOIN_OLDER_ETCD";
+    std::env::var_os(VARIABLE).map(|_| chosen(VARIABLE, None))
+}
+
 /// Returns the path of the reference server for the v2 API. This is Debian's etcd 3.4 regardless of
 /// the main reference version, because etcd 3.6 removed that API.
 pub fn reference_v2_etcd() -> PathBuf {

@@ -1,12 +1,13 @@
 //! An operator's tools, pointed at a member or a cluster.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::{Cluster, Member};
 use crate::blocking::BlockingClient;
 use crate::ctl::{Etcdctl, Outcome};
+use crate::indicators::{Indicators, ObservedMachine};
 use crate::metrics;
-use crate::programs::{reference_etcdctl, subject_etcdctl, subject_etcdutl};
+use crate::programs::{reference_etcdctl, subject_etcd, subject_etcdctl, subject_etcdutl};
 
 /// Makes a restored member keep the member ID and the cluster ID that its settings imply.
 pub const SAME_IDS: &str = "--initial-cluster-token=quoin-tests";
@@ -61,6 +62,18 @@ impl Cluster {
     /// Returns quoin's `etcdctl` for all members.
     pub fn ctl_all(&self) -> Etcdctl {
         Etcdctl::new(&subject_etcdctl(), &self.endpoints())
+    }
+
+    /// Returns the health indicators of all members, which must serve clients without TLS.
+    pub fn indicators(&self) -> Indicators {
+        let observe = |(member, program): (&Member, &PathBuf)| ObservedMachine {
+            endpoint: member.client_url.clone(),
+            metrics_url: member.client_url.clone(),
+            peer_url: member.advertised_peer_url.clone(),
+            is_foreign: *program != subject_etcd(),
+        };
+        let machines = self.members.iter().zip(&self.programs).map(observe).collect();
+        Indicators { ctl: self.ctl_all(), machines, dir: self.dir().to_owned() }
     }
 
     /// Kills a member, and replaces its data with a snapshot.

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use crate::programs::reference_etcd;
+use crate::programs::{older_etcd, reference_etcd};
 use crate::rng::Rng;
 
 /// The shape of a cluster. Its machines are the voters, then the spare, then the replica.
@@ -41,7 +41,7 @@ impl ClusterLayout {
         let voters: usize = *rng.pick(&[1, 2, 2, 2, 2, 3, 3, 3, 3, 4, 4, 5]);
         let is_mixed = rng.chance(20) && voters > 1;
         let wants_older = rng.chance(50);
-        let older = std::env::var_os("QUOIN_OLDER_ETCD").filter(|_| wants_older);
+        let older = older_etcd().filter(|_| wants_older);
         let is_all_quoin = !is_mixed || older.is_some();
         let has_tls = rng.chance(25);
         Self {
@@ -50,7 +50,7 @@ impl ClusterLayout {
             has_autopilot: rng.chance(35) && is_all_quoin,
             has_replica: rng.chance(35) && is_all_quoin,
             has_priority: rng.chance(25),
-            foreign: is_mixed.then(|| older.map_or_else(reference_etcd, PathBuf::from)),
+            foreign: is_mixed.then(|| older.unwrap_or_else(reference_etcd)),
             has_tls,
             has_auth: rng.chance(60) && has_tls,
             has_relays: rng.chance(50),

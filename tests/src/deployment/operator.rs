@@ -7,7 +7,8 @@ use serde_json::Value;
 use super::Deployment;
 use crate::ctl::Etcdctl;
 use crate::http::{Connection, Request};
-use crate::programs::subject_etcdctl;
+use crate::indicators::{Indicators, ObservedMachine};
+use crate::programs::{subject_etcd, subject_etcdctl};
 use crate::{load, wait};
 
 /// The timeout of one attempt to write.
@@ -79,6 +80,18 @@ impl Deployment {
         };
         let members = (0..self.members.len()).map(of_machine).collect();
         StatusReport { json, members }
+    }
+
+    /// Returns the health indicators of all machines.
+    pub fn indicators(&self) -> Indicators {
+        let observe = |at: usize| ObservedMachine {
+            endpoint: self.endpoints[at].clone(),
+            metrics_url: Self::metrics_url(at),
+            peer_url: self.peer_url(at),
+            is_foreign: self.program(at) != subject_etcd(),
+        };
+        let machines = (0..self.members.len()).map(observe).collect();
+        Indicators { ctl: self.ctl(0..self.members.len()), machines, dir: self.dir().to_owned() }
     }
 
     /// Returns whether a machine commits an entry in time.
