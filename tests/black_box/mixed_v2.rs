@@ -15,6 +15,7 @@ use quoin_tests::compare::Session;
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::generate::{Generator, splits_old_members};
 use quoin_tests::http::{Connection, Request};
+use quoin_tests::indicators::ClusterCondition;
 use quoin_tests::load::runtime;
 use quoin_tests::programs;
 use quoin_tests::rng::Rng;
@@ -245,10 +246,12 @@ fn rolling_migration_and_rollback_under_load() {
             load.paused(|| check_same(&cluster, "all etcd again"));
         }
     }
+    cluster.indicators().check(ClusterCondition::Healthy, "with one quoin, leading");
     cluster.switch(1, &programs::subject_etcd());
     load.paused(|| check_same(&cluster, "two quoin"));
     runtime().block_on(make_leader(&cluster.endpoints(), 0));
     load.paused(|| check_same(&cluster, "two quoin, etcd leading"));
+    cluster.indicators().check(ClusterCondition::Healthy, "with two quoin, etcd leading");
     assert_eq!(cluster_version(&cluster, 1), format!("{target}.0"));
     for member in [1, 2] {
         move_back(&mut cluster, member);
@@ -265,6 +268,7 @@ fn rolling_migration_and_rollback_under_load() {
         |version| version == "3.7.0",
     );
     load.paused(|| check_same(&cluster, "all quoin"));
+    cluster.indicators().check(ClusterCondition::Healthy, "with all quoin");
     let (v3, v2) = load.stop();
     println!("acknowledged: {v3} keys, {v2} keys of the v2 API");
     let before = check_same(&cluster, "all quoin, idle");

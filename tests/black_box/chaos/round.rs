@@ -1,18 +1,23 @@
 //! One fault, and one more event while it lasts.
 //!
 //! Writes must continue if the layout can spare the victim, after a removal that the cluster has
-//! accepted, and after as many further failures as `status` promises to tolerate.
+//! accepted, and after as many further failures as `status` promises to tolerate. The health
+//! indicators must agree with the writes, both under the fault and after the repair.
 
 use std::time::Duration;
 
 use quoin_tests::deployment::{ActiveFault, Deployment, DeploymentFault as Fault};
+use quoin_tests::indicators::ClusterCondition;
 use quoin_tests::rng::Rng;
 use quoin_tests::wait;
 
 /// The age up to which evidence of health is documented to count, with a margin.
 const EVIDENCE_AGE: Duration = Duration::from_secs(15);
+/// The age of a fault at which the indicators are first read. A reading can take 7 s, so it ends
+/// with [`EVIDENCE_AGE`].
+const FIRST_READING_AGE: Duration = Duration::from_secs(8);
 /// How long the members get to elect a leader that they must not have.
-const ELECTION_WAIT: Duration = Duration::from_secs(6);
+pub(super) const ELECTION_WAIT: Duration = Duration::from_secs(6);
 
 pub(super) fn run(site: &mut Deployment, rng: &mut Rng) {
     let voters = site.repair().voters();
@@ -26,12 +31,18 @@ pub(super) fn run(site: &mut Deployment, rng: &mut Rng) {
         site.endure(&active, Duration::from_millis(300 + rng.below(1500)));
         site.clear(active);
     } else {
-        site.endure(&active, EVIDENCE_AGE);
-        check_progress(site, &active, voters.contains(&victim));
+        site.endure(&active, FIRST_READING_AGE);
+        let indicators = site.indicators();
+        std::thread::scope(|scope| {
+            scope.spawn(|| indicators.check(ClusterCondition::Faulty, "under the fault"));
+            site.endure(&active, EVIDENCE_AGE - FIRST_READING_AGE);
+            check_progress(site, &active, voters.contains(&victim));
+        });
         aggravate(site, active, rng);
     }
 
     site.repair();
+    site.indicators().check(ClusterCondition::Healthy, "after the repair");
     if rng.chance(50) {
         check_tolerance(site, None, rng);
     }

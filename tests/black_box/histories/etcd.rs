@@ -4,8 +4,9 @@ use std::path::Path;
 
 use quoin_tests::cluster::make_leader;
 use quoin_tests::http::{Connection, Request};
+use quoin_tests::indicators::ClusterCondition;
 use quoin_tests::load::Load;
-use quoin_tests::programs::{reference_etcd, reference_etcdutl};
+use quoin_tests::programs::{older_etcd, reference_etcd, reference_etcdutl};
 use quoin_tests::rng::Rng;
 
 use super::*;
@@ -25,16 +26,29 @@ fn wait_for_one_history(cluster: &Cluster) {
     });
 }
 
+/// With `QUOIN_OLDER_ETCD`, this also upgrades from that release.
 #[test]
 fn rolling_move_from_etcd_and_back_has_no_conflict() {
-    let mut cluster = Cluster::start(&reference_etcd(), 3, "rolling");
+    move_and_return(&reference_etcd());
+    if let Some(older) = older_etcd() {
+        move_and_return(&older);
+    }
+}
+
+fn move_and_return(origin: &Path) {
+    let mut cluster = Cluster::start(origin, 3, "rolling");
     let urls = cluster.endpoints();
     let load = Load::start(&urls, &mut Rng::new(Rng::seed_of_run("rolling")));
 
-    (0..3).for_each(|position| switch(&mut cluster, position, &subject_etcd()));
+    for position in 0..3 {
+        switch(&mut cluster, position, &subject_etcd());
+        // The leader runs `origin` in the first step, and has moved in the second.
+        runtime().block_on(make_leader(&urls, 1));
+        let step = format!("with {} of 3 members moved", position + 1);
+        cluster.indicators().check(ClusterCondition::Healthy, &step);
+    }
     wait_for_one_history(&cluster);
-    wait_until_healthy(&cluster);
-    (0..3).for_each(|position| switch(&mut cluster, position, &reference_etcd()));
+    (0..3).for_each(|position| switch(&mut cluster, position, origin));
 
     assert!(load.judge(&urls).1.answered > 0);
 }
