@@ -7,7 +7,7 @@ use quoin_tests::cluster::{Member, SAME_IDS};
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::deployment::{Deployment, DeploymentFault};
 use quoin_tests::indicators::ClusterCondition;
-use quoin_tests::programs::subject_etcdutl;
+use quoin_tests::programs::{slow_tests, subject_etcdutl};
 use quoin_tests::rng::Rng;
 use quoin_tests::wait;
 use serde_json::Value;
@@ -65,7 +65,9 @@ fn restore(site: &mut Deployment) {
     (0..site.layout.voters).for_each(|at| start_restored(site, at, &file));
 
     check_marker(site, "saved");
-    site.indicators().check(ClusterCondition::Healthy, "after the restore");
+    if slow_tests() {
+        site.indicators().check(ClusterCondition::Healthy, "after the restore");
+    }
 }
 
 fn start_restored(site: &mut Deployment, at: usize, snapshot: &str) {
@@ -112,8 +114,8 @@ fn recover(site: &mut Deployment, rng: &mut Rng) {
     check_one_side(site, survivor);
 }
 
-/// Checks that the machine `lone` and the others stop acknowledging writes at the same time, and do
-/// not start again.
+/// Checks that the machine `lone` and the others stop acknowledging writes at the same time. The
+/// slow variant also checks that they do not start again.
 fn check_one_side(site: &Deployment, lone: usize) {
     let others = || (0..site.members.len()).filter(move |at| *at != lone);
     // The second write through `lone` rules out that one side has just taken over from the other.
@@ -124,8 +126,10 @@ fn check_one_side(site: &Deployment, lone: usize) {
     };
 
     wait::until("one side stops", || !both_serve());
-    let relapse = wait::within(round::ELECTION_WAIT, || both_serve().then_some(()).ok_or(()));
-    assert!(relapse.is_err(), "both sides serve: {}", site.status().json);
+    if slow_tests() {
+        let relapse = wait::within(round::ELECTION_WAIT, || both_serve().then_some(()).ok_or(()));
+        assert!(relapse.is_err(), "both sides serve: {}", site.status().json);
+    }
 }
 
 /// Returns whether the machine `at` has `member` in its member list. Once autopilot has replaced a
