@@ -65,7 +65,12 @@ impl Client {
                 let client = Self::dial(options, TlsPem::clone(&self.pem), Readiness::Preface)?;
                 let method = Method::of(Rpc::AuthenticateLocally);
                 client.without_observer().log_in(method, deadline_after(limit)).await?;
-                Ok(client)
+
+                // With a password, each stream would log in again through the log.
+                let token = client.token().and_then(|it| Some(it.to_str().ok()?.to_owned()));
+                let credentials = token.map(Credentials::Token);
+                let options = Options { credentials, ..Options::clone(&client.options) };
+                Ok(Self { options: options.into(), ..client })
             })
         });
         select_ok(logins).await.map(|(client, _)| client)

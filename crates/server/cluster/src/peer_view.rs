@@ -72,13 +72,14 @@ impl PeerView {
 
             let is_decided = self.member.peek().membership().version().is_some();
             let is_complete = self.last_versions().values().all(Option::is_some);
+            let period = if is_decided && is_complete { PERIOD } else { EARLY_PERIOD };
             let hurried = async {
                 self.hurry.notified().await;
                 sleep_until(started + HURRIED_PERIOD).await;
             };
             // A new leader polls immediately, because a new cluster has no version until it does.
             tokio::select! {
-                () = next_period(if is_decided && is_complete { PERIOD } else { EARLY_PERIOD }) => {}
+                () = next_period(period) => {}
                 () = self.member.leader_changes.after(elections) => {}
                 () = hurried => {}
             }
