@@ -135,7 +135,7 @@ fn etcdctl_reads_and_saves_a_snapshot_with_a_password_and_no_quorum() {
     let file = dir.path().join("saved").display().to_string();
     survivor.ok(&["snapshot", "save", &file]);
     let etcdutl = Etcdctl::bare(&programs::subject_etcdutl());
-    assert_eq!(etcdutl.json(&["snapshot", "status", &file])["revision"], 2);
+    assert_eq!(etcdutl.json(&["snapshot", "status", &file, "-w", "json"])["revision"], 2);
 
     let mistyped = cluster.ctl(2).env("ETCDCTL_USER", "root:wrong");
     mistyped.run(&["snapshot", "save", &file]).assert_fails("authentication failed");
