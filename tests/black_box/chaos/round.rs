@@ -13,8 +13,8 @@ use quoin_tests::wait;
 
 /// The age up to which evidence of health is documented to count, with a margin.
 const EVIDENCE_AGE: Duration = Duration::from_secs(15);
-/// The age of a fault at which the indicators are first read. A reading can take 7 s, so it ends
-/// with [`EVIDENCE_AGE`].
+/// The age of a fault at which the indicators are first read. A reading can take 7 s, so it
+/// completes by [`EVIDENCE_AGE`].
 const FIRST_READING_AGE: Duration = Duration::from_secs(8);
 /// How long the members get to elect a leader that they must not have.
 pub(super) const ELECTION_WAIT: Duration = Duration::from_secs(6);

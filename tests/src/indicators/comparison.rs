@@ -20,7 +20,7 @@ use super::reading::{ConsoleReport, IndicatorReading, MachineReading, WriteOutco
 const OK: Option<u16> = Some(200);
 const NOT_FOUND: Option<u16> = Some(404);
 
-/// What the test knows about the cluster.
+/// The state of the cluster, as the test knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClusterCondition {
     /// All machines run, and no fault is in effect.

@@ -11,7 +11,7 @@ use crate::http::{Connection, Request};
 use crate::server::Server;
 use crate::wait;
 
-/// The page gives up on a request after this long.
+/// The timeout of the page's requests.
 const TIMEOUT: Duration = Duration::from_secs(5);
 const LINK_MARKER: &str = "/console/#secret=";
 const UNIMPLEMENTED: &str = "HTTP 501";

@@ -1,4 +1,4 @@
-//! What the indicators showed at one time, and what happened to the writes.
+//! The values of the indicators at one time, and the results of the writes.
 
 use std::fmt;
 
@@ -22,7 +22,7 @@ pub(super) struct ToolReport {
 /// The indicators of one machine.
 #[derive(Debug)]
 pub(super) struct MachineReading {
-    /// Whether the cluster lists the machine. A removed one says nothing about the cluster.
+    /// Whether the cluster lists the machine. A removed one does not show the cluster's health.
     pub(super) is_member: bool,
     pub(super) is_foreign: bool,
     pub(super) write: WriteOutcome,
@@ -46,7 +46,7 @@ pub(super) enum WriteOutcome {
     Failed(String),
 }
 
-/// What the console shows for one endpoint.
+/// The console's report for one endpoint.
 pub(super) enum ConsoleReport {
     /// The array of findings.
     Findings(Value),

@@ -11,7 +11,7 @@ pub struct ConnectFailure {
     pub stage: ConnectStage,
     /// The cause, in Go's words.
     pub reason: String,
-    /// Set if TLS ended the connection.
+    /// Set if either side rejected the TLS handshake.
     pub rejection: Option<TlsRejection>,
 }
 

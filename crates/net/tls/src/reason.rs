@@ -13,7 +13,7 @@ use crate::names::{SubjectAltNames, texts};
 /// Prefix of Go's certificate verification errors.
 const UNVERIFIED: &str = "tls: failed to verify certificate: x509: ";
 
-/// The side that ended a TLS handshake, from the client's point of view.
+/// The reason why a TLS handshake was aborted, from the client's point of view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TlsRejection {
     /// The client does not trust the server's certificate.

@@ -40,7 +40,7 @@ pub(super) async fn sample(
     member.reads_ms = reads_ms;
     member.read_failure = read_failure;
 
-    // If the second reading fails, the first stands, and no counter is compared.
+    // If the second reading fails, the first is kept, and no counter is compared.
     let before = member.metrics.clone();
     drop(link.read(globals, member).await);
     if member.metrics != before {

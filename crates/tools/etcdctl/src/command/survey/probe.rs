@@ -54,7 +54,7 @@ pub(super) async fn probe(
         match timeout_at(deadline, query(globals, member, login, endpoint)).await {
             Ok(Ok(probed)) => return Some(probed),
             Ok(Err(failure)) => failure.record(member),
-            // The previous address has used up the time, and its failure stands.
+            // The previous address has used up the time, so its failure is reported.
             Err(_) => break,
         }
         // Another address leads to the same process.
