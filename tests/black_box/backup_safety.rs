@@ -1,8 +1,6 @@
 //! Backups under operator mistakes and awkward object stores, and every procedure of
 //! `docs/guides/backups.md` and `restore.md` with TLS and passwords.
 
-#![expect(clippy::unwrap_used, reason = "a failure in a helper is a failure of its test")]
-
 mod procedures;
 mod s3;
 

@@ -1,6 +1,5 @@
 //! Tests quoin as a drop-in replacement for etcd, with realistic hosts, certificates, terminals and
 //! HTTP clients.
-#![expect(clippy::unwrap_used, reason = "helpers of tests")]
 
 mod commands;
 mod forms;

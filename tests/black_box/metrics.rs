@@ -249,7 +249,7 @@ async fn traffic(url: &str) -> WatchStream {
     watch.next(PATIENCE).await.expect("an open stream").expect("the watcher is created");
     let mut kv = rpc::kv(rpc::channel(url, CALL_TIMEOUT));
     for number in 0..10 {
-        kv.put(put_request(&format!("a{number}"), "val")).await.expect("a put");
+        kv.put(put_request(format!("a{number}"), "val")).await.expect("a put");
     }
     let previous = PutRequest { prev_kv: true, ..put_request("a1", "new") };
     kv.put(previous).await.expect("a put with prev_kv");
@@ -385,7 +385,7 @@ fn snapshots_between_members_are_counted() {
     runtime().block_on(async {
         let mut kv = rpc::kv(rpc::channel(&urls[leader], CALL_TIMEOUT));
         for number in 0..400 {
-            kv.put(put_request("key", &number.to_string())).await.expect("a put");
+            kv.put(put_request("key", number.to_string())).await.expect("a put");
         }
     });
     cluster.start_all().expect("a restart");

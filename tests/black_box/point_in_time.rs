@@ -1,8 +1,6 @@
 //! Tests continuous backup and restore with real processes. Each restored member is started and
 //! compared with a model of the writes.
 
-#![expect(clippy::unwrap_used, reason = "a failure in a helper is a failure of its test")]
-
 use std::fs;
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;

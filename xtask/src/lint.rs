@@ -50,10 +50,12 @@ fn fmt() -> Result<(), String> {
 }
 
 fn clippy() -> Result<(), String> {
-    // `--all-targets` leaves out a test that `cargo test` does not run by default.
-    let targets = ["--all-targets", "--test", "black_box"];
-    let mut command = cargo(&["clippy", "--locked", "--workspace", "--all-features"]);
-    succeed(command.args(targets).args(["--", "-D", "warnings"]))
+    // `--all-targets` leaves out a test that `cargo test` does not run, and overrides `--test`.
+    for targets in ["--all-targets", "--test=black_box"] {
+        let mut command = cargo(&["clippy", "--locked", "--workspace", "--all-features", targets]);
+        succeed(command.args(["--", "-D", "warnings"]))?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

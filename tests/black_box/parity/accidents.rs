@@ -145,10 +145,8 @@ impl Accident {
     pub(super) fn may_follow(self, first: Self) -> bool {
         let fills = |it| matches!(it, FullDisk | OnlyRootHasSpace);
         let is_traced_twice = first == HungDisks && self == SlowDisks;
-        self != first
-            && !self.starts_on_etcd()
-            && !(fills(self) && fills(first))
-            && !is_traced_twice
+        let is_filled_twice = fills(self) && fills(first);
+        self != first && !self.starts_on_etcd() && !is_filled_twice && !is_traced_twice
     }
 
     pub(super) fn starts_on_etcd(self) -> bool {
