@@ -18,7 +18,7 @@ use tonic::metadata::{Ascii, MetadataValue};
 
 use crate::call::{Method, RetryPolicy, deadline_after};
 use crate::pool::Readiness;
-use crate::{Client, Credentials, Error, Options, TlsPem};
+use crate::{Client, Credentials, Error, Options};
 
 const AUTHENTICATE: &str = Rpc::Authenticate.path();
 
@@ -27,17 +27,15 @@ impl Client {
     ///
     /// Call this before the first RPC of a new client. It is bounded by the dial timeout.
     pub async fn authenticate(&self) -> Result<(), Error> {
-        let limit = Some(self.options.dial_timeout).filter(|limit| !limit.is_zero());
-        self.renew_token(deadline_after(limit)).await
+        self.renew_token(self.login_deadline()).await
     }
 
     /// Like [`Self::authenticate`], but also succeeds if the server has no leader and so cannot
     /// issue a token. [`Self::status`], [`Self::witness_status`] and a serializable
     /// [`Self::member_list`] then send the password, which a quoin member checks locally.
     pub async fn authenticate_for_status(&self) -> Result<(), Error> {
-        let limit = Some(self.options.dial_timeout).filter(|limit| !limit.is_zero());
         let method = Method::new(AUTHENTICATE, RetryPolicy::IfUnavailable).requiring_leader();
-        let Err(error) = self.log_in(method, deadline_after(limit)).await else { return Ok(()) };
+        let Err(error) = self.log_in(method, self.login_deadline()).await else { return Ok(()) };
 
         // A member detects leader loss only after an election timeout, so treat a timeout like
         // `NoLeader`.
@@ -57,14 +55,11 @@ impl Client {
     /// may allow only serializable reads and snapshots. etcd returns `Unimplemented`.
     #[doc(hidden)]
     pub async fn log_in_locally(&self) -> Result<Self, Error> {
-        let limit = Some(self.options.dial_timeout).filter(|limit| !limit.is_zero());
         let logins = self.options.endpoints.iter().map(|endpoint| {
-            let endpoints = vec![endpoint.clone()];
-            let options = Options { endpoints, ..Options::clone(&self.options) };
             Box::pin(async move {
-                let client = Self::dial(options, TlsPem::clone(&self.pem), Readiness::Preface)?;
+                let client = self.dial_one(endpoint, Readiness::Preface)?;
                 let method = Method::of(Rpc::AuthenticateLocally);
-                client.without_observer().log_in(method, deadline_after(limit)).await?;
+                client.without_observer().log_in(method, self.login_deadline()).await?;
 
                 // With a password, each stream would log in again through the log.
                 let token = client.token().and_then(|it| Some(it.to_str().ok()?.to_owned()));
@@ -106,6 +101,11 @@ impl Client {
     /// Requests a new token on behalf of an RPC that expires at `deadline`.
     pub(crate) async fn renew_token(&self, deadline: Instant) -> Result<(), Error> {
         self.log_in(Method::new(AUTHENTICATE, RetryPolicy::IfUnavailable), deadline).await
+    }
+
+    /// Returns the deadline of a first login, which is the dial timeout unless that is zero.
+    fn login_deadline(&self) -> Instant {
+        deadline_after(Some(self.options.dial_timeout).filter(|limit| !limit.is_zero()))
     }
 
     async fn log_in(&self, method: Method, deadline: Instant) -> Result<(), Error> {

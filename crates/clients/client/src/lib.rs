@@ -188,10 +188,7 @@ impl Client {
     /// Like [`Self::connect_for_status`], for another member and with this client's login.
     #[doc(hidden)]
     pub fn for_status_of(&self, endpoint: &str) -> Result<Self, Error> {
-        let options =
-            Options { endpoints: vec![endpoint.to_owned()], ..Options::clone(&self.options) };
-        let client =
-            Self::dial(options, TlsPem::clone(&self.pem), Readiness::PrefaceOrAfter(PREFACE_WAIT))?;
+        let client = self.dial_one(endpoint, Readiness::PrefaceOrAfter(PREFACE_WAIT))?;
         Ok(Self { token: Arc::clone(&self.token), ..client })
     }
 
@@ -199,6 +196,13 @@ impl Client {
     #[doc(hidden)]
     pub async fn connected(&self) -> Result<(), ConnectFailure> {
         self.pool.connected().await
+    }
+
+    /// Returns a client of `endpoint` alone, with this client's options and without its token.
+    fn dial_one(&self, endpoint: &str, readiness: Readiness) -> Result<Self, Error> {
+        let endpoints = vec![endpoint.to_owned()];
+        let options = Options { endpoints, ..Options::clone(&self.options) };
+        Self::dial(options, TlsPem::clone(&self.pem), readiness)
     }
 
     fn dial(options: Options, pem: TlsPem, readiness: Readiness) -> Result<Self, Error> {
