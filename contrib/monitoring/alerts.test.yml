@@ -173,6 +173,20 @@ tests:
         exp_samples:
           - {labels: '{alertname="QuoinVoterImpaired"}', value: 1}
 
+  - name: a read replica cannot reach the leader
+    interval: 1m
+    input_series:
+      - {series: 'quoin_impaired_voters{job="etcd",instance="a"}', values: '0x60'}
+      - {series: 'quoin_leader_unreachable{job="etcd",instance="r"}', values: '0x30 1x30'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 40m
+        exp_samples:
+          - {labels: '{alertname="QuoinVoterImpaired"}', value: 1}
+
   - name: one certificate is renewed in time, and one is not
     interval: 1m
     input_series:

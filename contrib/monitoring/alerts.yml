@@ -11,7 +11,7 @@ groups:
           summary: '{{ $labels.instance }} cannot be scraped.'
           description: 'Run `etcdctl diagnose`, and read `journalctl -u etcd` on its machine.'
       - alert: QuoinVoterImpaired
-        expr: max by (job) (quoin_impaired_voters) > 0 or max by (job) (quoin_disk_stalled) == 1
+        expr: max by (job) (quoin_impaired_voters) > 0 or max by (job) (quoin_disk_stalled) == 1 or max by (job) (quoin_leader_unreachable) == 1
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -214,6 +214,32 @@ fn replica_is_rebuilt_without_an_election_and_notices_a_lost_leader() {
     });
 }
 
+/// A follower keeps sending entries to the replica, so it keeps its leader.
+#[test]
+fn replica_that_cannot_serve_fails_status() {
+    with_cluster(ClusterLayout { has_replica: true, ..ClusterLayout::plain(3) }, |site, voters| {
+        const REPLICA: usize = 3;
+        let wait_for = |site: &Deployment, impairment: &str, gauge: &str| {
+            wait::until("the replica knows", || metric(REPLICA, gauge) == 1.0);
+            wait::until("status shows it", || {
+                let status = site.status();
+                status.members[REPLICA]["impairment"] == impairment && status.tolerance() == 1
+            });
+            assert_eq!(site.ctl([voters[1]]).run(&["status"]).code, 1);
+        };
+
+        let hung = site.inject(Fault::HungDisk, REPLICA);
+        wait_for(site, "disk-stalled", "quoin_disk_stalled");
+        site.clear(hung);
+
+        links::cut(REPLICA, voters[0]);
+        wait_for(site, "partitioned", "quoin_leader_unreachable");
+        links::heal(REPLICA, voters[0]);
+        site.repair();
+        assert_eq!(metric(REPLICA, "quoin_leader_unreachable"), 0.0);
+    });
+}
+
 #[test]
 fn single_member_keeps_a_session_through_a_disk_stall() {
     let mut cluster = Cluster::start(&subject_etcd(), 1, "stall");

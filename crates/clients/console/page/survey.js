@@ -24,6 +24,7 @@ const BADGES = {
   "no-space": "Alarm raised",
   "history-conflict": "History conflict",
   "voter-impaired": "Voter impaired",
+  "learner-impaired": "Learner impaired",
   "witness-unusable": "Witness unusable",
   "reduced-redundancy": "Reduced redundancy",
 };

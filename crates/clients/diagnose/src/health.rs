@@ -5,7 +5,7 @@
 
 use quoin_api::quoinpb::WitnessStatusResponse;
 use quoin_api::quoinpb::witness_status_response::State;
-use quoin_health::{Assessment, HealthEvidence, VoterReport, assess, quorum_size};
+use quoin_health::{Assessment, HealthEvidence, Impairment, VoterReport, assess, quorum_size};
 
 use crate::metrics::label;
 use crate::{Observed, ObservedMember};
@@ -101,6 +101,16 @@ impl Observed {
             }
         };
         assess(&self.voters().map(report).collect::<Vec<_>>())
+    }
+
+    /// Returns why the cluster cannot count on a voter, or why a learner cannot follow it.
+    pub fn impairment(&self, member: &ObservedMember) -> Option<Impairment> {
+        let assessment = self.assessment();
+        if member.is_learner {
+            assessment.learner_impairment(member.evidence.as_ref()?)
+        } else {
+            assessment.impairment(member.id)
+        }
     }
 
     /// Returns whether the cluster can commit writes.

@@ -98,6 +98,8 @@ kind_table! {
     LimitNear => Warning Detail [];
     /// A voter responds, but could not take part in a failover.
     VoterImpaired => Warning Health [DiskFull, SlowDisk, SlowNetwork];
+    /// A learner or a read replica responds, but cannot store entries or reach the leader.
+    LearnerImpaired => Warning Health [DiskFull, SlowDisk, SlowNetwork];
     /// A voter cannot use the witness.
     WitnessUnusable => Warning Health [];
     /// Too many members are down for the cluster to accept writes.
@@ -111,7 +113,7 @@ kind_table! {
     ReducedRedundancy => Warning Health
         [CertificateExpired, MemberDown, MemberNotStarted, VoterImpaired];
     /// Autopilot cannot make a necessary change.
-    AutopilotWaiting => Warning Detail [MemberDown, QuorumLost, NoLeader];
+    AutopilotWaiting => Warning Detail [MemberDown, LearnerImpaired, QuorumLost, NoLeader];
     /// The leader changes frequently.
     LeaderChanges => Warning Detail [HistoryConflict, MemberDown, SlowDisk, SlowNetwork];
     /// A member's applied index is far behind the others.

@@ -16,7 +16,8 @@ pub struct HealthEvidence {
     pub is_rebuilding: bool,
     /// Whether its last write to the witness succeeded.
     pub writes_witness: bool,
-    /// The voters to which it has no connection, or one that is too slow for an election.
+    /// The voters to which it has no connection, or one that is too slow: for an election if it
+    /// votes, and for a request if it does not.
     pub unreachable: Vec<u64>,
     /// If it leads, the voters that do not durably acknowledge entries in time.
     pub lagging: Vec<u64>,

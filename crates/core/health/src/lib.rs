@@ -137,6 +137,14 @@ impl Assessment {
         self.voters.get(&id).copied().flatten()
     }
 
+    /// Returns why a learner with this `evidence` cannot follow the leader, if it cannot. A read
+    /// replica gets its entries from a follower, but forwards its requests to the leader.
+    #[must_use]
+    pub fn learner_impairment(&self, evidence: &HealthEvidence) -> Option<Impairment> {
+        let misses_leader = self.leader.is_some_and(|id| evidence.unreachable.contains(&id));
+        evidence.impairment().or(misses_leader.then_some(Impairment::Partitioned))
+    }
+
     /// Returns the impaired voters.
     pub fn impaired(&self) -> impl Iterator<Item = (u64, Impairment)> {
         self.voters.iter().filter_map(|(id, impairment)| Some((*id, (*impairment)?)))
@@ -252,7 +260,7 @@ impl fmt::Display for Impairment {
             Self::CutOff => "has no leader",
             Self::Lagging => "does not store new entries in time",
             Self::Excluded => "is excluded by the witness",
-            Self::Partitioned => "has no connection to another voter, or a very slow one",
+            Self::Partitioned => "has no connection to a voter, or a very slow one",
         })
     }
 }

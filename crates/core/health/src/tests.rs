@@ -40,6 +40,17 @@ fn only_proven_voters_and_witnesses_count() {
 }
 
 #[test]
+fn learner_needs_its_disk_and_the_leader_but_no_follower() {
+    let missing = |id| HealthEvidence { unreachable: vec![id], ..HealthEvidence::default() };
+    let stalled = HealthEvidence { is_disk_stalled: true, ..HealthEvidence::default() };
+
+    assert_eq!(cluster("vvv").learner_impairment(&stalled), Some(Impairment::DiskStalled));
+    assert_eq!(cluster("vvv").learner_impairment(&missing(1)), Some(Impairment::Partitioned));
+    assert_eq!(cluster("vvv").learner_impairment(&missing(2)), None);
+    assert_eq!(cluster("dvv").learner_impairment(&missing(1)), None);
+}
+
+#[test]
 fn membership_change_needs_a_majority_afterward() {
     assert!(cluster("vvs").survives_removal(3) && !cluster("vvs").survives_removal(2));
     assert!(cluster("wl").survives_removal(2) && !cluster("wl").survives_removal(1));

@@ -52,17 +52,24 @@ impl EvidenceSources {
             is_disk_stalled: is_full || self.member.disk.waited() > stall_time,
             is_rebuilding: !self.member.is_intact(),
             writes_witness: witness.is_some_and(|it| it.state == WitnessState::Ready),
-            unreachable: voters.filter(|id| !self.can_elect_with(*id)).collect(),
+            unreachable: voters.filter(|id| !self.reaches(*id)).collect(),
             lagging: lag.lagging.iter().map(|id| id.0).collect(),
             excluded,
         }
     }
 
-    /// Returns whether voter `id` is connected and responds fast enough to count in an election. A
-    /// new leader steps down unless a quorum responds within an election timeout.
-    fn can_elect_with(&self, id: u64) -> bool {
+    /// Returns whether voter `id` is connected and responds fast enough.
+    ///
+    /// A new leader steps down unless a quorum responds within an election timeout. A learner may
+    /// be farther away, because it only forwards requests.
+    fn reaches(&self, id: u64) -> bool {
+        let limit = if self.member.is_learner() {
+            self.request_timeout
+        } else {
+            self.election_timeout.mul_f64(ROUND_TRIP_TIMEOUTS)
+        };
         let round_trip = self.transport.upgrade().map_or(Duration::ZERO, |it| it.round_trip(id));
-        self.is_connected(id) && round_trip < self.election_timeout.mul_f64(ROUND_TRIP_TIMEOUTS)
+        self.is_connected(id) && round_trip < limit
     }
 
     pub(crate) fn is_connected(&self, id: u64) -> bool {

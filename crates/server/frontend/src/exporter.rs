@@ -114,7 +114,7 @@ impl Exporter {
         self.write_leases(&mut page);
         self.write_quoin(&mut page, &sample);
         certificates::write(&mut page, &self.config);
-        health::write(&mut page, &self.health, self.member.is_leader());
+        health::write(&mut page, &self.health, &self.member);
         history::write(&mut page, &self.monitor.histories(), self.member.standing());
         self.limiter.write(&mut page);
         process::write(&mut page);

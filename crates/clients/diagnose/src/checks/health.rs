@@ -1,33 +1,40 @@
-//! Reports the voters that respond but cannot be counted on.
+//! Reports the members that respond but cannot be counted on.
 
 use quoin_health::Impairment;
 
 use super::histories::link_advice;
 use crate::{Finding, FindingKind, Observed, ObservedMember, ObservedStatus};
 
-/// Reports each impaired voter that no other check reports.
+/// Reports each impaired member that no other check reports.
 pub(super) fn impaired(observed: &Observed) -> Vec<Finding> {
-    let assessment = observed.assessment();
-    let effect = match assessment.tolerance() {
-        Some(_) => "it responds, but does not help the cluster to survive a failure",
-        None => "too few voters store entries in time, so writes are very slow or fail",
+    observed.members.iter().filter_map(|member| finding(observed, member)).collect()
+}
+
+fn finding(observed: &Observed, member: &ObservedMember) -> Option<Finding> {
+    let impairment = observed.impairment(member)?;
+    let is_leaderless = member.status.as_ref().is_some_and(ObservedStatus::is_leaderless);
+    let remedy = match impairment {
+        Impairment::Down | Impairment::Excluded => return None,
+        Impairment::CutOff if is_leaderless => return None,
+        Impairment::DiskStalled => "repair or free its disk, or replace the member",
+        Impairment::Rebuilding if member.is_learner => "wait until the rebuild completes",
+        Impairment::Rebuilding => "stop no other member until the rebuild completes",
+        Impairment::Lagging => "unless it is catching up, check its disk and its network",
+        Impairment::CutOff | Impairment::Partitioned => link_advice(observed),
     };
 
-    let finding = |member: &ObservedMember| {
-        let impairment = assessment.impairment(member.id)?;
-        let is_leaderless = member.status.as_ref().is_some_and(ObservedStatus::is_leaderless);
-        let remedy = match impairment {
-            Impairment::Down | Impairment::Excluded => return None,
-            Impairment::CutOff if is_leaderless => return None,
-            Impairment::DiskStalled => "repair or free its disk, or replace the member",
-            Impairment::Rebuilding => "stop no other member until the rebuild completes",
-            Impairment::Lagging => "unless it is catching up, check its disk and its network",
-            Impairment::CutOff | Impairment::Partitioned => link_advice(observed),
-        };
-        let what = format!("{} {impairment}", member.title());
-        Some(
-            Finding::new(FindingKind::VoterImpaired, what, vec![effect.to_owned()]).fix("", remedy),
-        )
+    let effect = if member.is_read_replica {
+        "its clients' writes and linearizable reads fail, but the voters are not affected"
+    } else if member.is_learner {
+        "it could not replace a voter, but the voters are not affected"
+    } else if observed.assessment().tolerance().is_some() {
+        "it responds, but does not help the cluster to survive a failure"
+    } else {
+        "too few voters store entries in time, so writes are very slow or fail"
     };
-    observed.members.iter().filter_map(finding).collect()
+
+    let kind =
+        if member.is_learner { FindingKind::LearnerImpaired } else { FindingKind::VoterImpaired };
+    let what = format!("{} {impairment}", member.title());
+    Some(Finding::new(kind, what, vec![effect.to_owned()]).fix("", remedy))
 }

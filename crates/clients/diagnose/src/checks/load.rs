@@ -72,6 +72,11 @@ pub(super) fn disks(observed: &Observed) -> Vec<Finding> {
 /// histogram alone misses this, because it records only completed syncs.
 fn hung_disk(member: &ObservedMember) -> Option<String> {
     const WAITING: &str = "etcd_server_proposals_pending";
+    // Proposals also wait for a broken link, or for the other members' disks.
+    if member.evidence.as_ref().is_some_and(|evidence| !evidence.is_disk_stalled) {
+        return None;
+    }
+
     let waiting = member.metrics.value(WAITING)?.min(member.before.value(WAITING)?);
     let syncs = |metrics: &ScrapedMetrics| metrics.slow(SYNCS, "", SYNC_S).all;
     let is_hung = waiting > 0.0 && syncs(&member.metrics) == syncs(&member.before);

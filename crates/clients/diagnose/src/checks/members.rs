@@ -195,8 +195,7 @@ pub(super) fn learners(observed: &Observed) -> Vec<Finding> {
     };
     let learners = lags(observed).filter(|(member, _)| member.is_learner && !stays(member));
     let ready = learners.filter(|(member, lag)| {
-        *lag < LEARNER_LAG_ENTRIES
-            && member.evidence.as_ref().is_none_or(|it| it.impairment().is_none())
+        *lag < LEARNER_LAG_ENTRIES && observed.impairment(member).is_none()
     });
     let ready = ready.map(|(member, lag)| {
         let why = vec![format!("it is {} behind", count(lag, "entry", "entries"))];

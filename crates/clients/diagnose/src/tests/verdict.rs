@@ -1,6 +1,7 @@
 //! Tests the verdict on a cluster's health, where the sources of a member's state disagree.
 
 use quoin_api::quoinpb::{MemberHealth, MemberState};
+use quoin_health::HealthEvidence;
 
 use super::*;
 
@@ -47,6 +48,31 @@ fn deposed_leader_is_unhealthy() {
         status(it, 2).leader = 3;
     };
     assert!(!check(fault, &[FindingKind::VoterImpaired]).is_cluster_healthy());
+}
+
+#[test]
+fn replica_with_pending_writes_is_unhealthy_for_its_own_reason() {
+    let replica = |evidence: HealthEvidence| {
+        let pending = metrics("etcd_server_proposals_pending 1\n");
+        let replica = ObservedMember {
+            is_learner: true,
+            is_read_replica: true,
+            evidence: Some(evidence),
+            before: pending.clone(),
+            metrics: pending,
+            ..member(4)
+        };
+        |it: &mut Observed| it.members.push(replica)
+    };
+
+    let hung = replica(HealthEvidence { is_disk_stalled: true, ..HealthEvidence::default() });
+    let diagnosis = check(hung, &[FindingKind::SlowDisk, FindingKind::LearnerImpaired]);
+    assert!(!diagnosis.is_cluster_healthy());
+
+    let cut = replica(HealthEvidence { unreachable: vec![1], ..HealthEvidence::default() });
+    let diagnosis = check(cut, &[FindingKind::LearnerImpaired]);
+    assert!(!diagnosis.is_cluster_healthy());
+    assert_eq!(diagnosis.observed().quorum(), QuorumState::Available { tolerance: 1 });
 }
 
 #[test]

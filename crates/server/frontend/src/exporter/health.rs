@@ -2,15 +2,21 @@
 
 use quoin_cluster::HealthMonitor;
 use quoin_metrics::MetricsPage;
+use quoin_runtime::NodeHandle;
 
-pub(super) fn write(page: &mut MetricsPage, health: &HealthMonitor, is_leader: bool) {
+pub(super) fn write(page: &mut MetricsPage, health: &HealthMonitor, member: &NodeHandle) {
+    let evidence = health.evidence();
     let help = "Whether this member cannot write its log, because its disk is too slow or full.";
-    page.gauge("quoin_disk_stalled", f64::from(health.evidence().is_disk_stalled), help);
+    page.gauge("quoin_disk_stalled", f64::from(evidence.is_disk_stalled), help);
+
+    let misses_leader = evidence.unreachable.contains(&member.leader());
+    let help = "Whether this member has a leader, but no usable connection to it.";
+    page.gauge("quoin_leader_unreachable", f64::from(misses_leader), help);
 
     // Only the leader has the evidence.
     let mut tolerance = 0;
     let mut impaired = 0;
-    if is_leader {
+    if member.is_leader() {
         let assessment = health.recent();
         tolerance = assessment.tolerance().unwrap_or(0);
         impaired = assessment.impaired().count();

@@ -7,7 +7,7 @@ use quoin_diagnose::{
     QuorumState,
 };
 use quoin_gocompat::{json_string, one_line, size};
-use quoin_health::{Assessment, Impairment};
+use quoin_health::Impairment;
 
 use crate::command::member::name;
 use crate::printer::json::JsonObjectBuilder;
@@ -85,15 +85,14 @@ fn member_lines(observed: &Observed, line: &mut impl FnMut(&str, &str)) {
         }
     }
 
-    let assessment = observed.assessment();
-    for voter in observed.voters() {
-        match assessment.impairment(voter.id) {
+    for member in &observed.members {
+        match observed.impairment(member) {
             None | Some(Impairment::Down) => {}
-            Some(Impairment::CutOff) if is_leaderless(voter) => {}
-            Some(impairment) => line("Impaired:", &format!("{} {impairment}", title(voter))),
+            Some(Impairment::CutOff) if is_leaderless(member) => {}
+            Some(impairment) => line("Impaired:", &format!("{} {impairment}", title(member))),
         }
     }
-    for voter in observed.without_witness().filter(|it| assessment.impairment(it.id).is_none()) {
+    for voter in observed.without_witness().filter(|it| observed.impairment(it).is_none()) {
         line("Impaired:", &format!("{} cannot write the witness", title(voter)));
     }
 }
@@ -252,8 +251,7 @@ pub(super) fn json(diagnosis: &Diagnosis, now_ms: u64) -> String {
         QuorumState::Unconfirmed => ("unconfirmed", 0),
         QuorumState::Lost => ("lost", 0),
     };
-    let assessment = observed.assessment();
-    let members = observed.members.iter().map(|it| member_json(observed, &assessment, it, now_ms));
+    let members = observed.members.iter().map(|it| member_json(observed, it, now_ms));
     let alarms = observed.alarms.iter().map(|Alarm { member_id, name }| {
         JsonObjectBuilder::new()
             .text("alarm", name)
@@ -294,12 +292,7 @@ fn conflict_json(node: &ObservedHistory) -> String {
         .end()
 }
 
-fn member_json(
-    observed: &Observed,
-    assessment: &Assessment,
-    member: &ObservedMember,
-    now_ms: u64,
-) -> String {
+fn member_json(observed: &Observed, member: &ObservedMember, now_ms: u64) -> String {
     let status: ObservedStatus = member.status.clone().unwrap_or_default();
     let backup_age_s =
         (status.backup_unix_ms > 0).then(|| now_ms.saturating_sub(status.backup_unix_ms) / 1000);
@@ -309,7 +302,7 @@ fn member_json(
         .text("role", role(observed, member))
         .with("reachable", &member.status.is_some().to_string())
         .text("error", error(member))
-        .text("impairment", assessment.impairment(member.id).map_or("", Impairment::name))
+        .text("impairment", observed.impairment(member).map_or("", Impairment::name))
         .with_some("lag", observed.lag(member).map(|lag| lag.to_string()))
         .number("db_size", status.db_bytes)
         .number("db_size_quota", status.quota_bytes)
