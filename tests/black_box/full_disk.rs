@@ -63,14 +63,15 @@ pub(crate) fn fill_until_alarm(disks: &[&SmallDisk], client: &BlockingClient) ->
 pub(crate) fn fill_until_withdrawn(disk: &SmallDisk, url: &str, writer: &BlockingClient) {
     let value = Rng::new(1).bytes(VALUE_BYTES);
     let full = BlockingClient::new(url);
-    wait::until_ok("the member withdraws", || {
+    wait::until("the member withdraws", || {
         disk.fill();
         writer.put("probe", &value).expect("a quorum has space");
-        match full.get("missing") {
-            Err(error) if error.message() == WITHDRAWN_MESSAGE => Ok(()),
-            other => Err(format!("{other:?}")),
-        }
+        is_withdrawn(&full)
     });
+}
+
+pub(crate) fn is_withdrawn(member: &BlockingClient) -> bool {
+    member.get("missing").is_err_and(|error| error.message() == WITHDRAWN_MESSAGE)
 }
 
 #[test]

@@ -13,7 +13,7 @@ use quoin_tests::rng::Rng;
 use quoin_tests::small_disk::{MIB, SmallDisk};
 use quoin_tests::{programs, wait};
 
-use crate::full_disk::fill_until_withdrawn;
+use crate::full_disk::{fill_until_withdrawn, is_withdrawn};
 
 const KEYS: usize = 20;
 const SMALL_VALUE_BYTES: usize = 1000;
@@ -197,7 +197,12 @@ fn corrupt_member_keeps_voting_until_a_rebuild_fits() {
         // A removed segment takes space until its last `close` returns.
         let known_bytes = allocated_bytes(disk.path()) + reserve_bytes(cluster.server(0));
         let is_freeing = disk.used_bytes() > known_bytes + MIB;
-        fill_until_withdrawn(&disk, &cluster.members[0].client_url, &cluster.members[1].client());
+        // The member must later store each write that it misses, in the space that is freed.
+        disk.fill();
+        let member = &cluster.members[0];
+        if !is_withdrawn(&member.client()) {
+            fill_until_withdrawn(&disk, &member.client_url, &cluster.members[1].client());
+        }
         wal_bytes < FREE_BYTES && !is_freeing
     });
     disk.free(FREE_BYTES);

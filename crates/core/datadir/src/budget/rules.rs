@@ -167,9 +167,12 @@ impl Space {
 
     /// Returns the level that makes the WAL save space: at `Low` it keeps fewer segments and
     /// none preallocated, and at `Short` it also rotates early.
+    ///
+    /// `Short` lasts as long as a shortage can. A member that sits out gets only one more entry,
+    /// and must rotate before it even if a checkpoint has just freed a little space.
     #[must_use]
     pub fn for_log(&self) -> LogSpace {
-        if self.headroom() == 0 {
+        if self.headroom() == 0 || self.free_bytes < self.resumption_bytes() {
             LogSpace::Short
         } else if self.must_give_way() {
             LogSpace::Low

@@ -56,6 +56,19 @@ fn neighbor_cannot_take_the_reserve() {
     assert_eq!(budget.poll(), Pressure::Ample);
 }
 
+/// The member stays withdrawn meanwhile, and only a rotation lets it release its last segment.
+#[test]
+fn log_rotates_early_until_the_shortage_is_over() {
+    let (disk, budget) = budget();
+    fill(&disk, "/neighbor");
+    assert_eq!(budget.poll(), Pressure::Short);
+
+    let flushed_bytes = OPTIONS.segment_bytes / 16;
+    budget.gauge().set_unflushed_bytes(DEMAND.unflushed_bytes - flushed_bytes);
+    assert_eq!(budget.sample(), Pressure::Low);
+    assert_eq!(budget.log_space().for_log(), LogSpace::Short);
+}
+
 #[test]
 fn member_that_starts_without_its_reserve_can_still_collect() {
     let (_disk, budget) = budget();
