@@ -1,6 +1,8 @@
 //! Tests users, roles and tokens. The same requests must get the same responses and errors from
 //! upstream etcd and from quoin.
 
+mod snapshots;
+
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;

@@ -56,11 +56,13 @@ impl Services {
         match privilege {
             Privilege::Anyone | Privilege::PerRequest => Ok(()),
             Privilege::User => self.require_user(caller),
-            Privilege::Root => {
-                let view = self.member.peek();
-                view.access(&self.user_of(caller, view.auth())?).check_root()
-            }
+            Privilege::Root => self.require_root(caller, &self.member.peek()),
         }
+    }
+
+    /// Rejects a caller without the `root` role in `view`, if that has authentication enabled.
+    pub(super) fn require_root(&self, caller: &Caller, view: &View) -> Result<(), Error> {
+        view.access(&self.user_of(caller, view.auth())?).check_root()
     }
 
     /// Authenticates a status request by the password in its metadata, unless it has a token.

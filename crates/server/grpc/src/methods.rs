@@ -221,7 +221,9 @@ async fn open_snapshot(
     // A client on this machine may save to the WAL's volume. Flushing it in steps keeps the
     // client's final sync from stalling the WAL.
     let flusher = VolumeFlusher::for_client(caller.remote, config.wal_path(), &member.background);
-    snapshot::send(member, flusher).await
+
+    // The caller may lose its rights while the snapshot waits for its turn.
+    snapshot::send(member, flusher, |view| services.require_root(&caller, view)).await
 }
 
 async fn open_health_watch(

@@ -61,14 +61,18 @@ struct TransferLimiter {
 pub(crate) type SnapshotMessages =
     Pin<Box<dyn Stream<Item = Result<SnapshotResponse, Status>> + Send>>;
 
-/// Starts streaming a snapshot of the latest view.
+/// Starts streaming a snapshot of the latest view, if `authorize` accepts that view.
 ///
 /// `flusher` flushes the WAL's volume in steps, because a local client may be saving to it.
 pub(super) async fn send(
     member: &NodeHandle,
     flusher: Option<VolumeFlusher>,
+    authorize: impl FnOnce(&View) -> Result<(), Error>,
 ) -> Result<SnapshotMessages, Status> {
-    let view = || View::clone(&member.view());
+    let view = || {
+        let view = View::clone(&member.view());
+        authorize(&view).map(|()| view)
+    };
     let metrics = Arc::clone(&member.metrics);
     let messages = send_within(&TRANSFERS, view, metrics).await?;
 
@@ -88,14 +92,14 @@ pub(super) async fn send(
 /// SHA-256. A watchdog task aborts the transfer if the client stops reading.
 async fn send_within(
     limiter: &'static TransferLimiter,
-    view: impl FnOnce() -> View,
+    view: impl FnOnce() -> Result<View, Error>,
     metrics: Arc<Metrics>,
 ) -> Result<SnapshotMessages, Status> {
     let timer = TransferTimer { metrics, started: Instant::now() };
     let permit = limiter.acquire().await?;
 
     // Take the view after the permit, so that a waiting request does not pin one.
-    let view = view();
+    let view = view()?;
     let conf = view.conf();
     let export = off_thread(move || DbExport::with_v2(view, &conf)).await?.map_err(status)?;
     log::info!("sending database snapshot to client",
@@ -335,7 +339,7 @@ mod tests {
         let view = view();
         let export = DbExport::new(view.clone(), &view.conf()).unwrap();
         let expected = export.map(Result::unwrap).collect::<Vec<_>>().concat();
-        let messages: Vec<_> = send_within(&TRANSFERS, || view, metrics())
+        let messages: Vec<_> = send_within(&TRANSFERS, || Ok(view), metrics())
             .await
             .unwrap()
             .map(Result::unwrap)
@@ -366,8 +370,8 @@ mod tests {
     fn stalled_snapshot_yields_its_permit_to_a_waiter() {
         static LIMITER: TransferLimiter = TransferLimiter::new(2);
         block_on(async {
-            let mut slow = send_within(&LIMITER, view, metrics()).await.unwrap();
-            let mut stalled = send_within(&LIMITER, view, metrics()).await.unwrap();
+            let mut slow = send_within(&LIMITER, || Ok(view()), metrics()).await.unwrap();
+            let mut stalled = send_within(&LIMITER, || Ok(view()), metrics()).await.unwrap();
             assert!(slow.next().await.unwrap().is_ok() && stalled.next().await.unwrap().is_ok());
             let reading = async {
                 // Reading an occasional batch is enough to keep the permit.
@@ -379,7 +383,7 @@ mod tests {
                 messages
             };
             let waiting = async {
-                let taken = send_within(&LIMITER, view, metrics()).await.unwrap();
+                let taken = send_within(&LIMITER, || Ok(view()), metrics()).await.unwrap();
                 assert_eq!(LIMITER.waiting.load(Ordering::Relaxed), 0);
                 taken.filter(|message| std::future::ready(message.is_ok())).count().await
             };
@@ -398,7 +402,7 @@ mod tests {
     fn idle_snapshot_is_aborted() {
         static LIMITER: TransferLimiter = TransferLimiter::new(2);
         block_on(async {
-            let _stalled = send_within(&LIMITER, view, metrics()).await.unwrap();
+            let _stalled = send_within(&LIMITER, || Ok(view()), metrics()).await.unwrap();
             tokio::time::sleep(IDLE_MAX - 2 * STALL_POLL).await;
             assert_eq!(LIMITER.free.available_permits(), 1);
             tokio::time::sleep(4 * STALL_POLL).await;
@@ -411,8 +415,8 @@ mod tests {
     fn dropped_snapshot_releases_its_permit() {
         static LIMITER: TransferLimiter = TransferLimiter::new(2);
         block_on(async {
-            let first = send_within(&LIMITER, view, metrics()).await.unwrap();
-            let second = send_within(&LIMITER, view, metrics()).await.unwrap();
+            let first = send_within(&LIMITER, || Ok(view()), metrics()).await.unwrap();
+            let second = send_within(&LIMITER, || Ok(view()), metrics()).await.unwrap();
             drop((first, second));
             assert_eq!(LIMITER.free.available_permits(), 2);
         });
