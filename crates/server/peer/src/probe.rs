@@ -46,9 +46,7 @@ pub(super) async fn run(link: Arc<PeerLink>) {
     loop {
         ticks.tick().await;
         drift_quiet = drift_quiet.saturating_sub(1);
-        let url = link.pick();
-        let probed = timeout(limits::IO_DEADLINE, probe(&link, &url)).await;
-        let probed = probed.unwrap_or_else(|_| Err("i/o timeout".to_owned()));
+        let probed = probe_any_url(&link).await;
         // Streams stay open while no new connection succeeds, as after a wrong change of a CA.
         link.record_probe(probed.as_ref().map_or(limits::FAILED_PROBE, |(time, _)| *time));
 
@@ -85,6 +83,22 @@ pub(super) async fn run(link: Arc<PeerLink>) {
 /// Converts a signed duration to a log field value.
 fn nanos(span: time::Duration) -> LogValue {
     LogValue::Nanos(i64::try_from(span.whole_nanoseconds()).unwrap_or(i64::MAX))
+}
+
+/// Probes the peer's URLs in turn until one works, which the link then selects. Open streams may
+/// use another URL than the selected one, and would never correct the selection.
+pub(super) async fn probe_any_url(link: &PeerLink) -> Result<(Duration, OffsetDateTime), String> {
+    let mut failure = String::new();
+    for _ in 0..link.url_count() {
+        let url = link.pick();
+        failure = match timeout(limits::IO_DEADLINE, probe(link, &url)).await {
+            Ok(Ok(probed)) => return Ok(probed),
+            Ok(Err(error)) => error,
+            Err(_) => "i/o timeout".to_owned(),
+        };
+        link.url_failed(&url);
+    }
+    Err(failure)
 }
 
 /// Sends one probe on a new connection. Returns the round-trip time and the peer's clock reading.

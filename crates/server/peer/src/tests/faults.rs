@@ -1,6 +1,7 @@
 //! Fault handling: full queues, member restarts and malformed input.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quoin_api::raftpb::{Entry, Message, MessageType};
@@ -9,6 +10,8 @@ use tokio::net::TcpListener;
 
 use super::harness::{RawStream, TestPeer, TransportEvent, identity_headers, message};
 use crate::codec::StreamKind;
+use crate::link::PeerLink;
+use crate::probe::probe_any_url;
 
 fn beat(term: u64) -> Message {
     message(MessageType::MsgHeartbeat, 1, 2, term)
@@ -226,4 +229,18 @@ async fn malformed_frame_closes_stream() {
             break;
         }
     }
+}
+
+#[tokio::test]
+async fn probe_fails_only_if_every_url_does() {
+    let (one, two) = (TestPeer::start(1).await, TestPeer::start(2).await);
+    let link = |addresses: &[&str]| {
+        let urls = Vec::from_iter(addresses.iter().map(|address| format!("http://{address}")));
+        PeerLink::new(Arc::clone(&one.transport.shared), 2, &urls).unwrap()
+    };
+
+    let partly_closed = link(&["127.0.0.1:1", "127.0.0.1:10", &two.address]);
+    probe_any_url(&partly_closed).await.unwrap();
+    assert_eq!(partly_closed.pick().authority, two.address);
+    assert!(probe_any_url(&link(&["127.0.0.1:1", "127.0.0.1:10"])).await.is_err());
 }
