@@ -24,9 +24,9 @@ fn finding(observed: &Observed, member: &ObservedMember) -> Option<Finding> {
     };
 
     let effect = if member.is_read_replica {
-        "its clients' writes and linearizable reads fail, but the voters are not affected"
+        "its clients' writes and linearizable reads may fail, but the voters are not affected"
     } else if member.is_learner {
-        "it could not replace a voter, but the voters are not affected"
+        "it could not replace a voter"
     } else if observed.assessment().tolerance().is_some() {
         "it responds, but does not help the cluster to survive a failure"
     } else {

@@ -50,8 +50,10 @@ fn diagnose_unresponsive(observed: &Observed, member: &ObservedMember) -> Findin
     }
 
     let mut why = Vec::new();
-    if !member.failure.is_empty() {
-        why.push(format!("{}: {}", member.endpoint, member.failure));
+    match (member.endpoint.as_str(), member.failure.as_str()) {
+        (_, "") => {}
+        ("", failure) => why.push(failure.to_owned()),
+        (endpoint, failure) => why.push(format!("{endpoint}: {failure}")),
     }
     if observed.is_up(member) && (member.rejected_step.is_some() || !member.takes_connections) {
         return unreachable(observed, member, why);

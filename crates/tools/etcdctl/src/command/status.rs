@@ -24,9 +24,9 @@ Shows the members, the quorum, the witness and the alarms.
 One endpoint is enough, and no quorum is needed. LAG is the number of committed entries that a
 member has not applied. BACKUP is the age of the member's continuous backup.
 
-The exit code is 0 if all members respond and follow a leader, every voter could take over, all nodes
-have one history, no alarm is active, and every voter can write the witness, if one is in use. It is
-2 if no endpoint returns a status, and 1 otherwise.
+The exit code is 0 if all members respond and follow a leader, every voter could take over, all
+nodes have one history, no alarm is active, and every voter can write the witness, if one is in use.
+It is 2 if no endpoint returns a status, and 1 otherwise.
 
 $ status
 NAME  ROLE      LAG    SIZE  VERSION      BACKUP
