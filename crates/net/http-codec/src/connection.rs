@@ -138,6 +138,9 @@ pub struct Http2ServerConnection {
     /// Backpressured streams whose queued data has been written. They now wait only for space in
     /// the output buffer.
     drained: VecDeque<u32>,
+    /// Like `drained`, for the streams that found the buffer full before they could send. They come
+    /// first, or a large response would take all the space each time.
+    passed_over: VecDeque<u32>,
     output: OutputBuffer,
     /// Response bytes that are queued on streams and not yet in the output buffer.
     waiting_bytes: usize,
@@ -184,6 +187,7 @@ impl Http2ServerConnection {
             unreturned: 0,
             send_queue: VecDeque::new(),
             drained: VecDeque::new(),
+            passed_over: VecDeque::new(),
             output,
             waiting_bytes: 0,
             budgets: FrameBudgets::default(),

@@ -48,6 +48,8 @@ pub(crate) struct StreamState {
     pub(crate) is_scheduled: bool,
     /// Whether the application is waiting to be notified that it can send more data.
     pub(crate) is_backpressured: bool,
+    /// Whether the application has sent data since that notification last came.
+    pub(crate) has_had_turn: bool,
 }
 
 impl StreamState {
@@ -70,6 +72,7 @@ impl StreamState {
             tail: None,
             is_scheduled: false,
             is_backpressured: false,
+            has_had_turn: false,
         }
     }
 

@@ -49,6 +49,7 @@ impl Http2ServerConnection {
         if !stream.is_shared {
             self.waiting_bytes += bytes.len();
         }
+        stream.has_had_turn = true;
         stream.waiting.push_back(bytes);
         self.schedule(id);
         self.pump();
@@ -99,7 +100,8 @@ impl Http2ServerConnection {
             return true;
         }
         if !std::mem::replace(&mut stream.is_backpressured, true) && is_drained {
-            self.drained.push_back(id);
+            let queue = if stream.has_had_turn { &mut self.drained } else { &mut self.passed_over };
+            queue.push_back(id);
         }
         false
     }
@@ -108,11 +110,12 @@ impl Http2ServerConnection {
     /// once, so polling is cheap even if thousands of others are blocked on flow control.
     pub fn next_writable(&mut self) -> Option<u32> {
         while !self.is_output_full() {
-            let id = self.drained.pop_front()?;
+            let id = self.passed_over.pop_front().or_else(|| self.drained.pop_front())?;
             if let Some(stream) = self.streams.get(id)
                 && stream.waiting.is_empty()
                 && std::mem::take(&mut stream.is_backpressured)
             {
+                stream.has_had_turn = false;
                 return Some(id);
             }
         }

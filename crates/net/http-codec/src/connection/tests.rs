@@ -323,6 +323,37 @@ fn backpressured_stream_is_reported_once() {
     assert_eq!(client.connection.next_writable(), None);
 }
 
+/// The application is woken for all writable streams at once, and runs them in that order. Two of
+/// them always have enough data to fill the output buffer.
+#[test]
+fn streams_take_turns_at_the_output_buffer() {
+    const ROUNDS: usize = 6;
+    let mut client = Client::new();
+    let increment = (1_u32 << 30).to_be_bytes();
+    client.frame(FrameType::WindowUpdate, 0, 0, &increment).unwrap();
+    for stream in [1, 3, 5] {
+        client.request(stream, END_STREAM);
+        client.frame(FrameType::WindowUpdate, 0, stream, &increment).unwrap();
+        client.connection.send_head(stream, 200, &head(), false);
+    }
+
+    let mut woken = vec![1, 3, 5];
+    let mut senders = Vec::new();
+    for _ in 0..ROUNDS {
+        for stream in woken {
+            if client.connection.is_writable(stream) {
+                let bytes = if stream == 5 { 1 } else { LIMITS.output_bytes };
+                client.connection.send_data(stream, Bytes::from(vec![0; bytes]));
+                senders.push(stream);
+                assert!(stream == 5 || !client.connection.is_writable(stream));
+            }
+        }
+        client.seen();
+        woken = std::iter::from_fn(|| client.connection.next_writable()).collect();
+    }
+    assert_eq!(senders, [1, 3, 5, 1, 3, 1, 3]);
+}
+
 #[test]
 fn windows_reopen_when_data_is_released() {
     let mut client = Client::new();
