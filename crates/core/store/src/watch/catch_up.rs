@@ -84,8 +84,7 @@ impl WatchHub {
         let end = match covered {
             Ok(Covered::UpTo(end)) => end,
             Ok(Covered::Within(next)) => {
-                // During catch-up, etcd puts the current revision in the header.
-                let mut large = Box::new(LargeRevision::new(batch, next, view.revision()));
+                let mut large = Box::new(LargeRevision::new(batch, next));
                 self.assign_events(&mut large);
                 self.streams[id.0].unsynced.large = Some(large);
                 return;
@@ -94,7 +93,7 @@ impl WatchHub {
         };
 
         let mut blocked = BTreeSet::new();
-        let grouping = Grouping::CatchUp { newest: view.revision() };
+        let grouping = Grouping::CatchUp { end };
         // Serve the watchers that are furthest behind first. Otherwise the same watchers would
         // starve whenever the queue fills, and each slice would rescan a growing gap.
         let mut watchers: Vec<_> = by_watcher(batch.deliveries()).collect();

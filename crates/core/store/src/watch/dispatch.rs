@@ -72,7 +72,7 @@ impl WatchHub {
             }
             Ok(Covered::Within(next)) => {
                 batch.sort();
-                let mut large = LargeRevision::new(batch, next, next.main);
+                let mut large = LargeRevision::new(batch, next);
                 self.assign_events(&mut large);
                 self.large_revision = Some(large);
             }
@@ -263,7 +263,11 @@ impl WatchHub {
             let count = if all_fit { rest.len() } else { response_len(batch, rest, limit) };
             let (response, others) = rest.split_at(count);
             let last = batch.last_revision(response[count - 1]);
-            let revision = if let Grouping::CatchUp { newest } = grouping { newest } else { last };
+            // Clients resume from the header, so it must not pass an event that is still to come.
+            let revision = match grouping {
+                Grouping::CatchUp { end } if others.is_empty() => end,
+                Grouping::CatchUp { .. } | Grouping::EachRevision | Grouping::Burst => last,
+            };
             let head = WatchResponseHead { revision, watch_id, fragment: false };
             let length = self.encoder.length(head, batch.length(response));
             if watcher.options.fragments && length >= self.options.fragment_bytes {

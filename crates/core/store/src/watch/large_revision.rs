@@ -38,8 +38,6 @@ use crate::view::View;
 pub(super) struct LargeRevision {
     /// The main revision being delivered.
     pub(super) revision: i64,
-    /// The revision to put in the response headers.
-    header_revision: i64,
     /// The next event to collect, or `None` once all are collected.
     next: Option<Revision>,
     batch: EventBatch,
@@ -79,10 +77,10 @@ impl Fragment {
 
 impl LargeRevision {
     /// Starts the delivery of a revision that is too large for one step, from a `batch` that holds
-    /// its events before `next`. `header_revision` is the revision for response headers.
-    pub(super) fn new(batch: EventBatch, next: Revision, header_revision: i64) -> Self {
+    /// its events before `next`.
+    pub(super) fn new(batch: EventBatch, next: Revision) -> Self {
         let pending = BTreeMap::new();
-        Self { revision: next.main, header_revision, next: Some(next), batch, pending }
+        Self { revision: next.main, next: Some(next), batch, pending }
     }
 
     /// Discards the pending events of a watcher.
@@ -108,12 +106,12 @@ impl WatchHub {
     ///
     /// A large revision is collected in bounded steps (slices), and sent only once it is complete.
     pub(super) fn assign_events(&self, large: &mut LargeRevision) {
-        let LargeRevision { batch, pending, header_revision, .. } = large;
+        let LargeRevision { batch, pending, revision, .. } = large;
         for (slot, deliveries) in by_watcher(batch.deliveries()) {
             let watcher = &self.watchers[slot as usize];
             self.add_deliveries(
                 watcher,
-                *header_revision,
+                *revision,
                 batch,
                 deliveries,
                 pending.entry(slot).or_default(),
@@ -127,13 +125,12 @@ impl WatchHub {
     fn add_deliveries(
         &self,
         watcher: &WatcherState,
-        header_revision: i64,
+        revision: i64,
         batch: &EventBatch,
         deliveries: &[WatcherDelivery],
         pending: &mut PendingEvents,
     ) {
-        let head =
-            WatchResponseHead { revision: header_revision, watch_id: watcher.id, fragment: true };
+        let head = WatchResponseHead { revision, watch_id: watcher.id, fragment: true };
         for delivery in &split_into_single_events(deliveries) {
             let bytes = batch.length(std::slice::from_ref(delivery));
             // Without fragmentation, all events go into one response regardless of its size.
@@ -238,7 +235,7 @@ impl WatchHub {
 
         let id = watcher.stream;
         let watch_id = watcher.id;
-        let head = WatchResponseHead { revision: large.header_revision, watch_id, fragment: false };
+        let head = WatchResponseHead { revision: large.revision, watch_id, fragment: false };
         let bytes = pending.fragments.iter().map(|part| part.size.bytes).sum();
         let length = self.encoder.length(head, bytes);
         if length > self.options.limits.message_bytes && pending.fragments.len() == 1 {

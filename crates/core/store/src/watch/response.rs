@@ -51,9 +51,9 @@ pub(super) enum Grouping {
     /// As many revisions per response as fit. Used when a stream would otherwise get more responses
     /// at once than etcd would buffer for it.
     Burst,
-    /// As many revisions per response as fit, for an unsynced watcher. Headers carry the `newest`
-    /// revision.
-    CatchUp { newest: i64 },
+    /// As many revisions per response as fit, for an unsynced watcher. The watcher has no other
+    /// events up to the revision `end`, so its last response has that in its header, as in etcd.
+    CatchUp { end: i64 },
 }
 
 impl EncodedHeader {

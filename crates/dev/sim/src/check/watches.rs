@@ -336,7 +336,9 @@ impl SimWatchClient {
         let Some(last) = observed.last().map(|(revision, ..)| *revision) else {
             return Err(format!("a response without events: {response:?}").into());
         };
-        let due: Vec<ObservedEvent> = self.expected_events(watcher, model, last).collect();
+        // A client may resume after the header's revision.
+        let claimed = response.header.as_ref().map_or(0, |header| header.revision).max(last);
+        let due: Vec<ObservedEvent> = self.expected_events(watcher, model, claimed).collect();
         ensure(observed == due, || format!("{self:?} received {observed:?}, expected {due:?}"))?;
         self.next[watcher] = last + 1;
         Ok(())
