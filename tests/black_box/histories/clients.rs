@@ -46,6 +46,22 @@ fn watch_resumes_after_a_restart_but_not_after_a_restore() {
     assert!(watch.log_text().contains("has another history"), "{}", watch.log_text());
 }
 
+/// Programs reload after a compaction, which is why a restore can mark one.
+#[test]
+fn watch_reports_the_compaction_that_a_restore_marks() {
+    let (mut cluster, snapshot) = start(1, "watch-marked");
+    let launch = cluster.ctl(0).launch(cluster.dir(), "watch");
+    let mut watch = Server::spawn(&launch.args(&["old", "--rev=1", "-w", "json"]));
+    watch.expect_log("Events");
+
+    cluster.restore(0, &snapshot, &[SAME_IDS, "--bump-revision=1000", "--mark-compacted"]);
+    cluster.start_all().unwrap();
+    assert!(!watch.wait_exit(wait::DEADLINE).unwrap().success());
+    let output = watch.log_text();
+    assert!(output.contains(r#""CompactRevision":1002"#), "{output}");
+    assert!(output.contains("required revision has been compacted"), "{output}");
+}
+
 #[test]
 fn context_warns_once_after_a_restore() {
     let (mut cluster, snapshot) = start(1, "context-restored");

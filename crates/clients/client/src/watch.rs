@@ -5,7 +5,8 @@
 //!
 //! Invariants:
 //! - After a reconnect, a watch resumes after the last revision that it saw, so no event is missed
-//!   or repeated. It fails if the member has another history.
+//!   or repeated. It fails if the member has another history, unless that has compacted the
+//!   revision: the watch then reports the compaction, as `--mark-compacted` intends.
 //! - A watch buffers at most `UPDATE_QUEUE_CAPACITY` updates. When its buffer is full, the task
 //!   stops reading the stream, so an unread watch stalls the other watches of its `Watcher`.
 //! - A watch terminates exactly once, with an update that carries the error.
@@ -23,7 +24,7 @@ use futures_util::StreamExt as _;
 use quoin_api::error::Error as EtcdError;
 use quoin_api::etcdserverpb as pb;
 use quoin_api::history::HistoryId;
-use quoin_api::metadata::HISTORY;
+use quoin_api::metadata::{COMPACT_REVISION, HISTORY};
 use quoin_api::rpc::Rpc;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -148,7 +149,15 @@ struct Task {
     /// The history that the caller requires.
     expected: HistoryId,
     /// The history that the revisions in `table` belong to.
-    history: Arc<Mutex<HistoryId>>,
+    history: Arc<Mutex<StreamHistory>>,
+}
+
+/// The history according to the response metadata of the streams.
+#[derive(Clone, Copy, Debug, Default)]
+struct StreamHistory {
+    id: HistoryId,
+    /// The compaction revision of the other history that a stream has had, or else 0.
+    other_compacted: i64,
 }
 
 /// The reason that the task stopped serving a stream.
@@ -164,7 +173,8 @@ impl Task {
     async fn run(mut self) {
         loop {
             while self.table.is_empty() {
-                self.history = Arc::new(Mutex::new(self.expected));
+                let history = StreamHistory { id: self.expected, other_compacted: 0 };
+                self.history = Arc::new(Mutex::new(history));
                 match self.commands.recv().await {
                     Some(command) => self.handle_command(command),
                     None => return,
@@ -183,7 +193,8 @@ impl Task {
                     EtcdError::NoLeader,
                 )))) if self.client.waits_for_leader => sleep(RECONNECT_DELAY).await,
                 Some(WatchStreamExit::Broken(StreamFailure::Permanent(error))) => {
-                    let last = self.table.cancel_all(&error);
+                    let history = *self.history.lock().unwrap_or_else(PoisonError::into_inner);
+                    let last = self.table.cancel_all(&error, history.other_compacted);
                     self.deliver(last).await;
                 }
             }
@@ -256,15 +267,17 @@ impl Task {
 }
 
 /// Fails if a new stream has another history than the `known` one, and otherwise records it.
-fn check_history(known: &Mutex<HistoryId>, metadata: &MetadataMap) -> Result<(), Error> {
-    let stated = metadata.get(HISTORY).and_then(|text| text.to_str().ok()?.parse().ok());
-    let stated: HistoryId = stated.unwrap_or_default();
+fn check_history(known: &Mutex<StreamHistory>, metadata: &MetadataMap) -> Result<(), Error> {
+    let field = |name| metadata.get(name).and_then(|text| text.to_str().ok()).unwrap_or_default();
+    let stated: HistoryId = field(HISTORY).parse().unwrap_or_default();
+
     let mut known = known.lock().unwrap_or_else(PoisonError::into_inner);
-    if known.conflicts_with(stated) {
+    if known.id.conflicts_with(stated) {
+        known.other_compacted = field(COMPACT_REVISION).parse().unwrap_or(0);
         return Err(Error::history_changed());
     }
     if stated.name.is_some() {
-        *known = stated;
+        known.id = stated;
     }
     Ok(())
 }

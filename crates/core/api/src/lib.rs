@@ -22,6 +22,9 @@ pub mod peer_extensions;
 pub mod replica;
 pub mod resend;
 pub mod rpc;
+#[cfg(feature = "client")]
+#[doc(hidden)]
+pub mod status;
 pub mod varint;
 
 #[cfg(feature = "client")]

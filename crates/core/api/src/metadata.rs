@@ -7,3 +7,5 @@ pub const STATUS_PASSWORD: &str = "quoin-password-bin";
 
 /// The response metadata of `Watch` with the member's [`HistoryId`](crate::history::HistoryId).
 pub const HISTORY: &str = "quoin-history";
+/// The response metadata of `Watch` with the member's compaction revision, in decimal.
+pub const COMPACT_REVISION: &str = "quoin-compact-revision";

@@ -20,6 +20,7 @@ use http_body_util::BodyExt as _;
 use hyper::body::Body as HttpBody;
 use quoin_api::error::Error;
 use quoin_api::rpc::Rpc;
+use quoin_api::status::status_response;
 use quoin_metrics::{CallMetrics, ReceivedCounter};
 use tokio::time::Instant;
 use tonic::Status;
@@ -122,12 +123,14 @@ where
     let options = match preflight.and_then(|()| check(&request)) {
         Ok(options) => options,
         Err((code, status)) => {
-            let mut response = status.into_http();
+            let mut response = status_response(status);
             *response.status_mut() = code;
             return ready(counted, response);
         }
     };
-    let Some(rpc) = rpc else { return ready(None, unknown_path(request.uri().path()).into_http()) };
+    let Some(rpc) = rpc else {
+        return ready(None, status_response(unknown_path(request.uri().path())));
+    };
 
     let received = counted.as_ref().map(CallMetrics::received);
     if rpc == Rpc::Watch {
@@ -145,7 +148,7 @@ where
         let timeout = deadline.map(|deadline| time_limit(deadline, may_commit));
         let handled =
             with_timeout(timeout, handled).await.map_err(|_| deadline_error(may_commit).into());
-        let response = handled.flatten().unwrap_or_else(Status::into_http);
+        let response = handled.flatten().unwrap_or_else(status_response);
         quoin_response_budget::pace(compression::deflate(
             encoding,
             rpc_metrics::count(counted, response),
@@ -238,7 +241,7 @@ async fn run<T>(
 /// metrics in `rpc`.
 pub async fn finish(services: Arc<Services>, next: KvStep, rpc: CallMetrics) -> Response<Body> {
     let encoded = pipeline::finish(&services, next).await.and_then(KvResponse::into_http);
-    let response = encoded.unwrap_or_else(Status::into_http);
+    let response = encoded.unwrap_or_else(status_response);
     quoin_response_budget::pace(rpc_metrics::count(Some(rpc), response))
 }
 

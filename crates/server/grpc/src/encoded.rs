@@ -13,12 +13,13 @@ use bytes::{BufMut, Bytes};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderValue, Response};
+use http::{HeaderValue, Response};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
 use prost::Message;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::response_op::Response as OperationResponse;
+use quoin_api::status::status_trailers;
 use quoin_runtime::NodeHandle;
 use quoin_store::PlannedResponse;
 use tokio::time::{Instant, sleep_until};
@@ -253,17 +254,12 @@ pub(super) fn respond(
             None => Status::ok(""),
         };
         chunks = None;
-        Poll::Ready(Some(trailers(&status)))
+        Poll::Ready(Some(Ok::<_, Status>(Frame::trailers(status_trailers(&status)))))
     });
 
     let mut response = Response::new(Body::new(StreamBody::new(frames)));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     response
-}
-
-fn trailers(status: &Status) -> Result<Frame<Bytes>, Status> {
-    let mut trailers = HeaderMap::new();
-    status.add_header(&mut trailers).map(|()| Frame::trailers(trailers))
 }
 
 #[cfg(test)]

@@ -15,12 +15,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderValue, Request, Response};
+use http::{HeaderValue, Request, Response};
 use hyper::body::{Body as HttpBody, Frame};
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::WatchRequest;
 use quoin_api::etcdserverpb::watch_request::RequestUnion;
-use quoin_api::metadata::HISTORY;
+use quoin_api::metadata::{COMPACT_REVISION, HISTORY};
+use quoin_api::status::{status_response, status_trailers};
 use quoin_metrics::ReceivedCounter;
 use quoin_store::PermissionChecker;
 use tokio::time::Sleep;
@@ -62,7 +63,7 @@ where
     let requires_leader = requires_leader(request.headers());
     let id = match shard.open(requires_leader) {
         Ok(id) => id,
-        Err(status) => return status.into_http(),
+        Err(status) => return status_response(status),
     };
 
     let period = shard.progress_period();
@@ -95,8 +96,10 @@ where
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     // The history ID changes with a restore or a forced start, so a client that resumes can tell
     // whether its revisions still apply.
-    let history = HeaderValue::try_from(services.member.peek().history_id().to_string());
+    let view = services.member.peek();
+    let history = HeaderValue::try_from(view.history_id().to_string());
     response.headers_mut().insert(HISTORY, history.expect("a history ID is a valid header value"));
+    response.headers_mut().insert(COMPACT_REVISION, view.compact_revision().into());
     compression::deflate(encoding, response)
 }
 
@@ -225,8 +228,7 @@ where
             Ok(bytes) => Some(Ok(Frame::data(bytes))),
             Err(status) => {
                 self.is_done = true;
-                let mut trailers = HeaderMap::new();
-                Some(status.add_header(&mut trailers).map(|()| Frame::trailers(trailers)))
+                Some(Ok(Frame::trailers(status_trailers(&status))))
             }
         })
     }

@@ -132,17 +132,22 @@ impl WatchTable {
         self.requests.pop_front()
     }
 
-    /// Removes all watches and returns a final update with `error` for each.
-    pub(super) fn cancel_all(&mut self, error: &Error) -> Vec<PendingUpdate> {
+    /// Removes all watches and returns a final update with `error` for each. A watch that would
+    /// resume before the revision `compacted` gets a compaction instead.
+    pub(super) fn cancel_all(&mut self, error: &Error, compacted: i64) -> Vec<PendingUpdate> {
         self.queue.clear();
         self.keys.clear();
         let end = |(key, entry): (u64, WatchEntry)| {
+            let is_compacted = (1..compacted).contains(&entry.request.start_revision);
+            let error =
+                if is_compacted { Error::Server(EtcdError::Compacted) } else { error.clone() };
             let response = pb::WatchResponse {
                 header: Some(pb::ResponseHeader::default()),
                 canceled: true,
+                compact_revision: if is_compacted { compacted } else { 0 },
                 ..pb::WatchResponse::default()
             };
-            let update = WatchUpdate { response, error: Some(error.clone()) };
+            let update = WatchUpdate { response, error: Some(error) };
             PendingUpdate { key, updates: entry.updates, update }
         };
         std::mem::take(&mut self.watches).into_iter().map(end).collect()

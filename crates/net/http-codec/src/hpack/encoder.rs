@@ -106,9 +106,10 @@ impl Encoder {
             return write_integer(out, 0x80, 7, FIRST_DYNAMIC + index);
         }
         let size = name.len() + value.len() + ENTRY_OVERHEAD;
-        let is_indexed = REPEATED.contains(&name)
-            && value.len() <= INDEXED_VALUE_BYTES_MAX
-            && size <= self.max_bytes;
+        // Only the empty message of a successful RPC repeats.
+        let is_repeated = REPEATED.contains(&name) || (name == b"grpc-message" && value.is_empty());
+        let is_indexed =
+            is_repeated && value.len() <= INDEXED_VALUE_BYTES_MAX && size <= self.max_bytes;
         write_literal_bytes(out, is_indexed, name_index, name, value);
         if is_indexed {
             self.bytes += size;

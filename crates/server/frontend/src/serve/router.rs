@@ -9,6 +9,7 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderMap, Request, Response, StatusCode};
 use hyper::body::Body as HttpBody;
 use quoin_api::error::Error;
+use quoin_api::status::status_response;
 use quoin_api_v2::V2Service;
 use quoin_config::Config;
 use quoin_gocompat::quote;
@@ -203,10 +204,10 @@ impl Router {
     {
         if self.must_wait(&request) {
             if self.member.is_withdrawn() {
-                return Box::pin(async { preflight::withdrawn().into_http() });
+                return Box::pin(async { status_response(preflight::withdrawn()) });
             }
             if preflight::requires_leader(request.headers()) && self.member.leader() == 0 {
-                return Box::pin(async { Status::from(Error::NoLeader).into_http() });
+                return Box::pin(async { status_response(Error::NoLeader.into()) });
             }
 
             let router = Arc::clone(self);
@@ -232,7 +233,7 @@ impl Router {
 fn reject_content_type(headers: &HeaderMap) -> Response<Body> {
     let given = headers.get(CONTENT_TYPE).map_or(&[][..], |value| value.as_bytes());
     let text = format!("invalid gRPC request content-type {}", quote(given));
-    let mut rejection = Status::invalid_argument(text).into_http();
+    let mut rejection = status_response(Status::invalid_argument(text));
     *rejection.status_mut() = StatusCode::UNSUPPORTED_MEDIA_TYPE;
     rejection
 }

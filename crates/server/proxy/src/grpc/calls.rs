@@ -17,10 +17,12 @@ use futures_util::StreamExt as _;
 use futures_util::stream;
 use http::uri::PathAndQuery;
 use http::{HeaderMap, Request, Response};
-use hyper::body::Incoming;
+use http_body_util::BodyExt as _;
+use hyper::body::{Frame, Incoming};
 use quoin_api::BytesCodec;
 use quoin_api::error::Error as EtcdError;
 use quoin_api::rpc::{self, Rpc, unknown_path_message};
+use quoin_api::status::rewrite_status;
 use quoin_client::{Error, ForwardedCall, Responses};
 use quoin_metrics::CallMetrics;
 use tokio::time::Instant;
@@ -56,7 +58,17 @@ pub(crate) async fn handle_rpc(
         Rpc::from_path(call.path.path()).and_then(|rpc| CallMetrics::begin(&proxy.metrics, rpc));
     let handler = RpcHandler { proxy, call, rpc };
     let mut grpc = Grpc::new(BytesCodec).max_decoding_message_size(REQUEST_BYTES_MAX);
-    grpc.streaming(handler, request).await
+    let mut response = grpc.streaming(handler, request).await;
+
+    rewrite_status(response.headers_mut());
+    response.map(|body| Body::new(body.map_frame(rewrite_trailers)))
+}
+
+fn rewrite_trailers(mut frame: Frame<Bytes>) -> Frame<Bytes> {
+    if let Some(trailers) = frame.trailers_mut() {
+        rewrite_status(trailers);
+    }
+    frame
 }
 
 /// Parses the client's `grpc-timeout` header, if present.

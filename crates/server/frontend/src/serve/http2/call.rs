@@ -15,9 +15,10 @@ use std::task::{Context, Poll, Waker, ready};
 
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, Uri, Version, response};
+use http::{HeaderMap, HeaderValue, Request, Response, Uri, Version, response};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use quoin_api::error::Error;
+use quoin_api::status::{status_response, status_trailers};
 use quoin_grpc::kv::pipeline::KvStep;
 use quoin_grpc::{Caller, Services, call};
 use quoin_http_codec::{Http2ErrorCode, Http2Head, Http2ServerConnection, ResponseEnvelope};
@@ -31,11 +32,10 @@ use crate::serve::router::Router;
 /// The headers and trailers of every successful unary response.
 pub(super) static SUCCESS: LazyLock<ResponseEnvelope> = LazyLock::new(|| {
     let content_type = HeaderValue::from_static("application/grpc");
-    let status = HeaderName::from_static("grpc-status");
     ResponseEnvelope {
         status: 200,
         head: HeaderMap::from_iter([(CONTENT_TYPE, content_type)]),
-        tail: HeaderMap::from_iter([(status, HeaderValue::from_static("0"))]),
+        tail: status_trailers(&Status::ok("")),
     }
 });
 
@@ -200,8 +200,8 @@ impl Http2State {
             // This does not cancel a pending callback. The callback runs later, finds the stream
             // closed, and only records the outcome.
             if self.connection.awaits_response(stream) {
-                let exceeded = Status::from(error);
-                self.connection.send_head(stream, 200, exceeded.into_http::<()>().headers(), true);
+                let exceeded = status_response::<()>(error.into());
+                self.connection.send_head(stream, 200, exceeded.headers(), true);
                 self.cancel(stream);
             }
         }
@@ -347,7 +347,7 @@ impl RpcSlot {
     /// Sends a trailers-only error response. Returns the status code to record in the metrics.
     pub(super) fn reject(&self, status: Status) -> GrpcCode {
         let code = status.code();
-        let rejection = status.into_http::<()>();
+        let rejection = status_response::<()>(status);
 
         let mut state = self.shared.lock();
         if !state.connection.awaits_response(self.stream) {
