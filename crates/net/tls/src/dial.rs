@@ -10,11 +10,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use quoin_gocompat::connect_error_text;
-use tokio::net::{TcpSocket, TcpStream, lookup_host};
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::task::JoinSet;
 
-use crate::listener::{keep_alive, split_host_port};
+use crate::listener::keep_alive;
 use crate::proxy::{self, ProxyMode};
+use crate::resolver::{LookupError, look_up_host, split_host_port};
 
 /// Delay before the next address is tried concurrently with a pending attempt.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
@@ -23,7 +24,7 @@ const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 #[derive(Debug)]
 pub enum DialError {
     /// The address has no valid port, or its host does not resolve.
-    Lookup(String),
+    Lookup(LookupError),
     /// The first address that failed, and its error.
     Connect(SocketAddr, io::Error),
     /// The proxy is unreachable, or refuses the connection.
@@ -33,7 +34,7 @@ pub enum DialError {
 impl fmt::Display for DialError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Lookup(host) => write!(f, "dial tcp: lookup {host}: no such host"),
+            Self::Lookup(error) => write!(f, "dial tcp: {error}"),
             Self::Connect(address, error) => {
                 write!(f, "dial tcp {address}: {}", connect_error_text(error))
             }
@@ -64,11 +65,11 @@ pub async fn dial(
 }
 
 async fn direct(address: &str, local: Option<IpAddr>) -> Result<TcpStream, DialError> {
-    let (host, port) = split_host_port(address).ok_or_else(|| DialError::Lookup(address.into()))?;
-    let unknown = || DialError::Lookup(host.clone());
+    let unknown = || DialError::Lookup(LookupError::unknown(address));
+    let (host, port) = split_host_port(address).ok_or_else(unknown)?;
     let name = if host.is_empty() { "localhost" } else { &host };
-    let found = lookup_host((name, port)).await.map_err(|_| unknown())?;
-    race(interleave(found.collect()), local).await.map_err(|error| error.unwrap_or_else(unknown))
+    let found = look_up_host(name, port).await.map_err(DialError::Lookup)?;
+    race(interleave(found), local).await.map_err(|error| error.unwrap_or_else(unknown))
 }
 
 /// Returns the first connection that is established, or the error of the first attempt that failed.

@@ -7,6 +7,7 @@
 //! - [`Acceptor`] and [`Connector`]: the server and client sides of the handshake.
 //! - [`MaybeTlsStream`]: a connection with or without TLS.
 //! - [`Socket`] and [`BoundSocket`]: the underlying TCP and Unix sockets.
+//! - [`resolver`]: the addresses of names, and the names of addresses.
 //! - [`self_signed()`]: automatically generated certificates.
 //!
 //! Invariants:
@@ -34,6 +35,7 @@ mod provider;
 mod proxy;
 mod reason;
 mod reload;
+pub mod resolver;
 mod revocations;
 mod self_signed;
 mod settings;

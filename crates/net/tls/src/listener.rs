@@ -5,7 +5,7 @@
 
 use std::fs;
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::FileTypeExt as _;
 use std::os::unix::net as unix;
@@ -17,6 +17,7 @@ use rustix::io::Errno;
 use rustix::net::{AddressFamily, sockopt};
 use tokio::net::{TcpListener, UnixListener};
 
+use crate::resolver::{look_up_one, split_host_port};
 use crate::socket::Socket;
 
 /// Length of the accept queue. The OS may cap it lower.
@@ -51,8 +52,7 @@ impl BoundSocket {
     pub fn tcp_with(address: &str, shares_port: bool) -> io::Result<Self> {
         let (host, port) = split_host_port(address).ok_or(io::ErrorKind::InvalidInput)?;
         let host = if host.is_empty() { "0.0.0.0" } else { &host };
-        let address = (host, port).to_socket_addrs()?.min_by_key(SocketAddr::is_ipv6);
-        let address = address.ok_or(io::ErrorKind::AddrNotAvailable)?;
+        let address = look_up_one(host, port).map_err(io::Error::other)?;
         if !address.ip().is_unspecified() {
             return Ok(listen(address, shares_port)?);
         }
@@ -147,17 +147,6 @@ pub(crate) fn keep_alive(socket: impl AsFd) -> Result<(), Errno> {
     sockopt::set_socket_keepalive(&socket, true)?;
     sockopt::set_tcp_keepidle(&socket, KEEP_ALIVE)?;
     sockopt::set_tcp_keepintvl(&socket, KEEP_ALIVE)
-}
-
-/// Splits `host:port` or `[address%zone]:port`. URLs escape the percent sign of a zone.
-pub(crate) fn split_host_port(address: &str) -> Option<(String, u16)> {
-    let (host, port) = address.rsplit_once(':')?;
-    let host = match host.strip_prefix('[') {
-        Some(rest) => rest.strip_suffix(']')?.replacen("%25", "%", 1),
-        None if host.contains(':') => return None,
-        None => host.to_owned(),
-    };
-    Some((host, port.parse().ok()?))
 }
 
 impl AsFd for BoundSocket {

@@ -10,6 +10,7 @@ use std::net::IpAddr;
 use quoin_gocompat::quote;
 
 use crate::certificate::Certificate;
+use crate::resolver::{look_up_host, look_up_names};
 
 /// DER tags of DNS name and IP address SANs.
 const HOST: u8 = 0x82;
@@ -67,19 +68,19 @@ impl SubjectAltNames {
         if self.hosts.is_empty() {
             return Err(self.mismatch(&remote.to_string()));
         }
-        let mut failure = match reverse_lookup(remote).await {
-            Ok(found) if self.hosts.iter().any(|host| is_same_host(host, &found)) => return Ok(()),
+        let is_valid = |found: &String| self.hosts.iter().any(|host| is_same_host(host, found));
+        let mut failure = match look_up_names(remote).await {
+            Ok(names) if names.iter().any(is_valid) => return Ok(()),
             Ok(_) => None,
             Err(error) => Some(error),
         };
         for host in self.hosts.iter().filter(|host| !host.starts_with("*.")) {
-            match tokio::net::lookup_host((host.as_str(), 0)).await {
-                Ok(mut found) => {
-                    if found.any(|found| found.ip().to_canonical() == remote) {
-                        return Ok(());
-                    }
+            match look_up_host(host, 0).await {
+                Ok(found) if found.iter().any(|it| it.ip().to_canonical() == remote) => {
+                    return Ok(());
                 }
-                Err(error) => failure = Some(error.to_string()),
+                Ok(_) => {}
+                Err(error) => failure = Some(error),
             }
         }
         let hosts: Vec<String> = self.hosts.iter().map(|host| quote(host).to_string()).collect();
@@ -108,13 +109,6 @@ impl SubjectAltNames {
 /// Formats each address as a string.
 pub(crate) fn texts(addresses: &[IpAddr]) -> Vec<String> {
     addresses.iter().map(IpAddr::to_string).collect()
-}
-
-/// Returns the host name of `address` by reverse DNS lookup.
-async fn reverse_lookup(address: IpAddr) -> Result<String, String> {
-    let look = move || dns_lookup::lookup_addr(&address);
-    let found = tokio::task::spawn_blocking(look).await.map_err(|error| error.to_string())?;
-    found.map_err(|error| format!("lookup {address}: {error}"))
 }
 
 /// Returns whether the resolved name `found` matches the SAN `valid`. As in etcd, a wildcard here

@@ -10,7 +10,7 @@ use http::header::{HeaderValue, PROXY_AUTHORIZATION};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::listener::split_host_port;
+use crate::resolver::split_host_port;
 
 /// Maximum size of the response to a CONNECT request.
 const RESPONSE_BYTES_MAX: usize = 16 << 10;

@@ -20,8 +20,8 @@ use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use quoin_config::Url;
 use quoin_peer::{CLUSTER_ID, ConnectError, Dialer, SERVER_FROM};
+use quoin_tls::resolver::look_up_address;
 use serde::de::DeserializeOwned;
-use tokio::net::lookup_host;
 use tokio::task::AbortHandle;
 
 pub(crate) use self::queries::{BLANK_PATH, DOWNGRADE_PATH, VersionBody, member_lists};
@@ -81,10 +81,11 @@ impl<'a> PeerPort<'a> {
         }
 
         let url = Url::parse(self.url).map_err(PeerError::Broken)?;
-        let Ok(Ok(found)) = tokio::time::timeout(within, lookup_host(url.address())).await else {
+        let address = url.address();
+        let Ok(Ok(found)) = tokio::time::timeout(within, look_up_address(&address)).await else {
             return Err(PeerError::Unresolved);
         };
-        Ok(self.at_each(found.take(ADDRESSES_MAX).collect()))
+        Ok(self.at_each(found.into_iter().take(ADDRESSES_MAX).collect()))
     }
 
     fn at_each(self, addresses: BTreeSet<SocketAddr>) -> Vec<Self> {

@@ -1,11 +1,11 @@
 //! Resolves host names, and finds this machine's address.
 
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket};
+use std::net::{IpAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
 use quoin_config::{Config, Url};
-use quoin_gocompat::system_error;
 use quoin_log as log;
+use quoin_tls::resolver::look_up_one;
 
 /// How long a new member waits for peer host names to resolve, and its retry interval, as in etcd.
 const RESOLVE_TIME_MAX: Duration = Duration::from_secs(30);
@@ -43,11 +43,8 @@ pub(crate) fn retrying_resolver() -> impl FnMut(&Url) -> Result<String, String> 
 /// # Errors
 /// Returns the resolver's error message if the lookup fails.
 pub(crate) fn resolve_host(url: &Url) -> Result<String, String> {
-    let port = url.port().unwrap_or(0);
-    let resolved = (url.host(), port).to_socket_addrs();
-    let addresses = resolved.map_err(|error| system_error(&error))?;
-    let first = addresses.min_by_key(SocketAddr::is_ipv6).map(|address| address.to_string());
-    first.ok_or_else(|| format!("lookup {}: no such host", url.host()))
+    let address = look_up_one(url.host(), url.port().unwrap_or(0));
+    address.map(|address| address.to_string()).map_err(|error| error.to_string())
 }
 
 /// Returns this machine's source address on the default route. Connecting a UDP socket selects the

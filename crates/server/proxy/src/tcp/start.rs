@@ -13,7 +13,8 @@ use quoin_client::{Discovered, discover_records};
 use quoin_gocompat::{quote, system_error};
 use quoin_log as log;
 use quoin_tls::BoundSocket;
-use tokio::net::{TcpListener, lookup_host};
+use quoin_tls::resolver::look_up_host;
+use tokio::net::TcpListener;
 
 use crate::tcp::address::{HostPort, host_port};
 use crate::tcp::forward::accept_all;
@@ -98,8 +99,7 @@ async fn resolve(address: &HostPort) -> Option<Vec<SocketAddr>> {
     if address.host.is_empty() {
         return None;
     }
-    let found = lookup_host((address.host.as_str(), address.port)).await.ok()?;
-    Some(found.collect()).filter(|found: &Vec<SocketAddr>| !found.is_empty())
+    look_up_host(&address.host, address.port).await.ok()
 }
 
 /// Returns the endpoints discovered through `--discovery-srv`, or else those in `--endpoints`. Also

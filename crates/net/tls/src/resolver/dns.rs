@@ -1,0 +1,230 @@
+//! Queries the name servers. `simple-dns` encodes and parses the messages.
+//!
+//! A lookup tries each candidate name until one has records, whatever error the others give. A
+//! query tries each server until one gives records or states that there are none.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+
+use quoin_gocompat::system_error;
+use simple_dns::rdata::{OPT, RData, SRV};
+use simple_dns::{CLASS, Name, Packet, PacketFlag, QCLASS, QTYPE, Question, RCODE, TYPE};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpStream, UdpSocket};
+use tokio::time::timeout;
+
+use super::addresses::any_address;
+use super::conf::ResolvConf;
+use super::error::{LookupError, NO_SUCH_HOST};
+
+/// The size of the UDP responses that a query asks for, which no network fragments.
+const ADVERTISED_BYTES: u16 = 1232;
+/// The size of the receive buffer. A response that fills it is fetched again over TCP.
+const DATAGRAM_BYTES: usize = 4096;
+/// Flags in the third byte of the DNS header.
+const RESPONSE_FLAG: u8 = 0x80;
+const TRUNCATED_FLAG: u8 = 0x02;
+
+const NAME_BYTES_MAX: usize = 253;
+const LABEL_BYTES_MAX: usize = 63;
+
+/// An SRV record.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ServiceRecord {
+    /// The fully qualified host name, with a final dot.
+    pub host: String,
+    /// The port.
+    pub port: u16,
+    /// Lower values are preferred.
+    pub priority: u16,
+    /// The relative share of connections among the records of equal priority.
+    pub weight: u16,
+}
+
+/// Extracts a result from a record, or skips the record.
+type Select<T> = fn(&RData<'_>) -> Option<T>;
+
+/// Returns the addresses of `host`, with port 0.
+pub(super) async fn addresses(
+    conf: &ResolvConf,
+    host: &str,
+) -> Result<Vec<SocketAddr>, LookupError> {
+    let select: Select<SocketAddr> = |record| match record {
+        RData::A(it) => Some((it.address.to_be_bytes(), 0).into()),
+        RData::AAAA(it) => Some((it.address.to_be_bytes(), 0).into()),
+        _ => None,
+    };
+
+    let mut errors = Vec::new();
+    for name in conf.candidates(host) {
+        let v4 = query(conf, &name, TYPE::A, select);
+        let v6 = query(conf, &name, TYPE::AAAA, select);
+        let both = if conf.is_sequential { (v4.await, v6.await) } else { tokio::join!(v4, v6) };
+        match both {
+            (Err(error), Err(_)) => errors.push(error),
+            (v4, v6) => return Ok([v4, v6].into_iter().flatten().flatten().collect()),
+        }
+    }
+    Err(error_for(host, errors))
+}
+
+/// Returns the targets of all PTR records of `address`.
+pub(super) async fn names(conf: &ResolvConf, address: IpAddr) -> Result<Vec<String>, LookupError> {
+    let select: Select<String> = |record| match record {
+        RData::PTR(name) => Some(name.0.to_string()),
+        _ => None,
+    };
+    query(conf, &reverse_name(address), TYPE::PTR, select).await
+}
+
+/// Returns the SRV records of `service`.
+pub(super) async fn services(
+    conf: &ResolvConf,
+    service: &str,
+) -> Result<Vec<ServiceRecord>, LookupError> {
+    let select: Select<ServiceRecord> = |record| {
+        let &RData::SRV(SRV { priority, weight, port, ref target }) = record else { return None };
+        Some(ServiceRecord { host: format!("{target}."), port, priority, weight })
+    };
+
+    let mut errors = Vec::new();
+    for name in conf.candidates(service) {
+        match query(conf, &name, TYPE::SRV, select).await {
+            Ok(records) => return Ok(records),
+            Err(error) => errors.push(error),
+        }
+    }
+    Err(error_for(service, errors))
+}
+
+/// Returns the error of the candidate that is `name` itself, among the `errors` of all candidates.
+fn error_for(name: &str, errors: Vec<LookupError>) -> LookupError {
+    let own = errors.into_iter().find(|error| error.name == name.trim_end_matches('.'));
+    LookupError { name: name.to_owned(), ..own.unwrap_or_else(|| LookupError::unknown(name)) }
+}
+
+/// Returns the name under which DNS lists the names of `address`.
+pub(super) fn reverse_name(address: IpAddr) -> String {
+    let (labels, zone): (Vec<String>, _) = match address {
+        IpAddr::V4(it) => (it.octets().iter().rev().map(u8::to_string).collect(), "in-addr.arpa"),
+        IpAddr::V6(it) => {
+            let nibbles = |byte: &u8| format!("{:x}.{:x}", byte & 0xf, byte >> 4);
+            (it.octets().iter().rev().map(nibbles).collect(), "ip6.arpa")
+        }
+    };
+    format!("{}.{zone}", labels.join("."))
+}
+
+/// Returns the records of a full `name`. There is at least one.
+async fn query<T>(
+    conf: &ResolvConf,
+    name: &str,
+    kind: TYPE,
+    select: Select<T>,
+) -> Result<Vec<T>, LookupError> {
+    let mut error = LookupError::unknown(name);
+    let is_label = |label: &str| (1..=LABEL_BYTES_MAX).contains(&label.len());
+    if name.len() > NAME_BYTES_MAX || !name.split('.').all(is_label) {
+        return Err(error);
+    }
+
+    let count = conf.servers.len();
+    let first = if conf.rotates { usize::from(random_id()) % count } else { 0 };
+    for &server in conf.servers.iter().cycle().skip(first).take(conf.attempts * count) {
+        let response = timeout(conf.timeout, exchange(conf, server, name, kind)).await;
+        let records = response.map(|response| parse_records(&response?, select));
+
+        error.server = Some(server);
+        match records {
+            Ok(Ok(records)) if records.is_empty() => {
+                return Err(LookupError { reason: NO_SUCH_HOST.to_owned(), ..error });
+            }
+            Ok(Ok(records)) => return Ok(records),
+            Ok(Err(failure)) => error.reason = system_error(&failure),
+            Err(_) => "i/o timeout".clone_into(&mut error.reason),
+        }
+    }
+    Err(error)
+}
+
+/// Returns the records in a response, or nothing if the name has none. Fails if another server may
+/// know better.
+fn parse_records<T>(response: &[u8], select: Select<T>) -> io::Result<Vec<T>> {
+    let unreadable = |_| io::Error::other("cannot unmarshal DNS message");
+    let packet = Packet::parse(response).map_err(unreadable)?;
+
+    let knows_name = packet.has_flags(PacketFlag::AUTHORITATIVE_ANSWER)
+        || packet.has_flags(PacketFlag::RECURSION_AVAILABLE)
+        || !packet.answers.is_empty();
+    match packet.rcode() {
+        RCODE::NameError => Ok(Vec::new()),
+        RCODE::NoError if knows_name => {
+            Ok(packet.answers.iter().filter_map(|answer| select(&answer.rdata)).collect())
+        }
+        RCODE::NoError => Err(io::Error::other("lame referral")),
+        _ => Err(io::Error::other("server misbehaving")),
+    }
+}
+
+/// Sends one query, and returns the whole response.
+async fn exchange(
+    conf: &ResolvConf,
+    server: SocketAddr,
+    name: &str,
+    kind: TYPE,
+) -> io::Result<Vec<u8>> {
+    let id = random_id();
+    let mut query = Packet::new_query(id);
+    query.set_flags(PacketFlag::RECURSION_DESIRED);
+    let name = Name::new_unchecked(name);
+    query.questions.push(Question::new(name, QTYPE::TYPE(kind), QCLASS::CLASS(CLASS::IN), false));
+    *query.opt_mut() =
+        Some(OPT { opt_codes: Vec::new(), udp_packet_size: ADVERTISED_BYTES, version: 0 });
+    let query = query.build_bytes_vec().map_err(io::Error::other)?;
+
+    if !conf.uses_tcp
+        && let Some(response) = exchange_udp(server, id, &query).await?
+    {
+        return Ok(response);
+    }
+    exchange_tcp(server, &query).await
+}
+
+/// Returns `None` if the response is truncated. The caller's timeout bounds the loop.
+async fn exchange_udp(server: SocketAddr, id: u16, query: &[u8]) -> io::Result<Option<Vec<u8>>> {
+    let socket = UdpSocket::bind(any_address(server)).await?;
+    socket.connect(server).await?;
+    socket.send(query).await?;
+
+    let mut response = vec![0; DATAGRAM_BYTES];
+    loop {
+        let length = socket.recv(&mut response).await?;
+        // Only the header is read here: a truncated response can stop in the middle of a record.
+        let Some(&[high, low, flags]) = response[..length].first_chunk() else { continue };
+        // Ignore datagrams with the wrong ID, so that a spoofed response has to guess it.
+        if u16::from_be_bytes([high, low]) != id || flags & RESPONSE_FLAG == 0 {
+            continue;
+        }
+
+        response.truncate(length);
+        let is_whole = flags & TRUNCATED_FLAG == 0 && length < DATAGRAM_BYTES;
+        return Ok(is_whole.then_some(response));
+    }
+}
+
+/// Over TCP, each message has a two-byte length prefix.
+async fn exchange_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
+    let mut stream = TcpStream::connect(server).await?;
+    let length = u16::try_from(query.len()).map_err(io::Error::other)?;
+    stream.write_all(&[&length.to_be_bytes(), query].concat()).await?;
+
+    let mut response = vec![0; usize::from(stream.read_u16().await?)];
+    stream.read_exact(&mut response).await?;
+    Ok(response)
+}
+
+fn random_id() -> u16 {
+    let mut bytes = [0; 2];
+    aws_lc_rs::rand::fill(&mut bytes).expect("the system provides random bytes");
+    u16::from_be_bytes(bytes)
+}
