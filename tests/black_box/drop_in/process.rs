@@ -118,6 +118,35 @@ fn etcdctl_honors_proxy_environment_variables() {
     });
 }
 
+/// The directories belong to the test's user, and root loses its right to ignore their modes.
+#[test]
+fn tools_work_in_directories_that_they_cannot_list() {
+    let (cluster, url) = Cluster::alone(&subject_etcd(), "unlisted", &[]);
+    cluster.ctl(0).ok(&["put", "k", "v"]);
+    let dir = cluster.dir();
+    bash(dir, "mkdir -m 0300 drop");
+
+    let rights = "-dac_override,-dac_read_search";
+    let is_root = rustix::process::geteuid().is_root();
+    let limited = if is_root { format!("setpriv --bounding-set={rights}") } else { String::new() };
+    let [etcd, ctl, utl] = [subject_etcd(), subject_etcdctl(), subject_etcdutl()]
+        .map(|program| format!("{limited} {}", program.display()));
+    bash(dir, &format!("if {limited} ls drop; then exit 1; fi"));
+
+    bash(dir, &format!("{ctl} --endpoints={url} snapshot save drop/db"));
+    bash(dir, &format!("{utl} snapshot restore drop/db --data-dir=drop/data --wal-dir=drop/wal"));
+    for (name, flags) in
+        [("restored", "data --wal-dir=drop/wal"), ("new", "new --wal-dir=drop/log")]
+    {
+        let urls = "--listen-client-urls=unix://c:1 --advertise-client-urls=unix://c:1";
+        let line =
+            format!("exec {etcd} {urls} --listen-peer-urls=unix://p:1 --data-dir=drop/{flags}");
+        let script = format!("cd {} && {line}", dir.display());
+        Launch::new(Path::new("bash"), dir, name).args(&["-c", &script]).start().stop();
+    }
+    bash(dir, "chmod 0700 drop");
+}
+
 #[test]
 fn in_flight_write_survives_sigterm() {
     let mut cluster =

@@ -136,14 +136,7 @@ pub(crate) fn create_durably(fs: &dyn FileSystem, path: &Path) -> io::Result<()>
 
     fs.create_dir_all(path)?;
     // Sync top down, because an entry is durable only if its parent directory is.
-    for dir in unsynced.into_iter().rev() {
-        match sync_parent(fs, dir) {
-            // The member may be allowed to enter a directory above its own, but not to open it.
-            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
-            synced => synced?,
-        }
-    }
-    Ok(())
+    unsynced.into_iter().rev().try_for_each(|dir| quoin_vfs::sync_name(fs, dir))
 }
 
 /// Returns the total size of the files in `dir`. Ignores files that cannot be measured.

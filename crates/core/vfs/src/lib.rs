@@ -29,7 +29,9 @@ mod tests;
 
 pub use fault::{Fault, FaultFs, OpKind};
 pub use mem::{CrashMode, MemFs};
-pub use names::{NameStatus, create_locked, publish, publish_copy, rename_open, write_durably};
+pub use names::{
+    NameStatus, create_locked, publish, publish_copy, rename_open, sync_name, write_durably,
+};
 pub use os::{AnchoredFs, OsFs, Reclaimer};
 
 /// How [`FileSystem::open`] opens a file.

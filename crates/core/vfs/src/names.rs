@@ -65,9 +65,30 @@ pub fn write_durably(
         return Err(error);
     }
 
-    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
-    fs.sync_dir(dir.unwrap_or(Path::new(".")))?;
+    fs.sync_dir(parent(path))?;
     Ok(file)
+}
+
+/// Makes the name of `path` durable, in a directory that may belong to someone else.
+///
+/// A process that may enter that directory but not list it cannot sync it. It then syncs `path`
+/// itself, which also commits the name on ext4, XFS and btrfs.
+///
+/// # Errors
+/// Returns any other I/O error.
+pub fn sync_name(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
+    for synced in [parent(path), path] {
+        match fs.sync_dir(synced) {
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
+            result => return result,
+        }
+    }
+    Ok(())
+}
+
+/// Returns the directory of `path`, which is `.` for a bare name.
+fn parent(path: &Path) -> &Path {
+    path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 /// Renames the synced `file` from `draft` to `path`. If it was deleted, publishes a copy instead,

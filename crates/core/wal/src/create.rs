@@ -58,10 +58,7 @@ impl Wal {
             Self::create_via_temp_dir(fs, dir, metadata, options)?
         };
 
-        // The parent of a single-component relative path is "", which cannot be opened.
-        let parent = dir.parent().filter(|parent| *parent != Path::new(""));
-        let parent = parent.unwrap_or(Path::new("."));
-        wal.fs.sync_dir(parent).context("sync", parent)?;
+        quoin_vfs::sync_name(wal.fs.as_ref(), dir).context("sync the directory of", dir)?;
 
         dir.clone_into(&mut wal.dir);
         wal.tail.path = FIRST.path(dir);

@@ -282,5 +282,5 @@ impl Drop for Repository {
 fn create_private(path: &Path) -> std::io::Result<()> {
     let missing = path.ancestors().take_while(|dir| !dir.exists()).count();
     OsFs.create_dir_all(path)?;
-    path.ancestors().skip(1).take(missing).try_for_each(|dir| OsFs.sync_dir(dir))
+    path.ancestors().take(missing).try_for_each(|dir| quoin_vfs::sync_name(&OsFs, dir))
 }

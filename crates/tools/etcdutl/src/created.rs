@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use quoin_vfs::{FileSystem, Lock};
 
-use crate::files::{failed, parent_of, sync_dir};
+use crate::files::{failed, sync_name};
 
 /// The only entry in a freshly formatted file system.
 pub(crate) const LOST_AND_FOUND: &str = "lost+found";
@@ -31,7 +31,7 @@ impl Created {
             if !fs.exists(&dir).map_err(|error| failed("stat", &dir, &error))? {
                 fs.create_dir_all(&dir).map_err(|error| failed("mkdir", &dir, &error))?;
                 self.directories.push(dir.clone());
-                sync_dir(fs, &parent_of(&dir))?;
+                sync_name(fs, &dir)?;
             }
         }
         Ok(())

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use quoin_bbolt::{BboltError, BucketRow, Db, Layout, Origin, WriteError};
 use quoin_vfs::{FileSystem, create_locked, rename_open};
 
-use crate::files::{failed, parent_of, sync_dir, wait_for_lock, write_file};
+use crate::files::{failed, sync_name, wait_for_lock, write_file};
 
 /// The name of the bucket that holds the database's metadata.
 pub(crate) const META: &str = "meta";
@@ -61,7 +61,7 @@ pub(crate) fn rewrite(
         fs.remove(&temp_path).ok();
     }
     written?;
-    sync_dir(fs, &parent_of(path))?;
+    sync_name(fs, path)?;
     // An etcd that is waiting for the lock has the old file open. Invalidate that file, so that
     // etcd cannot serve stale data from it.
     let invalidated = lock.invalidate_if_unlinked(&Origin::marker("Replaced."));

@@ -104,10 +104,10 @@ pub(crate) fn create_dir_durably(fs: &dyn FileSystem, path: &Path) -> Result<(),
             if fs.exists(dir)? {
                 break;
             }
-            unsynced.push(parent_of(dir));
+            unsynced.push(dir);
         }
         fs.create_dir_all(path)?;
-        unsynced.iter().rev().try_for_each(|dir| fs.sync_dir(dir))
+        unsynced.iter().rev().try_for_each(|dir| quoin_vfs::sync_name(fs, dir))
     };
     make().map_err(|error| failed("mkdir", path, &error))
 }
@@ -150,6 +150,11 @@ pub(crate) fn write_chunks<B: AsRef<[u8]>, E>(
 /// Syncs a directory, which makes its entries durable.
 pub(crate) fn sync_dir(fs: &dyn FileSystem, path: &Path) -> Result<(), String> {
     fs.sync_dir(path).map_err(|error| failed("sync", path, &error))
+}
+
+/// Makes the name of `path` durable. See [`quoin_vfs::sync_name`].
+pub(crate) fn sync_name(fs: &dyn FileSystem, path: &Path) -> Result<(), String> {
+    quoin_vfs::sync_name(fs, path).map_err(|error| failed("sync", &parent_of(path), &error))
 }
 
 /// Locks an etcd database, waiting up to `timeout` for another process to release it.

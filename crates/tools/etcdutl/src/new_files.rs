@@ -15,7 +15,7 @@ use quoin_cli::process::Signal;
 use quoin_vfs::OsFs;
 
 use crate::created::LOST_AND_FOUND;
-use crate::files::{failed, parent_of, sync_dir};
+use crate::files::{failed, parent_of, sync_name};
 
 /// A file to create.
 #[derive(Clone, Debug)]
@@ -71,7 +71,7 @@ fn write(dir: &Path, files: &[NewFile], undo: &mut UndoList) -> Result<(), Strin
     files.iter().try_for_each(|file| undo.file(&draft.join(&file.path), &file.text))?;
     // The rename fails if another process has put anything at `dir` in the meantime.
     fs::rename(&draft, dir).map_err(|error| failed("create", dir, &error))?;
-    sync_dir(&OsFs, &parent_of(dir))
+    sync_name(&OsFs, dir)
 }
 
 /// Returns the temporary name under which `path` is written.
@@ -98,7 +98,7 @@ impl UndoList {
         self.0.push(path.to_owned());
         let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
         written.map_err(|error| failed("write", path, &error))?;
-        sync_dir(&OsFs, &parent_of(path))
+        sync_name(&OsFs, path)
     }
 
     /// Creates `path` and its ancestors, where they are missing.
@@ -117,7 +117,7 @@ impl UndoList {
         let created = DirBuilder::new().mode(0o700).create(path);
         created.map_err(|error| failed("mkdir", path, &error))?;
         self.0.push(path.to_owned());
-        sync_dir(&OsFs, &parent_of(path))
+        sync_name(&OsFs, path)
     }
 
     /// Ignores errors, because the caller reports the original failure.

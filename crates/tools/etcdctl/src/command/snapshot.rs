@@ -215,7 +215,10 @@ fn publish(part: &Path, path: &Path) -> Result<(), String> {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         Some(_) | None => Path::new("."),
     };
-    let synced = File::open(directory).and_then(|directory| directory.sync_all());
+    // A directory that cannot be listed cannot be synced. A sync of the file also commits its name
+    // on ext4, XFS and btrfs.
+    let opened = File::open(directory).or_else(|_| File::open(path));
+    let synced = opened.and_then(|opened| opened.sync_all());
     synced
         .map_err(|error| format!("could not fsync snapshot: {}", failed("sync", directory, &error)))
 }

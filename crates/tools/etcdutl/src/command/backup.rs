@@ -41,7 +41,9 @@ use quoin_wal::{Wal, WalError, WalOptions};
 
 use super::{backup_keys, backup_listing};
 use crate::action::{UtlAction, UtlCommand, UtlInvocation};
-use crate::files::{create_dir_durably, failed, parent_of, path_of, sync_dir, write_file};
+use crate::files::{
+    create_dir_durably, failed, parent_of, path_of, sync_dir, sync_name, write_file,
+};
 use database::Database;
 use members::NewCluster;
 use source::CopyContents;
@@ -184,7 +186,7 @@ impl DataDirCopy {
         let temp_path = PathBuf::from(temp_path);
         self.fill_log(fs, &temp_path, contents)?;
         fs.rename(&temp_path, &self.wal).map_err(|error| failed("rename", &temp_path, &error))?;
-        sync_dir(fs.as_ref(), &parent)
+        sync_name(fs.as_ref(), &self.wal)
     }
 
     /// Creates a log at `path`, and copies the entries into it one at a time.

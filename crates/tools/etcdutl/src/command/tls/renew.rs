@@ -9,7 +9,6 @@
 use std::fs::{self, File, Metadata, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
-use std::path::Path;
 
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
@@ -19,7 +18,7 @@ use time::OffsetDateTime;
 
 use super::shared::{CA_FLAG, lifetime, load_authority, read_certificates};
 use crate::action::{UtlAction, UtlCommand, UtlInvocation};
-use crate::files::{failed, parent_of, sync_dir};
+use crate::files::{failed, parent_of, sync_name};
 use crate::new_files::draft_path;
 use crate::pki::{Authority, AuthorityKind, CertificateFile, Lifetime, ParsedCertificate};
 
@@ -99,7 +98,7 @@ fn replace(file: &CertificateFile, certificate: &ParsedCertificate) -> Result<()
         fs::remove_file(&draft).ok();
         return Err(error(cause));
     }
-    sync_dir(&OsFs, path.parent().unwrap_or(Path::new("/")))
+    sync_name(&OsFs, &path)
 }
 
 fn fill(mut file: File, text: &str, old: &Metadata) -> io::Result<()> {
