@@ -11,6 +11,8 @@ use quoin_log::{LogRecord, record};
 use super::flags::{PartialConfig, names};
 
 pub(super) const PREFIX: &str = "ETCD_";
+/// Replaces a password in the log.
+const HIDDEN: &str = "******";
 
 /// An error in the environment that prevents startup.
 pub(super) enum EnvError {
@@ -64,12 +66,13 @@ pub(super) fn apply(
         if given.contains(&key) || key == version {
             continue;
         }
+        let shown = if name.ends_with("password") { HIDDEN } else { value };
         match draft.assign(name, value) {
             Ok(()) => notes.push(record!(
                 Info,
                 "recognized and used environment variable",
                 "variable-name" => &key,
-                "variable-value" => value.to_owned(),
+                "variable-value" => shown.to_owned(),
             )),
             Err(reason) => {
                 wrong = Some(format!("invalid value {} for {key}: {reason}", quote(value)));
@@ -77,7 +80,7 @@ pub(super) fn apply(
         }
         used.insert(key);
     }
-    for (key, value) in env {
+    for (key, _) in env {
         if used.contains(key) || (special.is_some() && *key == version) {
             continue;
         }
@@ -89,8 +92,8 @@ pub(super) fn apply(
         }
         if key.starts_with(PREFIX) {
             let message = "unrecognized environment variable";
-            let variable = format!("{key}={value}");
-            notes.push(record!(Warn, message, "environment-variable" => variable));
+            // The value may be a secret that is meant for another program.
+            notes.push(record!(Warn, message, "environment-variable" => key));
         }
     }
     wrong.map_or(Ok(()), |reason| Err(EnvError::Value(reason)))

@@ -564,11 +564,20 @@ fn environment_variables_set_flags() {
              variable-value=zz",
             "info recognized and used environment variable variable-name=ETCD_PRE_VOTE \
              variable-value=0",
-            "warn unrecognized environment variable environment-variable=ETCD_FOO=bar",
-            "warn unrecognized environment variable environment-variable=ETCD_WAL_DIR=",
+            "warn unrecognized environment variable environment-variable=ETCD_FOO",
+            "warn unrecognized environment variable environment-variable=ETCD_WAL_DIR",
         ]
     );
     assert_eq!(parsed.notes.early.len(), 5);
+}
+
+#[test]
+fn passwords_in_variables_are_not_logged() {
+    let env = ["ETCD_ROOT_PASSWORD=secret", "ETCD_DISCOVERY_PASSWORD=secret"];
+    let parsed = parse(&[], &env, None).expect("it is valid");
+    let log = lines(&parsed.notes).join("\n");
+    assert!(log.contains("ETCD_ROOT_PASSWORD") && log.contains("ETCD_DISCOVERY_PASSWORD"), "{log}");
+    assert!(!log.contains("secret"), "{log}");
 }
 
 #[test]
@@ -579,7 +588,7 @@ fn invalid_variable_exits_with_code_1_after_checking_all_variables() {
     assert_eq!(
         lines(&exit.notes),
         [
-            "warn unrecognized environment variable environment-variable=ETCD_FOO=bar",
+            "warn unrecognized environment variable environment-variable=ETCD_FOO",
             "info Running:  args=Texts([\"etcd\"])",
             "warn failed to verify flags error=invalid value \"x\" for ETCD_HEARTBEAT_INTERVAL: \
              parse error",

@@ -393,8 +393,8 @@ fn fill_from_env(
             continue;
         }
         let Some(flag) = inherited.iter().find(|flag| variable_of(flag) == name) else {
-            let assignment = format!("{name}={value}");
-            warn!("unrecognized environment variable", "environment-variable" => assignment);
+            // The value may be a password under a misspelled name.
+            warn!("unrecognized environment variable", "environment-variable" => name.into_owned());
             continue;
         };
         if flags.is_set(flag.name) {
