@@ -85,8 +85,9 @@ fn parse_password(bytes: &[u8]) -> Result<String, &'static str> {
     let text = str::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
     let text = text.ok_or("the file is not UTF-8 text")?;
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    let text = text.strip_suffix("\r\n").or(text.strip_suffix('\n')).unwrap_or(text);
-    if text.trim().is_empty() {
+    // An editor shows none of this white space.
+    let text = text.trim_end();
+    if text.is_empty() {
         Err("the password is empty")
     } else if text.contains(['\r', '\n']) {
         Err("line 2 is unexpected; the file must have one line, the password")
@@ -246,12 +247,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn password_loses_only_a_byte_order_mark_and_one_line_ending() {
-        for text in [" p w ", " p w \n", " p w \r\n", "\u{feff} p w \r\n"] {
-            assert_eq!(parse_password(text.as_bytes()).as_deref(), Ok(" p w "), "{text:?}");
+    fn password_loses_only_a_byte_order_mark_and_final_white_space() {
+        for text in [" p w", " p w \n", " p w\t\r\n\r\n", "\u{feff} p w\n\n"] {
+            assert_eq!(parse_password(text.as_bytes()).as_deref(), Ok(" p w"), "{text:?}");
         }
         let invalid: [&[u8]; 7] =
-            [b"", b"\n", b"\xef\xbb\xbf\r\n", b"pw\n\n", b"a\nb", b"p\0w\0", &[b'x'; 73]];
+            [b"", b"\n", b"\xef\xbb\xbf\r\n", b"\npw", b"a\nb", b"p\0w\0", &[b'x'; 73]];
         for bytes in invalid {
             assert!(parse_password(bytes).is_err(), "{bytes:?}");
         }
