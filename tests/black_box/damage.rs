@@ -12,6 +12,7 @@ use quoin_tests::cluster::Cluster;
 use quoin_tests::member_files::{corrupt, files_under, wait_for_checkpoint};
 use quoin_tests::programs;
 use quoin_tests::rng::Rng;
+use quoin_tests::rpc::http_get;
 use quoin_tests::server::READY;
 use quoin_vfs::OsFs;
 
@@ -250,6 +251,10 @@ fn corrupted_member_needed_for_quorum_keeps_its_files() {
     let text = "waiting to rebuild: the other members have no quorum without this member";
     cluster.wait_log(0, text);
     assert!(std::fs::read(&log).expect("the log still exists") == damaged, "the log was modified");
+    // A failed liveness probe would restart the member in vain.
+    let url = &cluster.members[0].client_url;
+    assert_eq!(http_get(url, "/livez").0, 200);
+    assert!(http_get(url, "/readyz").1.contains("its files are corrupt"));
     // Once the other member is back, the rebuild proceeds.
     cluster.spawn(1);
     cluster.wait_log(0, REBUILT);

@@ -5,8 +5,10 @@ mod commands;
 mod forms;
 mod hosts;
 mod http;
+mod names;
 mod process;
 mod terminal;
+mod wire;
 
 use std::path::Path;
 use std::process::Command;

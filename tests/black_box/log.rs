@@ -1,6 +1,8 @@
 //! Tests log output in the capnslog (etcd 3.4) and JSON formats, mainly when one of two members
 //! fails and returns.
 
+mod upstream;
+
 use std::time::Duration;
 
 use quoin_tests::blocking::put_request;

@@ -45,6 +45,8 @@ pub enum AlpnProtocols {
     /// HTTP/2, which gRPC needs, with HTTP/1.1 as the fallback.
     #[default]
     Http2AndHttp1,
+    /// HTTP/1.1, with HTTP/2 for the clients that offer nothing else.
+    Http1AndHttp2,
     /// HTTP/2 only.
     Http2,
     /// HTTP/1.1 only.
@@ -56,6 +58,7 @@ impl AlpnProtocols {
     pub(crate) fn names(self) -> Vec<Vec<u8>> {
         match self {
             Self::Http2AndHttp1 => vec![b"h2".to_vec(), b"http/1.1".to_vec()],
+            Self::Http1AndHttp2 => vec![b"http/1.1".to_vec(), b"h2".to_vec()],
             Self::Http2 => vec![b"h2".to_vec()],
             Self::Http1 => vec![b"http/1.1".to_vec()],
         }

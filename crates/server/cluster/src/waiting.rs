@@ -23,7 +23,7 @@ fn respond(path: &str, reason: &str) -> Response<String> {
     let unavailable = StatusCode::SERVICE_UNAVAILABLE;
     let mut response = match path {
         // A restart would not shorten the wait.
-        "/livez" => plain_text(StatusCode::OK, "ok"),
+        "/livez" | "/livez/serializable_read" => plain_text(StatusCode::OK, "ok"),
         "/health" => {
             plain_text(unavailable, &format!(r#"{{"health":"false","reason":{reason:?}}}"#))
         }

@@ -14,8 +14,8 @@ use quoin_gocompat::read_file;
 use quoin_log::{self as log, LineFormat, Logger};
 
 use crate::boot::{data_dir, initial_root};
-use crate::check;
 use crate::network::default_host;
+use crate::{bitnami, check};
 
 /// The maximum size of a configuration file. etcd's sample file is 4 KiB.
 const MAX_FILE_BYTES: u64 = 16 << 20;
@@ -70,6 +70,8 @@ pub fn load() -> Result<Config, ExitCode> {
     if let Some(message) = initial_root::v2_warning(&config) {
         log::warn!(message);
     }
+    let has_volume = Path::new(bitnami::VOLUME).is_dir();
+    bitnami::warnings(&config, &env, has_volume).iter().for_each(log::write);
     let ignored = config.without_effect();
     if !ignored.is_empty() {
         log::warn!("some settings are accepted but have no effect", "settings" => ignored);

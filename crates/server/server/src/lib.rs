@@ -12,6 +12,7 @@
 
 mod about;
 mod backup;
+mod bitnami;
 pub mod boot;
 mod check;
 mod compactor;

@@ -195,6 +195,12 @@ pub(super) const TABLE: &[CapnslogMapping] = &[
         SERVER,
         "published {local-member-attributes} to cluster {cluster-id}",
     )]),
+    mapping("server error", &[line(SERVER, "{error}").at('E')]),
+    mapping("data-dir used by this member must be removed", &[line(
+        SERVER,
+        "the data-dir used by this member must be removed.",
+    )
+    .at('I')]),
     mapping("failed to publish local member to cluster through raft", &[line(
         SERVER,
         "publish error: {error}",

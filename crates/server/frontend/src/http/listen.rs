@@ -1,19 +1,22 @@
-//! Serves `/metrics` and the health endpoints on `--listen-metrics-urls`, over HTTP/1.
+//! Serves `/metrics` and the health endpoints on `--listen-metrics-urls`.
 //!
 //! A dedicated thread keeps them responsive while the network threads are busy with clients.
 
 use std::convert::Infallible;
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use hyper::server::conn::http1;
+use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use quoin_log as log;
+use quoin_tls::MaybeTlsStream;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 use super::handle_metrics;
 use crate::exporter::Exporter;
@@ -23,6 +26,10 @@ use crate::tls::{self, ClientListener};
 const CONNECTIONS_MAX: usize = 128;
 /// The timeout for reading a request's headers, which also limits how long a connection may idle.
 const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(30);
+/// The maximum number of concurrent requests on an HTTP/2 connection.
+const HTTP2_STREAMS_MAX: u32 = 4;
+/// The age at which an HTTP/2 connection is closed, so that an idle one frees its slot.
+const HTTP2_AGE_MAX: Duration = Duration::from_secs(300);
 /// The delay after a failed accept, for example when file descriptors are exhausted.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
@@ -97,17 +104,9 @@ async fn serve(listener: ClientListener, exporter: Arc<Exporter>) -> io::Result<
                 let exporter = Arc::clone(&exporter);
                 let tls = tls.clone();
                 connections.spawn(async move {
-                    let Some(stream) = tls::open(stream, tls.as_deref()).await else { return };
-                    let service = service_fn(|request| {
-                        let exporter = Arc::clone(&exporter);
-                        async move { Ok::<_, Infallible>(handle_metrics(exporter, request).await) }
-                    });
-                    let connection = http1::Builder::new()
-                        .timer(TokioTimer::new())
-                        .header_read_timeout(HEADER_READ_TIMEOUT)
-                        .serve_connection(TokioIo::new(stream), service);
-                    // Client disconnects are not worth logging.
-                    connection.await.ok();
+                    if let Some(stream) = tls::open(stream, tls.as_deref()).await {
+                        serve_connection(stream, exporter).await;
+                    }
                 });
             }
             Ok(_) => log::warn!("too many connections to a metrics listener"),
@@ -116,5 +115,29 @@ async fn serve(listener: ClientListener, exporter: Arc<Exporter>) -> io::Result<
                 tokio::time::sleep(ACCEPT_BACKOFF).await;
             }
         }
+    }
+}
+
+/// Serves one client. Its disconnects are not worth logging.
+async fn serve_connection(stream: MaybeTlsStream, exporter: Arc<Exporter>) {
+    let is_http2 = stream.alpn_protocol() == Some(b"h2");
+    let stream = TokioIo::new(stream);
+    let service = service_fn(|request| {
+        let exporter = Arc::clone(&exporter);
+        async move { Ok::<_, Infallible>(handle_metrics(exporter, request).await) }
+    });
+
+    if is_http2 {
+        let mut builder = http2::Builder::new(TokioExecutor::new());
+        builder.max_concurrent_streams(HTTP2_STREAMS_MAX);
+        let mut connection = pin!(builder.serve_connection(stream, service));
+        if timeout(HTTP2_AGE_MAX, &mut connection).await.is_err() {
+            connection.as_mut().graceful_shutdown();
+            timeout(HEADER_READ_TIMEOUT, connection).await.ok();
+        }
+    } else {
+        let mut builder = http1::Builder::new();
+        builder.timer(TokioTimer::new()).header_read_timeout(HEADER_READ_TIMEOUT);
+        builder.serve_connection(stream, service).await.ok();
     }
 }

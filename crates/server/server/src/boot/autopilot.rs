@@ -32,7 +32,7 @@ pub(super) fn find_cluster(
         waiting::because("it has no data, and autopilot has yet to found or join a cluster");
     let handler = rounds.handler();
     let search = rounds.run(&peer_listeners.tls.dialer);
-    Ok(waiting::wait(peer_listeners, runtime, handler, reason, search)??)
+    Ok(waiting::wait(peer_listeners, runtime, Some(handler), reason, search)??)
 }
 
 /// Returns whether the member restarts after its removal.

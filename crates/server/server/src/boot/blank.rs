@@ -71,7 +71,7 @@ pub(super) fn find_cluster(
         let report = |reason| drop(report.send_replace(reason));
         founding::wait_for_step(dialer, &node, &peers, &callers, report).await
     };
-    let step = waiting::wait(peer_listeners, runtime, handler, reason, search)?;
+    let step = waiting::wait(peer_listeners, runtime, Some(handler), reason, search)?;
 
     let metadata = match step {
         BlankStep::Wait(_) => unreachable!("the wait is over"),

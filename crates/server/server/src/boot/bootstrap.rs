@@ -1,14 +1,11 @@
 //! Determines a member's identity on its first start, when it bootstraps a new cluster or joins an
 //! existing one.
 
-use std::io;
-
 use quoin_cluster::join;
 use quoin_config::{ClusterState, Config, InitialCluster, Url, url_strings};
 use quoin_datadir::Bootstrap;
 use quoin_datadir::plan::BlankRule;
 use quoin_log as log;
-use quoin_peer as peer;
 use quoin_raft::NodeId;
 use quoin_store::{Member, cluster_id, member_id};
 use quoin_wal::WalMetadata;
@@ -16,8 +13,7 @@ use tokio::runtime::Runtime;
 
 use super::error::BootError;
 use super::listeners::PeerListeners;
-use super::stop_source::unless_stopped;
-use super::{discovery, srv};
+use super::{discovery, srv, waiting};
 use crate::network::{resolve_host, retrying_resolver};
 
 /// Resolves the initial cluster from the DNS SRV records of the `--discovery-srv` domain.
@@ -70,7 +66,8 @@ pub(super) fn plan(
             let NodeId(id) = planned.metadata.node;
             log::info!("Bootstrapping cluster using v3 discovery.");
             let joined = discovery::join(config, id, &own);
-            let found = runtime.block_on(while_serving_peers(peer_listeners, joined))?;
+            let reason = waiting::because("too few members have registered for discovery");
+            let found = waiting::wait(peer_listeners, runtime, None, reason, joined)?;
             let found = found.map_err(BootError::Discovery)?;
             let members = discovered(config, id, &found)?;
             Ok((found, Some(new_cluster(id, members))))
@@ -81,7 +78,8 @@ pub(super) fn plan(
         BlankRule::Existing => {
             let identified =
                 join::identify(config, &peer_listeners.tls.dialer, retrying_resolver());
-            let metadata = runtime.block_on(while_serving_peers(peer_listeners, identified))?;
+            let reason = waiting::because("no member of the cluster to join has responded");
+            let metadata = waiting::wait(peer_listeners, runtime, None, reason, identified)?;
             let metadata = metadata.map_err(BootError::Bootstrap)?;
             let initial = config.check_join().map_err(BootError::Bootstrap)?;
             Ok((initial, Some(Bootstrap { metadata, members: Vec::new() })))
@@ -149,17 +147,4 @@ fn members(initial_members: &InitialCluster, token: &str) -> Vec<Member> {
         }
     };
     initial_members.0.iter().map(member).collect()
-}
-
-/// Awaits `request` while serving placeholder responses on the peer listeners. Otherwise members
-/// that start at the same time would wait for each other.
-pub(super) async fn while_serving_peers<T>(
-    peer_listeners: &PeerListeners,
-    request: impl Future<Output = T>,
-) -> io::Result<T> {
-    let listeners = peer_listeners.open()?;
-    tokio::select! {
-        response = unless_stopped(request) => response,
-        never = peer::serve_starting(listeners, None) => match never {},
-    }
 }

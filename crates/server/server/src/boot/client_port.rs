@@ -8,15 +8,14 @@ use std::io;
 use std::time::Duration;
 
 use quoin_cluster::publish;
-use quoin_config::{Config, Feature, Url};
+use quoin_config::{Feature, Url};
 use quoin_grpc::Services;
-use quoin_log as log;
+use quoin_log::{self as log, LogRecord, record};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::error::BootError;
 use super::initial_root;
-use super::listeners::client_urls;
 use super::running::RunningMember;
 use quoin_frontend::clock::request_timeout;
 use quoin_frontend::serve::{NetworkThreads, Router};
@@ -33,6 +32,8 @@ const NETWORK_THREADS_MAX: usize = 16;
 pub(super) struct ClientPort {
     unopened: Option<(Vec<ClientListener>, watch::Sender<bool>)>,
     router: Router,
+    /// The lines that name the listeners once the member is ready.
+    serving_records: Vec<LogRecord>,
     /// The value of `--network-threads`.
     threads: u32,
     network: Option<NetworkThreads>,
@@ -45,7 +46,8 @@ impl ClientPort {
         threads: u32,
         stop: watch::Sender<bool>,
     ) -> Self {
-        Self { unopened: Some((listeners, stop)), router, threads, network: None }
+        let serving_records = listeners.iter().flat_map(serving_records).collect();
+        Self { unopened: Some((listeners, stop)), router, serving_records, threads, network: None }
     }
 
     /// Returns the network threads, if they were started.
@@ -101,7 +103,9 @@ impl RunningMember {
         }
         initial_root::enable_auth(self.fs.as_ref(), member, config).await?;
         services.limiter.load_rules();
-        log_ready(config);
+        log::info!("ready to serve client requests");
+        log::info!("grpc service status changed", "service" => "", "status" => "SERVING");
+        port.serving_records.iter().for_each(log::write);
         port.router.gate().open();
         port.open()?;
         log::write(&config.serving_record(member.id));
@@ -109,17 +113,22 @@ impl RunningMember {
     }
 }
 
-fn log_ready(config: &Config) {
-    log::info!("ready to serve client requests");
-    for (urls, traffic) in client_urls(config) {
-        for url in urls {
-            if url.is_tls() {
-                log::info!("serving client traffic securely",
-                    "traffic" => traffic.name(), "address" => url.address());
-            } else {
-                log::info!("serving client traffic insecurely; this is strongly discouraged!",
-                    "traffic" => traffic.name(), "address" => url.address());
-            }
-        }
+/// Returns etcd's lines for a listener. They have the bound address, from which programs that
+/// configure port 0 read the port.
+fn serving_records(listener: &ClientListener) -> Vec<LogRecord> {
+    let mut records = Vec::new();
+    if listener.accepts_plaintext {
+        records.push(record!(
+            Info,
+            "serving client traffic insecurely; this is strongly discouraged!"
+        ));
     }
+    if listener.tls.is_some() {
+        records.push(record!(Info, "serving client traffic securely"));
+    }
+
+    let complete = |record: LogRecord| {
+        record.with("traffic", listener.traffic.name()).with("address", listener.socket.address())
+    };
+    records.into_iter().map(complete).collect()
 }

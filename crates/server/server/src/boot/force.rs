@@ -38,7 +38,7 @@ pub(super) fn decide(
     let member = ForcedMember::new(force);
     let reason = waiting::because("it has --force-new-cluster, and asks the other voters first");
     let decision = member.wait(&peer_listeners.tls.dialer);
-    let effect = waiting::wait(peer_listeners, runtime, member.handler(), reason, decision)?;
+    let effect = waiting::wait(peer_listeners, runtime, Some(member.handler()), reason, decision)?;
 
     if effect == ForceEffect::Forces {
         force_again(fs, dir)?;

@@ -129,14 +129,25 @@ pub(super) fn bind(config: &Config) -> Result<Listeners, BootError> {
     let mut metrics = Vec::new();
     for url in &config.listen_metrics_urls {
         let only = std::slice::from_ref(url);
-        let (protocols, traffic) = (AlpnProtocols::Http1, ListenerTraffic::Http);
+        let (protocols, traffic) = (AlpnProtocols::Http1AndHttp2, ListenerTraffic::Http);
         let listeners = listen(settings.as_ref(), only, protocols, traffic, reuse_port)?;
         metrics.extend(listeners.into_iter().map(|listener| (url.to_string(), listener)));
     }
+
+    // A member that waits to start responds only to HTTP/1.
+    let (urls, protocols) = (waiting_urls(config), AlpnProtocols::Http1AndHttp2);
+    let waiting_tls = tls::acceptor(settings.as_ref(), &urls, protocols).map_err(BootError::Tls)?;
     for listener in client.iter().chain(metrics.iter().map(|(_, listener)| listener)) {
-        peer.clients.push((listener.socket.try_clone()?, listener.tls.clone()));
+        let tls = listener.tls.as_ref().and(waiting_tls.clone());
+        peer.clients.push((listener.socket.try_clone()?, tls));
     }
     Ok(Listeners { client, peer, metrics })
+}
+
+/// Returns the URLs at which a member that waits to start reports its reason.
+fn waiting_urls(config: &Config) -> Vec<Url> {
+    let Config { listen_client_urls, listen_client_http_urls, listen_metrics_urls, .. } = config;
+    [listen_client_urls.as_slice(), listen_client_http_urls, listen_metrics_urls].concat()
 }
 
 /// Checks that HTTPS metrics URLs have a certificate. `settings` are those of the client port.
@@ -151,7 +162,7 @@ pub(crate) fn check_metrics_tls(
 }
 
 /// Returns the two groups of client URLs, each with the traffic that it serves.
-pub(super) fn client_urls(config: &Config) -> [(&[Url], ListenerTraffic); 2] {
+fn client_urls(config: &Config) -> [(&[Url], ListenerTraffic); 2] {
     let is_split = !config.listen_client_http_urls.is_empty();
     let traffic = if is_split { ListenerTraffic::Grpc } else { ListenerTraffic::All };
     [

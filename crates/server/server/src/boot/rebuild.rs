@@ -17,11 +17,11 @@ use quoin_log as log;
 use quoin_vfs::FileSystem;
 use tokio::runtime::Runtime;
 
-use super::bootstrap::while_serving_peers;
 use super::data_dir::rebuild_blocker;
 use super::error::BootError;
 use super::host::Storage;
 use super::listeners::PeerListeners;
+use super::waiting;
 
 /// Returns whether the directory layout allows an automatic rebuild, and warns if it does not.
 pub(super) fn is_possible(dir: &DataDir) -> bool {
@@ -108,7 +108,8 @@ pub(super) fn prepare(
         "local-member-id" => format!("{:x}", metadata.node.0));
     let quorum_check =
         wait_for_peer_quorum(&peer_listeners.tls.dialer, &rebuild.contacts, &metadata);
-    if let Err(reason) = runtime.block_on(while_serving_peers(peer_listeners, quorum_check))? {
+    let reason = waiting::because("its files are corrupt, and a rebuild needs a quorum without it");
+    if let Err(reason) = waiting::wait(peer_listeners, runtime, None, reason, quorum_check)? {
         log::error!("cannot rebuild this member from its peers", "error" => reason);
         return Err(unrepaired(config, corruption, fs, dir));
     }

@@ -44,7 +44,7 @@ impl RunningMember {
         let (stop_peers, peers_stopped) = watch::channel(false);
         let member_states = self.member_states();
         self.peers.serve_states(Arc::clone(&member_states));
-        self.serve_peers(listeners.peer, &peers_stopped)?;
+        let peer_addresses = self.serve_peers(listeners.peer, &peers_stopped)?;
         let first_election = election::advance_ticks(
             Arc::clone(&self.member),
             Arc::clone(&self.transport),
@@ -96,11 +96,12 @@ impl RunningMember {
         }
         // The service manager would kill a process that restarts after announcing its stop.
         if !restarts(stopped_by, &self.config) {
+            log_removal(stopped_by);
             manager.stopping();
         }
         watchdog.release();
         tasks.iter().for_each(JoinHandle::abort);
-        self.stop(port.into_network(), metrics, &stop_peers).await;
+        self.stop(port.into_network(), metrics, &stop_peers, &peer_addresses).await;
         #[cfg(feature = "telemetry")]
         if let Some(tracing) = tracing {
             // Block on another thread, because the collector connection runs on this event loop.
@@ -109,19 +110,21 @@ impl RunningMember {
         Ok(stopped_by)
     }
 
-    /// Spawns the tasks that serve peer connections until `stopped` becomes true.
+    /// Spawns the tasks that serve peer connections until `stopped` becomes true. Returns their
+    /// addresses.
     fn serve_peers(
         &self,
         listeners: PeerListeners,
         stopped: &watch::Receiver<bool>,
-    ) -> io::Result<()> {
-        for (listener, (socket, _)) in listeners.open()?.into_iter().zip(&listeners.sockets) {
-            log::info!("serving peer traffic", "address" => socket.address());
+    ) -> io::Result<Vec<String>> {
+        let addresses: Vec<_> = listeners.sockets.iter().map(|(it, _)| it.address()).collect();
+        for (listener, address) in listeners.open()?.into_iter().zip(&addresses) {
+            log::info!("serving peer traffic", "address" => address);
             let mut stopped = stopped.clone();
             let stop = async move { drop(stopped.wait_for(|stopped| *stopped).await) };
             quoin_critical_task::spawn(peer::serve(listener, Arc::clone(&self.transport), stop));
         }
-        Ok(())
+        Ok(addresses)
     }
 
     fn member_states(&self) -> Arc<MemberStates> {
@@ -192,6 +195,15 @@ impl RunningMember {
             backup: self.backup.as_ref().map(Shipper::metrics),
             recent: Arc::default(),
         }
+    }
+}
+
+/// Logs etcd's explanation if the member stops because it was removed.
+fn log_removal(reason: StopReason) {
+    if reason == StopReason::Removed {
+        log::warn!("server error",
+            "error" => "the member has been permanently removed from the cluster");
+        log::warn!("data-dir used by this member must be removed");
     }
 }
 

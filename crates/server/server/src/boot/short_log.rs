@@ -20,7 +20,7 @@ pub(super) fn wait(
     let member = ShortLogMember::new(log);
     let reason = waiting::because("its log has lost entries, which the other voters may have");
     let decision = member.wait(&peer_listeners.tls.dialer);
-    let outcome = waiting::wait(peer_listeners, runtime, member.handler(), reason, decision)?;
+    let outcome = waiting::wait(peer_listeners, runtime, Some(member.handler()), reason, decision)?;
 
     if let Err(reason) = &outcome {
         log::error!("cannot rebuild this member from its peers", "error" => reason);

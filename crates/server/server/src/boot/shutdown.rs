@@ -26,6 +26,7 @@ impl RunningMember {
         network: Option<NetworkThreads>,
         metrics: Option<MetricsServer>,
         stop_peers: &watch::Sender<bool>,
+        peer_addresses: &[String],
     ) {
         let [closing, closed] = self.config.closing_records();
         log::write(&closing);
@@ -51,8 +52,16 @@ impl RunningMember {
         if stopped.await.is_err() {
             log::warn!("a thread panicked while stopping");
         }
+
+        for address in peer_addresses {
+            log::info!("stopping serving peer traffic", "address" => address);
+        }
         stop_peers.send_replace(true);
         self.transport.stop();
+        for address in peer_addresses {
+            log::info!("stopped serving peer traffic", "address" => address);
+        }
+
         let db = self.db;
         tokio::task::spawn_blocking(move || db.stop()).await.ok();
         log::write(&closed);

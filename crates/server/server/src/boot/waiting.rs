@@ -22,16 +22,19 @@ pub(super) fn because(reason: &str) -> WaitReason {
     watch::channel(reason.to_owned()).1
 }
 
-/// Awaits `work`, while `handler` serves the peer ports and the client ports report `reason`.
+/// Awaits `work`, while the client ports report `reason`.
+///
+/// The peer ports reject at once whatever `handler` does not serve. Otherwise members that start at
+/// the same time would wait for each other.
 pub(super) fn wait<T>(
     listeners: &PeerListeners,
     runtime: &Runtime,
-    handler: StartupHandler,
+    handler: Option<StartupHandler>,
     reason: WaitReason,
     work: impl Future<Output = T>,
 ) -> io::Result<T> {
     runtime.block_on(async {
-        let peers = serve_starting(listeners.open()?, Some(handler));
+        let peers = serve_starting(listeners.open()?, handler);
         tokio::select! {
             result = unless_stopped(work) => result,
             never = peers => match never {},
