@@ -168,7 +168,9 @@ impl TightCluster {
     fn fill_by_neighbor(&self, full: &[usize]) {
         let disks: Vec<_> = full.iter().map(|position| &self.disks[*position]).collect();
         let fill = || disks.iter().for_each(|disk| disk.fill());
-        let id = |at: &usize| self.clients[*at].status().header.unwrap_or_default().member_id;
+        // A member that withdrew in the last round has closed its idle connections.
+        let status = |at: usize| self.cluster.members[at].client().status();
+        let id = |at: &usize| status(*at).header.unwrap_or_default().member_id;
         let ids: Vec<u64> = full.iter().map(id).collect();
         // The alarm stops the writes, so a third member may keep some headroom.
         let raised = || fill_until_alarm(&disks, &self.clients[0]);

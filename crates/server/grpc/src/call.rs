@@ -36,7 +36,7 @@ use super::messages::MessageFramer;
 pub use super::methods::KvDecoder;
 use super::methods::{Handler, HandlerFn, unknown_path};
 use super::partial_requests::ConnectionBudget;
-use super::preflight::{Preflight, RpcOptions, requires_leader};
+use super::preflight::{Preflight, RpcOptions, await_first_message, requires_leader};
 use super::requests::RequestStream;
 use super::stats::RpcStats;
 use super::{Caller, Services, access, rpc_metrics, watch};
@@ -125,7 +125,14 @@ where
         Err((code, status)) => {
             let mut response = status_response(status);
             *response.status_mut() = code;
-            return ready(counted, response);
+            let rejection = ready(counted, response);
+            if rpc != Some(Rpc::LeaseKeepAlive) {
+                return rejection;
+            }
+            return Box::pin(async move {
+                await_first_message(request.into_body()).await;
+                rejection.await
+            });
         }
     };
     let Some(rpc) = rpc else {

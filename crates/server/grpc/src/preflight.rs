@@ -6,6 +6,8 @@
 use std::time::Duration;
 
 use http::HeaderMap;
+use http_body_util::BodyExt as _;
+use hyper::body::Body as HttpBody;
 use quoin_api::error::Error;
 use quoin_api::rpc::{Rpc, WITHDRAWN_MESSAGE};
 use quoin_runtime::NodeHandle;
@@ -77,6 +79,15 @@ impl Preflight {
 /// Returns the status with which a withdrawn member sends a client to another one.
 pub fn withdrawn() -> Status {
     Status::unavailable(WITHDRAWN_MESSAGE)
+}
+
+/// Delays the rejection of a renewal stream until its first message, for a short time.
+///
+/// clientv3's `KeepAliveOnce` repeats a renewal that is rejected, but fails with `EOF` if the
+/// stream is closed before it has sent the message.
+pub(crate) async fn await_first_message(mut body: impl HttpBody + Unpin) {
+    const WAIT_MAX: Duration = Duration::from_millis(250);
+    drop(tokio::time::timeout(WAIT_MAX, body.frame()).await);
 }
 
 /// Returns the status for a proposal's `error`. The node fails a proposal with `NoLeader` only if

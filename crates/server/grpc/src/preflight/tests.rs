@@ -104,3 +104,16 @@ fn require_leader_rejects_every_rpc_without_a_leader() {
     let with_leader = member(ConfChangeType::ConfChangeAddNode, 9);
     assert_eq!(rejected(&with_leader, Some("true")), (vec![], None));
 }
+
+#[tokio::test(start_paused = true)]
+async fn rejection_waits_for_the_first_message_but_not_forever() {
+    use futures_util::{FutureExt as _, stream};
+    use http_body_util::{Full, StreamBody};
+
+    assert!(await_first_message(Full::new(&b"renewal"[..])).now_or_never().is_some());
+
+    let silent = stream::pending::<Result<hyper::body::Frame<&[u8]>, Status>>();
+    let mut waiting = std::pin::pin!(await_first_message(StreamBody::new(silent)));
+    assert!(waiting.as_mut().now_or_never().is_none());
+    waiting.await;
+}
