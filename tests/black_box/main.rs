@@ -69,6 +69,7 @@ mod library;
 mod limits;
 mod log;
 mod members;
+mod memory_limit;
 mod metrics;
 mod mirror;
 mod mixed_v2;

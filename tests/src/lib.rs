@@ -18,6 +18,7 @@
 pub mod background;
 pub mod blocking;
 pub mod certificates;
+pub mod cgroup;
 pub mod checker;
 pub mod cluster;
 pub mod compare;

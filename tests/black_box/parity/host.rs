@@ -5,6 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use quoin_tests::cgroup::MemoryCgroup;
 use quoin_tests::install::succeed;
 use quoin_tests::temp_dir::TempDir;
 
@@ -14,7 +15,7 @@ const MEMORY_LIMIT_BYTES: u64 = 128 << 20;
 pub(super) struct Host {
     is_mounted: bool,
     runs_as_root: bool,
-    cgroup: Option<PathBuf>,
+    cgroup: Option<MemoryCgroup>,
     dir: TempDir,
 }
 
@@ -77,24 +78,14 @@ impl Host {
 
     /// Creates the cgroup that the next [`Self::service`] runs in.
     pub(super) fn limit_memory(&mut self) {
-        let own = fs::read_to_string("/proc/self/cgroup").unwrap();
-        let version_1 = own.lines().find_map(|line| line.split_once(":memory:"));
-        let (parent, limit) = match version_1 {
-            Some((_, path)) => (format!("/sys/fs/cgroup/memory{path}"), "memory.limit_in_bytes"),
-            None => ("/sys/fs/cgroup".to_owned(), "memory.max"),
-        };
-
-        let cgroup = Path::new(&parent).join(self.dir.path().file_name().unwrap());
-        fs::create_dir(&cgroup).expect("a memory limit needs root");
-        let cgroup = self.cgroup.insert(cgroup);
-        fs::write(cgroup.join(limit), MEMORY_LIMIT_BYTES.to_string()).unwrap();
+        self.cgroup = Some(MemoryCgroup::new(MEMORY_LIMIT_BYTES));
     }
 
     /// Writes a script that runs `program` as this host's service does, and returns its path.
     pub(super) fn service(&self, program: &Path) -> PathBuf {
         let mut script = "#!/bin/sh -e\n".to_owned();
         if let Some(cgroup) = &self.cgroup {
-            script += &format!("echo $$ > '{}/cgroup.procs'\n", cgroup.display());
+            script += &cgroup.enter_command();
         }
         script += "exec ";
         if !self.runs_as_root {
@@ -113,9 +104,6 @@ impl Drop for Host {
     fn drop(&mut self) {
         if self.is_mounted {
             Command::new("umount").arg("--lazy").arg(self.volume()).status().ok();
-        }
-        if let Some(cgroup) = &self.cgroup {
-            fs::remove_dir(cgroup).ok();
         }
     }
 }

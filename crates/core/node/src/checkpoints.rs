@@ -27,7 +27,7 @@ use crate::NodeOptions;
 mod tests;
 
 /// The unflushed bytes that trigger a checkpoint are at least this fraction of a segment,
-/// regardless of the memory budget.
+/// unless the memory limit forbids that.
 const UNFLUSHED_DIVISOR: u64 = 4;
 /// A checkpoint is due once the log has grown by this many segments, or as many times the unflushed
 /// bytes that trigger one. Entries that store nothing, such as failed compares, count only here.
@@ -134,9 +134,11 @@ impl CheckpointScheduler {
     /// Creates the scheduler for a member whose initial state is at `last_index`.
     pub(crate) fn new(last_index: Index, options: &NodeOptions) -> Self {
         let unflushed_min = usize::try_from(options.segment_bytes / UNFLUSHED_DIVISOR);
+        let unflushed_wanted = unflushed_min.unwrap_or(usize::MAX).max(options.memory_budget / 2);
         Self {
             snapshot_count: options.snapshot_count,
-            unflushed_max: unflushed_min.unwrap_or(usize::MAX).max(options.memory_budget / 2),
+            unflushed_max: unflushed_wanted
+                .min(options.memory.unflushed_bytes() / BACKLOG_MULTIPLE),
             segment_bytes: options.segment_bytes,
             last_index,
             logged: last_index,

@@ -182,7 +182,8 @@ impl<C: ClientWaiters> Node<C> {
         let checkpoint = self.checkpoint_at(&meta);
         self.retention.hold_after(message.to, meta.index, self.now);
         let Message { from, to, term, .. } = message;
-        let snapshot = SnapshotToSend { to, from, term, meta, checkpoint };
+        let retained_bytes = self.options.memory.retained_bytes();
+        let snapshot = SnapshotToSend { to, retained_bytes, from, term, meta, checkpoint };
         turn.events.push(NodeEvent::SendSnapshot(snapshot));
     }
 

@@ -46,6 +46,7 @@ mod leases;
 mod lessor;
 pub mod log_work;
 mod members;
+mod memory;
 mod node;
 mod older_entries;
 mod options;
@@ -73,12 +74,12 @@ pub use leadership::LeaderLink;
 pub use leases::LeaseCall;
 pub use lessor::LeaseTime;
 pub use log_work::{HELD_SEGMENTS, LogWork};
+pub use memory::MemoryBudget;
 pub use node::Node;
 pub use options::NodeOptions;
 pub use recover::Recovered;
 pub use replay::RESTORED_BYTES_MAX;
 pub use request_id::RequestIds;
-pub use retention::RETAINED_BYTES_MAX;
 pub use snapshot_to_send::SnapshotToSend;
 pub use turn::{
     ClientWaiters, Completion, NodeEvent, NodeFatal, NodeStatus, RequestFailure, RetiredRecord,

@@ -138,7 +138,7 @@ impl<C: ClientWaiters> Node<C> {
             completions: Vec::new(),
             leadership: Leadership::new(),
             senders: ConfirmedSenders::default(),
-            retention: Retention::new(options.catchup_entries, options.tick_ms),
+            retention: Retention::new(&options),
             backfill: Backfill::default(),
             received_snapshots: ReceivedSnapshots::default(),
             checkpoints: CheckpointScheduler::new(Index(store.applied().0), &options),

@@ -2,6 +2,8 @@
 
 use quoin_raft::NodeId;
 
+use crate::memory::MemoryBudget;
+
 /// The settings of one node. Durations are in ticks.
 #[derive(Clone, Debug)]
 pub struct NodeOptions {
@@ -25,6 +27,8 @@ pub struct NodeOptions {
     pub snapshot_count: u64,
     /// Bytes of records that may stay cached in memory after they are flushed to disk.
     pub memory_budget: usize,
+    /// The memory limit, which bounds the retained entries and the unflushed records.
+    pub memory: MemoryBudget,
     /// The size of the store's segments, with which the thresholds of checkpoints scale.
     pub segment_bytes: u64,
     /// Number of applied entries kept in memory for lagging followers.

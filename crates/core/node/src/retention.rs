@@ -8,15 +8,15 @@
 //! Invariants:
 //! - Entries after a sent snapshot are retained until the follower is within the normal catch-up
 //!   window, or makes no progress for [`HELD_MS`].
-//! - At most [`RETAINED_BYTES_MAX`] bytes are retained, regardless of what followers need.
+//! - The entries stay within their share of the memory budget, regardless of what followers need.
 //! - A single-member cluster retains nothing.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use quoin_raft::{Index, NodeId, ProgressState, Raft};
 
-/// Maximum bytes of applied entries kept in memory, in total across all lagging followers.
-pub const RETAINED_BYTES_MAX: usize = 256 << 20;
+use crate::options::NodeOptions;
+
 /// Entries stop being retained for a snapshot recipient that makes no progress for this long.
 const HELD_MS: u64 = 60_000;
 
@@ -29,6 +29,7 @@ pub(crate) struct Retention {
     /// Size of each retained entry, oldest first.
     sizes: VecDeque<usize>,
     bytes: usize,
+    bytes_max: usize,
     /// Followers that need extra retention because of a snapshot or a backfill.
     receivers: BTreeMap<NodeId, LaggingFollower>,
 }
@@ -42,12 +43,13 @@ struct LaggingFollower {
 }
 
 impl Retention {
-    pub(crate) fn new(catchup_entries: u64, tick_ms: u64) -> Self {
+    pub(crate) fn new(options: &NodeOptions) -> Self {
         Self {
-            catchup_entries,
-            held_ticks: HELD_MS.div_ceil(tick_ms.max(1)),
+            catchup_entries: options.catchup_entries,
+            held_ticks: HELD_MS.div_ceil(options.tick_ms.max(1)),
             sizes: VecDeque::new(),
             bytes: 0,
+            bytes_max: options.memory.retained_bytes(),
             receivers: BTreeMap::new(),
         }
     }
@@ -68,7 +70,7 @@ impl Retention {
     /// Returns how many bytes a backfill may read from the WAL. Half of the limit is reserved for
     /// entries written while the follower catches up.
     pub(crate) fn backfill_bytes(&self) -> usize {
-        (RETAINED_BYTES_MAX / 2).saturating_sub(self.bytes)
+        (self.bytes_max / 2).saturating_sub(self.bytes)
     }
 
     /// Records that backfilled entries with these sizes were prepended to the in-memory log.
@@ -122,7 +124,7 @@ impl Retention {
         let wanted = applied.0.saturating_sub(kept).min(needed.unwrap_or(u64::MAX));
 
         // The byte limit overrides the followers' needs. A follower beyond it receives a snapshot.
-        while applied.0 - (self.sizes.len() as u64) < wanted || self.bytes > RETAINED_BYTES_MAX {
+        while applied.0 - (self.sizes.len() as u64) < wanted || self.bytes > self.bytes_max {
             let Some(bytes) = self.sizes.pop_front() else { break };
             self.bytes -= bytes;
         }

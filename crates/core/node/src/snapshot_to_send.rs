@@ -8,6 +8,8 @@ use quoin_store::Checkpoint;
 pub struct SnapshotToSend {
     /// The follower.
     pub to: NodeId,
+    /// The most bytes of later entries that the leader retains for the follower.
+    pub retained_bytes: usize,
     pub(crate) from: NodeId,
     pub(crate) term: Term,
     pub(crate) meta: SnapshotMeta,
@@ -22,7 +24,7 @@ impl SnapshotToSend {
     /// election timeout, so do not call this on the consensus thread.
     #[must_use]
     pub fn encode(self) -> (Message, Checkpoint) {
-        let Self { to, from, term, meta, checkpoint } = self;
+        let Self { to, from, term, meta, checkpoint, .. } = self;
         let body = Body::Snapshot(RaftSnapshot { meta, data: checkpoint.snap_file().v2_store });
         (Message { from, to, term, body }, checkpoint)
     }

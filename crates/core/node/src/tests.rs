@@ -608,6 +608,7 @@ pub(crate) fn options() -> NodeOptions {
         read_retry_ticks: 5,
         snapshot_count: 10_000,
         memory_budget: 0,
+        memory: crate::MemoryBudget::UNLIMITED,
         segment_bytes: 32 << 20,
         catchup_entries: 5_000,
         pre_vote: true,

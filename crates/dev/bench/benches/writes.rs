@@ -154,6 +154,7 @@ fn start(fs: &Arc<dyn FileSystem>, dir: &Path, log: &wal::WalOptions) -> (Node<C
         read_retry_ticks: 5,
         snapshot_count: 10_000,
         memory_budget: 32 << 20,
+        memory: quoin_node::MemoryBudget::UNLIMITED,
         segment_bytes: 32 << 20,
         catchup_entries: 5000,
         pre_vote: true,

@@ -41,6 +41,7 @@ fn boot(disk: &MemFs) -> Result<Node<()>, RecoverError> {
         read_retry_ticks: 5,
         snapshot_count: 100,
         memory_budget: 0,
+        memory: quoin_node::MemoryBudget::UNLIMITED,
         segment_bytes: 32 << 20,
         catchup_entries: 100,
         pre_vote: true,

@@ -12,7 +12,7 @@ use quoin_api::error::Error;
 use quoin_critical_task::spawn_thread;
 use quoin_log as log;
 use quoin_metrics::Direction;
-use quoin_node::{RETAINED_BYTES_MAX, SnapshotToSend, wire};
+use quoin_node::{SnapshotToSend, wire};
 use quoin_peer::{SnapshotForm, SnapshotOffer, Transport};
 use quoin_raft::{Message, NodeId};
 use quoin_runtime::{BackgroundSchedule, Input, NodeHandle, yield_to_requests};
@@ -27,10 +27,10 @@ use crate::send_rate::SendRate;
 const QUEUED_CHUNKS: usize = 16;
 /// Delay before retrying a snapshot status report when the input queue is full.
 const REPORT_RETRY_DELAY: Duration = Duration::from_millis(10);
-/// A transfer is renewed if more than this many bytes of records were written while it ran. The
-/// rest of the retained bytes is for entries that are larger than their records, and for the writes
+/// A transfer is renewed if the records that were written while it ran exceed this fraction of the
+/// retained bytes. The rest is for entries that are larger than their records, and for the writes
 /// during the installation.
-const RENEWAL_BYTES: u64 = RETAINED_BYTES_MAX as u64 / 3;
+const RENEWAL_DIVISOR: u64 = 3;
 
 /// Sends one snapshot.
 pub(crate) struct SnapshotSender {
@@ -65,9 +65,10 @@ impl SnapshotSender {
             // Use a new thread, because a pool thread could not regain its priority.
             let spawned = spawn_thread("snapshot-send", move || {
                 yield_to_requests();
+                let renewal_bytes = snapshot.retained_bytes as u64 / RENEWAL_DIVISOR;
                 let (message, checkpoint) = snapshot.encode();
                 match offer {
-                    Some(offer) => self.send_transfer(message, &checkpoint, offer),
+                    Some(offer) => self.send_transfer(message, &checkpoint, offer, renewal_bytes),
                     None => self.send_database(message, &checkpoint),
                 }
             });
@@ -110,8 +111,14 @@ impl SnapshotSender {
     /// Streams `checkpoint` in quoin's resumable format. Blocks.
     ///
     /// `offer` describes the records that the peer has from an interrupted attempt. The stream
-    /// stops early if so much is written meanwhile that the peer might not catch up from the log.
-    fn send_transfer(self, message: Message, checkpoint: &Checkpoint, offer: TransferOffer) {
+    /// stops early if `renewal_bytes` are written meanwhile, so that the peer can catch up later.
+    fn send_transfer(
+        self,
+        message: Message,
+        checkpoint: &Checkpoint,
+        offer: TransferOffer,
+        renewal_bytes: u64,
+    ) {
         let origin = TransferOrigin { process: self.run_id, term: message.term.0 };
         let mut stream = checkpoint.transfer(origin, offer, TRANSFER_BATCH_BYTES);
 
@@ -126,7 +133,7 @@ impl SnapshotSender {
             if !upload.send(frame) {
                 return;
             }
-            if stream.needs_renewal(|| member.view(), RENEWAL_BYTES) {
+            if stream.needs_renewal(|| member.view(), renewal_bytes) {
                 // The receiver keeps the records and reports a failure. Raft then requests a
                 // snapshot of the current state, which resumes this one.
                 log::info!("restarting a state transfer to add the newer writes",

@@ -38,8 +38,6 @@ mod tests;
 /// The key and byte budget of a read on a network thread, about one millisecond of work. Larger
 /// reads move to a worker thread.
 pub const INLINE: ReadBudget = ReadBudget { keys: 16 << 10, bytes: 1 << 20 };
-/// The budget for all large responses in flight, whether or not they are encoded yet.
-const BUDGET_BYTES: usize = 256 << 20;
 /// The maximum size of one response, as in etcd, and of the memory needed to build it.
 pub const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
 /// The maximum number of large reads running on worker threads at once. Each can scan any number of
@@ -115,14 +113,9 @@ pub struct Reservation {
     sending: Arc<SendingRegistry>,
 }
 
-impl Default for ResponseBudget {
-    fn default() -> Self {
-        Self::new(BUDGET_BYTES)
-    }
-}
-
 impl ResponseBudget {
-    fn new(bytes: usize) -> Self {
+    /// Creates a budget of `bytes` for all large responses in flight, encoded or not.
+    pub fn new(bytes: usize) -> Self {
         let total_units = u32::try_from(bytes / UNIT_BYTES).unwrap_or(u32::MAX);
         let units = Arc::new(Semaphore::new(total_units as usize));
         let workers = Arc::new(Semaphore::new(CONCURRENT_READS_MAX));

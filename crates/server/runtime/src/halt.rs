@@ -51,12 +51,13 @@ pub fn restart_member(purpose: &str) -> Halted {
         hook();
     }
 
-    let error = exec_self();
+    let error = exec_self(&[]);
     halt("failed to restart the process", &error.to_string())
 }
 
-/// Executes this program again with the same arguments. Returns only if that fails.
-fn exec_self() -> std::io::Error {
+/// Executes this program again with the same arguments, and with further environment `variables`.
+/// Returns only if that fails.
+pub fn exec_self(variables: &[(&str, &str)]) -> std::io::Error {
     let mut program = match quoin_platform::own_executable() {
         Ok(path) => Command::new(path),
         Err(error) => return error,
@@ -66,5 +67,5 @@ fn exec_self() -> std::io::Error {
     if let Some(name) = arguments.next() {
         program.arg0(name);
     }
-    program.args(arguments).exec()
+    program.args(arguments).envs(variables.iter().copied()).exec()
 }

@@ -44,8 +44,8 @@ use self::listeners::bind;
 use self::recovery::recover_member;
 use self::running::RunningMember;
 pub use self::stop_source::StopReason;
-use crate::backup;
 use crate::notify::ServiceManager;
+use crate::{backup, memory};
 
 /// Runs a member until it receives a shutdown signal or is removed from the cluster. Returns the
 /// signal, if any.
@@ -100,6 +100,7 @@ pub fn run_with(
     if !config.discovery_srv.is_empty() {
         config.initial_cluster = bootstrap::cluster_from_srv(&config, has_run, &runtime)?;
     }
+    memory::fit_cache(&mut config);
     let config = Arc::new(config);
     let (mut recovered, db) =
         recover_member(&config, has_run, storage, &fs, &dir, &listeners.peer, &runtime)?;

@@ -6,7 +6,7 @@ use quoin_cli::process;
 use quoin_log as log;
 
 use crate::boot::{self, BootError};
-use crate::{configure, signals, subcommand};
+use crate::{configure, memory, signals, subcommand};
 
 /// Runs `etcd` with this process's arguments and environment.
 pub fn main() -> ExitCode {
@@ -25,6 +25,7 @@ fn run() -> ExitCode {
     if let Some(code) = subcommand::run() {
         return code;
     }
+    memory::fit_allocator();
     let config = match configure::load() {
         Ok(config) => config,
         Err(code) => return code,

@@ -11,6 +11,7 @@
 //! so this crate has no sync function. Never call `fsync` or `fdatasync` through another library.
 //! On a file system without `F_FULLFSYNC`, a sync fails instead of giving a weaker guarantee.
 
+mod cgroup;
 #[cfg(target_os = "linux")]
 mod linux;
 #[cfg(target_os = "macos")]
@@ -30,6 +31,8 @@ use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 use rustix::net::AddressFamily;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+pub use self::cgroup::memory_limit;
 
 #[cfg(target_os = "linux")]
 use linux as system;
@@ -106,6 +109,12 @@ pub fn tcp_socket(family: AddressFamily) -> Result<OwnedFd, Errno> {
 /// Fails if the name is too long, and on macOS, which has no such namespace.
 pub fn abstract_socket_address(name: &[u8]) -> io::Result<SocketAddr> {
     system::abstract_socket_address(name)
+}
+
+/// Returns true if the system keeps its DNS settings outside `/etc/resolv.conf`, as macOS does.
+#[must_use]
+pub fn has_own_resolver() -> bool {
+    cfg!(target_os = "macos")
 }
 
 /// Returns the name of this machine, or an empty string if it is unknown.

@@ -30,6 +30,7 @@ impl SchedulerFixture {
             read_retry_ticks: 5,
             snapshot_count,
             memory_budget,
+            memory: crate::MemoryBudget::UNLIMITED,
             segment_bytes: 32 << 20,
             catchup_entries: 5_000,
             pre_vote: true,
@@ -341,4 +342,14 @@ fn shortage_releases_a_sealed_segment_after_the_next_entry() {
     member.wait(REWRITE_TICKS);
     member.put(1);
     assert!(!member.starts());
+}
+
+#[test]
+fn backlog_takes_at_most_a_quarter_of_the_memory_limit() {
+    let backlog_max = |memory| {
+        let options = NodeOptions { memory, segment_bytes: 64 << 20, ..crate::tests::options() };
+        CheckpointScheduler::new(Index(0), &options).backlog(&Store::new()).max_bytes
+    };
+    assert_eq!(backlog_max(crate::MemoryBudget::new(128 << 20)), 32 << 20);
+    assert_eq!(backlog_max(crate::MemoryBudget::UNLIMITED), 128 << 20);
 }

@@ -37,13 +37,16 @@ impl LeaderFixture {
     }
 
     fn with_budget(members: u64, memory_budget: usize) -> Self {
+        Self::with_options(members, NodeOptions { memory_budget, ..crate::tests::options() })
+    }
+
+    fn with_options(members: u64, options: NodeOptions) -> Self {
         let fs: Arc<dyn FileSystem> = Arc::new(MemFs::new());
         let member =
             |id| Member { id, peer_urls: vec![format!("http://m{id}")], ..Member::default() };
         let metadata = WalMetadata { node: NodeId(1), cluster: 9 };
         let bootstrap = Bootstrap { metadata, members: (1..=members).map(member).collect() };
-        let options =
-            NodeOptions { catchup_entries: CATCHUP, memory_budget, ..crate::tests::options() };
+        let options = NodeOptions { catchup_entries: CATCHUP, ..options };
         let dir = DataDir::new(Path::new("/data"));
         let recovered = recover(&fs, &dir, &quoin_wal::WalOptions::default(), options, &bootstrap);
         let recovered = recovered.expect("an empty directory can be bootstrapped");
@@ -271,4 +274,18 @@ fn snapshot_is_sent_if_backfill_fails() {
     world.node.backfilled(None);
     world.heartbeat_from_third();
     assert_eq!((world.spans.len(), world.snapshots.len()), (1, 1));
+}
+
+#[test]
+fn memory_limit_overrides_the_catch_up_window() {
+    // A put of the fixture takes 7 bytes, and the retained entries get an eighth of the limit.
+    let memory = crate::MemoryBudget::new(8 * 3 * 7);
+    let options = NodeOptions { memory, ..crate::tests::options() };
+    let mut limited = LeaderFixture::with_options(3, options);
+    limited.write(2 * CATCHUP);
+    assert_eq!(limited.kept(), 3);
+
+    let mut unlimited = LeaderFixture::new(3);
+    unlimited.write(2 * CATCHUP);
+    assert_eq!(unlimited.kept(), CATCHUP);
 }

@@ -77,6 +77,7 @@ impl Machine {
             read_retry_ticks: 5,
             snapshot_count: settings.snapshot_count,
             memory_budget: settings.memory_budget,
+            memory: quoin_node::MemoryBudget::UNLIMITED,
             segment_bytes: 32 << 20,
             catchup_entries: settings.catchup_entries,
             pre_vote: true,

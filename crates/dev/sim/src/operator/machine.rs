@@ -157,6 +157,7 @@ pub(super) fn draw_options(
         read_retry_ticks: rng.between(2, 6),
         snapshot_count: *rng.pick(&[3, 10, 10, 20, 40, 100_000]),
         memory_budget: *rng.pick(&[0, 0, 4096, 1 << 20]),
+        memory: quoin_node::MemoryBudget::UNLIMITED,
         segment_bytes: 32 << 20,
         catchup_entries: *rng.pick(&[0, 5, 50]),
         pre_vote,

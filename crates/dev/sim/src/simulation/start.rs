@@ -305,6 +305,7 @@ impl Simulation {
             read_retry_ticks,
             snapshot_count,
             memory_budget,
+            memory: quoin_node::MemoryBudget::UNLIMITED,
             segment_bytes: if is_scaled { SpacePlan::SEGMENT_BYTES } else { 32 << 20 },
             catchup_entries,
             pre_vote,

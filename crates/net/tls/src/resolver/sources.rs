@@ -30,8 +30,7 @@ pub(super) fn listed(nsswitch: &str) -> Vec<NameSource> {
         _ => cfg!(target_env = "gnu").then_some(NameSource::System),
     });
 
-    // macOS keeps its configuration elsewhere.
-    let first = cfg!(target_os = "macos").then_some(NameSource::System);
+    let first = quoin_platform::has_own_resolver().then_some(NameSource::System);
     let mut sources = Vec::new();
     for source in first.into_iter().chain(listed).chain([NameSource::Files, NameSource::Dns]) {
         if !sources.contains(&source) {

@@ -189,6 +189,7 @@ fn node_options(config: &Config, id: NodeId) -> NodeOptions {
         read_retry_ticks: ticks_of(config, READ_RETRY),
         snapshot_count: config.snapshot_count,
         memory_budget: config.memory_budget_bytes,
+        memory: crate::memory::budget(),
         segment_bytes: WriteOptions::default().segment_bytes,
         catchup_entries: config.snapshot_catchup_entries,
         pre_vote: config.pre_vote,

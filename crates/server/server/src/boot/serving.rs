@@ -13,6 +13,7 @@ use quoin_grpc::watch::WatchShard;
 use quoin_grpc::{RevisionSampler, Services};
 use quoin_log as log;
 use quoin_peer as peer;
+use quoin_response_budget::ResponseBudget;
 #[cfg(feature = "telemetry")]
 use quoin_telemetry::trace::Tracing;
 use tokio::sync::watch;
@@ -26,6 +27,7 @@ use super::revision_times;
 use super::running::RunningMember;
 use super::stop_source::{StopReason, StopSource};
 use super::{autopilot, election};
+use crate::memory;
 use crate::notify::{ServiceManager, Watchdog};
 use quoin_api_v2::V2Service;
 use quoin_frontend::clock::request_timeout;
@@ -145,8 +147,8 @@ impl RunningMember {
         let (member, config) = (Arc::clone(&self.member), Arc::clone(&self.config));
         let transport = Arc::clone(&self.transport);
         let leases = LeaseRouter::new(Arc::clone(&member), transport, request_timeout(&config));
-        let (auth, changes, response_budget) =
-            (Arc::clone(&self.auth), self.changes.clone(), Arc::default());
+        let (auth, changes) = (Arc::clone(&self.auth), self.changes.clone());
+        let response_budget = Arc::new(ResponseBudget::new(memory::budget().response_bytes()));
         let watch = Arc::new(WatchShard::new(&member, &config));
         let limiter = Arc::new(Limiter::new(Arc::clone(&member)));
         Services {

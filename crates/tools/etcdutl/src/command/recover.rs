@@ -195,6 +195,7 @@ fn idle_options(metadata: WalMetadata) -> NodeOptions {
         read_retry_ticks: 5,
         snapshot_count: 10_000,
         memory_budget: 64 << 20,
+        memory: quoin_node::MemoryBudget::UNLIMITED,
         segment_bytes: 32 << 20,
         catchup_entries: 0,
         pre_vote: true,

@@ -1,0 +1,74 @@
+//! Reads the memory limit of this process from its cgroup, of version 1 or 2.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+const VERSION_1_FILES: &[&str] = &["memory.limit_in_bytes"];
+/// Beyond `memory.high`, the kernel stalls the process instead of killing it.
+const VERSION_2_FILES: &[&str] = &["memory.max", "memory.high"];
+
+/// Version 1 shows the absence of a limit as a number near 2^63.
+const UNLIMITED_BYTES_MIN: u64 = 1 << 62;
+
+/// Returns the lowest memory limit of this process's cgroup and its visible ancestors, if there is
+/// one.
+#[must_use]
+pub fn memory_limit() -> Option<u64> {
+    let cgroups = fs::read_to_string("/proc/self/cgroup").ok()?;
+    let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
+
+    // Version 2 shows the absence of a limit as `max`.
+    let read = |path: PathBuf| fs::read_to_string(path).ok()?.trim().parse::<u64>().ok();
+    let limits = limit_files(&cgroups, &mounts).into_iter().filter_map(read);
+    limits.filter(|bytes| *bytes < UNLIMITED_BYTES_MIN).min()
+}
+
+/// Returns the files that may hold a limit, given `/proc/self/cgroup` and `/proc/self/mountinfo`.
+fn limit_files(cgroups: &str, mounts: &str) -> Vec<PathBuf> {
+    mounts.lines().filter_map(|mount| files_below(mount, cgroups)).flatten().collect()
+}
+
+/// Returns the files of one `mount`, if that has the memory controller.
+fn files_below(mount: &str, cgroups: &str) -> Option<Vec<PathBuf>> {
+    let (location, source) = mount.split_once(" - ")?;
+    let mut location = location.split(' ').skip(3);
+    let (root, mount_point) = (location.next()?, location.next()?);
+
+    let has = |list: &str, name| list.split(',').any(|item| item == name);
+    let (controller, names) = match source.split(' ').collect::<Vec<_>>()[..] {
+        ["cgroup2", ..] => ("", VERSION_2_FILES),
+        ["cgroup", _, options] if has(options, "memory") => ("memory", VERSION_1_FILES),
+        _ => return None,
+    };
+
+    let entries = cgroups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
+    let (_, own) = entries.into_iter().find(|(controllers, _)| has(controllers, controller))?;
+    // A container may see only its own subtree, at the mount point.
+    let below = Path::new(own).strip_prefix(root).ok()?;
+    let dirs = below.ancestors().map(|dir| Path::new(mount_point).join(dir));
+    Some(dirs.flat_map(|dir| names.iter().map(move |name| dir.join(name))).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn version_1_is_found_in_a_container() {
+        let cgroups = "5:cpu,cpuacct:/other\n4:memory:/docker/c1\n";
+        let mounts = "1 0 0:1 / / rw - overlay overlay rw\n\
+            2 1 0:2 /other /cg/cpu ro master:1 - cgroup cgroup rw,cpu,cpuacct\n\
+            3 1 0:3 /docker/c1 /cg/memory ro master:2 - cgroup cgroup rw,memory\n";
+        assert_eq!(limit_files(cgroups, mounts), [Path::new("/cg/memory/memory.limit_in_bytes")]);
+    }
+
+    #[test]
+    fn version_2_includes_the_ancestors() {
+        let mounts = "2 1 0:2 / /cg rw shared:9 - cgroup2 cgroup2 rw,nsdelegate\n";
+        let found = limit_files("0::/a.slice/etcd.service\n", mounts);
+
+        let dirs = ["/cg/a.slice/etcd.service", "/cg/a.slice", "/cg"].map(Path::new);
+        let expected = dirs.map(|dir| [dir.join("memory.max"), dir.join("memory.high")]);
+        assert_eq!(found, expected.concat());
+    }
+}

@@ -1,0 +1,80 @@
+//! Members in small containers store far more than their memory limit. Needs root.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::PathBuf;
+
+use quoin_tests::blocking::{all_keys, put_request};
+use quoin_tests::cgroup::MemoryCgroup;
+use quoin_tests::cluster::Cluster;
+use quoin_tests::load::runtime;
+use quoin_tests::programs::subject_etcd;
+use quoin_tests::rng::Rng;
+use quoin_tests::temp_dir::TempDir;
+use quoin_tests::{rpc, wait};
+use tokio::task::JoinSet;
+
+const LIMIT_BYTES: u64 = 128 << 20;
+const VALUE_BYTES: usize = 100_000;
+const KEYS: usize = 20_000;
+const WRITERS: usize = 32;
+const SETTINGS: [(&str, &str); 1] = [("quota-backend-bytes", "8000000000")];
+
+/// Writes a script that runs the server in `cgroup`, and returns its path.
+fn limited_server(dir: &TempDir, number: usize, cgroup: &MemoryCgroup) -> PathBuf {
+    let path = dir.join(format!("etcd-{number}"));
+    let run = format!("exec '{}' \"$@\"\n", subject_etcd().display());
+    fs::write(&path, format!("#!/bin/sh -e\n{}{run}", cgroup.enter_command())).unwrap();
+    fs::set_permissions(&path, Permissions::from_mode(0o755)).unwrap();
+    path
+}
+
+/// Writes incompressible values as fast as the member accepts them. No write may fail.
+async fn load(url: &str) {
+    let value = Rng::new(1).bytes(VALUE_BYTES);
+    let mut writers = JoinSet::new();
+    for first in 0..WRITERS {
+        let mut kv = rpc::kv(rpc::channel(url, wait::DEADLINE));
+        let value = value.clone();
+        writers.spawn(async move {
+            for key in (first..KEYS).step_by(WRITERS) {
+                kv.put(put_request(key.to_string(), &value)).await.unwrap();
+            }
+        });
+    }
+    writers.join_all().await;
+}
+
+async fn listed_bytes(url: &str) -> usize {
+    let mut kv = rpc::kv(rpc::streams(url)).max_decoding_message_size(usize::MAX);
+    let listed = kv.range(all_keys()).await.unwrap().into_inner();
+    listed.kvs.iter().map(|pair| pair.value.len()).sum()
+}
+
+#[test]
+fn members_with_128_mib_serve_2_gb() {
+    let dir = TempDir::new("memory-limit");
+    let cgroups = [(); 4].map(|()| MemoryCgroup::new(LIMIT_BYTES));
+    let servers = [0, 1, 2, 3].map(|number| limited_server(&dir, number, &cgroups[number]));
+    let mut cluster = Cluster::prepare_mixed(&servers[..3], "memory-limit");
+    cluster.set_all(&SETTINGS);
+    cluster.start_all().unwrap();
+
+    let endpoints = cluster.endpoints();
+    runtime().block_on(load(&endpoints[0]));
+    assert_eq!(runtime().block_on(listed_bytes(&endpoints[1])), KEYS * VALUE_BYTES);
+
+    let snapshot = dir.join("db");
+    cluster.ctl(0).ok(&["snapshot", "save", &snapshot.display().to_string()]);
+    fs::remove_file(snapshot).unwrap();
+
+    assert!(cluster.server(1).try_exit().is_none());
+    cluster.stop(1);
+    cluster.restart(1);
+
+    cluster.shrink(2, 0);
+    cluster.grow(&servers[3], "replacement", &SETTINGS, &[]);
+    let value = cluster.members[2].client().get(&(KEYS - 1).to_string()).unwrap();
+    assert_eq!(value, Some(Rng::new(1).bytes(VALUE_BYTES)));
+    assert!((0..3).all(|at| cluster.is_running(at)));
+}
