@@ -28,7 +28,12 @@ const PURGE_DELAY_VARIABLE: &str = "MIMALLOC_PURGE_DELAY";
 /// The allocator reads its options before `main`, so this executes the program again.
 pub(crate) fn fit_allocator() {
     let is_small = quoin_platform::memory_limit().is_some_and(|bytes| bytes <= SMALL_LIMIT_BYTES);
-    if is_small && std::env::var_os(PURGE_DELAY_VARIABLE).is_none() {
+    // After a start through the dynamic loader, the process's executable is that loader.
+    let executable = std::env::current_exe().unwrap_or_default();
+    let is_loader =
+        executable.file_name().is_some_and(|it| it.as_encoded_bytes().starts_with(b"ld-"));
+
+    if is_small && !is_loader && std::env::var_os(PURGE_DELAY_VARIABLE).is_none() {
         let error = quoin_runtime::exec_self(&[(PURGE_DELAY_VARIABLE, "0")]);
         log::warn!("failed to configure the allocator for the memory limit",
             "error" => error.to_string());
