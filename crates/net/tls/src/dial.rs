@@ -6,7 +6,7 @@
 
 use std::fmt;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use quoin_gocompat::connect_error_text;
@@ -67,8 +67,11 @@ pub async fn dial(
 async fn direct(address: &str, local: Option<IpAddr>) -> Result<TcpStream, DialError> {
     let unknown = || DialError::Lookup(LookupError::unknown(address));
     let (host, port) = split_host_port(address).ok_or_else(unknown)?;
-    let name = if host.is_empty() { "localhost" } else { &host };
-    let found = look_up_host(name, port).await.map_err(DialError::Lookup)?;
+    let found = if host.is_empty() {
+        vec![(Ipv4Addr::LOCALHOST, port).into(), (Ipv6Addr::LOCALHOST, port).into()]
+    } else {
+        look_up_host(&host, port).await.map_err(DialError::Lookup)?
+    };
     race(interleave(found), local).await.map_err(|error| error.unwrap_or_else(unknown))
 }
 

@@ -4,17 +4,18 @@
 //! and glibc return a single name for an address, and their lookups cannot be canceled. They are
 //! used only for the sources that `/etc/nsswitch.conf` lists besides the hosts file and DNS.
 //!
-//! In reading order: `sources`, `hosts`, `conf` (`/etc/resolv.conf`), `dns`, `system`, `addresses`.
+//! In reading order: `sources`, `hosts`, `conf` (`/etc/resolv.conf`), `dns`, `shared`, `system`.
 //!
 //! Invariants:
 //! - Nothing is cached, so each lookup sees the current files.
-//! - Dropping a lookup cancels it, and no lookup delays the exit of the process.
+//! - No lookup delays the exit of the process.
 
 mod addresses;
 mod conf;
 mod dns;
 mod error;
 mod hosts;
+mod shared;
 mod sources;
 mod system;
 #[cfg(test)]
@@ -49,7 +50,7 @@ pub async fn look_up_host(host: &str, port: u16) -> Result<Vec<SocketAddr>, Look
             NameSource::Files => HostsFile(&read(HOSTS)).addresses(host),
             NameSource::System => system::addresses(host).await,
             NameSource::Dns => {
-                let found = dns::addresses(&resolv_conf(), host).await;
+                let found = shared::addresses(resolv_conf(), host).await;
                 found.map_err(|failure| error = failure).unwrap_or_default()
             }
         };

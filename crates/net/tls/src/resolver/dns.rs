@@ -1,21 +1,30 @@
 //! Queries the name servers. `simple-dns` encodes and parses the messages.
 //!
 //! A lookup tries each candidate name until one has records, whatever error the others give. A
-//! query tries each server until one gives records or states that there are none.
+//! query takes the first records from any server. That there are none, it believes only after the
+//! earlier servers have failed, because those may know private names.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::pin::pin;
+use std::time::Duration;
 
 use quoin_gocompat::system_error;
 use simple_dns::rdata::{OPT, RData, SRV};
 use simple_dns::{CLASS, Name, Packet, PacketFlag, QCLASS, QTYPE, Question, RCODE, TYPE};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
-use tokio::time::timeout;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
 
 use super::addresses::any_address;
 use super::conf::ResolvConf;
 use super::error::{LookupError, NO_SUCH_HOST};
+
+/// The time after which the next server is asked too.
+const NEXT_SERVER_DELAY: Duration = Duration::from_millis(250);
+/// The time for which the addresses of one family wait for those of the other.
+const OTHER_FAMILY_WAIT: Duration = Duration::from_millis(500);
 
 /// The size of the UDP responses that a query asks for, which no network fragments.
 const ADVERTISED_BYTES: u16 = 1232;
@@ -59,13 +68,51 @@ pub(super) async fn addresses(
     for name in conf.candidates(host) {
         let v4 = query(conf, &name, TYPE::A, select);
         let v6 = query(conf, &name, TYPE::AAAA, select);
-        let both = if conf.is_sequential { (v4.await, v6.await) } else { tokio::join!(v4, v6) };
-        match both {
-            (Err(error), Err(_)) => errors.push(error),
-            (v4, v6) => return Ok([v4, v6].into_iter().flatten().flatten().collect()),
+        let found = if conf.is_sequential {
+            merge(v4.await, v6.await)
+        } else {
+            both_families(v4, v6).await
+        };
+        match found {
+            Ok(addresses) => return Ok(addresses),
+            Err(error) => errors.push(error),
         }
     }
     Err(error_for(host, errors))
+}
+
+type FoundAddresses = Result<Vec<SocketAddr>, LookupError>;
+
+/// Runs the queries for both families. Some firewalls drop those for IPv6.
+async fn both_families(
+    v4: impl Future<Output = FoundAddresses>,
+    v6: impl Future<Output = FoundAddresses>,
+) -> FoundAddresses {
+    let (mut v4, mut v6) = (pin!(v4), pin!(v6));
+    tokio::select! {
+        first = &mut v4 => with_other_family(first, v6).await,
+        first = &mut v6 => with_other_family(first, v4).await,
+    }
+}
+
+async fn with_other_family(
+    first: FoundAddresses,
+    other: impl Future<Output = FoundAddresses>,
+) -> FoundAddresses {
+    if first.is_err() {
+        return merge(first, other.await);
+    }
+    match timeout(OTHER_FAMILY_WAIT, other).await {
+        Ok(other) => merge(first, other),
+        Err(_) => first,
+    }
+}
+
+fn merge(one: FoundAddresses, other: FoundAddresses) -> FoundAddresses {
+    match (one, other) {
+        (Err(error), Err(_)) => Err(error),
+        (one, other) => Ok([one, other].into_iter().flatten().flatten().collect()),
+    }
 }
 
 /// Returns the targets of all PTR records of `address`.
@@ -116,7 +163,7 @@ pub(super) fn reverse_name(address: IpAddr) -> String {
 }
 
 /// Returns the records of a full `name`. There is at least one.
-async fn query<T>(
+async fn query<T: Send + 'static>(
     conf: &ResolvConf,
     name: &str,
     kind: TYPE,
@@ -128,23 +175,78 @@ async fn query<T>(
         return Err(error);
     }
 
-    let count = conf.servers.len();
-    let first = if conf.rotates { usize::from(random_id()) % count } else { 0 };
-    for &server in conf.servers.iter().cycle().skip(first).take(conf.attempts * count) {
-        let response = timeout(conf.timeout, exchange(conf, server, name, kind)).await;
-        let records = response.map(|response| parse_records(&response?, select));
+    let mut servers = conf.servers.clone();
+    if conf.rotates {
+        servers.rotate_left(usize::from(random_id()) % conf.servers.len());
+    }
 
+    for _ in 0..conf.attempts {
+        let (server, records) = ask_all(conf, &servers, name, kind, select).await;
         error.server = Some(server);
         match records {
-            Ok(Ok(records)) if records.is_empty() => {
+            Ok(records) if records.is_empty() => {
                 return Err(LookupError { reason: NO_SUCH_HOST.to_owned(), ..error });
             }
-            Ok(Ok(records)) => return Ok(records),
-            Ok(Err(failure)) => error.reason = system_error(&failure),
-            Err(_) => "i/o timeout".clone_into(&mut error.reason),
+            Ok(records) => return Ok(records),
+            Err(reason) => error.reason = reason,
         }
     }
     Err(error)
+}
+
+/// Asks each of `servers` once, and returns the deciding one with its records or its failure.
+async fn ask_all<T: Send + 'static>(
+    conf: &ResolvConf,
+    servers: &[SocketAddr],
+    name: &str,
+    kind: TYPE,
+    select: Select<T>,
+) -> (SocketAddr, Result<Vec<T>, String>) {
+    let mut asking = JoinSet::new();
+    for (position, &server) in servers.iter().enumerate() {
+        let (conf, name) = (conf.clone(), name.to_owned());
+        asking.spawn(async move {
+            if position > 0 {
+                sleep(NEXT_SERVER_DELAY * position as u32).await;
+            }
+            (position, ask(&conf, server, &name, kind, select).await)
+        });
+    }
+
+    let mut outcomes = Vec::from_iter(servers.iter().map(|_| None));
+    while let Some(Ok((position, outcome))) = asking.join_next().await {
+        if outcome.as_ref().is_ok_and(|records| !records.is_empty()) {
+            return (servers[position], outcome);
+        }
+
+        outcomes[position] = Some(outcome);
+        let deciding = outcomes.iter().position(|it| !matches!(it, Some(Err(_))));
+        let deciding = deciding.unwrap_or(servers.len() - 1);
+        if let Some(outcome) = outcomes[deciding].take() {
+            return (servers[deciding], outcome);
+        }
+    }
+    (servers[0], Err("operation was canceled".to_owned()))
+}
+
+/// Asks one server. An old one rejects EDNS, and is then asked without it.
+async fn ask<T>(
+    conf: &ResolvConf,
+    server: SocketAddr,
+    name: &str,
+    kind: TYPE,
+    select: Select<T>,
+) -> Result<Vec<T>, String> {
+    let asked = async {
+        let mut response = exchange(conf, server, name, kind, true).await?;
+        if Packet::parse(&response).is_ok_and(|it| it.rcode() == RCODE::FormatError) {
+            response = exchange(conf, server, name, kind, false).await?;
+        }
+        parse_records(&response, select)
+    };
+
+    let records = timeout(conf.timeout, asked).await.map_err(|_| "i/o timeout")?;
+    records.map_err(|error| system_error(&error))
 }
 
 /// Returns the records in a response, or nothing if the name has none. Fails if another server may
@@ -172,14 +274,15 @@ async fn exchange(
     server: SocketAddr,
     name: &str,
     kind: TYPE,
+    has_edns: bool,
 ) -> io::Result<Vec<u8>> {
     let id = random_id();
     let mut query = Packet::new_query(id);
     query.set_flags(PacketFlag::RECURSION_DESIRED);
     let name = Name::new_unchecked(name);
     query.questions.push(Question::new(name, QTYPE::TYPE(kind), QCLASS::CLASS(CLASS::IN), false));
-    *query.opt_mut() =
-        Some(OPT { opt_codes: Vec::new(), udp_packet_size: ADVERTISED_BYTES, version: 0 });
+    let edns = OPT { opt_codes: Vec::new(), udp_packet_size: ADVERTISED_BYTES, version: 0 };
+    *query.opt_mut() = has_edns.then_some(edns);
     let query = query.build_bytes_vec().map_err(io::Error::other)?;
 
     if !conf.uses_tcp

@@ -1,9 +1,11 @@
 //! Tests the parsers, and lookups against a name server on a free port.
 
 use std::net::UdpSocket;
+use std::time::Duration;
 
 use simple_dns::rdata::{A, PTR, RData, SRV};
 use simple_dns::{CLASS, Name, Packet, PacketFlag, QTYPE, RCODE, ResourceRecord, TYPE};
+use tokio::time::timeout;
 
 use super::addresses::rank;
 use super::*;
@@ -14,7 +16,7 @@ const ADDRESS: [u8; 4] = [10, 0, 0, 1];
 fn zone(name: &str, kind: QTYPE) -> (RCODE, Vec<RData<'static>>) {
     let target = Name::new_unchecked;
     let records = match (name, kind) {
-        ("m1.dc1.good" | "m_1.good", QTYPE::TYPE(TYPE::A)) => {
+        ("m1.dc1.good" | "m_1.good" | "filtered" | "old", QTYPE::TYPE(TYPE::A)) => {
             vec![RData::A(A { address: u32::from_be_bytes(ADDRESS) })]
         }
         ("1.0.0.10.in-addr.arpa", _) => {
@@ -30,7 +32,8 @@ fn zone(name: &str, kind: QTYPE) -> (RCODE, Vec<RData<'static>>) {
     (RCODE::NoError, records)
 }
 
-/// Serves [`zone`]. Each response follows one with a wrong ID.
+/// Serves [`zone`]. Each response follows one with a wrong ID. The name `filtered` gets no response
+/// for IPv6, and `old` gets an error for EDNS.
 async fn serve(socket: tokio::net::UdpSocket) -> Option<()> {
     let mut query = [0; 512];
     loop {
@@ -38,11 +41,20 @@ async fn serve(socket: tokio::net::UdpSocket) -> Option<()> {
         let query = Packet::parse(&query[..length]).ok()?;
         let question = query.questions.first()?;
 
+        let name = question.qname.to_string();
+        if name == "filtered" && question.qtype == QTYPE::TYPE(TYPE::AAAA) {
+            continue;
+        }
+
         let mut reply = Packet::new_reply(query.id().wrapping_add(1));
         reply.set_flags(PacketFlag::RECURSION_AVAILABLE);
         socket.send_to(&reply.build_bytes_vec().ok()?, client).await.ok()?;
 
-        let (code, records) = zone(&question.qname.to_string(), question.qtype);
+        let (code, records) = if name == "old" && query.opt().is_some() {
+            (RCODE::FormatError, Vec::new())
+        } else {
+            zone(&name, question.qtype)
+        };
         let answer = |data| ResourceRecord::new(question.qname.clone(), CLASS::IN, 1, data);
         reply.set_id(query.id());
         *reply.rcode_mut() = code;
@@ -85,6 +97,43 @@ async fn error_is_that_of_the_given_name() {
     ] {
         assert_eq!(dns::addresses(&conf, host).await.unwrap_err().to_string(), expected);
     }
+}
+
+/// No query times out here, so a lookup that waits for one never completes.
+#[tokio::test]
+async fn records_wait_for_no_silent_server_or_family() {
+    let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let mut conf = served_conf().await;
+    conf.servers[0] = silent.local_addr().unwrap();
+    conf.timeout = Duration::MAX;
+
+    for host in ["m1.dc1.good.", "filtered.", "old."] {
+        let found = timeout(Duration::from_secs(120), dns::addresses(&conf, host)).await;
+        assert_eq!(found.unwrap(), Ok(vec![(ADDRESS, 0).into()]), "{host}");
+    }
+}
+
+/// The server responds only to the query of a caller that has left.
+#[tokio::test]
+async fn later_caller_joins_the_lookup_of_an_earlier_one() {
+    let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let mut conf = ResolvConf::parse("options single-request timeout:30 attempts:1", "");
+    conf.servers = vec![socket.local_addr().unwrap()];
+
+    let mut query = [0; 512];
+    let (length, client) = tokio::select! {
+        found = shared::addresses(conf.clone(), "a.") => panic!("{found:?}"),
+        received = socket.recv_from(&mut query) => received.unwrap(),
+    };
+
+    let query = Packet::parse(&query[..length]).unwrap();
+    let mut reply = Packet::new_reply(query.id());
+    let record = RData::A(A { address: u32::from_be_bytes(ADDRESS) });
+    reply.answers.push(ResourceRecord::new(query.questions[0].qname.clone(), CLASS::IN, 1, record));
+    socket.send_to(&reply.build_bytes_vec().unwrap(), client).await.unwrap();
+
+    tokio::spawn(serve(socket));
+    assert_eq!(shared::addresses(conf, "a.").await, Ok(vec![(ADDRESS, 0).into()]));
 }
 
 #[tokio::test]
