@@ -62,7 +62,9 @@ fn removed_member_explains_each_exit() {
             }
             let status = cluster.server(2).wait_exit(wait::DEADLINE).expect("the member exits");
             let log = cluster.log(2);
-            assert_eq!(status.code(), Some(0), "{log}");
+            // A restarted etcd exits with 1 if one of its listeners notices the stop first.
+            let may_fail = is_restart && program == reference_etcd();
+            assert!(status.success() || may_fail, "{status}: {log}");
 
             let warns = |field: &str, text: &str| {
                 records(&log).any(|record| record["level"] == "warn" && record[field] == text)
