@@ -24,6 +24,7 @@ mod tests;
 use std::net::{IpAddr, SocketAddr};
 
 use self::addresses::by_preference;
+pub use self::addresses::source_address;
 pub(crate) use self::addresses::split_host_port;
 use self::conf::ResolvConf;
 pub use self::dns::ServiceRecord;

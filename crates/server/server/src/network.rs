@@ -1,11 +1,11 @@
 //! Resolves host names, and finds this machine's address.
 
-use std::net::{IpAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use quoin_config::{Config, Url};
 use quoin_log as log;
-use quoin_tls::resolver::look_up_one;
+use quoin_tls::resolver::{look_up_one, source_address};
 
 /// How long a new member waits for peer host names to resolve, and its retry interval, as in etcd.
 const RESOLVE_TIME_MAX: Duration = Duration::from_secs(30);
@@ -54,14 +54,10 @@ pub(crate) fn resolve_host(url: &Url) -> Result<String, String> {
 /// Returns etcd's error message if there is no default route.
 pub(crate) fn default_host() -> Result<String, String> {
     // The remote addresses are reserved for documentation, so they always take the default route.
-    let routes = [("0.0.0.0:0", "192.0.2.1:9"), ("[::]:0", "[2001:db8::1]:9")];
-    for (local, remote) in routes {
-        let socket = UdpSocket::bind(local).and_then(|socket| {
-            socket.connect(remote)?;
-            socket.local_addr()
-        });
-        if let Ok(address) = socket {
-            return Ok(address.ip().to_string());
+    let remotes = [IpAddr::from([192, 0, 2, 1]), IpAddr::from([0x2001, 0xdb8, 0, 0, 0, 0, 0, 1])];
+    for remote in remotes {
+        if let Some(source) = source_address(SocketAddr::new(remote, 0)) {
+            return Ok(source.to_string());
         }
     }
     Err("could not find default route".to_owned())

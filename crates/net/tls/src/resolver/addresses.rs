@@ -39,7 +39,8 @@ pub(super) fn rank(destination: IpAddr, source: Option<IpAddr>) -> u8 {
 }
 
 /// Returns the local address of the route to `destination`. Connecting a UDP socket sends nothing.
-fn source_address(mut destination: SocketAddr) -> Option<IpAddr> {
+#[must_use]
+pub fn source_address(mut destination: SocketAddr) -> Option<IpAddr> {
     destination.set_port(DISCARD_PORT);
     let socket = UdpSocket::bind(any_address(destination)).ok()?;
     socket.connect(destination).ok()?;

@@ -88,7 +88,8 @@ async fn both_families(
     v4: impl Future<Output = FoundAddresses>,
     v6: impl Future<Output = FoundAddresses>,
 ) -> FoundAddresses {
-    let (mut v4, mut v6) = (pin!(v4), pin!(v6));
+    let mut v4 = pin!(v4);
+    let mut v6 = pin!(v6);
     tokio::select! {
         first = &mut v4 => with_other_family(first, v6).await,
         first = &mut v6 => with_other_family(first, v4).await,
@@ -204,7 +205,8 @@ async fn ask_all<T: Send + 'static>(
 ) -> (SocketAddr, Result<Vec<T>, String>) {
     let mut asking = JoinSet::new();
     for (position, &server) in servers.iter().enumerate() {
-        let (conf, name) = (conf.clone(), name.to_owned());
+        let conf = conf.clone();
+        let name = name.to_owned();
         asking.spawn(async move {
             if position > 0 {
                 sleep(NEXT_SERVER_DELAY * position as u32).await;

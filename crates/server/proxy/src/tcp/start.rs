@@ -2,7 +2,7 @@
 //!
 //! As in etcd, address errors are printed to standard output, with etcd's wording.
 
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use quoin_client::{Discovered, discover_records};
 use quoin_gocompat::{quote, system_error};
 use quoin_log as log;
 use quoin_tls::BoundSocket;
-use quoin_tls::resolver::look_up_host;
+use quoin_tls::resolver::{look_up_host, source_address};
 use tokio::net::TcpListener;
 
 use crate::tcp::address::{HostPort, host_port};
@@ -83,12 +83,8 @@ async fn listen(text: &str, servers: &[HostPort]) -> Result<TcpListener, Exit> {
 /// address.
 fn reaches(address: SocketAddr, listener: SocketAddr) -> bool {
     let is_local = || {
-        // Connecting a UDP socket sends nothing but selects a route. For a local destination, the
-        // source address equals the destination.
-        let socket =
-            UdpSocket::bind(if address.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
-        socket.connect(address).ok()?;
-        let source = socket.local_addr().ok()?.ip().to_canonical();
+        // For a local destination, the source address equals the destination.
+        let source = source_address(address)?.to_canonical();
         Some(address.ip().is_loopback() || source == address.ip())
     };
     let is_wildcard = listener.ip().is_unspecified() && listener.port() == address.port();

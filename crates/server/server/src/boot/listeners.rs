@@ -129,13 +129,15 @@ pub(super) fn bind(config: &Config) -> Result<Listeners, BootError> {
     let mut metrics = Vec::new();
     for url in &config.listen_metrics_urls {
         let only = std::slice::from_ref(url);
-        let (protocols, traffic) = (AlpnProtocols::Http1AndHttp2, ListenerTraffic::Http);
+        let protocols = AlpnProtocols::Http1AndHttp2;
+        let traffic = ListenerTraffic::Http;
         let listeners = listen(settings.as_ref(), only, protocols, traffic, reuse_port)?;
         metrics.extend(listeners.into_iter().map(|listener| (url.to_string(), listener)));
     }
 
     // A member that waits to start responds only to HTTP/1.
-    let (urls, protocols) = (waiting_urls(config), AlpnProtocols::Http1AndHttp2);
+    let urls = waiting_urls(config);
+    let protocols = AlpnProtocols::Http1AndHttp2;
     let waiting_tls = tls::acceptor(settings.as_ref(), &urls, protocols).map_err(BootError::Tls)?;
     for listener in client.iter().chain(metrics.iter().map(|(_, listener)| listener)) {
         let tls = listener.tls.as_ref().and(waiting_tls.clone());

@@ -147,7 +147,8 @@ impl RunningMember {
         let (member, config) = (Arc::clone(&self.member), Arc::clone(&self.config));
         let transport = Arc::clone(&self.transport);
         let leases = LeaseRouter::new(Arc::clone(&member), transport, request_timeout(&config));
-        let (auth, changes) = (Arc::clone(&self.auth), self.changes.clone());
+        let auth = Arc::clone(&self.auth);
+        let changes = self.changes.clone();
         let response_budget = Arc::new(ResponseBudget::new(memory::budget().response_bytes()));
         let watch = Arc::new(WatchShard::new(&member, &config));
         let limiter = Arc::new(Limiter::new(Arc::clone(&member)));
