@@ -1,4 +1,4 @@
-"""A Kubernetes API server without nodes, and Helm configured to use it."""
+"""A client of a Kubernetes API server, and such a server without nodes."""
 
 import contextlib
 import json
@@ -51,60 +51,28 @@ def free_ports(count: int) -> list[int]:
         return [server.getsockname()[1] for server in servers]
 
 
-class ControlPlane:
-    """Enforces the restricted pod security level in `NAMESPACE`. `stack` stops the processes."""
+class Api:
+    """A client of an API server, and Helm. Enforces the restricted level in `NAMESPACE`."""
 
-    def __init__(self, directory: Path, stack: contextlib.ExitStack) -> None:
-        self.directory, self.stack = directory, stack
-        client, peer, port = (f"127.0.0.1:{port}" for port in free_ports(3))
-        self.url = f"https://{port}"
-        self.spawn("etcd", os.environ["QUOIN_ETCD"], "--data-dir=etcd",
-                   f"--listen-client-urls=http://{client}", f"--listen-peer-urls=http://{peer}",
-                   f"--advertise-client-urls=http://{client}")
-        run("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=api",
-            "-addext", "subjectAltName=IP:127.0.0.1",
-            "-keyout", directory / "api.key", "-out", directory / "api.crt")
-        (directory / "users.csv").write_text("secret,admin,1,system:masters\n")
-        self.spawn(
-            "api", "kube-apiserver", f"--etcd-servers=http://{client}",
-            f"--secure-port={port.split(':')[1]}", "--bind-address=127.0.0.1",
-            "--advertise-address=127.0.0.1", "--endpoint-reconciler-type=none",
-            "--tls-cert-file=api.crt", "--tls-private-key-file=api.key",
-            "--service-account-key-file=api.crt", "--service-account-signing-key-file=api.key",
-            "--service-account-issuer=https://localhost", "--token-auth-file=users.csv",
-            "--service-cluster-ip-range=10.0.0.0/24", "--authorization-mode=RBAC")
-        self.tls = ssl.create_default_context(cafile=directory / "api.crt")
-        self.write_kubeconfig()
+    def __init__(self, directory: Path, url: str, authority: Path, token: str) -> None:
+        self.directory, self.url, self.token = directory, url, token
+        self.tls = ssl.create_default_context(cafile=authority)
+        self.write_kubeconfig(authority)
         wait("the API server", self.is_ready)
         labels = {"pod-security.kubernetes.io/enforce": "restricted"}
         self.create("/api/v1/namespaces", {"metadata": {"name": NAMESPACE, "labels": labels}})
-        self.create(f"{CORE}/serviceaccounts", {"metadata": {"name": "default"}})
 
-    def write_kubeconfig(self) -> None:
-        cluster = {"server": self.url, "certificate-authority": "api.crt"}
+    def write_kubeconfig(self, authority: Path) -> None:
+        cluster = {"server": self.url, "certificate-authority": str(authority)}
         context = {"cluster": "it", "user": "it", "namespace": NAMESPACE}
         self.kubeconfig = self.directory / "kubeconfig"
         self.kubeconfig.touch(0o600)
         self.kubeconfig.write_text(json.dumps({
             "apiVersion": "v1", "kind": "Config", "current-context": "it",
             "clusters": [{"name": "it", "cluster": cluster}],
-            "users": [{"name": "it", "user": {"token": "secret"}}],
+            "users": [{"name": "it", "user": {"token": self.token}}],
             "contexts": [{"name": "it", "context": context}],
         }))
-
-    def spawn(self, name: str, *command: str) -> None:
-        with (self.directory / f"{name}.log").open("w") as log:
-            process = subprocess.Popen(command, cwd=self.directory, stdout=log, stderr=log,
-                                       env={"PATH": os.environ["PATH"]})
-        self.stack.callback(process.wait)
-        self.stack.callback(process.kill)
-
-    def start_controllers(self, controllers: str = CONTROLLERS) -> None:
-        self.start_component("kube-controller-manager", f"--controllers={controllers}")
-
-    def start_component(self, program: str, *flags: str) -> None:
-        self.spawn(program, program, f"--kubeconfig={self.kubeconfig}", "--leader-elect=false",
-                   "--secure-port=0", *flags)
 
     def is_ready(self) -> bool:
         try:
@@ -114,7 +82,7 @@ class ControlPlane:
 
     def request(self, method: str, path: str, body: Object | None = None) -> tuple[int, bytes]:
         kind = "merge-patch+json" if method == "PATCH" else "json"
-        headers = {"Authorization": "Bearer secret", "Content-Type": f"application/{kind}"}
+        headers = {"Authorization": f"Bearer {self.token}", "Content-Type": f"application/{kind}"}
         data = None if body is None else json.dumps(body).encode()
         request = urllib.request.Request(self.url + path, data, headers, method=method)
         opener = urllib.request.build_opener(
@@ -167,3 +135,42 @@ class ControlPlane:
         code, output = self.try_helm(*args, values=values)
         assert code != 0 and reason in output, f"expected {reason!r} for {values}: {output}"
         return output
+
+
+class ControlPlane(Api):
+    """An API server without nodes. `stack` stops the processes."""
+
+    def __init__(self, directory: Path, stack: contextlib.ExitStack) -> None:
+        self.directory, self.stack = directory, stack
+        client, peer, port = (f"127.0.0.1:{port}" for port in free_ports(3))
+        self.spawn("etcd", os.environ["QUOIN_ETCD"], "--data-dir=etcd",
+                   f"--listen-client-urls=http://{client}", f"--listen-peer-urls=http://{peer}",
+                   f"--advertise-client-urls=http://{client}")
+        run("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=api",
+            "-addext", "subjectAltName=IP:127.0.0.1",
+            "-keyout", directory / "api.key", "-out", directory / "api.crt")
+        (directory / "users.csv").write_text("secret,admin,1,system:masters\n")
+        self.spawn(
+            "api", "kube-apiserver", f"--etcd-servers=http://{client}",
+            f"--secure-port={port.split(':')[1]}", "--bind-address=127.0.0.1",
+            "--advertise-address=127.0.0.1", "--endpoint-reconciler-type=none",
+            "--tls-cert-file=api.crt", "--tls-private-key-file=api.key",
+            "--service-account-key-file=api.crt", "--service-account-signing-key-file=api.key",
+            "--service-account-issuer=https://localhost", "--token-auth-file=users.csv",
+            "--service-cluster-ip-range=10.0.0.0/24", "--authorization-mode=RBAC")
+        super().__init__(directory, f"https://{port}", directory / "api.crt", "secret")
+        self.create(f"{CORE}/serviceaccounts", {"metadata": {"name": "default"}})
+
+    def spawn(self, name: str, *command: str) -> None:
+        with (self.directory / f"{name}.log").open("w") as log:
+            process = subprocess.Popen(command, cwd=self.directory, stdout=log, stderr=log,
+                                       env={"PATH": os.environ["PATH"]})
+        self.stack.callback(process.wait)
+        self.stack.callback(process.kill)
+
+    def start_controllers(self, controllers: str = CONTROLLERS) -> None:
+        self.start_component("kube-controller-manager", f"--controllers={controllers}")
+
+    def start_component(self, program: str, *flags: str) -> None:
+        self.spawn(program, program, f"--kubeconfig={self.kubeconfig}", "--leader-elect=false",
+                   "--secure-port=0", *flags)

@@ -1,21 +1,19 @@
 """A release founds one cluster, even if its first install fails, and never a second one."""
 
-import contextlib
 import sys
 from pathlib import Path
 
 from control_plane import CHART, CORE, wait
-from kubelet import MISSING_TAG
+from network import isolate
 from nodes import pods_of
 from release import Release
-from sandbox import isolate
 
 MEMBERS = ["quoin-0", "quoin-1", "quoin-2"]
 
 
 def fail_to_install(release: Release) -> None:
     release.plane.helm_rejects("post-install", "install", "quoin", CHART, "--timeout=5s",
-                               f"--set=image.tag={MISSING_TAG}", values={})
+                               "--set=image.tag=missing,image.pullPolicy=Never", values={})
     pods_of(release.plane, "quoin", 3)
 
 
@@ -72,12 +70,11 @@ def retry_with_upgrade(release: Release) -> None:
 
 
 def main(directory: Path) -> None:
-    with contextlib.ExitStack() as stack:
-        release = Release(directory, stack, {})
-        for scenario in [install_without_hooks, retry_with_install, retry_with_upgrade]:
-            print(scenario.__name__, flush=True)
-            scenario(release)
-            start_over(release)
+    release = Release(directory, {})
+    for scenario in [install_without_hooks, retry_with_install, retry_with_upgrade]:
+        print(scenario.__name__, flush=True)
+        scenario(release)
+        start_over(release)
 
 
 if __name__ == "__main__":

@@ -1,15 +1,15 @@
 """Takes a release through its life while a client writes. No acknowledged write may be lost."""
 
-import contextlib
 import re
 import secrets
 import ssl
 import sys
+import time
 from pathlib import Path
 
 from control_plane import CHART, CORE, Object, wait
+from network import isolate
 from release import Release
-from sandbox import isolate
 from writer import Writer, encode
 
 VALUES: Object = {
@@ -40,13 +40,20 @@ def grow(release: Release, writer: Writer, step: str) -> None:
 
 
 def shrink(release: Release, writer: Writer) -> None:
-    # The last pod of the rollout starts slowly, and must still stay a voter.
-    release.kubelet.delays_s["quoin-0"] = 10
+    old = release.pod("quoin-1")["metadata"]["uid"]
     release.upgrade(voters=3)
     release.plane.helm_rejects("not all pods have restarted", "upgrade", "quoin", CHART,
                                values=release.values | {"replicaCount": 3})
+
+    # The last pod of the rollout starts slowly, and must still stay a voter.
+    wait("the new quoin-1", lambda: (pod := release.pod("quoin-1"))["spec"].get("nodeName")
+         and pod["metadata"]["uid"] != old)
+    release.cordon(True)
+    wait("quoin-0 down", lambda: release.is_unscheduled("quoin-0"))
+    time.sleep(10)
+    release.cordon(False)
     release.check("5 to 3, voters", 3, writer)
-    release.kubelet.delays_s.clear()
+
     release.plane.helm_rejects("first complete the scaling", "upgrade", "quoin", CHART,
                                values=release.values | {"voters": 5})
     release.upgrade(replicaCount=3)
@@ -80,21 +87,20 @@ def restore(release: Release, writer: Writer) -> None:
 
 
 def main(directory: Path) -> None:
-    with contextlib.ExitStack() as stack:
-        release = Release(directory, stack, VALUES)
-        writer = install(release)
-        grow(release, writer, "3 to 5")
-        shrink(release, writer)
-        release.delete_volumes("quoin-1")
-        release.check("delete a volume", 3, writer)
-        before = {pod["metadata"]["uid"] for pod in release.pods()}
-        release.upgrade(image={"repository": "registry.example.com/quoin", "tag": "next"})
-        release.check("rolling upgrade", 3, writer)
-        assert before.isdisjoint(pod["metadata"]["uid"] for pod in release.pods())
-        grow(release, writer, "3 to 5 on retained volumes")
-        restore(release, writer)
-        writer.pause()
-        release.lose_all_volumes()
+    release = Release(directory, VALUES)
+    writer = install(release)
+    grow(release, writer, "3 to 5")
+    shrink(release, writer)
+    release.delete_volumes("quoin-1")
+    release.check("delete a volume", 3, writer)
+    before = {pod["metadata"]["uid"] for pod in release.pods()}
+    release.upgrade(image={"repository": "registry.example.com/quoin", "tag": "next"})
+    release.check("rolling upgrade", 3, writer)
+    assert before.isdisjoint(pod["metadata"]["uid"] for pod in release.pods())
+    grow(release, writer, "3 to 5 on retained volumes")
+    restore(release, writer)
+    writer.pause()
+    release.lose_all_volumes()
 
 
 if __name__ == "__main__":

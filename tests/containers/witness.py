@@ -1,16 +1,14 @@
 """Runs two members with a witness, a read replica and client certificates. Then restores their
 snapshot, with the peer certificate as an existing Secret."""
 
-import contextlib
 import shutil
 import ssl
 import sys
 from pathlib import Path
 
 from control_plane import CORE, Object, wait
-from kubelet import is_ready
-from release import Release
-from sandbox import isolate
+from network import isolate
+from release import Release, is_ready
 from writer import Writer
 
 VALUES: Object = {
@@ -35,14 +33,11 @@ def connect(release: Release, directory: Path) -> Writer:
 def lose_a_member(release: Release, writer: Writer) -> None:
     wait("the witness", lambda: all(
         "quoin_witness_ready 1" in release.metrics(host) for host in release.hosts()))
-    release.kubelet.delays_s["quoin-0"] = 3600
+    release.cordon(True)
     release.plane.call("DELETE", f"{CORE}/pods/quoin-0")
-    wait("quoin-0 down", lambda: any(
-        it["metadata"]["name"] == "quoin-0" and "podIP" not in it["status"]
-        and "nodeName" in it["spec"] for it in release.pods()))
+    wait("quoin-0 down", lambda: release.is_unscheduled("quoin-0"))
     writer.check(wait("a member", release.hosts))
-    release.kubelet.delays_s.clear()
-    release.plane.call("DELETE", f"{CORE}/pods/quoin-0")
+    release.cordon(False)
     release.check("one of two members down", 2, writer)
 
 
@@ -65,8 +60,8 @@ def restore_snapshot(release: Release, writer: Writer) -> None:
     code, output = release.etcdctl("quoin-1", "snapshot", "save", "/var/lib/etcd/a.db")
     assert code == 0, output
     release.create_claim("snapshots")
-    copy = release.kubelet.claim_directory("snapshots") / "a.db"
-    shutil.copyfile(release.kubelet.claim_directory("data-quoin-1") / "a.db", copy)
+    copy = release.claim_directory("snapshots") / "a.db"
+    shutil.copyfile(release.claim_directory("data-quoin-1") / "a.db", copy)
     release.uninstall()
     release.delete_claims()
     writer.resume()
@@ -78,15 +73,19 @@ def restore_snapshot(release: Release, writer: Writer) -> None:
 
 
 def main(directory: Path) -> None:
-    with contextlib.ExitStack() as stack:
-        release = Release(directory, stack, VALUES)
-        release.install()
-        writer = connect(release, directory)
-        release.check("install", 2, writer)
-        writer.check(wait("the replica", lambda: release.hosts("quoin-replica")))
-        lose_a_member(release, writer)
-        upgrade_image(release, writer)
-        restore_snapshot(release, writer)
+    release = Release(directory, VALUES, nodes=2)
+    # The witness needs a node without members. Only its claim fits this volume.
+    other = release.cluster.hosts[1]
+    release.cluster.join(other, is_control_plane=False)
+    release.add_volume(other, "witness", "1Gi")
+
+    release.install()
+    writer = connect(release, directory)
+    release.check("install", 2, writer)
+    writer.check(wait("the replica", lambda: release.hosts("quoin-replica")))
+    lose_a_member(release, writer)
+    upgrade_image(release, writer)
+    restore_snapshot(release, writer)
 
 
 if __name__ == "__main__":

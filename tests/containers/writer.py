@@ -4,18 +4,26 @@ import base64
 import http.client
 import itertools
 import json
+import os
 import random
 import ssl
 import threading
+import traceback
 from collections.abc import Callable
 
 from control_plane import Object, wait
 
 PAUSE_S = 0.05
+WRITES_PER_LOOKUP = 20
 
 
 def encode(text: str) -> str:
     return base64.b64encode(text.encode()).decode()
+
+
+def abort(failure: threading.ExceptHookArgs) -> None:
+    traceback.print_exception(failure.exc_value)
+    os._exit(1)
 
 
 class Writer:
@@ -26,6 +34,7 @@ class Writer:
         self.revision = 0
         self.tokens: dict[str, str] = {}
         self.numbers = itertools.count()
+        threading.excepthook = abort
         self.resume()
 
     def resume(self) -> None:
@@ -39,13 +48,18 @@ class Writer:
 
     def write(self) -> None:
         while not self.paused.wait(PAUSE_S):
-            if hosts := self.hosts():
-                key = encode(f"w/{next(self.numbers)}")
-                if reply := self.call(random.choice(hosts), "kv/put", {"key": key, "value": key}):
-                    revision = int(reply["header"]["revision"])
-                    assert revision > self.revision, f"revision {revision} after {self.revision}"
-                    self.revision = revision
-                    self.acknowledged.append(key)
+            hosts = self.hosts()
+            for _ in range(WRITES_PER_LOOKUP):
+                if not self.paused.wait(PAUSE_S) and hosts:
+                    self.put(random.choice(hosts))
+
+    def put(self, host: str) -> None:
+        key = encode(f"w/{next(self.numbers)}")
+        if reply := self.call(host, "kv/put", {"key": key, "value": key}):
+            revision = int(reply["header"]["revision"])
+            assert revision > self.revision, f"revision {revision} after {self.revision}"
+            self.revision = revision
+            self.acknowledged.append(key)
 
     def check(self, hosts: list[str]) -> None:
         """Waits for another write, then requires each host to have all acknowledged ones."""
