@@ -2,9 +2,12 @@
 //!
 //! `index.json` refers to a single multi-architecture index, so tools can read an archive without
 //! being told a tag. `image-tags.txt` lists the tags to push it under.
+//!
+//! Docker's classic image store ignores that index. It reads `manifest.json`, which lists the same
+//! blobs as one image per architecture.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use serde_json::{Value, json};
 
@@ -33,11 +36,15 @@ pub(super) fn write(release: &Release, architectures: &[Architecture]) -> Result
     let mut listing = String::new();
     // Each variant adds a layer to the previous one, and keeps its blobs.
     for variant in Variant::ALL {
+        let tags = tags(&release.etcd_version, VERSION, variant);
+        let local_name = format!("localhost/quoin:{}", tags[0]);
+        let mut docker_images = Vec::new();
         let mut documents = Vec::new();
         let mut manifests = Vec::new();
         for (&architecture, layers) in architectures.iter().zip(&mut stacks) {
             add_layer(release, &layout, &variant.layer(release, architecture), layers)?;
             let config = add_json(&layout, CONFIG, &config(release, architecture, layers))?;
+            docker_images.push(docker_image(&local_name, architecture, &config, layers));
             let manifest = json!({
                 "schemaVersion": 2,
                 "mediaType": MANIFEST,
@@ -49,11 +56,12 @@ pub(super) fn write(release: &Release, architectures: &[Architecture]) -> Result
             manifests.push(manifest.clone());
             documents.extend([config, manifest]);
         }
-        let tags = tags(&release.etcd_version, VERSION, variant);
+        files::write(&layout.join("manifest.json"), json!(docker_images).to_string())?;
+
         let mut image = add_json(&layout, INDEX, &index(&manifests))?;
         image["annotations"] = json!({
             "org.opencontainers.image.ref.name": tags[0],
-            "io.containerd.image.name": format!("localhost/quoin:{}", tags[0]),
+            "io.containerd.image.name": local_name,
         });
         documents.push(image.clone());
         files::write(&layout.join("index.json"), index(&[image]).to_string())?;
@@ -62,7 +70,7 @@ pub(super) fn write(release: &Release, architectures: &[Architecture]) -> Result
         files::tar(&release.output().join(&name), &layout, &files::list(&layout)?, release.epoch)?;
         listing.extend(tags.iter().map(|tag| format!("{name} {tag}\n")));
         for document in documents {
-            let path = blob(&layout, document["digest"].as_str().unwrap_or_default());
+            let path = layout.join(blob(&document));
             fs::remove_file(&path).map_err(files::at(&path))?;
         }
     }
@@ -104,6 +112,17 @@ fn config(release: &Release, architecture: Architecture, layers: &Layers) -> Val
     })
 }
 
+/// Returns an entry of `manifest.json`. A name there refers to a single architecture, so arm64 has
+/// a suffix, as in etcd's tags.
+fn docker_image(name: &str, architecture: Architecture, config: &Value, layers: &Layers) -> Value {
+    let name = match architecture {
+        Architecture::Amd64 => name.to_owned(),
+        Architecture::Arm64 => format!("{name}-arm64"),
+    };
+    let layers: Vec<String> = layers.descriptors.iter().map(blob).collect();
+    json!({ "Config": blob(config), "RepoTags": [name], "Layers": layers })
+}
+
 fn index(manifests: &[Value]) -> Value {
     json!({ "schemaVersion": 2, "mediaType": INDEX, "manifests": manifests })
 }
@@ -131,17 +150,20 @@ fn add_json(layout: &Path, media_type: &str, document: &Value) -> Result<Value, 
 fn add_blob(layout: &Path, media_type: &str, path: &Path) -> Result<Value, String> {
     let digest = digest(path)?;
     let size = path.metadata().map_err(files::at(path))?.len();
-    files::copy(path, &blob(layout, &digest), 0o644)?;
+    let descriptor = json!({ "mediaType": media_type, "digest": digest, "size": size });
+    files::copy(path, &layout.join(blob(&descriptor)), 0o644)?;
     fs::remove_file(path).map_err(files::at(path))?;
-    Ok(json!({ "mediaType": media_type, "digest": digest, "size": size }))
+    Ok(descriptor)
 }
 
 fn digest(path: &Path) -> Result<String, String> {
     Ok(format!("sha256:{}", files::sha256(path)?))
 }
 
-fn blob(layout: &Path, digest: &str) -> PathBuf {
-    layout.join("blobs").join(digest.replace(':', "/"))
+/// Returns the path of a descriptor's blob, relative to the layout.
+fn blob(descriptor: &Value) -> String {
+    let digest = descriptor["digest"].as_str().unwrap_or_default();
+    format!("blobs/{}", digest.replace(':', "/"))
 }
 
 #[cfg(test)]
