@@ -139,10 +139,8 @@ class Cluster:
         return Api(self.directory, f"https://{self.endpoint}", authority, token)
 
     def start_services(self) -> None:
-        """Makes Services and their names work, in the pods of the first host and in the test."""
-        self.first.spawn("kube-proxy", "kube-proxy", ADMIN, "--oom-score-adj=0",
-                         "--conntrack-max-per-core=0", "--conntrack-tcp-timeout-established=0",
-                         "--conntrack-tcp-timeout-close-wait=0")
+        """Makes Services and their names work, in pods and in the test."""
+        self.start_proxy(self.first)
         system = "--namespace=kube-system"
         corefile = json.dumps({"data": {"Corefile": COREFILE}})
         self.kubectl(system, "patch", "configmap/coredns", "--patch", corefile)
@@ -154,6 +152,12 @@ class Cluster:
         resolver = self.directory / "resolv.conf"
         resolver.write_text("nameserver 10.96.0.10\n")
         run("mount", "--bind", resolver, "/etc/resolv.conf")
+
+    def start_proxy(self, host: Host) -> None:
+        host.write("/etc/proxy.conf", self.first.path("/etc/kubernetes/admin.conf").read_text())
+        host.spawn("kube-proxy", "kube-proxy", "--kubeconfig=/etc/proxy.conf", "--oom-score-adj=0",
+                   "--conntrack-max-per-core=0", "--conntrack-tcp-timeout-established=0",
+                   "--conntrack-tcp-timeout-close-wait=0")
 
     def join(self, host: Host, is_control_plane: bool) -> None:
         *_, token, _, digest = self.first.run(
@@ -168,6 +172,7 @@ class Cluster:
             joining["controlPlane"] = {"certificateKey": upload.split()[-1],
                                        "localAPIEndpoint": {"advertiseAddress": host.address}}
         self.kubeadm(host, "join", [joining])
+        self.start_proxy(host)
 
     def kubeadm(self, host: Host, command: str, documents: list[Object]) -> None:
         host.write("/etc/kubeadm.yaml", "\n---\n".join(map(json.dumps, documents)))

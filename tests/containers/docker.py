@@ -78,7 +78,7 @@ def documented_command(docker: Docker) -> None:
     writer.check([address])
 
     code, output = docker.run(options[2:], "etcd", "--data-dir=/etcd-data", "--name=node1")
-    assert code != 0 and "lock" in output, output
+    assert code != 0 and "in use by another process" in output, output
     writer.check([address])
     writer.pause()
 
@@ -129,7 +129,7 @@ def bitnami_variables(docker: Docker) -> None:
     assert reply == (0, "key\nvalue\n"), reply
 
     log = docker.host.execute("docker", "logs", "bitnami")[1]
-    assert "--initial-root-password-file" in log and "hunter2" not in log, log
+    assert "ETCD_INITIAL_ROOT_PASSWORD_FILE" in log and "hunter2" not in log, log
     docker.stop("bitnami")
 
 

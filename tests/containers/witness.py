@@ -1,12 +1,12 @@
 """Runs two members with a witness, a read replica and client certificates. Then restores their
-snapshot, with the peer certificate as an existing Secret."""
+snapshot, with a peer certificate that the operator has issued."""
 
 import shutil
 import ssl
 import sys
 from pathlib import Path
 
-from control_plane import CORE, Object, wait
+from control_plane import CORE, NAMESPACE, Object, run, wait
 from network import isolate
 from release import Release, is_ready
 from writer import Writer
@@ -55,6 +55,30 @@ def upgrade_image(release: Release, writer: Writer) -> None:
     release.check("replace the witness", 2, writer)
 
 
+def issue_peer_certificate(release: Release) -> None:
+    """It names only the pods, so members verify each other by reverse lookups."""
+    files = {name: release.cluster.directory / name
+             for name in ["ca.crt", "ca.key", "tls.crt", "tls.key"]}
+    request = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256",
+               "-nodes"]
+    run(*request, "-subj", "/CN=ca", "-keyout", files["ca.key"], "-out", files["ca.crt"])
+    run(*request, "-subj", "/CN=peer", "-keyout", files["tls.key"], "-out", files["tls.crt"],
+        "-CA", files["ca.crt"], "-CAkey", files["ca.key"], "-addext", "basicConstraints=CA:FALSE",
+        "-addext", f"subjectAltName=DNS:*.quoin-headless.{NAMESPACE}.svc.cluster.local")
+    del files["ca.key"]
+    release.create_secret("own", {name: path.read_text() for name, path in files.items()})
+
+
+def restart_beside_ready_peers(release: Release, writer: Writer) -> None:
+    """A ready pod has a PTR record for each Service, of which the certificate matches one."""
+    release.plane.call("DELETE", f"{CORE}/pods/quoin-2")
+    release.check("restart with reverse lookups", 3, writer)
+    # A rejection without a lookup error means that DNS knew the address.
+    lines = release.log("quoin-2").splitlines()
+    rejections = [it for it in lines if "does not match any of DNSNames" in it]
+    assert all("lookup" in line for line in rejections), rejections
+
+
 def restore_snapshot(release: Release, writer: Writer) -> None:
     writer.pause()
     code, output = release.etcdctl("quoin-1", "snapshot", "save", "/var/lib/etcd/a.db")
@@ -65,7 +89,8 @@ def restore_snapshot(release: Release, writer: Writer) -> None:
     release.uninstall()
     release.delete_claims()
     writer.resume()
-    peer = {"source": "existingSecret", "existingSecret": "quoin-peer-tls"}
+    issue_peer_certificate(release)
+    peer = {"source": "existingSecret", "existingSecret": "own"}
     release.install(restore={"snapshot": "/mnt/restore/a.db", "existingClaim": "snapshots"},
                     auth={"existingSecret": "quoin-auth"}, tls=VALUES["tls"] | {"peer": peer},
                     replicaCount=3, witness={}, readReplicas={})
@@ -86,6 +111,7 @@ def main(directory: Path) -> None:
     lose_a_member(release, writer)
     upgrade_image(release, writer)
     restore_snapshot(release, writer)
+    restart_beside_ready_peers(release, writer)
 
 
 if __name__ == "__main__":
