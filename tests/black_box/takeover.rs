@@ -4,6 +4,8 @@
 //! Snapshots are restored with the `etcdutl` next to the reference etcd or, if there is none, with
 //! the reference `etcdctl`, which supports restores up to etcd 3.5.
 
+mod next_etcd;
+
 use std::path::Path;
 use std::time::Duration;
 
@@ -24,6 +26,8 @@ use quoin_tests::{member_files, rpc};
 const KEPT_BY_OLD_ETCD: u32 = 5000;
 /// The number of random requests sent before the kill.
 const REQUESTS: u64 = 400;
+/// Keeps the log short, so that a lagging peer needs a snapshot.
+const SHORT_LOG: [(&str, &str); 2] = [("snapshot-count", "20"), ("snapshot-catchup-entries", "5")];
 
 /// Sends random requests, then writes two known keys that must survive a restart.
 fn fill(member: &Member, label: &str) {
@@ -178,13 +182,17 @@ fn quoin_and_etcd_catch_up_from_each_others_snapshots() {
     let version = programs::etcd_version(&reference);
     // Before 3.6, the number of entries that etcd retains is not configurable.
     let kept = if version < (Version { major: 3, minor: 6 }) { KEPT_BY_OLD_ETCD } else { 0 };
-    // The log is short, so that a lagging peer needs a snapshot.
-    let settings = [("snapshot-count", "20"), ("snapshot-catchup-entries", "5")];
-    let mut cluster = Cluster::start_with(&reference, 3, "mixed", &settings);
-    let (ctl, urls) = (cluster.reference_ctl(0), cluster.endpoints());
+    let mut cluster = Cluster::start_with(&reference, 3, "mixed", &SHORT_LOG);
     put_many(&cluster.members[0], "a", 0);
     cluster.set_program(2, &subject);
     cluster.restart(2);
+    exchange_snapshots(&mut cluster, kept);
+}
+
+/// Makes the third member, a quoin, receive a snapshot and send one. The others are etcds that
+/// retain `kept` entries more than [`SHORT_LOG`] asks for.
+fn exchange_snapshots(cluster: &mut Cluster, kept: u32) {
+    let (ctl, urls) = (cluster.reference_ctl(0), cluster.endpoints());
     check_same_hash(&cluster.members);
 
     cluster.kill(2);

@@ -55,6 +55,12 @@ pub fn previous_etcd() -> PathBuf {
     install::upstream_etcd("previous").join("etcd")
 }
 
+/// Returns the path of a prerelease of the next minor version of upstream `etcd`, pinned in
+/// `tests/next/go.mod`.
+pub fn next_etcd() -> PathBuf {
+    install::upstream_etcd("next").join("etcd")
+}
+
 /// Returns the path of the `etcd` of an older release of quoin, if one is given.
 pub fn older_etcd() -> Option<PathBuf> {
     const VARIABLE: &str = "QUOIN_OLDER_ETCD";
