@@ -43,6 +43,8 @@ const LENIENT_FLAGS: &[&str] = &[
     "max-recv-bytes",
     "max-request-bytes",
 ];
+/// The flags that an invalid variable turns off, as in etcd. Ignoring it would allow plaintext.
+const PLAINTEXT_FLAGS: &[&str] = &["insecure-discovery", "insecure-transport"];
 
 pub(crate) static FLAGS: &[Flag] = &[
     Flag::list("endpoints", DEFAULT_ENDPOINT, "comma-separated server endpoints"),
@@ -419,7 +421,7 @@ fn fill_from_env(
 }
 
 /// Sets `flag` to the `value` of its variable. An invalid value is an error, except for
-/// [`LENIENT_FLAGS`], which stay unset.
+/// [`LENIENT_FLAGS`], which stay unset, and [`PLAINTEXT_FLAGS`], which become false.
 pub(crate) fn set_from_variable(
     flags: &mut FlagValues,
     flag: &'static Flag,
@@ -429,6 +431,12 @@ pub(crate) fn set_from_variable(
         Err(reason) if LENIENT_FLAGS.contains(&flag.name) => {
             warn_of_invalid_variable(&variable_of(flag), value, reason);
             Ok(())
+        }
+        Err(reason) if PLAINTEXT_FLAGS.contains(&flag.name) => {
+            warn!("reading invalid environment variable as false",
+                "environment-variable" => format!("{}={value}", variable_of(flag)),
+                "error" => reason);
+            flags.set(flag, "false")
         }
         outcome => outcome,
     }
@@ -575,13 +583,18 @@ mod tests {
 
     #[test]
     fn invalid_variable_that_selects_the_cluster_is_an_error() {
-        for variable in [
-            ("ETCDCTL_ENDPOINTS", "\"a:1"),
-            ("ETCDCTL_INSECURE_DISCOVERY", "no"),
-            ("ETCDCTL_INSECURE_TRANSPORT", "no"),
-        ] {
-            let exit = complete_words("", &[variable]).unwrap_err();
-            assert!(format!("{exit:?}").contains(variable.0), "{exit:?}");
+        let exit = complete_words("", &[("ETCDCTL_ENDPOINTS", "\"a:1")]).unwrap_err();
+        assert!(format!("{exit:?}").contains("ETCDCTL_ENDPOINTS"), "{exit:?}");
+    }
+
+    #[test]
+    fn invalid_variable_never_allows_plaintext() {
+        for value in ["no", "yes"] {
+            let flags = complete_words("", &[("ETCDCTL_INSECURE_TRANSPORT", value)]).unwrap();
+            assert_eq!(tls(&flags), Some(Tls::default()), "{value}");
+
+            let flags = complete_words("", &[("ETCDCTL_INSECURE_DISCOVERY", value)]).unwrap();
+            assert!(!flags.bool("insecure-discovery"), "{value}");
         }
     }
 
