@@ -69,6 +69,35 @@ fn member_restored_after_a_move_from_etcd_is_not_overwritten() {
     assert_eq!(try_histories(&cluster.members[0]).unwrap().local.unwrap().keys, 1);
 }
 
+/// etcd runs with members that were restored from snapshots with different leases.
+#[test]
+fn unused_lease_that_one_member_lacks_raises_no_alarm() {
+    let mut cluster = Cluster::start(&reference_etcd(), 3, "uneven-leases");
+    let [earlier, later] =
+        ["earlier.db", "later.db"].map(|name| cluster.dir().join(name).display().to_string());
+    cluster.ctl(0).until_ok(&["snapshot", "save", &earlier]);
+    let granted = cluster.ctl(0).ok(&["lease", "grant", "3600"]);
+    let lease = granted.split(' ').nth(1).unwrap();
+    cluster.ctl(0).ok(&["snapshot", "save", &later]);
+
+    (0..3).for_each(|position| cluster.wipe(position));
+    for (member, snapshot) in cluster.members.iter().zip([&later, &later, &earlier]) {
+        member.restore(&reference_etcdutl(), snapshot, &[]).success();
+    }
+    cluster.start_all().unwrap();
+    (0..3).for_each(|position| switch(&mut cluster, position, &subject_etcd()));
+
+    for position in 0..3 {
+        cluster.wait_log(position, "members have different leases, but the same keys");
+        cluster.ctl(position).until_ok(&["put", "k", "v"]);
+    }
+    assert_eq!(cluster.ctl(0).ok(&["alarm", "list"]), "");
+    assert_eq!(history(&cluster.members[2]), HistoryId::UNKNOWN);
+
+    cluster.ctl(0).ok(&["lease", "revoke", lease]);
+    wait_for_one_history(&cluster);
+}
+
 #[test]
 fn both_restore_tools_start_the_same_history_with_a_bumped_revision() {
     let (mut cluster, snapshot) = start(2, "both-tools");

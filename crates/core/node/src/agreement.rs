@@ -8,6 +8,7 @@
 //! | the histories conflict | two clusters | none; the operator chooses |
 //! | the hashes differ, and the history is shared | corruption | the minority is rebuilt |
 //! | the hashes differ, and the history is unknown | either | an alarm; the operator chooses |
+//! | only unused leases differ, and the history is unknown | etcd tolerates that | a warning |
 //! | only v2 differs, and the history is unknown | etcd dropped v2 keys | see [`StateVerdict`] |
 //!
 //! Invariants:
@@ -79,6 +80,12 @@ pub enum StateVerdict {
         /// The others, each of which may be the last copy of another history.
         unproved: Vec<u64>,
     },
+    /// Only leases without keys differ, on members that do not know their history. etcd runs with
+    /// such states, and they become equal once those leases end.
+    UnevenLeases {
+        /// The members, grouped by their leases.
+        groups: Vec<Vec<u64>>,
+    },
     /// Only the v2 stores differ, because some states have passed through etcd.
     StaleV2 {
         /// The members with the v2 store to keep. Empty if nothing shows which one that is.
@@ -88,8 +95,11 @@ pub enum StateVerdict {
     },
 }
 
+/// A member's report, and its hashes at the compared log index.
+type HashedReport<'a> = (&'a StatePoint, &'a StateReport);
+
 /// The members that have each hash.
-type HashGroups<'a, Hash> = BTreeMap<Hash, Vec<&'a StateReport>>;
+type HashGroups<'a> = BTreeMap<u64, Vec<&'a StateReport>>;
 
 impl StateReport {
     /// Returns how the node that sent `other` relates to this one.
@@ -148,25 +158,25 @@ impl Agreement {
     pub fn of(own: &StateReport, others: &[StateReport], membership: &Membership) -> Self {
         let reports = own.with_peers(others);
         let index = newest_common(&reports);
-        let mut groups = HashGroups::new();
+        let mut hashed = Vec::new();
         for report in reports {
             debug_assert!(
                 !report.history.conflicts_with(own.history),
                 "a member of another history is never compared"
             );
             if let Some(point) = report.point(index) {
-                groups.entry((point.state, point.v2)).or_default().push(report);
+                hashed.push((point, report));
             }
         }
 
         // A founder has a name and a log before it first starts. An added member has neither.
         let mut started = membership.members().filter(|member| !member.name.is_empty());
-        let compared = ids(groups.values().flatten().copied());
+        let compared = ids(hashed.iter().map(|(_, report)| *report));
         let is_complete = index > 0 && started.all(|member| compared.contains(&member.id));
 
         let voters = membership.members().filter(|member| !member.is_learner);
         let voters = voters.map(|voter| voter.id).collect();
-        Self { index, is_complete, verdict: verdict(groups, &voters) }
+        Self { index, is_complete, verdict: verdict(&hashed, &voters) }
     }
 
     /// Returns the entry that gives the history to the members that know none, if the leader should
@@ -196,23 +206,29 @@ impl Agreement {
     }
 }
 
-/// Decides which members are right. `groups` has their reports by `(state hash, v2 store hash)` at
-/// one log index, where a v2 hash of 0 means an unused v2 store.
-fn verdict(groups: HashGroups<'_, (u64, u64)>, voters: &BTreeSet<u64>) -> StateVerdict {
-    if groups.len() < 2 {
-        return StateVerdict::Same;
-    }
-
-    let mut by_state = HashGroups::new();
-    for ((state, _), reports) in &groups {
-        by_state.entry(*state).or_default().extend(reports);
-    }
-    if by_state.len() > 1 {
+/// Decides which members are right, from their hashes at one log index.
+fn verdict(hashed: &[HashedReport<'_>], voters: &BTreeSet<u64>) -> StateVerdict {
+    let by_state = group(hashed, |point| point.state);
+    // Members that know their history have had equal leases, so a difference among them is new.
+    let has_diverged = by_state.values().filter(|reports| is_named(reports)).count() > 1;
+    let differs_beyond_leases = group(hashed, |point| point.without_leases).len() > 1;
+    if by_state.len() > 1 && (has_diverged || differs_beyond_leases) {
         return by_majority(by_state.into_values().collect(), voters);
     }
 
+    let by_v2 = group(hashed, |point| point.v2);
+    if by_v2.len() > 1 {
+        v2_verdict(by_v2, voters)
+    } else if by_state.len() > 1 {
+        StateVerdict::UnevenLeases { groups: by_state.into_values().map(ids).collect() }
+    } else {
+        StateVerdict::Same
+    }
+}
+
+/// Decides between different v2 stores. A hash of 0 means an unused one.
+fn v2_verdict(groups: HashGroups<'_>, voters: &BTreeSet<u64>) -> StateVerdict {
     // A member that knows its history has never lost v2 keys to etcd.
-    let is_named = |reports: &[&StateReport]| reports.iter().any(|it| it.history.name.is_some());
     if groups.values().filter(|reports| is_named(reports)).count() > 1 {
         return by_majority(groups.into_values().collect(), voters);
     }
@@ -220,10 +236,10 @@ fn verdict(groups: HashGroups<'_, (u64, u64)>, voters: &BTreeSet<u64>) -> StateV
     // Any number of empty stores proves less than one with keys. Between two with keys, a majority
     // proves nothing, because its members may all have missed the same entries.
     let has_named = groups.values().any(|reports| is_named(reports));
-    let is_only_one_used = groups.keys().filter(|(_, v2)| *v2 != 0).count() == 1;
+    let is_only_one_used = groups.keys().filter(|v2| **v2 != 0).count() == 1;
     let mut current = Vec::new();
     let mut stale = Vec::new();
-    for ((_, v2), reports) in groups {
+    for (v2, reports) in groups {
         let is_current = if has_named { is_named(&reports) } else { is_only_one_used && v2 != 0 };
         let side = if is_current { &mut current } else { &mut stale };
         side.extend(reports);
@@ -268,6 +284,19 @@ fn newest_common(reports: &[&StateReport]) -> u64 {
     }
     let newest = holders.iter().max_by_key(|(index, members)| (members.len(), **index));
     newest.map_or(0, |(index, _)| *index)
+}
+
+fn group<'a>(hashed: &[HashedReport<'a>], hash: fn(&StatePoint) -> u64) -> HashGroups<'a> {
+    let mut groups = HashGroups::new();
+    for (point, report) in hashed {
+        groups.entry(hash(point)).or_default().push(report);
+    }
+    groups
+}
+
+/// Returns whether one of the members knows its history.
+fn is_named(reports: &[&StateReport]) -> bool {
+    reports.iter().any(|report| report.history.name.is_some())
 }
 
 fn ids<'a>(reports: impl IntoIterator<Item = &'a StateReport>) -> Vec<u64> {

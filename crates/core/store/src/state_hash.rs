@@ -44,6 +44,8 @@ pub struct StatePoint {
     pub index: u64,
     /// The state hash. Members with different hashes at the same index have diverged.
     pub state: u64,
+    /// The state hash without the lease IDs. It still covers the lease of each key.
+    pub without_leases: u64,
     /// The hash of the v2 store, or 0 if no client has used it.
     pub v2: u64,
 }
@@ -97,7 +99,8 @@ pub(crate) fn point(index: u64, keys: KeySums, rest: &NonKeyState<'_>) -> StateP
 
     let cluster = alarms.wrapping_add(members).wrapping_add(auth);
     let state = mix([keys.live, rest.revision as u64, rest.leases, cluster, index]);
-    StatePoint { index, state, v2: rest.v2 }
+    let without_leases = mix([keys.live, rest.revision as u64, 0, cluster, index]);
+    StatePoint { index, state, without_leases, v2: rest.v2 }
 }
 
 /// Returns the hash of a lease ID.
@@ -170,5 +173,19 @@ mod tests {
         hashes.sort_unstable();
         hashes.dedup();
         assert_eq!(hashes.len(), states.len());
+    }
+
+    #[test]
+    fn hash_without_leases_ignores_only_unused_ones() {
+        let lease_grant = Some(LeaseGrantRequest { id: 7, ttl: 60 });
+        let grant = InternalRaftRequest { lease_grant, ..InternalRaftRequest::default() };
+        let mut leased = put("a", "1");
+        leased.put.as_mut().unwrap().lease = 7;
+
+        let absent = after(&[InternalRaftRequest::default(), put("a", "1")]);
+        let unused = after(&[grant.clone(), put("a", "1")]);
+        let used = after(&[grant, leased]);
+        assert_eq!(unused.without_leases, absent.without_leases);
+        assert_ne!(used.without_leases, absent.without_leases);
     }
 }

@@ -72,7 +72,7 @@ mod tests {
 
     #[test]
     fn replayed_entries_have_no_hash() {
-        let point = |index| StatePoint { index, state: 1, v2: 0 };
+        let point = |index| StatePoint { index, state: 1, without_leases: 1, v2: 0 };
         let points = StatePoints::default();
         points.start_after(128);
         [64, 128, 192].into_iter().for_each(|index| points.push(point(index)));

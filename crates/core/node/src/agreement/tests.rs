@@ -5,6 +5,11 @@ use super::*;
 /// A member's history, state hash and v2 hash.
 type Reported = (&'static str, u64, u64);
 
+/// The tens of `state` represent the leases, and its last digit the rest.
+fn point(index: u64, state: u64, v2: u64) -> StatePoint {
+    StatePoint { index, state, without_leases: state % 10, v2 }
+}
+
 /// Returns the reports of members 1, 2 and so on at index 9.
 fn reports(states: &[Reported]) -> Vec<StateReport> {
     let report = |(member, &(history, state, v2)): (u64, &Reported)| StateReport {
@@ -12,7 +17,7 @@ fn reports(states: &[Reported]) -> Vec<StateReport> {
         process: member,
         history: history.parse().unwrap(),
         members: vec![1, 2, 3, 4],
-        points: vec![StatePoint { index: 9, state, v2 }],
+        points: vec![point(9, state, v2)],
     };
     (1..).zip(states).map(report).collect()
 }
@@ -54,6 +59,25 @@ fn member_is_corrupt_only_if_it_shares_the_history() {
 }
 
 #[test]
+fn unused_leases_may_differ_in_states_from_etcd() {
+    let uneven = StateVerdict::UnevenLeases { groups: vec![vec![1], vec![2, 3]] };
+    assert_eq!(verdict(&[("x-x", 1, 0), ("x-x", 11, 0), ("x-x", 11, 0)]), uneven);
+    assert_eq!(verdict(&[("x-x", 1, 0), ("0-a", 11, 0), ("0-a", 11, 0)]), uneven);
+
+    let uneven = StateVerdict::UnevenLeases { groups: vec![vec![1], vec![2], vec![3]] };
+    assert_eq!(verdict(&[("x-x", 1, 0), ("x-x", 11, 0), ("x-x", 21, 0)]), uneven);
+}
+
+#[test]
+fn uneven_leases_hide_no_other_difference() {
+    assert_eq!(verdict(&[("x-x", 2, 0), ("x-x", 11, 0), ("x-x", 11, 0)]), minority(&[], &[1]));
+    assert_eq!(verdict(&[("0-a", 1, 0), ("0-a", 11, 0), ("x-x", 11, 0)]), minority(&[1], &[]));
+
+    let stale = StateVerdict::StaleV2 { current: vec![2, 3], stale: vec![1] };
+    assert_eq!(verdict(&[("x-x", 1, 0), ("x-x", 11, 5), ("x-x", 11, 5)]), stale);
+}
+
+#[test]
 fn forks_and_twins_are_not_compared() {
     let mut reports = reports(&[("x-x", 1, 0), ("x-x", 2, 0), ("x-x", 2, 0)]);
     reports[1].members = vec![2];
@@ -82,9 +106,9 @@ fn no_v2_store_is_kept_on_a_majority_alone() {
 fn newest_index_of_the_most_members_is_compared() {
     let mut reports = reports(&[("0-a", 1, 0); 3]);
     for report in &mut reports {
-        report.points.insert(0, StatePoint { index: 5, state: report.member, v2: 0 });
+        report.points.insert(0, point(5, report.member, 0));
     }
-    reports[0].points.push(StatePoint { index: 20, state: 7, v2: 0 });
+    reports[0].points.push(point(20, 7, 0));
 
     let expected = Agreement { index: 9, is_complete: true, verdict: StateVerdict::Same };
     assert_eq!(agreement(&reports), expected);
@@ -107,5 +131,6 @@ fn history_is_adopted_only_if_all_members_agree() {
     assert_eq!(adoption(&[unknown, named, ("0-b", 1, 0)]), None);
     assert_eq!(adoption(&[unknown, unknown, ("0-x", 1, 0)]), None);
     assert_eq!(adoption(&[named, named, ("x-x", 2, 0)]), None);
+    assert_eq!(adoption(&[named, named, ("x-x", 11, 0)]), None);
     assert_eq!(adoption(&[named, named, ("x-x", 1, 5)]), None);
 }

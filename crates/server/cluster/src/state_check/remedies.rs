@@ -54,7 +54,15 @@ impl StateMonitor {
                     "applied-index" => index);
                 raise_alarm(member, 0).await;
             }
-            StateVerdict::Same | StateVerdict::Undecided | StateVerdict::Split => {}
+            StateVerdict::UnevenLeases { groups } if is_new => {
+                let groups: Vec<String> = groups.iter().map(|ids| hexadecimal(ids)).collect();
+                log::warn!("members have different leases, but the same keys",
+                    "member-groups" => groups, "applied-index" => index);
+            }
+            StateVerdict::Same
+            | StateVerdict::Undecided
+            | StateVerdict::Split
+            | StateVerdict::UnevenLeases { .. } => {}
             StateVerdict::Minority { corrupt, unproved } => {
                 // Raise the alarm first: a member that restarts for a rebuild cannot propose.
                 for id in corrupt.iter().chain(unproved) {
@@ -137,4 +145,9 @@ impl StateMonitor {
             }
         }
     }
+}
+
+fn hexadecimal(ids: &[u64]) -> String {
+    let ids: Vec<String> = ids.iter().map(|id| format!("{id:x}")).collect();
+    ids.join(",")
 }

@@ -36,6 +36,9 @@ pub(crate) struct NodeReport {
     hash_version: u32,
     /// The index, the state hash and the v2 hash of each point, oldest first.
     points: Vec<[u64; 3]>,
+    /// Each point's hash without the leases. Older releases do not send it.
+    #[serde(default)]
+    without_leases: Vec<u64>,
     /// The histories that the operator has discarded in favor of this one.
     pub(super) discards: Vec<String>,
     /// Whether the node supersedes the member whose ID is the request's query, in hexadecimal.
@@ -60,15 +63,18 @@ impl NodeReport {
     pub(crate) fn state(&self) -> StateReport {
         let is_comparable = self.hash_version == STATE_HASH_VERSION;
         let points = if is_comparable { self.points.as_slice() } else { &[] };
+        let point = |(at, &[index, state, v2]): (usize, &[u64; 3])| {
+            // Without this hash, a difference in the leases counts like any other.
+            let without_leases = self.without_leases.get(at).copied().unwrap_or(state);
+            StatePoint { index, state, without_leases, v2 }
+        };
+
         StateReport {
             member: self.member,
             process: self.process,
             history: self.history.parse().unwrap_or_default(),
             members: self.members.clone(),
-            points: points
-                .iter()
-                .map(|&[index, state, v2]| StatePoint { index, state, v2 })
-                .collect(),
+            points: points.iter().enumerate().map(point).collect(),
         }
     }
 
@@ -131,6 +137,7 @@ impl StateMonitor {
             members: view.membership().members().map(|member| member.id).collect(),
             hash_version: STATE_HASH_VERSION,
             points: points.iter().map(|point| [point.index, point.state, point.v2]).collect(),
+            without_leases: points.iter().map(|point| point.without_leases).collect(),
             discards: self.findings().discards.iter().map(ToString::to_string).collect(),
             supersedes: false,
         }
@@ -190,6 +197,17 @@ mod tests {
         assert_eq!(fetch(&body, 7).await, Some(sent.state()));
         assert_eq!(fetch(&body, 8).await, None);
         assert_eq!(fetch("{}", 7).await, None);
+    }
+
+    #[test]
+    fn report_of_an_older_release_has_only_the_whole_hash() {
+        let newer = NodeReport { without_leases: vec![5], ..report(STATE_HASH_VERSION) };
+        assert_eq!(newer.state().points[0].without_leases, 5);
+
+        let mut json = serde_json::to_value(&newer).unwrap();
+        json.as_object_mut().unwrap().remove("without_leases").unwrap();
+        let older: NodeReport = serde_json::from_value(json).unwrap();
+        assert_eq!(older.state().points[0].without_leases, u64::MAX);
     }
 
     #[test]

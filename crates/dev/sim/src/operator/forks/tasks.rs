@@ -176,7 +176,10 @@ impl OperatorRun {
                     self.settle_forks()?;
                 }
                 StateVerdict::Same | StateVerdict::StaleV2 { .. } => {}
-                StateVerdict::Undecided | StateVerdict::Split | StateVerdict::Minority { .. } => {
+                StateVerdict::Undecided
+                | StateVerdict::Split
+                | StateVerdict::Minority { .. }
+                | StateVerdict::UnevenLeases { .. } => {
                     return Err(format!("member {id} finds corruption in intact members").into());
                 }
             }
