@@ -6,6 +6,7 @@
 //! own network namespace and its own `/etc`, because kubeadm uses fixed ports and paths.
 
 mod large_lists;
+mod suites;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -119,7 +119,9 @@ pub fn go_program(module: &str, package: &str) -> PathBuf {
 /// If the build fails.
 pub fn go_tests(module: &str, package: &str) -> PathBuf {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join(module);
-    let root = once(module, &[&dir.join("go.mod"), &dir.join("go.sum")], |root| {
+    let name = Path::new(package).file_name().expect("an import path ends with a name");
+    let name = format!("{module}-{}", name.display());
+    let root = once(&name, &[&dir.join("go.mod"), &dir.join("go.sum")], |root| {
         let mut go = online("go");
         go.env("CGO_ENABLED", "0").current_dir(&dir).args(["test", "-c", "-o"]);
         succeed(go.arg(root.join("tests")).arg(package));
