@@ -1,8 +1,8 @@
 //! Queries the name servers. `simple-dns` encodes and parses the messages.
 //!
 //! A lookup tries each candidate name until one has records, whatever error the others give. A
-//! query takes the first records from any server. That there are none, it believes only after the
-//! earlier servers have failed, because those may know private names.
+//! query asks a server only after the earlier ones have failed, because those may know private
+//! names.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -14,17 +14,14 @@ use simple_dns::rdata::{OPT, RData, SRV};
 use simple_dns::{CLASS, Name, Packet, PacketFlag, QCLASS, QTYPE, Question, RCODE, TYPE};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
-use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::addresses::any_address;
 use super::conf::ResolvConf;
 use super::error::{LookupError, NO_SUCH_HOST};
 
-/// The time after which the next server is asked too.
-const NEXT_SERVER_DELAY: Duration = Duration::from_millis(250);
-/// The time for which the addresses of one family wait for those of the other.
-const OTHER_FAMILY_WAIT: Duration = Duration::from_millis(500);
+/// The time for which IPv4 addresses wait for those of IPv6.
+const IPV6_WAIT: Duration = Duration::from_millis(500);
 
 /// The size of the UDP responses that a query asks for, which no network fragments.
 const ADVERTISED_BYTES: u16 = 1232;
@@ -90,20 +87,15 @@ async fn both_families(
 ) -> FoundAddresses {
     let mut v4 = pin!(v4);
     let mut v6 = pin!(v6);
-    tokio::select! {
-        first = &mut v4 => with_other_family(first, v6).await,
-        first = &mut v6 => with_other_family(first, v4).await,
-    }
-}
+    let first = tokio::select! {
+        first = &mut v4 => first,
+        first = &mut v6 => return merge(v4.await, first),
+    };
 
-async fn with_other_family(
-    first: FoundAddresses,
-    other: impl Future<Output = FoundAddresses>,
-) -> FoundAddresses {
     if first.is_err() {
-        return merge(first, other.await);
+        return merge(first, v6.await);
     }
-    match timeout(OTHER_FAMILY_WAIT, other).await {
+    match timeout(IPV6_WAIT, v6).await {
         Ok(other) => merge(first, other),
         Err(_) => first,
     }
@@ -164,7 +156,7 @@ pub(super) fn reverse_name(address: IpAddr) -> String {
 }
 
 /// Returns the records of a full `name`. There is at least one.
-async fn query<T: Send + 'static>(
+async fn query<T>(
     conf: &ResolvConf,
     name: &str,
     kind: TYPE,
@@ -181,10 +173,9 @@ async fn query<T: Send + 'static>(
         servers.rotate_left(usize::from(random_id()) % conf.servers.len());
     }
 
-    for _ in 0..conf.attempts {
-        let (server, records) = ask_all(conf, &servers, name, kind, select).await;
+    for server in servers.repeat(conf.attempts) {
         error.server = Some(server);
-        match records {
+        match ask(conf, server, name, kind, select).await {
             Ok(records) if records.is_empty() => {
                 return Err(LookupError { reason: NO_SUCH_HOST.to_owned(), ..error });
             }
@@ -193,42 +184,6 @@ async fn query<T: Send + 'static>(
         }
     }
     Err(error)
-}
-
-/// Asks each of `servers` once, and returns the deciding one with its records or its failure.
-async fn ask_all<T: Send + 'static>(
-    conf: &ResolvConf,
-    servers: &[SocketAddr],
-    name: &str,
-    kind: TYPE,
-    select: Select<T>,
-) -> (SocketAddr, Result<Vec<T>, String>) {
-    let mut asking = JoinSet::new();
-    for (position, &server) in servers.iter().enumerate() {
-        let conf = conf.clone();
-        let name = name.to_owned();
-        asking.spawn(async move {
-            if position > 0 {
-                sleep(NEXT_SERVER_DELAY * position as u32).await;
-            }
-            (position, ask(&conf, server, &name, kind, select).await)
-        });
-    }
-
-    let mut outcomes = Vec::from_iter(servers.iter().map(|_| None));
-    while let Some(Ok((position, outcome))) = asking.join_next().await {
-        if outcome.as_ref().is_ok_and(|records| !records.is_empty()) {
-            return (servers[position], outcome);
-        }
-
-        outcomes[position] = Some(outcome);
-        let deciding = outcomes.iter().position(|it| !matches!(it, Some(Err(_))));
-        let deciding = deciding.unwrap_or(servers.len() - 1);
-        if let Some(outcome) = outcomes[deciding].take() {
-            return (servers[deciding], outcome);
-        }
-    }
-    (servers[0], Err("operation was canceled".to_owned()))
 }
 
 /// Asks one server. An old one rejects EDNS, and is then asked without it.

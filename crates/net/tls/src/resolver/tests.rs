@@ -101,16 +101,29 @@ async fn error_is_that_of_the_given_name() {
 
 /// No query times out here, so a lookup that waits for one never completes.
 #[tokio::test]
-async fn records_wait_for_no_silent_server_or_family() {
-    let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
+async fn records_wait_for_no_silent_family() {
     let mut conf = served_conf().await;
-    conf.servers[0] = silent.local_addr().unwrap();
     conf.timeout = Duration::MAX;
 
     for host in ["m1.dc1.good.", "filtered.", "old."] {
         let found = timeout(Duration::from_secs(120), dns::addresses(&conf, host)).await;
         assert_eq!(found.unwrap(), Ok(vec![(ADDRESS, 0).into()]), "{host}");
     }
+}
+
+/// A slow first server may know a private name, for which the second has another address.
+#[tokio::test]
+async fn second_server_is_asked_only_after_the_first_has_failed() {
+    let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let mut conf = served_conf().await;
+    conf.servers[0] = silent.local_addr().unwrap();
+
+    conf.timeout = Duration::MAX;
+    let waited = timeout(Duration::from_secs(1), dns::addresses(&conf, "m1.dc1.good.")).await;
+    assert!(waited.is_err(), "{waited:?}");
+
+    conf.timeout = Duration::from_secs(2);
+    assert_eq!(dns::addresses(&conf, "m1.dc1.good.").await, Ok(vec![(ADDRESS, 0).into()]));
 }
 
 /// The server responds only to the query of a caller that has left.
