@@ -12,12 +12,14 @@ use quoin_tests::programs::subject_etcd;
 use quoin_tests::rng::Rng;
 use quoin_tests::temp_dir::TempDir;
 use quoin_tests::{rpc, wait};
+use rustix::process::Signal;
 use tokio::task::JoinSet;
 
 const LIMIT_BYTES: u64 = 128 << 20;
 const VALUE_BYTES: usize = 100_000;
 const KEYS: usize = 20_000;
 const WRITERS: usize = 32;
+const ROUNDS: usize = 4;
 const SETTINGS: [(&str, &str); 1] = [("quota-backend-bytes", "8000000000")];
 
 /// Writes a script that runs the server in `cgroup`, and returns its path.
@@ -30,14 +32,14 @@ fn limited_server(dir: &TempDir, number: usize, cgroup: &MemoryCgroup) -> PathBu
 }
 
 /// Writes incompressible values as fast as the member accepts them. No write may fail.
-async fn load(url: &str) {
+async fn load(url: &str, keys: usize) {
     let value = Rng::new(1).bytes(VALUE_BYTES);
     let mut writers = JoinSet::new();
     for first in 0..WRITERS {
         let mut kv = rpc::kv(rpc::channel(url, wait::DEADLINE));
         let value = value.clone();
         writers.spawn(async move {
-            for key in (first..KEYS).step_by(WRITERS) {
+            for key in (first..keys).step_by(WRITERS) {
                 kv.put(put_request(key.to_string(), &value)).await.unwrap();
             }
         });
@@ -51,17 +53,73 @@ async fn listed_bytes(url: &str) -> usize {
     listed.kvs.iter().map(|pair| pair.value.len()).sum()
 }
 
+/// Sends `writers` writes at once, `ROUNDS` times. Returns how many were accepted.
+async fn burst(url: &str, writers: usize, value_bytes: usize) -> usize {
+    let template = put_request("", Rng::new(1).bytes(value_bytes));
+    let channel = rpc::channel(url, wait::DEADLINE);
+    let mut tasks = JoinSet::new();
+    for key in 0..writers {
+        let mut kv = rpc::kv(channel.clone());
+        let mut put = template.clone();
+        put.key = key.to_string().into();
+        tasks.spawn(async move {
+            let mut accepted = 0;
+            for _ in 0..ROUNDS {
+                accepted += usize::from(kv.put(put.clone()).await.is_ok());
+            }
+            accepted
+        });
+    }
+    tasks.join_all().await.into_iter().sum()
+}
+
+fn start(servers: &[PathBuf]) -> Cluster {
+    let mut cluster = Cluster::prepare_mixed(servers, "memory-limit");
+    cluster.set_all(&SETTINGS);
+    cluster.start_all().unwrap();
+    cluster
+}
+
+#[test]
+fn writes_are_rejected_only_if_they_would_not_fit() {
+    let dir = TempDir::new("memory-limit");
+    let cgroup = MemoryCgroup::new(LIMIT_BYTES);
+    let mut cluster = start(&[limited_server(&dir, 0, &cgroup)]);
+    let url = &cluster.endpoints()[0];
+    assert_eq!(runtime().block_on(burst(url, 25, 1_000_000)), 25 * ROUNDS);
+
+    assert!(runtime().block_on(burst(url, 4000, VALUE_BYTES)) > 0);
+    assert!(cluster.is_running(0));
+}
+
+/// The leader's queue for that follower fills, and the follower later receives it all at once.
+#[test]
+fn paused_follower_kills_no_member() {
+    let dir = TempDir::new("memory-limit");
+    let cgroups = [(); 3].map(|()| MemoryCgroup::new(LIMIT_BYTES));
+    let mut cluster = start(&[0, 1, 2].map(|at| limited_server(&dir, at, &cgroups[at])));
+    let leader = cluster.leader_blocking();
+    let follower = (leader + 1) % 3;
+
+    cluster.server(follower).signal(Signal::STOP);
+    runtime().block_on(load(&cluster.endpoints()[leader], KEYS / 5));
+    cluster.server(follower).signal(Signal::CONT);
+
+    let client = cluster.members[follower].client();
+    let last = (KEYS / 5 - 1).to_string();
+    wait::until("the follower", || client.get(&last).is_ok_and(|value| value.is_some()));
+    assert!((0..3).all(|at| cluster.is_running(at)));
+}
+
 #[test]
 fn members_with_128_mib_serve_2_gb() {
     let dir = TempDir::new("memory-limit");
     let cgroups = [(); 4].map(|()| MemoryCgroup::new(LIMIT_BYTES));
     let servers = [0, 1, 2, 3].map(|number| limited_server(&dir, number, &cgroups[number]));
-    let mut cluster = Cluster::prepare_mixed(&servers[..3], "memory-limit");
-    cluster.set_all(&SETTINGS);
-    cluster.start_all().unwrap();
+    let mut cluster = start(&servers[..3]);
 
     let endpoints = cluster.endpoints();
-    runtime().block_on(load(&endpoints[0]));
+    runtime().block_on(load(&endpoints[0], KEYS));
     assert_eq!(runtime().block_on(listed_bytes(&endpoints[1])), KEYS * VALUE_BYTES);
 
     let snapshot = dir.join("db");

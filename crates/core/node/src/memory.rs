@@ -2,13 +2,19 @@
 //!
 //! Each buffer gets a fixed fraction of the limit, but no more than it has without one. A smaller
 //! buffer only costs speed: writes wait for a checkpoint, large reads wait for each other, and a
-//! lagging follower gets a snapshot sooner.
+//! lagging follower gets a snapshot sooner. Queued writes and received entries have no share,
+//! because to reject them costs more than speed. They may take the memory that is free.
 //!
-//! Invariant: the shares leave more than a third of the limit to the key index, the connections and
-//! the requests in flight.
+//! Invariant: the buffers leave more than a third of the limit to the key index, the connections
+//! and the queues.
 
 const RETAINED_BYTES_MAX: usize = 256 << 20;
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
+
+/// Several of the largest requests must fit in a queue, however low the limit is.
+const QUEUE_BYTES_MIN: usize = 8 << 20;
+/// The most that stays free for the buffers that accepted entries will fill.
+const RESERVE_BYTES_MAX: usize = 256 << 20;
 
 /// The memory that a member may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,16 +44,37 @@ impl MemoryBudget {
         RESPONSE_BYTES_MAX.min(self.limit_bytes / 8)
     }
 
-    /// Returns the most that the records may take which no checkpoint has flushed.
+    /// Returns the size of the unflushed records at which the member holds back its own writes.
     #[must_use]
     pub fn unflushed_bytes(self) -> usize {
-        self.limit_bytes / 4
+        self.limit_bytes / 8
     }
 
     /// Returns the most that the cache of flushed records may take by default.
     #[must_use]
     pub fn cache_bytes(self) -> usize {
         self.limit_bytes / 16
+    }
+
+    /// Returns the most that the watch events of one thread may take while they are queued.
+    #[must_use]
+    pub fn event_bytes(self) -> usize {
+        QUEUE_BYTES_MIN.max(self.limit_bytes / 16)
+    }
+
+    /// Returns how much more a follower may receive while the process uses `used_bytes`. Its
+    /// reserve is small, because a follower that drops entries may need a snapshot.
+    #[must_use]
+    pub fn receivable_bytes(self, used_bytes: usize) -> usize {
+        let reserve = RESERVE_BYTES_MAX.min(self.limit_bytes / 5);
+        (self.limit_bytes - reserve).saturating_sub(used_bytes)
+    }
+
+    /// Returns the most that queued writes may take while the process uses `other_bytes` besides.
+    #[must_use]
+    pub fn queued_writes_bytes(self, other_bytes: usize) -> usize {
+        let reserve = RESERVE_BYTES_MAX.min(self.limit_bytes / 3);
+        (self.limit_bytes - reserve).saturating_sub(other_bytes).max(QUEUE_BYTES_MIN)
     }
 }
 
@@ -60,7 +87,18 @@ mod tests {
         for limit in (20..40).map(|bits| 1_usize << bits) {
             let it = MemoryBudget::new(limit);
             let buffers = it.retained_bytes() + it.response_bytes();
-            assert!(buffers + it.unflushed_bytes() + it.cache_bytes() < limit / 3 * 2, "{limit}");
+            // A long job's view keeps the records that were unflushed when it started.
+            let unflushed = 2 * it.unflushed_bytes();
+            assert!(buffers + unflushed + it.cache_bytes() < limit / 3 * 2, "{limit}");
         }
+    }
+
+    #[test]
+    fn queued_writes_take_the_free_memory_except_a_reserve() {
+        let room_mib = |limit_mib: usize, other_mib: usize| {
+            MemoryBudget::new(limit_mib << 20).queued_writes_bytes(other_mib << 20) >> 20
+        };
+        assert_eq!([12, 60, 200].map(|other_mib| room_mib(120, other_mib)), [68, 20, 8]);
+        assert_eq!(room_mib(4096, 3584), 256);
     }
 }

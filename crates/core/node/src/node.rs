@@ -252,10 +252,15 @@ impl<C: ClientWaiters> Node<C> {
         }
 
         // The leader sends the entries again, as after a loss.
-        if !self.unwritten.admit(&message.body) {
+        if !self.unwritten.admit(&message.body, self.backlog()) {
             return Ok(());
         }
         self.raft.step(message)
+    }
+
+    /// Reports the memory that the process uses, which bounds the entries that a follower accepts.
+    pub fn set_memory_used(&mut self, bytes: usize) {
+        self.unwritten.set_free_memory(self.options.memory.receivable_bytes(bytes) as u64);
     }
 
     /// Processes a snapshot message from the leader.

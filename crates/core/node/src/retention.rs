@@ -9,6 +9,7 @@
 //! - Entries after a sent snapshot are retained until the follower is within the normal catch-up
 //!   window, or makes no progress for [`HELD_MS`].
 //! - The entries stay within their share of the memory budget, regardless of what followers need.
+//! - A leader retains at most [`REPLICATED_BYTES_MAX`] if every follower has the oldest entry.
 //! - A single-member cluster retains nothing.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -19,6 +20,9 @@ use crate::options::NodeOptions;
 
 /// Entries stop being retained for a snapshot recipient that makes no progress for this long.
 const HELD_MS: u64 = 60_000;
+/// A follower can need entries again, for example after its disk was rolled back. This much is
+/// cheap to keep, and covers the whole catch-up window if the entries are small.
+const REPLICATED_BYTES_MAX: usize = 4 << 20;
 
 /// Tracks the applied entries that are still in memory.
 #[derive(Debug)]
@@ -122,10 +126,21 @@ impl Retention {
         let kept = if is_sole_member { 0 } else { self.catchup_entries };
         let needed = self.receivers.values().map(|receiver| receiver.retain_after.0).min();
         let wanted = applied.0.saturating_sub(kept).min(needed.unwrap_or(u64::MAX));
+        let replicated = raft.replicated_to_all().0.min(needed.unwrap_or(u64::MAX));
 
-        // The byte limit overrides the followers' needs. A follower beyond it receives a snapshot.
-        while applied.0 - (self.sizes.len() as u64) < wanted || self.bytes > self.bytes_max {
-            let Some(bytes) = self.sizes.pop_front() else { break };
+        while let Some(&bytes) = self.sizes.front() {
+            let oldest = applied.0 + 1 - self.sizes.len() as u64;
+            // The byte limit overrides the followers' needs. One beyond it receives a snapshot.
+            let bytes_max = if oldest <= replicated {
+                self.bytes_max.min(REPLICATED_BYTES_MAX)
+            } else {
+                self.bytes_max
+            };
+            if oldest > wanted && self.bytes <= bytes_max {
+                break;
+            }
+
+            self.sizes.pop_front();
             self.bytes -= bytes;
         }
         debug_assert!(!self.sizes.is_empty() || self.bytes == 0, "only retained entries count");

@@ -46,6 +46,13 @@ impl Raft {
         self.lost_log != LostLog::Intact
     }
 
+    /// Returns the highest index that every member has acknowledged. Only a leader knows one.
+    #[must_use]
+    pub fn replicated_to_all(&self) -> Index {
+        let Some(leader_state) = self.role.leadership() else { return Index::ZERO };
+        leader_state.progress().values().map(Progress::match_index).min().unwrap_or_default()
+    }
+
     /// Returns the highest index known to be committed.
     #[must_use]
     pub fn commit(&self) -> Index {

@@ -97,7 +97,7 @@ pub struct TransportOptions {
     pub election_timeout: Duration,
     /// Capacity of each stream's queue, in messages.
     pub stream_queue: usize,
-    /// Capacity of each stream's queue, in bytes of entries.
+    /// Capacity of each stream's queue, in bytes of entries. A pipeline queue gets half of it.
     pub stream_bytes: usize,
     /// Capacity of each peer's pipeline (POST) queue, in messages.
     pub pipeline_queue: usize,

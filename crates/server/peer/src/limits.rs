@@ -13,8 +13,6 @@ pub const STREAM_BYTES: usize = 256 << 20;
 /// Capacity of a peer's pipeline queue, in messages. On overflow, the message is dropped and the
 /// peer is reported unreachable.
 pub const PIPELINE_QUEUE: usize = 64;
-/// Capacity of a peer's pipeline queue, in bytes. An empty queue accepts one message of any size.
-pub const PIPELINE_BYTES: usize = 128 << 20;
 /// Maximum number of concurrent pipeline POSTs to one peer.
 pub const PIPELINE_WORKERS: usize = 4;
 /// Size at which a batch of encoded messages is handed to the connection as one body frame.

@@ -39,7 +39,7 @@ impl Pipeline {
     /// Spawns the workers into `tasks`.
     pub(super) fn start(link: &Arc<PeerLink>, tasks: &mut JoinSet<()>) -> Self {
         let options = &link.shared.options;
-        let (queue, messages) = queue::bounded(options.pipeline_queue, limits::PIPELINE_BYTES);
+        let (queue, messages) = queue::bounded(options.pipeline_queue, options.stream_bytes / 2);
         let messages = Arc::new(Mutex::new(messages));
         for preferred in
             [Lane::Urgent, Lane::Bulk].into_iter().cycle().take(limits::PIPELINE_WORKERS)

@@ -20,6 +20,7 @@ use std::time::{Duration, Instant};
 
 use quoin_api::etcdserverpb::RequestOp;
 use quoin_api::etcdserverpb::request_op::Request;
+use quoin_node::MemoryBudget;
 
 #[cfg(test)]
 mod tests;
@@ -83,6 +84,7 @@ pub(crate) struct AdmissionController<W> {
     schedule: VecDeque<FlowId>,
     pub(crate) waiting: usize,
     pub(crate) waiting_bytes: usize,
+    waiting_bytes_max: usize,
     /// The time of the last tick.
     now: Instant,
 }
@@ -165,6 +167,7 @@ impl<W> AdmissionController<W> {
             schedule: VecDeque::new(),
             waiting: 0,
             waiting_bytes: 0,
+            waiting_bytes_max: WAITING_BYTES_MAX,
             now,
         }
     }
@@ -187,7 +190,8 @@ impl<W> AdmissionController<W> {
         let is_light =
             self.queues.get(&demand.flow).is_none_or(|queue| queue.cost < LIGHT_FLOW_COST);
         let bound = |max: usize| if is_light { max + max / 8 } else { max };
-        if self.waiting >= bound(WAITING_MAX) || self.waiting_bytes >= bound(WAITING_BYTES_MAX) {
+        if self.waiting >= bound(WAITING_MAX) || self.waiting_bytes >= bound(self.waiting_bytes_max)
+        {
             return AdmissionDecision::Rejected(write);
         }
 
@@ -235,6 +239,12 @@ impl<W> AdmissionController<W> {
             return Some((next.write, self.window.enter(next.cost, next.bytes)));
         }
         None
+    }
+
+    /// Fits the queues into the memory that is free while the process uses `used_bytes`.
+    pub(crate) fn fit(&mut self, memory: MemoryBudget, used_bytes: usize) {
+        let other_bytes = used_bytes.saturating_sub(self.waiting_bytes);
+        self.waiting_bytes_max = memory.queued_writes_bytes(other_bytes).min(WAITING_BYTES_MAX);
     }
 
     /// Paces large writes in proportion to `headroom`, the bytes that the checkpoint backlog can

@@ -24,7 +24,7 @@ use quoin_datadir::budget::SpaceGauge;
 use quoin_metrics::Metrics;
 use quoin_node::standing::Standing;
 use quoin_node::{
-    LeaseCall, LeaseTime, NodeStatus, PROPOSALS_BYTES_MAX, RequestFailure, RequestIds,
+    LeaseCall, LeaseTime, MemoryBudget, NodeStatus, PROPOSALS_BYTES_MAX, RequestFailure, RequestIds,
 };
 use quoin_raft::{FollowerLag, NodeId};
 use quoin_store::{Applied, MemberChange, RequestUser, View};
@@ -64,6 +64,8 @@ pub struct RequestLimits {
     pub txn_ops: usize,
     /// Minimum lease TTL, in seconds.
     pub min_lease_ttl_s: i64,
+    /// Bounds the queues in which requests and events wait.
+    pub memory: MemoryBudget,
 }
 
 /// A thread-safe handle to the running node.
@@ -732,7 +734,9 @@ mod tests {
     /// A bound on the count alone would let a peer queue 32,768 appends of many MiB each.
     #[test]
     fn peer_message_queue_is_bounded_in_bytes() {
-        let limits = RequestLimits { request_bytes: 1 << 20, txn_ops: 128, min_lease_ttl_s: 1 };
+        let memory = MemoryBudget::UNLIMITED;
+        let limits =
+            RequestLimits { request_bytes: 1 << 20, txn_ops: 128, min_lease_ttl_s: 1, memory };
         let (inputs, _) = crate::input_channel();
         let metrics = Arc::new(Metrics::new(false));
         let ids = RequestIds::new(NodeId(7), 0);

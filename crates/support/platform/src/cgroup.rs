@@ -1,4 +1,4 @@
-//! Reads the memory limit of this process from its cgroup, of version 1 or 2.
+//! Reads the memory limit of this process from its cgroup, of version 1 or 2, and its usage.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -21,6 +21,15 @@ pub fn memory_limit() -> Option<u64> {
     let read = |path: PathBuf| fs::read_to_string(path).ok()?.trim().parse::<u64>().ok();
     let limits = limit_files(&cgroups, &mounts).into_iter().filter_map(read);
     limits.filter(|bytes| *bytes < UNLIMITED_BYTES_MIN).min()
+}
+
+/// Returns the bytes of this process that the kernel cannot reclaim to stay within the limit.
+#[must_use]
+pub fn memory_used() -> Option<usize> {
+    let status = fs::read_to_string("/proc/self/status").ok()?;
+    let field = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?;
+    let kilobytes: usize = field.trim().strip_suffix(" kB")?.parse().ok()?;
+    kilobytes.checked_mul(1024)
 }
 
 /// Returns the files that may hold a limit, given `/proc/self/cgroup` and `/proc/self/mountinfo`.

@@ -32,7 +32,7 @@ use rustix::io::Errno;
 use rustix::net::AddressFamily;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-pub use self::cgroup::memory_limit;
+pub use self::cgroup::{memory_limit, memory_used};
 
 #[cfg(target_os = "linux")]
 use linux as system;

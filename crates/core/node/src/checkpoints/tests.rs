@@ -350,6 +350,6 @@ fn backlog_takes_at_most_a_quarter_of_the_memory_limit() {
         let options = NodeOptions { memory, segment_bytes: 64 << 20, ..crate::tests::options() };
         CheckpointScheduler::new(Index(0), &options).backlog(&Store::new()).max_bytes
     };
-    assert_eq!(backlog_max(crate::MemoryBudget::new(128 << 20)), 32 << 20);
+    assert_eq!(backlog_max(crate::MemoryBudget::new(128 << 20)), 16 << 20);
     assert_eq!(backlog_max(crate::MemoryBudget::UNLIMITED), 128 << 20);
 }

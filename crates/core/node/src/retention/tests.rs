@@ -108,10 +108,14 @@ impl LeaderFixture {
 
     /// Proposes `times` puts, each acknowledged by member 2.
     fn write(&mut self, times: u64) {
+        self.write_values(times, &Bytes::new());
+    }
+
+    fn write_values(&mut self, times: u64, value: &Bytes) {
         for _ in 0..times {
             self.puts += 1;
             let key = Bytes::from_static(b"key");
-            let put = Some(PutRequest { key, ..PutRequest::default() });
+            let put = Some(PutRequest { key, value: value.clone(), ..PutRequest::default() });
             let request = InternalRaftRequest { put, ..InternalRaftRequest::default() };
             let data = Bytes::from(request.encode_to_vec());
             self.node.propose(self.puts, data, Urgency::Normal, ());
@@ -234,6 +238,18 @@ fn retains_exactly_catchup_entries() {
     let mut world = LeaderFixture::new(3);
     world.write(30 * CATCHUP);
     assert_eq!(world.kept(), CATCHUP);
+}
+
+#[test]
+fn large_entries_are_dropped_once_every_follower_has_them() {
+    let mut world = LeaderFixture::new(3);
+    let value = Bytes::from(vec![0; REPLICATED_BYTES_MAX / 2]);
+    world.write_values(5, &value);
+    assert!(world.kept() >= 5, "member 3 lacks them");
+
+    world.acknowledge(3, world.node.raft().last_entry().index);
+    world.write(1);
+    assert_eq!(world.kept(), 2);
 }
 
 /// Retained entries can use hundreds of megabytes, which is wasted without followers.

@@ -44,7 +44,8 @@ fn member(kind: ConfChangeType, leader: u64) -> NodeHandle {
     let change = ConfChange { id: 0, r#type: kind.into(), node_id: ID, context };
     let entry = Bytes::from(change.encode_to_vec());
     store.apply(1, 1, EntryData::ConfChange(&entry)).unwrap().result.unwrap();
-    let limits = RequestLimits { request_bytes: 1 << 20, txn_ops: 128, min_lease_ttl_s: 1 };
+    let memory = quoin_node::MemoryBudget::UNLIMITED;
+    let limits = RequestLimits { request_bytes: 1 << 20, txn_ops: 128, min_lease_ttl_s: 1, memory };
     let (inputs, _) = quoin_runtime::input_channel();
     let ids = RequestIds::new(NodeId(ID), 0);
     let metrics = Arc::new(Metrics::new(false));

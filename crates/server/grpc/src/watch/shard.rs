@@ -92,7 +92,7 @@ impl WatchShard {
             member_id: member.id,
             fragment_bytes: config.max_request_bytes.saturating_add(FRAGMENT_OVERHEAD_BYTES),
             seed: random(),
-            limits: Self::limits(config),
+            limits: Self::limits(member, config),
         };
 
         let configured = config.watch_progress_notify_interval.std();
@@ -142,14 +142,15 @@ impl WatchShard {
     }
 
     /// Returns the resource limits that apply to each shard.
-    pub fn limits(config: &Config) -> WatchLimits {
+    pub fn limits(member: &NodeHandle, config: &Config) -> WatchLimits {
         /// One client cannot take all watchers of a shard with a single stream.
         const FULL_STREAMS_MAX: usize = 8;
         let stream_watchers = config.max_watchers_per_stream as usize;
         let defaults = WatchLimits::default();
         let watchers =
             (stream_watchers * FULL_STREAMS_MAX).clamp(defaults.watchers, u32::MAX as usize);
-        WatchLimits { watchers, stream_watchers, ..defaults }
+        let hub_bytes = defaults.hub_bytes.min(member.limits.memory.event_bytes());
+        WatchLimits { watchers, stream_watchers, hub_bytes, ..defaults }
     }
 
     /// Returns the hub's statistics. Blocks for at most one slice of work on the shard's thread.

@@ -53,6 +53,17 @@ fn flooding_connection_is_rejected_before_others() {
 }
 
 #[test]
+fn writes_are_rejected_only_when_memory_runs_short() {
+    let memory = MemoryBudget::new(120 << 20);
+    let (mut admission, _) = full(Instant::now());
+    admission.fit(memory, 10 << 20);
+    assert_eq!(offer(&mut admission, 1, 40, 1 << 20), 40);
+
+    admission.fit(memory, 75 << 20);
+    assert_eq!(offer(&mut admission, 1, 40, 1 << 20), 5);
+}
+
+#[test]
 fn lost_writes_leave_the_window_and_queued_writes_expire() {
     let now = Instant::now();
     let (mut admission, lost) = full(now);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use quoin_node::{Completion, RequestFailure, Urgency};
+use quoin_node::{Completion, MemoryBudget, RequestFailure, Urgency};
 use quoin_store::Applied;
 
 use super::ConsensusThread;
@@ -67,11 +67,19 @@ impl ConsensusThread {
         has_proposed
     }
 
-    /// Rejects the writes that have been queued too long and updates the queue metrics.
+    /// Rejects the writes that have been queued too long, and updates memory bounds and metrics.
     pub(super) fn tick_admission(&mut self, now: Instant) {
         let mut rejections = ResponseBatch::default();
         for write in self.admission.tick(now) {
             self.reject(&mut rejections, write);
+        }
+
+        let memory = self.deps.member.limits.memory;
+        if memory != MemoryBudget::UNLIMITED
+            && let Some(used_bytes) = quoin_platform::memory_used()
+        {
+            self.admission.fit(memory, used_bytes);
+            self.node.set_memory_used(used_bytes);
         }
 
         let metrics = &self.deps.member.metrics.consensus;

@@ -194,6 +194,7 @@ fn new_member(
         request_bytes: config.max_request_bytes,
         txn_ops: config.max_txn_ops,
         min_lease_ttl_s: node.options().min_lease_ttl_s(),
+        memory: node.options().memory,
     };
     let ids = RequestIds::new(metadata.node, now_ms());
     let metrics = Arc::new(Metrics::new(config.metrics == EXTENSIVE));
@@ -231,6 +232,8 @@ fn transport(
     let urls = config.initial_advertise_peer_urls.iter();
     options.local_peer_urls = urls.map(Url::to_string).collect();
     options.dialer = dialer.clone();
+    // The queue of a stalled peer would keep entries that the log has discarded.
+    options.stream_bytes = options.stream_bytes.min(member.limits.memory.retained_bytes());
     options.verifies_sender = config.peer_verify_sender;
     options.election_timeout = Duration::from_millis(config.election_timeout as u64);
     // The transport spawns its tasks on the runtime that is current when it is created.

@@ -27,7 +27,6 @@ use super::revision_times;
 use super::running::RunningMember;
 use super::stop_source::{StopReason, StopSource};
 use super::{autopilot, election};
-use crate::memory;
 use crate::notify::{ServiceManager, Watchdog};
 use quoin_api_v2::V2Service;
 use quoin_frontend::clock::request_timeout;
@@ -149,7 +148,7 @@ impl RunningMember {
         let leases = LeaseRouter::new(Arc::clone(&member), transport, request_timeout(&config));
         let auth = Arc::clone(&self.auth);
         let changes = self.changes.clone();
-        let response_budget = Arc::new(ResponseBudget::new(memory::budget().response_bytes()));
+        let response_budget = Arc::new(ResponseBudget::new(member.limits.memory.response_bytes()));
         let watch = Arc::new(WatchShard::new(&member, &config));
         let limiter = Arc::new(Limiter::new(Arc::clone(&member)));
         Services {

@@ -13,7 +13,8 @@ use quoin_store::Store;
 use super::*;
 
 fn shard() -> WatchShard {
-    let limits = RequestLimits { request_bytes: 1 << 20, txn_ops: 128, min_lease_ttl_s: 1 };
+    let memory = quoin_node::MemoryBudget::UNLIMITED;
+    let limits = RequestLimits { request_bytes: 1 << 20, txn_ops: 128, min_lease_ttl_s: 1, memory };
     let (inputs, _) = quoin_runtime::input_channel();
     let metrics = Arc::new(Metrics::new(false));
     let ids = RequestIds::new(NodeId(7), 0);
