@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::fmt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use serde_json::{Value, json};
 
@@ -97,9 +98,20 @@ impl PlannedServer<'_> {
 
     /// Starts a cluster. The user's flags follow `defaults` and so override them.
     pub(crate) fn start(self, defaults: &[&str], tls: bool) -> Result<BenchCluster, Error> {
+        self.start_adapted(defaults, tls, &|_, command| command)
+    }
+
+    /// Like [`Self::start`], with the `adapt` of [`BenchCluster::start_with`].
+    pub(crate) fn start_adapted(
+        self,
+        defaults: &[&str],
+        tls: bool,
+        adapt: &dyn Fn(usize, Command) -> Command,
+    ) -> Result<BenchCluster, Error> {
         let flags = defaults.iter().copied().chain(self.flags.iter().map(String::as_str));
         let flags: Vec<&str> = flags.collect();
-        BenchCluster::start_with(self.program, self.plan.members, &self.plan.directory, &flags, tls)
+        let ServerPlan { members, directory, .. } = self.plan;
+        BenchCluster::start_with(self.program, *members, directory, &flags, tls, adapt)
     }
 }
 
@@ -108,7 +120,7 @@ impl Figures {
         self.0.push((name.to_owned(), value));
     }
 
-    fn get(&self, name: &str) -> Option<f64> {
+    pub(crate) fn get(&self, name: &str) -> Option<f64> {
         self.0.iter().find(|(known, _)| known == name).map(|(_, value)| *value)
     }
 }
@@ -182,7 +194,11 @@ fn cell(values: &[f64]) -> String {
 }
 
 fn rounded(value: f64) -> String {
-    let decimals = if value >= 100.0 || value.fract() == 0.0 { 0 } else { 2 };
+    let decimals = match value.abs() {
+        size if size >= 100.0 || size.fract() == 0.0 => 0,
+        size if size >= 0.1 => 2,
+        _ => 3,
+    };
     format!("{value:.decimals$}")
 }
 

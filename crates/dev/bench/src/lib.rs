@@ -20,6 +20,7 @@
 //!   watchers catch up, and the cost of read replicas. They report through [`figures`].
 //! - [`idle`]: the cost of members with little or no load.
 //! - [`maintenance`]: compactions, snapshot saves and lists on a large store.
+//! - [`slow_disk`]: the latency at each member while one member's disk is slow.
 //! - [`gateway`]: the cost of requests through the JSON gateway.
 //! - [`kubernetes::apiserver`]: the store under a real API server.
 //! - [`kubernetes::soak`]: resource leaks in a long run.
@@ -46,6 +47,7 @@ pub mod process;
 pub mod replicas;
 pub mod report;
 mod rest;
+pub mod slow_disk;
 mod threads;
 pub mod v2_wait;
 pub mod watch;

@@ -47,6 +47,7 @@ fn main() -> ExitCode {
         Some(("kubernetes-pods", arguments)) => scenarios::run_pods(arguments),
         Some(("idle", arguments)) => scenarios::idle::run(arguments),
         Some(("maintenance", arguments)) => scenarios::maintenance::run(arguments),
+        Some(("slow-disk", arguments)) => scenarios::slow_disk::run(arguments),
         Some(("gateway", arguments)) => scenarios::gateway::run(arguments),
         Some(("apiserver", arguments)) => scenarios::apiserver::run(arguments),
         Some(("soak", arguments)) => scenarios::soak::run(arguments),
@@ -93,6 +94,7 @@ fn command() -> Command {
         .subcommand(scenarios::replicas_command())
         .subcommand(scenarios::idle::command())
         .subcommand(scenarios::maintenance::command())
+        .subcommand(scenarios::slow_disk::command())
         .subcommand(scenarios::gateway::command())
         .subcommand(scenarios::apiserver::command())
         .subcommand(scenarios::soak::command())

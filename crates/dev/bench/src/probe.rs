@@ -15,6 +15,8 @@ use crate::{Error, join};
 
 /// Timeout for the requests that are outstanding when the probe stops.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// The poll timeout is rounded up to a multiple of this.
+const POLL_RESOLUTION: Duration = Duration::from_millis(1);
 
 /// The results of a probe.
 #[derive(Debug, Default)]
@@ -32,6 +34,12 @@ impl ProbeResults {
             latencies.record(*latency);
         }
         latencies
+    }
+
+    /// Adds the requests of another probe.
+    pub(crate) fn merge(&mut self, other: Self) {
+        self.samples.extend(other.samples);
+        self.failed += other.failed;
     }
 }
 
@@ -75,10 +83,10 @@ fn send<M: Message>(
             return Ok(results);
         }
 
-        // Latency includes any wait for a free stream, but not the rounding of the poll timeout.
+        // Latency counts from the scheduled time, except for the rounding of the poll timeout.
         let now = Instant::now();
         while !is_stopped && due <= now {
-            waiting.push_back(now);
+            waiting.push_back(now.min(due + POLL_RESOLUTION));
             due += interval;
         }
         while channels.can_start(0)

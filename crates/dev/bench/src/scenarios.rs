@@ -5,6 +5,7 @@ pub(crate) mod apiserver;
 pub(crate) mod gateway;
 pub(crate) mod idle;
 pub(crate) mod maintenance;
+pub(crate) mod slow_disk;
 pub(crate) mod soak;
 
 use std::path::PathBuf;

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use prost::Message;
 use quoin_api::etcdserverpb::{
     MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
-    MemberRemoveRequest, MemberRemoveResponse, RangeRequest, RangeResponse, StatusRequest,
-    StatusResponse,
+    MemberRemoveRequest, MemberRemoveResponse, MoveLeaderRequest, MoveLeaderResponse, RangeRequest,
+    RangeResponse, StatusRequest, StatusResponse,
 };
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -28,6 +28,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(1800);
 /// Timeout for a status request or a membership change, which may arrive under overload.
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout for one attempt to transfer the leadership.
+const MOVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for a single readiness request.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay between readiness probes.
@@ -59,16 +61,18 @@ impl BenchCluster {
         parent: &Path,
         flags: &[&str],
     ) -> Result<Self, Error> {
-        Self::start_with(program, count, parent, flags, false)
+        Self::start_with(program, count, parent, flags, false, &|_, command| command)
     }
 
-    /// Like [`Self::start`]. If `tls` is set, clients and peers must use mutual TLS.
+    /// Like [`Self::start`]. If `tls` is set, clients and peers must use mutual TLS. `adapt` gets
+    /// each member's index and command, and returns the command to run.
     pub(crate) fn start_with(
         program: &Path,
         count: usize,
         parent: &Path,
         flags: &[&str],
         tls: bool,
+        adapt: &dyn Fn(usize, Command) -> Command,
     ) -> Result<Self, Error> {
         let directory = BenchDir::create(parent)?;
         let certificates = tls.then(|| BenchCertificates::generate(&directory.path)).transpose()?;
@@ -101,7 +105,7 @@ impl BenchCluster {
                 .args(flags)
                 .arg("--data-dir")
                 .arg(cluster.data_directory(index));
-            cluster.members.push(ServerProcess::start(command, log)?);
+            cluster.members.push(ServerProcess::start(adapt(index, command), log)?);
         }
         cluster.wait_until_ready(START_TIMEOUT)?;
         Ok(cluster)
@@ -163,6 +167,30 @@ impl BenchCluster {
             }
         }
         Err(Error::Server("no member reports being the leader".to_owned()))
+    }
+
+    /// Makes member `index` the leader, and waits until every member serves requests.
+    pub(crate) fn move_leader(&mut self, index: usize) -> Result<(), Error> {
+        let target_id = self.status(index)?.header.unwrap_or_default().member_id;
+        let request = MoveLeaderRequest { target_id };
+        let path = "/etcdserverpb.Maintenance/MoveLeader";
+
+        // A transfer to a slow member can time out, or end with another leader.
+        let deadline = Instant::now() + ADMIN_TIMEOUT;
+        loop {
+            let moved: Result<MoveLeaderResponse, Error> = self
+                .leader()
+                .and_then(|leader| call_with(&self.access, leader, path, &request, MOVE_TIMEOUT));
+            self.wait_until_ready(START_TIMEOUT)?;
+            if self.status(index)?.leader == target_id {
+                return Ok(());
+            }
+            if Instant::now() > deadline {
+                moved?;
+                return Err(Error::Server(format!("m{index} does not remain the leader")));
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
     }
 
     /// Kills member `index` and starts it again on the same data.
