@@ -2,12 +2,15 @@
 //!
 //! A dial times out sooner than a query to a silent name server. If each dial started a new lookup,
 //! none would get past that server, and members that restart would never find each other.
+//!
+//! A lookup may also finish between two dials, so its addresses are kept for as long as it took.
 
 use std::net::SocketAddr;
 use std::sync::{Mutex, PoisonError};
 
 use tokio::runtime::{Handle, Id};
 use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
 
 use super::conf::ResolvConf;
 use super::dns;
@@ -16,7 +19,7 @@ use super::error::LookupError;
 /// The result of a lookup, once it is complete.
 type PendingAddresses = watch::Receiver<Option<Result<Vec<SocketAddr>, LookupError>>>;
 
-/// The lookups in progress. Each has one task, which the timeouts of `ResolvConf` bound.
+/// The running and recent lookups. Each has one task, which the timeouts of `ResolvConf` bound.
 static LOOKUPS: Mutex<Vec<(LookupKey, PendingAddresses)>> = Mutex::new(Vec::new());
 
 #[derive(Clone, PartialEq, Eq)]
@@ -51,7 +54,14 @@ fn join(key: LookupKey) -> PendingAddresses {
     let (sender, pending) = watch::channel(None);
     lookups.push((key.clone(), pending.clone()));
     tokio::spawn(async move {
-        sender.send_replace(Some(dns::addresses(&key.conf, &key.host).await));
+        let started_at = Instant::now();
+        let result = dns::addresses(&key.conf, &key.host).await;
+        let is_found = result.is_ok();
+        sender.send_replace(Some(result));
+
+        if is_found {
+            sleep(started_at.elapsed()).await;
+        }
     });
     pending
 }

@@ -149,6 +149,23 @@ async fn later_caller_joins_the_lookup_of_an_earlier_one() {
     assert_eq!(shared::addresses(conf, "a.").await, Ok(vec![(ADDRESS, 0).into()]));
 }
 
+/// A dial may give up just before the lookup gets past a silent server, and the next start after.
+#[tokio::test]
+async fn slow_result_is_kept_for_the_next_caller() {
+    let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
+    silent.set_nonblocking(true).unwrap();
+    let mut conf = served_conf().await;
+    conf.servers[0] = silent.local_addr().unwrap();
+    conf.timeout = Duration::from_secs(2);
+    let queries = || std::iter::from_fn(|| silent.recv(&mut [0; 512]).ok()).count();
+
+    for is_first in [true, false] {
+        let found = shared::addresses(conf.clone(), "m1.dc1.good.").await;
+        assert_eq!(found, Ok(vec![(ADDRESS, 0).into()]));
+        assert_eq!(queries() > 0, is_first);
+    }
+}
+
 #[tokio::test]
 async fn address_has_all_of_its_names() {
     let names = dns::names(&served_conf().await, ADDRESS.into()).await;
