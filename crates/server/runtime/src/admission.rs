@@ -190,8 +190,10 @@ impl<W> AdmissionController<W> {
         let is_light =
             self.queues.get(&demand.flow).is_none_or(|queue| queue.cost < LIGHT_FLOW_COST);
         let bound = |max: usize| if is_light { max + max / 8 } else { max };
-        if self.waiting >= bound(WAITING_MAX) || self.waiting_bytes >= bound(self.waiting_bytes_max)
-        {
+        // Their small writes take little memory, and a flood may have taken all that is free.
+        let is_small = is_light && bytes < BULK_BYTES_MIN;
+        let bytes_max = if is_small { WAITING_BYTES_MAX } else { self.waiting_bytes_max };
+        if self.waiting >= bound(WAITING_MAX) || self.waiting_bytes >= bound(bytes_max) {
             return AdmissionDecision::Rejected(write);
         }
 

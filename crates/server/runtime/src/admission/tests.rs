@@ -61,6 +61,10 @@ fn writes_are_rejected_only_when_memory_runs_short() {
 
     admission.fit(memory, 75 << 20);
     assert_eq!(offer(&mut admission, 1, 40, 1 << 20), 5);
+
+    admission.fit(memory, 200 << 20);
+    assert_eq!(offer(&mut admission, 2, 1, 1 << 20), 0);
+    assert_eq!(offer(&mut admission, 2, 1, 10), 1, "a flood does not lock out small writes");
 }
 
 #[test]
