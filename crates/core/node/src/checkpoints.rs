@@ -44,6 +44,8 @@ const BACKLOG_MULTIPLE: usize = 8;
 /// The limit is at least this share of the key files, so that it covers the writes that arrive
 /// while a checkpoint replaces them, and until the next one has flushed those writes.
 const BACKLOG_INDEX_PERCENT: u64 = 250;
+/// Under a memory limit, a checkpoint is due at this fraction of the backlog's share at the latest.
+const DUE_DIVISOR: usize = 4;
 /// Startup waits for a checkpoint when the unflushed bytes reach this multiple of the threshold.
 const STARTUP_MULTIPLE: usize = 2;
 /// Cooldown after a checkpoint if the index exceeds [`COOLDOWN_INDEX_BYTES`]. Without it, heavy
@@ -77,6 +79,8 @@ const SEAL_SLACK_BYTES: u64 = 6 << 20;
 pub(crate) struct CheckpointScheduler {
     snapshot_count: u64,
     unflushed_max: usize,
+    /// The share of the memory limit, which the backlog keeps to however large the index is.
+    backlog_max: usize,
     segment_bytes: u64,
     /// Log index of the most recently started checkpoint, or of the state loaded at startup.
     last_index: Index,
@@ -139,6 +143,7 @@ impl CheckpointScheduler {
             snapshot_count: options.snapshot_count,
             unflushed_max: unflushed_wanted
                 .min(options.memory.unflushed_bytes() / BACKLOG_MULTIPLE),
+            backlog_max: options.memory.unflushed_bytes(),
             segment_bytes: options.segment_bytes,
             last_index,
             logged: last_index,
@@ -473,7 +478,7 @@ impl CheckpointScheduler {
     /// It grows with the key index, so that a large index is not written for few changes.
     fn due_bytes(&self, store: &Store) -> usize {
         let in_proportion = usize::try_from(self.index_cost(store) / 2).unwrap_or(usize::MAX);
-        self.unflushed_max.max(in_proportion)
+        self.unflushed_max.max(in_proportion).min(self.backlog_max / DUE_DIVISOR)
     }
 
     /// Returns the fewest bytes that are worth a checkpoint to free them.
@@ -518,7 +523,7 @@ impl CheckpointScheduler {
     pub(crate) fn backlog(&self, store: &Store) -> Backlog {
         let bytes = store.unflushed_bytes();
         let due_bytes = self.due_bytes(store);
-        let max_bytes = backlog_limit(due_bytes, store.key_files().0);
+        let max_bytes = backlog_limit(due_bytes, store.key_files().0).min(self.backlog_max);
         let is_flushing = self.in_progress || store.is_installing_checkpoint();
         Backlog { bytes, due_bytes, max_bytes, is_flushing }
     }

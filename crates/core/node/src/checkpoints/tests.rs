@@ -353,3 +353,14 @@ fn backlog_takes_at_most_a_quarter_of_the_memory_limit() {
     assert_eq!(backlog_max(crate::MemoryBudget::new(128 << 20)), 16 << 20);
     assert_eq!(backlog_max(crate::MemoryBudget::UNLIMITED), 128 << 20);
 }
+
+#[test]
+fn large_index_does_not_raise_the_backlog_beyond_its_share() {
+    let memory = crate::MemoryBudget::new(128 << 20);
+    let options = NodeOptions { memory, ..crate::tests::options() };
+    let mut checkpoints = CheckpointScheduler::new(Index(0), &options);
+    checkpoints.finished(0, Some(40 << 20));
+
+    let backlog = checkpoints.backlog(&Store::new());
+    assert_eq!((backlog.due_bytes, backlog.max_bytes), (4 << 20, 16 << 20));
+}
