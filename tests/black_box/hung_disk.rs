@@ -1,16 +1,110 @@
-//! Tests a leader whose disk hangs indefinitely without an error, as network and worn-out disks do.
+//! Tests a member whose disk hangs indefinitely without an error, as network and worn-out disks do.
+
+use std::path::Path;
 
 use quoin_api::etcdserverpb::{HashKvRequest, RangeRequest};
-use quoin_tests::blocking::{all_keys, put_request};
+use quoin_tests::blocking::{all_keys, get_request, put_request};
 use quoin_tests::cluster::{Cluster, leader_known_to};
+use quoin_tests::ctl::Etcdctl;
 use quoin_tests::hung_disk::HungDisk;
+use quoin_tests::member_files::{store_files, wait_for_checkpoint};
+use quoin_tests::watch::{WatchStream, watch_request};
 use quoin_tests::{programs, rpc, wait};
-use tonic::Status;
+use rustix::process::Signal;
+use tonic::{Code, Status};
 
 const WRITES_DURING_HANG: usize = 100;
+/// More than the leader sends without an acknowledgment.
+const WRITES_BEYOND_WINDOW: usize = 600;
+const UNSYNCED_BYTES: &str = "quoin_unsynced_entries_bytes";
+
+#[tokio::test]
+async fn follower_with_hung_disk_serves_writes_reads_watches_and_locks() {
+    let mut cluster = Cluster::start(&programs::subject_etcd(), 3, "hung-follower");
+    let urls = cluster.endpoints();
+    let leader = cluster.leader().await;
+    let sick = (leader + 1) % 3;
+    let mut watch = WatchStream::created(&urls[sick], watch_request("k")).await;
+
+    let _hung = HungDisk::hang(cluster.server(sick).pid());
+    let mut at_sick = rpc::kv(rpc::channel(&urls[sick], wait::DEADLINE));
+    let mut at_leader = rpc::kv(rpc::channel(&urls[leader], wait::DEADLINE));
+    for number in 0..WRITES_BEYOND_WINDOW {
+        let writer = if number % 2 == 0 { &mut at_sick } else { &mut at_leader };
+        let value = number.to_string();
+        writer.put(put_request("k", &value)).await.unwrap();
+
+        let read = at_sick.range(get_request("k")).await.unwrap().into_inner();
+        assert_eq!(read.kvs[0].value, value);
+        assert_eq!(watch.receive().await.events[0].kv.as_ref(), Some(&read.kvs[0]));
+    }
+
+    let locked = cluster.ctl(sick).run(&["lock", "name", "echo", "held"]);
+    assert_eq!(locked.stdout, "held\n", "{locked:?}");
+}
+
+/// Only the log hangs, so nothing but their order keeps the other files behind it.
+#[test]
+fn files_wait_for_a_hung_log_and_a_restart_shows_no_older_state() {
+    let mut cluster = Cluster::prepare(&programs::subject_etcd(), 3, "hung-log");
+    cluster.set_all(&[("snapshot-count", "50"), ("snap-db-max-age", "1s")]);
+    cluster.start_all().unwrap();
+    let leader = cluster.leader_blocking();
+    let sick = (leader + 1) % 3;
+    let [healthy_dir, sick_dir] = [leader, sick].map(|at| cluster.members[at].data_dir.clone());
+    let client = cluster.members[sick].client();
+    let stored = client.put("k", b"stored").unwrap();
+    wait::until("the copy is current", || database_revision(&sick_dir) == Some(stored));
+
+    let hung = HungDisk::under_log(cluster.server(sick).pid(), 10 * wait::DEADLINE);
+    let checkpoints = store_files(&sick_dir, "checkpoint-");
+    let before = client.advance(120);
+    let unsynced = client.put("k", b"unsynced").unwrap();
+    wait_for_checkpoint(&healthy_dir, before + 1);
+    wait::until("a healthy copy is current", || database_revision(&healthy_dir) == Some(unsynced));
+    wait::until("the stall shows", || cluster.members[sick].metric("quoin_disk_stalled") == 1.0);
+    assert!(cluster.members[sick].metric(UNSYNCED_BYTES) > 0.0);
+    assert_eq!(store_files(&sick_dir, "checkpoint-"), checkpoints);
+    assert_eq!(database_revision(&sick_dir), Some(stored));
+
+    // The process does not exit before its tracer does.
+    cluster.server(sick).signal(Signal::KILL);
+    drop(hung);
+    cluster.kill(sick);
+    cluster.spawn(sick);
+    let local = RangeRequest { serializable: true, ..get_request("k") };
+    let first = wait::until_ok("the member responds", || client.range(local.clone()));
+    assert_eq!(first.kvs[0].value, "unsynced");
+}
+
+#[test]
+fn member_too_far_ahead_of_its_disk_withdraws_until_the_disk_returns() {
+    let mut cluster = Cluster::start(&programs::subject_etcd(), 3, "hung-bound");
+    let leader = cluster.leader_blocking();
+    let sick = (leader + 1) % 3;
+    let [at_leader, at_sick] = [leader, sick].map(|at| cluster.members[at].client());
+
+    let hung = HungDisk::under_log(cluster.server(sick).pid(), 10 * wait::DEADLINE);
+    let value = vec![b'v'; 1 << 20];
+    for _ in 0..70 {
+        at_leader.put("large", &value).unwrap();
+    }
+    cluster.wait_log(sick, "this member's disk has stalled; it rejects client requests");
+    let ahead_mib = cluster.members[sick].metric(UNSYNCED_BYTES) / f64::from(1 << 20);
+    assert!((62.0..=64.0).contains(&ahead_mib), "{ahead_mib}");
+    assert_eq!(at_sick.put("k", b"rejected").unwrap_err().code(), Code::Unavailable);
+    let (status, reason) = rpc::http_get(&cluster.members[sick].client_url, "/readyz");
+    assert!(status == 503 && reason.contains("disk has stalled"), "{status} {reason}");
+    at_leader.put("k", b"accepted").unwrap();
+
+    drop(hung);
+    let read = wait::until_ok("the member serves again", || at_sick.get("k"));
+    assert_eq!(read.as_deref(), Some(&b"accepted"[..]));
+    wait::until("the disk has caught up", || cluster.members[sick].metric(UNSYNCED_BYTES) == 0.0);
+}
 
 /// Heartbeats and commits do not need the leader's disk, so Raft alone would keep a leader whose
-/// `fdatasync` hangs, and every read and write through it would fail for that long.
+/// `fdatasync` hangs, although it can soon apply no more.
 #[tokio::test]
 async fn leader_with_hung_disk_is_replaced_and_rejoins_as_follower() {
     let mut cluster = Cluster::start(&programs::subject_etcd(), 3, "hung-disk");
@@ -42,7 +136,9 @@ async fn leader_with_hung_disk_is_replaced_and_rejoins_as_follower() {
         acknowledged.push(key);
     }
     let outcome = through_old.await.expect("a put does not panic");
-    assert!(outcome.is_err(), "a member acknowledged a write that it did not sync");
+    outcome.expect("the other two disks are a quorum");
+    acknowledged.push("through-old".to_owned());
+    put(&urls[old], "as-follower").await.expect("the new leader feeds the old one");
 
     drop(hung);
     // A linearizable read succeeds only once the old leader has caught up.
@@ -61,6 +157,15 @@ async fn leader_with_hung_disk_is_replaced_and_rejoins_as_follower() {
     let log = cluster.log(old);
     let warning = log.lines().find(|line| line.contains("slow fdatasync"));
     assert!(warning.is_some_and(|line| line.contains(r#""election-timeout":"#)), "{log}");
+}
+
+/// Returns the revision of a copy of `member/snap/db`, or `None` if a refresh has torn it.
+fn database_revision(data_dir: &Path) -> Option<i64> {
+    let copy = data_dir.with_extension("db");
+    std::fs::copy(data_dir.join("member/snap/db"), &copy).ok()?;
+    let arguments = ["snapshot", "status", "--write-out=json", copy.to_str()?];
+    let status = Etcdctl::bare(&programs::subject_etcdutl()).run(&arguments);
+    serde_json::from_str::<serde_json::Value>(&status.stdout).ok()?["revision"].as_i64()
 }
 
 async fn put(url: &str, key: &str) -> Result<(), Status> {

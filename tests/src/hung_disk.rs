@@ -47,6 +47,30 @@ impl HungDisk {
         Self::inject("fsync,fdatasync", process, "retval=0")
     }
 
+    /// Delays only the syncs of quoin's log thread, so that other files can overtake the WAL.
+    /// Returns during the first delay, so a client must be writing.
+    ///
+    /// # Panics
+    /// If `process` has no such thread, or strace does not attach.
+    pub fn under_log(process: Pid, time: Duration) -> Self {
+        let tasks = std::fs::read_dir(format!("/proc/{}/task", process.as_raw_nonzero()));
+        let mut tasks = tasks.expect("the process is running").flatten();
+        let read = |path: PathBuf| std::fs::read_to_string(path).unwrap_or_default();
+        let thread = tasks.find(|task| read(task.path().join("comm")) == "log\n");
+        let thread = thread.expect("the process has a log thread");
+
+        let mut command = Command::new("strace");
+        command.args(["-qq", "-o", "/dev/null", "-e", "trace=fsync,fdatasync", "-e"]);
+        command.arg(format!("inject=fsync,fdatasync:delay_enter={}", time.as_micros()));
+        command.arg("-p").arg(thread.file_name()).stdin(Stdio::null());
+        let disk = Self { strace: command.spawn().expect("strace is installed") };
+
+        // A sync can still pass between the attachment and the first stop.
+        let status = || read(thread.path().join("status"));
+        wait::until("strace holds the log thread", || status().contains("(tracing stop)"));
+        disk
+    }
+
     fn delay(calls: &str, process: Pid, time: Duration) -> Self {
         Self::inject(calls, process, &format!("delay_enter={}", time.as_micros()))
     }

@@ -52,7 +52,8 @@ impl<C: ClientWaiters> Node<C> {
             self.housekeeping.idle_slice(&mut self.store, backlog_factor);
         }
 
-        self.check_checkpoint(turn);
+        self.check_checkpoint();
+        turn.events.extend(self.take_durable_checkpoint());
 
         // An applied entry may have changed the leader, and only the leader may serve lease
         // requests.
@@ -206,8 +207,8 @@ impl<C: ClientWaiters> Node<C> {
         self.checkpoints.awaits_repair()
     }
 
-    /// Asks the environment to write the applied state to disk, if a checkpoint is due.
-    fn check_checkpoint(&mut self, turn: &mut Turn<C>) {
+    /// Captures the applied state, if a checkpoint is due.
+    fn check_checkpoint(&mut self) {
         // A checkpoint based on an installed snapshot must not become durable before the WAL
         // records that snapshot.
         if self.received_snapshots.is_installing() {
@@ -227,6 +228,7 @@ impl<C: ClientWaiters> Node<C> {
         if self.checkpoints.is_repairing() {
             checkpoint.discard_key_files();
         }
-        turn.events.push(NodeEvent::Checkpoint(meta, checkpoint));
+        let previous = self.unsynced_checkpoint.replace((meta, checkpoint));
+        assert!(previous.is_none(), "one checkpoint is in progress at a time");
     }
 }

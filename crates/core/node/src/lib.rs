@@ -22,6 +22,7 @@
 //! - `withdrawal`: when a member rejects requests.
 //! - `write_stall`: when it completes no write.
 //! - `shortage`, `unwritten`: a disk that is full, or nearly so.
+//! - `unsynced`: the applied state, while it is ahead of a slow disk.
 //! - [`log_work`]: WAL writes, and the messages that must wait for their sync.
 //! - [`founding`]: whether a blank node founds a cluster, joins one or is rebuilt.
 //! - [`recover`]: building a node from a data directory.
@@ -61,6 +62,7 @@ mod shortage;
 mod snapshot_to_send;
 pub mod standing;
 mod turn;
+mod unsynced;
 mod unwritten;
 mod waiters;
 pub mod wire;
@@ -73,7 +75,7 @@ pub use driver::{Environment, NodeInput};
 pub use leadership::LeaderLink;
 pub use leases::LeaseCall;
 pub use lessor::LeaseTime;
-pub use log_work::{HELD_SEGMENTS, LogWork};
+pub use log_work::{HELD_SEGMENTS, LogWork, WORK_PER_SYNC_MAX};
 pub use memory::MemoryBudget;
 pub use node::Node;
 pub use options::NodeOptions;

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::OnceLock;
 
 use quoin_datadir::lineage;
-use quoin_raft::{Entry, HardState, Index, Message, SnapshotMeta};
+use quoin_raft::{Body, Entry, HardState, Index, Message, SnapshotMeta};
 use quoin_store::{CheckpointError, ReceivedId, View};
 use quoin_vfs::FileSystem;
 use quoin_wal::{Wal, WalError, WalPosition};
@@ -17,6 +17,10 @@ use quoin_wal::{Wal, WalError, WalPosition};
 /// The number of WAL segments that a member with corrupt store files retains. etcd retains as many
 /// by default, so operators have the space.
 pub const HELD_SEGMENTS: usize = 5;
+
+/// The most [`LogWork`] that shares one sync. It covers all that queues up during a stall, or a
+/// slow disk would never catch up.
+pub const WORK_PER_SYNC_MAX: usize = 1 << 18;
 
 /// One turn's batch of WAL work. Batches are written in turn order, and several may share one sync.
 #[derive(Debug, Default)]
@@ -71,6 +75,17 @@ impl LogWork {
         let has_writes = self.ready.is_some() || self.snapshot.is_some() || self.release.is_some();
         let has_snapshots = self.adopt.is_some() || !self.discard.is_empty();
         !has_writes && !has_snapshots && self.messages.is_empty()
+    }
+
+    /// Takes the messages of the work that shared one sync, in order.
+    ///
+    /// Consecutive acknowledgments to one leader are merged. After a stall, there would be more
+    /// than the transport can queue.
+    pub fn take_messages(batch: &mut [Self]) -> Vec<Message> {
+        let all = batch.iter_mut().flat_map(|work| std::mem::take(&mut work.messages));
+        let mut messages: Vec<Message> = all.collect();
+        messages.dedup_by(|later, earlier| merge_acknowledgment(earlier, later));
+        messages
     }
 
     /// Appends the batch to the WAL without syncing.
@@ -136,5 +151,45 @@ impl LogWork {
         if let Some(snapshot) = &self.snapshot {
             lineage::remove(fs, dir, |index| index < snapshot.index).ok();
         }
+    }
+}
+
+/// Makes `earlier` acknowledge all that `later` does. Returns false if that is not possible.
+fn merge_acknowledgment(earlier: &mut Message, later: &Message) -> bool {
+    if earlier.to == later.to
+        && earlier.term == later.term
+        && let Body::AppendResponse { index, reject: None } = &mut earlier.body
+        && let Body::AppendResponse { index: later_index, reject: None } = later.body
+    {
+        *index = later_index.max(*index);
+        return true;
+    }
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use quoin_raft::{NodeId, Rejection, Term};
+
+    use super::*;
+
+    fn response(to: u64, term: u64, index: u64, reject: Option<Rejection>) -> Message {
+        let body = Body::AppendResponse { index: Index(index), reject };
+        Message { to: NodeId(to), from: NodeId(9), term: Term(term), body }
+    }
+
+    #[test]
+    fn only_acknowledgments_to_one_leader_are_merged() {
+        let ack = |to, term, index| response(to, term, index, None);
+        let hint = Rejection { hint_index: Index(7), hint_term: Term(1) };
+        let rejection = response(1, 1, 9, Some(hint));
+        let kept = [rejection, ack(1, 1, 9), ack(1, 2, 4), ack(2, 2, 4)];
+
+        let messages = [ack(1, 1, 5), ack(1, 1, 7), ack(1, 1, 6)].into_iter().chain(kept.clone());
+        let work = |message| LogWork { messages: vec![message], ..LogWork::default() };
+        let mut batch: Vec<LogWork> = messages.map(work).collect();
+        let merged = LogWork::take_messages(&mut batch);
+        assert_eq!(merged[0], ack(1, 1, 7));
+        assert_eq!(merged[1..], kept);
     }
 }

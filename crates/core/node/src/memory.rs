@@ -10,6 +10,8 @@
 
 const RETAINED_BYTES_MAX: usize = 256 << 20;
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
+/// Half of the unflushed records that hold back writes, because no checkpoint can flush these.
+const UNSYNCED_BYTES_MAX: usize = 64 << 20;
 
 /// Several of the largest requests must fit in a queue, however low the limit is.
 const QUEUE_BYTES_MIN: usize = 8 << 20;
@@ -50,6 +52,12 @@ impl MemoryBudget {
         self.limit_bytes / 8
     }
 
+    /// Returns the most that entries may take that are applied before the local disk has them.
+    #[must_use]
+    pub fn unsynced_bytes(self) -> usize {
+        UNSYNCED_BYTES_MAX.min(self.limit_bytes / 16)
+    }
+
     /// Returns the most that the cache of flushed records may take by default.
     #[must_use]
     pub fn cache_bytes(self) -> usize {
@@ -66,15 +74,17 @@ impl MemoryBudget {
     /// reserve is small, because a follower that drops entries may need a snapshot.
     #[must_use]
     pub fn receivable_bytes(self, used_bytes: usize) -> usize {
-        let reserve = RESERVE_BYTES_MAX.min(self.limit_bytes / 5);
-        (self.limit_bytes - reserve).saturating_sub(used_bytes)
+        self.free_bytes(used_bytes, self.limit_bytes / 5)
     }
 
     /// Returns the most that queued writes may take while the process uses `other_bytes` besides.
     #[must_use]
     pub fn queued_writes_bytes(self, other_bytes: usize) -> usize {
-        let reserve = RESERVE_BYTES_MAX.min(self.limit_bytes / 3);
-        (self.limit_bytes - reserve).saturating_sub(other_bytes).max(QUEUE_BYTES_MIN)
+        self.free_bytes(other_bytes, self.limit_bytes / 3).max(QUEUE_BYTES_MIN)
+    }
+
+    fn free_bytes(self, used_bytes: usize, reserve_bytes: usize) -> usize {
+        (self.limit_bytes - reserve_bytes.min(RESERVE_BYTES_MAX)).saturating_sub(used_bytes)
     }
 }
 
@@ -86,7 +96,7 @@ mod tests {
     fn shares_leave_a_third_of_any_limit() {
         for limit in (20..40).map(|bits| 1_usize << bits) {
             let it = MemoryBudget::new(limit);
-            let buffers = it.retained_bytes() + it.response_bytes();
+            let buffers = it.retained_bytes() + it.response_bytes() + it.unsynced_bytes();
             // A long job's view keeps the records that were unflushed when it started.
             let unflushed = 2 * it.unflushed_bytes();
             assert!(buffers + unflushed + it.cache_bytes() < limit / 3 * 2, "{limit}");

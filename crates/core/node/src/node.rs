@@ -6,7 +6,8 @@
 //!
 //! Invariants:
 //! - Replicated state changes only in the apply phase, in log order, once per entry.
-//! - A write completes only after its entry is committed, locally durable and applied.
+//! - A write completes only after its entry is committed and applied. The local disk may not have
+//!   it yet; see `unsynced`.
 //! - A read completes only after leadership is confirmed by a round that started after the read
 //!   arrived.
 //! - Every queue of waiters is bounded, and every waiter has a deadline in ticks.
@@ -20,7 +21,7 @@ use quoin_datadir::budget::Demand;
 use quoin_raft::{
     Body, EntryKind, Index, Message, NodeId, Proposal, Raft, Role, SnapshotMeta, StepError, Term,
 };
-use quoin_store::{EntryData, Store, V2Changes, WrittenCheckpoint};
+use quoin_store::{Checkpoint, EntryData, Store, V2Changes, WrittenCheckpoint};
 
 use crate::checkpoints::{Backlog, CheckpointScheduler};
 use crate::forwarded::{Forwarded, ForwardedBatch};
@@ -96,6 +97,8 @@ pub struct Node<C: ClientWaiters> {
     // Snapshots, checkpoints and background work in the store.
     pub(crate) received_snapshots: ReceivedSnapshots,
     pub(crate) checkpoints: CheckpointScheduler,
+    /// A checkpoint that has started, and waits until its last entry is durable.
+    pub(crate) unsynced_checkpoint: Option<(SnapshotMeta, Checkpoint)>,
     /// A request that waits for the next batch of log work.
     hold_request: Option<HoldRequest>,
     pub(crate) housekeeping: Housekeeping,
@@ -109,6 +112,7 @@ impl<C: ClientWaiters> Node<C> {
     pub fn new(options: NodeOptions, mut raft: Raft, mut store: Store) -> Self {
         raft.set_witness(store.membership().witness_record(), wire::decode_conf_change);
         raft.set_replica(is_replica_id(options.id.0));
+        raft.set_unsynced_bytes_max(options.memory.unsynced_bytes() as u64);
         store.set_memory_budget(options.memory_budget);
 
         let clock = LeaseClock::new(
@@ -142,6 +146,7 @@ impl<C: ClientWaiters> Node<C> {
             backfill: Backfill::default(),
             received_snapshots: ReceivedSnapshots::default(),
             checkpoints: CheckpointScheduler::new(Index(store.applied().0), &options),
+            unsynced_checkpoint: None,
             hold_request: None,
             housekeeping: Housekeeping::default(),
             counts: TurnCounts::default(),
@@ -252,7 +257,8 @@ impl<C: ClientWaiters> Node<C> {
         }
 
         // The leader sends the entries again, as after a loss.
-        if !self.unwritten.admit(&message.body, self.backlog()) {
+        let backlog = || self.checkpoints.backlog(&self.store);
+        if !self.unwritten.admit(&message.body, backlog) {
             return Ok(());
         }
         self.raft.step(message)
@@ -474,6 +480,7 @@ impl<C: ClientWaiters> Node<C> {
             is_leader: self.raft.role() == Role::Leader,
             is_refilling: self.raft.is_refilling(),
             is_withdrawn: self.is_withdrawn(),
+            is_withdrawal_a_stall: self.shortage.is_stall,
             standing: self.standing,
             is_write_stalled: self
                 .write_stall

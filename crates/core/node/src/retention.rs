@@ -9,6 +9,7 @@
 //! - Entries after a sent snapshot are retained until the follower is within the normal catch-up
 //!   window, or makes no progress for [`HELD_MS`].
 //! - The entries stay within their share of the memory budget, regardless of what followers need.
+//!   Those that are not durable yet always stay, and have a share of their own.
 //! - A leader retains at most [`REPLICATED_BYTES_MAX`] if every follower has the oldest entry.
 //! - A single-member cluster retains nothing.
 
@@ -136,7 +137,8 @@ impl Retention {
             } else {
                 self.bytes_max
             };
-            if oldest > wanted && self.bytes <= bytes_max {
+            let is_needed = oldest > wanted && self.bytes <= bytes_max;
+            if is_needed || oldest > raft.durable_index().0 {
                 break;
             }
 

@@ -8,6 +8,8 @@ pub(crate) struct Shortage {
     /// Set from `Pressure::Short` until `Pressure::Ample`, so that the member does not flap.
     pub(crate) is_short: bool,
     pub(crate) service: Service,
+    /// Whether the last withdrawal was for a stalled disk that had space.
+    pub(crate) is_stall: bool,
     /// The last compaction that this node has applied since its start.
     pub(crate) compaction: Index,
 }

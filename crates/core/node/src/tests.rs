@@ -149,8 +149,16 @@ fn bodies() -> Vec<Body> {
         Body::AppendResponse { index: Index(7), reject: Some(rejection) },
         Body::Heartbeat { commit: Index(6), context: context.clone(), short_voter: NodeId::NONE },
         Body::Heartbeat { commit: Index(6), context: context.clone(), short_voter: NodeId(3) },
-        Body::HeartbeatResponse { context: context.clone(), lacks_space: false },
-        Body::HeartbeatResponse { context: context.clone(), lacks_space: true },
+        Body::HeartbeatResponse {
+            context: context.clone(),
+            lacks_space: false,
+            receipt: Index::ZERO,
+        },
+        Body::HeartbeatResponse {
+            context: context.clone(),
+            lacks_space: true,
+            receipt: Index::ZERO,
+        },
         Body::Vote { last_index: Index(8), last_term: Term(2), transfer: true },
         Body::Vote { last_index: Index(8), last_term: Term(2), transfer: false },
         Body::VoteResponse { reject: true, is_blank: false },

@@ -128,9 +128,11 @@ pub struct NodeStatus {
     pub is_leader: bool,
     /// True if this node lost its log and does not vote until the leader has refilled it.
     pub is_refilling: bool,
-    /// True if this node rejects requests, because it has conceded to another side, is short of
-    /// disk space, or has yet to catch up after a shortage.
+    /// True if this node rejects requests, because it has conceded to another side, its disk is
+    /// full or stalled, or it has yet to catch up after that.
     pub is_withdrawn: bool,
+    /// True if the disk had space when it last caused a withdrawal.
+    pub is_withdrawal_a_stall: bool,
     /// The node's claim to serve.
     pub standing: Standing,
     /// True if entries have waited for a whole request timeout, and none was applied.

@@ -14,7 +14,7 @@ use crate::checkpoints::Backlog;
 
 /// The unwritten entries may take this fraction of the headroom. Each is stored twice, and the
 /// headroom is one batch out of date.
-const UNWRITTEN_DIVISOR: u64 = 4;
+pub(crate) const UNWRITTEN_DIVISOR: u64 = 4;
 /// A log that keeps up has at most this much to write.
 const KEEPING_UP_BYTES: u64 = 8 << 20;
 
@@ -43,7 +43,7 @@ impl UnwrittenEntries {
 
     /// Returns false if the entries in `body` may not fit on the disk or in memory, so that it must
     /// be dropped.
-    pub(crate) fn admit(&mut self, body: &Body, backlog: Backlog) -> bool {
+    pub(crate) fn admit(&mut self, body: &Body, backlog: impl Fn() -> Backlog) -> bool {
         let (Body::Append { entries, .. } | Body::Feed { entries, .. }) = body else { return true };
         let bytes: u64 = entries.iter().map(|entry| entry.data.len() as u64).sum();
         if bytes == 0 {
@@ -56,8 +56,8 @@ impl UnwrittenEntries {
         }
 
         // Without a lag, no memory would be freed by waiting.
-        let is_lagging = self.total_bytes >= KEEPING_UP_BYTES || backlog.throttles_proposals();
-        if is_lagging && self.free_memory.is_some_and(|free| free < bytes) {
+        let is_lagging = || self.total_bytes >= KEEPING_UP_BYTES || backlog().throttles_proposals();
+        if self.free_memory.is_some_and(|free| free < bytes) && is_lagging() {
             return false;
         }
 
@@ -109,19 +109,19 @@ mod tests {
         let mut unwritten = UnwrittenEntries::default();
         unwritten.set_headroom(100 * UNWRITTEN_DIVISOR);
         assert_eq!(
-            [60, 60, 40, 0].map(|bytes| unwritten.admit(&append(bytes), Backlog::default())),
+            [60, 60, 40, 0].map(|bytes| unwritten.admit(&append(bytes), Backlog::default)),
             [true, false, true, true]
         );
 
         unwritten.write_started(Some(7));
         unwritten.persisted(6);
-        assert!(!unwritten.admit(&append(1), Backlog::default()));
+        assert!(!unwritten.admit(&append(1), Backlog::default));
         unwritten.persisted(7);
-        assert!(unwritten.admit(&append(500), Backlog::default()), "one message always fits");
+        assert!(unwritten.admit(&append(500), Backlog::default), "one message always fits");
 
         // Raft has rejected that message.
         unwritten.write_started(None);
-        assert!(unwritten.admit(&append(100), Backlog::default()));
+        assert!(unwritten.admit(&append(100), Backlog::default));
     }
 
     #[test]
@@ -129,7 +129,7 @@ mod tests {
         let admitted_mib = |free_mib: u64| {
             let mut unwritten = UnwrittenEntries::default();
             unwritten.set_free_memory(free_mib << 20);
-            (0..50).filter(|_| unwritten.admit(&append(1 << 20), Backlog::default())).count()
+            (0..50).filter(|_| unwritten.admit(&append(1 << 20), Backlog::default)).count()
         };
         assert_eq!([0, 30, 100].map(admitted_mib), [8, 30, 50]);
     }
@@ -139,8 +139,12 @@ mod tests {
         let is_admitted = |free_bytes, is_flushing| {
             let mut unwritten = UnwrittenEntries::default();
             unwritten.set_free_memory(free_bytes);
-            unwritten
-                .admit(&append(1), Backlog { bytes: 9, due_bytes: 1, max_bytes: 8, is_flushing })
+            unwritten.admit(&append(1), || Backlog {
+                bytes: 9,
+                due_bytes: 1,
+                max_bytes: 8,
+                is_flushing,
+            })
         };
         assert!(is_admitted(1, true));
         assert!(!is_admitted(0, true));

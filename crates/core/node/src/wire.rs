@@ -66,7 +66,8 @@ fn encode_body(body: Body, wire: &mut raftpb::Message) -> i32 {
             wire.context = context;
             Type::MsgHeartbeat
         }
-        Body::HeartbeatResponse { context, lacks_space } => {
+        Body::HeartbeatResponse { context, lacks_space, receipt } => {
+            wire.commit = receipt.0;
             wire.reject = lacks_space;
             wire.context = context;
             Type::MsgHeartbeatResp
@@ -213,7 +214,8 @@ fn decode_body(kind: Type, wire: raftpb::Message) -> Result<Body, WireError> {
             short_voter: NodeId(wire.reject_hint),
         },
         Type::MsgHeartbeatResp => {
-            Body::HeartbeatResponse { context: wire.context, lacks_space: wire.reject }
+            let receipt = Index(wire.commit);
+            Body::HeartbeatResponse { context: wire.context, lacks_space: wire.reject, receipt }
         }
         Type::MsgVote => {
             let transfer = wire.context == CAMPAIGN_TRANSFER;

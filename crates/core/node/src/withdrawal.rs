@@ -1,11 +1,13 @@
-//! Withdraws a member from service while it is short of disk space, or has conceded to another
+//! Withdraws a member from service while its disk is full or stalled, or it has conceded to another
 //! side (see [`standing`](crate::standing)).
 //!
 //! A member that is short of space gets no entries unless the cluster needs it (see `quoin_raft`),
 //! so its clients would wait in vain. A *withdrawn* member fails their requests at once. It serves
 //! again when it has space, or is needed, and has caught up.
 //!
-//! A member whose log is stalled during a shortage is withdrawn too, even if it is needed.
+//! A member whose log is stalled during a shortage is withdrawn too, even if it is needed. So is
+//! one that can apply no more [`unsynced`](crate::unsynced) entries, once its disk is a whole
+//! request timeout behind. Until then its clients wait, as they would on etcd.
 
 use quoin_datadir::budget::Pressure;
 
@@ -25,6 +27,7 @@ impl<C: ClientWaiters> Node<C> {
     /// Records how scarce disk space is, and how many bytes fit before a shortage.
     pub fn set_space(&mut self, pressure: Pressure, headroom: u64) {
         self.unwritten.set_headroom(headroom);
+        self.limit_unsynced(headroom);
         self.checkpoints.set_short_of_space(pressure == Pressure::Short);
         match pressure {
             Pressure::Short => self.shortage.is_short = true,
@@ -72,7 +75,8 @@ impl<C: ClientWaiters> Node<C> {
 
         let is_short = self.shortage.is_short;
         let sits_out = is_short && self.raft.can_spare_own_disk();
-        let must_withdraw = sits_out || (is_short && self.raft.is_disk_stalled());
+        let is_blocked = self.raft.is_blocked_by_disk(self.options.request_timeout_ticks);
+        let must_withdraw = sits_out || is_blocked || (is_short && self.raft.is_disk_stalled());
 
         match (self.shortage.service, must_withdraw) {
             (Service::Serving | Service::CatchingUp { .. }, true) => self.withdraw(),
@@ -109,6 +113,7 @@ impl<C: ClientWaiters> Node<C> {
         let drain_ticks = self.options.election_ticks / DRAIN_DIVISOR;
         let drain_until = self.now.saturating_add(u64::from(drain_ticks));
         self.shortage.service = Service::Withdrawn { drain_until };
+        self.shortage.is_stall = !self.shortage.is_short;
 
         // A lease request waits only on the leader, and can be served by the next one.
         for reader in self.reads.take_all() {

@@ -23,17 +23,21 @@ impl Raft {
     pub(crate) fn handle_append(
         &mut self,
         from: NodeId,
-        prev: EntryId,
-        entries: Vec<Entry>,
+        mut prev: EntryId,
+        mut entries: Vec<Entry>,
         commit: Index,
     ) -> Result<(), StepError> {
         let committed = self.log.commit();
+        // Until a slow disk has acknowledged them, the leader may send committed entries again.
+        if entries.last().is_some_and(|last| last.index > committed) {
+            prev = skip_committed(prev, &mut entries, committed);
+        }
         if prev.index <= committed && self.log.term(prev.index).is_some_and(|it| it != prev.term) {
             return Err(StepError::CommittedConflict { index: prev.index });
         }
 
-        // The append is stale, or the leader does not know this log yet. All committed entries
-        // match the leader's, so acknowledge the commit index.
+        // The append has nothing new. All committed entries match the leader's, so acknowledge the
+        // commit index.
         if prev.index < committed {
             self.acknowledge(from, committed);
             return Ok(());
@@ -87,16 +91,22 @@ impl Raft {
         self.report_relay(from);
 
         let term = self.ballot.term();
-        let body = Body::HeartbeatResponse { context, lacks_space: self.space.lacks_space };
+        let body = self.heartbeat_response(context);
         // Persist a commit index that covers a membership change before responding. A removed
         // leader exits once a majority responds, and a follower that lost the commit in a crash
         // would wait for that leader's vote forever.
-        if self.log.has_conf_change(self.writes.durable().commit, self.log.commit()) {
+        if self.log.has_committed_conf_change(self.writes.durable().commit) {
             self.outbox.send_after_sync(from, term, body);
         } else {
             self.outbox.send(from, term, body);
         }
         Ok(())
+    }
+
+    /// Returns the response to a heartbeat with `context`.
+    pub(crate) fn heartbeat_response(&self, context: Bytes) -> Body {
+        let receipt = self.log.unsynced_applied();
+        Body::HeartbeatResponse { context, lacks_space: self.space.lacks_space, receipt }
     }
 
     /// Installs a snapshot from the leader, unless the log already contains its last entry.
@@ -194,4 +204,11 @@ impl Raft {
         let body = Body::AppendResponse { index, reject: None };
         self.outbox.send_after_sync(to, self.ballot.term(), body);
     }
+}
+
+/// Removes the entries up to `commit` from `entries`, which follow `prev`. Returns the entry that
+/// precedes the rest.
+pub(crate) fn skip_committed(prev: EntryId, entries: &mut Vec<Entry>, commit: Index) -> EntryId {
+    let known = entries.partition_point(|entry| entry.index <= commit);
+    entries.drain(..known).next_back().map_or(prev, |last| last.id())
 }

@@ -59,6 +59,25 @@ impl Raft {
         self.log.commit()
     }
 
+    /// Returns the index up to which this node's log is durable.
+    #[must_use]
+    pub fn durable_index(&self) -> Index {
+        self.log.persisted()
+    }
+
+    /// Returns the memory for the entries that are delivered for applying, but not yet durable.
+    #[must_use]
+    pub fn unsynced_bytes(&self) -> u64 {
+        self.log.unsynced_bytes()
+    }
+
+    /// Returns true if a committed entry waits for this node's disk, and that disk has been working
+    /// on one write for at least `ticks`.
+    #[must_use]
+    pub fn is_blocked_by_disk(&self, ticks: u64) -> bool {
+        self.writes.has_waited(ticks) && self.log.awaits_sync()
+    }
+
     /// Returns the membership in effect, as of the last applied membership change or the last
     /// accepted snapshot.
     #[must_use]

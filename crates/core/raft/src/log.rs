@@ -6,9 +6,13 @@
 //! in-flight writes. An old write therefore never marks newer entries at the same indexes as
 //! durable, even if the original entries are later restored.
 //!
+//! A committed entry is on a quorum's disks, so it may be applied before it is durable here. Until
+//! then it is *unsynced*.
+//!
 //! Invariants:
 //! - `applied <= applying <= commit <= last`.
-//! - `base <= applied` and `applying <= persisted`, unless a snapshot is being installed.
+//! - `base <= applied` and `base <= persisted`, unless a snapshot is being installed.
+//! - No membership change is unsynced.
 //! - `persisted <= writing <= last`.
 //! - Entries up to `commit` never change.
 //!
@@ -17,6 +21,9 @@
 use std::collections::VecDeque;
 
 use crate::types::{Entry, EntryId, EntryKind, Index, RaftSnapshot, Term};
+
+/// The memory for an unsynced entry's queued write and acknowledgment, besides the entry itself.
+const UNSYNCED_OVERHEAD_BYTES: u64 = 512;
 
 /// A storage write that was issued to the driver but is not yet acknowledged.
 #[derive(Clone, Copy, Debug)]
@@ -69,6 +76,9 @@ pub(crate) struct Log {
     /// The delivered batches that cover the entries after `applied`, up to `applying`.
     batches: VecDeque<Batch>,
     applied: Index,
+    /// The memory for the entries after `persisted`, up to `applying`.
+    unsynced_bytes: u64,
+    unsynced_bytes_max: u64,
     install: Option<PendingSnapshot>,
 }
 
@@ -91,6 +101,8 @@ impl Log {
             applying: applied,
             batches: VecDeque::new(),
             applied,
+            unsynced_bytes: 0,
+            unsynced_bytes_max: 0,
             install: None,
         }
     }
@@ -126,6 +138,26 @@ impl Log {
     /// Returns the index up to which storage is known to match this log.
     pub(crate) fn persisted(&self) -> Index {
         self.persisted
+    }
+
+    /// Returns the memory that the unsynced entries take.
+    pub(crate) fn unsynced_bytes(&self) -> u64 {
+        self.unsynced_bytes
+    }
+
+    pub(crate) fn set_unsynced_bytes_max(&mut self, bytes: u64) {
+        self.unsynced_bytes_max = bytes;
+    }
+
+    /// Returns the applied index if that entry is unsynced, and otherwise zero.
+    pub(crate) fn unsynced_applied(&self) -> Index {
+        if self.applied > self.persisted { self.applied } else { Index::ZERO }
+    }
+
+    /// Returns true if the next entry is committed, but cannot be applied until a sync completes.
+    pub(crate) fn awaits_sync(&self) -> bool {
+        let next = self.get(self.applying.next()).filter(|entry| entry.index <= self.commit);
+        !self.is_installing() && next.is_some_and(|it| !self.may_deliver(it, self.unsynced_bytes))
     }
 
     /// Returns true while a received snapshot is not yet installed.
@@ -243,6 +275,7 @@ impl Log {
 
         self.base = snapshot.meta.id();
         self.entries.clear();
+        self.unsynced_bytes = 0;
         self.writing = self.base.index;
         self.commit = self.base.index;
         self.install = Some(PendingSnapshot { snapshot, is_issued: false });
@@ -280,6 +313,7 @@ impl Log {
             && write.number <= number
         {
             self.writes.pop_front();
+            self.unsynced_bytes -= self.unsynced_cost(self.applying.min(write.durable_to));
             self.persisted = self.persisted.max(write.durable_to);
             // The state machine has now installed the snapshot, which supersedes all entries
             // delivered before it.
@@ -293,12 +327,13 @@ impl Log {
         self.debug_assert_cursors();
     }
 
-    /// Returns the next entries to apply, which are both committed and locally durable. Each entry
-    /// is returned once, and at most `max_bytes` are outstanding at a time.
+    /// Returns the next committed entries to apply. Each entry is returned once, and at most
+    /// `max_bytes` are outstanding at a time.
     pub(crate) fn next_committed(&mut self, max_bytes: u64) -> Vec<Entry> {
         let Some(batch) = self.next_batch(max_bytes) else { return Vec::new() };
-        let entries = self.range(self.applying.next(), batch.last).cloned().collect();
+        let entries: Vec<Entry> = self.range(self.applying.next(), batch.last).cloned().collect();
 
+        self.unsynced_bytes += entries.iter().map(|entry| self.cost_of(entry)).sum::<u64>();
         self.applying = batch.last;
         self.batches.push_back(batch);
         self.debug_assert_cursors();
@@ -340,6 +375,13 @@ impl Log {
         self.conf_changes(after, to).next().is_some()
     }
 
+    /// Returns true if a membership change after `after` is committed.
+    pub(crate) fn has_committed_conf_change(&self, after: Index) -> bool {
+        // Skip the unsynced entries: they include no change, and a hung disk leaves many.
+        self.has_conf_change(after, self.persisted.min(self.commit))
+            || self.has_conf_change(after.max(self.applying), self.commit)
+    }
+
     /// Iterates over the membership changes in the index range `(after, to]`.
     pub(crate) fn conf_changes(&self, after: Index, to: Index) -> impl Iterator<Item = &Entry> {
         let from = after.max(self.base.index).next();
@@ -349,12 +391,13 @@ impl Log {
         })
     }
 
-    /// Discards the entries up to and including `to`, which must have been applied.
+    /// Discards the entries up to and including `to`, which must be applied and durable.
     pub(crate) fn compact(&mut self, to: Index) {
         if to <= self.base.index {
             return;
         }
         assert!(to <= self.applied, "compaction to {to} beyond applied index {}", self.applied);
+        assert!(to <= self.persisted, "compaction to {to} beyond durable index {}", self.persisted);
 
         // Keep the last compacted entry's term for the consistency check of the next append.
         let term = self.term(to).expect("an applied entry after the base is in the log");
@@ -391,7 +434,9 @@ impl Log {
         debug_assert!(self.writing <= self.last_index(), "issued entries are within the log");
         if !self.is_installing() {
             debug_assert!(self.base.index <= self.applied, "only applied entries are compacted");
-            debug_assert!(self.applying <= self.persisted, "only durable entries are delivered");
+            debug_assert!(self.base.index <= self.persisted, "only durable entries are compacted");
+            let is_ahead = self.applying > self.persisted;
+            debug_assert_eq!(is_ahead, self.unsynced_bytes > 0, "the unsynced entries are counted");
         }
     }
 
@@ -429,16 +474,19 @@ impl Log {
     /// Returns the extent of the next entries to apply, or `None` if none can be delivered now.
     /// `max_bytes` also covers the batches that are delivered but not yet applied.
     fn next_batch(&self, max_bytes: u64) -> Option<Batch> {
-        // A quorum may commit entries that are not yet durable here. Applying them now could leave
-        // the state machine ahead of its own log after a crash.
-        let end = self.commit.min(self.persisted);
-        if self.is_installing() || end <= self.applying {
+        if self.is_installing() || self.commit <= self.applying {
             return None;
         }
 
         let waiting: u64 = self.batches.iter().map(|it| it.bytes).sum();
         let mut batch = Batch { last: self.applying, bytes: 0 };
-        for entry in self.range(self.applying.next(), end) {
+        let mut unsynced_bytes = self.unsynced_bytes;
+        for entry in self.range(self.applying.next(), self.commit) {
+            if !self.may_deliver(entry, unsynced_bytes) {
+                break;
+            }
+            unsynced_bytes += self.cost_of(entry);
+
             let bytes = batch.bytes.saturating_add(entry.size());
             // If nothing is outstanding, always deliver one entry, or an oversized entry would
             // never be applied.
@@ -449,6 +497,27 @@ impl Log {
             batch = Batch { last: entry.index, bytes };
         }
         if batch.bytes > 0 { Some(batch) } else { None }
+    }
+
+    /// Returns true if the committed `entry` may follow unsynced entries of `unsynced_bytes`.
+    fn may_deliver(&self, entry: &Entry, unsynced_bytes: u64) -> bool {
+        // A node that forgot a change could campaign among voters that it has helped to replace.
+        let is_change = entry.kind != EntryKind::Normal;
+        let fits = unsynced_bytes + self.cost_of(entry) <= self.unsynced_bytes_max;
+        entry.index <= self.persisted || (!is_change && fits)
+    }
+
+    /// Returns what `entry` adds to the unsynced bytes while it is delivered.
+    fn cost_of(&self, entry: &Entry) -> u64 {
+        if entry.index > self.persisted { entry.size() + UNSYNCED_OVERHEAD_BYTES } else { 0 }
+    }
+
+    /// Returns the memory for the unsynced entries up to `to`.
+    fn unsynced_cost(&self, to: Index) -> u64 {
+        if self.is_installing() || to <= self.persisted {
+            return 0;
+        }
+        self.range(self.persisted.next(), to).map(|entry| self.cost_of(entry)).sum()
     }
 }
 

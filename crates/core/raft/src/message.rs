@@ -61,6 +61,9 @@ pub enum Body {
         context: Bytes,
         /// Set if the sender is short of disk space.
         lacks_space: bool,
+        /// The sender's applied index if its disk is behind that, and otherwise zero. It affects
+        /// only flow control, because a crash can still lose those entries.
+        receipt: Index,
     },
     /// A candidate's request for a vote.
     Vote {

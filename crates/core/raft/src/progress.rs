@@ -4,6 +4,9 @@
 //! - Replicate: appends are pipelined, up to a window of unacknowledged messages.
 //! - Snapshot: no appends are sent until the snapshot transfer succeeds or fails.
 //!
+//! A follower with a slow disk acknowledges late, so its heartbeat responses carry a *receipt* for
+//! the entries that it has applied. A receipt frees the window, but does not move `match_index`.
+//!
 //! Invariant: `match_index < next_index`. The entries between them are in flight.
 
 use std::collections::VecDeque;
@@ -42,6 +45,8 @@ enum Flow {
 pub(crate) struct Progress {
     /// The follower's log is durable and matches the leader's up to this index.
     match_index: Index,
+    /// The follower's latest receipt. Zero if it may have lost those entries since.
+    received: Index,
     /// The next index to send.
     next_index: Index,
     /// Whether the follower has responded since the last quorum check.
@@ -70,6 +75,7 @@ impl Progress {
     pub(crate) fn new(next: Index, is_learner: bool, max_inflight: usize) -> Self {
         Self {
             match_index: Index::ZERO,
+            received: Index::ZERO,
             next_index: next.max(Index(1)),
             recent_active: false,
             is_learner,
@@ -208,11 +214,19 @@ impl Progress {
         }
     }
 
-    /// Switches to probing after the match index, or after the pending snapshot if that is later.
+    /// Returns true if the last append has filled the window past its half, so that the follower
+    /// should be asked for a receipt.
+    pub(crate) fn wants_receipt(&self) -> bool {
+        let Flow::Replicate { inflight } = &self.flow else { return false };
+        inflight.len() == self.max_inflight / 2 + 1
+    }
+
+    /// Switches to probing after the match index, or after the pending snapshot or the receipt if
+    /// that is later.
     pub(crate) fn become_probe(&mut self) {
         self.next_index = match self.flow {
             Flow::Snapshot { pending, .. } => self.match_index.max(pending).next(),
-            Flow::Probe | Flow::Replicate { .. } => self.match_index.next(),
+            Flow::Probe | Flow::Replicate { .. } => self.match_index.max(self.received).next(),
         };
         // In-flight appends may be lost, along with the commit indexes that they carried.
         self.sent_commit = self.sent_commit.min(self.next_index.prev());
@@ -220,9 +234,9 @@ impl Progress {
         self.flow = Flow::Probe;
     }
 
-    /// Switches to pipelined replication, starting after the match index.
+    /// Switches to pipelined replication, starting after the match index or a later receipt.
     pub(crate) fn become_replicate(&mut self) {
-        self.next_index = self.match_index.next();
+        self.next_index = self.match_index.max(self.received).next();
         self.paused = false;
         self.flow = Flow::Replicate { inflight: VecDeque::new() };
     }
@@ -332,15 +346,34 @@ impl Progress {
                 self.become_replicate()
             }
             // Acknowledgments are cumulative, so free the window slots of all earlier appends.
-            Flow::Replicate { inflight } => {
-                while inflight.front().is_some_and(|&last| last <= index) {
-                    inflight.pop_front();
-                    self.paused = false;
-                }
-            }
+            Flow::Replicate { .. } => self.free_window(index),
             Flow::Probe | Flow::Snapshot { .. } => {}
         }
         advanced || probe_succeeded
+    }
+
+    /// Handles a receipt for the entries up to `index`.
+    pub(crate) fn accept_receipt(&mut self, index: Index) {
+        // A follower that has stopped applying repeats its receipt, and must not get more.
+        if index <= self.match_index.max(self.received) {
+            return;
+        }
+
+        self.received = index;
+        match self.flow {
+            Flow::Probe => self.become_replicate(),
+            Flow::Replicate { .. } => self.free_window(index),
+            Flow::Snapshot { .. } => {}
+        }
+    }
+
+    /// Frees the window slots of the appends up to `index`.
+    fn free_window(&mut self, index: Index) {
+        let Flow::Replicate { inflight } = &mut self.flow else { return };
+        while inflight.front().is_some_and(|&last| last <= index) {
+            inflight.pop_front();
+            self.paused = false;
+        }
     }
 
     /// Handles the rejection of an append whose `prev_index` was `rejected`. `hint` is the highest
@@ -359,6 +392,9 @@ impl Progress {
                 if self.next_index.prev() != rejected {
                     return false;
                 }
+
+                // A crash loses the entries that the follower had only in memory.
+                self.received = Index::ZERO;
 
                 // Move back at least one entry regardless of the hint, so that probing terminates.
                 let guess = Index(hint.0.saturating_add(1)).min(rejected);
@@ -415,6 +451,34 @@ mod tests {
         assert!(progress.accept(Index(6), Index(1)));
         assert!(progress.can_send_entries() && !progress.is_paused());
         assert_eq!(progress.next_index, Index(9));
+    }
+
+    #[test]
+    fn receipt_frees_the_window_but_matches_nothing() {
+        let mut progress = replicating(5, 2);
+        progress.sent_append(1, Index(5));
+        assert!(!progress.wants_receipt());
+        progress.sent_append(1, Index(6));
+        assert!(progress.wants_receipt() && progress.is_paused());
+
+        progress.accept_receipt(Index(6));
+        assert!(progress.can_send_entries() && !progress.is_paused());
+        assert_eq!((progress.match_index, progress.next_index), (Index(5), Index(8)));
+    }
+
+    #[test]
+    fn receipt_ends_a_probe_once_and_is_forgotten_after_a_crash() {
+        let mut progress = Progress::new(Index(6), false, 4);
+        progress.accept_receipt(Index(8));
+        assert_eq!((progress.state(), progress.next_index), (ProgressState::Replicate, Index(9)));
+
+        progress.become_probe();
+        progress.accept_receipt(Index(8));
+        assert_eq!((progress.state(), progress.next_index), (ProgressState::Probe, Index(9)));
+
+        assert!(progress.reject(Index(8), Index(5)));
+        assert!(progress.accept(Index(6), Index(1)));
+        assert_eq!((progress.state(), progress.next_index), (ProgressState::Replicate, Index(7)));
     }
 
     #[test]

@@ -237,12 +237,11 @@ impl Raft {
         self.read_or_forward(self.config.id, context)
     }
 
-    /// Discards the log up to and including `to`. Those entries must be applied, and contained in a
-    /// snapshot or in the state machine's durable state. A follower that still needs them receives
-    /// a snapshot.
+    /// Discards the log up to and including `to`. Those entries must be applied and durable. A
+    /// follower that still needs them receives a snapshot.
     ///
     /// # Panics
-    /// Panics if `to` has not been applied.
+    /// Panics if `to` is not applied, or is beyond [`Self::durable_index`].
     pub fn compact(&mut self, to: Index) {
         self.log.compact(to);
     }
@@ -268,6 +267,12 @@ impl Raft {
         if let Some(mut leader) = self.as_leader() {
             leader.use_witness();
         }
+    }
+
+    /// Sets how much memory entries may take that are applied before they are durable on this node.
+    /// It is initially zero. See [`Ready::committed`](crate::Ready::committed).
+    pub fn set_unsynced_bytes_max(&mut self, bytes: u64) {
+        self.log.set_unsynced_bytes_max(bytes);
     }
 
     /// Reports that the follower `id` is unreachable, so that the leader stops pipelining appends
@@ -471,7 +476,10 @@ impl Raft {
                     leader.handle_append_response(from, index, reject);
                 }
             }
-            Body::HeartbeatResponse { context, lacks_space } => {
+            Body::HeartbeatResponse { context, lacks_space, receipt } => {
+                if let Some(mut leader) = self.as_leader() {
+                    leader.handle_receipt(from, receipt);
+                }
                 self.handle_heartbeat_response(from, &context, lacks_space);
             }
             Body::Vote { last_index, last_term, transfer: _ } => {

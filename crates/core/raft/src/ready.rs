@@ -69,9 +69,13 @@ pub struct Ready {
     /// Requests for the witness, which may be sent immediately. Report each outcome with
     /// [`Raft::step_witness`](crate::Raft::step_witness).
     pub witness: Vec<WitnessRequest>,
-    /// Entries to apply, in order and exactly once. They are committed, and were reported as
-    /// locally durable by an earlier [`Raft::persisted`](crate::Raft::persisted). Report progress
-    /// with [`Raft::set_applied`](crate::Raft::set_applied).
+    /// Entries to apply, in order and exactly once. Report progress with
+    /// [`Raft::set_applied`](crate::Raft::set_applied).
+    ///
+    /// They are committed, but only membership changes are sure to be durable on this node. The
+    /// driver must not store the effects of an entry beyond
+    /// [`Raft::durable_index`](crate::Raft::durable_index), or a crash could leave the state ahead
+    /// of the log.
     pub committed: Vec<Entry>,
     /// Reads that may be served once their index is applied. They do not depend on this batch's
     /// writes.

@@ -11,6 +11,7 @@
 //! - A replica reports only durable entries.
 
 use crate::error::StepError;
+use crate::follower::skip_committed;
 use crate::log::AppendOutcome;
 use crate::message::Body;
 use crate::raft::Raft;
@@ -101,7 +102,7 @@ impl Raft {
     pub(crate) fn handle_feed(
         &mut self,
         from: NodeId,
-        mut prev: EntryId,
+        prev: EntryId,
         mut entries: Vec<Entry>,
     ) -> Result<(), StepError> {
         let is_ready = !self.log.is_installing() && !self.space.is_sitting_out();
@@ -111,10 +112,7 @@ impl Raft {
 
         let has_entries = !entries.is_empty();
         // The leader may have sent the same entries, and they may be compacted already.
-        let known = entries.partition_point(|entry| entry.index <= self.log.commit());
-        if let Some(last_known) = entries.drain(..known).next_back() {
-            prev = last_known.id();
-        }
+        let prev = skip_committed(prev, &mut entries, self.log.commit());
         if !entries.is_empty() {
             match self.log.try_append(prev, entries) {
                 AppendOutcome::Matched(last) => self.log.commit_to(last),

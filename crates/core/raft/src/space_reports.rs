@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 
-use crate::message::Body;
 use crate::raft::Raft;
 use crate::types::{Index, NodeId};
 
@@ -54,8 +53,7 @@ impl Raft {
             return;
         }
 
-        let lacks_space = self.space.lacks_space;
-        let body = Body::HeartbeatResponse { context: Bytes::new(), lacks_space };
+        let body = self.heartbeat_response(Bytes::new());
         self.outbox.send(leader, self.ballot.term(), body);
     }
 }

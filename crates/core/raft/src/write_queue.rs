@@ -104,9 +104,13 @@ impl WriteQueue {
     /// Returns true if the disk has stalled: the oldest write has been in flight for at least an
     /// election timeout.
     pub(crate) fn is_stalled(&self) -> bool {
+        self.has_waited(u64::from(self.stall_ticks))
+    }
+
+    /// Returns true if a write has been in flight for at least `ticks`.
+    pub(crate) fn has_waited(&self, ticks: u64) -> bool {
         // Checking the oldest write is enough, because all others queue behind it.
-        self.in_flight.front().is_some_and(|oldest| {
-            self.ticks.saturating_sub(oldest.started_at) >= u64::from(self.stall_ticks)
-        })
+        let oldest = self.in_flight.front();
+        oldest.is_some_and(|oldest| self.ticks.saturating_sub(oldest.started_at) >= ticks)
     }
 }

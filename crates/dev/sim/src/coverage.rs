@@ -30,6 +30,12 @@ marks! {
     CrashInWrite,
     /// A member crashed right after storing a leader's snapshot.
     CrashAtSnapshot,
+    /// A member crashed after it had applied more than it had synced.
+    CrashAheadOfLog,
+    /// The same in an operator run.
+    SiteLostUnsynced,
+    /// The same in a run of forks.
+    ForkLostUnsynced,
     /// A member crashed during recovery.
     CrashInRecovery,
     /// A crash preserved only synced data.
@@ -306,6 +312,8 @@ marks! {
     WithdrawnForSpace,
     /// A member withdrew from service, because its checkpoints kept failing.
     WithdrawnForCheckpoints,
+    /// A member withdrew from service, because it could apply no more ahead of its disk.
+    WithdrawnForStall,
     /// The voters with space were no quorum.
     QuorumShort,
     /// The cluster kept writing while the disks of a minority were full.

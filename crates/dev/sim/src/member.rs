@@ -116,8 +116,6 @@ pub(crate) struct SimProcess {
     pub(crate) leader_reachable: bool,
     /// Committed entries up to this index have been checked against the other members.
     pub(crate) compared: Index,
-    /// Index of the last snapshot installed from a leader.
-    pub(crate) installed: Index,
     /// The index of the loaded checkpoint, while the WAL has no record of it.
     pub(crate) unrecorded: Option<Index>,
     /// The term and index of the snapshot last sent to each follower that has not caught up yet.

@@ -21,8 +21,8 @@
 //!
 //! In reading order: `actions`, `tamper` (edits to the files of stopped members), `files`, `start`
 //! (recovery and its checks), `histories`, `cluster` (time and clients), `network`, `environment`
-//! (one node's I/O), `corruption`, `short_logs`, `etcd` (a fake etcd), `planted`. `forks` has other
-//! actions and invariants for the same machines.
+//! (one node's I/O), `corruption`, `short_logs`, `hung_disks`, `etcd` (a fake etcd), `planted`.
+//! `forks` has other actions and invariants for the same machines.
 
 mod actions;
 mod cluster;
@@ -32,6 +32,7 @@ mod etcd;
 pub(crate) mod files;
 mod forks;
 pub(crate) mod histories;
+mod hung_disks;
 mod machine;
 mod network;
 mod planted;

@@ -26,6 +26,10 @@ macro_rules! sabotages {
 sabotages! {
     /// Log work is treated as durable as soon as its write starts (etcd 14370).
     AckBeforeSync,
+    /// The leader takes a follower's receipt for an acknowledgment, although it precedes the sync.
+    ReceiptIsAck,
+    /// A checkpoint does not wait until the log has its entries.
+    CheckpointAheadOfLog,
     /// The disk reports a successful sync without syncing (etcd 14143).
     LyingDisk,
     /// The hard state is persisted without the vote.
@@ -233,6 +237,7 @@ impl Sabotage {
             | Self::ShortLogWaitsForever => *kind = RunKind::Operator,
             bug_of_forks!() => *kind = RunKind::Forks,
             Self::AckBeforeSync | Self::VoteBeforeSync => crash_during_syncs(plan),
+            Self::ReceiptIsAck | Self::CheckpointAheadOfLog => crash_during_syncs(plan),
             Self::ForgetVote => crash_with_late_messages(plan),
             Self::ProposalResent => network.broken = network.broken.max(100),
             Self::VoteForStaleLog | Self::UncheckedAppend | Self::UnclampedCommit => {

@@ -149,9 +149,26 @@ fn repeated_and_revived_writes_are_found() {
 /// also catch it by its consequences.
 #[test]
 fn durability_bugs_are_found_without_disk_checks() {
-    for sabotage in [Sabotage::AckBeforeSync, Sabotage::LyingDisk, Sabotage::ForgetVote] {
+    for sabotage in [
+        Sabotage::AckBeforeSync,
+        Sabotage::LyingDisk,
+        Sabotage::ForgetVote,
+        Sabotage::CheckpointAheadOfLog,
+    ] {
         check(sabotage, true);
     }
+}
+
+#[test]
+fn bugs_of_members_ahead_of_their_logs_are_found_by_their_symptoms() {
+    let bugs = [
+        (Sabotage::CheckpointAheadOfLog, 0, "is ahead of the log"),
+        (Sabotage::ReceiptIsAck, 0, "lost"),
+    ];
+    check_symptoms(
+        |it| matches!(it, Sabotage::CheckpointAheadOfLog | Sabotage::ReceiptIsAck),
+        &bugs,
+    );
 }
 
 #[test]

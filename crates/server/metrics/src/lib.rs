@@ -193,6 +193,8 @@ pub struct DiskMetrics {
     pub log_write: Histogram,
     /// The total bytes written to the WAL.
     pub log_bytes: AtomicU64,
+    /// The memory for the entries that are applied, but not yet durable in the WAL.
+    pub unsynced_bytes: AtomicU64,
     /// The duration of each uninterrupted write by a background job.
     pub commit: Histogram,
     /// The total bytes written by background jobs.
@@ -279,6 +281,7 @@ impl DiskMetrics {
             log_sync: disk(),
             log_write: disk(),
             log_bytes: AtomicU64::new(0),
+            unsynced_bytes: AtomicU64::new(0),
             commit: disk(),
             background_bytes: Counter::default(),
             checkpoint_failures: Counter::default(),

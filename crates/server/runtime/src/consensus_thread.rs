@@ -114,7 +114,6 @@ pub fn start(
     deps: Dependencies,
     disk: &DiskSettings,
 ) -> std::io::Result<NodeThreads> {
-    let durable = Arc::new(AtomicU64::new(0));
     let is_stopping = Arc::new(AtomicBool::new(false));
 
     // The channel is unbounded so that a slow disk never blocks the consensus thread.
@@ -128,7 +127,7 @@ pub fn start(
         sampled_at_bytes: 0,
         is_stopping: Arc::clone(&is_stopping),
         spare: mpsc::sync_channel(1),
-        durable: Arc::clone(&durable),
+        barrier: Arc::clone(&deps.member.log_barrier),
         network: Arc::clone(&deps.network),
         inputs: deps.inputs.clone(),
         lender: Arc::clone(&deps.member.lender),
@@ -166,7 +165,7 @@ pub fn start(
         batch: RequestBatch::default(),
         admission: AdmissionController::new(Instant::now()),
         log: work_sender,
-        durable,
+        submitted: 0,
         loaded_durable: 0,
         next_tick: Instant::now(),
         is_resting: false,
@@ -229,9 +228,9 @@ struct ConsensusThread {
     batch: RequestBatch,
     admission: AdmissionController<admit::PendingWrite>,
     log: channel::Sender<LogWork>,
-    /// The `ready` number of the last durable `LogWork`. Written by the log thread.
-    durable: Arc<AtomicU64>,
-    /// The value of `durable` that the next turn uses.
+    /// The `ready` number of the last `LogWork` that has one.
+    submitted: u64,
+    /// The `ready` number that the next turn treats as durable.
     loaded_durable: u64,
     next_tick: Instant,
     /// Whether the thread sleeps beyond `next_tick`.
@@ -459,6 +458,7 @@ impl ConsensusThread {
         self.deps.member.disk.set_has_peers(members > 1);
         self.deps.member.space.set_demand(self.node.disk_demand());
         record_storage(metrics, self.node.store().segments(), self.node.backlog());
+        metrics.disk.unsynced_bytes.store(self.node.raft().unsynced_bytes(), Ordering::Relaxed);
 
         if !self.deps.member.is_leader() {
             self.last_leader_tick = None;
@@ -481,8 +481,7 @@ impl ConsensusThread {
     /// Fetches the number of the last Raft `Ready` that the log thread has persisted, for the next
     /// turn.
     fn load_durable(&mut self) {
-        // Pairs with the release store that the log thread makes after writing a batch.
-        let durable = self.durable.load(Ordering::Acquire);
+        let durable = self.deps.member.log_barrier.durable();
         debug_assert!(durable >= self.loaded_durable, "log work becomes durable in order");
         self.loaded_durable = durable;
     }
@@ -611,6 +610,7 @@ impl Environment for ConsensusThread {
             (self.deps.auth_changes)(AuthChange::Replaced);
         }
 
+        self.submitted = work.ready.unwrap_or(self.submitted);
         // The log thread exits first only after it has halted the member.
         self.log.send(work).map_err(|_| Halted)
     }
@@ -628,6 +628,9 @@ impl Environment for ConsensusThread {
         for line in self.known.update(&view, members_changed) {
             log::write(&line);
         }
+
+        let needed = if self.node.is_ahead_of_log() { self.submitted } else { 0 };
+        self.deps.member.log_barrier.set_needed(needed);
         self.deps.member.publish_view(pre_compaction_views, view);
         Ok(())
     }

@@ -21,6 +21,7 @@
 //! - `requests` and `inputs` (queues to the consensus thread), and `responses` (queues back)
 //! - `presence` (clients that leave before their handlers end)
 //! - `consensus_thread`, `admission` (fairness under overload) and `log_thread`
+//! - `log_barrier` (files that wait for the log)
 //! - `lending` (turns on other threads) and `polling` (timers of background tasks)
 //! - `peer_network` (the transport interface) and `view_notifier` (wakeups for new views)
 //! - `hashes` (compaction hashes), `hash_requests` (requested hashes), `state_points` (state
@@ -42,6 +43,7 @@ mod hash_requests;
 mod hashes;
 mod inputs;
 mod lending;
+mod log_barrier;
 mod log_thread;
 mod member;
 mod member_log_lines;
@@ -67,6 +69,7 @@ pub use disk_watch::DiskWatch;
 pub use halt::{Halted, before_restart, exec_self, restart_member};
 pub use hashes::{CompactionHashes, store_bytes};
 pub use inputs::{Input, InputReceiver, InputSender, PeerQueuePermit, QueuedInput, input_channel};
+pub use log_barrier::LogBarrier;
 pub use member::{NodeHandle, QueueStats, RequestLimits};
 pub use peer_messages::ReceiveError;
 pub use peer_network::PeerNetwork;

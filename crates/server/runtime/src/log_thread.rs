@@ -4,7 +4,7 @@
 //! member is short of space meanwhile. A sole member whose WAL was deleted waits likewise.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender};
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ use quoin_critical_task::spawn_thread;
 use quoin_datadir::budget::{Budget, Pressure};
 use quoin_log as log;
 use quoin_metrics::Metrics;
-use quoin_node::LogWork;
+use quoin_node::{LogWork, WORK_PER_SYNC_MAX};
 use quoin_vfs::FileSystem;
 use quoin_wal::{LogSpace, ReleasedSegments, Spare, Wal, WalError};
 
@@ -23,10 +23,9 @@ use crate::disk_watch::DiskWatch;
 use crate::halt::{Halted, halt};
 use crate::inputs::{Input, InputSender};
 use crate::lending::{Errand, Lender};
+use crate::log_barrier::LogBarrier;
 use crate::peer_network::PeerNetwork;
 
-/// Maximum number of `LogWork` items that share one sync.
-const WORK_PER_SYNC: usize = 64;
 /// Minimum interval between slow-sync warnings, so that a slow disk does not log on every sync.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// The free space is measured again after this many bytes.
@@ -48,8 +47,7 @@ pub(super) struct LogThread {
     pub(super) sampled_at_bytes: u64,
     /// Set when the consensus thread exits.
     pub(super) is_stopping: Arc<AtomicBool>,
-    /// The `ready` number of the last durable `LogWork`. Read by the consensus thread.
-    pub(super) durable: Arc<AtomicU64>,
+    pub(super) barrier: Arc<LogBarrier>,
     pub(super) network: Arc<dyn PeerNetwork>,
     pub(super) inputs: InputSender,
     pub(super) lender: Arc<Lender>,
@@ -69,7 +67,7 @@ impl LogThread {
         while let Some(first) = self.next_work() {
             // Group commit: take the work that queued up during the previous sync.
             let mut batch = vec![first];
-            while batch.len() < WORK_PER_SYNC {
+            while batch.len() < WORK_PER_SYNC_MAX {
                 let Ok(next) = self.work.try_recv() else { break };
                 batch.push(next);
             }
@@ -267,20 +265,20 @@ impl LogThread {
 
     /// Sends the messages that had to wait for the sync, and marks the batch as durable. Returns
     /// true if that needs a turn.
-    fn report_durable(&self, batch: Vec<LogWork>) -> bool {
+    fn report_durable(&self, mut batch: Vec<LogWork>) -> bool {
         debug_assert!(!self.wal.has_failed(), "nothing is sent after a failed write or sync");
 
         let durable = batch.iter().filter_map(|work| work.ready).max();
         // Nothing waits for a commit index to be written, so the next turn can take that report.
         let is_awaited = batch.iter().any(|work| work.must_sync);
 
-        let messages: Vec<_> = batch.into_iter().flat_map(|work| work.messages).collect();
+        let messages = LogWork::take_messages(&mut batch);
         if !messages.is_empty() {
             self.network.send(messages);
         }
 
         if let Some(durable) = durable {
-            self.durable.store(durable, Ordering::Release);
+            self.barrier.set_durable(durable);
         }
         durable.is_some() && is_awaited
     }

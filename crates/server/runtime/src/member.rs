@@ -38,6 +38,7 @@ use crate::disk_watch::DiskWatch;
 use crate::hashes::CompactionHashes;
 use crate::inputs::{InputSender, PeerQueuePermit, QueuedInput};
 use crate::lending::{Errand, Lender};
+use crate::log_barrier::LogBarrier;
 use crate::member_log_lines::{log_service, log_shortage};
 use crate::polling::Changes;
 use crate::presence::PresenceObserver;
@@ -51,9 +52,11 @@ use crate::view_notifier::ViewNotifiers;
 /// limit are dropped, as if the network had lost them.
 const PEERS_BYTES_MAX: usize = 256 << 20;
 
-/// The reason that probes and status reports give for a withdrawal because of the disk.
+/// The reasons that probes and status reports give for a withdrawal because of the disk.
 const SHORTAGE_REASON: &str =
     "etcdserver: this member is short of disk space, or is catching up after that";
+const STALL_REASON: &str =
+    "etcdserver: this member's disk has stalled, or it is catching up after that";
 
 /// The configured limits that requests are validated against.
 #[derive(Clone, Debug)]
@@ -99,6 +102,8 @@ pub struct NodeHandle {
     pub background: Arc<BackgroundSchedule>,
     /// Shows whether the log's disk is stalled.
     pub disk: Arc<DiskWatch>,
+    /// Shows whether the log has caught up with a view.
+    pub log_barrier: Arc<LogBarrier>,
     follower_lag: ArcSwap<FollowerLag>,
     /// The member's metrics.
     pub metrics: Arc<Metrics>,
@@ -149,6 +154,7 @@ struct LeadershipStatus {
     is_learner: AtomicBool,
     is_refilling: AtomicBool,
     is_withdrawn: AtomicBool,
+    is_withdrawal_a_stall: AtomicBool,
     /// An index into [`Standing::ALL`].
     standing: AtomicU8,
     is_write_stalled: AtomicBool,
@@ -214,6 +220,7 @@ impl NodeHandle {
             corruption: CorruptionState::default(),
             space: Arc::default(),
             disk: Arc::default(),
+            log_barrier: Arc::default(),
             follower_lag: ArcSwap::default(),
             service_changes: Changes::default(),
             wants_defragment: AtomicBool::new(false),
@@ -281,9 +288,10 @@ impl NodeHandle {
             leadership.standing.store(status.standing as u8, Ordering::Relaxed);
         }
         if self.is_withdrawn() != status.is_withdrawn {
+            leadership.is_withdrawal_a_stall.store(status.is_withdrawal_a_stall, Ordering::Relaxed);
             leadership.is_withdrawn.store(status.is_withdrawn, Ordering::Relaxed);
             self.service_changes.record();
-            log_service(status.is_withdrawn, status.standing);
+            log_service(&status);
         }
         if self.is_write_stalled() != status.is_write_stalled {
             leadership.is_write_stalled.store(status.is_write_stalled, Ordering::Relaxed);
@@ -378,7 +386,9 @@ impl NodeHandle {
 
     /// Returns the reason that probes and status reports give while [`Self::is_withdrawn`].
     pub fn withdrawal_reason(&self) -> &'static str {
-        self.standing().concession().unwrap_or(SHORTAGE_REASON)
+        let is_stall = self.progress.leadership.is_withdrawal_a_stall.load(Ordering::Relaxed);
+        let of_disk = if is_stall { STALL_REASON } else { SHORTAGE_REASON };
+        self.standing().concession().unwrap_or(of_disk)
     }
 
     /// Returns true if this member rejects requests, because it has conceded to another side, is

@@ -140,12 +140,14 @@ fn capabilities(version: &str) -> LogRecord {
 }
 
 /// Logs that the member has withdrawn from service, or has returned to it.
-pub(crate) fn log_service(is_withdrawn: bool, standing: quoin_node::standing::Standing) {
-    if !is_withdrawn {
+pub(crate) fn log_service(status: &quoin_node::NodeStatus) {
+    if !status.is_withdrawn {
         quoin_log::info!("this member has caught up; it serves client requests again");
-    } else if let Some(reason) = standing.concession() {
+    } else if let Some(reason) = status.standing.concession() {
         quoin_log::error!("another side serves this cluster; this member rejects client requests",
             "reason" => reason);
+    } else if status.is_withdrawal_a_stall {
+        quoin_log::error!("this member's disk has stalled; it rejects client requests");
     } else {
         quoin_log::error!("this member is short of disk space; it rejects client requests");
     }

@@ -14,6 +14,7 @@ use quoin_config::Config;
 use quoin_datadir::Budget;
 use quoin_raft::{EntryId, Index, NodeId, Term};
 use quoin_runtime::NodeHandle;
+use quoin_store::View;
 use quoin_vfs::FileSystem;
 use quoin_wal::WalMetadata;
 
@@ -91,6 +92,15 @@ impl LocalBackupSource {
         });
         receiver.recv_timeout(CONFIRM_TIMEOUT).unwrap_or(false)
     }
+
+    /// Returns the current view once the WAL, which the backup ships, has all of its entries.
+    fn logged_view(&self) -> Result<Arc<View>, Error> {
+        let view = self.member.view();
+        if !self.member.log_barrier.wait() {
+            return Err(Error::local("the member's disk is too slow to sync its log"));
+        }
+        Ok(view)
+    }
 }
 
 impl BackupSource for LocalBackupSource {
@@ -100,7 +110,7 @@ impl BackupSource for LocalBackupSource {
 
     fn observe(&self) -> Result<Observation, Error> {
         let is_current = self.is_current();
-        let view = self.member.view();
+        let view = self.logged_view()?;
         let (index, term) = view.applied();
         Ok(Observation {
             identity: WalMetadata { node: NodeId(self.member.id), cluster: self.member.cluster_id },
@@ -116,7 +126,7 @@ impl BackupSource for LocalBackupSource {
         scratch: &Scratch,
         begin: &mut dyn FnMut(EntryId),
     ) -> Result<SnapshotFile, Error> {
-        let view = self.member.view();
+        let view = self.logged_view()?;
         let (index, term) = view.applied();
         begin(EntryId { index: Index(index), term: Term(term) });
         SnapshotFile::from_view(scratch, &view)

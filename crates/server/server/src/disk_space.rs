@@ -38,6 +38,7 @@ pub(crate) async fn retire_stored_alarm(member: Arc<NodeHandle>, budget: Arc<Bud
         while !try_disarm(&member).await {
             tokio::time::sleep(DISARM_INTERVAL).await;
         }
+        member.log_barrier.passed().await;
     }
 
     let forget = move || budget.forget_old_alarm();

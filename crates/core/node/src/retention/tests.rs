@@ -132,7 +132,11 @@ impl LeaderFixture {
         self.deliver(
             2,
             term,
-            Body::HeartbeatResponse { context: Bytes::new(), lacks_space: false },
+            Body::HeartbeatResponse {
+                context: Bytes::new(),
+                lacks_space: false,
+                receipt: Index::ZERO,
+            },
         );
     }
 
@@ -160,7 +164,11 @@ impl LeaderFixture {
         self.deliver(
             3,
             term,
-            Body::HeartbeatResponse { context: Bytes::new(), lacks_space: false },
+            Body::HeartbeatResponse {
+                context: Bytes::new(),
+                lacks_space: false,
+                receipt: Index::ZERO,
+            },
         );
     }
 
@@ -209,7 +217,7 @@ fn snapshot_is_not_sent_if_obsolete_by_end_of_turn() {
     let refused = quoin_raft::Rejection { hint_index: Index(3), hint_term: Term(1) };
     for body in [
         Body::AppendResponse { index, reject: Some(refused) },
-        Body::HeartbeatResponse { context: Bytes::new(), lacks_space: false },
+        Body::HeartbeatResponse { context: Bytes::new(), lacks_space: false, receipt: Index::ZERO },
         Body::AppendResponse { index, reject: None },
     ] {
         world.node.step(Message { from, to, term, body }).expect("the message is valid");

@@ -48,19 +48,34 @@ impl Leader<'_> {
         let context =
             if needs_round { Bytes::copy_from_slice(&round.to_le_bytes()) } else { Bytes::new() };
 
-        let short_voter = self.space.short_voter;
         for node in nodes {
-            let Some(progress) = self.state.progress.get_mut(&node) else { continue };
-            // A heartbeat has no log consistency check, so cap the commit index at the match index.
-            // Beyond it, the follower may hold conflicting entries and would commit them.
-            let commit = progress.match_index().min(self.log.commit());
-            progress.sent_heartbeat(commit);
+            let Some(commit) = self.send_heartbeat(node, context.clone()) else { continue };
             if let Some(removal) = &mut self.state.removal {
                 removal.notified(node, commit, round);
             }
-            self.send(node, Body::Heartbeat { commit, context: context.clone(), short_voter });
         }
         self.state.reads.round_sent();
+    }
+
+    /// Sends a heartbeat to `to` if it is a member, and returns the commit index that it carries.
+    fn send_heartbeat(&mut self, to: NodeId, context: Bytes) -> Option<Index> {
+        let progress = self.state.progress.get_mut(&to)?;
+        // A heartbeat has no log consistency check, so cap the commit index at the match index.
+        // Beyond it, the follower may hold conflicting entries and would commit them.
+        let commit = progress.match_index().min(self.log.commit());
+        progress.sent_heartbeat(commit);
+
+        let short_voter = self.space.short_voter;
+        self.send(to, Body::Heartbeat { commit, context, short_voter });
+        Some(commit)
+    }
+
+    /// Handles a follower's report that it has applied the entries up to `index` before its sync.
+    pub(crate) fn handle_receipt(&mut self, from: NodeId, index: Index) {
+        let last_index = self.log.last_index();
+        if let Some(progress) = self.follower_mut(from).filter(|_| index <= last_index) {
+            progress.accept_receipt(index);
+        }
     }
 
     /// Handles a follower's response to an append or a snapshot.
@@ -239,7 +254,13 @@ impl Leader<'_> {
 
         let commit = self.log.commit();
         progress.sent_append(entries.len() as u64, commit);
+        let wants_receipt = !entries.is_empty() && progress.wants_receipt();
         self.send(to, Body::Append { prev_index, prev_term, entries, commit });
+
+        // The window could fill before the next regular heartbeat.
+        if wants_receipt {
+            self.send_heartbeat(to, Bytes::new());
+        }
         true
     }
 

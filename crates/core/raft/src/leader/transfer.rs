@@ -1,8 +1,8 @@
 //! Transfers leadership, on request or because the leader's disk has stalled or is full.
 //!
 //! Heartbeats and commits do not depend on the leader's disk, so followers cannot detect a stall.
-//! They keep committing while the leader can neither apply entries nor respond to clients. Only the
-//! leader can detect this, so it transfers leadership to a voter that is ahead of its disk.
+//! Such a leader can neither apply a membership change nor read old entries for a follower, and
+//! soon applies nothing. So it transfers leadership to a voter that is ahead of its disk.
 //!
 //! Invariants:
 //! - A transfer only triggers an election. The new leader still needs a majority of votes.

@@ -126,6 +126,9 @@ impl Disk {
     }
 }
 
+/// Room for five small entries.
+const UNSYNCED_BYTES_MAX: u64 = 3000;
+
 /// A node with its simulated storage, state machine and queues.
 #[derive(Clone, Debug)]
 pub(crate) struct Member {
@@ -149,7 +152,8 @@ impl Member {
     pub(crate) fn new(config: Config, conf: ConfState) -> Self {
         let app = App { conf, ..App::default() };
         let disk = Disk { checkpoint: app.clone(), ..Disk::default() };
-        let raft = Raft::new(config, disk.restored()).expect("an empty disk is consistent");
+        let mut raft = Raft::new(config, disk.restored()).expect("an empty disk is consistent");
+        raft.set_unsynced_bytes_max(UNSYNCED_BYTES_MAX);
         Self {
             config,
             raft,
@@ -202,6 +206,7 @@ impl Member {
         let raft = raft.unwrap_or_else(|error| panic!("{}: {error}", self.config.id));
         self.app = self.disk.checkpoint.clone();
         self.raft = raft;
+        self.raft.set_unsynced_bytes_max(UNSYNCED_BYTES_MAX);
         self.writes.clear();
         self.to_apply.clear();
         self.outbox.clear();

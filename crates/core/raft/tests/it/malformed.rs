@@ -97,8 +97,9 @@ fn body() -> impl Strategy<Value = Body> {
         1 => (index(), context(), 0..5u64).prop_map(|(commit, context, voter)| {
             Body::Heartbeat { commit, context, short_voter: NodeId(voter) }
         }),
-        2 => (context(), any::<bool>())
-            .prop_map(|(context, lacks_space)| Body::HeartbeatResponse { context, lacks_space }),
+        2 => (context(), any::<bool>(), index()).prop_map(|(context, lacks_space, receipt)| {
+            Body::HeartbeatResponse { context, lacks_space, receipt }
+        }),
         1 => (index(), term(), any::<bool>()).prop_map(|(last_index, last_term, transfer)| {
             Body::Vote { last_index, last_term, transfer }
         }),
@@ -223,6 +224,7 @@ fn responses_from_non_members_are_ignored() {
         .step(from_non_member(Body::HeartbeatResponse {
             context: Bytes::new(),
             lacks_space: false,
+            receipt: Index::ZERO,
         }))
         .unwrap();
     assert_eq!(member.raft.term(), Term(0), "their term is ignored too");
@@ -241,7 +243,10 @@ fn heartbeat_contexts_are_returned_byte_for_byte() {
         };
         member.raft.step(message(1, heartbeat)).unwrap();
         let ready = member.raft.ready().unwrap();
-        assert_eq!(ready.messages[0].body, Body::HeartbeatResponse { context, lacks_space: false });
+        assert_eq!(
+            ready.messages[0].body,
+            Body::HeartbeatResponse { context, lacks_space: false, receipt: Index::ZERO }
+        );
     }
 }
 

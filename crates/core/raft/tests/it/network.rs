@@ -343,9 +343,10 @@ impl Simulation {
     fn checkpoint(&mut self, id: u64) {
         let behind = self.dice.below(2) as u64;
         self.with(id, |member| {
-            // A driver does not save its old state while a snapshot is waiting to replace it.
-            if member.writes.iter().all(|ready| ready.snapshot.is_none()) {
-                let applied = member.app.applied.index;
+            // A driver saves no state that a snapshot is about to replace, or that the log lacks.
+            let applied = member.app.applied.index;
+            let is_durable = applied <= member.raft.durable_index();
+            if is_durable && member.writes.iter().all(|ready| ready.snapshot.is_none()) {
                 member.checkpoint(Index(applied.0.saturating_sub(behind)));
             }
         });

@@ -423,9 +423,11 @@ fn describe(message: &Message) -> String {
                 if short_voter.is_none() { String::new() } else { format!("short={short_voter} ") };
             format!("heartbeat commit={commit} {space}{}", text(context))
         }
-        Body::HeartbeatResponse { context, lacks_space } => {
+        Body::HeartbeatResponse { context, lacks_space, receipt } => {
+            let receipt =
+                if receipt.0 == 0 { String::new() } else { format!("receipt={receipt} ") };
             let space = if *lacks_space { "lacks-space " } else { "" };
-            format!("heartbeat response {space}{}", text(context))
+            format!("heartbeat response {space}{receipt}{}", text(context))
         }
         Body::Vote { last_index, last_term, transfer } => {
             let why = if *transfer { " by order" } else { "" };

@@ -149,8 +149,10 @@ impl Machine {
             seed,
         };
         let raft = Raft::new(config, Restored { hard_state, entries, ..Restored::default() });
+        let mut raft = raft.expect("the disk is consistent");
+        raft.set_unsynced_bytes_max(1 << 20);
         self.process = Some(Process::Member(Box::new(Member {
-            raft: raft.expect("the disk is consistent"),
+            raft,
             pilot: Pilot::new(profile, settings),
             seats: Vec::new(),
             removed: BTreeSet::new(),

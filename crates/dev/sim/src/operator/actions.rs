@@ -45,7 +45,8 @@ impl OperatorRun {
         self.serve()?;
         match self.rng.between(0, 99) {
             0..42 => self.tamper(),
-            42..50 => self.restart(),
+            42..46 => self.restart(),
+            46..50 => self.cut_power(),
             50..60 => self.back_up(),
             60..68 => self.export(),
             68..78 => self.roll_back(),
@@ -70,6 +71,13 @@ impl OperatorRun {
         }
         ids.iter().for_each(|id| self.stop(*id));
         ids.into_iter().try_for_each(|id| self.start(id))
+    }
+
+    /// Cuts the power of a member whose disk has hung while clients wrote.
+    fn cut_power(&mut self) -> CheckResult {
+        self.settle()?;
+        let id = *self.rng.pick(&self.ids());
+        self.lose_unsynced(id, Self::serve)
     }
 
     /// Stops the cluster, backs up all data directories and the current state, and restarts it.

@@ -1,4 +1,5 @@
-//! The environment of a node in an operator run. Log writes and checkpoints complete instantly.
+//! The environment of a node in an operator run. Log writes and checkpoints complete instantly,
+//! unless the disk hangs.
 
 use bytes::Bytes;
 use quoin_datadir::etcd_db::write_snap_file;
@@ -169,6 +170,10 @@ impl Environment for OperatorEnvironment<'_> {
     }
 
     fn write_log(&mut self, work: LogWork) -> Result<(), OperatorStop> {
+        if self.process().is_disk_hung {
+            return Ok(());
+        }
+
         let OperatorProcess { wal, disk, durable, inbox, .. } = self.process();
         let sealed = wal.sealed_index();
         work.append_to(wal).and_then(|()| wal.sync()).map_err(unexpected)?;

@@ -96,6 +96,7 @@ impl OperatorRun {
             }
             (25..35, Some(id)) => self.keep(id),
             (35..55, Some(id)) if self.is_whole() => self.pass_through_etcd(id),
+            (88..95, Some(id)) if self.is_whole() => self.lose_unsynced(id, Self::write),
             (95.., _) => self.restore_follower_twice(),
             _ => self.replace_data(),
         }?;

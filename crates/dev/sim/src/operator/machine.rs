@@ -75,6 +75,8 @@ pub(super) struct OperatorProcess {
     pub(super) inbox: VecDeque<SimInput>,
     /// The highest sequence number of log work that is durable.
     pub(super) durable: u64,
+    /// Whether log work never completes.
+    pub(super) is_disk_hung: bool,
     /// Committed entries up to this index were compared with the history.
     pub(super) compared: Index,
     /// Whether the process has proposed its client URLs.

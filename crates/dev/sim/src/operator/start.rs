@@ -135,6 +135,7 @@ impl OperatorRun {
             max_learners: self.rng.below(3) + 1,
             inbox: std::collections::VecDeque::new(),
             durable: 0,
+            is_disk_hung: false,
             compared: applied,
             is_published: false,
             arbiter: None,

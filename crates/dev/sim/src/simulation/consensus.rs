@@ -116,6 +116,7 @@ impl Simulation {
         self.update_leader_reachability(member);
         self.sync_v2(member);
         self.check_hung_leader(member)?;
+        self.check_unsynced(member)?;
         self.forget_caught_up(member);
         self.watches.tick(Incarnation { member, number: self.members[member].incarnation });
         self.delete_kept_files(member);
@@ -178,7 +179,6 @@ impl Simulation {
             && meta.index.0 == self.process(member).node.store().applied().0
             && meta.index > self.members[member].shadow.durable().last().index
         {
-            self.process(member).installed = meta.index;
             self.coverage.hit(Mark::SnapshotInstalled);
             self.note(TraceEvent::SnapshotInstalled { member, index: meta.index.0 });
         }
@@ -189,18 +189,10 @@ impl Simulation {
         self.start_sync(member)
     }
 
-    /// Publishes a view after checking that its entries are durable and that it matches the model
-    /// and the other members.
+    /// Publishes a view after checking that it matches the model and the other members.
     fn publish(&mut self, member: usize, passed: Vec<View>, view: View) -> CheckResult {
-        let (id, applied) = (self.members[member].id, view.applied().0);
-        let durable = self.members[member].shadow.durable().last().index;
-        let unchecked = self.plan.only_consequences;
-        let process = self.process(member);
-        let safe = durable.max(process.installed);
-        ensure(applied <= safe.0 || unchecked, || {
-            format!("{id} applied entry {applied}, but only {safe} is durable there")
-        })?;
-        let before = process.view.clone();
+        let id = self.members[member].id;
+        let before = self.process(member).view.clone();
         self.states.check_view(id, &view, Some(&before), self.history.model())?;
         let incarnation = Incarnation { member, number: self.members[member].incarnation };
         let (model, coverage) = (self.history.model(), &mut self.coverage);
@@ -210,7 +202,7 @@ impl Simulation {
         if !stale {
             self.process(member).view = view;
         }
-        Ok(())
+        self.plant_early_checkpoint(member)
     }
 
     fn handle_node_event(&mut self, member: usize, event: NodeEvent) -> CheckResult {
@@ -434,7 +426,8 @@ impl Environment for SimEnvironment<'_> {
 
     fn publish(&mut self, published: PublishedView) -> Result<(), SimStop> {
         let PublishedView { pre_compaction_views: passed, view, members_changed: _ } = published;
-        Ok(self.simulation.publish(self.member, passed, view)?)
+        let published = self.simulation.publish(self.member, passed, view);
+        self.after(published)
     }
 
     fn publish_status(&mut self, status: NodeStatus) {

@@ -1,8 +1,10 @@
-//! Checks that a leader with a hung disk steps down when the other members could continue without
-//! it.
+//! Checks that a member with a hung disk applies only a bounded amount ahead of it, and that such a
+//! leader steps down when the other members could continue without it.
 //!
-//! The check applies only when there are no other faults. With message loss, or with slow or
-//! stopped peers, leadership transfers may fail indefinitely.
+//! The second check applies only when there are no other faults. With message loss, or with slow
+//! or stopped peers, leadership transfers may fail indefinitely.
+
+use quoin_raft::{Entry, EntryKind};
 
 use super::Simulation;
 use crate::check::{CheckResult, ensure};
@@ -12,6 +14,27 @@ use crate::coverage::Mark;
 const STEP_DOWN_TIMEOUTS: u64 = 4;
 
 impl Simulation {
+    /// Fails if a member is too far ahead of its log, or has applied a membership change that a
+    /// crash could lose.
+    pub(super) fn check_unsynced(&mut self, member: usize) -> CheckResult {
+        let node = &self.process(member).node;
+        let status = node.status();
+        let bytes_max = node.options().memory.unsynced_bytes() as u64;
+        let mut unsynced = node.raft().entries_from(node.raft().durable_index().next(), u64::MAX);
+        unsynced.retain(|entry| entry.index <= status.applied);
+        if status.is_withdrawn && status.is_withdrawal_a_stall {
+            self.coverage.hit(Mark::WithdrawnForStall);
+        }
+
+        let bytes: u64 = unsynced.iter().map(Entry::size).sum();
+        ensure(bytes <= bytes_max, || {
+            format!("member {member} is {bytes} bytes ahead of its log")
+        })?;
+        ensure(unsynced.iter().all(|entry| entry.kind == EntryKind::Normal), || {
+            format!("member {member} has applied a membership change before its sync")
+        })
+    }
+
     /// Counts the ticks for which a leader should have stepped down, and fails if there are too
     /// many.
     pub(super) fn check_hung_leader(&mut self, member: usize) -> CheckResult {

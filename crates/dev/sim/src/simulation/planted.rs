@@ -17,7 +17,7 @@ use quoin_raft::{
     Body, Entry, EntryId, EntryKind, Index, Message, NodeId, Proposal, Role, SnapshotMeta, Term,
 };
 use quoin_store::{Checkpoint, StoredConfState};
-use quoin_vfs::{FileSystem, MemFs, OpenMode};
+use quoin_vfs::{CrashMode, FileSystem, MemFs, OpenMode};
 use quoin_wal::WalError;
 
 use super::forgery::NON_MEMBER;
@@ -83,6 +83,11 @@ impl Simulation {
             }
             (Sabotage::ShortageUnreported, Body::HeartbeatResponse { lacks_space, .. }) => {
                 *lacks_space = false;
+            }
+            (Sabotage::ReceiptIsAck, body @ Body::HeartbeatResponse { .. }) => {
+                if let Body::HeartbeatResponse { receipt: index @ Index(1..), .. } = *body {
+                    *body = Body::AppendResponse { index, reject: None };
+                }
             }
             (Sabotage::FenceIgnored, Body::Propose { .. }) => *term = Term::ZERO,
             (_, _) => {}
@@ -220,6 +225,29 @@ impl Simulation {
             return Ok((SnapshotMeta { index, term, ..meta }, checkpoint));
         }
         Ok((meta, checkpoint))
+    }
+
+    /// With the `CheckpointAheadOfLog` bug, writes a member's first checkpoint while it is ahead of
+    /// its log, and then cuts its power.
+    pub(super) fn plant_early_checkpoint(&mut self, member: usize) -> CheckResult {
+        if !self.has_bug(Sabotage::CheckpointAheadOfLog) || self.healing.is_some() {
+            return Ok(());
+        }
+        let disk = &self.members[member].disk;
+        let is_first = Checkpoint::list(disk, &data_dir().store()).is_ok_and(|ids| ids.is_empty());
+        let node = &self.process(member).node;
+        if !is_first || !node.is_ahead_of_log() {
+            return Ok(());
+        }
+
+        let view = node.store().view();
+        let (index, term) = view.applied();
+        let conf = node.raft().conf().clone();
+        let meta = SnapshotMeta { index: Index(index), term: Term(term), conf };
+        let mut store = self.agreement.replay(index, 0)?;
+        self.write_checkpoint(member, meta, store.checkpoint(view.conf()))?;
+        self.crash(member, CrashMode::KeepSynced);
+        Ok(())
     }
 
     /// Sometimes replaces a founding member's disk with an empty one, so that it forgets its vote.

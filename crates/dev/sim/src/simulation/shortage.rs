@@ -72,7 +72,7 @@ impl Simulation {
             self.coverage.hit(Mark::QuorumShort);
         } else if status.is_withdrawn && log == LogBacklog::Stuck {
             self.coverage.hit(Mark::WithdrawnForCheckpoints);
-        } else if status.is_withdrawn {
+        } else if status.is_withdrawn && !status.is_withdrawal_a_stall {
             self.coverage.hit(Mark::WithdrawnForSpace);
         }
     }

@@ -1,6 +1,7 @@
 //! Checks for snapshot loops: a follower that has installed a snapshot must catch up without
 //! needing another. A snapshot that never arrived may be sent again.
 
+use quoin_node::MemoryBudget;
 use quoin_raft::NodeId;
 
 use super::Simulation;
@@ -24,6 +25,10 @@ impl Simulation {
         // The follower may acknowledge entries beyond the snapshot in the turn that requested it.
         // It then does not need the snapshot, so this is not a loop.
         let is_needed = matched < index;
+        // A memory limit overrides what a follower needs.
+        if process.node.options().memory != MemoryBudget::UNLIMITED {
+            return Ok(());
+        }
         ensure(before.is_none_or(|(_, before)| matched < before || !is_needed), || {
             format!(
                 "member {from} sends {to} a snapshot at {index}, although it reached \

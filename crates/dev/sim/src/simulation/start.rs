@@ -8,7 +8,7 @@ use quoin_datadir::budget::Budget;
 use quoin_datadir::plan::{RebuildObstacle, RebuildSite, plan_rebuild};
 use quoin_datadir::rebuild::SurvivingState;
 use quoin_node::recover::{Recovered, recover};
-use quoin_node::{NodeOptions, RequestIds};
+use quoin_node::{MemoryBudget, NodeOptions, RequestIds};
 use quoin_raft::{Index, NodeId, SnapshotMeta, Term};
 use quoin_store::{TransferReceiver, View};
 use quoin_vfs::{CrashMode, FileSystem};
@@ -25,6 +25,8 @@ use crate::workload::Workload;
 
 /// Wall clock time at the start of a run, in milliseconds since the Unix epoch.
 const EPOCH_MS: u64 = 1_700_000_000_000;
+/// A memory limit that has room for about 25 unsynced entries.
+const LIMIT_BYTES: usize = 256 << 10;
 
 impl Simulation {
     /// Starts a member and checks the state that it recovers.
@@ -95,7 +97,6 @@ impl Simulation {
             syncing_since: 0,
             durable: 0,
             leader_reachable: true,
-            installed: Index::ZERO,
             receiving: false,
             transfer: TransferReceiver::new(&data_dir().store(), self.store_segment_bytes(member)),
             snapshots_sent: BTreeMap::new(),
@@ -281,6 +282,12 @@ impl Simulation {
         (EPOCH_MS + self.now / MS).saturating_add_signed(self.members[member].clock_ahead_ms)
     }
 
+    /// Gives the members of a fifth of the runs so little memory that they reach its bounds.
+    fn memory_budget(&self) -> MemoryBudget {
+        let is_limited = self.seed % 5 == 4 && !self.plan.has_finite_disk();
+        if is_limited { MemoryBudget::new(LIMIT_BYTES) } else { MemoryBudget::UNLIMITED }
+    }
+
     fn options(&mut self, member: usize) -> (NodeOptions, quoin_wal::WalOptions) {
         let SharedSettings {
             election_ticks,
@@ -305,7 +312,7 @@ impl Simulation {
             read_retry_ticks,
             snapshot_count,
             memory_budget,
-            memory: quoin_node::MemoryBudget::UNLIMITED,
+            memory: self.memory_budget(),
             segment_bytes: if is_scaled { SpacePlan::SEGMENT_BYTES } else { 32 << 20 },
             catchup_entries,
             pre_vote,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quoin_datadir::budget::Writer;
 use quoin_datadir::write_checkpoint;
-use quoin_node::LogWork;
+use quoin_node::{LogWork, WORK_PER_SYNC_MAX};
 use quoin_raft::{Index, SnapshotMeta};
 use quoin_store::{Checkpoint, WriteOptions};
 use quoin_vfs::{CrashMode, Fault, FaultFs};
@@ -19,8 +19,6 @@ use crate::queue::{MS, SECOND};
 use crate::sabotage::Sabotage;
 use crate::store_files;
 
-/// Maximum number of log work items per sync, as in the server.
-const WORK_PER_SYNC: usize = 64;
 /// The unit of atomicity for disk writes in a crash.
 pub(super) const SECTOR_BYTES: usize = 512;
 /// The factor by which a slow disk multiplies sync time.
@@ -42,7 +40,7 @@ impl Simulation {
         if process.syncing.is_some() || process.work.is_empty() {
             return Ok(());
         }
-        let all = process.work.len().min(WORK_PER_SYNC);
+        let all = process.work.len().min(WORK_PER_SYNC_MAX);
         self.check_log_space(member);
         let count = if self.rng.chance(700) { all } else { self.rng.below(all) + 1 };
         let mut batch: Vec<LogWork> = self.process(member).work.drain(..count).collect();
@@ -196,10 +194,8 @@ impl Simulation {
     /// Sends the messages that were waiting for the sync, and marks the batch as durable.
     fn complete_batch(&mut self, member: usize, batch: &mut [LogWork]) -> CheckResult {
         let ready = batch.iter().filter_map(|work| work.ready).max();
-        for work in batch {
-            for message in std::mem::take(&mut work.messages) {
-                self.send(member, message)?;
-            }
+        for message in LogWork::take_messages(batch) {
+            self.send(member, message)?;
         }
         if let Some(ready) = ready {
             let process = self.process(member);
@@ -241,6 +237,10 @@ impl Simulation {
         meta: SnapshotMeta,
         checkpoint: Checkpoint,
     ) -> CheckResult {
+        let durable = self.members[member].shadow.durable();
+        let is_logged = durable.holds(meta.id()) || self.plan.only_consequences;
+        ensure(is_logged, || format!("the checkpoint at {} is ahead of the log", meta.index))?;
+
         let disk = self.failing_disk(member);
         let after = self.rng.around(20 * MS);
         if self.now < self.members[member].checkpoints_fail_until {
@@ -323,6 +323,9 @@ impl Simulation {
         };
         self.coverage.hit(mark);
         self.note(TraceEvent::Crashed { member, mode: name });
+        if self.members[member].process.as_ref().is_some_and(|it| it.node.is_ahead_of_log()) {
+            self.coverage.hit(Mark::CrashAheadOfLog);
+        }
         self.plant_in_log_tail(member);
         self.plant_in_key_files(member);
         let machine = &mut self.members[member];

@@ -280,6 +280,11 @@ impl Exporter {
                 "The size of unwritten records above which writes wait for a checkpoint.",
             ),
             (
+                "quoin_unsynced_entries_bytes",
+                disk.unsynced_bytes.load(Ordering::Relaxed),
+                "The memory for applied entries that this member's disk has not synced yet.",
+            ),
+            (
                 "quoin_segment_files",
                 metrics.segment_files.load(Ordering::Relaxed),
                 "The number of segment files referenced by the latest checkpoint.",

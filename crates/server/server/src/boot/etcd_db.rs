@@ -152,9 +152,11 @@ impl RefreshWorker {
 
             let (view, facts) = self.observe();
             self.polled_index = facts.applied.0;
-            let action = self.policy.decide(self.elapsed_ms(), &facts);
-            self.perform(action, &view, &facts, &mut wait);
-            self.guard(&view);
+            if self.member.log_barrier.wait() {
+                let action = self.policy.decide(self.elapsed_ms(), &facts);
+                self.perform(action, &view, &facts, &mut wait);
+                self.guard(&view);
+            }
             // Drop the view before sleeping, because it keeps the store's obsolete files on disk.
             drop(view);
             if !wait(poll) {
@@ -167,6 +169,10 @@ impl RefreshWorker {
     /// Takes one action of the shutdown. Returns false if the database file is left stale.
     fn step_at_stop(&mut self, deadline: Instant) -> bool {
         let (view, facts) = self.observe();
+        if !self.member.log_barrier.wait() {
+            return false;
+        }
+
         self.guard(&view);
         let action = self.policy.decide_at_stop(&facts);
         self.perform(action, &view, &facts, &mut |_| Instant::now() < deadline);

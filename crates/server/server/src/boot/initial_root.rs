@@ -135,7 +135,10 @@ pub(super) async fn enable_auth(
         let proposed = match member.linearize().await {
             Ok(()) => match next_request(member, config).await.map_err(BootError::Bootstrap)? {
                 Some(request) => member.propose(request).await.and_then(|it| it.reply().map(drop)),
-                None => return Ok(remove_marker(fs, config)?),
+                None => {
+                    member.log_barrier.passed().await;
+                    return Ok(remove_marker(fs, config)?);
+                }
             },
             Err(error) => Err(error),
         };

@@ -56,6 +56,7 @@ async fn sample(sampler: &RevisionSampler, member: &NodeHandle, mut file: TimesF
             () = next_period(CONFIRM_PERIOD) => {}
         }
         let Some(update) = sampler.observe().take_update() else { continue };
+        member.log_barrier.passed().await;
         let saving = tokio::task::spawn_blocking(move || (file.save(&update), file));
         let Ok((saved, returned)) = saving.await else { return };
         file = returned;
