@@ -4,20 +4,22 @@
 use std::path::Path;
 use std::time::Duration;
 
-use quoin_tests::background::Background;
-use quoin_tests::blocking::{BlockingClient, get_request};
-use quoin_tests::cluster::Cluster;
+use quoin_tests::background::{Background, runtime};
+use quoin_tests::blocking::{BlockingClient, ENTRY_VALUE, get_request};
+use quoin_tests::cluster::{Cluster, make_leader};
 use quoin_tests::hung_disk::HungDisk;
 use quoin_tests::ledger::Ledger;
 use quoin_tests::loop_disk::LoopDisk;
-use quoin_tests::member_files::{copy, files_under, wait_for_checkpoint};
+use quoin_tests::member_files::{copy, files_under, inspect, wait_for_checkpoint};
 use quoin_tests::rng::Rng;
 use quoin_tests::server::READY;
 use quoin_tests::{links, programs, wait};
+use rustix::process::Signal;
 
 const FILE_SYSTEMS: [&str; 2] = ["ext4", "xfs"];
 const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 const VALUE_BYTES: usize = 200_000;
+const SLOW_SYNC: Duration = Duration::from_millis(100);
 /// The log lines of a member that does not start from its own files as they are.
 const REPAIRS: [&str; 3] = ["corrupt", "incomplete", "rebuild"];
 
@@ -71,6 +73,14 @@ impl Machines {
         };
         let goal = revision() + count;
         wait::until_value("the writes are committed", revision, |it| *it >= goal);
+    }
+
+    /// Returns the last entry in the log of a stopped member that has a checkpoint.
+    fn last_entry(&self, position: usize) -> u64 {
+        let outcome = inspect(&self.cluster.members[position].data_dir, &[]);
+        let mut lines = outcome.success().stdout.lines();
+        let last = lines.find_map(|line| line.split_once("the log continues it to entry "));
+        last.and_then(|(_, index)| index.parse().ok()).unwrap_or_else(|| panic!("{outcome:?}"))
     }
 
     /// Waits until a member has a file whose path contains `stage`, or has logged `last_stage`.
@@ -139,6 +149,105 @@ fn cuts_under_load_lose_no_write() {
             (0..size).for_each(|position| ledger.check(&machines.client(position)));
         }
     });
+}
+
+/// A member applies committed entries before it has synced them, so a cut takes back a part of its
+/// state. None of its other files may depend on that part.
+#[test]
+fn cuts_with_a_slow_member_lose_no_write() {
+    on_each_file_system(|kind| {
+        let mut rng = Rng::new(Rng::seed_of_run("power"));
+        let mut machines = Machines::prepare(kind, 3);
+        machines.start();
+        let ledger = Ledger::start(machines.cluster.endpoints(), WRITE_TIMEOUT);
+
+        for (slow, cuts_all) in [(0, false), (1, true)] {
+            let leader = SlowCut { slow, leader: slow, cuts_all, writes: Writes::One };
+            // The cut must come before the leader notices its disk, and transfers its leadership.
+            wait::until("a cut hits a slow leader", || leader.run(&mut machines, &mut rng));
+
+            for writes in [Writes::Small, Writes::Large] {
+                SlowCut { writes, ..leader }.run(&mut machines, &mut rng);
+                SlowCut { writes, leader: 2, ..leader }.run(&mut machines, &mut rng);
+            }
+        }
+
+        let ledger = ledger.stop();
+        (0..3).for_each(|position| ledger.check(&machines.client(position)));
+    });
+}
+
+/// A cut while clients write through a member whose log is first slow, and then hangs.
+#[derive(Debug)]
+struct SlowCut {
+    slow: usize,
+    leader: usize,
+    /// Whether the other members lose power too.
+    cuts_all: bool,
+    writes: Writes,
+}
+
+/// The writes through the slow member, besides those of the ledger.
+#[derive(Clone, Copy, Debug)]
+enum Writes {
+    One,
+    /// Enough small values for a checkpoint.
+    Small,
+    /// Large values, which a checkpoint may leave in the WAL.
+    Large,
+}
+
+impl SlowCut {
+    /// Writes, cuts and restarts. Returns whether the slow member was the leader until the cut.
+    fn run(&self, machines: &mut Machines, rng: &mut Rng) -> bool {
+        println!("{self:?}");
+        runtime().block_on(make_leader(&machines.cluster.endpoints(), self.leader));
+        let member = machines.cluster.members[self.slow].clone();
+        let process = machines.cluster.server(self.slow).pid();
+        let client = member.client();
+
+        let disk = HungDisk::under_log(process, SLOW_SYNC);
+        // This fails if the leader changes.
+        client.compact().ok();
+        self.write(&client, rng);
+        drop(disk);
+        wait_for_checkpoint(&member.data_dir, 1);
+
+        let disk = HungDisk::under_log(process, 10 * wait::DEADLINE);
+        let (hash, revision) = self.write(&client, rng);
+        let unsynced_bytes = || member.metric("quoin_unsynced_entries_bytes");
+        wait::until_value("a tick updates the gauge", unsynced_bytes, |it| *it > 0.0);
+        let status = client.status();
+
+        // Detaching strace releases the sync, but a thread with a pending SIGKILL skips it.
+        machines.cluster.server(self.slow).signal(Signal::KILL);
+        drop(disk);
+        let positions = if self.cuts_all { vec![0, 1, 2] } else { vec![self.slow] };
+        machines.cut_power(&positions);
+        let last_entry = machines.last_entry(self.slow);
+        println!("applied {}, in the log {last_entry}", status.raft_applied_index);
+        assert!(last_entry < status.raft_applied_index, "the cut has lost no applied entry");
+
+        machines.start();
+        for position in 0..3 {
+            let client = machines.client(position);
+            assert_eq!(wait::until_ok("it catches up", || client.try_hash(revision)), hash);
+        }
+        status.leader == status.header.expect("a header").member_id
+    }
+
+    /// Returns the hash of the history after the writes.
+    fn write(&self, client: &BlockingClient, rng: &mut Rng) -> (u32, i64) {
+        let (small, large) = match self.writes {
+            Writes::One => (1, 0),
+            Writes::Small => (rng.between(50, 100), 0),
+            Writes::Large => (30, 20),
+        };
+        for key in 0..small {
+            wait::until_ok("a put succeeds", || client.put(&format!("small/{key}"), &ENTRY_VALUE));
+        }
+        fill(client, large, rng)
+    }
 }
 
 /// The control: the same cut loses writes if the syncs have no effect. The member still starts.
