@@ -6,6 +6,7 @@
 //! own network namespace and its own `/etc`, because kubeadm uses fixed ports and paths.
 
 mod large_lists;
+mod slow_disk;
 mod suites;
 
 use std::path::{Path, PathBuf};
@@ -26,11 +27,30 @@ const VERSION: &str = "v1.34.3";
 /// The image that `docs/guides/kubeadm.md` configures. kubeadm appends `/etcd` to the repository.
 const IMAGE_REPOSITORY: &str = "registry.example.com/quoin";
 const IMAGE_TAG: &str = "v3.7.1-quoin.1.0.0";
+/// The CAs and the key of the service accounts, which all nodes have in their `pki` directory.
+const SHARED_FILES: [&str; 8] = [
+    "ca.crt",
+    "ca.key",
+    "etcd/ca.crt",
+    "etcd/ca.key",
+    "front-proxy-ca.crt",
+    "front-proxy-ca.key",
+    "sa.key",
+    "sa.pub",
+];
 
 /// The directories of the programs pinned in `tests/kubernetes` and `tests/kubeadm`.
 struct Programs {
     kubernetes: PathBuf,
     kubeadm: PathBuf,
+}
+
+/// The members that each API server uses.
+#[derive(Clone, Copy)]
+enum EtcdServers {
+    /// Only that of its own node, which is kubeadm's default.
+    Local,
+    All,
 }
 
 /// A control plane node.
@@ -43,7 +63,7 @@ struct Node<'a> {
 
 impl<'a> Node<'a> {
     /// Creates the node's network namespace on the bridge, and writes its kubeadm configuration.
-    fn new(programs: &'a Programs, parent: &Path, position: usize) -> Self {
+    fn new(programs: &'a Programs, parent: &Path, position: usize, servers: EtcdServers) -> Self {
         let name = node_name(position);
         ip(&format!("netns add {name}"));
         ip(&format!("link add {name} type veth peer name eth0 netns {name}"));
@@ -53,7 +73,7 @@ impl<'a> Node<'a> {
         ip(&format!("-netns {name} link set lo up"));
         let dir = parent.join(&name);
         std::fs::create_dir_all(dir.join("etc/kubernetes/pki/etcd")).expect("a new directory");
-        std::fs::write(dir.join("etc/kubeadm.yaml"), kubeadm_config(&dir, position))
+        std::fs::write(dir.join("etc/kubeadm.yaml"), kubeadm_config(&dir, position, servers))
             .expect("the directory is writable");
         Self { name, dir, programs }
     }
@@ -87,6 +107,14 @@ impl<'a> Node<'a> {
         Etcdctl::bare(&self.programs.kubernetes.join("kubectl"))
             .env("KUBECONFIG", &self.file("super-admin.conf"))
             .env("HOME", &self.dir.display().to_string())
+    }
+
+    /// Returns quoin's `etcdctl` for all members.
+    fn etcdctl(&self) -> Etcdctl {
+        Etcdctl::new(&subject_etcdctl(), &client_urls())
+            .env("ETCDCTL_CACERT", &self.file("pki/etcd/ca.crt"))
+            .env("ETCDCTL_CERT", &self.file("pki/etcd/healthcheck-client.crt"))
+            .env("ETCDCTL_KEY", &self.file("pki/etcd/healthcheck-client.key"))
     }
 
     /// Returns the only container of a static pod.
@@ -130,6 +158,12 @@ impl<'a> Node<'a> {
 
 #[test]
 fn kubernetes_works_while_each_member_is_killed_once() {
+    // An API server that uses only its local member fails with it.
+    on_nodes(EtcdServers::All, kill_each_member);
+}
+
+/// Runs `test` on configured nodes, in a network of their own.
+fn on_nodes(servers: EtcdServers, test: impl FnOnce(&[Node<'_>])) {
     // Install first, because the namespace has no route out.
     let programs = Programs {
         kubernetes: from_conda_forge("kubernetes"),
@@ -137,7 +171,7 @@ fn kubernetes_works_while_each_member_is_killed_once() {
     };
     isolated(|| {
         let dir = TempDir::new("kubernetes");
-        kill_each_member(&configure_nodes(&programs, dir.path()));
+        test(&configure_nodes(&programs, dir.path(), servers));
     });
 }
 
@@ -176,43 +210,43 @@ fn kill_each_member(nodes: &[Node<'_>]) {
     (0..NODES).for_each(|at| assert!(maps.contains(&format!("configmap/map-{at}\n")), "{maps}"));
 
     kubectl.ok(&["delete", "namespace", "shop", "--timeout=90s"]);
-    let etcdctl = Etcdctl::new(&subject_etcdctl(), &client_urls())
-        .env("ETCDCTL_CACERT", &first.file("pki/etcd/ca.crt"))
-        .env("ETCDCTL_CERT", &first.file("pki/etcd/healthcheck-client.crt"))
-        .env("ETCDCTL_KEY", &first.file("pki/etcd/healthcheck-client.key"));
-    let keys = etcdctl.ok(&["get", "/registry/", "--prefix", "--keys-only"]);
+    let keys = first.etcdctl().ok(&["get", "/registry/", "--prefix", "--keys-only"]);
     assert!(keys.contains("/registry/namespaces/default\n"), "{keys}");
     assert!(!keys.contains("/shop/") && !keys.contains("/shop\n"), "{keys}");
 }
 
-/// Creates the nodes, and runs kubeadm on each. Only the first gets Kubernetes' own components.
-fn configure_nodes<'a>(programs: &'a Programs, dir: &Path) -> Vec<Node<'a>> {
+/// Creates the nodes, and runs kubeadm on each.
+fn configure_nodes<'a>(programs: &'a Programs, dir: &Path, servers: EtcdServers) -> Vec<Node<'a>> {
     // `ip netns` keeps its names in `/run`. This mount is private to the test.
     succeed(Command::new("mount").args(["--no-mtab", "--types", "tmpfs", "none", "/run"]));
     ip("link add nodes type bridge");
     ip(&format!("address add {}/24 dev nodes", address(NODES)));
     ip("link set nodes up");
-    let nodes: Vec<Node<'_>> = (0..NODES).map(|at| Node::new(programs, dir, at)).collect();
+    let nodes: Vec<Node<'_>> = (0..NODES).map(|at| Node::new(programs, dir, at, servers)).collect();
     let first = &nodes[0];
     first.init_phase("certs", "all");
-    first.init_phase("kubeconfig", "super-admin");
     first.init_phase("kubeconfig", "controller-manager");
-    first.init_phase("control-plane", "all");
+    first.init_phase("kubeconfig", "scheduler");
     for node in &nodes[1..] {
-        for name in ["pki/etcd/ca.crt", "pki/etcd/ca.key"] {
-            std::fs::copy(first.file(name), node.file(name)).expect("kubeadm wrote the CA");
+        for name in SHARED_FILES.map(|name| format!("pki/{name}")) {
+            std::fs::copy(first.file(&name), node.file(&name)).expect("kubeadm wrote the file");
         }
-        node.init_phase("certs", "etcd-server");
-        node.init_phase("certs", "etcd-peer");
+        node.init_phase("certs", "all");
     }
     for node in &nodes {
+        node.init_phase("kubeconfig", "super-admin");
+        node.init_phase("control-plane", "all");
         node.init_phase("etcd", "local");
     }
     nodes
 }
 
 /// Returns the kubeadm configuration of the node at `position`, whose files are in `dir`.
-fn kubeadm_config(dir: &Path, position: usize) -> String {
+fn kubeadm_config(dir: &Path, position: usize, servers: EtcdServers) -> String {
+    let api_server_args = match servers {
+        EtcdServers::Local => json!([]),
+        EtcdServers::All => json!([{"name": "etcd-servers", "value": client_urls().join(",")}]),
+    };
     let peers = (0..NODES).map(|at| format!("{}=https://{}:2380", node_name(at), address(at)));
     let peers = peers.collect::<Vec<String>>().join(",");
     // Naming a socket keeps kubeadm from searching for the host's container runtime.
@@ -233,8 +267,7 @@ fn kubeadm_config(dir: &Path, position: usize) -> String {
             "dataDir": dir.join("data"),
             "extraArgs": [{"name": "initial-cluster", "value": peers}],
         }},
-        // By default an API server uses only its node's member, and fails with it.
-        "apiServer": {"extraArgs": [{"name": "etcd-servers", "value": client_urls().join(",")}]},
+        "apiServer": {"extraArgs": api_server_args},
         // The controller manager creates this directory, by default under `/usr`.
         "controllerManager": {
             "extraArgs": [{"name": "flex-volume-plugin-dir", "value": dir.join("plugins")}],
