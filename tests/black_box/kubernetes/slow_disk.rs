@@ -134,10 +134,16 @@ fn start_client(prefix: &str, url: &str) -> Background<Requests> {
 
             for (request, state) in steps {
                 std::thread::sleep(due.saturating_duration_since(Instant::now()));
-                requests.failures.extend(send(&mut connection, request, state).err());
+                let outcome = send(&mut connection, request, state);
                 // Measuring from the schedule also counts the requests that a slow one holds up.
                 requests.latencies.push(due.elapsed());
                 due += REQUEST_INTERVAL;
+
+                if let Err(failure) = outcome {
+                    requests.failures.push(failure);
+                    // The later steps depend on this one, and would count the failure again.
+                    break;
+                }
             }
         }
         requests
