@@ -1,10 +1,12 @@
 //! Tests a member whose disk hangs indefinitely without an error, as network and worn-out disks do.
 
 use std::path::Path;
+use std::time::Duration;
 
 use quoin_api::etcdserverpb::{HashKvRequest, RangeRequest};
+use quoin_tests::background::runtime;
 use quoin_tests::blocking::{all_keys, get_request, put_request};
-use quoin_tests::cluster::{Cluster, leader_known_to};
+use quoin_tests::cluster::{Cluster, leader_known_to, make_leader};
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::hung_disk::HungDisk;
 use quoin_tests::member_files::{store_files, wait_for_checkpoint};
@@ -77,6 +79,23 @@ fn files_wait_for_a_hung_log_and_a_restart_shows_no_older_state() {
     assert_eq!(first.kvs[0].value, "unsynced");
 }
 
+/// Writes never pause, so the newest view is always ahead of the log.
+#[test]
+fn database_copy_follows_a_very_slow_log() {
+    let mut cluster = Cluster::prepare(&programs::subject_etcd(), 3, "slow-log");
+    cluster.set_all(&[("snap-db-max-age", "1s")]);
+    cluster.start_all().unwrap();
+    let sick = (cluster.leader_blocking() + 1) % 3;
+    let client = cluster.members[sick].client();
+
+    let _slow = HungDisk::under_log(cluster.server(sick).pid(), Duration::from_secs(4));
+    let goal = client.put("k", b"v").unwrap();
+    wait::until("the copy has that write", || {
+        client.put("k", b"v").unwrap();
+        database_revision(&cluster.members[sick].data_dir) >= Some(goal)
+    });
+}
+
 #[test]
 fn member_too_far_ahead_of_its_disk_withdraws_until_the_disk_returns() {
     let mut cluster = Cluster::start(&programs::subject_etcd(), 3, "hung-bound");
@@ -101,6 +120,36 @@ fn member_too_far_ahead_of_its_disk_withdraws_until_the_disk_returns() {
     let read = wait::until_ok("the member serves again", || at_sick.get("k"));
     assert_eq!(read.as_deref(), Some(&b"accepted"[..]));
     wait::until("the disk has caught up", || cluster.members[sick].metric(UNSYNCED_BYTES) == 0.0);
+}
+
+/// An etcd leader stops sending entries, so the follower never reaches its own bound.
+#[test]
+fn member_that_is_no_longer_fed_withdraws() {
+    let programs = [programs::reference_etcd(), programs::subject_etcd(), programs::subject_etcd()];
+    let mut cluster = Cluster::start_mixed(&programs, "hung-unfed");
+    runtime().block_on(make_leader(&cluster.endpoints(), 0));
+
+    let _hung = HungDisk::under_log(cluster.server(1).pid(), 10 * wait::DEADLINE);
+    cluster.members[0].client().advance(WRITES_BEYOND_WINDOW);
+    cluster.wait_log(1, "this member's disk has stalled; it rejects client requests");
+}
+
+/// The hung member has applied as much as the other survivor, but has not stored it.
+#[test]
+fn diagnose_does_not_recover_from_a_hung_disk() {
+    let mut cluster = Cluster::start(&programs::subject_etcd(), 5, "hung-newest");
+    runtime().block_on(make_leader(&cluster.endpoints(), 4));
+    let _hung = HungDisk::under_log(cluster.server(0).pid(), 10 * wait::DEADLINE);
+    cluster.members[0].client().advance(20);
+    cluster.members[1].client().get("advance").unwrap();
+
+    (2..5).for_each(|position| cluster.kill(position));
+    let advice = wait::until_ok("the quorum is lost", || {
+        let printed = cluster.ctl(0).run(&["diagnose"]).stdout;
+        if printed.contains("has the newest data") { Ok(printed) } else { Err(printed) }
+    });
+    assert!(advice.contains("m2 has the newest data"), "{advice}");
+    assert!(!advice.contains("equally recent"), "{advice}");
 }
 
 /// Heartbeats and commits do not need the leader's disk, so Raft alone would keep a leader whose

@@ -40,8 +40,8 @@ pub(crate) enum Lineage {
 
 /// Writes a running member's checkpoint, preceded by its lineage file.
 ///
-/// `log_position` is that of the WAL's last sync. Every applied entry is durable, so it is at or
-/// after the checkpoint's last entry.
+/// `log_position` is that of the WAL's last sync. A checkpoint waits until its entries are
+/// durable, so that is at or after its last entry.
 ///
 /// The lineage file stores that position, so that recovery can detect a replaced WAL. On a full
 /// disk, the checkpoint is retried without garbage collection.

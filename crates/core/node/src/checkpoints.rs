@@ -458,9 +458,11 @@ impl CheckpointScheduler {
         }
 
         let since = *self.awaits_seal_since.get_or_insert(self.now);
+        let backlog = self.backlog(store);
         self.log_bytes_at_seal.is_none_or(|at| self.log_bytes - at > SEAL_SLACK_BYTES)
             && self.now < since.saturating_add(SEAL_WAIT_TICKS)
-            && self.backlog(store).factor() < SEAL_WAIT_MULTIPLE
+            && backlog.factor() < SEAL_WAIT_MULTIPLE
+            && backlog.bytes < backlog.max_bytes
     }
 
     /// Estimates the bytes that the next checkpoint writes for its own file and the key index.

@@ -22,7 +22,7 @@
 //! - `withdrawal`: when a member rejects requests.
 //! - `write_stall`: when it completes no write.
 //! - `shortage`, `unwritten`: a disk that is full, or nearly so.
-//! - `unsynced`: the applied state, while it is ahead of a slow disk.
+//! - `unsynced`, `apply_lag`: the applied state, while it is ahead of a slow disk.
 //! - [`log_work`]: WAL writes, and the messages that must wait for their sync.
 //! - [`founding`]: whether a blank node founds a cluster, joins one or is rebuilt.
 //! - [`recover`]: building a node from a data directory.
@@ -33,6 +33,7 @@
 
 pub mod agreement;
 mod apply;
+mod apply_lag;
 mod attempts;
 mod backfill;
 mod by_id;

@@ -23,6 +23,7 @@ use quoin_raft::{
 };
 use quoin_store::{Checkpoint, EntryData, Store, V2Changes, WrittenCheckpoint};
 
+use crate::apply_lag::ApplyLag;
 use crate::checkpoints::{Backlog, CheckpointScheduler};
 use crate::forwarded::{Forwarded, ForwardedBatch};
 use crate::housekeeping::Housekeeping;
@@ -93,6 +94,7 @@ pub struct Node<C: ClientWaiters> {
     pub(crate) standing: Standing,
     pub(crate) shortage: Shortage,
     pub(crate) unwritten: UnwrittenEntries,
+    pub(crate) apply_lag: ApplyLag,
 
     // Snapshots, checkpoints and background work in the store.
     pub(crate) received_snapshots: ReceivedSnapshots,
@@ -133,6 +135,7 @@ impl<C: ClientWaiters> Node<C> {
             standing: Standing::default(),
             shortage: Shortage::default(),
             unwritten: UnwrittenEntries::default(),
+            apply_lag: ApplyLag::default(),
             raft,
             older_entries: None,
             writes: PendingWrites::new(),
@@ -256,6 +259,10 @@ impl<C: ClientWaiters> Node<C> {
             return Ok(());
         }
 
+        if let Body::Append { commit, .. } = message.body {
+            self.apply_lag.leader_commit = commit;
+        }
+
         // The leader sends the entries again, as after a loss.
         let backlog = || self.checkpoints.backlog(&self.store);
         if !self.unwritten.admit(&message.body, backlog) {
@@ -301,6 +308,7 @@ impl<C: ClientWaiters> Node<C> {
         self.now += 1;
         self.raft.tick();
         self.write_stall.tick(self.applied(), self.raft.last_entry().index);
+        self.apply_lag.tick(self.applied(), self.raft.commit());
         self.offer_compaction();
         self.retention.tick(&self.raft, self.applied(), self.now);
 
@@ -476,7 +484,7 @@ impl<C: ClientWaiters> Node<C> {
             leader: self.raft.leader(),
             commit: self.raft.commit(),
             applied: self.applied(),
-            last_entry: self.raft.last_entry(),
+            durable_entry: self.raft.durable_entry(),
             is_leader: self.raft.role() == Role::Leader,
             is_refilling: self.raft.is_refilling(),
             is_withdrawn: self.is_withdrawn(),

@@ -122,8 +122,8 @@ pub struct NodeStatus {
     pub commit: Index,
     /// The highest applied index.
     pub applied: Index,
-    /// The last entry of the log.
-    pub last_entry: EntryId,
+    /// The last entry of the log that would survive a crash.
+    pub durable_entry: EntryId,
     /// True if this node is the leader.
     pub is_leader: bool,
     /// True if this node lost its log and does not vote until the leader has refilled it.

@@ -21,6 +21,13 @@ use crate::unwritten::UNWRITTEN_DIVISOR;
 use crate::{ClientWaiters, NodeEvent};
 
 impl<C: ClientWaiters> Node<C> {
+    /// Returns true if the member no longer keeps up with the cluster, and its disk is a whole
+    /// request timeout behind.
+    pub(crate) fn is_blocked_by_disk(&self) -> bool {
+        self.apply_lag.has_lasted(self.options.election_ticks)
+            && self.raft.is_disk_behind(self.options.request_timeout_ticks)
+    }
+
     /// Returns true if a crash could lose some of the applied state.
     #[must_use]
     pub fn is_ahead_of_log(&self) -> bool {

@@ -75,7 +75,7 @@ impl<C: ClientWaiters> Node<C> {
 
         let is_short = self.shortage.is_short;
         let sits_out = is_short && self.raft.can_spare_own_disk();
-        let is_blocked = self.raft.is_blocked_by_disk(self.options.request_timeout_ticks);
+        let is_blocked = self.is_blocked_by_disk();
         let must_withdraw = sits_out || is_blocked || (is_short && self.raft.is_disk_stalled());
 
         match (self.shortage.service, must_withdraw) {

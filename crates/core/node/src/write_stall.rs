@@ -1,6 +1,6 @@
 //! Notices that a member completes no write, although it has a leader and serves reads.
 //!
-//! A read needs no disk, so it succeeds while the disks of a quorum, or the member's own, hang.
+//! A read needs no disk, so it succeeds while the disks of a quorum hang.
 
 use quoin_raft::Index;
 

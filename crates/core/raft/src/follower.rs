@@ -11,7 +11,7 @@ use bytes::Bytes;
 use crate::error::StepError;
 use crate::log::AppendOutcome;
 use crate::lost_log::LostLog;
-use crate::message::{Body, Rejection};
+use crate::message::{Body, Message, Rejection};
 use crate::notice::Notice;
 use crate::raft::Raft;
 use crate::ready::ReadState;
@@ -61,8 +61,7 @@ impl Raft {
                 let (hint_index, hint_term) = self.log.find_conflict_by_term(known, prev.term);
                 let hint_term = hint_term.unwrap_or(Term::ZERO);
                 let reject = Some(Rejection { hint_index, hint_term });
-                let body = Body::AppendResponse { index: prev.index, reject };
-                self.outbox.send_after_sync(from, self.ballot.term(), body);
+                self.respond(from, Body::AppendResponse { index: prev.index, reject });
             }
             AppendOutcome::CommittedConflict(index) => {
                 return Err(StepError::CommittedConflict { index });
@@ -201,8 +200,23 @@ impl Raft {
     /// Acknowledges that this log matches up to `index`, once the pending writes are durable.
     fn acknowledge(&mut self, to: NodeId, index: Index) {
         assert!(index <= self.log.last_index(), "a node acknowledges only entries that it has");
-        let body = Body::AppendResponse { index, reject: None };
-        self.outbox.send_after_sync(to, self.ballot.term(), body);
+        self.respond(to, Body::AppendResponse { index, reject: None });
+    }
+
+    /// Responds to an append once the pending writes are durable, unless the same response still
+    /// waits. The leader repeats an append for each heartbeat, and a hung disk would queue each.
+    fn respond(&mut self, to: NodeId, body: Body) {
+        let term = self.ballot.term();
+        let response = Message { to, from: self.config.id, term, body: body.clone() };
+        if let Some((last, number)) = &self.last_response
+            && *last == response
+            && self.writes.is_pending(*number)
+        {
+            return;
+        }
+
+        self.last_response = Some((response, self.writes.next_number()));
+        self.outbox.send_after_sync(to, term, body);
     }
 }
 

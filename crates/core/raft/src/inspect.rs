@@ -65,17 +65,23 @@ impl Raft {
         self.log.persisted()
     }
 
+    /// Returns the last durable entry. Its term is zero while a snapshot replaces the log.
+    #[must_use]
+    pub fn durable_entry(&self) -> EntryId {
+        let index = self.log.persisted();
+        EntryId { index, term: self.log.term(index).unwrap_or(Term::ZERO) }
+    }
+
     /// Returns the memory for the entries that are delivered for applying, but not yet durable.
     #[must_use]
     pub fn unsynced_bytes(&self) -> u64 {
         self.log.unsynced_bytes()
     }
 
-    /// Returns true if a committed entry waits for this node's disk, and that disk has been working
-    /// on one write for at least `ticks`.
+    /// Returns true if a write has been in flight for at least `ticks`.
     #[must_use]
-    pub fn is_blocked_by_disk(&self, ticks: u64) -> bool {
-        self.writes.has_waited(ticks) && self.log.awaits_sync()
+    pub fn is_disk_behind(&self, ticks: u64) -> bool {
+        self.writes.has_waited(ticks)
     }
 
     /// Returns the membership in effect, as of the last applied membership change or the last

@@ -154,12 +154,6 @@ impl Log {
         if self.applied > self.persisted { self.applied } else { Index::ZERO }
     }
 
-    /// Returns true if the next entry is committed, but cannot be applied until a sync completes.
-    pub(crate) fn awaits_sync(&self) -> bool {
-        let next = self.get(self.applying.next()).filter(|entry| entry.index <= self.commit);
-        !self.is_installing() && next.is_some_and(|it| !self.may_deliver(it, self.unsynced_bytes))
-    }
-
     /// Returns true while a received snapshot is not yet installed.
     pub(crate) fn is_installing(&self) -> bool {
         self.install.is_some()

@@ -67,6 +67,8 @@ pub struct Raft {
     pub(crate) writes: WriteQueue,
     /// Output that the driver has not taken yet.
     pub(crate) outbox: Outbox,
+    /// The last response to an append, with the number of the `Ready` that carries it.
+    pub(crate) last_response: Option<(Message, u64)>,
     /// The soft state as of the previous `Ready`.
     pub(crate) last_soft_state: SoftState,
 }
@@ -113,6 +115,7 @@ impl Raft {
             witness: None,
             writes: WriteQueue::new(hard_state, config.election_ticks),
             outbox: Outbox::new(config.id),
+            last_response: None,
             last_soft_state: SoftState::default(),
             config,
         };

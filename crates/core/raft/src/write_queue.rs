@@ -101,6 +101,11 @@ impl WriteQueue {
         }
     }
 
+    /// Returns true if one of the writes up to `number` is in flight.
+    pub(crate) fn is_pending(&self, number: u64) -> bool {
+        self.in_flight.front().is_some_and(|oldest| oldest.number <= number)
+    }
+
     /// Returns true if the disk has stalled: the oldest write has been in flight for at least an
     /// election timeout.
     pub(crate) fn is_stalled(&self) -> bool {

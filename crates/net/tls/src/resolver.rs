@@ -7,7 +7,7 @@
 //! In reading order: `sources`, `hosts`, `conf` (`/etc/resolv.conf`), `dns`, `shared`, `system`.
 //!
 //! Invariants:
-//! - Each lookup sees the current files. A DNS answer is reused only for as long as it took.
+//! - Each lookup sees the current files. A DNS result is reused only for as long as it took.
 //! - No lookup delays the exit of the process.
 
 mod addresses;

@@ -45,6 +45,8 @@ const WAITING_MAX: usize = 64 << 10;
 const WAITING_BYTES_MAX: usize = 256 << 20;
 /// A connection whose queued cost is below this may use the reserved eighth.
 const LIGHT_FLOW_COST: u64 = 128;
+/// Their small writes ignore the memory limit while fewer writes than this are queued.
+const SMALL_WAITING_MAX: usize = 2048;
 /// How long a write may stay queued before it is rejected.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
@@ -191,7 +193,7 @@ impl<W> AdmissionController<W> {
             self.queues.get(&demand.flow).is_none_or(|queue| queue.cost < LIGHT_FLOW_COST);
         let bound = |max: usize| if is_light { max + max / 8 } else { max };
         // Their small writes take little memory, and a flood may have taken all that is free.
-        let is_small = is_light && bytes < BULK_BYTES_MIN;
+        let is_small = is_light && bytes < BULK_BYTES_MIN && self.waiting < SMALL_WAITING_MAX;
         let bytes_max = if is_small { WAITING_BYTES_MAX } else { self.waiting_bytes_max };
         if self.waiting >= bound(WAITING_MAX) || self.waiting_bytes >= bound(bytes_max) {
             return AdmissionDecision::Rejected(write);

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// A waiting view keeps obsolete files on a disk that may be full.
-const WAIT_MAX: Duration = Duration::from_secs(3);
+/// A caller that times out starts over with a newer view, so this must cover two slow syncs.
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// The progress of the log thread, and how far it must get to cover the published view. Both are
 /// `ready` numbers of `LogWork`.
@@ -19,20 +19,20 @@ pub struct LogBarrier {
 
 impl LogBarrier {
     /// Blocks until the log has the entries of every view that was loaded before this call. Returns
-    /// false if the disk is too slow for that.
-    #[must_use]
-    pub fn wait(&self) -> bool {
+    /// false if the disk is too slow for that, or if `may_wait` does.
+    pub(crate) fn wait_while(&self, may_wait: impl Fn() -> bool) -> bool {
         let needed = self.needed.load(Ordering::Acquire);
         let started_at = Instant::now();
         while self.durable() < needed {
-            if started_at.elapsed() >= WAIT_MAX || !quoin_critical_task::sleep(POLL_INTERVAL) {
+            let is_over = started_at.elapsed() >= WAIT_MAX || !may_wait();
+            if is_over || !quoin_critical_task::sleep(POLL_INTERVAL) {
                 return false;
             }
         }
         true
     }
 
-    /// Like [`Self::wait`], for a task. It waits as long as the disk takes.
+    /// Waits until the log has the entries of every view that was loaded before this call.
     pub async fn passed(&self) {
         let needed = self.needed.load(Ordering::Acquire);
         while self.durable() < needed {

@@ -20,7 +20,7 @@ use quoin_api::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmType, InternalRaftRequest, Request as V2Request, ResponseHeader,
 };
 use quoin_api::replica::is_replica_id;
-use quoin_datadir::budget::SpaceGauge;
+use quoin_datadir::budget::{Pressure, SpaceGauge};
 use quoin_metrics::Metrics;
 use quoin_node::standing::Standing;
 use quoin_node::{
@@ -306,8 +306,8 @@ impl NodeHandle {
 
         position.commit.store(status.commit.0, Ordering::Relaxed);
         position.applied.store(status.applied.0, Ordering::Relaxed);
-        position.last_term.store(status.last_entry.term.0, Ordering::Relaxed);
-        position.last_index.store(status.last_entry.index.0, Ordering::Relaxed);
+        position.last_term.store(status.durable_entry.term.0, Ordering::Relaxed);
+        position.last_index.store(status.durable_entry.index.0, Ordering::Relaxed);
     }
 
     /// Returns the voters that could not take over from this member, if it leads.
@@ -454,10 +454,18 @@ impl NodeHandle {
         (commit, self.progress.position.applied.load(Ordering::Relaxed))
     }
 
-    /// Returns the term and the index of the last log entry.
+    /// Returns the term and the index of the last durable log entry.
     pub fn last_entry(&self) -> (u64, u64) {
         let IndexStatus { last_term, last_index, .. } = &self.progress.position;
         (last_term.load(Ordering::Relaxed), last_index.load(Ordering::Relaxed))
+    }
+
+    /// Blocks until the log has the entries of every view that was loaded before this call. Returns
+    /// false if the disk hangs or is full.
+    #[must_use]
+    pub fn wait_for_log(&self) -> bool {
+        // The caller's view keeps obsolete files, whose space the log may need.
+        self.log_barrier.wait_while(|| self.space.pressure() != Pressure::Short)
     }
 
     /// Returns a response header for `revision`.

@@ -96,7 +96,7 @@ impl LocalBackupSource {
     /// Returns the current view once the WAL, which the backup ships, has all of its entries.
     fn logged_view(&self) -> Result<Arc<View>, Error> {
         let view = self.member.view();
-        if !self.member.log_barrier.wait() {
+        if !self.member.wait_for_log() {
             return Err(Error::local("the member's disk is too slow to sync its log"));
         }
         Ok(view)

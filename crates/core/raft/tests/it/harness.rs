@@ -126,7 +126,7 @@ impl Disk {
     }
 }
 
-/// Room for five small entries.
+/// Enough for five small entries.
 const UNSYNCED_BYTES_MAX: u64 = 3000;
 
 /// A node with its simulated storage, state machine and queues.

@@ -1,4 +1,6 @@
-//! Elections between members whose syncs take about as long as the election timeout.
+//! Members whose syncs take about as long as the election timeout, or never complete.
+
+use bytes::Bytes;
 
 use crate::group::Group;
 use crate::harness::{conf, config};
@@ -17,4 +19,16 @@ fn voters_that_count_as_healthy_elect_a_leader() {
             assert!(group.commits(), "{voters} voters, {sync_ticks} ticks per sync");
         }
     }
+}
+
+/// The leader sends an append after each heartbeat response, and reads cause many heartbeats.
+#[test]
+fn hung_follower_queues_one_acknowledgment_for_repeated_appends() {
+    let mut group = Group::start(&conf(&[1, 2, 3], &[]), 0);
+    group.sync_ticks = 1000;
+    group.members[0].raft.propose(vec![Bytes::from("x")]).unwrap();
+    group.run(50);
+
+    let queued = group.members[1].writes.iter().flat_map(|ready| &ready.messages_after_sync);
+    assert_eq!(queued.count(), 1);
 }

@@ -200,7 +200,7 @@ impl Machine {
             leader: member.raft.leader().0,
             term: member.raft.term().0,
             applied: member.applied,
-            last_entry: (member.raft.last_entry().term.0, member.raft.last_entry().index.0),
+            last_entry: (member.raft.durable_entry().term.0, member.raft.durable_entry().index.0),
             is_intact: true,
             lacks_space: false,
             evidence: HealthEvidence {

@@ -101,8 +101,9 @@ impl Simulation {
 
         let SimProcess { node, space, .. } = self.process(member);
         let status = node.status();
-        let has_grown = space.last_index != status.last_entry.index;
-        space.last_index = status.last_entry.index;
+        let last_index = node.raft().last_entry().index;
+        let has_grown = space.last_index != last_index;
+        space.last_index = last_index;
         space.spared_ticks = if must_sit_out { space.spared_ticks + 1 } else { 0 };
         if space.spared_ticks <= ticks_max {
             return Ok(());

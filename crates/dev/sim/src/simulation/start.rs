@@ -25,7 +25,7 @@ use crate::workload::Workload;
 
 /// Wall clock time at the start of a run, in milliseconds since the Unix epoch.
 const EPOCH_MS: u64 = 1_700_000_000_000;
-/// A memory limit that has room for about 25 unsynced entries.
+/// A memory limit that allows about 25 unsynced entries.
 const LIMIT_BYTES: usize = 256 << 10;
 
 impl Simulation {

@@ -152,7 +152,7 @@ impl RefreshWorker {
 
             let (view, facts) = self.observe();
             self.polled_index = facts.applied.0;
-            if self.member.log_barrier.wait() {
+            if self.member.wait_for_log() {
                 let action = self.policy.decide(self.elapsed_ms(), &facts);
                 self.perform(action, &view, &facts, &mut wait);
                 self.guard(&view);
@@ -169,7 +169,7 @@ impl RefreshWorker {
     /// Takes one action of the shutdown. Returns false if the database file is left stale.
     fn step_at_stop(&mut self, deadline: Instant) -> bool {
         let (view, facts) = self.observe();
-        if !self.member.log_barrier.wait() {
+        if !self.member.wait_for_log() {
             return false;
         }
 
