@@ -101,6 +101,11 @@ impl Simulation {
         self.seed % 4 == 3
     }
 
+    /// Returns whether `member` models etcd or an older release.
+    pub(super) fn is_old(&self, member: NodeId) -> bool {
+        self.has_old_members() && member.0.is_multiple_of(2)
+    }
+
     /// Runs the server's periodic tasks on a member whose node needs no tick. They have their own
     /// timers.
     pub(super) fn skip_tick(&mut self, member: usize) -> CheckResult {
@@ -384,7 +389,7 @@ impl Environment for SimEnvironment<'_> {
     }
 
     fn leader_link(&mut self, leader: NodeId) -> LeaderLink {
-        let is_old = self.simulation.has_old_members() && leader.0.is_multiple_of(2);
+        let is_old = self.simulation.is_old(leader);
         match self.simulation.process(self.member).leader_reachable {
             false => LeaderLink::Down,
             true if is_old => LeaderLink::Basic,

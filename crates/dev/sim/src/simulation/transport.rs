@@ -8,7 +8,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use quoin_api::{raftpb, resend};
 use quoin_node::wire;
-use quoin_raft::{Body, Message, NodeId};
+use quoin_raft::{Body, Index, Message, NodeId};
 
 use super::forgery::is_learner;
 use super::{SimEvent, Simulation, TraceEvent};
@@ -29,7 +29,8 @@ impl Simulation {
                 format!("a message for {}, which is not a member", message.to)
             });
         };
-        let message = self.plant_in_feed(from, message);
+        let mut message = self.plant_in_feed(from, message);
+        self.drop_unknown_receipt(&mut message);
         let kind = kind_of(&message.body);
         let peer = message.to;
         let message = wire::encode(message);
@@ -48,6 +49,14 @@ impl Simulation {
             self.schedule_in_process(from, MS, SimInput::Unreachable(peer).into());
         }
         Ok(())
+    }
+
+    /// Models etcd, which neither sends nor reads a receipt.
+    fn drop_unknown_receipt(&self, message: &mut Message) {
+        let is_unknown = self.is_old(message.from) || self.is_old(message.to);
+        if is_unknown && let Body::HeartbeatResponse { receipt, .. } = &mut message.body {
+            *receipt = Index::ZERO;
+        }
     }
 
     fn check_durability(&mut self, from: usize, message: &Message) -> CheckResult {
