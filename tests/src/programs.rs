@@ -55,6 +55,11 @@ pub fn previous_etcd() -> PathBuf {
     install::upstream_etcd("previous").join("etcd")
 }
 
+/// Returns the path of upstream `etcd` 3.5, pinned in `tests/etcd35/go.mod`.
+pub fn etcd_3_5() -> PathBuf {
+    install::upstream_etcd("etcd35").join("etcd")
+}
+
 /// Returns the path of a prerelease of the next minor version of upstream `etcd`, pinned in
 /// `tests/next/go.mod`.
 pub fn next_etcd() -> PathBuf {

@@ -8,6 +8,7 @@ use quoin_tests::{install, programs};
 fn main() {
     programs::reference_etcd();
     programs::previous_etcd();
+    programs::etcd_3_5();
     programs::h2spec();
     install::from_pypi("python");
     for package in ["./failover", "./keys", "./observe", "./once"] {
