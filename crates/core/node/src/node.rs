@@ -259,9 +259,7 @@ impl<C: ClientWaiters> Node<C> {
             return Ok(());
         }
 
-        if let Body::Append { commit, .. } = message.body {
-            self.apply_lag.leader_commit = commit;
-        }
+        self.apply_lag.observe(&message.body);
 
         // The leader sends the entries again, as after a loss.
         let backlog = || self.checkpoints.backlog(&self.store);
