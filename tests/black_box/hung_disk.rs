@@ -1,6 +1,6 @@
 //! Tests a member whose disk hangs indefinitely without an error, as network and worn-out disks do.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quoin_api::etcdserverpb::{HashKvRequest, RangeRequest};
@@ -137,7 +137,18 @@ fn member_that_is_no_longer_fed_withdraws() {
 /// The hung member has applied as much as the other survivor, but has not stored it.
 #[test]
 fn diagnose_does_not_recover_from_a_hung_disk() {
-    let mut cluster = Cluster::start(&programs::subject_etcd(), 5, "hung-newest");
+    recommends_the_other_survivor(programs::subject_etcd());
+}
+
+#[test]
+fn diagnose_prefers_etcd_to_a_hung_disk() {
+    recommends_the_other_survivor(programs::reference_etcd());
+}
+
+fn recommends_the_other_survivor(survivor: PathBuf) {
+    let mut programs = vec![programs::subject_etcd(); 5];
+    programs[1] = survivor;
+    let mut cluster = Cluster::start_mixed(&programs, "hung-newest");
     runtime().block_on(make_leader(&cluster.endpoints(), 4));
     let _hung = HungDisk::under_log(cluster.server(0).pid(), 10 * wait::DEADLINE);
     cluster.members[0].client().advance(20);

@@ -14,7 +14,9 @@ pub(super) fn advise(observed: &Observed, mut finding: Finding) -> Finding {
     let has_logs = known.iter().all(|(_, status)| status.last_log_index > 0);
     let position = |status: &ObservedStatus| match has_logs {
         true => (status.last_log_term, status.last_log_index),
-        false => (0, status.committed()),
+        false if status.last_log_index == 0 => (0, status.committed()),
+        // A member with a slow disk has committed entries that its files lack.
+        false => (0, status.committed().min(status.last_log_index)),
     };
     known.sort_by_key(|(member, status)| (Reverse(position(status)), member.is_learner));
     for (rank, (member, status)) in known.iter().enumerate() {
