@@ -257,11 +257,13 @@ fn rolling_migration_and_rollback_under_load() {
         move_back(&mut cluster, member);
         load.paused(|| check_same(&cluster, "back"));
     }
-    // Once all members run quoin, the cluster version rises, and they can only roll back together.
+    // Once the operator has canceled the hold, the members can only roll back together.
     for member in 0..3 {
         cluster.switch(member, &programs::subject_etcd());
         load.paused(|| check_same(&cluster, "final migration"));
     }
+    assert_eq!(cluster_version(&cluster, 0), format!("{target}.0"));
+    cluster.ctl(0).ok(&["downgrade", "cancel"]);
     wait::until_value(
         "the version is 3.7",
         || cluster_version(&cluster, 0),

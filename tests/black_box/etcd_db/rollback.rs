@@ -102,8 +102,13 @@ fn members_roll_back_to_etcd_3_4() {
     site.cluster.export(0, &[]);
     site.swap(0, &old);
 
-    // Once the cluster version is upgraded, all members must be exported together.
+    // The version is held after the last member too.
     (0..3).for_each(|position| site.swap(position, &quoin));
+    site.swap(1, &old);
+    site.swap(1, &quoin);
+
+    // Once the operator has canceled the hold, all members must be exported together.
+    site.root(0).ok(&["downgrade", "cancel"]);
     site.wait_for_version("3.7");
     (0..3).for_each(|position| site.cluster.stop(position));
     (0..3).for_each(|position| site.cluster.export(position, &["--target-version", "3.4"]));

@@ -7,6 +7,7 @@ mod autopilot;
 mod backups;
 mod disk;
 mod health;
+mod held_version;
 mod histories;
 mod kept;
 mod load;
@@ -18,12 +19,14 @@ mod space;
 mod times;
 mod witness;
 
+pub use held_version::HeldVersion;
+
 use crate::{Finding, FindingKind, Observed};
 
 /// Runs all checks and returns the findings, unordered. If the quorum is lost, drops the
 /// remediation steps that need one.
 pub(crate) fn all(observed: &Observed) -> Vec<Finding> {
-    const CHECKS: [fn(&Observed) -> Vec<Finding>; 36] = [
+    const CHECKS: [fn(&Observed) -> Vec<Finding>; 37] = [
         members::foreign,
         histories::conflict,
         histories::stale_v2,
@@ -31,6 +34,7 @@ pub(crate) fn all(observed: &Observed) -> Vec<Finding> {
         health::impaired,
         members::lagging,
         members::versions,
+        held_version::held,
         members::learners,
         quorum::voters,
         quorum::one_voter,

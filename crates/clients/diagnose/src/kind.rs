@@ -138,6 +138,8 @@ kind_table! {
     KeptFiles => Advice Detail [];
     /// Members run different versions.
     VersionsDiffer => Advice Detail [];
+    /// The cluster keeps the version of the etcd that it ran before, so that etcd can return.
+    VersionHeld => Advice Detail [];
     /// A learner has caught up and can be promoted.
     LearnerReady => Advice Detail [];
     /// The cluster has two voters, so a failure of either one loses the quorum.

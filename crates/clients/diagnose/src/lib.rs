@@ -33,6 +33,7 @@ mod target;
 #[cfg(test)]
 mod tests;
 
+pub use checks::HeldVersion;
 pub use finding::{Finding, RemediationStep};
 pub use health::QuorumState;
 pub use hot::{HotPrefix, WriteStats};

@@ -245,6 +245,26 @@ fn lag_version_learner_and_endpoint_problems_are_reported() {
 }
 
 #[test]
+fn held_version_is_advice() {
+    let at = |version| format!("etcd_cluster_version{{cluster_version=\"{version}\"}} 1\n");
+    for version in ["3.0", "3.6", "3.7"] {
+        check_metrics(&at(version), &[]);
+    }
+
+    let hold = |it: &mut Observed| it.members[1].metrics = metrics(&at("3.5"));
+    let held = check(hold, &[FindingKind::VersionHeld]);
+    assert!(held.is_healthy(), "{held}");
+    assert!(held.to_string().contains("downgrade cancel"), "{held}");
+
+    // A member that still runs etcd 3.5 keeps the version, with or without a hold.
+    let mix = |it: &mut Observed| {
+        hold(it);
+        status(it, 2).version = "3.5.37".to_owned();
+    };
+    check(mix, &[FindingKind::VersionsDiffer]);
+}
+
+#[test]
 fn frequent_leader_changes_are_reported() {
     let changes = |count| format!("etcd_server_leader_changes_seen_total {count}\n");
     check_metrics(&changes(2), &[FindingKind::LeaderChanges]);

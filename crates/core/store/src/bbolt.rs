@@ -53,8 +53,6 @@ pub use replay::ClusterReplay;
 pub use update::DbUpdate;
 pub use v2::SnapFile;
 
-use crate::membership::ClusterVersion;
-
 const ALARM: &str = "alarm";
 const AUTH: &str = "auth";
 const AUTH_ROLES: &str = "authRoles";
@@ -86,15 +84,5 @@ const FINISHED_COMPACT: &[u8] = b"finishedCompactRev";
 const SCHEDULED_COMPACT: &[u8] = b"scheduledCompactRev";
 const STORAGE_VERSION: &[u8] = b"storageVersion";
 
-/// The first etcd 3 minor version that maintains the `term` and `confState` rows.
-const TERM_SINCE: u64 = 5;
 /// The first etcd 3 minor version that writes the `storageVersion` row.
 const STORAGE_VERSION_SINCE: u64 = 6;
-/// Returns whether the cluster version allows members that do not maintain the `term` and
-/// `confState` rows (etcd 3.4 or older). Version 3.0 is excluded: it is the placeholder of a new
-/// cluster until all members have joined.
-fn is_pre_3_5_cluster(version: Option<ClusterVersion>) -> bool {
-    version.is_some_and(|version| {
-        version.major == 3 && version.minor > 0 && version.minor < TERM_SINCE
-    })
-}

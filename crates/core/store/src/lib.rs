@@ -85,7 +85,7 @@ pub use kv::{PlannedResponse, RangeRead, ReadBudget, ResponseEncoder};
 pub use lease::{Lease, LeaseChange, MAX_LEASE_TTL_S};
 pub use membership::{
     ClusterVersion, DEFAULT_MAX_LEARNERS, Downgrade, MalformedConfChange, Member, MemberChange,
-    Membership, StoredConfState, Witness, WitnessChange, cluster_id, member_id,
+    Membership, StoredConfState, VersionStep, Witness, WitnessChange, cluster_id, member_id,
 };
 pub use pending::{Effect, EntryReply, PendingReply};
 pub use revision::Revision;

@@ -20,6 +20,7 @@ mod json;
 mod learners;
 #[cfg(test)]
 mod tests;
+mod version;
 mod witness;
 
 pub use change::MemberChange;
@@ -27,6 +28,7 @@ pub(crate) use identity::first_bytes;
 pub use identity::{cluster_id, member_id};
 pub(crate) use json::{read_attributes, read_member};
 pub use learners::DEFAULT_MAX_LEARNERS;
+pub use version::VersionStep;
 pub use witness::{Witness, WitnessChange};
 
 /// A member of the cluster.

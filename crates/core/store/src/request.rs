@@ -118,6 +118,7 @@ pub(crate) fn is_supported_by(entry: &Bytes, version: ClusterVersion) -> bool {
             request.ver.parse().is_ok_and(|wanted: ClusterVersion| wanted <= version)
         }
         Ok(EntryRequest::V2(_)) => !since(6),
+        Ok(EntryRequest::Auth(AuthOperation::Status)) => since(5),
         // etcd before 3.5 ignores the hashed password and would give the user an empty one.
         Ok(EntryRequest::Auth(request)) => since(5) || !request.has_hashed_password(),
         Ok(_) => true,

@@ -21,8 +21,8 @@
 //!
 //! In reading order: `actions`, `tamper` (edits to the files of stopped members), `files`, `start`
 //! (recovery and its checks), `histories`, `cluster` (time and clients), `network`, `environment`
-//! (one node's I/O), `corruption`, `short_logs`, `hung_disks`, `etcd` (a fake etcd), `planted`.
-//! `forks` has other actions and invariants for the same machines.
+//! (one node's I/O), `corruption`, `short_logs`, `hung_disks`, `etcd` (a fake etcd), `versions`,
+//! `planted`. `forks` has other actions and invariants for the same machines.
 
 mod actions;
 mod cluster;
@@ -40,6 +40,7 @@ mod short_logs;
 mod start;
 mod tamper;
 mod undetectable;
+mod versions;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -62,8 +63,9 @@ use histories::HistoryTree;
 use machine::{OperatorMachine, OperatorProcess};
 use network::{CatchUp, Packet};
 
-/// Number of operator actions per run. The last one is a power cut that leaves short logs.
-const ACTIONS: u64 = 13;
+/// Number of operator actions per run. The last two are a power cut that leaves short logs, and
+/// the end of a migration from etcd.
+const ACTIONS: u64 = 14;
 /// The same for a run of forks.
 const FORK_ACTIONS: u64 = 8;
 
@@ -158,10 +160,12 @@ impl OperatorRun {
             self.rng = Rng::new(hash_of(&[self.seed, number].map(u64::to_le_bytes).concat()));
             if has_forks {
                 self.fork()?;
-            } else if number < ACTIONS {
+            } else if number < ACTIONS - 1 {
                 self.act()?;
-            } else {
+            } else if number < ACTIONS {
                 self.lose_log_ends()?;
+            } else {
+                self.finish_migration()?;
             }
         }
         Ok(())

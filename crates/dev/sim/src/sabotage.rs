@@ -128,6 +128,8 @@ sabotages! {
     ShortLogVotesAtOnce,
     /// Such a member waits forever for a voter that may be intact.
     ShortLogWaitsForever,
+    /// The leader raises the cluster version further than a downgrade can lower it.
+    VersionRisesUnasked,
     /// The permission to found a cluster is in the configuration, so it survives the data.
     PermissionIsConfigured,
     /// The transport checks only the cluster ID.
@@ -234,7 +236,8 @@ impl Sabotage {
             | Self::IndexNotRepaired
             | Self::LogNotHeld
             | Self::ShortLogVotesAtOnce
-            | Self::ShortLogWaitsForever => *kind = RunKind::Operator,
+            | Self::ShortLogWaitsForever
+            | Self::VersionRisesUnasked => *kind = RunKind::Operator,
             bug_of_forks!() => *kind = RunKind::Forks,
             Self::AckBeforeSync | Self::VoteBeforeSync => crash_during_syncs(plan),
             Self::ReceiptIsAck | Self::CheckpointAheadOfLog => crash_during_syncs(plan),

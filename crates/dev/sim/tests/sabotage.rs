@@ -50,6 +50,7 @@ fn operator_bugs_are_found_by_their_symptoms() {
         (Sabotage::LogNotHeld, 40, "although its values are corrupt"),
         (Sabotage::ShortLogVotesAtOnce, 7, "is not the committed one"),
         (Sabotage::ShortLogWaitsForever, 0, "commit nothing"),
+        (Sabotage::VersionRisesUnasked, 0, "cannot return to cluster version"),
         (Sabotage::PermissionIsConfigured, 15, "a second cluster is founded"),
         (Sabotage::HistoryIsNotChecked, 2, "serve as one cluster, but differ"),
         (Sabotage::HistoryIsNotChecked, 0, "exits: it is reported as removed"),

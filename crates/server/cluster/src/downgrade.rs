@@ -6,6 +6,10 @@
 //! operator cancels it. quoin members report the etcd version that they emulate, so an all-quoin
 //! cluster stays in the downgrade until then.
 //!
+//! A held cluster version ([`VersionStep::Held`]) is like a downgrade that has reached its target,
+//! and the same command cancels it. It is not stored or reported as a downgrade: etcd 3.4 crashes
+//! on that entry, and etcd 3.5 cannot join a cluster that reports one.
+//!
 //! See `peer_versions` for the features that each version allows.
 
 use std::sync::Arc;
@@ -20,29 +24,32 @@ use quoin_config::version;
 use quoin_log as log;
 use quoin_peer::{plain_text, wrong_method};
 use quoin_runtime::NodeHandle;
-use quoin_store::{ClusterVersion, Membership};
+use quoin_store::{ClusterVersion, Membership, VersionStep};
 use tokio::time::Instant;
 
 use crate::peer_http::identify;
 use crate::peer_versions::{VersionsByPeer, minor};
 use crate::peer_view::PeerView;
+use crate::publish;
 
-/// The first etcd version that supports the downgrade log entry. Older versions crash when they
-/// apply it.
-const MIN_DOWNGRADE_VERSION: ClusterVersion = ClusterVersion { major: 3, minor: 5, patch: 0 };
+/// The first etcd version that can be downgraded. etcd 3.4 crashes on the log entry, and etcd 3.5
+/// refuses to start once it has applied it.
+const MIN_DOWNGRADE_VERSION: ClusterVersion = ClusterVersion { major: 3, minor: 6, patch: 0 };
 /// Interval for polling whether the cluster version has reached the downgrade target.
 const POLL: Duration = Duration::from_millis(500);
+
+/// The reason why a hold of the cluster version was not canceled.
+#[derive(Debug)]
+pub enum HoldError {
+    /// The member with this ID has not reported its version.
+    UnknownVersion(u64),
+    /// The request to the cluster failed.
+    Cluster(Error),
+}
 
 /// Returns the target version of the downgrade in progress, if any.
 pub(crate) fn target(membership: &Membership) -> Option<ClusterVersion> {
     minor(membership.downgrade().target_version.as_deref()?)
-}
-
-/// Returns whether `older` is exactly one minor version below `newer`, which makes it a valid
-/// downgrade target.
-pub(crate) fn is_one_below(older: ClusterVersion, newer: ClusterVersion) -> bool {
-    // The numbers come from a client or a peer, so `older.minor + 1` could overflow.
-    older.major == newer.major && newer.minor.checked_sub(1) == Some(older.minor)
 }
 
 /// Checks that the cluster can be downgraded to `wanted`, such as `3.6` or `3.6.0`. Returns the
@@ -71,20 +78,52 @@ pub async fn enable(member: &NodeHandle, wanted: &str) -> Result<String, Error> 
     })
 }
 
-/// Cancels the downgrade in progress and returns the cluster version. As in etcd, a failure is
-/// logged but not returned.
-pub async fn cancel(member: &NodeHandle) -> String {
-    let canceled = async {
-        member.linearize().await?;
-        if target(member.view().membership()).is_none() {
-            return Err(Error::NoDowngrade);
-        }
-        set(member, false, String::new()).await
+/// Cancels the downgrade in progress, or else the hold. Returns the cluster version.
+///
+/// # Errors
+/// Fails only if a hold cannot be canceled.
+pub async fn cancel(peers: &PeerView) -> Result<String, HoldError> {
+    let member = &peers.member;
+    let is_held = {
+        let view = member.view();
+        let membership = view.membership();
+        target(membership).is_none() && membership.version().is_some_and(ClusterVersion::is_held)
     };
-    if let Err(error) = canceled.await {
+
+    if is_held {
+        cancel_hold(peers).await?;
+    } else if let Err(error) = cancel_downgrade(member).await {
+        // As in etcd, this failure is logged but not returned.
         log::warn!("failed to cancel downgrade", "error" => error.to_string());
     }
-    member.view().membership().version().map(text).unwrap_or_default()
+    Ok(member.view().membership().version().map(text).unwrap_or_default())
+}
+
+async fn cancel_downgrade(member: &NodeHandle) -> Result<(), Error> {
+    member.linearize().await?;
+    if target(member.view().membership()).is_none() {
+        return Err(Error::NoDowngrade);
+    }
+    set(member, false, String::new()).await
+}
+
+/// Raises a held cluster version. Changes nothing while a member still runs that version.
+async fn cancel_hold(peers: &PeerView) -> Result<(), HoldError> {
+    let member = &peers.member;
+    member.linearize().await.map_err(HoldError::Cluster)?;
+
+    // A member that does not respond may be an etcd that could then never start again.
+    let others = peers.ask_all().await.versions();
+    if let Some((id, _)) = others.iter().find(|(_, program)| program.is_none()) {
+        return Err(HoldError::UnknownVersion(*id));
+    }
+
+    match publish::due_step(member, &others) {
+        VersionStep::Held(wanted) => {
+            publish::set_cluster_version(member, &others, wanted).await.map_err(HoldError::Cluster)
+        }
+        VersionStep::Set(_) | VersionStep::Keep => Ok(()),
+    }
 }
 
 /// Parses a target such as `3.6` or `3.6.0`, and sets its patch number to zero.
@@ -103,7 +142,7 @@ async fn check(member: &NodeHandle, wanted: ClusterVersion) -> Result<String, Er
     member.linearize().await?;
     let view = member.view();
     let version = view.membership().version().ok_or(Error::ClusterVersionUnavailable)?;
-    if !is_one_below(wanted, version) || version < MIN_DOWNGRADE_VERSION {
+    if !wanted.is_one_below(version) || version < MIN_DOWNGRADE_VERSION {
         return Err(Error::InvalidDowngradeTarget);
     }
 
@@ -221,11 +260,6 @@ mod tests {
         for text in ["", "3", "a.b", "3.6.0.0", "-3.6"] {
             assert_eq!(parse(text), Err(Error::WrongDowngradeVersionFormat), "{text}");
         }
-        assert!(is_one_below(version(6), version(7)));
-        assert!(!is_one_below(version(7), version(7)) && !is_one_below(version(5), version(7)));
-        // An overflow on this version would crash each successive leader.
-        assert!(!is_one_below(version(u64::MAX), version(7)));
-        assert!(!is_one_below(version(u64::MAX), version(0)));
     }
 
     #[test]

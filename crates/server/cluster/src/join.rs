@@ -18,7 +18,7 @@ use quoin_store::{ClusterVersion, Member};
 use quoin_wal::WalMetadata;
 
 use crate::peer_http::{DOWNGRADE_PATH, PeerPort};
-use crate::peer_versions::{UNDECIDED, minor};
+use crate::peer_versions::minor;
 use crate::publish;
 
 /// Fetches this member's ID and the cluster ID from the peers in `--initial-cluster`. `resolve`
@@ -149,8 +149,8 @@ async fn is_compatible(dialer: &Dialer, others: impl Iterator<Item = &Member>) -
     for member in others {
         // The peer may be down, or the cluster version may not be decided yet.
         let Some(version) = cluster_version(dialer, member).await else { continue };
-        if version < UNDECIDED || newest < Some(version) {
-            let text = if version < UNDECIDED {
+        if version < ClusterVersion::UNDECIDED || newest < Some(version) {
+            let text = if version < ClusterVersion::UNDECIDED {
                 "cluster version of remote member is not compatible; too low"
             } else {
                 "cluster version of remote member is not compatible; too high"

@@ -30,8 +30,6 @@ const RAFT_REQUESTS_SINCE: ClusterVersion = ClusterVersion { major: 3, minor: 5,
 const V2_CLIENTS_UNTIL: ClusterVersion = ClusterVersion { major: 3, minor: 6, patch: 0 };
 /// The first etcd version that crashes when it applies any v2 request.
 const V2_REQUESTS_UNTIL: ClusterVersion = ClusterVersion { major: 3, minor: 7, patch: 0 };
-/// The cluster version used until all members have reported their versions, as in etcd.
-pub(crate) const UNDECIDED: ClusterVersion = ClusterVersion { major: 3, minor: 0, patch: 0 };
 
 /// The server version and implementation that a peer runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,8 +100,8 @@ pub(crate) fn form(
     }
 
     match version {
-        // The cluster version was held below 3.5 by a member that needs v2 requests and may return.
-        Some(version) if version > UNDECIDED => Some(PublishFormat::V2Request),
+        // A member that needs v2 requests has decided this cluster version, and may return.
+        Some(version) if version > ClusterVersion::UNDECIDED => Some(PublishFormat::V2Request),
         // The cluster is bootstrapping. No known member needs v2 requests, and a missing member
         // could be etcd 3.7, which crashes on them.
         Some(_) => Some(PublishFormat::RaftRequest),
@@ -179,6 +177,15 @@ pub fn storage_version(view: &View) -> Option<String> {
         Some(_) | None if view.applied() == (0, 0) => None,
         Some(_) | None => Some("3.5.0".to_owned()),
     }
+}
+
+/// Returns the lowest version among all members, or `None` if a peer did not respond.
+pub(crate) fn lowest(others: &VersionsByPeer) -> Option<ClusterVersion> {
+    let mut lowest = ClusterVersion::NEWEST;
+    for program in others.values() {
+        lowest = lowest.min((*program)?.version);
+    }
+    Some(lowest)
 }
 
 /// Parses a server version into the cluster version that it allows, which ignores the patch number
@@ -293,5 +300,6 @@ mod tests {
         }
         assert_eq!(minor("3.7"), None);
         assert_eq!(minor(""), None);
+        assert_eq!(minor(version::ETCD_VERSION), Some(ClusterVersion::NEWEST));
     }
 }

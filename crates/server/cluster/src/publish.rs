@@ -1,8 +1,8 @@
 //! Publishes member attributes and the cluster version through the Raft log.
 //!
-//! Every member publishes its name and client URLs at startup. The leader keeps the cluster version
-//! at the lowest version that any member runs, so that no member receives an entry that it cannot
-//! apply. Both use an entry type that all members support (`peer_versions`).
+//! Every member publishes its name and client URLs at startup. The leader changes the cluster
+//! version as [`VersionStep`] decides. Both use an entry type that all members support
+//! (`peer_versions`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,16 +11,15 @@ use bytes::Bytes;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::{InternalRaftRequest, Request as V2Request};
 use quoin_api::membershippb::{Attributes, ClusterMemberAttrSetRequest, ClusterVersionSetRequest};
-use quoin_config::version;
 use quoin_gocompat::json_string;
 use quoin_log::{self as log, LogRecord, RepeatFilter, record};
 use quoin_runtime::NodeHandle;
-use quoin_store::{Applied, ClusterVersion, EntryReply};
+use quoin_store::{Applied, ClusterVersion, EntryReply, VersionStep};
 use tokio::time::Instant;
 
 use crate::downgrade;
 use crate::member_report::ReportFailure;
-use crate::peer_versions::{self, PublishFormat, UNDECIDED, VersionsByPeer};
+use crate::peer_versions::{self, PublishFormat, VersionsByPeer};
 use crate::peer_view::PeerView;
 
 /// Poll interval and time limit (below) of a starting member's wait for the initial cluster
@@ -138,6 +137,7 @@ pub async fn wait_for_cluster_version(member: &NodeHandle) {
 /// returns.
 pub async fn cluster_version(peers: Arc<PeerView>) {
     let warnings = RepeatFilter::default();
+    let mut has_logged_hold = false;
     let mut rounds = peers.rounds();
     loop {
         let round = rounds.borrow_and_update().clone();
@@ -147,7 +147,21 @@ pub async fn cluster_version(peers: Arc<PeerView>) {
                     log_unreachable(&warnings, *id, failure);
                 }
             }
-            update_cluster_version(&peers.member, &round.versions()).await;
+
+            let others = round.versions();
+            match due_step(&peers.member, &others) {
+                // The next round retries a failure.
+                VersionStep::Set(wanted) => {
+                    set_cluster_version(&peers.member, &others, wanted).await.ok();
+                }
+                VersionStep::Held(supported) if !has_logged_hold => {
+                    log::info!("holding the cluster version, so that the previous etcd can return; \
+                                `etcdctl downgrade cancel` raises it",
+                        "supported-version" => supported.to_string());
+                    has_logged_hold = true;
+                }
+                VersionStep::Held(_) | VersionStep::Keep => {}
+            }
         }
         rounds.changed().await.expect("the view owns the sender");
     }
@@ -174,15 +188,13 @@ async fn pause(started: Instant, longest: Duration) {
     tokio::time::sleep((started.elapsed() / 16).clamp(Duration::from_micros(1), longest)).await;
 }
 
-/// Proposes a new cluster version if one is due: the initial one, a higher one that all members
-/// support, or the lower target of a downgrade. Runs on the leader.
-async fn update_cluster_version(member: &NodeHandle, others: &VersionsByPeer) {
-    let (current, target) = {
-        let view = member.view();
-        (view.membership().version(), downgrade::target(view.membership()))
-    };
-    let Some(wanted) = wanted_version(current, lowest_version(others), target) else { return };
-
+/// Proposes `wanted` as the cluster version, and logs the outcome.
+pub(crate) async fn set_cluster_version(
+    member: &NodeHandle,
+    others: &VersionsByPeer,
+    wanted: ClusterVersion,
+) -> Result<(), Error> {
+    let current = member.view().membership().version();
     // A new cluster cannot wait for members that have not started, so fall back to the v3 entry
     // type.
     let form =
@@ -190,18 +202,22 @@ async fn update_cluster_version(member: &NodeHandle, others: &VersionsByPeer) {
     let text = format!("{}.{}", wanted.major, wanted.minor);
     log_intent(form, current, &text);
 
-    let proposed = propose_version(member, form, wanted).await;
-    match proposed.map(|applied| applied.reply()) {
-        Ok(Ok(EntryReply::None)) => {
-            log::info!("cluster version is updated", "cluster-version" => text)
-        }
-        Ok(Ok(other)) => {
+    let reply = propose_version(member, form, wanted).await.and_then(|applied| applied.reply());
+    match &reply {
+        Ok(EntryReply::None) => log::info!("cluster version is updated", "cluster-version" => text),
+        Ok(other) => {
             log::warn!("unexpected cluster version reply", "reply" => format!("{other:?}"))
         }
-        Ok(Err(error)) | Err(error) => {
-            log::warn!("failed to update cluster version", "error" => error.to_string());
-        }
+        Err(error) => log::warn!("failed to update cluster version", "error" => error.to_string()),
     }
+    reply.map(drop)
+}
+
+/// Returns the change of the cluster version that is due, given the versions of the peers.
+pub(crate) fn due_step(member: &NodeHandle, others: &VersionsByPeer) -> VersionStep {
+    let view = member.view();
+    let target = downgrade::target(view.membership());
+    VersionStep::due(view.membership().version(), peer_versions::lowest(others), target)
 }
 
 fn log_intent(form: PublishFormat, current: Option<ClusterVersion>, wanted: &str) {
@@ -247,37 +263,6 @@ async fn propose_version(
     }
 }
 
-/// Returns the new cluster version, or `None` if it should not change. `lowest` is the lowest
-/// version among all members, if all responded. `target` is the target of a downgrade in progress.
-fn wanted_version(
-    current: Option<ClusterVersion>,
-    lowest: Option<ClusterVersion>,
-    target: Option<ClusterVersion>,
-) -> Option<ClusterVersion> {
-    let Some(current) = current else { return Some(lowest.unwrap_or(UNDECIDED)) };
-    let lowest = lowest?;
-
-    match target {
-        // If a member already runs the older version, the cluster version was lowered before it
-        // joined.
-        Some(target) => {
-            let is_next = |newer| downgrade::is_one_below(target, newer);
-            if is_next(current) && is_next(lowest) { Some(target) } else { None }
-        }
-        None if lowest > current => Some(lowest),
-        None => None,
-    }
-}
-
-/// Returns the lowest version among all members, or `None` if a peer did not respond.
-fn lowest_version(others: &VersionsByPeer) -> Option<ClusterVersion> {
-    let mut lowest = peer_versions::minor(version::ETCD_VERSION)?;
-    for program in others.values() {
-        lowest = lowest.min((*program)?.version);
-    }
-    Some(lowest)
-}
-
 /// Builds a v2 request that unconditionally sets `path` to `value`.
 fn v2_put(path: String, value: String) -> V2Request {
     V2Request {
@@ -304,24 +289,6 @@ fn attributes_json(name: &str, client_urls: &[String]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn cluster_version_follows_members_and_downgrade() {
-        let version = |minor| ClusterVersion { major: 3, minor, patch: 0 };
-        let check = |current: Option<u64>, lowest: Option<u64>, target: Option<u64>, expected| {
-            let [current, lowest, target] = [current, lowest, target].map(|it| it.map(version));
-            let wanted = wanted_version(current, lowest, target);
-            assert_eq!(wanted, Option::<u64>::map(expected, version));
-        };
-        check(None, Some(7), None, Some(7));
-        check(None, None, None, Some(0));
-        check(Some(6), Some(7), None, Some(7));
-        check(Some(7), Some(6), None, None);
-        check(Some(6), None, None, None);
-        check(Some(7), Some(7), Some(6), Some(6));
-        check(Some(6), Some(7), Some(6), None);
-        check(Some(7), None, Some(6), None);
-    }
 
     #[test]
     fn attributes_match_go_json() {

@@ -1,14 +1,15 @@
 //! The Auth service: users, roles and login tokens.
 //!
 //! Every request goes through the Raft log, as in etcd, and the caller's permissions are checked
-//! when the entry is applied.
+//! when the entry is applied. The exception is `AuthStatus` at cluster version 3.4.
 
 use std::sync::Arc;
 
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::*;
 use quoin_log as log;
-use quoin_store::{AuthReply, EntryReply};
+use quoin_store::{AuthReply, ClusterVersion, EntryReply};
+use tonic::Status;
 
 use super::{Caller, Reply, Services};
 
@@ -45,6 +46,10 @@ pub(super) async fn status(
     request: AuthStatusRequest,
     caller: Caller,
 ) -> Reply<AuthStatusResponse> {
+    if allows_etcd_3_4(services) {
+        return read_status(services, &caller).await;
+    }
+
     let entry = InternalRaftRequest { auth_status: Some(request), ..Default::default() };
     let (header, reply) = propose_as(services, &caller, entry).await?;
     let (enabled, auth_revision) = match reply {
@@ -52,6 +57,18 @@ pub(super) async fn status(
         _ => Default::default(),
     };
     Ok(AuthStatusResponse { header, enabled, auth_revision })
+}
+
+/// Serves `AuthStatus` as a linearizable read. It needs no permission, but a token must be valid.
+async fn read_status(services: &Services, caller: &Caller) -> Reply<AuthStatusResponse> {
+    services.allow_user(caller)?;
+    services.member.linearize().await?;
+
+    let view = services.member.view();
+    let auth = view.auth();
+    services.user_of(caller, auth)?;
+    let header = Some(services.member.header(view.revision()));
+    Ok(AuthStatusResponse { header, enabled: auth.is_enabled(), auth_revision: auth.revision() })
 }
 
 pub(super) async fn authenticate(
@@ -102,7 +119,9 @@ pub(super) async fn add_user(
 ) -> Reply<AuthUserAddResponse> {
     let has_password = request.options.is_none_or(|options| !options.no_password);
     // Keep the plaintext out of the log, unless an etcd 3.4 member needs it.
-    if has_password && supports_hashed_passwords(services) {
+    if allows_etcd_3_4(services) {
+        request.hashed_password.clear();
+    } else if has_password {
         let password = std::mem::take(&mut request.password);
         request.hashed_password = hash(services, &caller, &password).await?;
     }
@@ -118,7 +137,15 @@ pub(super) async fn change_password(
     caller: Caller,
 ) -> Reply<AuthUserChangePasswordResponse> {
     // Keep the plaintext out of the log, unless an etcd 3.4 member needs it.
-    if !request.password.is_empty() && supports_hashed_passwords(services) {
+    if allows_etcd_3_4(services) {
+        if request.password.is_empty() && !request.hashed_password.is_empty() {
+            return Err(Status::failed_precondition(
+                "etcdserver: cluster version 3.4 has no hashed passwords; send the password, or \
+                 run `etcdctl downgrade cancel` once no member runs etcd 3.4",
+            ));
+        }
+        request.hashed_password.clear();
+    } else if !request.password.is_empty() {
         let password = std::mem::take(&mut request.password);
         request.hashed_password = hash(services, &caller, &password).await?;
     }
@@ -173,13 +200,12 @@ pub(super) async fn roles(
     Ok(AuthRoleListResponse { header, roles })
 }
 
-/// Returns whether every member understands hashed passwords in log entries.
+/// Returns whether etcd 3.4 may apply the log, now or after a rollback.
 ///
-/// etcd 3.4 does not, and would let the user log in without a password. While the cluster has such
-/// a member, entries carry the plaintext password, as 3.4's own entries do.
-fn supports_hashed_passwords(services: &Services) -> bool {
-    let version = services.member.peek().membership().version();
-    version.is_none_or(|version| !(version.major == 3 && (1..5).contains(&version.minor)))
+/// It crashes on `AuthStatus`. It also ignores a hashed password, and would let the user log in
+/// without one, so entries carry the plaintext password, as its own entries do.
+fn allows_etcd_3_4(services: &Services) -> bool {
+    services.member.peek().membership().version().is_some_and(ClusterVersion::allows_etcd_3_4)
 }
 
 /// Hashes a new password. Hashing is expensive, so the caller's permission is checked first.

@@ -14,7 +14,8 @@ use quoin_api::etcdserverpb::{
     StatusResponse,
 };
 use quoin_api::rpc::Privilege;
-use quoin_cluster::{downgrade, storage_version};
+use quoin_cluster::downgrade::{self, HoldError};
+use quoin_cluster::storage_version;
 use quoin_config::version;
 use quoin_raft::NodeId;
 use quoin_runtime::{Input, store_bytes};
@@ -172,11 +173,23 @@ pub(super) async fn downgrade(
     let version = match DowngradeAction::try_from(request.action) {
         Ok(DowngradeAction::Validate) => downgrade::validate(member, &request.version).await?,
         Ok(DowngradeAction::Enable) => downgrade::enable(member, &request.version).await?,
-        Ok(DowngradeAction::Cancel) => downgrade::cancel(member).await,
+        Ok(DowngradeAction::Cancel) => {
+            downgrade::cancel(&services.changes.health().peers).await.map_err(hold_status)?
+        }
         Err(_) => return Err(Error::UnknownMethod.into()),
     };
     let header = Some(member.header(member.view().revision()));
     Ok(DowngradeResponse { header, version })
+}
+
+fn hold_status(error: HoldError) -> Status {
+    match error {
+        HoldError::UnknownVersion(id) => Status::failed_precondition(format!(
+            "etcdserver: the cluster version stays held, because member {id:x} does not report \
+             its version; start or remove that member"
+        )),
+        HoldError::Cluster(error) => error.into(),
+    }
 }
 
 fn downgrade_info(view: &View) -> DowngradeInfo {

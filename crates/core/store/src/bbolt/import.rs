@@ -16,7 +16,6 @@ use super::{
     ALARM, AUTH, AUTH_ENABLED, AUTH_REVISION, AUTH_ROLES, AUTH_USERS, CLUSTER, CLUSTER_VERSION,
     CONF_STATE, CONSISTENT_INDEX, DEFERRED_LEARNERS, DOWNGRADE, FINISHED_COMPACT, KEY, LEASE,
     MEMBERS, MEMBERS_REMOVED, META, SCHEDULED_COMPACT, STORAGE_VERSION, TERM, WITNESS,
-    is_pre_3_5_cluster,
 };
 use crate::alarm::Alarms;
 use crate::auth::Auth;
@@ -29,9 +28,6 @@ use crate::membership::{
 };
 use crate::store::Store;
 use crate::v2::V2Store;
-
-/// The newest etcd 3 minor version whose database files are supported.
-const NEWEST_MINOR: u64 = 7;
 
 /// An error from importing a database file.
 #[derive(Debug, thiserror::Error)]
@@ -48,6 +44,16 @@ pub enum ImportError {
         bucket: &'static str,
         /// The reason why the row is invalid.
         reason: &'static str,
+    },
+    /// A newer etcd wrote the file.
+    #[error("{path:?} cannot be imported: its {kind} version is {version}")]
+    Newer {
+        /// Path of the database file.
+        path: PathBuf,
+        /// `storage` or `cluster`.
+        kind: &'static str,
+        /// The version that this release does not support.
+        version: ClusterVersion,
     },
     /// The file is not an etcd database, or has data that this release would lose.
     #[error("{path:?} cannot be imported: {reason}")]
@@ -100,7 +106,7 @@ impl DbImport {
         let MetaRows { index, mut term, mut conf, .. } = meta;
         // etcd 3.4 does not update these rows, so values from a later version may be stale.
         // Trusting them could start Raft with the wrong voters.
-        if is_pre_3_5_cluster(membership.version) {
+        if membership.version.is_some_and(ClusterVersion::allows_etcd_3_4) {
             term = None;
             conf = None;
         }
@@ -235,6 +241,11 @@ impl DbImport {
             if replayed.deferred.is_empty() {
                 replayed.deferred.clone_from(&self.membership.deferred);
             }
+            // etcd's restore leaves the version out of the v2 store. Without it, the first leader
+            // would cancel the hold.
+            let held = self.membership.version.filter(|version| version.is_held());
+            replayed.version = replayed.version.or(held);
+
             let witness = self.membership.witness.clone();
             Membership { downgrade, witness, ..self.fill_unpublished_attributes(replayed) }
         };
@@ -348,17 +359,12 @@ impl<'a> RowReader<'a> {
             return Err(self.unsupported("it is a bbolt file, but not an etcd database"));
         }
 
-        let is_newer =
-            |version: &ClusterVersion| (version.major, version.minor) > (3, NEWEST_MINOR);
-        let version = self.version(META, STORAGE_VERSION)?;
-        if let Some(newer) = version.filter(is_newer) {
-            return Err(self.unsupported(format!("its storage version is {newer}")));
-        }
-
-        // Check the cluster version too, because the storage version lags it by a few seconds.
-        let version = self.version(CLUSTER, CLUSTER_VERSION)?;
-        if let Some(newer) = version.filter(is_newer) {
-            return Err(self.unsupported(format!("its cluster version is {newer}")));
+        // The storage version lags the cluster version by a few seconds, so check both.
+        let rows = [("storage", META, STORAGE_VERSION), ("cluster", CLUSTER, CLUSTER_VERSION)];
+        for (kind, bucket, key) in rows {
+            if let Some(version) = self.version(bucket, key)?.filter(|it| !it.is_supported()) {
+                return Err(ImportError::Newer { path: self.db.path().to_owned(), kind, version });
+            }
         }
         Ok(())
     }

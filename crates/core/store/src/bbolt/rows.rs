@@ -12,7 +12,7 @@ use super::{
     ALARM, AUTH, AUTH_ENABLED, AUTH_REVISION, AUTH_ROLES, AUTH_USERS, CLUSTER, CLUSTER_VERSION,
     CONF_STATE, CONSISTENT_INDEX, DEFERRED_LEARNERS, DOWNGRADE, FINISHED_COMPACT, KEY, LEASE,
     MEMBERS, MEMBERS_REMOVED, META, SCHEDULED_COMPACT, STORAGE_VERSION, STORAGE_VERSION_SINCE,
-    TERM, WITNESS, is_pre_3_5_cluster,
+    TERM, WITNESS,
 };
 use crate::lease::Lease;
 use crate::membership::StoredConfState;
@@ -212,7 +212,7 @@ impl DbRows {
     fn meta(&self) -> Vec<DbRow> {
         // etcd 3.4 would not update `term` and `confState`, and a later etcd would then trust the
         // stale values.
-        let is_old = is_pre_3_5_cluster(self.view.membership().version());
+        let is_old = self.view.membership().version().is_some_and(|it| it.allows_etcd_3_4());
         let mut rows = Vec::new();
         if !is_old {
             rows.push(row(META, CONF_STATE, self.conf.to_json()));

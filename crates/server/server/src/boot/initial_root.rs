@@ -172,8 +172,9 @@ async fn next_request(
         SetupStage::AddUser => {
             // etcd 3.4 ignores a hashed password, and would let root log in without one.
             let version = view.membership().version();
-            if version.is_some_and(|it| it.major == 3 && (1..5).contains(&it.minor)) {
-                let reason = "--initial-root-password-file needs etcd 3.5 or later on all members";
+            if version.is_some_and(|it| it.allows_etcd_3_4()) {
+                let reason = "--initial-root-password-file needs etcd 3.5 or later on all members; \
+                              if they have it, run `etcdctl downgrade cancel`";
                 return Err(reason.to_owned());
             }
             let (password, cost) = (read_password(config)?, config.bcrypt_cost);

@@ -26,7 +26,7 @@ pub(crate) const COMMAND: CtlCommand = CtlCommand {
             ..CtlCommand::new("enable", CtlAction::DowngradeEnable)
         },
         CtlCommand {
-            short: "Cancels the downgrade in progress",
+            short: "Cancels the downgrade in progress, or raises a held cluster version",
             ..CtlCommand::new("cancel", CtlAction::DowngradeCancel)
         },
     ],

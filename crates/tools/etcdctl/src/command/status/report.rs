@@ -3,8 +3,8 @@
 use quoin_api::quoinpb::WitnessStatusResponse;
 use quoin_api::quoinpb::witness_status_response::State;
 use quoin_diagnose::{
-    Alarm, Diagnosis, FindingKind, Observed, ObservedHistory, ObservedMember, ObservedStatus,
-    QuorumState,
+    Alarm, Diagnosis, FindingKind, HeldVersion, Observed, ObservedHistory, ObservedMember,
+    ObservedStatus, QuorumState,
 };
 use quoin_gocompat::{json_string, one_line, size};
 use quoin_health::Impairment;
@@ -62,12 +62,24 @@ pub(super) fn text(diagnosis: &Diagnosis, now_ms: u64) -> String {
         line("Stale v2:", &format!("{} rejects v2 requests", title(member)));
     }
 
+    if let Some(version) = observed.held_version() {
+        text += &hold_text(version);
+    }
     if !diagnosis.is_cluster_healthy() {
         // This line is not wrapped, so that its command can be pasted.
         let next = target::aim("run `etcdctl diagnose` for causes and fixes");
         text += &format!("{:LABEL_WIDTH$}{next}\n", "Next:");
     }
     text
+}
+
+/// Formats the lines about a held cluster version. The last is not wrapped, so that its command can
+/// be pasted.
+fn hold_text(version: HeldVersion) -> String {
+    let disabled = version.disabled();
+    let state = format!("held at {version}, so etcd {version} can return; still off: {disabled}");
+    let end = target::aim(&format!("`etcdctl {}` cancels the hold", HeldVersion::COMMAND));
+    format!("{}{:LABEL_WIDTH$}{end}\n", labeled("Version:", &state), "")
 }
 
 /// Adds a line for each member that does not serve, or that the cluster cannot count on.
@@ -275,6 +287,7 @@ pub(super) fn json(diagnosis: &Diagnosis, now_ms: u64) -> String {
         .list("members", members.collect())
         .with("alarms", &format!("[{}]", alarms.collect::<Vec<String>>().join(",")))
         .with_some("witness", witness)
+        .with_some("held_version", observed.held_version().map(|it| format!("\"{it}\"")))
         .texts("foreign_endpoints", &observed.foreign_endpoints)
         .text("history", observed.history.as_deref().unwrap_or_default())
         .list("conflicts", observed.conflicts.iter().map(conflict_json).collect());
