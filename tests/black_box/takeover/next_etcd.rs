@@ -79,7 +79,14 @@ fn cluster_upgrades_to_etcd_and_returns_after_a_downgrade() {
 
 #[test]
 fn directory_of_etcd_opens_only_after_a_downgrade() {
-    let mut cluster = Cluster::start(&next_etcd(), 1, "next-takeover");
+    // If quoin has run first, its log replays without etcd's database.
+    for founder in [next_etcd(), subject_etcd()] {
+        check_takeover_after_a_downgrade(Cluster::start(&founder, 1, "next-takeover"));
+    }
+}
+
+fn check_takeover_after_a_downgrade(mut cluster: Cluster) {
+    cluster.switch(0, &next_etcd());
     let member = cluster.members[0].clone();
     wait_for_version(&cluster, "3.8.0");
     fill(&member, "next-takeover");

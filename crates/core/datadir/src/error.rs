@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use quoin_raft::{Index, RestoreError};
-use quoin_store::CheckpointError;
+use quoin_store::{CheckpointError, ClusterVersion};
 use quoin_wal::{WalError, WalMetadata};
 use thiserror::Error;
 
@@ -37,6 +37,19 @@ pub enum RecoverError {
         store: PathBuf,
         /// The expected WAL directory.
         wal: PathBuf,
+    },
+    /// A newer etcd has raised the cluster version.
+    #[error(
+        "the member of {wal} has the data of etcd {version}, which this release does not support: \
+         start that etcd, run `etcdctl downgrade enable {major}.{minor}`, and wait until /version \
+         shows {major}.{minor} for the cluster and the storage",
+        major = ClusterVersion::NEWEST.major, minor = ClusterVersion::NEWEST.minor
+    )]
+    NewerVersion {
+        /// The WAL directory.
+        wal: PathBuf,
+        /// The cluster version or the storage version.
+        version: ClusterVersion,
     },
     /// The member detected corruption during a previous run.
     #[error("{path}: {reason}")]
@@ -102,6 +115,7 @@ impl RecoverError {
             // The operator can fix a failed import, and a missing WAL may be on an unmounted disk.
             Self::Takeover(_)
             | Self::NoLog { .. }
+            | Self::NewerVersion { .. }
             | Self::RebuildInProgress { .. }
             | Self::Removed { .. }
             | Self::Rebuild(_)

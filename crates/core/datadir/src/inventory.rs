@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quoin_bbolt::Origin;
 use quoin_raft::{Index, SnapshotMeta, Term};
-use quoin_store::ReceivedId;
+use quoin_store::{ClusterVersion, ReceivedId};
 use quoin_wal::WalMetadata;
 
 use crate::{DataDir, Marker, Rebuild, RecoverError};
@@ -101,6 +101,8 @@ pub struct Replayable {
     pub last: Index,
     /// Whether the log has no hard state yet.
     pub is_untouched: bool,
+    /// The cluster version after the last entry.
+    pub version: Option<ClusterVersion>,
 }
 
 /// The intact end of a log.

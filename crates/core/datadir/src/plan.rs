@@ -2,8 +2,8 @@
 //!
 //! A plan is a list of steps and an outcome. Steps that move directories end the plan, and the next
 //! one starts from a new inventory. `kind` decides where the IDs come from, `base` chooses the
-//! state that the log continues, `torn` handles a copy of a running member, and `rebuild` decides
-//! whether the peers can repair a refusal.
+//! state that the log continues, `torn` handles a copy of a running member, `version` refuses the
+//! data of a newer etcd, and `rebuild` decides whether the peers can repair a refusal.
 //!
 //! Invariants:
 //! - A plan deletes only files whose data the chosen state and the log also hold. Everything else
@@ -26,6 +26,7 @@ mod kind;
 mod rebuild;
 mod text;
 mod torn;
+mod version;
 
 pub use base::Base;
 use base::Choice;
@@ -160,6 +161,8 @@ pub enum Remedy {
     Rejoin,
     /// Restore a snapshot into an empty directory.
     Restore,
+    /// Lower the cluster version with the etcd that raised it.
+    Downgrade,
     /// Make the files accessible.
     FixAccess,
 }
@@ -253,6 +256,7 @@ impl StartupPlan {
             self.steps.push(step);
             return Ok(());
         }
+        version::check(inventory)?;
         let Some(log) = &inventory.log else { return self.add_new_log(inventory) };
 
         let is_forced = flags.is_forced(overview);
@@ -461,6 +465,7 @@ fn refuse(inventory: &Inventory, cause: FileFault) -> Outcome {
     let remedy = match &*cause {
         RecoverError::Removed { .. } => Remedy::Rejoin,
         RecoverError::RebuildInProgress { .. } => Remedy::FinishRebuild,
+        RecoverError::NewerVersion { .. } => Remedy::Downgrade,
         RecoverError::Mismatch(MismatchError::RolledBack { .. }) => Remedy::UseEtcdData,
         RecoverError::Mismatch(MismatchError::ForeignLog { .. }) => Remedy::SetWalDir,
         _ if inventory.log.is_none() && !matches!(inventory.database, Some(Err(_))) => {

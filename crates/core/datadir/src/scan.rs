@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use quoin_bbolt::Origin;
-use quoin_raft::{Index, SnapshotMeta, Term};
+use quoin_raft::{EntryKind, Index, SnapshotMeta, Term};
 use quoin_store::{Checkpoint, CheckpointId, DbImport, LoadedStore, ReceivedId, Store};
 use quoin_vfs::FileSystem;
 use quoin_wal::{LogReader, Passage, Wal};
@@ -232,12 +232,12 @@ impl Scanner<'_> {
 
         let state = match loaded {
             Ok(loaded) => {
-                let (_, meta) = scan.checkpoint.insert(with_meta(loaded));
+                let (state, meta) = scan.checkpoint.insert(with_meta(loaded));
                 let lineage = match self.lineage_proof(meta, received.is_some()) {
                     Ok(proof) => proof,
                     Err(error) => LineageProof::Unverifiable(fault(error)),
                 };
-                Ok(Continuity { lineage, replay: self.replay(Some(meta)) })
+                Ok(Continuity { lineage, replay: self.replay(Some((state, meta))) })
             }
             Err(error) => Err(fault(error)),
         };
@@ -304,12 +304,19 @@ impl Scanner<'_> {
         Ok(self.log.snapshots(meta.index)?.iter().any(|record| record.id() == meta.id()))
     }
 
-    /// Checks that the log can be replayed after `from`, and returns how far it reaches.
-    fn replay(&self, from: Option<&SnapshotMeta>) -> Result<Replayable, FileFault> {
+    /// Checks that the log can be replayed on `base`, and returns how far it reaches.
+    fn replay(&self, base: Option<(&Store, &SnapshotMeta)>) -> Result<Replayable, FileFault> {
+        let from = base.map(|(_, meta)| meta);
         let replay = self.log.read(from).map_err(fault)?;
         let first = from.map_or(Index::ZERO, |from| from.index);
         let is_untouched = replay.hard_state == Default::default();
-        Ok(Replayable { last: first + replay.entries.len() as u64, is_untouched })
+
+        // Only the last version counts, because a downgrade may follow a newer one.
+        let mut version = base.and_then(|(store, _)| store.membership().version());
+        for entry in replay.entries.of_kind(EntryKind::Normal).read(self.fs) {
+            version = Store::version_set_by(&entry.map_err(fault)?.data).or(version);
+        }
+        Ok(Replayable { last: first + replay.entries.len() as u64, is_untouched, version })
     }
 
     /// Checks that the log alone reproduces the state, which it may not if it records a snapshot.
@@ -346,8 +353,8 @@ impl Scanner<'_> {
         let replay = match import::match_log(self.fs, self.dir, import) {
             Ok(Some((path, loaded))) => {
                 let meta = meta_of(&loaded);
-                scan.database = Some((path, loaded));
-                self.replay(Some(&meta)).map(Some)
+                let (_, loaded) = scan.database.insert((path, loaded));
+                self.replay(Some((&loaded.store, &meta))).map(Some)
             }
             Ok(None) => Ok(None),
             Err(error) => Err(fault(error)),
@@ -364,8 +371,9 @@ impl Scanner<'_> {
             .map_err(|reason| fault(TakeoverError::SnapFile { path: path.clone(), reason }))?;
 
         let meta = meta_of(&loaded);
-        scan.database = Some((path, loaded));
-        Ok(DatabaseFacts { index: meta.index, replay: self.replay(Some(&meta)).map(Some) })
+        let (_, loaded) = scan.database.insert((path, loaded));
+        let replay = self.replay(Some((&loaded.store, &meta))).map(Some);
+        Ok(DatabaseFacts { index: meta.index, replay })
     }
 
     fn read_database(&self) -> Result<DbImport, FileFault> {

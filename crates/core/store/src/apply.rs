@@ -176,6 +176,15 @@ impl Store {
         }
     }
 
+    /// Returns the cluster version that a normal entry sets, if it sets a valid one.
+    #[must_use]
+    pub fn version_set_by(entry: &Bytes) -> Option<ClusterVersion> {
+        let Ok(Some(EntryRequest::ClusterVersion(request))) = read_cluster_request(entry) else {
+            return None;
+        };
+        request.ver.parse().ok()
+    }
+
     /// Returns whether [`Self::apply`] can interpret the entry. Any other entry must be kept out of
     /// the log, because it would stop every member, again on each restart.
     #[must_use]

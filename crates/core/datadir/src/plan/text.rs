@@ -3,6 +3,8 @@
 use std::fmt;
 use std::path::Path;
 
+use quoin_store::ClusterVersion;
+
 use super::{Base, Remedy, Step, TornCopy};
 use crate::DataDir;
 
@@ -39,6 +41,10 @@ impl Remedy {
             Self::Rejoin => format!("start with `etcd {flags} --autopilot-size N`"),
             Self::Restore => {
                 "run `etcdutl snapshot restore FILE --data-dir DIR` with an empty DIR".to_owned()
+            }
+            Self::Downgrade => {
+                let ClusterVersion { major, minor, .. } = ClusterVersion::NEWEST;
+                format!("start the newer etcd, and run `etcdctl downgrade enable {major}.{minor}`")
             }
             Self::FixAccess => format!(
                 "check the owner and the mode of the file with `ls -lR {}`, and that this release \

@@ -13,3 +13,4 @@ mod plan;
 mod rebuild;
 mod received;
 mod salvage;
+mod versions;

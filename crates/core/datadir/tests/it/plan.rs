@@ -12,7 +12,7 @@ use quoin_datadir::inventory::{
 use quoin_datadir::plan::{Base, Outcome, Purpose, Remedy, StartFlags, StartupPlan, Step, plan};
 use quoin_datadir::{Marker, MismatchError, Rebuild, RecoverError};
 use quoin_raft::{Index, SnapshotMeta, Term};
-use quoin_store::{CheckpointError, ReceivedId};
+use quoin_store::{CheckpointError, ClusterVersion, ReceivedId};
 use quoin_wal::WalMetadata;
 
 use crate::fixtures::{METADATA, dir};
@@ -40,7 +40,10 @@ fn usually<T>(random: &mut Rng, value: T) -> Result<T, FileFault> {
 }
 
 fn replay(random: &mut Rng, from: Index) -> Result<Replayable, FileFault> {
-    let replay = Replayable { last: from + random.u64(..INDEX_MAX), is_untouched: random.bool() };
+    let minor = if random.u8(..32) == 0 { 8 } else { 7 };
+    let version = Some(ClusterVersion { minor, ..ClusterVersion::NEWEST });
+    let last = from + random.u64(..INDEX_MAX);
+    let replay = Replayable { last, is_untouched: random.bool(), version };
     usually(random, replay)
 }
 
