@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use quoin_tests::blocking::{get_request, put_request};
 use quoin_tests::cluster::{Cluster, Member};
+use quoin_tests::ctl::Etcdctl;
 use quoin_tests::frames::{PING, RawConnection};
 use quoin_tests::http::{Connection, Request};
 use quoin_tests::load::runtime;
@@ -35,6 +36,32 @@ fn wal_dir_sets_the_wal_location() {
     assert!(!cluster.members[0].data_dir.join("member/wal").exists());
     cluster.switch(0, &programs::subject_etcd());
     assert_eq!(cluster.reference_ctl(0).ok(&["get", "key", "--print-value-only"]), "value\n");
+}
+
+#[test]
+fn offline_tools_point_to_a_forgotten_wal_dir() {
+    for (_, program) in programs::both() {
+        let dir = TempDir::new("wal-dir");
+        let wal = dir.join("log").display().to_string();
+        let (mut cluster, _) = Cluster::alone(&program, "settings", &[("wal-dir", &wal)]);
+        cluster.reference_ctl(0).ok(&["put", "key", "value"]);
+        cluster.stop(0);
+
+        let data_dir = cluster.members[0].data_dir.display();
+        let output = dir.join("output").display().to_string();
+        let export = format!("export --output-dir={output}");
+        let backup = format!("backup --backup-dir={output}");
+        for command in [&export, &backup, "check v2store", "inspect", "salvage"] {
+            let utl = Etcdctl::bare(&programs::subject_etcdutl());
+            let outcome = utl.line(&format!("{command} --data-dir={data_dir}"));
+            assert_ne!(outcome.code, 0, "{outcome:?}");
+
+            // On a directory of etcd, `backup` has the message of etcd's command.
+            let printed = outcome.stdout + &outcome.stderr;
+            let hints = ["--wal-dir", "member/wal: no such file"];
+            assert!(hints.iter().any(|hint| printed.contains(hint)), "{command}: {printed}");
+        }
+    }
 }
 
 /// `--max-wals=0` means unlimited retention, so no WAL segment may be deleted.

@@ -78,6 +78,12 @@ pub enum ExportDirError {
         /// The WAL directory.
         path: PathBuf,
     },
+    /// The WAL directory is missing or has no segment.
+    #[error("there is no log in {path:?}; check --data-dir, or pass the member's --wal-dir")]
+    NoLog {
+        /// The expected WAL directory.
+        path: PathBuf,
+    },
     /// The member has not applied any entries, so there is nothing to export.
     #[error("the member in {path:?} has not applied any entry yet")]
     Empty {
@@ -220,7 +226,7 @@ fn lock(fs: &dyn FileSystem, wal: &Path) -> Result<Arc<dyn Lock>, ExportDirError
     let path = wal.to_owned();
     match Wal::lock(fs, wal) {
         Err(WalError::Locked { .. }) => Err(ExportDirError::InUse { path }),
-        other => other?.ok_or(ExportDirError::Empty { path }),
+        other => other?.ok_or(ExportDirError::NoLog { path }),
     }
 }
 

@@ -430,6 +430,12 @@ impl<'a> SalvageSource<'a> {
                 base.record_loss(format!("ignored the log: {error}"));
                 return base.finish();
             }
+            Err(_) if matches!(quoin_wal::Wal::exists(self.fs, &self.dir.wal()), Ok(false)) => {
+                format!(
+                    "there is no log in {:?} (pass --wal-dir if it is elsewhere)",
+                    self.dir.wal()
+                )
+            }
             Err(error) => error.to_string(),
         };
 

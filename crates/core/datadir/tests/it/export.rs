@@ -100,10 +100,10 @@ fn export_lowers_cluster_version_for_older_etcd() {
 }
 
 #[test]
-fn empty_or_locked_source_and_existing_target_are_rejected() {
+fn missing_or_locked_source_and_existing_target_are_rejected() {
     let (fs, entries) = (fs(), entries(Some("3.7.0"), 20));
     let refused = export_at(&fs, None).unwrap_err();
-    assert!(matches!(refused, ExportDirError::Empty { .. }), "{refused}");
+    assert!(matches!(refused, ExportDirError::NoLog { .. }), "{refused}");
     write_log(&fs, &entries, 20);
     let lock = fs.lock(&dir().wal()).unwrap();
     let refused = export_at(&fs, None).unwrap_err();

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
-use quoin_datadir::export::committed_v2_state;
+use quoin_datadir::export::{ExportDirError, committed_v2_state};
 use quoin_datadir::{DataDir, is_quoin_member};
 use quoin_raft::EntryKind;
 use quoin_store::V2Store;
 use quoin_vfs::FileSystem;
+use quoin_wal::Wal;
 
 use super::source::newest_snap;
 use super::{entries, snap};
@@ -58,6 +59,10 @@ fn find(fs: &Arc<dyn FileSystem>, source: &DataDir) -> Result<(bool, bool), Stri
         let settled = committed_v2_state(fs, source).map_err(|error| error.to_string())?;
         return Ok((settled.view.v2().has_content(), false));
     }
+    if !Wal::exists(fs.as_ref(), &source.wal()).map_err(|error| error.to_string())? {
+        return Err(ExportDirError::NoLog { path: source.wal() }.to_string());
+    }
+
     let (snap, _) = newest_snap(fs.as_ref(), source)?;
     let store = snap.as_ref().map(|snap| V2Store::from_json(&snap.v2_store)).transpose()?;
     let from = snap.as_ref().map(snap::meta);
