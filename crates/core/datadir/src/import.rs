@@ -119,6 +119,22 @@ pub(crate) fn match_log(
     Takeover { fs, dir }.load(import)
 }
 
+/// Returns the state that an import would start from, given a snapshot of the etcd that runs on
+/// `dir`. Reads that member's WAL and `.snap` files, and neither locks nor writes a file.
+///
+/// # Errors
+/// Fails if the WAL lacks the snapshot's last entry. A record that etcd is writing can look
+/// corrupt, so the caller may retry.
+pub fn match_running_log(
+    fs: &dyn FileSystem,
+    dir: &DataDir,
+    snapshot: &Path,
+    import: DbImport,
+) -> Result<LoadedStore, TakeoverError> {
+    let snapshots = quoin_wal::snapshots(fs, &dir.wal())?;
+    Takeover { fs, dir }.combine(snapshot, import, snapshots)
+}
+
 /// Returns the v2 store at the end of the log, if the snapshot `from` has a `.snap` file.
 pub(crate) fn replay_v2(
     fs: &dyn FileSystem,
@@ -173,8 +189,21 @@ impl Takeover<'_> {
             return Ok(None);
         }
 
+        let loaded = self.combine(&path, import, snapshots)?;
+        Ok(Some((path, loaded)))
+    }
+
+    /// Combines the database at `path` with the membership and the v2 store at its index.
+    /// `snapshots` are those that the WAL records.
+    fn combine(
+        &self,
+        path: &Path,
+        import: DbImport,
+        snapshots: Vec<SnapshotMeta>,
+    ) -> Result<LoadedStore, TakeoverError> {
+        let wal = self.dir.wal();
         let index = Index(import.index());
-        let outside = || TakeoverError::OutsideLog { path: path.clone(), index: index.0, wal };
+        let outside = || TakeoverError::OutsideLog { path: path.to_owned(), index: index.0, wal };
         // Ignore later snapshots, because replay starts at the database's index.
         let snapshots: Vec<_> = snapshots.into_iter().filter(|meta| meta.index <= index).collect();
         let suffix = self.suffix_after(snapshots.last().cloned().unwrap_or_default())?;
@@ -194,7 +223,7 @@ impl Takeover<'_> {
             // etcd's own tool has restored this state.
             loaded.store.start_history();
         }
-        Ok(Some((path, loaded)))
+        Ok(loaded)
     }
 
     /// Finds the WAL entries after the snapshot `meta`.

@@ -57,7 +57,7 @@ pub use data_dir::DataDir;
 pub use error::{MismatchError, RecoverError};
 pub use files::kept_directories;
 pub use force_new_cluster::{FORCED_REQUEST_ID, OtherMembers};
-pub use import::{Imported, TakeoverError};
+pub use import::{Imported, TakeoverError, match_running_log};
 pub use lineage::{scrub_checkpoint, write_checkpoint};
 pub use marker::Marker;
 pub use open::{Bootstrap, Opened, RecoveredSnapshots, newest_state, open, set_aside_if_removed};

@@ -135,12 +135,12 @@ impl Auth {
     }
 
     /// Returns all users, sorted by name.
-    pub(crate) fn users(&self) -> impl Iterator<Item = &authpb::User> {
+    pub fn users(&self) -> impl Iterator<Item = &authpb::User> {
         self.users.values().map(|user| &user.row)
     }
 
     /// Returns all roles, sorted by name.
-    pub(crate) fn roles(&self) -> impl Iterator<Item = &authpb::Role> {
+    pub fn roles(&self) -> impl Iterator<Item = &authpb::Role> {
         self.roles.values().map(|role| &role.row)
     }
 

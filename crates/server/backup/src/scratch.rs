@@ -101,7 +101,10 @@ impl Scratch {
     }
 
     /// Writes `chunks` to the file `name` and returns its path.
-    pub(crate) fn write<B: AsRef<[u8]>>(
+    ///
+    /// # Errors
+    /// Fails with the first error of `chunks`, or if the file cannot be written or does not fit.
+    pub fn write<B: AsRef<[u8]>>(
         &self,
         name: &str,
         chunks: impl Iterator<Item = Result<B, Error>>,

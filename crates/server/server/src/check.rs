@@ -14,11 +14,12 @@ use std::process::ExitCode;
 
 use quoin_cli::output;
 use quoin_config::ProblemSeverity::{Error, Warning};
-use quoin_config::{ClusterState, Config, ConfigCheck, IgnoredClusterSettings};
+use quoin_config::{ClusterState, Config, ConfigCheck, ConfigProblem, IgnoredClusterSettings};
 
 use self::capture::Report;
 use crate::backup::PreparedBackup;
 use crate::boot::{self, blank, data_dir, initial_root};
+use crate::configure::read_bounded;
 use crate::network::default_host;
 
 /// Completes the check and prints its result.
@@ -26,7 +27,11 @@ pub(crate) fn run(mut check: ConfigCheck) -> ExitCode {
     let config = check.config.take();
     let ignored = check.ignored.clone();
     let mut report = Report::new(check);
-    let summary = config.map(|config| examine(config, &ignored, &mut report));
+    let summary = config.map(|mut config| {
+        complete(&mut config, &mut report);
+        paths::check_directories(&config, &mut report);
+        examine(&config, &ignored, &mut report)
+    });
     let problems = report.into_problems();
     let errors = problems.iter().filter(|problem| problem.severity == Error).count();
     let mut lines: Vec<String> = problems.iter().map(ToString::to_string).collect();
@@ -44,37 +49,67 @@ pub(crate) fn run(mut check: ConfigCheck) -> ExitCode {
     }
 }
 
-/// Runs all checks, and returns a line that describes the effect of a start.
-fn examine(mut config: Config, ignored: &IgnoredClusterSettings, report: &mut Report) -> String {
-    paths::hide_inline_secrets(&mut config, report);
+/// Checks whether quoin can replace an etcd that runs with the arguments `args`, which start with
+/// the program name, and the variables `env`. Returns the configuration, if it can be read, and its
+/// problems.
+///
+/// The caller may see the member's directories read-only, so this does not check for write access.
+#[must_use]
+pub fn as_replacement(
+    args: &[String],
+    env: &[(String, String)],
+) -> (Option<Config>, Vec<ConfigProblem>) {
+    let mut args = args.to_vec();
+    args.insert(args.len().min(1), "--check-config".to_owned());
+    let Some(mut check) = ConfigCheck::if_requested(&args, env, read_bounded) else {
+        return (None, Vec::new());
+    };
+
+    let mut config = check.config.take();
+    let ignored = check.ignored.clone();
+    let mut report = Report::new(check);
+    if let Some(config) = &mut config {
+        complete(config, &mut report);
+        examine(config, &ignored, &mut report);
+    }
+    (config, report.into_problems())
+}
+
+/// Fills in the defaults that depend on other settings or on the host.
+fn complete(config: &mut Config, report: &mut Report) {
+    paths::hide_inline_secrets(config, report);
     let has_default_dir = config.data_dir.is_empty();
-    let host = if urls::needs_default_host(&config) { default_host() } else { Ok(String::new()) };
+    let host = if urls::needs_default_host(config) { default_host() } else { Ok(String::new()) };
     config.apply_derived_defaults(host);
     if has_default_dir {
         let dir = &config.data_dir;
         let message = format!("data-dir is not set, so the data is in ./{dir}");
         report.add(Warning, &["data-dir"], message);
     }
-    paths::check_directories(&config, report);
-    // The check of the directories has reported an unreadable one.
-    let has_run = data_dir::holds_member(&config).unwrap_or(false);
-    paths::check_files(&config, report);
-    urls::check(&config, has_run, report);
-    certificates::check(&config, report);
-    check_services(&config, report);
-    check_auth(&config, has_run, report);
+}
+
+/// Runs the checks that need no write access, and returns a line that describes the effect of a
+/// start.
+fn examine(config: &Config, ignored: &IgnoredClusterSettings, report: &mut Report) -> String {
+    // The caller reports an unreadable directory.
+    let has_run = data_dir::holds_member(config).unwrap_or(false);
+    paths::check_files(config, report);
+    urls::check(config, has_run, report);
+    certificates::check(config, report);
+    check_services(config, report);
+    check_auth(config, has_run, report);
     if config.force_new_cluster {
         let message = "force-new-cluster removes all other members at every start; use it once";
         report.add(Warning, &["force-new-cluster"], message.to_owned());
     }
-    if let Some(message) = ignored.join_conflict(&config).filter(|_| !has_run) {
+    if let Some(message) = ignored.join_conflict(config).filter(|_| !has_run) {
         report.add(Warning, &["initial-cluster-state"], message);
     }
-    let lacks_store = has_run && !data_dir::holds_member_and_store(&config).unwrap_or(true);
+    let lacks_store = has_run && !data_dir::holds_member_and_store(config).unwrap_or(true);
     let plan = match config.initial_cluster_state {
         _ if lacks_store => "holds no member, but wal-dir holds the WAL of one",
         _ if has_run => "holds a member, which restarts",
-        _ if config.found_once && !blank::may_found(&config) => {
+        _ if config.found_once && !blank::may_found(config) => {
             "holds no member; it waits to join a cluster"
         }
         _ if config.autopilot_size > 0 => "holds no member; autopilot founds or joins a cluster",

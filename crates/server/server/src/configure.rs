@@ -96,7 +96,7 @@ fn warn_on_first_start(config: &Config, ignored: &IgnoredClusterSettings) {
     }
 }
 
-fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
+pub(crate) fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
     read_file(path, MAX_FILE_BYTES)
 }
 

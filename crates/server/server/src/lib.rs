@@ -1,7 +1,7 @@
 //! The `etcd` process: configuration, startup, background tasks and shutdown.
 //!
 //! - [`configure`] loads the configuration, and [`boot`] starts and stops the member.
-//! - `check` examines a configuration without starting a member.
+//! - [`check`] examines a configuration without starting a member.
 //! - [`signals`] handles Unix signals, and `notify` reports to systemd.
 //! - `compactor` schedules automatic compactions.
 //! - [`subcommand`] dispatches the commands that do not run a member, and `about` generates the man
@@ -14,7 +14,7 @@ mod about;
 mod backup;
 mod bitnami;
 pub mod boot;
-mod check;
+pub mod check;
 mod compactor;
 pub mod configure;
 mod disk_space;

@@ -19,11 +19,13 @@ pub(super) struct Report {
 }
 
 impl Report {
-    /// Installs a global logger that keeps warnings and errors for [`Self::step`].
+    /// Makes this thread keep its warnings and errors for [`Self::step`], until
+    /// [`Self::into_problems`].
     pub(super) fn new(check: ConfigCheck) -> Self {
         let logged = LogBuffer::default();
         let sinks: Vec<Box<dyn Write + Send>> = vec![Box::new(logged.clone())];
-        log::install(Logger::new(Level::Warn, LineFormat::Json, LogClock::system(), sinks));
+        let logger = Logger::new(Level::Warn, LineFormat::Json, LogClock::system(), sinks);
+        log::set_thread_logger(Some(Arc::new(logger)));
         Self { check, logged, bad_files: Vec::new() }
     }
 
@@ -45,6 +47,7 @@ impl Report {
     }
 
     pub(super) fn into_problems(self) -> Vec<ConfigProblem> {
+        log::set_thread_logger(None);
         self.check.into_problems()
     }
 }
