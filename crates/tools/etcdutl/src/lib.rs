@@ -16,6 +16,7 @@ mod new_files;
 mod new_member;
 mod pki;
 mod printer;
+mod remote_member;
 mod version;
 
 use std::io::Write;
