@@ -1,0 +1,156 @@
+//! Finds the arguments and variables with which etcd is started.
+
+use std::path::{Path, PathBuf};
+
+use quoin_gocompat::read_file;
+use quoin_gocompat::yaml::{self, YamlNode};
+
+use crate::files::failed;
+
+const FILE_BYTES_MAX: u64 = 16 << 20;
+
+/// How etcd is started.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Launch {
+    /// The arguments, starting with the program name.
+    pub(crate) args: Vec<String>,
+    pub(crate) env: Vec<(String, String)>,
+    /// The directory to which relative paths refer, if it is known.
+    pub(crate) working_dir: Option<PathBuf>,
+    /// The sources of variables whose values only Kubernetes knows.
+    pub(crate) unknown_env: Vec<String>,
+}
+
+impl Launch {
+    pub(crate) fn of_config_file(path: &str) -> Self {
+        let args = vec!["etcd".to_owned(), format!("--config-file={path}")];
+        Self { args, ..Self::default() }
+    }
+
+    /// Reads the command line and the environment of a running process, on Linux.
+    pub(crate) fn of_process(pid: i64) -> Result<Self, String> {
+        let dir = PathBuf::from(format!("/proc/{pid}"));
+        let words = |name: &str| -> Result<Vec<String>, String> {
+            let bytes = read(&dir.join(name))?;
+            Ok(String::from_utf8_lossy(&bytes).split_terminator('\0').map(str::to_owned).collect())
+        };
+
+        let args = words("cmdline")?;
+        if !args.first().is_some_and(|program| is_etcd(program)) {
+            let program = args.first().cloned().unwrap_or_default();
+            return Err(format!("process {pid} runs {program:?}, not etcd"));
+        }
+        let pair = |word: &String| word.split_once('=').map(|(a, b)| (a.to_owned(), b.to_owned()));
+        let env = words("environ")?.iter().filter_map(pair).collect();
+        Ok(Self { args, env, working_dir: Some(dir.join("cwd")), unknown_env: Vec::new() })
+    }
+
+    /// Reads the etcd container of a pod's manifest.
+    pub(crate) fn of_manifest(path: &Path) -> Result<Self, String> {
+        let pod = yaml::read(&read(path)?).and_then(|file| Self::of_pod(&file.root));
+        pod.map_err(|reason| format!("cannot use {path:?}: {reason}"))
+    }
+
+    fn of_pod(pod: &YamlNode) -> Result<Self, String> {
+        let containers = items(field(field(pod, "spec"), "containers"));
+        let runs_etcd = |it: &&YamlNode| command_line(it).first().is_some_and(|it| is_etcd(it));
+        let Some(container) = containers.iter().find(runs_etcd) else {
+            return Err("no container's command is etcd; use --pid instead".to_owned());
+        };
+
+        let mut launch = Self::default();
+        for variable in items(field(container, "env")) {
+            let name = text(field(variable, "name"));
+            if *field(variable, "valueFrom") == YamlNode::Null {
+                let value = launch.expand(&text(field(variable, "value")));
+                launch.env.push((name, value));
+            } else {
+                launch.unknown_env.push(name);
+            }
+        }
+        if !items(field(container, "envFrom")).is_empty() {
+            launch.unknown_env.push("envFrom".to_owned());
+        }
+
+        launch.args = command_line(container).iter().map(|word| launch.expand(word)).collect();
+        Ok(launch)
+    }
+
+    /// Replaces each `$(NAME)` of a known variable, as Kubernetes does.
+    fn expand(&self, word: &str) -> String {
+        let replace = |word: String, (name, value): &(String, String)| {
+            word.replace(&format!("$({name})"), value)
+        };
+        self.env.iter().rev().fold(word.to_owned(), replace)
+    }
+}
+
+fn command_line(container: &YamlNode) -> Vec<String> {
+    ["command", "args"].iter().flat_map(|name| items(field(container, name))).map(text).collect()
+}
+
+/// Accepts names such as `etcd-3.5.21`, which Kubernetes' image has.
+fn is_etcd(program: &str) -> bool {
+    Path::new(program).file_name().is_some_and(|it| it.to_string_lossy().starts_with("etcd"))
+}
+
+fn read(path: &Path) -> Result<Vec<u8>, String> {
+    read_file(path, FILE_BYTES_MAX).map_err(|error| failed("open", path, &error))
+}
+
+fn field<'a>(node: &'a YamlNode, name: &str) -> &'a YamlNode {
+    match node {
+        YamlNode::Map(fields) => fields.get(name).unwrap_or(&YamlNode::Null),
+        _ => &YamlNode::Null,
+    }
+}
+
+fn items(node: &YamlNode) -> &[YamlNode] {
+    match node {
+        YamlNode::List(items) => items,
+        _ => &[],
+    }
+}
+
+fn text(node: &YamlNode) -> String {
+    match node {
+        YamlNode::Text(text) => text.clone(),
+        YamlNode::Null => String::new(),
+        other => other.to_json(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn of_pod(text: &str) -> Result<Launch, String> {
+        Launch::of_pod(&yaml::read(text.as_bytes()).unwrap().root)
+    }
+
+    #[test]
+    fn the_etcd_container_is_read_with_its_variables() {
+        let launch = of_pod(
+            "spec:
+  containers:
+  - {name: sidecar, command: [backup]}
+  - command: [/usr/local/bin/etcd, --name=$(NODE)]
+    args: [--data-dir=$(DIR)/data]
+    env:
+    - {name: DIR, value: /var/lib/etcd}
+    - {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+",
+        );
+        let launch = launch.unwrap();
+        assert_eq!(launch.args[1..], ["--name=$(NODE)", "--data-dir=/var/lib/etcd/data"]);
+        assert_eq!(launch.env, [("DIR".to_owned(), "/var/lib/etcd".to_owned())]);
+        assert_eq!(launch.unknown_env, ["NODE"]);
+    }
+
+    #[test]
+    fn a_shell_script_or_another_document_is_rejected() {
+        for text in ["spec: {containers: [{command: [sh, -c, etcd]}]}", "name: a", "[]", ""] {
+            assert!(of_pod(text).unwrap_err().contains("--pid"), "{text}");
+        }
+    }
+}

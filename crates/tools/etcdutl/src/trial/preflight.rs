@@ -1,0 +1,316 @@
+//! The checks that precede a migration: whether quoin starts on this member, and what changes for
+//! its clients.
+//!
+//! A warning or an error stays for the whole trial, so that a later round does not hide a peak.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use quoin_config::{Config, ConfigProblem, ProblemSeverity};
+use quoin_datadir::DataDir;
+use quoin_diagnose::{Diagnosis, FindingKind, Observed, ObservedMember, ScrapedMetrics};
+use quoin_gocompat::size;
+use quoin_store::View;
+use serde::{Serialize, Serializer};
+
+use super::verdict::Needs;
+
+/// The etcd 3 minor versions from which quoin takes over.
+const MINORS: std::ops::RangeInclusive<u64> = 4..=7;
+/// The first releases that check the permissions of all operations in a nested transaction
+/// (CVE-2026-33343 and CVE-2026-44283), as minor and patch versions.
+const CHECKS_NESTED_SINCE: [(u64, u64); 3] = [(4, 44), (5, 30), (6, 11)];
+
+/// Installers that need care, each with a directory that only it uses.
+const INSTALLERS: [(&str, Status, &str); 4] = [
+    ("/var/lib/rancher/rke2/", Status::Error, "RKE2 starts its own etcd on quoin's files"),
+    ("/var/etcd/data/", Status::Error, "Gardener's etcd-backup-restore may delete quoin's files"),
+    ("/system/secrets/etcd/", Status::Warning, "Talos's copy of member/snap/db may lack writes"),
+    ("/bitnami/etcd/", Status::Warning, "quoin's image does not have Bitnami's scripts"),
+];
+
+/// The findings, by check and subject.
+#[derive(Debug, Default)]
+pub(crate) struct Preflight(BTreeMap<(Check, String), (Status, String)>);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Check {
+    Configuration,
+    Installer,
+    Version,
+    Agreement,
+    Limits,
+    Authentication,
+    V2,
+    Disk,
+}
+
+/// A finding replaces one with the same or an earlier status.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Status {
+    Unknown,
+    Ok,
+    Warning,
+    Error,
+}
+
+/// What a member has reported in one round.
+#[derive(Default)]
+pub(super) struct SurveyedMember {
+    pub(super) name: String,
+    /// `None` if the member has not responded.
+    pub(super) version: Option<String>,
+    pub(super) metrics: ScrapedMetrics,
+}
+
+impl Preflight {
+    /// Adds the results of `etcd --check-config`. `unknown_env` are variables that it did not see.
+    pub(crate) fn check_configuration(
+        &mut self,
+        problems: &[ConfigProblem],
+        unknown_env: &[String],
+    ) {
+        if problems.is_empty() {
+            let message = "quoin accepts the flags, variables, certificates and names";
+            self.add(Check::Configuration, "", Status::Ok, message);
+        }
+        for problem in problems {
+            let status = match problem.severity {
+                ProblemSeverity::Error => Status::Error,
+                ProblemSeverity::Warning => Status::Warning,
+            };
+            let line = problem.line.map(|line| format!(":{line}")).unwrap_or_default();
+            let message = format!("{}{line}: {}", problem.source, problem.message);
+            self.add(Check::Configuration, &message, status, &message);
+        }
+        for name in unknown_env {
+            let message = format!("{name}: only Kubernetes knows the value; use --pid to check it");
+            self.add(Check::Configuration, name, Status::Unknown, message);
+        }
+    }
+
+    pub(crate) fn check_installer(&mut self, config: &Config) {
+        let paths = [format!("{}/", config.data_dir), config.cert_file.clone()];
+        let is_used = |dir: &str| paths.iter().any(|path| path.starts_with(dir));
+        match INSTALLERS.iter().find(|(dir, ..)| is_used(dir)) {
+            Some((_, status, message)) => self.add(Check::Installer, "", *status, *message),
+            None => self.add(Check::Installer, "", Status::Ok, "no path is an unsafe installer's"),
+        }
+    }
+
+    pub(super) fn check_cluster(
+        &mut self,
+        config: &Config,
+        members: &[SurveyedMember],
+        view: &View,
+    ) {
+        for member in members {
+            self.check_version(member);
+        }
+        self.check_limits(members);
+        self.check_authentication(members, view);
+        self.check_v2(config, view);
+    }
+
+    /// Lists another etcd member as not compared, until [`Self::check_agreement`] has a result.
+    pub(super) fn expect_agreement(&mut self, name: &str) {
+        let message = format!("{name} was not compared; it is a learner, or does not respond");
+        self.add(Check::Agreement, name, Status::Unknown, message);
+    }
+
+    /// Records how the keys of another etcd member differ from those of the trial's, if they do.
+    pub(super) fn check_agreement(&mut self, name: &str, difference: Option<String>) {
+        let (status, message) = match difference {
+            None => (Status::Ok, format!("{name} agrees with this member on the compared keys")),
+            Some(it) => (Status::Error, format!("{name} has diverged from this member: {it}")),
+        };
+        self.add(Check::Agreement, name, status, message);
+    }
+
+    pub(super) fn check_disk(&mut self, dir: &DataDir, needs: Option<Needs>) {
+        let Some(needs) = needs else { return };
+        let free = free_bytes(&dir.snap());
+        let status = if free >= needs.import_bytes { Status::Ok } else { Status::Error };
+        let needed = size(needs.import_bytes);
+        let message = format!("the first start needs {needed}, and {} is free", size(free));
+        self.add(Check::Disk, "", status, message);
+    }
+
+    pub(crate) fn has_error(&self) -> bool {
+        self.0.values().any(|(status, _)| *status == Status::Error)
+    }
+
+    /// Returns one line for each finding.
+    pub(crate) fn lines(&self) -> Vec<String> {
+        let line = |row: Row<'_>| format!("{:<8} {:<15} {}", row.status, row.check, row.message);
+        self.rows().map(line).collect()
+    }
+
+    fn check_version(&mut self, member: &SurveyedMember) {
+        let name = &member.name;
+        let Some(version) = &member.version else {
+            let message = format!("{name} does not respond at its client URL");
+            return self.add(Check::Version, name, Status::Unknown, message);
+        };
+
+        if release(version).is_some_and(|(minor, _)| MINORS.contains(&minor)) {
+            self.add(Check::Version, name, Status::Ok, format!("{name} runs {version}"));
+        } else {
+            let message = format!("{name} runs {version}; quoin takes over from 3.4 to 3.7");
+            self.add(Check::Version, name, Status::Error, message);
+        }
+    }
+
+    fn check_limits(&mut self, members: &[SurveyedMember]) {
+        let observed = |(id, member): (u64, &SurveyedMember)| ObservedMember {
+            id,
+            metrics: member.metrics.clone(),
+            ..ObservedMember::default()
+        };
+        let observed = (1..).zip(members).map(observed).collect();
+        let diagnosis = Diagnosis::new(Observed { members: observed, ..Observed::default() });
+        let findings = diagnosis.findings().iter();
+        let near = findings.filter(|finding| finding.kind == FindingKind::MigrationLimit);
+        let near = near.flat_map(|it| it.why.iter().chain(it.fix.iter().map(|step| &step.note)));
+        let near: Vec<&str> = near.map(String::as_str).collect();
+
+        let (status, message) = if !near.is_empty() {
+            (Status::Warning, near.join("; "))
+        } else if members.iter().any(|member| member.metrics.is_empty()) {
+            (Status::Unknown, "not all metrics are readable; run etcdctl diagnose".to_owned())
+        } else {
+            (Status::Ok, "connections, RPCs and watchers are within quoin's defaults".to_owned())
+        };
+        self.add(Check::Limits, "", status, message);
+    }
+
+    fn check_authentication(&mut self, members: &[SurveyedMember], view: &View) {
+        const CHECK: Check = Check::Authentication;
+        if !view.auth().is_enabled() {
+            return self.add(CHECK, "", Status::Ok, "it is off");
+        }
+
+        let releases = || members.iter().filter_map(|member| release(member.version.as_ref()?));
+        if releases().any(|(minor, _)| minor < *MINORS.end()) {
+            let message =
+                "member list and endpoint status need a login in quoin; check your clients";
+            self.add(CHECK, "", Status::Warning, message);
+        } else {
+            self.add(CHECK, "", Status::Ok, "it is on, with the rules of etcd 3.7");
+        }
+
+        let is_root = |roles: &[String]| roles.iter().any(|role| role == "root");
+        let has_limited_user = view.auth().users().any(|user| !is_root(&user.roles));
+        let fix = |(minor, patch)| {
+            CHECKS_NESTED_SINCE.into_iter().find(|fixed| fixed.0 == minor && patch < fixed.1)
+        };
+        if has_limited_user && let Some((minor, patch)) = releases().find_map(fix) {
+            let message = format!(
+                "a user can make members diverge with a nested transaction that only quoin \
+                 rejects; upgrade etcd to 3.{minor}.{patch} first, unless you trust all users"
+            );
+            self.add(CHECK, "nested", Status::Warning, message);
+        }
+    }
+
+    fn check_v2(&mut self, config: &Config, view: &View) {
+        let (status, message) = match (view.v2().has_content(), config.enable_v2) {
+            (true, _) => (
+                Status::Warning,
+                "there is v2 data; quoin imports it, but rejects v2 requests beside etcd 3.6 or later",
+            ),
+            (false, true) if !config.v2_is_explicit => (
+                Status::Warning,
+                "there is no v2 data, but quoin serves that API unless you set enable-v2 to false",
+            ),
+            (false, _) => (Status::Ok, "there is no v2 data"),
+        };
+        self.add(Check::V2, "", status, message);
+    }
+
+    fn add(&mut self, check: Check, subject: &str, status: Status, message: impl Into<String>) {
+        let key = (check, subject.to_owned());
+        if self.0.get(&key).is_none_or(|(known, _)| *known <= status) {
+            self.0.insert(key, (status, message.into()));
+        }
+    }
+
+    fn rows(&self) -> impl Iterator<Item = Row<'_>> {
+        self.0.iter().map(|((check, _), (status, message))| Row {
+            check: format!("{check:?}").to_lowercase(),
+            status: format!("{status:?}").to_lowercase(),
+            message,
+        })
+    }
+}
+
+/// A finding as it is printed.
+#[derive(Serialize)]
+struct Row<'a> {
+    check: String,
+    status: String,
+    message: &'a str,
+}
+
+impl Serialize for Preflight {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(self.rows())
+    }
+}
+
+/// Returns the space on the volume of `dir` that every user can write. The trial may run as root
+/// while etcd does not.
+pub(super) fn free_bytes(dir: &Path) -> u64 {
+    let volume = rustix::fs::statvfs(dir).ok().filter(|volume| volume.f_blocks > 0);
+    volume.map_or(u64::MAX, |volume| volume.f_bavail.saturating_mul(volume.f_frsize))
+}
+
+/// Returns the minor and the patch number of an etcd 3 version.
+fn release(version: &str) -> Option<(u64, u64)> {
+    let mut numbers = version.strip_prefix("3.")?.split(['.', '-']);
+    Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use quoin_store::Store;
+
+    use super::*;
+
+    fn member(name: &str, version: Option<&str>, watchers: u64) -> SurveyedMember {
+        let page = format!("etcd_debugging_mvcc_watcher_total {watchers}\n");
+        let version = version.map(str::to_owned);
+        SurveyedMember { name: name.to_owned(), version, metrics: ScrapedMetrics::read(&page) }
+    }
+
+    fn has(preflight: &Preflight, status: &str, text: &str) -> bool {
+        preflight.lines().iter().any(|line| line.starts_with(status) && line.contains(text))
+    }
+
+    #[test]
+    fn a_peak_stays_and_an_unknown_member_is_checked_later() {
+        let view = Store::new().view();
+        let mut preflight = Preflight::default();
+        let peak = [member("a", Some("3.5.21"), 60_000), member("b", None, 60_000)];
+        preflight.check_cluster(&Config::default(), &peak, &view);
+        assert!(has(&preflight, "unknown", "b does not respond") && !preflight.has_error());
+
+        let calm = [member("a", None, 1), member("b", Some("3.8.0-alpha.0"), 1)];
+        preflight.check_cluster(&Config::default(), &calm, &view);
+        assert!(has(&preflight, "warning", "--max-watchers-per-stream=240000"));
+        assert!(has(&preflight, "ok", "a runs 3.5.21"));
+        assert!(has(&preflight, "error", "b runs 3.8.0"));
+    }
+
+    #[test]
+    fn installers_are_known_by_their_paths() {
+        for (data_dir, is_unsafe) in
+            [("/var/lib/rancher/rke2/server/db/etcd", true), ("/var/lib/etcd", false)]
+        {
+            let mut preflight = Preflight::default();
+            preflight
+                .check_installer(&Config { data_dir: data_dir.to_owned(), ..Config::default() });
+            assert_eq!(preflight.has_error(), is_unsafe, "{data_dir}");
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! The results of a trial. Their serialized form is the command's JSON output.
+
+use serde::Serialize;
+
+use super::preflight::Preflight;
+
+/// Later gaps are only counted, so that a trial of weeks needs bounded memory.
+const GAPS_LISTED_MAX: usize = 100;
+
+/// What no trial shows, whatever its result.
+pub(super) const NOT_PROVEN: [&str; 4] = [
+    "quoin took no part in Raft and served no client, so replication, failover, lease expiry and \
+     latency were not tested",
+    "responses, passwords and v2 keys were not compared",
+    "requests that this cluster did not receive were not tested",
+    "the other members' flags, certificates and disks were not checked; run a trial on each host",
+];
+
+/// The results so far.
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct Verdict {
+    /// The reason why the trial could not compare until its end.
+    pub(crate) error: Option<String>,
+    pub(crate) member: TriedMember,
+    pub(super) seconds: u64,
+    /// Every revision from the first snapshot up to this one is compared, or in a gap.
+    pub(super) last_revision: i64,
+    pub(super) compared: Compared,
+    pub(super) differences: Vec<Difference>,
+    pub(super) gaps: Vec<Gap>,
+    /// The number of gaps, including those that are not listed.
+    pub(super) gap_count: u64,
+    pub(crate) preflight: Preflight,
+    pub(super) needs: Option<Needs>,
+}
+
+/// The summary of a verdict.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Outcome {
+    Passed,
+    /// There is a difference, or the preflight has an error.
+    Failed,
+    /// The trial could not compare until its end.
+    Inconclusive,
+}
+
+/// The member whose log the trial reads.
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct TriedMember {
+    pub(crate) name: String,
+    pub(super) id: String,
+    pub(super) version: String,
+}
+
+/// How much was compared.
+#[derive(Debug, Default, Serialize)]
+pub(super) struct Compared {
+    pub(super) snapshots: u64,
+    pub(super) revisions: u64,
+    pub(super) events: u64,
+    /// A key counts once in each pass.
+    pub(super) keys: u64,
+    /// The complete passes over all keys.
+    pub(super) key_passes: u64,
+    /// The rounds that compared the following tables, whose sizes are those of the last round.
+    pub(super) rounds: u64,
+    pub(super) leases: usize,
+    pub(super) users: usize,
+    pub(super) roles: usize,
+    pub(super) members: usize,
+}
+
+/// One thing on which quoin and etcd disagree.
+#[derive(Debug, PartialEq, Eq, Serialize)]
+pub(super) struct Difference {
+    /// `event`, `key`, `lease`, `user`, `role`, `member`, `entry` or `snapshot`.
+    pub(super) kind: &'static str,
+    /// The key, name or ID, in printable form.
+    pub(super) name: String,
+    pub(super) revision: i64,
+    pub(super) etcd: String,
+    pub(super) quoin: String,
+}
+
+/// Revisions whose events were not compared.
+#[derive(Debug, PartialEq, Eq, Serialize)]
+pub(super) struct Gap {
+    pub(super) after_revision: i64,
+    /// The revision after which the comparison continued, if it did.
+    pub(super) through_revision: Option<i64>,
+    pub(super) reason: String,
+}
+
+/// What the data takes in quoin.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+pub(super) struct Needs {
+    pub(super) keys: usize,
+    /// The size of the trial's store files.
+    pub(super) store_bytes: u64,
+    /// The space for those files, `member/snap/db` and the WAL.
+    pub(super) disk_bytes: u64,
+    /// The free space that a member's first start needs beside etcd's files.
+    pub(super) import_bytes: u64,
+    /// The trial's own memory plus a member's cache, if the system reports it.
+    pub(super) memory_bytes: Option<u64>,
+}
+
+impl Verdict {
+    pub(crate) fn outcome(&self) -> Outcome {
+        if !self.differences.is_empty() || self.preflight.has_error() {
+            Outcome::Failed
+        } else if self.error.is_some() {
+            Outcome::Inconclusive
+        } else {
+            Outcome::Passed
+        }
+    }
+
+    /// Returns the verdict as one line of JSON.
+    pub(crate) fn json(&self) -> String {
+        #[derive(Serialize)]
+        struct Complete<'a> {
+            result: Outcome,
+            #[serde(flatten)]
+            verdict: &'a Verdict,
+            not_proven: [&'static str; 4],
+        }
+
+        let complete = Complete { result: self.outcome(), verdict: self, not_proven: NOT_PROVEN };
+        serde_json::to_string(&complete).expect("every map has text keys") + "\n"
+    }
+
+    /// Records that the revisions after the last one are not compared, unless a gap is still open.
+    pub(super) fn open_gap(&mut self, reason: &str) {
+        if self.gaps.last().is_some_and(|gap| gap.through_revision.is_none()) {
+            return;
+        }
+
+        self.gap_count += 1;
+        if self.gaps.len() < GAPS_LISTED_MAX {
+            let after_revision = self.last_revision;
+            let reason = reason.to_owned();
+            self.gaps.push(Gap { after_revision, through_revision: None, reason });
+        }
+    }
+
+    /// Records that the comparison continues after `revision`, which closes an open gap.
+    pub(super) fn continue_after(&mut self, revision: i64) {
+        self.last_revision = revision;
+        if let Some(gap) = self.gaps.last_mut() {
+            gap.through_revision.get_or_insert(revision);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_gap_stays_open_through_failed_snapshots_and_the_list_is_bounded() {
+        let mut verdict = Verdict::default();
+        verdict.continue_after(5);
+        verdict.open_gap("purged");
+        verdict.open_gap("unreachable");
+        verdict.continue_after(9);
+        verdict.continue_after(12);
+        let gap = Gap { after_revision: 5, through_revision: Some(9), reason: "purged".to_owned() };
+        assert_eq!(verdict.gaps, [gap]);
+
+        for revision in 20..220 {
+            verdict.open_gap("compacted");
+            verdict.continue_after(revision);
+        }
+        assert_eq!((verdict.gaps.len(), verdict.gap_count), (GAPS_LISTED_MAX, 201));
+        assert_eq!(verdict.outcome(), Outcome::Passed);
+    }
+}
