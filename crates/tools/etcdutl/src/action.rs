@@ -39,6 +39,7 @@ pub(crate) enum UtlAction {
     TlsIssue,
     TlsRenew,
     TlsShow,
+    Trial,
     Version,
     Completion,
     Manual,

@@ -20,6 +20,7 @@ mod restore_point_in_time;
 mod salvage;
 mod status;
 mod tls;
+mod trial;
 
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
@@ -58,6 +59,7 @@ pub(crate) static ROOT: UtlCommand = UtlCommand {
         recover::COMMAND,
         cluster_init::COMMAND,
         tls::COMMAND,
+        trial::COMMAND,
         HELP,
         about::MANUAL,
     ],
@@ -107,6 +109,7 @@ pub(crate) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
         UtlAction::TlsIssue => tls::issue::run(invocation),
         UtlAction::TlsRenew => tls::renew::run(invocation),
         UtlAction::TlsShow => tls::show::run(invocation),
+        UtlAction::Trial => trial::run(invocation),
         UtlAction::Version => about::version(),
         UtlAction::Completion => completion::run(&invocation.path, &invocation.arguments),
         UtlAction::Manual => about::manual(&ROOT),

@@ -17,6 +17,7 @@ mod new_member;
 mod pki;
 mod printer;
 mod remote_member;
+mod trial;
 mod version;
 
 use std::io::Write;

@@ -1,0 +1,241 @@
+//! A trial: runs quoin's store on the log of a live etcd, and compares the two.
+//!
+//! The trial imports one snapshot as a takeover would, and then applies the entries that etcd
+//! writes to its WAL. It gets etcd's side of each comparison through the client API.
+//!
+//! Invariants:
+//! - etcd's files are only opened for reading, and no request changes its state.
+//! - The trial ends at the first difference, because all later results would depend on it.
+//! - A revision is either compared or reported in a gap.
+//! - No value is printed.
+//!
+//! Suggested reading order: `verdict` (the results), `launch` (how etcd was started), `preflight`,
+//! `shadow` (quoin's store), `events`, `keys` and `tables` (the comparisons), `peers` (the other
+//! members), `comparison` (one pass over all of them).
+
+mod comparison;
+mod events;
+mod keys;
+pub(crate) mod launch;
+mod peers;
+pub(crate) mod preflight;
+mod record;
+mod shadow;
+mod tables;
+pub(crate) mod verdict;
+mod verdict_text;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use quoin_cli::output;
+use quoin_client::Options;
+use quoin_config::Config;
+use quoin_datadir::DataDir;
+use quoin_gocompat::{GoDuration, escape_controls};
+
+use self::comparison::Comparison;
+use self::verdict::{Difference, Verdict};
+use crate::remote_member::RemoteMember;
+
+/// The pause between two steps of a comparison that has caught up.
+const STEP_PAUSE: Duration = Duration::from_millis(500);
+/// The pause while the trial waits for entries or events, and the delay of a stop request.
+const SHORT_PAUSE: Duration = Duration::from_millis(50);
+/// The time that the last comparisons may take after the trial is over.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(30);
+/// Progress is printed this often at first, and then at doubling intervals.
+const PROGRESS_INTERVAL_MIN: Duration = Duration::from_secs(2);
+const PROGRESS_INTERVAL_MAX: Duration = Duration::from_secs(60);
+/// The pause before another snapshot grows from the first bound to the second, because each is a
+/// load on etcd.
+const SNAPSHOT_PAUSE_MIN: Duration = Duration::from_secs(1);
+const SNAPSHOT_PAUSE_MAX: Duration = Duration::from_secs(60 * 60);
+/// The trial fails if it cannot load its first snapshot in this many attempts.
+const FIRST_SNAPSHOT_ATTEMPTS: usize = 3;
+
+/// What a trial runs on.
+pub(crate) struct Trial {
+    pub(crate) member: RemoteMember,
+    /// The options of the connections to all members.
+    pub(crate) options: Options,
+    pub(crate) config: Config,
+    pub(crate) dir: DataDir,
+    /// The directory in which the trial creates its own.
+    pub(crate) scratch_dir: PathBuf,
+    /// The time at which the trial is over. Without one, it runs until it is stopped.
+    pub(crate) deadline: Option<Instant>,
+    pub(crate) is_stopped: Arc<AtomicBool>,
+}
+
+/// The reason why a comparison cannot go on.
+#[derive(Debug)]
+enum Interruption {
+    /// etcd or its WAL is unavailable. The same step may succeed later.
+    Unavailable(String),
+    /// The WAL does not continue the trial's store, so another snapshot is needed.
+    LogLost(String),
+    /// quoin and etcd differ.
+    Differs(Vec<Difference>),
+    /// The trial's own files or settings are unusable.
+    Failed(String),
+}
+
+impl From<quoin_backup::Error> for Interruption {
+    fn from(error: quoin_backup::Error) -> Self {
+        match error {
+            quoin_backup::Error::Gap(reason) => Self::LogLost(reason),
+            other => Self::Unavailable(other.to_string()),
+        }
+    }
+}
+
+impl Trial {
+    /// Runs the trial to its end, and adds its results to `verdict`.
+    pub(crate) fn run(&self, verdict: &mut Verdict) {
+        let started = Instant::now();
+        let mut progress = Progress::new(started);
+        match self.compare_through_gaps(verdict, &mut progress) {
+            Ok(()) => {}
+            Err(Interruption::Differs(differences)) => verdict.differences = differences,
+            Err(
+                Interruption::Unavailable(reason)
+                | Interruption::LogLost(reason)
+                | Interruption::Failed(reason),
+            ) => verdict.error = Some(reason),
+        }
+
+        verdict.seconds = started.elapsed().as_secs();
+        // The trial's own files are gone, so they no longer count against the free space.
+        verdict.preflight.check_disk(&self.dir, verdict.needs);
+    }
+
+    /// Runs one comparison after another, each from a new snapshot.
+    fn compare_through_gaps(
+        &self,
+        verdict: &mut Verdict,
+        progress: &mut Progress,
+    ) -> Result<(), Interruption> {
+        let status = self.member.status()?;
+        verdict.member.id = format!("{:x}", status.header.unwrap_or_default().member_id);
+        verdict.member.version = status.version;
+
+        let mut pause = SNAPSHOT_PAUSE_MIN;
+        for attempt in 1.. {
+            let began = Instant::now();
+            let reason = match self.compare(verdict, progress) {
+                Err(Interruption::Unavailable(reason) | Interruption::LogLost(reason)) => reason,
+                ended => return ended,
+            };
+            let has_started = verdict.compared.snapshots > 0;
+            if !has_started && (attempt == FIRST_SNAPSHOT_ATTEMPTS || self.is_over()) {
+                return Err(Interruption::Failed(reason));
+            }
+            if has_started {
+                verdict.open_gap(&reason);
+            }
+
+            if began.elapsed() > SNAPSHOT_PAUSE_MAX {
+                pause = SNAPSHOT_PAUSE_MIN;
+            }
+            progress.say(&format!("{reason}; a new snapshot follows in {}", span(pause)));
+            self.sleep(pause);
+            pause = SNAPSHOT_PAUSE_MAX.min(pause * 4);
+            if self.is_over() {
+                // Nothing says that the two agree now.
+                return Err(Interruption::Failed(reason));
+            }
+        }
+        Ok(())
+    }
+
+    /// Loads a snapshot, and compares until the trial is over.
+    fn compare(&self, verdict: &mut Verdict, progress: &mut Progress) -> Result<(), Interruption> {
+        progress.say("loading a snapshot");
+        let mut comparison = Comparison::start(self, verdict)?;
+        progress.say(&format!("comparing after revision {}", verdict.last_revision));
+
+        while !self.is_over() {
+            match comparison.step(verdict) {
+                Ok(is_caught_up) => {
+                    progress.report(verdict, "");
+                    self.sleep(if is_caught_up { STEP_PAUSE } else { SHORT_PAUSE });
+                }
+                Err(Interruption::Unavailable(reason)) => {
+                    progress.report(verdict, &format!("; waiting: {reason}"));
+                    self.sleep(STEP_PAUSE);
+                }
+                Err(ended) => return Err(ended),
+            }
+        }
+        Self::finish(&mut comparison, verdict)
+    }
+
+    /// Compares what etcd has done up to now.
+    fn finish(comparison: &mut Comparison<'_>, verdict: &mut Verdict) -> Result<(), Interruption> {
+        let deadline = Instant::now() + FINISH_TIMEOUT;
+        let mut reason = "etcd's WAL or watch stream has not delivered its last writes".to_owned();
+        comparison.begin_last_round();
+        while Instant::now() < deadline {
+            match comparison.step(verdict) {
+                Ok(_) if comparison.is_last_round_done(verdict) => return Ok(()),
+                Ok(_) => {}
+                Err(Interruption::Unavailable(cause)) => reason = cause,
+                Err(ended) => return Err(ended),
+            }
+            std::thread::sleep(SHORT_PAUSE);
+        }
+        Err(Interruption::Unavailable(reason))
+    }
+
+    fn is_over(&self) -> bool {
+        self.is_stopped() || self.deadline.is_some_and(|deadline| Instant::now() >= deadline)
+    }
+
+    fn is_stopped(&self) -> bool {
+        self.is_stopped.load(Ordering::Relaxed)
+    }
+
+    /// Sleeps for `pause`, or until the trial is over.
+    fn sleep(&self, pause: Duration) {
+        let end = Instant::now() + pause;
+        while Instant::now() < end && !self.is_over() {
+            std::thread::sleep(SHORT_PAUSE);
+        }
+    }
+}
+
+/// Prints the trial's progress to standard error.
+struct Progress {
+    started: Instant,
+    reported: Instant,
+    interval: Duration,
+}
+
+impl Progress {
+    fn new(started: Instant) -> Self {
+        Self { started, reported: started, interval: PROGRESS_INTERVAL_MIN }
+    }
+
+    /// Prints the counts and `remark`, if that is due.
+    fn report(&mut self, verdict: &Verdict, remark: &str) {
+        if self.reported.elapsed() < self.interval {
+            return;
+        }
+        self.reported = Instant::now();
+        self.interval = PROGRESS_INTERVAL_MAX.min(self.interval * 2);
+        self.say(&format!("{}{remark}", verdict_text::progress(verdict)));
+    }
+
+    fn say(&self, text: &str) {
+        let elapsed = span(self.started.elapsed());
+        output::eprint(&format!("{elapsed}: {}\n", escape_controls(text.as_bytes())));
+    }
+}
+
+/// Formats whole seconds, such as `1m30s`.
+fn span(duration: Duration) -> GoDuration {
+    GoDuration::from_secs(duration.as_secs().cast_signed())
+}
