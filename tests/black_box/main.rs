@@ -115,6 +115,7 @@ mod terminal;
 mod tls;
 mod tls_refusals;
 mod transport;
+mod trial;
 mod trust;
 mod undo;
 mod utl;

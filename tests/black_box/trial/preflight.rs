@@ -1,0 +1,47 @@
+//! A trial reports what stands in the way of a migration.
+
+use quoin_api::etcdserverpb::RangeRequest;
+use quoin_api::etcdserverpb::request_op::Request;
+use quoin_tests::blocking::{get_request, put_request, txn_of};
+use quoin_tests::cluster::Cluster;
+use quoin_tests::ctl::Etcdctl;
+use quoin_tests::programs;
+use quoin_tests::server::Server;
+
+use super::{command, pid_flag};
+
+#[test]
+fn reports_a_variable_v2_data_old_permissions_and_a_diverged_member() {
+    let mut cluster = Cluster::prepare(&programs::reference_v2_etcd(), 2, "trial-preflight");
+    cluster.uses_flags = true;
+    cluster.set_all(&[("enable-v2", "true")]);
+    // etcd ignores this variable.
+    cluster.members[0].env.push(("ETCD_BACKUP_RETENTION", "5".to_owned()));
+    cluster.start_all().unwrap();
+
+    let v2 = Etcdctl::new(&programs::reference_v2_etcdctl(), &cluster.endpoints());
+    v2.env("ETCDCTL_API", "2").ok(&["set", "/old", "1"]);
+    // In etcd 3.4, the member that receives this transaction rejects it, and the other applies it.
+    let future = RangeRequest { revision: 1000, ..get_request("a") };
+    let txn = txn_of([Request::RequestPut(put_request("a", "1")), Request::RequestRange(future)]);
+    cluster.members[0].client().txn(txn).unwrap_err();
+    let ctl = cluster.members[0].ctl();
+    ctl.ok_lines(&["put b 1", "user add alice:secret"]);
+    ctl.enable_auth("secret");
+    std::fs::write(cluster.dir().join("password"), "secret").unwrap();
+
+    let pid = pid_flag(&mut cluster);
+    let flags = [pid.as_str(), "--duration=1ms", "--user=root", "--password-file=password"];
+    let log = Server::spawn(&command(cluster.dir(), &flags)).expect_failure(&[
+        "error    configuration   ETCD_BACKUP_RETENTION",
+        "has diverged from this member: key \"a\"",
+        "warning  authentication  member list and endpoint status need a login",
+        "upgrade etcd to 3.4.44 first",
+        "warning  v2              there is v2 data",
+        "ok       limits",
+        "ok       disk",
+        "Differences\n  none",
+        "FAILED: fix the preflight's errors before you migrate",
+    ]);
+    println!("{log}");
+}

@@ -1,0 +1,132 @@
+//! A trial finds no difference under random requests, and accounts for every revision.
+
+use std::path::Path;
+
+use quoin_tests::cluster::Cluster;
+use quoin_tests::compare::Session;
+use quoin_tests::generate::{Generator, splits_old_members};
+use quoin_tests::load::runtime;
+use quoin_tests::programs::{self, slow_tests};
+use quoin_tests::rng::Rng;
+use quoin_tests::server::START_TIMEOUT;
+use quoin_tests::{rpc, wait};
+use rustix::process::Signal;
+use serde_json::Value;
+
+use super::RunningTrial;
+
+#[test]
+fn no_difference_beside_etcd_3_4() {
+    finds_no_difference(&programs::reference_v2_etcd());
+}
+
+#[test]
+fn no_difference_beside_etcd_3_5() {
+    finds_no_difference(&programs::etcd_3_5());
+}
+
+#[test]
+fn no_difference_beside_etcd_3_6() {
+    finds_no_difference(&programs::previous_etcd());
+}
+
+#[test]
+fn no_difference_beside_etcd_3_7() {
+    finds_no_difference(&programs::reference_etcd());
+}
+
+/// The trial is paused while etcd compacts its history, and then while it purges its WAL.
+#[test]
+fn compacted_events_and_a_purged_wal_are_gaps() {
+    let settings = [("max-wals", "1"), ("snapshot-count", "10")];
+    let mut cluster = Cluster::start_with(&programs::reference_etcd(), 1, "trial-gaps", &settings);
+    let client = cluster.members[0].client();
+    let mut trial = RunningTrial::beside(&mut cluster);
+    let put = |value: &[u8]| wait::until_ok("a put", || client.put("k", value));
+
+    trial.0.signal(Signal::STOP);
+    cluster.restart(0);
+    let compacted = (0..5).map(|_| put(b"v")).last().unwrap();
+    client.compact().unwrap();
+    let compared = put(b"v");
+    trial.0.signal(Signal::CONT);
+    trial.0.expect_log(&format!("at revision {compared};"));
+
+    trial.0.signal(Signal::STOP);
+    let purged = (0..70).map(|_| put(&vec![7; 1 << 20])).last().unwrap();
+    client.advance(30);
+    let first_segment = "member/wal/0000000000000000-0000000000000000.wal";
+    let first_segment = cluster.members[0].data_dir.join(first_segment);
+    // etcd purges when it starts, and otherwise only twice per minute.
+    cluster.restart(0);
+    wait::until("etcd purges its WAL", || !first_segment.exists());
+    let resumed = put(b"v");
+    trial.0.signal(Signal::CONT);
+    trial.0.expect_log(&format!("comparing after revision {resumed}"));
+
+    let last = put(b"v");
+    let (code, verdict) = trial.stop();
+    assert_eq!((code, &verdict["compared"]["snapshots"]), (0, &2.into()), "{verdict}");
+    assert_eq!(gaps(&verdict), [(1, compacted), (compared, resumed)], "{verdict}");
+    assert!(purged < resumed);
+    assert_eq!(verdict["compared"]["revisions"], 2, "{verdict}");
+    assert_eq!(verdict["last_revision"], last, "{verdict}");
+}
+
+/// Sends random requests, which include compactions, between restarts and defragmentations.
+fn finds_no_difference(etcd: &Path) {
+    let (members, rounds, requests) = if slow_tests() { (3, 9, 2000) } else { (1, 3, 200) };
+    let version = programs::etcd_version(etcd);
+    let mut generator = Generator::new(Rng::seed_of_run("trial"), version);
+    let mut cluster = Cluster::start_with(etcd, members, "trial", &[("snapshot-count", "100")]);
+    let urls = cluster.endpoints();
+    let mut send = |member: usize| {
+        runtime().block_on(async {
+            let url = &urls[member % members];
+            let mut session = Session::new(url, rpc::channel(url, START_TIMEOUT));
+            for _ in 0..requests {
+                let request = generator.request();
+                if !splits_old_members(&request, version) {
+                    let reply = session.call(&request).await;
+                    generator.learn(&request, &reply);
+                }
+            }
+        });
+    };
+    let revision = |cluster: &Cluster| {
+        wait::until_ok("a put", || cluster.members[0].client().put("last", b"1"))
+    };
+
+    send(0);
+    let first = revision(&cluster);
+    let trial = RunningTrial::beside(&mut cluster);
+    for round in 0..rounds {
+        send(round);
+        match round % 3 {
+            0 => cluster.restart(0),
+            1 => cluster.switch(0, etcd),
+            _ => drop(cluster.members[0].ctl().ok(&["defrag", "--command-timeout=60s"])),
+        }
+    }
+    send(0);
+    let last = revision(&cluster);
+
+    let (code, verdict) = trial.stop();
+    println!("{verdict}");
+    assert_eq!((code, &verdict["result"]), (0, &"passed".into()));
+    let count = |name: &str| verdict["compared"][name].as_i64().unwrap();
+    let skipped: i64 = gaps(&verdict).iter().map(|(after, through)| through - after).sum();
+    // A lease may expire at any time.
+    let end = verdict["last_revision"].as_i64().unwrap();
+    assert!(end >= last && count("revisions") + skipped >= last - first);
+    assert!(count("revisions") + skipped <= end - first);
+    assert!(count("revisions") > 0 && count("keys") > 0 && count("key_passes") > 0);
+    assert_eq!((count("snapshots"), count("members")), (1, members as i64));
+}
+
+fn gaps(verdict: &Value) -> Vec<(i64, i64)> {
+    let bounds = |gap: &Value| {
+        (gap["after_revision"].as_i64().unwrap(), gap["through_revision"].as_i64().unwrap())
+    };
+    verdict["gaps"].as_array().unwrap().iter().map(bounds).collect()
+}
