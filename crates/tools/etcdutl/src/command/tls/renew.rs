@@ -3,7 +3,8 @@
 //! Invariants:
 //! - The key stays the same, so a renewal is one rename. A member that reloads or restarts at any
 //!   moment finds a matching pair. Two files could not be replaced atomically.
-//! - No file changes unless every certificate can be signed.
+//! - No file changes unless every selected certificate can be signed.
+//! - A certificate never changes its issuer. Its key may be the one that a new CA was to lock out.
 //! - A file keeps its owner and mode, because the member usually runs as another user.
 
 use std::fs::{self, File, Metadata, OpenOptions};
@@ -26,8 +27,9 @@ const HELP: &str = "\
 Replaces certificates with ones that have the same key, names and usages, and a later expiry.
 
 Each file is replaced atomically, and a running member uses it for its next connection. A directory
-stands for the *.crt files in it and in its subdirectories, except those of CAs. To renew a CA, name
-its file, and then copy that file to the members and clients.
+stands for the *.crt files in it and in its subdirectories, except those of CAs. Certificates in
+it from another CA, such as the copies that a CA replacement leaves, are skipped with a warning. To
+renew a CA, name its file, and then copy that file to the members and clients.
 
 Examples:
   etcdutl tls renew --ca prod/ca prod
@@ -51,11 +53,12 @@ pub(in crate::command) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     let days = days.transpose()?;
     let [client, peer] = AuthorityKind::ALL.map(|kind| load_authority(invocation, kind));
     let authorities = [client?, peer?];
-    let files = read_certificates(invocation, |file| !file.certificate.fields().is_ca())?;
+    let files = read_certificates(invocation, |found| select(&authorities, found))?;
     let mut renewed = Vec::new();
     for file in &files {
         let lifetime = days.unwrap_or_else(|| Lifetime::like(now, &file.certificate));
-        renewed.push(renew(&authorities, &file.certificate, lifetime).map_err(|error| {
+        let ca = issuer(&authorities, &file.certificate);
+        renewed.push(ca.and_then(|ca| ca.renew(&file.certificate, lifetime)).map_err(|error| {
             Exit::failure(format!("cannot renew {}: {error}", file.path.display()))
         })?);
     }
@@ -71,19 +74,40 @@ pub(in crate::command) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     replaced.map_err(Exit::failure).and(printed)
 }
 
-fn renew(
+/// Returns the certificates of a directory to renew. Fails if all of them have another issuer,
+/// because `--ca` is then probably wrong.
+fn select(
     authorities: &[Authority; 2],
-    old: &ParsedCertificate,
-    lifetime: Lifetime,
-) -> Result<ParsedCertificate, String> {
-    let Some(ca) = authorities.iter().find(|ca| old.is_signed_by(&ca.certificate)) else {
-        return Err(format!(
-            "it was not signed by a CA in {}; pass the directory of its issuer, {:?}, as --ca",
+    mut found: Vec<CertificateFile>,
+) -> Result<Vec<CertificateFile>, String> {
+    found.retain(|file| !file.certificate.fields().is_ca());
+    let is_own = |file: &CertificateFile| issuer(authorities, &file.certificate).is_ok();
+    let has_own = found.iter().any(is_own);
+
+    for file in &found {
+        let Err(reason) = issuer(authorities, &file.certificate) else { continue };
+        let path = file.path.display();
+        if !has_own {
+            return Err(format!("cannot renew {path}: {reason}"));
+        }
+        output::eprint(&format!("Warning: skipped {path}: {reason}\n"));
+    }
+    found.retain(is_own);
+    Ok(found)
+}
+
+fn issuer<'a>(
+    authorities: &'a [Authority; 2],
+    certificate: &ParsedCertificate,
+) -> Result<&'a Authority, String> {
+    authorities.iter().find(|ca| certificate.is_signed_by(&ca.certificate)).ok_or_else(|| {
+        format!(
+            "it was not signed by a CA in {}; pass the directory of its issuer, {:?}, as --ca, or \
+             if that CA was replaced, renew the file that the member or client uses now",
             parent_of(&authorities[0].path).display(),
-            old.fields().issuer_text()
-        ));
-    };
-    ca.renew(old, lifetime)
+            certificate.fields().issuer_text()
+        )
+    })
 }
 
 fn replace(file: &CertificateFile, certificate: &ParsedCertificate) -> Result<(), String> {

@@ -59,10 +59,10 @@ pub(super) fn load_authority(
 }
 
 /// Reads the certificates that the arguments name. A directory stands for those of its `*.crt`
-/// files that `is_wanted` accepts.
+/// files that `select` returns.
 pub(super) fn read_certificates(
     invocation: &UtlInvocation,
-    is_wanted: fn(&CertificateFile) -> bool,
+    select: impl Fn(Vec<CertificateFile>) -> Result<Vec<CertificateFile>, String>,
 ) -> Result<Vec<CertificateFile>, Exit> {
     if invocation.arguments.is_empty() {
         return Err(Exit::bad_arguments("expected certificate files, or directories with them"));
@@ -73,8 +73,8 @@ pub(super) fn read_certificates(
             files.push(CertificateFile::read(&path).map_err(Exit::failure)?);
             continue;
         }
-        let mut found = search(&path, SEARCH_DEPTH).map_err(Exit::failure)?;
-        found.retain(is_wanted);
+        let found = search(&path, SEARCH_DEPTH).and_then(&select);
+        let mut found = found.map_err(Exit::failure)?;
         if found.is_empty() {
             let path = path.display();
             return Err(Exit::failure(format!("no matching *.crt file in {path}; name the files")));

@@ -24,7 +24,7 @@ pub(super) const COMMAND: UtlCommand = UtlCommand {
 };
 
 pub(in crate::command) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
-    let (files, now) = (read_certificates(invocation, |_| true)?, OffsetDateTime::now_utc());
+    let (files, now) = (read_certificates(invocation, Ok)?, OffsetDateTime::now_utc());
     match invocation.flags.text("write-out").as_str() {
         "simple" => {
             let blocks: Vec<String> = files.iter().map(|file| describe(file, now)).collect();
