@@ -7,6 +7,8 @@
 //! DIR/client/    contexts.yaml, a client certificate and the root password
 //! ```
 //!
+//! With `--systemd`, a member's directory is meant for `/etc/etcd`, and has no data directory.
+//!
 //! See `pki` for the certificates, and `new_files` for how the files are written.
 
 mod member;
@@ -26,7 +28,7 @@ use crate::action::{UtlAction, UtlCommand, UtlInvocation};
 use crate::new_files::{NewFile, check_empty, create_all};
 use crate::pki::{Authority, AuthorityKind, Lifetime, Profile, check_name, random_hex};
 use member::{CA_DIR, CLIENT_DIR, PlannedMember};
-use templates::{CONFIG_FILE, CONTEXT_FILE, ClusterSettings, PASSWORD_FILE};
+use templates::{CONFIG_FILE, CONTEXT_FILE, ClusterSettings, Layout, PASSWORD_FILE};
 
 pub(super) use templates::DATA_DIR;
 
@@ -44,8 +46,13 @@ is a DNS name, an IPv4 address, or an IPv6 address in brackets.
 The paths in etcd.yaml are relative, so start etcd in the member's directory. The members found
 the cluster once all of them run, and only once: the permission is in DIR/NAME/data.
 
+With --systemd, the files work unchanged under etcd.service: a member's files belong in /etc/etcd,
+and its data in /var/lib/etcd/data. The members keep one hour of history, and do not serve the v2
+API. The command prints the steps for each host.
+
 Examples:
   etcdutl cluster init prod --member m1=10.0.0.1 --member m2=10.0.0.2 --member m3=10.0.0.3
+  etcdutl cluster init prod --systemd --member m1=10.0.0.1,m2=10.0.0.2,m3=10.0.0.3
   etcdutl cluster init test --member a=127.0.0.1:12379:12380 --member b=[::1]:22379:22380
 ";
 
@@ -53,6 +60,7 @@ static FLAGS: &[Flag] = &[
     Flag::list("member", "", "a member, as NAME=HOST[:CLIENT_PORT:PEER_PORT] (required)"),
     Flag::list("alt-name", "", "another host for a member's certificates, as NAME=HOST"),
     Flag::text("context", "name of the etcdctl context (default: the name of DIR)"),
+    Flag::bool("systemd", "write files for the systemd unit, with one member on each host"),
     Flag::bool("autopilot", "let the cluster replace members that have lost their data"),
     Flag::text("backup-to", "URL of continuous backups: file:///PATH or s3://BUCKET/PATH"),
     Flag::int("days", "validity of the certificates, in days").with_default(CERTIFICATE_DAYS),
@@ -89,6 +97,7 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     }
     let settings = ClusterSettings {
         token: format!("{context}-{}", random_hex::<16>().map_err(Exit::failure)?),
+        layout: if flags.bool("systemd") { Layout::Service } else { Layout::InPlace },
         has_autopilot: flags.bool("autopilot"),
         backup_url: flags.text("backup-to"),
     };
@@ -97,7 +106,8 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     let files =
         generate(&members, &settings, &context, of_ca, of_certificates).map_err(Exit::failure)?;
     create_all(&dir, &files).map_err(Exit::failure)?;
-    output::print(&templates::next_steps(&dir, &context, &members, of_certificates.end().date()))
+    let expiry = of_certificates.end().date();
+    output::print(&templates::next_steps(&dir, &context, &members, settings.layout, expiry))
 }
 
 fn context_name(flag: &str, dir: &Path) -> Result<String, String> {
@@ -127,7 +137,10 @@ fn generate(
     for member in members {
         let (name, hosts) = (member.name.as_str(), &member.hosts());
         let config = NewFile::new(CONFIG_FILE, templates::config(member, members, settings));
-        add(name, &[config, password.clone(), permission.clone()]);
+        add(name, &[config, password.clone()]);
+        if settings.layout == Layout::InPlace {
+            add(name, std::slice::from_ref(&permission));
+        }
         add(name, &ca.issue(Profile::Server { name, hosts }, lifetime)?);
         add(name, &peer_ca.issue(Profile::Peer { name, hosts }, lifetime)?);
     }

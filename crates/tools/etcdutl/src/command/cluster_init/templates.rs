@@ -15,11 +15,35 @@ pub(super) const CONTEXT_FILE: &str = "contexts.yaml";
 pub(super) const PASSWORD_FILE: &str = "root-password";
 pub(in crate::command) const DATA_DIR: &str = "data";
 
+/// The directories of a member under the systemd unit. The data is not in the unit's default
+/// directory, in which the Debian package founds a cluster as soon as it is installed.
+const SERVICE_CONFIG_DIR: &str = "/etc/etcd";
+const SERVICE_DATA_DIR: &str = "/var/lib/etcd/data";
+
+const SERVICE_SETTINGS: &str = "\
+# Without compaction, the history grows until it fills the quota.
+auto-compaction-mode: periodic
+auto-compaction-retention: \"1h\"
+
+enable-v2: false
+
+";
+
 /// The most voters that autopilot maintains.
 const AUTOPILOT_SIZE_MAX: usize = 9;
 
+/// Where a member's files are when it runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Layout {
+    /// In its working directory.
+    InPlace,
+    /// In the directories of the systemd unit.
+    Service,
+}
+
 /// The settings that all members share.
 pub(super) struct ClusterSettings {
+    pub(super) layout: Layout,
     pub(super) token: String,
     pub(super) has_autopilot: bool,
     /// Empty without continuous backups.
@@ -35,6 +59,17 @@ impl ClusterSettings {
                 "--autopilot takes at most {AUTOPILOT_SIZE_MAX} members, and none named default"
             ));
         }
+        let shares_host = |(position, member): &(usize, &PlannedMember)| {
+            members[..*position].iter().any(|other| other.host == member.host)
+        };
+        if self.layout == Layout::Service
+            && let Some((_, member)) = members.iter().enumerate().find(shares_host)
+        {
+            return Err(format!(
+                "--systemd runs one member on a host, but {} has two",
+                member.host
+            ));
+        }
         let url = &self.backup_url;
         if !(url.is_empty() || url.starts_with("file:///") || url.starts_with("s3://")) {
             return Err(format!("--backup-to {url}: expected file:///PATH or s3://BUCKET/PATH"));
@@ -45,6 +80,9 @@ impl ClusterSettings {
     /// Returns the paragraphs of the optional settings.
     fn optional(&self, members: &[PlannedMember]) -> String {
         let mut text = String::new();
+        if self.layout == Layout::Service {
+            text += SERVICE_SETTINGS;
+        }
         if self.has_autopilot {
             let urls: Vec<String> = members.iter().map(|it| it.url(it.peer_port)).collect();
             text += &format!("autopilot-size: {}\n", members.len());
@@ -70,11 +108,31 @@ pub(super) fn config(
     let PlannedMember { name, client_port, peer_port, .. } = member;
     let (client_url, listen_client) = (member.url(*client_port), member.listen_url(*client_port));
     let (peer_url, listen_peer) = (member.url(*peer_port), member.listen_url(*peer_port));
+
+    let (usage, dir, data_dir, founding) = match settings.layout {
+        Layout::InPlace => (
+            format!(
+                "Paths are relative to the working directory. Start the member in this \
+                 directory:\n#   etcd --config-file {CONFIG_FILE}"
+            ),
+            String::new(),
+            DATA_DIR,
+            "so deploying all the generated directories again founds a new cluster",
+        ),
+        Layout::Service => (
+            format!(
+                "The user etcd must own the files in {SERVICE_CONFIG_DIR}, and /etc/default/etcd \
+                 must have:\n#   ETCD_CONFIG_FILE={SERVICE_CONFIG_DIR}/{CONFIG_FILE}"
+            ),
+            format!("{SERVICE_CONFIG_DIR}/"),
+            SERVICE_DATA_DIR,
+            "which `etcdutl cluster found` gives for one start",
+        ),
+    };
     format!(
-        r#"# Paths are relative to the working directory. Start the member in this directory:
-#   etcd --config-file {CONFIG_FILE}
+        r#"# {usage}
 name: "{name}"
-data-dir: {DATA_DIR}
+data-dir: {data_dir}
 
 listen-client-urls: "{listen_client}"
 advertise-client-urls: "{client_url}"
@@ -85,23 +143,23 @@ initial-advertise-peer-urls: "{peer_url}"
 initial-cluster: "{cluster}"
 initial-cluster-token: "{token}"
 initial-cluster-state: new
-initial-root-password-file: {PASSWORD_FILE}
+initial-root-password-file: {dir}{PASSWORD_FILE}
 
 # A member that has lost its data joins the others. Founding needs the permission in the data
-# directory of every member, so deploying all the generated directories again founds a new cluster.
+# directory of every member, {founding}.
 found-once: true
 
 {optional}client-transport-security:
-  cert-file: server.crt
-  key-file: server.key
-  trusted-ca-file: ca.crt
+  cert-file: {dir}server.crt
+  key-file: {dir}server.key
+  trusted-ca-file: {dir}ca.crt
   client-cert-auth: true
 
 # Peers have their own CA, so that a client certificate cannot act as a member.
 peer-transport-security:
-  cert-file: peer.crt
-  key-file: peer.key
-  trusted-ca-file: peer-ca.crt
+  cert-file: {dir}peer.crt
+  key-file: {dir}peer.key
+  trusted-ca-file: {dir}peer-ca.crt
   client-cert-auth: true
 "#
     )
@@ -131,11 +189,12 @@ pub(super) fn next_steps(
     dir: &Path,
     context: &str,
     members: &[PlannedMember],
+    layout: Layout,
     expiry: Date,
 ) -> String {
     let inside = |name: &str| shell_word(&dir.join(name));
     let mut text = format!("Created {}\n\n", dir.display());
-    if members.iter().all(|member| member.host.is_loopback()) {
+    if layout == Layout::InPlace && members.iter().all(|member| member.host.is_loopback()) {
         text.push_str("Start each member in its directory:\n");
         for member in members {
             let dir = inside(&member.name);
@@ -147,10 +206,7 @@ pub(super) fn next_steps(
             let target = shell_word(Path::new(&format!("{}:", member.host)));
             text.push_str(&format!("  scp -rp {} {target}\n", inside(&member.name)));
         }
-        text.push_str(&format!(
-            "\nOn each host, start the member in its directory:\n  \
-             cd NAME && etcd --config-file {CONFIG_FILE}\n"
-        ));
+        text.push_str(&steps_on_host(layout));
     }
     let contexts = dir.join(CLIENT_DIR).join(CONTEXT_FILE);
     let contexts = shell_word(&std::path::absolute(&contexts).unwrap_or(contexts));
@@ -166,6 +222,24 @@ pub(super) fn next_steps(
         text.push_str("An even number of members tolerates no more failures than one fewer.\n");
     }
     text
+}
+
+/// Returns the commands that start a member from a copy of its directory.
+fn steps_on_host(layout: Layout) -> String {
+    match layout {
+        Layout::InPlace => format!(
+            "\nOn each host, start the member in its directory:\n  \
+             cd NAME && etcd --config-file {CONFIG_FILE}\n"
+        ),
+        // The member is ready only once all of them run, so the restart must not wait for it.
+        Layout::Service => format!(
+            "\nOn each host, install the files and start the member, as root:\n  \
+             install -D -o etcd -g etcd -m 600 -t {SERVICE_CONFIG_DIR} NAME/* && rm -r NAME\n  \
+             echo ETCD_CONFIG_FILE={SERVICE_CONFIG_DIR}/{CONFIG_FILE} >> /etc/default/etcd\n  \
+             etcdutl cluster found --data-dir={SERVICE_DATA_DIR}\n  \
+             systemctl restart --no-block etcd\n"
+        ),
+    }
 }
 
 /// Quotes a path for a POSIX shell, if necessary.
