@@ -27,7 +27,13 @@ pub enum Error {
     /// The member's WAL cannot continue the current timeline.
     #[error("{0}")]
     Gap(String),
-    /// The restore target is not in the backup, or is ambiguous.
+    /// No timeline's range includes the restore target, which is described here.
+    #[error("no backup holds {0}")]
+    NotHeld(String),
+    /// Timelines with different histories hold the restore target.
+    #[error("{0}")]
+    Ambiguous(String),
+    /// The timelines that include the restore target cannot restore it.
     #[error("{0}")]
     Target(String),
 }

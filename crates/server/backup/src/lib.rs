@@ -15,8 +15,8 @@
 //!
 //! Suggested reading order: `names` (object layout), `seal` (compression and encryption),
 //! `repository` (object store access), `marks`, `batch`, `snapshot`, `timeline` (listings),
-//! `lineage`, `plan` (resolving a target), `restore`, `omissions`, `verify`, `prune`, `shipper`
-//! (the upload threads).
+//! `lineage`, `plan` (resolving a target), `histories`, `restore`, `omissions`, `verify`, `prune`,
+//! `shipper` (the upload threads).
 //!
 //! The caller provides access to the server ([`BackupSource`]) and sets the membership of a
 //! restored cluster.
@@ -26,6 +26,7 @@ mod clock;
 mod error;
 #[doc(hidden)]
 pub mod fuzzing;
+mod histories;
 mod lineage;
 mod marks;
 mod metrics;
@@ -48,6 +49,7 @@ mod verify;
 
 pub use clock::Timestamp;
 pub use error::Error;
+pub use histories::group_by_history;
 pub use metrics::BackupMetrics;
 pub use names::{Point, TimelineId};
 pub use omissions::{Omission, omissions};

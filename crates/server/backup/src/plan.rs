@@ -81,7 +81,7 @@ impl<'a> RestorePlan<'a> {
         } else if !InjectedBackupBug::LatestByTime.is_planted() {
             found = Vec::from_iter(furthest(repository, all)?);
         }
-        let (mut plans, mut failure) = (Vec::new(), Error::Target(format!("no backup holds {to}")));
+        let (mut plans, mut failure) = (Vec::new(), Error::NotHeld(to.to_string()));
         for timeline in found {
             match Self::within(repository, timeline, to) {
                 Ok(plan) => plans.push(plan),
@@ -210,7 +210,7 @@ fn index_bound(timeline: &Timeline, target: RestoreTarget) -> u64 {
 fn ambiguous(left: &Timeline, right: &Timeline, target: RestoreTarget) -> Error {
     let [left, right] =
         [left, right].map(|it| format!("{} (up to revision {})", it.id, it.end().revision));
-    Error::Target(format!(
+    Error::Ambiguous(format!(
         "timelines {left} and {right} have different histories, and both hold {target}; choose one \
          with --timeline"
     ))
@@ -243,8 +243,8 @@ fn point_at(repository: &Repository, timeline: &Timeline, time: Timestamp) -> Re
     if time.since(point.time) > UNCERTAINTY_MAX {
         return Err(Error::Target(format!(
             "timeline {} cannot determine the state at {time}: the member was down, had \
-             no quorum or was not being backed up. The last known point is {point}; \
-             restore that revision or a later one",
+             no quorum or a very slow disk, or was not being backed up. The last known point is \
+             {point}; restore that revision or a later one",
             timeline.id
         )));
     }

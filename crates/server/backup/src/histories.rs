@@ -1,0 +1,60 @@
+//! Groups timelines by history, for an operator who must choose one.
+//!
+//! The groups are only shown. A restore from a group checks the lineage itself.
+
+use std::cmp::Reverse;
+
+use crate::error::Error;
+use crate::lineage::{Relation, compare_with_history};
+use crate::repository::Repository;
+use crate::snapshot::Manifest;
+use crate::timeline::Timeline;
+
+/// Returns the timelines of each history, with the history that started first at the front.
+///
+/// A timeline that ends before a fork joins the longer side. One whose history is not proved to be
+/// that of another forms its own group.
+///
+/// # Errors
+/// Fails if a request to the object store fails.
+pub fn group_by_history(
+    repository: &Repository,
+    all: &[Timeline],
+) -> Result<Vec<Vec<Timeline>>, Error> {
+    // Each comparison then covers the whole of the timeline that is being placed.
+    let mut longest_first: Vec<&Timeline> = all.iter().collect();
+    longest_first.sort_by_cached_key(|timeline| Reverse(timeline.end().index));
+
+    let mut groups: Vec<Vec<&Timeline>> = Vec::new();
+    'timelines: for timeline in longest_first {
+        for group in &mut groups {
+            if belongs_to(repository, group, timeline)? {
+                group.push(timeline);
+                continue 'timelines;
+            }
+        }
+        groups.push(vec![timeline]);
+    }
+
+    groups.sort_by_cached_key(|group| group.iter().map(|timeline| timeline.id).min());
+    Ok(groups.into_iter().map(|group| group.into_iter().cloned().collect()).collect())
+}
+
+fn belongs_to(
+    repository: &Repository,
+    group: &[&Timeline],
+    timeline: &Timeline,
+) -> Result<bool, Error> {
+    let newest_id = |timeline: &Timeline| {
+        let manifest = Manifest::read(repository, timeline.id, *timeline.snapshots.last()?);
+        Some(manifest.ok()?.history_id())
+    };
+    Ok(match compare_with_history(repository, group, timeline, u64::MAX)? {
+        Relation::Same => true,
+        Relation::Different => false,
+        // The timelines of an idle cluster, or those around a gap, have no request in common.
+        Relation::Unknown => newest_id(timeline).is_some_and(|id| {
+            group.iter().filter_map(|known| newest_id(known)).any(|it| it.is_shared_with(id))
+        }),
+    })
+}
