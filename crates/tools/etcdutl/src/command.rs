@@ -3,6 +3,7 @@
 
 mod about;
 mod backup;
+mod backup_choice;
 mod backup_keys;
 mod backup_listing;
 mod backup_sidecar;

@@ -9,9 +9,11 @@
 mod action;
 mod cluster;
 mod command;
+mod config_file;
 mod created;
 mod database;
 mod files;
+mod handover;
 mod new_files;
 mod new_member;
 mod pki;

@@ -42,25 +42,13 @@ pub(crate) struct NewMember {
 
 impl NewMember {
     pub(crate) fn check_destination_empty(&self, fs: &dyn FileSystem) -> Result<(), String> {
-        let quoted = |path: &Path| quote(path.to_string_lossy().as_bytes());
         let exists = |path: &Path| fs.exists(path).map_err(|error| failed("stat", path, &error));
         let (data_dir, wal_dir) = (&self.data_dir, &self.wal_dir);
-        let is_unused = |name: &String| {
-            name == LOST_AND_FOUND || name == "member" && self.has_only_permission(fs)
-        };
-        let is_empty = |names: Vec<String>| names.iter().all(is_unused);
+        let is_empty = |names: Vec<String>| names.iter().all(|name| is_unused(fs, data_dir, name));
         if exists(data_dir)? && !fs.list(data_dir).is_ok_and(is_empty) {
             return Err(format!("data-dir {} not empty or could not be read", quoted(data_dir)));
         }
-        if exists(wal_dir)? && !Wal::is_vacant(fs, wal_dir).unwrap_or(false) {
-            return Err(format!("wal-dir {} exists", quoted(wal_dir)));
-        }
-        Ok(())
-    }
-
-    /// Returns whether `member` holds nothing but the permission to found a cluster.
-    fn has_only_permission(&self, fs: &dyn FileSystem) -> bool {
-        fs.list(&self.data_dir.join("member")).is_ok_and(|names| names == [Marker::Founding.name()])
+        check_no_wal(fs, wal_dir)
     }
 
     /// Writes the member's files. On failure, removes everything that it created.
@@ -68,14 +56,7 @@ impl NewMember {
         // Check again: reading the snapshot takes a while, and cleanup must remove only files that
         // this restore created.
         self.check_destination_empty(fs.as_ref())?;
-        if self.has_only_permission(fs.as_ref()) {
-            // A node that was meant to be restored must not found an empty cluster, even if the
-            // restore fails.
-            let member = self.data_dir.join("member");
-            let removed =
-                withdraw_founding(fs.as_ref(), &self.dir()).and_then(|()| fs.remove(&member));
-            removed.map_err(|error| failed("remove", &member, &error))?;
-        }
+        remove_permission(fs.as_ref(), &self.data_dir)?;
         self.write_files(fs, store)
     }
 
@@ -150,4 +131,38 @@ impl NewMember {
     fn dir(&self) -> DataDir {
         DataDir::new(&self.data_dir).with_wal(&self.wal_dir)
     }
+}
+
+/// Returns whether a restore may proceed despite the entry `name` of a data directory.
+pub(crate) fn is_unused(fs: &dyn FileSystem, data_dir: &Path, name: &str) -> bool {
+    name == LOST_AND_FOUND || name == "member" && has_only_permission(fs, data_dir)
+}
+
+/// Fails unless `wal_dir` is absent or empty.
+pub(crate) fn check_no_wal(fs: &dyn FileSystem, wal_dir: &Path) -> Result<(), String> {
+    let exists = fs.exists(wal_dir).map_err(|error| failed("stat", wal_dir, &error))?;
+    if exists && !Wal::is_vacant(fs, wal_dir).unwrap_or(false) {
+        return Err(format!("wal-dir {} exists", quoted(wal_dir)));
+    }
+    Ok(())
+}
+
+/// Removes an unused permission to found a cluster. A node that was meant to be restored must not
+/// found an empty cluster, even if the restore fails.
+pub(crate) fn remove_permission(fs: &dyn FileSystem, data_dir: &Path) -> Result<(), String> {
+    if !has_only_permission(fs, data_dir) {
+        return Ok(());
+    }
+    let member = data_dir.join("member");
+    let removed = withdraw_founding(fs, &DataDir::new(data_dir)).and_then(|()| fs.remove(&member));
+    removed.map_err(|error| failed("remove", &member, &error))
+}
+
+/// Returns whether `member` holds nothing but the permission to found a cluster.
+fn has_only_permission(fs: &dyn FileSystem, data_dir: &Path) -> bool {
+    fs.list(&data_dir.join("member")).is_ok_and(|names| names == [Marker::Founding.name()])
+}
+
+fn quoted(path: &Path) -> String {
+    quote(path.to_string_lossy().as_bytes())
 }

@@ -22,13 +22,14 @@ use std::path::Path;
 use prost::Message;
 use quoin_api::etcdserverpb::{RangeRequest, ResponseHeader};
 use quoin_api::keys::prefix_range;
-use quoin_backup::{Point, RestorePlan, RestoreTarget, Scratch, TimelineId, Timestamp};
+use quoin_backup::{Point, RestoreTarget, Scratch, TimelineId, Timestamp};
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::moment::RESTORED_REVISION;
 use quoin_cli::output;
 use quoin_store::{DbImport, ReadBudget, Store};
 
+use super::backup_choice;
 use super::backup_listing::{BackupListing, KEY_FILE, TIMELINE};
 use super::restore_point_in_time::restore_target;
 use crate::action::{UtlAction, UtlCommand, UtlInvocation};
@@ -136,13 +137,12 @@ impl KeySource {
         scratch: &Scratch,
     ) -> Result<Self, Exit> {
         let backup = BackupListing::open(invocation)?;
-        let explain = |error| {
-            let hint = "Nothing was restored. --timeline and --at select another source or point.";
-            Exit::failure(format!("{error}\n{hint}\nThe backup has:\n{}", backup.describe()))
-        };
         let repository = &backup.repository;
-        let plan = RestorePlan::new(repository, &backup.timelines, target).map_err(explain)?;
-        let store = quoin_backup::restore(repository, &plan, scratch).map_err(explain)?;
+        let nested =
+            || Scratch::create(&scratch.path().join("choice")).map_err(|it| it.to_string());
+        let plan = backup_choice::plan(&backup, target, nested)?;
+        let store = quoin_backup::restore(repository, &plan, scratch);
+        let store = store.map_err(|error| backup.explain(&error))?;
         let (revision, timeline) = (store.revision(), Some(plan.timeline.id));
         // With `--timeline`, the latest state of that timeline need not be the backup's latest.
         if matches!(target, RestoreTarget::Latest) && invocation.flags.is_set("timeline") {

@@ -66,6 +66,12 @@ impl BackupListing {
         Ok(Self { repository, timelines, others, highest_revision })
     }
 
+    /// Returns the failure of a restore, with the ranges that remain to choose from.
+    pub(super) fn explain(&self, error: &quoin_backup::Error) -> Exit {
+        let hint = "Nothing was restored. --timeline and --at select another source or point.";
+        Exit::failure(format!("{error}\n{hint}\nThe backup has:\n{}", self.describe()))
+    }
+
     /// Returns a human-readable description of the restorable ranges.
     pub(super) fn describe(&self) -> String {
         let mut lines = Vec::new();

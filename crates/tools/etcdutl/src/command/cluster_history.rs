@@ -18,6 +18,7 @@ use quoin_datadir::{DataDir, Marker};
 
 use crate::action::{UtlAction, UtlCommand, UtlInvocation};
 use crate::files::failed;
+use crate::handover::Handover;
 
 /// How long `keep` waits for the nodes to follow, and how often it checks.
 const KEEP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -70,9 +71,13 @@ pub(super) fn found(invocation: &UtlInvocation) -> Result<(), Exit> {
         return Err(Exit::failure(format!("{root} already holds a member")));
     }
 
+    // An existing directory may hold other files, so `hand_over` changes only the marker there.
+    let path = Path::new(&root);
+    let handover = Handover::plan(path, None).filter(|_| !path.exists());
     let marker = Marker::Founding.path(&overview.dir);
     let written = permit_founding(fs, &overview.dir).and_then(|()| hand_over(&marker, &root));
     written.map_err(|error| Exit::failure(failed("create", &marker, &error)))?;
+    handover.as_ref().map_or(Ok(()), Handover::apply).map_err(Exit::failure)?;
     output::print(&format!("The next start in {root} may found a cluster.\n"))
 }
 

@@ -31,6 +31,7 @@ use quoin_wal::{Wal, WalError, WalMetadata, WalOptions};
 
 use super::salvage::with_salvage_hint;
 use crate::action::{UtlAction, UtlCommand, UtlInvocation};
+use crate::config_file::{self, CONFIG_FILE};
 use crate::files::{check_exists, failed, path_of};
 use preview::RecoveryPreview;
 
@@ -46,7 +47,8 @@ one. Add them back with `etcdctl member add` and empty data directories.
 ";
 
 static FLAGS: &[Flag] = &[
-    Flag::text("data-dir", "path to the data directory of a stopped member (required)"),
+    CONFIG_FILE,
+    Flag::text("data-dir", "path to a stopped member's data directory (or use --config-file)"),
     Flag::text("wal-dir", "path to the member's WAL directory (default: inside --data-dir)"),
     Flag::bool("dry-run", "print the preview and change nothing"),
     Flag::bool("yes", "recover without asking for confirmation").letter('y'),
@@ -80,6 +82,7 @@ found-once, set these keys in it, or emptied members could found a second cluste
 const REPLY_BYTES_MAX: u64 = 1024;
 
 pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
+    let invocation = &config_file::complete(invocation)?;
     invocation.require(&["data-dir"])?;
     let (fs, flags) = (&invocation.fs, &invocation.flags);
     if !invocation.arguments.is_empty() || flags.text("data-dir").is_empty() {

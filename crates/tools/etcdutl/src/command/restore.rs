@@ -18,7 +18,9 @@ use quoin_vfs::FileSystem;
 
 use crate::action::{UtlAction, UtlCommand, UtlInvocation};
 use crate::cluster::RestoredCluster;
+use crate::config_file::{self, CONFIG_FILE};
 use crate::files::{Checksum, path_of, verify_checksum};
+use crate::handover::Handover;
 use crate::new_member::{FIRST_TERM, NewMember};
 
 const HELP: &str = "\
@@ -26,6 +28,9 @@ Restores a snapshot to a new member's data directory.
 
 Restore every member of the new cluster from the same file, with the same --initial-cluster and
 --initial-cluster-token and its own --name. The members of the old cluster are discarded.
+
+--config-file takes these settings and the directories from the member's configuration file. If
+root runs the command, the result then belongs to the owner of the data directory or of its parent.
 
 The file must match its trailing checksum. A database file copied from a data directory has no
 checksum and requires --skip-hash-check.
@@ -39,6 +44,7 @@ revisions count as compacted.
 ";
 
 static FLAGS: &[Flag] = &[
+    CONFIG_FILE,
     Flag::text("data-dir", "path of the data directory to create (default: <name>.etcd)"),
     Flag::text("wal-dir", "path of the WAL directory to create (default: inside --data-dir)"),
     Flag::text("initial-cluster", "members of the new cluster, as name=url,name=url")
@@ -66,7 +72,8 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     let [snapshot] = invocation.arguments.as_slice() else {
         return Err(Exit::bad_arguments("snapshot restore requires exactly one argument"));
     };
-    let restore = Restore::read(&invocation.flags, path_of(snapshot))?;
+    let flags = config_file::complete(invocation)?.flags;
+    let restore = Restore::read(&flags, path_of(snapshot))?;
     restore.run(&invocation.fs).map_err(Exit::failure)
 }
 
@@ -75,6 +82,7 @@ struct Restore {
     snapshot: PathBuf,
     member: NewMember,
     skip_hash_check: bool,
+    has_config_file: bool,
     /// The amount to add to the revision, or 0 to keep it.
     bump: i64,
 }
@@ -107,7 +115,8 @@ impl Restore {
         let (cluster, skip_hash_check) =
             (cluster.map_err(Exit::failure)?, flags.bool("skip-hash-check"));
         let member = NewMember { data_dir, wal_dir, cluster };
-        Ok(Self { snapshot, member, skip_hash_check, bump })
+        let has_config_file = flags.is_set(CONFIG_FILE.name);
+        Ok(Self { snapshot, member, skip_hash_check, has_config_file, bump })
     }
 
     fn run(&self, fs: &Arc<dyn FileSystem>) -> Result<(), String> {
@@ -116,6 +125,13 @@ impl Restore {
         let store = self.load(fs.as_ref())?;
         info!("read snapshot; later revisions are not restored",
             "revision" => store.revision(), "has-v2-keys" => store.view().v2().is_used());
+        let mut handover = None;
+        if self.has_config_file {
+            let NewMember { data_dir, wal_dir, cluster } = &self.member;
+            config_file::warn_of_other_members(store.membership(), &cluster.members);
+            handover = Handover::plan(data_dir, Some(wal_dir));
+        }
+
         let mut store = store.into_new_cluster_with_v2(self.member.cluster.members.clone());
         if self.bump > 0 {
             let moved = store.skip_revisions(self.bump);
@@ -125,6 +141,7 @@ impl Restore {
             info!("bumped the revision and marked it compacted", "revision" => revision);
         }
         self.member.write(fs, &mut store)?;
+        handover.as_ref().map_or(Ok(()), Handover::apply)?;
         self.log("restored snapshot");
         Ok(())
     }

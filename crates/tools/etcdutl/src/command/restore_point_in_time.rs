@@ -7,7 +7,7 @@
 //! - The cluster and member IDs depend on the restored point. Members of the old cluster, and
 //!   members restored to different points, therefore cannot join each other.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quoin_api::etcdserverpb::AlarmType;
@@ -20,11 +20,14 @@ use quoin_datadir::DataDir;
 use quoin_store::Store;
 use quoin_vfs::FileSystem;
 
+use super::backup_choice;
 use super::backup_listing::{BackupListing, FROM, KEY_FILE, TIMELINE};
 use crate::action::{UtlAction, UtlCommand, UtlInvocation};
 use crate::cluster::{RestoredCluster, url_map};
+use crate::config_file::{self, CONFIG_FILE};
 use crate::files::{create_dir_durably, failed, sync_dir};
-use crate::new_member::NewMember;
+use crate::handover::Handover;
+use crate::new_member::{NewMember, check_no_wal, is_unused, remove_permission};
 
 pub(super) const AT: Flag = Flag::text(
     "at",
@@ -38,17 +41,23 @@ Restores a continuous backup, at a revision or a time, to the data directories o
 By default, the member --name is restored to --data-dir. With --all-members, every member of
 --initial-cluster is restored to a directory <name>.etcd inside --data-dir.
 
+--config-file takes the backup, its keys, the directories and the members from the member's
+configuration file. If root runs the command, the result then belongs to the owner of the data
+directory or of its parent.
+
 The new cluster starts one billion revisions after the highest revision in the backup, and all
 earlier revisions count as compacted, so that watchers and caches detect the restore and resync.
 ";
 
 static FLAGS: &[Flag] = &[
+    CONFIG_FILE,
     FROM,
     AT,
     RESTORED_REVISION,
     KEY_FILE,
     TIMELINE,
     Flag::text("data-dir", "path of the data directory to create (required)"),
+    Flag::text("wal-dir", "path of the WAL directory to create (default: inside --data-dir)"),
     Flag::text("initial-cluster", "members of the new cluster, as name=url,name=url")
         .with_default("default=http://localhost:2380"),
     Flag::text("initial-cluster-token", "token that identifies the new cluster")
@@ -88,22 +97,23 @@ pub(super) fn restore_target(flags: &FlagValues) -> Result<RestoreTarget, Exit> 
 }
 
 pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
-    invocation.require(&["from", "data-dir"])?;
+    let invocation = &checked(invocation)?;
     let (flags, fs) = (&invocation.flags, &invocation.fs);
+    let has_config_file = flags.is_set(CONFIG_FILE.name);
     let target = restore_target(flags)?;
-    if flags.int("bump-revision") < 0 {
-        return Err(Exit::bad_arguments("--bump-revision must not be negative"));
-    }
     let members = Destination::all(flags).map_err(Exit::bad_arguments)?;
     let backup = BackupListing::open(invocation)?;
-    let explain = |error| {
-        let hint = "Nothing was restored. --timeline and --at select another source or point.";
-        Exit::failure(format!("{error}\n{hint}\nThe backup has:\n{}", backup.describe()))
-    };
-    let plan = RestorePlan::new(&backup.repository, &backup.timelines, target).map_err(explain)?;
+    let handover = Handover::plan(&members[0].data_dir, members[0].wal_dir.as_deref());
+    let handover = handover.filter(|_| has_config_file);
+
+    let plan = members[0].plan(fs.as_ref(), &backup, target)?;
     let scratches = members.iter().map(|member| member.claim(fs.as_ref()));
     let scratches: Vec<Scratch> = scratches.collect::<Result<_, _>>().map_err(Exit::failure)?;
-    let store = quoin_backup::restore(&backup.repository, &plan, &scratches[0]).map_err(explain)?;
+    for member in &members {
+        remove_permission(fs.as_ref(), &member.data_dir).map_err(Exit::failure)?;
+    }
+    let store = quoin_backup::restore(&backup.repository, &plan, &scratches[0]);
+    let store = store.map_err(|error| backup.explain(&error))?;
 
     let (timeline, index, revision) = (plan.timeline.id, store.applied().0, store.revision());
     let mut lines = report(&backup, &plan, Point { index, revision, ..Point::default() });
@@ -116,6 +126,9 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     let cluster = members[0].cluster(&token).map_err(Exit::failure)?;
     let has_others = cluster.members.len() > members.len();
     let had_witness = store.view().membership().witness().is_some();
+    if has_config_file {
+        config_file::warn_of_other_members(store.membership(), &cluster.members);
+    }
     let mut store = store.into_new_cluster_with_v2(cluster.members);
     if bump > 0 {
         let too_far = |_| Exit::failure(format!("cannot bump the revision by {bump}"));
@@ -130,6 +143,7 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
         member.publish(fs.as_ref(), scratch).map_err(Exit::failure)?;
         lines.push(format!("Member {}: {}", member.name, member.data_dir.display()));
     }
+    handover.as_ref().map_or(Ok(()), Handover::apply).map_err(Exit::failure)?;
     if has_others {
         lines.push(format!("Restore the other members with: {point}"));
     }
@@ -140,6 +154,22 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
         output::eprint(WITNESS);
     }
     output::print(&(lines.join("\n") + "\n"))
+}
+
+/// Validates the flags, and adds those of the configuration file.
+fn checked(invocation: &UtlInvocation) -> Result<UtlInvocation, Exit> {
+    let flags = &invocation.flags;
+    if flags.bool("all-members") && (flags.is_set(CONFIG_FILE.name) || flags.is_set("wal-dir")) {
+        let message = "--all-members cannot be combined with --config-file or --wal-dir";
+        return Err(Exit::bad_arguments(message));
+    }
+
+    let invocation = config_file::complete(invocation)?;
+    invocation.require(&["from", "data-dir"])?;
+    if flags.int("bump-revision") < 0 {
+        return Err(Exit::bad_arguments("--bump-revision must not be negative"));
+    }
+    Ok(invocation)
 }
 
 /// Returns the report lines that state which revisions are restored and which are omitted.
@@ -160,6 +190,8 @@ struct Destination {
     peer_urls: String,
     initial_cluster: String,
     data_dir: PathBuf,
+    /// `None` for the default, which is inside the data directory.
+    wal_dir: Option<PathBuf>,
 }
 
 impl Destination {
@@ -176,6 +208,7 @@ impl Destination {
         if urls.is_empty() {
             return Err(format!("--initial-cluster has no member {chosen:?}"));
         }
+        let wal_dir = flags.typed("wal-dir").filter(|dir| !dir.is_empty()).map(PathBuf::from);
         let member = |(name, urls): (String, Vec<String>)| {
             if wants_all && name.contains('/') {
                 return Err(format!(
@@ -184,7 +217,8 @@ impl Destination {
             }
             let data_dir = if wants_all { root.join(format!("{name}.etcd")) } else { root.clone() };
             let (peer_urls, initial_cluster) = (urls.join(","), initial_cluster.clone());
-            let member = Self { name, peer_urls, initial_cluster, data_dir };
+            let member =
+                Self { name, peer_urls, initial_cluster, data_dir, wal_dir: wal_dir.clone() };
             // Validate now, to fail before a long download.
             member.cluster("").map(|_| member)
         };
@@ -195,18 +229,36 @@ impl Destination {
         RestoredCluster::read(&self.initial_cluster, token, &self.name, &self.peer_urls)
     }
 
+    /// Resolves `target`. A choice between histories is prepared in the data directory, because
+    /// a restored state fits on that disk.
+    fn plan<'a>(
+        &self,
+        fs: &dyn FileSystem,
+        backup: &'a BackupListing,
+        target: RestoreTarget,
+    ) -> Result<RestorePlan<'a>, Exit> {
+        let is_new = self.data_dir.symlink_metadata().is_err();
+        let plan = backup_choice::plan(backup, target, || self.claim(fs));
+        if is_new && plan.is_err() {
+            // This fails if the directory is still absent, or no longer empty.
+            fs.remove(&self.data_dir).ok();
+        }
+        plan
+    }
+
     /// Creates the data directory, checks that it is empty, and creates the scratch directory
     /// inside it.
     fn claim(&self, fs: &dyn FileSystem) -> Result<Scratch, String> {
         let dir = &self.data_dir;
         create_dir_durably(fs, dir)?;
         let names = fs.list(dir).map_err(|error| failed("open", dir, &error))?;
-        // The root of a new volume contains `lost+found`.
-        if names.iter().any(|name| name != RESTORE_SCRATCH && name != "lost+found") {
+        if names.iter().any(|name| name != RESTORE_SCRATCH && !is_unused(fs, dir, name)) {
             return Err(format!(
                 "data-dir {dir:?} is not empty; move it away or choose another directory"
             ));
         }
+        self.wal_dir.iter().try_for_each(|wal_dir| check_no_wal(fs, wal_dir))?;
+
         let scratch = Scratch::create(&dir.join(RESTORE_SCRATCH));
         scratch.map(Scratch::without_reserve).map_err(|error| error.to_string())
     }
@@ -219,8 +271,18 @@ impl Destination {
         store: &mut Store,
     ) -> Result<(), String> {
         let (data_dir, cluster) = (scratch.path().to_owned(), self.cluster(token)?);
-        let member = NewMember { wal_dir: DataDir::new(&data_dir).wal(), data_dir, cluster };
+        let member = NewMember { wal_dir: self.unpublished_wal_dir(&data_dir), data_dir, cluster };
         member.write_files(fs, store)
+    }
+
+    /// Returns where to write the WAL. Outside `member`, it may be on another file system, so it is
+    /// written in place.
+    fn unpublished_wal_dir(&self, scratch: &Path) -> PathBuf {
+        let Some(wal_dir) = &self.wal_dir else { return DataDir::new(scratch).wal() };
+        match wal_dir.strip_prefix(self.data_dir.join(MEMBER)) {
+            Ok(rest) => scratch.join(MEMBER).join(rest),
+            Err(_) => wal_dir.clone(),
+        }
     }
 
     fn publish(&self, fs: &dyn FileSystem, scratch: &Scratch) -> Result<(), String> {

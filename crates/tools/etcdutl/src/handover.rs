@@ -1,0 +1,76 @@
+//! Gives the directories that root creates for a member to the member's user.
+//!
+//! That user is the owner of the data directory. If the directory is absent or belongs to root, it
+//! is the owner of the nearest existing parent: `/var/lib/etcd` under the systemd unit.
+
+use std::os::unix::fs::{MetadataExt as _, lchown};
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use crate::created::LOST_AND_FOUND;
+use crate::files::failed;
+
+/// The most levels of new directories, including the missing parents of a data directory.
+const DEPTH_MAX: usize = 32;
+
+/// A change of owner, planned before the directories are written.
+pub(crate) struct Handover {
+    user: u32,
+    group: u32,
+    /// The data directory and the WAL directory, or the highest parent that each of them lacks.
+    roots: Vec<PathBuf>,
+}
+
+impl Handover {
+    /// Returns `None` unless root is about to write among another user's directories. These must
+    /// hold nothing else, because all their contents change hands.
+    pub(crate) fn plan(data_dir: &Path, wal_dir: Option<&Path>) -> Option<Self> {
+        if !rustix::process::geteuid().is_root() {
+            return None;
+        }
+        let data_dir = std::path::absolute(data_dir).ok()?;
+        let parent = data_dir.ancestors().skip(1).find_map(|dir| dir.metadata().ok());
+        let owner = data_dir.metadata().into_iter().chain(parent).find(|it| it.uid() != 0)?;
+
+        let mut roots = vec![highest_new(&data_dir)?];
+        if let Some(wal_dir) = wal_dir {
+            roots.push(highest_new(&std::path::absolute(wal_dir).ok()?)?);
+        }
+        Some(Self { user: owner.uid(), group: owner.gid(), roots })
+    }
+
+    /// Changes the owner of everything in the directories that belongs to root.
+    pub(crate) fn apply(&self) -> Result<(), String> {
+        self.roots.iter().try_for_each(|root| {
+            self.give(root, DEPTH_MAX).map_err(|error| failed("chown", root, &error))
+        })
+    }
+
+    /// Follows no symbolic link, and changes a directory last, so that its new owner cannot replace
+    /// an entry in the meantime.
+    fn give(&self, path: &Path, depth: usize) -> io::Result<()> {
+        let metadata = path.symlink_metadata()?;
+        if metadata.is_dir() && depth > 0 {
+            for entry in fs::read_dir(path)? {
+                let entry = entry?;
+                if entry.file_name() != LOST_AND_FOUND {
+                    self.give(&entry.path(), depth - 1)?;
+                }
+            }
+        }
+
+        if metadata.uid() == 0 {
+            lchown(path, Some(self.user), Some(self.group))?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the first directory on the way to the absolute path `dir` that does not exist, or else
+/// `dir`. The result has no symbolic link.
+fn highest_new(dir: &Path) -> Option<PathBuf> {
+    let existing = dir.ancestors().find(|dir| dir.exists())?;
+    let mut highest = existing.canonicalize().ok()?;
+    highest.extend(dir.strip_prefix(existing).ok()?.components().next());
+    Some(highest)
+}
