@@ -1,4 +1,4 @@
-//! Tests `etcdutl cluster init`, `etcdutl tls` and `etcdutl recover` on running members.
+//! Tests `etcdutl cluster init`, `etcdutl tls`, and recoveries and restores of the generated files.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -11,6 +11,7 @@ use quoin_tests::ports::free_port;
 use quoin_tests::programs;
 use quoin_tests::server::{Launch, START_TIMEOUT, Server};
 use quoin_tests::temp_dir::TempDir;
+use quoin_tests::wait;
 
 /// The output of `cluster init`, in the directory `prod`.
 struct Site {
@@ -59,7 +60,11 @@ impl Site {
     /// Returns an etcdctl that uses the generated context.
     fn root(&self) -> Etcdctl {
         let contexts = self.dir.join("prod/client/contexts.yaml").display().to_string();
-        Etcdctl::bare(&programs::subject_etcdctl()).env("ETCDCTL_CONTEXT_FILE", &contexts)
+        Etcdctl::bare(&programs::subject_etcdctl())
+            .env("ETCDCTL_CONTEXT_FILE", &contexts)
+            // A login hashes the password, which takes seconds on a busy machine.
+            .env("ETCDCTL_DIAL_TIMEOUT", "30s")
+            .env("ETCDCTL_COMMAND_TIMEOUT", "30s")
     }
 
     /// Runs etcdctl against member 0 without a password. `pair` names a certificate and its key.
@@ -235,6 +240,109 @@ fn one_member_recovers_from_a_lost_quorum() {
     old.expect_log("another node has another history");
     assert_eq!(ctl("member list").lines().count(), 1);
     assert_eq!(ctl("get key"), "key\nvalue\n");
+}
+
+#[test]
+fn files_for_systemd_fit_the_unit() {
+    let site = Site::init(&["127.0.0.1"]);
+    let printed = site.ok("cluster init @unit --systemd --member a=10.0.0.1,b=10.0.0.2");
+    assert!(printed.contains("ETCD_CONFIG_FILE=/etc/etcd/etcd.yaml >> /etc/default/etcd"));
+    site.fails("cluster init @two --systemd --member a=10.0.0.1,b=10.0.0.1:1:2", "one member on");
+
+    // The unit sets no working directory, and only its state directory is sure to be writable.
+    let unit = include_str!("../../contrib/systemd/etcd.service");
+    assert!(unit.contains("\nStateDirectory=etcd\n"));
+    let config = site.read("unit/a/etcd.yaml");
+    for line in ["data-dir: /var/lib/etcd/data", "retention: \"1h\"", "enable-v2: false"] {
+        assert!(config.contains(&format!("{line}\n")), "{config}");
+    }
+    let files = config.lines().filter_map(|line| Some(line.split_once("-file: ")?.1));
+    let mut names: Vec<_> = files.map(|path| path.strip_prefix("/etc/etcd/").unwrap()).collect();
+    names.push("etcd.yaml");
+    names.sort_unstable();
+    let dir = site.dir.join("unit/a");
+    let paths: Vec<_> = names.iter().map(|name| dir.join(name)).collect();
+    assert_eq!(Vec::from_iter(contents(&dir).into_keys()), paths);
+
+    let plain = site.read("prod/m0/etcd.yaml");
+    assert!(!plain.contains("compaction") && !plain.contains("v2") && !plain.contains(": /"));
+}
+
+#[test]
+fn restores_and_recovery_follow_the_configuration_file() {
+    let site = Site::init(&["127.0.0.1"]);
+    let file = site.dir.join("prod/m0/etcd.yaml");
+    let generated = site.read("prod/m0/etcd.yaml");
+    let write = |path: &Path, text: &str| {
+        fs::write(path, text.replace('@', &format!("{}/", site.dir.path().display()))).unwrap();
+    };
+    write(&site.dir.join("key"), &"a".repeat(64));
+    let backup = "backup-to: file://@bucket\nbackup-key-file: @key\nbackup-log-interval: 50ms\n";
+    let config = generated.replace("data-dir: data", "data-dir: @data\nwal-dir: @log/wal") + backup;
+    write(&file, &config);
+    site.ok("cluster found --data-dir @data");
+    let members = site.start(1);
+    site.root().ok(&["put", "key", "value"]);
+    site.run(&site.root(), "snapshot save @a.db").success();
+    let list = "backup list --from file://@bucket --key-file @key";
+    wait::until("the write is backed up", || site.utl(list).stdout.contains("to   revision 2 "));
+    drop(members);
+
+    for restore in ["restore", "snapshot restore @a.db"] {
+        let line = format!("{restore} --config-file @prod/m0/etcd.yaml");
+        fs::remove_dir_all(site.dir.join("data")).unwrap();
+        site.fails(&line, "wal-dir");
+        fs::remove_dir_all(site.dir.join("log")).unwrap();
+        site.ok("cluster found --data-dir @data");
+        site.ok(&line);
+        assert!(!site.dir.join("data/member/wal").exists());
+        let _members = site.start(1);
+        assert_eq!(site.root().ok(&["get", "key"]), "key\nvalue\n");
+    }
+    assert!(site.ok("recover --config-file @prod/m0/etcd.yaml").contains("Nothing to do"));
+
+    let line = "snapshot restore @a.db --config-file @other.yaml";
+    let other = "data-dir: @other\nname: a\n";
+    for (text, flags, reason) in [
+        (generated.as_str(), "", "relative to the member's working directory"),
+        (&config, " --data-dir @other", "needs --wal-dir"),
+        ("datadir: /var/empty", "", "did you mean \"data-dir\""),
+        ("name: [", "", "error converting YAML"),
+        ("data-dir: @other\ndiscovery-srv: example.invalid", "", "pass --initial-cluster"),
+        (&format!("{other}initial-cluster: b=http://h:1"), "", "has no member \"a\""),
+        (
+            &format!(
+                "{other}initial-cluster: a=http://h:1\ninitial-advertise-peer-urls: https://h:1"
+            ),
+            "",
+            "correct the file",
+        ),
+    ] {
+        write(&site.dir.join("other.yaml"), text);
+        site.fails(&format!("{line}{flags}"), reason);
+    }
+    assert!(!site.dir.join("other").exists());
+
+    let overridden = site.utl(&format!("{line} --initial-cluster a=https://h:1,b=https://h:2"));
+    let warning = "voters are m0, and the new one's are a, b";
+    assert!(overridden.success().stderr.contains(warning), "{overridden:?}");
+}
+
+/// After a CA replacement, the directory still has a copy of a member's old files.
+#[test]
+fn renewal_skips_the_copies_of_a_replaced_ca() {
+    let site = Site::init(&["127.0.0.1"]);
+    fs::rename(site.dir.join("prod/ca"), site.dir.join("prod/ca.old")).unwrap();
+    fs::rename(site.dir.join("prod/m0"), site.dir.join("prod/m0.old")).unwrap();
+    site.ok("tls ca @prod/ca");
+    site.ok("tls issue member m0 --ca @prod/ca --host 127.0.0.1 --output-dir @prod/m0");
+    let old = contents(&site.dir.join("prod/m0.old"));
+
+    let outcome = site.utl("tls renew --ca @prod/ca @prod");
+    assert_eq!(outcome.success().stdout.lines().count(), 2, "{outcome:?}");
+    assert_eq!(outcome.stderr.matches("Warning: skipped").count(), 3, "{outcome:?}");
+    assert!(contents(&site.dir.join("prod/m0.old")) == old, "an old copy was modified");
+    site.fails("tls renew --ca @prod/ca @prod/m0.old/peer.crt", "not signed by a CA in");
 }
 
 #[test]

@@ -89,6 +89,7 @@ mod peer_tls;
 mod point_in_time;
 mod power;
 mod prefix_restore;
+mod production;
 mod proxy;
 mod python_v2;
 mod ranges;

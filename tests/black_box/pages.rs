@@ -43,7 +43,7 @@ pub(crate) const OWN_CA_CLUSTER: &[&str] = &[
     "secure-cluster.md#Use your own CA",
     "secure-cluster.md#Users",
     "backups.md",
-    "restore.md",
+    "restore.md#Without a configuration file",
     "corruption.md",
     "operations.md#NOSPACE",
     "moving.md",
