@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! - etcd's files are only opened for reading, and no request changes its state.
-//! - The trial ends at the first difference, because all later results would depend on it.
+//! - The trial stops at the first difference, because all later results would depend on it.
 //! - A revision is either compared or reported in a gap.
 //! - No value is printed.
 //!
@@ -56,7 +56,7 @@ const SNAPSHOT_PAUSE_MAX: Duration = Duration::from_secs(60 * 60);
 /// The trial fails if it cannot load its first snapshot in this many attempts.
 const FIRST_SNAPSHOT_ATTEMPTS: usize = 3;
 
-/// What a trial runs on.
+/// The member and the settings of a trial.
 pub(crate) struct Trial {
     pub(crate) member: RemoteMember,
     /// The options of the connections to all members.
@@ -70,7 +70,7 @@ pub(crate) struct Trial {
     pub(crate) is_stopped: Arc<AtomicBool>,
 }
 
-/// The reason why a comparison cannot go on.
+/// The reason why a comparison cannot continue.
 #[derive(Debug)]
 enum Interruption {
     /// etcd or its WAL is unavailable. The same step may succeed later.
@@ -144,7 +144,7 @@ impl Trial {
             self.sleep(pause);
             pause = SNAPSHOT_PAUSE_MAX.min(pause * 4);
             if self.is_over() {
-                // Nothing says that the two agree now.
+                // The two may differ by now.
                 return Err(Interruption::Failed(reason));
             }
         }

@@ -184,7 +184,7 @@ fn try_member(
 }
 
 /// Runs the trial on a thread, while this task drives its connections. The first signal stops the
-/// trial, and a second one ends the process.
+/// trial, and a second one terminates the process.
 async fn run_until_signal(trial: Trial, mut verdict: Verdict) -> std::io::Result<Verdict> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;

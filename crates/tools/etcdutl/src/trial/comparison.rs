@@ -29,7 +29,7 @@ pub(super) struct Comparison<'a> {
     events: EventQueues,
     peers: Peers,
     next_round: Instant,
-    /// etcd's revision when the last round began.
+    /// etcd's revision at the start of the latest round.
     round_revision: i64,
     /// The rows of a round that is not finished, and the index by which they must match.
     rows: Option<(UnmatchedRows, Index)>,

@@ -64,7 +64,7 @@ impl EventQueues {
         self.applied.is_empty()
     }
 
-    /// Compares the revisions that both sides have. `is_compacted` tells whether etcd has compacted
+    /// Compares the revisions that both sides have. `is_compacted` returns whether etcd has compacted
     /// its history up to a revision.
     pub(super) fn compare(
         &mut self,

@@ -1,7 +1,7 @@
 //! Divides the key space into pages, each of which is one small read of etcd.
 //!
 //! Each page is read at the store's current revision, so a pass holds no old revision. Its range
-//! ends at quoin's next key, because etcd counts all keys of a range, whatever the limit.
+//! stops at quoin's next key, because etcd counts all keys of a range, whatever the limit.
 
 use quoin_api::etcdserverpb::{RangeRequest, RangeResponse};
 use quoin_store::{KeyStatus, View};
@@ -61,7 +61,7 @@ impl KeyPage {
     /// Compares the page with etcd's response to [`Self::request`].
     pub(super) fn differences(&self, etcd: &RangeResponse) -> Vec<Difference> {
         let etcd_records = records_of(etcd);
-        // A response at the limit says nothing about later keys.
+        // A response at the limit omits the later keys.
         let known = match etcd_records.last().filter(|_| etcd.more) {
             Some(last) => self.records.partition_point(|record| record.key <= last.key),
             None => self.records.len(),

@@ -54,7 +54,7 @@ enum Status {
     Error,
 }
 
-/// What a member has reported in one round.
+/// A member's responses in one round.
 #[derive(Default)]
 pub(super) struct SurveyedMember {
     pub(super) name: String,

@@ -33,7 +33,7 @@ enum Subject {
     Member(u64),
 }
 
-/// etcd's rows that have not matched quoin's so far. `None` stands for a row that etcd lacks.
+/// etcd's rows that have not matched quoin's so far. `None` is a row that etcd lacks.
 pub(super) struct UnmatchedRows(BTreeMap<Subject, Option<String>>);
 
 impl UnmatchedRows {

@@ -7,7 +7,7 @@ use super::preflight::Preflight;
 /// Later gaps are only counted, so that a trial of weeks needs bounded memory.
 const GAPS_LISTED_MAX: usize = 100;
 
-/// What no trial shows, whatever its result.
+/// The limits of every trial, whatever its result.
 pub(super) const NOT_PROVEN: [&str; 4] = [
     "quoin took no part in Raft and served no client, so replication, failover, lease expiry and \
      latency were not tested",
@@ -92,7 +92,7 @@ pub(super) struct Gap {
     pub(super) reason: String,
 }
 
-/// What the data takes in quoin.
+/// The disk and memory that the data takes in quoin.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub(super) struct Needs {
     pub(super) keys: usize,
@@ -100,7 +100,7 @@ pub(super) struct Needs {
     pub(super) store_bytes: u64,
     /// The space for those files, `member/snap/db` and the WAL.
     pub(super) disk_bytes: u64,
-    /// The free space that a member's first start needs beside etcd's files.
+    /// The free space that a member's first start needs in addition to etcd's files.
     pub(super) import_bytes: u64,
     /// The trial's own memory plus a member's cache, if the system reports it.
     pub(super) memory_bytes: Option<u64>,
