@@ -1,4 +1,4 @@
-//! Tests `etcdutl trial` beside real etcd members.
+//! Tests `etcdutl trial` next to real etcd members.
 
 mod bugs;
 mod preflight;
@@ -18,7 +18,7 @@ use serde_json::Value;
 struct RunningTrial(Server);
 
 impl RunningTrial {
-    /// Starts a trial beside the first member, and waits until it has loaded its snapshot.
+    /// Starts a trial of the first member, and waits until it has loaded its snapshot.
     fn beside(cluster: &mut Cluster) -> Self {
         let pid = pid_flag(cluster);
         Self::start(&command(cluster.dir(), &[&pid]))

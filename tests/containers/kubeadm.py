@@ -18,6 +18,7 @@ ETCD = f"{REPOSITORY}/etcd:{ETCD_TAG}"
 MANIFEST = "/etc/kubernetes/manifests/etcd.yaml"
 PKI = "/etc/kubernetes/pki/etcd"
 SYSTEM = "--namespace=kube-system"
+TRIAL_PAGE = Path(__file__).resolve().parents[2] / "docs/guides/trial.md"
 
 
 class Operator:
@@ -38,6 +39,20 @@ class Operator:
         spec = {"template": {"spec": {"terminationGracePeriodSeconds": 1}}}
         self.cluster.kubectl("patch", "deployment/web", "--patch", json.dumps({"spec": spec}))
         self.cluster.kubectl("expose", "deployment/web", "--port=8080")
+
+    def trial(self, host: Host) -> None:
+        """Runs the pod of docs/guides/trial.md for a few seconds."""
+        pod = TRIAL_PAGE.read_text().split("```yaml\n")[1].split("```")[0]
+        pod = re.sub("image: .*", f"image: {QUOIN}/etcd:{quoin_tag()}", pod)
+        host.write("/root/trial.yaml", pod.replace("node1", host.name).replace("24h", "15s"))
+        self.cluster.kubectl("create", "--filename=/root/trial.yaml")
+
+        phase = [SYSTEM, "get", "pod/quoin-trial", "-ojsonpath={.status.phase}"]
+        wait("the trial", lambda: self.cluster.kubectl(*phase) in ("Succeeded", "Failed"))
+        verdict = self.cluster.kubectl(SYSTEM, "logs", "quoin-trial")
+        print(verdict, flush=True)
+        assert self.cluster.kubectl(*phase) == "Succeeded"
+        assert re.search(r"(?m)^  [1-9]\d* revisions with", verdict), "nothing was compared"
 
     def swap(self, host: Host, image: str) -> None:
         """Changes only the image of a host's member, which must start at its first attempt."""
@@ -90,6 +105,7 @@ def main(directory: Path) -> None:
     operator = Operator(cluster)
     operator.deploy()
     operator.check("init", "etcd")
+    operator.trial(first)
 
     operator.swap(first, f"{QUOIN}/etcd:{quoin_tag()}")
     operator.record_image()

@@ -1,4 +1,4 @@
-//! A trial reports what stands in the way of a migration.
+//! A trial reports the obstacles to a migration.
 
 use quoin_api::etcdserverpb::RangeRequest;
 use quoin_api::etcdserverpb::request_op::Request;
@@ -14,7 +14,7 @@ use super::{command, pid_flag};
 fn reports_a_variable_v2_data_old_permissions_and_a_diverged_member() {
     let mut cluster = Cluster::prepare(&programs::reference_v2_etcd(), 2, "trial-preflight");
     cluster.uses_flags = true;
-    cluster.set_all(&[("enable-v2", "true")]);
+    cluster.set_all(&[("enable-v2", "true"), ("bcrypt-cost", "4")]);
     // etcd ignores this variable.
     cluster.members[0].env.push(("ETCD_BACKUP_RETENTION", "5".to_owned()));
     cluster.start_all().unwrap();

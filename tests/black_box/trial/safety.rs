@@ -22,6 +22,7 @@ fn only_reads_a_secure_member_from_its_manifest() {
     cluster.members[0].secure_clients(&authority, "server");
     cluster
         .set_all(&[("trusted-ca-file", &authority.path("ca.pem")), ("client-cert-auth", "true")]);
+    cluster.set_all(&[("bcrypt-cost", "4")]);
     cluster.start_all().unwrap();
 
     let ctl = Etcdctl::new(&programs::subject_etcdctl(), &cluster.endpoints());
