@@ -23,6 +23,8 @@ impl OperatorRun {
         for _ in 0..RESTARTS {
             let id = *self.rng.pick(&self.ids());
             self.stop(id);
+            // A short log has started without this flag, so it would take effect again.
+            self.machine(id).stopped.has_force_flag = false;
             self.start(id)?;
             match self.due_step()? {
                 VersionStep::Set(version) => self.set_version(version)?,
