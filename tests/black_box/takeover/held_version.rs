@@ -134,7 +134,23 @@ fn restored_cluster_is_held_with_either_tool() {
 
         cluster.switch(0, &etcd);
         assert_eq!(cluster.ctl(0).ok(&["get", "a", "c", "--print-value-only"]), "1\n2\n");
+        // As a leader without a version, it would set 3.0 while another member is down.
+        assert!(!cluster.log(0).contains("setting up the initial cluster version"));
     }
+}
+
+/// The cluster version stays at 3.0 while a member has never started.
+#[test]
+fn etcd_3_4_survives_auth_status_in_an_undecided_cluster() {
+    let mut cluster = Cluster::prepare(&reference_v2_etcd(), 3, "held-undecided");
+    (0..2).for_each(|position| cluster.spawn(position));
+    cluster.ctl(0).until_ok(&["put", "a", "1"]);
+    let version = || cluster_version(&cluster.members[0]);
+    wait::until_value("the version is 3.0", version, |found| found == "3.0.0");
+
+    cluster.switch(0, &subject_etcd());
+    cluster.ctl(0).until_ok(&["auth", "status"]);
+    cluster.ctl(1).until_ok(&["put", "a", "2"]);
 }
 
 /// `downgrade enable` undoes this step, so it needs no command.

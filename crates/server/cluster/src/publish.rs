@@ -22,6 +22,8 @@ use crate::member_report::ReportFailure;
 use crate::peer_versions::{self, PublishFormat, VersionsByPeer};
 use crate::peer_view::PeerView;
 
+/// The key of the cluster version in the v2 store.
+const VERSION_PATH: &str = "/0/version";
 /// Poll interval and time limit (below) of a starting member's wait for the initial cluster
 /// version. The leader first polls all peers, which takes 2 s if one is unreachable.
 const DECISION_POLL: Duration = Duration::from_millis(10);
@@ -149,6 +151,9 @@ pub async fn cluster_version(peers: Arc<PeerView>) {
             }
 
             let others = round.versions();
+            if let Some(held) = held_but_unrecorded(&peers.member) {
+                set_cluster_version(&peers.member, &others, held).await.ok();
+            }
             match due_step(&peers.member, &others) {
                 // The next round retries a failure.
                 VersionStep::Set(wanted) => {
@@ -213,6 +218,14 @@ pub(crate) async fn set_cluster_version(
     reply.map(drop)
 }
 
+/// Returns a held version that the v2 store lacks, as after a restore. etcd 3.4 and 3.5 read it only
+/// there, so as leaders they would replace it with the version of a new cluster.
+fn held_but_unrecorded(member: &NodeHandle) -> Option<ClusterVersion> {
+    let view = member.view();
+    let held = view.membership().version().filter(|version| version.is_held())?;
+    view.v2().get(VERSION_PATH.as_bytes(), false).is_err().then_some(held)
+}
+
 /// Returns the change of the cluster version that is due, given the versions of the peers.
 pub(crate) fn due_step(member: &NodeHandle, others: &VersionsByPeer) -> VersionStep {
     let view = member.view();
@@ -253,7 +266,7 @@ async fn propose_version(
 ) -> Result<Applied, Error> {
     let ver = version.to_string();
     match form {
-        PublishFormat::V2Request => member.propose_v2(v2_put("/0/version".to_owned(), ver)).await,
+        PublishFormat::V2Request => member.propose_v2(v2_put(VERSION_PATH.to_owned(), ver)).await,
         PublishFormat::RaftRequest => {
             let cluster_version_set = Some(ClusterVersionSetRequest { ver });
             let request =

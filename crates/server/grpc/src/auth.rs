@@ -1,7 +1,7 @@
 //! The Auth service: users, roles and login tokens.
 //!
 //! Every request goes through the Raft log, as in etcd, and the caller's permissions are checked
-//! when the entry is applied. The exception is `AuthStatus` at cluster version 3.4.
+//! when the entry is applied. The exception is `AuthStatus` up to cluster version 3.4.
 
 use std::sync::Arc;
 
@@ -46,7 +46,9 @@ pub(super) async fn status(
     request: AuthStatusRequest,
     caller: Caller,
 ) -> Reply<AuthStatusResponse> {
-    if allows_etcd_3_4(services) {
+    // A cluster whose version is not yet decided may have an etcd 3.4 too.
+    let version = services.member.peek().membership().version();
+    if allows_etcd_3_4(services) || version <= Some(ClusterVersion::UNDECIDED) {
         return read_status(services, &caller).await;
     }
 
