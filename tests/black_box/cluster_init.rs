@@ -326,6 +326,16 @@ fn restores_and_recovery_follow_the_configuration_file() {
     let overridden = site.utl(&format!("{line} --initial-cluster a=https://h:1,b=https://h:2"));
     let warning = "voters are m0, and the new one's are a, b";
     assert!(overridden.success().stderr.contains(warning), "{overridden:?}");
+
+    // The file of a founder lacks the members that joined later.
+    write(
+        &site.dir.join("other.yaml"),
+        "data-dir: @founder\nname: a\ninitial-cluster: a=http://h:1",
+    );
+    let grown =
+        "snapshot restore @other/member/snap/db --skip-hash-check --config-file @other.yaml";
+    site.fails(grown, "voters are a, b, but the file lists only a");
+    site.ok(&format!("{grown} --initial-cluster a=http://h:1"));
 }
 
 /// After a CA replacement, the directory still has a copy of a member's old files.

@@ -52,21 +52,41 @@ pub(crate) fn complete(invocation: &UtlInvocation) -> Result<UtlInvocation, Exit
     })
 }
 
-/// Warns if a restore changes the members. Nothing updates a file's `initial-cluster` when members
-/// come and go, so the files of one cluster may disagree.
-pub(crate) fn warn_of_other_members(old: &Membership, new: &[Member]) {
+/// Returns whether the members of a restore come from the file. Call this before [`complete`].
+pub(crate) fn supplies_members(flags: &FlagValues) -> bool {
+    flags.is_set(CONFIG_FILE.name) && !flags.is_set("initial-cluster")
+}
+
+/// Compares the `new` members with the `old` voters. Nothing updates a file's `initial-cluster`
+/// when members come and go, so the files of one cluster may disagree.
+///
+/// Fails if the file lists only some of the voters, as that of a founder does. The hosts would then
+/// restore separate clusters. Other changes get a warning.
+pub(crate) fn check_members(
+    old: &Membership,
+    new: &[Member],
+    is_from_file: bool,
+) -> Result<(), String> {
     let voters = old.members().filter(|member| !member.is_learner);
     let old: BTreeSet<&str> = voters.map(|member| member.name.as_str()).collect();
     let new: BTreeSet<&str> = new.iter().map(|member| member.name.as_str()).collect();
     if old.is_empty() || old == new {
-        return;
+        return Ok(());
     }
 
+    let is_partial = is_from_file && new.is_subset(&old);
     let [old, new] = [old, new].map(|names| one_line(Vec::from_iter(names).join(", ").as_bytes()));
+    if is_partial {
+        return Err(format!(
+            "the old cluster's voters are {old}, but the file lists only {new}; restore every host \
+             with the same --initial-cluster"
+        ));
+    }
     output::eprint(&format!(
         "Warning: the old cluster's voters are {old}, and the new one's are {new}. Every host must \
          restore with the same initial-cluster.\n"
     ));
+    Ok(())
 }
 
 /// Returns the values that the file gives to the flags, by name.

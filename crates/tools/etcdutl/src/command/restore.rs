@@ -73,7 +73,8 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
         return Err(Exit::bad_arguments("snapshot restore requires exactly one argument"));
     };
     let flags = config_file::complete(invocation)?.flags;
-    let restore = Restore::read(&flags, path_of(snapshot))?;
+    let mut restore = Restore::read(&flags, path_of(snapshot))?;
+    restore.has_members_from_file = config_file::supplies_members(&invocation.flags);
     restore.run(&invocation.fs).map_err(Exit::failure)
 }
 
@@ -83,6 +84,7 @@ struct Restore {
     member: NewMember,
     skip_hash_check: bool,
     has_config_file: bool,
+    has_members_from_file: bool,
     /// The amount to add to the revision, or 0 to keep it.
     bump: i64,
 }
@@ -116,7 +118,14 @@ impl Restore {
             (cluster.map_err(Exit::failure)?, flags.bool("skip-hash-check"));
         let member = NewMember { data_dir, wal_dir, cluster };
         let has_config_file = flags.is_set(CONFIG_FILE.name);
-        Ok(Self { snapshot, member, skip_hash_check, has_config_file, bump })
+        Ok(Self {
+            snapshot,
+            member,
+            skip_hash_check,
+            has_config_file,
+            has_members_from_file: false,
+            bump,
+        })
     }
 
     fn run(&self, fs: &Arc<dyn FileSystem>) -> Result<(), String> {
@@ -128,7 +137,8 @@ impl Restore {
         let mut handover = None;
         if self.has_config_file {
             let NewMember { data_dir, wal_dir, cluster } = &self.member;
-            config_file::warn_of_other_members(store.membership(), &cluster.members);
+            let is_from_file = self.has_members_from_file;
+            config_file::check_members(store.membership(), &cluster.members, is_from_file)?;
             handover = Handover::plan(data_dir, Some(wal_dir));
         }
 

@@ -97,6 +97,7 @@ pub(super) fn restore_target(flags: &FlagValues) -> Result<RestoreTarget, Exit> 
 }
 
 pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
+    let has_members_from_file = config_file::supplies_members(&invocation.flags);
     let invocation = &checked(invocation)?;
     let (flags, fs) = (&invocation.flags, &invocation.fs);
     let has_config_file = flags.is_set(CONFIG_FILE.name);
@@ -127,7 +128,8 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     let has_others = cluster.members.len() > members.len();
     let had_witness = store.view().membership().witness().is_some();
     if has_config_file {
-        config_file::warn_of_other_members(store.membership(), &cluster.members);
+        config_file::check_members(store.membership(), &cluster.members, has_members_from_file)
+            .map_err(Exit::failure)?;
     }
     let mut store = store.into_new_cluster_with_v2(cluster.members);
     if bump > 0 {
