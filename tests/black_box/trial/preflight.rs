@@ -7,8 +7,9 @@ use quoin_tests::cluster::Cluster;
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::programs;
 use quoin_tests::server::Server;
+use serde_json::json;
 
-use super::{command, pid_flag};
+use super::{RunningTrial, command, pid_flag};
 
 #[test]
 fn reports_a_variable_v2_data_old_permissions_and_a_diverged_member() {
@@ -44,4 +45,21 @@ fn reports_a_variable_v2_data_old_permissions_and_a_diverged_member() {
         "FAILED: fix the preflight's errors before you migrate",
     ]);
     println!("{log}");
+}
+
+/// quoin defers a second learner until it starts, which is no difference.
+#[test]
+fn reports_members_that_have_never_started() {
+    let settings = [("max-learners", "2"), ("strict-reconfig-check", "false")];
+    let mut cluster = Cluster::start_with(&programs::reference_etcd(), 2, "trial-new", &settings);
+    let trial = RunningTrial::beside(&mut cluster);
+    for (name, flags) in [("a", " --learner"), ("b", " --learner"), ("c", "")] {
+        let add = format!("member add {name} --peer-urls=unix://{name}:1{flags}");
+        cluster.ctl(0).line(&add).success();
+    }
+
+    let (code, verdict) = trial.stop();
+    assert_eq!((code, &verdict["differences"]), (1, &json!([])), "{verdict}");
+    assert_eq!(verdict["compared"]["members"], 5);
+    assert!(verdict["preflight"].to_string().contains("has never started"), "{verdict}");
 }

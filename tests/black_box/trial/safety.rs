@@ -59,6 +59,18 @@ fn only_reads_a_secure_member_from_its_manifest() {
     let others: Vec<_> = calls.into_iter().filter(|call| !is_read(call)).collect();
     assert!(others.is_empty(), "{others:#?}");
     assert_eq!(std::fs::read_dir(dir.join("scratch")).unwrap().count(), 0);
+
+    let untrusted = command(&dir, &flags).args(&["--cacert=other/ca.pem", "-w", "json"]);
+    CertificateAuthority::new(&dir.join("other"));
+    let (code, verdict) = RunningTrial(Server::spawn(&untrusted)).verdict();
+    assert!(code == 2 && verdict["error"].to_string().contains("unknown authority"), "{verdict}");
+
+    // The trial does not keep sending a password that has changed.
+    let trial = RunningTrial::start(&command(&dir, &flags));
+    let change = ["--user=root:secret", "user", "passwd", "root", "--interactive=false"];
+    ctl.run_with_input(&change, "changed\n").success();
+    let (code, verdict) = trial.verdict();
+    assert!(code == 2 && verdict["error"].to_string().contains("invalid user ID"), "{verdict}");
 }
 
 #[test]

@@ -30,8 +30,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use quoin_api::error::Error as EtcdError;
 use quoin_cli::output;
-use quoin_client::Options;
+use quoin_client::{ConnectStage, Options};
 use quoin_config::Config;
 use quoin_datadir::DataDir;
 use quoin_gocompat::{GoDuration, escape_controls};
@@ -44,6 +45,8 @@ use crate::remote_member::RemoteMember;
 const STEP_PAUSE: Duration = Duration::from_millis(500);
 /// The pause while the trial waits for entries or events, and the delay of a stop request.
 const SHORT_PAUSE: Duration = Duration::from_millis(50);
+/// The longest pause after a step that etcd has not served.
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(8);
 /// The time that the last comparisons may take after the trial is over.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(30);
 /// Progress is printed this often at first, and then at doubling intervals.
@@ -98,6 +101,9 @@ impl Trial {
         let started = Instant::now();
         let mut progress = Progress::new(started);
         match self.compare_through_gaps(verdict, &mut progress) {
+            Ok(()) if verdict.gap_count > 0 && verdict.compared.revisions == 0 => {
+                verdict.error = Some("all revisions are in gaps".to_owned());
+            }
             Ok(()) => {}
             Err(Interruption::Differs(differences)) => verdict.differences = differences,
             Err(
@@ -118,6 +124,7 @@ impl Trial {
         verdict: &mut Verdict,
         progress: &mut Progress,
     ) -> Result<(), Interruption> {
+        self.check_connection()?;
         let status = self.member.status()?;
         verdict.member.id = format!("{:x}", status.header.unwrap_or_default().member_id);
         verdict.member.version = status.version;
@@ -151,21 +158,44 @@ impl Trial {
         Ok(())
     }
 
+    /// Fails with the cause if the first connection does. A request would report only a timeout.
+    fn check_connection(&self) -> Result<(), Interruption> {
+        let RemoteMember { endpoint, client, runtime, .. } = &self.member;
+        let Err(failure) = runtime.block_on(client.connected()) else { return Ok(()) };
+        let is_tls = self.options.tls.is_some() && failure.stage != ConnectStage::Dial;
+        let flags = if is_tls { "--cacert, --cert and --key" } else { "--endpoint" };
+        Err(Interruption::Failed(format!("{endpoint}: {failure}; check {flags}")))
+    }
+
+    /// Fails if etcd rejects the password. Each further attempt would cost it a hash.
+    fn check_login(&self) -> Result<(), Interruption> {
+        match self.member.runtime.block_on(self.member.client.authenticate()) {
+            Err(error @ quoin_client::Error::Server(EtcdError::AuthFailed)) => {
+                Err(Interruption::Failed(error.to_string()))
+            }
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
+
     /// Loads a snapshot, and compares until the trial is over.
     fn compare(&self, verdict: &mut Verdict, progress: &mut Progress) -> Result<(), Interruption> {
         progress.say("loading a snapshot");
         let mut comparison = Comparison::start(self, verdict)?;
         progress.say(&format!("comparing after revision {}", verdict.last_revision));
 
+        let mut retry_pause = STEP_PAUSE;
         while !self.is_over() {
             match comparison.step(verdict) {
                 Ok(is_caught_up) => {
+                    retry_pause = STEP_PAUSE;
                     progress.report(verdict, "");
                     self.sleep(if is_caught_up { STEP_PAUSE } else { SHORT_PAUSE });
                 }
                 Err(Interruption::Unavailable(reason)) => {
                     progress.report(verdict, &format!("; waiting: {reason}"));
-                    self.sleep(STEP_PAUSE);
+                    self.check_login()?;
+                    self.sleep(retry_pause);
+                    retry_pause = RETRY_PAUSE_MAX.min(retry_pause * 2);
                 }
                 Err(ended) => return Err(ended),
             }
@@ -182,7 +212,10 @@ impl Trial {
             match comparison.step(verdict) {
                 Ok(_) if comparison.is_last_round_done(verdict) => return Ok(()),
                 Ok(_) => {}
-                Err(Interruption::Unavailable(cause)) => reason = cause,
+                Err(Interruption::Unavailable(cause)) => {
+                    reason = cause;
+                    std::thread::sleep(STEP_PAUSE);
+                }
                 Err(ended) => return Err(ended),
             }
             std::thread::sleep(SHORT_PAUSE);

@@ -232,11 +232,13 @@ fn with_member_files(mut tls: Tls, config: &Config) -> Tls {
         tls.key_file.clone_from(key_file);
     }
 
-    // Without a CA, the member's own certificate verifies it.
-    let generated = format!("{}/fixtures/client/cert.pem", config.data_dir);
+    // Without a CA, the member's own certificate verifies it. Nothing verifies those of auto TLS,
+    // which often lack the advertised name.
     let files = [&tls.trusted_ca_file, &config.trusted_ca_file, &config.cert_file];
-    let trusted = files.into_iter().find(|file| !file.is_empty()).cloned();
-    Tls { trusted_ca_file: trusted.unwrap_or(generated), ..tls }
+    let trusted_ca_file =
+        files.into_iter().find(|file| !file.is_empty()).cloned().unwrap_or_default();
+    let trusts_all = config.auto_tls && trusted_ca_file.is_empty();
+    Tls { trusted_ca_file, trusts_all, ..tls }
 }
 
 /// Fails if the trial would write below `etcd_dir`.

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use quoin_api::etcdserverpb::RangeRequest;
-use quoin_backup::Observation;
+use quoin_backup::{Error, Observation};
 use quoin_raft::Index;
 
 use super::events::EventQueues;
@@ -64,8 +64,10 @@ impl<'a> Comparison<'a> {
     pub(super) fn step(&mut self, verdict: &mut Verdict) -> Result<bool, Interruption> {
         let stepped = self.compare_and_apply(verdict);
         // A member that was restored or replaced differs too, but that is not quoin's fault.
-        if let Err(Interruption::Differs(_)) = stepped {
-            self.shadow.check_log()?;
+        if let Err(Interruption::Differs(_)) = stepped
+            && let Err(Error::Gap(reason)) = self.shadow.check_log()
+        {
+            return Err(Interruption::LogLost(reason));
         }
         stepped
     }
@@ -141,6 +143,7 @@ impl<'a> Comparison<'a> {
         let members = member.call(member.client.member_list(false))?.members;
         let own_id = self.shadow.identity.node.0;
         let surveyed = self.peers.survey(self.trial, own_id, &members, &mut verdict.preflight);
+        verdict.preflight.check_started(&members);
         verdict.preflight.check_cluster(config, &surveyed, &view);
 
         self.round_revision = revision;

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use quoin_api::etcdserverpb::Member;
 use quoin_config::{Config, ConfigProblem, ProblemSeverity};
 use quoin_datadir::DataDir;
 use quoin_diagnose::{Diagnosis, FindingKind, Observed, ObservedMember, ScrapedMetrics};
@@ -110,6 +111,19 @@ impl Preflight {
         self.check_limits(members);
         self.check_authentication(members, view);
         self.check_v2(config, view);
+    }
+
+    /// Reports the members that have never started, in place of those of the previous round.
+    pub(super) fn check_started(&mut self, members: &[Member]) {
+        const SUBJECT: &str = "never started";
+        self.0.remove(&(Check::Version, SUBJECT.to_owned()));
+
+        for member in members.iter().filter(|member| member.client_ur_ls.is_empty()) {
+            // With such a voter, the cluster version may still be 3.0, which quoin does not hold.
+            let status = if member.is_learner { Status::Warning } else { Status::Error };
+            let message = format!("member {:x} has never started; start or remove it", member.id);
+            self.add(Check::Version, SUBJECT, status, message);
+        }
     }
 
     /// Lists another etcd member as not compared, until [`Self::check_agreement`] has a result.

@@ -161,7 +161,10 @@ fn row(view: &View, subject: &Subject) -> Option<String> {
             role(name).map(|it| permissions_row(&it.key_permission))
         }
         Subject::Member(id) => {
-            let it = view.membership().member(*id)?;
+            // The log does not show whether etcd has accepted a second learner, until that starts.
+            let membership = view.membership();
+            let mut deferred = membership.deferred_learners().iter();
+            let it = membership.member(*id).or_else(|| deferred.find(|it| it.id == *id))?;
             Some(member_row(&it.name, &it.peer_urls, &it.client_urls, it.is_learner))
         }
     }

@@ -84,6 +84,9 @@ fn difference(difference: &Difference) -> [String; 3] {
 fn gap(gap: &Gap) -> String {
     let Gap { after_revision, through_revision, reason } = gap;
     match through_revision {
+        Some(through) if through < after_revision => {
+            format!("after revision {after_revision}, etcd went back to {through}: {reason}")
+        }
         Some(through) => format!("after revision {after_revision}, through {through}: {reason}"),
         None => format!("after revision {after_revision}: {reason}"),
     }
