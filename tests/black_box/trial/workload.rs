@@ -46,14 +46,14 @@ fn compacted_events_and_a_purged_wal_are_gaps() {
 
     trial.0.signal(Signal::STOP);
     cluster.restart(0);
-    let compacted = (0..5).map(|_| put(b"v")).last().unwrap();
+    let compacted = (0..5).map(|_| put(b"v")).max().unwrap();
     client.compact().unwrap();
     let compared = put(b"v");
     trial.0.signal(Signal::CONT);
     trial.0.expect_log(&format!("at revision {compared};"));
 
     trial.0.signal(Signal::STOP);
-    let purged = (0..70).map(|_| put(&vec![7; 1 << 20])).last().unwrap();
+    let purged = (0..70).map(|_| put(&vec![7; 1 << 20])).max().unwrap();
     client.advance(30);
     let first_segment = "member/wal/0000000000000000-0000000000000000.wal";
     let first_segment = cluster.members[0].data_dir.join(first_segment);

@@ -160,8 +160,8 @@ pub async fn cluster_version(peers: Arc<PeerView>) {
                     set_cluster_version(&peers.member, &others, wanted).await.ok();
                 }
                 VersionStep::Held(supported) if !has_logged_hold => {
-                    log::info!("holding the cluster version, so that the previous etcd can return; \
-                                `etcdctl downgrade cancel` raises it",
+                    log::info!("holding the cluster version, so that the previous etcd can return",
+                        "to-raise-it" => "etcdctl downgrade cancel",
                         "supported-version" => supported.to_string());
                     has_logged_hold = true;
                 }
@@ -218,8 +218,8 @@ pub(crate) async fn set_cluster_version(
     reply.map(drop)
 }
 
-/// Returns a held version that the v2 store lacks, as after a restore. etcd 3.4 and 3.5 read it only
-/// there, so as leaders they would replace it with the version of a new cluster.
+/// Returns a held version that the v2 store lacks, as after a restore. etcd 3.4 and 3.5 read it
+/// only there, so as leaders they would replace it with the version of a new cluster.
 fn held_but_unrecorded(member: &NodeHandle) -> Option<ClusterVersion> {
     let view = member.view();
     let held = view.membership().version().filter(|version| version.is_held())?;

@@ -15,30 +15,30 @@
 
 mod comparison;
 mod events;
+mod interruption;
 mod keys;
 pub(crate) mod launch;
 mod peers;
 pub(crate) mod preflight;
+mod progress;
 mod record;
+pub(crate) mod setup;
 mod shadow;
 mod tables;
 pub(crate) mod verdict;
 mod verdict_text;
 
-use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use quoin_api::error::Error as EtcdError;
-use quoin_cli::output;
-use quoin_client::{ConnectStage, Options};
-use quoin_config::Config;
-use quoin_datadir::DataDir;
-use quoin_gocompat::{GoDuration, escape_controls};
+use quoin_client::ConnectStage;
 
 use self::comparison::Comparison;
-use self::verdict::{Difference, Verdict};
+use self::interruption::Interruption;
+use self::progress::Progress;
+use self::setup::Trial;
+use self::verdict::Verdict;
+use self::verdict_text::span;
 use crate::remote_member::RemoteMember;
 
 /// The pause between two steps of a comparison that has caught up.
@@ -49,51 +49,12 @@ const SHORT_PAUSE: Duration = Duration::from_millis(50);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(8);
 /// The time that the last comparisons may take after the trial is over.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(30);
-/// Progress is printed this often at first, and then at doubling intervals.
-const PROGRESS_INTERVAL_MIN: Duration = Duration::from_secs(2);
-const PROGRESS_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// The pause before another snapshot grows from the first bound to the second, because each is a
 /// load on etcd.
 const SNAPSHOT_PAUSE_MIN: Duration = Duration::from_secs(1);
 const SNAPSHOT_PAUSE_MAX: Duration = Duration::from_secs(60 * 60);
 /// The trial fails if it cannot load its first snapshot in this many attempts.
 const FIRST_SNAPSHOT_ATTEMPTS: usize = 3;
-
-/// The member and the settings of a trial.
-pub(crate) struct Trial {
-    pub(crate) member: RemoteMember,
-    /// The options of the connections to all members.
-    pub(crate) options: Options,
-    pub(crate) config: Config,
-    pub(crate) dir: DataDir,
-    /// The directory in which the trial creates its own.
-    pub(crate) scratch_dir: PathBuf,
-    /// The time at which the trial is over. Without one, it runs until it is stopped.
-    pub(crate) deadline: Option<Instant>,
-    pub(crate) is_stopped: Arc<AtomicBool>,
-}
-
-/// The reason why a comparison cannot continue.
-#[derive(Debug)]
-enum Interruption {
-    /// etcd or its WAL is unavailable. The same step may succeed later.
-    Unavailable(String),
-    /// The WAL does not continue the trial's store, so another snapshot is needed.
-    LogLost(String),
-    /// quoin and etcd differ.
-    Differs(Vec<Difference>),
-    /// The trial's own files or settings are unusable.
-    Failed(String),
-}
-
-impl From<quoin_backup::Error> for Interruption {
-    fn from(error: quoin_backup::Error) -> Self {
-        match error {
-            quoin_backup::Error::Gap(reason) => Self::LogLost(reason),
-            other => Self::Unavailable(other.to_string()),
-        }
-    }
-}
 
 impl Trial {
     /// Runs the trial to its end, and adds its results to `verdict`.
@@ -223,14 +184,6 @@ impl Trial {
         Err(Interruption::Unavailable(reason))
     }
 
-    fn is_over(&self) -> bool {
-        self.is_stopped() || self.deadline.is_some_and(|deadline| Instant::now() >= deadline)
-    }
-
-    fn is_stopped(&self) -> bool {
-        self.is_stopped.load(Ordering::Relaxed)
-    }
-
     /// Sleeps for `pause`, or until the trial is over.
     fn sleep(&self, pause: Duration) {
         let end = Instant::now() + pause;
@@ -238,37 +191,4 @@ impl Trial {
             std::thread::sleep(SHORT_PAUSE);
         }
     }
-}
-
-/// Prints the trial's progress to standard error.
-struct Progress {
-    started: Instant,
-    reported: Instant,
-    interval: Duration,
-}
-
-impl Progress {
-    fn new(started: Instant) -> Self {
-        Self { started, reported: started, interval: PROGRESS_INTERVAL_MIN }
-    }
-
-    /// Prints the counts and `remark`, if that is due.
-    fn report(&mut self, verdict: &Verdict, remark: &str) {
-        if self.reported.elapsed() < self.interval {
-            return;
-        }
-        self.reported = Instant::now();
-        self.interval = PROGRESS_INTERVAL_MAX.min(self.interval * 2);
-        self.say(&format!("{}{remark}", verdict_text::progress(verdict)));
-    }
-
-    fn say(&self, text: &str) {
-        let elapsed = span(self.started.elapsed());
-        output::eprint(&format!("{elapsed}: {}\n", escape_controls(text.as_bytes())));
-    }
-}
-
-/// Formats whole seconds, such as `1m30s`.
-fn span(duration: Duration) -> GoDuration {
-    GoDuration::from_secs(duration.as_secs().cast_signed())
 }

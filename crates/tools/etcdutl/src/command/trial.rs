@@ -19,19 +19,19 @@ use crate::action::{UtlAction, UtlCommand, UtlInvocation};
 use crate::files::{check_exists, failed};
 use crate::printer::UtlFormat;
 use crate::remote_member::{RemoteMember, credentials};
-use crate::trial::Trial;
 use crate::trial::launch::Launch;
+use crate::trial::setup::Trial;
 use crate::trial::verdict::{Outcome, Verdict};
 
 const HELP: &str = "\
-Compares quoin with a running etcd on that etcd's own traffic, and checks whether quoin can replace it.
+Compares quoin with a running etcd on its own traffic, and checks whether quoin can replace it.
 
 Run it on the host of one member, and name that member with --pid, --manifest or --config-file. The
 trial loads one snapshot, applies the entries of the member's WAL to quoin's store, and compares the
 events, keys, leases, users and members. It does not join the cluster, and only reads etcd's files.
 
-The trial ends after --duration, on SIGINT or SIGTERM, or at the first difference. The exit code is 0
-if it passed, 1 if there is a difference or a preflight error, and 2 if it could not finish.
+The trial ends after --duration, on SIGINT or SIGTERM, or at the first difference. The exit code is
+0 if it passed, 1 if there is a difference or a preflight error, and 2 if it could not finish.
 ";
 
 static FLAGS: &[Flag] = &[

@@ -7,12 +7,13 @@ use quoin_backup::{Error, Observation};
 use quoin_raft::Index;
 
 use super::events::EventQueues;
+use super::interruption::Interruption;
 use super::keys::{ALL_KEYS, KeyPage};
 use super::peers::Peers;
+use super::setup::Trial;
 use super::shadow::Shadow;
 use super::tables::UnmatchedRows;
 use super::verdict::{Difference, Verdict};
-use super::{Interruption, Trial};
 
 /// The interval between two rounds. Each compares the tables, and starts a pass over the keys
 /// unless one is running.

@@ -64,8 +64,8 @@ impl EventQueues {
         self.applied.is_empty()
     }
 
-    /// Compares the revisions that both sides have. `is_compacted` returns whether etcd has compacted
-    /// its history up to a revision.
+    /// Compares the revisions that both sides have. `is_compacted` returns whether etcd has
+    /// compacted its history up to a revision.
     pub(super) fn compare(
         &mut self,
         verdict: &mut Verdict,

@@ -6,7 +6,7 @@
 use quoin_api::etcdserverpb::{RangeRequest, RangeResponse};
 use quoin_store::{KeyStatus, View};
 
-use super::Interruption;
+use super::interruption::Interruption;
 use super::record::{DIFFERENCES_MAX, KeyRecord, differences};
 use super::verdict::Difference;
 

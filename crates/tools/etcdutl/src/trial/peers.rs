@@ -11,9 +11,9 @@ use quoin_api::etcdserverpb as pb;
 use quoin_client::Error;
 use quoin_diagnose::ScrapedMetrics;
 
-use super::Trial;
 use super::keys::KeyPage;
 use super::preflight::{Preflight, SurveyedMember};
+use super::setup::Trial;
 use crate::remote_member::RemoteMember;
 
 const METRICS_TIMEOUT: Duration = Duration::from_secs(5);

@@ -231,7 +231,7 @@ impl Preflight {
         let (status, message) = match (view.v2().has_content(), config.enable_v2) {
             (true, _) => (
                 Status::Warning,
-                "there is v2 data; quoin imports it, but rejects v2 requests beside etcd 3.6 or later",
+                "there is v2 data; quoin imports it, but does not serve it next to etcd 3.6+",
             ),
             (false, true) if !config.v2_is_explicit => (
                 Status::Warning,

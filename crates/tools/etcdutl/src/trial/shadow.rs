@@ -12,10 +12,11 @@ use quoin_vfs::{FileSystem, OsFs};
 use quoin_wal::{Tailer, WalMetadata};
 
 use super::events::RevisionEvents;
+use super::interruption::Interruption;
 use super::preflight::free_bytes;
 use super::record::KeyRecord;
+use super::setup::Trial;
 use super::verdict::{Difference, Needs};
-use super::{Interruption, STEP_PAUSE, Trial};
 
 /// Records are flushed to the scratch directory once they take this much memory.
 const UNFLUSHED_BYTES_MAX: usize = 32 << 20;
@@ -25,6 +26,7 @@ const FLUSH_BYTES_PER_S: f64 = 100e6;
 const COLLECTED_PER_STEP: usize = 100_000;
 /// A record that etcd is writing can look corrupt, so the WAL is read again.
 const MATCH_ATTEMPTS: usize = 3;
+const MATCH_PAUSE: Duration = Duration::from_millis(500);
 /// The space for the WAL and the reserve in a member's disk size.
 const FIXED_DISK_BYTES: u64 = 512 << 20;
 
@@ -202,7 +204,7 @@ fn import(trial: &Trial, snapshot: &Path, applied: u64) -> Result<Store, Interru
             Ok(loaded) => return Ok(loaded.store),
             Err(error) => reason = error.to_string(),
         }
-        std::thread::sleep(STEP_PAUSE);
+        std::thread::sleep(MATCH_PAUSE);
     }
     Err(Interruption::LogLost(reason))
 }

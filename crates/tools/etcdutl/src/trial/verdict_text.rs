@@ -3,9 +3,8 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use quoin_gocompat::{escape_controls, size};
+use quoin_gocompat::{GoDuration, escape_controls, size};
 
-use super::span;
 use super::verdict::{Difference, Gap, NOT_PROVEN, Needs, Outcome, Verdict};
 
 impl Verdict {
@@ -125,4 +124,9 @@ fn outcome(verdict: &Verdict) -> String {
 fn count<T: Display + PartialEq + From<u8>>(number: T, noun: &str) -> String {
     let ending = if number == T::from(1) { "" } else { "s" };
     format!("{number} {noun}{ending}")
+}
+
+/// Formats whole seconds, such as `1m30s`.
+pub(super) fn span(duration: Duration) -> GoDuration {
+    GoDuration::from_secs(duration.as_secs().cast_signed())
 }
