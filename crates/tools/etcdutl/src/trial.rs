@@ -168,10 +168,15 @@ impl Trial {
     fn finish(comparison: &mut Comparison<'_>, verdict: &mut Verdict) -> Result<(), Interruption> {
         let deadline = Instant::now() + FINISH_TIMEOUT;
         let mut reason = "etcd's WAL or watch stream has not delivered its last writes".to_owned();
-        comparison.begin_last_round();
+        let mut is_last_round = false;
         while Instant::now() < deadline {
             match comparison.step(verdict) {
-                Ok(_) if comparison.is_last_round_done(verdict) => return Ok(()),
+                // An earlier round would compare a state that lacks etcd's last entries.
+                Ok(true) if !is_last_round => {
+                    comparison.begin_last_round();
+                    is_last_round = true;
+                }
+                Ok(_) if is_last_round && comparison.is_last_round_done(verdict) => return Ok(()),
                 Ok(_) => {}
                 Err(Interruption::Unavailable(cause)) => {
                     reason = cause;
