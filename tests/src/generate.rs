@@ -474,7 +474,7 @@ fn prefix_end(prefix: &[u8]) -> Vec<u8> {
 
 /// The first etcd version that applies a transaction the same way whether or not a client is
 /// waiting for the result.
-const TXN_READS_ALWAYS: Version = Version { major: 3, minor: 6 };
+const TXN_READS_ALWAYS: Version = Version { major: 3, minor: 7 };
 
 /// Returns whether `request` can make etcd members of this version diverge.
 ///
