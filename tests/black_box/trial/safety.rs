@@ -44,8 +44,9 @@ fn only_reads_a_secure_member_from_its_manifest() {
 
     let (code, verdict) = RunningTrial(Server::spawn(&traced)).verdict();
     assert_eq!(code, 0, "{verdict}");
-    let compared = ["keys", "leases", "users", "roles"].map(|name| &verdict["compared"][name]);
-    assert_eq!(compared, [1, 1, 2, 1], "{verdict}");
+    let compared = ["leases", "users", "roles"].map(|name| &verdict["compared"][name]);
+    assert_eq!(compared, [1, 2, 1], "{verdict}");
+    assert_eq!(verdict["compared"]["keys"], 2, "each of two passes has the one key: {verdict}");
     let read = ctl.json(&["get", "a", "--user=root:secret", "-w", "json"]);
     assert_eq!(read["header"]["revision"], 2);
 
