@@ -44,8 +44,8 @@ class Operator:
         """Runs the pod of docs/guides/trial.md for a few seconds."""
         pod = TRIAL_PAGE.read_text().split("```yaml\n")[1].split("```")[0]
         pod = re.sub("image: .*", f"image: {QUOIN}/etcd:{quoin_tag()}", pod)
-        host.write("/root/trial.yaml", pod.replace("node1", host.name).replace("24h", "15s"))
-        self.cluster.kubectl("create", "--filename=/root/trial.yaml")
+        host.write("/etc/trial.yaml", pod.replace("node1", host.name).replace("24h", "15s"))
+        self.cluster.kubectl("create", "--filename=/etc/trial.yaml")
 
         phase = [SYSTEM, "get", "pod/quoin-trial", "-ojsonpath={.status.phase}"]
         wait("the trial", lambda: self.cluster.kubectl(*phase) in ("Succeeded", "Failed"))
