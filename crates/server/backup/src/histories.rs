@@ -12,8 +12,8 @@ use crate::timeline::Timeline;
 
 /// Returns the timelines of each history, with the history that started first at the front.
 ///
-/// A timeline that ends before a fork joins the longer side. One whose history is not proved to be
-/// that of another forms its own group.
+/// A timeline whose last entry precedes a fork joins the longer side. A timeline forms its own
+/// group unless it is proved to share the history of another.
 ///
 /// # Errors
 /// Fails if a request to the object store fails.

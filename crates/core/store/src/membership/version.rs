@@ -112,7 +112,7 @@ mod tests {
         assert_eq!(due(Some(4), Some(7), None), Held(version(7)));
         assert_eq!(due(Some(5), Some(7), None), Held(version(7)));
         assert_eq!(due(Some(4), Some(6), None), Held(version(6)));
-        // An upgrade of the remaining etcd members goes on as it would without quoin.
+        // An upgrade of the remaining etcd members continues as it would without quoin.
         assert_eq!(due(Some(4), Some(5), None), Set(version(5)));
         assert_eq!(due(Some(5), Some(6), None), Set(version(6)));
         assert_eq!(due(Some(5), Some(5), None), Keep);
