@@ -34,7 +34,7 @@ pub fn apply(data: &[u8]) {
         };
         assert_eq!(hash(one), hash(other));
         while restless.collect(COLLECT_STEP) {}
-        if restless.applied().0 % ENTRIES_PER_RESTART == 0 {
+        if restless.applied().index % ENTRIES_PER_RESTART == 0 {
             restless = restarted(&mut restless);
         }
     }
@@ -54,7 +54,7 @@ struct Did {
 
 /// Applies `entry` at the next index.
 fn apply_next(store: &mut Store, kind: u8, entry: &Bytes) -> Result<Did, Fatal> {
-    let index = store.applied().0 + 1;
+    let index = store.applied().index + 1;
     let data = match kind % 4 {
         3 => EntryData::ConfChange(entry),
         _ => EntryData::Normal(entry),

@@ -65,7 +65,7 @@ pub fn txn_check(data: &[u8]) {
         }
     }
     let entry = Bytes::from(request.encode_to_vec());
-    let index = store.applied().0 + 1;
+    let index = store.applied().index + 1;
     let applied = store.apply_for(index, 1, EntryData::Normal(&entry), |_| true);
     let applied = applied.expect("a validated request is never fatal");
     if let Some(read) = read {

@@ -42,7 +42,7 @@ impl Sample {
     pub(crate) fn store() -> Store {
         let mut store = Store::new();
         for (entry, changes_members) in entries() {
-            let index = store.applied().0 + 1;
+            let index = store.applied().index + 1;
             let data = match changes_members {
                 true => EntryData::ConfChange(&entry),
                 false => EntryData::Normal(&entry),

@@ -2,7 +2,7 @@
 
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::{AlarmMember, AlarmType};
-use quoin_store::{HashKv, Membership, View};
+use quoin_store::{AppliedEntry, HashKv, Membership, View};
 
 /// A lease's ID, TTL and attached keys.
 type LeaseState = (i64, i64, Vec<Vec<u8>>);
@@ -10,7 +10,7 @@ type LeaseState = (i64, i64, Vec<Vec<u8>>);
 /// The observable state of a store.
 #[derive(Debug, PartialEq)]
 pub(crate) struct State {
-    applied: (u64, u64),
+    applied: AppliedEntry,
     revision: i64,
     compacted: i64,
     keys: usize,

@@ -18,7 +18,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quoin_store::{DbUpdate, ExportError, View};
+use quoin_store::{AppliedEntry, DbUpdate, ExportError, View};
 use quoin_vfs::{File, FileSystem, Lock, OpenMode, create_locked, rename_open};
 use quoin_wal::{Wal, WalError};
 use thiserror::Error;
@@ -252,7 +252,7 @@ pub fn write_new(
     write_snap_file(fs, dir, view)?;
 
     let snap = dir.snap();
-    let (index, term) = view.applied();
+    let AppliedEntry { index, term } = view.applied();
     let stamp = Stamp { index, term, written_ms: now_ms };
     publish(fs, &snap.join(TEMP_PREFIX), &snap.join("db"), &mut None, |file, path| {
         refresh::write_whole(file, path, &DbUpdate::new(view), stamp, &mut |_| Ok(())).map(drop)

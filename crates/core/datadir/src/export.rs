@@ -18,7 +18,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quoin_raft::{ConfState, Entry, HardState, Index, NodeId, SnapshotMeta, Term};
-use quoin_store::{Checkpoint, ClusterVersion, ExportError, Fatal, SnapFile, Store, View};
+use quoin_store::{
+    AppliedEntry, Checkpoint, ClusterVersion, ExportError, Fatal, SnapFile, Store, View,
+};
 use quoin_vfs::{FileSystem, Lock, create_locked};
 use quoin_wal::{Replay, Wal, WalError, WalMetadata};
 use thiserror::Error;
@@ -276,10 +278,10 @@ impl ExportSource {
             }
             store.apply(entry.index.0, entry.term.0, data_of(&entry)?)?;
         }
-        let entries = entries.split_off(Index(store.applied().0)).load(fs.as_ref())?;
+        let entries = entries.split_off(Index(store.applied().index)).load(fs.as_ref())?;
 
         let dropped_witness = store.take_witness().map(|witness| witness.url);
-        let (index, term) = store.applied();
+        let AppliedEntry { index, term } = store.applied();
         if index == 0 {
             return Err(ExportDirError::Empty { path: source.wal() });
         }

@@ -22,7 +22,9 @@ use quoin_bbolt::Origin;
 use quoin_raft::{EntryKind, Index, SnapshotMeta, Term};
 use quoin_store::salvage::Salvage;
 pub use quoin_store::salvage::{KeyLoss, SalvageReport, Salvaged};
-use quoin_store::{Checkpoint, CheckpointError, DbImport, ReceivedId, SnapFile, StatePoint, Store};
+use quoin_store::{
+    AppliedEntry, Checkpoint, CheckpointError, DbImport, ReceivedId, SnapFile, StatePoint, Store,
+};
 use quoin_vfs::{FileSystem, OpenMode};
 use quoin_wal::{LoggedEntries, Repair, Replay, SalvagedLog, WalError};
 use thiserror::Error;
@@ -76,7 +78,7 @@ pub enum SalvageError {
 pub fn salvage(fs: &dyn FileSystem, dir: &DataDir) -> Result<Salvaged, SalvageError> {
     let mut source = SalvageSource::read(fs, dir)?;
     let mut salvaged = source.best()?;
-    if salvaged.store.applied().0 == 0 && salvaged.store.view().keys() == 0 {
+    if salvaged.store.applied().index == 0 && salvaged.store.view().keys() == 0 {
         return Err(SalvageError::NoIntactData { store: dir.store(), wal: dir.wal() });
     }
 
@@ -173,7 +175,7 @@ impl<'a> SalvageSource<'a> {
         };
 
         let mut base = self.without_checkpoint(index, head)?;
-        let is_from_start = index == 0 && has_first_entry && base.store().applied().0 == 0;
+        let is_from_start = index == 0 && has_first_entry && base.store().applied().index == 0;
         let mut has_v2 = is_from_start;
         if !has_v2 && let Some(json) = v2_json {
             has_v2 = base.restore_v2(&json, index);
@@ -247,10 +249,10 @@ impl<'a> SalvageSource<'a> {
         // Segments hold only keys, so the other state comes from the head or from the database.
         let has_head = head.is_some();
         let rest = head.or_else(|| self.database()).unwrap_or_default();
-        let rest_index = rest.applied().0;
+        let rest_index = rest.applied().index;
         let is_database_current = !has_head && rest_index >= index && rest_index > 0;
         if !has_no_checkpoint && !is_database_current {
-            let term = self.logged_term(index).unwrap_or(rest.applied().1);
+            let term = self.logged_term(index).unwrap_or(rest.applied().term);
             let base = Salvage::from_segments(self.fs, &self.dir.store(), index, term, rest);
             if let Some(mut base) = self.unless_corrupt(base)?.flatten() {
                 if !has_head && rest_index == 0 {
@@ -291,8 +293,8 @@ impl<'a> SalvageSource<'a> {
     fn improve(&self, mut partial: Salvaged, newest: Option<StatePoint>) -> Salvaged {
         // A rolled-back log looks intact. Only the database reveals that later entries existed.
         let database = self.database();
-        let reached = partial.store.applied().0;
-        let mut needed = reached.max(database.as_ref().map_or(0, |it| it.applied().0));
+        let reached = partial.store.applied().index;
+        let mut needed = reached.max(database.as_ref().map_or(0, |it| it.applied().index));
         if let Some(Origin::Copy(stamp)) = self.origin() {
             needed = needed.max(stamp.index);
         }
@@ -316,14 +318,14 @@ impl<'a> SalvageSource<'a> {
         let database = database.map(|store| (DATABASE.to_owned(), Salvage::new(store)));
 
         for (name, base) in older.chain(empty).chain(database) {
-            let index = base.store().applied().0;
+            let index = base.store().applied().index;
             let revision = base.store().revision();
             let is_newer = index > newest.map_or(reached, |point| point.index);
             let result =
                 if is_newer { Some(self.replay(base)) } else { self.replay_through(base, newest) };
             let Some(mut result) = result else { continue };
 
-            let is_better = result.store.applied().0 >= needed
+            let is_better = result.store.applied().index >= needed
                 && result.report.keys.len() <= partial.report.keys.len();
             if !is_better || !result.agrees_with(&partial) {
                 continue;
@@ -399,7 +401,7 @@ impl<'a> SalvageSource<'a> {
     /// Returns the entries after the applied index of `store`. Fails unless the log is intact from
     /// there on.
     fn intact_log(&self, store: &Store) -> Result<LoggedEntries, WalError> {
-        let (index, term) = store.applied();
+        let AppliedEntry { index, term } = store.applied();
         let from = SnapshotMeta { index: Index(index), term: Term(term), ..Default::default() };
         let from = if index > 0 { Some(&from) } else { None };
         let Replay { entries, repaired, .. } = quoin_wal::read(self.fs, &self.dir.wal(), from)?;
@@ -439,11 +441,11 @@ impl<'a> SalvageSource<'a> {
             Err(error) => error.to_string(),
         };
 
-        let start = Index(base.store().applied().0);
+        let start = Index(base.store().applied().index);
         self.apply(&mut base, &self.log.entries.clone().split_off(start));
         self.skip_to(&mut base, self.log.commit.0);
 
-        let last = base.store().applied().0;
+        let last = base.store().applied().index;
         // Keep only the cause. The advice after it is meant for a member that cannot start.
         let cause = error.split("; ").next().unwrap_or_default();
         base.record_loss(format!("writes after log entry {last} may be missing: {cause}"));
@@ -473,7 +475,7 @@ impl<'a> SalvageSource<'a> {
     /// Advances `base` over the lost entries up to `last`. Keys that their corrupt payloads mention
     /// are reported as uncertain.
     fn skip_to(&self, base: &mut Salvage, last: u64) {
-        let applied = base.store().applied().0;
+        let applied = base.store().applied().index;
         if applied < last {
             let unverified = self.log.unverified.range(Index(applied + 1)..=Index(last));
             base.skip_to(last, unverified.map(|(_, data)| data));

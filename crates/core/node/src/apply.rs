@@ -91,7 +91,7 @@ impl<C: ClientWaiters> Node<C> {
             }
         };
 
-        let previous_term = Term(self.store.applied().1);
+        let previous_term = Term(self.store.applied().term);
         let previous_version = self.store.membership().version();
         let mut previous_members = Vec::new();
         let mut previous_witness = None;

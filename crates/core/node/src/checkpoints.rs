@@ -221,7 +221,7 @@ impl CheckpointScheduler {
 
     /// Makes a checkpoint due that repairs corrupt files. An empty store has no files.
     pub(crate) fn request_repair(&mut self, store: &Store) {
-        self.needs_repair = store.applied().0 > 0;
+        self.needs_repair = store.applied().index > 0;
     }
 
     /// Returns true if the checkpoint in progress repairs corruption, so that it must write the
@@ -380,7 +380,7 @@ impl CheckpointScheduler {
     /// Returns true if a checkpoint would save enough replay time, memory or disk space. `is_full`
     /// is whether the unflushed bytes exceed their threshold.
     fn is_worthwhile(&self, store: &Store, is_full: bool) -> bool {
-        let applied = Index(store.applied().0);
+        let applied = Index(store.applied().index);
         let entries = applied.0.saturating_sub(self.last_index.0);
 
         // With many keys and few changes, a trigger based on the entry count alone would write far
@@ -416,7 +416,7 @@ impl CheckpointScheduler {
         self.removes_unused_files = std::mem::take(&mut self.has_unused_files);
         self.is_repairing = std::mem::take(&mut self.needs_repair);
 
-        let applied = Index(store.applied().0);
+        let applied = Index(store.applied().index);
         self.last_index = applied;
         self.last_work = store.replay_work();
         if self.log_bytes > 0 {
@@ -447,7 +447,7 @@ impl CheckpointScheduler {
     /// waits briefly if they make up most of the log. `is_full` is whether the unflushed bytes
     /// exceed their threshold.
     fn awaits_seal(&mut self, store: &Store, is_full: bool) -> bool {
-        if self.sealed.is_some_and(|sealed| sealed.0 <= store.applied().0) {
+        if self.sealed.is_some_and(|sealed| sealed.0 <= store.applied().index) {
             self.sealed = None;
             self.log_bytes_at_seal = Some(self.log_bytes);
         }

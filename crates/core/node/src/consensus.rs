@@ -204,7 +204,7 @@ impl<C: ClientWaiters> Node<C> {
         let store = self.received_snapshots.install(meta.id(), work);
         assert_eq!(
             meta.index.0,
-            store.applied().0,
+            store.applied().index,
             "the received store is at the snapshot's index"
         );
 

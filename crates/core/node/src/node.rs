@@ -21,7 +21,7 @@ use quoin_datadir::budget::Demand;
 use quoin_raft::{
     Body, EntryKind, Index, Message, NodeId, Proposal, Raft, Role, SnapshotMeta, StepError, Term,
 };
-use quoin_store::{Checkpoint, EntryData, Store, V2Changes, WrittenCheckpoint};
+use quoin_store::{AppliedEntry, Checkpoint, EntryData, Store, V2Changes, WrittenCheckpoint};
 
 use crate::apply_lag::ApplyLag;
 use crate::checkpoints::{Backlog, CheckpointScheduler};
@@ -148,7 +148,7 @@ impl<C: ClientWaiters> Node<C> {
             retention: Retention::new(&options),
             backfill: Backfill::default(),
             received_snapshots: ReceivedSnapshots::default(),
-            checkpoints: CheckpointScheduler::new(Index(store.applied().0), &options),
+            checkpoints: CheckpointScheduler::new(Index(store.applied().index), &options),
             unsynced_checkpoint: None,
             hold_request: None,
             housekeeping: Housekeeping::default(),
@@ -569,12 +569,12 @@ impl<C: ClientWaiters> Node<C> {
 
     /// Returns the snapshot metadata for the currently applied state.
     pub(crate) fn snapshot_meta(&self) -> SnapshotMeta {
-        let (index, term) = self.store.applied();
+        let AppliedEntry { index, term } = self.store.applied();
         SnapshotMeta { index: Index(index), term: Term(term), conf: self.raft.conf().clone() }
     }
 
     pub(crate) fn applied(&self) -> Index {
-        Index(self.store.applied().0)
+        Index(self.store.applied().index)
     }
 
     /// Runs one turn and returns its effects. After any input, call this until it returns an idle

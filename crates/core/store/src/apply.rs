@@ -26,7 +26,7 @@ use crate::request::{
 };
 use crate::revision::MAX_REVISION;
 use crate::state_hash::STATE_POINT_INTERVAL;
-use crate::store::{Applied, COLLECT_PER_ENTRY, EntryData, Fatal, Store};
+use crate::store::{Applied, AppliedEntry, COLLECT_PER_ENTRY, EntryData, Fatal, Store};
 use crate::tally::RequestKind;
 use crate::view::CompactionHash;
 
@@ -48,8 +48,8 @@ impl Store {
     ) -> Result<Applied, Fatal> {
         // A gap or a repeated index means that the log does not match this state. Applying the
         // entry would make this member diverge silently.
-        if self.applied.0.checked_add(1) != Some(index) {
-            return Err(Fatal::OutOfOrder { index, applied: self.applied.0 });
+        if self.applied.index.checked_add(1) != Some(index) {
+            return Err(Fatal::OutOfOrder { index, applied: self.applied.index });
         }
 
         let applied = match entry {
@@ -66,7 +66,7 @@ impl Store {
 
         // Advance even if the request was rejected. Otherwise a restart would apply it again, to a
         // later state that might accept it.
-        self.applied = (index, term);
+        self.applied = AppliedEntry { index, term };
         if index.is_multiple_of(STATE_POINT_INTERVAL) {
             self.note_state_point();
         }

@@ -96,7 +96,7 @@ use quoin_vfs::FileSystem;
 
 use crate::file_error::CheckpointError;
 use crate::membership::StoredConfState;
-use crate::store::Store;
+use crate::store::{AppliedEntry, Store};
 use crate::view::View;
 
 mod auth;
@@ -154,7 +154,7 @@ impl Store {
         // then belong to a different history.
         if Arc::ptr_eq(&self.lineage, &written.lineage) {
             debug_assert!(
-                written.id.index <= self.applied.0,
+                written.id.index <= self.applied.index,
                 "a checkpoint holds an earlier state"
             );
             self.checkpoint_bytes = written.index_bytes;
@@ -166,7 +166,7 @@ impl Store {
 impl Checkpoint {
     /// Returns the ID under which this checkpoint is written.
     pub fn id(&self) -> CheckpointId {
-        CheckpointId { index: self.view.applied.0 }
+        CheckpointId { index: self.view.applied.index }
     }
 
     /// Returns the captured state.
@@ -236,7 +236,7 @@ impl Checkpoint {
         fs: &dyn FileSystem,
         dir: &Path,
     ) -> Result<ReceivedId, CheckpointError> {
-        let (index, term) = self.view.applied;
+        let AppliedEntry { index, term } = self.view.applied;
         let id = ReceivedId { index, term };
         let target = job::WriteTarget::Received(id);
         job::write(fs, dir, self, target, &WriteOptions::default(), &mut |_| ())?;

@@ -141,12 +141,12 @@ mod tests {
         let header = Some(RequestHeader { id, ..RequestHeader::default() });
         let put = Some(PutRequest { key: "k".into(), value: value.into(), ..Default::default() });
         let entry = InternalRaftRequest { header, put, ..Default::default() }.encode_to_vec();
-        store.apply(store.applied().0 + 1, 2, EntryData::Normal(&entry.into())).unwrap();
+        store.apply(store.applied().index + 1, 2, EntryData::Normal(&entry.into())).unwrap();
     }
 
     fn change(store: &mut Store, change: HistoryChange) -> HistoryId {
         let entry = MemberChange::History(change).encode(0);
-        store.apply(store.applied().0 + 1, 2, EntryData::ConfChange(&entry)).unwrap();
+        store.apply(store.applied().index + 1, 2, EntryData::ConfChange(&entry)).unwrap();
         store.history_id()
     }
 

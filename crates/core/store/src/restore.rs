@@ -8,7 +8,7 @@ use crate::cluster::ClusterMetadata;
 use crate::index::KeyChange;
 use crate::membership::Member;
 use crate::revision::{MAX_REVISION, Revision};
-use crate::store::Store;
+use crate::store::{AppliedEntry, Store};
 
 /// Number of compacted records to collect per step.
 const COLLECT_STEP: usize = 4096;
@@ -37,7 +37,7 @@ impl Store {
     /// trust the checkpoint despite later renewals.
     fn restart_log(&mut self, members: usize) {
         // The new log starts with one entry per member, at term 1.
-        self.applied = (members as u64, 1);
+        self.applied = AppliedEntry { index: members as u64, term: 1 };
         self.history_id = HistoryId::UNKNOWN;
 
         let checkpointed = self.leases().filter(|lease| lease.remaining_ttl_s != 0);
@@ -113,7 +113,7 @@ mod tests {
     #[test]
     fn restore_keeps_keys_and_replaces_members() {
         let store = store().into_new_cluster(vec![member(1), member(2)]);
-        assert_eq!(store.applied(), (2, 1));
+        assert_eq!(store.applied(), AppliedEntry { index: 2, term: 1 });
         assert_eq!(store.membership().members().count(), 2);
         assert_eq!((store.view().revision(), store.view().keys()), (5, 1));
     }

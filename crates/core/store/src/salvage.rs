@@ -20,7 +20,7 @@ use crate::cluster::ClusterMetadata;
 use crate::file_error::CheckpointError;
 use crate::kv::{KeySpan, WriteTxn};
 use crate::revision::{MAX_REVISION, Revision, next_main};
-use crate::store::{EntryData, Fatal, Store};
+use crate::store::{AppliedEntry, EntryData, Fatal, Store};
 use crate::view::KeptRevisions;
 
 mod segments;
@@ -156,7 +156,7 @@ impl Salvage {
 
         if cluster.v2().is_used() {
             self.store.cluster = cluster;
-            if index != self.store.applied.0 {
+            if index != self.store.applied.index {
                 self.record_loss(format!(
                     "v2 keys are as of entry {index} and may be missing writes"
                 ));
@@ -168,11 +168,11 @@ impl Salvage {
     /// Skips the lost log entries up to index `last`. `unverified` holds the corrupt payloads of
     /// some of them, and any keys that those mention are marked uncertain.
     pub fn skip_to<'a>(&mut self, last: u64, unverified: impl Iterator<Item = &'a Bytes>) {
-        if last <= self.store.applied.0 {
+        if last <= self.store.applied.index {
             return;
         }
 
-        let first = self.store.applied.0 + 1;
+        let first = self.store.applied.index + 1;
         if first == last {
             self.record_loss(format!("log entry {first} is lost"));
         } else {
@@ -181,7 +181,7 @@ impl Salvage {
 
         // Later transactions compare revisions, so estimate the revision. Assume one per lost
         // entry, unless its payload shows otherwise.
-        let mut revisions = last - self.store.applied.0;
+        let mut revisions = last - self.store.applied.index;
         for writes in unverified.filter_map(EntryWrites::of) {
             if writes.keeps_revision {
                 revisions = revisions.saturating_sub(1);
@@ -193,7 +193,7 @@ impl Salvage {
         let kv = &mut self.store.kv;
         let estimate = kv.revision.saturating_add_unsigned(revisions).min(MAX_REVISION - 1);
         kv.revision = kv.revision.max(estimate);
-        self.store.applied.0 = last;
+        self.store.applied.index = last;
     }
 
     /// Applies the next log entry and tracks which keys it makes certain or uncertain.
@@ -230,7 +230,7 @@ impl Salvage {
                     other => format!("skipped a log entry: {other}"),
                 });
                 self.mark_uncertain(keys);
-                self.store.applied = (index, term);
+                self.store.applied = AppliedEntry { index, term };
             }
         }
     }

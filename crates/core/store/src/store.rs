@@ -37,6 +37,15 @@ pub(crate) const COLLECT_PER_ENTRY: usize = 4;
 /// entries.
 const PRE_COMPACTION_VIEWS_MAX: usize = 16;
 
+/// The last log entry that a state includes. Both fields are 0 if it includes none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct AppliedEntry {
+    /// The entry's position in the log.
+    pub index: u64,
+    /// The term in which the entry was proposed.
+    pub term: u64,
+}
+
 /// The replicated state machine.
 pub struct Store {
     pub(crate) kv: Kv,
@@ -44,7 +53,7 @@ pub struct Store {
     pub(crate) alarms: Arc<Alarms>,
     pub(crate) auth: Arc<Auth>,
     pub(crate) cluster: ClusterMetadata,
-    pub(crate) applied: (u64, u64),
+    pub(crate) applied: AppliedEntry,
     pub(crate) history_id: HistoryId,
     /// The index of the leader's snapshot that this store started from, or 0.
     installed_at: u64,
@@ -174,7 +183,7 @@ impl Store {
             alarms: Arc::default(),
             auth: Arc::default(),
             cluster: ClusterMetadata::default(),
-            applied: (0, 0),
+            applied: AppliedEntry::default(),
             history_id: HistoryId::FOUNDING,
             installed_at: 0,
             lineage: Arc::default(),
@@ -203,14 +212,14 @@ impl Store {
             alarms: Arc::new(alarms),
             auth: Arc::new(auth),
             cluster,
-            applied: (index, term),
+            applied: AppliedEntry { index, term },
             history_id: HistoryId::UNKNOWN,
             ..Self::new()
         }
     }
 
-    /// Returns the index and term of the last applied entry.
-    pub fn applied(&self) -> (u64, u64) {
+    /// Returns the last applied entry.
+    pub fn applied(&self) -> AppliedEntry {
         self.applied
     }
 
@@ -263,8 +272,8 @@ impl Store {
     /// # Panics
     /// Panics if the store is already beyond `index`.
     pub fn skip_entries(&mut self, index: u64, term: u64) {
-        assert!(index >= self.applied.0, "the applied index never decreases");
-        self.applied = (index, term);
+        assert!(index >= self.applied.index, "the applied index never decreases");
+        self.applied = AppliedEntry { index, term };
     }
 
     /// Returns the v2 API store.
@@ -314,7 +323,7 @@ impl Store {
             membership: self.cluster.membership(),
             v2: self.cluster.v2().hash(),
         };
-        self.state_point = Some(state_hash::point(self.applied.0, self.kv.sums, &rest));
+        self.state_point = Some(state_hash::point(self.applied.index, self.kv.sums, &rest));
     }
 
     /// Takes the job that computes the KV hash of the last compaction, unless it was already taken.
@@ -336,7 +345,7 @@ impl Store {
     /// Records that this store came from the leader's snapshot, and was not reached by applying
     /// entries to the member's previous one. See [`View::continues`].
     pub fn mark_installed(&mut self) {
-        self.installed_at = self.applied().0;
+        self.installed_at = self.applied().index;
     }
 
     /// Sets the size limit, in bytes, of the in-memory cache of flushed records. Uncached records

@@ -11,6 +11,7 @@ use quoin_api::etcdserverpb::{AlarmMember, RangeRequest, RangeResponse, TxnReque
 use quoin_api::history::HistoryId;
 use quoin_api::mvccpb::KeyValue;
 
+use crate::AppliedEntry;
 use crate::alarm::Alarms;
 use crate::auth::{Auth, PermissionChecker, RequestUser};
 use crate::history::HistoryView;
@@ -50,7 +51,7 @@ pub struct View {
     pub(crate) auth: Arc<Auth>,
     pub(crate) membership: Arc<Membership>,
     pub(crate) v2: V2View,
-    pub(crate) applied: (u64, u64),
+    pub(crate) applied: AppliedEntry,
     pub(crate) history_id: HistoryId,
     pub(crate) sums: KeySums,
     pub(crate) installed_at: u64,
@@ -83,21 +84,21 @@ impl View {
         self.compacted
     }
 
-    /// Returns the index and term of the last applied entry.
-    pub fn applied(&self) -> (u64, u64) {
+    /// Returns the last applied entry.
+    pub fn applied(&self) -> AppliedEntry {
         self.applied
     }
 
     /// Returns whether this member reached this state from the one at `index` only by applying
     /// entries. A snapshot from the leader may have another record for the same revision.
     pub fn continues(&self, index: u64) -> bool {
-        (self.installed_at..=self.applied.0).contains(&index)
+        (self.installed_at..=self.applied.index).contains(&index)
     }
 
     /// Returns the ID of the founding, restore or forced start that this state descends from. It is
     /// unknown before the first entry, because an empty state can join any history.
     pub fn history_id(&self) -> HistoryId {
-        if self.applied.0 == 0 { HistoryId::UNKNOWN } else { self.history_id }
+        if self.applied.index == 0 { HistoryId::UNKNOWN } else { self.history_id }
     }
 
     /// Returns the state hash, which is equal on all members at the same applied index.
@@ -110,7 +111,7 @@ impl View {
             membership: &self.membership,
             v2: self.v2.hash(),
         };
-        state_hash::point(self.applied.0, self.sums, &rest)
+        state_hash::point(self.applied.index, self.sums, &rest)
     }
 
     /// Returns the data size in bytes: all records not yet garbage collected, the v2 store and the

@@ -160,7 +160,7 @@ impl Runner {
 
     fn apply(&mut self, request: InternalRaftRequest) -> String {
         let entry = Bytes::from(request.encode_to_vec());
-        let index = self.store.applied().0 + 1;
+        let index = self.store.applied().index + 1;
         let applied = self.store.apply_for(index, 1, EntryData::Normal(&entry), |_| true).unwrap();
         applied.reply().map_or_else(show_error, |reply| show_reply(&reply))
     }
@@ -179,7 +179,7 @@ impl Runner {
         let context = Bytes::from(member.to_json(is_promote));
         let change = ConfChange { id: 0, r#type: kind as i32, node_id: id, context };
         let entry = Bytes::from(change.encode_to_vec());
-        let index = self.store.applied().0 + 1;
+        let index = self.store.applied().index + 1;
         let applied = self.store.apply(index, 1, EntryData::ConfChange(&entry)).unwrap();
         let node = applied.conf_change.unwrap().node_id;
         applied.result.map_or_else(show_error, |_| format!("ok, to raft: {node}\n"))

@@ -22,7 +22,7 @@ pub(crate) fn store(authenticator: &Authenticator) -> Store {
     let mut store = Store::new();
     let mut apply = |request: InternalRaftRequest| {
         let entry = Bytes::from(request.encode_to_vec());
-        let index = store.applied().0 + 1;
+        let index = store.applied().index + 1;
         store.apply(index, 1, EntryData::Normal(&entry)).unwrap().result.unwrap();
     };
     let hashed_password = block_on(authenticator.hash("secret")).unwrap();

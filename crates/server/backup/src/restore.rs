@@ -42,7 +42,7 @@ pub fn restore(
     let fork = find_fork(repository, timeline)?;
     let restored = restore_to_goal(repository, timeline, scratch, goal);
     match fork {
-        Some(fork) if !restored.as_ref().is_ok_and(|store| store.applied().0 < fork.index) => {
+        Some(fork) if !restored.as_ref().is_ok_and(|store| store.applied().index < fork.index) => {
             Err(fork.error(timeline))
         }
         Some(_) | None => restored,
@@ -168,7 +168,7 @@ impl<'a> TimelineReplay<'a> {
 
     fn apply_batch(&mut self, name: &str, batch: &LogBatch, goal: Goal) -> Result<(), Error> {
         let mut marks = batch.marks.0.iter().peekable();
-        let applied = self.store.applied().0;
+        let applied = self.store.applied().index;
         for (position, entry) in batch.entries(name).enumerate() {
             let entry = entry?;
             let index = entry.index.0;
@@ -221,7 +221,11 @@ impl<'a> TimelineReplay<'a> {
     }
 
     fn point(&self) -> Point {
-        Point { index: self.store.applied().0, revision: self.store.revision(), ..Point::default() }
+        Point {
+            index: self.store.applied().index,
+            revision: self.store.revision(),
+            ..Point::default()
+        }
     }
 
     /// Writes a checkpoint to the scratch directory and returns the checkpoint's directory.

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use prost::Message;
 use quoin_api::etcdserverpb::RangeRequest;
 use quoin_api::history::HistoryId;
-use quoin_store::{ClusterReplay, DbExport, DbImport, SnapFile, Store, View};
+use quoin_store::{AppliedEntry, ClusterReplay, DbExport, DbImport, SnapFile, Store, View};
 use quoin_vfs::{FileSystem, OpenMode};
 
 use crate::clock::Timestamp;
@@ -67,7 +67,7 @@ impl SnapshotFile {
     /// # Errors
     /// Fails if the state cannot be read or the file cannot be written.
     pub fn from_view(scratch: &Scratch, view: &View) -> Result<Self, Error> {
-        let (index, term) = view.applied();
+        let AppliedEntry { index, term } = view.applied();
         let point = Point { time: Timestamp::now(), index, revision: view.revision() };
         let export = DbExport::with_v2(view.clone(), &view.conf()).map_err(Error::local)?;
         scratch.check_space(export.file_bytes())?;
@@ -156,7 +156,7 @@ impl SnapshotFile {
             import.into_loaded_with_exact_v2(*term, ClusterReplay::new(&snap_file)?)?.store
         };
         let found = digest(&store.view()).map_err(|error| error.to_string())?;
-        if found != self.manifest.digest || store.applied().0 != self.point.index {
+        if found != self.manifest.digest || store.applied().index != self.point.index {
             return Err("it differs from the state that was saved".to_owned());
         }
         store.set_history_id(self.manifest.history_id());

@@ -381,7 +381,10 @@ fn restore_to_revision_excludes_later_entries() {
         let (timelines, scratch) = (bucket.timelines(), bucket.path("scratch"));
         let plan =
             RestorePlan::new(&bucket.repository, &timelines, RestoreTarget::Revision(16)).unwrap();
-        restore(&bucket.repository, &plan, &Scratch::create(&scratch).unwrap()).unwrap().applied().0
+        restore(&bucket.repository, &plan, &Scratch::create(&scratch).unwrap())
+            .unwrap()
+            .applied()
+            .index
     };
     assert_eq!(applied(), 15);
     // If the log is missing, the operator must request the snapshot's entry explicitly.

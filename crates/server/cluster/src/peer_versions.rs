@@ -174,7 +174,7 @@ pub fn storage_version(view: &View) -> Option<String> {
         Some(version) if version >= WRITTEN_SINCE => {
             Some(format!("{}.{}.0", version.major, version.minor))
         }
-        Some(_) | None if view.applied() == (0, 0) => None,
+        Some(_) | None if view.applied().index == 0 => None,
         Some(_) | None => Some("3.5.0".to_owned()),
     }
 }

@@ -280,7 +280,7 @@ mod tests {
     use std::thread;
 
     use quoin_datadir::DataDir;
-    use quoin_store::StoredConfState;
+    use quoin_store::{AppliedEntry, StoredConfState};
     use quoin_vfs::MemFs;
     use quoin_wal::WalOptions;
 
@@ -310,7 +310,7 @@ mod tests {
                     sender.try_send(SnapshotItem::Chunk(database.clone())).unwrap();
                     sender.try_send(SnapshotItem::End).unwrap();
                     let staged = receiver.write_database(items, &announced).unwrap();
-                    assert_eq!(staged.unwrap().store.applied(), (5, 1));
+                    assert_eq!(staged.unwrap().store.applied(), AppliedEntry { index: 5, term: 1 });
                 }
             });
 

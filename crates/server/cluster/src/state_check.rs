@@ -156,7 +156,7 @@ impl StateMonitor {
 
         loop {
             sleep(period.min(CONFLICT_PERIOD)).await;
-            let applied = self.member.peek().applied().0;
+            let applied = self.member.peek().applied().index;
             let is_idle =
                 agreed.is_some_and(|(index, at)| index == applied && at.elapsed() < IDLE_PERIOD);
             let urls = self.take_suspects();

@@ -21,7 +21,7 @@ impl DbStatus {
     /// Returns how long `member/snap/db`, the copy of the store in etcd's format, has been behind
     /// `view`, or zero if it is current.
     pub(crate) fn age(&self, view: &View) -> Duration {
-        if self.index.load(Relaxed) == view.applied().0 {
+        if self.index.load(Relaxed) == view.applied().index {
             return Duration::ZERO;
         }
         Duration::from_millis(now_ms().saturating_sub(self.current_at_ms.load(Relaxed)))

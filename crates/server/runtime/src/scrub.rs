@@ -224,7 +224,7 @@ mod tests {
         let (key, value) = ("key".into(), vec![0; 300].into());
         let put = Some(PutRequest { key, value, ..Default::default() });
         let entry = Bytes::from(InternalRaftRequest { put, ..Default::default() }.encode_to_vec());
-        store.apply(store.applied().0 + 1, 1, EntryData::Normal(&entry)).unwrap();
+        store.apply(store.applied().index + 1, 1, EntryData::Normal(&entry)).unwrap();
         let written = store.checkpoint(StoredConfState::default()).write(fs, dir).unwrap();
         store.install_checkpoint(written);
         store.continue_install(usize::MAX);
@@ -242,7 +242,7 @@ mod tests {
         let found = scrub_store(&fs, dir, &CorruptionState::default(), pace);
         let expected = format!("{} is corrupt at byte 24: checksum mismatch", segment.display());
         assert_eq!(found, Err(ScrubError::CorruptStore(expected)));
-        assert_eq!(store.applied().0, 3, "one pass reads a row and a segment");
+        assert_eq!(store.applied().index, 3, "one pass reads a row and a segment");
     }
 
     #[test]

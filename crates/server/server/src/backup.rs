@@ -14,7 +14,7 @@ use quoin_config::Config;
 use quoin_datadir::Budget;
 use quoin_raft::{EntryId, Index, NodeId, Term};
 use quoin_runtime::NodeHandle;
-use quoin_store::View;
+use quoin_store::{AppliedEntry, View};
 use quoin_vfs::FileSystem;
 use quoin_wal::WalMetadata;
 
@@ -111,7 +111,7 @@ impl BackupSource for LocalBackupSource {
     fn observe(&self) -> Result<Observation, Error> {
         let is_current = self.is_current();
         let view = self.logged_view()?;
-        let (index, term) = view.applied();
+        let AppliedEntry { index, term } = view.applied();
         Ok(Observation {
             identity: WalMetadata { node: NodeId(self.member.id), cluster: self.member.cluster_id },
             committed: EntryId { index: Index(index), term: Term(term) },
@@ -127,7 +127,7 @@ impl BackupSource for LocalBackupSource {
         begin: &mut dyn FnMut(EntryId),
     ) -> Result<SnapshotFile, Error> {
         let view = self.logged_view()?;
-        let (index, term) = view.applied();
+        let AppliedEntry { index, term } = view.applied();
         begin(EntryId { index: Index(index), term: Term(term) });
         SnapshotFile::from_view(scratch, &view)
     }

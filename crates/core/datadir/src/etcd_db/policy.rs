@@ -6,7 +6,7 @@
 //!
 //! Times are milliseconds of a monotonic clock that starts with the member.
 
-use quoin_store::ClusterVersion;
+use quoin_store::{AppliedEntry, ClusterVersion};
 
 use super::Origin;
 use crate::budget::{Space, Writer};
@@ -62,8 +62,8 @@ pub struct RefreshPolicy {
 pub struct RefreshInputs {
     /// The kind of file in place, or `None` if it is missing or unreadable.
     pub origin: Option<Origin>,
-    /// Index and term of the last applied entry.
-    pub applied: (u64, u64),
+    /// The last applied entry.
+    pub applied: AppliedEntry,
     /// The number of entries applied since the previous poll.
     pub recent_entries: u64,
     /// The size of the member's data.
@@ -141,7 +141,8 @@ impl RefreshInputs {
     /// Returns true if the file is up to date with the member's last applied entry.
     #[must_use]
     pub fn is_current(&self) -> bool {
-        matches!(self.origin, Some(Origin::Copy(it)) if (it.index, it.term) == self.applied)
+        let AppliedEntry { index, term } = self.applied;
+        matches!(self.origin, Some(Origin::Copy(it)) if it.index == index && it.term == term)
     }
 }
 

@@ -8,7 +8,7 @@
 use std::path::Path;
 
 use quoin_bbolt::{Origin, PageIndex, Stamp};
-use quoin_store::{DbUpdate, ReceivedId, View};
+use quoin_store::{AppliedEntry, DbUpdate, ReceivedId, View};
 use quoin_vfs::{File, OpenMode};
 
 use super::policy::{Refreshed, has_few_dead_pages, suits_quota};
@@ -105,7 +105,7 @@ impl EtcdDb {
 
     /// Prepares to write `view`, or cancels the refresh if `view` must not be written yet.
     fn target<'a>(&self, view: &'a View, now_ms: u64) -> Result<TargetState<'a>, EtcdDbError> {
-        let (index, term) = view.applied();
+        let AppliedEntry { index, term } = view.applied();
         // A snapshot from the leader is published before the WAL records it, and keeps its
         // provisional name until then. Writing it now would put the database ahead of the log.
         let received = ReceivedId::list(self.fs.as_ref(), &self.dir.store()).unwrap_or_default();

@@ -6,7 +6,7 @@
 
 use std::io;
 
-use quoin_store::{SnapFile, View};
+use quoin_store::{AppliedEntry, SnapFile, View};
 use quoin_vfs::FileSystem;
 
 use super::{EtcdDbError, TEMP_PREFIX, create_snap_dir, failed, publish};
@@ -25,7 +25,7 @@ const UNREAD_SINCE: (u64, u64) = (3, 7);
 /// # Errors
 /// Fails on an I/O error.
 pub fn add_snap_file(fs: &dyn FileSystem, dir: &DataDir, view: &View) -> Result<(), EtcdDbError> {
-    let (index, term) = view.applied();
+    let AppliedEntry { index, term } = view.applied();
     if index == 0 {
         return Ok(());
     }
@@ -37,7 +37,7 @@ pub fn add_snap_file(fs: &dyn FileSystem, dir: &DataDir, view: &View) -> Result<
 /// # Errors
 /// Fails on an I/O error.
 pub fn write_snap_file(fs: &dyn FileSystem, dir: &DataDir, view: &View) -> Result<(), EtcdDbError> {
-    let (index, term) = view.applied();
+    let AppliedEntry { index, term } = view.applied();
     if index == 0 {
         return Ok(());
     }

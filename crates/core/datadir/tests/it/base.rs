@@ -13,7 +13,7 @@ use quoin_datadir::{
 };
 use quoin_raft::{Entry, EntryKind, HardState, NodeId};
 use quoin_raft::{Index, SnapshotMeta};
-use quoin_store::{Checkpoint, Member, MemberChange, Store};
+use quoin_store::{AppliedEntry, Checkpoint, Member, MemberChange, Store};
 use quoin_vfs::FileSystem;
 use quoin_vfs::{CrashMode, MemFs, OpenMode};
 use quoin_wal::Wal;
@@ -256,7 +256,7 @@ fn database_is_reimported_after_etcd_purges_log() {
     let (fs, _) = with_older_copy();
     serve_as_etcd(&fs, "later", 1000);
     let store = serve_as_etcd(&fs, "latest", 5);
-    let (index, term) = store.applied();
+    let AppliedEntry { index, term } = store.applied();
     let conf = quoin_raft::ConfState { voters: vec![NodeId(1)], learners: Vec::new() };
     let meta = SnapshotMeta { index: Index(index), term: quoin_raft::Term(term), conf };
     let expected = store.view();
@@ -371,7 +371,7 @@ fn database_copy_reveals_truncated_log() {
     serve(&fs, "first", 1);
     let copy = fs.crash(CrashMode::KeepAll);
     let store = serve_as_etcd(&fs, "second", 2);
-    let stamp = Stamp { index: store.applied().0, term: store.applied().1, written_ms: 0 };
+    let stamp = Stamp { index: store.applied().index, term: store.applied().term, written_ms: 0 };
     let file = fs.open(&database(), OpenMode::ReadWrite).unwrap();
     file.write_at(&stamp.encode(), Stamp::OFFSET).unwrap();
     assert_eq!(start(&fs).unwrap().imported, None);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use quoin_datadir::DataDir;
 use quoin_datadir::budget::{Demand, Space};
 use quoin_datadir::etcd_db::*;
-use quoin_store::{DbImport, SnapFile, View};
+use quoin_store::{AppliedEntry, DbImport, SnapFile, View};
 use quoin_vfs::{CrashMode, Fault, FaultFs, FileSystem, MemFs, OpKind};
 
 use crate::fixtures::{check_same, entries, store_at};
@@ -142,7 +142,7 @@ fn newest_snap_files_and_version_guard_are_kept() {
     let fs = new_fs();
     guard_version(&fs, &dir(), &view_at(10)).unwrap();
     (10..=18).for_each(|index| write_snap_file(&fs, &dir(), &view_at(index)).unwrap());
-    let term = view_at(18).applied().1;
+    let term = view_at(18).applied().term;
     let mut expected = vec![SnapFile::name(0, 0)];
     expected.extend((14..=18).map(|index| SnapFile::name(index, term)));
     assert_eq!(fs.list(&dir().snap()).unwrap(), expected);
@@ -187,7 +187,7 @@ fn behind() -> RefreshInputs {
     let origin = Some(Origin::Copy(Stamp { index: 5, term: 1, written_ms: 0 }));
     RefreshInputs {
         origin,
-        applied: (6, 1),
+        applied: AppliedEntry { index: 6, term: 1 },
         recent_entries: 5_000,
         store_bytes: 0,
         version: None,
@@ -228,7 +228,10 @@ fn file_state_determines_urgency() {
         assert_eq!(policy.decide(0, &facts), action, "{facts:?}");
     }
     assert_eq!(
-        policy.decide(TEN_MINUTES, &RefreshInputs { applied: (5, 1), ..behind() }),
+        policy.decide(
+            TEN_MINUTES,
+            &RefreshInputs { applied: AppliedEntry { index: 5, term: 1 }, ..behind() }
+        ),
         RefreshAction::Keep
     );
     assert_eq!(

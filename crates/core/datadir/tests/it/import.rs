@@ -10,7 +10,9 @@ use quoin_datadir::{Bootstrap, Imported, OtherMembers, RecoverError, TakeoverErr
 use quoin_node::log_work::HoldRequest;
 use quoin_node::recover::{Recovered, recover, recover_with};
 use quoin_raft::{Body, ConfState, Entry, EntryKind, Index, Message, NodeId, SnapshotMeta};
-use quoin_store::{Checkpoint, EntryData, Member, MemberChange, SnapFile, Store, StoredConfState};
+use quoin_store::{
+    AppliedEntry, Checkpoint, EntryData, Member, MemberChange, SnapFile, Store, StoredConfState,
+};
 use quoin_vfs::{CrashMode, FileSystem, MemFs, OpenMode};
 use quoin_wal::Wal;
 
@@ -37,10 +39,10 @@ fn add_snapshot_record(fs: &Arc<dyn FileSystem>, index: u64) {
 #[track_caller]
 fn check_imported(fs: &Arc<dyn FileSystem>, expected: &Store) -> Vec<u64> {
     let imported = import(fs, &dir()).unwrap().expect("there is a database");
-    assert_eq!(imported.index, expected.applied().0);
+    assert_eq!(imported.index, expected.applied().index);
     assert_eq!(imported.revision, expected.view().revision());
     let loaded = Checkpoint::load_newest(fs.as_ref(), &dir().store()).unwrap().unwrap();
-    assert_eq!((loaded.index, loaded.term), expected.applied());
+    assert_eq!(AppliedEntry { index: loaded.index, term: loaded.term }, expected.applied());
     check_same(&loaded.store.view(), &expected.view());
     assert_eq!(import(fs, &dir()).unwrap(), None, "the database is not used again");
     loaded.conf.voters
@@ -105,7 +107,7 @@ fn imported_membership_is_not_ahead_of_applied_index() {
         };
         ahead.apply(last, TERM.0, data).unwrap();
     }
-    assert_eq!(ahead.applied().0, expected.applied().0);
+    assert_eq!(ahead.applied().index, expected.applied().index);
     write_database(fs.as_ref(), &database(), &ahead);
     assert_eq!(check_imported(&fs, &expected), [1, 2]);
 }

@@ -143,7 +143,7 @@ fn accepted_snapshot_is_installed_atomically() {
                 &dir(),
             );
             let found = start(&after).unwrap_or_else(|error| panic!("{what}: {error}"));
-            let is_new = found.node.store().applied().0 == SENT;
+            let is_new = found.node.store().applied().index == SENT;
             assert!(is_new || !done, "{what}");
             let expected = if is_new { expected.view() } else { own.view() };
             check_same(&found.node.store().view(), &expected);
@@ -153,7 +153,7 @@ fn accepted_snapshot_is_installed_atomically() {
             removed += found.received.discarded.len();
             // A read-only load of the directory finds the same state.
             let (state, _) = exported.unwrap().expect("there is a checkpoint");
-            assert_eq!(state.applied().0 == SENT, is_new, "{what}");
+            assert_eq!(state.applied().index == SENT, is_new, "{what}");
         }
         if done {
             assert!(stop > 20 && finished > 0 && removed > 0, "{stop} {finished} {removed}");

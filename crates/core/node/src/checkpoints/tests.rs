@@ -55,11 +55,11 @@ impl SchedulerFixture {
     }
 
     fn put_value(&mut self, value: Vec<u8>) {
-        let key = Bytes::from(self.store.applied().0.to_string());
+        let key = Bytes::from(self.store.applied().index.to_string());
         let put = PutRequest { key, value: value.into(), ..PutRequest::default() };
         let request = InternalRaftRequest { put: Some(put), ..InternalRaftRequest::default() };
         let entry = Bytes::from(request.encode_to_vec());
-        let index = self.store.applied().0 + 1;
+        let index = self.store.applied().index + 1;
         self.store.apply(index, 1, EntryData::Normal(&entry)).expect("the put is valid");
         self.checkpoints.applied(entry.len());
     }
@@ -161,7 +161,7 @@ fn expensive_entries_trigger_checkpoint() {
     for _ in 0..2 {
         for _ in 0..REPLAY_WORK_MIN / (KEYS - 1) {
             assert!(!member.starts());
-            let index = member.store.applied().0 + 1;
+            let index = member.store.applied().index + 1;
             member.store.apply(index, 1, EntryData::Normal(&entry)).unwrap();
         }
         assert!(member.starts());
@@ -249,7 +249,7 @@ fn awaiting_seal() -> SchedulerFixture {
 #[test]
 fn linkable_values_wait_until_a_sealed_segment_is_applied() {
     let mut member = awaiting_seal();
-    member.checkpoints.log_sealed(Index(member.store.applied().0 + 1));
+    member.checkpoints.log_sealed(Index(member.store.applied().index + 1));
     assert!(!member.starts(), "the segment's last value has no record yet");
     member.put_linkable(1);
     assert!(member.starts());

@@ -79,7 +79,7 @@ impl Ledger {
     fn append(&mut self, entry: &Entry) {
         assert_eq!(
             entry.index.0,
-            self.store.applied().0 + 1,
+            self.store.applied().index + 1,
             "a sole member never truncates its log"
         );
         let data = match entry.kind {
@@ -197,7 +197,7 @@ fn check(ledger: &Mutex<Ledger>, disk: &MemFs, mode: CrashMode, values: Values) 
     ledger.recoveries += 1;
     let after = disk.crash(mode);
     let mut subject = Subject::start(Arc::new(after.clone()), None);
-    let start_index = subject.node().store().applied().0;
+    let start_index = subject.node().store().applied().index;
     let last = subject.node().raft().last_entry().index.0;
     let what = format!("seed {}, operation {}, {mode:?}", ledger.seed, ledger.operations);
     assert!(last >= ledger.acknowledged, "{what}: entries up to {last} of {}", ledger.acknowledged);

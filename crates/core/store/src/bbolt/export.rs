@@ -10,6 +10,7 @@ use super::BUCKETS;
 use super::export_error::ExportError;
 use super::rows::{DbRow, DbRows};
 use super::v2::SnapFile;
+use crate::AppliedEntry;
 use crate::checkpoint::Checkpoint;
 use crate::membership::{Member, Membership, StoredConfState};
 use crate::view::View;
@@ -36,7 +37,7 @@ impl Checkpoint {
 
     /// Returns the membership and v2 store of this state as an etcd `.snap` file.
     pub fn snap_file(&self) -> SnapFile {
-        let (index, term) = self.view().applied();
+        let AppliedEntry { index, term } = self.view().applied();
         let v2_store = Bytes::from(self.view().v2().to_json());
         SnapFile { index, term, conf: self.conf().clone(), v2_store }
     }

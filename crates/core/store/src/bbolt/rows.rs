@@ -14,6 +14,7 @@ use super::{
     MEMBERS, MEMBERS_REMOVED, META, SCHEDULED_COMPACT, STORAGE_VERSION, STORAGE_VERSION_SINCE,
     TERM, WITNESS,
 };
+use crate::AppliedEntry;
 use crate::lease::Lease;
 use crate::membership::StoredConfState;
 use crate::record::Record;
@@ -218,7 +219,7 @@ impl DbRows {
             rows.push(row(META, CONF_STATE, self.conf.to_json()));
         }
 
-        let (index, term) = self.view.applied();
+        let AppliedEntry { index, term } = self.view.applied();
         // To etcd, index 0 is the same as a missing row.
         if index > 0 {
             rows.push(row(META, CONSISTENT_INDEX, index.to_be_bytes()));

@@ -19,8 +19,8 @@ use super::{
 };
 use crate::checkpoint::tests::{check_same, full_store};
 use crate::{
-    Checkpoint, DbExport, EntryData, LoadedStore, Member, Password, ReceivedId, Store,
-    StoredConfState,
+    AppliedEntry, Checkpoint, DbExport, EntryData, LoadedStore, Member, Password, ReceivedId,
+    Store, StoredConfState,
 };
 
 mod large;
@@ -96,7 +96,7 @@ fn export_round_trips_through_import() {
     assert!(!import.is_empty());
     assert!(import.has_authoritative_members(2) && !import.has_authoritative_members(3));
     let loaded = import.into_loaded(2);
-    assert_eq!((loaded.index, loaded.term), store.applied());
+    assert_eq!(AppliedEntry { index: loaded.index, term: loaded.term }, store.applied());
     assert_eq!(loaded.conf, StoredConfState { voters: vec![1], learners: vec![] });
     check_same(&loaded.store.view(), &store.view());
 }
@@ -218,7 +218,7 @@ fn export_is_isolated_from_concurrent_writes() {
 
 fn apply(store: &mut Store, request: &InternalRaftRequest) {
     let entry = Bytes::from(request.encode_to_vec());
-    store.apply(store.applied().0 + 1, 2, EntryData::Normal(&entry)).unwrap();
+    store.apply(store.applied().index + 1, 2, EntryData::Normal(&entry)).unwrap();
 }
 
 fn revision_row(main: i64) -> Vec<u8> {
@@ -396,7 +396,7 @@ fn received_database_survives_the_deletion_of_its_temporary_file() {
     received.push(&bytes_of(&store.checkpoint(conf()))).unwrap();
     fs.remove(&dir.join("database-received.tmp")).unwrap();
 
-    let (index, term) = store.applied();
+    let AppliedEntry { index, term } = store.applied();
     let announced = AnnouncedSnapshot { index, term, conf: conf(), ..AnnouncedSnapshot::default() };
     check_same(&received.finish(&announced).unwrap().store.view(), &store.view());
 }
@@ -407,7 +407,7 @@ fn received_database_survives_the_deletion_of_its_temporary_file() {
 fn received_database_must_match_its_metadata() {
     let mut store = full_store();
     let bytes = bytes_of(&store.checkpoint(conf()));
-    let (index, term) = store.applied();
+    let AppliedEntry { index, term } = store.applied();
     let announced =
         AnnouncedSnapshot { index, term, conf: conf(), v2_store: Bytes::new(), local_v2: None };
     let (fs, received) = receive(&bytes, &announced).unwrap();
@@ -436,7 +436,7 @@ fn received_database_must_match_its_metadata() {
 fn stale_term_and_conf_rows_from_etcd_3_4_are_ignored() {
     let mut store = full_store();
     store.lower_version("3.4.0".parse().unwrap());
-    let (index, term) = store.applied();
+    let AppliedEntry { index, term } = store.applied();
     let mut rows = rows_of(&bytes_of(&store.checkpoint(conf())));
     let [term_row, conf_row] = ["term", "confState"].map(|key| row("meta", key));
     assert!(!rows.contains_key(&term_row) && !rows.contains_key(&conf_row));
@@ -459,7 +459,7 @@ fn members_from_an_old_leader_come_from_the_message() {
     let mut rows = full_rows();
     rows.remove(&row("meta", "storageVersion"));
     let bytes = encode(&rows);
-    let (index, term) = full_store().applied();
+    let AppliedEntry { index, term } = full_store().applied();
     let v2_store = Bytes::from(V2_STORE);
     let announced = AnnouncedSnapshot { index, term, conf: conf(), v2_store, local_v2: None };
     let (_, loaded) = receive(&bytes, &announced).unwrap();

@@ -69,7 +69,7 @@ impl DbRows {
             StoredNode { path, created_index, modified_index, expiration_ns, value }
         };
         let nodes = view.v2().rows(None).map(stored).collect();
-        let mut row = row_header(view.applied().0, view.revision());
+        let mut row = row_header(view.applied().index, view.revision());
         row.extend(Nodes { index: view.v2().index(), nodes }.encode_to_vec());
 
         let mut rows = Self::new(view, conf);
@@ -126,7 +126,7 @@ mod tests {
         let (method, path, val) = ("PUT".to_owned(), Bytes::from_static(path), value.into());
         let v2 = Some(Request { method, path, val, ..Request::default() });
         let entry = Bytes::from(InternalRaftRequest { v2, ..Default::default() }.encode_to_vec());
-        store.apply(store.applied().0 + 1, 1, EntryData::Normal(&entry)).unwrap();
+        store.apply(store.applied().index + 1, 1, EntryData::Normal(&entry)).unwrap();
     }
 
     fn export(store: &Store) -> DbExport {

@@ -143,8 +143,8 @@ pub(super) fn put_head(out: &mut BytesMut, checkpoint: &Checkpoint, form: Checkp
     let version = form.version(view);
     out.put_u32_le(version);
 
-    out.put_u64_le(view.applied.0);
-    out.put_u64_le(view.applied.1);
+    out.put_u64_le(view.applied.index);
+    out.put_u64_le(view.applied.term);
     put_list(out, &checkpoint.conf.voters, |out, id| out.put_u64_le(*id));
     put_list(out, &checkpoint.conf.learners, |out, id| out.put_u64_le(*id));
     out.put_i64_le(view.revision);

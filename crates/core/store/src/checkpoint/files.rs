@@ -44,7 +44,12 @@ impl Store {
     /// Removes older checkpoints and unused segments. The store must have just been loaded from the
     /// newest checkpoint in `dir`, and nothing else may be writing there.
     pub fn remove_unused_files(&self, fs: &dyn FileSystem, dir: &Path) {
-        remove_old(fs, dir, CheckpointId { index: self.applied().0 }, self.kv.history.segments());
+        remove_old(
+            fs,
+            dir,
+            CheckpointId { index: self.applied().index },
+            self.kv.history.segments(),
+        );
     }
 }
 

@@ -23,8 +23,8 @@ use quoin_vfs::{CrashMode, FaultFs, FileSystem, MemFs, OpKind, OpenMode};
 use super::blocks::{block, trailer_block};
 use super::format::BLOCK_BYTES;
 use crate::{
-    Checkpoint, CheckpointError, CheckpointId, EntryData, LoadedStore, Member, ReceivedId, Store,
-    StoredConfState, View, WriteOptions,
+    AppliedEntry, Checkpoint, CheckpointError, CheckpointId, EntryData, LoadedStore, Member,
+    ReceivedId, Store, StoredConfState, View, WriteOptions,
 };
 
 const DIR: &str = "/store";
@@ -38,7 +38,7 @@ fn new_fs() -> MemFs {
 
 fn apply(store: &mut Store, request: &InternalRaftRequest) {
     let entry = Bytes::from(request.encode_to_vec());
-    store.apply(store.applied().0 + 1, 2, EntryData::Normal(&entry)).unwrap();
+    store.apply(store.applied().index + 1, 2, EntryData::Normal(&entry)).unwrap();
 }
 
 fn put(store: &mut Store, key: &str, value: &[u8], lease: i64) {
@@ -109,7 +109,7 @@ pub(crate) fn check_same(found: &View, expected: &View) {
 }
 
 fn check_loaded(loaded: &LoadedStore, expected: &Store) {
-    assert_eq!((loaded.index, loaded.term), expected.applied());
+    assert_eq!(AppliedEntry { index: loaded.index, term: loaded.term }, expected.applied());
     assert_eq!(loaded.conf, conf());
     check_same(&loaded.store.view(), &expected.view());
     let v2 = |store: &Store| store.view().v2().to_json();
@@ -119,7 +119,7 @@ fn check_loaded(loaded: &LoadedStore, expected: &Store) {
 fn apply_v2(store: &mut Store, method: &str, path: &str, request: V2Request) {
     let (method, path) = (method.to_owned(), Bytes::from(path.to_owned()));
     let entry = Bytes::from(V2Request { method, path, ..request }.encode_to_vec());
-    store.apply(store.applied().0 + 1, 2, EntryData::Normal(&entry)).unwrap();
+    store.apply(store.applied().index + 1, 2, EntryData::Normal(&entry)).unwrap();
 }
 
 /// Covers directories, binary values, TTLs and an event history that has wrapped, in a v2 store
@@ -145,7 +145,7 @@ fn v2_store_round_trips() {
         let fs = new_fs();
         if whole {
             let bytes = streamed(&store.checkpoint(conf()));
-            let id = CheckpointId { index: store.applied().0 };
+            let id = CheckpointId { index: store.applied().index };
             replace(&fs, &id.path(Path::new(DIR)), &bytes);
         } else {
             store.checkpoint(conf()).write(&fs, Path::new(DIR)).unwrap();
@@ -212,7 +212,7 @@ fn checkpoint_round_trips() {
         let fs = new_fs();
         assert!(load_newest(&fs).unwrap().is_none());
         let id = write(&fs, &mut store).unwrap();
-        assert_eq!(id.index, store.applied().0);
+        assert_eq!(id.index, store.applied().index);
         check_loaded(&load_newest(&fs).unwrap().unwrap(), &store);
     }
 }

@@ -18,7 +18,7 @@ use crate::history::{ChunkSorter, History, SegmentList};
 use crate::index::{IndexBuilder, KeyChange, KeyMetadata, KeyState};
 use crate::kv::{FIRST_REVISION, Kv};
 use crate::revision::{MAX_REVISION, next_main};
-use crate::store::Store;
+use crate::store::{AppliedEntry, Store};
 
 /// The result of scanning all segments for intact records.
 #[derive(Default)]
@@ -61,7 +61,7 @@ impl Salvage {
         rest: Store,
     ) -> Result<Option<Self>, CheckpointError> {
         // An interrupted checkpoint may have left records of later entries.
-        let is_revision_known = index > 0 && rest.applied.0 == index;
+        let is_revision_known = index > 0 && rest.applied.index == index;
         let revision_max = if is_revision_known { rest.revision() } else { MAX_REVISION };
         let mut records = ScannedRecords::read(fs, dir, revision_max)?;
         let Some(&last) = records.revisions.last() else { return Ok(None) };
@@ -86,7 +86,7 @@ impl Salvage {
         }
 
         salvage.replace_keys(records, revision, certain_after);
-        salvage.store.applied = (index, term);
+        salvage.store.applied = AppliedEntry { index, term };
         Ok(Some(salvage))
     }
 

@@ -18,7 +18,7 @@ use quoin_api::membershippb::{
 use quoin_api::raftpb::ConfChange;
 
 use super::{Applied, EntryData, EntryReply, Fatal, Store};
-use crate::{Member, ReadBudget, RequestKind, Tally};
+use crate::{AppliedEntry, Member, ReadBudget, RequestKind, Tally};
 
 mod compares;
 mod exhaustive;
@@ -31,14 +31,14 @@ mod salvage;
 /// Applies a request as the next entry.
 fn apply(store: &mut Store, request: InternalRaftRequest) -> Result<EntryReply, Error> {
     let entry = Bytes::from(request.encode_to_vec());
-    let (index, _) = store.applied();
+    let index = store.applied().index;
     let applied = store.apply_for(index + 1, 1, EntryData::Normal(&entry), |_| true);
     applied.expect("the entry is applied without a fatal error").reply()
 }
 
 fn apply_bytes(store: &mut Store, entry: &[u8]) -> Result<Applied, Fatal> {
     let entry = Bytes::copy_from_slice(entry);
-    let (index, _) = store.applied();
+    let index = store.applied().index;
     store.apply(index + 1, 1, EntryData::Normal(&entry))
 }
 
@@ -182,7 +182,7 @@ fn entries_must_have_consecutive_indexes() {
     assert_eq!(gap, Fatal::OutOfOrder { index: 2, applied: 0 });
     let first = store.apply(1, 3, EntryData::Normal(&empty)).unwrap();
     assert_eq!((first.request_id, first.reply()), (0, Ok(EntryReply::None)));
-    assert_eq!(store.applied(), (1, 3));
+    assert_eq!(store.applied(), AppliedEntry { index: 1, term: 3 });
     let again = store.apply(1, 3, EntryData::Normal(&empty)).unwrap_err();
     assert_eq!(again, Fatal::OutOfOrder { index: 1, applied: 1 });
 }
@@ -197,7 +197,11 @@ fn only_requests_that_change_keys_advance_the_revision() {
     assert_eq!(apply(&mut store, put_request(lost)), Err(Error::LeaseNotFound));
     assert_eq!(revision_of(apply(&mut store, txn_request(vec![]))), 2);
     assert_eq!(revision_of(apply(&mut store, delete_request("a"))), 3);
-    assert_eq!(store.applied(), (5, 1), "a rejected entry still counts as applied");
+    assert_eq!(
+        store.applied(),
+        AppliedEntry { index: 5, term: 1 },
+        "a rejected entry still counts as applied"
+    );
 }
 
 #[test]
@@ -389,7 +393,7 @@ fn add_member(store: &mut Store, id: u64, url: &str) -> Applied {
     let context = Bytes::from(member.to_json(Some(false)));
     let change = ConfChange { id: 77, r#type: 0, node_id: id, context };
     let entry = Bytes::from(change.encode_to_vec());
-    let (index, _) = store.applied();
+    let index = store.applied().index;
     store.apply_for(index + 1, 1, EntryData::ConfChange(&entry), |id| id == 77).unwrap()
 }
 
@@ -403,7 +407,7 @@ fn rejected_conf_change_has_node_id_zero() {
     let refused = add_member(&mut store, 6, "http://a:1");
     assert_eq!(refused.reply(), Err(Error::PeerUrlExists));
     assert_eq!(refused.conf_change.unwrap().node_id, 0);
-    assert_eq!(store.applied(), (2, 1));
+    assert_eq!(store.applied(), AppliedEntry { index: 2, term: 1 });
 }
 
 /// etcd 3.5 publishes member attributes as v2 requests; 3.6 and 3.7 use `InternalRaftRequest`
@@ -471,7 +475,7 @@ fn unsupported_entry_is_fatal_and_changes_nothing() {
         let fatal = apply_bytes(&mut store, &case).unwrap_err();
         let understood = matches!(fatal, Fatal::OutOfOrder { .. } | Fatal::ConfChange { .. });
         assert!(!understood, "{case:x?}: {fatal}");
-        assert_eq!(store.applied(), (1, 1));
+        assert_eq!(store.applied(), AppliedEntry { index: 1, term: 1 });
     }
     assert_eq!(store.view().revision(), 2);
 }
@@ -517,7 +521,7 @@ proptest! {
         let (mut left, mut right) = (Store::new(), Store::new());
         for (is_change, entry) in entries {
             let entry = Bytes::from(entry);
-            let index = left.applied().0 + 1;
+            let index = left.applied().index + 1;
             let data = match is_change {
                 true => EntryData::ConfChange(&entry),
                 false => EntryData::Normal(&entry),

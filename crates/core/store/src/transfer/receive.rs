@@ -19,7 +19,7 @@ use crate::key_loader::KeyLoader;
 use crate::kv::Kv;
 use crate::record::Record;
 use crate::state_hash::STATE_HASH_VERSION;
-use crate::store::Store;
+use crate::store::{AppliedEntry, Store};
 
 /// The head is stored in the subdirectory as this checkpoint.
 const HEAD: CheckpointId = CheckpointId { index: 0 };
@@ -288,7 +288,7 @@ fn load_head(
     let store = Checkpoint::load(fs, &incoming::directory(dir), HEAD)?.store;
 
     let ReceivedId { index, term } = id;
-    let (found, found_term) = store.applied();
+    let AppliedEntry { index: found, term: found_term } = store.applied();
     // The log resumes after the announced entry. A state at any other index would skip entries or
     // apply them twice.
     if found != index || found_term != term {

@@ -52,7 +52,7 @@ impl Checkpoint {
         let view = self.view();
         let mut start = StreamStart {
             origin,
-            index: view.applied().0,
+            index: view.applied().index,
             revision: view.revision,
             compacted: view.compacted,
             after: None,

@@ -11,8 +11,8 @@ use super::frame::{FrameDecoder, FrameEncoder, FrameKind};
 use super::*;
 use crate::checkpoint::tests::{check_same, full_store};
 use crate::{
-    AnnouncedSnapshot, Checkpoint, EntryData, LoadedStore, ReceiveError, ReceivedId, Store,
-    StoredConfState,
+    AnnouncedSnapshot, AppliedEntry, Checkpoint, EntryData, LoadedStore, ReceiveError, ReceivedId,
+    Store, StoredConfState,
 };
 
 const ORIGIN: TransferOrigin = TransferOrigin { process: 7, term: 2 };
@@ -29,7 +29,7 @@ fn conf() -> StoredConfState {
 
 fn apply(store: &mut Store, request: &InternalRaftRequest) {
     let entry = Bytes::from(request.encode_to_vec());
-    store.apply(store.applied().0 + 1, 2, EntryData::Normal(&entry)).unwrap();
+    store.apply(store.applied().index + 1, 2, EntryData::Normal(&entry)).unwrap();
 }
 
 fn put(store: &mut Store, key: u64, value: Vec<u8>) {
@@ -101,7 +101,7 @@ fn whole(store: &mut Store) -> Vec<u8> {
 }
 
 fn announce(store: &Store) -> AnnouncedSnapshot {
-    let (index, term) = store.applied();
+    let AppliedEntry { index, term } = store.applied();
     AnnouncedSnapshot { index, term, conf: conf(), v2_store: Bytes::new(), local_v2: None }
 }
 

@@ -43,9 +43,9 @@ impl StateChecker {
         before: Option<&View>,
         model: &KvModel,
     ) -> CheckResult {
-        let (index, _) = view.applied();
+        let index = view.applied().index;
         if let Some(before) = before {
-            let old = (before.applied().0, before.revision());
+            let old = (before.applied().index, before.revision());
             ensure(old.0 <= index && old.1 <= view.revision(), || {
                 let new = (index, view.revision());
                 format!("{member} regresses from (entry, revision) {old:?} to {new:?}")

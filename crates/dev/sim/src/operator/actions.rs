@@ -89,7 +89,7 @@ impl OperatorRun {
 
     fn keep_backup(&mut self, is_exported: bool) {
         let (history, view) = (self.histories.current_number(), self.histories.latest().clone());
-        self.note(&format!("backup {} at {}", self.backups.len(), view.applied().0));
+        self.note(&format!("backup {} at {}", self.backups.len(), view.applied().index));
         let members = self.machines.iter().map(|(id, it)| (*id, it.stopped.clone())).collect();
         self.backups.push(ClusterBackup { history, view, members, is_exported });
     }
@@ -133,7 +133,7 @@ impl OperatorRun {
         let backup = self.backups[number].clone();
         self.note(&format!("roll back to backup {number}"));
         self.ids().into_iter().for_each(|id| self.stop(id));
-        self.histories.fork(backup.history, Index(backup.view.applied().0))?;
+        self.histories.fork(backup.history, Index(backup.view.applied().index))?;
         let machines =
             backup.members.iter().map(|(id, it)| (*id, OperatorMachine::new(it.clone())));
         let previous = std::mem::replace(&mut self.machines, machines.collect());

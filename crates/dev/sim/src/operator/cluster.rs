@@ -150,7 +150,7 @@ impl OperatorRun {
         for (id, machine) in &self.machines {
             let Some(process) = &machine.process else { continue };
             let view = process.node.store().view();
-            if view.applied().0 == 0 {
+            if view.applied().index == 0 {
                 continue;
             }
             let checked = self.histories.current().check_state(&view, machine.is_corrupt);

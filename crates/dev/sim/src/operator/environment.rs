@@ -196,7 +196,7 @@ impl Environment for OperatorEnvironment<'_> {
         let view = published.view;
         self.run.trace.note(self.run.now, view.state_point().state ^ self.id.0);
         // A joining member has no state until the leader sends it one.
-        if view.applied().0 > 0 && !self.run.has_forks() {
+        if view.applied().index > 0 && !self.run.has_forks() {
             let checked = self.run.histories.current().check_summary(&view);
             checked.map_err(|violation| diverged(self.id, &violation))?;
         }

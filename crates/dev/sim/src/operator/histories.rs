@@ -59,7 +59,7 @@ impl HistoryTree {
     }
 
     pub(super) fn last_index(&self) -> Index {
-        Index(self.store.applied().0)
+        Index(self.store.applied().index)
     }
 
     pub(super) fn committed_entries(&self) -> u64 {
@@ -112,7 +112,7 @@ impl HistoryBranch {
 
     /// Compares a cheap summary of `view` with this history, and returns the expected view.
     pub(super) fn check_summary(&self, view: &View) -> Result<&View, Violation> {
-        let index = view.applied().0;
+        let index = view.applied().index;
         let Some(expected) = self.state_at(index) else {
             return Err(format!("the history has no state at its index {index}").into());
         };
@@ -157,7 +157,7 @@ impl HistoryBranch {
     }
 
     fn position(&self, index: u64) -> Option<usize> {
-        usize::try_from(index.checked_sub(self.views[0].applied().0)?).ok()
+        usize::try_from(index.checked_sub(self.views[0].applied().index)?).ok()
     }
 }
 

@@ -299,7 +299,7 @@ impl Simulation {
             return Err(format!("read {number} received a second response").into());
         };
         let view = self.process(member).view.clone();
-        let index = usize::try_from(view.applied().0).expect("a log fits in memory");
+        let index = usize::try_from(view.applied().index).expect("a log fits in memory");
         let response = match &request.operation {
             ClientRequest::Read(range) => {
                 let response = view.range(range);
@@ -340,7 +340,7 @@ impl Simulation {
         let ClientRequest::SerializableRead(range) = &request.operation else { return Ok(()) };
         let view = &self.process(member).view;
         let response = view.range(range);
-        let index = usize::try_from(view.applied().0).expect("a log fits in memory");
+        let index = usize::try_from(view.applied().index).expect("a log fits in memory");
         if self.history.check_range(index, range, &response)? {
             self.coverage.hit(Mark::StaleRead);
         }

@@ -181,7 +181,7 @@ impl Simulation {
             self.agreement.record_write(id, entry)?;
         }
         if let Some(meta) = work.snapshot.as_ref().filter(|_| work.ready.is_some())
-            && meta.index.0 == self.process(member).node.store().applied().0
+            && meta.index.0 == self.process(member).node.store().applied().index
             && meta.index > self.members[member].shadow.durable().last().index
         {
             self.coverage.hit(Mark::SnapshotInstalled);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use quoin_datadir::etcd_db::write_snap_file;
 use quoin_datadir::{OtherMembers, RecoverError};
 use quoin_raft::{HardState, Index, SnapshotMeta, Term};
+use quoin_store::AppliedEntry;
 use quoin_vfs::{CrashMode, FileSystem, MemFs};
 use quoin_wal::Wal;
 
@@ -63,7 +64,7 @@ impl Simulation {
         let options = self.wal_options(member);
         let (mut wal, replay) =
             Wal::open(Arc::new(disk.clone()), &dir.wal(), from.as_ref(), &options)?;
-        let (index, term) = view.applied();
+        let AppliedEntry { index, term } = view.applied();
         let conf = self.process(member).node.raft().conf().clone();
         wal.append_snapshot(&SnapshotMeta { index: Index(index), term: Term(term), conf })?;
         wal.append(Some(&HardState { commit: Index(index), ..replay.hard_state }), &[])?;

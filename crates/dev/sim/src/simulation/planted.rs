@@ -16,7 +16,7 @@ use quoin_node::wire;
 use quoin_raft::{
     Body, Entry, EntryId, EntryKind, Index, Message, NodeId, Proposal, Role, SnapshotMeta, Term,
 };
-use quoin_store::{Checkpoint, StoredConfState};
+use quoin_store::{AppliedEntry, Checkpoint, StoredConfState};
 use quoin_vfs::{CrashMode, FileSystem, MemFs, OpenMode};
 use quoin_wal::WalError;
 
@@ -219,7 +219,7 @@ impl Simulation {
         if self.has_bug(Sabotage::DataWithoutIndex)
             && let Some(mut store) = self.agreement.replay_ahead(meta.index.0)?
         {
-            let (index, term) = store.applied();
+            let AppliedEntry { index, term } = store.applied();
             let checkpoint = store.checkpoint(conf());
             let EntryId { index, term } = EntryId { index: Index(index), term: Term(term) };
             return Ok((SnapshotMeta { index, term, ..meta }, checkpoint));
@@ -241,7 +241,7 @@ impl Simulation {
         }
 
         let view = node.store().view();
-        let (index, term) = view.applied();
+        let AppliedEntry { index, term } = view.applied();
         let conf = node.raft().conf().clone();
         let meta = SnapshotMeta { index: Index(index), term: Term(term), conf };
         let mut store = self.agreement.replay(index, 0)?;

@@ -190,7 +190,7 @@ impl Simulation {
         if self.plan.sabotage != Some(Sabotage::SkipEntry) {
             return Ok(store);
         }
-        let (applied, _) = store.applied();
+        let applied = store.applied().index;
         let first = self.plan.members as u64 + 1;
         let skipped = if applied > first { self.rng.between(first, applied) } else { 0 };
         self.agreement.replay(applied, skipped)

@@ -10,7 +10,7 @@ use quoin_datadir::rebuild::SurvivingState;
 use quoin_node::recover::{Recovered, recover};
 use quoin_node::{MemoryBudget, NodeOptions, RequestIds};
 use quoin_raft::{Index, NodeId, SnapshotMeta, Term};
-use quoin_store::{TransferReceiver, View};
+use quoin_store::{AppliedEntry, TransferReceiver, View};
 use quoin_vfs::{CrashMode, FileSystem};
 
 use super::{ProcessEvent, SimEvent, Simulation, TICK, TraceEvent, data_dir};
@@ -80,7 +80,7 @@ impl Simulation {
         self.try_misdirected_write(member, options, &wal_options)?;
         let view = recovered.node.store().view();
         let process = SimProcess {
-            compared: Index(view.applied().0),
+            compared: Index(view.applied().index),
             unrecorded: self.unrecorded_checkpoint(member, &view),
             node: recovered.node,
             wal: recovered.wal,
@@ -125,7 +125,7 @@ impl Simulation {
 
     /// Returns the index of the loaded checkpoint, if the WAL has no record of it.
     fn unrecorded_checkpoint(&self, member: usize, view: &View) -> Option<Index> {
-        let (index, term) = view.applied();
+        let AppliedEntry { index, term } = view.applied();
         let meta = SnapshotMeta { index: Index(index), term: Term(term), ..Default::default() };
         let disk = &self.members[member].disk;
         let wal = data_dir().wal();
@@ -250,7 +250,7 @@ impl Simulation {
     fn started(&mut self, member: usize, process: SimProcess) -> CheckResult {
         let id = self.members[member].id;
         let incarnation = self.members[member].incarnation;
-        let applied = process.view.applied().0;
+        let applied = process.view.applied().index;
         if applied > 0 {
             self.coverage.hit(Mark::CheckpointRestored);
         }
@@ -272,7 +272,7 @@ impl Simulation {
     /// Checks every key of `view` against the model at the view's applied index.
     pub(super) fn check_content(&self, view: &View) -> CheckResult {
         let request = Workload::everything();
-        let index = usize::try_from(view.applied().0).expect("a log fits in memory");
+        let index = usize::try_from(view.applied().index).expect("a log fits in memory");
         self.history.check_range(index, &request, &view.range(&request))?;
         Ok(())
     }

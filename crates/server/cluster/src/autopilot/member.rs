@@ -155,7 +155,7 @@ impl Autopilot {
             cluster: member.cluster_id,
             leader: member.leader(),
             term: member.term(),
-            applied: view.applied().0,
+            applied: view.applied().index,
             last_entry: member.last_entry(),
             is_intact: member.is_intact() && member.corruption.found().is_none(),
             lacks_space: member.space.pressure() != Pressure::Ample,

@@ -69,7 +69,7 @@ impl ConsensusThread {
         loop {
             self.load_durable();
             self.node.persisted(self.loaded_durable);
-            let unapplied = self.node.raft().commit().0 - self.node.store().applied().0;
+            let unapplied = self.node.raft().commit().0 - self.node.store().applied().index;
             if unapplied > entries_max {
                 return false;
             }

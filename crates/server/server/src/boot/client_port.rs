@@ -79,7 +79,7 @@ impl RunningMember {
     ) -> Result<(), BootError> {
         let (member, config) = (&self.member, &self.config);
         // Until the log is replayed, the view may not show that authentication is enabled.
-        while member.view().applied().0 < self.recovered_commit {
+        while member.view().applied().index < self.recovered_commit {
             sleep(REPLAY_POLL).await;
         }
         if member.view().v2().has_content() {

@@ -68,7 +68,7 @@ impl DbRefresher {
             member,
             status: Arc::clone(&status),
             started: Instant::now(),
-            polled_index: checkpoint.applied().0,
+            polled_index: checkpoint.applied().index,
             logged_at: None,
             warned_at: None,
         };
@@ -151,7 +151,7 @@ impl RefreshWorker {
             self.warn_if_moved(&mut moved);
 
             let (view, facts) = self.observe();
-            self.polled_index = facts.applied.0;
+            self.polled_index = facts.applied.index;
             if self.member.wait_for_log() {
                 let action = self.policy.decide(self.elapsed_ms(), &facts);
                 self.perform(action, &view, &facts, &mut wait);
@@ -186,7 +186,7 @@ impl RefreshWorker {
         let facts = RefreshInputs {
             origin: self.db.origin(),
             applied: view.applied(),
-            recent_entries: view.applied().0.saturating_sub(self.polled_index),
+            recent_entries: view.applied().index.saturating_sub(self.polled_index),
             store_bytes: view.size() as u64,
             version: view.membership().version(),
             is_rebuilding: matches!(Rebuild::read(self.fs.as_ref(), &self.dir), Ok(Some(_))),
@@ -302,7 +302,7 @@ impl RefreshWorker {
         }
 
         self.logged_at = Some(Instant::now());
-        log::info!("refreshed member/snap/db", "index" => view.applied().0,
+        log::info!("refreshed member/snap/db", "index" => view.applied().index,
             "revision" => view.revision(), "bytes" => outcome.file_bytes,
             "written-bytes" => outcome.written_bytes, "took" => took);
     }

@@ -146,7 +146,7 @@ impl KeySource {
         let (revision, timeline) = (store.revision(), Some(plan.timeline.id));
         // With `--timeline`, the latest state of that timeline need not be the backup's latest.
         if matches!(target, RestoreTarget::Latest) && invocation.flags.is_set("timeline") {
-            let restored = Point { index: store.applied().0, revision, ..Point::default() };
+            let restored = Point { index: store.applied().index, revision, ..Point::default() };
             let all = [backup.timelines.as_slice(), &backup.others].concat();
             for omission in quoin_backup::omissions(repository, &all, plan.timeline, restored) {
                 output::eprint(&format!("{omission}\n"));

@@ -116,7 +116,7 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     let store = quoin_backup::restore(&backup.repository, &plan, &scratches[0]);
     let store = store.map_err(|error| backup.explain(&error))?;
 
-    let (timeline, index, revision) = (plan.timeline.id, store.applied().0, store.revision());
+    let (timeline, index, revision) = (plan.timeline.id, store.applied().index, store.revision());
     let mut lines = report(&backup, &plan, Point { index, revision, ..Point::default() });
     let bump = match flags.is_set("bump-revision") {
         true => flags.int("bump-revision"),

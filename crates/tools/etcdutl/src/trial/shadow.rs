@@ -54,7 +54,7 @@ impl Shadow {
         let mut store = import(trial, &snapshot, applied)?;
         // The store serves only one small read at a time, so it needs no cache.
         store.set_memory_budget(0);
-        let tailer = open_log(trial, Index(store.applied().0), identity)?;
+        let tailer = open_log(trial, Index(store.applied().index), identity)?;
 
         let mut shadow = Self { store, tailer, identity, scratch };
         shadow.flush()?;
@@ -71,7 +71,7 @@ impl Shadow {
     }
 
     pub(super) fn applied(&self) -> Index {
-        Index(self.store.applied().0)
+        Index(self.store.applied().index)
     }
 
     /// Checks that the WAL is still the one that the store has followed.

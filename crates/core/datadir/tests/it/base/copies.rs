@@ -3,7 +3,7 @@
 use quoin_datadir::plan::{Outcome, Purpose, Remedy, StartFlags, plan};
 use quoin_datadir::short_log::{ShortLog, VoterSurvey};
 use quoin_datadir::{etcd_db, scan};
-use quoin_store::View;
+use quoin_store::{AppliedEntry, View};
 
 use super::*;
 
@@ -84,7 +84,7 @@ fn checkpoint_beyond_a_whole_log_starts_only_when_forced() {
     assert_eq!(ShortLog::read(&copy, &dir()), None, "an unpacked archive looks the same");
 
     let forced = start_with(&copy.crash(CrashMode::KeepAll), OtherMembers::Removed).unwrap();
-    assert_eq!(forced.torn.map(|torn| torn.kept.0), Some(expected.applied().0));
+    assert_eq!(forced.torn.map(|torn| torn.kept.0), Some(expected.applied().index));
     check_interruptions(&copy, OtherMembers::Removed, &expected);
 }
 
@@ -117,7 +117,8 @@ fn sole_voter_starts_on_a_short_log_with_all_that_its_files_hold() {
         let (fs, expected) = with_short_log(lost, has_database);
         assert!(start(&fs.crash(CrashMode::KeepAll)).is_err());
         let log = ShortLog::read(&fs, &dir()).unwrap();
-        assert_eq!((log.last.index.0, log.last.term.0), expected.applied());
+        let last = AppliedEntry { index: log.last.index.0, term: log.last.term.0 };
+        assert_eq!(last, expected.applied());
         assert_eq!(log.start_delay(&VoterSurvey::default()), Some(std::time::Duration::ZERO));
         // Only the synced mark proves the loss before a checkpoint, and the start removes it.
         let is_repeatable = lost < CHECKPOINT_ENTRIES;

@@ -5,7 +5,7 @@ use prost::Message as _;
 use quoin_api::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest, PutRequest,
 };
-use quoin_store::{EntryData, Store};
+use quoin_store::{AppliedEntry, EntryData, Store};
 
 use super::*;
 use crate::fixtures::entries_of;
@@ -19,13 +19,13 @@ fn large_store() -> Store {
 }
 
 fn apply(store: &mut Store, request: &InternalRaftRequest) {
-    let (index, term) = store.applied();
+    let AppliedEntry { index, term } = store.applied();
     let data = Bytes::from(request.encode_to_vec());
     store.apply(index + 1, term, EntryData::Normal(&data)).unwrap();
 }
 
 fn put(store: &mut Store, key: u32, bytes: usize) {
-    let value = vec![store.applied().0 as u8; bytes].into();
+    let value = vec![store.applied().index as u8; bytes].into();
     let put = Some(PutRequest { key: key.to_string().into(), value, ..Default::default() });
     apply(store, &InternalRaftRequest { put, ..Default::default() });
 }
@@ -66,7 +66,7 @@ fn cancel_midway(progress: RefreshProgress) -> Result<(), EtcdDbError> {
 fn check(db: &EtcdDb, views: &[View]) {
     let Some(Origin::Copy(stamp)) = db.origin() else { panic!("the file has no stamp") };
     let expected =
-        views.iter().find(|view| view.applied().0 == stamp.index).expect("a known state");
+        views.iter().find(|view| view.applied().index == stamp.index).expect("a known state");
     let import = DbImport::read(db.fs().as_ref(), &db.path()).unwrap();
     assert_eq!(import.index(), stamp.index);
 
@@ -162,7 +162,7 @@ fn store_that_has_grown_gets_time_for_a_rewrite() {
 
 #[test]
 fn old_pages_are_dropped_daily_on_request_and_at_a_quick_stop() {
-    let current = RefreshInputs { applied: (5, 1), ..behind() };
+    let current = RefreshInputs { applied: AppliedEntry { index: 5, term: 1 }, ..behind() };
     for (took_ms, at_stop) in [(100, RefreshAction::Rewrite), (9_000, RefreshAction::Keep)] {
         let mut policy = RefreshPolicy::new(TEN_MINUTES, None);
         policy.refreshed(&current, 0, took_ms, took_ms, REWRITTEN);
@@ -183,7 +183,7 @@ fn old_pages_are_dropped_daily_on_request_and_at_a_quick_stop() {
 
 #[test]
 fn defragmentation_replaces_a_file_without_appends_once() {
-    let current = RefreshInputs { applied: (5, 1), ..behind() };
+    let current = RefreshInputs { applied: AppliedEntry { index: 5, term: 1 }, ..behind() };
     let mut policy = RefreshPolicy::new(TEN_MINUTES, None);
     policy.defragment();
     assert_eq!(policy.decide(0, &current), RefreshAction::Rewrite);

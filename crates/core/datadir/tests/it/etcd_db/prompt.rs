@@ -1,6 +1,7 @@
 //! Tests the refreshes that follow a write at once.
 
 use super::*;
+use quoin_store::AppliedEntry;
 
 const HOUR: u64 = 6 * TEN_MINUTES;
 
@@ -26,7 +27,7 @@ fn refresh_times(facts: &RefreshInputs, busy_ms: u64, written_bytes: u64) -> Vec
 fn cheap_refresh_follows_each_light_write() {
     assert_eq!(refresh_times(&light(0), 2, 30_000).len() as u64, 24 * HOUR / 1000);
 
-    let current = RefreshInputs { applied: (5, 1), ..light(0) };
+    let current = RefreshInputs { applied: AppliedEntry { index: 5, term: 1 }, ..light(0) };
     assert!(refresh_times(&current, 2, 30_000).is_empty());
 }
 

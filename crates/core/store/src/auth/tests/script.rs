@@ -16,7 +16,7 @@ impl Script {
         let RequestUser { name, auth_revision } = self.user.clone();
         let header = Some(RequestHeader { id: 1, username: name, auth_revision });
         let entry = Bytes::from(InternalRaftRequest { header, ..request }.encode_to_vec());
-        let index = self.store.applied().0 + 1;
+        let index = self.store.applied().index + 1;
         let applied = self.store.apply_for(index, 1, EntryData::Normal(&entry), |_| true).unwrap();
         match applied.reply()? {
             EntryReply::Auth(_, reply) => Ok(reply),
@@ -163,10 +163,10 @@ fn apply_enforces_the_permissions_of_the_entry_user() {
     script.check(auth_user_get("u"), Ok(AuthReply::Names(vec!["r".to_owned()])), 8);
     script.check(auth_user_get("root"), Err(Error::PermissionDenied), 8);
     script.user.auth_revision = 7;
-    let (before, _) = script.store.applied();
+    let before = script.store.applied().index;
     script.check(put("b"), Err(Error::AuthOldRevision), 8);
     // A rejected entry still advances the applied index.
-    assert_eq!(script.store.applied().0, before + 1);
+    assert_eq!(script.store.applied().index, before + 1);
 }
 
 /// etcd 3.4 logs plaintext passwords, and every quoin member must derive the same hash.

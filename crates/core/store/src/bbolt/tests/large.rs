@@ -8,7 +8,7 @@ use quoin_vfs::{CrashMode, Fault, FaultFs, File, Lock, NameStatus, OpKind, OpenM
 
 use super::*;
 use crate::checkpoint::tests::logged::noise;
-use crate::{View, WriteOptions};
+use crate::{AppliedEntry, View, WriteOptions};
 
 const VALUE_BYTES: usize = 48 << 10;
 const BUDGET: usize = 256 << 10;
@@ -211,7 +211,7 @@ fn interrupted_compaction_is_finished_at_any_revision() {
     for revision in 0..=store.view().revision() {
         rows.insert(row("meta", "scheduledCompactRev"), revision_row(revision));
         compact(&mut store, revision);
-        let found = import(&rows).unwrap().into_loaded(store.applied().1).store;
+        let found = import(&rows).unwrap().into_loaded(store.applied().term).store;
         let (found, expected) = (found.view(), store.view());
         assert_eq!(found.hash_kv(0), expected.hash_kv(0), "at {revision}");
         assert_eq!((found.size(), found.keys()), (expected.size(), expected.keys()));
@@ -232,7 +232,7 @@ fn member() -> (MemFs, Store, Vec<u8>, AnnouncedSnapshot, Store) {
     old.checkpoint(conf()).write(&fs, dir()).unwrap();
     let mut new = large_store(12);
     let bytes = bytes_of(&new.checkpoint(conf()));
-    let (index, term) = new.applied();
+    let AppliedEntry { index, term } = new.applied();
     let announced =
         AnnouncedSnapshot { index, term, conf: conf(), v2_store: Bytes::new(), local_v2: None };
     (fs, old, bytes, announced, new)
@@ -261,7 +261,7 @@ fn interrupted_transfer_can_be_retried() {
             let after = fs.crash(mode);
             let restarted =
                 Checkpoint::load_newest(&after, dir()).unwrap().expect("a checkpoint exists");
-            assert_eq!(restarted.index, old.applied().0, "cut at {cut}, {mode:?}");
+            assert_eq!(restarted.index, old.applied().index, "cut at {cut}, {mode:?}");
             check_same(&restarted.store.view(), &old.view());
             let mut again = receive_on(Arc::new(after.clone()), &bytes, &announced).unwrap();
             check_same(&again.store.view(), &new.view());
@@ -301,7 +301,7 @@ fn failed_copy_leaves_no_files() {
         let files = ["database-received.tmp", "segment-", "received-"];
         assert!(files.iter().any(|file| text.contains(file)), "fault {nth}: {text}");
         let newest = Checkpoint::load_newest(&inner, dir()).unwrap().expect("a checkpoint exists");
-        assert_eq!(newest.index, old.applied().0, "fault {nth}");
+        assert_eq!(newest.index, old.applied().index, "fault {nth}");
         if ReceivedId::list(&inner, dir()).unwrap().is_empty() {
             let left = inner.list(dir()).unwrap();
             let is_known = |name: &String| names.contains(name) || name.ends_with("-received.tmp");

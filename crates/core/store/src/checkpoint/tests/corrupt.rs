@@ -65,7 +65,7 @@ fn entry(txn: TxnRequest) -> Bytes {
 }
 
 fn apply_txn(store: &mut Store, txn: TxnRequest) -> Result<(), Fatal> {
-    store.apply(store.applied().0 + 1, 2, EntryData::Normal(&entry(txn))).map(drop)
+    store.apply(store.applied().index + 1, 2, EntryData::Normal(&entry(txn))).map(drop)
 }
 
 #[test]

@@ -150,7 +150,7 @@ fn check_same_views(found: &View, expected: &View) {
 
 fn both(twin: &mut Store, on_disk: &mut DiskBackedStore, request: &InternalRaftRequest) {
     let entry = Bytes::from(request.encode_to_vec());
-    let index = twin.applied().0 + 1;
+    let index = twin.applied().index + 1;
     let expected = twin.apply_for(index, 2, EntryData::Normal(&entry), |_| true).unwrap();
     let found = on_disk.store.apply_for(index, 2, EntryData::Normal(&entry), |_| true).unwrap();
     assert_eq!(found.reply(), expected.reply());
@@ -158,7 +158,7 @@ fn both(twin: &mut Store, on_disk: &mut DiskBackedStore, request: &InternalRaftR
 
 fn put_large(twin: &mut Store, on_disk: &mut DiskBackedStore, count: usize, is_random: bool) {
     for nth in 0..count {
-        let (key, seed) = (Bytes::from(format!("key{}", nth * 7 % 200)), twin.applied().0);
+        let (key, seed) = (Bytes::from(format!("key{}", nth * 7 % 200)), twin.applied().index);
         let value = if is_random { noise } else { text }(seed, 380 + nth * 50).into();
         let put = Some(PutRequest { key, value, prev_kv: true, ..PutRequest::default() });
         let request = InternalRaftRequest { put, ..Default::default() };

@@ -321,7 +321,7 @@ fn removed_segments_are_rewritten() {
     }
     write(&fs, &mut store).unwrap();
     check_loaded(&load_newest(&fs).unwrap().unwrap(), &store);
-    let id = CheckpointId { index: store.applied().0 };
+    let id = CheckpointId { index: store.applied().index };
     Checkpoint::scrub(&fs, Path::new(DIR), id, &mut |_| ()).unwrap();
 }
 
@@ -358,7 +358,7 @@ fn forged_index_does_not_panic() {
             let entry = Some(CompactionRequest { revision, physical: false });
             let entry = InternalRaftRequest { compaction: entry, ..Default::default() };
             let entry = Bytes::from(entry.encode_to_vec());
-            drop(store.apply(view.applied().0 + 1, 2, EntryData::Normal(&entry)));
+            drop(store.apply(view.applied().index + 1, 2, EntryData::Normal(&entry)));
             while store.collect(100) {}
             drop(write(&fs, &mut store));
         }
@@ -476,7 +476,7 @@ fn apply_reads_no_records_for_a_reply() {
     let mut pending = Vec::new();
     for request in requests {
         let entry = Bytes::from(request.encode_to_vec());
-        let index = store.applied().0 + 1;
+        let index = store.applied().index + 1;
         pending.push(store.apply_for(index, 2, EntryData::Normal(&entry), |_| true).unwrap());
     }
     assert_eq!(counting.count(), 0, "apply reads no file");
@@ -527,14 +527,14 @@ fn entry_that_needs_a_corrupt_record_is_fatal() {
     let put = Some(PutRequest { key: key.clone(), prev_kv: true, ..PutRequest::default() });
     let entry = InternalRaftRequest { put, ..Default::default() };
     let entry = Bytes::from(entry.encode_to_vec());
-    let index = store.applied().0 + 1;
+    let index = store.applied().index + 1;
     let applied = store.apply_for(index, 2, EntryData::Normal(&entry), |_| true).unwrap();
     assert_eq!(applied.reply(), Err(Error::Corrupt), "the reply needs the corrupt previous value");
     let key = Bytes::from_static(b"long");
     let put = Some(PutRequest { key, ignore_value: true, ..PutRequest::default() });
     let entry = InternalRaftRequest { put, ..Default::default() };
     let entry = Bytes::from(entry.encode_to_vec());
-    let applied = store.apply(store.applied().0 + 1, 2, EntryData::Normal(&entry));
+    let applied = store.apply(store.applied().index + 1, 2, EntryData::Normal(&entry));
     let Err(crate::Fatal::Unreadable { reason, .. }) = applied else { panic!("{applied:?}") };
     assert!(reason.contains("segment-"), "{reason}");
     compact(&mut store, 5);
@@ -603,7 +603,7 @@ fn crash_at_any_operation_leaves_a_complete_checkpoint() {
             let index = found.as_ref().map(|found| found.index);
             assert!(index >= written, "stop {stop}: {index:?} < {written:?}");
             let Some(mut found) = found else { continue };
-            let expected = states.iter().find(|(applied, _)| applied.0 == found.index).unwrap();
+            let expected = states.iter().find(|(applied, _)| applied.index == found.index).unwrap();
             check_same(&found.store.view(), &expected.1);
             put(&mut found.store, "later", b"", 0);
             write(&after, &mut found.store).unwrap();
@@ -611,7 +611,7 @@ fn crash_at_any_operation_leaves_a_complete_checkpoint() {
             check_same(&newest.store.view(), &found.store.view());
         }
         if !fs.stopped() {
-            assert_eq!(written, Some(store.applied().0));
+            assert_eq!(written, Some(store.applied().index));
             return;
         }
         stop += 1;

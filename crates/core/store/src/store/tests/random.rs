@@ -15,7 +15,7 @@ use crate::bbolt::DbImport;
 use crate::checkpoint::{Checkpoint, WriteOptions, WrittenCheckpoint};
 use crate::membership::StoredConfState;
 use crate::view::View;
-use crate::{PendingReply, PlannedResponse, RangeRead, ReadBudget};
+use crate::{AppliedEntry, PendingReply, PlannedResponse, RangeRead, ReadBudget};
 use quoin_api::etcdserverpb::range_request::SortTarget;
 use quoin_api::etcdserverpb::{Compare, RangeResponse};
 
@@ -211,7 +211,7 @@ fn reload_database(store: &mut Store) -> Store {
     let bytes: Result<Vec<Bytes>, _> = export.collect();
     fs.create(path).unwrap().write_at(&bytes.unwrap().concat(), 0).unwrap();
     let import = DbImport::read(&fs, path).unwrap();
-    let (index, term) = store.applied();
+    let AppliedEntry { index, term } = store.applied();
     assert_eq!(import.index(), index);
     import.into_loaded_with_members(term, store.membership().clone()).store
 }
@@ -272,7 +272,7 @@ fn check(
     expected: Result<EntryReply, Error>,
 ) {
     let entry = Bytes::from(request.encode_to_vec());
-    let (index, _) = store.applied();
+    let index = store.applied().index;
     let applied = store.apply_for(index + 1, 1, EntryData::Normal(&entry), |_| true).unwrap();
     match (applied.result, expected) {
         (Ok(pending), Ok(expected)) if index % 2 == 0 => files.replies.push((pending, expected)),

@@ -14,7 +14,7 @@ fn wrapped(v2: V2Request) -> InternalRaftRequest {
 
 fn apply_for(store: &mut Store, request: &InternalRaftRequest, is_awaited: bool) -> Applied {
     let entry = Bytes::from(request.encode_to_vec());
-    let (index, _) = store.applied();
+    let index = store.applied().index;
     store.apply_for(index + 1, 1, EntryData::Normal(&entry), |_| is_awaited).unwrap()
 }
 

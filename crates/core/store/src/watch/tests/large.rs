@@ -32,7 +32,7 @@ const LIMITS: WatchLimits = WatchLimits {
 
 fn apply(store: &mut Store, request: &InternalRaftRequest) {
     let entry = Bytes::from(request.encode_to_vec());
-    store.apply(store.applied().0 + 1, 1, EntryData::Normal(&entry)).unwrap();
+    store.apply(store.applied().index + 1, 1, EntryData::Normal(&entry)).unwrap();
 }
 
 fn put(store: &mut Store, key: String, value: Bytes) {

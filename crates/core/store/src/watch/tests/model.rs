@@ -182,7 +182,7 @@ impl Run {
 
     fn apply(&mut self, request: &InternalRaftRequest) {
         let entry = Bytes::from(request.encode_to_vec());
-        let index = self.store.applied().0 + 1;
+        let index = self.store.applied().index + 1;
         self.store.apply(index, 1, EntryData::Normal(&entry)).unwrap();
     }
 

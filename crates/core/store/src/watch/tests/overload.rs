@@ -45,7 +45,7 @@ fn compact(store: &mut Store) {
 
 fn apply(store: &mut Store, request: &InternalRaftRequest) {
     let entry = request.encode_to_vec();
-    let index = store.applied().0 + 1;
+    let index = store.applied().index + 1;
     store.apply(index, 1, EntryData::Normal(&Bytes::from(entry))).unwrap();
 }
 

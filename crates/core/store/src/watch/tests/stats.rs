@@ -14,7 +14,7 @@ fn put(store: &mut Store) {
     let put = PutRequest { key: Bytes::from_static(b"a"), ..PutRequest::default() };
     let request = InternalRaftRequest { put: Some(put), ..InternalRaftRequest::default() };
     let entry = Bytes::from(request.encode_to_vec());
-    store.apply(store.applied().0 + 1, 1, EntryData::Normal(&entry)).unwrap();
+    store.apply(store.applied().index + 1, 1, EntryData::Normal(&entry)).unwrap();
 }
 
 fn request(hub: &mut WatchHub, stream: WatchStreamId, union: RequestUnion) {

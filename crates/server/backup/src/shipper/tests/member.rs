@@ -9,7 +9,7 @@ use bytes::Bytes;
 use prost::Message;
 use quoin_api::etcdserverpb::{InternalRaftRequest, PutRequest};
 use quoin_raft::{Entry, EntryId, HardState, Index, NodeId, Term};
-use quoin_store::{EntryData, Store, View};
+use quoin_store::{AppliedEntry, EntryData, Store, View};
 use quoin_vfs::{FileSystem, MemFs};
 use quoin_wal::{Wal, WalMetadata, WalOptions};
 
@@ -154,8 +154,9 @@ impl Member {
 
     /// Appends and applies the entries of `history` that the member does not have yet.
     pub(super) fn catch_up(&mut self, history: &History) {
-        for position in history.restored + self.store.applied().0 as usize..history.writes.len() {
-            let (index, term) = (Index(self.store.applied().0 + 1), Term(1));
+        for position in history.restored + self.store.applied().index as usize..history.writes.len()
+        {
+            let (index, term) = (Index(self.store.applied().index + 1), Term(1));
             let entry = Entry { index, term, data: history.request(position), ..Entry::default() };
             self.store.apply(index.0, term.0, EntryData::Normal(&entry.data)).unwrap();
             let state = HardState { term, vote: NodeId(self.vote), commit: index };
@@ -189,7 +190,7 @@ fn ship(clocks: &Clocks, shared: &ShipperContext, shipping: &mut LogShipping) {
 impl BackupSource for Observed {
     fn observe(&self) -> Result<Observation, Error> {
         let view = self.view.lock().unwrap();
-        let (index, term) = view.applied();
+        let AppliedEntry { index, term } = view.applied();
         Ok(Observation {
             identity: self.identity,
             committed: EntryId { index: Index(index), term: Term(term) },
@@ -205,7 +206,7 @@ impl BackupSource for Observed {
         begin: &mut dyn FnMut(EntryId),
     ) -> Result<SnapshotFile, Error> {
         let view = self.view.lock().unwrap().clone();
-        let (index, term) = view.applied();
+        let AppliedEntry { index, term } = view.applied();
         begin(EntryId { index: Index(index), term: Term(term) });
         let mut file = SnapshotFile::from_view(scratch, &view)?;
         file.point.time = self.clocks.now();

@@ -271,7 +271,7 @@ impl World<'_> {
         };
         self.totals.restored += usize::from(target == RestoreTarget::Latest);
         let writes = self.checker.history_of(&store)?;
-        let (index, revision) = (store.applied().0, store.revision());
+        let (index, revision) = (store.applied().index, store.revision());
         let point = Point { index, revision, ..Point::default() };
         let omissions = omissions(repository, all, timeline, point);
         let contents = self.bucket.contents();

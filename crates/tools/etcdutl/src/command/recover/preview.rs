@@ -54,13 +54,13 @@ impl RecoveryPreview {
         apply(fs.as_ref(), &mut store, &log.entries)?;
         let is_alone_when_committed = is_alone(store.membership(), log.metadata);
         apply(fs.as_ref(), &mut store, &uncommitted)?;
-        let (last_index, last_term) = store.applied();
+        let last = store.applied();
         Ok(Self {
             metadata: log.metadata,
             membership: Membership::clone(store.membership()),
             revision: store.revision(),
-            last_index,
-            last_term,
+            last_index: last.index,
+            last_term: last.term,
             uncommitted: uncommitted.len(),
             is_alone_when_committed,
             torn_bytes: log.repaired.map_or(0, |repair| repair.dropped_bytes),

@@ -7,7 +7,7 @@ use prost::Message as _;
 use quoin_api::etcdserverpb::{DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest};
 use quoin_cli::flags;
 use quoin_raft::{ConfState, Index, NodeId, SnapshotMeta, Term};
-use quoin_store::{Checkpoint, DbExport, EntryData, LoadedStore, Member};
+use quoin_store::{AppliedEntry, Checkpoint, DbExport, EntryData, LoadedStore, Member};
 use quoin_vfs::{Fault, FaultFs, MemFs, OpenMode};
 use quoin_wal::Replay;
 use quoin_wal::{Wal, WalOptions};
@@ -82,7 +82,8 @@ fn restore_keeps_keys_and_replaces_members() {
     restore(&fs, &format!("{CLUSTER} --data-dir d")).unwrap();
     let (loaded, replay) = read_back(&fs, "d", "d/member/wal");
     let (store, view) = (&loaded.store, loaded.store.view());
-    assert_eq!((store.applied(), view.revision()), ((2, 1), 5));
+    assert_eq!(store.applied(), AppliedEntry { index: 2, term: 1 });
+    assert_eq!(view.revision(), 5);
     let all = RangeRequest { key: "\0".into(), range_end: "\0".into(), ..RangeRequest::default() };
     let keys: Vec<Bytes> = view.range(&all).unwrap().kvs.into_iter().map(|kv| kv.key).collect();
     assert_eq!(keys, ["a", "b"]);
