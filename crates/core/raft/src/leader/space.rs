@@ -39,6 +39,13 @@ impl Leader<'_> {
     /// See [`Raft::offer_entries`](crate::Raft::offer_entries).
     pub(crate) fn offer_entries(&mut self, index: Index, bytes_max: u64) {
         for progress in self.state.progress.values_mut().filter(|it| it.lacks_space()) {
+            // A new leader must first find the follower's position. With the first entry on offer,
+            // it sends empty probes until then.
+            if progress.match_index() == Index::ZERO {
+                progress.offer(index.min(Index(1)));
+                continue;
+            }
+
             let from = progress.match_index().next();
             if from < self.log.first_index() || from > index {
                 continue;

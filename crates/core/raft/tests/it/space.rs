@@ -63,3 +63,27 @@ fn full_follower_gets_offered_entries_only_if_they_are_few() {
         assert_eq!(last_index(&group, 2), expected);
     }
 }
+
+/// The leader changes after the follower has begun to sit out, so the new one has no match index.
+#[test]
+fn new_leader_offers_the_entries_that_the_full_follower_lacks() {
+    let mut group = Group::start(&conf(&[1, 2, 3], &[]), 0);
+    group.members[0].raft.propose(vec![Bytes::from(vec![0; 1000]); 4]).unwrap();
+    group.run(5);
+    fill(&mut group, 2);
+    assert!(group.commits());
+    group.members[0].raft.transfer_leader(NodeId(2));
+    group.run(5);
+    assert_eq!(group.leader(), Some(1));
+
+    assert!(group.commits());
+    let offered = last_index(&group, 1);
+    assert!(group.commits());
+    assert!(last_index(&group, 2) < offered);
+
+    for _ in 0..2 {
+        group.members[1].raft.offer_entries(offered, 1000);
+        group.run(5);
+    }
+    assert_eq!(last_index(&group, 2), offered);
+}
