@@ -118,6 +118,36 @@ fn directories_urls_and_the_password_file_are_checked_in_one_run() {
     assert!(text.contains("data directory data holds no member"), "{text}");
 }
 
+#[test]
+fn unprotected_autopilot_is_reported() {
+    let dir = TempDir::new("check-autopilot");
+    let config = "name: a\ndata-dir: data\nlisten-peer-urls: http://0.0.0.0:2380\n\
+        initial-advertise-peer-urls: http://127.0.0.1:2380\nautopilot-size: 3\n\
+        autopilot-peers: http://127.0.0.1:2380\ninitial-cluster-token: unique\n";
+    let expected = ["c:3: warning: autopilot lets any host", "c:5: warning: without --found-once"];
+    assert_check(dir.path(), config, &expected);
+
+    let corrected = config.replace("0.0.0.0", "127.0.0.1") + "found-once: true\n";
+    assert_check(dir.path(), &corrected, &[]);
+}
+
+#[test]
+fn autopilot_without_found_once_is_reported_at_a_restart() {
+    let dir = TempDir::new("check-found-once");
+    let mut member = Member::single_member(dir.path(), "a");
+    member.set("autopilot-size", "1");
+    member.settings.push(("autopilot-peers", member.peer_url.clone()));
+    let warns = |member: &Member| {
+        let server = member.launch(&programs::subject_etcd(), dir.path()).start();
+        server.log_text().contains("without --found-once")
+    };
+
+    assert!(!warns(&member));
+    assert!(warns(&member));
+    member.set("found-once", "true");
+    assert!(!warns(&member));
+}
+
 /// Asserts that `member` refuses to start with the file `config`, for the reason `advice`.
 #[track_caller]
 fn assert_refused(dir: &Path, member: &Member, config: &str, advice: &str) {

@@ -4,7 +4,7 @@
 //! the peer transport, publish this member through the log, log "ready to serve client requests",
 //! and serve. Shutdown drains client requests, transfers leadership, and stops the threads.
 
-mod autopilot;
+pub(crate) mod autopilot;
 pub(crate) mod blank;
 pub(crate) mod bootstrap;
 mod client_port;
@@ -97,6 +97,7 @@ pub fn run_with(
     let runtime = quoin_critical_task::runtime()?;
     autopilot::set_aside(&config, fs.as_ref(), &dir)?;
     let has_run = data_dir::holds_member_in(fs.as_ref(), &dir)?;
+    autopilot::warn_about_settings(&config, has_run);
     if !config.discovery_srv.is_empty() {
         config.initial_cluster = bootstrap::cluster_from_srv(&config, has_run, &runtime)?;
     }

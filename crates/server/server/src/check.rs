@@ -18,7 +18,7 @@ use quoin_config::{ClusterState, Config, ConfigCheck, ConfigProblem, IgnoredClus
 
 use self::capture::Report;
 use crate::backup::PreparedBackup;
-use crate::boot::{self, blank, data_dir, initial_root};
+use crate::boot::{self, autopilot, blank, data_dir, initial_root};
 use crate::configure::read_bounded;
 use crate::network::default_host;
 
@@ -98,6 +98,7 @@ fn examine(config: &Config, ignored: &IgnoredClusterSettings, report: &mut Repor
     certificates::check(config, report);
     check_services(config, report);
     check_auth(config, has_run, report);
+    check_autopilot(config, report);
     if config.force_new_cluster {
         let message = "force-new-cluster removes all other members at every start; use it once";
         report.add(Warning, &["force-new-cluster"], message.to_owned());
@@ -127,6 +128,15 @@ fn check_services(config: &Config, report: &mut Report) {
     }
     let backup = PreparedBackup::new(config).map_err(|error| error.to_string());
     report.step(&["backup-to", "backup-key-file"], backup);
+}
+
+fn check_autopilot(config: &Config, report: &mut Report) {
+    if let Some(warning) = autopilot::open_port_warning(config) {
+        report.add_record(&["listen-peer-urls"], &warning);
+    }
+    if let Some(warning) = autopilot::second_cluster_warning(config) {
+        report.add_record(&["found-once", "autopilot-size"], &warning);
+    }
 }
 
 fn check_auth(config: &Config, has_run: bool, report: &mut Report) {

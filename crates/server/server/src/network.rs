@@ -13,11 +13,13 @@ const RESOLVE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Returns whether members on other hosts could dial this one.
 pub(crate) fn has_remote_peer_url(config: &Config) -> bool {
-    let is_local = |url: &Url| {
-        let is_loopback = url.host().parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
-        is_loopback || url.is_unix() || url.host() == "localhost"
-    };
     !config.initial_advertise_peer_urls.iter().all(is_local)
+}
+
+/// Returns whether only this host can reach `url`.
+pub(crate) fn is_local(url: &Url) -> bool {
+    let is_loopback = url.host().parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+    is_loopback || url.is_unix() || url.host() == "localhost"
 }
 
 /// Returns a [`resolve_host`] that retries, because a pod's DNS record appears after the pod has

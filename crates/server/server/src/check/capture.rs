@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use quoin_config::{ConfigCheck, ConfigProblem, ProblemSeverity};
 use quoin_gocompat::yaml::YamlNode;
-use quoin_log::{self as log, Level, LineFormat, LogClock, Logger};
+use quoin_log::{self as log, Level, LineFormat, LogClock, LogRecord, Logger};
 
 /// A warning that every member with the default token type logs.
 const DEFAULT_TOKEN_WARNING: &str = "simple token is not cryptographically signed";
@@ -36,14 +36,24 @@ impl Report {
         }
     }
 
+    /// Adds a warning or an error that a start would log.
+    pub(super) fn add_record(&mut self, flags: &[&str], record: &LogRecord) {
+        log::write(record);
+        self.add_logged(flags);
+    }
+
     /// Adds the error of a startup step, and everything logged since the previous step.
     pub(super) fn step<T>(&mut self, flags: &[&str], result: Result<T, String>) -> Option<T> {
+        self.add_logged(flags);
+        result.map_err(|reason| self.add(ProblemSeverity::Error, flags, reason)).ok()
+    }
+
+    fn add_logged(&mut self, flags: &[&str]) {
         for line in self.logged.take().split(|byte| *byte == b'\n') {
             if let Some((severity, message)) = parse_record(line) {
                 self.add(severity, flags, message);
             }
         }
-        result.map_err(|reason| self.add(ProblemSeverity::Error, flags, reason)).ok()
     }
 
     pub(super) fn into_problems(self) -> Vec<ConfigProblem> {
