@@ -109,6 +109,15 @@ fn any_revision_or_time_can_be_restored() {
     println!("{points} times in {} revisions were met within {worst}", model.revision());
     assert_refused(&backup, &(model.revision() + 1).to_string(), "no backup holds revision");
     assert_refused(&backup, "2999-01-01T00:00:00Z", "no backup holds the time");
+
+    // The operator chose a revision, but cannot know where the backup ends.
+    for (at, is_noted) in [("latest", true), ("10", false)] {
+        let data_dir = format!("--data-dir={}", backup.dir.join(&format!("noted-{at}")).display());
+        let outcome = backup.run(&["restore", "--at", at, &data_dir]);
+        assert_eq!(outcome.code, 0, "{outcome:?}");
+        assert_eq!(outcome.stderr.contains("Note: the backup ends at 20"), is_noted, "{outcome:?}");
+    }
+
     backup.ok(&["backup", "verify"]);
     let mode = fs::metadata(backup.dir.join("bucket")).unwrap().permissions().mode();
     assert_eq!(mode & 0o077, 0, "other users can read the backup");

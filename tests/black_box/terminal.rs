@@ -54,6 +54,17 @@ fn terminal_output_matches_etcd() {
 }
 
 #[test]
+fn member_add_shows_a_person_the_keys_of_a_configuration_file() {
+    for (environment, has_keys) in [(PERSON, true), (PROGRAMS[0], false)] {
+        let cluster = Cluster::start(&subject_etcd(), 1, "terminal-member-add");
+        let line = format!("member add new --learner --peer-urls=http://127.0.0.1:{}", free_port());
+        let shown = screen(&subject_etcdctl(), &cluster.endpoints()[0], &line, environment);
+        assert!(shown.contains("ETCD_INITIAL_CLUSTER_STATE=\"existing\""), "{shown}");
+        assert_eq!(shown.contains("\ninitial-cluster-state: \"existing\""), has_keys, "{shown}");
+    }
+}
+
+#[test]
 fn progress_is_shown_only_on_an_interactive_terminal() {
     let nowhere = format!("127.0.0.1:{}", free_port());
     let run = |redirection: &str, environment| {

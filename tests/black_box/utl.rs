@@ -246,9 +246,26 @@ fn exported_member_starts_in_etcd() {
         version.minor
     );
     let outcome = run(&utl, saved.dir.path(), &line);
-    assert_eq!((outcome.code, outcome.stderr.as_str()), (0, ""), "{outcome:?}");
+    assert_eq!(outcome.code, 0, "{outcome:?}");
+    let both = format!("Warning: {} and {} are the same", text(&member.data_dir), text(&target));
+    assert!(outcome.stderr.starts_with(&both), "{outcome:?}");
     let member = Member { data_dir: target, ..member };
     check_started(&programs::reference_etcd(), &member, &saved);
+}
+
+#[test]
+fn export_for_an_older_etcd_warns_against_a_mixed_cluster() {
+    let saved = saved("utl-export-older");
+    let (utl, dir) = (programs::subject_etcdutl(), saved.dir.path());
+    assert_eq!(run(&utl, dir, "snapshot restore saved.db --data-dir=ours").code, 0);
+
+    for (version, is_older) in [("3.5", true), ("3.7", false)] {
+        let line =
+            format!("export --data-dir=ours --output-dir={version} --target-version={version}");
+        let outcome = run(&utl, dir, &line);
+        assert_eq!(outcome.code, 0, "{outcome:?}");
+        assert_eq!(outcome.stderr.contains("Stop and export all"), is_older, "{outcome:?}");
+    }
 }
 
 #[test]

@@ -10,11 +10,12 @@ use std::time::{Duration, Instant};
 
 use quoin_tests::checker::check;
 use quoin_tests::cluster::Cluster;
+use quoin_tests::ctl::Etcdctl;
 use quoin_tests::deployment::{ClusterLayout, Deployment, DeploymentFault as Fault};
 use quoin_tests::install::from_conda_forge;
 use quoin_tests::links::isolated;
 use quoin_tests::load::{Load, read_everywhere, runtime};
-use quoin_tests::programs::{reference_etcd, repetitions, subject_etcd};
+use quoin_tests::programs::{reference_etcd, repetitions, subject_etcd, subject_etcdutl};
 use quoin_tests::rng::Rng;
 use quoin_tests::{load, member_files, wait};
 
@@ -156,7 +157,9 @@ fn witness_and_members_are_replaced_online() {
         site.spawn(WITNESS);
         let refused = site.ctl([0]).run(&["witness", "set", "http://127.0.0.1:1"]);
         assert!(refused.stderr.contains("unusable witness"), "{refused:?}");
-        site.until_ok(&["witness", "set", &site.peer_url(WITNESS)]);
+        let set = || site.ctl([0]).run(&["witness", "set", &site.peer_url(WITNESS)]);
+        let set = wait::until_value("the witness is set", set, |set| set.code == 0);
+        assert!(set.stderr.contains("Warning: the witness has no TLS"), "{set:?}");
         wait_for_redundancy(&site);
 
         site.kill(WITNESS);
@@ -231,6 +234,10 @@ fn restored_or_forced_member_causes_no_second_history() {
             output.unwrap().stdout.iter().filter(|byte| **byte == b'\n').count()
         };
         assert_eq!(records(&site), 1);
+        let data_dir = format!("--data-dir={}", data.display());
+        let preview = Etcdctl::bare(&subject_etcdutl()).ok(&["recover", "--dry-run", &data_dir]);
+        assert!(preview.contains("make sure that it never starts again"), "{preview}");
+
         site.members[0].set("force-new-cluster", "true");
         site.restart(0);
         wait::until("the record is retired", || records(&site) == 0);

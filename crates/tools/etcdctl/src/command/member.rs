@@ -1,5 +1,6 @@
 //! `member add`, `remove`, `update`, `list` and `promote`: manage cluster membership.
 
+mod config_keys;
 pub(super) mod name;
 mod replace;
 
@@ -7,9 +8,10 @@ use quoin_api::etcdserverpb::{Member, MemberAddRequest, MemberUpdateRequest};
 use quoin_api::replica::is_replica_id;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Argument, Flag};
-use quoin_cli::output;
+use quoin_cli::{output, progress};
 use quoin_gocompat::{NumberError, Url, quote};
 
+use self::config_keys::config_keys;
 use super::get::is_serializable;
 use super::user::single_argument;
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
@@ -83,7 +85,7 @@ pub(super) async fn list(invocation: &CtlInvocation) -> Result<(), Exit> {
 
     let is_for_reading = matches!(globals.printer.format, CtlFormat::Simple | CtlFormat::Table);
     if is_for_reading
-        && quoin_cli::progress::is_interactive()
+        && progress::is_interactive()
         && let Ok(status) = client.without_observer().any_status().await
     {
         let leader = response.members.iter().find(|member| member.id == status.leader);
@@ -130,7 +132,12 @@ pub(super) async fn add(invocation: &CtlInvocation) -> Result<(), Exit> {
             &MemberChangeResult { id: new, change: MemberChangeOutput::Added(response) },
         )?;
         Ok(output.write_all(settings.as_bytes())?)
-    })
+    })?;
+
+    if !settings.is_empty() && progress::is_interactive() {
+        output::eprint(&format!("\n{}\n", config_keys(&settings)));
+    }
+    Ok(())
 }
 
 /// Builds the "too many arguments" message. For each URL argument it suggests `--peer-urls`, which

@@ -8,7 +8,7 @@ use quoin_api::quoinpb::witness_status_response::State;
 use quoin_cli::exit::Exit;
 use quoin_cli::output;
 use quoin_client::{Client, Code, Error};
-use quoin_gocompat::{escape_controls, one_line};
+use quoin_gocompat::{UrlParts, escape_controls, one_line};
 use tokio::time::{sleep, timeout};
 
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
@@ -57,6 +57,8 @@ const FLAG_NOTE: &str = "Note: a member that restarts with --witness adds the wi
     Remove that flag from all members.\n";
 const NOT_READY: &str = "Warning: the witness is set but not ready yet. Run `etcdctl witness \
     status` before you rely on it.\n";
+const NO_TLS: &str = "Warning: the witness has no TLS. Anyone who can reach it can make the \
+    cluster lose writes.\n";
 const UNSUPPORTED: &str = "this endpoint does not support a witness: it is an etcd, an older \
     quoin or a gRPC proxy. Set --endpoints to a quoin member";
 
@@ -68,6 +70,10 @@ pub(super) async fn set(invocation: &CtlInvocation) -> Result<(), Exit> {
     let (globals, is_json) = read_globals(invocation).await?;
     let client = globals.silent_client_with_timeout(SET_TIMEOUT).await?;
     client.witness_set(url.clone()).await.map_err(failure)?;
+    if UrlParts::split(&url).is_ok_and(|parts| parts.scheme == "http") {
+        output::eprint(NO_TLS);
+    }
+
     let status = wait_until_ready(&client, url).await;
     if !is_settled(&status) {
         output::eprint(&target::aim(NOT_READY));

@@ -46,17 +46,22 @@ const NO_V2: &str = "Warning: the directory has v2 keys, users or roles, so etcd
 
 /// The oldest etcd version that can start on an exported directory.
 const OLDEST: TargetVersion = TargetVersion { major: 3, minor: 4 };
+/// The etcd version that understands every entry that a quoin member writes.
+const CURRENT: TargetVersion = TargetVersion { major: 3, minor: 7 };
 
 pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     invocation.require(&["data-dir", "output-dir"])?;
     let flags = &invocation.flags;
-    let version = match flags.text("target-version") {
+    let etcd_version = match flags.text("target-version") {
         none if none.is_empty() => None,
-        text => {
-            let TargetVersion { major, minor } = version::read(&text, OLDEST)?;
-            Some(ClusterVersion { major, minor, patch: 0 })
-        }
+        text => Some(version::read(&text, OLDEST)?),
     };
+    let version = etcd_version.map(|TargetVersion { major, minor }| ClusterVersion {
+        major,
+        minor,
+        patch: 0,
+    });
+
     let data_dir = path_of(flags.text("data-dir").as_bytes());
     check_exists(invocation.fs.as_ref(), &data_dir).map_err(Exit::failure)?;
     let mut source = DataDir::new(&data_dir);
@@ -64,11 +69,13 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     if !wal_dir.is_empty() {
         source = source.with_wal(&path_of(wal_dir.as_bytes()));
     }
+
     let target = path_of(flags.text("output-dir").as_bytes());
     create_dir_durably(invocation.fs.as_ref(), &target).map_err(Exit::failure)?;
     let exported = export(&invocation.fs, &source, &target, version);
     let exported = exported.map_err(|error| Exit::failure(with_salvage_hint(&error)))?;
     let Exported { metadata, index, revision, version, is_v2_used, dropped_witness, .. } = exported;
+
     let refuses_v2 = |version: ClusterVersion| {
         TargetVersion { major: version.major, minor: version.minor } >= WITHOUT_V2
     };
@@ -81,6 +88,19 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
              needs a majority of its voters. Start etcd without --witness.\n"
         ));
     }
+    output::eprint(&format!(
+        "Warning: {} and {} are the same member. Start only one of them, and move the other \
+         away.\n",
+        data_dir.display(),
+        target.display()
+    ));
+    if let Some(older) = etcd_version.filter(|version| *version < CURRENT) {
+        output::eprint(&format!(
+            "Warning: etcd {older} can panic on the entries of quoin members. Stop and export all \
+             members before you start it.\n"
+        ));
+    }
+
     let version = version.map_or("none".to_owned(), |version| version.to_string());
     output::print(&format!(
         "Member {:x} of cluster {:x} exported to {}: index {index}, revision {revision}, cluster \

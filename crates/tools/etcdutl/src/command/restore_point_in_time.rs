@@ -149,6 +149,8 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     if has_others {
         lines.push(format!("Restore the other members with: {point}"));
     }
+
+    note_end(target, &plan);
     if !store.view().alarms(AlarmType::None).is_empty() {
         output::eprint(ALARMS);
     }
@@ -156,6 +158,19 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
         output::eprint(WITNESS);
     }
     output::print(&(lines.join("\n") + "\n"))
+}
+
+/// Asks the operator to check the time of the latest state, because a backup that has lost its
+/// newest objects looks complete.
+fn note_end(target: RestoreTarget, plan: &RestorePlan<'_>) {
+    if target == RestoreTarget::Latest
+        && let Some(end) = plan.complete
+    {
+        output::eprint(&format!(
+            "Note: the backup ends at {end}. If the old cluster accepted writes after that, they \
+             are not restored; check that the backup is complete.\n"
+        ));
+    }
 }
 
 /// Validates the flags, and adds those of the configuration file.

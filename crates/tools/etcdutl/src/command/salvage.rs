@@ -35,7 +35,7 @@ written as a snapshot, for `etcdutl snapshot restore`. The report has these line
   lost key       the value cannot be read; the key is not in the snapshot
   uncertain key  a write or a deletion of the key may be missing, or no checksum covers its value
   loss           a loss that may affect more than the listed keys
-  note           what was found corrupt, and how it was worked around
+  note           what was corrupt, and how it was worked around
 
 The exit code is 0 if every key was recovered, and 3 if not; the snapshot is written in both cases.
 ";
@@ -55,6 +55,10 @@ pub(super) const COMMAND: UtlCommand = UtlCommand {
 
 /// The exit code if some data could not be recovered.
 const INCOMPLETE: u8 = 3;
+
+const NO_AUTH: &str = "Warning: authentication is disabled in the recovered data. If the cluster \
+    used it, check the users and roles and run `etcdctl --endpoints=URL auth enable` before \
+    clients connect.\n";
 
 pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     invocation.require(&["data-dir"])?;
@@ -80,6 +84,10 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     }
     if report.is_complete() {
         return Ok(());
+    }
+
+    if may_have_lost_auth(&report, &store) {
+        output::eprint(NO_AUTH);
     }
     let advice = "Not everything was recovered. Restore with --bump-revision and --mark-compacted, \
                   so that clients drop what they have cached.\n";
@@ -113,6 +121,11 @@ fn lock(fs: &dyn FileSystem, wal: &Path) -> Result<Option<Arc<dyn Lock>>, Export
         Err(WalError::Locked { .. }) => Err(ExportDirError::InUse { path: wal.to_owned() }),
         lock => Ok(lock.ok().flatten()),
     }
+}
+
+/// Returns whether a loss may have disabled authentication. The loss of listed keys cannot.
+fn may_have_lost_auth(report: &SalvageReport, store: &Store) -> bool {
+    !report.losses.is_empty() && !store.auth().is_enabled()
 }
 
 fn describe(report: &SalvageReport, store: &Store) -> String {
@@ -152,4 +165,20 @@ fn write_snapshot(fs: &dyn FileSystem, path: &Path, store: &Store) -> Result<(),
     let written =
         write_durably(fs, &temp_path, path, |file| write_chunks(file, chunks, |error| error));
     written.map(drop).map_err(|error| failed("write", path, &error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_loss_beyond_keys_can_disable_authentication() {
+        let store = Store::new();
+        let mut report = SalvageReport::default();
+        report.keys.insert(b"key".to_vec(), KeyLoss::Lost);
+        assert!(!may_have_lost_auth(&report, &store));
+
+        report.losses.push("log entry 7 is lost".to_owned());
+        assert!(may_have_lost_auth(&report, &store));
+    }
 }

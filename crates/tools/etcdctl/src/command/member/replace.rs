@@ -18,8 +18,9 @@ use quoin_diagnose::{Observed, ObservedMember, QuorumState};
 use quoin_gocompat::{Base, parse_uint};
 use tokio::time::{Instant, sleep, timeout};
 
-use self::advice::{command_line, config_keys};
+use self::advice::command_line;
 use self::plan::{FinalRole, ReplaceRequest, ReplaceStep, Roster, has_urls, next_step};
+use super::config_keys::config_keys;
 use super::name::title;
 use super::{checked, settings};
 use crate::action::{CtlAction, CtlCommand, CtlInvocation};

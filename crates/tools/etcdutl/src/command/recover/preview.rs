@@ -129,6 +129,13 @@ impl fmt::Display for RecoveryPreview {
         }
         if let Some(witness) = self.membership.witness() {
             row("Witness", &format!("{} stays configured; one voter needs none", witness.url))?;
+            if self.membership.members().any(|member| member.id != id) {
+                row(
+                    "Warning",
+                    "a removed member may continue with a witness; make sure that it never starts \
+                     again",
+                )?;
+            }
         }
         if own.is_none() {
             row(
