@@ -7,10 +7,9 @@
 //! A member learns its history while its streams are open, so each message on them is checked
 //! against the history that the peer had when the stream opened.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use hyper::HeaderMap;
 use hyper::header::{HeaderName, HeaderValue};
+use parking_lot::Mutex;
 use quoin_api::history::{HistoryClaim, HistoryId};
 
 /// The one path that is served to other histories, so that both sides can report the conflict.
@@ -35,12 +34,12 @@ struct HistoryGateState {
 impl HistoryGate {
     /// Sets the member's history.
     pub fn set(&self, claim: HistoryClaim) {
-        self.state().claim = claim;
+        self.state.lock().claim = claim;
     }
 
     /// Sets whether the member is kept apart from its own history too, as a copy of it must be.
     pub fn set_isolated(&self, is_isolated: bool) {
-        self.state().is_isolated = is_isolated;
+        self.state.lock().is_isolated = is_isolated;
     }
 
     /// Returns whether this member may exchange messages with one of history `other`.
@@ -56,12 +55,8 @@ impl HistoryGate {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, HistoryGateState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn claim(&self) -> HistoryClaim {
-        let HistoryGateState { mut claim, is_isolated } = *self.state();
+        let HistoryGateState { mut claim, is_isolated } = *self.state.lock();
         if is_isolated {
             // No member has the inverted name, so both sides reject the connection.
             claim.current.name = claim.current.name.map(|name| !name);

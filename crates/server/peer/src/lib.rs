@@ -54,7 +54,7 @@ mod transport;
 mod urls;
 mod writer;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use quoin_log::{self as log, LogRecord};
@@ -135,9 +135,4 @@ fn parse_id(text: &str) -> Option<u64> {
     // `from_str_radix` accepts a leading sign, which Go does not.
     let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_hexdigit());
     if digits { u64::from_str_radix(text, 16).ok() } else { None }
-}
-
-/// Locks `mutex`, ignoring poisoning: no update in this crate can leave the data inconsistent.
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

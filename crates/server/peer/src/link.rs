@@ -4,11 +4,12 @@
 //! its connections succeeded.
 
 use std::fmt::Display;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use hyper::HeaderMap;
+use parking_lot::Mutex;
 use quoin_api::raftpb::Message;
 use quoin_log::{LogRecord, record};
 use tokio::sync::Notify;
@@ -17,7 +18,7 @@ use super::inbound::MessageRejected;
 use super::shared::TransportContext;
 use super::traffic::{FollowerStats, PeerReport, PeerTraffic};
 use super::urls::{PeerUrl, UrlError, UrlPicker};
-use super::{codec, headers, id_text, limits, locked};
+use super::{codec, headers, id_text, limits};
 
 /// The state that all tasks of one peer share.
 pub(super) struct PeerLink {
@@ -68,7 +69,7 @@ impl PeerLink {
     /// Replaces the peer's URLs. Returns whether they changed.
     pub(super) fn update(&self, urls: &[String]) -> Result<bool, UrlError> {
         let new = UrlPicker::new(urls)?;
-        let mut picker = locked(&self.picker);
+        let mut picker = self.picker.lock();
         // Keep the current picker if the URLs are unchanged; a reset could select a failing URL
         // again.
         if picker.has_urls_of(&new) {
@@ -79,15 +80,15 @@ impl PeerLink {
     }
 
     pub(super) fn pick(&self) -> PeerUrl {
-        locked(&self.picker).pick()
+        self.picker.lock().pick()
     }
 
     pub(super) fn any_host(&self, test: impl Fn(&str) -> bool) -> bool {
-        locked(&self.picker).hosts().any(test)
+        self.picker.lock().hosts().any(test)
     }
 
     pub(super) fn url_count(&self) -> usize {
-        locked(&self.picker).hosts().count()
+        self.picker.lock().hosts().count()
     }
 
     /// Records whether the headers of a new stream announce the extensions.
@@ -100,34 +101,34 @@ impl PeerLink {
     }
 
     pub(super) fn url_failed(&self, url: &PeerUrl) {
-        locked(&self.picker).unreachable(url);
+        self.picker.lock().unreachable(url);
     }
 
     pub(super) fn active_since(&self) -> Option<Instant> {
-        *locked(&self.active_since)
+        *self.active_since.lock()
     }
 
     pub(super) fn record_probe(&self, time: Duration) {
-        let mut times = locked(&self.probe_times);
+        let mut times = self.probe_times.lock();
         *times = [times[1], time];
     }
 
     /// Returns the shorter time of the last two probes, because a pause can prolong one.
     pub(super) fn round_trip(&self) -> Duration {
-        let [previous, last] = *locked(&self.probe_times);
+        let [previous, last] = *self.probe_times.lock();
         previous.min(last)
     }
 
     /// Marks the peer as active after a successful operation.
     pub(super) fn activate(&self) {
-        let mut since = locked(&self.active_since);
+        let mut since = self.active_since.lock();
         if since.is_some() {
             return;
         }
         // Release the lock before logging: the log may be slow, and other tasks read this state.
         *since = Some(Instant::now());
         drop(since);
-        *locked(&self.probe_times) = Default::default();
+        *self.probe_times.lock() = Default::default();
         self.shared.warnings.reset();
         let id = id_text(self.id);
         self.shared.log(&record!(Info, "peer became active", "peer-id" => id));
@@ -135,7 +136,7 @@ impl PeerLink {
 
     /// Marks the peer as inactive because `action` failed on the connection named `source`.
     pub(super) fn deactivate(&self, source: &str, action: &str, reason: &dyn Display) {
-        let was_active = locked(&self.active_since).take().is_some();
+        let was_active = self.active_since.lock().take().is_some();
         let error = format!("failed to {action} {:x} on {source} ({reason})", self.id);
         let id = id_text(self.id);
         // A dead peer is redialed ten times per second, so warn only about the first failure.
@@ -213,7 +214,7 @@ impl PeerLink {
 
     /// Records the latency of a sent append, or a failure if `took` is `None`.
     pub(super) fn append_sent(&self, took: Option<Duration>) {
-        let mut appends = locked(&self.appends);
+        let mut appends = self.appends.lock();
         match took {
             Some(took) => appends.sent(took),
             None => appends.failures += 1,
@@ -221,7 +222,7 @@ impl PeerLink {
     }
 
     pub(super) fn follower_stats(&self) -> FollowerStats {
-        *locked(&self.appends)
+        *self.appends.lock()
     }
 
     pub(super) fn report(&self) -> PeerReport {
@@ -252,7 +253,7 @@ impl PeerLink {
 
     /// Logs a dropped message, with rate limiting, because a full queue drops thousands in a row.
     fn log_drop(&self, mut record: LogRecord) {
-        let mut drops = locked(&self.drops);
+        let mut drops = self.drops.lock();
         let now = Instant::now();
         if drops.logged_at.is_some_and(|at| now - at < limits::DROP_LOG_INTERVAL) {
             drops.unlogged += 1;

@@ -7,8 +7,9 @@
 //! | quoin's extensions | like others, but dropped unless the peer has announced them |
 //! | others | message stream, else POST |
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quoin_api::history::HistoryId;
 use quoin_api::peer_extensions;
 use quoin_api::raftpb::Message;
@@ -24,7 +25,7 @@ use super::pipeline::Pipeline;
 use super::queue::OfferResult;
 use super::snapshot::{self, SnapshotForm, SnapshotSource};
 use super::writer::{StreamBody, StreamSlot};
-use super::{limits, locked, probe, reader};
+use super::{limits, probe, reader};
 
 /// The stream types that each member opens to each peer.
 const STREAMS: [StreamKind; 2] = [StreamKind::Append, StreamKind::Message];
@@ -127,7 +128,7 @@ impl Routes {
             snapshot::send(link, header, form, database).await;
             drop(permit);
         };
-        let mut tasks = locked(&self.tasks);
+        let mut tasks = self.tasks.lock();
         // Reap finished uploads, which otherwise stay in the `JoinSet`.
         while tasks.try_join_next().is_some() {}
         tasks.spawn_on(upload, &self.link.shared.runtime);
@@ -154,7 +155,7 @@ impl Routes {
         // Close the streams first, so that no message is queued for an aborted task.
         self.append.close();
         self.message.close();
-        locked(&self.tasks).abort_all();
+        self.tasks.lock().abort_all();
         self.link.log(record!(Info, "stopped HTTP pipelining with remote peer"));
         for kind in STREAMS {
             let stopped = record!(Info, "stopped stream reader with remote peer");

@@ -4,9 +4,10 @@
 //! transport was created. Sending takes only a read lock to look up the peer.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::RwLock;
 use quoin_api::etcdserverpb::LeaseTimeToLiveResponse;
 use quoin_api::history::HistoryId;
 use quoin_api::raftpb::Message;
@@ -69,7 +70,7 @@ impl Transport {
     pub fn add_peer(&self, id: u64, urls: &[String]) -> Result<(), UrlError> {
         // Validate the URLs before changing any state.
         let link = PeerLink::new(Arc::clone(&self.shared), id, urls)?;
-        let mut peers = self.write();
+        let mut peers = self.peers.write();
         if peers.stopped || peers.members.contains_key(&id) {
             return Ok(());
         }
@@ -89,7 +90,7 @@ impl Transport {
 
     /// Removes a peer and closes all connections to it.
     pub fn remove_peer(&self, id: u64) {
-        let mut peers = self.write();
+        let mut peers = self.peers.write();
         peers.remotes.remove(&id);
         let removed = peers.members.remove(&id);
         drop(peers);
@@ -122,7 +123,7 @@ impl Transport {
     /// this.
     pub fn add_remote(&self, id: u64, urls: &[String]) -> Result<(), UrlError> {
         let link = PeerLink::new(Arc::clone(&self.shared), id, urls)?;
-        let mut peers = self.write();
+        let mut peers = self.peers.write();
         let known = peers.members.contains_key(&id) || peers.remotes.contains_key(&id);
         let own = id == self.shared.options.node_id;
         if peers.stopped || known || own || peers.remotes.len() >= limits::REMOTES {
@@ -224,23 +225,23 @@ impl Transport {
 
     /// Returns the IDs of all peers, in ascending order.
     pub fn peers(&self) -> Vec<u64> {
-        self.read().members.keys().copied().collect()
+        self.peers.read().members.keys().copied().collect()
     }
 
     /// Returns the status and traffic counters of every peer.
     pub fn reports(&self) -> Vec<PeerReport> {
-        self.read().members.values().map(|routes| routes.link.report()).collect()
+        self.peers.read().members.values().map(|routes| routes.link.report()).collect()
     }
 
     /// Returns the append latency statistics of every peer.
     pub fn follower_stats(&self) -> Vec<(u64, FollowerStats)> {
-        let members = &self.read().members;
+        let members = &self.peers.read().members;
         members.iter().map(|(id, routes)| (*id, routes.link.follower_stats())).collect()
     }
 
     /// Closes all connections. Later calls that add peers are ignored.
     pub fn stop(&self) {
-        let mut peers = self.write();
+        let mut peers = self.peers.write();
         peers.stopped = true;
         // `mem::take` also resets `stopped`, so set it again.
         let PeerTable { members, remotes, .. } = std::mem::take(&mut *peers);
@@ -254,7 +255,7 @@ impl Transport {
 
     /// Returns whether `id` is a peer. Remotes do not count.
     pub(super) fn is_peer(&self, id: u64) -> bool {
-        self.read().members.contains_key(&id)
+        self.peers.read().members.contains_key(&id)
     }
 
     /// Attaches a stream that `peer` requested. Returns `None` if the peer is unknown.
@@ -274,19 +275,11 @@ impl Transport {
     }
 
     fn peer(&self, id: u64) -> Option<Arc<Routes>> {
-        self.read().members.get(&id).cloned()
+        self.peers.read().members.get(&id).cloned()
     }
 
     fn remote(&self, id: u64) -> Option<Arc<Remote>> {
-        self.read().remotes.get(&id).cloned()
-    }
-
-    fn read(&self) -> RwLockReadGuard<'_, PeerTable> {
-        self.peers.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, PeerTable> {
-        self.peers.write().unwrap_or_else(PoisonError::into_inner)
+        self.peers.read().remotes.get(&id).cloned()
     }
 }
 

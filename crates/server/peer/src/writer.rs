@@ -10,12 +10,13 @@
 //! - If a body closes and messages may have been lost, the peer is reported unreachable.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
 use hyper::body::{Body, Frame};
+use parking_lot::Mutex;
 use quoin_api::history::HistoryId;
 use quoin_api::raftpb::Message;
 use quoin_api::rpc::is_append;
@@ -23,9 +24,9 @@ use quoin_log::{LogRecord, record};
 use tokio::time::{Interval, MissedTickBehavior, interval_at};
 
 use super::codec::{StreamEncoder, StreamKind};
+use super::limits;
 use super::link::PeerLink;
 use super::queue::{self, OfferResult, Receiver, Sender};
-use super::{limits, locked};
 
 /// Holds the outgoing stream of one type that a peer has attached, if any.
 pub(super) struct StreamSlot {
@@ -61,7 +62,7 @@ impl StreamSlot {
 
     /// Queues a message if a stream is attached.
     pub(super) fn offer(&self, message: Message) -> OfferResult {
-        let mut attached = locked(&self.attached);
+        let mut attached = self.attached.lock();
         if !self.link.shared.history().admits(attached.history) {
             attached.sender = None;
         }
@@ -72,13 +73,13 @@ impl StreamSlot {
 
     /// Returns whether the peer has a stream attached.
     pub(super) fn is_attached(&self) -> bool {
-        locked(&self.attached).sender.is_some()
+        self.attached.lock().sender.is_some()
     }
 
     /// Attaches a new stream, replacing any previous one, and returns its response body.
     pub(super) fn attach(self: &Arc<Self>, history: HistoryId) -> StreamBody {
         let (sender, queue) = queue::bounded(self.queue, self.queue_bytes);
-        let mut attached = locked(&self.attached);
+        let mut attached = self.attached.lock();
         attached.history = history;
         attached.generation += 1;
         let generation = attached.generation;
@@ -100,7 +101,7 @@ impl StreamSlot {
         let stopped = |record: LogRecord| {
             self.link.log_peer(record.with("stream-writer-type", self.kind.name()));
         };
-        if locked(&self.attached).sender.take().is_some() {
+        if self.attached.lock().sender.take().is_some() {
             stopped(record!(Warn, "closed TCP streaming connection with remote peer"));
         }
         stopped(record!(Info, "stopped TCP streaming connection with remote peer"));
@@ -108,7 +109,7 @@ impl StreamSlot {
 
     /// Handles the closing of the stream `generation`, and reports any lost messages to Raft.
     fn detach(&self, generation: u64, messages_lost: bool) {
-        let mut attached = locked(&self.attached);
+        let mut attached = self.attached.lock();
         // The closing of a replaced stream must not affect the current one.
         let newest = attached.generation == generation;
         let died = newest && attached.sender.take().is_some();

@@ -1,10 +1,11 @@
 //! State shared by the backup threads, and their retry loop.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use quoin_log as log;
 use quoin_raft::{EntryId, Index};
 use quoin_vfs::FileSystem;
@@ -131,7 +132,7 @@ impl ShipperContext {
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, ShipperState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(super) fn update(&self, change: impl FnOnce(&mut ShipperState)) {
@@ -160,8 +161,9 @@ impl ShipperContext {
         timeout: Duration,
         is_done: impl Fn(&ShipperState) -> bool,
     ) -> MutexGuard<'_, ShipperState> {
-        let waited = self.changed.wait_timeout_while(self.state(), timeout, |it| !is_done(it));
-        waited.unwrap_or_else(PoisonError::into_inner).0
+        let mut state = self.state();
+        self.changed.wait_while_for(&mut state, |state| !is_done(state), timeout);
+        state
     }
 
     /// Runs `step` once per tick until the backup stops, with exponential backoff on failure.

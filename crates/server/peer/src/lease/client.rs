@@ -1,19 +1,18 @@
 //! Client side of lease request forwarding.
 
-use std::sync::Mutex;
-
 use http_body_util::{BodyExt as _, Limited};
 use hyper::StatusCode;
 use hyper::body::Bytes;
+use parking_lot::Mutex;
 use quoin_api::etcdserverpb::LeaseTimeToLiveResponse;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::{LeaseRequest, PROTOBUF};
 use crate::dial::{self, PeerConnection, PeerRequestError, ReadTimeout};
+use crate::limits;
 use crate::link::PeerLink;
 use crate::urls::PeerUrl;
-use crate::{limits, locked};
 
 /// An error in forwarding a lease request to the leader.
 #[derive(Debug, thiserror::Error)]
@@ -70,7 +69,7 @@ impl LeaseForwarder {
     ) -> Result<(StatusCode, Bytes), PeerRequestError> {
         // Pop before comparing URLs, so that a connection to a URL that has since failed is
         // dropped.
-        let kept = locked(&self.idle).pop().filter(|(at, _)| at == url);
+        let kept = self.idle.lock().pop().filter(|(at, _)| at == url);
         if let Some((_, mut connection)) = kept
             // If only the response was lost, the retry below renews the lease twice, which is
             // harmless.
@@ -88,7 +87,7 @@ impl LeaseForwarder {
     fn keep(&self, url: &PeerUrl, connection: PeerConnection) {
         // A closed connection has no driver and cannot be reused.
         if connection.driver.is_some() {
-            locked(&self.idle).push((url.clone(), connection));
+            self.idle.lock().push((url.clone(), connection));
         }
     }
 }

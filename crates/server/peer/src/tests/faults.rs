@@ -159,7 +159,7 @@ async fn full_receiver_drops_message_and_keeps_stream() {
 #[tokio::test]
 async fn removed_member_is_notified() {
     let (mut one, two) = (TestPeer::start(1).await, TestPeer::start(2).await);
-    two.recorder.removed.lock().expect("the lock is not poisoned").insert(1);
+    two.recorder.removed.lock().insert(1);
     one.add_peer(&two);
     one.wait_for(|event| *event == TransportEvent::RemovedBy(2)).await;
     one.drain_events();

@@ -1,11 +1,12 @@
 //! Test harness: a member that records its transport's callbacks, and a raw HTTP client.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
+use parking_lot::Mutex;
 use quoin_api::etcdserverpb::LeaseTimeToLiveResponse;
 use quoin_api::raftpb::{Entry, Message, MessageType, Snapshot, SnapshotMetadata};
 use quoin_log::{LogRecord, LogValue};
@@ -98,11 +99,11 @@ impl Inbound for Recorder {
     }
 
     fn is_removed(&self, peer: u64) -> bool {
-        self.removed.lock().expect("the lock is not poisoned").contains(&peer)
+        self.removed.lock().contains(&peer)
     }
 
     fn is_known(&self, peer: u64) -> bool {
-        !self.unknown_senders.lock().expect("the lock is not poisoned").contains(&peer)
+        !self.unknown_senders.lock().contains(&peer)
     }
 
     fn unknown_sender(&self, peer: u64) {

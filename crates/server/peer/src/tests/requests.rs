@@ -17,7 +17,7 @@ const FOREIGN: &str = "cluster ID mismatch\n";
 async fn member() -> TestPeer {
     let member = TestPeer::start(1).await;
     member.add_peer_at(2, "127.0.0.1:1");
-    member.recorder.removed.lock().expect("the lock is not poisoned").insert(3);
+    member.recorder.removed.lock().insert(3);
     member
 }
 
@@ -124,7 +124,7 @@ async fn pipeline_responses_match_etcd() {
 #[tokio::test]
 async fn message_size_is_limited_by_type_and_sender() {
     let mut member = member().await;
-    member.recorder.unknown_senders.lock().expect("the lock is not poisoned").insert(4);
+    member.recorder.unknown_senders.lock().insert(4);
     let address = member.address.clone();
     let post = |path: &'static str, body: Vec<u8>| {
         let address = address.clone();

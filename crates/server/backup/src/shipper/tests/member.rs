@@ -1,11 +1,12 @@
 //! A simulated member with a real store and WAL, whose backup threads run one step at a time.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use prost::Message;
 use quoin_api::etcdserverpb::{InternalRaftRequest, PutRequest};
 use quoin_raft::{Entry, EntryId, HardState, Index, NodeId, Term};
@@ -163,7 +164,7 @@ impl Member {
             self.wal.append(Some(&state), &[entry]).unwrap();
             self.wal.sync().unwrap();
         }
-        *self.view.lock().unwrap() = self.store.view();
+        *self.view.lock() = self.store.view();
     }
 
     /// Runs one step of the marks thread and the log thread.
@@ -189,7 +190,7 @@ fn ship(clocks: &Clocks, shared: &ShipperContext, shipping: &mut LogShipping) {
 
 impl BackupSource for Observed {
     fn observe(&self) -> Result<Observation, Error> {
-        let view = self.view.lock().unwrap();
+        let view = self.view.lock();
         let AppliedEntry { index, term } = view.applied();
         Ok(Observation {
             identity: self.identity,
@@ -205,7 +206,7 @@ impl BackupSource for Observed {
         scratch: &Scratch,
         begin: &mut dyn FnMut(EntryId),
     ) -> Result<SnapshotFile, Error> {
-        let view = self.view.lock().unwrap().clone();
+        let view = self.view.lock().clone();
         let AppliedEntry { index, term } = view.applied();
         begin(EntryId { index: Index(index), term: Term(term) });
         let mut file = SnapshotFile::from_view(scratch, &view)?;
