@@ -127,8 +127,11 @@ impl Dialer {
         if !self.is_anonymous {
             self.history().add_header(request.headers_mut());
         }
-        if let Some(address) = url.strip_prefix("http://") {
-            quoin_tls::prepare_request(request, address.trim_end_matches('/'));
+
+        if let Ok(url) = PeerUrl::parse(url)
+            && url.scheme == PeerScheme::Http
+        {
+            quoin_tls::prepare_request(request, &url.authority);
         }
     }
 

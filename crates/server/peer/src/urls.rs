@@ -1,7 +1,8 @@
 //! Parses peer URLs and selects which of a peer's URLs to use.
 
-use hyper::Uri;
 use hyper::header::HeaderValue;
+use hyper::http::uri::Authority;
+use quoin_gocompat::{UrlParts, split_fragment};
 
 /// An error in parsing a peer's URLs.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -34,38 +35,25 @@ pub(super) struct PeerUrl {
 }
 
 impl PeerUrl {
+    /// Parses `http://host:port`, or a Unix socket URL: `unix:///a/b`, `unix://b` or `unix:b`. Both
+    /// schemes have a TLS variant.
     pub(super) fn parse(text: &str) -> Result<Self, UrlError> {
         let malformed = || UrlError::Malformed(text.to_owned());
-        if let Some(url) = Self::parse_unix(text) {
-            return if url.authority.is_empty() { Err(malformed()) } else { Ok(url) };
-        }
-        let uri: Uri = text.parse().map_err(|_| malformed())?;
-        let scheme = match uri.scheme_str() {
-            Some("http") => PeerScheme::Http,
-            Some("https") => PeerScheme::Https,
-            _ => return Err(malformed()),
-        };
-        let authority = uri.authority().ok_or_else(malformed)?;
-        // The protocol defines its own paths and uses no user info. Reject both instead of ignoring
-        // them.
-        let bare = uri.path_and_query().is_none_or(|path| path.as_str() == "/");
-        if !bare || authority.port_u16().is_none() || authority.as_str().contains('@') {
-            return Err(malformed());
-        }
-        Ok(Self { scheme, authority: authority.as_str().to_owned() })
-    }
+        let (without_fragment, _) = split_fragment(text).map_err(|_| malformed())?;
+        let parts = UrlParts::split(without_fragment).map_err(|_| malformed())?;
 
-    /// Parses a Unix socket URL: `unix:///a/b`, `unix://b` or `unix:b`.
-    fn parse_unix(text: &str) -> Option<Self> {
-        let (scheme, rest) = text.split_once(':')?;
-        let scheme = match scheme {
+        let scheme = match parts.scheme.as_str() {
+            "http" => PeerScheme::Http,
+            "https" => PeerScheme::Https,
             "unix" => PeerScheme::Unix,
             "unixs" => PeerScheme::Unixs,
-            _ => return None,
+            _ => return Err(malformed()),
         };
-        let path = rest.strip_prefix("//").unwrap_or(rest);
-        let path = path.split(['?', '#']).next().unwrap_or(path);
-        Some(Self { scheme, authority: path.to_owned() })
+        let authority = match scheme {
+            PeerScheme::Http | PeerScheme::Https => tcp_address(&parts),
+            PeerScheme::Unix | PeerScheme::Unixs => socket_path(&parts),
+        };
+        Ok(Self { scheme, authority: authority.ok_or_else(malformed)? })
     }
 
     /// Returns Go's name for the network type.
@@ -93,6 +81,27 @@ impl PeerUrl {
         let host = name.rsplit_once(':').map_or(name, |(host, _)| host);
         host.trim_start_matches('[').trim_end_matches(']')
     }
+}
+
+/// Returns the `host:port` of a URL that has no other component.
+fn tcp_address(parts: &UrlParts<'_>) -> Option<String> {
+    // The protocol defines its own paths and uses no user info. Reject both instead of ignoring
+    // them.
+    let has_path = !matches!(parts.path, "" | "/") || !parts.query.is_empty();
+    if has_path || parts.authority.contains('@') {
+        return None;
+    }
+
+    // The address becomes the `Host` header, so it must also be valid in HTTP.
+    let authority: Authority = parts.authority.parse().ok()?;
+    authority.port_u16().is_some().then(|| parts.authority.to_owned())
+}
+
+/// Returns the socket path of a Unix URL, unless it is empty. See
+/// [`quoin_gocompat::Url::socket_path`].
+fn socket_path(parts: &UrlParts<'_>) -> Option<String> {
+    let path = format!("{}{}", parts.authority, parts.path);
+    (!path.is_empty()).then_some(path)
 }
 
 /// The URLs of a peer. Uses one URL until it fails, then rotates to the next.
@@ -152,6 +161,24 @@ mod tests {
         let bad = ["", "127.0.0.1:2380", "http://host", "http://h:1/path", "ftp://h:1", "http://"];
         for bad in bad.into_iter().chain(["unix://", "unix:"]) {
             assert_eq!(check(bad), None, "{bad}");
+        }
+    }
+
+    #[test]
+    fn optional_url_components_are_ignored_or_rejected() {
+        let cases = [
+            ("HTTP://a:1#fragment", Some("a:1")),
+            ("http://[fe80::1%25en0]:1", Some("[fe80::1%25en0]:1")),
+            ("unix:localhost:2380?query#fragment", Some("localhost:2380")),
+            ("unix:/run/100% etcd.sock", Some("/run/100% etcd.sock")),
+            ("http://a:1?query", None),
+            ("http://user@a:1", None),
+            ("http://a:99999", None),
+            ("http:a:1", None),
+        ];
+        for (url, expected) in cases {
+            let authority = PeerUrl::parse(url).ok().map(|url| url.authority);
+            assert_eq!(authority.as_deref(), expected, "{url}");
         }
     }
 
