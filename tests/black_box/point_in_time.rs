@@ -112,7 +112,7 @@ fn any_revision_or_time_can_be_restored() {
 
     // The operator chose a revision, but cannot know where the backup ends.
     for (at, is_noted) in [("latest", true), ("10", false)] {
-        let data_dir = format!("--data-dir={}", backup.dir.join(&format!("noted-{at}")).display());
+        let data_dir = format!("--data-dir={}", backup.dir.join(format!("noted-{at}")).display());
         let outcome = backup.run(&["restore", "--at", at, &data_dir]);
         assert_eq!(outcome.code, 0, "{outcome:?}");
         assert_eq!(outcome.stderr.contains("Note: the backup ends at 20"), is_noted, "{outcome:?}");

@@ -74,3 +74,13 @@ impl UtlInvocation {
         Err(Exit::usage(&message, &usage::usage(&self.path)))
     }
 }
+
+/// The headings that group the commands in the top-level help.
+pub(crate) mod group {
+    pub(crate) const SETUP: &str = "Setup commands";
+    pub(crate) const BACKUP: &str = "Backup and restore commands";
+    pub(crate) const RECOVERY: &str = "Inspection and recovery commands";
+    pub(crate) const MIGRATION: &str = "Migration commands";
+    pub(crate) const DATABASE: &str = "Database file commands";
+    pub(crate) const UTILITY: &str = "Utility commands";
+}

@@ -28,7 +28,7 @@ use quoin_cli::flags::Flag;
 use quoin_cli::progress::{Measure, ProgressGuard};
 use quoin_cli::{completion, output, program, usage};
 
-use crate::action::{UtlAction, UtlCommand, UtlInvocation};
+use crate::action::{UtlAction, UtlCommand, UtlInvocation, group};
 
 /// The root command. The order of the subcommands is the order of "did you mean" suggestions.
 pub(crate) static ROOT: UtlCommand = UtlCommand {
@@ -42,6 +42,14 @@ pub(crate) static ROOT: UtlCommand = UtlCommand {
         Flag::text("write-out", "output format: simple, fields, json or table")
             .letter('w')
             .with_default("simple"),
+    ],
+    headings: &[
+        group::SETUP,
+        group::BACKUP,
+        group::RECOVERY,
+        group::MIGRATION,
+        group::DATABASE,
+        group::UTILITY,
     ],
     subcommands: &[
         backup::COMMAND,
@@ -70,12 +78,14 @@ pub(crate) static ROOT: UtlCommand = UtlCommand {
 const SNAPSHOT: UtlCommand = UtlCommand {
     short: "Inspects and restores snapshot files",
     subcommands: &[status::COMMAND, restore::COMMAND],
+    group: group::BACKUP,
     ..UtlCommand::new("snapshot", UtlAction::Group)
 };
 
 const HELP: UtlCommand = UtlCommand {
     arguments: "[command]",
     short: "Shows the help for a command",
+    group: group::UTILITY,
     ..UtlCommand::new("help", UtlAction::Help)
 };
 
@@ -114,5 +124,20 @@ pub(crate) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
         UtlAction::Version => about::version(),
         UtlAction::Completion => completion::run(&invocation.path, &invocation.arguments),
         UtlAction::Manual => about::manual(&ROOT),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn root_usage_lists_every_command_under_a_heading() {
+        let text = usage::usage(&[&ROOT]);
+        assert!(text.starts_with("Usage:\n  etcdutl [command]\n\nSetup commands\n  cluster "));
+        for command in ROOT.subcommands {
+            assert!(ROOT.headings.contains(&command.group), "{}", command.name);
+            assert!(text.contains(&format!("\n  {} ", command.name)), "{}", command.name);
+        }
     }
 }

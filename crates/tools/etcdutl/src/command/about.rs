@@ -4,22 +4,25 @@ use quoin_cli::exit::Exit;
 use quoin_cli::manual::ManPage;
 use quoin_cli::{completion, output};
 
-use crate::action::{UtlAction, UtlCommand};
+use crate::action::{UtlAction, UtlCommand, group};
 
 pub(super) const VERSION: UtlCommand = UtlCommand {
     short: "Prints the version of etcdutl",
+    group: group::UTILITY,
     ..UtlCommand::new("version", UtlAction::Version)
 };
 
 pub(super) const COMPLETION: UtlCommand = UtlCommand {
     arguments: completion::SHELLS,
     short: "Generates a shell completion script",
+    group: group::UTILITY,
     ..UtlCommand::new("completion", UtlAction::Completion)
 };
 
 pub(super) const MANUAL: UtlCommand = UtlCommand {
     short: "Prints the etcdutl man page (etcdutl manual | man -l -)",
     exact_match_only: true,
+    group: group::UTILITY,
     ..UtlCommand::new("manual", UtlAction::Manual)
 };
 

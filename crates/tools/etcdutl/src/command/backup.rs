@@ -40,7 +40,7 @@ use quoin_vfs::{FileSystem, create_locked};
 use quoin_wal::{Wal, WalError, WalOptions};
 
 use super::{backup_keys, backup_listing};
-use crate::action::{UtlAction, UtlCommand, UtlInvocation};
+use crate::action::{UtlAction, UtlCommand, UtlInvocation, group};
 use crate::files::{
     create_dir_durably, failed, parent_of, path_of, sync_dir, sync_name, write_file,
 };
@@ -89,6 +89,7 @@ pub(super) const COMMAND: UtlCommand = UtlCommand {
     long: HELP,
     flags: FLAGS,
     subcommands: &[backup_listing::LIST, backup_listing::VERIFY, backup_keys::COMMAND],
+    group: group::BACKUP,
     ..UtlCommand::new("backup", UtlAction::Backup)
 };
 

@@ -9,7 +9,7 @@ use quoin_cli::exit::Exit;
 use quoin_cli::{output, usage};
 use quoin_vfs::FileSystem;
 
-use crate::action::{UtlAction, UtlCommand, UtlInvocation};
+use crate::action::{UtlAction, UtlCommand, UtlInvocation, group};
 use crate::files::{check_exists, path_of};
 
 const HELP: &str = "\
@@ -27,6 +27,7 @@ pub(super) const COMMAND: UtlCommand = UtlCommand {
         ..UtlCommand::new("check", UtlAction::BboltCheck)
     }],
     exact_match_only: true,
+    group: group::DATABASE,
     ..UtlCommand::new("bbolt", UtlAction::Group)
 };
 

@@ -25,8 +25,8 @@ const KEEP_TIMEOUT: Duration = Duration::from_secs(30);
 const KEEP_POLL: Duration = Duration::from_millis(100);
 
 const FOUND_HELP: &str = "\
-Allows a node with --found-once to found a new, empty cluster. Run it for each initial member,
-before it starts. The first start uses up the permission, so the node does not found another
+Allows a node with --found-once to bootstrap a new, empty cluster. Run it for each initial member,
+before it starts. The first start uses up the permission, so the node does not bootstrap another
 cluster after it loses its data.
 ";
 
@@ -49,7 +49,7 @@ static KEEP_FLAGS: &[Flag] = &[
 ];
 
 pub(super) const FOUND: UtlCommand = UtlCommand {
-    short: "Allows a node to found a cluster, once",
+    short: "Allows a node to bootstrap a cluster, once",
     long: FOUND_HELP,
     flags: FOUND_FLAGS,
     exact_match_only: true,

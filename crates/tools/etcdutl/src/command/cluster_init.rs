@@ -24,7 +24,7 @@ use time::OffsetDateTime;
 
 use super::cluster_history;
 use super::tls::shared::{CA_DAYS, CERTIFICATE_DAYS, directory_argument, lifetime};
-use crate::action::{UtlAction, UtlCommand, UtlInvocation};
+use crate::action::{UtlAction, UtlCommand, UtlInvocation, group};
 use crate::new_files::{NewFile, check_empty, create_all};
 use crate::pki::{Authority, AuthorityKind, Lifetime, Profile, check_name, random_hex};
 use member::{CA_DIR, CLIENT_DIR, PlannedMember};
@@ -43,7 +43,7 @@ empty. The command starts no member and contacts no host.
 A member is NAME=HOST, or NAME=HOST:CLIENT_PORT:PEER_PORT if its ports are not 2379 and 2380. HOST
 is a DNS name, an IPv4 address, or an IPv6 address in brackets.
 
-The paths in etcd.yaml are relative, so start etcd in the member's directory. The members found
+The paths in etcd.yaml are relative, so start etcd in the member's directory. The members bootstrap
 the cluster once all of them run, and only once: the permission is in DIR/NAME/data.
 
 With --systemd, the files work unchanged under etcd.service: a member's files belong in /etc/etcd,
@@ -79,6 +79,7 @@ pub(super) const COMMAND: UtlCommand = UtlCommand {
     short: "Sets up a cluster with TLS and authentication",
     subcommands: &[INIT, cluster_history::FOUND, cluster_history::KEEP],
     exact_match_only: true,
+    group: group::SETUP,
     ..UtlCommand::new("cluster", UtlAction::Group)
 };
 

@@ -10,7 +10,7 @@ use quoin_datadir::{DataDir, is_quoin_member};
 use quoin_log::info;
 use quoin_vfs::{FileSystem, OpenMode};
 
-use crate::action::{UtlAction, UtlCommand, UtlInvocation};
+use crate::action::{UtlAction, UtlCommand, UtlInvocation, group};
 use crate::database::{path_in, rewrite};
 use crate::files::{check_exists, failed, path_of};
 
@@ -25,6 +25,7 @@ pub(super) const COMMAND: UtlCommand = UtlCommand {
     short: "Reclaims unused space in a member's database",
     long: HELP,
     flags: &[Flag::text("data-dir", "path to the data directory of a stopped member (required)")],
+    group: group::DATABASE,
     ..UtlCommand::new("defrag", UtlAction::Defrag)
 };
 

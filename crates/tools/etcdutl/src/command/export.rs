@@ -11,7 +11,7 @@ use quoin_datadir::export::{Exported, export};
 use quoin_store::ClusterVersion;
 
 use super::salvage::with_salvage_hint;
-use crate::action::{UtlAction, UtlCommand, UtlInvocation};
+use crate::action::{UtlAction, UtlCommand, UtlInvocation, group};
 use crate::files::{check_exists, create_dir_durably, path_of};
 use crate::version::{self, TargetVersion};
 
@@ -36,6 +36,7 @@ pub(super) const COMMAND: UtlCommand = UtlCommand {
     short: "Converts a quoin data directory to etcd's format",
     long: HELP,
     flags: FLAGS,
+    group: group::MIGRATION,
     ..UtlCommand::new("export", UtlAction::Export)
 };
 

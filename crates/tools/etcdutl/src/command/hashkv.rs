@@ -6,7 +6,7 @@ use quoin_cli::flags::Flag;
 use quoin_cli::usage;
 use quoin_store::DbImport;
 
-use crate::action::{UtlAction, UtlCommand, UtlInvocation};
+use crate::action::{UtlAction, UtlCommand, UtlInvocation, group};
 use crate::files::{check_exists, path_of};
 use crate::printer::{self, HashKvOutput, UtlFormat};
 
@@ -14,6 +14,7 @@ pub(super) const COMMAND: UtlCommand = UtlCommand {
     arguments: "<filename>",
     short: "Prints the hash of the key-value history in a database file",
     flags: &[Flag::int("rev", "last revision to include in the hash (0 means the latest)")],
+    group: group::DATABASE,
     ..UtlCommand::new("hashkv", UtlAction::HashKv)
 };
 

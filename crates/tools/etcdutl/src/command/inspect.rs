@@ -14,7 +14,7 @@ use quoin_datadir::short_log::{ShortLog, VoterSurvey};
 use quoin_datadir::{DataDir, scan};
 use quoin_wal::Wal;
 
-use crate::action::{UtlAction, UtlCommand, UtlInvocation};
+use crate::action::{UtlAction, UtlCommand, UtlInvocation, group};
 use crate::files::{check_exists, path_of};
 
 const HELP: &str = "\
@@ -37,6 +37,7 @@ pub(super) const COMMAND: UtlCommand = UtlCommand {
     short: "Shows a member's files and what its next start would do",
     long: HELP,
     flags: FLAGS,
+    group: group::RECOVERY,
     ..UtlCommand::new("inspect", UtlAction::Inspect)
 };
 

@@ -12,7 +12,7 @@ use quoin_cli::flags::Flag;
 use quoin_datadir::{DataDir, is_quoin_member};
 use quoin_log::{error, info, warn};
 
-use crate::action::{UtlAction, UtlCommand, UtlInvocation};
+use crate::action::{UtlAction, UtlCommand, UtlInvocation, group};
 use crate::database::{MetaBucket, path_in, rewrite};
 use crate::files::{check_exists, path_of};
 use crate::version::{self, TargetVersion};
@@ -34,6 +34,7 @@ pub(super) const COMMAND: UtlCommand = UtlCommand {
     short: "Migrates an etcd data directory to another etcd version",
     long: HELP,
     flags: FLAGS,
+    group: group::MIGRATION,
     ..UtlCommand::new("migrate", UtlAction::Migrate)
 };
 

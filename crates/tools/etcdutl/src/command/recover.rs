@@ -30,7 +30,7 @@ use quoin_vfs::FileSystem;
 use quoin_wal::{Wal, WalError, WalMetadata, WalOptions};
 
 use super::salvage::with_salvage_hint;
-use crate::action::{UtlAction, UtlCommand, UtlInvocation};
+use crate::action::{UtlAction, UtlCommand, UtlInvocation, group};
 use crate::config_file::{self, CONFIG_FILE};
 use crate::files::{check_exists, failed, path_of};
 use preview::RecoveryPreview;
@@ -59,6 +59,7 @@ pub(super) const COMMAND: UtlCommand = UtlCommand {
     long: HELP,
     flags: FLAGS,
     exact_match_only: true,
+    group: group::RECOVERY,
     ..UtlCommand::new("recover", UtlAction::Recover)
 };
 

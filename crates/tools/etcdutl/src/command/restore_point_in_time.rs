@@ -22,7 +22,7 @@ use quoin_vfs::FileSystem;
 
 use super::backup_choice;
 use super::backup_listing::{BackupListing, FROM, KEY_FILE, TIMELINE};
-use crate::action::{UtlAction, UtlCommand, UtlInvocation};
+use crate::action::{UtlAction, UtlCommand, UtlInvocation, group};
 use crate::cluster::{RestoredCluster, url_map};
 use crate::config_file::{self, CONFIG_FILE};
 use crate::files::{create_dir_durably, failed, sync_dir};
@@ -75,6 +75,7 @@ pub(super) const COMMAND: UtlCommand = UtlCommand {
     long: HELP,
     flags: FLAGS,
     exact_match_only: true,
+    group: group::BACKUP,
     ..UtlCommand::new("restore", UtlAction::Restore)
 };
 

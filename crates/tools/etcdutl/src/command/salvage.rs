@@ -23,7 +23,7 @@ use quoin_store::{DbExport, Store};
 use quoin_vfs::{FileSystem, Lock, write_durably};
 use quoin_wal::{Wal, WalError};
 
-use crate::action::{UtlAction, UtlCommand, UtlInvocation};
+use crate::action::{UtlAction, UtlCommand, UtlInvocation, group};
 use crate::files::{check_exists, failed, path_of, write_chunks};
 
 const HELP: &str = "\
@@ -50,6 +50,7 @@ pub(super) const COMMAND: UtlCommand = UtlCommand {
     short: "Recovers the intact keys of a member whose files are corrupt",
     long: HELP,
     flags: FLAGS,
+    group: group::RECOVERY,
     ..UtlCommand::new("salvage", UtlAction::Salvage)
 };
 

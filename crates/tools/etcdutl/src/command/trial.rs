@@ -15,7 +15,7 @@ use quoin_datadir::DataDir;
 use quoin_gocompat::escape_controls;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::action::{UtlAction, UtlCommand, UtlInvocation};
+use crate::action::{UtlAction, UtlCommand, UtlInvocation, group};
 use crate::files::{check_exists, failed};
 use crate::printer::UtlFormat;
 use crate::remote_member::{RemoteMember, credentials};
@@ -53,6 +53,7 @@ pub(super) const COMMAND: UtlCommand = UtlCommand {
     short: "Compares quoin with a running etcd, without changing that etcd",
     long: HELP,
     flags: FLAGS,
+    group: group::MIGRATION,
     ..UtlCommand::new("trial", UtlAction::Trial)
 };
 

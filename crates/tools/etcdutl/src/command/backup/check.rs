@@ -14,7 +14,7 @@ use quoin_wal::Wal;
 
 use super::source::newest_snap;
 use super::{entries, snap};
-use crate::action::{UtlAction, UtlCommand, UtlInvocation};
+use crate::action::{UtlAction, UtlCommand, UtlInvocation, group};
 use crate::files::path_of;
 
 pub(crate) const COMMAND: UtlCommand = UtlCommand {
@@ -31,6 +31,7 @@ pub(crate) const COMMAND: UtlCommand = UtlCommand {
         ..UtlCommand::new("v2store", UtlAction::CheckV2Store)
     }],
     exact_match_only: true,
+    group: group::MIGRATION,
     ..UtlCommand::new("check", UtlAction::Group)
 };
 

@@ -117,7 +117,7 @@ pub(super) fn config(
             ),
             String::new(),
             DATA_DIR,
-            "so deploying all the generated directories again founds a new cluster",
+            "so deploying all the generated directories again bootstraps a new cluster",
         ),
         Layout::Service => (
             format!(
@@ -145,7 +145,7 @@ initial-cluster-token: "{token}"
 initial-cluster-state: new
 initial-root-password-file: {dir}{PASSWORD_FILE}
 
-# A member that has lost its data joins the others. Founding needs the permission in the data
+# A member that has lost its data joins the others. A bootstrap needs the permission in the data
 # directory of every member, {founding}.
 found-once: true
 
