@@ -15,16 +15,22 @@ type Environment<'a> = &'a [(&'a str, &'a str)];
 const PERSON: Environment = &[("TERM", "xterm")];
 const PROGRAMS: [Environment; 3] =
     [&[], &[("TERM", "dumb")], &[("TERM", "xterm"), ("NO_COLOR", "1")]];
+const LOG_LINE: &str = "{\"level\"";
 
 /// Runs a command line on a pseudo-terminal, and returns its output without log lines.
 fn screen(tool: &Path, endpoint: &str, line: &str, environment: Environment) -> String {
+    let text = whole_screen(tool, endpoint, line, environment);
+    text.split_inclusive('\n').filter(|line| !line.starts_with(LOG_LINE)).collect()
+}
+
+fn whole_screen(tool: &Path, endpoint: &str, line: &str, environment: Environment) -> String {
     let line = format!("'{}' --endpoints={endpoint} {line}; echo code $?", tool.display());
     let mut script = Command::new("/usr/bin/script");
     script.args(["--quiet", "--command", &line, "/dev/null"]).stdin(Stdio::null());
     let output = script.env_clear().envs(environment.iter().copied()).output();
     let text = String::from_utf8(output.expect("`script` is installed").stdout).expect("text");
     assert!(text.contains("code "), "{text}");
-    text.split_inclusive('\n').filter(|line| !line.starts_with("{\"level\"")).collect()
+    text
 }
 
 #[test]
@@ -81,8 +87,23 @@ fn progress_is_shown_only_on_an_interactive_terminal() {
         }
         let shown = run("", PERSON);
         assert!(shown.contains("compacting "), "{shown:?}");
-        assert!(shown.contains(&format!("\x1b[2K{error}Hint: ")), "not erased: {shown:?}");
+        assert!(shown.contains("\x1b[2KCause: "), "not erased: {shown:?}");
+        assert!(shown.contains(&format!("\n{error}Hint: ")), "{shown:?}");
     });
+}
+
+#[test]
+fn failed_request_shows_a_person_its_cause_and_no_log_line() {
+    let nowhere = format!("127.0.0.1:{}", free_port());
+    let cause = format!("Cause: dial tcp {nowhere}: connect: connection refused.\r\n");
+    for command in ["put k v", "endpoint health", "endpoint status"] {
+        let line = format!("{command} --command-timeout=500ms");
+        let shown = whole_screen(&subject_etcdctl(), &nowhere, &line, PERSON);
+        assert!(shown.contains(&cause) && !shown.contains(LOG_LINE), "{shown}");
+
+        let logged = whole_screen(&subject_etcdctl(), &nowhere, &line, PROGRAMS[0]);
+        assert!(logged.contains(LOG_LINE) && !logged.contains("Cause: "), "{logged}");
+    }
 }
 
 /// Runs a shell line on a pseudo-terminal in the cluster's directory. For each step, waits for the

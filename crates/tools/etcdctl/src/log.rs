@@ -1,18 +1,30 @@
 //! Logs failed RPCs with the same messages as etcd's client.
+//!
+//! An interactive session gets a `Cause:` line from [`cause`] instead.
 
 use quoin_cli::progress;
 use quoin_client::{Addresses, Error, FailedAttempt};
 use quoin_log::{LogRecord, record};
 
-/// Logs a failure to open a stream.
-pub(crate) fn failed_stream(error: &Error) {
+use crate::v2::cause;
+
+/// Logs a failure to open a stream to `endpoint`.
+pub(crate) fn failed_stream(endpoint: &str, error: &Error) {
+    if progress::is_interactive() {
+        return cause::note_attempt(endpoint, error);
+    }
+
     let message = "streamer failed to create ClientStream";
     quoin_log::write(&record!(Error, message, "error" => error.wire_text()).named("client"));
 }
 
 /// Logs a failed attempt of an RPC under the logger name `logger`.
 pub(crate) fn failed_attempt(logger: &'static str, attempt: &FailedAttempt<'_>) {
-    progress::suspend(|| quoin_log::write(&failed_attempt_record(attempt).named(logger)));
+    if progress::is_interactive() {
+        return cause::note_attempt(attempt.target, attempt.error);
+    }
+
+    quoin_log::write(&failed_attempt_record(attempt).named(logger));
 }
 
 fn failed_attempt_record(attempt: &FailedAttempt<'_>) -> LogRecord {

@@ -65,6 +65,9 @@ pub(super) async fn health(invocation: &CtlInvocation) -> Result<(), Exit> {
     }
     output::with(|output| globals.printer.print(output, &list))?;
     if list.iter().any(|health| !health.error.is_empty()) {
+        if quoin_cli::progress::is_interactive() {
+            crate::v2::cause::report().await;
+        }
         return Err(Exit::failure("unhealthy cluster"));
     }
     Ok(())

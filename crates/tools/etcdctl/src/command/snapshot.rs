@@ -132,7 +132,7 @@ async fn fetch(client: &Client, endpoint: &str, part: &Path) -> Result<String, E
     let start = Instant::now();
     let opened = client.snapshot().await;
     let mut snapshot = opened.map_err(|error| {
-        log::failed_stream(&error);
+        log::failed_stream(endpoint, &error);
         interrupted(error)
     })?;
     info!("opened snapshot stream; downloading");

@@ -3,16 +3,21 @@
 //! etcdctl reports both a TLS mismatch and a lost quorum as `context deadline exceeded`, and
 //! scripts match that line. After such an error, this module probes `/health` and prints the real
 //! cause on a `Cause:` line before the error. The probe sends no password.
+//!
+//! If the probe finds nothing, an interactive session gets the errors of the failed attempts, which
+//! a script gets as log lines.
 
+use std::collections::BTreeMap;
 use std::io::IsTerminal as _;
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quoin_api::error::Error as EtcdError;
 use quoin_cli::exit::Exit;
 use quoin_cli::output;
 use quoin_client::v2::fetch;
-use quoin_client::{Client, ConnectFailure, ConnectStage, Options, Tls};
+use quoin_client::{Client, Code, ConnectFailure, ConnectStage, Error, Options, Tls};
 use quoin_tls::TlsRejection;
 
 use crate::errors::{RequestFailure, reasons};
@@ -28,7 +33,13 @@ const GENERIC_FAILURES: [RequestFailure; 4] = [
 const PROBE_TIME_MAX: Duration = Duration::from_millis(500);
 const PROBES_MAX: usize = 5;
 
+/// The words that grpc-go puts around a connection error, which tell a person nothing.
+const BALANCER_PREFIX: &str = "latest balancer error: connection error: desc = \"";
+const DIAL_PREFIX: &str = "transport: Error while dialing: ";
+
 static SERVERS: OnceLock<Servers> = OnceLock::new();
+/// The latest attempt's error for each endpoint that was unreachable or unavailable.
+static ATTEMPTS: Mutex<BTreeMap<String, String>> = Mutex::new(BTreeMap::new());
 
 /// Records the servers of the running command, for later probing.
 pub(crate) fn remember(servers: Servers) {
@@ -40,6 +51,24 @@ pub(crate) fn servers() -> Option<&'static Servers> {
     SERVERS.get()
 }
 
+/// Records why an attempt on `endpoint` failed, if the command's error could hide that.
+pub(crate) fn note_attempt(endpoint: &str, error: &Error) {
+    if let Some(cause) = hidden_cause(error) {
+        ATTEMPTS.lock().insert(endpoint.to_owned(), cause);
+    }
+}
+
+/// Describes the errors that the client retries until they end as a plain deadline.
+fn hidden_cause(error: &Error) -> Option<String> {
+    let Error::Deadline { unreachable: Some(reason) } = error else {
+        return (error.code() == Some(Code::Unavailable)).then(|| error.to_string());
+    };
+
+    let quoted = reason.strip_prefix(BALANCER_PREFIX).and_then(|rest| rest.strip_suffix('"'));
+    let reason = quoted.unwrap_or(reason);
+    Some(reason.strip_prefix(DIAL_PREFIX).unwrap_or(reason).to_owned())
+}
+
 /// Returns whether a command failed because it could not reach the cluster.
 pub(crate) fn is_generic(exit: &Exit) -> bool {
     reasons(exit).iter().any(|reason| GENERIC_FAILURES.contains(reason))
@@ -47,6 +76,11 @@ pub(crate) fn is_generic(exit: &Exit) -> bool {
 
 /// Prints the root cause of `exit` if it is one of the generic connection errors.
 pub(crate) fn explain(exit: &Exit) {
+    // Any error but a deadline already is that of the last attempt.
+    if !matches!(exit.cause(), Some(Error::Deadline { .. })) {
+        ATTEMPTS.lock().clear();
+    }
+
     // Scripts that set `ETCDCTL_API=2` get exactly the output of etcd's v2 tool.
     let is_v2_script = std::env::var_os("ETCDCTL_API").is_some_and(|version| version == "2")
         && !std::io::stderr().is_terminal();
@@ -59,7 +93,8 @@ pub(crate) fn explain(exit: &Exit) {
     }
 }
 
-/// Probes the command's servers and prints the first cause that it finds.
+/// Prints the first cause that a probe of the command's servers finds, or else the errors of the
+/// failed attempts.
 pub(crate) async fn report() {
     let Some(Servers { urls, tls, .. }) = SERVERS.get() else { return };
     let probe = |url: &String| tokio::spawn(find(url.clone(), tls));
@@ -68,6 +103,11 @@ pub(crate) async fn report() {
         if let Ok(Some(cause)) = probe.await {
             return output::eprint(&format!("Cause: {cause}.\n"));
         }
+    }
+
+    let attempts = std::mem::take(&mut *ATTEMPTS.lock());
+    for cause in attempts.into_values() {
+        output::eprint(&format!("Cause: {cause}.\n"));
     }
 }
 
@@ -132,4 +172,24 @@ async fn health(scheme: &str, address: &str, tls: &Tls) -> Option<String> {
     let url = format!("{scheme}://{address}/health");
     let page = tokio::time::timeout(PROBE_TIME_MAX, fetch(&url, tls, PROBE_TIME_MAX)).await;
     Some(String::from_utf8_lossy(&page.ok()?.ok()?).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_retried_errors_are_hidden() {
+        let reason = format!("{BALANCER_PREFIX}{DIAL_PREFIX}dial tcp a:1: refused\"");
+        let no_leader = EtcdError::NoLeader;
+        for (error, expected) in [
+            (Error::Deadline { unreachable: Some(reason) }, Some("dial tcp a:1: refused")),
+            (Error::Deadline { unreachable: Some("other".to_owned()) }, Some("other")),
+            (Error::Deadline { unreachable: None }, None),
+            (Error::Server(no_leader), Some(no_leader.message())),
+            (Error::Server(EtcdError::PermissionDenied), None),
+        ] {
+            assert_eq!(hidden_cause(&error).as_deref(), expected, "{error:?}");
+        }
+    }
 }
