@@ -6,10 +6,10 @@
 
 use std::io::{self, IsTerminal, Write};
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use parking_lot::Mutex;
 
 /// Operations that complete within this time show no indicator.
 const DELAY: Duration = Duration::from_secs(1);
@@ -73,7 +73,7 @@ impl ProgressGuard {
         let style = ProgressStyle::with_template(template).expect("the templates are valid");
         let bar = ProgressBar::with_draw_target(total, ProgressDrawTarget::hidden());
         let bar = bar.with_style(style.progress_chars("=> ")).with_message(label);
-        *current() = Some(bar.clone());
+        *CURRENT.lock() = Some(bar.clone());
         let draw = move || {
             let still_running_after =
                 |time| stopped.recv_timeout(time) == Err(RecvTimeoutError::Timeout);
@@ -92,7 +92,7 @@ impl ProgressGuard {
 
 impl Drop for ProgressGuard {
     fn drop(&mut self) {
-        if let Some(bar) = current().take() {
+        if let Some(bar) = CURRENT.lock().take() {
             bar.finish_and_clear();
         }
     }
@@ -100,7 +100,7 @@ impl Drop for ProgressGuard {
 
 /// Adds `done` keys or bytes to the current indicator, if there is one.
 pub fn advance(done: u64) {
-    if let Some(bar) = &*current() {
+    if let Some(bar) = &*CURRENT.lock() {
         bar.inc(done);
     }
 }
@@ -108,9 +108,9 @@ pub fn advance(done: u64) {
 /// Hides the progress indicator while `write` runs. `write` should print only complete lines.
 pub fn suspend<T>(write: impl FnOnce() -> T) -> T {
     // Take the bar out of the mutex, so that `write` can call into this module without deadlock.
-    let Some(bar) = current().take() else { return write() };
+    let Some(bar) = CURRENT.lock().take() else { return write() };
     let written = bar.suspend(write);
-    *current() = Some(bar);
+    *CURRENT.lock() = Some(bar);
     written
 }
 
@@ -129,8 +129,4 @@ impl Write for Stderr {
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
-}
-
-fn current() -> MutexGuard<'static, Option<ProgressBar>> {
-    CURRENT.lock().unwrap_or_else(PoisonError::into_inner)
 }

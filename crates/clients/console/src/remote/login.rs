@@ -1,10 +1,10 @@
 //! Obtains one member's token for the command line's credentials, with or without a quorum.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::uri::PathAndQuery;
+use parking_lot::Mutex;
 use quoin_client::api::error::Error as EtcdError;
 use quoin_client::{Client, Credentials, ForwardedCall};
 use quoin_json_gateway::GatewayMethod;
@@ -39,7 +39,7 @@ impl Login {
 
     /// Returns the current token, and logs in if there is none.
     pub(super) async fn token(&self, client: &Client) -> Result<Token, Status> {
-        let issued = self.issued.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let issued = self.issued.lock().clone();
         match issued {
             Some(IssuedToken(token)) => Ok(token),
             None => self.renew(client).await,
@@ -61,7 +61,7 @@ impl Login {
         let token = (!text.is_empty()).then(|| text.parse()).transpose();
         let token: Token = token.map_err(|_| Status::unauthenticated("malformed token"))?;
         let issued = Some(IssuedToken(token.clone()));
-        *self.issued.lock().unwrap_or_else(PoisonError::into_inner) = issued;
+        *self.issued.lock() = issued;
         Ok(token)
     }
 }
