@@ -126,6 +126,8 @@ fn ctl() -> CtlTarget {
 }
 
 /// Strips the user and password from an endpoint URL.
+///
+/// A URL parser would leave in a password that has an unescaped `/`, `?` or `#`.
 pub(crate) fn without_user(endpoint: &str) -> String {
     let (scheme, rest) = endpoint.split_once("://").unwrap_or(("", endpoint));
     let host = rest.rsplit_once('@').map_or(rest, |(_, host)| host);

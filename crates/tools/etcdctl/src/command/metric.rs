@@ -7,6 +7,8 @@ use quoin_client::v2::{Page, fetch_page};
 use quoin_diagnose::ScrapedMetrics;
 use tokio::time::timeout;
 
+use crate::v2::with_scheme;
+
 /// The timeout for fetching the metrics page.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -26,9 +28,5 @@ pub(super) async fn page(endpoint: &str, tls: Option<Tls>, time_limit: Duration)
 
 /// Returns the URL of an endpoint's metrics page.
 pub(super) fn url(endpoint: &str, tls: Option<&Tls>) -> String {
-    match endpoint.contains("://") {
-        true => format!("{endpoint}/metrics"),
-        false if tls.is_some() => format!("https://{endpoint}/metrics"),
-        false => format!("http://{endpoint}/metrics"),
-    }
+    format!("{}/metrics", with_scheme(endpoint, tls.is_some()))
 }

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use quoin_cli::tree::closest;
-use quoin_gocompat::{GoDuration, parse_bool, quote};
+use quoin_gocompat::{GoDuration, UrlParts, parse_bool, quote};
 
 use super::syntax::{self, LineError, Located, MapEntry, Shape};
 
@@ -340,9 +340,11 @@ fn endpoints(text: &str) -> Option<String> {
         if url.is_empty() || has_user || url.contains(|c: char| c.is_whitespace() || c == '"') {
             return None;
         }
-        urls.push(match url.split_once("://") {
-            Some((scheme, rest)) => format!("{}://{rest}", scheme.to_ascii_lowercase()),
-            None => url.to_owned(),
+        urls.push(match UrlParts::split(url) {
+            Ok(UrlParts { scheme, is_opaque: false, .. }) => {
+                format!("{scheme}{}", &url[scheme.len()..])
+            }
+            Ok(_) | Err(_) => url.to_owned(),
         });
     }
     Some(urls.join(","))

@@ -18,9 +18,11 @@ use quoin_cli::exit::Exit;
 use quoin_cli::output;
 use quoin_client::v2::fetch;
 use quoin_client::{Client, Code, ConnectFailure, ConnectStage, Error, Options, Tls};
+use quoin_gocompat::UrlParts;
 use quoin_tls::TlsRejection;
 
 use crate::errors::{RequestFailure, reasons};
+use crate::target::without_user;
 use crate::v2::Servers;
 
 /// The failures that hide their root cause.
@@ -112,9 +114,10 @@ pub(crate) async fn report() {
 }
 
 async fn find(url: String, tls: &Tls) -> Option<String> {
-    let (scheme, address) = url.split_once("://")?;
-    let address = address.rsplit('@').next()?.trim_end_matches('/');
-    match health(scheme, address, tls).await {
+    let url = without_user(&url);
+    let UrlParts { scheme, authority, path, .. } = UrlParts::split(&url).ok()?;
+    let address = &format!("{authority}{}", path.trim_end_matches('/'));
+    match health(&scheme, address, tls).await {
         Some(body) if body.contains("RAFT NO LEADER") => {
             return Some(format!(
                 "{address} has no leader; a majority of the members must be running and connected"

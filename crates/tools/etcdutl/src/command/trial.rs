@@ -12,7 +12,7 @@ use quoin_cli::process::Signal;
 use quoin_client::{Options, Tls};
 use quoin_config::Config;
 use quoin_datadir::DataDir;
-use quoin_gocompat::escape_controls;
+use quoin_gocompat::{UrlParts, escape_controls};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::action::{UtlAction, UtlCommand, UtlInvocation, group};
@@ -162,7 +162,7 @@ fn try_member(
     check_outside(&settings.scratch_dir, &dir.wal())?;
 
     let endpoint = endpoint(&invocation.flags, &config)?;
-    let is_tls = ["https:", "unixs:"].iter().any(|scheme| endpoint.starts_with(scheme));
+    let is_tls = matches!(scheme_of(&endpoint).as_deref(), Some("https" | "unixs"));
     let given = settings.options.tls.take().unwrap_or_default();
     settings.options.tls = is_tls.then(|| with_member_files(given, &config));
 
@@ -215,11 +215,18 @@ fn endpoint(flags: &FlagValues, config: &Config) -> Result<String, String> {
         let url = advertised.ok_or("the member advertises no client URL; set --endpoint")?;
         return Ok(url.as_str().to_owned());
     }
-    if given.contains("://") || given.starts_with("unix:") || given.starts_with("unixs:") {
+    if scheme_of(&given).is_some() {
         return Ok(given);
     }
     let scheme = if advertised.is_some_and(|url| url.is_tls()) { "https" } else { "http" };
     Ok(format!("{scheme}://{given}"))
+}
+
+/// Returns the scheme of `endpoint`, or `None` for a plain `host:port`.
+fn scheme_of(endpoint: &str) -> Option<String> {
+    let UrlParts { scheme, is_opaque, .. } = UrlParts::split(endpoint).ok()?;
+    let is_socket = matches!(scheme.as_str(), "unix" | "unixs");
+    (is_socket || !(is_opaque || scheme.is_empty())).then_some(scheme)
 }
 
 /// Completes `tls` with the files with which the member's own JSON gateway connects to it.
@@ -250,4 +257,21 @@ fn check_outside(scratch_dir: &Path, etcd_dir: &Path) -> Result<(), String> {
         return Err(format!("--scratch-dir must be outside etcd's directory {etcd_dir:?}"));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn host_name_is_no_scheme() {
+        for plain in ["localhost:2379", "127.0.0.1:2379", "[::1]:2379", "localhost"] {
+            assert_eq!(scheme_of(plain), None, "{plain}");
+        }
+        for (url, scheme) in
+            [("https://a:1", "https"), ("unix:a:1", "unix"), ("unixs:///a", "unixs")]
+        {
+            assert_eq!(scheme_of(url).as_deref(), Some(scheme), "{url}");
+        }
+    }
 }
