@@ -26,11 +26,6 @@ fn is_yes(line: &[u8]) -> bool {
     line.eq_ignore_ascii_case(b"y") || line.eq_ignore_ascii_case(b"yes")
 }
 
-/// Formats a key count, such as `1 key` or `3 keys`.
-pub(super) fn keys(count: u64) -> String {
-    if count == 1 { "1 key".to_owned() } else { format!("{count} keys") }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

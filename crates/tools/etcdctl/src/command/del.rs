@@ -8,6 +8,7 @@ use quoin_api::etcdserverpb::{
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Argument, Flag, FlagValues};
 use quoin_cli::output;
+use quoin_cli::plural::counted;
 use quoin_client::Client;
 use quoin_gocompat::{parse_bool, quote};
 
@@ -68,7 +69,7 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         let limits = limit::count_in(&client, &request.key, &request.range_end, 0).await;
         let mut response = would_delete(&client, request).await?;
         if limits > 0 {
-            output::eprint(&format!("Warning: this includes {}.\n", limit::format_count(limits)));
+            output::eprint(&format!("Warning: this includes {}.\n", counted(limits, "limit")));
         }
         // Escape newlines, so that a key or value cannot forge an entry in the preview.
         if globals.printer.format == CtlFormat::Simple && !globals.printer.style.hex {
@@ -85,12 +86,12 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let globals = Globals::read(invocation).await?;
     let client = globals.client().await?;
     if should_confirm && !request.range_end.is_empty() {
-        let counted = DeleteRangeRequest { prev_kv: false, ..request.clone() };
-        let count = would_delete(&client, counted).await?.deleted;
-        let mut what = confirm::keys(u64::try_from(count).unwrap_or(0));
+        let counting = DeleteRangeRequest { prev_kv: false, ..request.clone() };
+        let count = would_delete(&client, counting).await?.deleted;
+        let mut what = counted(count, "key");
         let limits = limit::count_in(&client, &request.key, &request.range_end, 0).await;
         if limits > 0 {
-            what = format!("{what}, including {}", limit::format_count(limits));
+            what = format!("{what}, including {}", counted(limits, "limit"));
         }
         if count > 0 && !confirm::confirm(&format!("Delete {what}?")).await? {
             return Err(Exit::failure("nothing was deleted"));

@@ -16,13 +16,13 @@ use quoin_api::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
+use quoin_cli::plural::counted;
 use quoin_cli::progress::{self, Measure, ProgressGuard};
 use quoin_gocompat::one_line;
 use quoin_limits::RULES_PREFIX;
 
 use self::reader::{ImportReader, ImportedKey};
 use super::batch::TxnBatcher;
-use super::confirm;
 use super::key::{mod_revision_equals, prefix_flag};
 use super::scan::{ClusterStore, newest, read_all, read_error};
 use super::throttle::Throttled;
@@ -95,7 +95,7 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
             "{name}:{line}: {} exists with another value ({} in all), so nothing was imported: \
              pass `--overwrite` or `--skip-existing`",
             one_line(key),
-            confirm::keys(counts.different),
+            counted(counts.different, "key"),
         )));
     }
     counts.warn();
@@ -109,7 +109,7 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     output::print(&format!(
         "{}{} created, {replaced} overwritten, {} unchanged\n",
         if is_dry_run { "Dry run: " } else { "" },
-        confirm::keys(counts.created),
+        counted(counts.created, "key"),
         counts.equal + kept,
     ))
 }
@@ -153,7 +153,7 @@ impl ImportCounts {
             (self.limits, "of limits. Use `--prefix=__quoin/limits/` to import them"),
         ] {
             if count > 0 {
-                output::eprint(&format!("Warning: skipped {} {advice}.\n", confirm::keys(count)));
+                output::eprint(&format!("Warning: skipped {} {advice}.\n", counted(count, "key")));
             }
         }
     }

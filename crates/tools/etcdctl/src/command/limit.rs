@@ -6,6 +6,7 @@ use quoin_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
+use quoin_cli::plural::counted;
 use quoin_client::Client;
 use quoin_gocompat::{parse_size, quote};
 use quoin_limits::{Limit, RULES_END, RULES_PREFIX, Rule, Subject};
@@ -141,14 +142,10 @@ pub(super) async fn warn_if_deleted(client: &Client, before: i64, after: i64) {
         let prefix = String::from_utf8_lossy(RULES_PREFIX);
         output::eprint(&format!(
             "Warning: this also deleted {}. To restore: {}\n",
-            format_count(deleted),
+            counted(deleted, "limit"),
             target::command(&format!("undo --prefix --rev={before} {prefix}"))
         ));
     }
-}
-
-pub(super) fn format_count(count: i64) -> String {
-    if count == 1 { "1 limit".to_owned() } else { format!("{count} limits") }
 }
 
 fn subject(invocation: &CtlInvocation) -> Result<Subject, Exit> {

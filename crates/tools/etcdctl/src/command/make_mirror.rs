@@ -26,13 +26,13 @@ use quoin_api::mvccpb::event::EventType;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
+use quoin_cli::plural::counted;
 use quoin_cli::progress::{self, Measure, ProgressGuard};
 use quoin_client::Error;
 use quoin_limits::RULES_PREFIX;
 use tokio::time::{interval, timeout};
 
 use super::batch::TxnBatcher;
-use super::confirm;
 use super::diff::Differences;
 use super::history_id::history_of;
 use super::key::{ZERO, mod_revision_equals, prefix_flag};
@@ -239,7 +239,7 @@ impl Mirror {
         if history_of(globals).await?.conflicts_with(self.history) {
             return Err(cannot_resume(HISTORY_CHANGED));
         }
-        let written = confirm::keys(self.written.load(Ordering::Relaxed));
+        let written = counted(self.written.load(Ordering::Relaxed), "key");
         output::print(&format!("{written} written; mirrored up to revision {reached}\n"))
     }
 

@@ -6,6 +6,7 @@
 use quoin_backup::{Error, Repository, RestorePlan, RestoreTarget, Scratch, Timeline};
 use quoin_cli::exit::Exit;
 use quoin_cli::output;
+use quoin_cli::plural::counted;
 use quoin_gocompat::one_line;
 
 use super::backup_listing::BackupListing;
@@ -53,9 +54,8 @@ pub(super) fn plan(
 /// Prints what the object names of one history show.
 fn print_extent(timelines: &[Timeline]) {
     let Some(first) = timelines.first() else { return };
-    let (cluster, count) = (first.id.cluster(), timelines.len());
-    let noun = if count == 1 { "timeline" } else { "timelines" };
-    print_row("cluster", &format!("{cluster:x}, in {count} {noun}"));
+    let cluster = first.id.cluster();
+    print_row("cluster", &format!("{cluster:x}, in {}", counted(timelines.len(), "timeline")));
 
     let spans = || timelines.iter().filter_map(Timeline::span);
     let from = spans().map(|span| span.from).min();

@@ -27,6 +27,7 @@ use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::moment::RESTORED_REVISION;
 use quoin_cli::output;
+use quoin_cli::plural::counted;
 use quoin_store::{DbImport, ReadBudget, Store};
 
 use super::backup_choice;
@@ -91,11 +92,11 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     }
     writeln!(destination, "quoin-keys 1 {line}")?;
     let count = source.write(flags.text("prefix").as_bytes(), &mut destination, &scratch)?;
-    let keys = if count == 1 { "key" } else { "keys" };
+    let keys = counted(count, "key");
     let origin = source.timeline.map_or(from, |id| format!("timeline {id}"));
     let complete = source.complete.map(|at| format!(", with every write acknowledged before {at}"));
     let (revision, complete) = (source.revision, complete.unwrap_or_default());
-    output::eprint(&format!("Read {count} {keys} at revision {revision} of {origin}{complete}\n"));
+    output::eprint(&format!("Read {keys} at revision {revision} of {origin}{complete}\n"));
     Ok(())
 }
 

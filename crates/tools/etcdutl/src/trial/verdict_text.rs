@@ -1,8 +1,8 @@
 //! Formats the results of a trial for people.
 
-use std::fmt::Display;
 use std::time::Duration;
 
+use quoin_cli::plural::counted;
 use quoin_gocompat::{GoDuration, escape_controls, size};
 
 use super::verdict::{Difference, Gap, NOT_PROVEN, Needs, Outcome, Verdict};
@@ -45,28 +45,28 @@ impl Verdict {
 
 /// Returns the counts for a line of progress.
 pub(super) fn progress(verdict: &Verdict) -> String {
-    let revisions = count(verdict.compared.revisions, "revision");
-    let keys = count(verdict.compared.keys, "key");
-    let gaps = count(verdict.gap_count, "gap");
+    let revisions = counted(verdict.compared.revisions, "revision");
+    let keys = counted(verdict.compared.keys, "key");
+    let gaps = counted(verdict.gap_count, "gap");
     format!("at revision {}; compared {revisions} and {keys}; {gaps}", verdict.last_revision)
 }
 
 fn compared(verdict: &Verdict) -> Vec<String> {
     let Verdict { member, compared, last_revision, .. } = verdict;
     let duration = span(Duration::from_secs(verdict.seconds));
-    let revisions = count(compared.revisions, "revision");
-    let events = count(compared.events, "event");
+    let revisions = counted(compared.revisions, "revision");
+    let events = counted(compared.events, "event");
     let tables = [
-        count(compared.leases, "lease"),
-        count(compared.users, "user"),
-        count(compared.roles, "role"),
-        count(compared.members, "member"),
+        counted(compared.leases, "lease"),
+        counted(compared.users, "user"),
+        counted(compared.roles, "role"),
+        counted(compared.members, "member"),
     ];
 
     vec![
         format!("member {} ({}, etcd {}) for {duration}", member.name, member.id, member.version),
         format!("{revisions} with {events}, up to revision {last_revision}"),
-        format!("{}; complete passes: {}", count(compared.keys, "key"), compared.key_passes),
+        format!("{}; complete passes: {}", counted(compared.keys, "key"), compared.key_passes),
         format!("{}; rounds: {}", tables.join(", "), compared.rounds),
     ]
 }
@@ -95,7 +95,7 @@ fn needs(needs: Needs) -> Vec<String> {
     let disk = size(needs.disk_bytes);
     let store = size(needs.store_bytes);
     let mut lines =
-        vec![format!("{disk} of disk, including {store} for {}", count(needs.keys, "key"))];
+        vec![format!("{disk} of disk, including {store} for {}", counted(needs.keys, "key"))];
     if let Some(memory) = needs.memory_bytes.map(size) {
         lines.push(format!("about {memory} of memory, plus the buffers for its clients"));
     }
@@ -118,12 +118,6 @@ fn outcome(verdict: &Verdict) -> String {
         Outcome::Failed => "FAILED: fix the preflight's errors before you migrate".to_owned(),
         Outcome::Inconclusive => format!("INCONCLUSIVE: {error}"),
     }
-}
-
-/// Formats a number and its noun, such as `1 key` or `2 keys`.
-fn count<T: Display + PartialEq + From<u8>>(number: T, noun: &str) -> String {
-    let ending = if number == T::from(1) { "" } else { "s" };
-    format!("{number} {noun}{ending}")
 }
 
 /// Formats whole seconds, such as `1m30s`.

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use quoin_api::etcdserverpb::RangeRequest;
 use quoin_api::keys::prefix_range;
 use quoin_cli::exit::Exit;
+use quoin_cli::plural::counted;
 
 use super::{Entry, Listing, directory};
 use crate::command::scan::{ClusterStore, read_error};
@@ -73,7 +74,7 @@ impl<'a, S: ClusterStore> BranchWalk<'a, S> {
         let name = if prefix.is_empty() { ".".to_owned() } else { walk.name(&prefix) };
         let (indent, entries_left) = (String::new(), *top_fold);
         walk.open.push(OpenDirectory { listing, entries, indent, entries_left, keys_left });
-        Ok((walk, format!("{name}  ({})\n", keys_text(keys_left, ""))))
+        Ok((walk, format!("{name}  ({})\n", counted(keys_left, "key"))))
     }
 
     /// Returns the next line, or `None` after the last one.
@@ -81,7 +82,7 @@ impl<'a, S: ClusterStore> BranchWalk<'a, S> {
         while let Some(mut parent) = self.open.pop() {
             let Some(entry) = parent.entries.pop_front() else { continue };
             if parent.entries_left == 0 {
-                let more = keys_text(parent.keys_left.max(1), "more ");
+                let more = counted(parent.keys_left.max(1), "more key");
                 return Ok(Some(format!("{}{LAST_BRANCH}... {more}\n", parent.indent)));
             }
             parent.entries_left -= 1;
@@ -97,7 +98,7 @@ impl<'a, S: ClusterStore> BranchWalk<'a, S> {
             let (indent, revision) = (parent.indent.clone() + trunk, parent.listing.revision());
             self.open.push(parent);
             if entry.is_directory {
-                line += &format!("  ({})", keys_text(keys, ""));
+                line += &format!("  ({})", counted(keys, "key"));
             }
             if entry.is_directory && self.open.len() < self.options.depth {
                 let separator = self.options.separator.clone();
@@ -127,10 +128,6 @@ impl<'a, S: ClusterStore> BranchWalk<'a, S> {
             _ => String::from_utf8_lossy(&format_key(segment, self.options.hex)).into_owned(),
         }
     }
-}
-
-fn keys_text(count: u64, adjective: &str) -> String {
-    format!("{count} {adjective}key{}", if count == 1 { "" } else { "s" })
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use quoin_api::keys::prefix_range;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Flag, FlagValues};
 use quoin_cli::output;
+use quoin_cli::plural::counted;
 use quoin_cli::progress::Measure;
 
 use super::rewrite::{NewerChanges, Rewrite, StepCounts};
@@ -104,7 +105,7 @@ impl Rollback<'_> {
             output::eprint(&format!(
                 "Warning: skipped {} whose lease has expired or was revoked. Use \
                  `--restore-expired` to restore such keys without a lease.\n",
-                confirm::keys(counts.expired)
+                counted(counts.expired, "key")
             ));
         }
         self.warn_of_newer(shown_newer, "");
@@ -126,7 +127,7 @@ impl Rollback<'_> {
         }
         output::with(|output| {
             if !rows.is_json && !dry_run {
-                writeln!(output, "{} restored", confirm::keys(counts.restored))?;
+                writeln!(output, "{} restored", counted(counts.restored, "key"))?;
             }
             let rest = JsonObjectBuilder::new().number("restored", counts.restored);
             rows.end(output, rest.number("skipped_newer", counts.newer))
@@ -181,7 +182,7 @@ impl Rollback<'_> {
             let message = "nothing was changed: pass `--yes` to confirm without a terminal";
             return Err(Exit::bad_arguments(message));
         }
-        let question = format!("Restore {} to {}?", confirm::keys(total), self.target);
+        let question = format!("Restore {} to {}?", counted(total, "key"), self.target);
         if !confirm::confirm(&question).await? {
             return Err(Exit::failure("nothing was changed"));
         }
@@ -190,7 +191,7 @@ impl Rollback<'_> {
 
     fn warn_of_newer(&self, count: u64, origin: &str) {
         if count > 0 {
-            let (keys, since) = (confirm::keys(count), self.flags.int("unchanged-since"));
+            let (keys, since) = (counted(count, "key"), self.flags.int("unchanged-since"));
             output::eprint(&format!(
                 "Warning: skipped {keys}{origin} that changed after revision {since}.\n"
             ));

@@ -1,8 +1,8 @@
 //! Summarizes a large preview by directory, so that it fits on one screen.
 
 use quoin_api::keys::directory_ends;
+use quoin_cli::plural::counted;
 
-use crate::command::confirm;
 use crate::command::diff::Difference;
 use crate::printer::rows::{StreamedRow, format_key};
 
@@ -74,7 +74,7 @@ impl PreviewSummary {
         }
         let mut text: Vec<u8> =
             self.first[..SHOWN_KEYS].iter().flat_map(|it| it.line(hex)).collect();
-        let more = confirm::keys(total - SHOWN_KEYS as u64);
+        let more = counted(total - SHOWN_KEYS as u64, "key");
         text.extend(format!("... and {more} more; --dry-run lists all of them\n\n").bytes());
         text.extend(b"  RECREATE    REVERT    DELETE  DIRECTORY\n");
         let mut row = |counts: KindCounts, name: &[u8]| {

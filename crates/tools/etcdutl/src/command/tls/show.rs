@@ -2,6 +2,7 @@
 
 use quoin_cli::exit::Exit;
 use quoin_cli::output;
+use quoin_cli::plural::counted;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 
@@ -45,8 +46,7 @@ fn describe(file: &CertificateFile, now: OffsetDateTime) -> String {
             format!("NOT VALID before {}", timestamp(certificate.not_before))
         }
         0 => "in less than a day".to_owned(),
-        1 => "in 1 day".to_owned(),
-        days => format!("in {days} days"),
+        days => format!("in {}", counted(days, "day")),
     };
     let rows = [
         ("subject", certificate.fields().subject_text()),
