@@ -58,8 +58,15 @@ struct Tool {
 
 impl Tool {
     fn start(dir: &Path, flags: &[&str]) -> Self {
-        let launch = Launch::new(&programs::subject_etcdctl(), dir, "console");
-        let mut process = Server::spawn(&launch.args(&["console"]).args(flags));
+        Self::spawn(&Self::launch(dir, flags))
+    }
+
+    fn launch(dir: &Path, flags: &[&str]) -> Launch {
+        Launch::new(&programs::subject_etcdctl(), dir, "console").args(&["console"]).args(flags)
+    }
+
+    fn spawn(launch: &Launch) -> Self {
+        let mut process = Server::spawn(launch);
         process.expect_log("#secret=");
         let link = process.log_text().lines().last().expect("the link").to_owned();
         Self { link, _process: process }
@@ -172,8 +179,11 @@ fn operators_edit_access_and_sign_in_without_a_quorum() {
     pass(&mut outage_flow("admin.js", &mut cluster, &format!("{url}/console/")));
 
     // The first endpoint is down, so the page must move on to the second.
-    let endpoints = format!("--endpoints={dead},{url}");
-    let tool = Tool::start(cluster.dir(), &[&endpoints, "--user=root:secret"]);
+    let contexts = cluster.dir().join("contexts.yaml");
+    let context = format!("contexts:\n  prod:\n    endpoints: [\"{dead}\", \"{url}\"]\n");
+    std::fs::write(&contexts, context).unwrap();
+    let launch = Tool::launch(cluster.dir(), &["--context=prod", "--user=root:secret"]);
+    let tool = Tool::spawn(&launch.env("ETCDCTL_CONTEXT_FILE", contexts.to_str().unwrap()));
     pass(flow("outage.js", &tool.link, &url).env("SCREENSHOTS", screenshot_dir(&cluster)));
     let range = r#"{"key":"L2FwcC9jb2xvcg==","serializable":true}"#;
     tool.check("/v3/kv/range", &["-H", "x-console-endpoint: 1", "-d", range], 200, "Ymx1ZQ==");

@@ -3,6 +3,7 @@
 const { run } = require("./browser.js");
 
 async function nextSteps({ see, screenshot }) {
+  await see(/^context prod, user root$/, "#target");
   await see("etcdutl recover", ".steps");
   await see(/m1.*No leader.*quoin \d/, "tr");
   await screenshot("outage", "light");

@@ -7,6 +7,12 @@ const { cluster, run } = require("./browser.js");
 
 const SYNCS = "etcd_disk_wal_fsync_duration_seconds";
 
+async function header({ see }) {
+  const status = await cluster.call("maintenance/status");
+  const id = BigInt(status.header.cluster_id).toString(16);
+  await see(new RegExp(`^cluster ${id}, (not signed in|no user)$`), "#target");
+}
+
 async function readOnly({ find, see, go }) {
   await go("Keys");
   await see("1 key");
@@ -108,7 +114,7 @@ async function main() {
     isWriting = false;
     await writing;
   };
-  await run([readOnly, metricsAndOverview, recentHistory, backups, stopWriting, faults]);
+  await run([header, readOnly, metricsAndOverview, recentHistory, backups, stopWriting, faults]);
 }
 
 main();

@@ -48,6 +48,7 @@ async function restrictedKeys(ui) {
   const { find, see, go, click } = ui;
   await go("Keys");
   await see("3 keys that you may read");
+  await see(/^cluster [\da-f]+, user alice$/, "#target");
   await see("You may read/app/*/private/aliceYou may write/private/alice");
   await ui.audit();
   await find("treeitem", /app/).click();

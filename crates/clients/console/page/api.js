@@ -37,13 +37,15 @@ const NO_RESPONSE = { code: Code.UNAVAILABLE, message: "The server does not resp
 /**
  * The crate's `ConsoleSettings`, once `loadSettings` has finished.
  * @type {{ writable: boolean, endpoints: string[], user: string, cluster: string,
- *   target: object | null, command: string }}
+ *   context: string, identity: string, target: object | null, command: string }}
  */
 export const settings = {
   writable: false,
   endpoints: [],
   user: "",
   cluster: "",
+  context: "",
+  identity: "",
   target: null,
   command: "",
 };
@@ -73,6 +75,10 @@ export async function loadSettings() {
 }
 
 export const userName = () => sessionStorage.user ?? settings.user;
+
+/** Describes who calls run as. */
+export const userText = () =>
+  userName() ? `user ${userName()}` : settings.identity || "not signed in";
 
 /** The token lasts as long as the tab. The password is not kept. A failure changes nothing. */
 export async function signIn(name, password) {

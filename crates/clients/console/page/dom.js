@@ -3,7 +3,7 @@
 // Strings only ever become text nodes or attribute values. The content security policy makes the
 // browser refuse `innerHTML`, so this is the only way to put data on the page.
 
-import { Code, member, settings, userName } from "./api.js";
+import { Code, member, settings, userText } from "./api.js";
 import { label } from "./bytes.js";
 
 /** Longer keys get no link: browsers limit the length of a URL. */
@@ -179,8 +179,8 @@ export const keyLink = (key) => h("a.mono", { href: keyAddress(key) }, label(key
  * @param {string} title
  */
 export function dialogHeading(title) {
-  const user = userName() ? `user ${userName()}` : "not signed in";
-  return [h("h2", title), h("p.hint.target", `${settings.cluster || location.host}, ${user}`)];
+  const target = `${settings.cluster || location.host}, ${userText()}`;
+  return [h("h2", title), h("p.hint.target", target)];
 }
 
 /** Opens a modal form. It closes when `action` succeeds, and shows the error if that fails. */

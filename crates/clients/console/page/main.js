@@ -19,6 +19,7 @@ import {
   patch,
   svg,
 } from "./dom.js";
+import * as format from "./format.js";
 import { identify, identity } from "./identity.js";
 import { forgetPermissions } from "./keys/source.js";
 import { v2Keys } from "./keys/v2.js";
@@ -78,6 +79,7 @@ async function start() {
   surveys.addEventListener("change", showHealth, { signal });
   monitor.subscribe(refresh, signal);
   monitor.subscribe(showHealth, signal);
+  monitor.subscribe(showTarget, signal);
   monitor.subscribe(findLiveEndpoint, signal);
   monitor.repeat(monitor.poll, monitor.POLL_MS, signal);
   monitor.backfill();
@@ -119,6 +121,7 @@ function setUpTheme() {
 function setUpSession() {
   const { endpoints, writable } = api.settings;
   fill(find("#mode"), writable ? "Writable" : "Read-only").hidden = false;
+  showTarget();
 
   const options = endpoints.map((name, value) => h("option", { value }, name));
   const select = fill(find("#endpoint"), options);
@@ -132,6 +135,15 @@ function setUpSession() {
     api.signOut();
     location.reload();
   };
+}
+
+/** Names the cluster and the user, so that the tabs of two clusters do not look alike. */
+function showTarget() {
+  const { context } = api.settings;
+  const { clusterId } = monitor.state;
+  const byId = clusterId && `cluster ${format.id(clusterId)}`;
+  const names = [context ? `context ${context}` : byId, api.userText()];
+  patch(find("#target"), names.filter(Boolean).join(", "));
 }
 
 /** Switches to an endpoint that responds if the first does not, unless the user has chosen one. */
@@ -287,6 +299,7 @@ function credentialFields() {
 function showSignIn() {
   session.abort();
   api.signOut();
+  showTarget();
   for (const selector of ["nav", "#health", "#problem", "#sign-out"]) find(selector).hidden = true;
   const { name, password, fields } = credentialFields();
   const problem = h("div");

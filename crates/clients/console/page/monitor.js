@@ -49,9 +49,9 @@ export const SERIES = {
 
 /**
  * The latest poll. What failed is undefined or empty, never stale; `error` says why.
- * `earlierMetrics` is from the poll before.
+ * `earlierMetrics` is from the poll before, and `clusterId` from the last one that had a response.
  * @type {{ status?: any, members: any[], metrics?: Metrics, earlierMetrics?: Metrics,
- *   error?: any }}
+ *   clusterId?: string, error?: any }}
  */
 export const state = { members: [] };
 
@@ -85,6 +85,7 @@ export async function poll() {
   samples.push(sample(Date.now(), POLL_MS, metrics, earlierMetrics ?? metrics));
   while (samples[0].time < Date.now() - HISTORY_MS) samples.shift();
   Object.assign(state, { status, members: list?.members ?? [], metrics, earlierMetrics, error });
+  state.clusterId = (status ?? list)?.header?.cluster_id ?? state.clusterId;
   // The metrics need no user, so this is also known on the sign-in page.
   const isLeaderless = status ? !status.leader : metrics?.value("etcd_server_has_leader") === 0;
   api.member.isLeaderless = isLeaderless;

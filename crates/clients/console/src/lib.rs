@@ -40,6 +40,11 @@ pub struct ConsoleSettings {
     pub user: String,
     /// Names the context or the endpoints; empty if a member serves the page.
     pub cluster: String,
+    /// The name of the context; empty if there is none.
+    pub context: String,
+    /// Describes who calls run as without a `user`, such as the user of a certificate; empty if a
+    /// member serves the page.
+    pub identity: String,
     /// How `etcdctl` reaches the cluster; `None` if a member serves the page.
     pub target: Option<quoin_diagnose::CtlTarget>,
     /// The start of a command for `target`.

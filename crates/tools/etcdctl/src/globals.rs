@@ -113,7 +113,7 @@ pub(crate) struct Globals {
     /// Whether the command reads only one member's state, and so needs no quorum.
     pub(crate) reads_locally: bool,
     /// The name of the context in effect.
-    context: Option<String>,
+    pub(crate) context: Option<String>,
 }
 
 impl Globals {

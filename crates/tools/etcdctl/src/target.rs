@@ -40,7 +40,8 @@ pub(crate) struct CommandTarget {
     pub(crate) ctl: CtlTarget,
     /// Names the context or the endpoints.
     pub(crate) cluster: String,
-    identity: String,
+    /// Describes the user, without a secret.
+    pub(crate) identity: String,
 }
 
 impl CommandTarget {

@@ -43,6 +43,8 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let settings = ConsoleSettings {
         writable: globals.flags.bool("writable"),
         cluster: globals.target.cluster.clone(),
+        context: globals.context.clone().unwrap_or_default(),
+        identity: globals.target.identity.clone(),
         target: Some(globals.target.ctl.clone()),
         command: globals.target.ctl.command(""),
         ..ConsoleSettings::default()
