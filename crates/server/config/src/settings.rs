@@ -523,7 +523,7 @@ settings! {
             "While this member is the leader, automatically promote each learner that \
              has caught up to a voting member. quoin only.";
         "autopilot-size" autopilot_size: usize = 0,
-            "Number of voting members that the cluster maintains by itself: it founds \
+            "Number of voting members that the cluster maintains by itself: it bootstraps \
              itself, adds new members and replaces lost ones. 0 disables autopilot. \
              Requires --autopilot-peers, a unique --name and a unique \
              --initial-cluster-token. quoin only.";
@@ -538,8 +538,8 @@ settings! {
             "Ask autopilot to promote a spare in place of this member, and then to remove it. \
              The member exits once it is removed. quoin only.";
         "found-once" found_once: bool = false,
-            "Found a cluster only if 'etcdutl cluster found' has allowed it in the data directory. \
-             Otherwise a member without data waits to join. quoin only.";
+            "Bootstrap a cluster only if 'etcdutl cluster found' has allowed it in the data \
+             directory. Otherwise a member without data waits to join. quoin only.";
         "leader-priority" leader_priority: u32 = 0,
             "Leadership moves to the healthy voting member with the highest priority. \
              quoin only.";
