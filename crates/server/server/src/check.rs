@@ -27,26 +27,30 @@ pub(crate) fn run(mut check: ConfigCheck) -> ExitCode {
     let config = check.config.take();
     let ignored = check.ignored.clone();
     let mut report = Report::new(check);
-    let summary = config.map(|mut config| {
+
+    let mut summary = None;
+    if let Some(mut config) = config {
         complete(&mut config, &mut report);
         paths::check_directories(&config, &mut report);
-        examine(&config, &ignored, &mut report)
-    });
+        summary = Some(examine(&config, &ignored, &mut report));
+    }
+
     let problems = report.into_problems();
     let errors = problems.iter().filter(|problem| problem.severity == Error).count();
+    let warnings = problems.len() - errors;
+
     let mut lines: Vec<String> = problems.iter().map(ToString::to_string).collect();
     lines.extend(summary);
-    let count = |number: usize, noun: &str| match number {
-        1 => format!("1 {noun}"),
-        _ => format!("{number} {noun}s"),
-    };
-    let warnings = count(problems.len() - errors, "warning");
-    lines.push(format!("{}, {warnings}\n", count(errors, "error")));
+    lines.push(format!("{}, {}\n", count(errors, "error"), count(warnings, "warning")));
     match output::print(&lines.join("\n")) {
         Ok(()) if errors == 0 => ExitCode::SUCCESS,
         Ok(()) => ExitCode::FAILURE,
         Err(exit) => exit.report(),
     }
+}
+
+fn count(number: usize, noun: &str) -> String {
+    if number == 1 { format!("1 {noun}") } else { format!("{number} {noun}s") }
 }
 
 /// Checks whether quoin can replace an etcd that runs with the arguments `args`, which start with
@@ -78,9 +82,11 @@ pub fn as_replacement(
 /// Fills in the defaults that depend on other settings or on the host.
 fn complete(config: &mut Config, report: &mut Report) {
     paths::hide_inline_secrets(config, report);
+
     let has_default_dir = config.data_dir.is_empty();
     let host = if urls::needs_default_host(config) { default_host() } else { Ok(String::new()) };
     config.apply_derived_defaults(host);
+
     if has_default_dir {
         let dir = &config.data_dir;
         let message = format!("data-dir is not set, so the data is in ./{dir}");
@@ -93,31 +99,44 @@ fn complete(config: &mut Config, report: &mut Report) {
 fn examine(config: &Config, ignored: &IgnoredClusterSettings, report: &mut Report) -> String {
     // The caller reports an unreadable directory.
     let has_run = data_dir::holds_member(config).unwrap_or(false);
+
     paths::check_files(config, report);
     urls::check(config, has_run, report);
     certificates::check(config, report);
     check_services(config, report);
     check_auth(config, has_run, report);
     check_autopilot(config, report);
+
     if config.force_new_cluster {
         let message = "force-new-cluster removes all other members at every start; use it once";
         report.add(Warning, &["force-new-cluster"], message.to_owned());
     }
-    if let Some(message) = ignored.join_conflict(config).filter(|_| !has_run) {
+    if !has_run && let Some(message) = ignored.join_conflict(config) {
         report.add(Warning, &["initial-cluster-state"], message);
     }
-    let lacks_store = has_run && !data_dir::holds_member_and_store(config).unwrap_or(true);
-    let plan = match config.initial_cluster_state {
-        _ if lacks_store => "holds no member, but wal-dir holds the WAL of one",
-        _ if has_run => "holds a member, which restarts",
-        _ if config.found_once && !blank::may_found(config) => {
-            "holds no member; it waits to join a cluster"
-        }
-        _ if config.autopilot_size > 0 => "holds no member; autopilot founds or joins a cluster",
+
+    format!("data directory {} {}", config.data_dir, start_effect(config, has_run))
+}
+
+/// Describes the content of the data directory, and what a start does with it.
+fn start_effect(config: &Config, has_run: bool) -> &'static str {
+    if has_run && !data_dir::holds_member_and_store(config).unwrap_or(true) {
+        return "holds no member, but wal-dir holds the WAL of one";
+    }
+    if has_run {
+        return "holds a member, which restarts";
+    }
+    if config.found_once && !blank::may_found(config) {
+        return "holds no member; it waits to join a cluster";
+    }
+    if config.autopilot_size > 0 {
+        return "holds no member; autopilot founds or joins a cluster";
+    }
+
+    match config.initial_cluster_state {
         ClusterState::New => "holds no member; a start bootstraps a new cluster",
         ClusterState::Existing => "holds no member; a start joins an existing cluster",
-    };
-    format!("data directory {} {plan}", config.data_dir)
+    }
 }
 
 fn check_services(config: &Config, report: &mut Report) {
@@ -126,6 +145,7 @@ fn check_services(config: &Config, report: &mut Report) {
     if !config.audit_log.is_empty() {
         report.step(&["audit-log-rotation-config-json"], config.audit_log_rotation());
     }
+
     let backup = PreparedBackup::new(config).map_err(|error| error.to_string());
     report.step(&["backup-to", "backup-key-file"], backup);
 }
@@ -145,6 +165,7 @@ fn check_auth(config: &Config, has_run: bool, report: &mut Report) {
     if let Some(message) = initial_root::v2_warning(config) {
         report.add(Warning, &["enable-v2"], message.to_owned());
     }
+
     if config.initial_root_password_file.is_empty() || has_run {
         return;
     }

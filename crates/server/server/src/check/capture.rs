@@ -31,7 +31,8 @@ impl Report {
 
     /// Adds a problem of one of the settings in `flags`.
     pub(super) fn add(&mut self, severity: ProblemSeverity, flags: &[&str], message: String) {
-        if !self.bad_files.iter().any(|path| message.contains(&format!(" {path}: "))) {
+        let is_repeated = self.bad_files.iter().any(|path| message.contains(&format!(" {path}: ")));
+        if !is_repeated {
             self.check.report(severity, flags, message);
         }
     }
@@ -45,7 +46,13 @@ impl Report {
     /// Adds the error of a startup step, and everything logged since the previous step.
     pub(super) fn step<T>(&mut self, flags: &[&str], result: Result<T, String>) -> Option<T> {
         self.add_logged(flags);
-        result.map_err(|reason| self.add(ProblemSeverity::Error, flags, reason)).ok()
+        match result {
+            Ok(value) => Some(value),
+            Err(reason) => {
+                self.add(ProblemSeverity::Error, flags, reason);
+                None
+            }
+        }
     }
 
     fn add_logged(&mut self, flags: &[&str]) {
@@ -65,21 +72,32 @@ impl Report {
 /// Formats a JSON log line as `message (field=value, ...)`.
 fn parse_record(line: &[u8]) -> Option<(ProblemSeverity, String)> {
     let YamlNode::Map(mut fields) = YamlNode::from_json(line).ok()? else { return None };
-    let text = |node: YamlNode| match node {
-        YamlNode::Text(text) => text,
-        other => other.to_json(),
-    };
-    let message = fields.remove("msg").map(text).filter(|it| it != DEFAULT_TOKEN_WARNING)?;
-    let is_warning = fields.remove("level").map(text)? == "warn";
+    let message = field_text(fields.remove("msg")?);
+    if message == DEFAULT_TOKEN_WARNING {
+        return None;
+    }
+
+    let is_warning = field_text(fields.remove("level")?) == "warn";
     let severity = if is_warning { ProblemSeverity::Warning } else { ProblemSeverity::Error };
+
     fields.retain(|name, _| !["ts", "caller", "logger", "stacktrace"].contains(&name.as_str()));
     if fields.is_empty() {
         return Some((severity, message));
     }
-    let fields = fields.into_iter().map(|(name, value)| format!("{name}={}", text(value)));
-    Some((severity, format!("{message} ({})", fields.collect::<Vec<_>>().join(", "))))
+
+    let fields: Vec<String> =
+        fields.into_iter().map(|(name, value)| format!("{name}={}", field_text(value))).collect();
+    Some((severity, format!("{message} ({})", fields.join(", "))))
 }
 
+fn field_text(node: YamlNode) -> String {
+    match node {
+        YamlNode::Text(text) => text,
+        other => other.to_json(),
+    }
+}
+
+/// A log output in memory. Clones share their content.
 #[derive(Clone, Default)]
 struct LogBuffer(Arc<Mutex<Vec<u8>>>);
 

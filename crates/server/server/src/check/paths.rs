@@ -44,16 +44,20 @@ fn input_files(config: &mut Config) -> [(&'static str, &mut String); 14] {
 /// Reports and replaces each path that is a file's content, which later messages would print.
 pub(super) fn hide_inline_secrets(config: &mut Config, report: &mut Report) {
     for (flag, path) in input_files(config) {
-        let is_backup_key = path.len() == 64 && path.bytes().all(|byte| byte.is_ascii_hexdigit());
-        let is_content = path.trim_end().contains('\n')
-            || PEM_STARTS.iter().any(|start| path.contains(start))
-            || is_backup_key && !Path::new(path).exists();
-        if is_content {
+        if is_content(path) {
             report.add(Error, &[flag], format!("{flag} must be a file's path, not its content"));
             HIDDEN.clone_into(path);
             report.bad_files.push(HIDDEN.to_owned());
         }
     }
+}
+
+/// Returns whether the value of a setting looks like a certificate or a key, and not like a path.
+fn is_content(value: &str) -> bool {
+    let has_several_lines = value.trim_end().contains('\n');
+    let is_pem = PEM_STARTS.iter().any(|start| value.contains(start));
+    let is_backup_key = value.len() == 64 && value.bytes().all(|byte| byte.is_ascii_hexdigit());
+    has_several_lines || is_pem || (is_backup_key && !Path::new(value).exists())
 }
 
 /// Reports every unreadable file. Startup stops at the first.
@@ -72,31 +76,47 @@ pub(super) fn check_files(config: &Config, report: &mut Report) {
 
 /// Checks the data directory and the other places to which a member writes.
 pub(super) fn check_directories(config: &Config, report: &mut Report) {
-    let has_data_dir = report.step(&["data-dir"], can_create_in(&config.member_dir())).is_some();
-    if has_data_dir && report.step(&["wal-dir"], can_create_in(&config.wal_path())).is_some() {
-        // This logs its findings, which the next step collects.
-        data_dir::check_contents(&config.data_dir).ok();
-        let found = data_dir::holds_member(config).map_err(|error| error.to_string());
-        report.step(&["data-dir", "wal-dir"], found);
-    } else if !config.wal_dir.is_empty() {
-        report.step(&["wal-dir"], can_create_in(&config.wal_path()));
-    }
+    check_member_directories(config, report);
+
     if !config.backup_scratch_dir.is_empty() {
         report.step(&["backup-scratch-dir"], can_create_in(Path::new(&config.backup_scratch_dir)));
     }
-    if let Some(dir) = config.backup_to.strip_prefix("file://").filter(|it| it.starts_with('/')) {
+    if let Some(dir) = config.backup_to.strip_prefix("file://")
+        && dir.starts_with('/')
+    {
         report.step(&["backup-to"], can_create_in(Path::new(dir)));
     }
+
     if !config.audit_log.is_empty() {
         report.step(&["audit-log"], can_append(Path::new(&config.audit_log), true));
     }
-    for output in config.log_settings().map(|settings| settings.outputs).unwrap_or_default() {
-        if let LogOutput::File(path) = output {
-            let text = path.to_string_lossy();
-            let path = Path::new(text.strip_prefix("file://").unwrap_or(&text));
-            report.step(&["log-outputs"], can_append(path, config.enable_log_rotation));
-        }
+
+    let Ok(log_settings) = config.log_settings() else { return };
+    for output in log_settings.outputs {
+        let LogOutput::File(path) = output else { continue };
+        let text = path.to_string_lossy();
+        let path = Path::new(text.strip_prefix("file://").unwrap_or(&text));
+        report.step(&["log-outputs"], can_append(path, config.enable_log_rotation));
     }
+}
+
+/// Checks the data directory and the WAL directory, and then their contents.
+fn check_member_directories(config: &Config, report: &mut Report) {
+    let has_data_dir = report.step(&["data-dir"], can_create_in(&config.member_dir())).is_some();
+    // The default WAL directory is in the data directory, and would repeat its error.
+    if !has_data_dir && config.wal_dir.is_empty() {
+        return;
+    }
+
+    let has_wal_dir = report.step(&["wal-dir"], can_create_in(&config.wal_path())).is_some();
+    if !has_data_dir || !has_wal_dir {
+        return;
+    }
+
+    // This logs its findings, which the next step collects.
+    data_dir::check_contents(&config.data_dir).ok();
+    let found = data_dir::holds_member(config).map_err(|error| error.to_string());
+    report.step(&["data-dir", "wal-dir"], found);
 }
 
 /// Checks that `dir` is a writable directory, or that its closest existing ancestor is.
@@ -127,6 +147,7 @@ fn is_permitted(path: &Path, wanted: Access) -> Result<(), String> {
     })
 }
 
+/// Returns `.` for the empty path, which is the parent of a bare file name.
 fn or_current(path: &Path) -> &Path {
     if path.as_os_str().is_empty() { Path::new(".") } else { path }
 }

@@ -13,17 +13,21 @@ use crate::network::resolve_host;
 pub(super) fn needs_default_host(config: &Config) -> bool {
     let default = Config::default();
     let is_wildcard = |urls: &[Url]| urls.first().is_some_and(|url| url.host() == "0.0.0.0");
-    is_wildcard(&config.listen_peer_urls)
-        && config.initial_advertise_peer_urls == default.initial_advertise_peer_urls
-        || is_wildcard(&config.listen_client_urls)
-            && config.advertise_client_urls == default.advertise_client_urls
+
+    let for_peers = is_wildcard(&config.listen_peer_urls)
+        && config.initial_advertise_peer_urls == default.initial_advertise_peer_urls;
+    let for_clients = is_wildcard(&config.listen_client_urls)
+        && config.advertise_client_urls == default.advertise_client_urls;
+    for_peers || for_clients
 }
 
 pub(super) fn check(config: &Config, has_run: bool, report: &mut Report) {
     check_initial_cluster(config, has_run, report);
     check_shared_ports(config, report);
+
     let flags = ["initial-advertise-peer-urls", "listen-peer-urls"];
     check_advertised(flags, &config.initial_advertise_peer_urls, &config.listen_peer_urls, report);
+
     let listening = [&config.listen_client_urls[..], &config.listen_client_http_urls].concat();
     let flags = ["advertise-client-urls", "listen-client-urls"];
     check_advertised(flags, &config.advertise_client_urls, &listening, report);
@@ -35,16 +39,17 @@ fn check_initial_cluster(config: &Config, has_run: bool, report: &mut Report) {
     if config.autopilot_size > 0 || !config.discovery_srv.is_empty() {
         return;
     }
+
     let checked = match config.initial_cluster_state {
         ClusterState::New => check_not_replica(config).and(config.check_bootstrap(resolve_host)),
         ClusterState::Existing => config.check_join(),
     };
-    match checked {
-        Ok(_) => {}
-        Err(reason) if has_run => {
-            report.add(Warning, &FLAGS, format!("{reason}; a member that has data ignores this"));
-        }
-        Err(reason) => report.add(Error, &FLAGS, reason),
+    let Err(reason) = checked else { return };
+
+    if has_run {
+        report.add(Warning, &FLAGS, format!("{reason}; a member that has data ignores this"));
+    } else {
+        report.add(Error, &FLAGS, reason);
     }
 }
 
@@ -56,11 +61,8 @@ fn check_shared_ports(config: &Config, report: &mut Report) {
         ("listen-client-http-urls", &config.listen_client_http_urls),
         ("listen-metrics-urls", &config.listen_metrics_urls),
     ];
-    let collide = |a: &Url, b: &Url| {
-        let is_same_host = a.host() == b.host() || is_unspecified(a) || is_unspecified(b);
-        !a.is_unix() && !b.is_unix() && is_same_host && a.port() == b.port() && a.port() != Some(0)
-    };
     let severity = if config.socket_reuse_port { Warning } else { Error };
+
     for (position, (flag, urls)) in kinds.iter().enumerate() {
         for (other, taken) in &kinds[..position] {
             if let Some(url) = urls.iter().find(|url| taken.iter().any(|it| collide(url, it))) {
@@ -68,6 +70,17 @@ fn check_shared_ports(config: &Config, report: &mut Report) {
             }
         }
     }
+}
+
+/// Returns whether two listen URLs need the same TCP port.
+fn collide(a: &Url, b: &Url) -> bool {
+    if a.is_unix() || b.is_unix() {
+        return false;
+    }
+
+    let is_same_host = a.host() == b.host() || is_unspecified(a) || is_unspecified(b);
+    let is_same_port = a.port() == b.port() && a.port() != Some(0);
+    is_same_host && is_same_port
 }
 
 /// Warns about advertised URLs that do not lead to a listener. A proxy can make them valid.
