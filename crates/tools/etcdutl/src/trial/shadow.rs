@@ -90,13 +90,7 @@ impl Shadow {
         let applied =
             data_of(entry).and_then(|data| self.store.apply(entry.index.0, entry.term.0, data));
         applied.map_err(|fatal| rejected("entry", entry.index, before, fatal))?;
-
-        // Discard the output that the store accumulates for a member's watchers and metrics.
-        drop(self.store.take_pre_compaction_views());
-        drop(self.store.take_compaction());
-        drop(self.store.take_v2_changes());
-        drop(self.store.take_auth_changes());
-        drop(self.store.take_tally());
+        self.store.discard_output();
 
         let revision = self.revision();
         if revision == before {
