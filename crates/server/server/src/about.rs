@@ -25,7 +25,7 @@ const EXTRA_FLAGS: [Flag; 4] = [
 
 /// Prints the man page.
 pub(crate) fn manual() -> ExitCode {
-    exit(output::print(&page()))
+    print(&page())
 }
 
 /// Prints the completion script for the shell named in `arguments`.
@@ -34,19 +34,28 @@ pub(crate) fn completion(arguments: &[Argument]) -> ExitCode {
         [shell] => completions(shell),
         _ => None,
     };
-    let usage = || Exit::line(format!("Usage:\n  {PROGRAM} completion {}\n", completion::SHELLS));
-    exit(script.ok_or_else(usage).and_then(|script| output::print(&script)))
+    let Some(script) = script else {
+        let usage = format!("Usage:\n  {PROGRAM} completion {}\n", completion::SHELLS);
+        return Exit::line(usage).report();
+    };
+
+    print(&script)
 }
 
-fn exit(done: Result<(), Exit>) -> ExitCode {
-    done.map_or_else(|exit| exit.report(), |()| ExitCode::SUCCESS)
+fn print(text: &str) -> ExitCode {
+    match output::print(text) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(exit) => exit.report(),
+    }
 }
 
 fn page() -> String {
     let short = "a member of a distributed key-value store";
     let mut page = ManPage::new(PROGRAM, RELEASE, short, "etcd [flags]");
+
     page.heading("DESCRIPTION");
     page.paragraphs(config::USAGE.trim_start_matches("Usage:"));
+
     page.heading("OPTIONS");
     let mut group = "";
     for setting in config::flag_descriptions() {
@@ -56,18 +65,21 @@ fn page() -> String {
         }
         page.item(&format!("--{} '{}'", setting.flag, setting.default), setting.help);
     }
+
     page.heading("COMMANDS");
     #[cfg(feature = "proxies")]
     page.commands(&quoin_proxy::tcp::ROOT);
     #[cfg(feature = "proxies")]
     page.commands(&quoin_proxy::grpc::ROOT);
     page.commands(&quoin_witness::ROOT);
+
     page.heading("ENVIRONMENT");
     page.paragraphs(
         "Each flag can also be set by an environment variable: ETCD_ followed by the \
          flag name in upper case with underscores, such as ETCD_DATA_DIR. Setting both a \
          flag and its variable is an error.",
     );
+
     page.heading("SEE ALSO");
     page.paragraphs("etcdctl(1), etcdutl(1)");
     page.finish()
@@ -79,6 +91,7 @@ fn completions(shell: &[u8]) -> Option<String> {
         new(setting.flag, setting.help)
     };
     let settings: Vec<Flag> = config::flag_descriptions().map(flag).chain(EXTRA_FLAGS).collect();
+
     // Each subcommand has its own root row for `etcd`. Keep only the subcommands of those rows.
     let mut below = Vec::new();
     #[cfg(feature = "proxies")]
@@ -89,6 +102,7 @@ fn completions(shell: &[u8]) -> Option<String> {
     let (roots, below): (Vec<CompletionEntry<'_>>, Vec<CompletionEntry<'_>>) =
         below.into_iter().partition(|row| row.called.is_empty());
     let subcommands = roots.into_iter().flat_map(|root| root.subcommands).collect();
+
     let mut rows = vec![CompletionEntry {
         called: String::new(),
         subcommands,

@@ -34,6 +34,7 @@ impl PreparedBackup {
         if config.backup_to.is_empty() {
             return Ok(None);
         }
+
         let settings = BackupSettings {
             wal_dir: config.wal_path(),
             scratch_dir: match config.backup_scratch_dir.as_str() {
@@ -45,12 +46,12 @@ impl PreparedBackup {
             retention: config.backup_retention.std(),
             verifies: config.backup_verify,
         };
-        Ok(Some(Self {
-            repository: Repository::open_for_shipping(&config.backup_to, &config.backup_key_file)?,
-            settings: settings.checked()?,
-        }))
+
+        let repository = Repository::open_for_shipping(&config.backup_to, &config.backup_key_file)?;
+        Ok(Some(Self { repository, settings: settings.checked()? }))
     }
 
+    /// Starts shipping the snapshots and the log of `member`.
     pub(crate) fn start(
         self,
         member: &Arc<NodeHandle>,
@@ -70,6 +71,7 @@ pub(crate) fn progress(shipper: &Shipper) -> BackupProgress {
     Box::new(move || metrics.shipped_ms())
 }
 
+/// The running member, as the backup reads it.
 struct LocalBackupSource {
     member: Arc<NodeHandle>,
     budget: Arc<Budget>,
@@ -81,11 +83,16 @@ impl LocalBackupSource {
         let member = &self.member;
         // Until a member has published its client URLs, its log can be identical to that of another
         // restored cluster.
-        let own = member.view().membership().member(member.id).map(|it| it.client_urls.len());
+        let has_published = member
+            .view()
+            .membership()
+            .member(member.id)
+            .is_some_and(|own| !own.client_urls.is_empty());
         // Without a leader, a read index request would only inflate the failed-reads metric.
-        if own.unwrap_or(0) == 0 || member.leader() == 0 {
+        if !has_published || member.leader() == 0 {
             return false;
         }
+
         let (sender, receiver) = mpsc::sync_channel(1);
         member.linearize_then(move |confirmed| {
             sender.send(confirmed.is_ok()).ok();
@@ -111,10 +118,9 @@ impl BackupSource for LocalBackupSource {
     fn observe(&self) -> Result<Observation, Error> {
         let is_current = self.is_current();
         let view = self.logged_view()?;
-        let AppliedEntry { index, term } = view.applied();
         Ok(Observation {
             identity: WalMetadata { node: NodeId(self.member.id), cluster: self.member.cluster_id },
-            committed: EntryId { index: Index(index), term: Term(term) },
+            committed: last_applied(&view),
             revision: view.revision(),
             state_hash: Some(view.state_point().state),
             is_current,
@@ -127,8 +133,12 @@ impl BackupSource for LocalBackupSource {
         begin: &mut dyn FnMut(EntryId),
     ) -> Result<SnapshotFile, Error> {
         let view = self.logged_view()?;
-        let AppliedEntry { index, term } = view.applied();
-        begin(EntryId { index: Index(index), term: Term(term) });
+        begin(last_applied(&view));
         SnapshotFile::from_view(scratch, &view)
     }
+}
+
+fn last_applied(view: &View) -> EntryId {
+    let AppliedEntry { index, term } = view.applied();
+    EntryId { index: Index(index), term: Term(term) }
 }

@@ -31,9 +31,9 @@ pub(crate) fn warnings(
     }
 
     if has_volume && !Path::new(&config.data_dir).starts_with(VOLUME) {
-        warnings
-            .push(record!(Warn, "the data directory is outside the volume for Bitnami's image",
-            "data-dir" => &config.data_dir, "use" => format!("ETCD_DATA_DIR={DATA_DIR}")));
+        let warning = record!(Warn, "the data directory is outside the volume for Bitnami's image",
+            "data-dir" => &config.data_dir, "use" => format!("ETCD_DATA_DIR={DATA_DIR}"));
+        warnings.push(warning);
     }
     warnings
 }

@@ -34,24 +34,26 @@ pub(crate) async fn run(member: Arc<NodeHandle>, mode: AutoCompaction) {
     let Some(mut schedule) = CompactionSchedule::new(mode) else {
         return std::future::pending().await;
     };
+
     let begin = Instant::now();
     loop {
         schedule.sample(member.view().revision());
         tokio::time::sleep(schedule.check_interval()).await;
+
         if !member.is_leader() {
             continue;
         }
         let Some(revision) = schedule.due(begin.elapsed(), member.view().revision()) else {
             continue;
         };
+
         let CompactionMessages { starting, completed, failed } = schedule.messages();
         log::write(&schedule.with_retention(record!(Info, starting, "revision" => revision)));
         match compact(&member, revision).await {
             Ok(()) | Err(Error::Compacted) => {
                 schedule.compacted(begin.elapsed(), revision);
-                log::write(
-                    &schedule.with_retention(record!(Info, completed, "revision" => revision)),
-                );
+                let completed = record!(Info, completed, "revision" => revision);
+                log::write(&schedule.with_retention(completed));
             }
             Err(error) => {
                 let failed = schedule.with_retention(record!(Warn, failed, "revision" => revision));
@@ -80,6 +82,7 @@ struct Periodic {
     /// Revisions sampled every [`Periodic::check_interval`], oldest first. Once the window is full,
     /// the first sample is one retention period old.
     samples: VecDeque<i64>,
+    /// The revision and the time of the last compaction.
     last: i64,
     last_at: Duration,
     /// Whether the first retention period has elapsed.
@@ -166,7 +169,10 @@ impl CompactionSchedule {
     /// Records a successful compaction.
     fn compacted(&mut self, now: Duration, revision: i64) {
         match self {
-            Self::Periodic(periodic) => (periodic.last, periodic.last_at) = (revision, now),
+            Self::Periodic(periodic) => {
+                periodic.last = revision;
+                periodic.last_at = now;
+            }
             Self::Revision { last, .. } => *last = revision,
         }
     }
@@ -182,6 +188,7 @@ impl Periodic {
         (self.interval() / SAMPLES_PER_INTERVAL).max(Duration::from_millis(1))
     }
 
+    /// Returns the number of samples that span the retention period.
     fn window(&self) -> usize {
         let samples = self.retention.as_nanos() / self.check_interval().as_nanos();
         usize::try_from(samples).unwrap_or(usize::MAX).saturating_add(1)
@@ -193,6 +200,7 @@ impl Periodic {
         if now.saturating_sub(self.last_at) < wait || revision == self.last {
             return None;
         }
+
         self.is_warmed_up = true;
         Some(revision)
     }

@@ -2,16 +2,19 @@
 //! defaults that depend on the host and network.
 //!
 //! See `quoin-config` for the settings and their validation.
+//!
+//! Invariant: a configuration that is refused here leaves no file behind, except for its log.
 
 use std::io::{self, Write as _};
 use std::path::Path;
 use std::process::ExitCode;
 
 use quoin_config::{
-    self as config, Config, ConfigCheck, EarlyExit, IgnoredClusterSettings, ParsedConfig,
+    self as config, Config, ConfigCheck, ConfigLogRecords, ConfigProblem, EarlyExit,
+    IgnoredClusterSettings, ParsedConfig,
 };
 use quoin_gocompat::read_file;
-use quoin_log::{self as log, LineFormat, Logger};
+use quoin_log::{self as log, LineFormat, LogSettings, Logger};
 
 use crate::boot::{data_dir, initial_root};
 use crate::network::default_host;
@@ -34,61 +37,75 @@ pub fn load() -> Result<Config, ExitCode> {
     if let Some(started) = ConfigCheck::if_requested(&args, &env, read_bounded) {
         return Err(check::run(started));
     }
+
     let parsed = Config::parse(&args, &env, read_bounded).map_err(|exit| report(&exit))?;
     let ParsedConfig { mut config, log, notes, data_typos, ignored } = parsed;
-    let settled = config.apply_derived_defaults(default_host());
-    // This precedes the logger, which may create a file. Startup reports an unreadable directory.
-    if !data_typos.is_empty() && matches!(data_dir::holds_member_and_store(&config), Ok(false)) {
-        for typo in &data_typos {
-            log::fatal!("refusing to start an empty member; a setting that locates its data looks \
-                         misspelled", "error" => typo.to_string(), "data-dir" => &config.data_dir);
-        }
-        return Err(ExitCode::FAILURE);
+    let derived = config.apply_derived_defaults(default_host());
+
+    // This precedes the logger, which may create a file.
+    check_typos(&config, &data_typos)?;
+    install_logger(&args, &log, &notes)?;
+
+    notes.configured.iter().chain(&derived).for_each(log::write);
+    warn_about_typos(&config, data_typos);
+    warn_on_first_start(&config, &ignored);
+    warn_about_ineffective_settings(&config, &env);
+    Ok(config)
+}
+
+/// Refuses to start an empty member if a setting that locates its data looks misspelled.
+fn check_typos(config: &Config, typos: &[ConfigProblem]) -> Result<(), ExitCode> {
+    // Startup reports an unreadable directory.
+    if typos.is_empty() || data_dir::holds_member_and_store(config).unwrap_or(true) {
+        return Ok(());
     }
+
+    for typo in typos {
+        log::fatal!("refusing to start an empty member; a setting that locates its data looks \
+                     misspelled", "error" => typo.to_string(), "data-dir" => &config.data_dir);
+    }
+    Err(ExitCode::FAILURE)
+}
+
+/// Installs the configured logger, and writes the records that precede it.
+fn install_logger(
+    args: &[String],
+    settings: &LogSettings,
+    notes: &ConfigLogRecords,
+) -> Result<(), ExitCode> {
     // As in etcd, lines logged before the logger is configured are JSON, except in the legacy
     // capnslog format.
-    let is_capnslog = log.format == LineFormat::Capnslog;
+    let is_capnslog = settings.format == LineFormat::Capnslog;
     if !is_capnslog {
         notes.early.iter().for_each(|note| log::early().write(note));
     }
-    match Logger::open(&log) {
+
+    match Logger::open(settings) {
         Ok(logger) => log::install(logger),
-        Err(reason) => return Err(report(&EarlyExit::invalid_log_outputs(&args, &reason))),
+        Err(reason) => return Err(report(&EarlyExit::invalid_log_outputs(args, &reason))),
     };
+
     if is_capnslog {
         notes.early.iter().for_each(log::write);
     }
-    for note in notes.configured.iter().chain(&settled) {
-        log::write(note);
-    }
-    for mut typo in data_typos {
+    Ok(())
+}
+
+/// Logs the typos that [`check_typos`] tolerates, because the member has data.
+fn warn_about_typos(config: &Config, typos: Vec<ConfigProblem>) {
+    for mut typo in typos {
         typo.severity = config::ProblemSeverity::Warning;
         log::warn!("a setting that locates data looks misspelled, and is ignored",
             "error" => typo.to_string(), "data-dir" => &config.data_dir);
     }
-    warn_on_first_start(&config, &ignored);
-    if let Some(message) = initial_root::v2_warning(&config) {
-        log::warn!(message);
-    }
-    let has_volume = Path::new(bitnami::VOLUME).is_dir();
-    bitnami::warnings(&config, &env, has_volume).iter().for_each(log::write);
-    let ignored = config.without_effect();
-    if !ignored.is_empty() {
-        log::warn!("some settings are accepted but have no effect", "settings" => ignored);
-    }
-    // quoin never needs to defragment, but scripts may look for this line at startup.
-    let threshold = config.bootstrap_defrag_threshold_megabytes.saturating_mul(1 << 20);
-    if threshold > 0 {
-        log::info!("Skipping defragmentation", "bootstrap-defrag-threshold-bytes" => threshold);
-    }
-    Ok(config)
 }
 
 /// Warns about the ignored settings that matter only to a member without data.
 fn warn_on_first_start(config: &Config, ignored: &IgnoredClusterSettings) {
-    if ignored.names.is_empty() || !matches!(data_dir::holds_member(config), Ok(false)) {
+    if ignored.names.is_empty() || data_dir::holds_member(config).unwrap_or(true) {
         return;
     }
+
     log::warn!("the configuration file replaces these initial cluster settings",
         "settings" => ignored.names.clone());
     if let Some(advice) = ignored.join_conflict(config) {
@@ -96,6 +113,28 @@ fn warn_on_first_start(config: &Config, ignored: &IgnoredClusterSettings) {
     }
 }
 
+/// Logs the settings and variables that do less than an operator may expect.
+fn warn_about_ineffective_settings(config: &Config, env: &[(String, String)]) {
+    if let Some(message) = initial_root::v2_warning(config) {
+        log::warn!(message);
+    }
+
+    let has_volume = Path::new(bitnami::VOLUME).is_dir();
+    bitnami::warnings(config, env, has_volume).iter().for_each(log::write);
+
+    let ignored = config.without_effect();
+    if !ignored.is_empty() {
+        log::warn!("some settings are accepted but have no effect", "settings" => ignored);
+    }
+
+    // quoin never needs to defragment, but scripts may look for this line at startup.
+    let threshold = config.bootstrap_defrag_threshold_megabytes.saturating_mul(1 << 20);
+    if threshold > 0 {
+        log::info!("Skipping defragmentation", "bootstrap-defrag-threshold-bytes" => threshold);
+    }
+}
+
+/// Reads a configuration file of at most [`MAX_FILE_BYTES`].
 pub(crate) fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
     read_file(path, MAX_FILE_BYTES)
 }
@@ -108,6 +147,7 @@ fn report(exit: &EarlyExit) -> ExitCode {
     for note in &exit.notes.early {
         log::early().write(note);
     }
+
     let configured = exit.log.as_deref().map(Logger::open).transpose();
     match &configured {
         Ok(logger) => {

@@ -1,4 +1,6 @@
-//! Keeps the disk budget's reserve and its verdict current. The node acts on that verdict.
+//! Polls the free disk space for the disk budget, and wakes the node when the pressure changes.
+//!
+//! See `quoin_datadir::budget` for the budget, its reserve and the levels of pressure.
 
 use std::sync::Arc;
 use std::time::Duration;

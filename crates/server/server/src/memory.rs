@@ -49,7 +49,9 @@ pub(crate) fn budget() -> MemoryBudget {
 /// Shrinks the cache to its share of the budget, unless the operator has chosen its size.
 pub(crate) fn fit_cache(config: &mut Config) {
     let Some(limit_bytes) = quoin_platform::memory_limit() else { return };
-    if config.memory_budget_bytes == Config::default().memory_budget_bytes {
+
+    let is_default = config.memory_budget_bytes == Config::default().memory_budget_bytes;
+    if is_default {
         config.memory_budget_bytes = config.memory_budget_bytes.min(budget().cache_bytes());
     }
     log::info!("sizing buffers for the memory limit", "limit-bytes" => limit_bytes);

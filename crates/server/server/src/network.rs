@@ -31,9 +31,12 @@ pub(crate) fn retrying_resolver() -> impl FnMut(&Url) -> Result<String, String> 
             Ok(address) => return Ok(address),
             Err(error) => error,
         };
-        if Instant::now() >= *deadline.get_or_insert_with(|| Instant::now() + RESOLVE_TIME_MAX) {
+
+        let deadline = *deadline.get_or_insert_with(|| Instant::now() + RESOLVE_TIME_MAX);
+        if Instant::now() >= deadline {
             return Err(error);
         }
+
         log::warn!("failed to resolve URL Host", "url" => url.to_string(),
             "host" => url.address(), "retry-interval" => RESOLVE_RETRY_DELAY, "error" => error);
         std::thread::sleep(RESOLVE_RETRY_DELAY);

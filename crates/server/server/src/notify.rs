@@ -56,6 +56,7 @@ impl Watchdog {
     /// [`Self::release`] is called.
     pub(crate) async fn watch(&self, member: &NodeHandle) -> Infallible {
         let Some(timeout) = self.timeout else { return std::future::pending().await };
+
         let mut last_ticks = None;
         loop {
             let ticks = member.ticks();
@@ -67,6 +68,7 @@ impl Watchdog {
         }
     }
 
+    /// Resumes the unconditional pings, for shutdown.
     pub(crate) fn release(&self) {
         self.progress.send(None).ok();
     }
@@ -87,14 +89,11 @@ impl ServiceManager {
             Some(id) => id.parse() == Ok(own_id),
             None => true,
         };
-        let watchdog_us = text("WATCHDOG_USEC").and_then(|time| time.parse().ok());
         let socket = variable("NOTIFY_SOCKET").filter(|socket| !socket.is_empty());
-        Self {
-            watchdog: watchdog_us
-                .filter(|time| *time > 0 && is_for_this_process && socket.is_some())
-                .map(Duration::from_micros),
-            socket,
-        }
+
+        let watchdog_us = text("WATCHDOG_USEC").and_then(|time| time.parse().ok()).unwrap_or(0);
+        let has_watchdog = watchdog_us > 0 && is_for_this_process && socket.is_some();
+        Self { socket, watchdog: has_watchdog.then(|| Duration::from_micros(watchdog_us)) }
     }
 
     /// Notifies the manager that this member is ready to serve clients.
@@ -125,6 +124,7 @@ impl ServiceManager {
         Ok(Watchdog { progress: sender, timeout: self.watchdog })
     }
 
+    /// Pings while the member makes progress, until the [`Watchdog`] is dropped.
     fn ping(&self, allowed: Duration, changes: &Receiver<Option<Instant>>) {
         let mut last_progress: Option<Instant> = None;
         let mut has_failed = false;
@@ -133,7 +133,7 @@ impl ServiceManager {
             // interval.
             if last_progress.is_none_or(|at| at.elapsed() <= allowed) {
                 let sent = self.send(ALIVE);
-                if let (Err(error), false) = (&sent, has_failed) {
+                if !has_failed && let Err(error) = &sent {
                     log::warn!("failed to ping the systemd watchdog", "error" => error.clone());
                 }
                 has_failed = sent.is_err();
@@ -150,16 +150,18 @@ impl ServiceManager {
     /// Sends a notification, or does nothing if there is no socket. Errors use Go's wording.
     fn send(&self, notice: &str) -> Result<(), String> {
         let Some(name) = &self.socket else { return Ok(()) };
-        let sent = address(name).and_then(|address| {
-            let socket = UnixDatagram::unbound()?;
-            socket.set_write_timeout(Some(SEND_TIMEOUT))?;
-            socket.send_to_addr(notice.as_bytes(), &address)
-        });
-        sent.map(drop).map_err(|error| {
-            let (name, reason) = (name.to_string_lossy(), system_error(&error));
-            format!("dial unixgram {name}: connect: {reason}")
+        send_to(name, notice).map_err(|error| {
+            format!("dial unixgram {}: connect: {}", name.to_string_lossy(), system_error(&error))
         })
     }
+}
+
+fn send_to(name: &OsStr, notice: &str) -> io::Result<()> {
+    let address = address(name)?;
+    let socket = UnixDatagram::unbound()?;
+    socket.set_write_timeout(Some(SEND_TIMEOUT))?;
+    socket.send_to_addr(notice.as_bytes(), &address)?;
+    Ok(())
 }
 
 fn address(name: &OsStr) -> io::Result<SocketAddr> {

@@ -22,32 +22,44 @@ fn run() -> ExitCode {
     if let Err(error) = signals::install_handlers() {
         log::warn!("failed to install signal handlers", "error" => error.to_string());
     }
+
     if let Some(code) = subcommand::run() {
         return code;
     }
+
     memory::fit_allocator();
     let config = match configure::load() {
         Ok(config) => config,
         Err(code) => return code,
     };
+
     let data_dir = config.data_dir.clone();
     quoin_runtime::before_restart(exit_if_signaled);
     match boot::run(config) {
         Ok(Some(signal)) => exit_with_signal(signal),
         Ok(None) => ExitCode::SUCCESS,
-        Err(BootError::Logged) => ExitCode::FAILURE,
         Err(error) => {
-            let failure = match error {
-                BootError::Backup(_) => log::record!(Fatal, "invalid backup configuration"),
-                BootError::Tls(_) => log::record!(Fatal, "invalid TLS configuration"),
-                // etcd logs this message for every failed start, and alerts match on it.
-                _ => log::record!(Fatal, "discovery failed"),
-            };
-            let (error, dir) = (error.to_string(), data_dir);
-            log::write(&failure.with("error", error).with("data-dir", dir));
+            log_failure(&error, data_dir);
             ExitCode::FAILURE
         }
     }
+}
+
+/// Logs the fatal line of a failed start.
+fn log_failure(error: &BootError, data_dir: String) {
+    let failure = match error {
+        BootError::Logged => return,
+        BootError::Backup(_) => log::record!(Fatal, "invalid backup configuration"),
+        BootError::Tls(_) => log::record!(Fatal, "invalid TLS configuration"),
+        // etcd logs this message for every failed start, and alerts match on it.
+        BootError::Bootstrap(_)
+        | BootError::Discovery(_)
+        | BootError::Listen { .. }
+        | BootError::Recover(_)
+        | BootError::Database(_)
+        | BootError::System(_) => log::record!(Fatal, "discovery failed"),
+    };
+    log::write(&failure.with("error", error.to_string()).with("data-dir", data_dir));
 }
 
 /// Cancels a restart if the process was asked to stop. The new run would not know of the signal.

@@ -53,5 +53,9 @@ pub(crate) fn record_stop_requests() -> io::Result<()> {
 pub(crate) fn stop_request() -> Option<i32> {
     Signal::Terminate.release();
     Signal::Interrupt.release();
-    i32::try_from(STOP_SIGNAL.load(Ordering::SeqCst)).ok().filter(|signal| *signal != 0)
+
+    match STOP_SIGNAL.load(Ordering::SeqCst) {
+        0 => None,
+        signal => i32::try_from(signal).ok(),
+    }
 }

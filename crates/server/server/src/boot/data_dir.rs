@@ -30,7 +30,8 @@ pub(crate) struct InvalidDataDir;
 
 /// Returns the directories that `config` selects.
 pub(super) fn of(config: &Config) -> DataDir {
-    DataDir::new(Path::new(&config.data_dir)).with_wal(&follow_links(config.wal_path()))
+    let wal = follow_links(config.wal_path());
+    DataDir::new(Path::new(&config.data_dir)).with_wal(&wal)
 }
 
 /// Returns whether a member has run in the directories that `config` selects. Changes nothing.
@@ -38,6 +39,7 @@ pub(crate) fn holds_member(config: &Config) -> Result<bool, RecoverError> {
     holds_member_in(&OsFs, &of(config))
 }
 
+/// Like [`holds_member`], for the directories `dir` on `fs`.
 pub(super) fn holds_member_in(fs: &dyn FileSystem, dir: &DataDir) -> Result<bool, RecoverError> {
     Ok(Overview::read(fs, dir)?.has_run())
 }
@@ -56,16 +58,18 @@ pub(crate) fn check_contents(dir: &str) -> Result<(), InvalidDataDir> {
         Ok(names) => names,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => {
-            let error = format!("open {dir}: {}", system_error(&error));
+            let error = path_error("open", Path::new(dir), &error);
             log::fatal!("failed to list data directory", "dir" => dir.to_owned(), "error" => error);
             return Err(InvalidDataDir);
         }
     };
-    let has = |name: &str| names.iter().any(|known| known == name);
+
     for name in names.iter().filter(|name| ![MEMBER, PROXY].contains(&name.as_str())) {
         log::warn!("found invalid file under data directory",
             "filename" => name, "data-dir" => dir.to_owned());
     }
+
+    let has = |name: &str| names.iter().any(|known| known == name);
     match (has(MEMBER), has(PROXY)) {
         (true, true) => {
             log::fatal!("invalid datadir; both member and proxy directories exist");
@@ -92,6 +96,7 @@ pub(crate) fn check_contents(dir: &str) -> Result<(), InvalidDataDir> {
 fn follow_links(mut path: PathBuf) -> PathBuf {
     const LINKS_MAX: usize = 8;
     for _ in 0..LINKS_MAX {
+        // A trailing slash would make `read_link` follow the link.
         path = path.components().collect();
         let Ok(target) = fs::read_link(&path) else { break };
         path.pop();
@@ -103,27 +108,33 @@ fn follow_links(mut path: PathBuf) -> PathBuf {
 /// Returns the reason, if any, that the member's directories cannot be renamed. A rebuild starts by
 /// renaming them.
 pub(super) fn rebuild_blocker(dir: &DataDir) -> Option<String> {
-    [dir.wal(), dir.store(), dir.snap()].into_iter().find_map(|path| {
-        let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-        let reason = if path.is_symlink() {
-            "is a symbolic link"
-        } else if quoin_platform::is_mount_point(&path) {
-            "is a mount point"
-        } else if access(parent.unwrap_or(Path::new(".")), Access::WRITE_OK).is_err() {
-            "is in a directory that is not writable"
-        } else {
-            return None;
-        };
-        Some(format!("{} {reason}, so it cannot be moved aside", path.display()))
-    })
+    for path in [dir.wal(), dir.store(), dir.snap()] {
+        if let Some(reason) = rename_blocker(&path) {
+            return Some(format!("{} {reason}, so it cannot be moved aside", path.display()));
+        }
+    }
+    None
+}
+
+fn rename_blocker(path: &Path) -> Option<&'static str> {
+    if path.is_symlink() {
+        return Some("is a symbolic link");
+    }
+    if quoin_platform::is_mount_point(path) {
+        return Some("is a mount point");
+    }
+
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    let is_writable = access(parent.unwrap_or(Path::new(".")), Access::WRITE_OK).is_ok();
+    (!is_writable).then_some("is in a directory that is not writable")
 }
 
 /// Returns the sorted entry names of a directory.
 fn list(dir: &Path) -> io::Result<Vec<String>> {
-    let name = |entry: io::Result<fs::DirEntry>| {
-        entry.map(|entry| entry.file_name().to_string_lossy().into_owned())
-    };
-    let mut names = fs::read_dir(dir)?.map(name).collect::<io::Result<Vec<String>>>()?;
+    let mut names = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        names.push(entry?.file_name().to_string_lossy().into_owned());
+    }
     names.sort();
     Ok(names)
 }
@@ -138,48 +149,56 @@ pub(super) fn prepare(data_dir: &Path) -> Result<(), String> {
     touch(&member_dir).map_err(|reason| format!("cannot access member directory: {reason}"))
 }
 
+/// Creates `dir` if it is missing, and checks that it is writable.
 fn touch(dir: &Path) -> Result<(), String> {
-    let failed = |what: &str, path: &Path, error: io::Error| {
-        format!("{what} {}: {}", path.display(), system_error(&error))
-    };
-    match fs::metadata(dir) {
-        Ok(found) => {
-            if found.mode() & PERMISSIONS != PRIVATE_DIR {
-                let error = format!(
-                    "directory \"{}\" exist, but the permission is \"{}\". The recommended \
-                     permission is \"{}\" to prevent possible unprivileged access to the data",
-                    dir.display(),
-                    mode_text(found.mode(), found.is_dir()),
-                    mode_text(PRIVATE_DIR, false),
-                );
-                log::warn!("check file permission", "error" => error);
-            }
-        }
-        Err(_) => {
-            let created = fs::DirBuilder::new().recursive(true).mode(PRIVATE_DIR).create(dir);
-            created.map_err(|error| failed("mkdir", dir, error))?;
-        }
+    if let Ok(metadata) = fs::metadata(dir) {
+        warn_unless_private(dir, &metadata);
+    } else {
+        let created = fs::DirBuilder::new().recursive(true).mode(PRIVATE_DIR).create(dir);
+        created.map_err(|error| path_error("mkdir", dir, &error))?;
     }
+
     let probe = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned()).join(".touch");
     let mut options = fs::OpenOptions::new();
     let opened = options.write(true).create(true).truncate(true).mode(PRIVATE_FILE).open(&probe);
     match opened {
-        Ok(_) => {}
+        Ok(_) => fs::remove_file(&probe).map_err(|error| path_error("remove", &probe, &error)),
         // A full disk must not prevent a start.
-        Err(error) if quoin_vfs::is_full(&error) => return Ok(()),
-        Err(error) => return Err(failed("open", &probe, error)),
+        Err(error) if quoin_vfs::is_full(&error) => Ok(()),
+        Err(error) => Err(path_error("open", &probe, &error)),
     }
-    fs::remove_file(&probe).map_err(|error| failed("remove", &probe, error))
+}
+
+fn warn_unless_private(dir: &Path, metadata: &fs::Metadata) {
+    if metadata.mode() & PERMISSIONS == PRIVATE_DIR {
+        return;
+    }
+
+    let error = format!(
+        "directory \"{}\" exist, but the permission is \"{}\". The recommended permission is \
+         \"{}\" to prevent possible unprivileged access to the data",
+        dir.display(),
+        mode_text(metadata.mode(), metadata.is_dir()),
+        mode_text(PRIVATE_DIR, false),
+    );
+    log::warn!("check file permission", "error" => error);
+}
+
+/// Formats an error like Go's `PathError`.
+fn path_error(operation: &str, path: &Path, error: &io::Error) -> String {
+    format!("{operation} {}: {}", path.display(), system_error(error))
 }
 
 /// Formats a file mode like Go's `FileMode.String`.
 fn mode_text(mode: u32, is_dir: bool) -> String {
     const KINDS: [(u32, char); 3] = [(0o4000, 'u'), (0o2000, 'g'), (0o1000, 't')];
+
     let mut text = if is_dir { "d".to_owned() } else { String::new() };
     text.extend(KINDS.iter().filter(|(bit, _)| mode & bit != 0).map(|(_, letter)| letter));
     if text.is_empty() {
         text.push('-');
     }
+
     for (position, letter) in "rwxrwxrwx".chars().enumerate() {
         let is_set = mode & (0o400 >> position) != 0;
         text.push(if is_set { letter } else { '-' });

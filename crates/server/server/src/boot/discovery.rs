@@ -45,10 +45,12 @@ pub(super) async fn join(
 ) -> Result<InitialCluster, String> {
     let mut discovery = Discovery::connect(config, id).await?;
     let joined = discovery.join(&own.to_string()).await;
-    joined.inspect_err(|reason| {
+
+    if let Err(reason) = &joined {
         discovery.log_record(record!(Error, "discovery failed to join cluster",
             "cluster" => "", "error" => reason));
-    })
+    }
+    joined
 }
 
 /// One member's session with the discovery service.
@@ -75,6 +77,7 @@ impl Discovery {
     async fn connect(config: &Config, id: u64) -> Result<Self, String> {
         let client = Client::connect(options(config)).map_err(|error| error.to_string())?;
         client.authenticate().await.map_err(|error| error.to_string())?;
+
         let token = config.discovery_token.clone();
         let endpoints: Vec<&str> = config.discovery_endpoints.iter().map(String::as_str).collect();
         Ok(Self {
@@ -92,6 +95,7 @@ impl Discovery {
         // Check first, to avoid registering in a cluster that is already full.
         self.check().await?;
         self.register(own).await;
+
         let mut registry = self.check().await?;
         while !registry.is_complete() {
             if let Err(reason) = self.wait_for_peers(&mut registry).await {
@@ -100,6 +104,7 @@ impl Discovery {
                 registry = self.check().await?;
             }
         }
+
         let initial_members = registry.initial_members();
         let cluster = InitialCluster::parse(&initial_members).map_err(|_| INVALID_URL)?;
         self.log_record(
@@ -111,29 +116,38 @@ impl Discovery {
     /// Reads the registry, retrying on request failures. Fails if the cluster is full without this
     /// member.
     async fn check(&mut self) -> Result<DiscoveryRegistry, String> {
-        loop {
+        let registry = loop {
             match self.read().await {
-                Ok(registry) => {
-                    self.failures = 0;
-                    let is_admitted = registry.admits(&self.own_key);
-                    return if is_admitted { Ok(registry) } else { Err(FULL.to_owned()) };
-                }
+                Ok(registry) => break registry,
                 Err(RegistryReadError::Invalid(reason)) => return Err(reason.to_owned()),
                 Err(RegistryReadError::Unavailable) => self.back_off("cluster status check").await,
             }
+        };
+        self.failures = 0;
+
+        if !registry.admits(&self.own_key) {
+            return Err(FULL.to_owned());
         }
+        Ok(registry)
     }
 
-    async fn read(&self) -> Result<DiscoveryRegistry, RegistryReadError> {
+    /// Reads the expected number of members.
+    async fn read_size(&self) -> Result<usize, RegistryReadError> {
         let key = self.size_key.clone().into();
-        let response = self.client.range(pb::RangeRequest { key, ..pb::RangeRequest::default() });
-        let response = response.await.map_err(|error| {
+        let request = pb::RangeRequest { key, ..pb::RangeRequest::default() };
+        let response = self.client.range(request).await.map_err(|error| {
             self.log_record(record!(Warn, "failed to get cluster size from discovery service",
                 "clusterSizeKey" => &self.size_key, "error" => error.to_string()));
             RegistryReadError::Unavailable
         })?;
+
         let size = response.kvs.first().ok_or(RegistryReadError::Invalid(NO_SIZE))?;
-        let size = size_of(&size.value).ok_or(RegistryReadError::Invalid(BAD_SIZE))?;
+        size_of(&size.value).ok_or(RegistryReadError::Invalid(BAD_SIZE))
+    }
+
+    /// Reads the expected number of members, and the registrations.
+    async fn read(&self) -> Result<DiscoveryRegistry, RegistryReadError> {
+        let size = self.read_size().await?;
 
         let (key, range_end) = self.members_range();
         let request = pb::RangeRequest { key, range_end, ..pb::RangeRequest::default() };
@@ -142,6 +156,7 @@ impl Discovery {
                 "membersKeyPrefix" => &self.members_prefix, "error" => error.to_string()));
             RegistryReadError::Unavailable
         })?;
+
         let revision = response.header.map_or(0, |header| header.revision);
         let mut registry = DiscoveryRegistry { size, members: Vec::new(), revision };
         for kv in &response.kvs {
@@ -159,12 +174,11 @@ impl Discovery {
     /// Adds a registration to `registry` and logs the result.
     fn add(&self, registry: &mut DiscoveryRegistry, kv: &mvccpb::KeyValue) {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
-        let member = Registration {
-            key: text(&kv.key),
-            cluster: text(&kv.value),
-            created: kv.create_revision,
-        };
-        let (key, cluster) = (member.key.clone(), member.cluster.clone());
+        let key = text(&kv.key);
+        let cluster = text(&kv.value);
+
+        let created = kv.create_revision;
+        let member = Registration { key: key.clone(), cluster: cluster.clone(), created };
         let line = match registry.add(member) {
             Ok(()) => record!(Info, "found peer from discovery service"),
             Err(reason) => record!(Warn, reason),
@@ -172,17 +186,22 @@ impl Discovery {
         self.log_record(line.with("memberKey", key).with("memberInfo", cluster));
     }
 
+    /// Writes this member's registration, retrying on request failures.
     async fn register(&mut self, own: &str) {
         loop {
-            let (key, value) = (self.own_key.clone().into(), own.to_owned().into());
-            let put = self.client.put(pb::PutRequest { key, value, ..pb::PutRequest::default() });
-            let Err(error) = put.await else { break };
-            self.log_record(
-                record!(Warn, "failed to register members itself to the discovery service",
-                "memberKey" => &self.own_key, "error" => error.to_string()),
-            );
+            let request = pb::PutRequest {
+                key: self.own_key.clone().into(),
+                value: own.to_owned().into(),
+                ..pb::PutRequest::default()
+            };
+            let Err(error) = self.client.put(request).await else { break };
+
+            let line = record!(Warn, "failed to register members itself to the discovery service",
+                "memberKey" => &self.own_key, "error" => error.to_string());
+            self.log_record(line);
             self.back_off("register member itself").await;
         }
+
         self.failures = 0;
         self.log_record(record!(Info, "register member itself successfully",
             "memberKey" => &self.own_key, "memberInfo" => own.to_owned()));
@@ -203,6 +222,7 @@ impl Discovery {
         let mut watch = watcher.watch(request).await;
         self.log_record(record!(Info, "waiting for peers from discovery service",
             "clusterSize" => registry.size, "found-peers" => registry.members.len()));
+
         while !registry.is_complete() {
             let update = watch.next().await.ok_or("the watch was closed")?;
             for kv in update.response.events.iter().filter_map(|event| event.kv.as_ref()) {
@@ -212,6 +232,7 @@ impl Discovery {
                 return Err(error.to_string());
             }
         }
+
         self.log_record(record!(Info, "found all needed peers from discovery service",
             "clusterSize" => registry.size, "found-peers" => registry.members.len()));
         Ok(())
@@ -263,6 +284,7 @@ impl DiscoveryRegistry {
         if self.members.iter().any(|known| known.key == member.key) {
             return Err("found duplicate peer from discovery service");
         }
+
         self.members.push(member);
         self.members.sort_by_key(|member| member.created);
         Ok(())
@@ -278,9 +300,11 @@ impl DiscoveryRegistry {
         position.unwrap_or(self.members.len()) < self.size
     }
 
+    /// Returns the initial members in the format of `--initial-cluster`.
     fn initial_members(&self) -> String {
-        let initial_members = self.members.iter().take(self.size);
-        initial_members.map(|member| member.cluster.as_str()).collect::<Vec<_>>().join(",")
+        let earliest = self.members.iter().take(self.size);
+        let entries: Vec<&str> = earliest.map(|member| member.cluster.as_str()).collect();
+        entries.join(",")
     }
 }
 
@@ -316,6 +340,7 @@ fn options(config: &Config) -> Options {
     };
     // Use TLS if insecure transport is disabled or any TLS option is set.
     let is_secure = !config.discovery_insecure_transport || tls != Tls::default();
+
     Options {
         endpoints: config.discovery_endpoints.iter().cloned().collect(),
         tls: is_secure.then_some(tls),
@@ -335,8 +360,11 @@ fn credentials(user: &str, password: &str) -> Option<Credentials> {
         Some(both) if password.is_empty() => both,
         _ => (user, password),
     };
-    let (user, password) = (user.to_owned(), password.to_owned());
-    (!user.is_empty()).then_some(Credentials::Password { user, password })
+    if user.is_empty() {
+        return None;
+    }
+
+    Some(Credentials::Password { user: user.to_owned(), password: password.to_owned() })
 }
 
 #[cfg(test)]
@@ -366,18 +394,19 @@ mod tests {
     fn earliest_registrations_form_the_cluster() {
         let mut registry = DiscoveryRegistry { size: 2, members: Vec::new(), revision: 1 };
         let mut add = |key: &str, cluster: &str, created| {
-            let (key, cluster) = (key.to_owned(), cluster.to_owned());
-            registry.add(Registration { key, cluster, created })
+            registry.add(Registration { key: key.to_owned(), cluster: cluster.to_owned(), created })
         };
         assert_eq!(add("c", "c=http://c:1", 9), Ok(()));
         assert!(add("c", "c=http://c:1", 9).is_err_and(|reason| reason.contains("duplicate")));
         assert!(add("d", "", 1).is_err_and(|reason| reason.contains("invalid peer info")));
         assert!(registry.admits("a") && !registry.is_complete());
+
         let mut add = |key: &str, created| {
-            let (key, cluster) = (key.to_owned(), format!("{key}=http://{key}:1"));
-            registry.add(Registration { key, cluster, created })
+            let cluster = format!("{key}=http://{key}:1");
+            registry.add(Registration { key: key.to_owned(), cluster, created })
         };
-        assert_eq!((add("b", 7), add("a", 8)), (Ok(()), Ok(())));
+        assert_eq!(add("b", 7), Ok(()));
+        assert_eq!(add("a", 8), Ok(()));
         assert_eq!(registry.initial_members(), "b=http://b:1,a=http://a:1");
         assert!(registry.is_complete() && registry.admits("a"));
         assert!(!registry.admits("c") && !registry.admits("d"));
@@ -398,14 +427,14 @@ mod tests {
         let times = [options.dial_timeout, options.keepalive_time, options.keepalive_timeout];
         assert_eq!(times, [1, 3, 4].map(Duration::from_secs));
         assert_eq!(options.command_timeout, Some(Duration::from_secs(2)));
-        assert_eq!((options.tls, options.credentials), (None, None));
+        assert_eq!(options.tls, None);
+        assert_eq!(options.credentials, None);
     }
 
     #[test]
     fn password_may_follow_the_user_name() {
         let user = |user: &str, password: &str| {
-            let (user, password) = (user.to_owned(), password.to_owned());
-            Some(Credentials::Password { user, password })
+            Some(Credentials::Password { user: user.to_owned(), password: password.to_owned() })
         };
         assert_eq!(credentials("a:b", ""), user("a", "b"));
         assert_eq!(credentials("a:b", "c"), user("a:b", "c"));

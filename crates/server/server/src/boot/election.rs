@@ -32,26 +32,19 @@ pub(super) async fn advance_ticks(
     config: Arc<Config>,
 ) {
     let election_ticks = config.election_ticks();
-    let peers = transport.peers().len();
-    if peers == 0 {
+    if transport.peers().is_empty() {
         return;
     }
     if !config.initial_election_tick_advance {
         log::info!("skipping initial election tick advance", "election-ticks" => election_ticks);
         return;
     }
+
     log::info!("starting initial election tick advance", "election-ticks" => election_ticks);
-    let connected = async {
-        loop {
-            let ids = transport.peers();
-            let active = ids.iter().filter(|id| transport.active_since(**id).is_some()).count();
-            if active >= PEERS_REQUIRED.min(ids.len()) {
-                return active;
-            }
-            tokio::time::sleep(POLL).await;
-        }
+    let Ok(active) = tokio::time::timeout(WAIT_MAX, wait_for_peers(&transport)).await else {
+        return;
     };
-    let Ok(active) = tokio::time::timeout(WAIT_MAX, connected).await else { return };
+
     let ticks = u32::try_from(election_ticks.saturating_sub(TICKS_LEFT)).unwrap_or(u32::MAX);
     log::info!("initialized peer connections; fast-forwarding election ticks",
         "local-member-id" => format!("{:x}", member.id),
@@ -60,8 +53,21 @@ pub(super) async fn advance_ticks(
         "election-ticks" => election_ticks,
         "election-timeout" => duration(election_ticks * config.heartbeat_interval),
         "active-remote-members" => active);
+
     // This is only an optimization, so skip it if the input queue is full.
     member.input(Input::AdvanceElectionTimer(ticks)).ok();
+}
+
+/// Waits until enough peers are connected, and returns their number.
+async fn wait_for_peers(transport: &Transport) -> usize {
+    loop {
+        let ids = transport.peers();
+        let active = ids.iter().filter(|id| transport.active_since(**id).is_some()).count();
+        if active >= PEERS_REQUIRED.min(ids.len()) {
+            return active;
+        }
+        tokio::time::sleep(POLL).await;
+    }
 }
 
 /// Formats milliseconds as a Go duration.

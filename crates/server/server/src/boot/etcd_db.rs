@@ -2,6 +2,10 @@
 //!
 //! `quoin_datadir::etcd_db` decides when to refresh the file and writes it. This module supplies
 //! the clock, the disk budget, throttling and logging.
+//!
+//! Invariants:
+//! - A refresh copies a view only once the member's log has all of its entries.
+//! - Shutdown waits at most [`RefreshPolicy::STOP_MS`] for the final refresh.
 
 use std::io;
 use std::path::PathBuf;
@@ -19,12 +23,11 @@ use quoin_datadir::etcd_db::{
     RefreshProgress, Refreshed,
 };
 use quoin_datadir::{DataDir, Rebuild};
+use quoin_frontend::db_status::DbStatus;
 use quoin_log as log;
-use quoin_runtime::{BACKGROUND_BYTES_PER_US, NodeHandle};
+use quoin_runtime::{BACKGROUND_BYTES_PER_US, BackgroundSchedule, NodeHandle};
 use quoin_store::View;
 use quoin_vfs::FileSystem;
-
-use quoin_frontend::db_status::DbStatus;
 
 /// How often the thread checks whether the file needs a refresh.
 const POLL: Duration = Duration::from_secs(1);
@@ -72,17 +75,19 @@ impl DbRefresher {
             logged_at: None,
             warned_at: None,
         };
-        status.current_at_ms.store(
-            match worker.db.origin() {
-                Some(Origin::Copy(stamp)) if stamp.index > 0 => stamp.written_ms,
-                Some(Origin::Copy(_) | Origin::Marker | Origin::Other) | None => now_ms(),
-            },
-            Relaxed,
-        );
+
+        let current_at_ms = match worker.db.origin() {
+            Some(Origin::Copy(stamp)) if stamp.index > 0 => stamp.written_ms,
+            Some(Origin::Copy(_) | Origin::Marker | Origin::Other) | None => now_ms(),
+        };
+        status.current_at_ms.store(current_at_ms, Relaxed);
+
         // Write a required marker synchronously, because the member is about to serve requests.
-        if let RefreshAction::Mark(reason) = worker.policy.decide(0, &worker.observe().1) {
+        let (_, facts) = worker.observe();
+        if let RefreshAction::Mark(reason) = worker.policy.decide(0, &facts) {
             worker.mark(reason);
         }
+
         let (running, stopped) = mpsc::channel();
         let thread = spawn_thread("snap-db", move || worker.run(checkpoint, &stopped))?;
         Ok(Self { status, running, thread })
@@ -94,6 +99,7 @@ impl DbRefresher {
         let limit = Duration::from_millis(RefreshPolicy::STOP_MS);
         let deadline = Instant::now() + limit - CLEANUP;
         drop(self.running);
+
         // Use a new thread: it runs at normal priority, and it can be abandoned while it measures a
         // large state, which cannot be interrupted.
         let (sender, finished) = mpsc::channel();
@@ -106,16 +112,20 @@ impl DbRefresher {
             }
         };
         drop(spawn_thread("snap-db-stop", finish));
+
         if finished.recv_timeout(limit) != Ok(true) {
             log::warn!(
                 "member/snap/db lacks the latest writes; use etcdutl export to return to etcd"
             );
         }
+
         // The thread exits after the optional rewrite.
-        finished.recv_timeout((deadline + CLEANUP).saturating_duration_since(Instant::now())).ok();
+        let remaining = (deadline + CLEANUP).saturating_duration_since(Instant::now());
+        finished.recv_timeout(remaining).ok();
     }
 }
 
+/// The state of the refreshing thread.
 struct RefreshWorker {
     db: EtcdDb,
     policy: RefreshPolicy,
@@ -127,19 +137,24 @@ struct RefreshWorker {
     started: Instant,
     /// The applied index at the previous poll.
     polled_index: u64,
+    /// When a refresh was last logged.
     logged_at: Option<Instant>,
+    /// When a failure was last logged.
     warned_at: Option<Instant>,
 }
 
 impl RefreshWorker {
+    /// Polls until the sender of `stopped` is dropped.
     fn run(mut self, checkpoint: View, stopped: &Receiver<()>) -> Self {
         let _abort = AbortOnPanic;
         quoin_runtime::yield_to_requests();
+
         // The checkpoint has no snapshot file if an older release wrote it, or if writing the file
         // failed.
         let written = etcd_db::add_snap_file(self.fs.as_ref(), &self.dir, &checkpoint);
         self.report(written);
         drop(checkpoint);
+
         let mut wait = |time| stopped.recv_timeout(time) == Err(RecvTimeoutError::Timeout);
         let mut poll = FIRST_POLL;
         let mut moved = None;
@@ -157,6 +172,7 @@ impl RefreshWorker {
                 self.perform(action, &view, &facts, &mut wait);
                 self.guard(&view);
             }
+
             // Drop the view before sleeping, because it keeps the store's obsolete files on disk.
             drop(view);
             if !wait(poll) {
@@ -176,13 +192,15 @@ impl RefreshWorker {
         self.guard(&view);
         let action = self.policy.decide_at_stop(&facts);
         self.perform(action, &view, &facts, &mut |_| Instant::now() < deadline);
+
         let (_, facts) = self.observe();
         facts.is_current() || facts.origin == Some(Origin::Marker)
     }
 
     /// Samples the member's view and the file's state, and updates the shared status.
     fn observe(&self) -> (Arc<View>, RefreshInputs) {
-        let (at_ms, view) = (now_ms(), self.member.view());
+        let at_ms = now_ms();
+        let view = self.member.view();
         let facts = RefreshInputs {
             origin: self.db.origin(),
             applied: view.applied(),
@@ -191,6 +209,7 @@ impl RefreshWorker {
             version: view.membership().version(),
             is_rebuilding: matches!(Rebuild::read(self.fs.as_ref(), &self.dir), Ok(Some(_))),
         };
+
         let index = match facts.origin {
             Some(Origin::Copy(stamp)) => stamp.index,
             Some(Origin::Marker | Origin::Other) | None => u64::MAX,
@@ -228,25 +247,19 @@ impl RefreshWorker {
         facts: &RefreshInputs,
         wait: &mut dyn FnMut(Duration) -> bool,
     ) {
-        let (started, started_ms, at_ms) = (Instant::now(), self.elapsed_ms(), now_ms());
+        let started = Instant::now();
+        let started_ms = self.elapsed_ms();
+        let at_ms = now_ms();
         let was_marker = facts.origin == Some(Origin::Marker);
         let needs_spare_space = action.needs_spare_space(facts);
+
         let budget = &self.budget;
-        let (mut slept, mut writing_since) = (Duration::ZERO, None);
-        let (schedule, mut resumed) = (&self.member.background, started);
+        let mut throttle = RefreshThrottle::new(&self.member.background, started);
         let mut proceed = |RefreshProgress { written, total }| {
             if !etcd_db::has_space(&budget.store_space(), written, total, needs_spare_space) {
                 return Err(EtcdDbError::NoSpace);
             }
-            let now = Instant::now();
-            let spent = now - *writing_since.get_or_insert(now);
-            let at_rate =
-                Duration::from_micros(written / BACKGROUND_BYTES_PER_US).saturating_sub(spent);
-            let pause = schedule.pause_after(now - resumed, now).max(schedule.snapshot_pause(now));
-            let proceeds = wait(at_rate.max(pause));
-            resumed = Instant::now();
-            slept += resumed - now;
-            if proceeds { Ok(()) } else { Err(EtcdDbError::Canceled) }
+            throttle.pause(written, wait)
         };
         let refreshed = if action == RefreshAction::Rewrite {
             self.db.rewrite(view, at_ms, &mut proceed)
@@ -256,7 +269,7 @@ impl RefreshWorker {
             self.db.refresh(view, at_ms, &mut proceed)
         };
 
-        let busy_ms = millis(started.elapsed().saturating_sub(slept));
+        let busy_ms = millis(started.elapsed().saturating_sub(throttle.slept));
         match refreshed {
             Ok(outcome) => {
                 self.policy.refreshed(facts, started_ms, self.elapsed_ms(), busy_ms, outcome);
@@ -307,12 +320,14 @@ impl RefreshWorker {
             "written-bytes" => outcome.written_bytes, "took" => took);
     }
 
+    /// Replaces the file with a marker if the store needs its disk space.
     fn release_space(&mut self) {
         if etcd_db::should_release(&self.budget.store_space(), self.db.bytes()) {
             self.mark(MarkerReason::NoSpace);
         }
     }
 
+    /// Replaces the file with a marker.
     fn mark(&mut self, reason: MarkerReason) {
         let marked = self.db.mark(reason);
         self.observe();
@@ -322,21 +337,62 @@ impl RefreshWorker {
         self.report(marked);
     }
 
+    /// See [`etcd_db::guard_version`].
     fn guard(&mut self, view: &View) {
         let guarded = etcd_db::guard_version(self.fs.as_ref(), &self.dir, view);
         self.report(guarded);
     }
 
+    /// Logs a failure, at most once per [`LOG_INTERVAL`].
     fn report(&mut self, result: Result<(), EtcdDbError>) {
-        let is_due = self.warned_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL);
-        if let (Err(error), true) = (result, is_due) {
-            self.warned_at = Some(Instant::now());
-            log::warn!("failed to update member/snap", "error" => error.to_string());
+        let Err(error) = result else { return };
+        if self.warned_at.is_some_and(|at| at.elapsed() < LOG_INTERVAL) {
+            return;
         }
+
+        self.warned_at = Some(Instant::now());
+        log::warn!("failed to update member/snap", "error" => error.to_string());
     }
 
     fn elapsed_ms(&self) -> u64 {
         millis(self.started.elapsed())
+    }
+}
+
+/// Limits a refresh to the background write rate, and pauses it while the member is busy.
+struct RefreshThrottle<'a> {
+    schedule: &'a BackgroundSchedule,
+    /// When the refresh first reported progress.
+    writing_since: Option<Instant>,
+    /// When the refresh resumed after its last pause.
+    resumed: Instant,
+    /// The total length of the pauses.
+    slept: Duration,
+}
+
+impl<'a> RefreshThrottle<'a> {
+    fn new(schedule: &'a BackgroundSchedule, started: Instant) -> Self {
+        Self { schedule, writing_since: None, resumed: started, slept: Duration::ZERO }
+    }
+
+    /// Pauses a refresh that has written `written_bytes` so far. Fails if `wait` cancels it.
+    fn pause(
+        &mut self,
+        written_bytes: u64,
+        wait: &mut dyn FnMut(Duration) -> bool,
+    ) -> Result<(), EtcdDbError> {
+        let now = Instant::now();
+        let spent = now - *self.writing_since.get_or_insert(now);
+        let due = Duration::from_micros(written_bytes / BACKGROUND_BYTES_PER_US);
+        let for_rate = due.saturating_sub(spent);
+        let for_requests = self.schedule.pause_after(now - self.resumed, now);
+        let for_snapshots = self.schedule.snapshot_pause(now);
+
+        let proceeds = wait(for_rate.max(for_requests).max(for_snapshots));
+        self.resumed = Instant::now();
+        self.slept += self.resumed - now;
+
+        if proceeds { Ok(()) } else { Err(EtcdDbError::Canceled) }
     }
 }
 

@@ -1,4 +1,5 @@
-//! What differs between a member in the `etcd` process and one that an application embeds.
+//! The interface to the program that runs a member: where the data is kept, and how startup reports
+//! its progress. The `etcd` process and `quoin-embed` choose differently.
 
 use std::sync::Arc;
 

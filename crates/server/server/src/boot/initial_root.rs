@@ -28,7 +28,7 @@ use quoin_datadir::{DataDir, Marker, choice};
 use quoin_gocompat::{read_file, system_error};
 use quoin_log as log;
 use quoin_runtime::NodeHandle;
-use quoin_store::{Auth, Password};
+use quoin_store::{Auth, Password, View};
 use quoin_vfs::FileSystem;
 
 use super::blank;
@@ -43,6 +43,7 @@ const SALT_OFFSET: usize = 7;
 /// bcrypt ignores everything after this many bytes.
 const PASSWORD_BYTES_MAX: usize = 72;
 const FILE_BYTES_MAX: u64 = 4096;
+/// The maximum number of proposals, including those that succeed.
 const ATTEMPTS_MAX: usize = 300;
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
@@ -76,17 +77,23 @@ pub(crate) fn v2_warning(config: &Config) -> Option<&'static str> {
 /// Reads the password. Errors do not include the file's content.
 pub(crate) fn read_password(config: &Config) -> Result<String, String> {
     let path = &config.initial_root_password_file;
-    let bytes = read_file(path, FILE_BYTES_MAX).map_err(|error| system_error(&error));
-    let password = bytes.and_then(|bytes| parse_password(&bytes).map_err(str::to_owned));
-    password.map_err(|reason| format!("cannot use --initial-root-password-file {path}: {reason}"))
+    let unusable =
+        |reason: &str| format!("cannot use --initial-root-password-file {path}: {reason}");
+
+    let bytes = read_file(path, FILE_BYTES_MAX).map_err(|error| unusable(&system_error(&error)))?;
+    parse_password(&bytes).map_err(unusable)
 }
 
 fn parse_password(bytes: &[u8]) -> Result<String, &'static str> {
-    let text = str::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
-    let text = text.ok_or("the file is not UTF-8 text")?;
+    let text = match str::from_utf8(bytes) {
+        Ok(text) if !text.contains('\0') => text,
+        Ok(_) | Err(_) => return Err("the file is not UTF-8 text"),
+    };
+
+    // An editor shows neither a byte order mark nor trailing white space.
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    // An editor shows none of this white space.
     let text = text.trim_end();
+
     if text.is_empty() {
         Err("the password is empty")
     } else if text.contains(['\r', '\n']) {
@@ -101,12 +108,15 @@ fn parse_password(bytes: &[u8]) -> Result<String, &'static str> {
 /// Creates or removes the marker. Call this with the data directory locked, before the WAL is
 /// created. `has_run` is true if the member already has one.
 pub(super) fn update_marker(fs: &dyn FileSystem, config: &Config, has_run: bool) -> io::Result<()> {
-    let is_set = !config.initial_root_password_file.is_empty();
-    if is_set && has_run {
+    if config.initial_root_password_file.is_empty() {
+        return remove_marker(fs, config);
+    }
+    if has_run {
         return Ok(());
     }
-    // Autopilot adds members so quickly that they could serve before the founder has finished.
-    if is_set && (needs_password(config) || config.autopilot_size > 0) {
+
+    // Autopilot adds members so quickly that they could serve before the first one has finished.
+    if needs_password(config) || config.autopilot_size > 0 {
         return choice::begin_initial_auth(fs, &data_dir(config));
     }
     remove_marker(fs, config)
@@ -130,24 +140,29 @@ pub(super) async fn enable_auth(
     if !Marker::InitialAuth.is_set(fs, &data_dir(config))? {
         return Ok(());
     }
+
     let mut failure = String::new();
     for _ in 0..ATTEMPTS_MAX {
-        let proposed = match member.linearize().await {
-            Ok(()) => match next_request(member, config).await.map_err(BootError::Bootstrap)? {
-                Some(request) => member.propose(request).await.and_then(|it| it.reply().map(drop)),
-                None => {
-                    member.log_barrier.passed().await;
-                    return Ok(remove_marker(fs, config)?);
-                }
-            },
-            Err(error) => Err(error),
+        if let Err(error) = member.linearize().await {
+            failure = error.to_string();
+            tokio::time::sleep(RETRY_DELAY).await;
+            continue;
+        }
+
+        let request = next_request(member, config).await.map_err(BootError::Bootstrap)?;
+        let Some(request) = request else {
+            member.log_barrier.passed().await;
+            return Ok(remove_marker(fs, config)?);
         };
+
         // An error usually means that another member was faster. The next read shows that.
+        let proposed = member.propose(request).await.and_then(|applied| applied.reply().map(drop));
         if let Err(error) = proposed {
             failure = error.to_string();
             tokio::time::sleep(RETRY_DELAY).await;
         }
     }
+
     Err(BootError::Bootstrap(format!(
         "cannot enable authentication for --initial-root-password-file ({failure}); start the \
          member again, or remove the setting and run 'etcdctl --endpoints=URL auth enable'"
@@ -162,27 +177,17 @@ async fn next_request(
     let view = member.view();
     let hash = initial_hash(view.auth());
     let mut stage = stage(view.auth().is_enabled(), view.auth().revision(), hash.is_some());
+
     // An autopilot member also has the marker when it joins a cluster that is already in use.
     let is_in_use = view.revision() > 1 || view.v2().has_content();
     if stage == SetupStage::AddUser && config.autopilot_size > 0 && is_in_use {
         stage = SetupStage::Foreign;
     }
-    let (name, mut request) = (ROOT.to_owned(), InternalRaftRequest::default());
+
+    let name = ROOT.to_owned();
+    let mut request = InternalRaftRequest::default();
     match stage {
-        SetupStage::AddUser => {
-            // etcd 3.4 ignores a hashed password, and would let root log in without one.
-            let version = view.membership().version();
-            if version.is_some_and(|it| it.allows_etcd_3_4()) {
-                let reason = "--initial-root-password-file needs etcd 3.5 or later on all members; \
-                              if they have it, run `etcdctl downgrade cancel`";
-                return Err(reason.to_owned());
-            }
-            let (password, cost) = (read_password(config)?, config.bcrypt_cost);
-            let hashed = tokio::task::spawn_blocking(move || hash_password(&password, cost)).await;
-            let hashed_password = STANDARD.encode(hashed.map_err(|error| error.to_string())??);
-            request.auth_user_add =
-                Some(AuthUserAddRequest { name, hashed_password, ..Default::default() });
-        }
+        SetupStage::AddUser => request.auth_user_add = Some(add_root(&view, config).await?),
         SetupStage::AddRole => request.auth_role_add = Some(AuthRoleAddRequest { name }),
         SetupStage::GrantRole => {
             let role = ROOT.to_owned();
@@ -196,7 +201,7 @@ async fn next_request(
         SetupStage::Foreign => {
             log::warn!(
                 "ignoring the initial root password; the cluster is already in use, and \
-                        authentication is disabled"
+                 authentication is disabled"
             );
             return Ok(None);
         }
@@ -204,6 +209,29 @@ async fn next_request(
     Ok(Some(request))
 }
 
+/// Returns the request that adds the user root with the hash of the initial password.
+async fn add_root(view: &View, config: &Config) -> Result<AuthUserAddRequest, String> {
+    // etcd 3.4 ignores a hashed password, and would let root log in without one.
+    if view.membership().version().is_some_and(|version| version.allows_etcd_3_4()) {
+        let reason = "--initial-root-password-file needs etcd 3.5 or later on all members; if \
+                      they have it, run `etcdctl downgrade cancel`";
+        return Err(reason.to_owned());
+    }
+
+    let password = read_password(config)?;
+    let cost = config.bcrypt_cost;
+    let hashed = tokio::task::spawn_blocking(move || hash_password(&password, cost)).await;
+    let hash = hashed.map_err(|error| error.to_string())??;
+
+    Ok(AuthUserAddRequest {
+        name: ROOT.to_owned(),
+        hashed_password: STANDARD.encode(hash),
+        ..AuthUserAddRequest::default()
+    })
+}
+
+/// Returns the next step at the auth store's `revision`.
+///
 /// Enabling authentication leaves the revision at 4, and disabling it raises the revision.
 fn stage(is_enabled: bool, revision: u64, has_initial_root: bool) -> SetupStage {
     match (revision, has_initial_root) {
@@ -227,6 +255,7 @@ fn hash_password(password: &str, cost: usize) -> Result<String, String> {
     let mut salt = [0; 16];
     aws_lc_rs::rand::fill(&mut salt).map_err(|_| "cannot generate a random salt")?;
     salt[..SALT_PREFIX.len()].copy_from_slice(&SALT_PREFIX);
+
     // As for other passwords, an invalid cost means the default.
     let cost = u32::try_from(cost).ok().filter(|cost| (4..=31).contains(cost)).unwrap_or(10);
     let parts = bcrypt::hash_with_salt(password, cost, salt).map_err(|error| error.to_string())?;
@@ -238,7 +267,9 @@ async fn log_enabled(config: &Config, hash: Option<String>) {
     let path = &config.initial_root_password_file;
     log::info!("authentication is enabled; the initial root password file is no longer needed",
         "path" => path);
-    let (Some(hash), Ok(password)) = (hash, read_password(config)) else { return };
+
+    let Ok(password) = read_password(config) else { return };
+    let Some(hash) = hash else { return };
     let is_same = tokio::task::spawn_blocking(move || bcrypt::verify(password, &hash)).await;
     if matches!(is_same, Ok(Ok(false))) {
         log::warn!("root has the initial password of another member, not the one in this file",

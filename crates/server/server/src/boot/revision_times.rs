@@ -33,20 +33,25 @@ pub(super) fn open(
         log::warn!("failed to read the times of revisions", "error" => error.to_string());
         RevisionTimeline::default()
     });
+
     let sampler = Arc::new(RevisionSampler::new(Arc::clone(member), timeline));
     let shared = Arc::clone(&sampler);
     let member = Arc::clone(member);
-    (sampler, async move {
+    let task = async move {
         tokio::join!(confirm(&shared), sample(&shared, &member, file));
-    })
+    };
+    (sampler, task)
 }
 
+/// Confirms the samples periodically, and retries a failed confirmation sooner.
 async fn confirm(sampler: &RevisionSampler) {
     loop {
-        next_period(if sampler.confirm().await { CONFIRM_PERIOD } else { SAMPLE_PERIOD }).await;
+        let is_confirmed = sampler.confirm().await;
+        next_period(if is_confirmed { CONFIRM_PERIOD } else { SAMPLE_PERIOD }).await;
     }
 }
 
+/// Samples the revision when it changes, and saves the new samples.
 async fn sample(sampler: &RevisionSampler, member: &NodeHandle, mut file: TimesFile) {
     let mut poller = member.view_changes.poller(SAMPLE_PERIOD);
     loop {
@@ -57,9 +62,11 @@ async fn sample(sampler: &RevisionSampler, member: &NodeHandle, mut file: TimesF
         }
         let Some(update) = sampler.observe().take_update() else { continue };
         member.log_barrier.passed().await;
+
         let saving = tokio::task::spawn_blocking(move || (file.save(&update), file));
         let Ok((saved, returned)) = saving.await else { return };
         file = returned;
+
         if let Err(error) = saved {
             log::warn!("failed to save the times of revisions", "error" => error.to_string());
             for _ in 0..RETRY_SAMPLES {

@@ -11,10 +11,22 @@ use quoin_config::{Config, Url, url_strings};
 use quoin_gocompat::quote;
 use quoin_log::{self as log, record};
 
-/// The SRV services to query, each with its URL scheme and log message.
-const SERVICES: [(&str, &str, &str); 2] = [
-    ("etcd-server-ssl", "https", "get cluster for etcd-server-ssl SRV"),
-    ("etcd-server", "http", "get cluster for etcd-server SRV"),
+/// An SRV service under which a domain may list its members.
+struct SrvService {
+    name: &'static str,
+    /// The scheme of the members' peer URLs.
+    scheme: &'static str,
+    /// etcd's log message for the lookup.
+    message: &'static str,
+}
+
+const SERVICES: [SrvService; 2] = [
+    SrvService {
+        name: "etcd-server-ssl",
+        scheme: "https",
+        message: "get cluster for etcd-server-ssl SRV",
+    },
+    SrvService { name: "etcd-server", scheme: "http", message: "get cluster for etcd-server SRV" },
 ];
 
 /// Returns the discovered cluster in the format of `--initial-cluster`. `resolve` maps a URL to its
@@ -26,32 +38,15 @@ pub(super) async fn initial_cluster(
     config: &Config,
     mut resolve: impl FnMut(&Url) -> Result<String, String>,
 ) -> Result<String, String> {
-    let (mut members, mut failures) = (Vec::new(), Vec::new());
-    for (service, scheme, message) in SERVICES {
-        let service = service_name(service, &config.discovery_srv_name);
-        let found = look_up_service(&service, &config.discovery_srv).await;
-        let found = found.and_then(|targets| members_at(config, &targets, scheme, &mut resolve));
-        let found = found
-            .map_err(|reason| format!("error querying DNS SRV records for _{service} {reason}"));
-        let mut line = record!(
-            Info,
-            message,
-            "service-scheme" => scheme,
-            "service-name" => service,
-            "server-name" => &config.name,
-            "discovery-srv" => &config.discovery_srv,
-            "advertise-peer-urls" => url_strings(&config.initial_advertise_peer_urls),
-            "found-cluster" => found.clone().unwrap_or_default(),
-        );
-        match found {
+    let mut members = Vec::new();
+    let mut failures = Vec::new();
+    for service in &SERVICES {
+        match look_up_members(config, service, &mut resolve).await {
             Ok(found) => members.extend(found),
-            Err(reason) => {
-                line = line.with("error", reason.clone());
-                failures.push(reason);
-            }
+            Err(reason) => failures.push(reason),
         }
-        log::write(&line);
     }
+
     let failure = failures.join("\n");
     if !failures.is_empty() {
         log::warn!("failed to resolve during SRV discovery", "error" => failure.clone());
@@ -59,9 +54,11 @@ pub(super) async fn initial_cluster(
     if members.is_empty() {
         return Err(failure);
     }
+
     for member in &members {
         log::info!("got bootstrap from DNS for etcd-server", "node" => member);
     }
+
     let own = format!("{}=", config.name);
     if !members.iter().any(|member| member.starts_with(&own)) {
         let name = quote(&config.name);
@@ -70,12 +67,41 @@ pub(super) async fn initial_cluster(
     Ok(members.join(","))
 }
 
+/// Returns the members that `service` lists, as `name=url` entries, and logs the result.
+async fn look_up_members(
+    config: &Config,
+    service: &SrvService,
+    resolve: impl FnMut(&Url) -> Result<String, String>,
+) -> Result<Vec<String>, String> {
+    let name = service_name(service.name, &config.discovery_srv_name);
+    let targets = look_up_service(&name, &config.discovery_srv).await;
+    let found = targets
+        .and_then(|targets| members_at(config, &targets, service.scheme, resolve))
+        .map_err(|reason| format!("error querying DNS SRV records for _{name} {reason}"));
+
+    let mut line = record!(
+        Info,
+        service.message,
+        "service-scheme" => service.scheme,
+        "service-name" => name,
+        "server-name" => &config.name,
+        "discovery-srv" => &config.discovery_srv,
+        "advertise-peer-urls" => url_strings(&config.initial_advertise_peer_urls),
+        "found-cluster" => found.clone().unwrap_or_default(),
+    );
+    if let Err(reason) = &found {
+        line = line.with("error", reason.clone());
+    }
+    log::write(&line);
+    found
+}
+
 /// Appends the `--discovery-srv-name` suffix, which distinguishes clusters in one domain.
 fn service_name(service: &str, suffix: &str) -> String {
     if suffix.is_empty() { service.to_owned() } else { format!("{service}-{suffix}") }
 }
 
-/// Converts SRV targets to `name=url` entries.
+/// Converts SRV targets to `name=url` entries. Skips unusable targets, and fails if all are.
 fn members_at(
     config: &Config,
     targets: &[Target],
@@ -83,9 +109,11 @@ fn members_at(
     mut resolve: impl FnMut(&Url) -> Result<String, String>,
 ) -> Result<Vec<String>, String> {
     let advertised = &config.initial_advertise_peer_urls;
-    let own: Result<Vec<String>, String> = advertised.iter().map(&mut resolve).collect();
-    let own = own?;
-    let (mut members, mut unnamed, mut failure) = (Vec::new(), 0, None);
+    let own: Vec<String> = advertised.iter().map(&mut resolve).collect::<Result<_, _>>()?;
+
+    let mut members = Vec::new();
+    let mut unnamed = 0;
+    let mut failure = None;
     for target in targets {
         // SRV targets are fully qualified with a trailing dot, which URLs omit.
         let host = target.host.trim_end_matches('.');
@@ -98,6 +126,7 @@ fn members_at(
                 continue;
             }
         };
+
         let Some(position) = own.iter().position(|own| *own == address) else {
             members.push(format!("{unnamed}={url}"));
             unnamed += 1;
@@ -113,6 +142,7 @@ fn members_at(
             ));
         }
     }
+
     match failure {
         Some(reason) if members.is_empty() => Err(reason),
         _ => Ok(members),

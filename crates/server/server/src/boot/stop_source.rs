@@ -19,6 +19,7 @@ pub enum StopReason {
     Discarded,
 }
 
+/// The sender of shutdown requests to this member.
 pub(super) enum StopSource {
     Signals { terminate: unix::Signal, interrupt: unix::Signal, _intercepted: [Intercepted; 2] },
     Application,
@@ -30,6 +31,7 @@ impl StopSource {
         if quoin_critical_task::is_embedded() {
             return Ok(Self::Application);
         }
+
         let terminate = unix::signal(SignalKind::terminate())?;
         let interrupt = unix::signal(SignalKind::interrupt())?;
         crate::signals::record_stop_requests()?;
@@ -46,6 +48,7 @@ impl StopSource {
             quoin_critical_task::stop_requested().await;
             return StopReason::Requested;
         };
+
         let (kind, name) = tokio::select! {
             _ = terminate.recv() => (SignalKind::terminate(), "terminated"),
             _ = interrupt.recv() => (SignalKind::interrupt(), "interrupt"),

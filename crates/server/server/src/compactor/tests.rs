@@ -8,7 +8,10 @@ const MINUTE: Duration = Duration::from_secs(60);
 /// revision of each compaction.
 fn run(mode: AutoCompaction, checks: u32) -> Vec<(u64, i64)> {
     let mut schedule = CompactionSchedule::new(mode).expect("compaction is enabled");
-    let (mut now, mut revision, mut compactions) = (Duration::ZERO, 1, vec![]);
+    let mut now = Duration::ZERO;
+    let mut revision = 1;
+    let mut compactions = Vec::new();
+
     for _ in 0..checks {
         schedule.sample(revision);
         now += schedule.check_interval();
