@@ -3,11 +3,20 @@
 //! Startup follows etcd's order: bind the sockets, recover the data directory, start consensus and
 //! the peer transport, publish this member through the log, log "ready to serve client requests",
 //! and serve. Shutdown drains client requests, transfers leadership, and stops the threads.
+//!
+//! `listeners` binds the sockets, `recovery` opens the data, `running` starts the threads,
+//! `serving` serves until a stop, and `shutdown` stops the threads.
+//!
+//! Invariants:
+//! - The sockets are bound before the data directory is opened, so a member that waits for others
+//!   can respond to them and report its reason.
+//! - A removed or discarded member restarts only after its shutdown has completed.
 
 pub(crate) mod autopilot;
 pub(crate) mod blank;
 pub(crate) mod bootstrap;
 mod client_port;
+mod context;
 pub(crate) mod data_dir;
 mod discovery;
 mod election;
@@ -37,10 +46,12 @@ use std::time::Duration;
 use quoin_audit::AuditLog;
 use quoin_auth::Authenticator;
 use quoin_config::{Config, url_strings};
+use quoin_datadir::DataDir;
+use quoin_vfs::FileSystem;
 
+use self::context::BootContext;
 pub use self::error::BootError;
 pub use self::host::{Progress, Storage};
-use self::listeners::bind;
 use self::recovery::recover_member;
 use self::running::RunningMember;
 pub use self::stop_source::StopReason;
@@ -53,10 +64,10 @@ use crate::{backup, memory};
 /// # Errors
 /// Fails if the member cannot start. A failure after startup terminates the process.
 pub fn run(config: Config) -> Result<Option<i32>, BootError> {
-    run_with(config, &Storage::Persistent, &drop).map(|reason| match reason {
-        StopReason::Signal(signal) => Some(signal),
-        StopReason::Requested | StopReason::Removed | StopReason::Discarded => None,
-    })
+    match run_with(config, &Storage::Persistent, &drop)? {
+        StopReason::Signal(signal) => Ok(Some(signal)),
+        StopReason::Requested | StopReason::Removed | StopReason::Discarded => Ok(None),
+    }
 }
 
 /// Runs a member until it is stopped or removed, and calls `report` at each step of startup.
@@ -72,6 +83,7 @@ pub fn run_with(
     report: &dyn Fn(Progress),
 ) -> Result<StopReason, BootError> {
     let watchdog = ServiceManager::from_env().start_watchdog()?;
+
     check_features(&config).map_err(BootError::Bootstrap)?;
     check_witness(&config.witness).map_err(BootError::Bootstrap)?;
     let auth = Arc::new(authenticator(&config).map_err(BootError::Bootstrap)?);
@@ -79,13 +91,13 @@ pub fn run_with(
         data_dir::check_contents(&config.data_dir)
             .map_err(|data_dir::InvalidDataDir| BootError::Logged)?;
     }
-    let (fs, dir) = (storage.new_fs(), data_dir::of(&config));
-    if initial_root::needs_password(&config) && !data_dir::holds_member_in(fs.as_ref(), &dir)? {
-        initial_root::read_password(&config).map_err(BootError::Bootstrap)?;
-    }
+    let fs = storage.new_fs();
+    let dir = data_dir::of(&config);
+    check_root_password(&config, fs.as_ref(), &dir)?;
     let backup = backup::PreparedBackup::new(&config)?;
-    let listeners = bind(&config)?;
-    // etcd advertises port 0 as it is.
+
+    let listeners = listeners::bind(&config)?;
+    // Only an embedded member advertises the port that it got for port 0. etcd advertises 0.
     if quoin_critical_task::is_embedded() {
         listeners.resolve_ports(&mut config);
     }
@@ -93,8 +105,10 @@ pub fn run_with(
         client_urls: url_strings(&config.advertise_client_urls),
         peer_urls: url_strings(&config.initial_advertise_peer_urls),
     });
+
     let audit_log = audit_log(&config).map_err(BootError::Bootstrap)?;
     let runtime = quoin_critical_task::runtime()?;
+
     autopilot::set_aside(&config, fs.as_ref(), &dir)?;
     let has_run = data_dir::holds_member_in(fs.as_ref(), &dir)?;
     autopilot::warn_about_settings(&config, has_run);
@@ -103,19 +117,30 @@ pub fn run_with(
     }
     memory::fit_cache(&mut config);
     let config = Arc::new(config);
-    let (mut recovered, db) =
-        recover_member(&config, has_run, storage, &fs, &dir, &listeners.peer, &runtime)?;
+
+    let context = BootContext {
+        config: &config,
+        storage,
+        fs: &fs,
+        dir: &dir,
+        listeners: &listeners.peer,
+        runtime: &runtime,
+    };
+    let (mut recovered, db) = recover_member(&context, has_run)?;
     if backup.is_some() {
         // WAL segments buffer entries while the backup repository is unavailable. With only one
         // retained segment, any rotation could leave a gap in the backup.
         recovered.wal.keep_segments(config.max_wals.max(2));
     }
-    let dialer = &listeners.peer.tls.dialer;
+
+    let dialer = context.dialer();
     let mut running =
         RunningMember::start(&config, auth, recovered, db, storage, dialer, runtime.handle())?;
-    running.backup =
-        backup.map(|backup| backup.start(&running.member, &running.budget, &fs)).transpose()?;
+    if let Some(backup) = backup {
+        running.backup = Some(backup.start(&running.member, &running.budget, &fs)?);
+    }
     let reason = runtime.block_on(running.serve(listeners, &watchdog, report))?;
+
     // Flush the audit log, because a restart runs no destructors.
     drop(audit_log);
     match reason {
@@ -128,20 +153,39 @@ pub fn run_with(
 
 /// Rejects the settings that need a Cargo feature which this build lacks.
 fn check_features(config: &Config) -> Result<(), String> {
-    let console = ("console", cfg!(feature = "console"));
-    let s3 = ("s3", cfg!(feature = "s3"));
-    let telemetry = ("telemetry", cfg!(feature = "telemetry"));
+    let lacks_console = !cfg!(feature = "console");
+    let lacks_s3 = !cfg!(feature = "s3");
+    let lacks_telemetry = !cfg!(feature = "telemetry");
+    let needs = |flag: &str, feature: &str| {
+        Err(format!("--{flag} needs a build with the Cargo feature `{feature}`"))
+    };
 
-    for (flag, is_needed, (feature, is_built)) in [
-        ("backup-to", config.backup_to.starts_with("s3://"), s3),
-        ("enable-console", config.enable_console, console),
-        ("enable-distributed-tracing", config.enable_distributed_tracing, telemetry),
-        ("enable-pprof", config.enable_pprof, telemetry),
-        ("witness", config.witness.starts_with("s3://"), s3),
-    ] {
-        if is_needed && !is_built {
-            return Err(format!("--{flag} needs a build with the Cargo feature `{feature}`"));
-        }
+    if lacks_s3 && config.backup_to.starts_with("s3://") {
+        return needs("backup-to", "s3");
+    }
+    if lacks_console && config.enable_console {
+        return needs("enable-console", "console");
+    }
+    if lacks_telemetry && config.enable_distributed_tracing {
+        return needs("enable-distributed-tracing", "telemetry");
+    }
+    if lacks_telemetry && config.enable_pprof {
+        return needs("enable-pprof", "telemetry");
+    }
+    if lacks_s3 && config.witness.starts_with("s3://") {
+        return needs("witness", "s3");
+    }
+    Ok(())
+}
+
+/// Checks the password file if this start bootstraps a cluster, before anything is created.
+fn check_root_password(
+    config: &Config,
+    fs: &dyn FileSystem,
+    dir: &DataDir,
+) -> Result<(), BootError> {
+    if initial_root::needs_password(config) && !data_dir::holds_member_in(fs, dir)? {
+        initial_root::read_password(config).map_err(BootError::Bootstrap)?;
     }
     Ok(())
 }
@@ -160,7 +204,9 @@ fn audit_log(config: &Config) -> Result<Option<AuditLog>, String> {
     if path.is_empty() {
         return Ok(None);
     }
-    let opened = AuditLog::open(Path::new(path), config.audit_log_rotation()?);
+
+    let rotation = config.audit_log_rotation()?;
+    let opened = AuditLog::open(Path::new(path), rotation);
     opened.map(Some).map_err(|error| format!("cannot open --audit-log {path}: {error}"))
 }
 
@@ -179,7 +225,9 @@ mod tests {
 
     #[test]
     fn invalid_witness_is_rejected_without_its_credentials() {
-        assert_eq!((check_witness(""), check_witness("s3://bucket/path")), (Ok(()), Ok(())));
+        assert_eq!(check_witness(""), Ok(()));
+        assert_eq!(check_witness("s3://bucket/path"), Ok(()));
+
         let error = check_witness("s3://key:secret@bucket").expect_err("it has credentials");
         assert!(error.starts_with("invalid --witness: ") && !error.contains("secret"), "{error}");
     }

@@ -1,5 +1,7 @@
-//! The steps of startup and shutdown that autopilot adds: a blank node finds its cluster, and a
-//! removed member restarts as a blank node.
+//! The steps of startup and shutdown that autopilot adds: a blank node (see `blank`) finds its
+//! cluster, and a removed member restarts as a blank node.
+//!
+//! See `quoin-autopilot` for the policy.
 
 use quoin_cluster::autopilot::NewcomerRounds;
 use quoin_config::{ClusterState, Config, Url};
@@ -8,11 +10,10 @@ use quoin_datadir::{Bootstrap, DataDir, set_aside_if_removed};
 use quoin_log::{self as log, LogRecord, record};
 use quoin_runtime::{Halted, restart_member};
 use quoin_vfs::FileSystem;
-use tokio::runtime::Runtime;
 
+use super::context::BootContext;
 use super::data_dir::rebuild_blocker;
 use super::error::BootError;
-use super::listeners::PeerListeners;
 use super::waiting;
 use crate::network::is_local;
 
@@ -54,24 +55,23 @@ pub(super) fn warn_about_settings(config: &Config, has_run: bool) {
     }
 }
 
-/// Waits until this blank node has founded a cluster or has been added to one.
+/// Waits until this blank node has bootstrapped a cluster or has been added to one.
 pub(super) fn find_cluster(
-    config: &Config,
+    context: &BootContext<'_>,
     may_found: bool,
-    fs: &dyn FileSystem,
-    dir: &DataDir,
-    peer_listeners: &PeerListeners,
-    runtime: &Runtime,
 ) -> Result<Bootstrap, BootError> {
+    let BootContext { config, fs, dir, .. } = *context;
     if config.found_once && !may_found {
         log::info!("this node may only join a cluster; etcdutl cluster found allows a new one");
     }
-    let rounds = NewcomerRounds::new(config, may_found, fs, dir)?;
+
+    let rounds = NewcomerRounds::new(config, may_found, fs.as_ref(), dir)?;
     let reason =
         waiting::because("it has no data, and autopilot has yet to found or join a cluster");
     let handler = rounds.handler();
-    let search = rounds.run(&peer_listeners.tls.dialer);
-    Ok(waiting::wait(peer_listeners, runtime, Some(handler), reason, search)??)
+    let search = rounds.run(context.dialer());
+    let outcome = waiting::wait(context, Some(handler), reason, search)?;
+    Ok(outcome?)
 }
 
 /// Returns whether the member restarts after its removal.
@@ -80,7 +80,7 @@ pub(super) fn rejoins(config: &Config) -> bool {
 }
 
 /// Restarts a member that has stopped because it was removed, so that it rejoins under a new ID.
-/// Returns unless it [`rejoins`].
+/// Does nothing unless it [`rejoins`].
 pub(super) fn rejoin(config: &Config, fs: &dyn FileSystem, dir: &DataDir) -> Result<(), BootError> {
     if !rejoins(config) {
         return Ok(());
@@ -90,12 +90,13 @@ pub(super) fn rejoin(config: &Config, fs: &dyn FileSystem, dir: &DataDir) -> Res
             "this member was removed and cannot rejoin, because {obstacle}; empty its directories"
         )));
     }
+
     record_removal(fs, dir)?;
     let Halted = restart_member("rejoin the cluster, which has removed it");
     Ok(())
 }
 
-/// Completes [`rejoin`] at startup.
+/// Completes [`rejoin`] at startup, by moving the files of the removed member aside.
 pub(super) fn set_aside(
     config: &Config,
     fs: &dyn FileSystem,

@@ -1,12 +1,17 @@
-//! Starts a blank node without autopilot, by the rule of `quoin_node::founding`.
+//! Starts a blank node without autopilot. A blank node is one whose directories hold no member,
+//! either because this is its first start or because it has lost its data.
+//!
+//! `quoin_node::founding` decides whether the node bootstraps a cluster, joins one or is rebuilt.
+//! This module supplies the settings and the peers' responses, and prepares the directory.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quoin_cluster::founding::{self, PeerCallers};
 use quoin_cluster::join;
-use quoin_config::{ClusterState, Config, url_strings};
+use quoin_config::{ClusterState, Config, InitialCluster, url_strings};
 use quoin_datadir::choice::{discard_history, spend_force, withdraw_founding};
 use quoin_datadir::inventory::Overview;
 use quoin_datadir::plan::{BlankRule, FoundingFlags};
@@ -17,13 +22,13 @@ use quoin_node::standing::LISTENING_TIME;
 use quoin_raft::Term;
 use quoin_runtime::{Halted, restart_member};
 use quoin_vfs::{FileSystem, OsFs};
-use tokio::runtime::Runtime;
+use quoin_wal::WalMetadata;
 use tokio::sync::watch;
 
-use super::bootstrap;
+use super::bootstrap::{self, FirstStart};
+use super::context::BootContext;
 use super::data_dir::{self, rebuild_blocker};
 use super::error::BootError;
-use super::listeners::PeerListeners;
 use super::waiting;
 use crate::network::has_remote_peer_url;
 
@@ -36,64 +41,96 @@ pub(super) fn flags(config: &Config) -> FoundingFlags {
     }
 }
 
-/// Returns whether the settings and the operator allow a blank node to found a cluster.
+/// Returns whether the settings and the operator allow a blank node to bootstrap a cluster.
 pub(crate) fn may_found(config: &Config) -> bool {
     let flags = flags(config);
-    // An unreadable directory is reported when the member opens it.
-    Overview::read(&OsFs, &data_dir::of(config))
-        .map_or(flags.is_new && !flags.found_once, |overview| flags.may_found(&overview))
+    match Overview::read(&OsFs, &data_dir::of(config)) {
+        Ok(overview) => flags.may_found(&overview),
+        // An unreadable directory is reported when the member opens it.
+        Err(_) => flags.is_new && !flags.found_once,
+    }
 }
 
-/// Waits until this node can found its cluster, join it or be rebuilt from it.
+/// Waits until this node can bootstrap its cluster, join it or be rebuilt from it.
 pub(super) fn find_cluster(
-    config: &Config,
+    context: &BootContext<'_>,
     rule: BlankRule,
-    fs: &dyn FileSystem,
-    dir: &DataDir,
-    peer_listeners: &PeerListeners,
-    runtime: &Runtime,
 ) -> Result<Bootstrap, BootError> {
-    let (initial, planned) = bootstrap::plan(config, rule, peer_listeners, runtime)?;
-    let mut initial = initial.0;
-    let mut peer_urls = url_strings(&initial.remove(&config.name).unwrap_or_default());
+    let BootContext { config, fs, dir, .. } = *context;
+    let FirstStart { cluster: InitialCluster(mut members), planned } =
+        bootstrap::plan(context, rule)?;
+
+    let own_urls = members.remove(&config.name).unwrap_or_default();
+    let mut peer_urls = url_strings(&own_urls);
     peer_urls.extend(url_strings(&config.initial_advertise_peer_urls));
-    let peers: Vec<Vec<String>> = initial.values().map(|urls| url_strings(urls)).collect();
-    let metadata = planned.as_ref().map(|it| it.metadata);
-    let node = BlankNode { rule, peer_urls, planned: metadata, is_alone: peers.is_empty() };
-
-    let listens = rule == BlankRule::New && node.is_alone && has_remote_peer_url(config);
-    let callers = Arc::new(PeerCallers::default());
-    let handler = founding::handler(&node, Arc::clone(&callers));
-    let (report, reason) = watch::channel("it has no data, and looks for its cluster".to_owned());
-    let search = async {
-        tokio::time::sleep(if listens { LISTENING_TIME } else { Duration::ZERO }).await;
-        let dialer = &peer_listeners.tls.dialer;
-        let report = |reason| drop(report.send_replace(reason));
-        founding::wait_for_step(dialer, &node, &peers, &callers, report).await
+    let peers: Vec<Vec<String>> = members.values().map(|urls| url_strings(urls)).collect();
+    let node = BlankNode {
+        rule,
+        peer_urls,
+        planned: planned.as_ref().map(|bootstrap| bootstrap.metadata),
+        is_alone: peers.is_empty(),
     };
-    let step = waiting::wait(peer_listeners, runtime, Some(handler), reason, search)?;
 
-    let metadata = match step {
+    let callers = Arc::new(PeerCallers::default());
+    let metadata = match wait_for_step(context, &node, &peers, &callers)? {
         BlankStep::Wait(_) => unreachable!("the wait is over"),
         BlankStep::Refuse(reason) => return Err(BootError::Bootstrap(reason)),
         BlankStep::Found => return Ok(planned.expect("only a node with a plan founds a cluster")),
         BlankStep::Join(metadata) => metadata,
         BlankStep::Rebuild(metadata) => {
-            if config.force_new_cluster {
-                spend_force(fs, dir)?;
-            }
-            let contacts = [peers.concat(), join::seed_urls(config), callers.urls()].concat();
-            let contacts = Vec::from_iter(BTreeSet::from_iter(contacts));
-            let rebuild = Rebuild { metadata, term: Term::ZERO, contacts };
-            rebuild.start(fs, dir).map_err(RecoverError::from)?;
-            log::warn!("this member has lost its data; rebuilding from the leader",
-                "local-member-id" => format!("{:x}", metadata.node.0));
+            start_rebuild(context, metadata, &peers, &callers)?;
             metadata
         }
     };
-    // Otherwise a restart before the first entry would found a cluster.
-    withdraw_founding(fs, dir)?;
+
+    // Otherwise a restart before the first entry would bootstrap a cluster.
+    withdraw_founding(fs.as_ref(), dir)?;
     Ok(Bootstrap { metadata, members: Vec::new() })
+}
+
+/// Queries `peers`, and the members that dial this node, until the next step is decided.
+fn wait_for_step(
+    context: &BootContext<'_>,
+    node: &BlankNode,
+    peers: &[Vec<String>],
+    callers: &Arc<PeerCallers>,
+) -> io::Result<BlankStep> {
+    // A node that lists only itself learns of members that were added later when they dial it.
+    let listens =
+        node.rule == BlankRule::New && node.is_alone && has_remote_peer_url(context.config);
+    let listening_time = if listens { LISTENING_TIME } else { Duration::ZERO };
+
+    let handler = founding::handler(node, Arc::clone(callers));
+    let (reasons, reason) = watch::channel("it has no data, and looks for its cluster".to_owned());
+    let search = async {
+        tokio::time::sleep(listening_time).await;
+        let report = |reason| drop(reasons.send_replace(reason));
+        founding::wait_for_step(context.dialer(), node, peers, callers, report).await
+    };
+    waiting::wait(context, Some(handler), reason, search)
+}
+
+/// Marks the directory for a rebuild under the IDs that the member had before it lost its data.
+fn start_rebuild(
+    context: &BootContext<'_>,
+    metadata: WalMetadata,
+    peers: &[Vec<String>],
+    callers: &PeerCallers,
+) -> Result<(), BootError> {
+    let BootContext { config, fs, dir, .. } = *context;
+    if config.force_new_cluster {
+        spend_force(fs.as_ref(), dir)?;
+    }
+
+    let mut contacts = BTreeSet::from_iter(peers.concat());
+    contacts.extend(join::seed_urls(config));
+    contacts.extend(callers.urls());
+
+    let rebuild = Rebuild { metadata, term: Term::ZERO, contacts: Vec::from_iter(contacts) };
+    rebuild.start(fs.as_ref(), dir).map_err(RecoverError::from)?;
+    log::warn!("this member has lost its data; rebuilding from the leader",
+        "local-member-id" => format!("{:x}", metadata.node.0));
+    Ok(())
 }
 
 /// Restarts a member that has stopped because its history was discarded.
@@ -103,6 +140,7 @@ pub(super) fn discard(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), BootErro
             "cannot discard this member's history, because {obstacle}; empty its directories"
         )));
     }
+
     discard_history(fs, dir)?;
     let Halted = restart_member("join the history that the operator has kept");
     Ok(())

@@ -3,10 +3,8 @@
 //!
 //! See `quoin_datadir::rebuild` for what happens to the files.
 
-use std::sync::Arc;
-
 use quoin_cluster::{join, rebuild::wait_for_peer_quorum};
-use quoin_config::{Config, url_strings};
+use quoin_config::url_strings;
 use quoin_datadir::inventory::Overview;
 use quoin_datadir::plan::{
     Outcome, Purpose, RebuildObstacle, RebuildSite, Remedy, StartFlags, plan, plan_rebuild,
@@ -15,25 +13,22 @@ use quoin_datadir::rebuild::SurvivingState;
 use quoin_datadir::{Budget, DataDir, MismatchError, RecoverError, kept_directories, scan};
 use quoin_log as log;
 use quoin_vfs::FileSystem;
-use tokio::runtime::Runtime;
 
+use super::context::BootContext;
 use super::data_dir::rebuild_blocker;
 use super::error::BootError;
-use super::host::Storage;
-use super::listeners::PeerListeners;
 use super::waiting;
 
 /// Returns whether the directory layout allows an automatic rebuild, and warns if it does not.
 pub(super) fn is_possible(dir: &DataDir) -> bool {
-    let obstacle = rebuild_blocker(dir);
-    if let Some(obstacle) = &obstacle {
-        log::warn!("this member cannot be rebuilt automatically", "reason" => obstacle);
-    }
-    obstacle.is_none()
+    let Some(obstacle) = rebuild_blocker(dir) else { return true };
+    log::warn!("this member cannot be rebuilt automatically", "reason" => obstacle);
+    false
 }
 
 /// Returns whether the directory layout and the free space allow a rebuild now.
-pub(super) fn fits(storage: &Storage, fs: &Arc<dyn FileSystem>, dir: &DataDir) -> bool {
+pub(super) fn fits(context: &BootContext<'_>) -> bool {
+    let BootContext { storage, fs, dir, .. } = *context;
     let shortfall = Budget::new(fs, dir, &storage.wal_options()).rebuild_shortfall();
     shortfall == 0 && rebuild_blocker(dir).is_none()
 }
@@ -47,21 +42,20 @@ pub(super) fn log_kept(fs: &dyn FileSystem, dir: &DataDir) {
 }
 
 /// Returns the error for corruption that the other members cannot repair, and logs the remedy.
-pub(super) fn unrepaired(
-    config: &Config,
-    corruption: RecoverError,
-    fs: &dyn FileSystem,
-    dir: &DataDir,
-) -> BootError {
+pub(super) fn unrepaired(context: &BootContext<'_>, corruption: RecoverError) -> BootError {
     // A rollback is not corruption, and its error message has its own remedy.
     if matches!(corruption, RecoverError::Mismatch(MismatchError::RolledBack { .. })) {
         return corruption.into();
     }
+
+    let BootContext { config, fs, dir, .. } = *context;
     let purpose = Purpose::Start(StartFlags::default());
-    let remedy = match scan(fs, dir).map(|scan| plan(&scan.inventory, &purpose).outcome) {
+    let outcome = scan(fs.as_ref(), dir).map(|scan| plan(&scan.inventory, &purpose).outcome);
+    let remedy = match outcome {
         Ok(Outcome::Refuse(refusal)) => refusal.remedy,
         Ok(Outcome::Rescan | Outcome::Use(_)) | Err(_) => Remedy::Salvage,
     };
+
     log::error!("this member cannot start; restore a backup, or run etcdutl salvage to recover \
                  the intact keys", "data-dir" => &config.data_dir, "remedy" => remedy.text(dir));
     corruption.into()
@@ -74,28 +68,16 @@ pub(super) fn unrepaired(
 /// Returns `corruption` if no peers are known, if they have no quorum without this member, or if
 /// the files belong to another member, cannot be moved or leave no space for a second copy.
 pub(super) fn prepare(
-    config: &Config,
+    context: &BootContext<'_>,
     corruption: RecoverError,
-    storage: &Storage,
-    shared: &Arc<dyn FileSystem>,
-    dir: &DataDir,
-    peer_listeners: &PeerListeners,
-    runtime: &Runtime,
 ) -> Result<(), BootError> {
-    let fs = shared.as_ref();
-    // A rebuild that starts over deletes its partial files, so it needs no more space than it had.
-    let is_restart = Overview::read(fs, dir)?.rebuild().is_some();
-    let budget = Budget::new(shared, dir, &storage.wal_options());
-    let site = RebuildSite {
-        seed_urls: join::seed_urls(config),
-        advertised_urls: url_strings(&config.initial_advertise_peer_urls),
-        immovable: rebuild_blocker(dir),
-        shortfall_bytes: if is_restart { 0 } else { budget.rebuild_shortfall() },
-        kept_bytes: budget.kept_bytes(),
-    };
+    let fs = context.fs.as_ref();
+    let dir = context.dir;
+
+    let site = site(context)?;
     let rebuild = match plan_rebuild(&SurvivingState::read(fs, dir), site) {
         Ok(rebuild) => rebuild,
-        Err(RebuildObstacle::NoPeers) => return Err(unrepaired(config, corruption, fs, dir)),
+        Err(RebuildObstacle::NoPeers) => return Err(unrepaired(context, corruption)),
         Err(obstacle) => {
             log::error!("cannot rebuild this member from its peers",
                 "error" => obstacle.to_string());
@@ -106,15 +88,32 @@ pub(super) fn prepare(
     let metadata = rebuild.metadata;
     log::error!("this member's data files are corrupt", "error" => corruption.to_string(),
         "local-member-id" => format!("{:x}", metadata.node.0));
-    let quorum_check =
-        wait_for_peer_quorum(&peer_listeners.tls.dialer, &rebuild.contacts, &metadata);
+
+    let quorum_check = wait_for_peer_quorum(context.dialer(), &rebuild.contacts, &metadata);
     let reason = waiting::because("its files are corrupt, and a rebuild needs a quorum without it");
-    if let Err(reason) = waiting::wait(peer_listeners, runtime, None, reason, quorum_check)? {
+    if let Err(reason) = waiting::wait(context, None, reason, quorum_check)? {
         log::error!("cannot rebuild this member from its peers", "error" => reason);
-        return Err(unrepaired(config, corruption, fs, dir));
+        return Err(unrepaired(context, corruption));
     }
+
     rebuild.start(fs, dir).map_err(RecoverError::from)?;
     log::warn!("moved the corrupt files aside; rebuilding from the leader",
         "local-member-id" => format!("{:x}", metadata.node.0));
     Ok(())
+}
+
+/// Collects the settings and the state of the disk that decide whether a rebuild is possible.
+fn site(context: &BootContext<'_>) -> Result<RebuildSite, BootError> {
+    let BootContext { config, storage, fs, dir, .. } = *context;
+    // A rebuild that starts over deletes its partial files, so it needs no more space than it had.
+    let is_restart = Overview::read(fs.as_ref(), dir)?.rebuild().is_some();
+    let budget = Budget::new(fs, dir, &storage.wal_options());
+
+    Ok(RebuildSite {
+        seed_urls: join::seed_urls(config),
+        advertised_urls: url_strings(&config.initial_advertise_peer_urls),
+        immovable: rebuild_blocker(dir),
+        shortfall_bytes: if is_restart { 0 } else { budget.rebuild_shortfall() },
+        kept_bytes: budget.kept_bytes(),
+    })
 }

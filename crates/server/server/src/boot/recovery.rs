@@ -1,8 +1,16 @@
 //! Bootstraps a new member or recovers an existing one from its data directory.
+//!
+//! `quoin_datadir::plan` decides what happens to the files. This module adds the steps that need
+//! the configuration or the other members: finding the member's IDs, deciding whether
+//! `--force-new-cluster` applies, and repairing corrupt files.
+//!
+//! Invariants:
+//! - The data directory is locked before its log is opened or created.
+//! - Corrupt files get at most one repair per start, and none if `--force-new-cluster` takes
+//!   effect, because they are then the cluster's only copy.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use quoin_cluster::autopilot::stored_bootstrap;
@@ -15,7 +23,8 @@ use quoin_datadir::inventory::Overview;
 use quoin_datadir::plan::{StartKind, check_blank};
 use quoin_datadir::repeated_force::ForceEffect;
 use quoin_datadir::short_log::ShortLog;
-use quoin_datadir::{Bootstrap, DataDir, OtherMembers, RecoverError};
+use quoin_datadir::{Bootstrap, OtherMembers, RecoverError};
+use quoin_frontend::clock::{request_timeout_ticks, ticks_of};
 use quoin_gocompat::size;
 use quoin_grpc::watch::PROGRESS_PERIOD_MIN;
 use quoin_log as log;
@@ -24,14 +33,10 @@ use quoin_node::recover::{Recovered, recover_with};
 use quoin_raft::NodeId;
 use quoin_runtime::RuntimeWaiters;
 use quoin_store::WriteOptions;
-use quoin_vfs::FileSystem;
-use tokio::runtime::Runtime;
 
+use super::context::BootContext;
 use super::error::BootError;
-use super::host::Storage;
-use super::listeners::PeerListeners;
 use super::{autopilot, blank, bootstrap, data_dir, force, initial_root, rebuild, short_log};
-use quoin_frontend::clock::{request_timeout_ticks, ticks_of};
 
 /// The largest `--max-request-bytes` that etcd recommends.
 const RECOMMENDED_REQUEST_BYTES: usize = 10 << 20;
@@ -43,60 +48,34 @@ const READ_RETRY: Duration = Duration::from_millis(500);
 /// change from resetting the lease to its full TTL.
 const LEASE_CHECKPOINT: Duration = Duration::from_secs(10);
 
+/// Opens the member's data, and returns its node and the lock on its directory. `has_run` is
+/// whether the directories already hold a member.
 pub(super) fn recover_member(
-    config: &Config,
-    initialized: bool,
-    storage: &Storage,
-    fs: &Arc<dyn FileSystem>,
-    dir: &DataDir,
-    peer_listeners: &PeerListeners,
-    runtime: &Runtime,
+    context: &BootContext<'_>,
+    has_run: bool,
 ) -> Result<(Recovered<RuntimeWaiters>, EtcdDb), BootError> {
-    if initialized {
+    let BootContext { config, fs, dir, .. } = *context;
+    if has_run {
         log::info!("server has already been initialized",
             "data-dir" => &config.data_dir, "dir-type" => "member");
     }
-    log::write(&config.starting_record(initialized));
+    log::write(&config.starting_record(has_run));
     warn_about_settings(config);
+
     let overview = Overview::read(fs.as_ref(), dir)?;
-    if !initialized {
+    if !has_run {
         // Check before contacting the peers, whose response would hide this cause.
         check_blank(&overview)?;
     }
-    let prepared = match storage.is_on_disk() {
-        true => data_dir::prepare(Path::new(&config.data_dir)).map_err(BootError::Bootstrap),
-        false => fs.create_dir_all(&config.member_dir()).map_err(BootError::System),
-    };
-    let bootstrap = prepared
-        .and_then(|()| Ok(dir.anchor_parents(fs.as_ref())?))
-        .and_then(|()| identify(config, &overview, fs.as_ref(), peer_listeners, runtime))
-        .map_err(|error| bootstrap_failed(config, error))?;
+    prepare_directories(context).map_err(|error| bootstrap_failed(config, error))?;
+    let bootstrap =
+        identify(context, &overview).map_err(|error| bootstrap_failed(config, error))?;
     let options = node_options(config, bootstrap.metadata.node);
-    let others = if config.force_new_cluster { OtherMembers::Removed } else { OtherMembers::Kept };
-    let wal_options = storage.wal_options();
-    let mut db = EtcdDb::lock(fs, dir)?;
-    initial_root::update_marker(fs.as_ref(), config, initialized)?;
-    let recover = |others| recover_with(fs, dir, &wal_options, options.clone(), &bootstrap, others);
-    let force = force::decide(config, fs.as_ref(), dir, peer_listeners, runtime)?;
-    let mut is_forced = force == ForceEffect::Forces;
-    let mut recovered = recover(others);
-    if force == ForceEffect::IfCorrupt && recovered.as_ref().is_err_and(RecoverError::is_corruption)
-    {
-        force_again(fs.as_ref(), dir)?;
-        is_forced = true;
-        recovered = recover(others);
-    }
 
-    let recovered = match recovered {
-        Err(error) if error.is_corruption() && is_forced => {
-            return Err(rebuild::unrepaired(config, error, fs.as_ref(), dir));
-        }
-        Err(error) if error.is_corruption() => {
-            let repaired = repair(config, error, storage, fs, dir, peer_listeners, runtime)?;
-            recover(repaired.unwrap_or(others))?
-        }
-        other => other?,
-    };
+    let mut db = EtcdDb::lock(fs, dir)?;
+    initial_root::update_marker(fs.as_ref(), config, has_run)?;
+    let recovered = recover_or_repair(context, &options, &bootstrap)?;
+
     if recovered.imported.is_some() {
         initial_root::remove_marker(fs.as_ref(), config)?;
     }
@@ -105,22 +84,30 @@ pub(super) fn recover_member(
         log::warn!("failed to update member/snap", "error" => error.to_string());
     }
     dir.anchor(fs.as_ref())?;
+
     log_recovery(&recovered);
     rebuild::log_kept(fs.as_ref(), dir);
-    log_member(&recovered, initialized);
+    log_member(&recovered, has_run);
     Ok((recovered, db))
 }
 
+/// Creates the member directory if it is missing, and anchors it against later moves.
+fn prepare_directories(context: &BootContext<'_>) -> Result<(), BootError> {
+    let BootContext { config, storage, fs, dir, .. } = *context;
+    if storage.is_on_disk() {
+        data_dir::prepare(Path::new(&config.data_dir)).map_err(BootError::Bootstrap)?;
+    } else {
+        fs.create_dir_all(&config.member_dir())?;
+    }
+
+    dir.anchor_parents(fs.as_ref())?;
+    Ok(())
+}
+
 /// Returns the IDs and initial members for a log that may have to be created.
-fn identify(
-    config: &Config,
-    overview: &Overview,
-    fs: &dyn FileSystem,
-    peer_listeners: &PeerListeners,
-    runtime: &Runtime,
-) -> Result<Bootstrap, BootError> {
-    let dir = &overview.dir;
-    if let Some(stored) = stored_bootstrap(fs, dir)? {
+fn identify(context: &BootContext<'_>, overview: &Overview) -> Result<Bootstrap, BootError> {
+    let BootContext { config, fs, dir, .. } = *context;
+    if let Some(stored) = stored_bootstrap(fs.as_ref(), dir)? {
         return Ok(stored);
     }
 
@@ -128,62 +115,86 @@ fn identify(
     let may_found = flags.may_found(overview);
     match flags.kind(overview) {
         StartKind::Restart => Ok(bootstrap::restart(config, may_found)),
-        StartKind::Autopilot => {
-            autopilot::find_cluster(config, may_found, fs, dir, peer_listeners, runtime)
-        }
-        StartKind::Blank(rule) => {
-            blank::find_cluster(config, rule, fs, dir, peer_listeners, runtime)
-        }
+        StartKind::Autopilot => autopilot::find_cluster(context, may_found),
+        StartKind::Blank(rule) => blank::find_cluster(context, rule),
     }
+}
+
+/// Recovers the node from its files. If they are corrupt, repairs them and recovers again.
+fn recover_or_repair(
+    context: &BootContext<'_>,
+    options: &NodeOptions,
+    bootstrap: &Bootstrap,
+) -> Result<Recovered<RuntimeWaiters>, BootError> {
+    let BootContext { config, storage, fs, dir, .. } = *context;
+    let others = if config.force_new_cluster { OtherMembers::Removed } else { OtherMembers::Kept };
+    let wal_options = storage.wal_options();
+    let recover = |others| recover_with(fs, dir, &wal_options, options.clone(), bootstrap, others);
+
+    let force = force::decide(context)?;
+    let mut is_forced = force == ForceEffect::Forces;
+    let mut recovered = recover(others);
+
+    let is_corrupt = recovered.as_ref().is_err_and(RecoverError::is_corruption);
+    if is_corrupt && force == ForceEffect::IfCorrupt {
+        force_again(fs.as_ref(), dir)?;
+        is_forced = true;
+        recovered = recover(others);
+    }
+
+    let corruption = match recovered {
+        Err(error) if error.is_corruption() => error,
+        other => return Ok(other?),
+    };
+    if is_forced {
+        return Err(rebuild::unrepaired(context, corruption));
+    }
+
+    let others = repair(context, corruption)?.unwrap_or(others);
+    Ok(recover(others)?)
 }
 
 /// Prepares the second recovery of corrupt files. Returns the role of the other members in it, if
 /// that changes.
 fn repair(
-    config: &Config,
+    context: &BootContext<'_>,
     corruption: RecoverError,
-    storage: &Storage,
-    fs: &Arc<dyn FileSystem>,
-    dir: &DataDir,
-    peer_listeners: &PeerListeners,
-    runtime: &Runtime,
 ) -> Result<Option<OtherMembers>, BootError> {
-    if let Some(log) = ShortLog::read(fs.as_ref(), dir) {
-        match short_log::wait(log, peer_listeners, runtime)? {
+    if let Some(log) = ShortLog::read(context.fs.as_ref(), context.dir) {
+        match short_log::wait(context, log)? {
             Some(ShortLogOutcome::Needed) => {
                 log::error!("starting with incomplete files, because no quorum of intact members \
                              exists; acknowledged writes may be lost",
                     "error" => corruption.to_string());
                 return Ok(Some(OtherMembers::MayBeAhead));
             }
-            Some(ShortLogOutcome::Spared) if rebuild::fits(storage, fs, dir) => {}
+            Some(ShortLogOutcome::Spared) if rebuild::fits(context) => {}
             Some(ShortLogOutcome::Spared) => {
                 log::warn!("starting with a short log, because this member cannot be rebuilt; the \
                             other members have every committed entry",
                     "error" => corruption.to_string());
                 return Ok(Some(OtherMembers::MayBeAhead));
             }
-            None => return Err(rebuild::unrepaired(config, corruption, fs.as_ref(), dir)),
+            None => return Err(rebuild::unrepaired(context, corruption)),
         }
     }
 
-    rebuild::prepare(config, corruption, storage, fs, dir, peer_listeners, runtime)?;
+    rebuild::prepare(context, corruption)?;
     Ok(None)
 }
 
 fn node_options(config: &Config, id: NodeId) -> NodeOptions {
-    let ticks = u32::try_from(config.election_ticks()).unwrap_or(u32::MAX);
+    let election_ticks = u32::try_from(config.election_ticks()).unwrap_or(u32::MAX);
+    // Lease checkpoints are on by default, unlike in etcd. An explicit feature gate overrides that.
+    let lease_checkpoints =
+        config.feature_gates.explicit_value(Feature::LeaseCheckpoint).unwrap_or(true);
+
     NodeOptions {
         id,
-        election_ticks: ticks,
+        election_ticks,
         heartbeat_ticks: 1,
         lease_checkpoint_ticks: ticks_of(config, LEASE_CHECKPOINT),
-        // Lease checkpoints are on by default, unlike in etcd. An explicit feature gate overrides
-        // that.
-        lease_checkpoints: config
-            .feature_gates
-            .explicit_value(Feature::LeaseCheckpoint)
-            .unwrap_or(true),
+        lease_checkpoints,
         tick_ms: u64::try_from(config.heartbeat().as_millis()).unwrap_or(u64::MAX),
         request_timeout_ticks: request_timeout_ticks(config),
         read_retry_ticks: ticks_of(config, READ_RETRY),
@@ -205,15 +216,18 @@ fn log_recovery(recovered: &Recovered<RuntimeWaiters>) {
             "path" => imported.database.display().to_string(),
             "index" => imported.index, "revision" => imported.revision);
     }
+
     if let Some(torn) = recovered.torn {
         log::warn!("started from an incomplete copy of a data directory",
             "lacks" => torn.to_string(), "last-index" => torn.kept.0);
     }
+
     if let Some(repair) = &recovered.repaired {
         log::warn!("cut off the unsynced end of the log",
             "file" => repair.file.display().to_string(), "offset" => repair.offset,
             "dropped-bytes" => repair.dropped_bytes);
     }
+
     if let Some(id) = recovered.received.adopted {
         log::info!("Recovering from snapshot backend",
             "snapshot-index" => id.index, "snapshot-term" => id.term);
@@ -232,6 +246,7 @@ fn bootstrap_failed(config: &Config, error: BootError) -> BootError {
     if !matches!(error, BootError::Discovery(_)) {
         return error;
     }
+
     let endpoints: Vec<String> = config.discovery_endpoints.iter().cloned().collect();
     log::warn!("failed to bootstrap; discovery token was already used",
         "discovery-token" => &config.discovery_token, "discovery-endpoints" => endpoints,
@@ -249,6 +264,7 @@ fn warn_about_settings(config: &Config) {
             "recommended-request-bytes" => RECOMMENDED_REQUEST_BYTES,
             "recommended-request-size" => size(RECOMMENDED_REQUEST_BYTES as u64));
     }
+
     let interval = config.watch_progress_notify_interval.std();
     if !interval.is_zero() && interval < PROGRESS_PERIOD_MIN {
         log::warn!("adjusting watch progress notify interval to minimum period",
@@ -257,14 +273,15 @@ fn warn_about_settings(config: &Config) {
 }
 
 /// Logs the member and cluster IDs at startup, with etcd's messages.
-fn log_member(recovered: &Recovered<RuntimeWaiters>, initialized: bool) {
+fn log_member(recovered: &Recovered<RuntimeWaiters>, has_run: bool) {
     let member = format!("{:x}", recovered.metadata.node.0);
     let cluster = format!("{:x}", recovered.metadata.cluster);
     let commit = recovered.node.raft().commit().0;
+
     if let Some(before) = recovered.forced_from {
         log::info!("forcing restart member", "cluster-id" => cluster, "local-member-id" => member,
             "wal-commit-index" => before.0, "commit-index" => commit);
-    } else if initialized {
+    } else if has_run {
         log::info!("restarting local member", "cluster-id" => cluster,
             "local-member-id" => member, "commit-index" => commit);
     } else {

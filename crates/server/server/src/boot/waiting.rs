@@ -9,17 +9,19 @@ use std::time::Duration;
 
 use quoin_cluster::waiting::{WaitReason, client_handler};
 use quoin_peer::{StartupHandler, serve_starting};
-use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
+use super::context::BootContext;
 use super::listeners::PeerListeners;
 use super::stop_source::unless_stopped;
 
+/// How long the client ports leave connections unaccepted.
 const SILENCE: Duration = Duration::from_secs(1);
 
 /// Returns a reason that does not change.
 pub(super) fn because(reason: &str) -> WaitReason {
-    watch::channel(reason.to_owned()).1
+    let (_, receiver) = watch::channel(reason.to_owned());
+    receiver
 }
 
 /// Awaits `work`, while the client ports report `reason`.
@@ -27,12 +29,12 @@ pub(super) fn because(reason: &str) -> WaitReason {
 /// The peer ports reject at once whatever `handler` does not serve. Otherwise members that start at
 /// the same time would wait for each other.
 pub(super) fn wait<T>(
-    listeners: &PeerListeners,
-    runtime: &Runtime,
+    context: &BootContext<'_>,
     handler: Option<StartupHandler>,
     reason: WaitReason,
     work: impl Future<Output = T>,
 ) -> io::Result<T> {
+    let BootContext { listeners, runtime, .. } = *context;
     runtime.block_on(async {
         let peers = serve_starting(listeners.open()?, handler);
         tokio::select! {
@@ -45,5 +47,7 @@ pub(super) fn wait<T>(
 
 async fn serve_clients(listeners: &PeerListeners, reason: WaitReason) -> io::Result<Infallible> {
     tokio::time::sleep(SILENCE).await;
-    Ok(serve_starting(listeners.open_clients()?, Some(client_handler(reason))).await)
+
+    let clients = listeners.open_clients()?;
+    Ok(serve_starting(clients, Some(client_handler(reason))).await)
 }
