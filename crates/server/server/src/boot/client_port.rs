@@ -5,38 +5,46 @@
 //! operator can see why the member is not ready.
 
 use std::io;
+use std::pin::pin;
 use std::time::Duration;
 
 use quoin_cluster::publish;
-use quoin_config::{Feature, Url};
+use quoin_config::{Feature, url_strings};
+use quoin_frontend::clock::request_timeout;
+use quoin_frontend::serve::{NetworkThreads, Router};
+use quoin_frontend::tls::ClientListener;
 use quoin_grpc::Services;
 use quoin_log::{self as log, LogRecord, record};
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::error::BootError;
 use super::initial_root;
 use super::running::RunningMember;
-use quoin_frontend::clock::request_timeout;
-use quoin_frontend::serve::{NetworkThreads, Router};
-use quoin_frontend::tls::ClientListener;
 
 /// How long a starting member waits for a leader before it opens the client port anyway. A normal
 /// restart finds the leader sooner, so clients keep using other endpoints until it is ready.
 const EARLY_OPEN: Duration = Duration::from_millis(500);
 /// How often startup checks whether the log replay has finished.
 const REPLAY_POLL: Duration = Duration::from_millis(2);
+/// The maximum number of network threads, unless `--network-threads` is set.
 const NETWORK_THREADS_MAX: usize = 16;
 
 /// The bound client listeners and, once the port is open, the network threads that serve them.
 pub(super) struct ClientPort {
-    unopened: Option<(Vec<ClientListener>, watch::Sender<bool>)>,
+    unopened: Option<UnopenedPort>,
     router: Router,
     /// The lines that name the listeners once the member is ready.
     serving_records: Vec<LogRecord>,
     /// The value of `--network-threads`.
     threads: u32,
     network: Option<NetworkThreads>,
+}
+
+/// The parts of a [`ClientPort`] that move to the network threads.
+struct UnopenedPort {
+    listeners: Vec<ClientListener>,
+    stop: watch::Sender<bool>,
 }
 
 impl ClientPort {
@@ -47,7 +55,8 @@ impl ClientPort {
         stop: watch::Sender<bool>,
     ) -> Self {
         let serving_records = listeners.iter().flat_map(serving_records).collect();
-        Self { unopened: Some((listeners, stop)), router, serving_records, threads, network: None }
+        let unopened = Some(UnopenedPort { listeners, stop });
+        Self { unopened, router, serving_records, threads, network: None }
     }
 
     /// Returns the network threads, if they were started.
@@ -57,15 +66,15 @@ impl ClientPort {
 
     /// Starts accepting connections. Does nothing if the port is already open.
     fn open(&mut self) -> io::Result<()> {
-        if let Some((listeners, stop)) = self.unopened.take() {
-            // One thread per processor: most of an RPC's cost is socket I/O, and fewer threads
-            // leave processors idle.
-            let threads = match self.threads {
-                0 => quoin_gocompat::max_processors().min(NETWORK_THREADS_MAX),
-                configured => configured as usize,
-            };
-            self.network = Some(NetworkThreads::start(listeners, &self.router, threads, stop)?);
-        }
+        let Some(UnopenedPort { listeners, stop }) = self.unopened.take() else { return Ok(()) };
+
+        // One thread per processor: most of an RPC's cost is socket I/O, and fewer threads leave
+        // processors idle.
+        let threads = match self.threads {
+            0 => quoin_gocompat::max_processors().min(NETWORK_THREADS_MAX),
+            configured => configured as usize,
+        };
+        self.network = Some(NetworkThreads::start(listeners, &self.router, threads, stop)?);
         Ok(())
     }
 }
@@ -77,38 +86,52 @@ impl RunningMember {
         port: &mut ClientPort,
         services: &Services,
     ) -> Result<(), BootError> {
-        let (member, config) = (&self.member, &self.config);
+        let Self { member, config, .. } = self;
+
         // Until the log is replayed, the view may not show that authentication is enabled.
         while member.view().applied().index < self.recovered_commit {
             sleep(REPLAY_POLL).await;
         }
         if member.view().v2().has_content() {
-            config.check_v2_content().map_err(BootError::Bootstrap)?.inspect(log::write);
+            let warning = config.check_v2_content().map_err(BootError::Bootstrap)?;
+            warning.inspect(log::write);
         }
-        let urls: Vec<String> = config.advertise_client_urls.iter().map(Url::to_string).collect();
-        let timeout = request_timeout(config);
-        let published = publish::attributes(self.peer_view(), &config.name, &urls, timeout);
-        let mut published = std::pin::pin!(published);
-        while tokio::time::timeout(EARLY_OPEN, &mut published).await.is_err() {
-            if member.is_stuck() && member.view().membership().member(member.id).is_some() {
-                port.open()?;
-            }
-        }
+
+        self.publish_attributes(port).await?;
         publish::wait_for_cluster_version(member).await;
-        if config.feature_gates.enabled(Feature::InitialCorruptCheck) {
-            self.comparison().initial_check(member.view()).await.map_err(|reason| {
-                log::error!("checkInitialHashKV failed", "error" => reason.clone());
-                BootError::Bootstrap(reason)
-            })?;
+
+        if config.feature_gates.enabled(Feature::InitialCorruptCheck)
+            && let Err(reason) = self.corruption_checker().initial_check(member.view()).await
+        {
+            log::error!("checkInitialHashKV failed", "error" => reason.clone());
+            return Err(BootError::Bootstrap(reason));
         }
         initial_root::enable_auth(self.fs.as_ref(), member, config).await?;
         services.limiter.load_rules();
+
         log::info!("ready to serve client requests");
         log::info!("grpc service status changed", "service" => "", "status" => "SERVING");
         port.serving_records.iter().for_each(log::write);
         port.router.gate().open();
         port.open()?;
         log::write(&config.serving_record(member.id));
+        Ok(())
+    }
+
+    /// Publishes this member's name and client URLs through Raft. Opens `port` early if the member
+    /// is stuck meanwhile.
+    async fn publish_attributes(&self, port: &mut ClientPort) -> io::Result<()> {
+        let Self { member, config, .. } = self;
+        let urls = url_strings(&config.advertise_client_urls);
+        let published =
+            publish::attributes(self.peer_view(), &config.name, &urls, request_timeout(config));
+
+        let mut published = pin!(published);
+        while timeout(EARLY_OPEN, &mut published).await.is_err() {
+            if member.is_stuck() && member.view().membership().member(member.id).is_some() {
+                port.open()?;
+            }
+        }
         Ok(())
     }
 }

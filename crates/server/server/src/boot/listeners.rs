@@ -3,16 +3,17 @@
 //! See `sockets` for binding a single socket.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use quoin_config::{Config, Url};
+use quoin_frontend::tls::{self, ClientListener, ListenerTraffic, PeerTls};
 use quoin_log as log;
 use quoin_peer as peer;
 use quoin_tls::{Acceptor, AlpnProtocols, BoundSocket, TlsOptions};
 
 use super::error::BootError;
-use super::sockets::{self, SocketBindError, has_descriptors};
-use quoin_frontend::tls::{self, ClientListener, ListenerTraffic, PeerTls};
+use super::sockets;
 
 /// etcd's error message for an HTTPS metrics URL without a certificate.
 const METRICS_WITHOUT_TLS: &str =
@@ -26,128 +27,109 @@ pub(super) struct Listeners {
     pub(super) metrics: Vec<(String, ClientListener)>,
 }
 
+/// The sockets that accept peer connections.
+pub(super) struct PeerListeners {
+    sockets: Vec<StartupSocket>,
+    pub(super) tls: PeerTls,
+    /// Clones of the client and metrics sockets, on which a waiting member reports its reason.
+    clients: Vec<StartupSocket>,
+}
+
+/// A bound socket that startup can serve several times, through clones.
+struct StartupSocket {
+    socket: BoundSocket,
+    tls: Option<Arc<Acceptor>>,
+}
+
+/// A listen URL with port 0, and the port that the operating system has assigned to it.
+struct AssignedPort {
+    url: Url,
+    port: u16,
+}
+
+/// Binds all listeners, in etcd's order: peers, clients, metrics.
+pub(super) fn bind(config: &Config) -> Result<Listeners, BootError> {
+    log::write(&config.peer_listeners_record());
+    let mut peer = PeerListeners::bind(config)?;
+
+    log::write(&config.client_listeners_record());
+    let settings = tls::settings(config).map_err(BootError::Tls)?;
+    let settings = settings.as_ref();
+    let client = bind_clients(config, settings)?;
+    if !sockets::has_descriptors() {
+        return Err(BootError::Logged);
+    }
+
+    check_metrics_tls(config, settings).map_err(BootError::Tls)?;
+    let metrics = bind_metrics(config, settings)?;
+
+    // A member that waits to start responds only to HTTP/1.
+    let protocols = AlpnProtocols::Http1AndHttp2;
+    let waiting_tls = tls::acceptor(settings, &client_and_metrics_urls(config), protocols)
+        .map_err(BootError::Tls)?;
+    let metrics_listeners = metrics.iter().map(|(_, listener)| listener);
+    for listener in client.iter().chain(metrics_listeners) {
+        let tls = if listener.tls.is_some() { waiting_tls.clone() } else { None };
+        peer.clients.push(StartupSocket { socket: listener.socket.try_clone()?, tls });
+    }
+
+    Ok(Listeners { client, peer, metrics })
+}
+
 impl Listeners {
     /// Replaces port 0 with the bound port, in the listen URLs and wherever they are advertised.
     pub(super) fn resolve_ports(&self, config: &mut Config) {
-        let peers = self.peer.sockets.iter().map(|(socket, _)| socket);
-        let bound: Vec<_> = config.listen_peer_urls.iter().cloned().zip(peers).collect();
-        let resolve =
-            |pair: &str| match pair.split_once('=').map(|(name, url)| (name, Url::parse(url))) {
-                Some((name, Ok(url))) if name == config.name => {
-                    format!("{name}={}", with_bound_port(&url, &bound))
-                }
-                Some(_) | None => pair.to_owned(),
-            };
-        config.initial_cluster =
-            config.initial_cluster.split(',').map(resolve).collect::<Vec<_>>().join(",");
-        for url in config.listen_peer_urls.iter_mut().chain(&mut config.initial_advertise_peer_urls)
-        {
-            *url = with_bound_port(url, &bound);
-        }
-        let clients = self.client.iter().map(|listener| &listener.socket);
-        let bound: Vec<_> = distinct(&config.listen_client_urls).cloned().zip(clients).collect();
-        for url in config.listen_client_urls.iter_mut().chain(&mut config.advertise_client_urls) {
-            *url = with_bound_port(url, &bound);
-        }
+        let sockets = self.peer.sockets.iter().map(|peer| &peer.socket);
+        let ports = assigned_ports(&config.listen_peer_urls, sockets);
+        config.initial_cluster = resolve_initial_cluster(config, &ports);
+        resolve_urls(&mut config.listen_peer_urls, &ports);
+        resolve_urls(&mut config.initial_advertise_peer_urls, &ports);
+
+        let sockets = self.client.iter().map(|listener| &listener.socket);
+        let ports = assigned_ports(&distinct(&config.listen_client_urls), sockets);
+        resolve_urls(&mut config.listen_client_urls, &ports);
+        resolve_urls(&mut config.advertise_client_urls, &ports);
     }
-}
-
-/// Replaces port 0 in `url` with the free port that was bound for its address, or else the first.
-fn with_bound_port(url: &Url, bound: &[(Url, &BoundSocket)]) -> Url {
-    let is_free_port = |url: &Url| !url.is_unix() && url.port() == Some(0);
-    let mut free = bound.iter().filter(|(listen, _)| is_free_port(url) && is_free_port(listen));
-    let socket = free.clone().find(|(listen, _)| has_same_address(listen, url)).or(free.next());
-    let (Some((_, socket)), host_port) = (socket, url.host_port()) else { return url.clone() };
-    match (host_port.rsplit_once(':'), socket.address().rsplit_once(':')) {
-        (Some((host, _)), Some((_, port))) => url.with_authority(format!("{host}:{port}")),
-        _ => url.clone(),
-    }
-}
-
-fn has_same_address(a: &Url, b: &Url) -> bool {
-    a.is_unix() == b.is_unix() && a.address() == b.address()
-}
-
-/// Returns the first URL of each address.
-fn distinct(urls: &[Url]) -> impl Iterator<Item = &Url> {
-    let is_first = |at: usize, url: &Url| !urls[..at].iter().any(|it| has_same_address(it, url));
-    urls.iter().enumerate().filter(move |(at, url)| is_first(*at, url)).map(|(_, url)| url)
-}
-
-/// The sockets that accept peer connections.
-pub(super) struct PeerListeners {
-    /// Each socket, with whether it uses TLS.
-    pub(super) sockets: Vec<(BoundSocket, bool)>,
-    pub(super) tls: PeerTls,
-    /// Clones of the client and metrics sockets, on which a waiting member reports its reason.
-    clients: Vec<(BoundSocket, Option<Arc<Acceptor>>)>,
 }
 
 impl PeerListeners {
     fn bind(config: &Config) -> Result<Self, BootError> {
         let tls = tls::peers(config).map_err(BootError::Tls)?;
-        let reuse = config.socket_reuse_port;
-        let bind = |url: &Url| bind_one(url, reuse).map(|socket| (socket, url.is_tls()));
-        let sockets = config.listen_peer_urls.iter().map(bind).collect::<Result<_, _>>()?;
-        Ok(Self { sockets, tls, clients: Vec::new() })
+
+        let mut bound = Vec::new();
+        for url in &config.listen_peer_urls {
+            let socket = sockets::bind(url, config.socket_reuse_port)?;
+            let tls = if url.is_tls() { tls.acceptor.clone() } else { None };
+            bound.push(StartupSocket { socket, tls });
+        }
+        Ok(Self { sockets: bound, tls, clients: Vec::new() })
+    }
+
+    /// Returns the bound addresses, in the order of [`Self::open`].
+    pub(super) fn addresses(&self) -> Vec<String> {
+        self.sockets.iter().map(|peer| peer.socket.address()).collect()
     }
 
     /// Clones the sockets and registers the clones with the current tokio runtime.
     pub(super) fn open(&self) -> io::Result<Vec<peer::PeerListener>> {
-        let open = |(socket, is_tls): &(BoundSocket, bool)| {
-            let socket = socket.try_clone()?.attach()?;
-            let tls = self.tls.acceptor.clone().filter(|_| *is_tls);
-            Ok(peer::PeerListener { socket, tls })
-        };
-        self.sockets.iter().map(open).collect()
+        self.sockets.iter().map(StartupSocket::open).collect()
     }
 
     /// Like [`Self::open`], for the client and metrics sockets.
     pub(super) fn open_clients(&self) -> io::Result<Vec<peer::PeerListener>> {
-        let open = |(socket, tls): &(BoundSocket, Option<Arc<Acceptor>>)| {
-            Ok(peer::PeerListener { socket: socket.try_clone()?.attach()?, tls: tls.clone() })
-        };
-        self.clients.iter().map(open).collect()
+        self.clients.iter().map(StartupSocket::open).collect()
     }
 }
 
-pub(super) fn bind(config: &Config) -> Result<Listeners, BootError> {
-    log::write(&config.peer_listeners_record());
-    let mut peer = PeerListeners::bind(config)?;
-    log::write(&config.client_listeners_record());
-    let settings = tls::settings(config).map_err(BootError::Tls)?;
-    let reuse_port = config.socket_reuse_port;
-    let mut client = Vec::new();
-    for (urls, traffic) in client_urls(config) {
-        let protocols = AlpnProtocols::Http2AndHttp1;
-        client.extend(listen(settings.as_ref(), urls, protocols, traffic, reuse_port)?);
+impl StartupSocket {
+    fn open(&self) -> io::Result<peer::PeerListener> {
+        let socket = self.socket.try_clone()?.attach()?;
+        Ok(peer::PeerListener { socket, tls: self.tls.clone() })
     }
-    if !has_descriptors() {
-        return Err(BootError::Logged);
-    }
-    check_metrics_tls(config, settings.as_ref()).map_err(BootError::Tls)?;
-    let mut metrics = Vec::new();
-    for url in &config.listen_metrics_urls {
-        let only = std::slice::from_ref(url);
-        let protocols = AlpnProtocols::Http1AndHttp2;
-        let traffic = ListenerTraffic::Http;
-        let listeners = listen(settings.as_ref(), only, protocols, traffic, reuse_port)?;
-        metrics.extend(listeners.into_iter().map(|listener| (url.to_string(), listener)));
-    }
-
-    // A member that waits to start responds only to HTTP/1.
-    let urls = waiting_urls(config);
-    let protocols = AlpnProtocols::Http1AndHttp2;
-    let waiting_tls = tls::acceptor(settings.as_ref(), &urls, protocols).map_err(BootError::Tls)?;
-    for listener in client.iter().chain(metrics.iter().map(|(_, listener)| listener)) {
-        let tls = listener.tls.as_ref().and(waiting_tls.clone());
-        peer.clients.push((listener.socket.try_clone()?, tls));
-    }
-    Ok(Listeners { client, peer, metrics })
 }
 
-/// Returns the URLs at which a member that waits to start reports its reason.
-fn waiting_urls(config: &Config) -> Vec<Url> {
+/// Returns all listen URLs that use the TLS settings of the client port.
+pub(crate) fn client_and_metrics_urls(config: &Config) -> Vec<Url> {
     let Config { listen_client_urls, listen_client_http_urls, listen_metrics_urls, .. } = config;
     [listen_client_urls.as_slice(), listen_client_http_urls, listen_metrics_urls].concat()
 }
@@ -163,42 +145,144 @@ pub(crate) fn check_metrics_tls(
     Ok(())
 }
 
-/// Returns the two groups of client URLs, each with the traffic that it serves.
-fn client_urls(config: &Config) -> [(&[Url], ListenerTraffic); 2] {
+/// Binds the client listeners. With `--listen-client-http-urls`, gRPC and HTTP have separate ones.
+fn bind_clients(
+    config: &Config,
+    settings: Option<&TlsOptions>,
+) -> Result<Vec<ClientListener>, BootError> {
     let is_split = !config.listen_client_http_urls.is_empty();
     let traffic = if is_split { ListenerTraffic::Grpc } else { ListenerTraffic::All };
-    [
-        (&config.listen_client_urls, traffic),
-        (&config.listen_client_http_urls, ListenerTraffic::Http),
-    ]
+    let protocols = AlpnProtocols::Http2AndHttp1;
+
+    let mut listeners = listen(config, settings, &config.listen_client_urls, protocols, traffic)?;
+    let http_urls = &config.listen_client_http_urls;
+    listeners.extend(listen(config, settings, http_urls, protocols, ListenerTraffic::Http)?);
+    Ok(listeners)
 }
 
-fn bind_one(url: &Url, reuse_port: bool) -> Result<BoundSocket, BootError> {
-    sockets::bind(url, reuse_port).map_err(|bind_error| {
-        let SocketBindError { network, address, reason } = bind_error;
-        BootError::Listen { network, address, reason }
-    })
+/// Binds the metrics listeners, and returns each with its URL.
+fn bind_metrics(
+    config: &Config,
+    settings: Option<&TlsOptions>,
+) -> Result<Vec<(String, ClientListener)>, BootError> {
+    let protocols = AlpnProtocols::Http1AndHttp2;
+    let mut metrics = Vec::new();
+    for url in &config.listen_metrics_urls {
+        let only = std::slice::from_ref(url);
+        for listener in listen(config, settings, only, protocols, ListenerTraffic::Http)? {
+            metrics.push((url.to_string(), listener));
+        }
+    }
+    Ok(metrics)
 }
 
 /// Binds the listeners for `urls`, with TLS for the URLs whose scheme requires it.
 fn listen(
+    config: &Config,
     settings: Option<&TlsOptions>,
     urls: &[Url],
     protocols: AlpnProtocols,
     traffic: ListenerTraffic,
-    reuse_port: bool,
 ) -> Result<Vec<ClientListener>, BootError> {
-    let tls = tls::acceptor(settings, urls, protocols).map_err(BootError::Tls)?;
-    let bind = |url: &Url| {
-        let has = |is_tls| urls.iter().any(|it| has_same_address(it, url) && it.is_tls() == is_tls);
-        let (tls, takes_plain) = (tls.clone().filter(|_| has(true)), has(false));
-        bind_one(url, reuse_port).map(|socket| ClientListener {
-            socket,
-            tls,
-            accepts_plaintext: takes_plain,
-            traffic,
-        })
-    };
+    let acceptor = tls::acceptor(settings, urls, protocols).map_err(BootError::Tls)?;
+
     // URLs with the same address share one socket, which can then serve both plaintext and TLS.
-    distinct(urls).map(bind).collect()
+    let mut listeners = Vec::new();
+    for url in distinct(urls) {
+        let sharing = || urls.iter().filter(|other| has_same_address(other, &url));
+        let tls = if sharing().any(Url::is_tls) { acceptor.clone() } else { None };
+        let accepts_plaintext = !sharing().all(Url::is_tls);
+
+        let socket = sockets::bind(&url, config.socket_reuse_port)?;
+        listeners.push(ClientListener { socket, tls, accepts_plaintext, traffic });
+    }
+    Ok(listeners)
+}
+
+/// Returns the first URL of each address.
+fn distinct(urls: &[Url]) -> Vec<Url> {
+    let mut first_urls: Vec<Url> = Vec::new();
+    for url in urls {
+        if !first_urls.iter().any(|first| has_same_address(first, url)) {
+            first_urls.push(url.clone());
+        }
+    }
+    first_urls
+}
+
+fn has_same_address(a: &Url, b: &Url) -> bool {
+    a.is_unix() == b.is_unix() && a.address() == b.address()
+}
+
+/// Returns the ports of the `urls` that have port 0. `sockets` are those of `urls`, in order.
+fn assigned_ports<'a>(
+    urls: &[Url],
+    sockets: impl Iterator<Item = &'a BoundSocket>,
+) -> Vec<AssignedPort> {
+    let mut ports = Vec::new();
+    for (url, socket) in urls.iter().zip(sockets) {
+        if has_port_zero(url)
+            && let Ok(address) = socket.address().parse::<SocketAddr>()
+        {
+            ports.push(AssignedPort { url: url.clone(), port: address.port() });
+        }
+    }
+    ports
+}
+
+/// Returns `--initial-cluster` with port 0 replaced in this member's URLs.
+fn resolve_initial_cluster(config: &Config, ports: &[AssignedPort]) -> String {
+    let mut entries = Vec::new();
+    for entry in config.initial_cluster.split(',') {
+        if let Some((name, url)) = entry.split_once('=')
+            && name == config.name
+            && let Ok(url) = Url::parse(url)
+        {
+            entries.push(format!("{name}={}", with_assigned_port(&url, ports)));
+        } else {
+            entries.push(entry.to_owned());
+        }
+    }
+    entries.join(",")
+}
+
+fn resolve_urls(urls: &mut [Url], ports: &[AssignedPort]) {
+    for url in urls {
+        *url = with_assigned_port(url, ports);
+    }
+}
+
+/// Replaces port 0 in `url` with the port that was assigned to its address, or else the first.
+fn with_assigned_port(url: &Url, ports: &[AssignedPort]) -> Url {
+    if !has_port_zero(url) {
+        return url.clone();
+    }
+    let own = ports.iter().find(|assigned| has_same_address(&assigned.url, url));
+    let Some(AssignedPort { port, .. }) = own.or(ports.first()) else { return url.clone() };
+
+    let host = url.host();
+    let is_ipv6 = host.contains(':');
+    url.with_authority(if is_ipv6 { format!("[{host}]:{port}") } else { format!("{host}:{port}") })
+}
+
+fn has_port_zero(url: &Url) -> bool {
+    !url.is_unix() && url.port() == Some(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn port_zero_becomes_the_port_of_its_address_or_the_first() {
+        let assigned = |url: &str, port| AssignedPort { url: Url::parse(url).unwrap(), port };
+        let ports = [assigned("http://127.0.0.1:0", 1000), assigned("http://[::1]:0", 2000)];
+        let resolve = |url: &str| with_assigned_port(&Url::parse(url).unwrap(), &ports).to_string();
+
+        assert_eq!(resolve("http://127.0.0.1:0"), "http://127.0.0.1:1000");
+        assert_eq!(resolve("https://[::1]:0"), "https://[::1]:2000");
+        assert_eq!(resolve("http://localhost:0"), "http://localhost:1000");
+        assert_eq!(resolve("http://localhost:2379"), "http://localhost:2379");
+        assert_eq!(resolve("unix://localhost:0"), "unix://localhost:0");
+    }
 }

@@ -1,8 +1,12 @@
 //! Starts the consensus and log threads and the peer transport of a recovered member.
+//!
+//! The transport is connected before the consensus thread starts, so that it can carry the first
+//! messages. [`Disconnect`] stops it again if a later step fails.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use quoin_api_v2::V2Watchers;
 use quoin_auth::Authenticator;
 use quoin_backup::Shipper;
 use quoin_cluster::autopilot::Autopilot;
@@ -10,10 +14,11 @@ use quoin_cluster::standing::StandingStart;
 use quoin_cluster::wall_clock::now_ms;
 use quoin_cluster::witness::WitnessClient;
 use quoin_cluster::{MemberChanges, PeerView, Peers, SendRate, StateMonitor, join};
-use quoin_config::{Config, Url, version};
+use quoin_config::{Config, url_strings, version};
 use quoin_datadir::budget::{Budget, Writer};
 use quoin_datadir::etcd_db::EtcdDb;
 use quoin_datadir::{DataDir, Rebuild};
+use quoin_frontend::clock::request_timeout;
 use quoin_log::{self as log, record};
 use quoin_metrics::Metrics;
 use quoin_node::RequestIds;
@@ -32,8 +37,6 @@ use super::etcd_db::DbRefresher;
 use super::host::Storage;
 use super::rebuild;
 use crate::network::has_remote_peer_url;
-use quoin_api_v2::V2Watchers;
-use quoin_frontend::clock::request_timeout;
 
 /// The `--metrics` value that enables handler latency histograms. As in etcd, any other value
 /// disables them.
@@ -65,17 +68,21 @@ pub(super) struct RunningMember {
 }
 
 /// Stops the peer transport when the member is dropped, however far it has started.
-pub(super) struct Disconnect(Arc<Peers>, InputSender);
+pub(super) struct Disconnect {
+    peers: Arc<Peers>,
+    inputs: InputSender,
+}
 
 impl Drop for Disconnect {
     fn drop(&mut self) {
-        self.0.disconnect();
+        self.peers.disconnect();
         // An idle consensus thread would notice a closed scope only at its next tick.
-        self.1.wake();
+        self.inputs.wake();
     }
 }
 
 impl RunningMember {
+    /// Starts the threads and the transport. The member serves no port yet.
     pub(super) fn start(
         config: &Arc<Config>,
         auth: Arc<Authenticator>,
@@ -89,36 +96,31 @@ impl RunningMember {
         let member = Arc::new(new_member(config, &recovered, inputs.clone()));
         let Recovered { mut node, wal, budget, rebuild, imported, .. } = recovered;
         let recovered_commit = node.raft().commit().0;
+
         let standing = StandingStart {
             has_own_vote: node.raft().status().vote.0 == member.id,
             is_remote: has_remote_peer_url(config),
         };
         node.set_standing(Standing::Untried);
+
         let can_rebuild = storage.is_on_disk() && rebuild::is_possible(db.dir());
         let fs = budget.fs(Writer::Store);
         let dir = db.dir().clone();
         db.set_quota(config.quota_bytes());
         let view = node.store().view();
-        let monitor =
-            StateMonitor::new(Arc::clone(&member), Arc::clone(config), dialer.clone(), &budget);
-        let peers = Arc::new(Peers::new(
-            Arc::clone(&member),
-            Arc::clone(&budget),
-            Arc::new(monitor),
-            contacts(config, rebuild),
-            dialer.clone(),
-            SendRate::new(config.snapshot_send_rate_bytes),
-            runtime.clone(),
-        ));
+
+        let peers = new_peers(config, &member, &budget, rebuild, dialer, runtime);
         let transport = transport(config, &member, &peers, dialer, runtime)?;
         let changes = connect(config, &member, &peers, &transport, runtime);
-        let _disconnect = Disconnect(Arc::clone(&peers), inputs.clone());
+        let _disconnect = Disconnect { peers: Arc::clone(&peers), inputs: inputs.clone() };
         log_start(&member);
+
         let watchers = Arc::new(V2Watchers::new(node.store().v2()));
-        let (inbox, changed) = (Arc::clone(&watchers), Arc::clone(&auth));
+        let v2_watchers = Arc::clone(&watchers);
+        let authenticator = Arc::clone(&auth);
         let parts = Dependencies {
-            v2_changes: Box::new(move |changes| inbox.push(changes)),
-            auth_changes: Box::new(move |change| changed.on_change(change)),
+            v2_changes: Box::new(move |changes| v2_watchers.push(changes)),
+            auth_changes: Box::new(move |change| authenticator.on_change(change)),
             member: Arc::clone(&member),
             network: Arc::clone(&peers) as Arc<dyn PeerNetwork>,
             inputs: inputs.clone(),
@@ -128,14 +130,11 @@ impl RunningMember {
         };
         let threads = quoin_runtime::start(node, wal, receiver, parts, &disk(config, &budget))?;
         peers.monitor.isolate_if_moved();
+
+        let max_age = config.snap_db_max_age.std();
+        let db = DbRefresher::start(db, Arc::clone(&budget), max_age, view, Arc::clone(&member))?;
+
         Ok(Self {
-            db: DbRefresher::start(
-                db,
-                Arc::clone(&budget),
-                config.snap_db_max_age.std(),
-                view,
-                Arc::clone(&member),
-            )?,
             config: Arc::clone(config),
             auth,
             member,
@@ -146,6 +145,7 @@ impl RunningMember {
             threads,
             inputs,
             backup: None,
+            db,
             recovered_commit,
             standing,
             can_rebuild,
@@ -160,6 +160,27 @@ impl RunningMember {
     pub(super) fn peer_view(&self) -> &Arc<PeerView> {
         &self.changes.health().peers
     }
+}
+
+/// Builds the member's side of the peer protocol, which has no transport until [`connect`].
+fn new_peers(
+    config: &Arc<Config>,
+    member: &Arc<NodeHandle>,
+    budget: &Arc<Budget>,
+    rebuild: Option<Rebuild>,
+    dialer: &Dialer,
+    runtime: &Handle,
+) -> Arc<Peers> {
+    let monitor = StateMonitor::new(Arc::clone(member), Arc::clone(config), dialer.clone(), budget);
+    Arc::new(Peers::new(
+        Arc::clone(member),
+        Arc::clone(budget),
+        Arc::new(monitor),
+        contacts(config, rebuild),
+        dialer.clone(),
+        SendRate::new(config.snapshot_send_rate_bytes),
+        runtime.clone(),
+    ))
 }
 
 /// Attaches the transport, the membership changes and the autopilot to `peers`.
@@ -180,6 +201,7 @@ fn connect(
         request_timeout(config),
     );
     let autopilot = Autopilot::new(changes.health().sources.clone(), config, transport);
+
     peers.connect(Arc::clone(transport), changes.clone(), autopilot);
     changes
 }
@@ -199,6 +221,7 @@ fn new_member(
     let ids = RequestIds::new(metadata.node, now_ms());
     let metrics = Arc::new(Metrics::new(config.metrics == EXTENSIVE));
     let view = node.store().view();
+
     let mut member =
         NodeHandle::new(metadata.node.0, metadata.cluster, limits, metrics, ids, inputs, view);
     member.space = Arc::clone(recovered.budget.gauge());
@@ -206,9 +229,10 @@ fn new_member(
 }
 
 fn disk(config: &Config, budget: &Arc<Budget>) -> DiskSettings {
+    let scrub_period = config.scrub_interval.std();
     DiskSettings {
         budget: Arc::clone(budget),
-        scrub_period: Some(config.scrub_interval.std()).filter(|period| !period.is_zero()),
+        scrub_period: (!scrub_period.is_zero()).then_some(scrub_period),
         keeps_log: config.max_wals == 0,
     }
 }
@@ -216,8 +240,10 @@ fn disk(config: &Config, budget: &Arc<Budget>) -> DiskSettings {
 /// Returns the peer URLs of other members. The list saved by a rebuild takes precedence, because it
 /// may be newer than the flags.
 fn contacts(config: &Config, rebuild: Option<Rebuild>) -> Vec<String> {
-    let saved = rebuild.map(|rebuild| rebuild.contacts).filter(|contacts| !contacts.is_empty());
-    saved.unwrap_or_else(|| join::seed_urls(config))
+    match rebuild {
+        Some(rebuild) if !rebuild.contacts.is_empty() => rebuild.contacts,
+        Some(_) | None => join::seed_urls(config),
+    }
 }
 
 fn transport(
@@ -229,13 +255,13 @@ fn transport(
 ) -> Result<Arc<Transport>, BootError> {
     let mut options =
         peer::TransportOptions::new(member.id, member.cluster_id, version::ETCD_VERSION);
-    let urls = config.initial_advertise_peer_urls.iter();
-    options.local_peer_urls = urls.map(Url::to_string).collect();
+    options.local_peer_urls = url_strings(&config.initial_advertise_peer_urls);
     options.dialer = dialer.clone();
     // The queue of a stalled peer would keep entries that the log has discarded.
     options.stream_bytes = options.stream_bytes.min(member.limits.memory.retained_bytes());
     options.verifies_sender = config.peer_verify_sender;
     options.election_timeout = Duration::from_millis(config.election_timeout as u64);
+
     // The transport spawns its tasks on the runtime that is current when it is created.
     let _guard = runtime.enter();
     let transport = Transport::new(options, Arc::clone(peers) as Arc<dyn peer::Inbound>);
@@ -249,6 +275,7 @@ fn log_start(member: &NodeHandle) {
         "local-member-id" => format!("{:x}", member.id),
         "local-server-version" => version::ETCD_VERSION,
     );
+
     let version = match member.view().membership().version() {
         Some(version) => {
             started = started.with("cluster-id", format!("{:x}", member.cluster_id));

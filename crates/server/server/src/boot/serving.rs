@@ -1,12 +1,20 @@
 //! Serves peers and clients until the member is stopped or removed.
+//!
+//! The peer ports open first, because the member needs a quorum to become ready. `client_port`
+//! decides when the client port follows, and `shutdown` orders the stop.
 
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 
+use quoin_api_v2::V2Service;
 use quoin_backup::Shipper;
 use quoin_cluster::{LeaseRouter, MemberStates};
 use quoin_config::Config;
+use quoin_frontend::clock::request_timeout;
+use quoin_frontend::exporter::Exporter;
+use quoin_frontend::http::MetricsServer;
+use quoin_frontend::serve::Router;
 use quoin_grpc::limits::Limiter;
 use quoin_grpc::quota::Quota;
 use quoin_grpc::watch::WatchShard;
@@ -28,11 +36,6 @@ use super::running::RunningMember;
 use super::stop_source::{StopReason, StopSource};
 use super::{autopilot, election};
 use crate::notify::{ServiceManager, Watchdog};
-use quoin_api_v2::V2Service;
-use quoin_frontend::clock::request_timeout;
-use quoin_frontend::exporter::Exporter;
-use quoin_frontend::http::MetricsServer;
-use quoin_frontend::serve::Router;
 
 impl RunningMember {
     /// Serves until this member is stopped or removed, then shuts down.
@@ -46,69 +49,93 @@ impl RunningMember {
         let member_states = self.member_states();
         self.peers.serve_states(Arc::clone(&member_states));
         let peer_addresses = self.serve_peers(listeners.peer, &peers_stopped)?;
+
         let first_election = election::advance_ticks(
             Arc::clone(&self.member),
             Arc::clone(&self.transport),
             Arc::clone(&self.config),
         );
         tokio::spawn(first_election);
+
         let mut stop_source = StopSource::new()?;
         let quota = Arc::new(Quota::new(self.config.quota_bytes()));
         quota.log_config();
         let mut tasks = self.start_tasks(&quota)?;
+
         let (stop, stopped) = watch::channel(false);
         let (times, sampling) =
             revision_times::open(&self.member, &self.fs, &self.dir, self.has_imported);
         tasks.push(quoin_critical_task::spawn(sampling));
         let services = self.services(quota, times, member_states, stopped);
         tasks.push(quoin_critical_task::spawn(Arc::clone(&services.limiter).run()));
+
         let exporter = self.exporter(&services);
         tasks.push(quoin_critical_task::spawn(exporter.clone().record_recent()));
         let metrics = MetricsServer::start(listeners.metrics, &exporter)?;
+
         let v2 = self.v2_service(&services);
-        let manager = ServiceManager::from_env();
         let router = Router::new(services.clone(), exporter, v2, &self.config);
         #[cfg(feature = "telemetry")]
         let tracing = tracing(&self.config)?;
         #[cfg(feature = "telemetry")]
         let router = router.with_tracing(tracing.clone());
         let mut port = ClientPort::new(listeners.client, router, self.config.network_threads, stop);
-        let stopped_by = {
-            let mut ready = pin!(self.become_ready(&mut port, &services));
-            let mut watching = pin!(watchdog.watch(&self.member));
-            let mut is_ready = false;
-            loop {
-                tokio::select! {
-                    started = &mut ready, if !is_ready => {
-                        started?;
-                        is_ready = true;
-                        manager.ready();
-                        report(Progress::Ready);
-                    }
-                    never = &mut watching => match never {},
-                    reason = stop_source.wait() => break reason,
-                    () = self.peers.removed.notified() => break StopReason::Removed,
-                    () = self.peers.monitor.discarded.notified() => break StopReason::Discarded,
-                }
-            }
+
+        let manager = ServiceManager::from_env();
+        let start = async {
+            self.become_ready(&mut port, &services).await?;
+            manager.ready();
+            report(Progress::Ready);
+            Ok(())
         };
+        let stopped_by = self.run_until_stopped(start, watchdog, &mut stop_source).await?;
+        // An embedded member whose scope has closed skips the graceful shutdown.
         if quoin_critical_task::is_closed() {
             return Ok(stopped_by);
         }
+
         // The service manager would kill a process that restarts after announcing its stop.
         if !restarts(stopped_by, &self.config) {
             log_removal(stopped_by);
             manager.stopping();
         }
+
         watchdog.release();
         tasks.iter().for_each(JoinHandle::abort);
         self.stop(port.into_network(), metrics, &stop_peers, &peer_addresses).await;
+
         #[cfg(feature = "telemetry")]
         if let Some(tracing) = tracing {
             // Block on another thread, because the collector connection runs on this event loop.
             tokio::task::spawn_blocking(move || tracing.shut_down()).await.ok();
         }
         Ok(stopped_by)
+    }
+
+    /// Runs `start` and feeds the watchdog until the member has a reason to stop, which may come
+    /// before `start` completes.
+    async fn run_until_stopped(
+        &self,
+        start: impl Future<Output = Result<(), BootError>>,
+        watchdog: &Watchdog,
+        stop_source: &mut StopSource,
+    ) -> Result<StopReason, BootError> {
+        let mut start = pin!(start);
+        let mut watching = pin!(watchdog.watch(&self.member));
+        let mut is_ready = false;
+
+        loop {
+            tokio::select! {
+                started = &mut start, if !is_ready => {
+                    started?;
+                    is_ready = true;
+                }
+                never = &mut watching => match never {},
+                reason = stop_source.wait() => return Ok(reason),
+                () = self.peers.removed.notified() => return Ok(StopReason::Removed),
+                () = self.peers.monitor.discarded.notified() => return Ok(StopReason::Discarded),
+            }
+        }
     }
 
     /// Spawns the tasks that serve peer connections until `stopped` becomes true. Returns their
@@ -118,7 +145,7 @@ impl RunningMember {
         listeners: PeerListeners,
         stopped: &watch::Receiver<bool>,
     ) -> io::Result<Vec<String>> {
-        let addresses: Vec<_> = listeners.sockets.iter().map(|(it, _)| it.address()).collect();
+        let addresses = listeners.addresses();
         for (listener, address) in listeners.open()?.into_iter().zip(&addresses) {
             log::info!("serving peer traffic", "address" => address);
             let mut stopped = stopped.clone();
@@ -143,20 +170,20 @@ impl RunningMember {
         member_states: Arc<MemberStates>,
         stopped: watch::Receiver<bool>,
     ) -> Services {
-        let (member, config) = (Arc::clone(&self.member), Arc::clone(&self.config));
+        let member = Arc::clone(&self.member);
+        let config = Arc::clone(&self.config);
         let transport = Arc::clone(&self.transport);
         let leases = LeaseRouter::new(Arc::clone(&member), transport, request_timeout(&config));
-        let auth = Arc::clone(&self.auth);
-        let changes = self.changes.clone();
         let response_budget = Arc::new(ResponseBudget::new(member.limits.memory.response_bytes()));
         let watch = Arc::new(WatchShard::new(&member, &config));
         let limiter = Arc::new(Limiter::new(Arc::clone(&member)));
+
         Services {
             member,
             config,
-            auth,
+            auth: Arc::clone(&self.auth),
             leases,
-            changes,
+            changes: self.changes.clone(),
             member_states,
             monitor: Arc::clone(&self.peers.monitor),
             watch,
@@ -209,6 +236,7 @@ fn log_removal(reason: StopReason) {
     }
 }
 
+/// Returns whether the process starts the member again after this stop.
 fn restarts(reason: StopReason, config: &Config) -> bool {
     match reason {
         StopReason::Discarded => true,
@@ -223,6 +251,7 @@ fn tracing(config: &Config) -> Result<Option<Arc<Tracing>>, BootError> {
     if !config.enable_distributed_tracing {
         return Ok(None);
     }
+
     let settings = quoin_telemetry::trace::TracingSettings {
         address: config.distributed_tracing_address.clone(),
         service_name: config.distributed_tracing_service_name.clone(),
@@ -230,6 +259,7 @@ fn tracing(config: &Config) -> Result<Option<Arc<Tracing>>, BootError> {
         sampling_per_million: u32::try_from(config.distributed_tracing_sampling_rate).unwrap_or(0),
     };
     let tracing = Tracing::start(&settings).map_err(BootError::Bootstrap)?;
+
     log::debug!("distributed tracing enabled", "address" => settings.address,
         "service-name" => settings.service_name, "service-instance-id" => settings.instance_id,
         "sampling-rate" => settings.sampling_per_million);

@@ -1,16 +1,21 @@
 //! Graceful shutdown, ordered so that it does not fail requests that the member has accepted.
+//!
+//! Invariants:
+//! - Consensus runs until the client requests have drained and leadership has been offered.
+//! - The backup and `member/snap/db` are finished after the log thread, so they see every write.
 
 use std::time::{Duration, Instant};
 
 use quoin_api::error::Error;
+use quoin_frontend::http::MetricsServer;
+use quoin_frontend::serve::NetworkThreads;
 use quoin_log as log;
 use quoin_raft::NodeId;
 use quoin_runtime::{Input, QueuedInput};
 use tokio::sync::watch;
+use tokio::task::spawn_blocking;
 
 use super::running::RunningMember;
-use quoin_frontend::http::MetricsServer;
-use quoin_frontend::serve::NetworkThreads;
 
 /// How often a stopping leader checks whether a new leader has been elected.
 const TRANSFER_POLL: Duration = Duration::from_millis(10);
@@ -30,15 +35,16 @@ impl RunningMember {
     ) {
         let [closing, closed] = self.config.closing_records();
         log::write(&closing);
-        self.watchers.close();
+
         // Consensus keeps running until the writes in flight have committed.
+        self.watchers.close();
         if let Some(network) = network {
-            tokio::task::spawn_blocking(move || network.stop()).await.ok();
+            spawn_blocking(move || network.stop()).await.ok();
         }
         self.transfer_leadership().await;
-        let inputs = self.inputs;
-        let (threads, backup) = (self.threads, self.backup);
-        let stopped = tokio::task::spawn_blocking(move || {
+
+        let Self { inputs, threads, backup, .. } = self;
+        let stopped = spawn_blocking(move || {
             drop(inputs.send(QueuedInput::Stop));
             threads.join();
             if let Some(metrics) = metrics {
@@ -63,7 +69,7 @@ impl RunningMember {
         }
 
         let db = self.db;
-        tokio::task::spawn_blocking(move || db.stop()).await.ok();
+        spawn_blocking(move || db.stop()).await.ok();
         log::write(&closed);
     }
 
@@ -76,23 +82,32 @@ impl RunningMember {
                 "current-leader-member-id" => format!("{:x}", self.member.leader()));
             return;
         }
+
         let view = self.member.view();
-        let others = view.membership().members().filter(|other| other.id != self.member.id);
-        let voters: Vec<u64> =
-            others.filter(|other| !other.is_learner).map(|other| other.id).collect();
-        if voters.is_empty() {
+        let mut others = view.membership().members().filter(|other| other.id != self.member.id);
+        if others.all(|other| other.is_learner) {
             log::info!("skipped leadership transfer for single voting member cluster",
                 "local-member-id" => &id, "current-leader-member-id" => &id);
             return;
         }
+
         let Some(target) = self.changes.successor() else {
             log::info!("skipped leadership transfer; local server is the only reachable voter",
                 "local-member-id" => id);
             return;
         };
-        let (started, transferee) = (Instant::now(), format!("{target:x}"));
+
+        self.transfer_leadership_to(target).await;
+    }
+
+    /// Starts a transfer to `target`, and waits up to an election timeout for a new leader.
+    async fn transfer_leadership_to(&self, target: u64) {
+        let id = format!("{:x}", self.member.id);
+        let transferee = format!("{target:x}");
+        let started = Instant::now();
         log::info!("leadership transfer starting", "local-member-id" => &id,
             "current-leader-member-id" => &id, "transferee-member-id" => &transferee);
+
         let moved = async {
             self.member.input(Input::TransferLeader(NodeId(target))).ok();
             while self.member.is_leader() || self.member.leader() == 0 {
@@ -100,16 +115,16 @@ impl RunningMember {
             }
         };
         let election = Duration::from_millis(self.config.election_timeout as u64);
-        match tokio::time::timeout(election, moved).await {
-            Ok(()) => {
-                log::info!("leadership transfer finished", "local-member-id" => &id,
-                    "old-leader-member-id" => &id, "new-leader-member-id" => &transferee,
-                    "took" => started.elapsed());
-                // Followers forward proposals here until they learn of the new leader.
-                tokio::time::sleep(RELAY_HEARTBEATS * self.config.heartbeat()).await;
-            }
-            Err(_) => log::warn!("leadership transfer failed", "local-member-id" => &id,
-                "error" => Error::TimeoutLeaderTransfer.to_string()),
+        if tokio::time::timeout(election, moved).await.is_err() {
+            log::warn!("leadership transfer failed", "local-member-id" => &id,
+                "error" => Error::TimeoutLeaderTransfer.to_string());
+            return;
         }
+
+        log::info!("leadership transfer finished", "local-member-id" => &id,
+            "old-leader-member-id" => &id, "new-leader-member-id" => &transferee,
+            "took" => started.elapsed());
+        // Followers forward proposals here until they learn of the new leader.
+        tokio::time::sleep(RELAY_HEARTBEATS * self.config.heartbeat()).await;
     }
 }

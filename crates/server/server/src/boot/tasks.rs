@@ -1,11 +1,14 @@
 //! The background tasks of a running member. Shutdown aborts them.
+//!
+//! Each is a critical task: its panic stops the member (see `quoin-critical-task`).
 
 use std::sync::Arc;
 
-use quoin_cluster::{
-    CorruptionChecker, downgrade, introductions, publish, rebuild as rebuilding, standing,
-};
+use quoin_api_v2 as v2;
+use quoin_cluster::{CorruptionChecker, downgrade, introductions, publish, rebuild, standing};
 use quoin_config::Feature;
+use quoin_critical_task::spawn;
+use quoin_frontend::clock::request_timeout;
 use quoin_grpc::quota::{self, Quota};
 use quoin_log as log;
 use quoin_runtime::NodeHandle;
@@ -14,102 +17,86 @@ use tokio::task::JoinHandle;
 use super::error::BootError;
 use super::running::RunningMember;
 use crate::{compactor, disk_space, memory};
-use quoin_api_v2 as v2;
-use quoin_frontend::clock::request_timeout;
 
 impl RunningMember {
     /// Spawns the background tasks, which run until they are aborted.
     pub(super) fn start_tasks(&self, quota: &Arc<Quota>) -> Result<Vec<JoinHandle<()>>, BootError> {
-        let retention = self.config.auto_compaction().map_err(BootError::Bootstrap)?;
-        let auto_disarm = self.config.auto_disarm;
+        let Self { member, config, watchers, budget, .. } = self;
+        let retention = config.auto_compaction().map_err(BootError::Bootstrap)?;
+
         let mut tasks = self.spawn_cluster_monitors();
+        tasks.extend(self.spawn_hash_checks());
         tasks.extend([
-            quoin_critical_task::spawn(Arc::clone(&self.watchers).run()),
-            quoin_critical_task::spawn(v2::sync::run(Arc::clone(self.peer_view()))),
-            quoin_critical_task::spawn(compactor::run(Arc::clone(&self.member), retention)),
-            quoin_critical_task::spawn(
-                Arc::clone(&self.watchers).close_on_withdrawal(Arc::clone(&self.member)),
-            ),
-            quoin_critical_task::spawn(disk_space::poll(
-                Arc::clone(&self.member),
-                Arc::clone(&self.budget),
-            )),
-            quoin_critical_task::spawn(disk_space::retire_stored_alarm(
-                Arc::clone(&self.member),
-                Arc::clone(&self.budget),
-            )),
-            quoin_critical_task::spawn(quota::monitor(
-                Arc::clone(&self.member),
-                Arc::clone(quota),
-                auto_disarm,
-            )),
+            spawn(Arc::clone(watchers).run()),
+            spawn(v2::sync::run(Arc::clone(self.peer_view()))),
+            spawn(compactor::run(Arc::clone(member), retention)),
+            spawn(Arc::clone(watchers).close_on_withdrawal(Arc::clone(member))),
+            spawn(disk_space::poll(Arc::clone(member), Arc::clone(budget))),
+            spawn(disk_space::retire_stored_alarm(Arc::clone(member), Arc::clone(budget))),
+            spawn(quota::monitor(Arc::clone(member), Arc::clone(quota), config.auto_disarm)),
         ]);
+
+        // An application that embeds the member chooses its own allocator.
         if !quoin_critical_task::is_embedded() {
-            tasks.push(quoin_critical_task::spawn(memory::purge_periodically()));
+            tasks.push(spawn(memory::purge_periodically()));
         }
         Ok(tasks)
     }
 
-    pub(super) fn comparison(&self) -> CorruptionChecker {
+    /// Returns the checker that compares this member's hashes with those of its peers.
+    pub(super) fn corruption_checker(&self) -> CorruptionChecker {
         let NodeHandle { id, cluster_id, .. } = *self.member;
-        let (dialer, timeout) = (self.transport.dialer().clone(), request_timeout(&self.config));
+        let dialer = self.transport.dialer().clone();
+        let timeout = request_timeout(&self.config);
         CorruptionChecker { id, cluster_id, dialer, timeout }
     }
 
-    /// Spawns the cluster maintenance tasks: version and downgrade monitoring, learner promotion,
-    /// rebuilds, and the enabled consistency checks.
+    /// Spawns the tasks that maintain the cluster: its version, its members, its witness, and
+    /// rebuilds.
     fn spawn_cluster_monitors(&self) -> Vec<JoinHandle<()>> {
-        let (member, config, comparison) = (&self.member, &self.config, self.comparison());
-        let period = config.downgrade_check_time.std();
-        let peers = &self.peers;
-        let dialer = &comparison.dialer;
+        let Self { config, peers, changes, .. } = self;
+        let dialer = self.transport.dialer();
+        let peer_view = self.peer_view();
+        let witness = changes.witness();
+
         let mut tasks = vec![
-            quoin_critical_task::spawn(standing::monitor(
-                Arc::clone(peers),
-                dialer.clone(),
-                self.standing,
-            )),
-            quoin_critical_task::spawn(introductions::dial_members(
-                Arc::clone(peers),
-                dialer.clone(),
-            )),
-            quoin_critical_task::spawn(Arc::clone(self.peer_view()).run()),
-            quoin_critical_task::spawn(publish::cluster_version(Arc::clone(self.peer_view()))),
-            quoin_critical_task::spawn(self.changes.clone().admit_deferred_learners()),
-            quoin_critical_task::spawn(Arc::clone(&self.peers).run_autopilot()),
-            quoin_critical_task::spawn(
-                Arc::clone(self.changes.witness())
-                    .maintain(self.changes.clone(), config.witness.clone()),
-            ),
-            quoin_critical_task::spawn(Arc::clone(self.changes.witness()).check_writes()),
-            quoin_critical_task::spawn(
-                Arc::clone(self.changes.witness()).fence(Arc::clone(&self.fs), self.dir.clone()),
-            ),
-            quoin_critical_task::spawn(Arc::clone(&self.peers.monitor).run()),
-            quoin_critical_task::spawn(downgrade::monitor(Arc::clone(self.peer_view()), period)),
-            quoin_critical_task::spawn(rebuilding::monitor(
-                Arc::clone(&self.peers),
-                comparison.dialer.clone(),
-                self.can_rebuild,
-            )),
+            spawn(standing::monitor(Arc::clone(peers), dialer.clone(), self.standing)),
+            spawn(introductions::dial_members(Arc::clone(peers), dialer.clone())),
+            spawn(Arc::clone(peer_view).run()),
+            spawn(publish::cluster_version(Arc::clone(peer_view))),
+            spawn(changes.clone().admit_deferred_learners()),
+            spawn(Arc::clone(peers).run_autopilot()),
+            spawn(Arc::clone(witness).maintain(changes.clone(), config.witness.clone())),
+            spawn(Arc::clone(witness).check_writes()),
+            spawn(Arc::clone(witness).fence(Arc::clone(&self.fs), self.dir.clone())),
+            spawn(Arc::clone(&peers.monitor).run()),
+            spawn(downgrade::monitor(Arc::clone(peer_view), config.downgrade_check_time.std())),
+            spawn(rebuild::monitor(Arc::clone(peers), dialer.clone(), self.can_rebuild)),
         ];
+
         // Autopilot keeps learners as spares.
         if config.auto_promote && config.autopilot_size == 0 {
-            tasks.push(quoin_critical_task::spawn(self.changes.clone().auto_promote()));
+            tasks.push(spawn(changes.clone().auto_promote()));
         }
+        tasks
+    }
+
+    /// Spawns those of etcd's periodic corruption checks that are enabled.
+    fn spawn_hash_checks(&self) -> Vec<JoinHandle<()>> {
+        let Self { member, config, .. } = self;
+        let checker = self.corruption_checker();
+        let mut tasks = Vec::new();
+
         let period = config.corrupt_check_time.std();
         if !period.is_zero() {
             log::info!("enabled corruption checking",
                 "local-member-id" => format!("{:x}", member.id), "interval" => period);
-            tasks.push(quoin_critical_task::spawn(
-                comparison.clone().monitor_kv_hash(Arc::clone(member), period),
-            ));
+            tasks.push(spawn(checker.clone().monitor_kv_hash(Arc::clone(member), period)));
         }
+
         if config.feature_gates.enabled(Feature::CompactHashCheck) {
             let period = config.compact_hash_check_time.std();
-            tasks.push(quoin_critical_task::spawn(
-                comparison.monitor_compact_hash(Arc::clone(member), period),
-            ));
+            tasks.push(spawn(checker.monitor_compact_hash(Arc::clone(member), period)));
         }
         tasks
     }

@@ -11,11 +11,12 @@ use quoin_tls::{Acceptor, AlpnProtocols, Connector, Socket, TlsOptions, validity
 use tokio::net::UnixStream;
 
 use super::capture::Report;
-use crate::boot::listeners::check_metrics_tls;
+use crate::boot::listeners::{check_metrics_tls, client_and_metrics_urls};
 
 /// A certificate that expires within this many days is reported, as by `etcdctl diagnose`.
 const EXPIRY_WARNING_DAYS: u64 = 14;
-const DAY_S: u64 = 24 * 60 * 60;
+const HOUR_S: u64 = 60 * 60;
+const DAY_S: u64 = 24 * HOUR_S;
 /// A placeholder for the files that auto TLS would write. No file has this path.
 const GENERATED: &str = "/dev/null/generated";
 
@@ -41,7 +42,7 @@ const PEER_FLAGS: [&str; 9] = [
     "listen-peer-urls",
 ];
 
-/// A listener's certificate, and what those who connect expect of it.
+/// A listener's certificate, and the CA and names against which it is verified.
 struct ServedCertificate<'a> {
     flag: &'static str,
     file: &'a str,
@@ -52,12 +53,15 @@ struct ServedCertificate<'a> {
     untrusted: ProblemSeverity,
 }
 
+/// Checks the certificates and CAs of the client and peer ports.
 pub(super) fn check(config: &Config, report: &mut Report) {
     let config = &without_generation(config);
     report.bad_files.push(GENERATED.to_owned());
-    let client_listener = client_acceptor(config);
-    report.step(&CLIENT_FLAGS, client_listener);
-    let peer_listener = report.step(&PEER_FLAGS, tls::peers(config)).and_then(|it| it.acceptor);
+
+    report.step(&CLIENT_FLAGS, client_acceptor(config));
+    let peer_tls = report.step(&PEER_FLAGS, tls::peers(config));
+    let peer_listener = peer_tls.and_then(|peer_tls| peer_tls.acceptor);
+
     let client = ServedCertificate {
         flag: "cert-file",
         file: &config.cert_file,
@@ -77,39 +81,50 @@ pub(super) fn check(config: &Config, report: &mut Report) {
     };
     check_served(&client, report);
     let is_peer_valid = check_served(&peer, report);
+
     let is_dialer_valid = match config.peer_client_cert_file.as_str() {
         "" => is_peer_valid,
         file => check_dates("peer-client-cert-file", file, Error, report),
     };
-    if let Some(listener) = peer_listener.filter(|_| is_dialer_valid) {
+    if is_dialer_valid && let Some(listener) = peer_listener {
         check_dialer(config, &listener, report);
     }
+
     check_ca("trusted-ca-file", &config.trusted_ca_file, report);
     check_ca("peer-trusted-ca-file", &config.peer_trusted_ca_file, report);
 }
 
 /// Checks a CA file by itself, because the loaders stop at an unusable certificate before it.
 fn check_ca(flag: &str, file: &str, report: &mut Report) {
-    if !file.is_empty() {
-        let options = TlsOptions { trusted_ca_file: file.to_owned(), ..TlsOptions::default() };
-        report.step(&[flag], Connector::new(options));
-        // A bundle may keep an expired CA next to its successor.
-        check_dates(flag, file, Warning, report);
+    if file.is_empty() {
+        return;
     }
+
+    report.step(&[flag], connector_trusting(file));
+    // A bundle may keep an expired CA next to its successor.
+    check_dates(flag, file, Warning, report);
+}
+
+/// Returns a connector that trusts the CAs in `ca_file`, or the system's if that is empty.
+fn connector_trusting(ca_file: &str) -> Result<Connector, String> {
+    Connector::new(TlsOptions { trusted_ca_file: ca_file.to_owned(), ..TlsOptions::default() })
 }
 
 /// Returns a configuration in which auto TLS writes nothing. The loaders then validate the other
 /// settings before they fail to open [`GENERATED`].
 fn without_generation(config: &Config) -> Config {
     let mut config = tls::effective_for_peers(&tls::effective_for_clients(config));
+
     if config.auto_tls && config.cert_file.is_empty() && config.key_file.is_empty() {
         config.auto_tls = false;
-        (config.cert_file, config.key_file) = (GENERATED.to_owned(), GENERATED.to_owned());
+        config.cert_file = GENERATED.to_owned();
+        config.key_file = GENERATED.to_owned();
     }
+
     if config.peer_auto_tls && config.peer_cert_file.is_empty() && config.peer_key_file.is_empty() {
         config.peer_auto_tls = false;
-        (config.peer_cert_file, config.peer_key_file) =
-            (GENERATED.to_owned(), GENERATED.to_owned());
+        config.peer_cert_file = GENERATED.to_owned();
+        config.peer_key_file = GENERATED.to_owned();
     }
     config
 }
@@ -117,9 +132,7 @@ fn without_generation(config: &Config) -> Config {
 fn client_acceptor(config: &Config) -> Result<Option<Arc<Acceptor>>, String> {
     let settings = tls::settings(config)?;
     check_metrics_tls(config, settings.as_ref())?;
-    let Config { listen_client_urls, listen_client_http_urls, listen_metrics_urls, .. } = config;
-    let urls = [&listen_client_urls[..], listen_client_http_urls, listen_metrics_urls].concat();
-    tls::acceptor(settings.as_ref(), &urls, AlpnProtocols::default())
+    tls::acceptor(settings.as_ref(), &client_and_metrics_urls(config), AlpnProtocols::default())
 }
 
 /// Connects to the certificate under each advertised name. Returns whether it is within its
@@ -129,16 +142,19 @@ fn check_served(served: &ServedCertificate<'_>, report: &mut Report) -> bool {
     if !check_dates(flag, file, Error, report) {
         return false;
     }
-    let (cert_file, key_file) = (file.to_owned(), key_file.to_owned());
+
+    let options = TlsOptions {
+        cert_file: file.to_owned(),
+        key_file: key_file.to_owned(),
+        ..TlsOptions::default()
+    };
     // The loaders have reported an unusable pair, unless no URL uses it.
-    let Ok(listener) = Acceptor::new(TlsOptions { cert_file, key_file, ..TlsOptions::default() })
-    else {
-        return false;
-    };
+    let Ok(listener) = Acceptor::new(options) else { return false };
     let verify = |trusted: &str, host: &str| {
-        let options = TlsOptions { trusted_ca_file: trusted.to_owned(), ..TlsOptions::default() };
-        handshake(&Connector::new(options).ok()?, &listener, host).client_error
+        let connector = connector_trusting(trusted).ok()?;
+        handshake(&connector, &listener, host).client_error
     };
+
     let mut is_trusted = true;
     for url in advertised.iter().filter(|url| url.is_tls() && !url.is_unix()) {
         // A certificate that is its own CA can fail only for its names and usages.
@@ -146,19 +162,19 @@ fn check_served(served: &ServedCertificate<'_>, report: &mut Report) -> bool {
         if let Some(reason) = &unfit {
             report.add(Error, &[flag], format!("{file} cannot serve {url}: {reason}"));
         }
+
         // Without a CA file, members use the system's CAs, and clients use their own.
         if ca_file.is_empty() && untrusted == Warning {
             continue;
         }
-        if let Some(reason) = verify(ca_file, url.host()).filter(|it| Some(it) != unfit.as_ref()) {
-            let ca = if ca_file.is_empty() { "the system's CAs" } else { ca_file };
-            report.add(
-                untrusted,
-                &[flag],
-                format!("{file} does not verify against {ca}: {reason}"),
-            );
-            is_trusted = false;
+        let Some(reason) = verify(ca_file, url.host()) else { continue };
+        if unfit.as_ref() == Some(&reason) {
+            continue;
         }
+
+        let ca = if ca_file.is_empty() { "the system's CAs" } else { ca_file };
+        report.add(untrusted, &[flag], format!("{file} does not verify against {ca}: {reason}"));
+        is_trusted = false;
     }
     is_trusted
 }
@@ -177,14 +193,14 @@ fn check_dialer(config: &Config, listener: &Acceptor, report: &mut Report) {
         ..TlsOptions::default()
     };
     let Ok(dialer) = Connector::new(options) else { return };
-    if let Some(reason) = handshake(&dialer, listener, "localhost").server_error {
-        // A member's allowlist need not include the member itself.
-        let has_allowlist = !config.peer_cert_allowed_cn.is_empty()
-            || !config.peer_cert_allowed_hostname.is_empty();
-        let is_certain = !has_allowlist || reason.contains("failed to verify certificate");
-        let message = format!("peers reject {file} as a client certificate: {reason}");
-        report.add(if is_certain { Error } else { Warning }, &[flag], message);
-    }
+    let Some(reason) = handshake(&dialer, listener, "localhost").server_error else { return };
+
+    // A member's allowlist need not include the member itself.
+    let has_allowlist =
+        !config.peer_cert_allowed_cn.is_empty() || !config.peer_cert_allowed_hostname.is_empty();
+    let is_certain = !has_allowlist || reason.contains("failed to verify certificate");
+    let severity = if is_certain { Error } else { Warning };
+    report.add(severity, &[flag], format!("peers reject {file} as a client certificate: {reason}"));
 }
 
 /// Checks the validity period of the first certificate in `file`, and returns whether it is
@@ -193,12 +209,9 @@ fn check_dates(flag: &str, file: &str, outside: ProblemSeverity, report: &mut Re
     // The loaders have reported a file without a certificate.
     let Ok(period) = validity_of_file(file) else { return false };
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    let (start, end) = (period.not_before.as_secs(), period.not_after.as_secs());
-    let span = |seconds: u64| match seconds {
-        ..7200 => format!("{} min", seconds.div_ceil(60)),
-        _ if seconds < 2 * DAY_S => format!("{} hours", seconds / 3600),
-        _ => format!("{} days", seconds / DAY_S),
-    };
+    let start = period.not_before.as_secs();
+    let end = period.not_after.as_secs();
+
     if now > end {
         report.add(outside, &[flag], format!("{file} expired {} ago", span(now - end)));
     } else if now < start {
@@ -210,12 +223,24 @@ fn check_dates(flag: &str, file: &str, outside: ProblemSeverity, report: &mut Re
     (start..=end).contains(&now)
 }
 
+/// Formats a number of seconds in minutes, hours or days.
+fn span(seconds: u64) -> String {
+    if seconds < 2 * HOUR_S {
+        format!("{} min", seconds.div_ceil(60))
+    } else if seconds < 2 * DAY_S {
+        format!("{} hours", seconds / HOUR_S)
+    } else {
+        format!("{} days", seconds / DAY_S)
+    }
+}
+
 /// The reason for which each side failed a handshake.
 struct HandshakeErrors {
     client_error: Option<String>,
     server_error: Option<String>,
 }
 
+/// Runs a handshake over a socket pair, in which `client` expects the name `host`.
 fn handshake(client: &Connector, server: &Acceptor, host: &str) -> HandshakeErrors {
     let attempt = async {
         let (near, far) = UnixStream::pair()?;
@@ -228,6 +253,7 @@ fn handshake(client: &Connector, server: &Acceptor, host: &str) -> HandshakeErro
             server_error: accepted.err().map(|rejected| rejected.reason),
         })
     };
+
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.and_then(|runtime| runtime.block_on(attempt)).unwrap_or_else(|error| {
         let reason = Some(format!("cannot test a handshake: {error}"));
