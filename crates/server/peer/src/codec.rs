@@ -186,8 +186,10 @@ pub(super) fn is_snapshot(message: &Message) -> bool {
 
 /// Returns the name of a message's type as etcd logs it.
 pub(super) fn type_name(message: &Message) -> &'static str {
-    let name = MessageType::try_from(message.r#type).ok().map(|kind| kind.as_str_name());
-    name.or_else(|| quoin_api::peer_extensions::name(message.r#type)).unwrap_or("unknown")
+    match MessageType::try_from(message.r#type) {
+        Ok(kind) => kind.as_str_name(),
+        Err(_) => quoin_api::peer_extensions::name(message.r#type).unwrap_or("unknown"),
+    }
 }
 
 /// Buffer of received bytes that have not been decoded yet.
@@ -220,6 +222,7 @@ impl InputBuffer {
     fn consume(&mut self, at: usize, length: u64) {
         let length = usize::try_from(length).expect("a buffered payload's length fits in usize");
         self.0.advance(at + length);
+
         // Streams are long-lived, so do not retain the memory of one large append.
         if self.0.is_empty() && length > RETAINED_BYTES_MAX {
             self.0 = BytesMut::new();
@@ -234,6 +237,7 @@ fn put_with_length(message: &impl prost::Message, out: &mut BytesMut) {
     out.put_u64(0);
     // Encode in place to avoid copying an append, which can be many megabytes.
     message.encode(out).expect("BytesMut grows as needed");
+
     let length = (out.len() - start - LENGTH_BYTES) as u64;
     out[start..start + LENGTH_BYTES].copy_from_slice(&length.to_be_bytes());
 }
@@ -258,6 +262,7 @@ fn check_contents(mut payload: &[u8]) -> Result<(), FrameError> {
     const ENTRIES: u32 = 7;
     const SNAPSHOT: u32 = 9;
     const RESPONSES: u32 = 14;
+
     let mut entries = 0_u64;
     let mut snapshot_bytes = 0_u64;
     let context = prost::encoding::DecodeContext::default();
@@ -276,6 +281,7 @@ fn check_contents(mut payload: &[u8]) -> Result<(), FrameError> {
             _ => {}
         }
     }
+
     if entries > limits::MESSAGE_ENTRIES {
         return Err(FrameError::TooManyEntries);
     }

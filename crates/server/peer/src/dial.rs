@@ -38,6 +38,19 @@ pub(super) struct PeerConnection {
     pub(super) driver: Option<ConnectionDriver>,
 }
 
+impl PeerConnection {
+    /// Returns whether the connection can carry another request.
+    pub(super) fn is_reusable(&self) -> bool {
+        self.driver.is_some()
+    }
+}
+
+/// A connection that is kept for the next request to the same URL.
+pub(super) struct IdleConnection {
+    pub(super) url: PeerUrl,
+    pub(super) connection: PeerConnection,
+}
+
 /// An error in a request to a peer.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PeerRequestError {
@@ -63,6 +76,7 @@ fn with_source(error: &hyper::Error) -> String {
     if let Some(reason) = tls_reason(io_error) {
         return reason;
     }
+
     match io_error.kind() {
         // Use Go's wording, so that searches for etcd's message match.
         io::ErrorKind::UnexpectedEof => "unexpected EOF".to_owned(),
@@ -91,6 +105,7 @@ pub(super) async fn connect(
         ReadTimeout::Enabled => TimeoutIo::reads_and_writes(io, limits::IO_DEADLINE),
         ReadTimeout::Disabled => TimeoutIo::writes(io, limits::IO_DEADLINE),
     };
+
     let (sender, driver) =
         http1::Builder::new().title_case_headers(true).handshake(TokioIo::new(io)).await?;
     Ok(PeerConnection { sender, driver: Some(driver) })
@@ -100,11 +115,14 @@ pub(super) async fn connect(
 async fn open(shared: &TransportContext, url: &PeerUrl) -> Result<MaybeTlsStream, ConnectError> {
     let dialer = &shared.options.dialer;
     // Without a timeout, TCP would back off for minutes and be slow to notice a healed partition.
-    let timed_out =
-        |_| ConnectError::unreachable(url, io::Error::new(io::ErrorKind::TimedOut, "i/o timeout"));
-    let socket =
-        timeout(shared.dial_timeout(), dialer.open_socket(url)).await.map_err(timed_out)??;
-    timeout(shared.dial_timeout(), dialer.handshake(socket, url)).await.map_err(timed_out)?
+    let limit = shared.dial_timeout();
+    let timed_out = |_| {
+        let reason = io::Error::new(io::ErrorKind::TimedOut, "i/o timeout");
+        ConnectError::unreachable(url, reason)
+    };
+
+    let socket = timeout(limit, dialer.open_socket(url)).await.map_err(timed_out)??;
+    timeout(limit, dialer.handshake(socket, url)).await.map_err(timed_out)?
 }
 
 /// Runs `work` while driving the connection in the same task. If the connection fails, waits for
@@ -115,6 +133,7 @@ pub(super) async fn drive<T>(
 ) -> Result<T, PeerRequestError> {
     let mut work = pin!(work);
     let Some(running) = driver else { return work.await };
+
     let io_error = tokio::select! {
         // Poll `work` first, so that a response that arrived just before the connection closed is
         // not lost.
@@ -122,9 +141,13 @@ pub(super) async fn drive<T>(
         done = &mut work => return done,
         end = running => end.err(),
     };
+
     // Clearing the driver signals to the caller that the connection cannot be reused.
     *driver = None;
-    work.await.map_err(|error| io_error.map_or(error, PeerRequestError::PeerConnection))
+    match (work.await, io_error) {
+        (Err(_), Some(cause)) => Err(PeerRequestError::PeerConnection(cause)),
+        (result, _) => result,
+    }
 }
 
 /// Builds a request to a peer, with this member's identity headers.
@@ -138,10 +161,12 @@ pub(super) fn request(
     let mut request = Request::new(body);
     *request.method_mut() = method;
     *request.uri_mut() = path.parse().expect("peer API paths are valid URIs");
+
     let headers = request.headers_mut();
     headers.insert(HOST, url.host_header());
     shared.identity.add_headers(headers);
     shared.history().add_header(headers);
+
     if url.scheme == PeerScheme::Http {
         quoin_tls::prepare_request(&mut request, &url.authority);
     }

@@ -67,8 +67,7 @@ impl ConnectError {
     }
 
     pub(super) fn unreachable(url: &PeerUrl, reason: io::Error) -> Self {
-        let (network, address) = (url.network(), url.authority.clone());
-        Self::Unreachable { network, address, reason }
+        Self::Unreachable { network: url.network(), address: url.authority.clone(), reason }
     }
 }
 
@@ -77,19 +76,17 @@ impl Dialer {
     /// certificate if it is `None`. Connections are bound to `local_address` if given.
     pub fn new(tls: Option<Connector>, local_address: Option<IpAddr>) -> Self {
         let tls = tls.map_or_else(OnceLock::new, OnceLock::from);
-        Self {
-            shared: Arc::new(DialerState { tls, local_address, history: HistoryGate::default() }),
-            is_anonymous: false,
-        }
+        let state = DialerState { tls, local_address, history: HistoryGate::default() };
+        Self { shared: Arc::new(state), is_anonymous: false }
     }
 
-    /// Returns a dialer whose requests state no history, so that every history responds to them.
+    /// Returns a dialer whose requests claim no history, so that members of any history respond.
     #[must_use]
     pub fn anonymous(&self) -> Self {
         Self { shared: Arc::clone(&self.shared), is_anonymous: true }
     }
 
-    /// Returns the history that all requests of this member state.
+    /// Returns the history that this member claims in its requests.
     pub fn history(&self) -> &HistoryGate {
         &self.shared.history
     }
@@ -137,13 +134,16 @@ impl Dialer {
 
     /// Opens the underlying TCP or Unix connection, without TLS.
     pub(super) async fn open_socket(&self, url: &PeerUrl) -> Result<Socket, ConnectError> {
-        let failed = |error| ConnectError::unreachable(url, error);
         if matches!(url.scheme, PeerScheme::Unix | PeerScheme::Unixs) {
-            return UnixStream::connect(&url.authority).await.map(Socket::Unix).map_err(failed);
+            let connected = UnixStream::connect(&url.authority).await;
+            let stream = connected.map_err(|error| ConnectError::unreachable(url, error))?;
+            return Ok(Socket::Unix(stream));
         }
+
         // The source address matters because peers check it against this member's certificate. On a
         // multihomed host, the OS could pick an address that the certificate does not list.
-        Ok(Socket::Tcp(dial(&url.authority, proxy_mode(url), self.shared.local_address).await?))
+        let stream = dial(&url.authority, proxy_mode(url), self.shared.local_address).await?;
+        Ok(Socket::Tcp(stream))
     }
 
     /// Performs the TLS handshake if the URL's scheme requires it.
@@ -169,6 +169,7 @@ impl Dialer {
         if let Some(connector) = self.shared.tls.get() {
             return Ok(connector);
         }
+
         // Two tasks may race to create the connector; only one is kept.
         let connector = Connector::new(TlsOptions::default()).map_err(ConnectError::TlsSetup)?;
         Ok(self.shared.tls.get_or_init(|| connector))

@@ -41,7 +41,9 @@ pub async fn serve_starting(
 async fn accept_loop(listener: &PeerListener, handler: Option<&StartupHandler>) {
     let mut connections = JoinSet::new();
     loop {
+        // Reap finished tasks, so that the set's length is the number of open connections.
         while connections.try_join_next().is_some() {}
+
         match listener.socket.accept().await {
             Ok(stream) if connections.len() < limits::CONNECTIONS => {
                 connections.spawn(serve_one(stream, listener.tls.clone(), handler.cloned()));
@@ -56,13 +58,16 @@ async fn accept_loop(listener: &PeerListener, handler: Option<&StartupHandler>) 
 
 async fn serve_one(stream: Socket, tls: Option<Arc<Acceptor>>, handler: Option<StartupHandler>) {
     let Some(stream) = open(stream, tls.as_deref(), log::write).await else { return };
+
     let service = service_fn(|request| {
         let handled = handler.as_ref().map(|handler| handler(request));
         async move {
-            let response = OptionFuture::from(handled).await.flatten();
-            Ok::<_, Infallible>(response.unwrap_or_else(starting).map(PeerBody::from))
+            let served = OptionFuture::from(handled).await.flatten();
+            let response = served.unwrap_or_else(starting);
+            Ok::<_, Infallible>(response.map(PeerBody::from))
         }
     });
+
     // Ignore connection errors; the peer retries.
     http1::Builder::new()
         .timer(TokioTimer::new())

@@ -93,59 +93,62 @@ impl Transport {
         if request.method() != Method::GET {
             return method_not_allowed(Method::GET);
         }
-        let mut response =
-            self.stream_checked(request, certificate).unwrap_or_else(HttpRejection::into_response);
+
+        let attached = self.attach_stream(request, certificate);
+        let mut response = attached.unwrap_or_else(HttpRejection::into_response);
+
         let headers = response.headers_mut();
         headers.insert(headers::SERVER_VERSION, self.shared.identity.version().clone());
         headers.insert(headers::EXTENSIONS, HeaderValue::from_static("1"));
         self.with_cluster_id(response)
     }
 
-    fn stream_checked(
+    fn attach_stream(
         &self,
         request: &Request<Incoming>,
         certificate: &PeerCertificate,
     ) -> Result<Response<PeerBody>, HttpRejection> {
-        self.check(request.headers())?;
-        let refuse = |status, text| Err(HttpRejection::new(status, text));
-        let (directory, name) = request.uri().path().rsplit_once('/').unwrap_or_default();
-        let kind = match directory {
-            path if path == StreamKind::Append.path() => StreamKind::Append,
-            path if path == StreamKind::Message.path() => StreamKind::Message,
-            _ => return refuse(StatusCode::NOT_FOUND, "invalid path"),
-        };
-        let Some(from) = parse_id(name) else {
-            return refuse(StatusCode::NOT_FOUND, "invalid from");
-        };
-        // A removed member must get 410 and shut down. With the 404 below, it would retry forever.
-        if self.shared.inbound.is_removed(from) {
-            self.log_rejected("rejected stream from remote peer because it was removed", from);
-            return refuse(StatusCode::GONE, "removed member");
-        }
-        let local = id_text(self.shared.options.node_id);
-        if !self.is_peer(from) {
-            // The sender may be a member, even the leader, whose addition is not in the local log
-            // yet. Record its URLs so that Raft can respond to it.
-            self.record_remote(Some(from), request.headers());
-            if let Some(url) = headers::sender_url(request.headers()) {
-                self.shared.inbound.dialed_by_stranger(url);
-            }
-            self.log_rejected("failed to find remote peer in cluster", from);
-            return refuse(StatusCode::NOT_FOUND, "error sender not found");
-        }
-        // The sender is looking for another member that used to have this address.
-        if headers::text(request.headers(), &headers::RAFT_TO) != local {
-            self.log_rejected("ignored streaming request; ID mismatch", from);
-            return refuse(StatusCode::PRECONDITION_FAILED, "to field mismatch");
-        }
+        let fields = request.headers();
+        self.check_identity(fields)?;
+        let (kind, from) = parse_stream_path(request.uri().path())?;
+        self.check_stream_addresses(from, fields)?;
         // Authenticate the sender: the new stream replaces the member's current one and receives
         // all its entries.
         self.check_certificate(from, certificate)?;
-        self.link(from).inspect(|link| link.note_extensions(request.headers()));
-        match self.attach(from, kind, claimed_history(request.headers()).applied) {
-            Some(body) => Ok(Response::new(PeerBody::Stream(Box::new(body)))),
-            None => refuse(StatusCode::NOT_FOUND, "error sender not found"),
+
+        if let Some(link) = self.link(from) {
+            link.note_extensions(fields);
         }
+        let history = claimed_history(fields).applied;
+        let body = self.attach(from, kind, history).ok_or_else(sender_not_found)?;
+        Ok(Response::new(PeerBody::Stream(Box::new(body))))
+    }
+
+    /// Rejects a stream request that is not from a peer, or is addressed to another member.
+    fn check_stream_addresses(&self, from: u64, fields: &HeaderMap) -> Result<(), HttpRejection> {
+        // A removed member must get 410 and shut down. With the 404 below, it would retry forever.
+        if self.shared.inbound.is_removed(from) {
+            self.log_rejected("rejected stream from remote peer because it was removed", from);
+            return Err(HttpRejection::new(StatusCode::GONE, "removed member"));
+        }
+
+        if !self.is_peer(from) {
+            // The sender may be a member, even the leader, whose addition is not in the local log
+            // yet. Record its URLs so that Raft can respond to it.
+            self.record_remote(from, fields);
+            if let Some(url) = headers::sender_url(fields) {
+                self.shared.inbound.dialed_by_stranger(url);
+            }
+            self.log_rejected("failed to find remote peer in cluster", from);
+            return Err(sender_not_found());
+        }
+
+        // The sender is looking for another member that used to have this address.
+        if headers::text(fields, &headers::RAFT_TO) != id_text(self.shared.options.node_id) {
+            self.log_rejected("ignored streaming request; ID mismatch", from);
+            return Err(HttpRejection::new(StatusCode::PRECONDITION_FAILED, "to field mismatch"));
+        }
+        Ok(())
     }
 
     /// Handles `POST /raft`, which delivers a single Raft message.
@@ -157,57 +160,57 @@ impl Transport {
         if request.method() != Method::POST {
             return method_not_allowed(Method::POST);
         }
-        let response = match self.check(request.headers()) {
-            Ok(()) => {
-                self.record_remote(None, request.headers());
-                self.message(request.into_body(), certificate).await
-            }
-            Err(refusal) => Err(refusal),
-        };
-        self.with_cluster_id(response.unwrap_or_else(HttpRejection::into_response))
+
+        let received = self.receive_message(request, certificate).await;
+        self.with_cluster_id(received.unwrap_or_else(HttpRejection::into_response))
     }
 
-    async fn message(
+    async fn receive_message(
         &self,
-        body: Incoming,
+        request: Request<Incoming>,
         certificate: &PeerCertificate,
     ) -> Result<Response<PeerBody>, HttpRejection> {
-        let bad = |text| HttpRejection::new(StatusCode::BAD_REQUEST, text);
-        let body = self.read_message_body(body).await.map_err(|error| {
+        self.admit_post(request.headers())?;
+
+        let body = self.read_message_body(request.into_body()).await.map_err(|error| {
             self.log_failed("failed to read Raft message", error);
-            bad("error reading raft message")
+            HttpRejection::new(StatusCode::BAD_REQUEST, "error reading raft message")
         })?;
         let message = codec::decode_body(&body).map_err(|error| {
             self.log_failed("failed to unmarshal Raft message", error.to_string());
-            bad("error unmarshalling raft message")
+            HttpRejection::new(StatusCode::BAD_REQUEST, "error unmarshalling raft message")
         })?;
         if let Some(link) = self.link(message.from) {
             link.traffic.received(body.len() as u64);
         }
+
         self.check_addresses(&message)?;
         self.check_certificate(message.from, certificate)?;
+
         match self.shared.inbound.message(message) {
             Ok(()) => Ok(no_content()),
             Err(rejected @ (MessageRejected::QueueFull | MessageRejected::Failed(_))) => {
                 self.log_failed("failed to process Raft message", rejected.to_string());
-                let text = "error processing raft message";
-                Err(HttpRejection::new(StatusCode::INTERNAL_SERVER_ERROR, text))
+                Err(processing_failed())
             }
         }
     }
 
     /// Handles `GET /raft/state-transfer`, which a leader sends before each snapshot.
     fn offer(&self, request: &Request<Incoming>) -> Response<PeerBody> {
-        let offer = self.check(request.headers()).map(|()| self.shared.inbound.snapshot_offer());
-        let response = offer.and_then(|offer| match offer {
-            SnapshotOffer::Transfer(bytes) => Ok(Response::new(PeerBody::from(bytes))),
-            SnapshotOffer::DatabaseOnly => Ok(not_found()),
+        if let Err(rejection) = self.check_identity(request.headers()) {
+            return self.with_cluster_id(rejection.into_response());
+        }
+
+        let response = match self.shared.inbound.snapshot_offer() {
+            SnapshotOffer::Transfer(bytes) => Response::new(PeerBody::from(bytes)),
+            SnapshotOffer::DatabaseOnly => not_found(),
             SnapshotOffer::Unavailable | SnapshotOffer::Unreachable => {
                 let text = "another snapshot is being received";
-                Err(HttpRejection::new(StatusCode::SERVICE_UNAVAILABLE, text))
+                HttpRejection::new(StatusCode::SERVICE_UNAVAILABLE, text).into_response()
             }
-        });
-        self.with_cluster_id(response.unwrap_or_else(HttpRejection::into_response))
+        };
+        self.with_cluster_id(response)
     }
 
     /// Handles the POST that delivers a snapshot message and its state.
@@ -220,76 +223,101 @@ impl Transport {
         if request.method() != Method::POST {
             return method_not_allowed(Method::POST);
         }
-        let response = match self.check(request.headers()) {
-            Ok(()) => {
-                self.record_remote(None, request.headers());
-                self.database(form, request.into_body(), certificate).await
-            }
-            Err(refusal) => Err(refusal),
-        };
-        self.with_cluster_id(response.unwrap_or_else(HttpRejection::into_response))
+
+        let received = self.receive_snapshot(form, request, certificate).await;
+        self.with_cluster_id(received.unwrap_or_else(HttpRejection::into_response))
     }
 
-    async fn database(
+    async fn receive_snapshot(
         &self,
         form: SnapshotForm,
-        body: Incoming,
+        request: Request<Incoming>,
         certificate: &PeerCertificate,
     ) -> Result<Response<PeerBody>, HttpRejection> {
+        self.admit_post(request.headers())?;
+        let body = request.into_body();
+
         // Limit concurrency, because each snapshot writes a full database to disk. The sender
         // retries.
         let Ok(_permit) = self.snapshots_received.try_acquire() else {
             let text = "too many snapshots are being received";
             return Err(HttpRejection::new(StatusCode::SERVICE_UNAVAILABLE, text));
         };
+
+        let (header, body) = self.open_snapshot(form, body).await?;
+        // Check before reading the database, which can take minutes.
+        self.check_addresses(&header)?;
+        self.check_certificate(header.from, certificate)?;
+
+        self.save_snapshot(header, body).await?;
+        Ok(no_content())
+    }
+
+    /// Reads the `MsgSnap` at the start of an upload. Returns it with the unread state.
+    async fn open_snapshot(
+        &self,
+        form: SnapshotForm,
+        body: Incoming,
+    ) -> Result<(Message, SnapshotBody), HttpRejection> {
         let inbound = &self.shared.inbound;
         // Do not treat a removed member as unknown: it must get the 403 that reports its removal.
         let is_unknown_sender = |from| !inbound.is_known(from) && !inbound.is_removed(from);
-        let opened = SnapshotBody::open(form, body, is_unknown_sender).await;
-        let (header, body) = opened.map_err(|error| {
-            if let HeaderError::UnknownSender(from) = error {
+
+        let (header, body) = match SnapshotBody::open(form, body, is_unknown_sender).await {
+            Ok(opened) => opened,
+            Err(HeaderError::UnknownSender(from)) => {
                 self.log_rejected("rejected snapshot from a sender that is not a member", from);
                 // The local membership may be stale. Start a lookup, so that a retry can succeed.
-                self.shared.inbound.unknown_sender(from);
-                let text = "error processing raft message";
-                return HttpRejection::new(StatusCode::INTERNAL_SERVER_ERROR, text);
+                inbound.unknown_sender(from);
+                return Err(processing_failed());
             }
-            self.log_failed("failed to decode Raft message", error.to_string());
-            let text = format!("failed to decode raft message ({error})");
-            HttpRejection::new(StatusCode::BAD_REQUEST, text)
-        })?;
+            Err(error @ (HeaderError::Frame(_) | HeaderError::Read(_))) => {
+                self.log_failed("failed to decode Raft message", error.to_string());
+                let text = format!("failed to decode raft message ({error})");
+                return Err(HttpRejection::new(StatusCode::BAD_REQUEST, text));
+            }
+        };
+
         if !codec::is_snapshot(&header) {
             self.log_failed("unexpected Raft message type", codec::type_name(&header).to_owned());
             return Err(HttpRejection::new(StatusCode::BAD_REQUEST, "wrong raft message type"));
         }
-        // Check before reading the database, which can take minutes.
-        self.check_addresses(&header)?;
-        self.check_certificate(header.from, certificate)?;
-        let (from, index) = (header.from, snapshot::index(&header));
+        Ok((header, body))
+    }
+
+    /// Passes a snapshot to the local member, and waits until it is durable.
+    async fn save_snapshot(
+        &self,
+        header: Message,
+        body: SnapshotBody,
+    ) -> Result<(), HttpRejection> {
+        let from = header.from;
+        let index = snapshot::index(&header);
         let log_progress = |record: LogRecord| {
-            let local = id_text(self.shared.options.node_id);
-            let record = record.with("local-member-id", local);
-            let record = record.with("remote-snapshot-sender-id", id_text(from));
-            self.shared.log(&record.with("incoming-snapshot-index", index));
+            let record = record
+                .with("local-member-id", id_text(self.shared.options.node_id))
+                .with("remote-snapshot-sender-id", id_text(from))
+                .with("incoming-snapshot-index", index);
+            self.shared.log(&record);
         };
         log_progress(record!(Info, "receiving database snapshot"));
-        let body = body.counted_by(self.link(from).map(|link| Arc::clone(&link.traffic)));
-        match self.shared.inbound.snapshot(header, body).await {
-            Ok(()) => {
-                log_progress(record!(Info, "received and saved database snapshot"));
-                Ok(no_content())
-            }
-            Err(error) => {
-                self.log_failed("failed to save incoming database snapshot", error.clone());
-                Err(HttpRejection::new(StatusCode::INTERNAL_SERVER_ERROR, error))
-            }
+
+        let traffic = self.link(from).map(|link| Arc::clone(&link.traffic));
+        let body = body.counted_by(traffic);
+        if let Err(error) = self.shared.inbound.snapshot(header, body).await {
+            self.log_failed("failed to save incoming database snapshot", error.clone());
+            return Err(HttpRejection::new(StatusCode::INTERNAL_SERVER_ERROR, error));
         }
+
+        log_progress(record!(Info, "received and saved database snapshot"));
+        Ok(())
     }
 
     fn members(&self, request: &Request<Incoming>) -> Response<PeerBody> {
         if request.method() != Method::GET {
             return method_not_allowed(Method::GET);
         }
+
         let members = self.shared.inbound.members() + "\n";
         self.with_cluster_id(json(members))
     }
@@ -298,31 +326,42 @@ impl Transport {
         if request.method() != Method::GET {
             return method_not_allowed(Method::GET);
         }
+
         let mut response = json(self.shared.inbound.versions());
         let version = HeaderValue::from_static(env!("CARGO_PKG_VERSION"));
         response.headers_mut().insert(headers::QUOIN_VERSION, version);
         response
     }
 
+    /// Checks the identity of a POST's sender, and records its URLs if it is unknown.
+    fn admit_post(&self, fields: &HeaderMap) -> Result<(), HttpRejection> {
+        self.check_identity(fields)?;
+
+        if let Some(from) = parse_id(headers::text(fields, &headers::SERVER_FROM)) {
+            self.record_remote(from, fields);
+        }
+        Ok(())
+    }
+
     /// Rejects a sender from another cluster or with an incompatible version.
-    fn check(&self, headers: &HeaderMap) -> Result<(), HttpRejection> {
-        self.shared.identity.check(headers).map_err(|mismatch| {
-            let text = match mismatch {
-                headers::IdentityMismatch::MinorVersion => "failed version compatibility check",
-                headers::IdentityMismatch::ClusterId => "request cluster ID mismatch",
-            };
-            let stated = |name: &HeaderName| headers::text(headers, name).to_owned();
-            self.shared.log(&record!(
-                Warn, text,
-                "local-member-id" => id_text(self.shared.options.node_id),
-                "local-member-cluster-id" => id_text(self.shared.options.cluster_id),
-                "remote-peer-server-name" => stated(&headers::SERVER_FROM),
-                "remote-peer-server-version" => stated(&headers::SERVER_VERSION),
-                "remote-peer-cluster-id" => stated(&headers::CLUSTER_ID),
-                "error" => mismatch.text(),
-            ));
-            HttpRejection::new(StatusCode::PRECONDITION_FAILED, mismatch.text())
-        })
+    fn check_identity(&self, fields: &HeaderMap) -> Result<(), HttpRejection> {
+        let Err(mismatch) = self.shared.identity.check(fields) else { return Ok(()) };
+
+        let text = match mismatch {
+            headers::IdentityMismatch::MinorVersion => "failed version compatibility check",
+            headers::IdentityMismatch::ClusterId => "request cluster ID mismatch",
+        };
+        let stated = |name: &HeaderName| headers::text(fields, name).to_owned();
+        self.shared.log(&record!(
+            Warn, text,
+            "local-member-id" => id_text(self.shared.options.node_id),
+            "local-member-cluster-id" => id_text(self.shared.options.cluster_id),
+            "remote-peer-server-name" => stated(&headers::SERVER_FROM),
+            "remote-peer-server-version" => stated(&headers::SERVER_VERSION),
+            "remote-peer-cluster-id" => stated(&headers::CLUSTER_ID),
+            "error" => mismatch.text(),
+        ));
+        Err(HttpRejection::new(StatusCode::PRECONDITION_FAILED, mismatch.text()))
     }
 
     /// Rejects a message that is from a removed member or addressed to another member.
@@ -332,6 +371,7 @@ impl Transport {
             let text = "cannot process message from removed member";
             return Err(HttpRejection::new(StatusCode::FORBIDDEN, text));
         }
+
         if message.to != self.shared.options.node_id {
             self.log_rejected("rejected Raft message to mismatch member", message.from);
             return Err(HttpRejection::new(StatusCode::PRECONDITION_FAILED, "to field mismatch"));
@@ -346,33 +386,31 @@ impl Transport {
         from: u64,
         certificate: &PeerCertificate,
     ) -> Result<(), HttpRejection> {
-        if !self.shared.options.verifies_sender
-            || self
-                .link(from)
-                .is_some_and(|link| link.any_host(|host| certificate.is_valid_for(host)))
+        if !self.shared.options.verifies_sender {
+            return Ok(());
+        }
+        if let Some(link) = self.link(from)
+            && link.any_host(|host| certificate.is_valid_for(host))
         {
             return Ok(());
         }
-        self.log_rejected(
-            "rejected a sender whose certificate is not valid for its peer URLs",
-            from,
-        );
+
+        let warning = "rejected a sender whose certificate is not valid for its peer URLs";
+        self.log_rejected(warning, from);
         // Not 403, which the sender would interpret as its removal from the cluster.
-        Err(HttpRejection::new(
-            StatusCode::UNAUTHORIZED,
-            "the certificate does not match the sender",
-        ))
+        let text = "the certificate does not match the sender";
+        Err(HttpRejection::new(StatusCode::UNAUTHORIZED, text))
     }
 
     /// Records the peer URLs in the request headers of an unknown sender, so that Raft can respond
     /// to it.
-    fn record_remote(&self, from: Option<u64>, headers: &HeaderMap) {
-        let from = from.or_else(|| parse_id(headers::text(headers, &headers::SERVER_FROM)));
-        let (Some(from), Some(urls)) = (from, headers.get(headers::PEER_URLS)) else { return };
+    fn record_remote(&self, from: u64, fields: &HeaderMap) {
+        let Some(urls) = fields.get(headers::PEER_URLS) else { return };
         // Removed members get no responses, and the URLs of known peers are never overridden.
         if self.shared.inbound.is_removed(from) || self.link(from).is_some() {
             return;
         }
+
         let urls = urls.to_str().unwrap_or_default();
         let urls: Vec<String> = urls.split(',').map(str::to_owned).collect();
         if let Err(error) = self.add_remote(from, &urls) {
@@ -385,27 +423,36 @@ impl Transport {
     async fn read_message_body(&self, mut body: Incoming) -> Result<BytesMut, String> {
         let mut buffer = BytesMut::new();
         let mut limit = limits::SHORT_MESSAGE_BYTES;
-        let mut is_head_read = false;
-        while let Some(chunk) = snapshot::next_chunk(&mut body).await.map_err(|e| e.to_string())? {
-            if !is_head_read {
+
+        loop {
+            let next = snapshot::next_chunk(&mut body).await.map_err(|error| error.to_string())?;
+            let Some(chunk) = next else { return Ok(buffer) };
+
+            if buffer.len() < HEAD_BYTES {
                 // The prefix may span chunks, so combine the buffered bytes with the new chunk.
-                let missing = HEAD_BYTES.saturating_sub(buffer.len()).min(chunk.len());
-                let head = [&buffer[..], &chunk[..missing]].concat();
-                let head = MessagePrefix::parse(&head[..head.len().min(HEAD_BYTES)]);
-                is_head_read = buffer.len() + chunk.len() >= HEAD_BYTES;
-                limit = head.limit();
-                if is_head_read && !self.shared.inbound.is_known(head.from) {
-                    // Use a lower limit for unknown senders, because any host that reaches the port
-                    // could otherwise pin memory.
-                    limit = limit.min(limits::UNKNOWN_SENDER_MESSAGE_BYTES);
-                }
+                let missing = (HEAD_BYTES - buffer.len()).min(chunk.len());
+                let prefix = [&buffer[..], &chunk[..missing]].concat();
+                limit = self.message_limit(&prefix);
             }
+
             if (buffer.len() + chunk.len()) as u64 > limit {
                 return Err(format!("more than {limit} bytes"));
             }
             buffer.extend_from_slice(&chunk);
         }
-        Ok(buffer)
+    }
+
+    /// Returns the size limit of a posted message, given up to [`HEAD_BYTES`] of its start.
+    fn message_limit(&self, prefix: &[u8]) -> u64 {
+        let head = MessagePrefix::parse(prefix);
+        let is_complete = prefix.len() == HEAD_BYTES;
+
+        // Use a lower limit for unknown senders, because any host that reaches the port could
+        // otherwise pin memory.
+        if is_complete && !self.shared.inbound.is_known(head.from) {
+            return head.limit().min(limits::UNKNOWN_SENDER_MESSAGE_BYTES);
+        }
+        head.limit()
     }
 
     fn with_cluster_id(&self, mut response: Response<PeerBody>) -> Response<PeerBody> {
@@ -430,4 +477,29 @@ impl Transport {
             "error" => error,
         ));
     }
+}
+
+/// Returns the stream type and the sender's ID in the path of a stream request.
+fn parse_stream_path(path: &str) -> Result<(StreamKind, u64), HttpRejection> {
+    let (directory, name) = path.rsplit_once('/').unwrap_or_default();
+    let kind = if directory == StreamKind::Append.path() {
+        StreamKind::Append
+    } else if directory == StreamKind::Message.path() {
+        StreamKind::Message
+    } else {
+        return Err(HttpRejection::new(StatusCode::NOT_FOUND, "invalid path"));
+    };
+
+    let Some(from) = parse_id(name) else {
+        return Err(HttpRejection::new(StatusCode::NOT_FOUND, "invalid from"));
+    };
+    Ok((kind, from))
+}
+
+fn sender_not_found() -> HttpRejection {
+    HttpRejection::new(StatusCode::NOT_FOUND, "error sender not found")
+}
+
+fn processing_failed() -> HttpRejection {
+    HttpRejection::new(StatusCode::INTERNAL_SERVER_ERROR, "error processing raft message")
 }

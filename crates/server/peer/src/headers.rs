@@ -1,4 +1,7 @@
 //! The identity headers that members exchange, and the compatibility checks on them.
+//!
+//! Every request names its sender's member ID, cluster ID and versions. As in etcd, the receiver
+//! checks the versions first and the cluster ID second.
 
 use hyper::HeaderMap;
 use hyper::header::{HeaderName, HeaderValue, InvalidHeaderValue};
@@ -42,14 +45,16 @@ impl MinorVersion {
     /// Parses `x.y.z`, with an optional pre-release or build suffix.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let release = text.split(['-', '+']).next()?;
-        let mut parts = release.split('.').map(|part| {
-            let digits = !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
-            if digits { part.parse().ok() } else { None }
-        });
-        let (major, minor, _patch): (u64, u64, u64) =
-            (parts.next()??, parts.next()??, parts.next()??);
+        let mut numbers = release.split('.');
+        let major = parse_decimal(numbers.next()?)?;
+        let minor = parse_decimal(numbers.next()?)?;
+        let _patch = parse_decimal(numbers.next()?)?;
+
         // Reject a fourth component: it is not a valid etcd version and would compare incorrectly.
-        parts.next().is_none().then_some(Self { major, minor })
+        if numbers.next().is_some() {
+            return None;
+        }
+        Some(Self { major, minor })
     }
 }
 
@@ -122,6 +127,7 @@ impl LocalIdentity {
         headers.insert(SERVER_VERSION, self.version.clone());
         headers.insert(MIN_CLUSTER_VERSION, self.min_cluster_version.clone());
         headers.insert(CLUSTER_ID, self.cluster_id.clone());
+
         // An empty header would be parsed as one URL without a host.
         if !self.peer_urls.is_empty() {
             headers.insert(PEER_URLS, self.peer_urls.clone());
@@ -138,6 +144,7 @@ impl LocalIdentity {
         if server < self.min_cluster || min_cluster > self.server {
             return Err(IdentityMismatch::MinorVersion);
         }
+
         // All members format the ID identically, so compare the strings.
         if headers.get(CLUSTER_ID) != Some(&self.cluster_id) {
             return Err(IdentityMismatch::ClusterId);
@@ -162,9 +169,21 @@ pub fn sender_url(headers: &HeaderMap) -> Option<&str> {
     text(headers, &PEER_URLS).split_terminator(',').next()
 }
 
+/// Returns the version in the header `name`, or `None` if it is malformed.
 fn header_version(headers: &HeaderMap, name: &HeaderName) -> Option<MinorVersion> {
-    let stated = headers.get(name).map_or(Ok(""), HeaderValue::to_str).ok()?;
-    MinorVersion::parse(if stated.is_empty() { DEFAULT_VERSION } else { stated })
+    let stated = match headers.get(name) {
+        Some(value) if !value.is_empty() => value.to_str().ok()?,
+        Some(_) | None => DEFAULT_VERSION,
+    };
+    MinorVersion::parse(stated)
+}
+
+/// Parses a number that has only digits, and no sign.
+fn parse_decimal(text: &str) -> Option<u64> {
+    if !text.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    text.parse().ok()
 }
 
 #[cfg(test)]

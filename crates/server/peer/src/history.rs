@@ -1,4 +1,4 @@
-//! Keeps members of different histories apart.
+//! Keeps members of different [histories](quoin_api::history) apart.
 //!
 //! Every request and response between quoin members has the header `X-Quoin-History`, with the
 //! applied and the current history of its sender. A conflict is rejected with 412 before any other
@@ -19,7 +19,7 @@ pub const HISTORY_MISMATCH: &str = "history mismatch";
 
 const HISTORY: HeaderName = HeaderName::from_static("x-quoin-history");
 
-/// The history that this member states to its peers. It is unknown until the member sets it.
+/// The history that this member claims to its peers. It is unknown until the member sets it.
 #[derive(Debug, Default)]
 pub struct HistoryGate {
     state: Mutex<HistoryGateState>,
@@ -47,12 +47,16 @@ impl HistoryGate {
         !self.claim().current.conflicts_with(other)
     }
 
+    /// Adds this member's history to `headers`, unless it is unknown.
     pub(super) fn add_header(&self, headers: &mut HeaderMap) {
         let claim = self.claim();
-        if claim.current != HistoryId::UNKNOWN {
-            let value = HeaderValue::try_from(format!("{} {}", claim.applied, claim.current));
-            headers.insert(HISTORY, value.expect("a history ID is a valid header value"));
+        if claim.current == HistoryId::UNKNOWN {
+            return;
         }
+
+        let text = format!("{} {}", claim.applied, claim.current);
+        let value = HeaderValue::try_from(text).expect("a history ID is a valid header value");
+        headers.insert(HISTORY, value);
     }
 
     fn claim(&self) -> HistoryClaim {
@@ -68,8 +72,10 @@ impl HistoryGate {
 /// Returns the history in a peer's headers, which is unknown if they have none.
 #[must_use]
 pub fn claimed_history(headers: &HeaderMap) -> HistoryClaim {
-    let text = headers.get(HISTORY).and_then(|value| value.to_str().ok());
-    let mut ids = text.unwrap_or_default().split(' ');
-    let mut next = || ids.next().and_then(|id| id.parse().ok()).unwrap_or_default();
-    HistoryClaim { applied: next(), current: next() }
+    let mut ids = super::headers::text(headers, &HISTORY).split(' ');
+    let mut next_id = || ids.next().and_then(|id| id.parse().ok()).unwrap_or_default();
+
+    let applied = next_id();
+    let current = next_id();
+    HistoryClaim { applied, current }
 }

@@ -115,16 +115,19 @@ impl IdleTimer {
             self.waiting_since = None;
             return polled;
         }
+
         let since = *self.waiting_since.get_or_insert_with(Instant::now);
         let due = since + self.limit;
         // The socket may never wake this task again, so register a timer.
         let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(due)));
+
         loop {
             ready!(timer.as_mut().poll(context));
             if Instant::now() >= due {
                 let text = format!("{operation} deadline of {:?} exceeded", self.limit);
                 return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, text)));
             }
+
             // The timer was set for an earlier wait that completed in time. Resetting it lazily
             // here, rather than on every wait, costs at most one update per timeout period.
             timer.as_mut().reset(due);

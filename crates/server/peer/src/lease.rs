@@ -72,10 +72,12 @@ impl LeaseRequest {
 
     fn decode(path: &str, body: Bytes) -> Option<Self> {
         if path == RENEW_PATH {
-            return LeaseKeepAliveRequest::decode(body).ok().map(|request| Self::Renew(request.id));
+            let request = LeaseKeepAliveRequest::decode(body).ok()?;
+            return Some(Self::Renew(request.id));
         }
-        let request = LeaseInternalRequest::decode(body).ok()?.lease_time_to_live_request?;
-        let LeaseTimeToLiveRequest { id, keys } = request;
+
+        let request = LeaseInternalRequest::decode(body).ok()?;
+        let LeaseTimeToLiveRequest { id, keys } = request.lease_time_to_live_request?;
         Some(Self::Time { id, keys })
     }
 
@@ -113,6 +115,7 @@ impl LeaseRequest {
                 LeaseInternalResponse::decode(body).ok()?.lease_time_to_live_response?
             }
         };
+
         // Reject a response for another lease, which could make an expiring lease appear renewed.
         (response.id == self.id()).then_some(response)
     }

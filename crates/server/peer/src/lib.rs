@@ -133,6 +133,8 @@ fn id_text(id: u64) -> String {
 /// Parses a hex ID.
 fn parse_id(text: &str) -> Option<u64> {
     // `from_str_radix` accepts a leading sign, which Go does not.
-    let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-    if digits { u64::from_str_radix(text, 16).ok() } else { None }
+    if !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return None;
+    }
+    u64::from_str_radix(text, 16).ok()
 }

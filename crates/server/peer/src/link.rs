@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use hyper::HeaderMap;
 use parking_lot::Mutex;
 use quoin_api::raftpb::Message;
-use quoin_log::{LogRecord, record};
+use quoin_log::{LogRecord, LogValue, record};
 use tokio::sync::Notify;
 
 use super::inbound::MessageRejected;
@@ -32,11 +32,17 @@ pub(super) struct PeerLink {
     appends: Mutex<FollowerStats>,
     picker: Mutex<UrlPicker>,
     active_since: Mutex<Option<Instant>>,
-    /// The times of the last two probes since the link became active, or zero.
-    probe_times: Mutex<[Duration; 2]>,
+    probe_times: Mutex<ProbeTimes>,
     drops: Mutex<Drops>,
     /// Whether the process that last opened or accepted a stream announced the extensions.
     has_extensions: AtomicBool,
+}
+
+/// The round-trip times of the last two probes since the link became active, or zero.
+#[derive(Clone, Copy, Debug, Default)]
+struct ProbeTimes {
+    previous: Duration,
+    last: Duration,
 }
 
 /// Rate-limiting state for warnings about dropped messages.
@@ -70,6 +76,7 @@ impl PeerLink {
     pub(super) fn update(&self, urls: &[String]) -> Result<bool, UrlError> {
         let new = UrlPicker::new(urls)?;
         let mut picker = self.picker.lock();
+
         // Keep the current picker if the URLs are unchanged; a reset could select a failing URL
         // again.
         if picker.has_urls_of(&new) {
@@ -110,12 +117,13 @@ impl PeerLink {
 
     pub(super) fn record_probe(&self, time: Duration) {
         let mut times = self.probe_times.lock();
-        *times = [times[1], time];
+        times.previous = times.last;
+        times.last = time;
     }
 
     /// Returns the shorter time of the last two probes, because a pause can prolong one.
     pub(super) fn round_trip(&self) -> Duration {
-        let [previous, last] = *self.probe_times.lock();
+        let ProbeTimes { previous, last } = *self.probe_times.lock();
         previous.min(last)
     }
 
@@ -125,13 +133,13 @@ impl PeerLink {
         if since.is_some() {
             return;
         }
-        // Release the lock before logging: the log may be slow, and other tasks read this state.
         *since = Some(Instant::now());
+        // Release the lock before logging: the log may be slow, and other tasks read this state.
         drop(since);
-        *self.probe_times.lock() = Default::default();
+
+        *self.probe_times.lock() = ProbeTimes::default();
         self.shared.warnings.reset();
-        let id = id_text(self.id);
-        self.shared.log(&record!(Info, "peer became active", "peer-id" => id));
+        self.shared.log(&record!(Info, "peer became active", "peer-id" => id_text(self.id)));
     }
 
     /// Marks the peer as inactive because `action` failed on the connection named `source`.
@@ -139,6 +147,7 @@ impl PeerLink {
         let was_active = self.active_since.lock().take().is_some();
         let error = format!("failed to {action} {:x} on {source} ({reason})", self.id);
         let id = id_text(self.id);
+
         // A dead peer is redialed ten times per second, so warn only about the first failure.
         let record = if was_active {
             // As in etcd, count each disconnect once, not each failed attempt after it.
@@ -153,21 +162,27 @@ impl PeerLink {
     /// Delivers a message received on a stream to the local member.
     pub(super) fn deliver(&self, message: Message) {
         let kind = codec::type_name(&message);
-        let (from, to) = (message.from, message.to);
-        let inbound = &self.shared.inbound;
+        let from = message.from;
+
         // Check each message, because the sender may have been removed since the stream was opened.
-        let error = if inbound.is_removed(from) {
-            "cannot process message from removed member".to_owned()
-        } else if to != self.shared.options.node_id {
-            "cannot process message to mismatch member".to_owned()
-        } else {
-            match inbound.message(message) {
-                Ok(()) => return,
-                // Raft retransmits lost messages, so a full queue does not close the stream.
-                Err(MessageRejected::QueueFull) => return self.dropped_incoming(kind, from),
-                Err(MessageRejected::Failed(error)) => error,
-            }
-        };
+        if self.shared.inbound.is_removed(from) {
+            self.rejected_incoming(kind, "cannot process message from removed member".to_owned());
+            return;
+        }
+        if message.to != self.shared.options.node_id {
+            self.rejected_incoming(kind, "cannot process message to mismatch member".to_owned());
+            return;
+        }
+
+        match self.shared.inbound.message(message) {
+            Ok(()) => {}
+            // Raft retransmits lost messages, so a full queue does not close the stream.
+            Err(MessageRejected::QueueFull) => self.dropped_incoming(kind, from),
+            Err(MessageRejected::Failed(error)) => self.rejected_incoming(kind, error),
+        }
+    }
+
+    fn rejected_incoming(&self, kind: &'static str, error: String) {
         self.traffic.failed_to_receive();
         self.log_drop(record!(
             Warn, "failed to process Raft message",
@@ -234,25 +249,18 @@ impl PeerLink {
         self.shared.log(&self.with_ids(record));
     }
 
-    fn with_ids(&self, mut record: LogRecord) -> LogRecord {
-        // Keep `error` as the last field, as in etcd.
-        let error = record.fields.pop_if(|(key, _)| *key == "error");
-        let (local, remote) = (id_text(self.shared.options.node_id), id_text(self.id));
-        record = record.with("local-member-id", local).with("remote-peer-id", remote);
-        record.fields.extend(error);
-        record
+    fn with_ids(&self, record: LogRecord) -> LogRecord {
+        let record = with_field(record, "local-member-id", id_text(self.shared.options.node_id));
+        with_field(record, "remote-peer-id", id_text(self.id))
     }
 
     /// Logs `record` with only the remote member ID added before any `error` field.
-    pub(super) fn log_peer(&self, mut record: LogRecord) {
-        let error = record.fields.pop_if(|(key, _)| *key == "error");
-        record = record.with("remote-peer-id", id_text(self.id));
-        record.fields.extend(error);
-        self.shared.log(&record);
+    pub(super) fn log_peer(&self, record: LogRecord) {
+        self.shared.log(&with_field(record, "remote-peer-id", id_text(self.id)));
     }
 
     /// Logs a dropped message, with rate limiting, because a full queue drops thousands in a row.
-    fn log_drop(&self, mut record: LogRecord) {
+    fn log_drop(&self, record: LogRecord) {
         let mut drops = self.drops.lock();
         let now = Instant::now();
         if drops.logged_at.is_some_and(|at| now - at < limits::DROP_LOG_INTERVAL) {
@@ -262,10 +270,17 @@ impl PeerLink {
         drops.logged_at = Some(now);
         let unlogged = std::mem::take(&mut drops.unlogged);
         drop(drops);
-        let error = record.fields.pop_if(|(key, _)| *key == "error");
-        record = record.with("dropped-since-last-log", unlogged);
-        record.fields.extend(error);
+
+        let record = with_field(record, "dropped-since-last-log", unlogged);
         // Each record counts new drops, even if it equals the previous one.
         self.shared.log_always(&self.with_ids(record));
     }
+}
+
+/// Adds a field to `record`, but keeps `error` as the last field, as in etcd.
+fn with_field(mut record: LogRecord, key: &'static str, value: impl Into<LogValue>) -> LogRecord {
+    let error = record.fields.pop_if(|(name, _)| *name == "error");
+    record = record.with(key, value);
+    record.fields.extend(error);
+    record
 }

@@ -49,20 +49,15 @@ pub async fn serve(
             Some(_) = connections.join_next() => continue,
             accepted = listener.socket.accept() => accepted,
         };
+
         match accepted {
             Ok(stream) if connections.len() < limits::CONNECTIONS => {
                 // A failure here affects only latency.
                 stream.set_nodelay().ok();
-                let (tls, transport) = (listener.tls.clone(), Arc::clone(&transport));
+
                 // Run the handshake in the connection's task, so that it does not block accepting.
-                connections.spawn(async move {
-                    // Each failed authentication is logged, even if it looks like the previous one.
-                    let log = |record: &LogRecord| transport.shared.log_always(record);
-                    let opened = open(stream, tls.as_deref(), log).await;
-                    if let Some(stream) = opened {
-                        serve_connection(stream, transport).await;
-                    }
-                });
+                let tls = listener.tls.clone();
+                connections.spawn(serve_connection(stream, tls, Arc::clone(&transport)));
             }
             // Drop the connection. Members need only a few each, so other clients must be filling
             // the port.
@@ -82,22 +77,29 @@ pub(super) async fn open(
     log: impl Fn(&LogRecord),
 ) -> Option<MaybeTlsStream> {
     let Some(tls) = tls else { return Some(MaybeTlsStream::Plain(socket)) };
-    let rejected = match tls.accept(socket).await {
-        Ok(stream) => return Some(stream),
-        Err(rejected) => rejected,
-    };
-    log(&rejected.describe(record!(Warn, "rejected connection on peer endpoint")));
-    None
+
+    match tls.accept(socket).await {
+        Ok(stream) => Some(stream),
+        Err(rejected) => {
+            log(&rejected.describe(record!(Warn, "rejected connection on peer endpoint")));
+            None
+        }
+    }
 }
 
 /// Serves one connection until it is closed.
-async fn serve_connection(io: MaybeTlsStream, transport: Arc<Transport>) {
+async fn serve_connection(socket: Socket, tls: Option<Arc<Acceptor>>, transport: Arc<Transport>) {
+    // Each failed authentication is logged, even if it looks like the previous one.
+    let log_failure = |record: &LogRecord| transport.shared.log_always(record);
+    let Some(io) = open(socket, tls.as_deref(), log_failure).await else { return };
+
     let certificate = &io.peer_certificate();
     let io = TokioIo::new(TimeoutIo::writes(io, limits::IO_DEADLINE));
     let service = service_fn(|request| {
         let transport = Arc::clone(&transport);
         async move { Ok::<_, Infallible>(transport.handle(request, certificate).await) }
     });
+
     // Ignore connection errors: the user of the connection, such as a stream, reports its own
     // failure.
     http1::Builder::new()

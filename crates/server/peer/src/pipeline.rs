@@ -21,7 +21,7 @@ use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::dial::{self, PeerConnection, PeerRequestError, ReadTimeout};
+use super::dial::{self, IdleConnection, PeerConnection, PeerRequestError, ReadTimeout};
 use super::link::PeerLink;
 use super::queue::Lane;
 use super::urls::PeerUrl;
@@ -41,9 +41,9 @@ impl Pipeline {
         let options = &link.shared.options;
         let (queue, messages) = queue::bounded(options.pipeline_queue, options.stream_bytes / 2);
         let messages = Arc::new(Mutex::new(messages));
-        for preferred in
-            [Lane::Urgent, Lane::Bulk].into_iter().cycle().take(limits::PIPELINE_WORKERS)
-        {
+
+        let alternating_lanes = [Lane::Urgent, Lane::Bulk].into_iter().cycle();
+        for preferred in alternating_lanes.take(limits::PIPELINE_WORKERS) {
             let worker = work(Arc::clone(link), Arc::clone(&messages), preferred);
             tasks.spawn_on(quoin_critical_task::guarded(worker), &link.shared.runtime);
         }
@@ -81,41 +81,49 @@ struct ConnectionFailure {
     delivery: Delivery,
 }
 
+/// Posts messages from the queue until it closes.
 async fn work(link: Arc<PeerLink>, messages: Arc<Mutex<queue::Receiver>>, preferred: Lane) {
     let mut kept = None;
     loop {
         // One worker waits on the queue while the others wait for the lock.
         let Some(message) = messages.lock().await.recv(preferred).await else { return };
-        let was_snapshot = codec::is_snapshot(&message);
-        let was_append = is_append(&message);
-        let started = Instant::now();
-        let body = Bytes::from(message.encode_to_vec());
-        let length = body.len() as u64;
-        let url = link.pick();
-        let post = post(&link, &url, &mut kept, &message, body);
-        match timeout(limits::POST_DEADLINE, post).await.unwrap_or(Err(PostError::Timeout)) {
-            Ok(()) => {
-                link.activate();
-                link.traffic.sent(length);
-                if was_append {
-                    link.append_sent(Some(started.elapsed()));
-                }
-                if was_snapshot {
-                    // The peer has accepted the snapshot, so the leader can resume replication
-                    // after it.
-                    link.shared.inbound.snapshot_status(link.id, true);
-                }
+        send(&link, &mut kept, &message).await;
+    }
+}
+
+/// Posts one message, and reports the outcome to the link and to Raft.
+async fn send(link: &PeerLink, kept: &mut Option<IdleConnection>, message: &Message) {
+    let was_snapshot = codec::is_snapshot(message);
+    let was_append = is_append(message);
+    let started = Instant::now();
+    let body = Bytes::from(message.encode_to_vec());
+    let length = body.len() as u64;
+
+    let url = link.pick();
+    let posted = timeout(limits::POST_DEADLINE, post(link, &url, kept, message, body)).await;
+
+    match posted.unwrap_or(Err(PostError::Timeout)) {
+        Ok(()) => {
+            link.activate();
+            link.traffic.sent(length);
+            if was_append {
+                link.append_sent(Some(started.elapsed()));
             }
-            Err(error) => {
-                // After any error, use a new connection for the next message.
-                kept = None;
-                link.url_failed(&url);
-                link.deactivate(SOURCE, "write", &error);
-                if was_append {
-                    link.append_sent(None);
-                }
-                link.report_send_failure(was_snapshot);
+            if was_snapshot {
+                // The peer has accepted the snapshot, so the leader can resume replication after
+                // it.
+                link.shared.inbound.snapshot_status(link.id, true);
             }
+        }
+        Err(error) => {
+            // After any error, use a new connection for the next message.
+            *kept = None;
+            link.url_failed(&url);
+            link.deactivate(SOURCE, "write", &error);
+            if was_append {
+                link.append_sent(None);
+            }
+            link.report_send_failure(was_snapshot);
         }
     }
 }
@@ -125,16 +133,18 @@ async fn work(link: Arc<PeerLink>, messages: Arc<Mutex<queue::Receiver>>, prefer
 async fn post(
     link: &PeerLink,
     url: &PeerUrl,
-    kept: &mut Option<(PeerUrl, PeerConnection)>,
+    kept: &mut Option<IdleConnection>,
     message: &Message,
     body: Bytes,
 ) -> Result<(), PostError> {
-    if let Some((at, mut connection)) = kept.take()
-        && at == *url
+    if let Some(mut idle) = kept.take()
+        && idle.url == *url
     {
-        match exchange(link, url, &mut connection, body.clone()).await {
+        match exchange(link, url, &mut idle.connection, body.clone()).await {
             Ok(result) => {
-                *kept = connection.driver.is_some().then_some((at, connection));
+                if idle.connection.is_reusable() {
+                    *kept = Some(idle);
+                }
                 return result;
             }
             Err(failure) if may_resend(message, failure.delivery) => {}
@@ -145,11 +155,14 @@ async fn post(
     let mut connection = dial::connect(&link.shared, url, ReadTimeout::Disabled).await?;
     let exchanged = exchange(link, url, &mut connection, body).await;
     let result = exchanged.map_err(|failure| failure.error)?;
-    *kept = connection.driver.is_some().then(|| (url.clone(), connection));
+    if connection.is_reusable() {
+        *kept = Some(IdleConnection { url: url.clone(), connection });
+    }
     result
 }
 
-/// Sends one request and checks the response.
+/// Sends one request. The outer error is a connection failure, and the inner one the peer's
+/// rejection.
 async fn exchange(
     link: &PeerLink,
     url: &PeerUrl,

@@ -36,48 +36,73 @@ struct ProbeResponse {
     now: String,
 }
 
+/// The measurements of a successful probe.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ProbeSample {
+    round_trip: Duration,
+    /// The peer's wall-clock time when it responded.
+    peer_clock: OffsetDateTime,
+}
+
 /// Probes one peer periodically. Never returns.
 pub(super) async fn run(link: Arc<PeerLink>) {
     let mut ticks = interval_at(Instant::now() + limits::PROBE_INTERVAL, limits::PROBE_INTERVAL);
     // After a suspend, probe once instead of once per missed tick.
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut smoothed: Option<Duration> = None;
-    let mut drift_quiet = 0_u32;
+    let mut probes_until_drift_warning = 0_u32;
+
     loop {
         ticks.tick().await;
-        drift_quiet = drift_quiet.saturating_sub(1);
-        let probed = probe_any_url(&link).await;
-        // Streams stay open while no new connection succeeds, as after a wrong change of a CA.
-        link.record_probe(probed.as_ref().map_or(limits::FAILED_PROBE, |(time, _)| *time));
+        probes_until_drift_warning = probes_until_drift_warning.saturating_sub(1);
 
-        match probed {
-            Ok((time, now)) => {
-                // Smooth out single slow responses. A new sample has weight 1/8, as in TCP.
-                let average = smoothed.map_or(time, |past| (past * PAST_EIGHTHS + time) / 8);
-                smoothed = Some(average);
-                link.shared.inbound.round_trip(link.id, average);
-                // The peer read its clock half a round trip ago.
-                let drift = OffsetDateTime::now_utc() - now - average / 2;
-                if drift.abs() > HIGH_DRIFT && drift_quiet == 0 {
-                    drift_quiet = DRIFT_LOG_PROBES;
-                    link.shared.log(&record!(
-                        Warn, "prober found high clock drift",
-                        "round-tripper-name" => ROUND_TRIPPER,
-                        "remote-peer-id" => id_text(link.id),
-                        "clock-drift" => nanos(drift),
-                        "rtt" => average,
-                    ));
-                }
+        let sample = match probe_any_url(&link).await {
+            Ok(sample) => sample,
+            Err(error) => {
+                // Record the failure, because streams can stay open while no new connection
+                // succeeds, for example after a faulty CA change.
+                link.record_probe(limits::FAILED_PROBE);
+                log_unhealthy(&link, smoothed.unwrap_or_default(), error);
+                continue;
             }
-            Err(error) => link.shared.log(&record!(
-                Warn, "prober detected unhealthy status",
-                "round-tripper-name" => ROUND_TRIPPER,
-                "remote-peer-id" => id_text(link.id),
-                "rtt" => smoothed.unwrap_or_default(),
-                "error" => error,
-            )),
+        };
+        link.record_probe(sample.round_trip);
+
+        // Smooth out single slow responses. A new sample has weight 1/8, as in TCP.
+        let average = match smoothed {
+            Some(past) => (past * PAST_EIGHTHS + sample.round_trip) / 8,
+            None => sample.round_trip,
+        };
+        smoothed = Some(average);
+        link.shared.inbound.round_trip(link.id, average);
+
+        // The peer read its clock half a round trip ago.
+        let drift = OffsetDateTime::now_utc() - sample.peer_clock - average / 2;
+        if drift.abs() > HIGH_DRIFT && probes_until_drift_warning == 0 {
+            probes_until_drift_warning = DRIFT_LOG_PROBES;
+            log_drift(&link, average, drift);
         }
     }
+}
+
+fn log_unhealthy(link: &PeerLink, round_trip: Duration, error: String) {
+    link.shared.log(&record!(
+        Warn, "prober detected unhealthy status",
+        "round-tripper-name" => ROUND_TRIPPER,
+        "remote-peer-id" => id_text(link.id),
+        "rtt" => round_trip,
+        "error" => error,
+    ));
+}
+
+fn log_drift(link: &PeerLink, round_trip: Duration, drift: time::Duration) {
+    link.shared.log(&record!(
+        Warn, "prober found high clock drift",
+        "round-tripper-name" => ROUND_TRIPPER,
+        "remote-peer-id" => id_text(link.id),
+        "clock-drift" => nanos(drift),
+        "rtt" => round_trip,
+    ));
 }
 
 /// Converts a signed duration to a log field value.
@@ -87,12 +112,12 @@ fn nanos(span: time::Duration) -> LogValue {
 
 /// Probes the peer's URLs in turn until one works, which the link then selects. Open streams may
 /// use another URL than the selected one, and would never correct the selection.
-pub(super) async fn probe_any_url(link: &PeerLink) -> Result<(Duration, OffsetDateTime), String> {
+pub(super) async fn probe_any_url(link: &PeerLink) -> Result<ProbeSample, String> {
     let mut failure = String::new();
     for _ in 0..link.url_count() {
         let url = link.pick();
         failure = match timeout(limits::IO_DEADLINE, probe(link, &url)).await {
-            Ok(Ok(probed)) => return Ok(probed),
+            Ok(Ok(sample)) => return Ok(sample),
             Ok(Err(error)) => error,
             Err(_) => "i/o timeout".to_owned(),
         };
@@ -101,31 +126,35 @@ pub(super) async fn probe_any_url(link: &PeerLink) -> Result<(Duration, OffsetDa
     Err(failure)
 }
 
-/// Sends one probe on a new connection. Returns the round-trip time and the peer's clock reading.
-async fn probe(link: &PeerLink, url: &PeerUrl) -> Result<(Duration, OffsetDateTime), String> {
+/// Sends one probe on a new connection.
+async fn probe(link: &PeerLink, url: &PeerUrl) -> Result<ProbeSample, String> {
     let shared = &*link.shared;
     let connection = dial::connect(shared, url, ReadTimeout::Disabled).await;
     let PeerConnection { mut sender, mut driver } =
         connection.map_err(|error| error.to_string())?;
     let empty = dial::fixed(Bytes::new());
     let request = dial::request(shared, url, Method::GET, "/raft/probing", empty);
+
     let start = Instant::now();
     let exchange = async {
         let response = sender.send_request(request).await?;
         let status = response.status();
         // Measure before reading the body, so that the result does not depend on its size.
-        let time = start.elapsed();
-        Ok::<_, PeerRequestError>((status, time, dial::read_body(response).await?))
+        let round_trip = start.elapsed();
+        let body = dial::read_body(response).await?;
+        Ok::<_, PeerRequestError>((status, round_trip, body))
     };
     let result = dial::drive(&mut driver, exchange).await;
-    let (status, time, body) = result.map_err(|error| error.to_string())?;
+    let (status, round_trip, body) = result.map_err(|error| error.to_string())?;
     if status != StatusCode::OK {
         return Err(format!("got unexpected HTTP status code {status} from {}", url.authority));
     }
+
     let health: ProbeResponse = serde_json::from_slice(&body).map_err(|error| error.to_string())?;
     // etcd always reports OK, but a proxy in front of the peer might not.
     if !health.ok {
         return Err("the peer reports that it is unhealthy".to_owned());
     }
-    Ok((time, quoin_gocompat::parse_rfc3339(&health.now)?))
+    let peer_clock = quoin_gocompat::parse_rfc3339(&health.now)?;
+    Ok(ProbeSample { round_trip, peer_clock })
 }

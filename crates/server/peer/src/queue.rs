@@ -31,7 +31,7 @@ pub(super) enum Lane {
 #[derive(Debug)]
 pub(super) struct Sender {
     urgent: mpsc::Sender<Message>,
-    bulk: mpsc::Sender<(Message, usize)>,
+    bulk: mpsc::Sender<BulkMessage>,
     waiting_bytes: Arc<AtomicUsize>,
     bytes_max: usize,
 }
@@ -40,8 +40,16 @@ pub(super) struct Sender {
 #[derive(Debug)]
 pub(super) struct Receiver {
     urgent: mpsc::Receiver<Message>,
-    bulk: mpsc::Receiver<(Message, usize)>,
+    bulk: mpsc::Receiver<BulkMessage>,
     waiting_bytes: Arc<AtomicUsize>,
+}
+
+/// A message in the bulk lane.
+#[derive(Debug)]
+struct BulkMessage {
+    message: Message,
+    /// The message's share of `waiting_bytes`.
+    bytes: usize,
 }
 
 /// The result of offering a message to a queue.
@@ -60,6 +68,7 @@ pub(super) fn bounded(messages: usize, bytes_max: usize) -> (Sender, Receiver) {
     let (urgent, urgent_end) = mpsc::channel(messages);
     let (bulk, bulk_end) = mpsc::channel(messages);
     let waiting_bytes = Arc::<AtomicUsize>::default();
+
     let receiver =
         Receiver { urgent: urgent_end, bulk: bulk_end, waiting_bytes: Arc::clone(&waiting_bytes) };
     (Sender { urgent, bulk, waiting_bytes, bytes_max }, receiver)
@@ -68,31 +77,38 @@ pub(super) fn bounded(messages: usize, bytes_max: usize) -> (Sender, Receiver) {
 impl Sender {
     /// Queues a message without blocking, unless the queue is full or closed.
     pub(super) fn offer(&self, message: Message) -> OfferResult {
-        // Urgent messages are small, so the count limit also bounds their size.
-        if !is_bulk(&message) {
-            return match self.urgent.try_send(message) {
-                Ok(()) => OfferResult::Queued,
-                Err(TrySendError::Full(_)) => OfferResult::Full,
-                Err(TrySendError::Closed(message)) => OfferResult::NotAttached(message),
-            };
+        if is_bulk(&message) {
+            return self.offer_bulk(message);
         }
-        let bytes = entry_bytes(&message);
+
+        // Urgent messages are small, so the count limit also bounds their size.
+        match self.urgent.try_send(message) {
+            Ok(()) => OfferResult::Queued,
+            Err(TrySendError::Full(_)) => OfferResult::Full,
+            Err(TrySendError::Closed(message)) => OfferResult::NotAttached(message),
+        }
+    }
+
+    fn offer_bulk(&self, message: Message) -> OfferResult {
         // Reserve the bytes before queuing, so that concurrent senders cannot claim the same
         // capacity.
+        let bytes = entry_bytes(&message);
         let before = self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
+
         // An empty queue accepts a message of any size; otherwise an oversized one could never be
         // sent.
-        let offered = if before > 0 && before + bytes > self.bytes_max {
+        let rejection = if before > 0 && before + bytes > self.bytes_max {
             OfferResult::Full
         } else {
-            match self.bulk.try_send((message, bytes)) {
+            match self.bulk.try_send(BulkMessage { message, bytes }) {
                 Ok(()) => return OfferResult::Queued,
                 Err(TrySendError::Full(_)) => OfferResult::Full,
-                Err(TrySendError::Closed((message, _))) => OfferResult::NotAttached(message),
+                Err(TrySendError::Closed(unsent)) => OfferResult::NotAttached(unsent.message),
             }
         };
+
         self.waiting_bytes.fetch_sub(bytes, Ordering::Relaxed);
-        offered
+        rejection
     }
 }
 
@@ -106,8 +122,9 @@ impl Receiver {
         if let Poll::Ready(Some(message)) = urgent {
             return Poll::Ready(Some(message));
         }
+
         match self.bulk.poll_recv(context) {
-            Poll::Ready(Some((message, bytes))) => {
+            Poll::Ready(Some(BulkMessage { message, bytes })) => {
                 self.waiting_bytes.fetch_sub(bytes, Ordering::Relaxed);
                 Poll::Ready(Some(message))
             }
@@ -134,7 +151,7 @@ impl Receiver {
     }
 
     fn try_recv_bulk(&mut self) -> Option<Message> {
-        let (message, bytes) = self.bulk.try_recv().ok()?;
+        let BulkMessage { message, bytes } = self.bulk.try_recv().ok()?;
         self.waiting_bytes.fetch_sub(bytes, Ordering::Relaxed);
         Some(message)
     }
@@ -156,7 +173,7 @@ fn is_bulk(message: &Message) -> bool {
 
 /// Returns the in-memory size of a message's entries and snapshot data.
 pub fn entry_bytes(message: &Message) -> usize {
-    let entry = size_of::<Entry>();
-    let entries: usize = message.entries.iter().map(|it| entry + it.data.len()).sum();
-    entries + message.snapshot.as_ref().map_or(0, |snapshot| snapshot.data.len())
+    let entry_sizes = message.entries.iter().map(|entry| size_of::<Entry>() + entry.data.len());
+    let snapshot_bytes = message.snapshot.as_ref().map_or(0, |snapshot| snapshot.data.len());
+    entry_sizes.sum::<usize>() + snapshot_bytes
 }

@@ -32,21 +32,29 @@ const QUICK_DIAL_INTERVAL: Duration = Duration::from_millis(5);
 /// Keeps one stream from a peer open, redialing as needed. Never returns.
 pub(super) async fn run(link: Arc<PeerLink>, kind: StreamKind) {
     let reader = StreamReader { link, kind };
-    // The number of quick dials left after a stream broke, and of refusals in a row among them.
-    let (mut quick_dials, mut refusals) = (0, 0);
+    // The number of quick dials left after a stream broke.
+    let mut quick_dials = 0;
+    // The number of consecutive dials that were refused.
+    let mut refusals = 0;
     let mut backoff = RejectionBackoff::default();
+
     loop {
         // Measure from the start of the attempt, so that a long-lived stream is redialed
         // immediately.
         let mut next_dial = Instant::now() + limits::REDIAL_INTERVAL;
         // Subscribe before the dial, so that a stream that the peer opens meanwhile counts.
         let peer_attached = reader.link.attached.notified();
+
         let attempt = reader.attach().await;
         match attempt {
-            Attempt::Streamed => (quick_dials, refusals) = (QUICK_DIALS_MAX, 0),
+            Attempt::Streamed => {
+                quick_dials = QUICK_DIALS_MAX;
+                refusals = 0;
+            }
             Attempt::Refused => refusals += 1,
             Attempt::Rejected | Attempt::Failed => refusals = 0,
         }
+
         // Each failed dial moves on to the peer's next URL.
         if quick_dials > 0 && refusals >= reader.link.url_count() {
             reader.link.shared.inbound.peer_down(reader.link.id);
@@ -76,9 +84,11 @@ enum Attempt {
     Refused,
     /// The peer responded with an error.
     Rejected,
+    /// The dial failed for another reason, such as a timeout.
     Failed,
 }
 
+/// Dials and reads one stream of one peer.
 struct StreamReader {
     link: Arc<PeerLink>,
     kind: StreamKind,
@@ -155,9 +165,11 @@ impl StreamReader {
                 return error.outcome();
             }
         };
+
         self.link.activate();
         let established = record!(Info, "established TCP streaming connection with remote peer");
         self.link.log(self.with_stream_type(established));
+
         let end = self.read(&mut connection, response).await;
         let lost = record!(Warn, "lost TCP streaming connection with remote peer");
         self.link.log(self.with_stream_type(lost).with("error", end.to_string()));
@@ -172,6 +184,7 @@ impl StreamReader {
         Attempt::Streamed
     }
 
+    /// Requests the stream at `url`. Returns the response whose body is the stream.
     async fn open(
         &self,
         url: &PeerUrl,
@@ -180,6 +193,7 @@ impl StreamReader {
         let path = format!("{}/{:x}", self.kind.path(), shared.options.node_id);
         let empty = dial::fixed(Bytes::new());
         let mut request = dial::request(shared, url, Method::GET, &path, empty);
+
         // Name the expected member: addresses get reused, and a different member must not feed the
         // local log.
         let to = HeaderValue::try_from(id_text(self.link.id));
@@ -192,23 +206,27 @@ impl StreamReader {
         let PeerConnection { sender, driver } = &mut connection;
         let response =
             dial::drive(driver, async { Ok(sender.send_request(request).await?) }).await?;
+
         let is_own_cluster =
             response.headers().get(headers::CLUSTER_ID) == Some(shared.identity.cluster_id());
-        if is_own_cluster && !shared.history().admits(claimed_history(response.headers()).current) {
+        let peer_history = claimed_history(response.headers()).current;
+        if is_own_cluster && !shared.history().admits(peer_history) {
             shared.inbound.peer_has_other_history(self.link.id);
             return Err(AttachError::History);
         }
+
         // Check the version before the status: a 404 from a server without stream support does not
         // mean that it does not know this member.
         if !headers::has_streams(response.headers()) {
             return Err(AttachError::Unsupported);
         }
-        if response.status() == StatusCode::OK {
-            self.link.note_extensions(response.headers());
-            return Ok((connection, response));
+        if response.status() != StatusCode::OK {
+            let rejection = self.read_rejection(&mut connection, response).await?;
+            return Err(rejection);
         }
-        let error = self.read_rejection(&mut connection, response).await?;
-        Err(error)
+
+        self.link.note_extensions(response.headers());
+        Ok((connection, response))
     }
 
     /// Reads a peer's error response and converts it to an error. A 410 also reports this member's
@@ -221,6 +239,7 @@ impl StreamReader {
         let status = response.status();
         let remote_cluster = headers::text(response.headers(), &headers::CLUSTER_ID).to_owned();
         let body = dial::drive(&mut connection.driver, dial::read_body(response)).await?;
+
         let text = String::from_utf8_lossy(&body);
         let shared = &self.link.shared;
         Ok(match (status, text.trim_end_matches('\n')) {
@@ -258,6 +277,7 @@ impl StreamReader {
         let mut body = response.into_body();
         let local = self.link.shared.options.node_id;
         let mut decoder = StreamDecoder::new(self.kind, local, self.link.id);
+
         let work = async {
             while let Some(frame) = body.frame().await {
                 // Ignore trailers.
@@ -265,6 +285,7 @@ impl StreamReader {
                 if !self.link.shared.history().admits(history) {
                     return Ok(StreamEnd::History);
                 }
+
                 self.link.traffic.received(bytes.len() as u64);
                 decoder.push(&bytes);
                 if let Err(error) = self.deliver_all(&mut decoder) {

@@ -75,6 +75,7 @@ impl HttpRejection {
             _ => text_response(self.status, &self.text),
         };
         *response.status_mut() = self.status;
+
         // etcd closes the connection when Raft cannot accept a message.
         if self.status == StatusCode::INTERNAL_SERVER_ERROR {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
@@ -88,6 +89,7 @@ pub(super) fn probing() -> Response<PeerBody> {
     let now = quoin_gocompat::format_rfc3339(OffsetDateTime::now_utc());
     let now = now.expect("the current year has four digits");
     let text = format!("{{\"OK\":true,\"Now\":\"{now}\"}}");
+
     let mut response = text_response(StatusCode::OK, &text);
     // etcd sets this header only on error responses.
     response.headers_mut().remove(X_CONTENT_TYPE_OPTIONS);

@@ -46,32 +46,39 @@ impl Routes {
     pub(super) fn start(link: PeerLink) -> Self {
         let link = Arc::new(link);
         link.log_peer(record!(Info, "starting remote peer"));
-        let (queue, bytes) = (link.shared.options.stream_queue, link.shared.options.stream_bytes);
-        let slot = |kind| Arc::new(StreamSlot::new(kind, Arc::clone(&link), queue, bytes));
-        let (append, message) = (slot(StreamKind::Append), slot(StreamKind::Message));
 
         let mut tasks = JoinSet::new();
         let pipeline = Pipeline::start(&link, &mut tasks);
         link.log(record!(Info, "started HTTP pipelining with remote peer"));
+
+        let append = Arc::new(StreamSlot::new(StreamKind::Append, Arc::clone(&link)));
+        let message = Arc::new(StreamSlot::new(StreamKind::Message, Arc::clone(&link)));
         for _ in STREAMS {
             link.log(record!(Info, "started stream writer with remote peer"));
         }
+
+        // Abort the process if one of these tasks panics. Otherwise the peer would just appear
+        // silent forever.
         let runtime = &link.shared.runtime;
         for kind in STREAMS {
             let started = record!(Info, "started stream reader with remote peer");
             link.log(started.with("stream-reader-type", kind.name()));
-            // Abort the process if one of these tasks panics. Otherwise the peer would just appear
-            // silent forever.
-            tasks.spawn_on(
-                quoin_critical_task::guarded(reader::run(Arc::clone(&link), kind)),
-                runtime,
-            );
+            let reader = reader::run(Arc::clone(&link), kind);
+            tasks.spawn_on(quoin_critical_task::guarded(reader), runtime);
         }
-        tasks.spawn_on(quoin_critical_task::guarded(probe::run(Arc::clone(&link))), runtime);
-        let snapshots = Arc::new(Semaphore::new(limits::SNAPSHOTS_SENT));
+        let prober = probe::run(Arc::clone(&link));
+        tasks.spawn_on(quoin_critical_task::guarded(prober), runtime);
+
         link.log_peer(record!(Info, "started remote peer"));
-        let (lease_forwarder, tasks) = (LeaseForwarder::new(), Mutex::new(tasks));
-        Self { link, append, message, pipeline, lease_forwarder, snapshots, tasks }
+        Self {
+            link,
+            append,
+            message,
+            pipeline,
+            lease_forwarder: LeaseForwarder::new(),
+            snapshots: Arc::new(Semaphore::new(limits::SNAPSHOTS_SENT)),
+            tasks: Mutex::new(tasks),
+        }
     }
 
     /// Queues a message. If the queue is full, drops the message and reports the peer unreachable.
@@ -79,6 +86,7 @@ impl Routes {
         if peer_extensions::name(message.r#type).is_some() && !self.link.has_extensions() {
             return;
         }
+
         let kind = codec::type_name(&message);
         let was_snapshot = codec::is_snapshot(&message);
         if let Err(path) = self.offer(message) {
@@ -98,6 +106,7 @@ impl Routes {
         } else {
             &[(&self.message, "streamMsg")]
         };
+
         for (slot, name) in streams {
             message = match slot.offer(message) {
                 OfferResult::Queued => return Ok(()),
@@ -107,6 +116,7 @@ impl Routes {
                 OfferResult::NotAttached(message) => message,
             };
         }
+
         if self.pipeline.offer(message) { Ok(()) } else { Err("pipeline") }
     }
 
@@ -123,11 +133,13 @@ impl Routes {
             self.link.report_send_failure(true);
             return;
         };
+
         let link = Arc::clone(&self.link);
         let upload = async move {
             snapshot::send(link, header, form, database).await;
             drop(permit);
         };
+
         let mut tasks = self.tasks.lock();
         // Reap finished uploads, which otherwise stay in the `JoinSet`.
         while tasks.try_join_next().is_some() {}
@@ -152,10 +164,12 @@ impl Routes {
     /// Closes the streams and aborts all tasks.
     pub(super) fn stop(&self) {
         self.link.log_peer(record!(Info, "stopping remote peer"));
+
         // Close the streams first, so that no message is queued for an aborted task.
         self.append.close();
         self.message.close();
         self.tasks.lock().abort_all();
+
         self.link.log(record!(Info, "stopped HTTP pipelining with remote peer"));
         for kind in STREAMS {
             let stopped = record!(Info, "stopped stream reader with remote peer");

@@ -35,17 +35,17 @@ use super::traffic::PeerTraffic;
 pub(super) use offer::request_offer;
 pub(super) use sender::send;
 
-/// A member's response to the question whether it accepts a state transfer.
+/// A member's response to a leader that asks which form of snapshot it accepts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SnapshotOffer {
-    /// It does, on the terms in these bytes, which the store interprets.
+    /// The member accepts a state transfer. The store interprets the bytes as its parameters.
     Transfer(Bytes),
-    /// It accepts only a database: it is an etcd, or a quoin that predates the state transfer.
+    /// The member accepts only a database, as etcd does.
     DatabaseOnly,
-    /// It is starting, or busy with another snapshot. Ask again later, because a database would
-    /// replace what it has kept of an interrupted transfer.
+    /// The member is starting, or busy with another snapshot. Ask again later, because a database
+    /// would replace the data that it has kept from an interrupted transfer.
     Unavailable,
-    /// It has not responded. Ask again later, as above.
+    /// The member has not responded. Ask again later, as above.
     Unreachable,
 }
 
@@ -85,6 +85,7 @@ pub(super) fn index(header: &Message) -> u64 {
 /// The streamed database of an incoming snapshot.
 pub struct SnapshotBody {
     form: SnapshotForm,
+    /// The start of the database, if it arrived in the same chunk as the Raft message.
     first: Option<Bytes>,
     rest: Incoming,
     traffic: Option<Arc<PeerTraffic>>,
@@ -117,13 +118,17 @@ impl SnapshotBody {
             {
                 return Err(HeaderError::UnknownSender(head.from));
             }
+
             if let Some(message) = decoder.next_message()? {
                 // Any bytes buffered after the message are the start of the database.
                 let first = Some(decoder.into_rest()).filter(|bytes| !bytes.is_empty());
                 return Ok((message, Self { form, first, rest, traffic: None }));
             }
-            let chunk = next_chunk(&mut rest).await?;
-            decoder.push(&chunk.ok_or(io::ErrorKind::UnexpectedEof).map_err(io::Error::from)?);
+
+            let Some(chunk) = next_chunk(&mut rest).await? else {
+                return Err(HeaderError::Read(io::ErrorKind::UnexpectedEof.into()));
+            };
+            decoder.push(&chunk);
         }
     }
 
@@ -144,6 +149,7 @@ impl SnapshotBody {
             Some(bytes) => Some(bytes),
             None => next_chunk(&mut self.rest).await?,
         };
+
         if let (Some(bytes), Some(traffic)) = (&chunk, &self.traffic) {
             traffic.received(bytes.len() as u64);
         }
@@ -154,19 +160,16 @@ impl SnapshotBody {
 /// Returns the next chunk of a request body, with the same read timeout as a stream.
 pub(super) async fn next_chunk(body: &mut Incoming) -> io::Result<Option<Bytes>> {
     loop {
-        let frame = timeout(limits::IO_DEADLINE, body.frame()).await.map_err(|_| {
+        let Ok(next) = timeout(limits::IO_DEADLINE, body.frame()).await else {
             let text = format!("read deadline of {:?} exceeded", limits::IO_DEADLINE);
-            io::Error::new(io::ErrorKind::TimedOut, text)
-        })?;
-        match frame {
-            None => return Ok(None),
-            Some(Err(error)) => return Err(io::Error::other(error)),
-            Some(Ok(frame)) => {
-                // Skip trailers.
-                if let Ok(bytes) = frame.into_data() {
-                    return Ok(Some(bytes));
-                }
-            }
+            return Err(io::Error::new(io::ErrorKind::TimedOut, text));
+        };
+        let Some(frame) = next else { return Ok(None) };
+        let frame = frame.map_err(io::Error::other)?;
+
+        // Skip trailers.
+        if let Ok(bytes) = frame.into_data() {
+            return Ok(Some(bytes));
         }
     }
 }

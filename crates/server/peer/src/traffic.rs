@@ -116,16 +116,19 @@ impl FollowerStats {
         (self.average_square - self.average_ms * self.average_ms).max(0.0).sqrt()
     }
 
+    /// Records an append that took `took` to send.
     pub(super) fn sent(&mut self, took: Duration) {
-        let before = self.successes as f64;
+        let old_count = self.successes as f64;
         self.successes += 1;
-        let now = self.successes as f64;
+        let new_count = self.successes as f64;
+
         let took_ms = took.as_secs_f64() * 1000.0;
         self.current_ms = took_ms;
         self.maximum_ms = self.maximum_ms.max(took_ms);
         self.minimum_ms = self.minimum_ms.min(took_ms);
+
         // The mean and the mean square determine the deviation, so no samples are stored.
-        self.average_ms = (before * self.average_ms + took_ms) / now;
-        self.average_square = (before * self.average_square + took_ms * took_ms) / now;
+        self.average_ms = (old_count * self.average_ms + took_ms) / new_count;
+        self.average_square = (old_count * self.average_square + took_ms * took_ms) / new_count;
     }
 }

@@ -36,7 +36,7 @@ pub struct Transport {
     peers: RwLock<PeerTable>,
 }
 
-/// All possible message destinations: members, and remotes (senders not yet known as members).
+/// All possible message destinations: members and [`Remote`]s.
 #[derive(Default)]
 struct PeerTable {
     members: BTreeMap<u64, Arc<Routes>>,
@@ -70,15 +70,17 @@ impl Transport {
     pub fn add_peer(&self, id: u64, urls: &[String]) -> Result<(), UrlError> {
         // Validate the URLs before changing any state.
         let link = PeerLink::new(Arc::clone(&self.shared), id, urls)?;
+
         let mut peers = self.peers.write();
         if peers.stopped || peers.members.contains_key(&id) {
             return Ok(());
         }
         // The peer may have been tracked as a remote until now.
         peers.remotes.remove(&id);
-        // Release the lock before logging, because the consensus thread needs it to send.
         peers.members.insert(id, Arc::new(Routes::start(link)));
+        // Release the lock before logging, because the consensus thread needs it to send.
         drop(peers);
+
         self.shared.log(&record!(
             Info, "added remote peer",
             "local-member-id" => id_text(self.shared.options.node_id),
@@ -94,6 +96,7 @@ impl Transport {
         peers.remotes.remove(&id);
         let removed = peers.members.remove(&id);
         drop(peers);
+
         let Some(routes) = removed else { return };
         routes.stop();
         self.shared.log(&record!(
@@ -106,9 +109,11 @@ impl Transport {
     /// Replaces a peer's URLs if they have changed. Open connections are kept.
     pub fn update_peer(&self, id: u64, urls: &[String]) -> Result<(), UrlError> {
         let Some(link) = self.link(id) else { return Ok(()) };
-        if !link.update(urls)? {
+        let has_changed = link.update(urls)?;
+        if !has_changed {
             return Ok(());
         }
+
         self.shared.log(&record!(
             Info, "updated remote peer",
             "local-member-id" => id_text(self.shared.options.node_id),
@@ -123,14 +128,17 @@ impl Transport {
     /// this.
     pub fn add_remote(&self, id: u64, urls: &[String]) -> Result<(), UrlError> {
         let link = PeerLink::new(Arc::clone(&self.shared), id, urls)?;
+
         let mut peers = self.peers.write();
-        let known = peers.members.contains_key(&id) || peers.remotes.contains_key(&id);
-        let own = id == self.shared.options.node_id;
-        if peers.stopped || known || own || peers.remotes.len() >= limits::REMOTES {
+        let is_known = peers.members.contains_key(&id) || peers.remotes.contains_key(&id);
+        let is_local = id == self.shared.options.node_id;
+        let is_full = peers.remotes.len() >= limits::REMOTES;
+        if peers.stopped || is_known || is_local || is_full {
             return Ok(());
         }
         peers.remotes.insert(id, Arc::new(Remote::start(link)));
         drop(peers);
+
         self.shared.log(&record!(
             Info, "added new remote peer",
             "local-member-id" => id_text(self.shared.options.node_id),
@@ -149,6 +157,7 @@ impl Transport {
             if to == 0 {
                 continue;
             }
+
             if let Some(routes) = self.peer(to) {
                 routes.send(message);
             } else if let Some(remote) = self.remote(to) {
@@ -207,7 +216,7 @@ impl Transport {
         self.peer(id)?.link.active_since()
     }
 
-    /// Returns the lasting round-trip time to peer `id`, which is zero until it is measured.
+    /// Returns the sustained round-trip time to peer `id`, which is zero until it is measured.
     pub fn round_trip(&self, id: u64) -> Duration {
         self.peer(id).map_or(Duration::ZERO, |routes| routes.link.round_trip())
     }
@@ -243,10 +252,10 @@ impl Transport {
     pub fn stop(&self) {
         let mut peers = self.peers.write();
         peers.stopped = true;
-        // `mem::take` also resets `stopped`, so set it again.
-        let PeerTable { members, remotes, .. } = std::mem::take(&mut *peers);
-        peers.stopped = true;
+        let members = std::mem::take(&mut peers.members);
+        let remotes = std::mem::take(&mut peers.remotes);
         drop(peers);
+
         drop(remotes);
         for routes in members.values() {
             routes.stop();
@@ -270,8 +279,12 @@ impl Transport {
 
     /// Returns the link of the peer or remote `id`, if there is one.
     pub(super) fn link(&self, id: u64) -> Option<Arc<PeerLink>> {
-        let member = self.peer(id).map(|routes| Arc::clone(&routes.link));
-        member.or_else(|| self.remote(id).map(|remote| Arc::clone(&remote.link)))
+        if let Some(routes) = self.peer(id) {
+            return Some(Arc::clone(&routes.link));
+        }
+
+        let remote = self.remote(id)?;
+        Some(Arc::clone(&remote.link))
     }
 
     fn peer(&self, id: u64) -> Option<Arc<Routes>> {

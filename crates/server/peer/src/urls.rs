@@ -116,6 +116,7 @@ impl UrlPicker {
         if urls.is_empty() {
             return Err(UrlError::Empty);
         }
+
         let urls = urls.iter().map(|url| PeerUrl::parse(url)).collect::<Result<_, _>>()?;
         Ok(Self { urls, picked: 0 })
     }

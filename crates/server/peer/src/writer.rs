@@ -32,8 +32,6 @@ use super::queue::{self, OfferResult, Receiver, Sender};
 pub(super) struct StreamSlot {
     kind: StreamKind,
     link: Arc<PeerLink>,
-    queue: usize,
-    queue_bytes: usize,
     attached: Mutex<Attached>,
 }
 
@@ -49,15 +47,9 @@ struct Attached {
 }
 
 impl StreamSlot {
-    /// Creates an empty slot. Its streams queue up to `queue` messages per lane and `queue_bytes`
-    /// bytes.
-    pub(super) fn new(
-        kind: StreamKind,
-        link: Arc<PeerLink>,
-        queue: usize,
-        queue_bytes: usize,
-    ) -> Self {
-        Self { kind, link, queue, queue_bytes, attached: Mutex::default() }
+    /// Creates an empty slot.
+    pub(super) fn new(kind: StreamKind, link: Arc<PeerLink>) -> Self {
+        Self { kind, link, attached: Mutex::default() }
     }
 
     /// Queues a message if a stream is attached.
@@ -66,6 +58,7 @@ impl StreamSlot {
         if !self.link.shared.history().admits(attached.history) {
             attached.sender = None;
         }
+
         // Return the message, so that the caller can try another route.
         let Some(sender) = &attached.sender else { return OfferResult::NotAttached(message) };
         sender.offer(message)
@@ -78,7 +71,9 @@ impl StreamSlot {
 
     /// Attaches a new stream, replacing any previous one, and returns its response body.
     pub(super) fn attach(self: &Arc<Self>, history: HistoryId) -> StreamBody {
-        let (sender, queue) = queue::bounded(self.queue, self.queue_bytes);
+        let options = &self.link.shared.options;
+        let (sender, queue) = queue::bounded(options.stream_queue, options.stream_bytes);
+
         let mut attached = self.attached.lock();
         attached.history = history;
         attached.generation += 1;
@@ -98,13 +93,15 @@ impl StreamSlot {
 
     /// Closes the attached stream.
     pub(super) fn close(&self) {
-        let stopped = |record: LogRecord| {
+        let log = |record: LogRecord| {
             self.link.log_peer(record.with("stream-writer-type", self.kind.name()));
         };
-        if self.attached.lock().sender.take().is_some() {
-            stopped(record!(Warn, "closed TCP streaming connection with remote peer"));
+
+        let was_attached = self.attached.lock().sender.take().is_some();
+        if was_attached {
+            log(record!(Warn, "closed TCP streaming connection with remote peer"));
         }
-        stopped(record!(Info, "stopped TCP streaming connection with remote peer"));
+        log(record!(Info, "stopped TCP streaming connection with remote peer"));
     }
 
     /// Handles the closing of the stream `generation`, and reports any lost messages to Raft.
@@ -119,6 +116,7 @@ impl StreamSlot {
             self.link.deactivate(self.kind.name(), "write", &"the connection was lost");
             self.log(record!(Warn, "lost TCP streaming connection with remote peer"));
         }
+
         // Do not report a stream that was closed deliberately.
         if messages_lost && (died || !newest) {
             self.link.report_send_failure(false);
@@ -149,14 +147,14 @@ impl StreamBody {
         let mut heartbeat = interval_at(first, limits::HEARTBEAT_INTERVAL);
         // After a stall, one heartbeat is enough; do not send the missed ones.
         heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         let encoder = StreamEncoder::new(slot.kind);
-        let buffer = BytesMut::new();
         Self {
             slot,
             generation,
             queue,
             encoder,
-            buffer,
+            buffer: BytesMut::new(),
             heartbeat,
             has_unconfirmed_messages: false,
         }
@@ -203,6 +201,7 @@ impl Body for StreamBody {
         if this.queue.is_closed() {
             return Poll::Ready(None);
         }
+
         match this.queue.poll_recv(context) {
             Poll::Ready(Some(first)) => this.encode_batch(&first),
             Poll::Ready(None) => return Poll::Ready(None),

@@ -95,15 +95,22 @@ pub struct AppendDecoder {
 #[derive(Debug)]
 struct PartialEntries {
     entries: Vec<Entry>,
+    /// The number of entries that have not arrived yet.
     missing: u64,
+    /// The total encoded size of `entries`.
     bytes: u64,
 }
 
 impl AppendDecoder {
     /// Creates the decoder for a new stream from member `remote` to member `local`.
     pub fn new(local: u64, remote: u64) -> Self {
-        let (state, input) = (StreamPosition::default(), InputBuffer::default());
-        Self { local, remote, state, input, partial: None }
+        Self {
+            local,
+            remote,
+            state: StreamPosition::default(),
+            input: InputBuffer::default(),
+            partial: None,
+        }
     }
 
     /// Buffers received bytes.
@@ -116,6 +123,7 @@ impl AppendDecoder {
         if let Some(partial) = self.partial.take() {
             return self.next_entries(partial);
         }
+
         let Some(&kind) = self.input.0.first() else { return Ok(None) };
         match kind {
             LINK_HEARTBEAT => {
@@ -138,10 +146,13 @@ impl AppendDecoder {
 
     fn next_append(&mut self) -> Result<Option<StreamFrame>, FrameError> {
         let Some(length) = self.input.peek_u64(1) else { return Ok(None) };
+
         check_length(length, limits::MESSAGE_BYTES)?;
-        if let Some(first) = self.input.peek(HEAD_BYTES, length.min(super::HEAD_BYTES as u64)) {
-            check_length(length, MessagePrefix::parse(first).limit())?;
+        let prefix_length = length.min(super::HEAD_BYTES as u64);
+        if let Some(prefix) = self.input.peek(HEAD_BYTES, prefix_length) {
+            check_length(length, MessagePrefix::parse(prefix).limit())?;
         }
+
         let Some(payload) = self.input.peek(HEAD_BYTES, length) else { return Ok(None) };
         let message = decode_message(payload)?;
         self.input.consume(HEAD_BYTES, length);
@@ -149,6 +160,7 @@ impl AppendDecoder {
         Ok(Some(StreamFrame::Message(message)))
     }
 
+    /// Continues an entries frame. Saves `partial` for the next call if more input is needed.
     fn next_entries(
         &mut self,
         mut partial: PartialEntries,
@@ -156,34 +168,34 @@ impl AppendDecoder {
         while partial.missing > 0 {
             let Some(length) = self.input.peek_u64(0) else { break };
             // The entries form one message, so the limit applies to their total size.
-            partial.bytes = partial.bytes.saturating_add(length);
-            check_length(partial.bytes, limits::MESSAGE_BYTES)?;
-            let Some(payload) = self.input.peek(LENGTH_BYTES, length) else {
-                // Undo the addition: this entry is counted again once it is complete.
-                partial.bytes -= length;
-                break;
-            };
+            let total_bytes = partial.bytes.saturating_add(length);
+            check_length(total_bytes, limits::MESSAGE_BYTES)?;
+
+            let Some(payload) = self.input.peek(LENGTH_BYTES, length) else { break };
             partial.entries.push(Entry::decode(payload)?);
             self.input.consume(LENGTH_BYTES, length);
+            partial.bytes = total_bytes;
             partial.missing -= 1;
         }
-        match self.input.peek_u64(0) {
-            Some(commit) if partial.missing == 0 => {
-                self.input.0.advance(LENGTH_BYTES);
-                self.rebuild(partial.entries, commit).map(Some)
-            }
-            Some(_) | None => {
-                self.partial = Some(partial);
-                Ok(None)
-            }
+
+        if partial.missing == 0
+            && let Some(commit) = self.input.peek_u64(0)
+        {
+            self.input.0.advance(LENGTH_BYTES);
+            return self.rebuild(partial.entries, commit).map(Some);
         }
+
+        self.partial = Some(partial);
+        Ok(None)
     }
 
+    /// Reconstructs the append that an entries frame stands for, and advances the position.
     fn rebuild(&mut self, entries: Vec<Entry>, commit: u64) -> Result<StreamFrame, FrameError> {
         let StreamPosition { term, index } = self.state;
         // A wrapped index would refer to entries that were committed long ago.
         let end = index.checked_add(entries.len() as u64);
         self.state.index = end.ok_or(FrameError::IndexOverflow)?;
+
         Ok(StreamFrame::Message(Message {
             r#type: MessageType::MsgApp.into(),
             to: self.local,

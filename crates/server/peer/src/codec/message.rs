@@ -19,10 +19,9 @@ pub fn encode_message(message: &Message, out: &mut BytesMut) {
 /// Decodes the body of a pipeline POST: a single message without a length prefix.
 pub fn decode_body(body: &[u8]) -> Result<Message, FrameError> {
     // The caller has limited the body size, but not necessarily by message type.
-    check_length(
-        body.len() as u64,
-        MessagePrefix::parse(&body[..body.len().min(HEAD_BYTES)]).limit(),
-    )?;
+    let head = MessagePrefix::parse(&body[..body.len().min(HEAD_BYTES)]);
+    check_length(body.len() as u64, head.limit())?;
+
     decode_message(body)
 }
 
@@ -54,11 +53,15 @@ impl MessageDecoder {
     /// Returns the next complete message, or `None` if more input is needed.
     pub fn next_message(&mut self) -> Result<Option<Message>, FrameError> {
         let Some(length) = self.input.peek_u64(0) else { return Ok(None) };
+
         // The type arrives a few bytes after the length. Until then, apply the largest limit.
         check_length(length, self.limit.unwrap_or(limits::MESSAGE_BYTES))?;
-        if let Some(head) = self.head().filter(|_| self.limit.is_none()) {
+        if self.limit.is_none()
+            && let Some(head) = self.head()
+        {
             check_length(length, head.limit())?;
         }
+
         let Some(payload) = self.input.peek(LENGTH_BYTES, length) else { return Ok(None) };
         let message = decode_message(payload)?;
         self.input.consume(LENGTH_BYTES, length);
@@ -67,11 +70,11 @@ impl MessageDecoder {
 
     /// Returns the next complete frame, or `None` if more input is needed.
     pub fn next_frame(&mut self) -> Result<Option<StreamFrame>, FrameError> {
-        let message = self.next_message()?;
-        Ok(message.map(|message| match is_link_heartbeat(&message) {
-            true => StreamFrame::Heartbeat,
-            false => StreamFrame::Message(message),
-        }))
+        let Some(message) = self.next_message()? else { return Ok(None) };
+        if is_link_heartbeat(&message) {
+            return Ok(Some(StreamFrame::Heartbeat));
+        }
+        Ok(Some(StreamFrame::Message(message)))
     }
 
     /// Returns the buffered bytes that follow the last decoded message.

@@ -18,6 +18,7 @@ pub(crate) async fn respond(
     if request.method() != Method::POST {
         return text_response(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
     }
+
     let path = request.uri().path().to_owned();
     let body = Limited::new(request.into_body(), limits::LEASE_REQUEST_BYTES).collect();
     // Without a timeout, an unfinished request body would hold a peer connection slot forever.
@@ -33,11 +34,12 @@ pub(crate) async fn respond(
     let Some(lease_request) = LeaseRequest::decode(&path, body) else {
         return text_response(StatusCode::BAD_REQUEST, "error unmarshalling request");
     };
+
     match inbound.lease(lease_request).await {
         Ok(Some(reply)) => {
-            let mut response = Response::new(PeerBody::from(lease_request.encode_response(reply)));
-            let headers = response.headers_mut();
-            headers.insert(CONTENT_TYPE, HeaderValue::from_static(PROTOBUF));
+            let encoded = lease_request.encode_response(reply);
+            let mut response = Response::new(PeerBody::from(encoded));
+            response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(PROTOBUF));
             response
         }
         Ok(None) => text_response(StatusCode::NOT_FOUND, "lease not found"),

@@ -26,6 +26,7 @@ pub(crate) async fn request_offer(link: Arc<PeerLink>) -> SnapshotOffer {
         Ok(Err(error)) => error.to_string(),
         Err(_) => format!("no response within {:?}", limits::POST_DEADLINE),
     };
+
     link.log(record!(Warn, "failed to negotiate the form of a snapshot", "error" => error));
     link.url_failed(&url);
     SnapshotOffer::Unreachable
@@ -36,9 +37,12 @@ async fn get(link: &PeerLink, url: &PeerUrl) -> Result<(StatusCode, Bytes), Peer
     let PeerConnection { mut sender, mut driver } =
         dial::connect(shared, url, ReadTimeout::Disabled).await?;
     let request = dial::request(shared, url, Method::GET, TRANSFER_PATH, dial::fixed(Bytes::new()));
+
     dial::drive(&mut driver, async {
         let response = sender.send_request(request).await?;
-        Ok((response.status(), dial::read_body(response).await?))
+        let status = response.status();
+        let body = dial::read_body(response).await?;
+        Ok((status, body))
     })
     .await
 }
