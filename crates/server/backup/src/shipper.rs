@@ -61,31 +61,15 @@ impl Shipper {
     ) -> Result<Self, Error> {
         let clock = Box::new(SystemClock);
         let shared = Arc::new(ShipperContext::new(repository, source, settings, clock, fs));
+
         let spawn = |name: &str, body: fn(&Arc<ShipperContext>)| {
             let shared = Arc::clone(&shared);
             let spawned = quoin_critical_task::spawn_thread(name, move || body(&shared));
             spawned.map(drop).map_err(Error::local)
         };
-        spawn("backup-marks", |shared| {
-            shared.repeat("observe the member", MARK_BACKOFF_MAX, || shared.mark());
-        })?;
-        spawn("backup-log", |shared| {
-            let mut shipping = LogShipping::new(Arc::clone(shared));
-            shared.repeat("ship the log", LOG_BACKOFF_MAX, || shipping.step());
-            // Take a final mark. If the server has already stopped, ship up to the last recorded
-            // mark.
-            shared.mark().ok();
-            let is_flushed = shipping.flush().is_ok();
-            shared.update(|state| state.is_flushed = Some(is_flushed));
-        })?;
-        spawn("backup-snapshot", |shared| {
-            quoin_platform::set_thread_nice(SNAPSHOT_NICE);
-            let mut snapshots = snapshots::Snapshots::new(Arc::clone(shared));
-            let task = "take, verify or prune snapshots";
-            shared.repeat(task, SNAPSHOT_BACKOFF_MAX, || {
-                snapshots.step(&mut |is_done| drop(shared.wait(LOG_TIMEOUT, is_done)))
-            });
-        })?;
+        spawn("backup-marks", run_marks)?;
+        spawn("backup-log", run_log)?;
+        spawn("backup-snapshot", run_snapshots)?;
         Ok(Self { shared })
     }
 
@@ -98,6 +82,7 @@ impl Shipper {
     /// Does not wait for a snapshot in progress.
     pub fn stop(self) {
         self.shared.update(|state| state.is_stopping = true);
+
         let state = self.shared.wait(STOP_TIMEOUT, |state| state.is_flushed.is_some());
         if state.is_flushed != Some(true) {
             log::warn!("stopped before the end of the log was backed up");
@@ -109,4 +94,27 @@ impl Drop for Shipper {
     fn drop(&mut self) {
         self.shared.update(|state| state.is_stopping = true);
     }
+}
+
+fn run_marks(shared: &Arc<ShipperContext>) {
+    shared.repeat("observe the member", MARK_BACKOFF_MAX, || shared.mark());
+}
+
+fn run_log(shared: &Arc<ShipperContext>) {
+    let mut shipping = LogShipping::new(Arc::clone(shared));
+    shared.repeat("ship the log", LOG_BACKOFF_MAX, || shipping.step());
+
+    // Take a final mark. If the server has already stopped, ship up to the last recorded mark.
+    shared.mark().ok();
+    let is_flushed = shipping.flush().is_ok();
+    shared.update(|state| state.is_flushed = Some(is_flushed));
+}
+
+fn run_snapshots(shared: &Arc<ShipperContext>) {
+    quoin_platform::set_thread_nice(SNAPSHOT_NICE);
+
+    let mut snapshots = snapshots::Snapshots::new(Arc::clone(shared));
+    shared.repeat("take, verify or prune snapshots", SNAPSHOT_BACKOFF_MAX, || {
+        snapshots.step(&mut |is_done| drop(shared.wait(LOG_TIMEOUT, is_done)))
+    });
 }

@@ -14,7 +14,9 @@ use quoin_log as log;
 use quoin_raft::{EntryId, Index, Term};
 use quoin_wal::{Tailer, WalMetadata};
 
-use super::shared::{CLOCK_SKEW_MAX, IDLE_INTERVALS, ShipperContext, TimelineProgress};
+use super::shared::{
+    CLOCK_SKEW_MAX, IDLE_INTERVALS, MarkedObservation, ShipperContext, TimelineProgress,
+};
 use crate::batch::{Anchor, LogBatch};
 use crate::error::Error;
 use crate::marks::{Mark, Marks};
@@ -27,6 +29,7 @@ const BATCH_BYTES: usize = 4 << 20;
 /// Shipping reports an error if a committed entry is still not in the WAL after this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The state of the log thread.
 pub(super) struct LogShipping {
     shared: Arc<ShipperContext>,
     writer: Option<TimelineWriter>,
@@ -39,19 +42,30 @@ impl LogShipping {
         Self { shared, writer: None, may_resume: true }
     }
 
+    /// Ships the entries that are due. Abandons the timeline if it cannot be continued.
     pub(super) fn step(&mut self) -> Result<(), Error> {
         match self.ship() {
             Err(Error::Gap(reason)) if self.writer.is_some() || self.may_resume => {
-                log::warn!("backup has a gap; starting a new timeline", "reason" => reason);
-                self.shared.metrics.gaps.fetch_add(1, Ordering::Relaxed);
-                self.shared.metrics.failures.fetch_add(1, Ordering::Relaxed);
-                // Discard the last observation, which may belong to the old history.
-                self.shared.update(|state| (state.current, state.observed) = (None, None));
-                (self.writer, self.may_resume) = (None, false);
+                self.abandon_timeline(reason);
                 Ok(())
             }
             outcome => outcome,
         }
+    }
+
+    /// Makes the next step start a new timeline.
+    fn abandon_timeline(&mut self, reason: String) {
+        log::warn!("backup has a gap; starting a new timeline", "reason" => reason);
+        self.shared.metrics.gaps.fetch_add(1, Ordering::Relaxed);
+        self.shared.metrics.failures.fetch_add(1, Ordering::Relaxed);
+
+        self.shared.update(|state| {
+            state.current = None;
+            // Discard the last observation, which may belong to the old history.
+            state.observed = None;
+        });
+        self.writer = None;
+        self.may_resume = false;
     }
 
     /// Uploads all entries up to the newest mark.
@@ -61,7 +75,9 @@ impl LogShipping {
     }
 
     fn ship(&mut self) -> Result<(), Error> {
-        let Some((observation, mark)) = self.shared.state().observed else { return Ok(()) };
+        let observed = self.shared.state().observed;
+        let Some(MarkedObservation { observation, mark }) = observed else { return Ok(()) };
+
         if self.may_resume {
             self.writer = TimelineWriter::resume(&self.shared, observation.identity)?;
             self.may_resume = false;
@@ -69,6 +85,7 @@ impl LogShipping {
         if self.writer.is_none() && observation.is_current {
             self.writer = Some(TimelineWriter::start(&self.shared, observation, mark)?);
         }
+
         self.writer.as_mut().map_or(Ok(()), TimelineWriter::step)
     }
 }
@@ -97,29 +114,44 @@ impl TimelineWriter {
         // ahead, and only appear to be the newest.
         let newest = ids.iter().rfind(|id| id.started.since(shared.clock.now()) <= CLOCK_SKEW_MAX);
         let Some(&id) = newest.or(ids.last()) else { return Ok(None) };
+
         let timeline = Timeline::list_twice(repository, id)?;
         let Some(last) = timeline.last_batch() else { return Ok(None) };
-        let open = || {
-            // If a snapshot is ahead of the last batch, there is no proof that it has the member's
-            // history.
-            if last.end.index < timeline.end().index {
-                return Err(timeline.missing(timeline.unlogged_end()));
-            }
-            let name = id.batch(last);
-            let anchor = LogBatch::decode(&name, repository.read(&name)?)?.anchor;
-            let entry = EntryId { index: Index(last.end.index), term: Term(anchor.term) };
-            match shared.open_log_after(entry.index, entry)? {
-                (tailer, Some(found)) if found == anchor => Ok((tailer, anchor)),
-                _ => Err(Error::Gap("the member's WAL does not match the timeline".to_owned())),
-            }
-        };
-        let (tailer, anchor) = open().map_err(|error| match error {
+
+        let reopened = Self::reopen_log(shared, &timeline, last);
+        let (tailer, anchor) = reopened.map_err(|error| match error {
+            // These errors may be transient, so they do not end the timeline.
             Error::Store(_) | Error::Local(_) => error,
             _ => gap_error(id, last.end, error),
         })?;
+
         log::info!("backup resumed its timeline",
             "timeline" => id.to_string(), "revision" => last.end.revision);
         Ok(Some(Self::new(shared, id, tailer, anchor, last.end)))
+    }
+
+    /// Opens the member's WAL after `last`, the timeline's last batch. Fails unless the WAL has the
+    /// same anchor there.
+    fn reopen_log(
+        shared: &ShipperContext,
+        timeline: &Timeline,
+        last: BatchId,
+    ) -> Result<(Tailer, Anchor), Error> {
+        // If a snapshot is ahead of the last batch, there is no proof that it has the member's
+        // history.
+        if last.end.index < timeline.end().index {
+            return Err(timeline.missing(timeline.unlogged_end()));
+        }
+
+        let name = timeline.id.batch(last);
+        let anchor = LogBatch::decode(&name, shared.repository.read(&name)?)?.anchor;
+
+        let entry = EntryId { index: Index(last.end.index), term: Term(anchor.term) };
+        let (tailer, found) = shared.open_log_after(entry.index, entry)?;
+        if found != Some(anchor) {
+            return Err(Error::Gap("the member's WAL does not match the timeline".to_owned()));
+        }
+        Ok((tailer, anchor))
     }
 
     /// Starts a new timeline at the member's current state.
@@ -136,15 +168,17 @@ impl TimelineWriter {
             // leader.
             _ => (Tailer::open(&*shared.fs, dir, committed.index)?, Anchor::default()),
         };
+
+        let member = identity.node.0;
         if tailer.metadata() != Some(identity) {
-            let member = identity.node.0;
             return Err(Error::Settings(format!("{dir:?} is not the log of member {member:x}")));
         }
-        let (cluster, member) = (identity.cluster, identity.node.0);
-        let id = TimelineId { started: mark.complete, cluster, member };
+
+        let id = TimelineId { started: mark.complete, cluster: identity.cluster, member };
         shared.state().marks = Marks([mark].into());
         log::info!("backup started a new timeline",
             "timeline" => id.to_string(), "revision" => mark.revision);
+
         let start = Point { time: mark.complete, index: mark.index, revision: mark.revision };
         Ok(Self::new(shared, id, tailer, anchor, start))
     }
@@ -156,30 +190,39 @@ impl TimelineWriter {
         anchor: Anchor,
         at: Point,
     ) -> Self {
-        let (shared, checked) = (Arc::clone(shared), shared.clock.monotonic());
         let progress = TimelineProgress {
             id,
             shipped: at,
-            checked,
+            checked: shared.clock.monotonic(),
             wanted: 0,
             has_snapshot: false,
             restart_reason: None,
         };
         shared.update(|state| state.current = Some(progress));
-        let (batch, batch_id) = (LogBatch::after(anchor), BatchId { start: at, end: at });
-        let marks = Marks::default();
-        Self { shared, id, tailer, marks, batch, batch_id, is_sealed: false, uploaded_at: None }
+
+        Self {
+            shared: Arc::clone(shared),
+            id,
+            tailer,
+            marks: Marks::default(),
+            batch: LogBatch::after(anchor),
+            batch_id: BatchId { start: at, end: at },
+            is_sealed: false,
+            uploaded_at: None,
+        }
     }
 
     fn step(&mut self) -> Result<(), Error> {
         if self.is_sealed {
             self.upload()?;
         }
+
         let read = self.read();
         // Entries read before a read error are still valid, so upload them.
         if !self.is_sealed && (read.is_err() || self.is_due()) {
             self.upload()?;
         }
+
         read.map_err(|error| match error {
             Error::Gap(_) => gap_error(self.id, self.batch_id.end, error),
             _ => error,
@@ -188,47 +231,66 @@ impl TimelineWriter {
 
     /// Reads entries up to the newest mark, and uploads each batch that fills up.
     fn read(&mut self) -> Result<(), Error> {
-        let (marks, observed) = {
-            let mut state = self.shared.state();
-            (std::mem::take(&mut state.marks), state.observed)
-        };
-        marks.0.into_iter().for_each(|mark| self.marks.push(mark));
-        let Some((observation, _)) = observed else { return Ok(()) };
+        let Some(observation) = self.take_marks() else { return Ok(()) };
         // Check after taking the marks, so that none of them can belong to a different history.
         self.check(observation)?;
+
         while let Some(&mark) = self.marks.0.front() {
             while self.batch_id.end.index < mark.index {
                 if self.batch.entry_bytes() >= BATCH_BYTES {
                     self.upload()?;
                 }
-                let Some(tailed) = self.tailer.next(&*self.shared.fs, observation.committed)?
-                else {
-                    return self.check_stalled(mark);
-                };
+
+                let next = self.tailer.next(&*self.shared.fs, observation.committed)?;
+                let Some(tailed) = next else { return self.check_stalled(mark) };
                 self.batch.push(&tailed);
                 self.batch_id.end.index = tailed.entry.index.0;
             }
+
             self.marks.0.pop_front();
-            let end = &mut self.batch_id.end;
-            // A member that has just restarted may report an index that is already shipped. Skip
-            // such marks.
-            if mark.index == end.index {
-                end.time = end.time.max(mark.complete);
-                end.revision = end.revision.max(mark.revision);
-                self.batch.marks.push(mark);
-            }
+            self.add_mark(mark);
         }
         Ok(())
+    }
+
+    /// Moves the new marks from the shared state to this writer. Returns the observation of the
+    /// same moment.
+    fn take_marks(&mut self) -> Option<Observation> {
+        let mut state = self.shared.state();
+        let marks = std::mem::take(&mut state.marks);
+        let observed = state.observed;
+        drop(state);
+
+        for mark in marks.0 {
+            self.marks.push(mark);
+        }
+        observed.map(|observed| observed.observation)
+    }
+
+    /// Adds a mark whose entries have been read to the batch.
+    fn add_mark(&mut self, mark: Mark) {
+        let end = &mut self.batch_id.end;
+        // A member that has just restarted may report an index that is already shipped. Skip such
+        // marks.
+        if mark.index != end.index {
+            return;
+        }
+
+        end.time = end.time.max(mark.complete);
+        end.revision = end.revision.max(mark.revision);
+        self.batch.marks.push(mark);
     }
 
     /// Checks that the timeline can continue: the member and its WAL are the same, and neither the
     /// log nor the clock has moved backward.
     fn check(&self, observation: Observation) -> Result<(), Error> {
         let checked = self.shared.clock.monotonic();
-        if let Some(reason) = self.shared.state().current.and_then(|it| it.restart_reason) {
+        let progress = self.shared.state().current;
+        if let Some(reason) = progress.and_then(|progress| progress.restart_reason) {
             return Err(Error::Gap(reason.to_owned()));
         }
         self.tailer.check(&*self.shared.fs)?;
+
         if !self.id.belongs_to(observation.identity) {
             return Err(Error::Gap("the server's member ID or cluster ID changed".to_owned()));
         }
@@ -239,41 +301,57 @@ impl TimelineWriter {
         if self.batch_id.end.time.since(self.shared.clock.now()) > CLOCK_SKEW_MAX {
             return Err(Error::Gap("the clock was set back".to_owned()));
         }
+
         self.shared.advance(self.id, |progress| progress.checked = checked);
         Ok(())
     }
 
+    /// Fails if the entries up to `mark` have been missing from the WAL for too long.
     fn check_stalled(&self, mark: Mark) -> Result<(), Error> {
         if self.shared.clock.now().since(mark.seen) < STALL_TIMEOUT {
             return Ok(());
         }
-        let (dir, index) = (&self.shared.settings.wal_dir, self.batch_id.end.index + 1);
+
+        let dir = &self.shared.settings.wal_dir;
+        let index = self.batch_id.end.index + 1;
         Err(Error::Local(format!("entry {index} is committed, but cannot be read from {dir:?}")))
     }
 
+    /// Returns whether the batch should be uploaded, although it is not full.
     fn is_due(&self) -> bool {
         let BatchId { start, end } = self.batch_id;
         let wanted = self.shared.state().current.map_or(0, |progress| progress.wanted);
-        let is_idle = (start.index, start.revision) == (end.index, end.revision);
-        let interval = self.shared.settings.log_interval * if is_idle { IDLE_INTERVALS } else { 1 };
-        (start.index < wanted && wanted <= end.index)
-            || start.time == self.id.started
-            || self.uploaded_at.is_none_or(|at| self.shared.clock.monotonic() - at >= interval)
+        let has_wanted_entry = start.index < wanted && wanted <= end.index;
+        let is_first = start.time == self.id.started;
+        if has_wanted_entry || is_first {
+            return true;
+        }
+
+        let Some(uploaded_at) = self.uploaded_at else { return true };
+        let is_idle = start.index == end.index && start.revision == end.revision;
+        let intervals = if is_idle { IDLE_INTERVALS } else { 1 };
+        let elapsed = self.shared.clock.monotonic() - uploaded_at;
+        elapsed >= self.shared.settings.log_interval * intervals
     }
 
+    /// Uploads the batch, unless it is empty, and starts the next one.
     fn upload(&mut self) -> Result<(), Error> {
         let BatchId { start, end } = self.batch_id;
         if start == end {
             return Ok(());
         }
+
         self.is_sealed = true;
         let name = self.id.batch(self.batch_id);
         let bytes = self.shared.repository.put(&name, &self.batch.encode())?;
+
         self.shared.metrics.uploaded_bytes.fetch_add(bytes, Ordering::Relaxed);
         self.shared.advance(self.id, |progress| progress.shipped = end);
+
         self.batch = LogBatch::after(self.batch.anchor);
         self.batch_id.start = end;
-        (self.is_sealed, self.uploaded_at) = (false, Some(self.shared.clock.monotonic()));
+        self.is_sealed = false;
+        self.uploaded_at = Some(self.shared.clock.monotonic());
         Ok(())
     }
 }

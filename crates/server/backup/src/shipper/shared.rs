@@ -1,4 +1,7 @@
 //! State shared by the backup threads, and their retry loop.
+//!
+//! One mutex guards the state. No thread holds it during a request to the object store or to the
+//! member, so an outage of one does not block the threads that need only the other.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -62,6 +65,7 @@ impl BackupSettings {
             let what = "the log interval and the snapshot interval of a backup";
             return Err(Error::Settings(format!("{what} must be at least {INTERVAL_MIN:?}")));
         }
+
         // A bare number in the configuration file means nanoseconds, and that mistake would delete
         // backups.
         if !self.retention.is_zero() && self.retention < RETENTION_MIN {
@@ -77,6 +81,7 @@ impl BackupSettings {
     }
 }
 
+/// The dependencies and the mutable state that all backup threads share.
 pub(super) struct ShipperContext {
     pub(super) repository: Repository,
     pub(super) source: Box<dyn BackupSource>,
@@ -91,8 +96,8 @@ pub(super) struct ShipperContext {
 
 #[derive(Default)]
 pub(super) struct ShipperState {
-    /// The latest observation of the member, and the mark derived from it.
-    pub(super) observed: Option<(Observation, Mark)>,
+    /// The latest observation of the member.
+    pub(super) observed: Option<MarkedObservation>,
     /// Marks that the log thread has not consumed yet.
     pub(super) marks: Marks,
     /// The progress of the timeline being written.
@@ -100,6 +105,13 @@ pub(super) struct ShipperState {
     pub(super) is_stopping: bool,
     /// Set when the log thread exits: whether it shipped the remaining entries.
     pub(super) is_flushed: Option<bool>,
+}
+
+/// An observation of the member, and the mark derived from it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct MarkedObservation {
+    pub(super) observation: Observation,
+    pub(super) mark: Mark,
 }
 
 /// The shipping progress of a timeline.
@@ -125,16 +137,29 @@ impl ShipperContext {
         clock: Box<dyn BackupClock>,
         fs: Arc<dyn FileSystem>,
     ) -> Self {
-        let (verifies, prunes) = (settings.verifies, !settings.retention.is_zero());
-        let metrics = BackupMetrics { verifies, prunes, ..BackupMetrics::default() }.into();
-        let (state, changed) = Default::default();
-        Self { repository, source, settings, metrics, clock, fs, state, changed }
+        let metrics = BackupMetrics {
+            verifies: settings.verifies,
+            prunes: !settings.retention.is_zero(),
+            ..BackupMetrics::default()
+        };
+
+        Self {
+            repository,
+            source,
+            settings,
+            metrics: Arc::new(metrics),
+            clock,
+            fs,
+            state: Mutex::default(),
+            changed: Condvar::new(),
+        }
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, ShipperState> {
         self.state.lock()
     }
 
+    /// Changes the state and wakes the threads that wait on it.
     pub(super) fn update(&self, change: impl FnOnce(&mut ShipperState)) {
         change(&mut self.state());
         self.changed.notify_all();
@@ -143,8 +168,10 @@ impl ShipperContext {
     /// Updates the progress of timeline `id`. Does nothing if that timeline is no longer current.
     pub(super) fn advance(&self, id: TimelineId, change: impl FnOnce(&mut TimelineProgress)) {
         self.update(|state| {
-            let Some(progress) = state.current.as_mut().filter(|it| it.id == id) else { return };
+            let current = state.current.as_mut().filter(|progress| progress.id == id);
+            let Some(progress) = current else { return };
             change(progress);
+
             // Batches cannot be restored without a snapshot, so do not report progress that would
             // silence an alert.
             if progress.has_snapshot {
@@ -174,7 +201,9 @@ impl ShipperContext {
         mut step: impl FnMut() -> Result<(), Error>,
     ) {
         let tick = TICK.min(self.settings.log_interval);
-        let (mut pause, mut warned) = (Duration::ZERO, None::<Instant>);
+        let mut pause = Duration::ZERO;
+        let mut warned: Option<Instant> = None;
+
         while !self.wait(pause, |state| state.is_stopping).is_stopping {
             let Err(error) = step() else {
                 if warned.take().is_some() {
@@ -183,11 +212,13 @@ impl ShipperContext {
                 pause = tick;
                 continue;
             };
+
             if warned.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
                 warned = Some(Instant::now());
                 log::warn!("backup failed; retrying", "task" => task, "error" => error.to_string());
             }
             self.metrics.failures.fetch_add(1, Ordering::Relaxed);
+
             // Cap the backoff during an object store outage, where retries are cheap. Retrying any
             // other snapshot failure costs a pass over the whole database.
             let is_outage = matches!(error, Error::Store(_));
@@ -205,7 +236,9 @@ impl ShipperContext {
     ) -> Result<(Tailer, Option<Anchor>), Error> {
         let before = Index(index.0.saturating_sub(1));
         let mut tailer = Tailer::open(&*self.fs, &self.settings.wal_dir, before)?;
-        let found = tailer.next(&*self.fs, committed)?.filter(|found| found.entry.index == index);
+
+        let next = tailer.next(&*self.fs, committed)?;
+        let found = next.filter(|tailed| tailed.entry.index == index);
         Ok((tailer, found.as_ref().map(Anchor::of)))
     }
 
@@ -215,13 +248,14 @@ impl ShipperContext {
         let observation = self.source.observe()?;
         // Round up, so that no write in the observed state is later than `seen`.
         let seen = Timestamp(self.clock.now().0 + 1);
+
         let Observation { committed, revision, state_hash, is_current, .. } = observation;
         let mut state = self.state();
-        let before = state.observed.map(|(_, mark)| mark.complete).unwrap_or_default();
+        let before = state.observed.map(|observed| observed.mark.complete).unwrap_or_default();
         let complete = if is_current { requested_at } else { before };
         let mark = Mark { index: committed.index.0, revision, state_hash, seen, complete };
         state.marks.push(mark);
-        state.observed = Some((observation, mark));
+        state.observed = Some(MarkedObservation { observation, mark });
         Ok(())
     }
 }
