@@ -442,7 +442,7 @@ impl Transport {
         }
     }
 
-    /// Returns the size limit of a posted message, given up to [`HEAD_BYTES`] of its start.
+    /// Returns the size limit of a posted message. `prefix` has at most [`HEAD_BYTES`].
     fn message_limit(&self, prefix: &[u8]) -> u64 {
         let head = MessagePrefix::parse(prefix);
         let is_complete = prefix.len() == HEAD_BYTES;

@@ -189,7 +189,7 @@ impl AppendDecoder {
         Ok(None)
     }
 
-    /// Reconstructs the append that an entries frame stands for, and advances the position.
+    /// Reconstructs the full append from an entries frame, and advances the position.
     fn rebuild(&mut self, entries: Vec<Entry>, commit: u64) -> Result<StreamFrame, FrameError> {
         let StreamPosition { term, index } = self.state;
         // A wrapped index would refer to entries that were committed long ago.
