@@ -44,7 +44,9 @@ pub(crate) struct LogBatch {
 /// Running WAL checksums that chain a batch's entries to the preceding entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Links {
+    /// The anchor of the entry before the batch.
     start: Anchor,
+    /// The running checksum after each entry.
     checksums: Vec<u32>,
 }
 
@@ -61,6 +63,7 @@ impl Anchor {
         Self { term: tailed.entry.term.0, checksum: tailed.checksum }
     }
 
+    /// Returns the checksum, or `None` if the WAL did not contain the entry.
     pub(crate) fn known_checksum(self) -> Option<u32> {
         (self.term != 0).then_some(self.checksum)
     }
@@ -71,23 +74,52 @@ impl Anchor {
     }
 
     fn parse(payload: &mut Bytes) -> Result<Self, TryGetError> {
-        Ok(Self { term: payload.try_get_u64()?, checksum: payload.try_get_u32()? })
+        let term = payload.try_get_u64()?;
+        let checksum = payload.try_get_u32()?;
+        Ok(Self { term, checksum })
+    }
+}
+
+impl Links {
+    fn encode(&self, payload: &mut Vec<u8>) {
+        payload.put_slice(LINEAGE_MAGIC);
+        self.start.encode(payload);
+        payload.put_u32(self.checksums.len() as u32);
+        for checksum in &self.checksums {
+            payload.put_u32(*checksum);
+        }
+    }
+
+    /// Parses the start of a payload. Returns `None` for format version 1.
+    fn parse(payload: &mut Bytes) -> Result<Option<Self>, TryGetError> {
+        if !payload.starts_with(LINEAGE_MAGIC) {
+            return Ok(None);
+        }
+        payload.advance(LINEAGE_MAGIC.len());
+
+        let start = Anchor::parse(payload)?;
+        let count = payload.try_get_u32()?;
+        let checksums = (0..count).map(|_| payload.try_get_u32()).collect::<Result<_, _>>()?;
+        Ok(Some(Self { start, checksums }))
     }
 }
 
 impl LogBatch {
+    /// Creates an empty batch that follows the entry at `anchor`.
     pub(crate) fn after(anchor: Anchor) -> Self {
         let links = Some(Links { start: anchor, checksums: Vec::new() });
         Self { anchor, links, ..Self::default() }
     }
 
     pub(crate) fn push(&mut self, tailed: &TailedEntry) {
+        // Reserve the length prefix and fill it in after encoding.
         let length_at = self.entries.len();
         self.entries.put_u32(0);
         let entry_at = self.entries.len();
         encode_entry(&mut self.entries, &tailed.entry);
         let length = (self.entries.len() - entry_at) as u32;
         self.entries[length_at..entry_at].copy_from_slice(&length.to_be_bytes());
+
         self.anchor = Anchor::of(tailed);
         if let Some(links) = &mut self.links {
             links.checksums.push(tailed.checksum);
@@ -107,33 +139,33 @@ impl LogBatch {
         self.entries.len()
     }
 
-    /// Decodes the entries in order, stopping at the first error. `name` identifies the object in
-    /// error messages.
+    /// Decodes the entries in order, until an invalid length. `name` identifies the object in error
+    /// messages.
     pub(crate) fn entries(&self, name: &str) -> impl Iterator<Item = Result<Entry, Error>> {
         let mut rest = self.entries.as_slice();
         std::iter::from_fn(move || {
             if rest.is_empty() {
                 return None;
             }
-            let length = rest.try_get_u32().map_or(usize::MAX, |length| length as usize);
-            let split = rest.split_at_checked(length);
-            rest = split.map_or(&[], |(_, rest)| rest);
+
+            let Some(encoded) = split_entry(&mut rest) else {
+                rest = &[];
+                return Some(Err(Error::corrupt(name, MALFORMED)));
+            };
             // Copy the entry, so that a value retained by the store does not pin the whole batch in
             // memory.
-            let entry = split.and_then(|(it, _)| decode_entry(&Bytes::copy_from_slice(it)).ok());
-            Some(entry.ok_or_else(|| Error::corrupt(name, MALFORMED)))
+            let entry = decode_entry(&Bytes::copy_from_slice(encoded));
+            Some(entry.map_err(|_| Error::corrupt(name, MALFORMED)))
         })
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut payload = Vec::new();
-        if let Some(Links { start, checksums }) = &self.links {
-            payload.put_slice(LINEAGE_MAGIC);
-            start.encode(&mut payload);
-            payload.put_u32(checksums.len() as u32);
-            checksums.iter().for_each(|checksum| payload.put_u32(*checksum));
+        if let Some(links) = &self.links {
+            links.encode(&mut payload);
         }
         self.anchor.encode(&mut payload);
+
         payload.put_u32(STATE_HASH_VERSION);
         payload.put_u32(self.marks.0.len() as u32);
         for mark in &self.marks.0 {
@@ -143,6 +175,7 @@ impl LogBatch {
             payload.put_u64(mark.seen.0);
             payload.put_u64(mark.complete.0);
         }
+
         payload.put_slice(&self.entries);
         payload
     }
@@ -152,25 +185,31 @@ impl LogBatch {
     }
 
     fn parse(mut payload: Bytes) -> Result<Self, TryGetError> {
-        let mut links = None;
-        if payload.starts_with(LINEAGE_MAGIC) {
-            payload.advance(LINEAGE_MAGIC.len());
-            let (start, count) = (Anchor::parse(&mut payload)?, payload.try_get_u32()?);
-            let checksums = (0..count).map(|_| payload.try_get_u32()).collect::<Result<_, _>>()?;
-            links = Some(Links { start, checksums });
-        }
+        let links = Links::parse(&mut payload)?;
         let anchor = Anchor::parse(&mut payload)?;
-        let is_comparable = payload.try_get_u32()? == STATE_HASH_VERSION;
+
+        let is_hash_comparable = payload.try_get_u32()? == STATE_HASH_VERSION;
+        let mark_count = payload.try_get_u32()?;
         let mut marks = Marks::default();
-        for _ in 0..payload.try_get_u32()? {
-            marks.push(Mark {
-                index: payload.try_get_u64()?,
-                revision: payload.try_get_i64()?,
-                state_hash: Some(payload.try_get_u64()?).filter(|it| *it != 0 && is_comparable),
-                seen: Timestamp(payload.try_get_u64()?),
-                complete: Timestamp(payload.try_get_u64()?),
-            });
+        for _ in 0..mark_count {
+            let index = payload.try_get_u64()?;
+            let revision = payload.try_get_i64()?;
+            let hash = payload.try_get_u64()?;
+            let seen = Timestamp(payload.try_get_u64()?);
+            let complete = Timestamp(payload.try_get_u64()?);
+
+            let state_hash = (hash != 0 && is_hash_comparable).then_some(hash);
+            marks.push(Mark { index, revision, state_hash, seen, complete });
         }
+
         Ok(Self { anchor, marks, entries: payload.into(), links })
     }
+}
+
+/// Splits one length-prefixed entry off the front of `rest`. Returns `None` if it is truncated.
+fn split_entry<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let length = rest.try_get_u32().ok()?;
+    let (entry, after) = rest.split_at_checked(length as usize)?;
+    *rest = after;
+    Some(entry)
 }

@@ -43,8 +43,9 @@ impl Timestamp {
     }
 
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        let nanos = quoin_gocompat::parse_rfc3339(text).ok()?.unix_timestamp_nanos();
-        u64::try_from(nanos / NANOS_PER_MS).ok().map(Self)
+        let time = quoin_gocompat::parse_rfc3339(text).ok()?;
+        let unix_ms = time.unix_timestamp_nanos() / NANOS_PER_MS;
+        u64::try_from(unix_ms).ok().map(Self)
     }
 
     /// Returns the time elapsed since `earlier`, or zero if `earlier` is later than `self`.
@@ -59,6 +60,7 @@ impl fmt::Display for Timestamp {
             "[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:3]Z"
         );
         let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(self.0) * NANOS_PER_MS);
+
         match time.ok().and_then(|time| time.format(form).ok()) {
             Some(text) => f.write_str(&text),
             None => write!(f, "{} ms after 1970", self.0),

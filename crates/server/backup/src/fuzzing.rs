@@ -19,6 +19,7 @@ pub fn check_name(text: &str) {
     if let Some(id) = TimelineId::parse(text) {
         assert_eq!(id.to_string(), text);
     }
+
     let id = TimelineId { started: Timestamp(1), cluster: 2, member: 3 };
     if let Some(batch) = BatchId::parse(text) {
         assert_eq!(id.batch(batch), format!("{id}/{LOG}/{text}"));
@@ -30,21 +31,22 @@ pub fn check_name(text: &str) {
         assert_eq!(id.manifest(point), format!("{id}/{SNAPSHOTS}/{text}"));
         assert!(Timestamp::parse(&point.time.to_string()).is_none_or(|time| time == point.time));
     }
+
     EncryptionKeys::parse(text);
     text.parse::<RestoreTarget>().ok();
 }
 
 /// Checks that sealing round-trips and that no envelope opens under two different names.
 pub fn check_envelope(bytes: &[u8]) {
-    for keys in
-        [EncryptionKeys::default(), EncryptionKeys::parse(&"a".repeat(64)).expect("64 digits")]
-    {
+    let one_key = EncryptionKeys::parse(&"a".repeat(64)).expect("64 digits");
+    for keys in [EncryptionKeys::default(), one_key] {
         let sealed = keys.seal(NAME, bytes).expect("the system random number generator works");
         assert_eq!(keys.open(NAME, &sealed).ok().as_deref(), Some(bytes));
         for object in [bytes, &sealed] {
             assert!(keys.open(NAME, object).is_err() || keys.open("other", object).is_err());
         }
     }
+
     // The hash detects only accidental corruption, so the compressed body may be malicious.
     for version in [2, 3] {
         decompress(version, bytes);
@@ -55,6 +57,7 @@ pub fn check_envelope(bytes: &[u8]) {
 /// decoder.
 pub fn check_payload(payload: &[u8]) {
     Manifest::decode(payload).ok();
+
     let Ok(batch) = LogBatch::decode(NAME, Bytes::copy_from_slice(payload)) else { return };
     batch.entries(NAME).for_each(drop);
     assert_eq!(LogBatch::decode(NAME, batch.encode().into()).ok(), Some(batch));

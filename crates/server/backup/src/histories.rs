@@ -1,8 +1,10 @@
 //! Groups timelines by history, for an operator who must choose one.
 //!
-//! The groups are only shown. A restore from a group checks the lineage itself.
+//! The groups are for display only. A restore checks the [lineage](crate::lineage) itself.
 
 use std::cmp::Reverse;
+
+use quoin_api::history::HistoryId;
 
 use crate::error::Error;
 use crate::lineage::{Relation, compare_with_history};
@@ -40,21 +42,27 @@ pub fn group_by_history(
     Ok(groups.into_iter().map(|group| group.into_iter().cloned().collect()).collect())
 }
 
+/// Returns whether `timeline` is proved to share the history of `group`.
 fn belongs_to(
     repository: &Repository,
     group: &[&Timeline],
     timeline: &Timeline,
 ) -> Result<bool, Error> {
-    let newest_id = |timeline: &Timeline| {
-        let manifest = Manifest::read(repository, timeline.id, *timeline.snapshots.last()?);
-        Some(manifest.ok()?.history_id())
-    };
-    Ok(match compare_with_history(repository, group, timeline, u64::MAX)? {
-        Relation::Same => true,
-        Relation::Different => false,
+    match compare_with_history(repository, group, timeline, u64::MAX)? {
+        Relation::Same => Ok(true),
+        Relation::Different => Ok(false),
         // The timelines of an idle cluster, or those around a gap, have no request in common.
-        Relation::Unknown => newest_id(timeline).is_some_and(|id| {
-            group.iter().filter_map(|known| newest_id(known)).any(|it| it.is_shared_with(id))
-        }),
-    })
+        Relation::Unknown => {
+            let Some(id) = newest_history_id(repository, timeline) else { return Ok(false) };
+            let mut ids = group.iter().filter_map(|known| newest_history_id(repository, known));
+            Ok(ids.any(|known| known.is_shared_with(id)))
+        }
+    }
+}
+
+/// Returns the history of the newest snapshot, or `None` if there is none or it is unreadable.
+fn newest_history_id(repository: &Repository, timeline: &Timeline) -> Option<HistoryId> {
+    let newest = *timeline.snapshots.last()?;
+    let manifest = Manifest::read(repository, timeline.id, newest).ok()?;
+    Some(manifest.history_id())
 }

@@ -1,4 +1,4 @@
-//! Decides whether backup objects belong to the same history.
+//! Decides whether backup objects belong to the same [history](quoin_api::history).
 //!
 //! Cluster ID, index and term do not identify a history: a cluster that is wiped, rolled back or
 //! restored from a snapshot file reuses all three. Entry contents do identify it. Every request has
@@ -54,19 +54,22 @@ pub(crate) fn compare(
     if left.id.cluster != right.id.cluster {
         return Ok(Relation::Different);
     }
+
     let last = left.end().index.min(right.end().index);
     let mut relation = compare_entries(repository, left, right, last.min(up_to))?;
     if relation == Relation::Unknown && up_to < last {
         relation = compare_entries(repository, left, right, last)?;
     }
-    if relation == Relation::Unknown
-        && (is_rolled_back(left, right)
-            || is_rolled_back(right, left)
-            || have_other_ids(repository, left, right)?)
-    {
+    if relation != Relation::Unknown {
+        return Ok(relation);
+    }
+
+    // Without a common request, names and manifests can only show a difference.
+    let has_rollback = is_rolled_back(left, right) || is_rolled_back(right, left);
+    if has_rollback || have_other_ids(repository, left, right)? {
         return Ok(Relation::Different);
     }
-    Ok(relation)
+    Ok(Relation::Unknown)
 }
 
 /// Compares `other` with `history`, a set of timelines known to share one history.
@@ -100,24 +103,44 @@ pub(crate) fn find_fork(
     if InjectedBackupBug::JoinByIndex.is_planted() {
         return Ok(None);
     }
+
     let mut batches = timeline.batches.clone();
     batches.retain(|batch| batch.has_entries());
     batches.sort_by_key(|batch| batch.start.index);
-    let Some((&(mut furthest), rest)) = batches.split_first() else { return Ok(None) };
+    let Some((first, rest)) = batches.split_first() else { return Ok(None) };
+
+    // Compare each batch with the earlier batch that reaches furthest.
+    let mut furthest = *first;
     for &batch in rest {
-        let last = batch.end.index.min(furthest.end.index);
-        if batch.start.index < last
-            && let Some(left) = entries(repository, timeline, furthest, batch.start.index, last)?
-            && let Some(right) = entries(repository, timeline, batch, batch.start.index, last)?
-            && let Some((entry, _)) = left.iter().zip(&right).find(|(left, right)| left != right)
-        {
-            return Ok(Some(Fork { index: entry.index.0, batches: [furthest, batch] }));
+        if let Some(index) = first_difference(repository, timeline, furthest, batch)? {
+            return Ok(Some(Fork { index, batches: [furthest, batch] }));
         }
         if batch.end.index > furthest.end.index {
             furthest = batch;
         }
     }
     Ok(None)
+}
+
+/// Returns the first index at which two batches have different entries. Returns `None` if they do
+/// not overlap, or if one is unreadable.
+fn first_difference(
+    repository: &Repository,
+    timeline: &Timeline,
+    earlier: BatchId,
+    later: BatchId,
+) -> Result<Option<u64>, Error> {
+    let after = later.start.index;
+    let last = later.end.index.min(earlier.end.index);
+    if after >= last {
+        return Ok(None);
+    }
+
+    let Some(left) = entries(repository, timeline, earlier, after, last)? else { return Ok(None) };
+    let Some(right) = entries(repository, timeline, later, after, last)? else { return Ok(None) };
+
+    let differing = left.iter().zip(&right).find(|(left, right)| left != right);
+    Ok(differing.map(|(entry, _)| entry.index.0))
 }
 
 impl Fork {
@@ -141,22 +164,26 @@ fn compare_entries(
     mut last: u64,
 ) -> Result<Relation, Error> {
     for _ in 0..BATCH_PAIRS_MAX {
-        let Some((left_side, right_side)) = left.batch_with(last).zip(right.batch_with(last))
-        else {
-            break;
-        };
-        let after = left_side.start.index.max(right_side.start.index);
-        let Some(left_side) = entries(repository, left, left_side, after, last)? else { break };
-        let Some(right_side) = entries(repository, right, right_side, after, last)? else { break };
-        if left_side != right_side {
+        let Some(left_batch) = left.batch_with(last) else { break };
+        let Some(right_batch) = right.batch_with(last) else { break };
+
+        let after = left_batch.start.index.max(right_batch.start.index);
+        let Some(left_log) = entries(repository, left, left_batch, after, last)? else { break };
+        let Some(right_log) = entries(repository, right, right_batch, after, last)? else { break };
+
+        if left_log != right_log {
             return Ok(Relation::Different);
         }
-        if left_side.iter().any(|entry| entry.kind == EntryKind::Normal && !entry.data.is_empty()) {
+        if left_log.iter().any(is_request) {
             return Ok(Relation::Same);
         }
         last = after;
     }
     Ok(Relation::Unknown)
+}
+
+fn is_request(entry: &Entry) -> bool {
+    entry.kind == EntryKind::Normal && !entry.data.is_empty()
 }
 
 /// Reads the entries of a batch in `after + 1..=last`. Returns `None` if the batch is corrupt or
@@ -175,6 +202,7 @@ fn entries(
         entries.retain(|entry| after < entry.index.0 && entry.index.0 <= last);
         Ok(entries)
     };
+
     match read() {
         Ok(entries) => Ok(Some(entries)),
         Err(Error::Corrupt { .. } | Error::Settings(_)) => Ok(None),
@@ -190,12 +218,16 @@ fn have_other_ids(
 ) -> Result<bool, Error> {
     let left = history_ids(repository, left)?;
     let right = history_ids(repository, right)?;
+    if left.is_empty() || right.is_empty() {
+        return Ok(false);
+    }
+
     let differs = |id: &HistoryId| right.iter().all(|other| id.conflicts_with(*other));
-    Ok(!left.is_empty() && !right.is_empty() && left.iter().all(differs))
+    Ok(left.iter().all(differs))
 }
 
 /// Returns the known histories of the oldest and the newest snapshot. They differ if the member was
-/// forced in between.
+/// started with `--force-new-cluster` in between.
 fn history_ids(repository: &Repository, timeline: &Timeline) -> Result<Vec<HistoryId>, Error> {
     let mut ids = Vec::new();
     for point in timeline.snapshots.first().into_iter().chain(timeline.snapshots.last()) {
@@ -205,6 +237,7 @@ fn history_ids(repository: &Repository, timeline: &Timeline) -> Result<Vec<Histo
             Err(error) => return Err(error),
         }
     }
+
     ids.retain(|id| id.name.is_some());
     Ok(ids)
 }
@@ -215,8 +248,13 @@ fn is_rolled_back(earlier: &Timeline, later: &Timeline) -> bool {
     // A timeline starts with a linearizable read, so it includes every write acknowledged before
     // its start.
     let started_later = later.id.started > end.time;
+    if started_later && later.start().index < end.index {
+        return true;
+    }
+
     // A snapshot's revision is exact, while a batch's revision is only a lower bound.
-    let mut snapshots = later.snapshots.iter();
-    snapshots.any(|it| it.revision < end.revision && (started_later || it.index >= end.index))
-        || (started_later && later.start().index < end.index)
+    later.snapshots.iter().any(|snapshot| {
+        let follows_end = started_later || snapshot.index >= end.index;
+        follows_end && snapshot.revision < end.revision
+    })
 }

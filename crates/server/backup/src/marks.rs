@@ -1,5 +1,8 @@
-//! Marks map log indexes to wall-clock times. Raft entries have no timestamps, so the backup polls
-//! the member and records its position.
+//! The queue of [marks](crate), which map log indexes to wall-clock times.
+//!
+//! Invariants:
+//! - Consecutive marks have different indexes.
+//! - A queue holds at most [`MARKS_MAX`] marks.
 
 use std::collections::VecDeque;
 
@@ -27,12 +30,14 @@ pub(crate) struct Mark {
 pub(crate) struct Marks(pub(crate) VecDeque<Mark>);
 
 impl Marks {
+    /// Appends `mark`, or merges it into the last mark if both have the same index.
     pub(crate) fn push(&mut self, mark: Mark) {
         if let Some(last) = self.0.back_mut().filter(|last| last.index == mark.index) {
             last.complete = last.complete.max(mark.complete);
             last.revision = last.revision.max(mark.revision);
             return;
         }
+
         if self.0.len() >= MARKS_MAX {
             // The queue fills during a long object store outage. Dropping every other mark lowers
             // the time resolution but loses no entries.

@@ -31,6 +31,7 @@ impl BackupMetrics {
     pub fn write(&self, page: &mut MetricsPage) {
         let count = |value: &AtomicU64| value.load(Ordering::Relaxed);
         let seconds = |value: &AtomicU64| count(value) as f64 / 1000.0;
+
         page.gauge(
             "quoin_backup_last_snapshot_timestamp_seconds",
             seconds(&self.snapshot_ms),
@@ -60,6 +61,7 @@ impl BackupMetrics {
             self.shipped_revision.load(Ordering::Relaxed) as f64,
             "The newest revision that can be restored from the backup store.",
         );
+
         page.counter(
             "quoin_backup_failures_total",
             count(&self.failures),

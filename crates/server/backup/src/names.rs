@@ -57,9 +57,12 @@ impl TimelineId {
 
     pub(crate) fn parse(name: &str) -> Option<Self> {
         let mut fields = name.splitn(3, '-');
-        let mut hex = || u64::from_str_radix(fields.next()?, 16).ok();
-        let (cluster, member) = (hex()?, hex()?);
-        let id = Self { cluster, member, started: Timestamp(number(fields.next()?)?) };
+        let cluster = u64::from_str_radix(fields.next()?, 16).ok()?;
+        let member = u64::from_str_radix(fields.next()?, 16).ok()?;
+        let started = Timestamp(number(fields.next()?)?);
+
+        // Accept only the canonical spelling, because object names are built from the ID.
+        let id = Self { started, cluster, member };
         (id.to_string() == name).then_some(id)
     }
 
@@ -92,9 +95,11 @@ impl fmt::Display for TimelineId {
 
 impl Point {
     pub(crate) fn parse(name: &str) -> Option<Self> {
-        let mut fields = name.splitn(3, '-').map(number);
-        let (time, index) = (Timestamp(fields.next()??), fields.next()??);
-        Some(Self { time, index, revision: fields.next()??.try_into().ok()? })
+        let mut fields = name.splitn(3, '-');
+        let time = Timestamp(number(fields.next()?)?);
+        let index = number(fields.next()?)?;
+        let revision = i64::try_from(number(fields.next()?)?).ok()?;
+        Some(Self { time, index, revision })
     }
 
     /// Parses `<point>_<number>`.
@@ -123,7 +128,9 @@ impl BatchId {
 
     pub(crate) fn parse(name: &str) -> Option<Self> {
         let (start, end) = name.split_once('_')?;
-        let (start, end) = (Point::parse(start)?, Point::parse(end)?);
+        let start = Point::parse(start)?;
+        let end = Point::parse(end)?;
+
         // Require `start < end`: otherwise the batch would be its own predecessor.
         (start < end && start.index <= end.index).then_some(Self { end, start })
     }

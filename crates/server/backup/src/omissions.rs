@@ -21,6 +21,7 @@ pub struct Omission {
 enum OmissionKind {
     /// The timeline continues after the restored state.
     Later,
+    /// The timeline has a different history or cluster ID.
     OtherHistory,
     /// The timeline stops before the restored state, but there is no proof that it has the same
     /// history.
@@ -37,7 +38,10 @@ pub fn omissions(
 ) -> Vec<Omission> {
     let mut timelines: Vec<&Timeline> = all.iter().collect();
     timelines.sort_by_cached_key(|timeline| Reverse(timeline.end().index));
-    let (mut history, mut omissions) = (vec![chosen], Vec::new());
+
+    // The timelines that are known to share the history of `chosen`.
+    let mut history = vec![chosen];
+    let mut omissions = Vec::new();
     for timeline in timelines {
         let relation = if timeline.id == chosen.id {
             Relation::Same
@@ -51,7 +55,9 @@ pub fn omissions(
         if relation == Relation::Same && timeline.id != chosen.id {
             history.push(timeline);
         }
-        let (start, to) = (timeline.start(), timeline.end());
+
+        let start = timeline.start();
+        let to = timeline.end();
         let is_later = to.index > restored.index || to.revision > restored.revision;
         let (kind, from) = match relation {
             Relation::Different => (OmissionKind::OtherHistory, start),
@@ -67,13 +73,16 @@ pub fn omissions(
 impl fmt::Display for Omission {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { timeline, kind, from, to } = self;
-        let (first, last) = (from.revision, to.revision);
+        let first = from.revision;
+        let last = to.revision;
+
         match kind {
             OmissionKind::Later if first < last => {
                 write!(f, "Not restored: revisions {} to {last} of timeline {timeline}", first + 1)
             }
             OmissionKind::Later => {
-                let (first, last) = (from.index + 1, to.index);
+                let first = from.index + 1;
+                let last = to.index;
                 write!(f, "Not restored: entries {first} to {last} of timeline {timeline}")
             }
             OmissionKind::OtherHistory => write!(

@@ -63,26 +63,9 @@ impl<'a> RestorePlan<'a> {
         all: &'a [Timeline],
         to: RestoreTarget,
     ) -> Result<Self, Error> {
-        let holds = |TimelineRange { from, to: end }| match to {
-            RestoreTarget::Latest => true,
-            RestoreTarget::Revision(at) => from.revision <= at && at <= end.revision,
-            RestoreTarget::Time(at) => from.time <= at && at <= end.time,
-            RestoreTarget::Entry(at) => from.index <= at && at <= end.index,
-        };
-        let mut found: Vec<&Timeline> =
-            all.iter().filter(|timeline| timeline.span().is_some_and(holds)).collect();
-        found.sort_by_cached_key(|timeline| timeline.end().time);
-        if to != RestoreTarget::Latest {
-            check_one_history(repository, &found, to)?;
-        } else if InjectedBackupBug::FallBackOnCorruption.is_planted() {
-            furthest(repository, all)?;
-            found.retain(|timeline| Self::within(repository, timeline, to).is_ok());
-            found.sort_by_key(|timeline| timeline.end().index);
-        } else if !InjectedBackupBug::LatestByTime.is_planted() {
-            found = Vec::from_iter(furthest(repository, all)?);
-        }
-        let (mut plans, mut failure) = (Vec::new(), Error::NotHeld(to.to_string()));
-        for timeline in found {
+        let mut plans = Vec::new();
+        let mut failure = Error::NotHeld(to.to_string());
+        for timeline in candidates(repository, all, to)? {
             match Self::within(repository, timeline, to) {
                 Ok(plan) => plans.push(plan),
                 // A member that was down at the target time has the entries but no marks for them.
@@ -91,41 +74,61 @@ impl<'a> RestorePlan<'a> {
                 Err(error) => return Err(error),
             }
         }
+
         if let RestoreTarget::Time(_) = to {
             plans.sort_by_key(|plan| plan.complete);
         }
         plans.pop().ok_or(failure)
     }
 
+    /// Resolves the target `to` in one timeline.
     fn within(
         repository: &Repository,
         timeline: &'a Timeline,
         to: RestoreTarget,
     ) -> Result<Self, Error> {
-        let (goal, complete) = match to {
-            RestoreTarget::Latest => {
-                let end = timeline.end();
-                if let Some(lost) = timeline.verified.keys().find(|it| it.index > end.index) {
-                    let problem = "is missing, and so is the log before it";
-                    return Err(Error::corrupt(timeline.id.manifest(*lost), problem));
-                }
-                let last = timeline.last_batch();
-                // Read the batch to authenticate it: anyone with write access to the store can
-                // forge an object's name, but not its content.
-                if let Some(name) = last.map(|batch| timeline.id.batch(batch)) {
-                    LogBatch::decode(&name, repository.read(&name)?)?;
-                }
-                let complete = last.map(|batch| batch.end.time);
-                (Goal::Entry(end.index), complete)
-            }
-            RestoreTarget::Revision(revision) => (Goal::Revision(revision), None),
-            RestoreTarget::Entry(index) => (Goal::Entry(index), None),
+        let plan = |goal, complete| Self { timeline, complete, goal };
+        match to {
+            RestoreTarget::Latest => Self::latest(repository, timeline),
+            RestoreTarget::Revision(revision) => Ok(plan(Goal::Revision(revision), None)),
+            RestoreTarget::Entry(index) => Ok(plan(Goal::Entry(index), None)),
             RestoreTarget::Time(time) => {
                 let point = point_at(repository, timeline, time)?;
-                (Goal::Entry(point.index), Some(point.time))
+                Ok(plan(Goal::Entry(point.index), Some(point.time)))
             }
-        };
-        Ok(Self { timeline, complete, goal })
+        }
+    }
+
+    /// Plans a restore to the end of `timeline`.
+    fn latest(repository: &Repository, timeline: &'a Timeline) -> Result<Self, Error> {
+        let end = timeline.end();
+        if let Some(lost) = timeline.verified.keys().find(|snapshot| snapshot.index > end.index) {
+            let problem = "is missing, and so is the log before it";
+            return Err(Error::corrupt(timeline.id.manifest(*lost), problem));
+        }
+
+        // Read the batch to authenticate it: anyone with write access to the store can forge an
+        // object's name, but not its content.
+        let last = timeline.last_batch();
+        if let Some(batch) = last {
+            let name = timeline.id.batch(batch);
+            LogBatch::decode(&name, repository.read(&name)?)?;
+        }
+
+        let complete = last.map(|batch| batch.end.time);
+        Ok(Self { timeline, complete, goal: Goal::Entry(end.index) })
+    }
+}
+
+impl RestoreTarget {
+    fn is_within(self, range: TimelineRange) -> bool {
+        let TimelineRange { from, to } = range;
+        match self {
+            Self::Latest => true,
+            Self::Revision(at) => from.revision <= at && at <= to.revision,
+            Self::Time(at) => from.time <= at && at <= to.time,
+            Self::Entry(at) => from.index <= at && at <= to.index,
+        }
     }
 }
 
@@ -139,6 +142,35 @@ impl Goal {
     }
 }
 
+/// Returns the timelines that may restore `target`, with the preferred one last.
+fn candidates<'a>(
+    repository: &Repository,
+    all: &'a [Timeline],
+    target: RestoreTarget,
+) -> Result<Vec<&'a Timeline>, Error> {
+    let holds_target =
+        |timeline: &&Timeline| timeline.span().is_some_and(|span| target.is_within(span));
+    let mut found: Vec<&Timeline> = all.iter().filter(holds_target).collect();
+    found.sort_by_cached_key(|timeline| timeline.end().time);
+
+    if target != RestoreTarget::Latest {
+        check_one_history(repository, &found, target)?;
+        return Ok(found);
+    }
+
+    if InjectedBackupBug::FallBackOnCorruption.is_planted() {
+        furthest(repository, all)?;
+        found.retain(|timeline| RestorePlan::within(repository, timeline, target).is_ok());
+        found.sort_by_key(|timeline| timeline.end().index);
+        return Ok(found);
+    }
+    if InjectedBackupBug::LatestByTime.is_planted() {
+        return Ok(found);
+    }
+
+    Ok(Vec::from_iter(furthest(repository, all)?))
+}
+
 /// Returns the timeline with the highest log index. Fails if another timeline is known to have
 /// writes that this one lacks.
 fn furthest<'a>(
@@ -147,13 +179,23 @@ fn furthest<'a>(
 ) -> Result<Option<&'a Timeline>, Error> {
     // A restore bumps the revision past that of all earlier clusters, so the highest revision
     // identifies the newest cluster.
-    let cluster = all.iter().max_by_key(|it| it.end().revision).map(|it| it.id.cluster);
-    let members = || all.iter().filter(|it| Some(it.id.cluster) == cluster);
-    let best = members().max_by_key(|it| (it.end().index, it.span().is_some(), it.end().time));
-    let Some(best) = best else { return Ok(None) };
-    let (id, end) = (best.id, best.end());
-    let cluster_started = members().map(|it| it.id.started).fold(id.started, Timestamp::min);
-    for other in all.iter().filter(|it| it.id != id) {
+    let Some(newest) = all.iter().max_by_key(|timeline| timeline.end().revision) else {
+        return Ok(None);
+    };
+    let in_cluster = || all.iter().filter(|timeline| timeline.id.cluster == newest.id.cluster);
+
+    let rank = |timeline: &&Timeline| {
+        let end = timeline.end();
+        let has_snapshot = timeline.span().is_some();
+        (end.index, has_snapshot, end.time)
+    };
+    let Some(best) = in_cluster().max_by_key(rank) else { return Ok(None) };
+    let id = best.id;
+    let end = best.end();
+
+    let start_times = in_cluster().map(|timeline| timeline.id.started);
+    let cluster_started = start_times.fold(id.started, Timestamp::min);
+    for other in all.iter().filter(|timeline| timeline.id != id) {
         let is_superseded = match compare(repository, best, other, u64::MAX)? {
             Relation::Same => true,
             // An outage can leave a timeline of unknown lineage. The restore reports it as an
@@ -168,6 +210,7 @@ fn furthest<'a>(
             return Err(ambiguous(best, other, RestoreTarget::Latest));
         }
     }
+
     if best.span().is_none() {
         return Err(Error::Target(format!(
             "the newest timeline, {id}, reaches {end} but has no snapshot; choose an older one \
@@ -177,6 +220,7 @@ fn furthest<'a>(
     Ok(Some(best))
 }
 
+/// Fails if two of `timelines` have different histories at or before `target`.
 fn check_one_history(
     repository: &Repository,
     timelines: &[&Timeline],
@@ -208,8 +252,12 @@ fn index_bound(timeline: &Timeline, target: RestoreTarget) -> u64 {
 }
 
 fn ambiguous(left: &Timeline, right: &Timeline, target: RestoreTarget) -> Error {
-    let [left, right] =
-        [left, right].map(|it| format!("{} (up to revision {})", it.id, it.end().revision));
+    let describe = |timeline: &Timeline| {
+        format!("{} (up to revision {})", timeline.id, timeline.end().revision)
+    };
+    let left = describe(left);
+    let right = describe(right);
+
     Error::Ambiguous(format!(
         "timelines {left} and {right} have different histories, and both hold {target}; choose one \
          with --timeline"
@@ -218,12 +266,13 @@ fn ambiguous(left: &Timeline, right: &Timeline, target: RestoreTarget) -> Error 
 
 /// Returns the newest point that includes no write made after `time`.
 fn point_at(repository: &Repository, timeline: &Timeline, time: Timestamp) -> Result<Point, Error> {
-    let batches = &timeline.batches;
-    let mut next: Option<BatchId> =
-        batches.iter().find(|batch| batch.end.time >= time).or(batches.last()).copied();
     let snapshot = timeline.snapshots.iter().rfind(|snapshot| snapshot.time <= time);
     let snapshot = snapshot.copied().unwrap_or_default();
     let mut point = Point { time: timeline.id.started, ..snapshot };
+
+    // Search backward, from the batch that covers `time`, for the last mark at or before it.
+    let covering = timeline.batches.iter().find(|batch| batch.end.time >= time);
+    let mut next: Option<BatchId> = covering.or(timeline.batches.last()).copied();
     while let Some(id) = next {
         let name = timeline.id.batch(id);
         let marks = LogBatch::decode(&name, repository.read(&name)?)?.marks.0;
@@ -233,6 +282,7 @@ fn point_at(repository: &Repository, timeline: &Timeline, time: Timestamp) -> Re
             point.revision = point.revision.max(mark.revision);
             break;
         }
+
         point.time = id.start.time;
         next = match timeline.before(id) {
             Ok(previous) => Some(previous),
@@ -240,6 +290,7 @@ fn point_at(repository: &Repository, timeline: &Timeline, time: Timestamp) -> Re
             Err(gap) => return Err(timeline.missing(gap)),
         };
     }
+
     if time.since(point.time) > UNCERTAINTY_MAX {
         return Err(Error::Target(format!(
             "timeline {} cannot determine the state at {time}: the member was down, had \
@@ -255,17 +306,25 @@ impl FromStr for RestoreTarget {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Error> {
-        let target = match text.strip_prefix("entry:") {
-            Some(index) => index.parse().ok().map(Self::Entry),
-            None if text == "latest" => Some(Self::Latest),
-            None => text.parse().ok().map(Self::Revision),
-        };
-        target.or_else(|| Timestamp::parse(text).map(Self::Time)).ok_or_else(|| {
-            Error::Settings(format!(
-                "{text:?} is not `latest`, a revision, or a time with its zone such as \
-                 2026-03-01T14:30:00Z"
-            ))
-        })
+        if text == "latest" {
+            return Ok(Self::Latest);
+        }
+        if let Some(index) = text.strip_prefix("entry:")
+            && let Ok(index) = index.parse()
+        {
+            return Ok(Self::Entry(index));
+        }
+        if let Ok(revision) = text.parse() {
+            return Ok(Self::Revision(revision));
+        }
+        if let Some(time) = Timestamp::parse(text) {
+            return Ok(Self::Time(time));
+        }
+
+        Err(Error::Settings(format!(
+            "{text:?} is not `latest`, a revision, or a time with its zone such as \
+             2026-03-01T14:30:00Z"
+        )))
     }
 }
 

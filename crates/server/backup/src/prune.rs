@@ -31,6 +31,7 @@ const SNAPSHOTS_MIN: usize = 2;
 /// The retention policy for pruning.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RetentionPolicy {
+    /// The retention period.
     pub(crate) time: Duration,
     /// The maximum age that a single batch contributes. A running member ships batches more often
     /// than this, so a longer batch spans an outage or a clock jump.
@@ -47,14 +48,17 @@ pub(crate) fn prune(
     retention: RetentionPolicy,
 ) -> Result<usize, Error> {
     let Some(base) = base_snapshot(repository, timeline, retention)? else { return Ok(0) };
-    let mut deleted = 0;
+
     // Delete superseded timelines first, oldest first: the lineage proof for each depends on
     // objects that are deleted after it.
+    let mut deleted = 0;
     for inactive in superseded(repository, timeline, base)?.iter().rev() {
         deleted += delete_before(repository, inactive, None)?;
         repository.remove_folders(inactive.id);
     }
-    Ok(deleted + delete_before(repository, timeline, Some(base))?)
+
+    deleted += delete_before(repository, timeline, Some(base))?;
+    Ok(deleted)
 }
 
 /// Returns the newest intact snapshot that is at least as old as the retention period.
@@ -64,8 +68,11 @@ fn base_snapshot(
     retention: RetentionPolicy,
 ) -> Result<Option<Point>, Error> {
     let Some(cutoff) = cutoff(timeline, retention) else { return Ok(None) };
+    let is_expired =
+        |snapshot: &&Point| snapshot.time <= cutoff.time && snapshot.index <= cutoff.index;
+
     let candidates = timeline.snapshots.iter().rev().skip(SNAPSHOTS_MIN - 1);
-    for &snapshot in candidates.filter(|it| it.time <= cutoff.time && it.index <= cutoff.index) {
+    for &snapshot in candidates.filter(is_expired) {
         match SnapshotFile::check(repository, timeline.id, snapshot) {
             Err(Error::Corrupt { .. }) if InjectedBackupBug::TrustBaseSnapshot.is_planted() => {}
             Err(Error::Corrupt { .. } | Error::Settings(_)) => continue,
@@ -81,10 +88,13 @@ fn cutoff(timeline: &Timeline, retention: RetentionPolicy) -> Option<Point> {
     let RetentionPolicy { time, batch_time_max } = retention;
     let batch_time_max =
         if InjectedBackupBug::PruneByClock.is_planted() { time } else { batch_time_max };
-    let (mut age, mut counted_from) = (Duration::ZERO, timeline.batches.last()?.end.time);
+
+    let mut age = Duration::ZERO;
+    let mut counted_from = timeline.batches.last()?.end.time;
     for BatchId { start, end } in timeline.batches.iter().rev() {
         // Batches can overlap, so count each time interval only once.
-        age += end.time.min(counted_from).since(start.time).min(batch_time_max);
+        let uncounted = end.time.min(counted_from).since(start.time);
+        age += uncounted.min(batch_time_max);
         counted_from = counted_from.min(start.time);
         if age >= time {
             return Some(*start);
@@ -99,29 +109,13 @@ fn superseded(
     own: &Timeline,
     base: Point,
 ) -> Result<Vec<Timeline>, Error> {
-    let mut inactive = Vec::new();
-    for id in repository.timelines()? {
-        // The snapshot listing is enough to skip the timelines of live members, which avoids
-        // listing their many batches.
-        if id == own.id
-            || id.cluster != own.id.cluster
-            || Timeline::list_snapshots(repository, id)?.end().index >= base.index
-        {
-            continue;
-        }
-        let timeline = Timeline::list_twice(repository, id)?;
-        if timeline.end().index < base.index {
-            inactive.push(timeline);
-        }
-    }
-    inactive.sort_by_cached_key(|timeline| Reverse(timeline.end().index));
     let mut superseded: Vec<Timeline> = Vec::new();
-    for timeline in inactive {
+    for timeline in inactive_timelines(repository, own.id, base)? {
         let history: Vec<&Timeline> = [own].into_iter().chain(&superseded).collect();
         let relation = compare_with_history(repository, &history, &timeline, u64::MAX)?;
-        if (relation == Relation::Same && find_fork(repository, &timeline)?.is_none())
-            || InjectedBackupBug::PruneWithoutLineage.is_planted()
-        {
+        let is_proved = relation == Relation::Same && find_fork(repository, &timeline)?.is_none();
+
+        if is_proved || InjectedBackupBug::PruneWithoutLineage.is_planted() {
             superseded.push(timeline);
         } else {
             log::info!("backup keeps an inactive timeline with a different or unknown history",
@@ -129,6 +123,34 @@ fn superseded(
         }
     }
     Ok(superseded)
+}
+
+/// Returns the other timelines of the cluster of `own` that stop before `base`, newest first.
+fn inactive_timelines(
+    repository: &Repository,
+    own: TimelineId,
+    base: Point,
+) -> Result<Vec<Timeline>, Error> {
+    let mut inactive = Vec::new();
+    for id in repository.timelines()? {
+        if id == own || id.cluster != own.cluster {
+            continue;
+        }
+
+        // The snapshot listing is enough to skip the timelines of live members, which avoids
+        // listing their many batches.
+        if Timeline::list_snapshots(repository, id)?.end().index >= base.index {
+            continue;
+        }
+
+        let timeline = Timeline::list_twice(repository, id)?;
+        if timeline.end().index < base.index {
+            inactive.push(timeline);
+        }
+    }
+
+    inactive.sort_by_cached_key(|timeline| Reverse(timeline.end().index));
+    Ok(inactive)
 }
 
 /// Deletes snapshot parts that have no manifest. Skips the `listed` snapshots, which are known to
@@ -140,12 +162,15 @@ pub(crate) fn delete_orphaned_parts(
 ) -> Result<usize, Error> {
     let mut parts = repository.list(id, PARTS, Point::parse_with_number)?;
     parts.retain(|(snapshot, _)| !listed.contains(snapshot));
+
     let mut deleted = 0;
-    for parts in parts.chunk_by(|left, right| left.0 == right.0) {
-        if InjectedBackupBug::TrustListing.is_planted()
-            || !repository.exists(&id.manifest(parts[0].0))?
-        {
-            deleted += repository.delete(parts.iter().map(|(it, number)| id.part(*it, *number)))?;
+    for snapshot_parts in parts.chunk_by(|(left, _), (right, _)| left == right) {
+        let (snapshot, _) = snapshot_parts[0];
+        let is_orphaned = InjectedBackupBug::TrustListing.is_planted()
+            || !repository.exists(&id.manifest(snapshot))?;
+        if is_orphaned {
+            let names = snapshot_parts.iter().map(|(_, number)| id.part(snapshot, *number));
+            deleted += repository.delete(names)?;
         }
     }
     Ok(deleted)
@@ -159,16 +184,19 @@ fn delete_before(
     base: Option<Point>,
 ) -> Result<usize, Error> {
     let id = timeline.id;
-    let is_old = |it: &Point| base.is_none_or(|base| it.time < base.time && it.index <= base.index);
+    let is_old =
+        |point: &Point| base.is_none_or(|base| point.time < base.time && point.index <= base.index);
     let (old, kept): (Vec<Point>, Vec<Point>) =
         timeline.snapshots.iter().copied().partition(is_old);
     let verified = timeline.verified.iter().filter(|(snapshot, _)| is_old(snapshot));
+
     // Keep two batches. The last batch dates the state of any later snapshots (see
     // `Timeline::end`). The batch with the base snapshot's entry is the lineage proof for timelines
     // that stop at that entry.
     let spared = base.map(|base| [timeline.last_batch(), timeline.batch_with(base.index)]);
-    let is_spared = |it: BatchId| spared.is_some_and(|spared| spared.contains(&Some(it)));
-    let batches = timeline.batches.iter().filter(|it| is_old(&it.end) && !is_spared(**it));
+    let is_spared = |batch: BatchId| spared.is_some_and(|spared| spared.contains(&Some(batch)));
+    let batches = timeline.batches.iter().filter(|batch| is_old(&batch.end) && !is_spared(**batch));
+
     let mut deleted = repository.delete(verified.map(|(point, at)| id.verified(*point, *at)))?;
     deleted += repository.delete(old.iter().map(|snapshot| id.manifest(*snapshot)))?;
     deleted += delete_orphaned_parts(repository, id, &kept)?;

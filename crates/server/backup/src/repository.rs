@@ -69,73 +69,84 @@ impl Repository {
     }
 
     fn open_with(url: &str, key_file: &str, retry_timeout: Duration) -> Result<Self, Error> {
-        // These errors omit the URL, because it may contain a password.
-        let bad_url = || {
-            let forms = "file:///absolute/path or s3://bucket/prefix";
-            Error::Settings(format!("the URL of a backup must be {forms}"))
+        // The rest of a `file://` URL is a literal path. A URL parser would cut it at `?` or `#`.
+        let mut repository = match url.strip_prefix("file://") {
+            Some(path) => Self::open_directory(path)?,
+            None => Self::open_bucket(url, retry_timeout)?,
         };
-        let prefix = |path| object_store::path::Path::parse(path).map_err(|_| bad_url());
-        let mut repository = match url.split_once("://") {
-            Some(("file", path)) if path.starts_with('/') => {
-                let files = LocalFileSystem::new().with_fsync(true);
-                let mut repository = Self::with_store(PrefixStore::new(files, prefix(path)?))?;
-                repository.directory = Some(PathBuf::from(path));
-                repository
-            }
-            Some(("s3", _)) => {
-                let S3Url { bucket, prefix } = S3Url::parse(url).ok_or_else(bad_url)?;
-                let clients = quoin_s3::clients(&bucket, Some(retry_timeout))?;
-                let fallback = PrefixStore::new(clients.without_checksum, prefix.clone());
-                let mut repository =
-                    Self::with_store(PrefixStore::new(clients.with_checksum, prefix))?;
-                repository.without_checksum = Some(Box::new(fallback));
-                repository
-            }
-            _ => return Err(bad_url()),
-        };
+
         if !key_file.is_empty() {
             repository.keys = EncryptionKeys::read(Path::new(key_file))?;
         }
         Ok(repository)
     }
 
+    fn open_directory(path: &str) -> Result<Self, Error> {
+        if !path.starts_with('/') {
+            return Err(invalid_url());
+        }
+        let prefix = object_store::path::Path::parse(path).map_err(|_| invalid_url())?;
+
+        let files = LocalFileSystem::new().with_fsync(true);
+        let mut repository = Self::with_store(PrefixStore::new(files, prefix))?;
+        repository.directory = Some(PathBuf::from(path));
+        Ok(repository)
+    }
+
+    fn open_bucket(url: &str, retry_timeout: Duration) -> Result<Self, Error> {
+        let S3Url { bucket, prefix } = S3Url::parse(url).ok_or_else(invalid_url)?;
+        let clients = quoin_s3::clients(&bucket, Some(retry_timeout))?;
+
+        let fallback = PrefixStore::new(clients.without_checksum, prefix.clone());
+        let mut repository = Self::with_store(PrefixStore::new(clients.with_checksum, prefix))?;
+        repository.without_checksum = Some(Box::new(fallback));
+        Ok(repository)
+    }
+
     /// Creates an unencrypted repository on top of any object store.
     pub(crate) fn with_store(store: impl ObjectStore) -> Result<Self, Error> {
-        let runtime = quoin_critical_task::runtime();
+        let runtime = quoin_critical_task::runtime().map_err(Error::local)?;
         Ok(Self {
             store: Box::new(store),
             without_checksum: None,
             rejects_checksum: AtomicBool::new(false),
             directory: None,
             keys: EncryptionKeys::default(),
-            runtime: Some(runtime.map_err(Error::local)?),
+            runtime: Some(runtime),
         })
     }
 
     /// Seals an object, stores it durably and returns its stored size.
     pub(crate) fn put(&self, name: &str, payload: &[u8]) -> Result<u64, Error> {
-        if let (Some(directory), Some((timeline, _))) = (&self.directory, name.split_once('/')) {
+        if let Some(directory) = &self.directory
+            && let Some((timeline, _)) = name.split_once('/')
+        {
             // Backups contain secrets, and `object_store` would create world-readable directories.
             let path = directory.join(timeline);
             create_private(&path)
                 .map_err(|error| Error::Local(format!("cannot create {path:?}: {error}")))?;
         }
+
         let object = self.keys.seal(name, payload)?;
         let bytes = object.len() as u64;
         self.block_on(async { Ok(self.upload(name, object.into()).await?) })?;
         Ok(bytes)
     }
 
+    /// Uploads with the S3 client that worked last. Tries the other client if the server may have
+    /// rejected the request for its checksum header.
     async fn upload(&self, name: &str, object: PutPayload) -> object_store::Result<()> {
         let path = name.into();
         let Some(without_checksum) = &self.without_checksum else {
             return self.store.put(&path, object).await.map(drop);
         };
+
         let rejects_checksum = self.rejects_checksum.load(Ordering::Relaxed);
         let (first, second) = match rejects_checksum {
             true => (without_checksum, &self.store),
             false => (&self.store, without_checksum),
         };
+
         let Err(error) = first.put(&path, object.clone()).await else { return Ok(()) };
         if !may_reject_checksum(&error) || second.put(&path, object).await.is_err() {
             return Err(error);
@@ -167,13 +178,17 @@ impl Repository {
         // caller works would time out.
         let groups = std::iter::from_fn(move || {
             let downloads = names.by_ref().take(READ_AHEAD).map(|name| async move {
-                (unless_closed(self.download(&name, READ_AHEAD_OBJECT_BYTES_MAX)).await, name)
+                let download = self.download(&name, READ_AHEAD_OBJECT_BYTES_MAX);
+                let object = unless_closed(download).await;
+                (object, name)
             });
             let group = self.runtime().block_on(futures_util::future::join_all(downloads));
             (!group.is_empty()).then_some(group)
         });
+
         groups.flatten().map(|(object, name)| match object {
             Ok(object) => self.keys.open(&name, &object),
+            // The object may only have been too large to prefetch.
             Err(_) => self.read(&name),
         })
     }
@@ -185,6 +200,7 @@ impl Repository {
             }
             other => other?,
         };
+
         if found.meta.size > bytes_max {
             return Err(Error::corrupt(name, "is too large to be part of a backup"));
         }
@@ -193,11 +209,10 @@ impl Repository {
 
     /// Lists the timeline IDs, oldest first.
     pub(crate) fn timelines(&self) -> Result<Vec<TimelineId>, Error> {
-        let listed = self
-            .block_on(async { Ok(self.store.list_with_delimiter(None).await?) })?
-            .common_prefixes;
-        let mut ids: Vec<TimelineId> =
-            listed.iter().filter_map(|path| TimelineId::parse(path.filename()?)).collect();
+        let listed = self.block_on(async { Ok(self.store.list_with_delimiter(None).await?) })?;
+
+        let names = listed.common_prefixes.iter().filter_map(|path| path.filename());
+        let mut ids: Vec<TimelineId> = names.filter_map(TimelineId::parse).collect();
         ids.sort_unstable();
         Ok(ids)
     }
@@ -212,6 +227,7 @@ impl Repository {
         self.block_on(async {
             let prefix = format!("{timeline}/{folder}").into();
             let mut objects = self.store.list(Some(&prefix));
+
             let mut found = Vec::new();
             for _ in 0..LISTED_MAX {
                 let Some(object) = objects.try_next().await? else {
@@ -220,6 +236,7 @@ impl Repository {
                 };
                 found.extend(object.location.filename().and_then(&parse));
             }
+
             Err(Error::Settings(format!("{prefix} has more than {LISTED_MAX} objects")))
         })
     }
@@ -228,6 +245,7 @@ impl Repository {
     pub(crate) fn delete(&self, names: impl Iterator<Item = String>) -> Result<usize, Error> {
         let paths: Vec<object_store::path::Path> = names.map(Into::into).collect();
         let count = paths.len();
+
         self.block_on(async {
             let mut deleted = self.store.delete_stream(stream::iter(paths).map(Ok).boxed());
             while let Some(outcome) = deleted.next().await {
@@ -278,9 +296,19 @@ impl Drop for Repository {
     }
 }
 
+/// Returns the error for an invalid backup URL. It omits the URL, which may contain a password.
+fn invalid_url() -> Error {
+    let forms = "file:///absolute/path or s3://bucket/prefix";
+    Error::Settings(format!("the URL of a backup must be {forms}"))
+}
+
 /// Durably creates a directory and its missing parents, accessible only to the owner.
 fn create_private(path: &Path) -> std::io::Result<()> {
     let missing = path.ancestors().take_while(|dir| !dir.exists()).count();
     OsFs.create_dir_all(path)?;
-    path.ancestors().take(missing).try_for_each(|dir| quoin_vfs::sync_name(&OsFs, dir))
+
+    for created in path.ancestors().take(missing) {
+        quoin_vfs::sync_name(&OsFs, created)?;
+    }
+    Ok(())
 }

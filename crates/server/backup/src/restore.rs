@@ -41,40 +41,46 @@ pub fn restore(
     let RestorePlan { timeline, goal, .. } = *plan;
     let fork = find_fork(repository, timeline)?;
     let restored = restore_to_goal(repository, timeline, scratch, goal);
-    match fork {
-        Some(fork) if !restored.as_ref().is_ok_and(|store| store.applied().index < fork.index) => {
-            Err(fork.error(timeline))
-        }
-        Some(_) | None => restored,
+    let Some(fork) = fork else { return restored };
+
+    // A forked timeline can restore only the states before its fork.
+    match restored {
+        Ok(store) if store.applied().index < fork.index => Ok(store),
+        Ok(_) | Err(_) => Err(fork.error(timeline)),
     }
 }
 
+/// Chooses the snapshots from which a replay may start, and replays up to `goal`.
 fn restore_to_goal(
     repository: &Repository,
     timeline: &Timeline,
     scratch: &Scratch,
     goal: Goal,
 ) -> Result<Store, Error> {
-    let from = |snapshots: &[Point]| {
+    let replay_from = |snapshots: &[Point]| {
         replay_from_first_intact(repository, timeline, scratch, goal, snapshots)
     };
+
+    // Try the newest snapshot first, because it needs the shortest replay.
     let mut usable = timeline.snapshots.clone();
-    usable.retain(|it| goal.compare(*it).is_le());
+    usable.retain(|snapshot| goal.compare(*snapshot).is_le());
     usable.reverse();
     if let Goal::Entry(_) = goal {
-        return from(&usable);
+        return replay_from(&usable);
     }
+
     // Changes to users, leases and v2 keys do not increment the revision. A snapshot at the target
     // revision may include hours of such changes, so use it only if there is no earlier snapshot.
     let (mut reached, before): (Vec<Point>, Vec<Point>) =
-        usable.into_iter().partition(|it| goal.compare(*it).is_eq());
+        usable.into_iter().partition(|snapshot| goal.compare(*snapshot).is_eq());
     reached.reverse();
-    let Some(&first) = reached.first() else { return from(&before) };
+    let Some(&first) = reached.first() else { return replay_from(&before) };
     if before.is_empty() {
-        reached.retain(|it| it.index == first.index);
-        return from(&reached);
+        reached.retain(|snapshot| snapshot.index == first.index);
+        return replay_from(&reached);
     }
-    from(&before).map_err(|error| match error {
+
+    replay_from(&before).map_err(|error| match error {
         Error::Corrupt { .. } => Error::Target(format!(
             "{error}; `--at entry:{}` restores the same revision, with later changes of users, \
              leases and v2 keys",
@@ -97,6 +103,7 @@ fn replay_from_first_intact(
         if let Some(error) = &failure {
             log::warn!("trying an older snapshot of the backup", "error" => format!("{error}"));
         }
+
         match TimelineReplay::start(repository, timeline, scratch, *snapshot) {
             Ok(mut replay) => {
                 replay.run_to(goal)?;
@@ -106,8 +113,9 @@ fn replay_from_first_intact(
             Err(error) => return Err(error),
         }
     }
-    Err(failure
-        .unwrap_or_else(|| Error::corrupt(timeline.id, "has no snapshot at or before the target")))
+
+    let no_snapshot = || Error::corrupt(timeline.id, "has no snapshot at or before the target");
+    Err(failure.unwrap_or_else(no_snapshot))
 }
 
 /// A replay in progress: a store to which the entries of a timeline are being applied.
@@ -125,6 +133,7 @@ pub(crate) struct TimelineReplay<'a> {
 }
 
 impl<'a> TimelineReplay<'a> {
+    /// Downloads and loads `snapshot`.
     pub(crate) fn start(
         repository: &'a Repository,
         timeline: &'a Timeline,
@@ -138,37 +147,48 @@ impl<'a> TimelineReplay<'a> {
         // This store serves no reads, so a value cache would only take memory from the running
         // member.
         store.set_memory_budget(0);
+
         let has_v2 = !file.manifest.v2_store.is_empty();
         let log_checksum = file.manifest.log_checksum;
         Ok(Self { repository, timeline, scratch, store, log_checksum, has_v2, is_flushed: false })
     }
 
+    /// Applies entries until the store reaches `goal`.
     pub(crate) fn run_to(&mut self, goal: Goal) -> Result<(), Error> {
         if self.has_reached(goal) {
             return Ok(());
         }
+
         let timeline = self.timeline;
-        let Some(last) = timeline.batches.iter().find(|it| goal.compare(it.end).is_ge()) else {
+        let last = timeline.batches.iter().find(|batch| goal.compare(batch.end).is_ge());
+        let Some(last) = last else {
             return Err(timeline.missing(timeline.unlogged_end()));
         };
         let chain = timeline.chain(self.point(), *last)?;
+
         let with_entries = chain.iter().filter(|batch| batch.has_entries());
         let names = with_entries.map(|batch| timeline.id.batch(*batch));
         for (name, payload) in names.clone().zip(self.repository.read_all(names)) {
-            self.apply_batch(&name, &LogBatch::decode(&name, payload?)?, goal)?;
+            let batch = LogBatch::decode(&name, payload?)?;
+            self.apply_batch(&name, &batch, goal)?;
+            // Free the batch before a flush, which needs memory of its own.
+            drop(batch);
             if self.has_reached(goal) {
                 return Ok(());
             }
+
             if self.store.unflushed_bytes() > UNFLUSHED_BYTES_MAX {
                 self.flush()?;
             }
         }
+
         Err(Error::corrupt(timeline.id.batch(*last), "has fewer entries than its name indicates"))
     }
 
     fn apply_batch(&mut self, name: &str, batch: &LogBatch, goal: Goal) -> Result<(), Error> {
         let mut marks = batch.marks.0.iter().peekable();
         let applied = self.store.applied().index;
+
         for (position, entry) in batch.entries(name).enumerate() {
             let entry = entry?;
             let index = entry.index.0;
@@ -176,17 +196,17 @@ impl<'a> TimelineReplay<'a> {
             if index <= applied {
                 continue;
             }
-            let link = self.log_checksum.zip(batch.checksum_after(position));
-            if link.is_some_and(|(expected, actual)| expected != actual)
-                && !InjectedBackupBug::JoinByIndex.is_planted()
-            {
+
+            if !self.continues(batch.checksum_after(position)) {
                 let problem =
                     format!("belongs to a different history than the state before entry {index}");
                 return Err(Error::corrupt(name, problem));
             }
             self.log_checksum = batch.checksum_after(position + 1);
+
             let failed = |fatal| Error::corrupt(name, format!("cannot be applied: {fatal}"));
             self.apply(&entry).map_err(failed)?;
+
             while let Some(mark) = marks.next_if(|mark| mark.index <= index) {
                 if mark.index == index && !self.matches(mark) {
                     let problem =
@@ -198,17 +218,21 @@ impl<'a> TimelineReplay<'a> {
                 break;
             }
         }
-        // Discard the output that the store accumulates for a member's watchers and metrics.
-        drop(self.store.take_pre_compaction_views());
-        drop(self.store.take_compaction());
-        drop(self.store.take_v2_changes());
-        drop(self.store.take_auth_changes());
-        drop(self.store.take_tally());
+
+        self.store.discard_output();
         Ok(())
     }
 
+    /// Returns whether an entry that follows the WAL checksum `preceding` may be applied. An
+    /// unknown checksum on either side passes.
+    fn continues(&self, preceding: Option<u32>) -> bool {
+        let (Some(expected), Some(actual)) = (self.log_checksum, preceding) else { return true };
+        expected == actual || InjectedBackupBug::JoinByIndex.is_planted()
+    }
+
     fn apply(&mut self, entry: &Entry) -> Result<(), quoin_store::Fatal> {
-        self.store.apply(entry.index.0, entry.term.0, data_of(entry)?).map(drop)
+        let data = data_of(entry)?;
+        self.store.apply(entry.index.0, entry.term.0, data).map(drop)
     }
 
     fn matches(&self, mark: &Mark) -> bool {
@@ -235,6 +259,7 @@ impl<'a> TimelineReplay<'a> {
         let dir = self.scratch.path().join("store");
         let fs = self.scratch.fs().as_ref();
         fs.create_dir_all(&dir).map_err(|error| failed(&dir, &error))?;
+
         let conf = self.store.view().conf();
         let written = self.store.checkpoint(conf).write(fs, &dir).map_err(Error::local)?;
         self.store.install_checkpoint(written);
@@ -248,8 +273,11 @@ impl<'a> TimelineReplay<'a> {
         let dir = self.flush()?;
         let fs = self.scratch.fs().as_ref();
         drop(self);
-        let loaded = Checkpoint::load_newest(fs, &dir).map_err(Error::local)?;
-        Ok(loaded.ok_or_else(|| Error::Local(format!("{dir:?} has no checkpoint")))?.store)
+
+        match Checkpoint::load_newest(fs, &dir).map_err(Error::local)? {
+            Some(loaded) => Ok(loaded.store),
+            None => Err(Error::Local(format!("{dir:?} has no checkpoint"))),
+        }
     }
 
     fn into_store(self) -> Result<Store, Error> {
@@ -261,9 +289,11 @@ impl<'a> TimelineReplay<'a> {
             // A v2 store built from the replayed entries alone would be partial but look complete.
             store.clear_v2();
         }
+
         if !is_flushed {
             return Ok(store);
         }
+
         // A checkpoint of this store in another directory would still refer to the scratch
         // segments. Only a store loaded from a database has all its records copied, so export and
         // reload it.

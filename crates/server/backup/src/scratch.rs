@@ -18,7 +18,7 @@ pub const RESTORE_SCRATCH: &str = "restore.tmp";
 const RESERVED_BYTES: u64 = 512 << 20;
 /// Files are synced after this many bytes, so that a WAL sync never waits behind one large flush.
 const SYNC_BYTES: usize = 4 << 20;
-/// The directory levels that a cleanup descends. A restore creates three.
+/// Maximum directory depth that a cleanup removes. A restore creates three levels.
 const DEPTH_MAX: usize = 16;
 
 /// An exclusively locked temporary directory, removed on drop.
@@ -41,22 +41,8 @@ impl Scratch {
 
     /// Like [`Self::create`], in `fs`.
     pub(crate) fn create_in(fs: Arc<dyn FileSystem>, path: &Path) -> Result<Self, Error> {
-        let create = || {
-            fs.create_dir_all(path)?;
-            // In a shared temporary directory, another user could have created this path in
-            // advance.
-            if !fs.is_owned(path)? {
-                return Err(io::Error::other("it is a symbolic link or is owned by another user"));
-            }
-
-            let lock = fs.lock(path).map_err(|error| match error.kind() {
-                io::ErrorKind::WouldBlock => io::Error::other("another process is using it"),
-                _ => error,
-            })?;
-            remove_contents(fs.as_ref(), path, DEPTH_MAX)?;
-            Ok(Self { fs, path: path.to_owned(), reserved_bytes: RESERVED_BYTES, _lock: lock })
-        };
-        create().map_err(|error| failed(path, &error))
+        let lock = lock_empty_dir(fs.as_ref(), path).map_err(|error| failed(path, &error))?;
+        Ok(Self { fs, path: path.to_owned(), reserved_bytes: RESERVED_BYTES, _lock: lock })
     }
 
     /// Disables the free space reserve. Restores use this, because no member is running on the disk
@@ -93,7 +79,10 @@ impl Scratch {
         if free >= bytes.saturating_add(self.reserved_bytes) {
             return Ok(());
         }
-        let (free, needed, reserved) = (size(free), size(bytes), size(self.reserved_bytes));
+
+        let free = size(free);
+        let needed = size(bytes);
+        let reserved = size(self.reserved_bytes);
         Err(Error::Local(format!(
             "{path:?} has {free} free, but {needed} more are needed and {reserved} must stay free; \
              free some space or use another directory"
@@ -112,6 +101,7 @@ impl Scratch {
         let path = self.path.join(name);
         let io = |error| failed(&path, &error);
         let file = self.fs.create(&path).map_err(io)?;
+
         let mut offset = 0;
         let mut unsynced_bytes = 0;
         for chunk in chunks {
@@ -119,6 +109,7 @@ impl Scratch {
             file.write_at(chunk.as_ref(), offset).map_err(io)?;
             offset += chunk.as_ref().len() as u64;
             unsynced_bytes += chunk.as_ref().len();
+
             if unsynced_bytes >= SYNC_BYTES {
                 unsynced_bytes = 0;
                 file.sync_data().map_err(io)?;
@@ -135,6 +126,22 @@ impl Drop for Scratch {
         remove_contents(self.fs.as_ref(), &self.path, DEPTH_MAX).ok();
         self.fs.remove(&self.path).ok();
     }
+}
+
+/// Creates the directory if necessary, locks it and empties it.
+fn lock_empty_dir(fs: &dyn FileSystem, path: &Path) -> io::Result<Box<dyn Lock>> {
+    fs.create_dir_all(path)?;
+    // In a shared temporary directory, another user could have created this path in advance.
+    if !fs.is_owned(path)? {
+        return Err(io::Error::other("it is a symbolic link or is owned by another user"));
+    }
+
+    let lock = fs.lock(path).map_err(|error| match error.kind() {
+        io::ErrorKind::WouldBlock => io::Error::other("another process is using it"),
+        _ => error,
+    })?;
+    remove_contents(fs, path, DEPTH_MAX)?;
+    Ok(lock)
 }
 
 /// Empties `dir`, down to `depth` levels of subdirectories. Follows no symbolic link.

@@ -36,6 +36,9 @@ const ENCRYPTED: u8 = 1;
 const KEY_BYTES: usize = 32;
 const KEY_ID_BYTES: usize = 8;
 const SALT_BYTES: usize = 32;
+/// Size of the magic, the version and the encryption flag.
+const PLAIN_HEADER_BYTES: usize = MAGIC.len() + 2;
+const ENCRYPTED_HEADER_BYTES: usize = PLAIN_HEADER_BYTES + KEY_ID_BYTES + SALT_BYTES;
 const KEY_FILE_BYTES_MAX: u64 = 64 << 10;
 /// Upper bounds for the compression ratio of an LZ4 block and a Zstandard frame.
 const LZ4_EXPANSION_MAX: usize = 256;
@@ -52,6 +55,7 @@ impl EncryptionKeys {
     pub(crate) fn read(path: &Path) -> Result<Self, Error> {
         let text = quoin_gocompat::read_file(path, KEY_FILE_BYTES_MAX)
             .map_err(|error| Error::Settings(format!("cannot read key file {path:?}: {error}")))?;
+
         Self::parse(&String::from_utf8_lossy(&text)).ok_or_else(|| {
             Error::Settings(format!(
                 "key file {path:?} must have one key of 64 hexadecimal digits on each line; make \
@@ -66,54 +70,69 @@ impl EncryptionKeys {
         (!keys.is_empty()).then_some(Self(keys))
     }
 
+    /// Wraps `payload` in the envelope of the object `name`.
     pub(crate) fn seal(&self, name: &str, payload: &[u8]) -> Result<Vec<u8>, Error> {
         let mut body = compress(payload).map_err(Error::local)?;
         let Some(key) = self.0.first() else {
             let header = [MAGIC, &[VERSION, PLAIN]].concat();
-            return Ok([&header, &body, hash(&header, name, &body).as_ref()].concat());
+            let sum = hash(&header, name, &body);
+            return Ok([&header, &body, sum.as_ref()].concat());
         };
+
         let failed = |_| Error::local("encryption failed");
         let mut salt = [0; SALT_BYTES];
         SystemRandom::new().fill(&mut salt).map_err(failed)?;
         let header = [MAGIC, &[VERSION, ENCRYPTED], &key.id(), &salt].concat();
+
         let cipher = key.cipher(&salt);
         let tag = cipher.seal_in_place_separate_tag(nonce(), associated(&header, name), &mut body);
-        Ok([&header, &body, tag.map_err(failed)?.as_ref()].concat())
+        let tag = tag.map_err(failed)?;
+        Ok([&header, &body, tag.as_ref()].concat())
     }
 
+    /// Verifies the envelope of the object `name` and returns its payload.
     pub(crate) fn open(&self, name: &str, object: &[u8]) -> Result<Bytes, Error> {
-        let rejected = |problem: &str| Err(Error::Settings(format!("{name} {problem}")));
-        let header_before = |rest: &[u8]| &object[..object.len() - rest.len()];
-        let corrupt = || Error::corrupt(name, "is truncated or corrupt");
-        match object.strip_prefix(MAGIC).ok_or_else(corrupt)? {
+        let payload = match object.strip_prefix(MAGIC) {
             // Reject plaintext when keys are configured. Otherwise anyone with write access to the
             // store could forge objects in an encrypted backup.
-            [1..=VERSION, PLAIN, ..] if !self.0.is_empty() => {
-                rejected("is not encrypted; if that is expected, omit the key file")
+            Some([1..=VERSION, PLAIN, ..]) if !self.0.is_empty() => {
+                let problem = "is not encrypted; if that is expected, omit the key file";
+                return Err(Error::Settings(format!("{name} {problem}")));
             }
-            [version @ 1..=VERSION, PLAIN, rest @ ..] => {
-                let split = rest.split_last_chunk::<{ digest::SHA256_OUTPUT_LEN }>();
-                let (body, sum) = split.ok_or_else(corrupt)?;
-                if hash(header_before(rest), name, body).as_ref() != sum {
-                    return Err(corrupt());
-                }
-                decompress(*version, body).ok_or_else(corrupt)
+            Some([version @ 1..=VERSION, PLAIN, ..]) => {
+                let body = verify_hash(name, object)?;
+                decompress(*version, body)
             }
-            [version @ 1..=VERSION, ENCRYPTED, rest @ ..] => {
-                let (id, rest) = rest.split_first_chunk().ok_or_else(corrupt)?;
-                let (salt, rest) = rest.split_first_chunk().ok_or_else(corrupt)?;
-                let Some(key) = self.0.iter().find(|key| key.id() == *id) else {
-                    return rejected("is encrypted; specify a key file that contains its key");
-                };
-                let (mut body, associated) = (rest.to_vec(), associated(header_before(rest), name));
-                let body = key.cipher(salt).open_in_place(nonce(), associated, &mut body);
-                body.ok().and_then(|body| decompress(*version, body)).ok_or_else(corrupt)
+            Some([version @ 1..=VERSION, ENCRYPTED, ..]) => {
+                let body = self.decrypt(name, object)?;
+                decompress(*version, &body)
             }
-            [version, ..] if *version > VERSION => {
-                Err(Error::corrupt(name, "is corrupt, or was written by a newer release"))
+            Some([version, ..]) if *version > VERSION => {
+                return Err(Error::corrupt(name, "is corrupt, or was written by a newer release"));
             }
-            _ => Err(corrupt()),
-        }
+            Some(_) | None => None,
+        };
+        payload.ok_or_else(|| corrupt(name))
+    }
+
+    /// Authenticates an encrypted object and returns its compressed body.
+    fn decrypt(&self, name: &str, object: &[u8]) -> Result<Vec<u8>, Error> {
+        let rest = &object[PLAIN_HEADER_BYTES..];
+        let (id, rest) = rest.split_first_chunk().ok_or_else(|| corrupt(name))?;
+        let (salt, ciphertext) = rest.split_first_chunk().ok_or_else(|| corrupt(name))?;
+        let header = &object[..ENCRYPTED_HEADER_BYTES];
+
+        let Some(key) = self.0.iter().find(|key| key.id() == *id) else {
+            let problem = "is encrypted; specify a key file that contains its key";
+            return Err(Error::Settings(format!("{name} {problem}")));
+        };
+
+        let mut body = ciphertext.to_vec();
+        let opened = key.cipher(salt).open_in_place(nonce(), associated(header, name), &mut body);
+        let body_bytes = opened.map_err(|_| corrupt(name))?.len();
+        // Remove the tag.
+        body.truncate(body_bytes);
+        Ok(body)
     }
 }
 
@@ -127,7 +146,11 @@ impl fmt::Debug for EncryptionKeys {
 impl EncryptionKey {
     fn parse(hex: &str) -> Option<Self> {
         let digit = |digit: &u8| char::from(*digit).to_digit(16).map(|value| value as u8);
-        let byte = |pair: &[u8]| Some(digit(pair.first()?)? << 4 | digit(pair.get(1)?)?);
+        let byte = |pair: &[u8]| {
+            let [high, low] = pair else { return None };
+            Some(digit(high)? << 4 | digit(low)?)
+        };
+
         let bytes: Vec<u8> = hex.as_bytes().chunks(2).map(byte).collect::<Option<_>>()?;
         bytes.try_into().ok().map(Self)
     }
@@ -145,6 +168,22 @@ impl EncryptionKey {
     }
 }
 
+/// Checks the hash of an unencrypted object and returns its compressed body.
+fn verify_hash<'a>(name: &str, object: &'a [u8]) -> Result<&'a [u8], Error> {
+    let (header, rest) = object.split_at(PLAIN_HEADER_BYTES);
+    let split = rest.split_last_chunk::<{ digest::SHA256_OUTPUT_LEN }>();
+    let (body, sum) = split.ok_or_else(|| corrupt(name))?;
+
+    if hash(header, name, body).as_ref() != sum {
+        return Err(corrupt(name));
+    }
+    Ok(body)
+}
+
+fn corrupt(name: &str) -> Error {
+    Error::corrupt(name, "is truncated or corrupt")
+}
+
 fn nonce() -> Nonce {
     Nonce::assume_unique_for_key([0; NONCE_LEN])
 }
@@ -155,23 +194,29 @@ fn associated(header: &[u8], name: &str) -> Aad<Vec<u8>> {
 
 fn hash(header: &[u8], name: &str, body: &[u8]) -> digest::Digest {
     let mut hash = digest::Context::new(&digest::SHA256);
-    [header, name.as_bytes(), body].iter().for_each(|part| hash.update(part));
+    hash.update(header);
+    hash.update(name.as_bytes());
+    hash.update(body);
     hash.finish()
 }
 
 pub(crate) fn compress(payload: &[u8]) -> io::Result<Vec<u8>> {
     let length = u32::try_from(payload.len()).map_err(io::Error::other)?;
-    Ok([&length.to_le_bytes()[..], &zstd::bulk::compress(payload, ZSTD_LEVEL)?].concat())
+    let frame = zstd::bulk::compress(payload, ZSTD_LEVEL)?;
+    Ok([&length.to_le_bytes()[..], &frame].concat())
 }
 
 pub(crate) fn decompress(version: u8, body: &[u8]) -> Option<Bytes> {
     let (length, block) = body.split_first_chunk()?;
-    let (length, is_lz4) = (u32::from_le_bytes(*length) as usize, version <= LAST_LZ4_VERSION);
-    let expansion_max = if is_lz4 { LZ4_EXPANSION_MAX } else { ZSTD_EXPANSION_MAX };
+    let length = u32::from_le_bytes(*length) as usize;
+    let is_lz4 = version <= LAST_LZ4_VERSION;
+
     // Validate the claimed length, because the decoder allocates that much up front.
+    let expansion_max = if is_lz4 { LZ4_EXPANSION_MAX } else { ZSTD_EXPANSION_MAX };
     if length > OBJECT_BYTES_MAX.min(block.len().saturating_mul(expansion_max)) {
         return None;
     }
+
     let payload = match is_lz4 {
         true => lz4_flex::decompress(block, length).ok()?,
         false => zstd::bulk::decompress(block, length).ok()?,

@@ -69,8 +69,10 @@ impl SnapshotFile {
     pub fn from_view(scratch: &Scratch, view: &View) -> Result<Self, Error> {
         let AppliedEntry { index, term } = view.applied();
         let point = Point { time: Timestamp::now(), index, revision: view.revision() };
+
         let export = DbExport::with_v2(view.clone(), &view.conf()).map_err(Error::local)?;
         scratch.check_space(export.file_bytes())?;
+
         let manifest = Manifest {
             database_bytes: export.file_bytes(),
             term,
@@ -96,36 +98,47 @@ impl SnapshotFile {
         let time = Timestamp::now();
         let fs = Arc::clone(scratch.fs());
         let file_bytes = fs.open(&path, OpenMode::Read).and_then(|file| file.len());
-        let import =
-            DbImport::read(fs.as_ref(), &path).map_err(Error::local)?.with_min_index(applied);
-        let (index, term) = (import.index(), import.term().unwrap_or(0));
+
+        let import = DbImport::read(fs.as_ref(), &path).map_err(Error::local)?;
+        let import = import.with_min_index(applied);
+        let index = import.index();
+        let term = import.term().unwrap_or(0);
         let view = import.into_loaded(term).store.view();
+
         let manifest = Manifest {
             database_bytes: file_bytes.map_err(|error| failed(&path, &error))?,
             term,
             digest: digest(&view)?,
             ..Manifest::default()
         };
-        Ok(Self { fs, path, point: Point { time, index, revision: view.revision() }, manifest })
+        let point = Point { time, index, revision: view.revision() };
+        Ok(Self { fs, path, point, manifest })
     }
 
     /// Uploads the parts, then the manifest. Returns the total stored size in bytes.
     pub(crate) fn upload(&self, repository: &Repository, id: TimelineId) -> Result<u64, Error> {
         let io = |error| failed(&self.path, &error);
         let file = self.fs.open(&self.path, OpenMode::Read).map_err(io)?;
-        let (mut part, mut bytes) = (Vec::new(), 0);
+
+        let mut part = Vec::new();
+        let mut stored_bytes = 0;
         for number in 0..self.manifest.parts() {
             let offset = number * PART_BYTES;
-            part.resize(PART_BYTES.min(self.manifest.database_bytes - offset) as usize, 0);
+            let length = PART_BYTES.min(self.manifest.database_bytes - offset);
+            part.resize(length as usize, 0);
             file.read_exact_at(&mut part, offset).map_err(io)?;
-            bytes += repository.put(&id.part(self.point, number), &part)?;
+            stored_bytes += repository.put(&id.part(self.point, number), &part)?;
         }
-        Ok(bytes + repository.put(&id.manifest(self.point), &self.manifest.encode_to_vec())?)
+
+        let manifest = self.manifest.encode_to_vec();
+        stored_bytes += repository.put(&id.manifest(self.point), &manifest)?;
+        Ok(stored_bytes)
     }
 
     /// Verifies a snapshot by reading all its objects, which checks their hashes.
     pub(crate) fn check(repository: &Repository, id: TimelineId, at: Point) -> Result<(), Error> {
-        let names = (0..Manifest::read(repository, id, at)?.parts()).map(|it| id.part(at, it));
+        let parts = Manifest::read(repository, id, at)?.parts();
+        let names = (0..parts).map(|number| id.part(at, number));
         repository.read_all(names).try_for_each(|part| part.map(drop))
     }
 
@@ -137,6 +150,7 @@ impl SnapshotFile {
     ) -> Result<Self, Error> {
         let manifest = Manifest::read(repository, id, point)?;
         scratch.check_space(manifest.database_bytes)?;
+
         let names = (0..manifest.parts()).map(|number| id.part(point, number));
         let path = scratch.write(RECEIVED, repository.read_all(names))?;
         Ok(Self { fs: Arc::clone(scratch.fs()), path, point, manifest })
@@ -149,16 +163,19 @@ impl SnapshotFile {
         let import =
             DbImport::read(self.fs.as_ref(), &self.path).map_err(|error| error.to_string())?;
         let import = import.with_min_index(self.point.index);
+
         let mut store = if v2_store.is_empty() {
             import.into_loaded(*term).store
         } else {
             let snap_file = SnapFile { v2_store: v2_store.clone(), ..SnapFile::default() };
             import.into_loaded_with_exact_v2(*term, ClusterReplay::new(&snap_file)?)?.store
         };
+
         let found = digest(&store.view()).map_err(|error| error.to_string())?;
         if found != self.manifest.digest || store.applied().index != self.point.index {
             return Err("it differs from the state that was saved".to_owned());
         }
+
         store.set_history_id(self.manifest.history_id());
         Ok(store)
     }
@@ -167,8 +184,8 @@ impl SnapshotFile {
 impl Manifest {
     pub(crate) fn read(repository: &Repository, id: TimelineId, at: Point) -> Result<Self, Error> {
         let name = id.manifest(at);
-        Self::decode(repository.read(&name)?)
-            .map_err(|_| Error::corrupt(name, "is not a valid manifest"))
+        let payload = repository.read(&name)?;
+        Self::decode(payload).map_err(|_| Error::corrupt(name, "is not a valid manifest"))
     }
 
     pub(crate) fn history_id(&self) -> HistoryId {
@@ -185,12 +202,22 @@ impl Manifest {
 pub(crate) fn digest(view: &View) -> Result<Vec<u8>, Error> {
     let mut hash = digest::Context::new(&digest::SHA256);
     hash.update(&view.revision().to_be_bytes());
-    let (key, range_end) = (Bytes::from_static(&[0]), Bytes::from_static(&[0]));
-    let mut page = RangeRequest { key, range_end, limit: DIGEST_PAGE_KEYS, ..Default::default() };
+
+    // The range from "\0" to "\0" covers all keys.
+    let mut page = RangeRequest {
+        key: Bytes::from_static(&[0]),
+        range_end: Bytes::from_static(&[0]),
+        limit: DIGEST_PAGE_KEYS,
+        ..RangeRequest::default()
+    };
     loop {
         let keys = view.range(&page).map_err(Error::local)?.kvs;
-        keys.iter().for_each(|key| hash.update(&key.encode_length_delimited_to_vec()));
         let Some(last) = keys.last() else { return Ok(hash.finish().as_ref().to_vec()) };
+
+        for key in &keys {
+            hash.update(&key.encode_length_delimited_to_vec());
+        }
+        // Continue at the smallest key after the last one.
         page.key = [last.key.as_ref(), &[0]].concat().into();
     }
 }

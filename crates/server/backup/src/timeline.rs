@@ -44,21 +44,25 @@ impl Timeline {
     pub(crate) fn list(repository: &Repository, id: TimelineId) -> Result<Self, Error> {
         let mut timeline = Self::list_snapshots(repository, id)?;
         timeline.batches = repository.list(id, LOG, BatchId::parse)?;
-        if !timeline.gaps().is_empty() {
-            // List again to confirm the gap: a directory listing can miss a file that is added
-            // concurrently.
-            let end = timeline.end().index;
-            let mut batches = repository.list(id, LOG, BatchId::parse)?;
-            batches.retain(|batch| batch.start.index < end);
-            let (snapshots, verified) = Default::default();
-            return Ok(timeline.merged(Self { id, snapshots, verified, batches }));
+        if timeline.gaps().is_empty() {
+            return Ok(timeline);
         }
-        Ok(timeline)
+
+        // List again to confirm the gap: a directory listing can miss a file that is added
+        // concurrently.
+        let end = timeline.end().index;
+        let mut batches = repository.list(id, LOG, BatchId::parse)?;
+        batches.retain(|batch| batch.start.index < end);
+
+        let second = Self { id, snapshots: Vec::new(), verified: BTreeMap::new(), batches };
+        Ok(timeline.merged(second))
     }
 
     /// Merges two listings, for decisions that a single incomplete listing must not affect.
     pub(crate) fn list_twice(repository: &Repository, id: TimelineId) -> Result<Self, Error> {
-        Ok(Self::list(repository, id)?.merged(Self::list(repository, id)?))
+        let first = Self::list(repository, id)?;
+        let second = Self::list(repository, id)?;
+        Ok(first.merged(second))
     }
 
     /// Returns the union of two listings.
@@ -68,6 +72,7 @@ impl Timeline {
             into.sort_unstable();
             into.dedup();
         }
+
         merge(&mut self.snapshots, other.snapshots);
         merge(&mut self.batches, other.batches);
         self.verified.extend(other.verified);
@@ -90,9 +95,9 @@ impl Timeline {
 
     /// Returns the oldest point.
     pub(crate) fn start(&self) -> Point {
-        let starts = self.batches.first().map(|batch| &batch.start).into_iter();
-        let start = starts.chain(self.snapshots.first()).min_by_key(|point| point.index);
-        start.copied().unwrap_or_default()
+        let logged = self.batches.first().map(|batch| batch.start);
+        let snapshot = self.snapshots.first().copied();
+        logged.into_iter().chain(snapshot).min_by_key(|point| point.index).unwrap_or_default()
     }
 
     /// Returns the batch with the highest end index.
@@ -102,36 +107,47 @@ impl Timeline {
 
     /// Returns a batch that contains the entry at `index`.
     pub(crate) fn batch_with(&self, index: u64) -> Option<BatchId> {
-        self.batches.iter().copied().rfind(|it| it.start.index < index && index <= it.end.index)
+        let contains = |batch: &BatchId| batch.start.index < index && index <= batch.end.index;
+        self.batches.iter().copied().rfind(contains)
     }
 
     /// Returns the newest point.
     pub fn end(&self) -> Point {
-        let last = self.last_batch();
-        let ends = last.as_ref().map(|batch| &batch.end).into_iter().chain(&self.snapshots);
-        let start = Point { time: self.id.started, ..Point::default() };
-        let end = ends.copied().max_by_key(|point| (point.index, point.time)).unwrap_or(start);
+        let logged = self.last_batch().map(|batch| batch.end);
+        let ends = logged.into_iter().chain(self.snapshots.iter().copied());
+        let Some(end) = ends.max_by_key(|point| (point.index, point.time)) else {
+            return Point { time: self.id.started, ..Point::default() };
+        };
+
         // Prefer the batch's time. A member without a quorum still takes snapshots, so a snapshot's
         // time does not show how recent its state is.
-        let logged = last.filter(|batch| batch.end.index == end.index);
-        Point { time: logged.map_or(end.time, |batch| batch.end.time), ..end }
+        match logged {
+            Some(logged) if logged.index == end.index => Point { time: logged.time, ..end },
+            Some(_) | None => end,
+        }
     }
 
     /// Returns the ranges after the oldest snapshot whose batches are missing.
     pub fn gaps(&self) -> Vec<TimelineRange> {
         let Some(oldest) = self.snapshots.first() else { return Vec::new() };
+
         let needed = self.batches.iter().filter(|batch| batch.start.index > oldest.index);
-        let inner = needed.filter_map(|batch| self.before(*batch).err());
-        let at_end = Some(self.unlogged_end()).filter(|it| it.from.index < it.to.index);
-        inner.chain(at_end).collect()
+        let mut gaps: Vec<_> = needed.filter_map(|batch| self.before(*batch).err()).collect();
+
+        let at_end = self.unlogged_end();
+        if at_end.from.index < at_end.to.index {
+            gaps.push(at_end);
+        }
+        gaps
     }
 
     /// Returns the range from the end of the last batch to the end of the timeline. A snapshot is
     /// uploaded after the log that precedes it, so this range has entries only if batches were
     /// lost.
     pub(crate) fn unlogged_end(&self) -> TimelineRange {
-        let logged = self.last_batch().map(|batch| batch.end).into_iter();
-        let from = logged.chain(self.snapshots.first().copied()).max_by_key(|point| point.index);
+        let logged = self.last_batch().map(|batch| batch.end);
+        let snapshot = self.snapshots.first().copied();
+        let from = logged.into_iter().chain(snapshot).max_by_key(|point| point.index);
         TimelineRange { from: from.unwrap_or_default(), to: self.end() }
     }
 
@@ -140,19 +156,21 @@ impl Timeline {
     /// The search runs backward. An upload from a killed process can arrive after its successor has
     /// started, so two batches may share a start point, but never an end point.
     pub(crate) fn chain(&self, snapshot: Point, last: BatchId) -> Result<Vec<BatchId>, Error> {
-        let (mut chain, mut first) = (vec![last], last);
+        let mut chain = vec![last];
+        let mut first = last;
         while first.start.index > snapshot.index {
             first = self.before(first).map_err(|gap| self.missing(gap))?;
             chain.push(first);
         }
+
         chain.reverse();
         Ok(chain)
     }
 
     /// Returns the predecessor of `batch`, or the gap if the predecessor is missing.
     pub(crate) fn before(&self, batch: BatchId) -> Result<BatchId, TimelineRange> {
-        let earlier = &self.batches[..self.batches.partition_point(|it| it.end <= batch.start)];
-        let from = match earlier.last() {
+        let earlier_count = self.batches.partition_point(|other| other.end <= batch.start);
+        let from = match self.batches[..earlier_count].last() {
             // Match by index only: empty batches may be missing, because they only record elapsed
             // time.
             Some(previous) if previous.end.index == batch.start.index => return Ok(*previous),

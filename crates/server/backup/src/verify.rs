@@ -20,26 +20,48 @@ const PROBLEMS_MAX: usize = 20;
 /// Reads every object of a timeline, test-restores every snapshot, and returns the problems found.
 /// Creates and removes the directory `scratch`.
 pub fn verify(repository: &Repository, timeline: &Timeline, scratch: &Path) -> Vec<Error> {
-    let Timeline { id, snapshots, verified, batches } = timeline;
-    let mut problems: Vec<Error> =
-        timeline.gaps().into_iter().map(|gap| timeline.missing(gap)).collect();
-    let lost = verified.keys().filter(|snapshot| !snapshots.contains(snapshot));
-    problems.extend(lost.map(|snapshot| Error::corrupt(id.manifest(*snapshot), "is missing")));
-    let fork = find_fork(repository, timeline).transpose();
-    problems.extend(fork.map(|fork| fork.map_or_else(|error| error, |it| it.error(timeline))));
-    // Decode all batches separately, because a restore skips empty batches and stops at the first
-    // corrupt one.
-    let names = batches.iter().map(|batch| id.batch(*batch));
-    let read = names.clone().zip(repository.read_all(names));
-    let decoded = read.map(|(name, payload)| LogBatch::decode(&name, payload?));
-    problems.extend(decoded.filter_map(Result::err).take(PROBLEMS_MAX));
-    for snapshot in snapshots {
+    let mut problems = missing_objects(timeline);
+    match find_fork(repository, timeline) {
+        Ok(None) => {}
+        Ok(Some(fork)) => problems.push(fork.error(timeline)),
+        Err(error) => problems.push(error),
+    }
+    problems.extend(unreadable_batches(repository, timeline));
+
+    for snapshot in &timeline.snapshots {
         let restore = |scratch| test_restore(repository, timeline, &scratch, *snapshot);
-        let problem = Scratch::create(scratch).and_then(restore).err();
-        let is_new = |new: &Error| problems.iter().all(|old| old.to_string() != new.to_string());
-        problems.extend(problem.filter(is_new));
+        let Err(problem) = Scratch::create(scratch).and_then(restore) else { continue };
+
+        let text = problem.to_string();
+        if problems.iter().all(|known| known.to_string() != text) {
+            problems.push(problem);
+        }
     }
     problems
+}
+
+/// Returns an error for each gap in the log, and for each verified snapshot without a manifest.
+fn missing_objects(timeline: &Timeline) -> Vec<Error> {
+    let mut problems = Vec::new();
+    for gap in timeline.gaps() {
+        problems.push(timeline.missing(gap));
+    }
+
+    for snapshot in timeline.verified.keys() {
+        if !timeline.snapshots.contains(snapshot) {
+            problems.push(Error::corrupt(timeline.id.manifest(*snapshot), "is missing"));
+        }
+    }
+    problems
+}
+
+/// Decodes all batches and returns the first errors. The test restores do not cover this, because a
+/// restore skips empty batches and stops at the first corrupt one.
+fn unreadable_batches(repository: &Repository, timeline: &Timeline) -> Vec<Error> {
+    let names = timeline.batches.iter().map(|batch| timeline.id.batch(*batch));
+    let payloads = names.clone().zip(repository.read_all(names));
+    let decoded = payloads.map(|(name, payload)| LogBatch::decode(&name, payload?));
+    decoded.filter_map(Result::err).take(PROBLEMS_MAX).collect()
 }
 
 /// Replays from `snapshot` to the next snapshot and compares the digests. Without a next snapshot,
@@ -51,14 +73,17 @@ pub(crate) fn test_restore(
     snapshot: Point,
 ) -> Result<(), Error> {
     let next = timeline.snapshots.iter().find(|next| **next > snapshot).copied();
+    let end = next.unwrap_or_else(|| timeline.end());
+
     let mut replay = TimelineReplay::start(repository, timeline, scratch, snapshot)?;
-    replay.run_to(Goal::Entry(next.unwrap_or_else(|| timeline.end()).index))?;
+    replay.run_to(Goal::Entry(end.index))?;
     let restored = digest(&replay.reload()?.view())?;
-    match next {
-        Some(next) if Manifest::read(repository, timeline.id, next)?.digest != restored => {
-            let problem = "differs from the state restored from the previous snapshot and the log";
-            Err(Error::corrupt(timeline.id.manifest(next), problem))
-        }
-        Some(_) | None => Ok(()),
+
+    let Some(next) = next else { return Ok(()) };
+    let manifest = Manifest::read(repository, timeline.id, next)?;
+    if manifest.digest != restored {
+        let problem = "differs from the state restored from the previous snapshot and the log";
+        return Err(Error::corrupt(timeline.id.manifest(next), problem));
     }
+    Ok(())
 }
