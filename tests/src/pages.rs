@@ -7,6 +7,8 @@
 //! - A `text` block is the expected stdout and stderr of the preceding step. A step without one
 //!   must print nothing.
 //! - A step that follows a `<!-- not run: REASON -->` line is skipped, along with its output.
+//! - A `<!-- test: COMMAND -->` line is a step that the reader does not see, such as a wait or an
+//!   accident. It must print nothing.
 //! - All other blocks are ignored.
 //!
 //! An ellipsis (the single character U+2026) marks output that varies between runs. It matches any
@@ -17,10 +19,12 @@
 //! `target/release`. Pages use fixed ports, so a session gets its own network namespace when run as
 //! root. All its processes are killed when it is dropped.
 
+mod hosts;
 mod matching;
 mod page;
 mod session;
 
+pub use hosts::on_hosts;
 pub use matching::matches;
 pub use page::{Page, Step};
 pub use session::{Programs, Session};

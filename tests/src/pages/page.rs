@@ -20,6 +20,7 @@ pub struct Step {
 
 const FENCE: &str = "```";
 const LEFT_OUT: &str = "<!-- not run: ";
+const HIDDEN: &str = "<!-- test: ";
 
 /// The kind of block that precedes an output block.
 enum Above {
@@ -33,7 +34,7 @@ impl Page {
     ///
     /// # Errors
     /// Returns the line number and the problem: an unterminated block, an indented block (which
-    /// would be silently skipped), or an output block without a step.
+    /// would be silently skipped), or an output block without a visible step.
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut steps: Vec<Step> = Vec::new();
         let mut above = Above::Nothing;
@@ -41,6 +42,15 @@ impl Page {
         let mut lines = text.lines().enumerate();
         while let Some((index, line)) = lines.next() {
             let number = index + 1;
+            if let Some(rest) = line.strip_prefix(HIDDEN) {
+                let command = rest.strip_suffix(" -->");
+                let command = command.ok_or(format!("{number}: unterminated hidden step"))?;
+                let commands = format!("{command}\n");
+                steps.push(Step { line: number, commands, expected: String::new() });
+                above = Above::Nothing;
+                continue;
+            }
+
             let Some(kind) = line.strip_prefix(FENCE) else {
                 if line.trim_start().starts_with(FENCE) {
                     return Err(format!("{number}: indented block"));
@@ -105,11 +115,19 @@ mod tests {
     }
 
     #[test]
+    fn parses_hidden_steps() {
+        let page = Page::parse("<!-- test: lose_disk m3 -->\n\n```sh\ntrue\n```\n").unwrap();
+        assert_eq!(page.steps, [step(1, "lose_disk m3\n", ""), step(3, "true\n", "")]);
+    }
+
+    #[test]
     fn rejects_malformed_blocks() {
         for (page, wanted) in [
             ("```sh\ntrue\n", "1: unterminated block"),
             ("- item\n  ```sh\n  true\n  ```\n", "2: indented block"),
             ("```text\na\n```\n", "1: output block without a step"),
+            ("<!-- test: true\n", "1: unterminated hidden step"),
+            ("<!-- test: true -->\n```text\na\n```\n", "2: output block without a step"),
             ("```sh\nx\n```\n```text\na\n```\n```text\nb\n```\n", "7: output block without a step"),
         ] {
             assert_eq!(Page::parse(page), Err(wanted.to_owned()));
