@@ -3,6 +3,9 @@
 //! Where possible, a page runs three ways: quoin's server with quoin's `etcdctl`, quoin's server
 //! with the official `etcdctl`, and etcd 3.4 with its own. This shows that the documented output is
 //! what etcd users expect.
+//!
+//! `production.rs` follows the guides for three hosts. They use commands that only quoin has, so
+//! the scripts in `pages/` repeat their procedures with etcd's commands.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
@@ -27,35 +30,11 @@ esac
 exec ETCD --enable-v2 --logger=zap "$@"
 "#;
 
-/// The example on the cluster that `etcdutl cluster init` generates.
-const GENERATED_CLUSTER: &[&str] = &[
-    "secure-cluster.md#Generate a cluster",
-    "secure-cluster.md#Renew certificates",
-    "operations.md#Change a setting",
-    "operations.md#See the cluster",
-    "moving-keys.md",
-    "tenants.md",
-    "members.md#Replace a member",
-];
-
-/// The example on the cluster whose certificates come from OpenSSL.
-pub(crate) const OWN_CA_CLUSTER: &[&str] = &[
-    "secure-cluster.md#Use your own CA",
-    "secure-cluster.md#Users",
-    "backups.md",
-    "restore.md#Without a configuration file",
-    "corruption.md",
-    "operations.md#NOSPACE",
-    "moving.md",
-];
+/// The guides' procedures for a cluster whose certificates come from OpenSSL.
+pub(crate) const OWN_CA_CLUSTER: &[&str] = &["../../tests/black_box/pages/own-ca.md"];
 
 /// The membership procedures that etcd has too.
-const MEMBERS: &[&str] = &[
-    "members.md#Grow",
-    "members.md#With etcd's `etcdctl`",
-    "members.md#Shrink",
-    "disaster-recovery.md#With `--force-new-cluster`",
-];
+const MEMBERS: &[&str] = &["../../tests/black_box/pages/members.md"];
 
 /// Runs pages or sections with the given `etcd` and `etcdctl` binaries.
 fn check(parts: &[&str], label: &str, etcd: PathBuf, etcdctl: PathBuf) {
@@ -126,11 +105,6 @@ fn recipes_with_etcd() {
 }
 
 #[test]
-fn members_with_quoin() {
-    check_ours(MEMBERS);
-}
-
-#[test]
 fn members_with_official_etcdctl() {
     check_official_tool(MEMBERS);
 }
@@ -140,40 +114,10 @@ fn members_with_etcd() {
     check_reference(MEMBERS);
 }
 
-#[test]
-fn autopilot_with_quoin() {
-    check_ours(&["autopilot.md"]);
-}
-
-#[test]
-fn generated_cluster_with_quoin() {
-    check_ours(GENERATED_CLUSTER);
-}
-
-#[test]
-fn disaster_recovery() {
-    check_ours(&["disaster-recovery.md#Recover"]);
-}
-
-#[test]
-fn witness_with_quoin() {
-    check_ours(&["witness.md"]);
-}
-
-#[test]
-fn undo_with_quoin() {
-    check_ours(&["undo.md"]);
-}
-
 /// This page uses quoin-only commands, so the official `etcdctl` cannot run it.
 #[test]
 fn etcdctl_page_with_quoin() {
     check_ours(&["../reference/etcdctl.md"]);
-}
-
-#[test]
-fn own_ca_cluster_with_quoin() {
-    check_ours(OWN_CA_CLUSTER);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Tests the guides' recovery procedures under real faults, with TLS and passwords.
 //!
-//! `pages.rs` runs their example on a healthy cluster. Each test here sets up the cluster with the
-//! example's own commands, injects a fault, and then follows the example.
+//! `pages/own-ca.md` has those procedures as an example on one machine. Each test here sets up the
+//! cluster with the example's own commands, injects a fault, and then follows the example.
 
 use std::path::Path;
 
