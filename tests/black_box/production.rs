@@ -1,28 +1,25 @@
-//! Follows the pages for an operator with three hosts. `production/hosts.sh` simulates the hosts,
-//! and `.ci/fresh-debian` runs the generated files under the real systemd.
+//! Follows the guides for an operator with three hosts.
+//!
+//! `production/hosts.sh` simulates the hosts, and `production/steps.sh` has the waits and accidents
+//! that the pages hide. `.ci/fresh-debian` runs the generated files under the real systemd.
 
-use quoin_tests::pages::{self, Programs, Session};
+use quoin_tests::pages::{self, Programs, Session, Step};
 use quoin_tests::programs;
 
+const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/black_box/production");
+
+const GENERATE: &str = "production.md#Generate the files";
+const DEPLOY: &str = "production.md#Start the members";
+const CONNECT: &str = "production.md#Connect";
+const PREPARE_HOST: &str = "members.md#Prepare the host";
+const RECOVER: &str = "disaster-recovery.md#Recover";
 const STOP: &str = "restore.md#Stop the cluster";
 const START: &str = "restore.md#Start the cluster";
 const VERSION: &str = "{\"etcdserver\":~";
 const RENEW: &str = "production.md#Renew the certificates";
 
-/// Writes a key every 0.1 s until `stop_writing`, which prints the acknowledged ones that are lost.
-const WRITER: &str = r#"
-(
-    for ((n = 0; ; n++)); do
-        [[ -e written.stop ]] && break
-        etcdctl put w/$n x > /dev/null 2>&1 && echo w/$n >> written
-        sleep 0.1
-    done
-) &
-stop_writing() {
-    touch written.stop; wait
-    etcdctl get --prefix w/ --keys-only | sort | comm -13 - <(sort written)
-}
-"#;
+/// The hidden step that repeats the block above it, which is written for `m1`, for two more hosts.
+const REPEAT: &str = "repeat for m2 and m3\n";
 
 /// The shell on the operator's machine.
 struct Workstation(Session);
@@ -33,11 +30,21 @@ impl Workstation {
             ("etcd", programs::subject_etcd()),
             ("etcdctl", programs::subject_etcdctl()),
             ("etcdutl", programs::subject_etcdutl()),
+            ("debian-etcd", programs::reference_v2_etcd()),
         ];
         let built = built.map(|(name, program)| (name.to_owned(), program)).into();
         let programs = Programs { name: "quoin".to_owned(), built, installed: Vec::new() };
         let mut shell = Self(Session::start(&programs).expect("bash is installed"));
-        shell.run(include_str!("production/hosts.sh"), "");
+        shell.run(&format!(". '{SCRIPTS}/hosts.sh'; . '{SCRIPTS}/steps.sh'"), "");
+        shell
+    }
+
+    /// Returns a shell whose context is the running cluster of `production.md`.
+    fn with_cluster() -> Self {
+        let mut shell = Self::new();
+        shell.follow(&[GENERATE]);
+        shell.run("back_up_often", "");
+        shell.follow(&[DEPLOY, CONNECT]);
         shell
     }
 
@@ -45,40 +52,55 @@ impl Workstation {
     #[track_caller]
     fn run(&mut self, commands: &str, expected: &str) {
         let [commands, expected] = [commands, expected].map(|it| it.replace("10.0.0.", "127.0.0."));
-        let printed = self.0.run(&commands).unwrap_or_else(|error| panic!("{commands}\n{error}"));
-        let is_expected = pages::matches(&expected.replace('~', "\u{2026}"), &printed);
-        assert!(is_expected, "{commands}\nshould print\n{expected}\nbut printed\n{printed}");
+        let problem = match self.0.run(&pages::on_hosts(&commands)) {
+            Ok(printed) if pages::matches(&expected.replace('~', "\u{2026}"), &printed) => return,
+            Ok(printed) => format!("should print\n{expected}\nbut printed\n{printed}"),
+            Err(error) => panic!("{commands}\n{error}"),
+        };
+
+        let logs = self.0.run("show_logs").unwrap_or_default();
+        panic!("{logs}\n\n{commands}\n{problem}");
     }
 
     #[track_caller]
     fn follow(&mut self, parts: &[&str]) {
-        for (_, step) in pages::read(parts).expect("the pages are valid") {
-            self.run(&step.commands, &step.expected);
+        let steps = pages::read(parts).expect("the pages are valid");
+        for (position, (_, step)) in steps.iter().enumerate() {
+            if step.commands == REPEAT {
+                self.repeat(&steps[position - 1].1);
+            } else {
+                self.run(&step.commands, &step.expected);
+            }
+        }
+    }
+
+    /// Runs a step that is written for `m1` for `m2` and `m3`.
+    #[track_caller]
+    fn repeat(&mut self, step: &Step) {
+        for number in [2, 3] {
+            let (name, address) = (format!("m{number}"), format!("10.0.0.{number}"));
+            let adapt = |text: &str| text.replace("m1", &name).replace("10.0.0.1", &address);
+            self.run(&adapt(&step.commands), &adapt(&step.expected));
         }
     }
 
     /// Writes a key, and waits until every member has backed it up.
     #[track_caller]
     fn back_up(&mut self, key: &str, revision: i64) {
-        let list = "etcdutl backup list --from=file://$HOSTS/shared/backups/prod 2>&1";
-        let shipped = format!("(($({list} | grep -c 'to   revision {revision} ') >= 3))");
-        self.run(&format!("etcdctl put {key} x; until {shipped}; do sleep 0.2; done"), "OK");
+        self.run(&format!("etcdctl put {key} x; await_backup {revision}"), "OK");
     }
 
+    /// Waits until the cluster is healthy, and checks the names of its keys.
     #[track_caller]
     fn expect_keys(&mut self, keys: &str) {
-        let healthy = "until etcdctl status > /dev/null 2>&1; do sleep 0.2; done";
-        self.run(&format!("{healthy}; echo $(etcdctl get --prefix '' --keys-only)"), keys);
+        self.run("await_health; echo $(etcdctl get --prefix '' --keys-only)", keys);
     }
 }
 
 #[test]
 fn a_restore_on_each_host_gives_one_cluster() {
-    let mut shell = Workstation::new();
-    shell.follow(&["production.md#Generate the files"]);
-    shell.run("echo 'backup-log-interval: 100ms' | tee -a prod/m?/etcd.yaml > /dev/null", "");
-    shell.follow(&["production.md#Start the members", "production.md#Connect"]);
-    shell.run("etcdctl snapshot save backup.db", "~");
+    let mut shell = Workstation::with_cluster();
+    shell.follow(&["backups.md"]);
     shell.back_up("first", 3);
 
     shell.follow(&[STOP, "restore.md#From a continuous backup", START]);
@@ -111,7 +133,7 @@ fn a_running_cluster_replaces_its_cas() {
     let mut shell = Workstation::new();
     shell.follow(&["production.md"]);
     shell.run("cp -r prod/client old-client", "");
-    shell.run(WRITER, "");
+    shell.run("start_writing", "");
 
     // Until the last step, a client that has only been given the new CA file still connects.
     let old = "curl -sf --cacert prod/client/ca.crt --cert old-client/client.crt \
@@ -132,19 +154,8 @@ fn a_running_cluster_replaces_its_cas() {
 #[test]
 fn a_running_cluster_enables_tls() {
     let mut shell = Workstation::new();
-    let plain = r#"
-        all=m1=http://10.0.0.1:2380,m2=http://10.0.0.2:2380,m3=http://10.0.0.3:2380
-        for n in 1 2 3; do
-            printf '%s\n' ETCD_INITIAL_CLUSTER=$all \
-                ETCD_{LISTEN,INITIAL_ADVERTISE}_PEER_URLS=http://10.0.0.$n:2380 \
-                ETCD_{LISTEN,ADVERTISE}_CLIENT_URLS=http://10.0.0.$n:2379 |
-                ssh m$n 'cat > /etc/default/etcd && systemctl start etcd' &
-        done; wait
-        plain=http://10.0.0.1:2379,http://10.0.0.2:2379,http://10.0.0.3:2379
-        etcdctl context add plain --use --endpoints=$plain > /dev/null 2>&1
-        etcdctl put key value"#;
-    shell.run(plain, "OK");
-    shell.run(WRITER, "");
+    shell.run("start_plain_cluster; etcdctl put key value", "OK");
+    shell.run("start_writing", "");
 
     shell.follow(&["enable-tls.md#Issue the certificates", "enable-tls.md#Accept both protocols"]);
     let without_tls = "curl -sf http://10.0.0.1:2379/version || echo rejected";
@@ -153,6 +164,99 @@ fn a_running_cluster_enables_tls() {
     shell.run("stop_writing; etcdctl del --prefix w/ > /dev/null", "");
     shell.run(without_tls, "rejected");
 
-    shell.follow(&[RENEW]);
+    shell.follow(&[RENEW, "secure-cluster.md#Enable authentication"]);
     shell.expect_keys("key");
+}
+
+#[test]
+fn a_cluster_runs_with_certificates_from_openssl() {
+    let mut shell = Workstation::new();
+    shell.follow(&[GENERATE, "secure-cluster.md#Use your own CA", DEPLOY, CONNECT]);
+    shell.expect_keys("/app/limit");
+}
+
+#[test]
+fn daily_operations_work() {
+    let mut shell = Workstation::with_cluster();
+    let without_password = "etcdctl --context=none --endpoints=https://10.0.0.1:2379 \
+        --cacert=prod/client/ca.crt --cert=prod/client/client.crt --key=prod/client/client.key";
+    shell.run(&format!("{without_password} get /app/limit"), "~\n~permission denied");
+
+    shell.follow(&["secure-cluster.md#Issue certificates", "secure-cluster.md#Users"]);
+    shell.follow(&["operations.md", "moving-keys.md", "tenants.md"]);
+    shell.expect_keys("/app/limit /blue/key /shop/apples~");
+}
+
+#[test]
+fn members_are_added_replaced_and_removed() {
+    let mut shell = Workstation::with_cluster();
+    shell.follow(&["members.md"]);
+    shell.run("await_voters 3", "");
+    shell.expect_keys("/app/limit");
+}
+
+#[test]
+fn one_survivor_recovers_the_cluster() {
+    let mut shell = Workstation::with_cluster();
+    shell.run("lose_disk m2 m3", "");
+    shell.follow(&["disaster-recovery.md"]);
+    shell.expect_keys("/app/limit");
+}
+
+#[test]
+fn salvaged_keys_are_restored() {
+    let mut shell = Workstation::with_cluster();
+    shell.follow(&["corruption.md", STOP, "restore.md#Without a configuration file", START]);
+    shell.expect_keys("/app/limit");
+}
+
+#[test]
+fn mistakes_are_undone() {
+    let mut shell = Workstation::with_cluster();
+    shell.follow(&["undo.md"]);
+    shell.expect_keys("/app/limit /config/limit");
+}
+
+#[test]
+fn autopilot_promotes_a_spare() {
+    let mut shell = Workstation::new();
+    shell.follow(&["autopilot.md#Start a cluster", DEPLOY, CONNECT, PREPARE_HOST]);
+    shell.follow(&["autopilot.md#Add a spare"]);
+    shell.expect_keys("/app/limit");
+}
+
+#[test]
+fn autopilot_adds_the_members_after_a_recovery() {
+    let mut shell = Workstation::new();
+    shell.follow(&["autopilot.md#Start a cluster", DEPLOY, CONNECT]);
+    shell.run("lose_disk m2 m3", "");
+    shell.follow(&[RECOVER, "disaster-recovery.md#Start the other members"]);
+    shell.run("await_voters 3", "");
+    shell.expect_keys("/app/limit");
+}
+
+#[test]
+fn a_witness_lets_one_of_two_members_continue() {
+    let mut shell = Workstation::new();
+    shell.follow(&["witness.md#Start two members"]);
+    shell.run("deploy m1 m2", "");
+    shell.follow(&["witness.md#A witness process", "witness.md#Add, replace or remove it"]);
+    shell.run("lose_disk m2; retry etcdctl put key value; etcdctl get key", "key\nvalue");
+}
+
+#[test]
+fn a_cluster_of_debian_migrates_and_returns() {
+    let migrate = "moving.md#From etcd";
+    let mut shell = Workstation::new();
+    shell.run("start_debian_cluster; etcdctl put first x", "OK");
+
+    shell.follow(&[migrate]);
+    shell.run("count_quoin_members; etcdctl put second x", "3\nOK");
+    shell.follow(&["moving.md#Swap the binary"]);
+    shell.run("count_quoin_members; etcdctl put third x", "0\nOK");
+
+    shell.follow(&[migrate, "moving.md#The held version"]);
+    shell.follow(&["moving.md#Export all members together"]);
+    shell.run("count_quoin_members", "0");
+    shell.expect_keys("first second third");
 }
