@@ -4,8 +4,8 @@
 
 use std::fmt;
 use std::sync::atomic::AtomicBool;
-use std::sync::{PoisonError, RwLock};
 
+use parking_lot::RwLock;
 use quoin_api::error::Error as EtcdError;
 use tonic::Request;
 use tonic::metadata::{Ascii, MetadataValue};
@@ -64,8 +64,7 @@ impl Token {
     }
 
     pub(crate) fn current(&self) -> Option<MetadataValue<Ascii>> {
-        // Poisoning is harmless, because writers replace the token in a single assignment.
-        self.value.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.value.read().clone()
     }
 
     /// Replaces the token. An empty string clears it.
@@ -74,7 +73,7 @@ impl Token {
             "" => None,
             text => Some(text.parse().map_err(|_| Error::Server(EtcdError::InvalidAuthToken))?),
         };
-        *self.value.write().unwrap_or_else(PoisonError::into_inner) = token;
+        *self.value.write() = token;
         Ok(())
     }
 }

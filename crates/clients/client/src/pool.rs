@@ -9,12 +9,13 @@
 //! See `call` for RPC retries.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::uri::PathAndQuery;
+use parking_lot::Mutex;
 use quoin_api::BytesCodec;
 use quoin_api::error::Error as EtcdError;
 use quoin_api::rpc::Rpc;
@@ -150,7 +151,7 @@ impl Pool {
     }
 
     fn next_open(&self) -> Option<EndpointConnection> {
-        let states = self.slots.lock();
+        let states = self.slots.states.lock();
         let is_settled = !states.iter().any(|state| {
             matches!(
                 state,
@@ -181,7 +182,7 @@ impl Pool {
 
     /// Returns whether any endpoint has a connection.
     pub(crate) fn is_connected(&self) -> bool {
-        self.slots.lock().iter().any(|state| !matches!(state, EndpointState::Down(_)))
+        self.slots.states.lock().iter().any(|state| !matches!(state, EndpointState::Down(_)))
     }
 
     /// Waits until an endpoint has a connection, or has failed to get one.
@@ -198,7 +199,7 @@ impl Pool {
 
     /// Returns the last connection error of the first endpoint that has one.
     pub(crate) fn last_failure(&self) -> Option<ConnectFailure> {
-        self.slots.lock().iter().find_map(|state| match state {
+        self.slots.states.lock().iter().find_map(|state| match state {
             EndpointState::Down(reason) => reason.clone(),
             EndpointState::Up(_) | EndpointState::Standby { .. } => None,
         })
@@ -214,11 +215,6 @@ impl Drop for Pool {
 }
 
 impl EndpointSlots {
-    fn lock(&self) -> std::sync::MutexGuard<'_, Vec<EndpointState>> {
-        // Poisoning is harmless: each state is replaced in a single assignment.
-        self.states.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns when the first open standby becomes usable.
     fn standby_usable_at(&self) -> Option<Instant> {
         let due = |state: &EndpointState| match state {
@@ -227,11 +223,11 @@ impl EndpointSlots {
             }
             EndpointState::Standby { .. } | EndpointState::Up(_) | EndpointState::Down(_) => None,
         };
-        self.lock().iter().filter_map(due).min()
+        self.states.lock().iter().filter_map(due).min()
     }
 
     fn set(&self, index: usize, state: EndpointState) {
-        self.lock()[index] = state;
+        self.states.lock()[index] = state;
         self.changed.send_modify(|count| *count = count.wrapping_add(1));
     }
 }

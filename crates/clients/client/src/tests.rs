@@ -5,7 +5,7 @@ mod streams;
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -16,6 +16,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use parking_lot::Mutex;
 use prost::Message;
 use quoin_api::error::Error as EtcdError;
 use quoin_api::{etcdserverpb as pb, mvccpb};
@@ -78,7 +79,7 @@ impl Server {
     }
 
     fn requests(&self) -> Vec<String> {
-        self.requests.lock().unwrap().clone()
+        self.requests.lock().clone()
     }
 }
 
@@ -90,9 +91,8 @@ async fn respond(
     let version = request.headers()["client-api-version"].to_str().unwrap();
     let token = request.headers().get("token").map(|token| token.to_str().unwrap());
     let token = token.map_or_else(String::new, |token| format!(" {token}"));
-    notes.lock().unwrap().push(format!("{} {version}{token}", request.uri().path()));
-    let action =
-        script.lock().unwrap().pop_front().expect("the script has an entry for every request");
+    notes.lock().push(format!("{} {version}{token}", request.uri().path()));
+    let action = script.lock().pop_front().expect("the script has an entry for every request");
     let (messages, code, text) = match action {
         MockAction::Respond(messages) => (messages, Code::Ok, ""),
         MockAction::Reject(known) => (Vec::new(), known.code().into(), known.message()),
@@ -165,7 +165,7 @@ async fn reads_are_retried_while_unavailable() {
     let seen = failures.clone();
     let observer = Observer::new(move |attempt| {
         assert!(attempt.addresses.is_some());
-        seen.lock().unwrap().push((attempt.attempt, attempt.error.wire_text()));
+        seen.lock().push((attempt.attempt, attempt.error.wire_text()));
     });
     let options = Options { observer: Some(observer), ..options(&[&server.endpoint]) };
     Client::connect(options).unwrap().range(get()).await.unwrap();
@@ -174,7 +174,7 @@ async fn reads_are_retried_while_unavailable() {
         (0, "rpc error: code = Unavailable desc = etcdserver: no leader".to_owned()),
         (1, "rpc error: code = Unavailable desc = going away".to_owned()),
     ];
-    assert_eq!(*failures.lock().unwrap(), expected);
+    assert_eq!(*failures.lock(), expected);
 }
 
 #[tokio::test]
@@ -314,7 +314,7 @@ async fn writes_survive_graceful_connection_shutdown() {
     for _ in 0..CHANGES {
         client.put(put()).await.unwrap();
     }
-    assert_eq!(notes.lock().unwrap().len(), CHANGES);
+    assert_eq!(notes.lock().len(), CHANGES);
     server.abort();
 }
 

@@ -15,12 +15,13 @@
 
 mod table;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use parking_lot::Mutex;
 use quoin_api::error::Error as EtcdError;
 use quoin_api::etcdserverpb as pb;
 use quoin_api::history::HistoryId;
@@ -193,7 +194,7 @@ impl Task {
                     EtcdError::NoLeader,
                 )))) if self.client.waits_for_leader => sleep(RECONNECT_DELAY).await,
                 Some(WatchStreamExit::Broken(StreamFailure::Permanent(error))) => {
-                    let history = *self.history.lock().unwrap_or_else(PoisonError::into_inner);
+                    let history = *self.history.lock();
                     let last = self.table.cancel_all(&error, history.other_compacted);
                     self.deliver(last).await;
                 }
@@ -271,7 +272,7 @@ fn check_history(known: &Mutex<StreamHistory>, metadata: &MetadataMap) -> Result
     let field = |name| metadata.get(name).and_then(|text| text.to_str().ok()).unwrap_or_default();
     let stated: HistoryId = field(HISTORY).parse().unwrap_or_default();
 
-    let mut known = known.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut known = known.lock();
     if known.id.conflicts_with(stated) {
         known.other_compacted = field(COMPACT_REVISION).parse().unwrap_or(0);
         return Err(Error::history_changed());

@@ -13,9 +13,10 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use quoin_store::WriteOptions;
 use quoin_vfs::FileSystem;
 use quoin_wal::WalOptions;
@@ -75,17 +76,17 @@ impl SpaceGauge {
     /// Sets the disk space that the store needs for its next checkpoint. The budget reserves it at
     /// the next poll.
     pub fn set_demand(&self, demand: Demand) {
-        *locked(&self.demand) = demand;
+        *self.demand.lock() = demand;
     }
 
     /// Sets the size of the records that are only in memory, which the next checkpoint must write.
     pub fn set_unflushed_bytes(&self, bytes: u64) {
-        locked(&self.demand).unflushed_bytes = bytes;
+        self.demand.lock().unflushed_bytes = bytes;
     }
 
     /// Returns the disk space that the store needs to keep writing checkpoints.
     pub fn demand(&self) -> Demand {
-        *locked(&self.demand)
+        *self.demand.lock()
     }
 
     /// Sets whether the WAL waits for space. That is a shortage, whatever the measurements say.
@@ -100,7 +101,7 @@ impl SpaceGauge {
 
     /// Returns the free space at the last sample.
     pub fn available(&self) -> AvailableBytes {
-        *locked(&self.available)
+        *self.available.lock()
     }
 
     /// Returns a recent value of [`Budget::kept_bytes`].
@@ -240,7 +241,7 @@ impl Budget {
         let (log, log_bytes) = log.unwrap_or((store, store_bytes));
 
         let known = |space: Space, bytes| (space.free_bytes < u64::MAX).then_some(bytes);
-        *locked(&self.gauge.available) =
+        *self.gauge.available.lock() =
             AvailableBytes { store: known(store, store_bytes), log: known(log, log_bytes) };
 
         let pressure = store.pressure().max(log.pressure());
@@ -304,8 +305,4 @@ impl Budget {
     fn volumes(&self) -> impl Iterator<Item = &Volume> {
         [&self.store].into_iter().chain(&self.log)
     }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -4,7 +4,9 @@
 //! lexical, so callers must spell a directory the same way each time.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
+
+use parking_lot::RwLock;
 
 /// Directory handles by the path that they were opened at. Clones share the table.
 #[derive(Clone, Debug)]
@@ -26,7 +28,7 @@ impl<H: Clone> Anchors<H> {
 
     /// Returns the handle from which `path` resolves, and the rest of `path`, which may be empty.
     pub(crate) fn resolve<'a>(&self, path: &'a Path) -> Option<(H, &'a Path)> {
-        let table = self.0.as_ref()?.read().unwrap_or_else(PoisonError::into_inner);
+        let table = self.0.as_ref()?.read();
         let above = table.iter().filter_map(|it| Some((it, path.strip_prefix(&it.dir).ok()?)));
         let (anchor, rest) = above.min_by_key(|(_, rest)| rest.as_os_str().len())?;
         Some((anchor.handle.clone(), rest))
@@ -41,7 +43,7 @@ impl<H: Clone> Anchors<H> {
     /// Adds or replaces the anchor of `dir`.
     pub(crate) fn set(&self, dir: &Path, handle: H) {
         let Some(table) = &self.0 else { return };
-        let mut table = table.write().unwrap_or_else(PoisonError::into_inner);
+        let mut table = table.write();
         table.retain(|anchor| anchor.dir != dir);
         table.push(Anchor { dir: dir.to_owned(), handle });
     }

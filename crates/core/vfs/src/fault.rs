@@ -7,7 +7,9 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use crate::{File, FileSystem, HeldSpace, Lock, NameStatus, OpenMode};
 
@@ -115,14 +117,14 @@ impl FaultFs {
 
     /// Restricts counting, and therefore failures, to these kinds of operations. Resets the count.
     pub fn count_only(&self, kinds: &[OpKind]) {
-        let mut plan = self.plan();
+        let mut plan = self.plan.lock();
         plan.counted = kinds.iter().copied().collect();
         plan.count = 0;
     }
 
     /// Fails only the `n`-th counted operation from now, where 1 is the next.
     pub fn fail_nth(&self, n: u64, fault: Fault) {
-        let mut plan = self.plan();
+        let mut plan = self.plan.lock();
         // Count from now, so that a test's setup operations do not matter.
         let first = plan.count.saturating_add(n);
         plan.failure = Some(PlannedFailure { fault, first, last: first });
@@ -130,39 +132,35 @@ impl FaultFs {
 
     /// Fails every counted operation after the next `n`.
     pub fn fail_after(&self, n: u64, fault: Fault) {
-        let mut plan = self.plan();
+        let mut plan = self.plan.lock();
         let first = plan.count.saturating_add(n).saturating_add(1);
         plan.failure = Some(PlannedFailure { fault, first, last: u64::MAX });
     }
 
     /// Makes [`FileSystem::available_bytes`] return `bytes`. Writes are not affected.
     pub fn set_available_bytes(&self, bytes: u64) {
-        self.plan().available_bytes = Some(bytes);
+        self.plan.lock().available_bytes = Some(bytes);
     }
 
     /// Stops injecting failures.
     pub fn heal(&self) {
-        self.plan().failure = None;
+        self.plan.lock().failure = None;
     }
 
     /// Returns the number of operations counted so far.
     #[must_use]
     pub fn count(&self) -> u64 {
-        self.plan().count
+        self.plan.lock().count
     }
 
     /// Returns the number of injected failures so far.
     #[must_use]
     pub fn failed(&self) -> u64 {
-        self.plan().failed
-    }
-
-    fn plan(&self) -> MutexGuard<'_, FailurePlan> {
-        lock_plan(&self.plan)
+        self.plan.lock().failed
     }
 
     fn pass(&self, kind: OpKind) -> io::Result<()> {
-        self.plan().pass(kind)
+        self.plan.lock().pass(kind)
     }
 
     fn wrap(&self, inner: Box<dyn File>) -> Box<dyn File> {
@@ -186,10 +184,6 @@ impl FailurePlan {
             _ => Ok(()),
         }
     }
-}
-
-fn lock_plan(plan: &Mutex<FailurePlan>) -> MutexGuard<'_, FailurePlan> {
-    plan.lock().expect("the plan mutex is not poisoned")
 }
 
 impl FileSystem for FaultFs {
@@ -240,7 +234,7 @@ impl FileSystem for FaultFs {
     }
 
     fn available_bytes(&self, path: &Path) -> u64 {
-        self.plan().available_bytes.unwrap_or_else(|| self.inner.available_bytes(path))
+        self.plan.lock().available_bytes.unwrap_or_else(|| self.inner.available_bytes(path))
     }
 
     fn volume(&self, path: &Path) -> u64 {
@@ -278,7 +272,7 @@ struct FaultFile {
 
 impl FaultFile {
     fn pass(&self, kind: OpKind) -> io::Result<()> {
-        lock_plan(&self.plan).pass(kind)
+        self.plan.lock().pass(kind)
     }
 }
 

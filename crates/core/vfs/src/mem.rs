@@ -33,12 +33,14 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
 use std::path::{Component, Path};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::anchors::Anchors;
 use crate::{Fault, File, FileSystem, HeldSpace, Lock, NameStatus, OpenMode};
 use content::FileContent;
-use directory::{Inode, MemDirectory, lock};
+use directory::{Inode, MemDirectory};
 use space::{MemHeldSpace, MemSpace, OpenContent};
 
 pub use content::CrashMode;
@@ -83,7 +85,7 @@ impl MemFs {
     #[must_use]
     pub fn volatile() -> Self {
         let fs = Self::new();
-        fs.state().is_volatile = true;
+        fs.state.lock().is_volatile = true;
         fs
     }
 
@@ -113,38 +115,34 @@ impl MemFs {
     /// files are unaffected. The new file system has no locks and an operation count of 0.
     #[must_use]
     pub fn crash(&self, mode: CrashMode) -> Self {
-        let state = self.state();
+        let state = self.state.lock();
         let after = Self::with_root(directory::after_crash(&state.root, mode));
-        after.state().space.capacity = state.space.capacity;
+        after.state.lock().space.capacity = state.space.capacity;
         after
     }
 
     /// Returns the number of mutating operations so far.
     #[must_use]
     pub fn ops(&self) -> u64 {
-        self.state().ops
+        self.state.lock().ops
     }
 
     /// Halts the file system once it has performed `ops` mutating operations in total. The next
     /// mutating operation, and every operation after it, fails with no effect.
     pub fn stop_after(&self, ops: u64) {
-        self.state().stop_after = Some(ops);
+        self.state.lock().stop_after = Some(ops);
     }
 
     /// Returns true if the file system has halted because of [`MemFs::stop_after`].
     #[must_use]
     pub fn stopped(&self) -> bool {
-        self.state().stopped
+        self.state.lock().stopped
     }
 
     /// Fails the `n`-th file sync from now, where 1 is the next. The data it should have synced is
     /// never made durable.
     pub fn fail_sync(&self, n: u64) {
-        self.state().failing_sync = Some(n);
-    }
-
-    fn state(&self) -> MutexGuard<'_, MemFsState> {
-        lock(&self.state)
+        self.state.lock().failing_sync = Some(n);
     }
 }
 
@@ -197,7 +195,7 @@ impl MemFsState {
         path: &'a Path,
     ) -> io::Result<(Arc<Mutex<MemDirectory>>, &'a Path)> {
         match anchors.resolve(path) {
-            Some((anchor, _)) if lock(&anchor).is_deleted => Err(io::ErrorKind::NotFound.into()),
+            Some((anchor, _)) if anchor.lock().is_deleted => Err(io::ErrorKind::NotFound.into()),
             Some(anchored) => Ok(anchored),
             None => Ok((Arc::clone(&self.root), path)),
         }
@@ -208,7 +206,7 @@ impl MemFsState {
         let (start, rest) = self.locate(anchors, path)?;
         let mut node = Inode::MemDirectory(start);
         for name in components_of(rest)? {
-            let child = lock(node.directory()?).get(name).cloned();
+            let child = node.directory()?.lock().get(name).cloned();
             node = child.ok_or(io::ErrorKind::NotFound)?;
         }
         Ok(node)
@@ -245,7 +243,7 @@ impl MemFsState {
         let mut pending = vec![Inode::MemDirectory(Arc::clone(&self.root))];
         while let Some(node) = pending.pop() {
             if let Inode::MemDirectory(directory) = &node {
-                pending.extend(lock(directory).nodes().cloned());
+                pending.extend(directory.lock().nodes().cloned());
             }
             found.push(node);
         }
@@ -255,7 +253,7 @@ impl MemFsState {
     fn create_dir(&mut self, parent: &Mutex<MemDirectory>, name: &str) -> Arc<Mutex<MemDirectory>> {
         let new = Arc::new(Mutex::new(MemDirectory::default()));
         let change = self.next_change();
-        lock(parent).insert(change, name, Inode::MemDirectory(Arc::clone(&new)));
+        parent.lock().insert(change, name, Inode::MemDirectory(Arc::clone(&new)));
         new
     }
 
@@ -266,20 +264,20 @@ impl MemFsState {
     ) -> io::Result<Arc<Mutex<FileContent>>> {
         let (parent, name) = self.find_parent(anchors, path)?;
         // Reuse an existing file, so that open handles see it truncated, as with `O_TRUNC`.
-        let existing = lock(&parent).get(name).cloned();
+        let existing = parent.lock().get(name).cloned();
         if let Some(node) = existing {
             return Ok(Arc::clone(node.file()?));
         }
         let content = Arc::new(Mutex::new(FileContent::new(self.is_volatile)));
         let change = self.next_change();
-        lock(&parent).insert(change, name, Inode::File(Arc::clone(&content)));
+        parent.lock().insert(change, name, Inode::File(Arc::clone(&content)));
         Ok(content)
     }
 
     fn rename(&mut self, anchors: &MemAnchors, from: &Path, to: &Path) -> io::Result<()> {
         let (old_parent, old_name) = self.find_parent(anchors, from)?;
         let (new_parent, new_name) = self.find_parent(anchors, to)?;
-        let node = lock(&old_parent).get(old_name).cloned().ok_or(io::ErrorKind::NotFound)?;
+        let node = old_parent.lock().get(old_name).cloned().ok_or(io::ErrorKind::NotFound)?;
         if components_of(to)?.starts_with(&components_of(from)?) {
             // Renaming a path to itself is a no-op. Moving a directory into itself is an error.
             return if components_of(to)?.len() == components_of(from)?.len() {
@@ -288,11 +286,11 @@ impl MemFsState {
                 Err(io::ErrorKind::InvalidInput.into())
             };
         }
-        let replaced = lock(&new_parent).get(new_name).cloned();
+        let replaced = new_parent.lock().get(new_name).cloned();
         if let Some(replaced) = replaced {
             match (&node, &replaced) {
                 (Inode::File(_), Inode::File(_)) => {}
-                (Inode::MemDirectory(_), Inode::MemDirectory(target)) => lock(target).delete()?,
+                (Inode::MemDirectory(_), Inode::MemDirectory(target)) => target.lock().delete()?,
                 (Inode::File(_), Inode::MemDirectory(_)) => {
                     return Err(io::ErrorKind::IsADirectory.into());
                 }
@@ -307,10 +305,10 @@ impl MemFsState {
         // A rename within a directory is one atomic change. Across directories it is two, and a
         // crash may keep only one of them.
         if Arc::ptr_eq(&old_parent, &new_parent) {
-            lock(&old_parent).rename(change, old_name, new_name, node);
+            old_parent.lock().rename(change, old_name, new_name, node);
         } else {
-            lock(&new_parent).insert(change, new_name, node);
-            lock(&old_parent).remove(change, old_name);
+            new_parent.lock().insert(change, new_name, node);
+            old_parent.lock().remove(change, old_name);
         }
         Ok(())
     }
@@ -335,11 +333,11 @@ fn components_of(path: &Path) -> io::Result<Vec<&str>> {
 
 impl FileSystem for MemFs {
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.count_op()?;
         let (mut directory, rest) = state.locate(&self.anchors, path)?;
         for name in components_of(rest)? {
-            let child = lock(&directory).get(name).cloned();
+            let child = directory.lock().get(name).cloned();
             let child = match child {
                 Some(node) => Arc::clone(node.directory()?),
                 None => state.create_dir(&directory, name),
@@ -350,16 +348,16 @@ impl FileSystem for MemFs {
     }
 
     fn create(&self, path: &Path) -> io::Result<Box<dyn File>> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.count_op()?;
         let content = state.create_file(&self.anchors, path)?;
-        lock(&content).set_len(0);
+        content.lock().set_len(0);
         let content = state.space.open(content);
         Ok(Box::new(MemFile { fs: self.clone(), content, mode: OpenMode::ReadWrite }))
     }
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn File>> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.check_running()?;
         let content = match state.find(&self.anchors, path) {
             // Opening counts as a mutating operation only if it creates the file.
@@ -374,55 +372,55 @@ impl FileSystem for MemFs {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.count_op()?;
         state.rename(&self.anchors, from, to)
     }
 
     fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.count_op()?;
         let content = Arc::clone(state.find(&self.anchors, from)?.file()?);
         let (parent, name) = state.find_parent(&self.anchors, to)?;
-        if lock(&parent).get(name).is_some() {
+        if parent.lock().get(name).is_some() {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
         let change = state.next_change();
-        lock(&parent).insert(change, name, Inode::File(content));
+        parent.lock().insert(change, name, Inode::File(content));
         Ok(())
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.count_op()?;
         let (parent, name) = state.find_parent(&self.anchors, path)?;
-        let node = lock(&parent).get(name).cloned().ok_or(io::ErrorKind::NotFound)?;
+        let node = parent.lock().get(name).cloned().ok_or(io::ErrorKind::NotFound)?;
         if let Inode::MemDirectory(directory) = &node {
-            lock(directory).delete()?;
+            directory.lock().delete()?;
         }
         let change = state.next_change();
-        lock(&parent).remove(change, name);
+        parent.lock().remove(change, name);
         Ok(())
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        let state = self.state();
+        let state = self.state.lock();
         state.check_running()?;
         let node = state.find(&self.anchors, dir)?;
-        let names = lock(node.directory()?).names();
+        let names = node.directory()?.lock().names();
         Ok(names)
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.count_op()?;
         let node = state.find(&self.anchors, dir)?;
-        lock(node.directory()?).sync();
+        node.directory()?.lock().sync();
         Ok(())
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
-        let state = self.state();
+        let state = self.state.lock();
         state.check_running()?;
         match state.find(&self.anchors, path) {
             Ok(_) => Ok(true),
@@ -433,7 +431,7 @@ impl FileSystem for MemFs {
     }
 
     fn available_bytes(&self, _: &Path) -> u64 {
-        self.state().available_bytes()
+        self.state.lock().available_bytes()
     }
 
     fn hold_space(&self, _: &Path) -> io::Result<Box<dyn HeldSpace>> {
@@ -441,13 +439,13 @@ impl FileSystem for MemFs {
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>> {
-        let node = self.state().find(&self.anchors, path)?;
+        let node = self.state.lock().find(&self.anchors, path)?;
         MemLock::acquire(self, node)
     }
 
     fn anchor(&self, dir: &Path) -> io::Result<()> {
         if self.anchors.get(dir).is_none() {
-            let node = self.state().find(&self.anchors, dir)?;
+            let node = self.state.lock().find(&self.anchors, dir)?;
             self.anchors.set(dir, Arc::clone(node.directory()?));
         }
         Ok(())
@@ -455,17 +453,17 @@ impl FileSystem for MemFs {
 
     fn anchor_status(&self, dir: &Path) -> NameStatus {
         let Some(handle) = self.anchors.get(dir) else { return NameStatus::Kept };
-        self.state().name_status(&Inode::MemDirectory(handle), &Anchors::DISABLED, dir)
+        self.state.lock().name_status(&Inode::MemDirectory(handle), &Anchors::DISABLED, dir)
     }
 
     fn recreate_dir(&self, dir: &Path) -> io::Result<()> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.count_op()?;
         let name = components_of(dir)?.pop().ok_or(io::ErrorKind::InvalidInput)?;
         let parent = state.find(&self.anchors, dir.parent().unwrap_or(dir))?;
         let parent = parent.directory()?;
 
-        if lock(parent).get(name).is_some() {
+        if parent.lock().get(name).is_some() {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
         self.anchors.set(dir, state.create_dir(parent, name));
@@ -493,14 +491,14 @@ impl MemFile {
         }
         // The state lock is released at the end of this statement. A sync takes the content lock
         // while holding the state lock, so the opposite order could deadlock.
-        self.fs.state().count_op()?;
-        Ok(lock(&self.content))
+        self.fs.state.lock().count_op()?;
+        Ok(self.content.lock())
     }
 
     fn lock_for_read(&self) -> io::Result<MutexGuard<'_, FileContent>> {
         // Reads also fail after a halt, so that the code under test cannot continue.
-        self.fs.state().check_running()?;
-        Ok(lock(&self.content))
+        self.fs.state.lock().check_running()?;
+        Ok(self.content.lock())
     }
 }
 
@@ -510,21 +508,21 @@ impl File for MemFile {
     }
 
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
-        let fitting = self.fs.state().fitting(&self.content, offset, data.len());
+        let fitting = self.fs.state.lock().fitting(&self.content, offset, data.len());
         self.change()?.write(&data[..fitting], offset)?;
         if fitting < data.len() { Err(Fault::NoSpace.error()) } else { Ok(()) }
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        let mut state = self.fs.state();
+        let mut state = self.fs.state.lock();
         state.count_op()?;
         // Check after `count_op`, so that a halted file system does not consume the injected
         // failure.
         if state.sync_fails() {
-            lock(&self.content).lose_unsynced();
+            self.content.lock().lose_unsynced();
             return Err(io::Error::other("the simulated device failed"));
         }
-        lock(&self.content).sync();
+        self.content.lock().sync();
         Ok(())
     }
 
@@ -547,7 +545,7 @@ impl File for MemFile {
     }
 
     fn name_status(&self, path: &Path) -> NameStatus {
-        self.fs.state().name_status(&self.node(), &self.fs.anchors, path)
+        self.fs.state.lock().name_status(&self.node(), &self.fs.anchors, path)
     }
 }
 
@@ -558,7 +556,7 @@ struct MemLock {
 
 impl MemLock {
     fn acquire(fs: &MemFs, node: Inode) -> io::Result<Box<dyn Lock>> {
-        let mut state = fs.state();
+        let mut state = fs.state.lock();
         state.check_running()?;
         if !state.locked.insert(node.identity()) {
             return Err(io::ErrorKind::WouldBlock.into());
@@ -575,12 +573,12 @@ impl fmt::Debug for MemLock {
 
 impl Lock for MemLock {
     fn name_status(&self, path: &Path) -> NameStatus {
-        self.fs.state().name_status(&self.node, &self.fs.anchors, path)
+        self.fs.state.lock().name_status(&self.node, &self.fs.anchors, path)
     }
 }
 
 impl Drop for MemLock {
     fn drop(&mut self) {
-        self.fs.state().locked.remove(&self.node.identity());
+        self.fs.state.lock().locked.remove(&self.node.identity());
     }
 }

@@ -5,8 +5,9 @@
 //! every record since the log was created.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quoin_raft::{Index, SnapshotMeta};
 use quoin_vfs::{FileSystem, OpenMode};
 
@@ -37,11 +38,11 @@ impl DurablePosition {
     /// Returns the current position.
     #[must_use]
     pub fn get(&self) -> WalPosition {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.lock()
     }
 
     pub(crate) fn set(&self, position: WalPosition) {
-        let mut durable = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut durable = self.0.lock();
         debug_assert!(
             (position.sequence, position.offset) >= (durable.sequence, durable.offset),
             "the durable position never moves back"

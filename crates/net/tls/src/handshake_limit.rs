@@ -5,8 +5,8 @@
 //! a handshake could hold all permits until they time out and lock out every other client.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot::{Receiver, Sender, channel};
 
 /// The handshake permits of one listener.
@@ -39,7 +39,7 @@ impl HandshakeLimiter {
 
     /// Acquires a permit, evicting the oldest handshake if none is free.
     pub(crate) fn acquire(&self) -> HandshakePermit<'_> {
-        let mut active = self.active.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut active = self.active.lock();
         if active.evictors.len() >= self.max {
             active.evictors.pop_first();
         }
@@ -53,7 +53,7 @@ impl HandshakeLimiter {
 
 impl Drop for HandshakePermit<'_> {
     fn drop(&mut self) {
-        let mut active = self.limiter.active.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut active = self.limiter.active.lock();
         active.evictors.remove(&self.number);
     }
 }

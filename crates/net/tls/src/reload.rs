@@ -1,7 +1,8 @@
 //! TLS configuration that is rebuilt when its certificate, key or CA file changes.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quoin_log as log;
 
 use crate::files::{FileStamp, InMemoryPem};
@@ -54,7 +55,7 @@ impl<T> Reloadable<T> {
     pub(crate) fn current(&self) -> Arc<T> {
         // Stat before reading, so that a concurrent change is detected on the next call.
         let stamps = Stamps::of(&self.settings);
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.lock();
         if current.stamps != stamps {
             match (self.load)(&self.settings, &self.pem) {
                 Ok(value) => {

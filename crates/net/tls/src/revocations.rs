@@ -3,8 +3,9 @@
 //! As in etcd, the CRL is checked on every connection, serial numbers match regardless of the
 //! issuer, and all certificates are rejected if the file cannot be read.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quoin_gocompat::pem_blocks;
 use rustls::pki_types::CertificateDer;
 use webpki::{CertRevocationList, OwnedCertRevocationList};
@@ -52,7 +53,7 @@ impl Revocations {
     fn list(&self) -> Result<Arc<CertRevocationList<'static>>, String> {
         // Stat before reading, so that a concurrent change is detected on the next call.
         let stamp = FileStamp::of(&self.path);
-        let mut last = self.read.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.read.lock();
         if let Some(read) = &*last
             && stamp == Some(read.stamp)
         {

@@ -16,11 +16,12 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame};
+use parking_lot::Mutex;
 use quoin_api::error::Error;
 use quoin_runtime::NodeHandle;
 use quoin_store::{
@@ -160,7 +161,7 @@ impl V2Watchers {
     pub fn push(&self, changes: V2Changes) {
         let V2Changes { replaced, notices } = changes;
         let now_ns = now_ns();
-        let mut inbox = locked(&self.inbox);
+        let mut inbox = self.inbox.lock();
         if let Some(store) = replaced {
             inbox.push(InboxItem::Replaced(store));
         }
@@ -170,7 +171,7 @@ impl V2Watchers {
         drop(inbox);
 
         // Without watchers, adding a few events to the history costs less than waking the task.
-        if let Ok(mut registry) = self.registry.try_lock()
+        if let Some(mut registry) = self.registry.try_lock()
             && registry.queues.is_empty()
             && !registry.drain_inbox(&self.inbox, UNWATCHED_BATCH_EVENTS)
         {
@@ -191,7 +192,7 @@ impl V2Watchers {
 
     /// Matches up to `limit` events. Returns whether more are queued.
     fn deliver(&self, limit: usize) -> bool {
-        let mut registry = locked(&self.registry);
+        let mut registry = self.registry.lock();
         registry.drain_inbox(&self.inbox, limit)
     }
 
@@ -204,7 +205,7 @@ impl V2Watchers {
         options: V2WatchOptions,
     ) -> Result<V2WatchBody, KeyError> {
         let stream = options.stream;
-        let mut registry = locked(&self.registry);
+        let mut registry = self.registry.lock();
         // Drain the inbox first, so that this watcher does not get already published events as new
         // ones.
         registry.drain_inbox(&self.inbox, INBOX_EVENTS_MAX);
@@ -241,20 +242,20 @@ impl V2Watchers {
     pub async fn close_on_withdrawal(self: Arc<Self>, member: Arc<NodeHandle>) {
         loop {
             member.next_withdrawal().await;
-            locked(&self.registry).close_all();
+            self.registry.lock().close_all();
         }
     }
 
     /// Closes all watchers and rejects new ones.
     pub fn close(&self) {
-        let mut registry = locked(&self.registry);
+        let mut registry = self.registry.lock();
         registry.is_closed = true;
         registry.close_all();
     }
 
     /// Returns the number of registered watchers.
     pub fn watcher_count(&self) -> usize {
-        locked(&self.registry).hub.len()
+        self.registry.lock().hub.len()
     }
 }
 
@@ -262,7 +263,7 @@ impl WatchRegistry {
     /// Drains up to `limit` changes from the inbox and delivers them to the matching watchers.
     /// Returns whether more are queued.
     fn drain_inbox(&mut self, inbox: &Mutex<WatchInbox>, limit: usize) -> bool {
-        let mut inbox = locked(inbox);
+        let mut inbox = inbox.lock();
         let base = inbox.base.take();
         let overflowed = std::mem::take(&mut inbox.overflowed);
         let count = inbox.changes.len().min(limit);
@@ -314,7 +315,7 @@ impl WatchRegistry {
     fn enqueue(&mut self, deliveries: &mut Vec<V2Delivery>, applied_ns: i64) {
         for V2Delivery { watcher, event } in deliveries.drain(..) {
             let Some(queue) = self.queues.get(&watcher) else { continue };
-            let mut queue = locked(queue);
+            let mut queue = queue.lock();
             let is_full = queue.events.len() >= QUEUE_EVENTS_MAX;
             if !is_full {
                 queue.events.push_back((event, applied_ns));
@@ -339,7 +340,7 @@ impl WatchRegistry {
     fn close_all(&mut self) {
         for (watcher, queue) in std::mem::take(&mut self.queues) {
             self.hub.cancel(watcher);
-            let mut queue = locked(&queue);
+            let mut queue = queue.lock();
             queue.is_finished = true;
             let waker = queue.waker.take();
             drop(queue);
@@ -362,7 +363,7 @@ impl HttpBody for V2WatchBody {
             return Poll::Ready(None);
         }
 
-        let mut queue = locked(&self.queue);
+        let mut queue = self.queue.lock();
         if let Some((event, applied_ns)) = queue.events.pop_front() {
             drop(queue);
             let line = render::event(&event, true, applied_ns);
@@ -382,14 +383,9 @@ impl HttpBody for V2WatchBody {
 impl Drop for V2WatchBody {
     fn drop(&mut self) {
         if let Some((watchers, id)) = self.registered.take() {
-            locked(&watchers.registry).unregister(id);
+            watchers.registry.lock().unregister(id);
         }
     }
-}
-
-/// Locks a mutex, ignoring poisoning: at worst, a panic left an event undelivered.
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -3,9 +3,9 @@
 //! The mutex determines the order of the lines. It is held only to read the clock and copy one
 //! line.
 
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use parking_lot::{Condvar, Mutex};
 use time::OffsetDateTime;
 use time::macros::format_description;
 
@@ -45,13 +45,9 @@ struct AuditQueueState {
 }
 
 impl AuditQueue {
-    fn lock(&self) -> MutexGuard<'_, AuditQueueState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Appends a line made of the current timestamp and `fields`. Drops it if the queue is full.
     pub(crate) fn push(&self, fields: &[u8]) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let AuditQueueState { lines, dropped, counts, timestamps, .. } = &mut *state;
         counts.records += 1;
         let before = lines.len();
@@ -74,29 +70,30 @@ impl AuditQueue {
     pub(crate) fn wait(&self) -> bool {
         let is_early =
             |state: &mut AuditQueueState| state.lines.len() < BATCH_BYTES && !state.is_closed;
-        let waited = self.flush_due.wait_timeout_while(self.lock(), WRITE_INTERVAL, is_early);
-        !waited.unwrap_or_else(PoisonError::into_inner).0.is_closed
+        let mut state = self.state.lock();
+        self.flush_due.wait_while_for(&mut state, is_early, WRITE_INTERVAL);
+        !state.is_closed
     }
 
     /// Swaps the queued lines with `empty`. Returns the number of records dropped after those
     /// lines.
     pub(crate) fn take(&self, empty: &mut Vec<u8>) -> u64 {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         std::mem::swap(&mut state.lines, empty);
         std::mem::take(&mut state.dropped)
     }
 
     /// Counts dequeued records as lost after a failed write.
     pub(crate) fn count_lost(&self, records: u64) {
-        self.lock().counts.lost += records;
+        self.state.lock().counts.lost += records;
     }
 
     pub(crate) fn counts(&self) -> RecordCounts {
-        self.lock().counts
+        self.state.lock().counts
     }
 
     pub(crate) fn close(&self) {
-        self.lock().is_closed = true;
+        self.state.lock().is_closed = true;
         self.flush_due.notify_one();
     }
 }

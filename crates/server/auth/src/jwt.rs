@@ -15,12 +15,12 @@
 //! lack `quoin_credential`, so any change invalidates them, as in etcd.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use parking_lot::Mutex;
 use quoin_api::error::Error;
 use quoin_gocompat::GoDuration;
 use quoin_gocompat::{JsonLimits, JsonReader};
@@ -129,7 +129,7 @@ impl JwtTokens {
     /// Returns the claims if the signature is valid and the current time is within `nbf` and `exp`.
     fn claims_of(&self, token: &str) -> Option<Claims> {
         let token_hash: [u8; 32] = digest(&SHA256, token.as_bytes()).as_ref().try_into().ok()?;
-        let lock = || self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let lock = || self.cache.lock();
         let cache = lock().get(&token_hash).cloned();
         let claims = match cache {
             Some(claims) => claims,

@@ -9,9 +9,9 @@
 //! - The number of tokens is bounded. At the limit, the token that expires first is evicted.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use quoin_store::{Auth, Password};
 
 use crate::{TokenScope, simple};
@@ -49,17 +49,12 @@ impl LocalTokens {
         Self { lifetime, tokens: Mutex::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, LocalToken>> {
-        // Ignore poisoning: a panic cannot leave the table inconsistent.
-        self.tokens.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Issues a token that is bound to the password of `user` in `auth`. Returns `None` if the user
     /// does not exist or the random number generator fails.
     pub(crate) fn issue(&self, auth: &Auth, user: &str, scope: TokenScope) -> Option<String> {
         let password = auth.password(user)?;
         let token = format!("{TOKEN_PREFIX}{}", simple::new_prefix()?);
-        let mut tokens = self.lock();
+        let mut tokens = self.tokens.lock();
         if tokens.len() >= TOKENS_MAX {
             let oldest = tokens.iter().min_by_key(|(_, token)| token.renewed_at);
             let oldest = oldest.map(|(token, _)| token.clone())?;
@@ -73,7 +68,7 @@ impl LocalTokens {
     /// Returns the token's user and scope if the token is valid in the state `auth`.
     pub(crate) fn user_of(&self, token: &str, auth: &Auth) -> Option<(String, TokenScope)> {
         let (TokenLifetime::Idle(ttl) | TokenLifetime::Fixed(ttl)) = self.lifetime;
-        let mut tokens = self.lock();
+        let mut tokens = self.tokens.lock();
         let found = tokens.get_mut(token).filter(|found| found.renewed_at.elapsed() < ttl)?;
         auth.password(&found.user).filter(|password| *password == found.password)?;
         if let TokenLifetime::Idle(_) = self.lifetime {
@@ -83,11 +78,11 @@ impl LocalTokens {
     }
 
     pub(crate) fn remove_user(&self, user: &str) {
-        self.lock().retain(|_, token| token.user != user);
+        self.tokens.lock().retain(|_, token| token.user != user);
     }
 
     pub(crate) fn clear(&self) {
-        self.lock().clear();
+        self.tokens.lock().clear();
     }
 }
 
@@ -112,7 +107,7 @@ mod tests {
         }
         let tokens = LocalTokens::new(TokenLifetime::Idle(Duration::MAX));
         let issued: Vec<String> = (0..=TOKENS_MAX).map(|_| issue(&tokens).unwrap()).collect();
-        assert_eq!(tokens.lock().len(), TOKENS_MAX);
+        assert_eq!(tokens.tokens.lock().len(), TOKENS_MAX);
         assert!(tokens.user_of(&issued[TOKENS_MAX], store.auth()).is_some());
     }
 }

@@ -8,13 +8,14 @@
 //! thousands of clients can reconnect at once.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use aws_lc_rs::hmac;
 use aws_lc_rs::rand::SystemRandom;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use parking_lot::Mutex;
 use quoin_api::error::Error;
 use quoin_log as log;
 use quoin_store::Password;
@@ -150,7 +151,7 @@ async fn run_blocking<T: Send + 'static>(
 
 impl PasswordCache {
     fn has(&self, name: &str, hash: &[u8], password: &str) -> bool {
-        let by_user = self.by_user.lock().unwrap_or_else(PoisonError::into_inner);
+        let by_user = self.by_user.lock();
         by_user.get(name).filter(|verified| verified.hash == hash).is_some_and(|verified| {
             hmac::verify(&self.key, password.as_bytes(), verified.tag.as_ref()).is_ok()
         })
@@ -158,7 +159,7 @@ impl PasswordCache {
 
     fn insert(&self, name: &str, hash: Vec<u8>, password: &str) {
         let tag = hmac::sign(&self.key, password.as_bytes());
-        let mut by_user = self.by_user.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut by_user = self.by_user.lock();
         if by_user.len() >= CACHED_USERS_MAX {
             by_user.clear();
         }

@@ -8,10 +8,10 @@
 //! must authenticate again.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use aws_lc_rs::rand::{SecureRandom as _, SystemRandom};
+use parking_lot::Mutex;
 
 /// The alphabet and length of a token prefix, as in etcd.
 const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
@@ -50,11 +50,6 @@ impl SimpleTokens {
         Self { ttl, tokens: Mutex::new(table) }
     }
 
-    fn lock(&self) -> MutexGuard<'_, TokenTable> {
-        // Ignore poisoning: a panic cannot leave the table inconsistent.
-        self.tokens.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn insert(&self, prefix: String, user: String) {
         // A member that issues JWTs proposes an empty prefix. Never store it: any client could
         // guess it.
@@ -62,7 +57,7 @@ impl SimpleTokens {
             return;
         }
         let now = Instant::now();
-        let mut table = self.lock();
+        let mut table = self.tokens.lock();
         // Sweep on a timer only. Sweeping whenever the table is full would make every login scan
         // all tokens on the consensus thread.
         if now >= table.swept_at + SWEEP_PERIOD {
@@ -78,7 +73,7 @@ impl SimpleTokens {
     }
 
     pub(crate) fn can_validate(&self, token: &str) -> bool {
-        split(token).is_none_or(|(prefix, _)| self.lock().by_prefix.contains_key(prefix))
+        split(token).is_none_or(|(prefix, _)| self.tokens.lock().by_prefix.contains_key(prefix))
     }
 
     /// Returns the token's user and resets the token's TTL.
@@ -87,18 +82,18 @@ impl SimpleTokens {
         // prefix alone is just as hard to guess.
         let (prefix, _) = split(token)?;
         let now = Instant::now();
-        let mut table = self.lock();
+        let mut table = self.tokens.lock();
         let found = table.by_prefix.get_mut(prefix).filter(|token| token.expires_at > now)?;
         found.expires_at = now + self.ttl;
         Some(found.user.clone())
     }
 
     pub(crate) fn remove_user(&self, user: &str) {
-        self.lock().by_prefix.retain(|_, token| token.user != user);
+        self.tokens.lock().by_prefix.retain(|_, token| token.user != user);
     }
 
     pub(crate) fn clear(&self) {
-        self.lock().by_prefix.clear();
+        self.tokens.lock().by_prefix.clear();
     }
 }
 

@@ -5,11 +5,12 @@
 //! may have grown or moved since `--initial-cluster` was written.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use http::Response;
+use parking_lot::Mutex;
 use quoin_datadir::plan::BlankRule;
 use quoin_log as log;
 use quoin_node::founding::{BlankNode, BlankStep, PeerAnswer, PeerAnswers};
@@ -34,19 +35,15 @@ pub struct PeerCallers(Mutex<BTreeSet<String>>);
 impl PeerCallers {
     /// Returns the peer URLs of the members that have dialed this node while it has no data.
     pub fn urls(&self) -> Vec<String> {
-        self.locked().iter().cloned().collect()
+        self.0.lock().iter().cloned().collect()
     }
 
     /// Remembers a member that has dialed this node, so that it can be asked for its cluster.
     fn add(&self, url: &str) {
-        let mut urls = self.locked();
+        let mut urls = self.0.lock();
         if urls.len() < CALLERS_MAX {
             urls.insert(url.to_owned());
         }
-    }
-
-    fn locked(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -4,10 +4,11 @@
 //! A decision that needs the present state asks through it, which also updates it.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use quoin_peer::Dialer;
 use quoin_runtime::{NodeHandle, next_period};
 use quoin_store::Member;
@@ -102,7 +103,7 @@ impl PeerView {
         let as_leader = self.member.is_leader();
         let mut peers: Vec<Member> = self.member.peek().membership().members().cloned().collect();
         peers.retain(|peer| peer.id != self.member.id);
-        self.versions().retain(|id, _| peers.iter().any(|peer| peer.id == *id));
+        self.versions.lock().retain(|id, _| peers.iter().any(|peer| peer.id == *id));
 
         let reports = join_all(peers.iter().map(|peer| self.fetch(peer))).await;
         PeerRound { as_leader, reports: peers.iter().map(|peer| peer.id).zip(reports).collect() }
@@ -133,19 +134,15 @@ impl PeerView {
 
     async fn fetch(&self, peer: &Member) -> Result<MemberReport, ReportFailure> {
         let report = member_report::fetch(&self.dialer, self.member.cluster_id, peer).await?;
-        self.versions().extend(PeerVersion::of(&report).map(|version| (peer.id, version)));
+        self.versions.lock().extend(PeerVersion::of(&report).map(|version| (peer.id, version)));
         Ok(report)
     }
 
     /// Returns the last reported version of each current peer.
     fn last_versions(&self) -> VersionsByPeer {
         let view = self.member.peek();
-        let known = self.versions();
+        let known = self.versions.lock();
         let others = view.membership().members().filter(|other| other.id != self.member.id);
         others.map(|other| (other.id, known.get(&other.id).copied())).collect()
-    }
-
-    fn versions(&self) -> MutexGuard<'_, BTreeMap<u64, PeerVersion>> {
-        self.versions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -3,11 +3,12 @@
 //! See `peer` for the wire protocol and `node` for message handling.
 
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use http::{Request, Response};
 use hyper::body::Incoming;
+use parking_lot::Mutex;
 use quoin_api::etcdserverpb::LeaseTimeToLiveResponse;
 use quoin_api::history::HistoryClaim;
 use quoin_api::raftpb;
@@ -117,16 +118,16 @@ impl Peers {
     /// Attaches the transport and registers the current members as its peers. `changes` serves the
     /// learner promotions that peers forward, and `autopilot` their probes.
     pub fn connect(&self, transport: Arc<Transport>, changes: MemberChanges, autopilot: Autopilot) {
-        *self.changes.lock().unwrap_or_else(PoisonError::into_inner) = Some(changes);
+        *self.changes.lock() = Some(changes);
         self.autopilot.get_or_init(|| Arc::new(autopilot));
-        *self.transport.lock().unwrap_or_else(PoisonError::into_inner) = Some(transport);
+        *self.transport.lock() = Some(transport);
         self.members_changed();
     }
 
     /// Stops and detaches the transport. It refers to this adapter, so neither is freed before.
     pub fn disconnect(&self) {
-        let changes = self.changes.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let transport = self.transport.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let changes = self.changes.lock().take();
+        let transport = self.transport.lock().take();
         if let Some(transport) = transport {
             transport.stop();
         }
@@ -148,7 +149,7 @@ impl Peers {
     /// Dials the `members` that a peer lists, and accepts their messages, ahead of the local log.
     pub(crate) fn introduce(&self, members: &[Member]) {
         let view = self.member.view();
-        let mut introduced = self.introduced.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut introduced = self.introduced.lock();
         for other in members {
             let is_known = other.id == self.member.id
                 || view.membership().member(other.id).is_some()
@@ -170,13 +171,13 @@ impl Peers {
 
     /// Returns the transport, or `None` before `connect` and after `disconnect`.
     fn transport(&self) -> Option<Arc<Transport>> {
-        self.transport.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.transport.lock().clone()
     }
 
     /// Returns the handler of membership changes, or `None` before `connect` and after
     /// `disconnect`.
     fn changes(&self) -> Option<MemberChanges> {
-        self.changes.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.changes.lock().clone()
     }
 }
 
@@ -209,7 +210,7 @@ impl PeerNetwork for Peers {
         }
     }
 
-    /// Sends Raft's request to the witness, the external tiebreaker, without blocking. The response
+    /// Sends Raft's request to the [witness](quoin_raft::witness) without blocking. The response
     /// returns to the node as an input.
     fn ask_witness(&self, request: WitnessRequest) {
         if let Some(changes) = self.changes() {
@@ -265,7 +266,7 @@ impl PeerNetwork for Peers {
     fn members_changed(&self) {
         let Some(transport) = self.transport() else { return };
         // The lock also orders the calls from different threads.
-        let mut introduced = self.introduced.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut introduced = self.introduced.lock();
         let view = self.member.view();
         let membership = view.membership();
         introduced.retain(|it| membership.member(it.id).is_none() && !membership.is_removed(it.id));

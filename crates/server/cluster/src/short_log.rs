@@ -6,11 +6,12 @@
 //!
 //! Both sides remember a report, because a member that has decided to start responds no more.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use http::Response;
+use parking_lot::Mutex;
 use quoin_datadir::short_log::{ShortLog, VoterSurvey};
 use quoin_peer::{Dialer, StartupHandler};
 use quoin_raft::{EntryId, Index, NodeId, Term};
@@ -103,7 +104,7 @@ impl ShortLogMember {
         let answers = join_all(voters.values().map(|urls| self.ask(dialer, urls))).await;
         let running = voters.keys().zip(answers).filter(|(_, is_running)| *is_running);
 
-        let mut survey = self.survey();
+        let mut survey = self.survey.lock();
         survey.running = running.map(|(id, _)| *id).collect();
         self.log.start_delay(&survey)
     }
@@ -136,12 +137,8 @@ impl ShortLogMember {
 
         if cluster == self.log.metadata.cluster && self.log.other_voters.contains_key(&NodeId(id)) {
             let last = EntryId { index: Index(index), term: Term(term) };
-            self.survey().short.insert(NodeId(id), last);
+            self.survey.lock().short.insert(NodeId(id), last);
         }
-    }
-
-    fn survey(&self) -> MutexGuard<'_, VoterSurvey> {
-        self.survey.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -169,9 +166,9 @@ mod tests {
         for invalid in ["", "7-2", "7-2-x-1", "7-2-1-1-1"] {
             own.record(invalid);
         }
-        assert!(own.survey().short.is_empty());
+        assert!(own.survey.lock().short.is_empty());
 
         own.record(&member(7, 2).report());
-        assert_eq!(own.survey().short, [(NodeId(2), LAST)].into());
+        assert_eq!(own.survey.lock().short, [(NodeId(2), LAST)].into());
     }
 }

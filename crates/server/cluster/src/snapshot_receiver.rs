@@ -4,10 +4,11 @@
 //! held until the transfer fails, the log records the snapshot, or Raft rejects it.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quoin_api::raftpb;
 use quoin_datadir::budget::{Budget, Writer};
 use quoin_log as log;
@@ -84,7 +85,7 @@ impl SnapshotReceiver {
         if self.lacks_space() {
             return SnapshotOffer::Unavailable;
         }
-        SnapshotOffer::Transfer(locked(&self.transfer).offer().encode())
+        SnapshotOffer::Transfer(self.transfer.lock().offer().encode())
     }
 
     /// Records that the log thread has adopted or discarded `count` snapshots.
@@ -178,7 +179,7 @@ impl SnapshotReceiver {
         mut items: mpsc::Receiver<SnapshotItem>,
         announced: &AnnouncedSnapshot,
     ) -> Result<Option<LoadedStore>, ReceiveError> {
-        locked(&self.transfer).discard(self.fs.as_ref());
+        self.transfer.lock().discard(self.fs.as_ref());
         let mut received = ReceivedDatabase::begin(Arc::clone(&self.fs), &self.dir)?;
 
         while let Some(item) = items.blocking_recv() {
@@ -201,7 +202,7 @@ impl SnapshotReceiver {
         announced: &AnnouncedSnapshot,
     ) -> Result<Option<LoadedStore>, ReceiveError> {
         let fs = self.fs.as_ref();
-        let mut transfer = locked(&self.transfer);
+        let mut transfer = self.transfer.lock();
         transfer.begin(fs)?;
 
         while let Some(item) = items.blocking_recv() {
@@ -220,9 +221,9 @@ impl SnapshotReceiver {
     /// Frees the space of a snapshot that did not fit, and declines the next ones for a while. The
     /// member is short of space until then.
     fn give_up_space(self: &Arc<Self>) {
-        locked(&self.transfer).discard(self.fs.as_ref());
+        self.transfer.lock().discard(self.fs.as_ref());
         let allowance = self.budget.store_space().allowance(Writer::Store);
-        *locked(&self.full) = Some((Instant::now(), allowance));
+        *self.full.lock() = Some((Instant::now(), allowance));
         log::warn!("a snapshot from the leader does not fit on the disk",
             "free-bytes" => allowance);
 
@@ -244,7 +245,7 @@ impl SnapshotReceiver {
     /// Returns whether a snapshot recently did not fit, and little space has become free since. The
     /// size of the WAL's reserve serves as the minimum gain.
     fn lacks_space(&self) -> bool {
-        let Some((at, allowance)) = *locked(&self.full) else { return false };
+        let Some((at, allowance)) = *self.full.lock() else { return false };
         let space = self.budget.store_space();
         at.elapsed() < FULL_PAUSE
             && space.allowance(Writer::Store) < allowance.saturating_add(space.log_reserve_bytes)
@@ -259,19 +260,15 @@ impl SnapshotReceiver {
             // An attempt that is in progress aborts this task before it releases the permit.
             let Ok(permit) = Arc::clone(&receiver.permit).acquire_owned().await else { return };
             spawn_blocking(move || {
-                locked(&receiver.transfer).discard(receiver.fs.as_ref());
+                receiver.transfer.lock().discard(receiver.fs.as_ref());
                 drop(permit);
             });
         });
 
-        if let Some(earlier) = locked(&self.expiry).replace(expiry.abort_handle()) {
+        if let Some(earlier) = self.expiry.lock().replace(expiry.abort_handle()) {
             earlier.abort();
         }
     }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -10,10 +10,11 @@ mod report;
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher as _, RandomState};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use quoin_api::history::HistoryId;
 use quoin_api::quoinpb::HistoriesResponse;
 use quoin_config::{Config, url_strings};
@@ -99,7 +100,7 @@ impl StateMonitor {
     /// from), and the nodes that the last round found with another history or a duplicate ID.
     pub fn histories(&self) -> HistoriesResponse {
         let local = self.report().summary();
-        let findings = self.findings();
+        let findings = self.findings.lock();
         HistoriesResponse {
             header: Some(self.member.header(local.revision)),
             local: Some(local),
@@ -120,21 +121,21 @@ impl StateMonitor {
 
         let _turn = self.v2_check.lock().await;
         let is_compared =
-            self.findings().v2_compared_at == Some(self.member.state_points.snapshots());
+            self.findings.lock().v2_compared_at == Some(self.member.state_points.snapshots());
         // Catch up first, so that the members have a hash at the same index.
         if !is_compared && self.member.leader() != 0 && self.member.linearize().await.is_ok() {
             let snapshots = self.member.state_points.snapshots();
             self.compare(BTreeSet::new()).await;
-            self.findings().v2_compared_at = Some(snapshots);
+            self.findings.lock().v2_compared_at = Some(snapshots);
         }
 
-        self.findings().has_stale_v2
+        self.findings.lock().has_stale_v2
     }
 
     /// Starts the next round early, and includes the node at `url`, which the transport has
     /// rejected for stating another history.
     pub(crate) fn suspect(&self, url: &str) {
-        let suspects = &mut self.findings().suspects;
+        let suspects = &mut self.findings.lock().suspects;
         if suspects.len() < SUSPECTS_MAX {
             suspects.insert(url.to_owned());
         }
@@ -174,7 +175,7 @@ impl StateMonitor {
                 previous = verdict;
             }
 
-            if self.findings().conflicts.is_empty() {
+            if self.findings.lock().conflicts.is_empty() {
                 let rest = period.saturating_sub(CONFLICT_PERIOD);
                 timeout(rest, self.suspected.notified()).await.ok();
             }
@@ -183,7 +184,7 @@ impl StateMonitor {
 
     /// Returns the peer URLs of the rejected senders and of the nodes in conflict.
     fn take_suspects(&self) -> BTreeSet<String> {
-        let mut findings = self.findings();
+        let mut findings = self.findings.lock();
         let mut urls = std::mem::take(&mut findings.suspects);
         urls.extend(findings.conflicts.iter().take(SUSPECTS_MAX).map(|it| it.fetched_at.clone()));
         urls
@@ -211,13 +212,9 @@ impl StateMonitor {
         // An incomplete round may lack the peer with the v2 keys, so it clears the finding only if
         // this member knows its history, and thus has lost no keys to etcd.
         if is_stale || agreement.is_complete || own.history != HistoryId::UNKNOWN {
-            self.findings().has_stale_v2 = is_stale;
+            self.findings.lock().has_stale_v2 = is_stale;
         }
         StateRound { own, others, agreement }
-    }
-
-    fn findings(&self) -> MutexGuard<'_, StateFindings> {
-        self.findings.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

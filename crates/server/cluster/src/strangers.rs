@@ -1,8 +1,8 @@
 //! Collects the nodes that the transport has rejected, or that have rejected it, for `standing`.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// The maximum number of nodes to ask in one round.
@@ -19,7 +19,7 @@ pub(crate) struct Strangers {
 impl Strangers {
     /// Includes the node at `url` in the next round.
     pub(crate) fn add(&self, url: &str, has_dialed: bool) {
-        let mut urls = self.locked();
+        let mut urls = self.urls.lock();
         if urls.len() < NODES_MAX || urls.contains_key(url) {
             *urls.entry(url.to_owned()).or_default() |= has_dialed;
         }
@@ -28,15 +28,11 @@ impl Strangers {
 
     /// Returns the nodes for a round, and forgets them.
     pub(crate) fn take(&self) -> BTreeMap<String, bool> {
-        std::mem::take(&mut *self.locked())
+        std::mem::take(&mut *self.urls.lock())
     }
 
     /// Waits until a node has been added since the last such wait.
     pub(crate) async fn wait(&self) {
         self.added.notified().await;
-    }
-
-    fn locked(&self) -> MutexGuard<'_, BTreeMap<String, bool>> {
-        self.urls.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

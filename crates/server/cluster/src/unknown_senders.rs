@@ -13,10 +13,11 @@
 //! See `quoin_node` for how Raft messages are filtered by sender.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::StreamExt as _;
+use parking_lot::Mutex;
 use quoin_log as log;
 use quoin_peer::Dialer;
 use quoin_raft::NodeId;
@@ -63,18 +64,18 @@ impl UnknownSenders {
 
     /// Returns whether a peer has confirmed that `sender` is a member.
     pub(crate) fn is_confirmed(&self, sender: u64) -> bool {
-        locked(&self.state).confirmed.contains(&sender)
+        self.state.lock().confirmed.contains(&sender)
     }
 
     /// Accepts `sender`, which has responded to a probe as a member of this cluster.
     pub(crate) fn confirm(&self, member: &NodeHandle, sender: u64) {
-        confirm(&mut locked(&self.state), member, sender);
+        confirm(&mut self.state.lock(), member, sender);
     }
 
     /// Starts a background lookup of `sender` in the peers' member lists, unless a lookup is
     /// running or finished recently.
     pub(crate) fn verify(&self, member: &Arc<NodeHandle>, sender: u64) {
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         match state.next {
             NextLookup::InFlight => return,
             NextLookup::NotBefore(instant) if Instant::now() < instant => return,
@@ -95,7 +96,7 @@ impl UnknownSenders {
                 log::warn!("ignored messages from a non-member sender", "sender-id" => id);
             }
 
-            let mut state = locked(&state);
+            let mut state = state.lock();
             state.next = NextLookup::NotBefore(Instant::now() + LOOKUP_INTERVAL);
             if is_listed {
                 confirm(&mut state, &member, sender);
@@ -140,9 +141,4 @@ async fn is_listed(
         }
     }
     false
-}
-
-/// Locks `state`, ignoring poisoning: no update can leave it inconsistent.
-fn locked(state: &Mutex<SenderLookups>) -> std::sync::MutexGuard<'_, SenderLookups> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,5 +1,5 @@
-//! Connects a member to its cluster's witness. `quoin_raft` has the protocol, and
-//! `quoin_witness` the storage.
+//! Connects a member to its cluster's witness. [`quoin_raft::witness`] has the terms and the
+//! protocol, and `quoin_witness` the storage.
 //!
 //! This file executes Raft's requests. `setting` changes the witness, `retire` disposes of old
 //! records, `write_check` proves that this member can write, `record` encodes a record, and
@@ -11,9 +11,10 @@ mod setting;
 mod status;
 mod write_check;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quoin_peer::Dialer;
 use quoin_raft::{WitnessRequest, WitnessResponse};
 use quoin_runtime::{Input, NodeHandle};
@@ -107,7 +108,7 @@ impl WitnessClient {
     /// Returns a client for the witness's storage at `url`, which is S3 or an `etcd witness`
     /// server.
     fn store(&self, url: &str) -> Result<Store, String> {
-        let mut cached = self.store.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = self.store.lock();
         if let Some((_, store)) = cached.as_ref().filter(|(cached, _)| cached == url) {
             return Ok(store.clone());
         }
@@ -126,16 +127,12 @@ impl WitnessClient {
     /// membership has since replaced the record `name`.
     fn observe(&self, url: &str, name: u64, update: impl FnOnce(&mut Observations)) {
         if self.member.view().membership().witness_record() == Some(name) {
-            self.observations().update(url, name, update);
+            self.observations.lock().update(url, name, update);
         }
-    }
-
-    fn observations(&self) -> MutexGuard<'_, Observations> {
-        self.observations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns this member's knowledge of the witness, or `None` if the cluster has none.
     pub fn status(&self) -> Option<WitnessStatus> {
-        self.observations().status(self.member.view().membership())
+        self.observations.lock().status(self.member.view().membership())
     }
 }

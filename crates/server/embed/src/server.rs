@@ -1,9 +1,11 @@
 //! The handle of a running server, and the thread that runs its member.
 
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use quoin_config::Config;
 use quoin_critical_task::{AbortOnPanic, Scope};
 use quoin_log::Logger;
@@ -26,6 +28,11 @@ pub struct Server {
     temporary: Option<TempDir>,
 }
 
+// A test may use the handle inside `catch_unwind`. No caller's code runs while a lock is held, so
+// its panic cannot leave the state inconsistent.
+impl UnwindSafe for Server {}
+impl RefUnwindSafe for Server {}
+
 /// What the member's main thread reports to the handle.
 #[derive(Debug, Default)]
 struct Status {
@@ -46,16 +53,12 @@ struct State {
 }
 
 impl Status {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn report(&self, progress: Progress) {
         match progress {
             Progress::Listening { client_urls, peer_urls } => {
-                self.lock().urls = Some((client_urls, peer_urls));
+                self.state.lock().urls = Some((client_urls, peer_urls));
             }
-            Progress::Ready => self.lock().is_ready = true,
+            Progress::Ready => self.state.lock().is_ready = true,
         }
         self.changed.notify_all();
     }
@@ -63,8 +66,9 @@ impl Status {
     /// Blocks until `is_done` holds, the member stops, or `timeout` elapses.
     fn wait(&self, timeout: Duration, is_done: fn(&State) -> bool) -> MutexGuard<'_, State> {
         let is_pending = |state: &mut State| state.result.is_none() && !is_done(state);
-        let waited = self.changed.wait_timeout_while(self.lock(), timeout, is_pending);
-        waited.unwrap_or_else(PoisonError::into_inner).0
+        let mut state = self.state.lock();
+        self.changed.wait_while_for(&mut state, is_pending, timeout);
+        state
     }
 }
 
@@ -78,7 +82,7 @@ struct Completion {
 impl Drop for Completion {
     fn drop(&mut self) {
         self.scope.close();
-        let mut state = self.status.lock();
+        let mut state = self.status.state.lock();
         state.result = Some(match (self.scope.failure(), self.stopped.take()) {
             (Some(reason), _) => Err(Error::Failed(reason)),
             (None, Some(Ok(StopReason::Removed | StopReason::Discarded))) => Err(Error::Removed),
@@ -185,11 +189,11 @@ impl Server {
     }
 
     fn result(&self) -> Result<(), Error> {
-        self.status.lock().result.clone().unwrap_or(Ok(()))
+        self.status.state.lock().result.clone().unwrap_or(Ok(()))
     }
 
     fn shut_down(&mut self) {
-        self.status.lock().is_stop_requested = true;
+        self.status.state.lock().is_stop_requested = true;
         if self.is_persistent {
             self.scope.request_stop()
         } else {

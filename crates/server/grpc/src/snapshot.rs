@@ -14,12 +14,13 @@
 
 use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use aws_lc_rs::digest::{self, SHA256};
 use bytes::{Bytes, BytesMut};
 use futures_util::{Stream, StreamExt as _, stream};
+use parking_lot::Mutex;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::SnapshotResponse;
 use quoin_log as log;
@@ -160,10 +161,6 @@ struct TransferSlot {
     taken: Instant,
 }
 
-fn lock(slot: &Mutex<TransferSlot>) -> MutexGuard<'_, TransferSlot> {
-    slot.lock().expect("no code panics while holding this lock")
-}
-
 /// The watchdog task that aborts a transfer whose client has stalled. Exits when the stream is
 /// dropped.
 async fn abort_if_stalled(limiter: &'static TransferLimiter, slot: Weak<Mutex<TransferSlot>>) {
@@ -172,7 +169,7 @@ async fn abort_if_stalled(limiter: &'static TransferLimiter, slot: Weak<Mutex<Tr
         let Some(slot) = slot.upgrade() else { return };
 
         let has_waiters = limiter.waiting.load(Ordering::Relaxed) > 0;
-        let mut slot = lock(&slot);
+        let mut slot = slot.lock();
         let stalled_max = if has_waiters { STALL_MAX } else { IDLE_MAX };
         if slot.taken.elapsed() >= stalled_max && slot.encoder.take().is_some() {
             log::warn!("aborted a database snapshot because the client stopped reading");
@@ -189,7 +186,7 @@ async fn next_batch(state: TransferState) -> Option<(SnapshotBatch, TransferStat
     let slot = state?;
     // Take the state while encoding, so that the watchdog cannot abort a transfer that is making
     // progress. If the state is already gone, the watchdog has aborted the transfer.
-    let Some(mut transfer) = lock(&slot).encoder.take() else {
+    let Some(mut transfer) = slot.lock().encoder.take() else {
         let text = "etcdserver: snapshot aborted because the client stopped reading";
         return Some((vec![Err(Status::resource_exhausted(text))], None));
     };
@@ -205,7 +202,7 @@ async fn next_batch(state: TransferState) -> Option<(SnapshotBatch, TransferStat
             None
         }
         Ok((transfer, Ok(batch))) => {
-            *lock(&slot) = TransferSlot { encoder: Some(transfer), taken: Instant::now() };
+            *slot.lock() = TransferSlot { encoder: Some(transfer), taken: Instant::now() };
             Some((batch.into_iter().map(Ok).collect(), Some(slot)))
         }
         Ok((_, Err(status))) | Err(status) => {

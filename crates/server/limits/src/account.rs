@@ -7,8 +7,9 @@
 
 use std::num::NonZeroU64;
 use std::ops::{AddAssign, SubAssign};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use crate::rule::{Limit, Rule, Subject};
 
@@ -64,38 +65,34 @@ impl Account {
         account
     }
 
-    fn lock(&self) -> MutexGuard<'_, AccountState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the account's limit and counters.
     pub fn report(&self) -> AccountReport {
-        self.lock().report
+        self.state.lock().report
     }
 
     /// Updates the measured size, if the size is limited, and releases settled reservations.
     /// `measure` must read a state that is no older than this call.
     pub fn measure(&self, measure: impl FnOnce() -> StoredSize) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         // Take `settled` before measuring: only writes that have already completed are certain to
         // be in the measurement. `measure` runs without the lock.
         let (settled, has_size) =
             (std::mem::take(&mut state.settled), state.report.limit.has_size());
         drop(state);
         let measured = has_size.then(measure);
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.report.measured = measured;
         state.reserved -= settled;
     }
 
     /// Returns whether the account needs a new measurement even if the store has not changed.
     pub fn is_stale(&self) -> bool {
-        let AccountState { report, settled, .. } = &*self.lock();
+        let AccountState { report, settled, .. } = &*self.state.lock();
         report.limit.has_size() != report.measured.is_some() || *settled != StoredSize::default()
     }
 
     pub(crate) fn set_limit(&self, limit: Limit) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.report.limit != limit {
             state.report.limit = limit;
             // Reset the buckets, so that debt from an old, lower limit does not carry over.
@@ -105,14 +102,14 @@ impl Account {
 
     /// Returns whether the rate limits allow another request, and counts a rejection if not.
     pub(crate) fn check_rates(&self, now: Instant) -> bool {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let is_allowed = state.operations.has_tokens(now) && state.traffic.has_tokens(now);
         state.report.rejected_for_rate += u64::from(!is_allowed);
         is_allowed
     }
 
     pub(crate) fn charge(&self, now: Instant, operations: u64, bytes: u64) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let limit = state.report.limit;
         state.operations.take(now, operations, limit.rate);
         state.traffic.take(now, bytes, limit.bandwidth);
@@ -121,7 +118,7 @@ impl Account {
     /// Reserves `growth` if it fits the size limit. No limited growth fits before the first
     /// measurement.
     pub(crate) fn reserve(&self, growth: StoredSize) -> bool {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let fits = state.fits(growth, state.reserved);
         if fits {
             state.reserved += growth;
@@ -132,7 +129,7 @@ impl Account {
     /// Returns whether `growth` could fit once pending writes are measured, assuming at best that
     /// all reserved growth overlaps with it.
     pub(crate) fn may_fit_later(&self, growth: StoredSize) -> bool {
-        let state = self.lock();
+        let state = self.state.lock();
         let keys = growth.keys.saturating_sub(state.reserved.keys);
         let bytes = growth.bytes.saturating_sub(state.reserved.bytes);
         state.fits(StoredSize { keys, bytes }, StoredSize::default())
@@ -140,16 +137,16 @@ impl Account {
 
     /// Releases the reservation of a write that was not proposed.
     pub(crate) fn cancel(&self, growth: StoredSize) {
-        self.lock().reserved -= growth;
+        self.state.lock().reserved -= growth;
     }
 
     /// Records that the write that reserved `growth` has completed.
     pub(crate) fn settle(&self, growth: StoredSize) {
-        self.lock().settled += growth;
+        self.state.lock().settled += growth;
     }
 
     pub(crate) fn count_size_rejection(&self) {
-        self.lock().report.rejected_for_size += 1;
+        self.state.lock().report.rejected_for_size += 1;
     }
 }
 

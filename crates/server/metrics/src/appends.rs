@@ -4,8 +4,9 @@
 //! This module learns the leader only from append messages and from this member's own election.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
+
+use parking_lot::Mutex;
 
 /// The number of recent appends from which a rate is computed.
 const SAMPLES: usize = 200;
@@ -90,14 +91,14 @@ impl Default for Appends {
 impl Appends {
     /// Records an append that this member sent as leader.
     pub fn sent(&self, own_id: u64, bytes: usize) {
-        let mut counted = self.lock();
+        let mut counted = self.0.lock();
         counted.lead(own_id);
         counted.sent.record(Instant::now(), bytes);
     }
 
     /// Records an append received from `leader`.
     pub fn received(&self, leader: u64, bytes: usize) {
-        let mut counted = self.lock();
+        let mut counted = self.0.lock();
         counted.state = AppendState::Follower;
         if counted.leader != Some(leader) {
             counted.leader = Some(leader);
@@ -108,12 +109,12 @@ impl Appends {
 
     /// Records that this member was elected leader.
     pub fn elected(&self, own_id: u64) {
-        self.lock().lead(own_id);
+        self.0.lock().lead(own_id);
     }
 
     /// Returns the current statistics.
     pub fn report(&self) -> AppendReport {
-        let mut counted = self.lock();
+        let mut counted = self.0.lock();
         let now = Instant::now();
         let (leader_since, instant) = counted.leader_since;
         AppendReport {
@@ -125,10 +126,6 @@ impl Appends {
             sent: counted.sent.rate(now),
             received: counted.received.rate(now),
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, AppendCounters> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,7 +1,8 @@
 //! Autopilot's recent decisions, which `etcdctl diagnose` reads from the metrics page.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::Mutex;
 
 /// Number of decisions that are kept.
 const DECISIONS_MAX: usize = 16;
@@ -22,7 +23,7 @@ pub struct AutopilotActivity {
 impl AutopilotMetrics {
     /// Records a decision that was carried out at `time_s`.
     pub fn decided(&self, decision: String, time_s: f64) {
-        let decisions = &mut self.locked().decisions;
+        let decisions = &mut self.0.lock().decisions;
         decisions.retain(|(known, _)| *known != decision);
         if decisions.len() == DECISIONS_MAX {
             decisions.pop_front();
@@ -32,15 +33,11 @@ impl AutopilotMetrics {
 
     /// Replaces the reason for waiting.
     pub fn set_waiting(&self, reason: Option<String>) {
-        self.locked().waiting = reason;
+        self.0.lock().waiting = reason;
     }
 
     /// Returns the current values.
     pub fn activity(&self) -> AutopilotActivity {
-        self.locked().clone()
-    }
-
-    fn locked(&self) -> MutexGuard<'_, AutopilotActivity> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().clone()
     }
 }

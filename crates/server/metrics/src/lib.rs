@@ -29,8 +29,9 @@ mod value;
 use std::array;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 pub use appends::{AppendRate, AppendReport, AppendState, Appends};
 pub use autopilot::{AutopilotActivity, AutopilotMetrics};
@@ -108,13 +109,13 @@ pub struct ConsensusMetrics {
 impl ConsensusMetrics {
     /// Counts a failed learner promotion under its error message.
     pub fn promotion_failed(&self, reason: String) {
-        let mut failed = self.promotions_failed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failed = self.promotions_failed.lock();
         *failed.entry(reason).or_default() += 1;
     }
 
     /// Returns the number of failed learner promotions, by error message.
     pub fn promotions_failed(&self) -> BTreeMap<String, u64> {
-        self.promotions_failed.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.promotions_failed.lock().clone()
     }
 }
 
@@ -241,7 +242,7 @@ pub struct HealthCheckCounts {
 impl HttpMetrics {
     /// Records the result of one `check` of the health endpoint `endpoint`, such as `readyz`.
     pub fn checked(&self, endpoint: &'static str, check: &'static str, is_healthy: bool) {
-        let mut checks = self.checks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut checks = self.checks.lock();
         let checked = checks.entry((endpoint, check)).or_default();
         *if is_healthy { &mut checked.succeeded } else { &mut checked.failed } += 1;
         checked.is_healthy = is_healthy;
@@ -249,7 +250,7 @@ impl HttpMetrics {
 
     /// Returns the health check results, keyed by endpoint name and check name.
     pub fn checks(&self) -> BTreeMap<(&'static str, &'static str), HealthCheckCounts> {
-        self.checks.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.checks.lock().clone()
     }
 }
 

@@ -4,8 +4,9 @@
 //! Updates occur at most a few times per minute, so a mutex is sufficient.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use super::text::{MetricKind, MetricsPage};
 use super::value::Histogram;
@@ -72,18 +73,24 @@ impl Peer {
 impl PeerMetrics {
     /// Records a smoothed round-trip time to `peer`.
     pub fn round_trip(&self, peer: u64, time: Duration) {
-        self.lock().entry(peer).or_default().round_trip.observe(time);
+        self.by_id.lock().entry(peer).or_default().round_trip.observe(time);
     }
 
     /// Records the start of a snapshot transfer.
     pub fn snapshot_started(&self, peer: u64, direction: Direction) {
-        self.lock().entry(peer).or_default().transfers(direction).started.push(Instant::now());
+        self.by_id
+            .lock()
+            .entry(peer)
+            .or_default()
+            .transfers(direction)
+            .started
+            .push(Instant::now());
     }
 
     /// Records the completion of the oldest snapshot transfer in flight. Does nothing if there is
     /// none, because the start notification may have been lost.
     pub fn snapshot_finished(&self, peer: u64, direction: Direction, success: bool) {
-        let mut peers = self.lock();
+        let mut peers = self.by_id.lock();
         let transfers = peers.entry(peer).or_default().transfers(direction);
         if transfers.started.is_empty() {
             return;
@@ -100,7 +107,7 @@ impl PeerMetrics {
     /// Writes the metrics of the `wanted` peers, each given as its ID and label text. Discards the
     /// metrics of all other peers, which have left the cluster.
     pub fn write(&self, page: &mut MetricsPage, wanted: &[(u64, String)]) {
-        let mut peers = self.lock();
+        let mut peers = self.by_id.lock();
         peers.retain(|id, _| wanted.iter().any(|(wanted, _)| wanted == id));
         for (id, _) in wanted {
             peers.entry(*id).or_default();
@@ -131,10 +138,6 @@ impl PeerMetrics {
                 family.histogram(&[(label, text)], &transfers(id).time);
             }
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Peer>> {
-        self.by_id.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -17,13 +17,14 @@
 //! Small responses are not counted here. The limit on in-flight requests bounds them.
 
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::Response;
 use hyper::body::{Body as HttpBody, Frame};
+use parking_lot::Mutex;
 use quoin_api::error::Error;
 use quoin_log as log;
 use quoin_store::ReadBudget;
@@ -243,7 +244,7 @@ struct UnsentBody {
 
 impl SendingRegistry {
     fn add(&self, payload: &Arc<Payload>) {
-        let mut responses = self.lock();
+        let mut responses = self.0.lock();
         responses.retain(|payload| payload.strong_count() > 0);
         responses.push(Arc::downgrade(payload));
     }
@@ -251,10 +252,10 @@ impl SendingRegistry {
     /// Aborts the responses that have stalled for `STALL_MAX`. Time before `since`, when the caller
     /// started waiting, does not count.
     fn abort_stalled(&self, since: Instant, now: Instant) {
-        let responses: Vec<_> = self.lock().iter().filter_map(Weak::upgrade).collect();
+        let responses: Vec<_> = self.0.lock().iter().filter_map(Weak::upgrade).collect();
         let stalled = responses.iter().filter(|payload| {
             // A locked response is being polled, so it is not stalled.
-            payload.try_lock().is_ok_and(|mut payload| {
+            payload.try_lock().is_some_and(|mut payload| {
                 let last_polled =
                     payload.as_ref().map_or(now, |unsent| unsent.last_polled.max(since));
                 let is_stalled = now.saturating_duration_since(last_polled) >= STALL_MAX;
@@ -265,10 +266,6 @@ impl SendingRegistry {
         if count > 0 {
             log::warn!("aborted large responses to stalled clients", "answers" => count);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<Weak<Payload>>> {
-        self.0.lock().expect("no code panics while holding this lock")
     }
 }
 
@@ -300,7 +297,7 @@ impl HttpBody for PacedBody {
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let mut payload = self.0.lock().expect("a body is not polled after a panic");
+        let mut payload = self.0.lock();
         match payload.as_mut() {
             Some(unsent) => unsent.poll_frame(context),
             None => Poll::Ready(Some(Err(aborted_status()))),

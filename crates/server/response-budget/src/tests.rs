@@ -153,7 +153,7 @@ fn stalled_response_is_aborted_when_others_wait() {
         assert_eq!(budget.units.available_permits(), 4 << 10, "the budget is released only once");
         drop((stalled, other));
         assert_eq!(budget.units.available_permits(), 10 << 10);
-        assert!(budget.sending.lock().iter().all(|answer| answer.strong_count() == 0));
+        assert!(budget.sending.0.lock().iter().all(|answer| answer.strong_count() == 0));
     });
 }
 

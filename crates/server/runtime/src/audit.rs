@@ -5,8 +5,9 @@
 //!   ID. An `Outcome` record with the same ID follows if the entry is applied later.
 
 use std::future::Future;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quoin_api::error::Error;
 use quoin_audit::AuditRecord;
 use quoin_node::RequestFailure;
@@ -45,14 +46,14 @@ pub async fn track<T>(record: &mut Option<AuditRecord>, handler: impl Future<Out
     });
 
     let output = CURRENT.scope(shared.clone(), handler).await;
-    *record = shared.and_then(|shared| shared.lock().take());
+    *record = shared.and_then(|shared| shared.0.lock().take());
     output
 }
 
 /// Adds fields to the record of the enclosing [`track`], if there is one.
 pub fn update(fields: impl FnOnce(&mut AuditRecord) -> &mut AuditRecord) {
     if let Some(shared) = SharedRecord::current()
-        && let Some(record) = &mut shared.lock().record
+        && let Some(record) = &mut shared.0.lock().record
     {
         fields(record);
     }
@@ -110,15 +111,11 @@ impl SharedRecord {
         proposal_id: u64,
         completion: &Result<Applied, RequestFailure>,
     ) {
-        let mut open = self.lock();
+        let mut open = self.0.lock();
         open.result = Some(result_of(completion));
         if is_unknown(completion) {
             open.unknown = Some(proposal_id);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, OpenRecord> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

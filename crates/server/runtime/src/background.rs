@@ -5,11 +5,12 @@
 //! Watch replays have a share of their own, because there can be thousands of them. The refresh of
 //! `member/snap/db` also yields to snapshots, for which a member or an operator is waiting.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use quoin_critical_task::{AbortOnPanic, spawn_thread};
 use quoin_metrics::Metrics;
 use quoin_vfs::Reclaimer;
@@ -94,7 +95,7 @@ impl BackgroundSchedule {
     /// Waits until no other thread writes a checkpoint or stages a received snapshot. Both number
     /// and remove files in the store directory, so they take turns.
     pub fn lock_store(&self) -> MutexGuard<'_, ()> {
-        self.store_writer.lock().unwrap_or_else(PoisonError::into_inner)
+        self.store_writer.lock()
     }
 
     /// Records a WAL sync that completed at `now`.

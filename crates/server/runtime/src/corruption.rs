@@ -8,9 +8,10 @@
 //! See `quoin_cluster::rebuild` for that decision and `quoin_datadir::rebuild` for the
 //! rebuild.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use quoin_datadir::{DataDir, rebuild};
 use quoin_log as log;
 use quoin_store::CheckpointId;
@@ -52,12 +53,12 @@ pub enum FindingKind {
 impl CorruptionState {
     /// Returns a description of the corruption found, with its file and position.
     pub fn found(&self) -> Option<String> {
-        self.finding().as_ref().map(|found| found.reason.clone())
+        self.0.found.lock().as_ref().map(|found| found.reason.clone())
     }
 
     /// Like [`Self::found`], but only if the member cannot repair the corruption by itself.
     pub fn unrepairable(&self) -> Option<String> {
-        let finding = self.finding();
+        let finding = self.0.found.lock();
         let found = finding.as_ref().filter(|found| found.kind > FindingKind::Repairable);
         found.map(|found| found.reason.clone())
     }
@@ -86,13 +87,13 @@ impl CorruptionState {
 
     /// Records that checkpoint `id` exists. From now on, the scrub requires it or a newer one.
     pub(crate) fn expect_checkpoint(&self, id: CheckpointId) {
-        *self.0.checkpoint.lock().unwrap_or_else(PoisonError::into_inner) = Some(id);
+        *self.0.checkpoint.lock() = Some(id);
     }
 
     /// Returns the newest checkpoint known to have existed, so that the scrub notices if it is
     /// missing.
     pub(crate) fn expected_checkpoint(&self) -> Option<CheckpointId> {
-        *self.0.checkpoint.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.checkpoint.lock()
     }
 
     /// Returns how often corruption has been reported.
@@ -102,7 +103,7 @@ impl CorruptionState {
 
     /// Records a corruption. The first reason of the most severe kind is kept.
     pub fn report(&self, kind: FindingKind, reason: String) {
-        let mut finding = self.finding();
+        let mut finding = self.0.found.lock();
         self.0.reports.fetch_add(1, Ordering::Release);
         if finding.as_ref().is_none_or(|found| found.kind < kind) {
             *finding = Some(Finding { kind, reason });
@@ -114,14 +115,10 @@ impl CorruptionState {
     /// A later report keeps the finding. So does divergence from other members, which no scrub
     /// sees.
     pub(crate) fn clear_repaired(&self, reports: u64) {
-        let mut finding = self.finding();
+        let mut finding = self.0.found.lock();
         if self.reports() == reports {
             finding.take_if(|found| found.kind != FindingKind::Diverged);
         }
-    }
-
-    fn finding(&self) -> MutexGuard<'_, Option<Finding>> {
-        self.0.found.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,8 +1,9 @@
 //! Lets other threads see how long the log thread waits for the disk.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 /// The log thread's current write, and its last sync.
 #[derive(Debug, Default)]
@@ -31,17 +32,17 @@ impl DiskWatch {
 
     /// Returns how long the WAL write in progress has taken, or zero if there is none.
     fn current(&self) -> Duration {
-        self.started_at().map_or(Duration::ZERO, |at| at.elapsed())
+        self.started_at.lock().map_or(Duration::ZERO, |at| at.elapsed())
     }
 
     /// Starts to time a WAL write, so that other threads can detect a stalled disk.
     pub(crate) fn start(&self) {
-        *self.started_at() = Some(Instant::now());
+        *self.started_at.lock() = Some(Instant::now());
     }
 
     /// Records that no WAL write is in progress.
     pub(crate) fn finish(&self) {
-        *self.started_at() = None;
+        *self.started_at.lock() = None;
     }
 
     /// Returns whether other members count on this disk, so that it is tested while it is idle.
@@ -52,9 +53,5 @@ impl DiskWatch {
     /// Sets whether the cluster has other members. Only then does the log thread test an idle disk.
     pub(crate) fn set_has_peers(&self, has_peers: bool) {
         self.has_peers.store(has_peers, Ordering::Relaxed);
-    }
-
-    fn started_at(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.started_at.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

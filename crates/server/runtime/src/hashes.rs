@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, SyncSender, TrySendError};
-use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use quoin_critical_task::spawn_thread;
 use quoin_gocompat::size;
 use quoin_log::{self as log, record};
@@ -67,12 +67,12 @@ impl HashJob {
 impl CompactionHashes {
     /// Returns the hash of the compaction at `revision`, if it is cached.
     pub fn find(&self, revision: i64) -> Option<HashKv> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner).get(&revision).copied()
+        self.known.lock().get(&revision).copied()
     }
 
     /// Returns the cached hashes, newest first.
     pub fn newest_first(&self) -> Vec<HashKv> {
-        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = self.known.lock();
         known.values().rev().copied().collect()
     }
 
@@ -90,7 +90,7 @@ impl CompactionHashes {
         schedule: &Arc<BackgroundSchedule>,
     ) {
         let compacted = HashJob { hash, applied: Instant::now(), store_bytes };
-        let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queue = self.queue.lock();
         let sender = queue.get_or_insert_with(|| self.spawn_hasher(schedule));
 
         // Count before sending, so that the hash thread cannot decrement first.
@@ -138,7 +138,7 @@ impl CompactionHashes {
         log::info!("storing new hash", "hash" => u64::from(hash.hash),
             "revision" => hash.hash_revision, "compact-revision" => hash.compact_revision);
 
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         known.insert(hash.hash_revision, hash);
         if known.len() > KEPT_MAX {
             known.pop_first();

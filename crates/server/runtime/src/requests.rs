@@ -10,9 +10,8 @@
 //!   drain, and therefore after each of those reads arrived.
 //! - No waiter is called or dropped under the lock, because its callback may push another request.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quoin_node::{LeaseCall, LeaseTime, RequestFailure, Urgency};
 use quoin_raft::NodeId;
 use quoin_store::{Applied, Store};
@@ -150,17 +149,12 @@ impl RequestBatch {
 }
 
 impl ClientRequestQueue {
-    fn lock(&self) -> MutexGuard<'_, RequestQueueState> {
-        // Ignore poisoning: the queue is valid after any partial update.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Queues a request, or fails it if the queue is full or closed.
     pub(crate) fn push(&self, request: QueuedRequest) {
         let bytes = request.bytes();
         let urgency = request.urgency();
 
-        let mut queue = self.lock();
+        let mut queue = self.0.lock();
         let is_full = queue.waiting.requests.len() >= urgency.limit(REQUESTS_MAX)
             || queue.bytes >= urgency.limit(REQUESTS_BYTES_MAX);
         if let Some(failure) = queue.rejection(is_full) {
@@ -175,7 +169,7 @@ impl ClientRequestQueue {
 
     /// Queues or fails a linearizable read.
     pub(crate) fn push_read(&self, waiter: Waiter<()>) {
-        let mut queue = self.lock();
+        let mut queue = self.0.lock();
         let is_full = queue.waiting.reads.len() + queue.reads_in_flight >= READS_MAX;
         if let Some(failure) = queue.rejection(is_full) {
             drop(queue);
@@ -189,14 +183,14 @@ impl ClientRequestQueue {
     /// Hands back the admission capacity of writes whose responses were delivered. Returns true if
     /// other writes wait for it, so that the caller must wake the consensus thread.
     pub(crate) fn push_tickets(&self, tickets: &[AdmissionTicket]) -> bool {
-        let mut queue = self.lock();
+        let mut queue = self.0.lock();
         queue.waiting.tickets.extend_from_slice(tickets);
         queue.waiting.wants_tickets
     }
 
     /// Swaps the queue's contents into `batch`, which must be empty.
     pub(crate) fn take(&self, batch: &mut RequestBatch) {
-        let mut queue = self.lock();
+        let mut queue = self.0.lock();
         std::mem::swap(&mut queue.waiting, batch);
         queue.bytes = 0;
         queue.reads_in_flight += batch.reads.len();
@@ -205,13 +199,13 @@ impl ClientRequestQueue {
 
     /// Records that `count` drained reads have completed, freeing their capacity.
     pub(crate) fn reads_completed(&self, count: usize) {
-        let mut queue = self.lock();
+        let mut queue = self.0.lock();
         queue.reads_in_flight = queue.reads_in_flight.saturating_sub(count);
     }
 
     /// Closes the queue. Queued and future requests fail with `RequestFailure::Stopped`.
     pub(crate) fn close(&self) {
-        let mut queue = self.lock();
+        let mut queue = self.0.lock();
         queue.is_closed = true;
         let waiting = std::mem::take(&mut queue.waiting);
         drop(queue);
@@ -221,7 +215,7 @@ impl ClientRequestQueue {
 
     /// Returns the number of queued requests and the total size of the queued proposals.
     pub(crate) fn waiting(&self) -> (usize, usize) {
-        let queue = self.lock();
+        let queue = self.0.lock();
         (queue.waiting.requests.len() + queue.waiting.reads.len(), queue.bytes)
     }
 }
@@ -319,8 +313,7 @@ mod tests {
         let renew = || {
             let rejected = Arc::clone(&rejected);
             let waiter = Waiter::new(move |response: Result<Option<LeaseTime>, RequestFailure>| {
-                *rejected.lock().unwrap() +=
-                    usize::from(response == Err(RequestFailure::Overloaded));
+                *rejected.lock() += usize::from(response == Err(RequestFailure::Overloaded));
             });
             requests.push(QueuedRequest::Lease(LeaseCall::Renew(7), waiter));
         };
@@ -330,7 +323,7 @@ mod tests {
             *urgency = Urgency::Urgent;
         }
         requests.push(compaction);
-        assert_eq!((*rejected.lock().unwrap(), requests.waiting().0), (0, 3));
+        assert_eq!((*rejected.lock(), requests.waiting().0), (0, 3));
         assert!(response.try_recv().is_err(), "the compaction is queued");
         // Urgent requests are bounded too.
         (0..2 * REQUESTS_MAX).for_each(|_| renew());
@@ -346,8 +339,7 @@ mod tests {
             for _ in 0..count {
                 let rejected = Arc::clone(&rejected);
                 requests.push_read(Waiter::new(move |response| {
-                    *rejected.lock().unwrap() +=
-                        usize::from(response == Err(RequestFailure::Overloaded));
+                    *rejected.lock() += usize::from(response == Err(RequestFailure::Overloaded));
                 }));
             }
         };
@@ -355,10 +347,10 @@ mod tests {
         let mut batch = RequestBatch::default();
         requests.take(&mut batch);
         ask(3);
-        assert_eq!(*rejected.lock().unwrap(), 3);
+        assert_eq!(*rejected.lock(), 3);
         requests.reads_completed(READS_MAX);
         ask(3);
-        assert_eq!(*rejected.lock().unwrap(), 3);
+        assert_eq!(*rejected.lock(), 3);
     }
 
     #[test]

@@ -11,8 +11,9 @@
 
 use std::cell::RefCell;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quoin_api::error::Error;
 use quoin_node::{ClientWaiters, Completion, LeaseTime, RequestFailure};
 use quoin_store::{Applied, Effect};
@@ -206,7 +207,7 @@ impl Drop for CloseOnDrop {
     fn drop(&mut self) {
         let closed = QueueState { is_closed: true, ..QueueState::default() };
         // Dropping a waiter calls it, so do that outside the lock.
-        let undelivered = std::mem::replace(&mut *self.0.state(), closed);
+        let undelivered = std::mem::replace(&mut *self.0.state.lock(), closed);
         drop(undelivered);
     }
 }
@@ -230,10 +231,10 @@ impl ResponseQueue {
                 queue.0.filled.notified().await;
                 // Run the callbacks outside the lock, so that they never block the consensus
                 // thread. A push after this finds the queue empty and stores a new notification.
-                let waiting = std::mem::take(&mut queue.0.state().waiting);
+                let waiting = std::mem::take(&mut queue.0.state.lock().waiting);
                 waiting.into_iter().for_each(QueuedResponse::deliver);
 
-                let deferred = queue.0.state().deferred.take();
+                let deferred = queue.0.state.lock().deferred.take();
                 if let Some(deferred) = deferred {
                     deferred.call(Ok(()));
                 }
@@ -246,7 +247,7 @@ impl ResponseQueue {
     pub(crate) fn defer(make: impl FnOnce() -> Waiter<()>) -> bool {
         QUEUE.with_borrow(|queue| {
             let Some(queue) = queue else { return false };
-            let mut state = queue.state();
+            let mut state = queue.state.lock();
             if !state.is_closed && state.deferred.is_none() {
                 state.deferred = Some(make());
                 queue.filled.notify_one();
@@ -255,14 +256,10 @@ impl ResponseQueue {
         })
     }
 
-    fn state(&self) -> std::sync::MutexGuard<'_, QueueState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Appends responses and wakes the thread if the queue was empty. A nonempty queue already has
     /// a wakeup pending.
     fn push(&self, mut responses: Vec<QueuedResponse>) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.is_closed {
             // Locals are dropped before parameters, so the waiters run outside the lock.
             return;
@@ -429,7 +426,7 @@ mod tests {
         QUEUE.set(None);
         turn.send(move |tickets| sender.send(tickets.len()).unwrap());
         assert!(receiver.try_iter().eq([1]));
-        queue.state().waiting.drain(..).for_each(QueuedResponse::deliver);
+        queue.state.lock().waiting.drain(..).for_each(QueuedResponse::deliver);
         assert!(receiver.try_iter().eq([2]));
     }
 

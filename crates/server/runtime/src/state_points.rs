@@ -3,8 +3,8 @@
 //! See `quoin_store` for what the hashes cover and `quoin_cluster` for the comparison.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use quoin_store::StatePoint;
 
 /// Number of state hashes kept: enough to overlap with a member that lags slightly.
@@ -27,14 +27,14 @@ impl StatePoints {
     /// Omits the hashes of entries that were in the log at startup, which may differ between
     /// members.
     pub fn recent(&self, current: StatePoint) -> Vec<StatePoint> {
-        let recorded = self.locked();
+        let recorded = self.0.lock();
         let older = recorded.points.iter().copied().filter(|point| point.index < current.index);
         older.chain([current]).filter(|point| point.index > recorded.startup_last_index).collect()
     }
 
     /// Returns how many snapshots have replaced the state since startup.
     pub fn snapshots(&self) -> u64 {
-        self.locked().snapshots
+        self.0.lock().snapshots
     }
 
     /// Hides the hashes of the entries that were in the log at startup.
@@ -43,11 +43,11 @@ impl StatePoints {
     /// entries that change no key, so an imported state can be newer than its index. Hashes are
     /// correct again after the replayed entries.
     pub(crate) fn start_after(&self, last_index: u64) {
-        self.locked().startup_last_index = last_index;
+        self.0.lock().startup_last_index = last_index;
     }
 
     pub(crate) fn push(&self, point: StatePoint) {
-        let points = &mut self.locked().points;
+        let points = &mut self.0.lock().points;
         if points.len() == KEPT_MAX {
             points.pop_front();
         }
@@ -56,13 +56,9 @@ impl StatePoints {
 
     /// Removes all hashes. Called when a snapshot replaces the state.
     pub(crate) fn clear(&self) {
-        let mut recorded = self.locked();
+        let mut recorded = self.0.lock();
         recorded.points.clear();
         recorded.snapshots += 1;
-    }
-
-    fn locked(&self) -> MutexGuard<'_, RecordedPoints> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -4,10 +4,11 @@
 //! itself from the member.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering, fence};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use quoin_store::View;
 use tokio::sync::Notify;
 
@@ -49,7 +50,7 @@ impl ViewNotifiers {
         }
 
         for notifier in self.all.load().iter().filter(|it| it.is_active.load(Ordering::Relaxed)) {
-            let mut kept = notifier.pre_compaction_views();
+            let mut kept = notifier.pre_compaction_views.lock();
             kept.extend(pre_compaction_views.iter().cloned());
             let excess = kept.len().saturating_sub(PRE_COMPACTION_VIEWS_MAX);
             kept.drain(..excess);
@@ -77,19 +78,13 @@ impl ViewNotifier {
         self.is_active.store(is_active, Ordering::Relaxed);
         fence(Ordering::SeqCst);
         if !is_active {
-            self.pre_compaction_views().clear();
+            self.pre_compaction_views.lock().clear();
         }
     }
 
     /// Removes and returns the pre-compaction views queued since the last call.
     pub fn take_pre_compaction_views(&self) -> VecDeque<View> {
-        std::mem::take(&mut *self.pre_compaction_views())
-    }
-
-    /// Locks the queued views. Ignores poisoning, because the list is valid after any partial
-    /// update.
-    fn pre_compaction_views(&self) -> MutexGuard<'_, VecDeque<View>> {
-        self.pre_compaction_views.lock().unwrap_or_else(PoisonError::into_inner)
+        std::mem::take(&mut *self.pre_compaction_views.lock())
     }
 
     /// Waits for a new view. Returns immediately if one was published since the last call.

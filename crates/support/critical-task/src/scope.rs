@@ -7,10 +7,11 @@
 
 use std::cell::RefCell;
 use std::io;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use parking_lot::{Condvar, Mutex};
 use quoin_log::Logger;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::watch;
@@ -68,7 +69,7 @@ impl Scope {
         name: &str,
         body: impl FnOnce() -> T + Send + 'static,
     ) -> io::Result<JoinHandle<T>> {
-        self.state().threads += 1;
+        self.0.state.lock().threads += 1;
         let counted = CountedThread(self.clone());
         thread::Builder::new().name(name.to_owned()).spawn(move || {
             let counted = counted;
@@ -89,19 +90,20 @@ impl Scope {
 
     /// Closes the scope because of a fatal error. Only the first reason is kept.
     pub fn fail(&self, reason: String) {
-        self.state().failure.get_or_insert(reason);
+        self.0.state.lock().failure.get_or_insert(reason);
         self.close();
     }
 
     /// Returns the reason of the first fatal error.
     pub fn failure(&self) -> Option<String> {
-        self.state().failure.clone()
+        self.0.state.lock().failure.clone()
     }
 
     /// Blocks until all threads have finished their work. Must be called from outside the scope.
     pub fn wait(&self) {
-        let state = self.0.changed.wait_while(self.state(), |state| state.threads > 0);
-        state.unwrap_or_else(PoisonError::into_inner).logger = None;
+        let mut state = self.0.state.lock();
+        self.0.changed.wait_while(&mut state, |state| state.threads > 0);
+        state.logger = None;
     }
 
     fn is_closed(&self) -> bool {
@@ -109,18 +111,14 @@ impl Scope {
     }
 
     fn advance(&self, to: Phase) {
-        let _state = self.state();
+        let _state = self.0.state.lock();
         self.0.phase.send_modify(|phase| *phase = to.max(*phase));
         self.0.changed.notify_all();
     }
 
     fn enter(&self) {
-        quoin_log::set_thread_logger(self.state().logger.clone());
+        quoin_log::set_thread_logger(self.0.state.lock().logger.clone());
         CURRENT.set(Some(self.clone()));
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -135,7 +133,7 @@ struct CountedThread(Scope);
 
 impl Drop for CountedThread {
     fn drop(&mut self) {
-        self.0.state().threads -= 1;
+        self.0.0.state.lock().threads -= 1;
         self.0.0.changed.notify_all();
     }
 }
@@ -200,7 +198,9 @@ pub fn sleep(time: Duration) -> bool {
         thread::sleep(time);
         return true;
     };
-    drop(scope.0.changed.wait_timeout_while(scope.state(), time, |_| !scope.is_closed()));
+
+    let mut state = scope.0.state.lock();
+    scope.0.changed.wait_while_for(&mut state, |_| !scope.is_closed(), time);
     !scope.is_closed()
 }
 

@@ -7,8 +7,8 @@ use std::io::Write;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use quoin_gocompat::system_error;
 
 use super::clock::LogClock;
@@ -167,7 +167,7 @@ impl Logger {
             return;
         }
         let line = encoded(record, self.format, self.clock);
-        for sink in self.sinks.lock().unwrap_or_else(PoisonError::into_inner).iter_mut() {
+        for sink in self.sinks.lock().iter_mut() {
             drop(sink.write_all(line.text.as_bytes()));
         }
         for queue in &self.queues {

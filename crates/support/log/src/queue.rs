@@ -3,9 +3,11 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex};
 
 use crate::record::{CallSite, Level};
 
@@ -64,7 +66,7 @@ impl LineQueue {
     }
 
     pub(crate) fn push(&self, line: EncodedLine) {
-        let mut state = self.shared.lock();
+        let mut state = self.shared.state.lock();
         if state.bytes >= QUEUED_BYTES_MAX {
             state.dropped += 1;
             return;
@@ -77,15 +79,15 @@ impl LineQueue {
     /// Waits until all lines are written. Returns false if the output takes too long.
     pub(crate) fn flush(&self) -> bool {
         let is_busy = |state: &mut WaitingLines| state.bytes > 0;
-        let waited =
-            self.shared.changed.wait_timeout_while(self.shared.lock(), FLUSH_TIMEOUT, is_busy);
-        waited.is_ok_and(|(_, result)| !result.timed_out())
+        let mut state = self.shared.state.lock();
+        self.shared.changed.wait_while_for(&mut state, is_busy, FLUSH_TIMEOUT);
+        !is_busy(&mut state)
     }
 }
 
 impl Drop for LineQueue {
     fn drop(&mut self) {
-        self.shared.lock().is_closed = true;
+        self.shared.state.lock().is_closed = true;
         self.shared.changed.notify_all();
         if self.flush()
             && let Some(thread) = self.thread.take()
@@ -99,11 +101,13 @@ impl SharedLines {
     /// Waits for a line. Returns `None` once the queue is closed and empty.
     fn next(&self) -> Option<EncodedLine> {
         let is_idle = |state: &mut WaitingLines| state.lines.is_empty() && !state.is_closed;
-        self.changed.wait_while(self.lock(), is_idle).ok()?.lines.pop_front()
+        let mut state = self.state.lock();
+        self.changed.wait_while(&mut state, is_idle);
+        state.lines.pop_front()
     }
 
     fn written(&self, line: &EncodedLine, notice: impl Fn(u64) -> EncodedLine) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.bytes -= line.text.len();
         // At the limit, the notices themselves would keep the queue full.
         if state.dropped > 0 && state.bytes < QUEUED_BYTES_MAX / 2 {
@@ -113,10 +117,6 @@ impl SharedLines {
         if state.bytes == 0 {
             self.changed.notify_all();
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, WaitingLines> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,8 +1,9 @@
 //! Logs a persistent condition once, instead of at each retry.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use crate::{LogRecord, LogValue};
 
@@ -29,7 +30,7 @@ impl RepeatFilter {
     /// Returns whether `record` should be logged.
     pub fn admits(&self, record: &LogRecord, now: Instant) -> bool {
         let condition = condition_of(record);
-        let mut known = self.known();
+        let mut known = self.0.lock();
         known.retain(|_, it| now - it.seen_at < PAUSE_MAX && now - it.logged_at < REMINDER_PERIOD);
         if let Some(occurrences) = known.get_mut(&condition) {
             occurrences.seen_at = now;
@@ -44,11 +45,7 @@ impl RepeatFilter {
 
     /// Forgets all conditions, because something has changed.
     pub fn reset(&self) {
-        self.known().clear();
-    }
-
-    fn known(&self) -> MutexGuard<'_, BTreeMap<String, Occurrences>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().clear();
     }
 }
 

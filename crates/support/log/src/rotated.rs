@@ -13,10 +13,11 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use parking_lot::Mutex;
 use time::format_description::BorrowedFormatItem;
 use time::macros::format_description;
 use time::{Duration, OffsetDateTime, PrimitiveDateTime, UtcOffset};
@@ -125,7 +126,7 @@ impl RotatedFile {
         let cleanup_lock = Arc::clone(&self.cleanup_lock);
         // If the thread cannot be spawned, the next rotation retries the cleanup.
         drop(std::thread::Builder::new().name("log-files".to_owned()).spawn(move || {
-            let _turn = cleanup_lock.lock().unwrap_or_else(PoisonError::into_inner);
+            let _turn = cleanup_lock.lock();
             // Ignore errors: the logger has nowhere to report its own failures.
             drop(clean(&path, &rotation, now));
         }));

@@ -1,9 +1,10 @@
 //! Golden tests: the output must match what etcd's zap logger writes for the same record.
 
 use std::io::{self, Write};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use parking_lot::Mutex;
 use time::UtcOffset;
 
 use super::*;
@@ -16,7 +17,7 @@ struct Writes(Arc<Mutex<Vec<String>>>);
 impl Write for Writes {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8(bytes.to_vec()).expect("lines are text");
-        self.0.lock().expect("no test panics while it writes").push(text);
+        self.0.lock().push(text);
         Ok(bytes.len())
     }
 
@@ -27,7 +28,7 @@ impl Write for Writes {
 
 impl Writes {
     fn take(&self) -> Vec<String> {
-        std::mem::take(&mut self.0.lock().expect("no test panics while it writes"))
+        std::mem::take(&mut self.0.lock())
     }
 }
 

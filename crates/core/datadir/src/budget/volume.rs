@@ -10,13 +10,14 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
+use parking_lot::Mutex;
 use quoin_vfs::{FileSystem, HeldSpace, is_full};
 
 use super::probe::{ProbeFiles, search};
-use super::{Space, Writer, locked};
+use super::{Space, Writer};
 
 /// A write on a full disk first gets this fraction of a step. A neighbor may take what it leaves.
 const RELEASE_DIVISOR: u64 = 16;
@@ -77,20 +78,20 @@ impl Volume {
 
     /// Returns the size of the reserve that is allocated.
     pub(super) fn held_bytes(&self) -> u64 {
-        locked(&self.reserve).bytes
+        self.reserve.lock().bytes
     }
 
     /// Returns `needs` with the free space, which includes the reserve, and the free space alone.
     pub(super) fn measure(&self, needs: Space) -> (Space, u64) {
         // Measure under the lock, so that no space is counted twice or missed.
-        let reserve = locked(&self.reserve);
+        let reserve = self.reserve.lock();
         let space = self.believed(&reserve, needs);
         (space, space.free_bytes.saturating_sub(reserve.bytes))
     }
 
     /// Resizes the reserve, and probes a hidden limit.
     pub(super) fn poll(&self, needs: Space) {
-        let mut reserve = locked(&self.reserve);
+        let mut reserve = self.reserve.lock();
         self.hold(&mut reserve, needs);
         match &mut reserve.limit {
             Some(limit) if limit.pause_polls > 0 => limit.pause_polls -= 1,
@@ -124,7 +125,7 @@ impl Volume {
 
         // The lock keeps `poll` from taking the space back before the write has it.
         let needs = needs();
-        let mut reserve = locked(&self.reserve);
+        let mut reserve = self.reserve.lock();
         if self.polls() != polls {
             // That poll may have had the space for a moment.
             result = write();
@@ -160,7 +161,7 @@ impl Volume {
             // The last probe may be out of date, so a hidden limit is left to the kernel.
             Writer::Store => {
                 let needs = needs();
-                let free_bytes = self.shown_bytes(&locked(&self.reserve));
+                let free_bytes = self.shown_bytes(&self.reserve.lock());
                 Space { free_bytes, ..needs }.allowance(writer)
             }
             Writer::Optional => self.measure(needs()).0.allowance(writer),

@@ -12,8 +12,9 @@ mod sample;
 mod script;
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quoin_datadir::{DataDir, write_checkpoint};
 use quoin_node::{Completion, Node, Urgency};
 use quoin_raft::{Entry, EntryKind, SnapshotMeta};
@@ -97,10 +98,6 @@ impl Ledger {
     }
 }
 
-fn lock(ledger: &Mutex<Ledger>) -> MutexGuard<'_, Ledger> {
-    ledger.lock().expect("the ledger lock is not poisoned")
-}
-
 /// The member under test, with its disk and its checkpoint job.
 struct Subject<'a> {
     fs: Arc<dyn FileSystem>,
@@ -124,14 +121,14 @@ struct Job<'a> {
 impl Observer for Job<'_> {
     fn entries(&mut self, entries: &[Entry]) {
         if let Some(ledger) = self.ledger {
-            entries.iter().for_each(|entry| lock(ledger).append(entry));
+            entries.iter().for_each(|entry| ledger.lock().append(entry));
         }
     }
 
     fn complete(&mut self, node: &Node<()>, answer: Completion<()>) {
         let Completion::Write((), Ok(_)) = answer else { panic!("{answer:?}") };
         if let Some(ledger) = self.ledger {
-            lock(ledger).acknowledged = node.status().applied.0;
+            ledger.lock().acknowledged = node.status().applied.0;
         }
     }
 
@@ -193,7 +190,7 @@ fn count_files(fs: &dyn FileSystem, prefix: &str) -> usize {
 
 /// Simulates a crash of `disk` now, restarts the member, and checks its state against the ledger.
 fn check(ledger: &Mutex<Ledger>, disk: &MemFs, mode: CrashMode, values: Values) {
-    let mut ledger = lock(ledger);
+    let mut ledger = ledger.lock();
     ledger.recoveries += 1;
     let after = disk.crash(mode);
     let mut subject = Subject::start(Arc::new(after.clone()), None);
@@ -234,7 +231,7 @@ fn run(seed: u64, requests: u64, values: Values) {
     let hooked = Arc::clone(&ledger);
     let hook = move |disk: &MemFs| {
         let operations = {
-            let mut ledger = lock(&hooked);
+            let mut ledger = hooked.lock();
             ledger.operations += 1;
             // Skip crashes during bootstrap, which have their own test.
             if ledger.acknowledged == 0 {
@@ -257,7 +254,7 @@ fn run(seed: u64, requests: u64, values: Values) {
     let mut subject = Subject::start(Arc::new(fs), Some(&ledger));
     for index in 1..=subject.node().raft().last_entry().index.0 {
         let entries = subject.node().raft().entries_from(quoin_raft::Index(index), 1);
-        entries.iter().take(1).for_each(|entry| lock(&ledger).append(entry));
+        entries.iter().take(1).for_each(|entry| ledger.lock().append(entry));
     }
     subject.lead();
     let mut script = Requests::new(seed, values);
@@ -266,7 +263,7 @@ fn run(seed: u64, requests: u64, values: Values) {
     }
     let Job { checkpoints, value_files, key_files, .. } = subject.job;
     drop(subject);
-    let ledger = lock(&ledger);
+    let ledger = ledger.lock();
     println!(
         "seed {seed}: {requests} requests, {} operations, {checkpoints} checkpoints, {} \
          recoveries, {} of them from a checkpoint, {} entries replayed; 0 unbootable, 0 lost, \

@@ -3,9 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 use fastrand::Rng;
+use parking_lot::Mutex;
 
 use super::content::{CrashMode, FileContent};
 
@@ -142,7 +143,7 @@ impl Survivors {
         let mut next = 0;
         while next < found.directories.len() {
             let current = Arc::clone(&found.directories[next]);
-            let directory = lock(&current);
+            let directory = current.lock();
             let kept = match mode {
                 CrashMode::KeepSynced => 0,
                 CrashMode::KeepAll => directory.changes.len(),
@@ -171,7 +172,7 @@ impl Survivors {
             let mut lost = BTreeSet::new();
             for directory in &self.directories {
                 let kept = self.kept_of(directory);
-                let changes = &lock(directory).changes;
+                let changes = &directory.lock().changes;
                 let dropped = changes[kept..].iter().filter(|change| change.insert.is_some());
                 // A rename within a directory is a single change, so it is never both kept and
                 // lost.
@@ -180,7 +181,7 @@ impl Survivors {
             let mut changed = false;
             for directory in &self.directories {
                 let kept = self.kept_of(directory);
-                let changes = &lock(directory).changes;
+                let changes = &directory.lock().changes;
                 let wrong = changes[..kept].iter().position(|change| lost.contains(&change.number));
                 if let Some(position) = wrong {
                     self.kept.insert(Arc::as_ptr(directory).addr(), position);
@@ -211,7 +212,7 @@ impl CrashCopier {
         let kept = self.survivors.kept_of(original);
         // Release the lock before copying the children, which takes other locks.
         let names = {
-            let original = lock(original);
+            let original = original.lock();
             let mut names = original.synced.clone();
             for change in &original.changes[..kept] {
                 change.apply_to(&mut names);
@@ -233,7 +234,7 @@ impl CrashCopier {
         }
         let node = match original {
             Inode::File(content) => {
-                let content = lock(content).after_crash(self.mode, &mut self.random);
+                let content = content.lock().after_crash(self.mode, &mut self.random);
                 Inode::File(Arc::new(Mutex::new(content)))
             }
             Inode::MemDirectory(directory) => {
@@ -243,8 +244,4 @@ impl CrashCopier {
         self.copies.insert(original.identity(), node.clone());
         node
     }
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("the file system mutex is not poisoned")
 }

@@ -4,10 +4,12 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
 
 use super::content::{BLOCK, FileContent};
-use super::directory::{Inode, lock};
+use super::directory::Inode;
 use super::{MemFs, MemFsState};
 use crate::{Fault, HeldSpace};
 
@@ -39,24 +41,24 @@ impl MemSpace {
 impl MemFs {
     /// Limits the volume to `bytes`, which may be less than it holds. The limit survives crashes.
     pub fn set_capacity(&self, bytes: u64) {
-        self.state().space.capacity = Some(bytes);
+        self.state.lock().space.capacity = Some(bytes);
     }
 
     /// Makes the capacity a quota on a volume with `bytes` more free space, which is what
     /// [`available_bytes`](crate::FileSystem::available_bytes) reports. A crash undoes this.
     pub fn hide_quota(&self, bytes: u64) {
-        self.state().space.hidden = bytes;
+        self.state.lock().space.hidden = bytes;
     }
 
     /// Makes a [`HeldSpace`] unable to grow, as on ZFS. A crash undoes this.
     pub fn reserve_nothing(&self) {
-        self.state().space.reserves_nothing = true;
+        self.state.lock().space.reserves_nothing = true;
     }
 
     /// Returns the space that files and [`HeldSpace`] take.
     #[must_use]
     pub fn used_bytes(&self) -> u64 {
-        self.state().used_bytes()
+        self.state.lock().used_bytes()
     }
 }
 
@@ -68,7 +70,7 @@ impl MemFsState {
         let mut by_file = BTreeMap::new();
         for node in open.chain(self.named_nodes()) {
             if let Inode::File(content) = &node {
-                by_file.insert(node.identity(), lock(content).allocated());
+                by_file.insert(node.identity(), content.lock().allocated());
             }
         }
         by_file.values().sum::<u64>() + self.space.held
@@ -84,7 +86,7 @@ impl MemFsState {
 
     /// Returns how many of `len` bytes at `offset` of `content` fit on the volume.
     pub(super) fn fitting(&self, content: &Mutex<FileContent>, offset: u64, len: usize) -> usize {
-        let allocated = lock(content).allocated();
+        let allocated = content.lock().allocated();
         if offset.saturating_add(len as u64) <= allocated {
             return len;
         }
@@ -102,7 +104,7 @@ pub(super) struct MemHeldSpace {
 
 impl HeldSpace for MemHeldSpace {
     fn resize(&mut self, bytes: u64) -> io::Result<()> {
-        let mut state = self.fs.state();
+        let mut state = self.fs.state.lock();
         if state.space.reserves_nothing && bytes > self.bytes {
             return Err(io::ErrorKind::Unsupported.into());
         }
@@ -117,7 +119,7 @@ impl HeldSpace for MemHeldSpace {
 
 impl Drop for MemHeldSpace {
     fn drop(&mut self) {
-        self.fs.state().space.held -= self.bytes;
+        self.fs.state.lock().space.held -= self.bytes;
     }
 }
 

@@ -11,9 +11,9 @@ use std::collections::btree_map::Entry;
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread::{self, Thread, ThreadId};
 
+use parking_lot::Mutex;
 use rustix::fs::{AtFlags, FileType, OFlags, Stat};
 
 use super::location::{Location, kind};
@@ -45,10 +45,6 @@ struct RemovedFile {
     _file: fs::File,
 }
 
-fn files() -> MutexGuard<'static, Files> {
-    FILES.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Keeps a reclaimer from closing a file until it is dropped.
 #[derive(Debug)]
 pub(super) struct InUse(FileId);
@@ -57,14 +53,14 @@ impl InUse {
     pub(super) fn register(file: &fs::File) -> io::Result<Self> {
         let metadata = file.metadata()?;
         let this = Self((metadata.dev(), metadata.ino()));
-        *files().handles.entry(this.0).or_default() += 1;
+        *FILES.lock().handles.entry(this.0).or_default() += 1;
         Ok(this)
     }
 }
 
 impl Drop for InUse {
     fn drop(&mut self) {
-        if let Entry::Occupied(mut count) = files().handles.entry(self.0) {
+        if let Entry::Occupied(mut count) = FILES.lock().handles.entry(self.0) {
             *count.get_mut() -= 1;
             if *count.get() == 0 {
                 count.remove();
@@ -83,7 +79,7 @@ fn has_space(file: &fs::File) -> bool {
 pub(super) fn remove(at: &Location<'_>, entry: &Stat) -> io::Result<()> {
     let bytes = u64::try_from(entry.st_size).unwrap_or(0);
     let is_large = kind(entry) == FileType::RegularFile && bytes > SMALL_BYTES_MAX;
-    if !is_large || files().reclaimers.is_empty() {
+    if !is_large || FILES.lock().reclaimers.is_empty() {
         return at.unlink(AtFlags::empty());
     }
     let file = at.open(OFlags::RDONLY).ok().filter(has_space);
@@ -91,7 +87,7 @@ pub(super) fn remove(at: &Location<'_>, entry: &Stat) -> io::Result<()> {
 
     let Some(file) = file else { return Ok(()) };
     let Ok(metadata) = file.metadata() else { return Ok(()) };
-    let mut files = files();
+    let mut files = FILES.lock();
     if files.removed.len() < FILES_MAX && !files.reclaimers.is_empty() {
         files.removed.push(RemovedFile { id: (metadata.dev(), metadata.ino()), _file: file });
         files.reclaimers.iter().for_each(Thread::unpark);
@@ -108,20 +104,20 @@ impl Reclaimer {
     /// Starts deferring the release of removed files in this process.
     #[must_use]
     pub fn start() -> Self {
-        files().reclaimers.push(thread::current());
+        FILES.lock().reclaimers.push(thread::current());
         Self(thread::current().id())
     }
 
     /// Returns true if no removed file is waiting.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        files().removed.is_empty()
+        FILES.lock().removed.is_empty()
     }
 
     /// Frees one file. Returns false if no file can be freed now.
     pub fn step(&mut self) -> bool {
         let unused = {
-            let Files { handles, removed, .. } = &mut *files();
+            let Files { handles, removed, .. } = &mut *FILES.lock();
             let at = removed.iter().position(|file| !handles.contains_key(&file.id));
             at.map(|at| removed.remove(at))
         };
@@ -132,7 +128,7 @@ impl Reclaimer {
 
 impl Drop for Reclaimer {
     fn drop(&mut self) {
-        let mut files = files();
+        let mut files = FILES.lock();
         files.reclaimers.retain(|thread| thread.id() != self.0);
         let closed =
             if files.reclaimers.is_empty() { std::mem::take(&mut files.removed) } else { vec![] };
@@ -162,7 +158,7 @@ mod tests {
         drop(handle);
         assert_eq!(reclaimer.step(), has_space(&copier));
 
-        assert!(files().removed.is_empty());
+        assert!(FILES.lock().removed.is_empty());
         assert_eq!(copier.metadata().unwrap().len(), length);
         OsFs.remove(&dir).unwrap();
     }

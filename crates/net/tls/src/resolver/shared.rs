@@ -6,8 +6,8 @@
 //! A lookup may also finish between two dials, so its addresses are kept for as long as it took.
 
 use std::net::SocketAddr;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use tokio::runtime::{Handle, Id};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -44,7 +44,7 @@ pub(super) async fn addresses(
 }
 
 fn join(key: LookupKey) -> PendingAddresses {
-    let mut lookups = LOOKUPS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut lookups = LOOKUPS.lock();
     // A task drops its sender when it completes.
     lookups.retain(|(_, pending)| pending.has_changed().is_ok());
     if let Some((_, pending)) = lookups.iter().find(|(other, _)| *other == key) {

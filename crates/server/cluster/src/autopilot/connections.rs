@@ -10,12 +10,13 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::Request;
 use http_body_util::Full;
+use parking_lot::Mutex;
 use quoin_autopilot::Report;
 use quoin_peer::Dialer;
 use tokio::sync::OwnedMutexGuard;
@@ -69,7 +70,7 @@ impl ProbeConnections {
         request: Request<Full<Bytes>>,
     ) -> Result<Report, PeerError> {
         let kept = {
-            let mut slots = self.slots();
+            let mut slots = self.slots.lock();
             let slot = slots.entry(target.clone()).or_default();
             slot.is_used = true;
             Arc::clone(&slot.kept)
@@ -81,7 +82,7 @@ impl ProbeConnections {
 
     /// Sends `request` to each target that has no exchange in flight, and ignores the responses.
     pub(super) fn send_to_idle(&self, request: &Request<Full<Bytes>>) {
-        for (target, slot) in &*self.slots() {
+        for (target, slot) in &*self.slots.lock() {
             if let Ok(kept) = Arc::clone(&slot.kept).try_lock_owned() {
                 self.start(target.clone(), kept, request.clone());
             }
@@ -103,16 +104,12 @@ impl ProbeConnections {
 
     /// Closes the connections that this round has not used.
     pub(super) fn end_round(&self) {
-        self.slots().retain(|_, slot| std::mem::take(&mut slot.is_used));
+        self.slots.lock().retain(|_, slot| std::mem::take(&mut slot.is_used));
     }
 
     /// Makes the next probes open new connections.
     pub(super) fn close_all(&self) {
-        self.slots().clear();
-    }
-
-    fn slots(&self) -> MutexGuard<'_, BTreeMap<ProbeTarget, TargetSlot>> {
-        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
+        self.slots.lock().clear();
     }
 }
 

@@ -1,11 +1,12 @@
 //! The rounds of a running member: it follows moved peers, and as the leader carries out decisions.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http::{Request, Response};
 use hyper::body::Incoming;
+use parking_lot::Mutex;
 use quoin_api::error::Error;
 use quoin_autopilot::{Action, Decision, Hello, MemberState, Pilot, Seat, SeatRole};
 use quoin_config::Config;
@@ -62,7 +63,7 @@ impl Autopilot {
             let is_removed =
                 is_ours && self.member.view().membership().is_removed(hello.profile.id);
             let state = MemberState { is_caller_removed: is_removed, ..self.state() };
-            self.pilot().respond(hello, state, ms_since(self.started))
+            self.pilot.lock().respond(hello, state, ms_since(self.started))
         };
         probe::reply(request, report).await
     }
@@ -83,11 +84,12 @@ impl Autopilot {
             let connected: BTreeSet<u64> =
                 ids.filter(|id| transport.active_since(*id).is_some()).collect();
 
-            let (hello, urls) = self.pilot().probes(&state, &connected, ms_since(self.started));
+            let (hello, urls) =
+                self.pilot.lock().probes(&state, &connected, ms_since(self.started));
             let probing = self.prober.probe(&hello, urls);
             let probes = self.prober.while_probing(&hello, self.pause, probing).await;
 
-            let step = self.pilot().round(&state, &connected, &probes, ms_since(self.started));
+            let step = self.pilot.lock().round(&state, &connected, &probes, ms_since(self.started));
             if step.is_removed {
                 log::warn!("this member was removed from the cluster",
                     "local-member-id" => format!("{:x}", self.member.id));
@@ -163,10 +165,6 @@ impl Autopilot {
             seats: view.membership().members().map(seat).collect(),
             is_caller_removed: false,
         }
-    }
-
-    fn pilot(&self) -> MutexGuard<'_, Pilot> {
-        self.pilot.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

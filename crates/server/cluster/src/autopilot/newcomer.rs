@@ -1,9 +1,10 @@
 //! The rounds of a node without data, until it founds a cluster or has been added to one.
 
 use std::hash::{BuildHasher as _, RandomState};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use quoin_api::replica::replica_id;
 use quoin_autopilot::{Newcomer, NewcomerStep, Seat};
 use quoin_config::Config;
@@ -93,7 +94,7 @@ impl<'a> NewcomerRounds<'a> {
         Arc::new(move |request| {
             let newcomer = Arc::clone(&newcomer);
             Box::pin(async move {
-                let report = |hello: &_| locked(&newcomer).respond(hello, ms_since(started));
+                let report = |hello: &_| newcomer.lock().respond(hello, ms_since(started));
                 match request.uri().path() {
                     PATH => Some(probe::reply(request, report).await),
                     crate::peer_http::BLANK_PATH => Some(http::Response::new(String::new())),
@@ -112,14 +113,14 @@ impl<'a> NewcomerRounds<'a> {
         let prober = Prober::new(self.config, dialer);
         let mut waits = WaitLog::default();
         let pause = Duration::from_millis(settings(self.config).round_ms());
-        let mut could_found = locked(&self.newcomer).may_found();
+        let mut could_found = self.newcomer.lock().may_found();
 
         let (cluster, founders) = loop {
-            let (hello, urls) = locked(&self.newcomer).probes();
+            let (hello, urls) = self.newcomer.lock().probes();
             let probes = prober.probe(&hello, urls).await;
-            let step = locked(&self.newcomer).round(&probes, ms_since(self.started));
+            let step = self.newcomer.lock().round(&probes, ms_since(self.started));
 
-            if could_found && !locked(&self.newcomer).may_found() {
+            if could_found && !self.newcomer.lock().may_found() {
                 could_found = false;
                 self.stored.has_seen_cluster = true;
                 save(self.fs, self.dir, &self.stored)?;
@@ -133,7 +134,7 @@ impl<'a> NewcomerRounds<'a> {
                 NewcomerStep::RenewId => {
                     self.stored.nonce = new_nonce();
                     save(self.fs, self.dir, &self.stored)?;
-                    locked(&self.newcomer).renew_id(id(self.config, self.stored.nonce));
+                    self.newcomer.lock().renew_id(id(self.config, self.stored.nonce));
                 }
                 // Another node has founded the planned cluster. Each founder writes the same first
                 // entries, and any other node starts with an empty log.
@@ -214,8 +215,4 @@ fn load(fs: &dyn FileSystem, dir: &DataDir) -> Result<Option<StoredIdentity>, Re
 
 fn save(fs: &dyn FileSystem, dir: &DataDir, stored: &StoredIdentity) -> Result<(), RecoverError> {
     save_newcomer(fs, dir, &serde_json::to_string(stored).expect("an identity serializes to JSON"))
-}
-
-fn locked(newcomer: &Mutex<Newcomer>) -> MutexGuard<'_, Newcomer> {
-    newcomer.lock().unwrap_or_else(PoisonError::into_inner)
 }

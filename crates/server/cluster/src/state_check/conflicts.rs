@@ -83,12 +83,12 @@ impl StateMonitor {
                 "local-history" => history, "kept-history" => kept.summary().history);
             self.discarded.notify_one();
         }
-        self.findings().conflicts = conflicts;
+        self.findings.lock().conflicts = conflicts;
     }
 
     /// Logs a conflict with `other`, unless the previous round found the same process.
     fn log_if_new(&self, relation: Relation, other: &NodeReport) {
-        if self.findings().conflicts.iter().any(|known| known.process == other.process) {
+        if self.findings.lock().conflicts.iter().any(|known| known.process == other.process) {
             return;
         }
 
@@ -117,7 +117,7 @@ impl StateMonitor {
     ///
     /// Once no node in `conflicts` has one of them, removes the file with the operator's choice.
     fn pass_on_choice(&self, conflicts: &[NodeReport]) -> bool {
-        if conflicts.is_empty() && self.findings().discards.is_empty() {
+        if conflicts.is_empty() && self.findings.lock().discards.is_empty() {
             return false;
         }
 
@@ -131,7 +131,7 @@ impl StateMonitor {
         discards.retain(|history| conflicts.iter().any(|other| other.state().history == *history));
 
         let is_pending = !discards.is_empty();
-        let earlier = std::mem::replace(&mut self.findings().discards, discards);
+        let earlier = std::mem::replace(&mut self.findings.lock().discards, discards);
         let is_done = !is_pending && !earlier.is_empty();
         if is_done && let Err(error) = end_discard(fs, &self.dir) {
             log::warn!("failed to follow the choice of a history", "error" => error.to_string());

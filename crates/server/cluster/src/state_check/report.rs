@@ -138,7 +138,7 @@ impl StateMonitor {
             hash_version: STATE_HASH_VERSION,
             points: points.iter().map(|point| [point.index, point.state, point.v2]).collect(),
             without_leases: points.iter().map(|point| point.without_leases).collect(),
-            discards: self.findings().discards.iter().map(ToString::to_string).collect(),
+            discards: self.findings.lock().discards.iter().map(ToString::to_string).collect(),
             supersedes: false,
         }
     }

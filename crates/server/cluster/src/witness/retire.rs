@@ -29,7 +29,7 @@ impl WitnessClient {
         if retired.is_forced {
             let json = serde_json::to_string(&retired.witness).expect("a witness serializes");
             choice::begin_retirement(fs, dir, &json).unwrap_or_else(log_marker_error);
-            self.observations().forced = Some(retired.witness);
+            self.observations.lock().forced = Some(retired.witness);
         } else if let Witness { url, record: Some(name) } = retired.witness {
             self.runtime.spawn(delete(url, self.record_name(name), self.dialer.clone()));
         }
@@ -42,7 +42,7 @@ impl WitnessClient {
     /// removed.
     pub async fn fence(self: Arc<Self>, fs: Arc<dyn FileSystem>, dir: DataDir) {
         let stored = || read_pending(fs.as_ref(), &dir).map_err(log_marker_error).ok()?;
-        let pending = self.observations().forced.take().or_else(stored);
+        let pending = self.observations.lock().forced.take().or_else(stored);
         let Some(Witness { url, record: Some(name) }) = pending else { return };
         let name = self.record_name(name);
 
@@ -62,7 +62,7 @@ impl WitnessClient {
             }
         }
 
-        self.observations().fence_error = None;
+        self.observations.lock().fence_error = None;
         choice::end_retirement(fs.as_ref(), &dir).unwrap_or_else(log_marker_error);
     }
 
@@ -75,7 +75,7 @@ impl WitnessClient {
                 Ok(false) => {}
                 Err(error) => {
                     let text = format!("the former members may accept writes: {error}");
-                    if self.observations().fence_error.replace(text).is_none() {
+                    if self.observations.lock().fence_error.replace(text).is_none() {
                         log::warn!("failed to retire the witness record; the former members may \
                             accept writes", "url" => url.to_owned(), "error" => error.to_string());
                     }

@@ -27,8 +27,7 @@ const FOLLOWER_CHECKS: u32 = 40;
 const SETUP_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl WitnessClient {
-    /// Makes the store at `url` the cluster's witness, in place of any other. A witness breaks the
-    /// tie between equal halves of the voters.
+    /// Makes the store at `url` the cluster's witness, in place of any other.
     ///
     /// # Errors
     /// Fails if the store is unusable, a member does not support a witness, a voter has not caught
@@ -185,7 +184,8 @@ impl WitnessClient {
 
             let if_url = known.as_ref().map(|witness| witness.url.clone()).unwrap_or_default();
             let error = self.install(&changes, url, Some(if_url)).await.err();
-            let before = std::mem::replace(&mut self.observations().setup_error, error.clone());
+            let before =
+                std::mem::replace(&mut self.observations.lock().setup_error, error.clone());
             due_checks = 0;
 
             if let Some(error) = error {
@@ -206,7 +206,7 @@ impl WitnessClient {
             return None;
         }
 
-        let is_due = witness.record.is_none_or(|name| self.observations().is_lost(name));
+        let is_due = witness.record.is_none_or(|name| self.observations.lock().is_lost(name));
         if is_due && !self.member.is_learner() { Some(&witness.url) } else { None }
     }
 

@@ -25,7 +25,7 @@ impl WitnessClient {
         let mut poller = self.member.view_changes.poller(CHECK_PERIOD);
 
         loop {
-            let has_failed = self.observations().has_failed_write();
+            let has_failed = self.observations.lock().has_failed_write();
             // Postpone the check during an election. In some stores it changes the record's
             // version, which would make a candidate's compare-and-swap fail.
             if self.member.leader() == 0 && !has_failed {

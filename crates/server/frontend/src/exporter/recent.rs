@@ -4,9 +4,10 @@
 //! history is kept in memory only, so it starts empty after a restart.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quoin_cluster::wall_clock::now_ms;
 use quoin_metrics::{MetricsPage, process};
 use serde::{Serialize, Serializer};
@@ -85,15 +86,10 @@ impl Exporter {
 }
 
 impl RecentMetrics {
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Arc<MetricsSample>>> {
-        // Ignore poisoning: a panic cannot leave the ring inconsistent.
-        self.samples.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Appends a sample, and evicts the oldest if the ring is full. To save memory, an unchanged
     /// metric family shares its text with the previous sample.
     fn push(&self, unix_ms: u64, page: MetricsPage) {
-        let mut samples = self.lock();
+        let mut samples = self.samples.lock();
         let previous = samples.back().map_or(&[][..], |sample| &sample.text);
         let share = |family: String| {
             let unchanged = previous.iter().find(|it| ***it == family).cloned();
@@ -110,7 +106,7 @@ impl RecentMetrics {
     /// Renders the history as JSON, oldest sample first. The result can be a few megabytes, so this
     /// must not run on a network thread.
     pub(crate) fn json(&self) -> String {
-        let samples = self.lock().clone();
+        let samples = self.samples.lock().clone();
         let samples = samples.iter().map(Arc::as_ref).collect();
         let body = RecentBody { now_unix_ms: now_ms(), samples };
         serde_json::to_string(&body).expect("strings and numbers serialize to JSON")

@@ -1,10 +1,10 @@
 //! Tests of the gateway against a mock gRPC server.
 
-use std::sync::Mutex;
 use std::time::Duration;
 
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::Frame;
+use parking_lot::Mutex;
 use prost::Message as _;
 use quoin_api::etcdserverpb::{LeaseKeepAliveResponse, RangeRequest, RangeResponse, WatchResponse};
 use quoin_api::mvccpb::{Event, KeyValue};
@@ -34,8 +34,8 @@ impl GrpcBackend for MockBackend {
         Box::pin(async move {
             let (head, body) = request.into_parts();
             let body = body.collect().await.map(|body| body.to_bytes());
-            *this.received.lock().expect("the lock is not poisoned") = Some((head, body));
-            let parts = std::mem::take(&mut *this.parts.lock().expect("the lock is not poisoned"));
+            *this.received.lock() = Some((head, body));
+            let parts = std::mem::take(&mut *this.parts.lock());
             Response::new(Body::new(StreamBody::new(tokio_stream::iter(parts))))
         })
     }
@@ -82,7 +82,7 @@ async fn truncated_body_is_a_bad_request() {
     let request = Request::post("/").body(StreamBody::new(tokio_stream::iter(frames)));
     let response = handle(b"/v3/kv/put", request.expect("a request"), &backend).await;
     assert_eq!(response.status(), 400);
-    assert!(backend.received.lock().expect("the lock is not poisoned").is_none());
+    assert!(backend.received.lock().is_none());
 }
 
 #[tokio::test]
@@ -101,8 +101,7 @@ async fn json_request_becomes_a_grpc_call() {
         request.headers_mut().insert(name, HeaderValue::from_static(value));
     }
     assert_eq!(send(&backend, request).await, (200, "{\"count\":\"5\"}".to_owned()));
-    let (head, body) =
-        backend.received.lock().expect("not poisoned").take().expect("a call was made");
+    let (head, body) = backend.received.lock().take().expect("a call was made");
     assert_eq!(head.uri, "/etcdserverpb.KV/Range");
     let headers = head
         .headers
@@ -194,7 +193,7 @@ async fn invalid_and_oversized_requests_are_rejected() {
     ] {
         let backend = MockBackend::new(Vec::new());
         assert_eq!(send(&backend, post(path, &json)).await, (status, text.to_owned()));
-        assert!(backend.received.lock().expect("not poisoned").is_none());
+        assert!(backend.received.lock().is_none());
     }
     // A stream's requests are read only after its call has started.
     for (json, reason) in [
@@ -203,8 +202,7 @@ async fn invalid_and_oversized_requests_are_rejected() {
     ] {
         let backend = MockBackend::new(Vec::new());
         send(&backend, post("/v3/lease/keepalive", &json)).await;
-        let (_, body) =
-            backend.received.lock().expect("not poisoned").take().expect("a call was made");
+        let (_, body) = backend.received.lock().take().expect("a call was made");
         let rejected = body.expect_err("the body is invalid");
         assert!(rejected.message().contains(reason), "{rejected:?}");
     }

@@ -7,10 +7,11 @@
 //!   so that one client cannot starve the others.
 
 use std::os::fd::RawFd;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use quoin_config::Config;
 use quoin_log as log;
 use quoin_metrics::Metrics;
@@ -207,7 +208,7 @@ impl RejectionLog {
     /// Returns whether to log this rejection. There can be thousands per second.
     fn is_log_due(&self) -> bool {
         let now = Instant::now();
-        let mut logged_at = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged_at = self.0.lock();
         let is_due = logged_at.is_none_or(|before| now - before >= LOG_PERIOD);
         if is_due {
             *logged_at = Some(now);

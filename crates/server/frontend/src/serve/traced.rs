@@ -6,12 +6,13 @@
 //! See `quoin_telemetry::trace` for span attributes and export.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use http::{HeaderMap, Request, Response};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
+use parking_lot::Mutex;
 use quoin_grpc::framing::{PREFIX_BYTES, message_bytes};
 use quoin_telemetry::trace::{CallSpan, RequestSpan, Tracing};
 use tonic::Status;
@@ -41,7 +42,7 @@ pub(super) fn start_span<B>(tracing: &Tracing, request: &Request<B>) -> Option<S
 }
 
 fn with<T>(spans: &SharedSpans, work: impl FnOnce(&mut RpcSpans) -> T) -> T {
-    work(&mut spans.lock().unwrap_or_else(PoisonError::into_inner))
+    work(&mut spans.lock())
 }
 
 /// Finishes all spans with the gRPC status in `headers`.

@@ -1,7 +1,8 @@
 //! `RevisionAt` and `RevisionTimes`, and the sampling of this member's revision that they rely on.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use quoin_api::quoinpb::{
     RevisionAtRequest, RevisionAtResponse, RevisionTime, RevisionTimesRequest,
     RevisionTimesResponse,
@@ -32,7 +33,7 @@ impl RevisionSampler {
 
     /// Samples the current revision, and returns the locked timeline.
     pub fn observe(&self) -> MutexGuard<'_, RevisionTimeline> {
-        let mut timeline = self.lock();
+        let mut timeline = self.timeline.lock();
         timeline.observe(self.member.peek().revision(), now_ms());
         timeline
     }
@@ -46,14 +47,10 @@ impl RevisionSampler {
         let is_confirmed = self.member.is_sole_and_current()
             || (self.member.leader() != 0 && self.member.linearize().await.is_ok());
         if is_confirmed {
-            let mut timeline = self.lock();
+            let mut timeline = self.timeline.lock();
             timeline.confirm(started_ms, self.member.peek().revision(), now_ms());
         }
         is_confirmed
-    }
-
-    fn lock(&self) -> MutexGuard<'_, RevisionTimeline> {
-        self.timeline.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

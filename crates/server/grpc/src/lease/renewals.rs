@@ -6,13 +6,14 @@
 use std::collections::VecDeque;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{FutureExt as _, Stream};
 use hyper::body::Body as HttpBody;
+use parking_lot::Mutex;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use quoin_node::{LeaseCall, RequestFailure};
@@ -83,7 +84,7 @@ where
     /// Reads requests and starts their renewals, up to `RENEWALS_PER_STREAM` in flight.
     fn take_requests(&mut self, context: &mut Context<'_>) {
         while let Some(requests) = &mut self.requests
-            && self.queue.lock().slots.len() < RENEWALS_PER_STREAM
+            && self.queue.state.lock().slots.len() < RENEWALS_PER_STREAM
         {
             match requests.poll(context) {
                 Poll::Ready(Some(Ok(request))) => self.queue.renew(request.id),
@@ -94,7 +95,7 @@ where
                         metrics.requests.lease_stream_failures.add(1);
                     }
                     self.requests = None;
-                    self.queue.lock().slots.push_back(Some(Err(status)));
+                    self.queue.state.lock().slots.push_back(Some(Err(status)));
                 }
                 Poll::Ready(None) => self.requests = None,
                 Poll::Pending => return,
@@ -118,7 +119,7 @@ where
         }
 
         self.take_requests(context);
-        let mut state = self.queue.lock();
+        let mut state = self.queue.state.lock();
         // Only the front slot can be sent. The waker is stored under the same lock that `complete`
         // takes, so no wakeup is lost.
         match state.slots.front_mut().map(Option::take) {
@@ -137,14 +138,10 @@ where
 }
 
 impl RenewalQueue {
-    fn lock(&self) -> MutexGuard<'_, RenewalSlots> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Reserves a response slot and starts renewing lease `id`, through the leader if this member
     /// does not lead. The response has a TTL of 0 if the lease does not exist.
     fn renew(self: &Arc<Self>, id: i64) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let sequence = state.first + state.slots.len() as u64;
         state.slots.push_back(None);
         // Unlock first, because a rejected renewal calls `complete` synchronously.
@@ -203,7 +200,7 @@ impl RenewalQueue {
     fn complete(&self, sequence: u64, mut audit: RpcAudit, result: Reply<LeaseKeepAliveResponse>) {
         audit.end_renewal(&result);
 
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let at = usize::try_from(sequence.saturating_sub(state.first)).unwrap_or(usize::MAX);
         if let Some(slot) = state.slots.get_mut(at) {
             *slot = Some(result);

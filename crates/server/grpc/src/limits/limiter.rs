@@ -4,11 +4,12 @@
 //! special handling.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, Guard};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quoin_api::etcdserverpb::RangeRequest;
 use quoin_api::keys::prefix_end;
 use quoin_limits::{
@@ -68,7 +69,7 @@ impl Limiter {
 
     /// Marks a lease as being revoked. Returns false if another revoke is in flight.
     pub(super) fn begin_revoke(&self, id: i64) -> bool {
-        let mut revoking = self.revoking();
+        let mut revoking = self.revoking.lock();
         let is_first = !revoking.contains_key(&id);
         revoking.entry(id).or_insert_with(Instant::now);
         is_first
@@ -76,11 +77,7 @@ impl Limiter {
 
     /// Clears the mark set by `begin_revoke`, once the revoke's outcome is known.
     pub(crate) fn end_revoke(&self, id: i64) {
-        self.revoking().remove(&id);
-    }
-
-    fn revoking(&self) -> MutexGuard<'_, HashMap<i64, Instant>> {
-        self.revoking.lock().unwrap_or_else(PoisonError::into_inner)
+        self.revoking.lock().remove(&id);
     }
 
     /// Periodically reloads the rules and measures sizes. Never returns.
@@ -91,12 +88,12 @@ impl Limiter {
         loop {
             // Without limits, in-flight revokes or waiting writes, sleep until the state changes.
             let is_active = !self.table().accounts().is_empty()
-                || !self.revoking().is_empty()
+                || !self.revoking.lock().is_empty()
                 || self.measured.receiver_count() > 0;
             poller.next(is_active).await;
 
             let started = Instant::now();
-            self.revoking().retain(|_, since| since.elapsed() < REVOKE_TIME_MAX);
+            self.revoking.lock().retain(|_, since| since.elapsed() < REVOKE_TIME_MAX);
             self.load_rules();
 
             let table = self.table.load_full();
@@ -126,7 +123,7 @@ impl Limiter {
     /// Rebuilds the limit table if the rules, the keys that define the limits, have changed.
     pub fn load_rules(&self) {
         // Take the view under the lock, so that older rules never replace newer ones.
-        let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut loaded = self.loaded.lock();
         let view = self.member.view();
         let key = RULES_PREFIX.into();
         let range_end = RULES_END.into();

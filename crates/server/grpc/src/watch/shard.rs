@@ -13,11 +13,12 @@ use std::convert::Infallible;
 use std::hash::{BuildHasher as _, Hasher as _};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::WatchRequest;
 use quoin_api::etcdserverpb::watch_request::RequestUnion;
@@ -125,13 +126,13 @@ impl WatchShard {
     pub fn add_sibling(&self, config: &Config) -> Arc<Self> {
         let siblings = Arc::clone(&self.siblings);
         let shard = Arc::new(Self { siblings, ..Self::new(&self.member, config) });
-        self.siblings.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::downgrade(&shard));
+        self.siblings.lock().push(Arc::downgrade(&shard));
         shard
     }
 
     /// Returns the live shards created by [`Self::add_sibling`].
     pub fn siblings(&self) -> Vec<Arc<Self>> {
-        let siblings = self.siblings.lock().unwrap_or_else(PoisonError::into_inner);
+        let siblings = self.siblings.lock();
         siblings.iter().filter_map(Weak::upgrade).collect()
     }
 
@@ -180,7 +181,7 @@ impl WatchShard {
             }
         }
 
-        let mut streams = self.lock();
+        let mut streams = self.streams.lock();
         streams.is_stopped = true;
         streams.end(&Error::Stopped.into(), |_| true);
     }
@@ -194,7 +195,7 @@ impl WatchShard {
             poller.next(leaderless > 0).await;
             leaderless = if self.member.leader() == 0 { leaderless + 1 } else { 0 };
             if leaderless == LEADERLESS_MAX {
-                self.lock().end(&Error::NoLeader.into(), |stream| stream.requires_leader);
+                self.streams.lock().end(&Error::NoLeader.into(), |stream| stream.requires_leader);
             }
         }
     }
@@ -204,7 +205,7 @@ impl WatchShard {
     async fn end_streams_on_withdrawal(&self) -> Infallible {
         loop {
             self.member.next_withdrawal().await;
-            self.lock().end(&withdrawn(), |_| true);
+            self.streams.lock().end(&withdrawn(), |_| true);
         }
     }
 
@@ -230,7 +231,7 @@ impl WatchShard {
     /// I/O.
     async fn wake_next_catch_up(&self) {
         let is_last = {
-            let mut streams = self.lock();
+            let mut streams = self.streams.lock();
             if let Some(id) = streams.catch_up_queue.pop_front()
                 && let Some(stream) = streams.registered.get_mut(&id)
             {
@@ -278,7 +279,7 @@ impl WatchShard {
         self.on_stream(id, |streams, stream| streams.hub.close(stream));
 
         // `on_stream` does nothing after a hub failure, but the stream must still be unregistered.
-        let mut streams = self.lock();
+        let mut streams = self.streams.lock();
         if streams.registered.remove(&id).is_some_and(|stream| stream.waits_to_catch_up) {
             streams.catch_up_queue.retain(|waiting| *waiting != id);
         }
@@ -349,7 +350,7 @@ impl WatchShard {
             (streams.hub.take(stream), more)
         });
 
-        let mut streams = self.lock();
+        let mut streams = self.streams.lock();
         let ShardState { registered, catch_up_queue, .. } = &mut *streams;
         let stream = registered.get_mut(&id).expect("a stream stays registered until it is closed");
         if let Some(status) = &stream.final_status {
@@ -383,7 +384,7 @@ impl WatchShard {
 
     /// Runs `work` with the hub locked. If it panics, replaces the hub and returns `None`.
     fn with_hub<T>(&self, work: impl FnOnce(&mut ShardState) -> T) -> Option<T> {
-        let mut streams = self.lock();
+        let mut streams = self.streams.lock();
         // This is unwind safe, because a hub that panicked is discarded without being read.
         match catch_unwind(AssertUnwindSafe(|| work(&mut streams))) {
             Ok(done) => Some(done),
@@ -407,12 +408,6 @@ impl WatchShard {
             streams.hub.publish(earlier);
         }
         streams.hub.publish((*view).clone());
-    }
-
-    fn lock(&self) -> MutexGuard<'_, ShardState> {
-        // Poisoning can be ignored, because a hub that panicked is replaced before the lock is
-        // released.
-        self.streams.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -11,12 +11,13 @@
 //!   upstream watch uses the token of one receiver.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use futures_util::{StreamExt as _, stream};
 use http::uri::PathAndQuery;
+use parking_lot::Mutex;
 use prost::Message as _;
 use quoin_api::error::Error as EtcdError;
 use quoin_api::etcdserverpb as pb;
@@ -143,21 +144,16 @@ impl Broadcasts {
         Self { upstream, namespace, events_coalescing, table: Mutex::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BroadcastTable> {
-        // Ignore poisoning: no critical section panics partway through an update.
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the number of upstream watches saved by coalescing.
     pub(crate) fn shared(&self) -> usize {
-        let table = self.lock();
+        let table = self.table.lock();
         let all = table.groups.values().flat_map(BTreeMap::values);
         all.map(|broadcast| broadcast.receivers.len().saturating_sub(1)).sum()
     }
 
     /// Returns the most recent header from the cluster, for responses that the proxy generates.
     pub(crate) fn last_header(&self) -> pb::ResponseHeader {
-        self.lock().last_header
+        self.table.lock().last_header
     }
 
     /// Adds a client watch and sends its `created` response. `header` comes from a read at the
@@ -170,7 +166,7 @@ impl Broadcasts {
         start: Option<i64>,
         header: pb::ResponseHeader,
     ) {
-        let mut table = self.lock();
+        let mut table = self.table.lock();
         table.last_header = header;
         let group = table.groups.entry(watched.clone()).or_default();
         receiver.next_revision = start.unwrap_or_else(|| header.revision.saturating_add(1));
@@ -201,7 +197,7 @@ impl Broadcasts {
     /// Requests the progress of a client watch. The result is a revision up to which all events
     /// have been queued for the client, unless its outbox was full.
     pub(crate) fn progress(&self, watched: &WatchKey, id: ReceiverId) -> Option<ProgressReceiver> {
-        let mut table = self.lock();
+        let mut table = self.table.lock();
         let mut group = table.groups.get_mut(watched)?.values_mut();
         let broadcast = group.find(|broadcast| broadcast.receivers.contains_key(&id))?;
         let (progress_tx, progress_rx) = oneshot::channel();
@@ -212,7 +208,7 @@ impl Broadcasts {
 
     /// Resends the progress request for a client watch if it is still pending.
     pub(crate) fn repeat_progress(&self, watched: &WatchKey, id: ReceiverId) {
-        let table = self.lock();
+        let table = self.table.lock();
         let Some(group) = table.groups.get(watched) else { return };
         let own = group.values().filter(|broadcast| broadcast.receivers.contains_key(&id));
         own.for_each(Broadcast::request_progress);
@@ -220,7 +216,7 @@ impl Broadcasts {
 
     /// Returns the first revision that has not been delivered to a client watch.
     pub(crate) fn next_revision(&self, watched: &WatchKey, id: ReceiverId) -> Option<i64> {
-        let table = self.lock();
+        let table = self.table.lock();
         let mut receivers = table.groups.get(watched)?.values();
         receivers.find_map(|broadcast| Some(broadcast.receivers.get(&id)?.next_revision))
     }
@@ -253,7 +249,7 @@ impl Broadcasts {
 
     /// Removes a client watch, and stops its broadcast if no receivers remain.
     pub(crate) fn remove(&self, watched: &WatchKey, id: ReceiverId) {
-        let mut table = self.lock();
+        let mut table = self.table.lock();
         let Some(group) = table.groups.get_mut(watched) else { return };
         let found = group.iter_mut().find_map(|(number, broadcast)| {
             broadcast.receivers.remove(&id).map(|_| (*number, broadcast.receivers.is_empty()))
@@ -300,7 +296,7 @@ impl Broadcasts {
         id: u64,
         work: impl FnOnce(&mut Broadcast) -> T,
     ) -> Option<T> {
-        self.lock().groups.get_mut(watched)?.get_mut(&id).map(work)
+        self.table.lock().groups.get_mut(watched)?.get_mut(&id).map(work)
     }
 
     /// Opens the upstream watch and delivers its responses until it fails or is no longer needed.
@@ -368,7 +364,7 @@ impl Broadcasts {
         response.watch_id = 0;
         let shared = encode(&response);
 
-        let mut table = self.lock();
+        let mut table = self.table.lock();
         table.last_header = header;
         let Some(group) = table.groups.get_mut(watched) else { return BroadcastStep::Stop };
         let Some(broadcast) = group.get_mut(&id) else { return BroadcastStep::Stop };
@@ -503,7 +499,7 @@ impl Broadcasts {
         id: u64,
         final_response: impl Fn(ReceiverId, &ClientWatch) -> Option<pb::WatchResponse>,
     ) {
-        let mut table = self.lock();
+        let mut table = self.table.lock();
         let Some(group) = table.groups.get_mut(watched) else { return };
         let Some(broadcast) = group.get_mut(&id) else { return };
         broadcast.receivers.retain(|id, receiver| {

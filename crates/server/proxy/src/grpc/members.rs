@@ -4,10 +4,11 @@
 //! in the format of etcd's endpoint resolver. Each proxy watches the prefix for the others.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quoin_api::etcdserverpb as pb;
 use quoin_api::mvccpb::KeyValue;
 use quoin_api::mvccpb::event::EventType;
@@ -60,15 +61,11 @@ impl ProxyMembers {
         if self.address.is_empty() {
             return None;
         }
-        let mut members: Vec<pb::Member> = self.lock().values().cloned().collect();
+        let mut members: Vec<pb::Member> = self.registered.lock().values().cloned().collect();
         if members.is_empty() {
             members.push(member(self.host.clone(), self.address.clone()));
         }
         Some(pb::MemberListResponse { header: None, members })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Bytes, pb::Member>> {
-        self.registered.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Keeps this proxy registered under `prefix`. Never returns.
@@ -143,7 +140,7 @@ impl ProxyMembers {
             ..pb::RangeRequest::default()
         };
         let found = client.range(request).await?;
-        *self.lock() = found.kvs.into_iter().filter_map(read).collect();
+        *self.registered.lock() = found.kvs.into_iter().filter_map(read).collect();
         let start_revision = found.header.unwrap_or_default().revision + 1;
         let request =
             pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
@@ -152,7 +149,7 @@ impl ProxyMembers {
             if let Some(error) = update.error {
                 return Err(error);
             }
-            let mut registered = self.lock();
+            let mut registered = self.registered.lock();
             for event in update.response.events {
                 let is_deleted = event.r#type() == EventType::Delete;
                 let Some(pair) = event.kv else { continue };
@@ -204,7 +201,7 @@ mod tests {
         assert_eq!(ProxyMembers::new(String::new()).list(), None);
         let members = ProxyMembers::new("a:1".to_owned());
         assert_eq!(members.list().unwrap().members[0].client_ur_ls, ["a:1"]);
-        members.lock().insert("p/b".into(), member("b".into(), "b:1".into()));
+        members.registered.lock().insert("p/b".into(), member("b".into(), "b:1".into()));
         assert_eq!(members.list().unwrap().members[0].client_ur_ls, ["b:1"]);
     }
 }

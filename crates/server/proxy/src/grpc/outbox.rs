@@ -3,11 +3,12 @@
 //! Invariant: the queue holds at most [`BYTES_MAX`] bytes plus one response. A sender that finds
 //! the queue full drops its response and fetches the events from the cluster again later.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use futures_util::stream;
+use parking_lot::Mutex;
 use quoin_client::Responses;
 use tokio::sync::{Notify, mpsc};
 use tonic::Status;
@@ -79,7 +80,7 @@ impl WatchOutbox {
     }
 
     fn send(&self, messages: &[Bytes]) {
-        let _sending = self.sending.lock().unwrap_or_else(PoisonError::into_inner);
+        let _sending = self.sending.lock();
         for message in messages {
             // A send fails only if the client has disconnected.
             self.messages.send(Ok(message.clone())).ok();

@@ -1,8 +1,9 @@
 //! The proxy's shared state and its metrics.
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
-use std::sync::{Arc, Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use quoin_api::namespace::Namespace;
 use quoin_metrics::{Counter, Metrics, MetricsPage, process};
 
@@ -61,8 +62,7 @@ impl GrpcProxy {
     }
 
     pub(crate) fn with_cache<T>(&self, work: impl FnOnce(&mut RangeCache) -> T) -> T {
-        // Ignore poisoning: the cache never panics partway through an update.
-        work(&mut self.cache.lock().unwrap_or_else(PoisonError::into_inner))
+        work(&mut self.cache.lock())
     }
 
     /// Renders the proxy's own metrics in the Prometheus text format.

@@ -3,9 +3,9 @@
 //! Invariant: an in-flight RPC keeps its connections when the endpoints change.
 
 use std::collections::BTreeSet;
-use std::sync::{PoisonError, RwLock};
 use std::time::Duration;
 
+use parking_lot::RwLock;
 use quoin_client::{Client, Error, Options};
 use quoin_log as log;
 use tokio::time::sleep;
@@ -25,8 +25,7 @@ impl UpstreamClient {
 
     /// Returns the current client.
     pub(crate) fn client(&self) -> Client {
-        // Ignore poisoning: the client is only ever replaced whole.
-        self.client.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.client.read().clone()
     }
 
     /// Polls the member list every `interval` and reconnects when the client URLs change. Never
@@ -50,7 +49,7 @@ impl UpstreamClient {
             match Client::connect(options) {
                 Ok(client) => {
                     log::info!("changed the endpoints", "endpoints" => urls);
-                    *self.client.write().unwrap_or_else(PoisonError::into_inner) = client;
+                    *self.client.write() = client;
                     endpoints = found;
                 }
                 Err(error) => {

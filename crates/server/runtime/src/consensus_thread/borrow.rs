@@ -14,6 +14,9 @@ use crate::lending::{Errand, LendableNode};
 const BORROWED_BATCH_MAX: u64 = 8;
 
 /// The state, which the consensus thread locks while it is awake, and removes when it stops.
+///
+/// This is std's mutex for its poisoning: after a borrower's panic, the node may be half updated,
+/// and no thread of an embedded server may run it again.
 pub(super) type SharedConsensus = Mutex<Option<ConsensusThread>>;
 
 impl LendableNode for SharedConsensus {

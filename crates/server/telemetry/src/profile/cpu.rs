@@ -1,8 +1,8 @@
 //! CPU profiling: samples the running thread's stack 100 times per second of CPU time.
 
-use std::sync::Mutex;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use pprof::{ProfilerGuardBuilder, Symbol};
 
 use crate::profile::format::{Profile, ProfileBuilder, SourceLine};
@@ -20,7 +20,7 @@ static PROFILING: Mutex<()> = Mutex::new(());
 /// # Errors
 /// Returns Go's message if a profile is already running, or the reason that the profiler failed.
 pub(crate) fn take(seconds: u64) -> Result<Profile, String> {
-    let _profiling = PROFILING.try_lock().map_err(|_| "cpu profiling already in use".to_owned())?;
+    let _profiling = PROFILING.try_lock().ok_or("cpu profiling already in use")?;
     let duration = Duration::from_secs(seconds.min(SECONDS_MAX));
     // The profiling signal may arrive while these libraries hold a lock that the unwinder needs.
     let blocklist = quoin_platform::UNWIND_UNSAFE_LIBRARIES;

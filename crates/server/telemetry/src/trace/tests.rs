@@ -1,11 +1,12 @@
 //! Checks the spans that a collector receives.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use opentelemetry::Value;
 use opentelemetry::trace::SpanId;
 use opentelemetry_sdk::error::OTelSdkResult;
 use opentelemetry_sdk::trace::{SpanData, SpanExporter};
+use parking_lot::Mutex;
 use prost::Message as _;
 use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::{Compare, PutRequest, RangeRequest, RequestOp, TxnRequest};
@@ -18,7 +19,7 @@ struct Collected(Arc<Mutex<Vec<SpanData>>>);
 
 impl SpanExporter for Collected {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
-        self.0.lock().unwrap().extend(batch);
+        self.0.lock().extend(batch);
         Ok(())
     }
 }
@@ -68,7 +69,7 @@ fn traced_rpc_has_a_span_with_a_child_for_its_request() {
     call.end(14, "no leader");
     tracing.provider.force_flush().unwrap();
 
-    let spans = collected.0.lock().unwrap();
+    let spans = collected.0.lock();
     let [request, call] = &spans[..] else { panic!("{spans:?}") };
     assert_eq!((&*call.name, &*request.name), ("etcdserverpb.KV/Txn", "txn"));
     let trace = "0af7651916cd43dd8448eb211c80319c";

@@ -3,7 +3,6 @@
 //! A request owns its connection and returns it to the pool only after a complete response. A
 //! canceled request therefore closes its connection, and no later request can read its response.
 
-use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -14,6 +13,7 @@ use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use quoin_peer::Dialer;
 use quoin_s3::with_cause;
 
@@ -99,7 +99,7 @@ impl RemoteClient {
         }
         let body = Limited::new(body, VALUE_BYTES_MAX).collect().await;
         let body = body.map_err(|error| with_cause(&*error))?.to_bytes();
-        let mut idle = self.idle();
+        let mut idle = self.idle.lock();
         if idle.len() < IDLE_CONNECTIONS_MAX {
             idle.push((sender, Instant::now()));
         }
@@ -122,13 +122,9 @@ impl RemoteClient {
     }
 
     fn take_idle(&self) -> Option<RequestSender> {
-        let mut idle = self.idle();
+        let mut idle = self.idle.lock();
         idle.retain(|(_, since)| since.elapsed() < IDLE_TIME_MAX);
         idle.pop().map(|(sender, _)| sender)
-    }
-
-    fn idle(&self) -> MutexGuard<'_, Vec<(RequestSender, Instant)>> {
-        self.idle.lock().expect("no code panics while it holds the pool's lock")
     }
 }
 

@@ -28,6 +28,7 @@ const BUFFER_BYTES_MAX: usize = 8192;
 const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 
 struct WitnessServer {
+    /// A panic may interrupt a write. It poisons the lock, so no other request uses the files.
     files: Mutex<RecordFiles>,
     tls: Option<Acceptor>,
     /// Notified when the files have halted.

@@ -2,7 +2,7 @@
 //! can misbehave.
 
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use http::request::Parts;
@@ -13,6 +13,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use object_store::aws::AmazonS3Builder;
+use parking_lot::Mutex;
 use quoin_peer::Dialer;
 use tokio::net::TcpListener;
 
@@ -111,7 +112,7 @@ async fn start(flaw: MockFlaw) -> (Arc<Mutex<MockStore>>, [Store; 2]) {
     let shared = Arc::clone(&mock);
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            shared.lock().unwrap().connections += 1;
+            shared.lock().connections += 1;
             let mock = Arc::clone(&shared);
             let service = service_fn(move |request| handle(Arc::clone(&mock), request));
             tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service));
@@ -130,7 +131,7 @@ async fn handle(
 ) -> Result<Response<Full<Bytes>>, Infallible> {
     let (head, body) = request.into_parts();
     let body = body.collect().await.unwrap().to_bytes();
-    Ok(mock.lock().unwrap().respond(&head, body))
+    Ok(mock.lock().respond(&head, body))
 }
 
 #[tokio::test]
@@ -140,7 +141,7 @@ async fn correct_store_passes_and_connections_are_reused() {
         store.verify("scratch").await.unwrap();
     }
     // The S3 client may dial before its previous connection is back in the pool.
-    let mock = mock.lock().unwrap();
+    let mock = mock.lock();
     assert!(mock.connections <= 4 && mock.requests > 20, "{}", mock.connections);
 }
 
@@ -157,7 +158,7 @@ async fn verify_refuses_flawed_stores_and_cleans_up() {
             let error = store.verify("scratch").await.unwrap_err();
             assert!(matches!(error, Error::Unsuitable { .. }), "{error}");
             assert!(error.to_string().contains(wanted), "{error}");
-            assert_eq!(mock.lock().unwrap().record, None);
+            assert_eq!(mock.lock().record, None);
         }
     }
 }
@@ -181,12 +182,12 @@ async fn failures_are_errors_and_are_not_retried() {
         MockFlaw::Fails(503, ""),
     ] {
         for store in &stores {
-            *mock.lock().unwrap() = MockStore { flaw, ..MockStore::default() };
+            *mock.lock() = MockStore { flaw, ..MockStore::default() };
             store.read("a").await.unwrap_err();
             store.write("a", "2".into(), None).await.unwrap_err();
             store.write("a", "2".into(), Some(&version)).await.unwrap_err();
             store.delete("a").await.unwrap_err();
-            assert_eq!(mock.lock().unwrap().requests, 4, "{flaw:?}");
+            assert_eq!(mock.lock().requests, 4, "{flaw:?}");
         }
     }
 }

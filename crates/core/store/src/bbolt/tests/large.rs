@@ -1,8 +1,8 @@
 //! Tests for databases whose values far exceed the memory budget.
 
 use std::io;
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use quoin_api::etcdserverpb::DeleteRangeRequest;
 use quoin_vfs::{CrashMode, Fault, FaultFs, File, Lock, NameStatus, OpKind, OpenMode};
 
@@ -38,7 +38,7 @@ impl ReadsFs {
     }
 
     fn longest(&self) -> usize {
-        *self.longest.lock().unwrap()
+        *self.longest.lock()
     }
 
     fn wrap(&self, inner: Box<dyn File>) -> Box<dyn File> {
@@ -86,7 +86,7 @@ impl FileSystem for ReadsFs {
 
 impl File for ReadsFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
-        let mut longest = self.longest.lock().unwrap();
+        let mut longest = self.longest.lock();
         *longest = buf.len().max(*longest);
         self.inner.read_at(buf, offset)
     }

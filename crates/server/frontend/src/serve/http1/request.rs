@@ -2,11 +2,12 @@
 //! consumes it.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame};
+use parking_lot::{Mutex, MutexGuard};
 use quoin_http_codec::http1::{BodyDecoder, BodyError};
 
 /// The error for a connection that closes in the middle of a body.
@@ -61,7 +62,7 @@ impl HttpBody for Http1RequestBody {
         }
 
         let Some(rest) = &self.rest else { return Poll::Ready(None) };
-        let mut state = rest.lock();
+        let mut state = rest.0.lock();
         // A waiting reader makes the connection send `100 Continue`.
         if state.waits_for_continue {
             state.reader = Some(context.waker().clone());
@@ -86,7 +87,7 @@ impl HttpBody for Http1RequestBody {
         let is_taken = |state: MutexGuard<'_, IncomingBodyState>| {
             state.decoder.is_end() && state.ready.is_empty()
         };
-        self.complete.is_empty() && self.rest.as_ref().is_none_or(|rest| is_taken(rest.lock()))
+        self.complete.is_empty() && self.rest.as_ref().is_none_or(|rest| is_taken(rest.0.lock()))
     }
 }
 
@@ -104,23 +105,23 @@ impl IncomingBody {
 
     /// Returns whether the handler is waiting for more data.
     pub(super) fn has_waiting_reader(&self) -> bool {
-        self.lock().reader.is_some()
+        self.0.lock().reader.is_some()
     }
 
     /// Returns whether `100 Continue` must be sent now. Returns true at most once.
     pub(super) fn take_continue(&self) -> bool {
-        std::mem::take(&mut self.lock().waits_for_continue)
+        std::mem::take(&mut self.0.lock().waits_for_continue)
     }
 
     /// Returns whether the client is still waiting for `100 Continue`.
     pub(super) fn waits_for_continue(&self) -> bool {
-        self.lock().waits_for_continue
+        self.0.lock().waits_for_continue
     }
 
     /// Wakes the handler if data, an error or the end of the body is available. Returns whether one
     /// is.
     pub(super) fn wake_if_ready(&self) -> bool {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         let is_ready = !state.ready.is_empty() || state.error.is_some() || state.decoder.is_end();
         if is_ready && let Some(reader) = state.reader.take() {
             reader.wake();
@@ -132,7 +133,7 @@ impl IncomingBody {
     ///
     /// `is_end` means that the socket has reached EOF.
     pub(super) fn feed(&self, input: &[u8], is_end: bool) -> usize {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         let IncomingBodyState { decoder, ready, error, .. } = &mut *state;
         let used = match decoder.decode(input, ready) {
             Ok(used) => used,
@@ -153,22 +154,17 @@ impl IncomingBody {
 
     /// Discards the buffered bytes and returns their number.
     pub(super) fn discard(&self) -> usize {
-        std::mem::take(&mut self.lock().ready).len()
+        std::mem::take(&mut self.0.lock().ready).len()
     }
 
     /// Returns whether the body has finished or failed.
     pub(super) fn is_finished(&self) -> bool {
-        let state = self.lock();
+        let state = self.0.lock();
         state.decoder.is_end() || state.error.is_some()
     }
 
     /// Returns whether the body arrived completely, so that the start of the next request is known.
     pub(super) fn is_complete(&self) -> bool {
-        self.lock().decoder.is_end()
-    }
-
-    /// Locks the state. Poisoning is ignored, because a panic cannot leave the state inconsistent.
-    fn lock(&self) -> MutexGuard<'_, IncomingBodyState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().decoder.is_end()
     }
 }

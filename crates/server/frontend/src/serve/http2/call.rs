@@ -10,13 +10,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll, Waker, ready};
 
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Request, Response, Uri, Version, response};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
+use parking_lot::{Mutex, MutexGuard};
 use quoin_api::error::Error;
 use quoin_api::status::{status_response, status_trailers};
 use quoin_grpc::kv::pipeline::KvStep;
@@ -106,7 +107,7 @@ impl SharedConnection {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, Http2State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Registers the task's waker and suppresses wakeups while the task is being polled.
