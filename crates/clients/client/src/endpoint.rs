@@ -3,6 +3,8 @@
 //! Parsing never fails. An invalid endpoint behaves like a server that is down, because the other
 //! endpoints may still work.
 
+use quoin_gocompat::{UrlParts, split_host_port};
+
 /// A parsed endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Endpoint {
@@ -47,23 +49,24 @@ impl Endpoint {
             "http" if after_slashes.is_some() => Security::Plain,
             _ => Security::Unspecified,
         };
-        match (scheme.as_str(), after_slashes) {
-            ("unix" | "unixs", _) => {
-                let path = after_slashes.unwrap_or(rest).to_owned();
-                Self { authority: path.clone(), address: Address::Unix(path), security }
-            }
-            ("http" | "https", Some(url)) => {
-                let authority = url.split(['/', '?', '#']).next().unwrap_or(url);
-                // Ignore any user and password in the URL.
-                let host = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
-                let address = if is_valid_url_host(host) { tcp(host) } else { tcp(text) };
-                Self { authority: host.to_owned(), address, security }
-            }
-            (_, after_slashes) => {
-                let authority = after_slashes.unwrap_or(text).to_owned();
-                Self { authority, address: tcp(text), security }
-            }
+
+        // As in etcd, a socket path is taken literally, even if it is not valid in a URL.
+        if matches!(scheme.as_str(), "unix" | "unixs") {
+            let path = after_slashes.unwrap_or(rest);
+            let address = Address::Unix(path.to_owned());
+            return Self { authority: path.to_owned(), address, security };
         }
+
+        if security != Security::Unspecified
+            && let Ok(url) = UrlParts::parse(text)
+        {
+            let address = tcp(url.authority);
+            return Self { authority: url.authority.to_owned(), address, security };
+        }
+
+        // etcd's client dials any other text as it is.
+        let authority = after_slashes.unwrap_or(text).to_owned();
+        Self { authority, address: tcp(text), security }
     }
 
     /// Returns the authority for requests: `host:port`, or the file name of a Unix socket.
@@ -77,19 +80,8 @@ impl Endpoint {
     /// Returns the name to verify the server's certificate against: the authority without its port.
     pub(crate) fn host(&self) -> &str {
         let server = self.server();
-        let host = server.rsplit_once(':').map_or(server, |(host, _)| host);
-        host.trim_start_matches('[').trim_end_matches(']')
+        split_host_port(server).map_or(server, |(host, _)| host)
     }
-}
-
-/// Returns whether Go's URL parser accepts `host` as a host and port. If not, etcd's client treats
-/// the whole endpoint string as the address.
-fn is_valid_url_host(host: &str) -> bool {
-    let port = match host.rsplit_once(']') {
-        Some((_, rest)) => rest.strip_prefix(':').unwrap_or(rest),
-        None => host.rsplit_once(':').map_or("", |(_, port)| port),
-    };
-    port.bytes().all(|byte| byte.is_ascii_digit()) && !host.contains([' ', '"', '<', '>', '\\'])
 }
 
 fn tcp(text: &str) -> Address {
@@ -149,6 +141,8 @@ mod tests {
             ("unixs:///run/etcd.sock", Security::Tls, "etcd.sock"),
             ("unixs:s", Security::Tls, "s"),
             ("unixs://localhost:1", Security::Tls, "localhost"),
+            ("unixs://a:b:1", Security::Tls, "a:b:1"),
+            ("https://u:p@[fe80::1%25en0]:1", Security::Tls, "fe80::1%25en0"),
             ("http://h:1", Security::Plain, "h"),
             ("unix://s", Security::Unspecified, "s"),
             ("10.0.0.1:2379", Security::Unspecified, "10.0.0.1"),
@@ -166,6 +160,14 @@ mod tests {
             check(text, "h:1", Address::Tcp("h:1".into()));
         }
         check("UNIX:///s", "/s", Address::Unix("/s".into()));
+    }
+
+    #[test]
+    fn url_that_go_rejects_is_dialed_as_an_address() {
+        for text in ["http://h:1/%zz", "http://[h]:1", "https://a|b:1"] {
+            let reason = format!("address {text}: too many colons in address");
+            assert_eq!(Endpoint::parse(text).address, Address::Invalid(reason));
+        }
     }
 
     #[test]

@@ -8,6 +8,7 @@
 
 use std::net::IpAddr;
 
+use quoin_gocompat::{UrlParts, split_host_port};
 use webpki::Error;
 
 use crate::certificate::{ALTERNATIVE_NAMES, Certificate, NAME_CONSTRAINTS, POLICY_EXTENSIONS};
@@ -128,16 +129,11 @@ fn mailbox(address: &str) -> Option<(&str, &str)> {
 
 /// Returns the host of `scheme://[user@]host[:port]`, if it is a plain name.
 fn host_of(uri: &str) -> Option<&str> {
-    let (scheme, rest) = uri.split_once("://")?;
-    let authority = rest.split(['/', '?', '#']).next()?.rsplit('@').next()?;
-    let (host, port) = authority.split_once(':').unwrap_or((authority, ""));
-    let has_only = |text: &str, others: &[u8]| {
-        text.bytes().all(|byte| byte.is_ascii_alphanumeric() || others.contains(&byte))
-    };
-    let is_valid = scheme.starts_with(|c: char| c.is_ascii_alphabetic())
-        && has_only(scheme, b"+-.")
-        && has_only(host, b"-_.")
-        && port.bytes().all(|byte| byte.is_ascii_digit());
+    let url = UrlParts::parse(uri).ok()?;
+    let host = split_host_port(url.authority).map_or(url.authority, |(host, _)| host);
+
+    let is_plain = host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+    let is_valid = !url.scheme.is_empty() && is_plain;
     (is_valid && is_domain(host) && host.parse::<IpAddr>().is_err()).then_some(host)
 }
 
@@ -180,9 +176,13 @@ mod tests {
             "//b.test/x://a.test",
             "spiffe://a.test:b.test/x",
             "spiffe://x..a.test",
+            "spiffe://a.test/%zz",
+            "spiffe://[a.test]:1",
+            "//a.test",
         ] {
             assert!(!matches(uri, "a.test"), "{uri}");
         }
         assert!(!matches("spiffe://a.test", ".a.test") && !matches("spiffe://10.0.0.1", ""));
+        assert!(!matches("spiffe:/x", "") && !matches("spiffe://[::1]:1", ""));
     }
 }

@@ -85,6 +85,8 @@ pub fn prepare_request<B>(request: &mut http::Request<B>, address: &str) {
 }
 
 impl Proxy {
+    /// Parses `[http://][user[:password]@]host[:port]`. Unlike in a URL, the password may contain
+    /// an unescaped `/`, `?` or `#`.
     fn parse(variable: &str, url: &str) -> Result<Self, String> {
         let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
         if !scheme.eq_ignore_ascii_case("http") {

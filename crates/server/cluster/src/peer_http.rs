@@ -19,6 +19,7 @@ use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use quoin_config::Url;
+use quoin_gocompat::UrlParts;
 use quoin_peer::{CLUSTER_ID, ConnectError, Dialer, SERVER_FROM};
 use quoin_tls::resolver::look_up_address;
 use serde::de::DeserializeOwned;
@@ -75,12 +76,12 @@ impl<'a> PeerPort<'a> {
     /// Returns a port for each address of the URL's host, which may name several nodes. With a
     /// single address, the host is dialed by its name.
     pub(crate) async fn each_address(self, within: Duration) -> Result<Vec<Self>, PeerError> {
+        let url = Url::parse(self.url).map_err(PeerError::Broken)?;
         // A Unix socket has no addresses.
-        if !self.url.starts_with("http") {
+        if url.is_unix() {
             return Ok(vec![self]);
         }
 
-        let url = Url::parse(self.url).map_err(PeerError::Broken)?;
         let address = url.address();
         let Ok(Ok(found)) = tokio::time::timeout(within, look_up_address(&address)).await else {
             return Err(PeerError::Unresolved);
@@ -199,12 +200,7 @@ impl RequestConnection {
         &mut self,
         mut request: Request<Full<Bytes>>,
     ) -> Result<PeerResponse, PeerError> {
-        let authority = match self.url.split_once("://") {
-            // A Unix socket path may not be a valid `Host` value.
-            Some(("http" | "https", authority)) => authority,
-            Some(_) | None => "localhost",
-        };
-        request.headers_mut().insert(HOST, HeaderValue::from_str(authority).map_err(broken)?);
+        request.headers_mut().insert(HOST, host_header(&self.url)?);
         self.dialer.prepare(&mut request, &self.url);
 
         let (head, body) = self.sender.send_request(request).await.map_err(broken)?.into_parts();
@@ -217,6 +213,17 @@ impl Drop for RequestConnection {
     /// Closes the connection by aborting the task that owns its socket.
     fn drop(&mut self) {
         self.driver.abort();
+    }
+}
+
+/// Returns the `Host` of a request to `url`.
+fn host_header(url: &str) -> Result<HeaderValue, PeerError> {
+    match UrlParts::parse(url) {
+        Ok(url) if matches!(url.scheme.as_str(), "http" | "https") => {
+            HeaderValue::from_str(url.authority).map_err(broken)
+        }
+        // A Unix socket path may not be a valid `Host` value.
+        Ok(_) | Err(_) => Ok(HeaderValue::from_static("localhost")),
     }
 }
 
@@ -261,6 +268,18 @@ pub(crate) mod tests {
     use http::Response;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
+
+    #[test]
+    fn host_header_has_only_the_host_and_port() {
+        for (url, host) in [
+            ("http://a:1/", "a:1"),
+            ("HTTPS://u:p@[::1]:1?q", "[::1]:1"),
+            ("unix://a:1", "localhost"),
+            ("unixs:///run/a b", "localhost"),
+        ] {
+            assert_eq!(super::host_header(url).unwrap(), host, "{url}");
+        }
+    }
 
     /// Starts a server that replies to `request_count` requests with `response`, and returns its
     /// URL.

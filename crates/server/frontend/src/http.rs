@@ -29,6 +29,7 @@ use quoin_api::etcdserverpb::AlarmType;
 use quoin_cluster::versions;
 use quoin_cluster::witness::{WitnessState, WitnessStatus};
 use quoin_config::{Config, version};
+use quoin_gocompat::split_host_port;
 use quoin_grpc::partial_requests::{ChargedBody, ConnectionBudget};
 use quoin_grpc::{Caller, Services};
 use quoin_log as log;
@@ -232,11 +233,7 @@ fn authority<'a>(target: &'a Uri, headers: &'a HeaderMap) -> &'a str {
 /// Returns the host that the client addressed, without the port.
 fn host<'a>(target: &'a Uri, headers: &'a HeaderMap) -> &'a str {
     let whole = authority(target, headers);
-    let Some((host, _)) = whole.rsplit_once(':') else { return whole };
-    if let Some(address) = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
-        return address;
-    }
-    if host.contains([':', '[', ']']) { whole } else { host }
+    split_host_port(whole).map_or(whole, |(host, _)| host)
 }
 
 /// Builds an error response whose body is the status code's reason phrase.
@@ -400,8 +397,8 @@ async fn health(exporter: &Exporter, method: &Method, query: &str) -> Response<F
     failure(StatusCode::SERVICE_UNAVAILABLE, &format!("{body}\n"))
 }
 
-/// Encodes the `/health` response. An empty `reason` means healthy. Redundancy is reduced while the
-/// witness lets half of the voters commit without the others.
+/// Encodes the `/health` response. An empty `reason` means healthy. Redundancy is reduced while a
+/// half has a grant (see `docs/internals/witness.md`).
 fn health_body(reason: String, witness: Option<WitnessStatus>) -> String {
     let health = if reason.is_empty() { "true" } else { "false" }.to_owned();
     let witness = witness.map(|status| WitnessHealth {

@@ -39,7 +39,7 @@ impl Url {
     /// Returns Go's message for a malformed URL, and etcd's for a URL that is not a usable address.
     pub fn parse(text: &str) -> Result<Self, String> {
         let text = text.trim();
-        let parts = UrlParts::checked(text).map_err(|reason| {
+        let parts = UrlParts::parse(text).map_err(|reason| {
             let text = quote(text);
             format!("parse {text}: {reason}")
         })?;
@@ -53,7 +53,7 @@ impl Url {
             }
         };
         if matches!(scheme, Scheme::Http | Scheme::Https) {
-            if split_port(parts.authority).is_none() {
+            if split_host_port(parts.authority).is_none() {
                 return Err(format!("URL address does not have the form \"host:port\": {text}"));
             }
             if !parts.path.is_empty() {
@@ -104,12 +104,12 @@ impl Url {
 
     /// Returns the host without brackets; it may be empty.
     pub fn host(&self) -> &str {
-        split_port(&self.authority).map_or(self.authority.as_str(), |(host, _)| host)
+        split_host_port(&self.authority).map_or(self.authority.as_str(), |(host, _)| host)
     }
 
     /// Returns the port as written; it may be empty.
     pub fn port_text(&self) -> &str {
-        split_port(&self.authority).map_or("", |(_, port)| port)
+        split_host_port(&self.authority).map_or("", |(_, port)| port)
     }
 
     /// Returns the port, or `None` if it is missing or out of range.
@@ -194,8 +194,8 @@ impl Ord for Url {
     }
 }
 
-/// Splits `host:port` or `[host]:port`. The port may be empty.
-fn split_port(authority: &str) -> Option<(&str, &str)> {
+/// Splits `host:port` or `[host]:port`, as Go's `net.SplitHostPort` does. Either part may be empty.
+pub fn split_host_port(authority: &str) -> Option<(&str, &str)> {
     let (host, port) = authority.rsplit_once(':')?;
     match host.strip_prefix('[') {
         Some(host) => host.strip_suffix(']').map(|host| (host, port)),
@@ -204,7 +204,7 @@ fn split_port(authority: &str) -> Option<(&str, &str)> {
     }
 }
 
-/// The components of a URL, split as Go's `url.Parse` does, but not validated or unescaped.
+/// The components of a URL, split as Go's `url.Parse` does, but not unescaped.
 #[derive(Debug)]
 pub struct UrlParts<'a> {
     /// The scheme in lower case, or empty.
@@ -253,8 +253,11 @@ impl<'a> UrlParts<'a> {
         Ok((user, host))
     }
 
-    /// Splits and validates a URL, and drops the user from its authority.
-    fn checked(text: &'a str) -> Result<Self, String> {
+    /// Splits and validates a URL of any scheme, and drops the user from its authority.
+    ///
+    /// # Errors
+    /// Returns Go's reason if the URL is malformed.
+    pub fn parse(text: &'a str) -> Result<Self, String> {
         let (rest, fragment) = split_fragment(text)?;
         check_escapes(fragment)?;
         let mut parts = Self::split(rest)?;
@@ -417,6 +420,16 @@ mod tests {
             let url = Url::parse(text).expect("etcd accepts it");
             assert!(url.is_unix());
             assert_eq!((url.socket_path(), url.address()), (path.to_owned(), path.to_owned()));
+        }
+    }
+
+    #[test]
+    fn host_and_port_split_as_in_go() {
+        assert_eq!(split_host_port("a:1"), Some(("a", "1")));
+        assert_eq!(split_host_port("[::1]:"), Some(("::1", "")));
+        assert_eq!(split_host_port(":http"), Some(("", "http")));
+        for text in ["a", "[::1]", "::1:2", "[::1:2", "a]:1"] {
+            assert_eq!(split_host_port(text), None, "{text}");
         }
     }
 

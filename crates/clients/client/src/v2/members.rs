@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quoin_gocompat::split_host_port;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -140,7 +141,7 @@ pub fn peer_urls(texts: &[&str]) -> Result<Vec<String>, Error> {
             let message = format!("URL scheme must be http, https, unix, or unixs: {text}");
             return Err(Error::Text(message));
         }
-        if !url.host.rsplit(']').next().is_some_and(|rest| rest.contains(':')) {
+        if split_host_port(&url.host).is_none() {
             let message = format!("URL address does not have the form \"host:port\": {text}");
             return Err(Error::Text(message));
         }

@@ -6,7 +6,7 @@
 use std::fmt;
 
 pub use quoin_gocompat::canonical_path;
-use quoin_gocompat::{UrlParts, escape_path, split_fragment, unescape};
+use quoin_gocompat::{UrlParts, escape_path, split_fragment, split_host_port, unescape};
 pub(super) use quoin_gocompat::{clean_path, escape_query};
 
 use super::Error;
@@ -62,14 +62,9 @@ impl Url {
 
     /// Returns the host without IPv6 brackets, and the port if there is one.
     pub fn host_and_port(&self) -> (&str, Option<&str>) {
-        if let Some(rest) = self.host.strip_prefix('[')
-            && let Some((host, port)) = rest.split_once(']')
-        {
-            return (host, port.strip_prefix(':').filter(|port| !port.is_empty()));
-        }
-        match self.host.split_once(':') {
+        match split_host_port(&self.host) {
             Some((host, port)) => (host, Some(port).filter(|port| !port.is_empty())),
-            None => (&self.host, None),
+            None => (self.host.trim_start_matches('[').trim_end_matches(']'), None),
         }
     }
 }

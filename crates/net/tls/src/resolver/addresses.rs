@@ -7,12 +7,8 @@ const DISCARD_PORT: u16 = 9;
 
 /// Splits `host:port` or `[address%zone]:port`. URLs escape the percent sign of a zone.
 pub(crate) fn split_host_port(address: &str) -> Option<(String, u16)> {
-    let (host, port) = address.rsplit_once(':')?;
-    let host = match host.strip_prefix('[') {
-        Some(rest) => rest.strip_suffix(']')?.replacen("%25", "%", 1),
-        None if host.contains(':') => return None,
-        None => host.to_owned(),
-    };
+    let (host, port) = quoin_gocompat::split_host_port(address)?;
+    let host = host.replacen("%25", "%", 1);
     Some((host, port.parse().ok()?))
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::FlagValues;
 use quoin_client::Tls;
-use quoin_gocompat::quote;
+use quoin_gocompat::{quote, split_host_port};
 use quoin_log as log;
 use quoin_tls::{
     CipherSuites, EnabledTlsVersions, TlsOptions as Listener, common_name_of_file, self_signed,
@@ -96,8 +96,7 @@ pub(crate) fn listener_tls(flags: &FlagValues) -> Result<Option<ListenerTls>, Ex
     let is_self_signed = !has_files && flags.bool("auto-tls");
     if is_self_signed {
         let address = flags.text("listen-addr");
-        let host = address.rsplit_once(':').map_or(address.as_str(), |(host, _)| host);
-        let host = host.trim_start_matches('[').trim_end_matches(']');
+        let host = split_host_port(&address).map_or(address.as_str(), |(host, _)| host);
         let dir = Path::new(&flags.text("data-dir")).join(SELF_SIGNED);
         let years = usize::try_from(flags.int("self-signed-cert-validity")).unwrap_or(1);
         let pair = self_signed(&dir, &[host], years).map_err(flag_error)?;

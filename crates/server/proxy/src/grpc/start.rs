@@ -9,7 +9,7 @@ use quoin_api::namespace::Namespace;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::FlagValues;
 use quoin_client::{Client, Options, Tls};
-use quoin_gocompat::{quote, system_error};
+use quoin_gocompat::{UrlParts, quote, split_fragment, system_error};
 use quoin_log as log;
 use quoin_tls::{Acceptor, BoundSocket, SocketListener};
 use tokio::time::sleep;
@@ -166,15 +166,18 @@ fn listen_for_metrics(
     if url.is_empty() {
         return Ok(None);
     }
-    let Some((scheme, rest)) = url.split_once("://") else {
+
+    let Some((scheme, address)) = scheme_and_address(url) else {
         return Err(failed(format!("cannot parse {}", quote(url))));
     };
-    let host = rest.split(['/', '?', '#']).next().unwrap_or_default();
-    let socket = match scheme {
-        "unix" | "unixs" => attach(BoundSocket::unix(rest), &format!("listen unix {rest}: bind"))?,
-        _ => listen(host)?,
+    let socket = match scheme.as_str() {
+        "unix" | "unixs" => {
+            attach(BoundSocket::unix(&address), &format!("listen unix {address}: bind"))?
+        }
+        _ => listen(&address)?,
     };
-    let is_secure = matches!(scheme, "https" | "unixs");
+
+    let is_secure = matches!(scheme.as_str(), "https" | "unixs");
     if is_secure && tls.is_none() {
         return Err(failed(format!(
             "cannot listen on TLS for {url}: KeyFile and CertFile are not presented"
@@ -183,4 +186,40 @@ fn listen_for_metrics(
     log::info!("gRPC proxy listening for metrics", "address" => url.to_owned());
     let tls = tls.filter(|_| is_secure).cloned();
     Ok(Some(ProxyListener { socket, tls, serves_grpc: false }))
+}
+
+/// Returns the scheme of a listener's URL, and its `host:port` or socket path.
+fn scheme_and_address(url: &str) -> Option<(String, String)> {
+    let (url, _) = split_fragment(url).ok()?;
+    let parts = UrlParts::split(url).ok()?;
+    if parts.scheme.is_empty() || parts.is_opaque {
+        return None;
+    }
+
+    let address = match parts.scheme.as_str() {
+        "unix" | "unixs" => format!("{}{}", parts.authority, parts.path),
+        _ => parts.user_and_host().ok()?.1.to_owned(),
+    };
+    Some((parts.scheme, address))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn metrics_url_is_split_as_in_go() {
+        for (url, scheme, address) in [
+            ("http://a:1/metrics", "http", "a:1"),
+            ("HTTPS://u:p@[::1]:1", "https", "[::1]:1"),
+            ("unix://a:1", "unix", "a:1"),
+            ("unixs:///run/a?q", "unixs", "/run/a"),
+        ] {
+            let expected = (scheme.to_owned(), address.to_owned());
+            assert_eq!(scheme_and_address(url), Some(expected), "{url}");
+        }
+        for url in ["localhost:1", "127.0.0.1:1", "//a:1", "http://a:x"] {
+            assert_eq!(scheme_and_address(url), None, "{url}");
+        }
+    }
 }

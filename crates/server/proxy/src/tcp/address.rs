@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use quoin_gocompat::{UrlParts, split_host_port};
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct HostPort {
     pub(crate) host: String,
@@ -10,12 +12,7 @@ pub(crate) struct HostPort {
 
 impl HostPort {
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        let (host, port) = text.rsplit_once(':')?;
-        let host = match host.strip_prefix('[') {
-            Some(bracketed) => bracketed.strip_suffix(']')?,
-            None if host.contains(':') => return None,
-            None => host,
-        };
+        let (host, port) = split_host_port(text)?;
         if host.contains(['[', ']']) {
             return None;
         }
@@ -35,11 +32,8 @@ impl fmt::Display for HostPort {
 
 /// Returns the `host:port` part of an endpoint, which may be a URL.
 pub(crate) fn host_port(endpoint: &str) -> &str {
-    let Some((scheme, rest)) = endpoint.split_once("//") else { return endpoint };
-    if !scheme.is_empty() && !scheme.ends_with(':') {
-        return endpoint;
+    match UrlParts::parse(endpoint) {
+        Ok(url) if !url.authority.is_empty() => url.authority,
+        Ok(_) | Err(_) => endpoint,
     }
-    let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
-    let host_port = authority.rsplit_once('@').map_or(authority, |(_, host_port)| host_port);
-    if host_port.is_empty() { endpoint } else { host_port }
 }

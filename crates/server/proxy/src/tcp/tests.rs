@@ -34,6 +34,9 @@ fn addresses_parse_with_or_without_a_scheme() {
         ("http://127.0.0.1:2379", "127.0.0.1:2379"),
         ("https://user@a.example.com.:1/path?x", "a.example.com.:1"),
         ("//a:1", "a:1"),
+        ("localhost:1", "localhost:1"),
+        ("[::1]:1", "[::1]:1"),
+        ("HTTP://u:p@a:1", "a:1"),
         ("http://[::1]:2379/", "[::1]:2379"),
         (":1", ":1"),
     ] {
@@ -43,6 +46,7 @@ fn addresses_parse_with_or_without_a_scheme() {
     for endpoint in ["", "a", "http://a", "::1:2379", "[::1]", "[::1:1", "a]:1", "a:b", "a:65536"] {
         assert_eq!(HostPort::parse(host_port(endpoint)), None, "{endpoint}");
     }
+    assert_eq!(host_port("http://[a]:1"), "http://[a]:1", "Go rejects this URL");
 }
 
 #[tokio::test]
