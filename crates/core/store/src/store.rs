@@ -302,8 +302,8 @@ impl Store {
         self.cluster.lower_version(version);
     }
 
-    /// Removes and returns the witness (the external tiebreaker) without a log entry, for an export
-    /// to etcd, which has no witnesses.
+    /// Removes and returns the witness without a log entry, for an export to etcd, which has no
+    /// witnesses.
     pub fn take_witness(&mut self) -> Option<crate::membership::Witness> {
         self.cluster.take_witness()
     }
@@ -335,6 +335,16 @@ impl Store {
     /// Returns and resets the metric counters.
     pub fn take_tally(&mut self) -> Tally {
         std::mem::take(&mut self.kv.tally)
+    }
+
+    /// Discards the output that accumulates for a member's watchers, hashes and metrics. A caller
+    /// that only replays entries must do this regularly, to bound its memory.
+    pub fn discard_output(&mut self) {
+        drop(self.take_pre_compaction_views());
+        drop(self.take_compaction());
+        drop(self.take_v2_changes());
+        drop(self.take_auth_changes());
+        drop(self.take_tally());
     }
 
     /// Returns whether any lease exists.
