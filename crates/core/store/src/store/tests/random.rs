@@ -275,7 +275,9 @@ fn check(
     let index = store.applied().index;
     let applied = store.apply_for(index + 1, 1, EntryData::Normal(&entry), |_| true).unwrap();
     match (applied.result, expected) {
-        (Ok(pending), Ok(expected)) if index % 2 == 0 => files.replies.push((pending, expected)),
+        (Ok(pending), Ok(expected)) if index.is_multiple_of(2) => {
+            files.replies.push((pending, expected))
+        }
         (result, expected) => assert_eq!(result.and_then(|it| it.build()), expected),
     }
 }
