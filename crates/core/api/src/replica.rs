@@ -1,7 +1,8 @@
 //! Marks read replicas.
 //!
-//! A replica is a learner whose member ID has a fixed upper half. The ID carries the mark because
-//! etcd and every file format preserve it, unlike an additional member attribute.
+//! A *read replica* is a learner that serves clients and is never promoted. Its member ID has a
+//! fixed upper half. The ID carries the mark because etcd and every file format preserve it, unlike
+//! an additional member attribute.
 
 use crate::encodings::REPLICA_MARK;
 

@@ -5,7 +5,8 @@
 //! it after a rollback.
 //!
 //! Invariants:
-//! - The file is either a complete database or a marker, which etcd and all restore tools reject.
+//! - The file is either a complete database or a *marker*: a small file that states why there is no
+//!   database, and that etcd and all restore tools reject.
 //! - The database is never ahead of the durable log. It may be behind: etcd then replays the log,
 //!   or refuses to start if the log records a later snapshot.
 //! - A new file is locked before it is renamed into place, so etcd, which waits for that lock,
@@ -128,7 +129,7 @@ impl EtcdDb {
     /// Removes temporary files left by a previous process, or writes a marker if the database is
     /// missing.
     ///
-    /// Call this after recovery. A marker is a placeholder that etcd refuses to open.
+    /// Call this after recovery.
     ///
     /// # Errors
     /// Fails on an I/O error.
@@ -177,8 +178,7 @@ impl EtcdDb {
         self.fs.open(&self.path(), OpenMode::Read).and_then(|file| file.len()).unwrap_or(0)
     }
 
-    /// Replaces the database with a marker: a small file that states `reason`, and that etcd and
-    /// restore tools reject.
+    /// Replaces the database with a marker that states `reason`.
     ///
     /// # Errors
     /// Fails on an I/O error. If the disk stays full, the file consists of zeros instead.

@@ -176,8 +176,8 @@ impl<C: ClientWaiters> Node<C> {
 
     /// Gives Raft the current witness record, and retires the previous one if `change` replaced it.
     ///
-    /// The witness is an external tie-breaker for the quorum. Members that missed the change must
-    /// not use its old record.
+    /// Members that missed the change must not use the old record of the
+    /// [witness](quoin_raft::witness).
     fn update_witness(
         &mut self,
         change: &ConfChange,

@@ -11,7 +11,7 @@
 //! - `reads` confirms read index requests.
 //! - `space` keeps entries away from full disks.
 //! - `transfer` transfers leadership.
-//! - `witness_grants` asks the witness to let half of the voters act as a quorum.
+//! - `witness_grants` asks the witness for the grants of a [half](crate::witness).
 //! - `members` reacts to membership changes.
 
 mod members;

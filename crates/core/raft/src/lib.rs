@@ -113,7 +113,7 @@ mod tiebreak;
 mod timer;
 mod types;
 mod validate;
-mod witness;
+pub mod witness;
 mod witness_link;
 mod write_queue;
 

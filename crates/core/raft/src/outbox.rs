@@ -54,8 +54,7 @@ impl Outbox {
         self.messages.push(Message { to: leader, from, term: Term::ZERO, body });
     }
 
-    /// Queues a request for the witness, the external record that breaks ties between two halves of
-    /// the voters.
+    /// Queues a request for the [witness](crate::witness).
     pub(crate) fn ask_witness(&mut self, request: WitnessRequest) {
         self.witness.push(request);
     }

@@ -1,6 +1,6 @@
 //! Decides which sets of voters are a quorum.
 //!
-//! A majority always is. With a witness, exactly half of the voters can be one too. Elections,
+//! A majority always is. With a witness, a [half](crate::witness) can be one too. Elections,
 //! commits, read rounds and the quorum check ask [`Quorum`], and need not know whether there is a
 //! witness. `docs/internals/witness.md` gives the reasons for its rules.
 //!
@@ -60,7 +60,7 @@ pub(crate) enum ElectionStep {
     /// Wait as long as after a lost election, or a candidate that cannot win would keep timing out
     /// first.
     BackOff,
-    /// Ask for the deciding vote, because exactly half of the voters have granted theirs.
+    /// Ask for the deciding vote, because a half has voted for the candidate.
     BreakTie(Candidacy),
 }
 
@@ -73,7 +73,7 @@ impl<'a> Quorum<'a> {
         Self { voters, log, witness, support: WitnessSupport::default() }
     }
 
-    /// Adds a leader's `support` from the witness, with which half of the voters can be a quorum.
+    /// Adds a leader's `support` from the witness.
     pub(crate) fn with_support(self, support: WitnessSupport<'a>) -> Self {
         Self { support, ..self }
     }
@@ -101,9 +101,9 @@ impl<'a> Quorum<'a> {
 
     /// Returns true if this node may count a vote that another node has granted.
     ///
-    /// With a witness, a committed entry may be on only half of the voters. A blank voter, which
-    /// has no entry from an elected leader, may have lost the only copy. No vote counts if this
-    /// node lacks the entry that the witness records as committed.
+    /// With a witness, a committed entry may be on only a half. A [blank](Term::is_blank) voter may
+    /// have lost the only copy. No vote counts if this node lacks the entry that the witness
+    /// records as committed.
     pub(crate) fn trusts_vote(&self, is_voter_blank: bool) -> bool {
         // This also applies to a retired record: a half may have committed entries under it.
         let Some(link) = self.witness else { return true };
@@ -113,7 +113,7 @@ impl<'a> Quorum<'a> {
     /// Returns the next step of `candidate`. `new_vote` is the response that was just added to
     /// `votes`, or `None` if it was a duplicate.
     ///
-    /// With a witness, exactly half of the votes is enough to ask it for the deciding one, so the
+    /// With a witness, the votes of a half are enough to ask it for the deciding one, so the
     /// candidate concedes only if a majority rejects it.
     pub(crate) fn election_step(
         &self,
@@ -143,15 +143,15 @@ impl<'a> Quorum<'a> {
         }
     }
 
-    /// Returns true if `nodes` may be in a half of the voters that, together with the witness,
-    /// decides an election or confirms a read.
+    /// Returns true if `nodes` may be in a half that, together with the witness, decides an
+    /// election or confirms a read.
     pub(crate) fn can_break_tie(&self, nodes: &[NodeId]) -> bool {
         self.tiebreaker(nodes).is_some()
     }
 
     /// Returns true if the voters for which `is_included` holds are enough to elect a leader.
     ///
-    /// Exactly half is enough if a witness can cast the deciding vote.
+    /// A half is enough if a witness can cast the deciding vote.
     pub(crate) fn could_elect(&self, is_included: impl Fn(NodeId) -> bool) -> bool {
         match self.share(is_included) {
             VoterShare::Minority => false,
@@ -162,7 +162,7 @@ impl<'a> Quorum<'a> {
 
     /// Returns true if the leader passes the quorum check with the active voters.
     ///
-    /// Exactly half is enough while the witness responds.
+    /// A half is enough while the witness responds.
     pub(crate) fn is_active(&self, is_voter_active: impl Fn(NodeId) -> bool) -> bool {
         match self.share(is_voter_active) {
             VoterShare::Minority => false,
@@ -173,8 +173,7 @@ impl<'a> Quorum<'a> {
 
     /// Returns the highest index that the leader of `term` may commit, or zero.
     ///
-    /// The entry must be on a majority, or on all of a half of the voters that the witness has
-    /// allowed to act as a quorum.
+    /// The entry must be on a majority, or on all of the granted half.
     pub(crate) fn committable_index(
         &self,
         term: Term,
@@ -189,8 +188,6 @@ impl<'a> Quorum<'a> {
     }
 
     /// Returns the latest read round that a quorum has acknowledged, or zero.
-    ///
-    /// The granted half is the half of the voters that the witness has allowed to act as a quorum.
     pub(crate) fn confirmed_round(&self, acked_round: impl Fn(NodeId) -> u64) -> u64 {
         let by_majority = reached_by_majority(self.voters, &acked_round).unwrap_or(0);
         if self.live_witness().is_none() {
@@ -230,7 +227,7 @@ impl<'a> Quorum<'a> {
     /// Returns true if `change` removes a voter that keeps up while no majority does. A half could
     /// not commit it, so it would block all later entries.
     ///
-    /// This applies only with a witness, which lets half of the voters act as a quorum.
+    /// This applies only with a witness.
     pub(crate) fn removes_needed_voter(
         &self,
         change: &[u8],
@@ -241,10 +238,9 @@ impl<'a> Quorum<'a> {
         self.voters.contains(&removed) && keeps_up(removed) && !self.is_majority(keeps_up)
     }
 
-    /// Returns true if `node`, whose log is blank, must get no entries yet. With only some of them,
-    /// it could win the witness's vote until the leader of `term` has committed without it.
-    ///
-    /// A blank log has no entry from an elected leader, as after the loss of a disk.
+    /// Returns true if `node`, whose log is [blank](Term::is_blank), must get no entries yet. With
+    /// only some of them, it could win the witness's vote until the leader of `term` has committed
+    /// without it.
     pub(crate) fn holds_back_blank(&self, node: NodeId, term: Term) -> bool {
         let has_committed = self.log.term(self.log.commit()) == Some(term);
         self.live_witness().is_some() && self.voters.contains(&node) && !has_committed
@@ -258,9 +254,8 @@ impl<'a> Quorum<'a> {
     /// Returns the highest index that the granted half may commit. The half has an entry of the
     /// leader's term, so that index may be from an earlier one.
     ///
-    /// The witness grants half of the voters the right to act as a quorum. They commit nothing
-    /// after an unapplied membership change, nor the removal of one of them, because they may be
-    /// disjoint from a majority of the new voters.
+    /// It commits nothing after an unapplied membership change, nor the removal of one of its
+    /// voters, because it may be disjoint from a majority of the new voters.
     fn committable_by_half(&self, match_index: impl Fn(NodeId) -> Index) -> Option<Index> {
         let link = self.live_witness()?;
         let half = self.support.granted_half?;

@@ -1,5 +1,5 @@
-//! Asks the witness to decide an election in which a candidate has half of the votes, and probes
-//! the witness.
+//! Asks the witness to decide an election in which a candidate has the votes of a
+//! [half](crate::witness), and probes the witness.
 //!
 //! `quorum` decides when a candidate may use the witness's vote.
 
@@ -32,7 +32,8 @@ impl Raft {
 
     /// Processes the outcome of a request in [`Ready::witness`](crate::Ready::witness).
     ///
-    /// A candidate asks only when it has half of the votes, so the witness's vote decides its poll.
+    /// A candidate asks only when it has the votes of a half, so the witness's vote decides its
+    /// poll.
     pub fn step_witness(&mut self, response: &WitnessResponse) {
         let WitnessResponse { request, accepted, record } = response;
         let is_usable =

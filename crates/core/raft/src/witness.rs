@@ -1,8 +1,12 @@
 //! The witness's record, and the requests that it accepts.
 //!
-//! A witness lets one half of an even number of voters act as a quorum. `docs/internals/witness.md`
-//! specifies the protocol. `tiebreak` has a candidate's side, and `leader::witness_grants` the
-//! leader's.
+//! - The *witness* is a store outside the cluster that lets one half, and never both, act as a
+//!   quorum.
+//! - A *half* is exactly half of an even number of voters. It intersects every majority.
+//! - A *grant* lets one half commit without the other voters, until a *release* removes it.
+//!
+//! `docs/internals/witness.md` specifies the protocol. `tiebreak` has a candidate's side, and
+//! `leader::witness_grants` the leader's.
 //!
 //! Invariant: the half in the record, or a majority if there is no grant, has every committed
 //! entry.
@@ -39,7 +43,7 @@ pub struct WitnessPosition {
 pub struct Grant {
     /// The leader's term.
     pub term: Term,
-    /// Half of the voters, including the leader.
+    /// The half, which includes the leader.
     pub half: Vec<NodeId>,
 }
 
@@ -134,8 +138,6 @@ impl WitnessRecord {
     }
 
     /// Returns the record that results from accepting `request`.
-    ///
-    /// A grant lets half of the voters commit alone, and a release requires a majority again.
     fn after(&self, request: &WitnessRequest) -> Self {
         let WitnessRequest { from: vote, position, entry: committed, .. } = *request;
         let with_grant = |grant| Self { position, vote, grant, committed, is_retired: false };
@@ -153,11 +155,11 @@ impl WitnessRecord {
         }
     }
 
-    /// Returns true if the witness may cast the deciding vote for a candidate that has half of the
-    /// votes.
+    /// Returns true if the witness may cast the deciding vote for a candidate with the votes of a
+    /// half.
     ///
     /// It votes once per term, only for a candidate with every committed entry, and not if the
-    /// candidate has seen a newer record. A grant lets half of the voters commit alone.
+    /// candidate has seen a newer record.
     fn may_vote(&self, request: &WitnessRequest, candidacy: &Candidacy) -> bool {
         let own_term = self.position.term;
         let asked_term = request.position.term;

@@ -127,7 +127,7 @@ impl ClusterMetadata {
         }
     }
 
-    /// Removes and returns the witness (the external tiebreaker), for an export to etcd.
+    /// Removes and returns the witness, for an export to etcd.
     pub(crate) fn take_witness(&mut self) -> Option<Witness> {
         Arc::make_mut(&mut self.membership).witness.take()
     }
@@ -169,7 +169,7 @@ impl ClusterMetadata {
         // Validate against the membership first. A rejected change must not touch the v2 store,
         // because every write there advances the client-visible index.
         let outcome = membership.apply(&read);
-        // The witness's tiebreak record is valid for only one set of voters.
+        // The witness's record is valid for only one set of voters.
         if membership.conf().voters != voters {
             membership.drop_witness_record();
         }

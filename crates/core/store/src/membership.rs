@@ -120,8 +120,8 @@ impl Membership {
         self.members.get(&id)
     }
 
-    /// Returns whether `id` is a read replica: a permanent learner that serves clients. A replica
-    /// that was forced to become a voter is not.
+    /// Returns whether `id` is a [read replica](quoin_api::replica). A replica that was forced to
+    /// become a voter is not.
     pub fn is_replica(&self, id: u64) -> bool {
         self.member(id).is_some_and(Member::is_replica)
     }
@@ -155,7 +155,7 @@ impl Membership {
         &self.downgrade
     }
 
-    /// Returns the witness, if any: the external tiebreaker between two halves of the voters.
+    /// Returns the [`Witness`], if any.
     pub fn witness(&self) -> Option<&Witness> {
         self.witness.as_ref()
     }
@@ -166,14 +166,13 @@ impl Membership {
         self.witness.as_ref()?.record
     }
 
-    /// Returns whether the voters can split into two equal halves, so that a witness (an external
-    /// tiebreaker) is of use.
+    /// Returns whether the voters can split into two halves, so that a witness is of use.
     pub fn can_tie(&self) -> bool {
         self.members().filter(|member| !member.is_learner).count().is_multiple_of(2)
     }
 
-    /// Sets or removes the witness (the external tiebreaker), unless `if_url` is set and differs
-    /// from the current URL, which is empty without a witness.
+    /// Sets or removes the witness, unless `if_url` is set and differs from the current URL, which
+    /// is empty without a witness.
     fn change_witness(&mut self, change: &WitnessChange) {
         let url = self.witness.as_ref().map_or("", |witness| &witness.url);
         let applies = change.if_url.as_deref().is_none_or(|expected| expected == url);
@@ -181,14 +180,14 @@ impl Membership {
             self.witness.clone_from(&change.to);
         }
         // A member that lost its witness in a snapshot from etcd evaluates `if_url` differently. A
-        // mismatch drops the tiebreak record, so that two members never use different ones.
+        // mismatch drops the record, so that two members never use different ones.
         if !applies || !self.can_tie() {
             self.drop_witness_record();
         }
     }
 
-    /// Forgets the witness's tiebreak record, which is valid for only one set of voters. The
-    /// witness stays configured, but is unused until an entry gives it a new record.
+    /// Forgets the witness's record, which is valid for only one set of voters. The witness stays
+    /// configured, but is unused until an entry gives it a new record.
     pub(crate) fn drop_witness_record(&mut self) {
         if let Some(witness) = &mut self.witness {
             witness.record = None;
@@ -252,10 +251,8 @@ impl Membership {
         Ok(())
     }
 
-    /// Sets the published name and client URLs of a member or deferred learner. Ignores unknown
-    /// IDs.
-    ///
-    /// A deferred learner is one that apply rejected but that etcd members may have accepted.
+    /// Sets the published name and client URLs of a member or [deferred learner](learners). Ignores
+    /// unknown IDs.
     pub(crate) fn set_attributes(&mut self, id: u64, name: String, client_urls: Vec<String>) {
         if let Some(member) = self.members.get_mut(&id) {
             member.name = name;
@@ -398,8 +395,7 @@ impl MembershipChange {
 }
 
 impl Member {
-    /// Returns whether the member is a read replica: a learner that serves clients and is never
-    /// promoted.
+    /// Returns whether the member is a [read replica](quoin_api::replica).
     pub fn is_replica(&self) -> bool {
         self.is_learner && is_replica_id(self.id)
     }

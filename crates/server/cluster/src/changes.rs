@@ -406,8 +406,8 @@ impl MemberChanges {
         outcome
     }
 
-    /// Proposes the promotion unless it endangers quorum or the learner is unfit to vote. A read
-    /// replica is a permanent learner, and is never promoted.
+    /// Proposes the promotion unless it endangers quorum or the learner is unfit to vote. Rejects a
+    /// [read replica](quoin_api::replica).
     async fn promote_as_leader(&self, id: u64) -> Result<Vec<store::Member>, Error> {
         if self.member.view().membership().is_replica(id) {
             return Err(Error::MemberNotLearner);

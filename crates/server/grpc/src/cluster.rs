@@ -37,8 +37,7 @@ pub(super) async fn add(
     let urls = url_strings(&peer_urls(&request.peer_ur_ls)?);
     services.admit(&caller, Privilege::Root).await?;
 
-    // A read replica is a learner that serves clients and is never promoted. The client asks for
-    // one in the request's metadata.
+    // The client asks for a read replica in the request's metadata.
     let role = match (request.is_learner, caller.adds_replica) {
         (true, true) => SeatRole::Replica,
         (true, false) => SeatRole::Learner,

@@ -1,4 +1,5 @@
 //! The `quoinpb.Witness` service, a quoin extension used by `etcdctl witness`.
+//! [`quoin_raft::witness`] defines the witness.
 
 use std::sync::Arc;
 
@@ -13,8 +14,7 @@ use tonic::Status;
 use super::cluster::{header, to_proto};
 use super::{Caller, Reply, Services};
 
-/// Reports the witness, an external store that breaks a tie between two halves of the voters.
-/// `excluded` lists the voters that the cluster continues without.
+/// Reports the witness. `excluded` lists the voters that the cluster continues without.
 pub(super) async fn status(
     services: &Arc<Services>,
     _: WitnessStatusRequest,
@@ -40,8 +40,7 @@ pub(super) async fn status(
     Ok(WitnessStatusResponse { header, state: state.into(), url, error, excluded })
 }
 
-/// Tests the store at the URL and makes it the witness, which breaks a tie between two halves of
-/// the voters.
+/// Tests the store at the URL and makes it the witness.
 pub(super) async fn set(
     services: &Arc<Services>,
     request: WitnessSetRequest,
@@ -52,7 +51,7 @@ pub(super) async fn set(
     Ok(WitnessSetResponse { header: header(services) })
 }
 
-/// Removes the witness, the external store that breaks a tie between two halves of the voters.
+/// Removes the witness.
 pub(super) async fn remove(
     services: &Arc<Services>,
     _: WitnessRemoveRequest,

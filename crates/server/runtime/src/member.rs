@@ -359,10 +359,8 @@ impl NodeHandle {
         self.is_learner() && is_replica_id(self.id)
     }
 
-    /// Returns true if this member is a learner that is not a read replica, and so rejects most
-    /// requests.
-    ///
-    /// A read replica is a learner that serves clients.
+    /// Returns true if this member is a learner that is not a [read replica](quoin_api::replica),
+    /// and so rejects most requests.
     pub fn is_restricted(&self) -> bool {
         self.is_learner() && !is_replica_id(self.id)
     }

@@ -1,4 +1,4 @@
-//! Checks of the witness, which lets half of an even number of voters act as a quorum.
+//! Checks of the witness. `docs/internals/witness.md` defines a half and a grant.
 
 use crate::english::count;
 use crate::{Finding, FindingKind, Observed, ObservedMember};

@@ -128,9 +128,8 @@ impl MarkerReason {
 impl RefreshAction {
     /// Returns true if the action must leave space for a second copy of the database.
     ///
-    /// A running member that replaces a marker must, or it could soon have to restore the marker.
-    ///
-    /// The marker is the placeholder that replaces the database, as on a nearly full disk.
+    /// A running member that replaces a [marker](crate::etcd_db) must, or it could soon have to
+    /// restore the marker.
     #[must_use]
     pub fn needs_spare_space(self, facts: &RefreshInputs) -> bool {
         facts.origin == Some(Origin::Marker) && self != Self::Finish
@@ -233,7 +232,7 @@ impl RefreshPolicy {
     /// Returns the action after `failed` did not fit on the disk. A database that cannot be
     /// refreshed would pass for a recent one, but an append may still fit where a rewrite does not.
     ///
-    /// `Mark` replaces the stale database with a placeholder that etcd rejects.
+    /// `Mark` replaces the stale database with a marker.
     #[must_use]
     pub fn decide_without_space(failed: RefreshAction, facts: &RefreshInputs) -> RefreshAction {
         if failed == RefreshAction::Rewrite || facts.origin == Some(Origin::Marker) {
@@ -249,8 +248,8 @@ impl RefreshPolicy {
         self.reuse_until_ms = 0;
     }
 
-    /// Returns `write`, unless `member/snap/db` must be a marker, a placeholder that etcd rejects.
-    /// That is so if the copy is disabled, the member is being rebuilt, or the file is unreadable.
+    /// Returns `write`, unless `member/snap/db` must be a [marker](crate::etcd_db). That is so if
+    /// the copy is disabled, the member is being rebuilt, or the file is unreadable.
     fn unless_marked(&self, facts: &RefreshInputs, write: RefreshAction) -> RefreshAction {
         let mark = |reason| match facts.origin {
             Some(Origin::Marker) => RefreshAction::Keep,

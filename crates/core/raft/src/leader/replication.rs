@@ -90,8 +90,8 @@ impl Leader<'_> {
             return self.reset_learner(from);
         }
 
-        // A blank follower has no entry from an elected leader. With a witness, it gets none until
-        // this leader has committed, or it could be elected with a partial log.
+        // With a witness, a blank follower gets no entries until this leader has committed, or it
+        // could be elected with a partial log.
         let is_blank = reject.is_some_and(|rejection| rejection.hint_term.is_blank());
         let is_held_back = is_blank && self.quorum().holds_back_blank(from, self.term);
         let hint = reject.map(|it| self.probe_hint(it));

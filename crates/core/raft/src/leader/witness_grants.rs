@@ -1,4 +1,5 @@
-//! Obtains the witness's grants and confirmations, so that the leader can continue with a half.
+//! Obtains the witness's grants and confirmations, so that the leader can continue with a
+//! [half](crate::witness).
 //!
 //! A half commits only under a grant, which excludes the other voters from elections. So the leader
 //! asks for one only when there is something to commit. Until then the witness confirms each read

@@ -330,7 +330,7 @@ impl SegmentLocation<'_> {
     }
 }
 
-/// Opens a value file, which is a hard link to a WAL segment. It must have at least `length` bytes.
+/// Opens a [value file](values_path), which must have at least `length` bytes.
 fn open_values(
     fs: &dyn FileSystem,
     path: &Path,

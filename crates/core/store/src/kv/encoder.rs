@@ -231,8 +231,7 @@ fn around_content(outline: &Response) -> [Vec<u8>; 2] {
     }
 }
 
-/// Reads the `located` records and appends them to `buffers` as occurrences of protobuf `field`. A
-/// record is an encoded `KeyValue`, so it is copied without decoding.
+/// Reads the `located` records and appends them to `buffers` as occurrences of protobuf `field`.
 fn copy_records(
     history: &HistoryView,
     field: u32,

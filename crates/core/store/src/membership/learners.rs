@@ -56,8 +56,7 @@ impl Membership {
 
     /// Returns true if a deferred learner other than `id` has started at one of `urls`.
     ///
-    /// A deferred learner is one that apply rejected but that etcd members may have accepted. It
-    /// has a name once it has started.
+    /// A learner has a name once it has started.
     pub(super) fn is_url_deferred(&self, id: u64, urls: &[String]) -> bool {
         let mut started =
             self.deferred.iter().filter(|learner| learner.id != id && !learner.name.is_empty());
@@ -67,8 +66,8 @@ impl Membership {
     /// Admits the deferred learner that `change` promotes or removes. Returns that learner and the
     /// IDs of the members evicted because they shared a peer URL with it.
     ///
-    /// A deferred learner is one that apply rejected for the learner limit. A later change with its
-    /// ID proves that etcd members accepted it, and so rejected any other member with its URL.
+    /// A later change with its ID proves that etcd members accepted it, and so rejected any other
+    /// member with its URL.
     pub(crate) fn admit_deferred(
         &mut self,
         change: &MembershipChange,

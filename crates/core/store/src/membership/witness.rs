@@ -1,4 +1,5 @@
-//! The cluster's witness, and the log entry that changes it.
+//! The cluster's witness, and the log entry that changes it. `docs/internals/witness.md` defines
+//! the witness and its record.
 //!
 //! The entry is an update of member 0, which etcd and older releases reject without any effect.
 //!
@@ -12,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::private_keys::{read_private, write_private};
 
-/// The witness that decides between two halves of the voters.
+/// The cluster's witness setting.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Witness {
     /// Where the records are stored.

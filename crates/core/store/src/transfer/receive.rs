@@ -163,8 +163,8 @@ impl TransferReceiver {
         Err(ReceiveError::Stream("it does not continue the received records"))
     }
 
-    /// Appends a part of the head to its file. The head is a checkpoint of all state except the
-    /// keys. Regular syncs keep a large one from leaving an unsynced backlog.
+    /// Appends a part of the [head](crate::transfer) to its file. Regular syncs keep a large one
+    /// from leaving an unsynced backlog.
     fn write_head(&mut self, fs: &dyn FileSystem, payload: &[u8]) -> Result<(), ReceiveError> {
         let path = HEAD.path(&incoming::directory(&self.dir));
         let file = match self.attempt.head.take() {

@@ -107,9 +107,8 @@ impl TransferStream<'_> {
         can_resume && written > bytes_max && written < self.record_bytes - self.record_bytes / 4
     }
 
-    /// Encodes the next frame, which is of type `kind` unless the head is exhausted.
-    ///
-    /// The head is a checkpoint of all state except the keys, and follows the records.
+    /// Encodes the next frame, which is of type `kind` unless the [head](crate::transfer) is
+    /// exhausted.
     fn frame(&mut self, kind: FrameKind) -> Result<Bytes, CheckpointError> {
         let mut buffer = FrameEncoder::buffer(0);
         match kind {

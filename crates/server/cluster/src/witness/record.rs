@@ -40,8 +40,7 @@ struct GrantJson {
     half: Vec<u64>,
 }
 
-/// Encodes the witness's record as JSON. A grant names the half of the voters that may commit
-/// without a majority. A retired record becomes the fixed tombstone.
+/// Encodes the witness's record as JSON. A retired record becomes the fixed tombstone.
 pub(super) fn encode(record: &WitnessRecord) -> Bytes {
     let WitnessRecord { position, vote, grant, committed, is_retired } = record.clone();
     if is_retired {

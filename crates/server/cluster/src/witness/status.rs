@@ -30,7 +30,7 @@ pub struct WitnessStatus {
     /// Whether the witness can be used.
     pub state: WitnessState,
     /// The voters that the cluster continues without, according to the newest record that this
-    /// member has read. Unless this is empty, new writes are on only half of the voters.
+    /// member has read. Unless this is empty, new writes are on only a [half](quoin_raft::witness).
     pub excluded: Vec<u64>,
     /// Why the state is not `Ready`, or empty.
     pub error: String,
@@ -170,7 +170,7 @@ impl Observations {
     }
 
     /// Keeps the newest record, since responses can arrive out of order. Logs a change of its
-    /// grant, which lets half of the voters commit without a majority.
+    /// [grant](quoin_raft::witness).
     fn observe_record(&mut self, record: &WitnessRecord) {
         if self.record.as_ref().is_some_and(|known| known.position > record.position) {
             return;

@@ -170,7 +170,7 @@ pub(super) fn mismatch(location: &SegmentLocation<'_>, stored: &[u8]) -> Checkpo
 }
 
 impl Segment {
-    /// Fills `value` from `offset` in the value file, which is a hard link to a WAL segment.
+    /// Fills `value` from `offset` in the [value file](super::values_path).
     fn read_value(&self, value: &mut [u8], offset: u64) -> Result<(), CheckpointError> {
         // An offset that the operating system rejects would look like a transient error.
         let file = match &self.values {

@@ -132,7 +132,7 @@ impl SegmentWriter {
     }
 
     /// Appends a record without its byte range `value`. Those bytes are already at `offset` in the
-    /// value file, which is a hard link to a WAL segment.
+    /// [value file](super::values_path).
     pub(crate) fn append_linked(
         &mut self,
         record: &Record,
