@@ -7,6 +7,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quoin_tests::cluster::Member;
+use quoin_tests::ports::free_port;
 use quoin_tests::programs;
 use quoin_tests::programs::both;
 use quoin_tests::server::{Launch, START_TIMEOUT, Server, shell_code};
@@ -69,6 +70,32 @@ fn systemd_is_notified_of_ready_watchdog_and_stopping() {
             let data = dir.join(format!("{whose}.etcd"));
             std::fs::remove_dir_all(data).expect("the data directory exists");
         }
+    }
+}
+
+/// The shipped unit has a watchdog, and `DAEMON_ARGS` can name a subcommand.
+#[test]
+fn witness_and_proxies_ping_the_watchdog() {
+    let dir = TempDir::new("subcommands");
+    let upstream = format!("--endpoints=127.0.0.1:{}", free_port());
+    let listen_addr = format!("--listen-addr=127.0.0.1:{}", free_port());
+    let listen_url = format!("--listen-url=http://127.0.0.1:{}", free_port());
+
+    for arguments in [
+        &["witness", &listen_url, "--data-dir=witness"][..],
+        &["gateway", "start", &listen_addr, &upstream],
+        &["grpc-proxy", "start", &listen_addr, &upstream],
+    ] {
+        let path = dir.join(format!("{}.sock", arguments[0])).display().to_string();
+        let socket = UnixDatagram::bind(&path).expect("the path is free");
+        socket.set_read_timeout(Some(SOON)).expect("a nonzero timeout");
+        let launch = Launch::new(&programs::subject_etcd(), dir.path(), arguments[0]);
+        let launch = launch.args(arguments).env("NOTIFY_SOCKET", &path);
+        let mut server = Server::spawn(&launch.env("WATCHDOG_USEC", "400000"));
+
+        notices_until(&socket, "READY=1");
+        assert_eq!(notices_until(&socket, "WATCHDOG=1"), ["WATCHDOG=1"]);
+        server.kill();
     }
 }
 

@@ -89,7 +89,6 @@ apt-mark() {
 
 systemctl() {
     case "$*" in
-        daemon-reload) ;;
         'start etcd') start_service && await_service ;;
         'start --no-block etcd') start_service ;;
         'stop etcd' | 'disable --now etcd') stop_service ;;

@@ -23,15 +23,25 @@ pub fn run() -> Option<ExitCode> {
         quoin_log::install(logger);
     }
 
-    let on_ready = || ServiceManager::from_env().ready();
     match arguments.first()?.as_slice() {
         #[cfg(feature = "proxies")]
-        b"gateway" => Some(quoin_proxy::tcp::run(arguments, on_ready)),
+        b"gateway" => Some(supervised(|on_ready| quoin_proxy::tcp::run(arguments, on_ready))),
         #[cfg(feature = "proxies")]
-        b"grpc-proxy" => Some(quoin_proxy::grpc::run(arguments, on_ready)),
-        b"witness" => Some(quoin_witness::run(arguments, on_ready)),
+        b"grpc-proxy" => Some(supervised(|on_ready| quoin_proxy::grpc::run(arguments, on_ready))),
+        b"witness" => Some(supervised(|on_ready| quoin_witness::run(arguments, on_ready))),
         b"manual" => Some(about::manual()),
         b"completion" => Some(about::completion(&arguments[1..])),
         _ => None,
     }
+}
+
+/// Runs `serve`, which calls its argument once it is ready. Pings the service manager's watchdog
+/// meanwhile, because the shipped unit enables one.
+fn supervised(serve: impl FnOnce(fn()) -> ExitCode) -> ExitCode {
+    let watchdog = ServiceManager::from_env().start_watchdog();
+    if let Err(error) = &watchdog {
+        quoin_log::warn!("failed to ping the systemd watchdog", "error" => error.to_string());
+    }
+
+    serve(|| ServiceManager::from_env().ready())
 }
