@@ -72,7 +72,8 @@ impl HistoryGate {
 /// Returns the history in a peer's headers, which is unknown if they have none.
 #[must_use]
 pub fn claimed_history(headers: &HeaderMap) -> HistoryClaim {
-    let mut ids = super::headers::text(headers, &HISTORY).split(' ');
+    let text = headers.get(HISTORY).and_then(|value| value.to_str().ok());
+    let mut ids = text.unwrap_or_default().split(' ');
     let mut next_id = || ids.next().and_then(|id| id.parse().ok()).unwrap_or_default();
 
     let applied = next_id();
