@@ -61,6 +61,8 @@ pub(super) const COMMAND: UtlCommand = UtlCommand {
 const KEEPALIVE_TIME: Duration = Duration::from_secs(30);
 /// This also bounds a login, for which etcd hashes the password.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
+/// At the same priority as etcd, a trial delays etcd's requests on a host with few cores.
+const TRIAL_NICE: i32 = 10;
 
 pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     let flags = &invocation.flags;
@@ -74,6 +76,8 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     let settings = TrialSettings::read(flags)?;
     let launch = launch(flags)?;
 
+    // The threads that start later inherit the value.
+    quoin_platform::set_thread_nice(TRIAL_NICE);
     let mut verdict = Verdict::default();
     if let Err(reason) = try_member(invocation, settings, &launch, &mut verdict) {
         verdict.error = Some(reason);
