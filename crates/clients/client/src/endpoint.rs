@@ -3,7 +3,7 @@
 //! Parsing never fails. An invalid endpoint behaves like a server that is down, because the other
 //! endpoints may still work.
 
-use quoin_gocompat::{UrlParts, split_host_port};
+use quoin_gocompat::{dialed_host_port, split_host_port};
 
 /// A parsed endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,10 +58,9 @@ impl Endpoint {
         }
 
         if security != Security::Unspecified
-            && let Ok(url) = UrlParts::parse(text)
+            && let Some(host_port) = dialed_host_port(text)
         {
-            let address = tcp(url.authority);
-            return Self { authority: url.authority.to_owned(), address, security };
+            return Self { authority: host_port.to_owned(), address: tcp(host_port), security };
         }
 
         // etcd's client dials any other text as it is.
@@ -163,8 +162,17 @@ mod tests {
     }
 
     #[test]
+    fn any_host_may_be_in_brackets() {
+        for host in ["h", "127.0.0.1"] {
+            let endpoint = Endpoint::parse(&format!("http://[{host}]:1"));
+            assert_eq!(endpoint.address, Address::Tcp(format!("[{host}]:1")));
+            assert_eq!(endpoint.host(), host);
+        }
+    }
+
+    #[test]
     fn url_that_go_rejects_is_dialed_as_an_address() {
-        for text in ["http://h:1/%zz", "http://[h]:1", "https://a|b:1"] {
+        for text in ["http://h:x", "http://[::1]:x", "https://a|b:1"] {
             let reason = format!("address {text}: too many colons in address");
             assert_eq!(Endpoint::parse(text).address, Address::Invalid(reason));
         }

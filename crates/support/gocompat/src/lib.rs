@@ -36,4 +36,4 @@ pub use quote::{Quoted, escape_controls, hex_escape, one_line, quote, split_quot
 pub use size::{parse_size, size};
 pub use system::{connect_error_text, read_file, system_error};
 pub use timestamp::{format_rfc3339, parse_rfc3339};
-pub use url::{Scheme, Url, UrlParts, split_fragment, split_host_port};
+pub use url::{Scheme, Url, UrlParts, dialed_host_port, split_fragment, split_host_port};

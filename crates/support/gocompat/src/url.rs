@@ -269,6 +269,20 @@ impl<'a> UrlParts<'a> {
     }
 }
 
+/// Returns the host and port that a client dials for a URL, or `None` if they are malformed. The
+/// result is empty if the URL has no host.
+///
+/// Unlike [`UrlParts::parse`], this accepts a name or an IPv4 address in brackets, as etcd 3.4 does.
+pub fn dialed_host_port(url: &str) -> Option<&str> {
+    let (url, _) = split_fragment(url).ok()?;
+    let authority = UrlParts::split(url).ok()?.authority;
+    let host_port = authority.rsplit_once('@').map_or(authority, |(_, host_port)| host_port);
+
+    let without_brackets = host_port.replace(['[', ']'], "");
+    check_authority(host_port).or_else(|_| check_authority(&without_brackets)).ok()?;
+    Some(host_port)
+}
+
 /// Splits a URL at its first `#`.
 ///
 /// # Errors

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use quoin_gocompat::{UrlParts, split_host_port};
+use quoin_gocompat::{dialed_host_port, split_host_port};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct HostPort {
@@ -32,8 +32,5 @@ impl fmt::Display for HostPort {
 
 /// Returns the `host:port` part of an endpoint, which may be a URL.
 pub(crate) fn host_port(endpoint: &str) -> &str {
-    match UrlParts::parse(endpoint) {
-        Ok(url) if !url.authority.is_empty() => url.authority,
-        Ok(_) | Err(_) => endpoint,
-    }
+    dialed_host_port(endpoint).filter(|host_port| !host_port.is_empty()).unwrap_or(endpoint)
 }

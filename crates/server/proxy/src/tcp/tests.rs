@@ -38,6 +38,7 @@ fn addresses_parse_with_or_without_a_scheme() {
         ("[::1]:1", "[::1]:1"),
         ("HTTP://u:p@a:1", "a:1"),
         ("http://[::1]:2379/", "[::1]:2379"),
+        ("http://[127.0.0.1]:1", "127.0.0.1:1"),
         (":1", ":1"),
     ] {
         let read = HostPort::parse(host_port(endpoint)).map(|address| address.to_string());
@@ -46,7 +47,6 @@ fn addresses_parse_with_or_without_a_scheme() {
     for endpoint in ["", "a", "http://a", "::1:2379", "[::1]", "[::1:1", "a]:1", "a:b", "a:65536"] {
         assert_eq!(HostPort::parse(host_port(endpoint)), None, "{endpoint}");
     }
-    assert_eq!(host_port("http://[a]:1"), "http://[a]:1", "Go rejects this URL");
 }
 
 #[tokio::test]
