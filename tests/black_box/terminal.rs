@@ -104,6 +104,13 @@ fn failed_request_shows_a_person_its_cause_and_no_log_line() {
         let logged = whole_screen(&subject_etcdctl(), &nowhere, &line, PROGRAMS[0]);
         assert!(logged.contains(LOG_LINE) && !logged.contains("Cause: "), "{logged}");
     }
+
+    // These log no attempts.
+    for command in ["du", "witness status", "lease keep-alive --once 1"] {
+        let line = format!("{command} --command-timeout=500ms");
+        let shown = whole_screen(&subject_etcdctl(), &nowhere, &line, PERSON);
+        assert!(shown.contains(&cause), "{command}: {shown}");
+    }
 }
 
 /// Runs a shell line on a pseudo-terminal in the cluster's directory. For each step, waits for the

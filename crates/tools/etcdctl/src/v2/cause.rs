@@ -15,7 +15,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quoin_api::error::Error as EtcdError;
 use quoin_cli::exit::Exit;
-use quoin_cli::output;
+use quoin_cli::{output, progress};
 use quoin_client::v2::fetch;
 use quoin_client::{Client, Code, ConnectFailure, ConnectStage, Error, Options, Tls};
 use quoin_gocompat::UrlParts;
@@ -78,9 +78,16 @@ pub(crate) fn is_generic(exit: &Exit) -> bool {
 
 /// Prints the root cause of `exit` if it is one of the generic connection errors.
 pub(crate) fn explain(exit: &Exit) {
-    // Any error but a deadline already is that of the last attempt.
-    if !matches!(exit.cause(), Some(Error::Deadline { .. })) {
-        ATTEMPTS.lock().clear();
+    match exit.cause() {
+        // Some commands report no attempts.
+        Some(error @ Error::Deadline { .. }) => {
+            let is_unreported = ATTEMPTS.lock().is_empty();
+            if is_unreported && progress::is_interactive() {
+                note_attempt("", error);
+            }
+        }
+        // Any other error already is that of the last attempt.
+        Some(_) | None => ATTEMPTS.lock().clear(),
     }
 
     // Scripts that set `ETCDCTL_API=2` get exactly the output of etcd's v2 tool.
