@@ -139,10 +139,11 @@ function setUpSession() {
 
 /** Names the cluster and the user, so that the tabs of two clusters do not look alike. */
 function showTarget() {
-  const { context } = api.settings;
+  const { context, cluster } = api.settings;
   const { clusterId } = monitor.state;
   const byId = clusterId && `cluster ${format.id(clusterId)}`;
-  const names = [context ? `context ${context}` : byId, api.userText()];
+  // With a context, `cluster` also names any endpoints that override it.
+  const names = [context ? cluster : byId, api.userText()];
   patch(find("#target"), names.filter(Boolean).join(", "));
 }
 
