@@ -141,8 +141,11 @@ fn restored_cluster_is_held_with_either_tool() {
 
 /// The cluster version stays at 3.0 while a member has never started.
 #[test]
-fn etcd_3_4_survives_auth_status_in_an_undecided_cluster() {
+fn etcd_3_4_applies_auth_requests_in_an_undecided_cluster() {
     let mut cluster = Cluster::prepare(&reference_v2_etcd(), 3, "held-undecided");
+    // With a configuration file, etcd 3.4 does not serve JSON.
+    cluster.uses_flags = true;
+    cluster.set_all(&[("bcrypt-cost", "4")]);
     (0..2).for_each(|position| cluster.spawn(position));
     cluster.ctl(0).until_ok(&["put", "a", "1"]);
     let version = || cluster_version(&cluster.members[0]);
@@ -151,6 +154,18 @@ fn etcd_3_4_survives_auth_status_in_an_undecided_cluster() {
     cluster.switch(0, &subject_etcd());
     cluster.ctl(0).until_ok(&["auth", "status"]);
     cluster.ctl(1).until_ok(&["put", "a", "2"]);
+
+    // It would read a hash as an empty password.
+    cluster.ctl(0).ok_lines(&["user add root:secret", "user grant-role root root", "auth enable"]);
+    let url = &cluster.members[1].client_url;
+    let login = |password: &str| {
+        let body = format!(r#"{{"name":"root","password":"{password}"}}"#);
+        let request = http::Request::new("POST", "/v3/auth/authenticate").header("Host", "etcd");
+        let response = http::Connection::new(url).send(&request.body("application/json", &body));
+        response.expect("etcd responds").text()
+    };
+    wait::until_value("etcd accepts the password", || login("secret"), |it| it.contains("token"));
+    assert!(login("").contains("invalid user ID or password"));
 }
 
 /// `downgrade enable` undoes this step, so it needs no command.

@@ -110,6 +110,16 @@ pub(crate) fn form(
     }
 }
 
+/// Returns whether a peer may be etcd 3.4, while the cluster version is undecided.
+///
+/// A peer that has never started does not count, because every new cluster has one for a while.
+pub(crate) fn may_run_etcd_3_4(others: &VersionsByPeer, has_started: impl Fn(u64) -> bool) -> bool {
+    others.iter().any(|(id, program)| match program {
+        Some(program) => program.version.allows_etcd_3_4(),
+        None => has_started(*id),
+    })
+}
+
 /// Returns the reason to reject a client's v2 request if a member cannot, or might not be able to,
 /// apply it.
 ///
@@ -223,6 +233,20 @@ mod tests {
             expected,
             "{version:?} {peer_versions:?}"
         );
+    }
+
+    #[test]
+    fn a_silent_peer_may_be_etcd_3_4_only_if_it_has_started() {
+        for (peer, has_started, expected) in [
+            (Some("3.4.23"), true, true),
+            (Some("3.5.33"), true, false),
+            (QUOIN, true, false),
+            (None, true, true),
+            (None, false, false),
+        ] {
+            let found = may_run_etcd_3_4(&others(&[QUOIN, peer]), |_| has_started);
+            assert_eq!(found, expected, "{peer:?} {has_started}");
+        }
     }
 
     #[test]

@@ -17,7 +17,9 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::member_report::{self, MemberReport, ReportFailure};
 use crate::peer_http::PeerError;
-use crate::peer_versions::{PeerVersion, V2Rejection, VersionsByPeer, v2_rejection};
+use crate::peer_versions::{
+    PeerVersion, V2Rejection, VersionsByPeer, may_run_etcd_3_4, v2_rejection,
+};
 
 /// The interval between rounds, which is that of an etcd leader's requests for versions.
 const PERIOD: Duration = Duration::from_secs(4);
@@ -107,6 +109,15 @@ impl PeerView {
 
         let reports = join_all(peers.iter().map(|peer| self.fetch(peer))).await;
         PeerRound { as_leader, reports: peers.iter().map(|peer| peer.id).zip(reports).collect() }
+    }
+
+    /// Polls the peers, and returns whether one may be etcd 3.4.
+    pub async fn may_run_etcd_3_4(&self) -> bool {
+        let others = self.ask_all().await.versions();
+
+        let view = self.member.peek();
+        let has_started = |id| view.membership().member(id).is_some_and(|it| !it.name.is_empty());
+        may_run_etcd_3_4(&others, has_started)
     }
 
     /// Returns the reason to reject client v2 requests, if a member may crash when it applies one.

@@ -48,7 +48,7 @@ pub(super) async fn status(
 ) -> Reply<AuthStatusResponse> {
     // A cluster whose version is not yet decided may have an etcd 3.4 too.
     let version = services.member.peek().membership().version();
-    if allows_etcd_3_4(services) || version <= Some(ClusterVersion::UNDECIDED) {
+    if version <= Some(ClusterVersion::UNDECIDED) || allows_etcd_3_4(services).await {
         return read_status(services, &caller).await;
     }
 
@@ -121,7 +121,7 @@ pub(super) async fn add_user(
 ) -> Reply<AuthUserAddResponse> {
     let has_password = request.options.is_none_or(|options| !options.no_password);
     // Keep the plaintext out of the log, unless an etcd 3.4 member needs it.
-    if allows_etcd_3_4(services) {
+    if allows_etcd_3_4(services).await {
         request.hashed_password.clear();
     } else if has_password {
         let password = std::mem::take(&mut request.password);
@@ -139,7 +139,7 @@ pub(super) async fn change_password(
     caller: Caller,
 ) -> Reply<AuthUserChangePasswordResponse> {
     // Keep the plaintext out of the log, unless an etcd 3.4 member needs it.
-    if allows_etcd_3_4(services) {
+    if allows_etcd_3_4(services).await {
         if request.password.is_empty() && !request.hashed_password.is_empty() {
             return Err(Status::failed_precondition(
                 "etcdserver: cluster version 3.4 has no hashed passwords; send the password, or \
@@ -206,8 +206,12 @@ pub(super) async fn roles(
 ///
 /// It crashes on `AuthStatus`. It also ignores a hashed password, and would let the user log in
 /// without one, so entries carry the plaintext password, as its own entries do.
-fn allows_etcd_3_4(services: &Services) -> bool {
-    services.member.peek().membership().version().is_some_and(ClusterVersion::allows_etcd_3_4)
+async fn allows_etcd_3_4(services: &Services) -> bool {
+    let version = services.member.peek().membership().version();
+    match version {
+        Some(version) if version > ClusterVersion::UNDECIDED => version.allows_etcd_3_4(),
+        Some(_) | None => services.changes.health().peers.may_run_etcd_3_4().await,
+    }
 }
 
 /// Hashes a new password. Hashing is expensive, so the caller's permission is checked first.

@@ -144,7 +144,7 @@ impl<'a> Comparison<'a> {
         let members = member.call(member.client.member_list(false))?.members;
         let own_id = self.shadow.identity.node.0;
         let surveyed = self.peers.survey(self.trial, own_id, &members, &mut verdict.preflight);
-        verdict.preflight.check_started(&members);
+        verdict.preflight.check_started(&members, &view);
         verdict.preflight.check_cluster(config, &surveyed, &view);
 
         self.round_revision = revision;

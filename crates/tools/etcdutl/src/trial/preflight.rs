@@ -11,7 +11,7 @@ use quoin_config::{Config, ConfigProblem, ProblemSeverity};
 use quoin_datadir::DataDir;
 use quoin_diagnose::{Diagnosis, FindingKind, Observed, ObservedMember, ScrapedMetrics};
 use quoin_gocompat::size;
-use quoin_store::View;
+use quoin_store::{ClusterVersion, View};
 use serde::{Serialize, Serializer};
 
 use super::verdict::Needs;
@@ -113,13 +113,18 @@ impl Preflight {
         self.check_v2(config, view);
     }
 
-    /// Reports the members that have never started, in place of those of the previous round.
-    pub(super) fn check_started(&mut self, members: &[Member]) {
+    /// Reports members that have never started, or never all at once. Replaces the findings of the
+    /// previous round.
+    pub(super) fn check_started(&mut self, members: &[Member], view: &View) {
         const SUBJECT: &str = "never started";
         self.0.remove(&(Check::Version, SUBJECT.to_owned()));
 
+        if view.membership().version() == Some(ClusterVersion::UNDECIDED) {
+            let message = "the cluster version is 3.0, which quoin does not hold; run all members \
+                           at once, so that etcd raises it";
+            self.add(Check::Version, SUBJECT, Status::Error, message);
+        }
         for member in members.iter().filter(|member| member.client_ur_ls.is_empty()) {
-            // With such a voter, the cluster version may still be 3.0, which quoin does not hold.
             let status = if member.is_learner { Status::Warning } else { Status::Error };
             let message = format!("member {:x} has never started; start or remove it", member.id);
             self.add(Check::Version, SUBJECT, status, message);
