@@ -47,6 +47,20 @@ fn reports_a_variable_v2_data_old_permissions_and_a_diverged_member() {
     println!("{log}");
 }
 
+#[test]
+fn suggests_no_setting_that_stops_the_running_etcd() {
+    let mut cluster = Cluster::prepare(&programs::etcd_3_5(), 1, "trial-advice");
+    cluster.uses_flags = true;
+    cluster.set_all(&[("experimental-initial-corrupt-check", "true")]);
+    cluster.start_all().unwrap();
+
+    let (code, verdict) = RunningTrial::beside(&mut cluster).stop();
+    let preflight = verdict["preflight"].to_string();
+    assert_eq!(code, 0, "{verdict}");
+    assert!(preflight.contains("ETCD_ENABLE_V2=false"), "{preflight}");
+    assert!(!preflight.contains("obsolete"), "{preflight}");
+}
+
 /// quoin defers a second learner until it starts, which is no difference.
 #[test]
 fn reports_members_that_have_never_started() {

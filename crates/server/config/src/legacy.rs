@@ -88,6 +88,9 @@ const TABLE: &[LegacyFlag] = &[
     old("proxy-write-timeout", Ignored { is_bool: false }),
 ];
 
+/// The words between a legacy flag and its replacement in [`advice`].
+pub(super) const USE_INSTEAD: &str = "is obsolete; use";
+
 const fn old(name: &'static str, action: LegacyAction) -> LegacyFlag {
     LegacyFlag { name, action }
 }
@@ -100,12 +103,14 @@ pub(super) fn find(name: &str) -> Option<&'static LegacyFlag> {
 /// Returns what to use instead of `name`, or `None` if it is not a legacy flag.
 pub(super) fn advice(name: &str) -> Option<String> {
     let instead = match find(name)?.action {
-        Renamed(target) => format!("; use {target}"),
-        Gate(feature) => format!("; use the feature gate {}", feature.name()),
-        Debug => "; use log-level".to_owned(),
-        Ignored { .. } | IgnoredIf(_) => " and has no effect".to_owned(),
+        Renamed(target) => target.to_owned(),
+        Gate(feature) => format!("the feature gate {}", feature.name()),
+        Debug => "log-level".to_owned(),
+        Ignored { .. } | IgnoredIf(_) => {
+            return Some(format!("{name} is obsolete and has no effect"));
+        }
     };
-    Some(format!("{name} is obsolete{instead}"))
+    Some(format!("{name} {USE_INSTEAD} {instead}"))
 }
 
 /// Returns the names of all legacy flags.

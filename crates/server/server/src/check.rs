@@ -76,7 +76,11 @@ pub fn as_replacement(
         complete(config, &mut report);
         examine(config, &ignored, &mut report);
     }
-    (config, report.into_problems())
+
+    // The etcd that runs now, or after a rollback, may exit on a newer name.
+    let mut problems = report.into_problems();
+    problems.retain(|problem| !problem.suggests_newer_name());
+    (config, problems)
 }
 
 /// Fills in the defaults that depend on other settings or on the host.

@@ -5,6 +5,8 @@ use std::fmt;
 
 use quoin_gocompat::escape_controls;
 
+use crate::legacy;
+
 /// How serious a problem is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProblemSeverity {
@@ -25,6 +27,14 @@ pub struct ConfigProblem {
     pub severity: ProblemSeverity,
     /// The description, which contains no password or private key.
     pub message: String,
+}
+
+impl ConfigProblem {
+    /// Returns whether this only recommends the newer name of a setting that still works.
+    #[must_use]
+    pub fn suggests_newer_name(&self) -> bool {
+        self.severity == ProblemSeverity::Warning && self.message.contains(legacy::USE_INSTEAD)
+    }
 }
 
 impl fmt::Display for ConfigProblem {

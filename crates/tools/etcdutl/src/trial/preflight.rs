@@ -240,7 +240,9 @@ impl Preflight {
             ),
             (false, true) if !config.v2_is_explicit => (
                 Status::Warning,
-                "there is no v2 data, but quoin serves that API unless you set enable-v2 to false",
+                // etcd 3.6 and later exit on the flag, but ignore the variable and the key.
+                "there is no v2 data, but quoin serves that API unless you set \
+                 ETCD_ENABLE_V2=false, or enable-v2: false in a configuration file",
             ),
             (false, _) => (Status::Ok, "there is no v2 data"),
         };
