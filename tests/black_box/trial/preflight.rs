@@ -32,6 +32,9 @@ fn reports_a_variable_v2_data_old_permissions_and_a_diverged_member() {
     std::fs::write(cluster.dir().join("password"), "secret").unwrap();
 
     let pid = pid_flag(&mut cluster);
+    let anonymous = command(cluster.dir(), &[pid.as_str()]);
+    Server::spawn(&anonymous).expect_failure(&["is empty; pass --user and --password-file"]);
+
     let flags = [pid.as_str(), "--duration=1ms", "--user=root", "--password-file=password"];
     let log = Server::spawn(&command(cluster.dir(), &flags)).expect_failure(&[
         "error    configuration   ETCD_BACKUP_RETENTION",

@@ -98,6 +98,10 @@ impl Trial {
                 ended => return ended,
             };
             let has_started = verdict.compared.snapshots > 0;
+            if !has_started && reason.contains(EtcdError::UserEmpty.message()) {
+                let reason = format!("{reason}; pass --user and --password-file");
+                return Err(Interruption::Failed(reason));
+            }
             if !has_started && (attempt == FIRST_SNAPSHOT_ATTEMPTS || self.is_over()) {
                 return Err(Interruption::Failed(reason));
             }

@@ -8,6 +8,8 @@ use quoin_gocompat::yaml::{self, YamlNode};
 use crate::files::failed;
 
 const FILE_BYTES_MAX: u64 = 16 << 20;
+/// The field of a container that sets variables without naming them.
+const ENV_FROM: &str = "envFrom";
 
 /// How etcd is started.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -68,12 +70,28 @@ impl Launch {
                 launch.unknown_env.push(name);
             }
         }
-        if !items(field(container, "envFrom")).is_empty() {
-            launch.unknown_env.push("envFrom".to_owned());
+        if !items(field(container, ENV_FROM)).is_empty() {
+            launch.unknown_env.push(ENV_FROM.to_owned());
         }
 
         launch.args = command_line(container).iter().map(|word| launch.expand(word)).collect();
+        launch.check_expanded()?;
         Ok(launch)
+    }
+
+    /// Fails if a setting refers to a variable whose value only Kubernetes knows.
+    fn check_expanded(&self) -> Result<(), String> {
+        let has_any = self.unknown_env.iter().any(|name| name == ENV_FROM);
+        let is_unknown = |name: &&str| has_any || self.unknown_env.iter().any(|it| it == name);
+
+        let etcd_env = self.env.iter().filter(|(name, _)| name.starts_with("ETCD_"));
+        let settings = self.args.iter().chain(etcd_env.map(|(_, value)| value));
+        let references = settings.flat_map(|setting| setting.split("$(").skip(1));
+        let mut names = references.filter_map(|rest| Some(rest.split_once(')')?.0));
+        match names.find(is_unknown) {
+            Some(name) => Err(format!("only Kubernetes knows $({name}); use --pid instead")),
+            None => Ok(()),
+        }
     }
 
     /// Replaces each `$(NAME)` of a known variable, as Kubernetes does.
@@ -134,7 +152,7 @@ mod tests {
             "spec:
   containers:
   - {name: sidecar, command: [backup]}
-  - command: [/usr/local/bin/etcd, --name=$(NODE)]
+  - command: [/usr/local/bin/etcd, --name=a]
     args: [--data-dir=$(DIR)/data]
     env:
     - {name: DIR, value: /var/lib/etcd}
@@ -142,9 +160,21 @@ mod tests {
 ",
         );
         let launch = launch.unwrap();
-        assert_eq!(launch.args[1..], ["--name=$(NODE)", "--data-dir=/var/lib/etcd/data"]);
+        assert_eq!(launch.args[1..], ["--name=a", "--data-dir=/var/lib/etcd/data"]);
         assert_eq!(launch.env, [("DIR".to_owned(), "/var/lib/etcd".to_owned())]);
         assert_eq!(launch.unknown_env, ["NODE"]);
+    }
+
+    #[test]
+    fn a_reference_to_an_unknown_variable_is_rejected() {
+        for container in [
+            "command: [etcd, --name=$(A)], env: [{name: A, valueFrom: {}}]",
+            "command: [etcd], env: [{name: A, valueFrom: {}}, {name: ETCD_NAME, value: $(A)}]",
+            "command: [etcd, --name=$(A)], envFrom: [{}]",
+        ] {
+            let error = of_pod(&format!("spec: {{containers: [{{{container}}}]}}")).unwrap_err();
+            assert_eq!(error, "only Kubernetes knows $(A); use --pid instead", "{container}");
+        }
     }
 
     #[test]
