@@ -117,6 +117,11 @@ fn a_restore_on_each_host_gives_one_cluster() {
     let restore = "etcdutl restore --config-file /etc/etcd/etcd.yaml";
     shell.run("ssh m1 ls /var/lib/etcd | grep -v old-", "");
     shell.run(&format!("ssh m1 {restore} 2> choice; grep keys choice | cut -c12-13"), "2\n3\n3");
+    shell.run(&format!("ssh m1 {restore} --data-dir=/var/lib/etcd/new/data &> /dev/null"), "");
+    shell.run(
+        "ssh m1 'ls -d /var/lib/etcd/new*; find /var/lib/etcd ! -user etcd'",
+        "/var/lib/etcd/new",
+    );
     let choice = "$(grep -o -e '--timeline [0-9a-f-]*$' choice | tail -n 1)";
     shell.run(&format!("for m in m1 m2; do ssh $m {restore} {choice} &> /dev/null; done"), "");
     shell.follow(&[START]);

@@ -19,6 +19,8 @@ pub(crate) struct Handover {
     group: u32,
     /// The data directory and the WAL directory, or the highest parent that each of them lacks.
     roots: Vec<PathBuf>,
+    /// The roots that did not exist.
+    new_roots: Vec<PathBuf>,
 }
 
 impl Handover {
@@ -36,14 +38,23 @@ impl Handover {
         if let Some(wal_dir) = wal_dir {
             roots.push(highest_new(&std::path::absolute(wal_dir).ok()?)?);
         }
-        Some(Self { user: owner.uid(), group: owner.gid(), roots })
+        let new_roots = roots.iter().filter(|root| !root.exists()).cloned().collect();
+        Some(Self { user: owner.uid(), group: owner.gid(), roots, new_roots })
     }
 
     /// Changes the owner of everything in the directories that belongs to root.
     pub(crate) fn apply(&self) -> Result<(), String> {
-        self.roots.iter().try_for_each(|root| {
-            self.give(root, DEPTH_MAX).map_err(|error| failed("chown", root, &error))
-        })
+        self.roots.iter().try_for_each(|root| self.give_root(root))
+    }
+
+    /// Like [`Self::apply`] after a failure, for only the directories that the command has created.
+    pub(crate) fn apply_to_new(&self) -> Result<(), String> {
+        let mut created = self.new_roots.iter().filter(|root| root.exists());
+        created.try_for_each(|root| self.give_root(root))
+    }
+
+    fn give_root(&self, root: &Path) -> Result<(), String> {
+        self.give(root, DEPTH_MAX).map_err(|error| failed("chown", root, &error))
     }
 
     /// Follows no symbolic link, and changes a directory last, so that its new owner cannot replace

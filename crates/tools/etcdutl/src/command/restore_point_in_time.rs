@@ -100,18 +100,38 @@ pub(super) fn restore_target(flags: &FlagValues) -> Result<RestoreTarget, Exit> 
 pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     let has_members_from_file = config_file::supplies_members(&invocation.flags);
     let invocation = &checked(invocation)?;
-    let (flags, fs) = (&invocation.flags, &invocation.fs);
-    let has_config_file = flags.is_set(CONFIG_FILE.name);
+    let flags = &invocation.flags;
     let target = restore_target(flags)?;
     let members = Destination::all(flags).map_err(Exit::bad_arguments)?;
-    let backup = BackupListing::open(invocation)?;
     let handover = Handover::plan(&members[0].data_dir, members[0].wal_dir.as_deref());
-    let handover = handover.filter(|_| has_config_file);
+    let handover = handover.filter(|_| flags.is_set(CONFIG_FILE.name));
+
+    let restored = restore(invocation, target, &members, has_members_from_file);
+    // A failure can leave new parent directories, which would hide the owner from the next attempt.
+    let handed_over = handover.as_ref().map_or(Ok(()), |handover| match restored {
+        Ok(_) => handover.apply(),
+        Err(_) => handover.apply_to_new(),
+    });
+    let report = restored?;
+    handed_over.map_err(Exit::failure)?;
+    output::print(&report)
+}
+
+/// Writes the members, and returns the report.
+fn restore(
+    invocation: &UtlInvocation,
+    target: RestoreTarget,
+    members: &[Destination],
+    has_members_from_file: bool,
+) -> Result<String, Exit> {
+    let (flags, fs) = (&invocation.flags, &invocation.fs);
+    let has_config_file = flags.is_set(CONFIG_FILE.name);
+    let backup = BackupListing::open(invocation)?;
 
     let plan = members[0].plan(fs.as_ref(), &backup, target)?;
     let scratches = members.iter().map(|member| member.claim(fs.as_ref()));
     let scratches: Vec<Scratch> = scratches.collect::<Result<_, _>>().map_err(Exit::failure)?;
-    for member in &members {
+    for member in members {
         remove_permission(fs.as_ref(), &member.data_dir).map_err(Exit::failure)?;
     }
     let store = quoin_backup::restore(&backup.repository, &plan, &scratches[0]);
@@ -146,7 +166,6 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
         member.publish(fs.as_ref(), scratch).map_err(Exit::failure)?;
         lines.push(format!("Member {}: {}", member.name, member.data_dir.display()));
     }
-    handover.as_ref().map_or(Ok(()), Handover::apply).map_err(Exit::failure)?;
     if has_others {
         lines.push(format!("Restore the other members with: {point}"));
     }
@@ -158,7 +177,7 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     if had_witness {
         output::eprint(WITNESS);
     }
-    output::print(&(lines.join("\n") + "\n"))
+    Ok(lines.join("\n") + "\n")
 }
 
 /// Asks the operator to check the time of the latest state, because a backup that has lost its
