@@ -283,6 +283,11 @@ fn reports_expiring_and_expired_certificates() {
         let trusted = format!("--cacert={}", authority.path("ca.pem"));
         check(&[member.client_url], &[&trusted], expected);
     }
+
+    let mut member = Member::single_member(dir.path(), "peer");
+    member.secure_peers(&authority, "ending");
+    let _server = member.launch_by_flags(&programs::subject_etcd(), dir.path()).start();
+    check(&[member.client_url], &[], &["certificate-ending"]);
 }
 
 #[test]

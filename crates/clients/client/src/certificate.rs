@@ -61,7 +61,8 @@ pub async fn certificate_of(
     // Skip verification so that expired certificates can be inspected. No data is sent on this
     // connection.
     let trusting = Tls { trusts_all: true, trusted_ca_file: String::new(), ..tls };
-    let handshake = Handshake::new(&trusting, AlpnProtocols::Http2)?;
+    // A peer port that has only HTTP/1.1 would reject HTTP/2 before it sends its certificate.
+    let handshake = Handshake::new(&trusting, AlpnProtocols::Http2AndHttp1)?;
     let stream = timeout(limit, handshake.make(Socket::Tcp(socket), endpoint.host())).await;
     let stream = stream.ok().and_then(Result::ok);
     Ok(stream.and_then(|stream| stream.peer_validity()).map(Validity::from))
