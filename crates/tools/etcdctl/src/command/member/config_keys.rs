@@ -1,8 +1,8 @@
 //! A new member's settings as keys of a configuration file, which ignores the variables.
 
 const CONFIG_FILE: &str = "\
-A member with --config-file ignores these variables. Set these keys in its file before you start it;
-with `initial-cluster-state: new`, it could bootstrap a second cluster or take an old ID:";
+A member with --config-file ignores these variables. Unless its file has found-once, set these keys
+in it before you start it, or it could bootstrap a second cluster or take an old ID:";
 
 /// Restates `variables`, which has lines of the form `ETCD_SOME_NAME="value"`, as YAML keys.
 pub(super) fn config_keys(variables: &str) -> String {
