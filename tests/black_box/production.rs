@@ -127,7 +127,7 @@ fn a_restore_on_each_host_gives_one_cluster() {
     shell.follow(&[START]);
     shell.expect_keys("/app/limit fourth third");
 
-    let recover = "sudo -u etcd etcdutl recover --config-file /etc/etcd/etcd.yaml --yes";
+    let recover = "runuser -u etcd -- etcdutl recover --config-file /etc/etcd/etcd.yaml --yes";
     shell.run("for m in m1 m2 m3; do ssh $m systemctl stop etcd; done", "");
     shell.run(&format!("ssh m1 {recover} | grep -c Remove:; ssh m1 systemctl start etcd"), "2");
     shell.expect_keys("/app/limit fourth third");

@@ -63,9 +63,9 @@ scp() {
     cp -r "${paths[@]}"
 }
 
-# Only `sudo -u etcd COMMAND`.
-sudo() {
-    (exec_as_etcd "${@:3}")
+# Only `runuser -u etcd -- COMMAND`.
+runuser() {
+    (exec_as_etcd "${@:4}")
 }
 
 exec_as_etcd() {
@@ -136,7 +136,7 @@ show_logs() {
     tail -n 6 "$HOSTS"/m?/lib/log | cut -c -400
 }
 
-export -f enter sudo exec_as_etcd apt apt-mark systemctl
+export -f enter runuser exec_as_etcd apt apt-mark systemctl
 export -f start_service await_service stop_service is_running
 install -d -m 777 "$HOSTS/shared/backups"
 for host in m1 m2 m3 m4; do make_host $host; done
