@@ -77,7 +77,8 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     let launch = launch(flags)?;
 
     // The threads that start later inherit the value.
-    quoin_platform::set_thread_nice(TRIAL_NICE);
+    let nice = rustix::process::getpriority_process(None).unwrap_or_default();
+    quoin_platform::set_thread_nice(nice.max(TRIAL_NICE));
     let mut verdict = Verdict::default();
     if let Err(reason) = try_member(invocation, settings, &launch, &mut verdict) {
         verdict.error = Some(reason);
