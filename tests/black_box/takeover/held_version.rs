@@ -4,6 +4,7 @@ use std::path::Path;
 
 use quoin_tests::cluster::{Cluster, Member, make_leader};
 use quoin_tests::load::{Load, runtime};
+use quoin_tests::member_files::contents;
 use quoin_tests::programs::{
     etcd_3_5, previous_etcd, reference_v2_etcd, reference_v2_etcdctl, subject_etcd, subject_etcdutl,
 };
@@ -166,6 +167,25 @@ fn etcd_3_4_applies_auth_requests_in_an_undecided_cluster() {
     };
     wait::until_value("etcd accepts the password", || login("secret"), |it| it.contains("token"));
     assert!(login("").contains("invalid user ID or password"));
+}
+
+#[test]
+fn new_cluster_hashes_passwords_before_all_members_have_started() {
+    let mut cluster = Cluster::prepare(&subject_etcd(), 3, "held-new");
+    cluster.set_all(&[("bcrypt-cost", "4")]);
+    (0..2).for_each(|position| cluster.spawn(position));
+    cluster.ctl(0).until_ok(&["put", "a", "1"]);
+    let version = || cluster_version(&cluster.members[0]);
+    wait::until_value("the version is 3.0", version, |found| found == "3.0.0");
+
+    cluster.ctl(0).ok(&["user", "add", "alice:clear-text"]);
+    cluster.stop(0);
+    let files = contents(&cluster.members[0].data_dir.join("member/wal"));
+    let is_logged = |text: &str| {
+        files.values().any(|bytes| bytes.windows(text.len()).any(|it| it == text.as_bytes()))
+    };
+    assert!(is_logged("alice"));
+    assert!(!is_logged("clear-text"));
 }
 
 /// `downgrade enable` undoes this step, so it needs no command.

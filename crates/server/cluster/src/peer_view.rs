@@ -113,10 +113,13 @@ impl PeerView {
 
     /// Polls the peers, and returns whether one may be etcd 3.4.
     pub async fn may_run_etcd_3_4(&self) -> bool {
-        let others = self.ask_all().await.versions();
+        self.ask_all().await;
+        let others = self.last_versions();
 
+        // An initial member has a name before it starts, but no client URLs.
         let view = self.member.peek();
-        let has_started = |id| view.membership().member(id).is_some_and(|it| !it.name.is_empty());
+        let has_started =
+            |id| view.membership().member(id).is_some_and(|it| !it.client_urls.is_empty());
         may_run_etcd_3_4(&others, has_started)
     }
 

@@ -67,7 +67,7 @@ pub(crate) fn check_members(
     new: &[Member],
     is_from_file: bool,
 ) -> Result<(), String> {
-    // A member has no name until it has started.
+    // An added member has no name until it has started.
     let voters = old.members().filter(|member| !member.is_learner && !member.name.is_empty());
     let old: BTreeSet<&str> = voters.map(|member| member.name.as_str()).collect();
     let new: BTreeSet<&str> = new.iter().map(|member| member.name.as_str()).collect();
