@@ -163,14 +163,16 @@ fn each_alert_fires_on_its_fault() {
     fires("etcdDatabaseQuotaLowSpace", LOW_SPACE);
     fires("etcdExcessiveDatabaseGrowth", GROWTH);
 
+    // Requests wait only if every quorum has a slow disk.
     let leader = runtime.block_on(cluster.leader());
-    let disk = HungDisk::under(cluster.server(leader).pid(), Duration::from_millis(1_500));
+    let disks = [leader, (leader + 1) % urls.len()]
+        .map(|member| HungDisk::under(cluster.server(member).pid(), Duration::from_millis(1_500)));
     let mut kv = runtime.block_on(async { rpc::kv(rpc::channel(&urls[leader], CALL_TIMEOUT)) });
     for _ in 0..6 {
         // Ignore errors: the leader may change during the stall.
         drop(runtime.block_on(kv.put(put(1))));
     }
-    drop(disk);
+    drop(disks);
     fires("etcdHighFsyncDurations", SLOW_SYNCS);
     fires("etcdGRPCRequestsSlow", SLOW_REQUESTS);
     let disk = HungDisk::slow_under(cluster.server(leader).pid(), Duration::from_millis(400));
