@@ -1,19 +1,20 @@
 //! A trial finds no difference under random requests, and accounts for every revision.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use quoin_tests::cluster::Cluster;
 use quoin_tests::compare::Session;
 use quoin_tests::generate::{Generator, splits_old_members};
 use quoin_tests::load::runtime;
+use quoin_tests::member_files::{files_under, wal_segments};
 use quoin_tests::programs::{self, slow_tests};
 use quoin_tests::rng::Rng;
-use quoin_tests::server::START_TIMEOUT;
+use quoin_tests::server::{START_TIMEOUT, Server};
 use quoin_tests::{rpc, wait};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use super::RunningTrial;
+use super::{RunningTrial, command, pid_flag};
 
 #[test]
 fn no_difference_beside_etcd_3_4() {
@@ -36,6 +37,37 @@ fn no_difference_beside_etcd_3_7() {
 }
 
 /// The trial is paused while etcd compacts its history, and then while it purges its WAL.
+#[test]
+fn starts_although_etcd_purges_its_snap_files_during_the_snapshot() {
+    let settings = [("snapshot-count", "5")];
+    let mut cluster = Cluster::start_with(&programs::reference_etcd(), 1, "trial-purge", &settings);
+    let data_dir = cluster.members[0].data_dir.clone();
+    let client = cluster.members[0].client();
+    for _ in 0..80 {
+        client.put("a", &vec![7; 1 << 20]).unwrap();
+    }
+    // Without its first segment, the WAL cannot replace a `.snap` file.
+    std::fs::remove_file(&wal_segments(&data_dir)[0]).unwrap();
+
+    let pid = pid_flag(&mut cluster);
+    let scratch = cluster.dir().join("scratch");
+    std::fs::create_dir(&scratch).unwrap();
+    let mut trial = Server::spawn(&command(cluster.dir(), &[&pid, "--duration=0", "-w", "json"]));
+    let is_snapshot = |path: &PathBuf| path.ends_with("snapshot.db");
+    wait::until("the snapshot has started", || files_under(&scratch).iter().any(is_snapshot));
+    trial.signal(Signal::STOP);
+    for path in files_under(&data_dir.join("member/snap")) {
+        if path.extension().is_some_and(|it| it == "snap") {
+            std::fs::remove_file(path).unwrap();
+        }
+    }
+    trial.signal(Signal::CONT);
+
+    trial.expect_log("comparing after revision");
+    let (code, verdict) = RunningTrial(trial).stop();
+    assert_eq!(code, 0, "{verdict}");
+}
+
 #[test]
 fn compacted_events_and_a_purged_wal_are_gaps() {
     let settings = [("max-wals", "1"), ("snapshot-count", "10")];

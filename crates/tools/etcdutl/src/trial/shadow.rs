@@ -5,9 +5,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use quoin_backup::{Error, Scratch};
-use quoin_datadir::{data_of, match_running_log};
+use quoin_datadir::{DataDir, data_of, match_running_log};
 use quoin_raft::{Entry, EntryId, Index};
-use quoin_store::{DbImport, ImportError, Store, View, WriteOptions};
+use quoin_store::{DbImport, ImportError, SnapFile, Store, View, WriteOptions};
 use quoin_vfs::{FileSystem, OsFs};
 use quoin_wal::{Tailer, WalMetadata};
 
@@ -27,6 +27,8 @@ const COLLECTED_PER_STEP: usize = 100_000;
 /// A record that etcd is writing can look corrupt, so the WAL is read again.
 const MATCH_ATTEMPTS: usize = 3;
 const MATCH_PAUSE: Duration = Duration::from_millis(500);
+/// The newest `.snap` file can be incomplete, or lack its WAL record after a crash.
+const SNAP_FILES_KEPT: usize = 3;
 /// The space for the WAL and the reserve in a member's disk size.
 const FIXED_DISK_BYTES: u64 = 512 << 20;
 
@@ -46,12 +48,13 @@ impl Shadow {
         open_log(trial, observed.committed.index, identity)?;
 
         let scratch = create_scratch(trial, identity)?;
+        let dir = keep_snap_files(trial, &scratch)?;
         let (applied, chunks) = trial.member.stream_snapshot()?;
         let stopped = || Error::Local("the trial was stopped during a snapshot".to_owned());
         let chunks = chunks.map(|chunk| if trial.is_stopped() { Err(stopped()) } else { chunk });
         let snapshot = scratch.write("snapshot.db", chunks)?;
 
-        let mut store = import(trial, &snapshot, applied)?;
+        let mut store = import(&dir, &snapshot, applied)?;
         // The store serves only one small read at a time, so it needs no cache.
         store.set_memory_budget(0);
         let tailer = open_log(trial, Index(store.applied().index), identity)?;
@@ -185,8 +188,33 @@ fn create_scratch(trial: &Trial, identity: WalMetadata) -> Result<Scratch, Inter
     Ok(scratch)
 }
 
-/// Loads `snapshot`, which includes the entry at `applied`, as a takeover of the member would.
-fn import(trial: &Trial, snapshot: &Path, applied: u64) -> Result<Store, Interruption> {
+/// Copies the member's newest `.snap` files, and returns a directory with them and its WAL.
+///
+/// The import needs a file from before the snapshot. etcd keeps only five, so it can purge all of
+/// those while it sends a large snapshot.
+fn keep_snap_files(trial: &Trial, scratch: &Scratch) -> Result<DataDir, Interruption> {
+    let kept = DataDir::new(scratch.path()).with_wal(&trial.dir.wal());
+    std::fs::create_dir_all(kept.snap()).map_err(failed)?;
+
+    let source = trial.dir.snap();
+    let unreadable = |error| Interruption::Unavailable(format!("cannot list {source:?}: {error}"));
+    let mut names = OsFs.list(&source).map_err(unreadable)?;
+    names.retain(|name| Path::new(name).extension().is_some_and(|it| it == "snap"));
+    names.sort();
+
+    for name in names.iter().rev().take(SNAP_FILES_KEPT) {
+        // etcd may be writing or purging the file. The import fails if it has no usable one.
+        if let Ok(bytes) = std::fs::read(source.join(name))
+            && SnapFile::read(&bytes).is_ok()
+        {
+            std::fs::write(kept.snap().join(name), bytes).map_err(failed)?;
+        }
+    }
+    Ok(kept)
+}
+
+/// Loads `snapshot`, which includes the entry at `applied`, as a takeover of `dir` would.
+fn import(dir: &DataDir, snapshot: &Path, applied: u64) -> Result<Store, Interruption> {
     let mut reason = String::new();
     for _ in 0..MATCH_ATTEMPTS {
         let import = match DbImport::read(&OsFs, snapshot) {
@@ -194,7 +222,7 @@ fn import(trial: &Trial, snapshot: &Path, applied: u64) -> Result<Store, Interru
             Err(ImportError::File(error)) => return Err(failed(error)),
             Err(error) => return Err(rejected("snapshot", Index(applied), 0, error)),
         };
-        match match_running_log(&OsFs, &trial.dir, snapshot, import.with_min_index(applied)) {
+        match match_running_log(&OsFs, dir, snapshot, import.with_min_index(applied)) {
             Ok(loaded) => return Ok(loaded.store),
             Err(error) => reason = error.to_string(),
         }
