@@ -22,6 +22,9 @@ use super::verdict::{Difference, Needs};
 const UNFLUSHED_BYTES_MAX: usize = 32 << 20;
 /// The rate of a flush, which may share a disk with etcd's WAL.
 const FLUSH_BYTES_PER_S: f64 = 100e6;
+/// The pace at which the imported snapshot is removed.
+const FREED_BYTES_PER_STEP: u64 = 16 << 20;
+const FREE_PAUSE: Duration = Duration::from_millis(20);
 /// The keys and records of compacted revisions that one step drops.
 const COLLECTED_PER_STEP: usize = 100_000;
 /// A record that etcd is writing can look corrupt, so the WAL is read again.
@@ -61,7 +64,7 @@ impl Shadow {
 
         let mut shadow = Self { store, tailer, identity, scratch };
         shadow.flush()?;
-        std::fs::remove_file(&snapshot).map_err(failed)?;
+        remove_in_steps(&snapshot).map_err(failed)?;
         Ok(shadow)
     }
 
@@ -229,6 +232,17 @@ fn import(dir: &DataDir, snapshot: &Path, applied: u64) -> Result<Store, Interru
         std::thread::sleep(MATCH_PAUSE);
     }
     Err(Interruption::LogLost(reason))
+}
+
+/// Removes a large file. Freeing all its blocks at once would stall etcd's syncs on the same disk.
+fn remove_in_steps(path: &Path) -> std::io::Result<()> {
+    let file = std::fs::File::options().write(true).open(path)?;
+    let steps = file.metadata()?.len() / FREED_BYTES_PER_STEP;
+    for step in (1..=steps).rev() {
+        file.set_len(step * FREED_BYTES_PER_STEP)?;
+        std::thread::sleep(FREE_PAUSE);
+    }
+    std::fs::remove_file(path)
 }
 
 /// Returns the difference that quoin rejects an entry or a snapshot.
