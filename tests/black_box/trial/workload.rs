@@ -105,6 +105,27 @@ fn compacted_events_and_a_purged_wal_are_gaps() {
     assert_eq!(verdict["last_revision"], last, "{verdict}");
 }
 
+/// A watch that catches up from far back delays etcd's writes by seconds.
+#[test]
+fn a_long_backlog_is_a_gap() {
+    let settings = [("unsafe-no-fsync", "true")];
+    let mut cluster = Cluster::start_with(&programs::reference_etcd(), 1, "trial-late", &settings);
+    let client = cluster.members[0].client();
+    let mut trial = RunningTrial::beside(&mut cluster);
+    let put = || wait::until_ok("a put", || client.put("k", b"v"));
+
+    trial.0.signal(Signal::STOP);
+    cluster.restart(0);
+    let skipped = (0..5_100).map(|_| put()).max().unwrap();
+    trial.0.signal(Signal::CONT);
+    trial.0.expect_log(&format!("at revision {skipped};"));
+
+    put();
+    let (code, verdict) = trial.stop();
+    assert_eq!((code, gaps(&verdict)), (0, vec![(1, skipped)]), "{verdict}");
+    assert_eq!(verdict["compared"]["revisions"], 1, "{verdict}");
+}
+
 /// Sends random requests, which include compactions, between restarts and defragmentations.
 fn finds_no_difference(etcd: &Path) {
     let (members, rounds, requests) = if slow_tests() { (3, 9, 2000) } else { (1, 3, 200) };

@@ -6,13 +6,14 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use quoin_api::etcdserverpb::WatchCreateRequest;
+use quoin_api::etcdserverpb::{RangeRequest, WatchCreateRequest};
 use quoin_api::mvccpb::Event;
 use quoin_api::mvccpb::event::EventType;
 use quoin_client::Client;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
+use super::keys::ALL_KEYS;
 use super::record::{KeyRecord, differences};
 use super::verdict::{Difference, Verdict};
 use crate::remote_member::RemoteMember;
@@ -21,13 +22,16 @@ use crate::remote_member::RemoteMember;
 const RECEIVED_REVISIONS_MAX: usize = 32 << 10;
 /// The events that the WAL may be ahead of the watch.
 const APPLIED_EVENTS_MAX: usize = 64 << 10;
+/// The revisions that the watch may be behind etcd. For every 1,000 that etcd sends to such a
+/// watch, it reads all the later ones, and its writes wait meanwhile.
+const BACKLOG_MAX: i64 = 5_000;
 const REWATCH_PAUSE: Duration = Duration::from_secs(1);
 
 /// The events of one revision.
 #[derive(Debug)]
 pub(super) struct RevisionEvents {
     pub(super) revision: i64,
-    /// Empty if etcd has compacted this revision and those before it.
+    /// Empty if the watch skips this revision and those before it.
     pub(super) records: Vec<KeyRecord>,
 }
 
@@ -83,7 +87,7 @@ impl EventQueues {
                 etcd.records != quoin.records && puts.eq(&etcd.records) && is_compacted(revision)
             };
             if etcd.revision > revision || etcd.records.is_empty() || lacks_deletes() {
-                verdict.open_gap("etcd's watch skipped these revisions, as after a compaction");
+                verdict.open_gap("these revisions were compacted, or too far back to watch");
                 verdict.last_revision = revision;
                 if etcd.revision <= revision + i64::from(!etcd.records.is_empty()) {
                     verdict.continue_after(revision);
@@ -139,6 +143,17 @@ impl Drop for EventQueues {
 async fn watch(client: Client, mut next: i64, sender: mpsc::Sender<RevisionEvents>) {
     let watcher = client.watcher();
     while !sender.is_closed() {
+        let Some(current) = current_revision(&client).await else {
+            tokio::time::sleep(REWATCH_PAUSE).await;
+            continue;
+        };
+        if current - next > BACKLOG_MAX {
+            next = current + 1;
+            // The queue may be full for long, so check the backlog again. A closed one ends the loop.
+            sender.send(RevisionEvents { revision: current, records: Vec::new() }).await.ok();
+            continue;
+        }
+
         let all = || vec![0].into();
         let request = WatchCreateRequest {
             key: all(),
@@ -150,6 +165,11 @@ async fn watch(client: Client, mut next: i64, sender: mpsc::Sender<RevisionEvent
 
         while let Some(update) = watch.next().await {
             let response = update.response;
+            // The watch has resumed after an outage, or the trial is too slow.
+            if response.header.as_ref().is_some_and(|it| it.revision - next > BACKLOG_MAX) {
+                break;
+            }
+
             let revision_of = |event: &Event| event.kv.as_ref().map_or(0, |it| it.mod_revision);
             let by_revision = response.events.chunk_by(|a, b| revision_of(a) == revision_of(b));
             let mut revisions: Vec<RevisionEvents> = by_revision
@@ -171,8 +191,14 @@ async fn watch(client: Client, mut next: i64, sender: mpsc::Sender<RevisionEvent
                 }
             }
         }
+        drop(watch);
         tokio::time::sleep(REWATCH_PAUSE).await;
     }
+}
+
+async fn current_revision(client: &Client) -> Option<i64> {
+    let request = RangeRequest { key: ALL_KEYS.into(), count_only: true, ..Default::default() };
+    Some(client.range(request).await.ok()?.header?.revision)
 }
 
 fn record_of(event: &Event) -> Option<KeyRecord> {
