@@ -272,7 +272,7 @@ impl<'a> UrlParts<'a> {
 /// Returns the host and port that a client dials for a URL, or `None` if they are malformed. The
 /// result is empty if the URL has no host.
 ///
-/// Unlike [`UrlParts::parse`], this accepts a name or an IPv4 address in brackets, as etcd 3.4 does.
+/// Unlike [`UrlParts::parse`], this accepts any host in brackets, as etcd 3.4 does.
 pub fn dialed_host_port(url: &str) -> Option<&str> {
     let (url, _) = split_fragment(url).ok()?;
     let authority = UrlParts::split(url).ok()?.authority;

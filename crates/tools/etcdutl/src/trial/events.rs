@@ -149,7 +149,7 @@ async fn watch(client: Client, mut next: i64, sender: mpsc::Sender<RevisionEvent
         };
         if current - next > BACKLOG_MAX {
             next = current + 1;
-            // The queue may be full for long, so check the backlog again. A closed one ends the loop.
+            // This can wait for long, so check the backlog again afterward.
             sender.send(RevisionEvents { revision: current, records: Vec::new() }).await.ok();
             continue;
         }
