@@ -124,7 +124,8 @@ fn restore(
     members: &[Destination],
     has_members_from_file: bool,
 ) -> Result<String, Exit> {
-    let (flags, fs) = (&invocation.flags, &invocation.fs);
+    let flags = &invocation.flags;
+    let fs = &invocation.fs;
     let has_config_file = flags.is_set(CONFIG_FILE.name);
     let backup = BackupListing::open(invocation)?;
 
