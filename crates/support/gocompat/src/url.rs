@@ -245,12 +245,29 @@ impl<'a> UrlParts<'a> {
     /// # Errors
     /// Returns Go's reason if the host or the port is malformed.
     pub fn user_and_host(&self) -> Result<(Option<&'a str>, &'a str), String> {
-        let (user, host) = match self.authority.rsplit_once('@') {
-            Some((user, host)) => (Some(user), host),
-            None => (None, self.authority),
-        };
+        let (user, host) = self.split_user();
         check_authority(host)?;
         Ok((user, host))
+    }
+
+    /// Like [`Self::user_and_host`], but accepts any host in brackets, as etcd 3.4's clients do.
+    ///
+    /// # Errors
+    /// Returns Go's reason if the host or the port is malformed.
+    pub fn dialed_user_and_host(&self) -> Result<(Option<&'a str>, &'a str), String> {
+        let (user, host) = self.split_user();
+        let is_bracketed = host.starts_with('[') && host.contains(']');
+        if is_bracketed && check_authority(&host.replace(['[', ']'], "")).is_ok() {
+            return Ok((user, host));
+        }
+        self.user_and_host()
+    }
+
+    fn split_user(&self) -> (Option<&'a str>, &'a str) {
+        match self.authority.rsplit_once('@') {
+            Some((user, host)) => (Some(user), host),
+            None => (None, self.authority),
+        }
     }
 
     /// Splits and validates a URL of any scheme, and drops the user from its authority.
@@ -270,16 +287,10 @@ impl<'a> UrlParts<'a> {
 }
 
 /// Returns the host and port that a client dials for a URL, or `None` if they are malformed. The
-/// result is empty if the URL has no host.
-///
-/// Unlike [`UrlParts::parse`], this accepts any host in brackets, as etcd 3.4 does.
+/// result is empty if the URL has no host. See [`UrlParts::dialed_user_and_host`].
 pub fn dialed_host_port(url: &str) -> Option<&str> {
     let (url, _) = split_fragment(url).ok()?;
-    let authority = UrlParts::split(url).ok()?.authority;
-    let host_port = authority.rsplit_once('@').map_or(authority, |(_, host_port)| host_port);
-
-    let without_brackets = host_port.replace(['[', ']'], "");
-    check_authority(host_port).or_else(|_| check_authority(&without_brackets)).ok()?;
+    let (_, host_port) = UrlParts::split(url).ok()?.dialed_user_and_host().ok()?;
     Some(host_port)
 }
 

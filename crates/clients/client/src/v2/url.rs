@@ -45,7 +45,7 @@ impl Url {
             return Ok(url);
         }
 
-        let (user, host) = parts.user_and_host().map_err(fault)?;
+        let (user, host) = parts.dialed_user_and_host().map_err(fault)?;
         url.user = user.map(str::to_owned);
         host.clone_into(&mut url.host);
         url.path = unescape(parts.path.as_bytes(), false).map_err(|escape| {
@@ -144,6 +144,7 @@ mod tests {
         assert_eq!(parts("http://h"), ("h".to_owned(), None));
         assert_eq!(parts("http://[::1]:1"), ("::1".to_owned(), Some("1".to_owned())));
         assert_eq!(parts("http://[::1]"), ("::1".to_owned(), None));
+        assert_eq!(parts("http://[127.0.0.1]:1"), ("127.0.0.1".to_owned(), Some("1".to_owned())));
     }
 
     #[test]
