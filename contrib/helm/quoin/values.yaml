@@ -19,7 +19,7 @@ clusterDomain: cluster.local
 replicaCount: 3
 # The number of voters, or 0 for replicaCount. To scale, change this first and replicaCount second.
 voters: 0
-# Whether pods with empty volumes may found a cluster: new allows it, and existing forbids it.
+# Whether pods with empty volumes may bootstrap a cluster: new allows it, and existing forbids it.
 # auto allows it once, for an install on new volumes or its retry, and waits for the cluster.
 clusterState: auto
 # The Helm revision that may upgrade although some pods are not ready. The error names the number.

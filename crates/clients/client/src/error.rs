@@ -65,7 +65,7 @@ impl Error {
         *self == Self::Server(EtcdError::Compacted)
     }
 
-    /// Returns whether a watch failed because its cluster was restored, forced or founded again.
+    /// Returns whether a watch failed because its cluster was restored, forced or recreated.
     /// Its revisions then mean other changes, so the caller must read the keys again.
     pub fn is_history_changed(&self) -> bool {
         *self == Self::history_changed()
@@ -118,7 +118,7 @@ impl Error {
     }
 
     pub(crate) fn history_changed() -> Self {
-        let message = "the cluster has another history: it was restored, forced or founded again";
+        let message = "the cluster has another history: it was restored, forced or recreated";
         Self::Status { code: Code::FailedPrecondition, message: message.to_owned() }
     }
 

@@ -128,7 +128,7 @@ impl BlankNode {
             BlankRule::Existing => BlankStep::Wait("no member responds"),
             BlankRule::Permitted if all_agree => BlankStep::Found,
             BlankRule::Permitted => {
-                BlankStep::Wait("all initial members must run, and be allowed to found the cluster")
+                BlankStep::Wait("all initial members must run, and be allowed to bootstrap")
             }
             BlankRule::Forbidden => BlankStep::Wait(
                 "no member responds; start one, restore a backup, or allow an empty cluster with \

@@ -134,7 +134,7 @@ fn start_effect(config: &Config, has_run: bool) -> &'static str {
         return "holds no member; it waits to join a cluster";
     }
     if config.autopilot_size > 0 {
-        return "holds no member; autopilot founds or joins a cluster";
+        return "holds no member; autopilot bootstraps or joins a cluster";
     }
 
     match config.initial_cluster_state {
@@ -178,6 +178,6 @@ fn check_auth(config: &Config, has_run: bool, report: &mut Report) {
     } else if config.autopilot_size > 0
         && let Err(reason) = initial_root::read_password(config)
     {
-        report.add(Warning, &[FLAG], format!("{reason}; this member cannot found the cluster"));
+        report.add(Warning, &[FLAG], format!("{reason}; this member cannot bootstrap a cluster"));
     }
 }

@@ -53,7 +53,7 @@ const IDLE_PERIOD: Duration = Duration::from_millis(200);
 /// How often the command prints the number of keys written.
 const REPORT_PERIOD: Duration = Duration::from_secs(30);
 
-const HISTORY_CHANGED: &str = "the source was restored, forced or founded again";
+const HISTORY_CHANGED: &str = "the source was restored, forced or recreated";
 
 static FLAGS: &[Flag] = &[
     Flag::text("prefix", "mirror only the keys with this prefix"),

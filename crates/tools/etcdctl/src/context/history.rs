@@ -23,7 +23,7 @@ pub(crate) fn note_history(name: &str, endpoints: &[String], history: HistoryId)
     if known.conflicts_with(history) {
         output::eprint(&format!(
             "Warning: the cluster of context {name} has history {history}, but had {known}. It was \
-             restored, forced or founded again.\n"
+             restored, forced or recreated.\n"
         ));
     }
     let created = path.parent().map_or(Ok(()), fs::create_dir_all);
