@@ -36,7 +36,6 @@ fn no_difference_beside_etcd_3_7() {
     finds_no_difference(&programs::reference_etcd());
 }
 
-/// The trial is paused while etcd compacts its history, and then while it purges its WAL.
 #[test]
 fn starts_although_etcd_purges_its_snap_files_during_the_snapshot() {
     let settings = [("snapshot-count", "5")];
@@ -68,6 +67,7 @@ fn starts_although_etcd_purges_its_snap_files_during_the_snapshot() {
     assert_eq!(code, 0, "{verdict}");
 }
 
+/// The trial is paused while etcd compacts its history, and then while it purges its WAL.
 #[test]
 fn compacted_events_and_a_purged_wal_are_gaps() {
     let settings = [("max-wals", "1"), ("snapshot-count", "10")];
