@@ -43,7 +43,7 @@ pub struct Exported {
     pub entries: usize,
     /// The cluster version in the exported data.
     pub version: Option<ClusterVersion>,
-    /// Whether the v2 store holds client data. etcd 3.6 and later refuse to start if it does.
+    /// Whether the v2 store holds client data, which etcd 3.6 and later do not serve.
     pub is_v2_used: bool,
     /// The URL of the witness, which etcd cannot use and the export omits.
     pub dropped_witness: Option<String>,

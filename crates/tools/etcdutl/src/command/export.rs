@@ -40,10 +40,11 @@ pub(super) const COMMAND: UtlCommand = UtlCommand {
     ..UtlCommand::new("export", UtlAction::Export)
 };
 
-/// The first etcd version that refuses to start if there is v2 data.
+/// The first etcd version that does not serve v2 data.
 const WITHOUT_V2: TargetVersion = TargetVersion { major: 3, minor: 6 };
-const NO_V2: &str = "Warning: the directory has v2 keys, users or roles, so etcd 3.6 and later \
-    refuse to start on it. Use --target-version=3.5 or 3.4, with an etcd of that version.\n";
+const NO_V2: &str = "Warning: the directory has v2 keys, users or roles, so etcd 3.6 refuses \
+    to start on it, and 3.7 ignores them. Use --target-version=3.5 or 3.4, with an etcd of that \
+    version.\n";
 
 /// The oldest etcd version that can start on an exported directory.
 const OLDEST: TargetVersion = TargetVersion { major: 3, minor: 4 };
@@ -77,10 +78,10 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     let exported = exported.map_err(|error| Exit::failure(with_salvage_hint(&error)))?;
     let Exported { metadata, index, revision, version, is_v2_used, dropped_witness, .. } = exported;
 
-    let refuses_v2 = |version: ClusterVersion| {
+    let lacks_v2 = |version: ClusterVersion| {
         TargetVersion { major: version.major, minor: version.minor } >= WITHOUT_V2
     };
-    if is_v2_used && version.is_none_or(refuses_v2) {
+    if is_v2_used && version.is_none_or(lacks_v2) {
         output::eprint(NO_V2);
     }
     if let Some(url) = dropped_witness {
