@@ -156,9 +156,34 @@ fn etcd_3_4_applies_auth_requests_in_an_undecided_cluster() {
     cluster.ctl(0).until_ok(&["auth", "status"]);
     cluster.ctl(1).until_ok(&["put", "a", "2"]);
 
-    // It would read a hash as an empty password.
     cluster.ctl(0).ok_lines(&["user add root:secret", "user grant-role root root", "auth enable"]);
-    let url = &cluster.members[1].client_url;
+    check_root_password(&cluster.members[1]);
+}
+
+#[test]
+fn password_is_usable_on_a_member_that_returns_to_etcd_3_4_in_an_undecided_cluster() {
+    let etcd = reference_v2_etcd();
+    let mut cluster = Cluster::prepare(&etcd, 5, "held-returning");
+    cluster.uses_flags = true;
+    cluster.set_all(&[("bcrypt-cost", "4")]);
+    (0..4).for_each(|position| cluster.spawn(position));
+    cluster.ctl(0).until_ok(&["put", "a", "1"]);
+    let version = || cluster_version(&cluster.members[0]);
+    wait::until_value("the version is 3.0", version, |found| found == "3.0.0");
+    (0..4).for_each(|position| cluster.switch(position, &subject_etcd()));
+    // This request makes the member learn that all running members are quoin.
+    cluster.ctl(0).until_ok(&["user", "add", "alice:secret"]);
+
+    cluster.stop(3);
+    cluster.ctl(0).until_ok(&["put", "a", "2"]);
+    cluster.ctl(0).ok_lines(&["user add root:secret", "user grant-role root root", "auth enable"]);
+    cluster.switch(3, &etcd);
+    check_root_password(&cluster.members[3]);
+}
+
+/// Checks root's password on an etcd 3.4, which would read a hash as an empty password.
+fn check_root_password(member: &Member) {
+    let url = &member.client_url;
     let login = |password: &str| {
         let body = format!(r#"{{"name":"root","password":"{password}"}}"#);
         let request = http::Request::new("POST", "/v3/auth/authenticate").header("Host", "etcd");

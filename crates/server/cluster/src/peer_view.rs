@@ -113,8 +113,8 @@ impl PeerView {
 
     /// Polls the peers, and returns whether one may be etcd 3.4.
     pub async fn may_run_etcd_3_4(&self) -> bool {
-        self.ask_all().await;
-        let others = self.last_versions();
+        // A silent peer's last version proves nothing, because its binary may be being swapped.
+        let others = self.ask_all().await.versions();
 
         // An initial member has a name before it starts, but no client URLs.
         let view = self.member.peek();
