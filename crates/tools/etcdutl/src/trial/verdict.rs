@@ -30,6 +30,8 @@ pub(crate) struct Verdict {
     pub(super) gaps: Vec<Gap>,
     /// The number of gaps, including those that are not listed.
     pub(super) gap_count: u64,
+    #[serde(skip)]
+    pub(super) is_gap_open: bool,
     pub(crate) preflight: Preflight,
     pub(super) needs: Option<Needs>,
 }
@@ -133,10 +135,11 @@ impl Verdict {
 
     /// Records that the revisions after the last one are not compared, unless a gap is still open.
     pub(super) fn open_gap(&mut self, reason: &str) {
-        if self.gaps.last().is_some_and(|gap| gap.through_revision.is_none()) {
+        if self.is_gap_open {
             return;
         }
 
+        self.is_gap_open = true;
         self.gap_count += 1;
         if self.gaps.len() < GAPS_LISTED_MAX {
             let after_revision = self.last_revision;
@@ -148,6 +151,7 @@ impl Verdict {
     /// Records that the comparison continues after `revision`, which closes an open gap.
     pub(super) fn continue_after(&mut self, revision: i64) {
         self.last_revision = revision;
+        self.is_gap_open = false;
         if let Some(gap) = self.gaps.last_mut() {
             gap.through_revision.get_or_insert(revision);
         }
@@ -170,6 +174,7 @@ mod tests {
         assert_eq!(verdict.gaps, [gap]);
 
         for revision in 20..220 {
+            verdict.open_gap("compacted");
             verdict.open_gap("compacted");
             verdict.continue_after(revision);
         }
