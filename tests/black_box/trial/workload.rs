@@ -67,6 +67,18 @@ fn starts_although_etcd_purges_its_snap_files_during_the_snapshot() {
     assert_eq!(code, 0, "{verdict}");
 }
 
+#[test]
+fn names_an_unreadable_snap_file() {
+    let mut cluster = Cluster::start(&programs::reference_etcd(), 1, "trial-unreadable");
+    let name = "00000000000000ff-00000000000000ff.snap";
+    std::fs::create_dir(cluster.members[0].data_dir.join("member/snap").join(name)).unwrap();
+
+    let pid = pid_flag(&mut cluster);
+    std::fs::create_dir(cluster.dir().join("scratch")).unwrap();
+    let mut trial = Server::spawn(&command(cluster.dir(), &[&pid, "--duration=0", "-w", "json"]));
+    trial.expect_log(&format!("{name}\": Is a directory"));
+}
+
 /// The trial is paused while etcd compacts its history, and then while it purges its WAL.
 #[test]
 fn compacted_events_and_a_purged_wal_are_gaps() {

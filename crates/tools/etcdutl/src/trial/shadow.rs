@@ -200,16 +200,22 @@ fn keep_snap_files(trial: &Trial, scratch: &Scratch) -> Result<DataDir, Interrup
     std::fs::create_dir_all(kept.snap()).map_err(failed)?;
 
     let source = trial.dir.snap();
-    let unreadable = |error| Interruption::Unavailable(format!("cannot list {source:?}: {error}"));
-    let mut names = OsFs.list(&source).map_err(unreadable)?;
+    let unreadable = |path: &Path, error: &std::io::Error| {
+        Interruption::Unavailable(format!("cannot read {path:?}: {error}"))
+    };
+    let mut names = OsFs.list(&source).map_err(|error| unreadable(&source, &error))?;
     names.retain(|name| Path::new(name).extension().is_some_and(|it| it == "snap"));
     names.sort();
 
     for name in names.iter().rev().take(SNAP_FILES_KEPT) {
         // etcd may be writing or purging the file. The import fails if it has no usable one.
-        if let Ok(bytes) = std::fs::read(source.join(name))
-            && SnapFile::read(&bytes).is_ok()
-        {
+        let path = source.join(name);
+        let bytes = match std::fs::read(&path) {
+            Ok(bytes) => bytes,
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
+            Err(error) => return Err(unreadable(&path, &error)),
+        };
+        if SnapFile::read(&bytes).is_ok() {
             std::fs::write(kept.snap().join(name), bytes).map_err(failed)?;
         }
     }
