@@ -1,6 +1,7 @@
 //! A trial finds no difference under random requests, and accounts for every revision.
 
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use quoin_tests::cluster::Cluster;
 use quoin_tests::compare::Session;
@@ -10,7 +11,7 @@ use quoin_tests::member_files::{files_under, wal_segments};
 use quoin_tests::programs::{self, slow_tests};
 use quoin_tests::rng::Rng;
 use quoin_tests::server::{START_TIMEOUT, Server};
-use quoin_tests::{rpc, wait};
+use quoin_tests::{metrics, rpc, wait};
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -117,18 +118,31 @@ fn compacted_events_and_a_purged_wal_are_gaps() {
     assert_eq!(verdict["last_revision"], last, "{verdict}");
 }
 
-/// A watch that catches up from far back delays etcd's writes by seconds.
 #[test]
-fn a_long_backlog_is_a_gap() {
+fn a_backlog_of_many_revisions_is_a_gap() {
+    skips_backlog(5_100, b"v");
+}
+
+#[test]
+fn a_backlog_of_large_values_is_a_gap() {
+    skips_backlog(80, &vec![7; 1 << 20]);
+}
+
+/// A watch that catches up from far back delays etcd's writes by seconds, so etcd must send none of
+/// the backlog.
+fn skips_backlog(puts: usize, value: &[u8]) {
     let settings = [("unsafe-no-fsync", "true")];
     let mut cluster = Cluster::start_with(&programs::reference_etcd(), 1, "trial-late", &settings);
     let client = cluster.members[0].client();
     let mut trial = RunningTrial::beside(&mut cluster);
-    let put = || wait::until_ok("a put", || client.put("k", b"v"));
+    let put = || wait::until_ok("a put", || client.put("k", value));
 
     trial.0.signal(Signal::STOP);
+    let paused = Instant::now();
     cluster.restart(0);
-    let skipped = (0..5_100).map(|_| put()).max().unwrap();
+    let skipped = (0..puts).map(|_| put()).max().unwrap();
+    // After a shorter pause, the trial still trusts its last check of the backlog.
+    std::thread::sleep(Duration::from_secs(4).saturating_sub(paused.elapsed()));
     trial.0.signal(Signal::CONT);
     trial.0.expect_log(&format!("at revision {skipped};"));
 
@@ -136,6 +150,8 @@ fn a_long_backlog_is_a_gap() {
     let (code, verdict) = trial.stop();
     assert_eq!((code, gaps(&verdict)), (0, vec![(1, skipped)]), "{verdict}");
     assert_eq!(verdict["compared"]["revisions"], 1, "{verdict}");
+    let page = metrics::page(&cluster.members[0].client_url);
+    assert_eq!(page.value("etcd_debugging_mvcc_events_total", &[]) as u64, 1);
 }
 
 /// Sends random requests, which include compactions, between restarts and defragmentations.

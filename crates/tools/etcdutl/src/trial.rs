@@ -10,8 +10,8 @@
 //! - No value is printed.
 //!
 //! Suggested reading order: `verdict` (the results), `launch` (how etcd was started), `preflight`,
-//! `shadow` (quoin's store), `events`, `keys` and `tables` (the comparisons), `peers` (the other
-//! members), `comparison` (one pass over all of them).
+//! `shadow` (quoin's store), `watch` (etcd's events), `events`, `keys` and `tables` (the
+//! comparisons), `peers` (the other members), `comparison` (one pass over all of them).
 
 mod comparison;
 mod events;
@@ -27,6 +27,7 @@ mod shadow;
 mod tables;
 pub(crate) mod verdict;
 mod verdict_text;
+mod watch;
 
 use std::time::{Duration, Instant};
 

@@ -14,6 +14,7 @@ use super::setup::Trial;
 use super::shadow::Shadow;
 use super::tables::UnmatchedRows;
 use super::verdict::{Difference, Verdict};
+use super::watch::StoreSize;
 
 /// The interval between two rounds. Each compares the tables, and starts a pass over the keys
 /// unless one is running.
@@ -43,13 +44,15 @@ pub(super) struct Comparison<'a> {
 impl<'a> Comparison<'a> {
     /// Loads a snapshot, and starts watching the revisions after it.
     pub(super) fn start(trial: &'a Trial, verdict: &mut Verdict) -> Result<Self, Interruption> {
+        let bytes = trial.member.status()?.db_size_in_use;
         let shadow = Shadow::load(trial)?;
+        let start = StoreSize { revision: shadow.revision(), bytes };
         verdict.compared.snapshots += 1;
         verdict.continue_after(shadow.revision());
 
         Ok(Self {
             trial,
-            events: EventQueues::start(&trial.member, shadow.revision()),
+            events: EventQueues::start(&trial.member, start),
             shadow,
             peers: Peers::default(),
             next_round: Instant::now(),

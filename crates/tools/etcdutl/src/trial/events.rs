@@ -4,36 +4,19 @@
 //! that the watch skips is a gap, and never a fault of quoin.
 
 use std::collections::VecDeque;
-use std::time::Duration;
 
-use quoin_api::etcdserverpb::{RangeRequest, WatchCreateRequest};
-use quoin_api::mvccpb::Event;
-use quoin_api::mvccpb::event::EventType;
-use quoin_client::Client;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-use super::keys::ALL_KEYS;
-use super::record::{KeyRecord, differences};
+use super::record::{RevisionEvents, differences};
 use super::verdict::{Difference, Verdict};
+use super::watch::{StoreSize, watch};
 use crate::remote_member::RemoteMember;
 
 /// The revisions that the watch may be ahead of the WAL.
 const RECEIVED_REVISIONS_MAX: usize = 32 << 10;
 /// The events that the WAL may be ahead of the watch.
 const APPLIED_EVENTS_MAX: usize = 64 << 10;
-/// The revisions that the watch may be behind etcd. For every 1,000 that etcd sends to such a
-/// watch, it reads all the later ones, and its writes wait meanwhile.
-const BACKLOG_MAX: i64 = 5_000;
-const REWATCH_PAUSE: Duration = Duration::from_secs(1);
-
-/// The events of one revision.
-#[derive(Debug)]
-pub(super) struct RevisionEvents {
-    pub(super) revision: i64,
-    /// Empty if the watch skips this revision and those before it.
-    pub(super) records: Vec<KeyRecord>,
-}
 
 /// The events of both sides that are not yet compared.
 pub(super) struct EventQueues {
@@ -46,10 +29,10 @@ pub(super) struct EventQueues {
 }
 
 impl EventQueues {
-    /// Starts watching the revisions after `revision`.
-    pub(super) fn start(member: &RemoteMember, revision: i64) -> Self {
+    /// Starts watching the revisions after `start`.
+    pub(super) fn start(member: &RemoteMember, start: StoreSize) -> Self {
         let (sender, received) = mpsc::channel(RECEIVED_REVISIONS_MAX);
-        let watch = member.runtime.spawn(watch(member.client.clone(), revision + 1, sender));
+        let watch = member.runtime.spawn(watch(member.client.clone(), start, sender));
         Self { applied: VecDeque::new(), applied_events: 0, next_received: None, received, watch }
     }
 
@@ -137,70 +120,4 @@ impl Drop for EventQueues {
     fn drop(&mut self) {
         self.watch.abort();
     }
-}
-
-/// Sends the revisions from `next` on, until the receiver is dropped.
-async fn watch(client: Client, mut next: i64, sender: mpsc::Sender<RevisionEvents>) {
-    let watcher = client.watcher();
-    while !sender.is_closed() {
-        let Some(current) = current_revision(&client).await else {
-            tokio::time::sleep(REWATCH_PAUSE).await;
-            continue;
-        };
-        if current - next > BACKLOG_MAX {
-            next = current + 1;
-            // This can wait for long, so check the backlog again afterward.
-            sender.send(RevisionEvents { revision: current, records: Vec::new() }).await.ok();
-            continue;
-        }
-
-        let all = || vec![0].into();
-        let request = WatchCreateRequest {
-            key: all(),
-            range_end: all(),
-            start_revision: next,
-            ..WatchCreateRequest::default()
-        };
-        let mut watch = watcher.watch(request).await;
-
-        while let Some(update) = watch.next().await {
-            let response = update.response;
-            // The watch has resumed after an outage, or the trial is too slow.
-            if response.header.as_ref().is_some_and(|it| it.revision - next > BACKLOG_MAX) {
-                break;
-            }
-
-            let revision_of = |event: &Event| event.kv.as_ref().map_or(0, |it| it.mod_revision);
-            let by_revision = response.events.chunk_by(|a, b| revision_of(a) == revision_of(b));
-            let mut revisions: Vec<RevisionEvents> = by_revision
-                .map(|events| RevisionEvents {
-                    revision: revision_of(&events[0]),
-                    records: events.iter().filter_map(record_of).collect(),
-                })
-                .collect();
-            if response.compact_revision > 0 {
-                let revision = response.compact_revision;
-                revisions.push(RevisionEvents { revision, records: Vec::new() });
-            }
-            drop(response);
-
-            for events in revisions {
-                next = next.max(events.revision + 1);
-                if sender.send(events).await.is_err() {
-                    return;
-                }
-            }
-        }
-        drop(watch);
-        tokio::time::sleep(REWATCH_PAUSE).await;
-    }
-}
-
-async fn current_revision(client: &Client) -> Option<i64> {
-    let request = RangeRequest { key: ALL_KEYS.into(), count_only: true, ..Default::default() };
-    Some(client.range(request).await.ok()?.header?.revision)
-}
-
-fn record_of(event: &Event) -> Option<KeyRecord> {
-    Some(KeyRecord::new(event.kv.as_ref()?, event.r#type() == EventType::Delete))
 }

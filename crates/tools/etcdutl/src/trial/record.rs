@@ -11,6 +11,20 @@ use super::verdict::Difference;
 /// The number of differences to report. One wrong request can affect every key.
 pub(super) const DIFFERENCES_MAX: usize = 20;
 
+/// The events of one revision.
+#[derive(Debug)]
+pub(super) struct RevisionEvents {
+    pub(super) revision: i64,
+    /// Empty if the watch skips this revision and those before it.
+    pub(super) records: Vec<KeyRecord>,
+}
+
+impl RevisionEvents {
+    pub(super) fn skipped(revision: i64) -> Self {
+        Self { revision, records: Vec::new() }
+    }
+}
+
 /// A key's state or deletion. It holds a checksum instead of the value, so that a backlog is small.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct KeyRecord {

@@ -11,10 +11,9 @@ use quoin_store::{DbImport, ImportError, SnapFile, Store, View, WriteOptions};
 use quoin_vfs::{FileSystem, OsFs};
 use quoin_wal::{Tailer, WalMetadata};
 
-use super::events::RevisionEvents;
 use super::interruption::Interruption;
 use super::preflight::free_bytes;
-use super::record::KeyRecord;
+use super::record::{KeyRecord, RevisionEvents};
 use super::setup::Trial;
 use super::verdict::{Difference, Needs};
 
