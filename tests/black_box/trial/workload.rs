@@ -69,6 +69,27 @@ fn starts_although_etcd_purges_its_snap_files_during_the_snapshot() {
 }
 
 #[test]
+fn logs_in_again_after_etcd_3_4_has_invalidated_the_token() {
+    let mut cluster = Cluster::start(&programs::reference_v2_etcd(), 1, "trial-login");
+    let ctl = cluster.members[0].ctl();
+    ctl.enable_auth("secret");
+    std::fs::write(cluster.dir().join("password"), "secret").unwrap();
+    let pid = pid_flag(&mut cluster);
+    let flags = [pid.as_str(), "--user=root", "--password-file=password"];
+    let mut trial = RunningTrial::start(&command(cluster.dir(), &flags));
+
+    let change = ["--user=root:secret", "user", "passwd", "root", "--interactive=false"];
+    ctl.run_with_input(&change, "secret\n").success();
+    cluster.restart(0);
+    ctl.until_ok(&["--user=root:secret", "put", "a", "1"]);
+    trial.0.expect_log("at revision 2;");
+
+    let (_, verdict) = trial.stop();
+    assert!(verdict["error"].is_null(), "{verdict}");
+    assert_eq!(verdict["compared"]["revisions"], 1, "{verdict}");
+}
+
+#[test]
 fn names_an_unreadable_snap_file() {
     let mut cluster = Cluster::start(&programs::reference_etcd(), 1, "trial-unreadable");
     let name = "00000000000000ff-00000000000000ff.snap";

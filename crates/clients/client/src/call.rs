@@ -23,6 +23,7 @@ use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Status};
 
 use crate::connection::{EndpointConnection, Unprocessed};
+use crate::credentials::TOKEN;
 use crate::pool::Pool;
 use crate::{API_VERSION, Addresses, Client, Error, FailedAttempt};
 
@@ -224,6 +225,10 @@ impl Client {
             for key in method.requires_leader.then_some("hasleader").into_iter().chain(method.flag)
             {
                 request.metadata_mut().insert(key, MetadataValue::from_static("true"));
+            }
+            // etcd 3.4 rejects even a login if it carries the invalid token that it is to replace.
+            if method.path == Rpc::Authenticate.path() {
+                request.metadata_mut().remove(TOKEN);
             }
             self.add_status_password(method.path, &mut request);
             let path = PathAndQuery::from_static(method.path);

@@ -13,7 +13,7 @@ use tonic::metadata::{Ascii, MetadataValue};
 use crate::Error;
 
 /// The request metadata key that carries the auth token.
-const TOKEN: &str = "token";
+pub(crate) const TOKEN: &str = "token";
 
 /// The credentials that a client authenticates with.
 #[derive(Clone, PartialEq, Eq)]

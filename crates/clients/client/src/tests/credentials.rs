@@ -40,7 +40,7 @@ async fn invalid_token_is_renewed_and_the_write_retried() {
             "/etcdserverpb.Auth/Authenticate 3.7",
             "/etcdserverpb.KV/Put 3.7 one",
             "/etcdserverpb.KV/Put 3.7 one",
-            "/etcdserverpb.Auth/Authenticate 3.7 one",
+            "/etcdserverpb.Auth/Authenticate 3.7",
             "/etcdserverpb.KV/Put 3.7 two",
         ];
         assert_eq!(server.requests(), expected);
