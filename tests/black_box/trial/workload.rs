@@ -70,7 +70,9 @@ fn starts_although_etcd_purges_its_snap_files_during_the_snapshot() {
 
 #[test]
 fn logs_in_again_after_etcd_3_4_has_invalidated_the_token() {
-    let mut cluster = Cluster::start(&programs::reference_v2_etcd(), 1, "trial-login");
+    let settings = [("bcrypt-cost", "4")];
+    let etcd = programs::reference_v2_etcd();
+    let mut cluster = Cluster::start_with(&etcd, 1, "trial-login", &settings);
     let ctl = cluster.members[0].ctl();
     ctl.enable_auth("secret");
     std::fs::write(cluster.dir().join("password"), "secret").unwrap();
