@@ -3,7 +3,8 @@
 
 use std::path::{Path, PathBuf};
 
-use quoin_api::etcdserverpb::WatchCreateRequest;
+use quoin_api::etcdserverpb::auth_client::AuthClient;
+use quoin_api::etcdserverpb::{AuthenticateRequest, WatchCreateRequest};
 use quoin_tests::certificates::CertificateAuthority;
 use quoin_tests::cluster::Cluster;
 use quoin_tests::ctl::Etcdctl;
@@ -228,6 +229,48 @@ async fn cache_and_watches_do_not_leak_between_users() {
     assert_eq!((denied.watch_id, denied.cancel_reason.as_str()), (-1, reason));
     script.run("root put secret new").await;
     assert_eq!(revisions(&mut alice, 1).await.len(), 1);
+    proxy.stop();
+}
+
+#[test]
+fn watch_resumes_after_a_restart_has_invalidated_its_token() {
+    let mut cluster = Cluster::start(&programs::subject_etcd(), 1, "grpc-proxy-token");
+    let direct = cluster.ctl_all();
+    direct.enable_auth("pw");
+    let proxy = Proxy::of(&cluster, &[]);
+    let mut watchers =
+        [programs::subject_etcdctl(), programs::reference_etcdctl()].map(|program| {
+            let ctl = Etcdctl::new(&program, &[proxy.url()]);
+            let launch = ctl.launch(cluster.dir(), "watch");
+            Server::spawn(&launch.args(&["--user=root:pw", "--rev=1", "key"]))
+        });
+    direct.ok(&["--user=root:pw", "put", "key", "before the restart"]);
+    for watcher in &mut watchers {
+        watcher.expect_log("before the restart");
+    }
+
+    cluster.restart(0);
+    direct.until_ok(&["--user=root:pw", "put", "key", "after the restart"]);
+
+    for watcher in &mut watchers {
+        watcher.expect_log("after the restart");
+        assert_eq!(watcher.log_text().matches("before the restart").count(), 1);
+    }
+    proxy.stop();
+}
+
+#[tokio::test]
+async fn login_with_an_invalid_token_succeeds_on_etcd_3_4() {
+    let cluster = Cluster::start(&programs::reference_v2_etcd(), 1, "grpc-proxy-login");
+    cluster.members[0].ctl().enable_auth("pw");
+    let proxy = Proxy::of(&cluster, &[]);
+    let login = AuthenticateRequest { name: "root".into(), password: "pw".into() };
+    let mut request = tonic::Request::new(login);
+    request.metadata_mut().insert("token", "invalid.1".parse().unwrap());
+
+    let response = AuthClient::new(rpc::streams(&proxy.url())).authenticate(request).await;
+
+    assert!(!response.unwrap().into_inner().token.is_empty());
     proxy.stop();
 }
 

@@ -53,6 +53,8 @@ const FRAGMENT_BYTES: usize = 2 << 20;
 const EVENT_OVERHEAD_BYTES: usize = 6;
 /// Capacity of the upstream request queue. One progress response serves all requesters.
 const REQUESTS_MAX: usize = 2;
+/// The error that closes a client's stream if its token cannot reopen an upstream watch.
+const TOKEN_EXPIRED: &str = "the auth token of this watch stream is no longer valid";
 /// The watch ID of a response that is not for a specific watch.
 pub(crate) const NO_WATCH: i64 = -1;
 
@@ -475,6 +477,18 @@ impl Broadcasts {
                 receiver.requires_leader.then(|| {
                     receiver.outbox.fail(status.clone());
                     canceled(status.message())
+                })
+            });
+            return BroadcastStep::Continue;
+        }
+        // A member checks a token only when it creates a watch, so the client must be able to log
+        // in again and resume, as it does when it loses its connection to a member.
+        if matches!(error, Error::Server(EtcdError::InvalidAuthToken | EtcdError::AuthOldRevision))
+        {
+            self.cancel_receivers(watched, id, |id, receiver| {
+                (id == first).then(|| {
+                    receiver.outbox.fail(Status::unavailable(TOKEN_EXPIRED));
+                    canceled(TOKEN_EXPIRED)
                 })
             });
             return BroadcastStep::Continue;

@@ -42,6 +42,11 @@ impl GrpcProxy {
             Rpc::Put => self.put(&call, message).await,
             Rpc::DeleteRange => self.delete_range(&call, message).await,
             Rpc::Txn => self.txn(&call, message).await,
+            Rpc::Authenticate => {
+                // etcd 3.4 rejects a login that carries an invalid token.
+                call.token = None;
+                self.forward(&call, message).await
+            }
             Rpc::Compact => {
                 let revision = decode::<pb::CompactionRequest>(&message)?.revision;
                 let response = self.forward(&call, message).await?;
