@@ -136,12 +136,38 @@ fn read_data_dir(invocation: &UtlInvocation) -> Result<(String, Overview), Exit>
 
 /// Gives a marker that root has created, and its directory, to the user of the member.
 fn hand_over(marker: &Path, root: &str) -> io::Result<()> {
-    let mut owner = Path::new(root).metadata()?;
-    for path in marker.parent().into_iter().chain([marker]) {
-        if path.metadata()?.uid() == 0 && owner.uid() != 0 {
-            chown(path, Some(owner.uid()), Some(owner.gid()))?;
-        }
-        owner = path.metadata()?;
+    let directory = marker.parent().expect("a marker is in a directory");
+    inherit_owner(directory, Path::new(root))?;
+
+    match inherit_owner(marker, directory) {
+        // A running node has already followed the marker and removed it.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
+    }
+}
+
+/// Gives `path` to the owner of `parent`, if it belongs to root.
+fn inherit_owner(path: &Path, parent: &Path) -> io::Result<()> {
+    let owner = parent.metadata()?;
+    if path.metadata()?.uid() == 0 && owner.uid() != 0 {
+        chown(path, Some(owner.uid()), Some(owner.gid()))?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn marker_that_the_node_has_already_removed_is_no_error() {
+        let root = tempfile::tempdir().unwrap();
+        let marker = Marker::Chosen.path(&DataDir::new(root.path()));
+        let root = root.path().to_str().unwrap();
+        assert_eq!(hand_over(&marker, root).unwrap_err().kind(), io::ErrorKind::NotFound);
+
+        std::fs::create_dir_all(marker.parent().unwrap()).unwrap();
+
+        hand_over(&marker, root).unwrap();
+    }
 }
