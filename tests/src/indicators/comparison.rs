@@ -4,7 +4,7 @@
 //!   and some alert are red.
 //! - `status` reports a quorum only if some write succeeds, and a lost one only if none does.
 //! - On a healthy cluster, all writes succeed and everything is green. Only a warning about
-//!   slowness or elections may remain, if a member's metrics have evidence of it.
+//!   load, slowness or elections may remain, if a member's metrics have evidence of it.
 //! - A command's exit code matches its verdict, and both commands have the same verdict.
 //!
 //! The probes and the console of a foreign member may hide a failure, because they are not under

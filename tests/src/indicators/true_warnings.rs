@@ -1,9 +1,13 @@
-//! The warnings that can be true of a healthy cluster, after a fault or on a busy machine.
+//! The warnings that can be true of a healthy cluster, after a fault, under load or on a busy
+//! machine.
 
 use crate::metrics::Page;
 
 /// The number of leader changes that etcd's alert reports.
 const LEADER_CHANGES_MIN: f64 = 4.0;
+
+/// The number of writes that a hot prefix gets in one second. The workloads use few prefixes.
+const HOT_WRITES_MIN: f64 = 100.0;
 
 const SLOW_REQUESTS: [&str; 2] =
     ["etcd_server_slow_apply_total", "etcd_server_slow_read_indexes_total"];
@@ -21,6 +25,9 @@ pub(super) fn kinds(page: &Page) -> Vec<&'static str> {
     let mut kinds = Vec::new();
     if sum("etcd_server_leader_changes_seen_total", &[]) >= LEADER_CHANGES_MIN {
         kinds.push("leader-changes");
+    }
+    if sum("etcd_mvcc_put_total", &[]) + sum("etcd_mvcc_delete_total", &[]) >= HOT_WRITES_MIN {
+        kinds.push("hot-prefix");
     }
     if SLOW_REQUESTS.iter().any(|counter| sum(counter, &[]) > 0.0) {
         kinds.push("slow-requests");
