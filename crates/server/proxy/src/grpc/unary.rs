@@ -10,7 +10,7 @@ use quoin_api::error::Error as EtcdError;
 use quoin_api::etcdserverpb as pb;
 use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::rpc::Rpc;
-use quoin_client::ForwardedCall;
+use quoin_client::{Error, ForwardedCall};
 use tonic::Status;
 
 use crate::grpc::cache::{CacheLookup, ProxyKeyRange};
@@ -42,11 +42,7 @@ impl GrpcProxy {
             Rpc::Put => self.put(&call, message).await,
             Rpc::DeleteRange => self.delete_range(&call, message).await,
             Rpc::Txn => self.txn(&call, message).await,
-            Rpc::Authenticate => {
-                // etcd 3.4 rejects a login that carries an invalid token.
-                call.token = None;
-                self.forward(&call, message).await
-            }
+            Rpc::Authenticate => self.authenticate(call, message).await,
             Rpc::Compact => {
                 let revision = decode::<pb::CompactionRequest>(&message)?.revision;
                 let response = self.forward(&call, message).await?;
@@ -80,6 +76,18 @@ impl GrpcProxy {
         message: Bytes,
     ) -> Result<Bytes, Status> {
         self.upstream.client().forward(call, message).await
+    }
+
+    /// Forwards a login with the client's token, from which the audit log takes the caller. etcd
+    /// 3.4 rejects the login if that token is invalid, so it is then repeated without one.
+    async fn authenticate(&self, call: ForwardedCall, message: Bytes) -> Result<Bytes, Status> {
+        let response = self.forward(&call, message.clone()).await;
+        let error = response.clone().err().map(Error::from);
+        if error != Some(Error::Server(EtcdError::InvalidAuthToken)) {
+            return response;
+        }
+
+        self.forward(&ForwardedCall { token: None, ..call }, message).await
     }
 
     async fn range(&self, mut call: ForwardedCall, message: Bytes) -> Result<Bytes, Status> {
