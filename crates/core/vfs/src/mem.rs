@@ -21,7 +21,8 @@
 //! [`MemFs::set_capacity`] makes the volume finite.
 //!
 //! [`MemFs::stop_after`] halts the file system after a number of mutating operations, so that a
-//! test can crash a scenario at each of its steps.
+//! test can crash a scenario at each of its steps. [`MemFs::split_writes`] adds a step for each page
+//! of a write, and [`MemFs::kill`] ends only the process, so that a later crash can still lose data.
 
 mod content;
 mod directory;
@@ -67,6 +68,8 @@ struct MemFsState {
     ops: u64,
     stop_after: Option<u64>,
     stopped: bool,
+    /// See [`MemFs::split_writes`].
+    page_bytes: Option<u64>,
     /// Countdown of file syncs until an injected failure.
     failing_sync: Option<u64>,
     is_volatile: bool,
@@ -97,6 +100,7 @@ impl MemFs {
             ops: 0,
             stop_after: None,
             stopped: false,
+            page_bytes: None,
             failing_sync: None,
             is_volatile: false,
             space: MemSpace::default(),
@@ -119,6 +123,31 @@ impl MemFs {
         let after = Self::with_root(directory::after_crash(&state.root, mode));
         after.state.lock().space.capacity = state.space.capacity;
         after
+    }
+
+    /// Halts this file system, and returns its files as the next process finds them after a kill.
+    ///
+    /// The page cache survives, so unsynced changes are readable but still not durable. The new
+    /// file system has no locks and an operation count of 0.
+    #[must_use]
+    pub fn kill(&self) -> Self {
+        let mut state = self.state.lock();
+        state.stopped = true;
+
+        let after = Self::new();
+        let mut next = after.state.lock();
+        next.root = Arc::clone(&state.root);
+        next.changes = state.changes;
+        next.is_volatile = state.is_volatile;
+        next.space.capacity = state.space.capacity;
+        drop(next);
+        after
+    }
+
+    /// Makes a write count as one operation for each page of `page_bytes` bytes that it touches.
+    /// A halt then cuts a write at a page boundary, as a kill does. A crash undoes this.
+    pub fn split_writes(&self, page_bytes: u64) {
+        self.state.lock().page_bytes = Some(page_bytes);
     }
 
     /// Returns the number of mutating operations so far.
@@ -495,6 +524,13 @@ impl MemFile {
         Ok(self.content.lock())
     }
 
+    /// Writes as much of `data` as fits on the volume, in one operation.
+    fn write_once(&self, data: &[u8], offset: u64) -> io::Result<()> {
+        let fitting = self.fs.state.lock().fitting(&self.content, offset, data.len());
+        self.change()?.write(&data[..fitting], offset)?;
+        if fitting < data.len() { Err(Fault::NoSpace.error()) } else { Ok(()) }
+    }
+
     fn lock_for_read(&self) -> io::Result<MutexGuard<'_, FileContent>> {
         // Reads also fail after a halt, so that the code under test cannot continue.
         self.fs.state.lock().check_running()?;
@@ -507,10 +543,18 @@ impl File for MemFile {
         Ok(self.lock_for_read()?.read(buf, offset))
     }
 
-    fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
-        let fitting = self.fs.state.lock().fitting(&self.content, offset, data.len());
-        self.change()?.write(&data[..fitting], offset)?;
-        if fitting < data.len() { Err(Fault::NoSpace.error()) } else { Ok(()) }
+    fn write_at(&self, mut data: &[u8], mut offset: u64) -> io::Result<()> {
+        let page_bytes = self.fs.state.lock().page_bytes;
+        if let Some(page_bytes) = page_bytes {
+            while let Ok(in_page) = usize::try_from(page_bytes - offset % page_bytes)
+                && in_page < data.len()
+            {
+                self.write_once(&data[..in_page], offset)?;
+                data = &data[in_page..];
+                offset += in_page as u64;
+            }
+        }
+        self.write_once(data, offset)
     }
 
     fn sync_data(&self) -> io::Result<()> {

@@ -203,3 +203,22 @@ fn crash_releases_locks_and_detaches_old_handles() {
     assert_eq!(read(&after, "/f").unwrap()[0], b'a');
     drop(after.lock(Path::new("/f")).unwrap());
 }
+
+#[test]
+fn kill_keeps_the_pages_of_a_cut_write_without_making_them_durable() {
+    let fs = MemFs::new();
+    let path = Path::new("/file");
+    let file = fs.create(path).unwrap();
+    let _lock = file.lock().unwrap();
+    fs.sync_dir(Path::new("/")).unwrap();
+
+    fs.split_writes(1024);
+    fs.stop_after(fs.ops() + 2);
+    file.write_at(&[7; 5000], 100).unwrap_err();
+
+    let len = |fs: &MemFs| fs.open(path, OpenMode::Read).unwrap().len().unwrap();
+    let after = fs.kill();
+    assert_eq!(len(&after), 2048);
+    assert!(after.lock(path).is_ok());
+    assert_eq!(len(&after.crash(CrashMode::KeepSynced)), 0);
+}
