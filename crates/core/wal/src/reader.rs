@@ -7,7 +7,8 @@
 //! - A torn record has at least one all-zero sector.
 //!
 //! The caller decides whether a torn write is possible at that position, which must be in the last
-//! segment and after the last sync.
+//! segment and after the last sync. Only there may a write also have stopped inside a sector: see
+//! [`WalSegmentReader::is_next_unfinished`].
 
 use std::path::Path;
 
@@ -116,6 +117,17 @@ impl<'a> WalSegmentReader<'a> {
         }
 
         self.next_body(size)
+    }
+
+    /// Returns true if the file has only zeros from the last word of the next frame on, as a write
+    /// that stopped inside that frame leaves it.
+    pub(crate) fn is_next_unfinished(&self) -> Result<bool, WalError> {
+        let mut word = [0; WORD];
+        self.file.read_exact_at(&mut word, self.offset).context("read", self.path)?;
+        let Some(size) = FrameSize::from_word(u64::from_le_bytes(word)) else { return Ok(false) };
+
+        let last_word = self.offset + size.body();
+        Ok(end_of_nonzero_bytes(self.file, self.path, last_word, self.len)?.is_none())
     }
 
     /// Validates and returns the record after the length word. An invalid one counts as torn only

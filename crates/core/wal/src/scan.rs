@@ -8,11 +8,13 @@
 //! - Otherwise, the first unwritten or torn record terminates the log. All later bytes, even intact
 //!   records, belong to the same unsynced writes and are dropped. An invalid record that is fully
 //!   written cannot be torn, so it is corruption.
+//! - After the synced mark, a record is also torn if its last word and the rest of the file are
+//!   zeros. Some releases write a large batch in several calls, which can end inside a sector.
 //!
 //! A log written by [`crate::Wal`] or etcd therefore always opens after a crash. Corruption after
-//! the synced mark goes undetected if it looks like a torn write: a zeroed sector, or a length that
-//! points past the end of the file. Without a mark, this applies to the whole last segment except
-//! its header.
+//! the synced mark goes undetected if it looks like a torn write: a zeroed sector, a length that
+//! points past the end of the file, or a last record that ends in zeros. Without a mark, the first
+//! two apply to the whole last segment except its header, as in etcd.
 
 use std::path::{Path, PathBuf};
 
@@ -89,7 +91,7 @@ impl LogScan<'_> {
         let path = last.path(self.dir);
         let file = self.fs.open(&path, self.mode).context("open", &path)?;
         let read = read_segment(&*file, &path, checksum, visit)?;
-        if let Some(reason) = self.corruption_in_last_segment(&read) {
+        if let Some(reason) = self.corruption_in_last_segment(*last, &read)? {
             return Err(read.location().corrupt(reason));
         }
 
@@ -121,22 +123,29 @@ impl LogScan<'_> {
 
     /// Returns the reason if the last segment is corrupt, or `None` if it ends cleanly or in a torn
     /// write that can be dropped.
-    fn corruption_in_last_segment(&self, read: &SegmentRead<'_>) -> Option<&'static str> {
+    fn corruption_in_last_segment(
+        &self,
+        last: SegmentName,
+        read: &SegmentRead<'_>,
+    ) -> Result<Option<&'static str>, WalError> {
         if !read.has_header {
-            return Some("the segment header is incomplete");
-        }
-        if let Stop::Corrupt(reason) = read.stop {
-            return Some(reason);
+            return Ok(Some("the segment header is incomplete"));
         }
 
-        // The end looks like a clean end or a torn write. Only the mark can show that synced
-        // records are missing.
-        let last = self.segments.last()?;
-        let mark = self.mark?;
-        if mark.sequence == last.sequence && read.reader.offset() < mark.offset {
-            return Some(SHORTER_THAN_MARK);
-        }
-        None
+        let stop = (last.sequence, read.reader.offset());
+        let synced = self.mark.map(|mark| (mark.sequence, mark.offset));
+        Ok(match read.stop {
+            Stop::Corrupt(reason) => {
+                let is_unsynced = synced.is_some_and(|synced| stop >= synced);
+                let is_torn = is_unsynced && read.reader.is_next_unfinished()?;
+                if is_torn { None } else { Some(reason) }
+            }
+            // Only the mark can show that synced records are missing.
+            Stop::End | Stop::Torn => {
+                let is_short = synced.is_some_and(|synced| stop < synced);
+                if is_short { Some(SHORTER_THAN_MARK) } else { None }
+            }
+        })
     }
 }
 

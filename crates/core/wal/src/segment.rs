@@ -101,7 +101,7 @@ impl Growth {
 }
 
 impl Tail {
-    /// Appends `bytes`, extending the file first if needed. The bytes are not durable until the
+    /// Appends whole records, extending the file first if needed. They are not durable until the
     /// next sync. After [`WalError::Full`], the next call must start with the same bytes.
     pub(crate) fn write(&mut self, bytes: &[u8], growth: Growth) -> Result<(), WalError> {
         let end = self.end.saturating_add(bytes.len() as u64);
@@ -114,15 +114,9 @@ impl Tail {
         }
         debug_assert!(end <= self.zeroed, "records are written only over zeros");
 
-        // The device writes each piece of a large batch while the next one is copied.
-        let mut offset = self.end;
-        for piece in bytes.chunks(PIECE_BYTES) {
-            self.file.write_at(piece, offset).repeatable("write", &self.path)?;
-            if piece.len() == PIECE_BYTES {
-                self.file.start_writeback(offset, PIECE_BYTES as u64);
-            }
-            offset += piece.len() as u64;
-        }
+        // Use one call, which a kill cuts at a page boundary. If a call ended inside a record and
+        // inside a sector, a kill could leave a record that etcd reports as corrupt.
+        self.file.write_at(bytes, self.end).repeatable("write", &self.path)?;
         self.end = end;
         Ok(())
     }
@@ -147,7 +141,6 @@ impl Tail {
 }
 
 const PAGE: u64 = 4096;
-const PIECE_BYTES: usize = 256 << 10;
 
 /// A shared buffer for writing zeros and comparing against them.
 pub(crate) static ZEROS: [u8; 256 * 1024] = [0; 256 * 1024];

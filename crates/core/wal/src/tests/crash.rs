@@ -1,6 +1,7 @@
 //! Crash tests: all synced records survive, and the log always reopens.
 
 mod deleted;
+mod killed;
 
 use std::sync::Arc;
 
