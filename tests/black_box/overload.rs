@@ -331,6 +331,43 @@ fn overtaken_writes() -> Result<usize, String> {
     Ok(overtaken)
 }
 
+/// An import outruns a checkpoint, as on a busy host. It must wait for a thread that is not
+/// deprioritized, and delay no small write.
+#[test]
+fn import_waits_for_a_checkpoint_at_normal_priority() {
+    let (mut cluster, url) = alone("import", &[("memory-budget-bytes", "0")]);
+    let pid = cluster.server(0).pid();
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let _context = runtime.enter();
+
+    let hung = HungDisk::hang_checkpoints(pid);
+    let mut importer = rpc::kv(rpc::channel(&url, PATIENCE));
+    let import = runtime.spawn(async move {
+        for key in 0..62 {
+            importer.put(put_request(key.to_string(), vec![0; 1_000_000])).await.expect("a put");
+        }
+    });
+    let held_turns = || page(&url).value("quoin_held_turns_total", &[]);
+    wait::until_value("the import waits", held_turns, |turns| *turns > 0.0);
+
+    assert_eq!(thread_nice(pid, "checkpoint"), thread_nice(pid, "consensus"));
+    let mut other = rpc::kv(rpc::channel(&url, PATIENCE));
+    runtime.block_on(other.put(put_request("small", ""))).expect("a small put passes");
+    assert!(!import.is_finished());
+
+    drop(hung);
+    runtime.block_on(import).expect("no put of the import fails");
+}
+
+/// Returns the nice value of the thread called `name`.
+fn thread_nice(process: rustix::process::Pid, name: &str) -> String {
+    let tasks = std::fs::read_dir(format!("/proc/{}/task", process.as_raw_nonzero()));
+    let tasks = tasks.expect("the process is running").flatten();
+    let mut stats = tasks.filter_map(|task| std::fs::read_to_string(task.path().join("stat")).ok());
+    let stat = stats.find(|stat| stat.contains(&format!("({name})"))).expect("the thread exists");
+    stat.split(' ').nth(18).expect("the nice field").to_owned()
+}
+
 /// Compares 1,024 puts in flight, which saturate a member, with ten times as many.
 #[test]
 fn flood_of_puts_fails_no_put_of_another_client() {

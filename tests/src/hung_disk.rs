@@ -31,6 +31,15 @@ impl HungDisk {
         Self::delay("fsync,fdatasync", process, longest)
     }
 
+    /// Like [`HungDisk::hang`], but only for `fsync`. That stops checkpoints, while the WAL
+    /// continues within its segment.
+    ///
+    /// # Panics
+    /// See [`HungDisk::under`].
+    pub fn hang_checkpoints(process: Pid) -> Self {
+        Self::delay("fsync", process, 10 * wait::DEADLINE)
+    }
+
     /// Delays each `pwrite64` of `process` by `write`.
     ///
     /// # Panics

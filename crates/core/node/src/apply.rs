@@ -49,7 +49,7 @@ impl<C: ClientWaiters> Node<C> {
             self.raft.compact(compact_to);
         } else if self.wants_turn() {
             let backlog_factor = self.backlog().factor();
-            self.housekeeping.idle_slice(&mut self.store, backlog_factor);
+            self.housekeeping.slice(&mut self.store, backlog_factor);
         }
 
         self.check_checkpoint();
@@ -101,6 +101,8 @@ impl<C: ClientWaiters> Node<C> {
             previous_witness = self.store.membership().witness().cloned();
         }
 
+        let previous_unflushed_bytes = self.store.unflushed_bytes();
+
         // Retain response data only for awaited requests. Otherwise replay would retain it for
         // every entry.
         let is_awaited = |id| self.writes.is_awaited(id);
@@ -140,6 +142,8 @@ impl<C: ClientWaiters> Node<C> {
             self.fail_unproposed(lost.overtaken);
         }
         if let Some(waiter) = self.writes.take(applied.request_id) {
+            let added_bytes = self.store.unflushed_bytes().saturating_sub(previous_unflushed_bytes);
+            self.checkpoints.applied_own(added_bytes);
             turn.completions.push(Completion::Write(waiter, Ok(applied)));
         }
         Ok(())

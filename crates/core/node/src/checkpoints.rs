@@ -1,4 +1,4 @@
-//! Decides when to write a checkpoint and when to apply backpressure to proposals.
+//! Decides when to write a checkpoint and when writes must wait for one.
 //!
 //! There are three main triggers:
 //! - The log has become long, large or expensive to replay.
@@ -13,15 +13,15 @@
 //! A member that is short of disk space does not wait for much to accumulate, and a failed
 //! checkpoint is repeated until it succeeds.
 //!
-//! If clients write faster than checkpoints can flush, proposals are held back once the unflushed
-//! bytes exceed [`BACKLOG_MULTIPLE`] times the checkpoint threshold. They are held only while a
-//! checkpoint or its follow-up work is in progress, so they never wait indefinitely.
+//! If clients write faster than checkpoints can flush, the [`Backlog`] tells which writes must
+//! wait. They wait only while a checkpoint or its follow-up work is in progress.
 
 use quoin_datadir::budget::{Demand, LogBacklog};
 use quoin_raft::{Index, SnapshotMeta};
 use quoin_store::Store;
 
 use crate::NodeOptions;
+use crate::backlog::{Backlog, WriteHold};
 
 #[cfg(test)]
 mod tests;
@@ -100,6 +100,10 @@ pub(crate) struct CheckpointScheduler {
     log_bytes: u64,
     /// Bytes of the earlier entries that no finished checkpoint covers.
     uncovered_bytes: u64,
+    /// Bytes of records that this member's own writes added since the last checkpoint started.
+    own_bytes: usize,
+    /// Those that they added earlier, and that the last checkpoint flushes.
+    earlier_own_bytes: usize,
     /// Whether the last checkpoint failed.
     has_failed: bool,
     is_short_of_space: bool,
@@ -113,7 +117,7 @@ pub(crate) struct CheckpointScheduler {
     memory_not_before: u64,
     files_not_before: u64,
     cooldown_until: u64,
-    /// Whether writes are being paced for the checkpoint in progress, which then gets no cooldown.
+    /// Whether writes have waited for the checkpoint in progress, which then gets no cooldown.
     is_behind: bool,
     now: u64,
     /// Whether the segment files hold enough dead bytes to justify a rewrite.
@@ -154,6 +158,8 @@ impl CheckpointScheduler {
             awaits_seal_since: None,
             log_bytes: 0,
             uncovered_bytes: 0,
+            own_bytes: 0,
+            earlier_own_bytes: 0,
             has_failed: false,
             is_short_of_space: false,
             is_shortage_new: false,
@@ -179,6 +185,11 @@ impl CheckpointScheduler {
     /// Records that an entry of `bytes` bytes was applied.
     pub(crate) fn applied(&mut self, bytes: usize) {
         self.log_bytes += bytes as u64;
+    }
+
+    /// Records that a write of this member's own clients added `bytes` unflushed bytes.
+    pub(crate) fn applied_own(&mut self, bytes: usize) {
+        self.own_bytes = self.own_bytes.saturating_add(bytes);
     }
 
     /// Records that the WAL sealed a segment whose last entry is `index`.
@@ -344,8 +355,8 @@ impl CheckpointScheduler {
         let is_due = self.is_required() || (self.is_worthwhile(store, is_full) && !awaits_seal);
 
         if self.in_progress {
-            // Once large writes have to be paced, the next checkpoint skips the cooldown.
-            self.is_behind |= self.backlog(store).bulk_headroom().is_some();
+            // Once writes have to wait, the next checkpoint skips the cooldown.
+            self.is_behind |= self.backlog(store).hold() != WriteHold::None;
             return false;
         }
         // Until the store has absorbed the previous checkpoint's record locations, it cannot tell
@@ -425,6 +436,10 @@ impl CheckpointScheduler {
         if self.unreleased.is_some_and(|sealed| applied > sealed) {
             self.unreleased = None;
         }
+
+        let inherited_bytes = if self.has_failed { self.earlier_own_bytes } else { 0 };
+        self.earlier_own_bytes = inherited_bytes.saturating_add(self.own_bytes);
+        self.own_bytes = 0;
 
         self.uncovered_bytes += self.log_bytes;
         self.log_bytes = 0;
@@ -527,7 +542,8 @@ impl CheckpointScheduler {
         let due_bytes = self.due_bytes(store);
         let max_bytes = backlog_limit(due_bytes, store.key_files().0).min(self.backlog_max);
         let is_flushing = self.in_progress || store.is_installing_checkpoint();
-        Backlog { bytes, due_bytes, max_bytes, is_flushing }
+        let own_bytes = self.earlier_own_bytes.saturating_add(self.own_bytes);
+        Backlog { bytes, own_bytes, due_bytes, max_bytes, is_flushing }
     }
 }
 
@@ -536,43 +552,4 @@ impl CheckpointScheduler {
 fn backlog_limit(due_bytes: usize, key_file_bytes: u64) -> usize {
     let for_index = key_file_bytes.saturating_mul(BACKLOG_INDEX_PERCENT) / 100;
     due_bytes.saturating_mul(BACKLOG_MULTIPLE).max(usize::try_from(for_index).unwrap_or(usize::MAX))
-}
-
-/// The records that are held in memory until a checkpoint flushes them to segment files.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Backlog {
-    /// Total size of the unflushed records.
-    pub bytes: usize,
-    /// Size that triggers a checkpoint.
-    pub due_bytes: usize,
-    /// Size above which proposals are held back.
-    pub max_bytes: usize,
-    /// Whether a checkpoint or its follow-up work is in progress.
-    pub is_flushing: bool,
-}
-
-impl Backlog {
-    /// Returns true if proposals must wait for the backlog to shrink.
-    pub(crate) fn throttles_proposals(self) -> bool {
-        self.is_flushing && self.bytes > self.max_bytes
-    }
-
-    /// Returns how many more bytes large writes may add, or `None` if they need no pacing. The rest
-    /// of the limit is reserved for small writes.
-    #[must_use]
-    pub fn bulk_headroom(self) -> Option<usize> {
-        let eighth = self.max_bytes / 8;
-        if self.is_flushing && self.bytes > 5 * eighth {
-            Some((7 * eighth).saturating_sub(self.bytes))
-        } else {
-            None
-        }
-    }
-
-    /// Returns the backlog as a multiple of the checkpoint threshold. Background work speeds up by
-    /// this factor.
-    #[must_use]
-    pub fn factor(self) -> usize {
-        self.bytes / self.due_bytes.max(1)
-    }
 }

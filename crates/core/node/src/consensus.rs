@@ -39,14 +39,8 @@ impl<C: ClientWaiters> Node<C> {
 
     /// Proposes the queued writes of this node's clients, unless they must wait.
     fn submit_writes(&mut self, can_propose: bool) {
-        // Backpressure: unflushed records stay in memory, and clients can write faster than
-        // checkpoints flush.
-        let is_throttled = self.backlog().throttles_proposals();
-        if is_throttled {
-            self.counts.held_turns += 1;
-        }
         // A write of an earlier term may need a retry, which must precede the newer writes.
-        if !can_propose || is_throttled || self.writes.may_retry_before(self.raft.term()) {
+        if !can_propose || self.writes.may_retry_before(self.raft.term()) {
             self.writes.hold();
             return;
         }

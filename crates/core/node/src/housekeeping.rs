@@ -1,7 +1,8 @@
 //! Schedules the store's background work: collecting garbage after a compaction, and updating
 //! records with the file locations that a checkpoint assigned to them.
 //!
-//! The work runs in short slices, so it never delays a request for long.
+//! The work runs in short slices, so it never delays a request for long. The slices follow each
+//! other without a pause, because a physical compaction or a held write may be waiting for them.
 
 use quoin_store::Store;
 
@@ -9,15 +10,11 @@ use quoin_store::Store;
 const GARBAGE_PER_SLICE: usize = 256;
 /// Number of record chunks whose file locations are updated in one slice.
 const RELOCATED_PER_SLICE: usize = 1;
-/// Maximum slices per tick in turns that apply no entries. These let an idle store finish the work.
-const SLICES_PER_TICK: usize = 128;
 
 /// Tracks the store's pending background work.
 #[derive(Debug, Default)]
 pub(crate) struct Housekeeping {
     is_pending: bool,
-    /// Slices that idle turns may still run before the next tick.
-    idle_slices: usize,
     /// True if the published view keeps memory alive that the store has released.
     has_stale_view: bool,
 }
@@ -28,28 +25,9 @@ impl Housekeeping {
         self.is_pending = true;
     }
 
-    /// Refills the slice budget for idle turns.
-    pub(crate) fn tick(&mut self) {
-        self.idle_slices = SLICES_PER_TICK;
-    }
-
     /// Returns true if background work is known to be pending.
     pub(crate) fn is_pending(&self) -> bool {
         self.is_pending
-    }
-
-    /// Returns true if background work is pending and this tick's budget allows another slice of
-    /// it.
-    pub(crate) fn wants_turn(&self) -> bool {
-        self.is_pending && self.idle_slices > 0
-    }
-
-    /// Runs one slice of background work in a turn that applied no entries, and charges it to this
-    /// tick's budget.
-    pub(crate) fn idle_slice(&mut self, store: &mut Store, backlog_factor: usize) {
-        debug_assert!(self.wants_turn(), "an idle slice needs pending work and budget");
-        self.idle_slices -= 1;
-        self.slice(store, backlog_factor);
     }
 
     /// Drops a bounded number of compacted records, and gives some records the file locations that

@@ -18,6 +18,7 @@
 //! - [`standing`]: which side serves when two have one cluster ID.
 //! - `received_snapshots`: snapshots from the leader.
 //! - `checkpoints`, `housekeeping`: checkpoint scheduling and background work in the store.
+//! - `backlog`: which writes wait for a checkpoint.
 //! - `retention`: log entries kept in memory for followers.
 //! - `withdrawal`: when a member rejects requests.
 //! - `write_stall`: when it completes no write.
@@ -36,6 +37,7 @@ mod apply;
 mod apply_lag;
 mod attempts;
 mod backfill;
+mod backlog;
 mod by_id;
 mod checkpoints;
 mod consensus;
@@ -71,7 +73,7 @@ mod withdrawal;
 mod write_stall;
 mod writes;
 
-pub use checkpoints::Backlog;
+pub use backlog::{Backlog, WriteHold};
 pub use driver::{Environment, NodeInput};
 pub use leadership::LeaderLink;
 pub use leases::LeaseCall;

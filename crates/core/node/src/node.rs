@@ -24,7 +24,8 @@ use quoin_raft::{
 use quoin_store::{AppliedEntry, Checkpoint, EntryData, Store, V2Changes, WrittenCheckpoint};
 
 use crate::apply_lag::ApplyLag;
-use crate::checkpoints::{Backlog, CheckpointScheduler};
+use crate::backlog::Backlog;
+use crate::checkpoints::CheckpointScheduler;
 use crate::forwarded::{Forwarded, ForwardedBatch};
 use crate::housekeeping::Housekeeping;
 use crate::leadership::{LeaderLink, Leadership};
@@ -310,7 +311,6 @@ impl<C: ClientWaiters> Node<C> {
         self.offer_compaction();
         self.retention.tick(&self.raft, self.applied(), self.now);
 
-        self.housekeeping.tick();
         let backlog_factor = self.backlog().factor();
         self.housekeeping.slice(&mut self.store, backlog_factor);
         self.checkpoints.tick(self.now, &self.store, self.housekeeping.is_pending());
@@ -434,7 +434,7 @@ impl<C: ClientWaiters> Node<C> {
 
     /// Returns true if background work needs another turn even without new input.
     pub fn wants_turn(&self) -> bool {
-        self.housekeeping.wants_turn()
+        self.housekeeping.is_pending()
     }
 
     /// Starts an election without waiting for the election timeout.

@@ -107,8 +107,6 @@ pub struct TurnCounts {
     pub retried_writes: u64,
     /// Expired leases that this member revoked as the leader.
     pub leases_expired: u64,
-    /// Turns in which proposals were held back by the checkpoint backlog.
-    pub held_turns: u64,
 }
 
 /// A node's Raft status.

@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 
 use quoin_raft::Body;
 
-use crate::checkpoints::Backlog;
+use crate::backlog::Backlog;
 
 /// The unwritten entries may take this fraction of the headroom. Each is stored twice, and the
 /// headroom is one batch out of date.
@@ -56,7 +56,7 @@ impl UnwrittenEntries {
         }
 
         // Without a lag, no memory would be freed by waiting.
-        let is_lagging = || self.total_bytes >= KEEPING_UP_BYTES || backlog().throttles_proposals();
+        let is_lagging = || self.total_bytes >= KEEPING_UP_BYTES || backlog().is_full();
         if self.free_memory.is_some_and(|free| free < bytes) && is_lagging() {
             return false;
         }
@@ -141,6 +141,7 @@ mod tests {
             unwritten.set_free_memory(free_bytes);
             unwritten.admit(&append(1), || Backlog {
                 bytes: 9,
+                own_bytes: 0,
                 due_bytes: 1,
                 max_bytes: 8,
                 is_flushing,

@@ -39,8 +39,6 @@ const LOG_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 const MARK_BACKOFF_MAX: Duration = Duration::from_secs(1);
 const LOG_BACKOFF_MAX: Duration = Duration::from_secs(5);
 const SNAPSHOT_BACKOFF_MAX: Duration = Duration::from_secs(30 * 60);
-/// Nice value of the snapshot thread, the same as for other background work.
-const SNAPSHOT_NICE: i32 = 10;
 
 /// A handle to a running continuous backup.
 pub struct Shipper {
@@ -111,8 +109,6 @@ fn run_log(shared: &Arc<ShipperContext>) {
 }
 
 fn run_snapshots(shared: &Arc<ShipperContext>) {
-    quoin_platform::set_thread_nice(SNAPSHOT_NICE);
-
     let mut snapshots = snapshots::Snapshots::new(Arc::clone(shared));
     shared.repeat("take, verify or prune snapshots", SNAPSHOT_BACKOFF_MAX, || {
         snapshots.step(&mut |is_done| drop(shared.wait(LOG_TIMEOUT, is_done)))

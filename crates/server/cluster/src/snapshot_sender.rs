@@ -15,7 +15,7 @@ use quoin_metrics::Direction;
 use quoin_node::{SnapshotToSend, wire};
 use quoin_peer::{SnapshotForm, SnapshotOffer, Transport};
 use quoin_raft::{Message, NodeId};
-use quoin_runtime::{BackgroundSchedule, Input, NodeHandle, yield_to_requests};
+use quoin_runtime::{BackgroundSchedule, Input, NodeHandle};
 use quoin_store::{Checkpoint, ExportError, TRANSFER_BATCH_BYTES, TransferOffer, TransferOrigin};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -62,9 +62,8 @@ impl SnapshotSender {
                 }
             };
 
-            // Use a new thread, because a pool thread could not regain its priority.
+            // Shutdown would wait for a thread of the blocking pool.
             let spawned = spawn_thread("snapshot-send", move || {
-                yield_to_requests();
                 let renewal_bytes = snapshot.retained_bytes as u64 / RENEWAL_DIVISOR;
                 let (message, checkpoint) = snapshot.encode();
                 match offer {

@@ -82,11 +82,8 @@ pub(super) async fn send(
     let messages =
         messages.inspect(move |_| schedule.snapshot_sent(BLOB_BYTES, Instant::now().into()));
 
-    let Some(flusher) = flusher else { return Ok(Box::pin(messages)) };
-    Ok(Box::pin(stream::unfold((messages, flusher), async |(mut messages, mut flusher)| {
-        flusher.sent(BLOB_BYTES).await;
-        Some((messages.next().await?, (messages, flusher)))
-    })))
+    let Some(mut flusher) = flusher else { return Ok(Box::pin(messages)) };
+    Ok(Box::pin(messages.inspect(move |_| flusher.sent(BLOB_BYTES))))
 }
 
 /// Waits for a permit of `limiter`, then streams the view as an etcd database, followed by its

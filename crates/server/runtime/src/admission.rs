@@ -4,8 +4,8 @@
 //! admitted. Other writes wait here in one queue per connection, and the queues are served by
 //! deficit round robin. A flooding connection therefore waits behind its own writes.
 //!
-//! While checkpoints fall behind, large writes are also paced, and small writes of other
-//! connections pass them.
+//! Writes also wait here while checkpoints fall behind ([`WriteHold`]). Large ones do so first, and
+//! small writes of other connections pass them.
 //!
 //! Invariants:
 //! - Urgent requests, lease renewals and reads bypass admission.
@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use quoin_api::etcdserverpb::RequestOp;
 use quoin_api::etcdserverpb::request_op::Request;
-use quoin_node::MemoryBudget;
+use quoin_node::{MemoryBudget, WriteHold};
 
 #[cfg(test)]
 mod tests;
@@ -30,10 +30,8 @@ const WINDOW: u64 = 2048;
 /// The number of entry bytes that cost as much as one operation. A full window then holds 4 MiB,
 /// which a disk writes in about 10 ms.
 const BYTES_PER_UNIT: usize = 2 << 10;
-/// Writes of at least this many bytes are paced.
+/// Writes of at least this many bytes are large.
 const BULK_BYTES_MIN: usize = 4 << 10;
-/// Paced writes may use the backlog's headroom at the rate that would exhaust it in this time.
-const PACING_HORIZON: Duration = Duration::from_millis(100);
 /// The cost that a connection may spend per round.
 const QUANTUM: u32 = 16;
 /// A write occupies the window for at most two epochs. A write that was lost on its way to the
@@ -49,6 +47,9 @@ const LIGHT_FLOW_COST: u64 = 128;
 const SMALL_WAITING_MAX: usize = 2048;
 /// How long a write may stay queued before it is rejected.
 const WAIT_MAX: Duration = Duration::from_secs(5);
+/// The same, including the time that it waits for checkpoints. One frees the whole backlog at once,
+/// so on a slow disk or a busy CPU, a few writes wait long and the others not at all.
+const HELD_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Identifies the connection whose queue a write joins. Writes without a remote address share one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -87,6 +88,8 @@ pub(crate) struct AdmissionController<W> {
     pub(crate) waiting: usize,
     pub(crate) waiting_bytes: usize,
     waiting_bytes_max: usize,
+    /// The last tick at which writes were held.
+    held_at: Option<Instant>,
     /// The time of the last tick.
     now: Instant,
 }
@@ -98,9 +101,7 @@ struct AdmissionWindow {
     /// The cost in flight from this epoch; `previous` holds that from the epoch before.
     current: u64,
     previous: u64,
-    /// The bytes that large writes may still add, or `None` if they are not paced.
-    bulk_credit: Option<i64>,
-    paced_at: Instant,
+    hold: WriteHold,
 }
 
 #[derive(Debug)]
@@ -160,8 +161,7 @@ impl<W> AdmissionController<W> {
             epoch_started_at: now,
             current: 0,
             previous: 0,
-            bulk_credit: None,
-            paced_at: now,
+            hold: WriteHold::None,
         };
         Self {
             window,
@@ -170,6 +170,7 @@ impl<W> AdmissionController<W> {
             waiting: 0,
             waiting_bytes: 0,
             waiting_bytes_max: WAITING_BYTES_MAX,
+            held_at: None,
             now,
         }
     }
@@ -185,7 +186,7 @@ impl<W> AdmissionController<W> {
 
         let cost = demand.cost(bytes);
         if self.schedule.is_empty() && self.window.is_open() && !self.window.defers(bytes) {
-            return AdmissionDecision::Admitted(write, self.window.enter(cost, bytes));
+            return AdmissionDecision::Admitted(write, self.window.enter(cost));
         }
 
         // Connections with little queued may exceed the limits, so a flood cannot lock them out.
@@ -240,7 +241,7 @@ impl<W> AdmissionController<W> {
             }
             self.waiting -= 1;
             self.waiting_bytes -= next.bytes;
-            return Some((next.write, self.window.enter(next.cost, next.bytes)));
+            return Some((next.write, self.window.enter(next.cost)));
         }
         None
     }
@@ -251,30 +252,14 @@ impl<W> AdmissionController<W> {
         self.waiting_bytes_max = memory.queued_writes_bytes(other_bytes).min(WAITING_BYTES_MAX);
     }
 
-    /// Paces large writes in proportion to `headroom`, the bytes that the checkpoint backlog can
-    /// still take. `None` disables pacing.
-    pub(crate) fn pace(&mut self, headroom: Option<usize>, now: impl FnOnce() -> Instant) {
-        let window = &mut self.window;
-        let Some(headroom) = headroom else {
-            window.bulk_credit = None;
-            return;
-        };
-
-        let now = now();
-        let elapsed = now - window.paced_at;
-        window.paced_at = now;
-
-        let earned = (headroom as f64 * elapsed.div_duration_f64(PACING_HORIZON)) as i64;
-        let credit_max = headroom as i64 / 8;
-        window.bulk_credit = match window.bulk_credit {
-            Some(credit) => Some(credit.saturating_add(earned).min(credit_max)),
-            None => Some(0),
-        };
+    /// Sets the writes that must wait for a checkpoint.
+    pub(crate) fn set_hold(&mut self, hold: WriteHold) {
+        self.window.hold = hold;
     }
 
-    /// Returns true if queued writes may be waiting only for time to pass.
-    pub(crate) fn is_pacing(&self) -> bool {
-        self.waiting > 0 && self.window.bulk_credit.is_some()
+    /// Returns the hold that queued writes are subject to, if there are any.
+    pub(crate) fn queued_hold(&self) -> WriteHold {
+        if self.waiting > 0 { self.window.hold } else { WriteHold::None }
     }
 
     /// Releases a write's share of the window, unless its epoch has already expired.
@@ -304,9 +289,15 @@ impl<W> AdmissionController<W> {
             window.previous = std::mem::take(&mut window.current);
         }
 
+        if window.hold != WriteHold::None {
+            self.held_at = Some(now);
+        }
+        let was_held = self.held_at.is_some_and(|at| now - at < WAIT_MAX);
+        let wait_max = if was_held { HELD_WAIT_MAX } else { WAIT_MAX };
+
         let mut expired = Vec::new();
         self.queues.retain(|_, queue| {
-            while let Some(oldest) = queue.pop_if(|oldest| now - oldest.since >= WAIT_MAX) {
+            while let Some(oldest) = queue.pop_if(|oldest| now - oldest.since >= wait_max) {
                 self.waiting_bytes -= oldest.bytes;
                 expired.push(oldest.write);
             }
@@ -339,23 +330,19 @@ impl AdmissionWindow {
         self.current + self.previous < WINDOW
     }
 
-    /// Returns true if pacing holds back a write of `bytes` bytes.
-    ///
-    /// Large writes are paced while checkpoints fall behind. Otherwise `bulk_credit` is `None`.
+    /// Returns true if a write of `bytes` bytes must wait for a checkpoint.
     fn defers(&self, bytes: usize) -> bool {
-        bytes >= BULK_BYTES_MIN && self.bulk_credit.is_some_and(|credit| credit <= 0)
+        match self.hold {
+            WriteHold::None => false,
+            WriteHold::Large => bytes >= BULK_BYTES_MIN,
+            WriteHold::All => true,
+        }
     }
 
-    /// Counts a write as in flight, and returns the ticket that releases its `cost`. A large write
-    /// also spends pacing credit, which may become negative.
-    fn enter(&mut self, cost: u32, bytes: usize) -> AdmissionTicket {
+    /// Counts a write as in flight, and returns the ticket that releases its `cost`.
+    fn enter(&mut self, cost: u32) -> AdmissionTicket {
         debug_assert!(self.is_open(), "a write is admitted only while the window has capacity");
 
-        if bytes >= BULK_BYTES_MIN
-            && let Some(credit) = &mut self.bulk_credit
-        {
-            *credit -= bytes as i64;
-        }
         self.current += u64::from(cost);
         AdmissionTicket { epoch: self.epoch, cost }
     }

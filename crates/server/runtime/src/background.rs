@@ -12,10 +12,9 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 use quoin_critical_task::{AbortOnPanic, spawn_thread};
-use quoin_metrics::Metrics;
 use quoin_vfs::Reclaimer;
 
-/// Write rate of a background job: 96 MB/s. A checkpoint multiplies it by its backlog factor.
+/// Write rate of a background job: 96 MB/s.
 pub const BACKGROUND_BYTES_PER_US: u64 = 96;
 /// The nice value of background threads.
 const BACKGROUND_NICE: i32 = 10;
@@ -30,8 +29,6 @@ const PAUSE_MULTIPLE: u32 = 3;
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 /// The longest pause that snapshots impose on one step of the refresh.
 const SNAPSHOT_PAUSE_MAX_US: u64 = 200_000;
-/// Shorter steps continue without a pause.
-const STEP_MIN: Duration = Duration::from_micros(500);
 /// How often the reclaimer checks whether a removed file is still in use.
 const RECLAIM_POLL: Duration = Duration::from_millis(100);
 
@@ -41,8 +38,6 @@ pub struct BackgroundSchedule {
     origin: Instant,
     jobs: Share,
     replays: Share,
-    /// The total time that the WAL has spent in syncs.
-    log_us: AtomicU64,
     /// The time at which the snapshot bytes sent so far are paid for, at the background rate.
     snapshots_until: AtomicU64,
     store_writer: Mutex<()>,
@@ -86,7 +81,6 @@ impl BackgroundSchedule {
             origin: Instant::now(),
             jobs: Share::default(),
             replays: Share::default(),
-            log_us: AtomicU64::new(0),
             snapshots_until: AtomicU64::new(0),
             store_writer: Mutex::new(()),
         }
@@ -101,8 +95,7 @@ impl BackgroundSchedule {
     /// Records a WAL sync that completed at `now`.
     ///
     /// The WAL then counts as busy for a while, which slows down background jobs and watch replays.
-    pub(crate) fn log_synced(&self, took: Duration, now: Instant) {
-        self.log_us.fetch_add(took.as_micros() as u64, Ordering::Relaxed);
+    pub(crate) fn log_synced(&self, now: Instant) {
         let now = self.micros(now);
         self.jobs.busy_until.store(now + BUSY_US, Ordering::Relaxed);
         self.replays.busy_until.store(now + REPLAY_BUSY_US, Ordering::Relaxed);
@@ -142,46 +135,6 @@ impl BackgroundSchedule {
         Duration::from_micros(until.saturating_sub(self.micros(now)))
     }
 
-    /// Lowers the calling thread's priority, and returns a function to call between short steps.
-    pub(crate) fn pacer(&self) -> impl FnMut() + '_ {
-        self.pacer_with(|busy| busy)
-    }
-
-    /// Like [`Self::pacer`], for a job that only reads and that a client may wait for. Its steps
-    /// count only for as long as the WAL has synced meanwhile, so light or unhindered writes barely
-    /// slow it down.
-    pub(crate) fn read_pacer(&self) -> impl FnMut() + '_ {
-        self.pacer_with(self.overlap_with_log())
-    }
-
-    /// Returns a function that limits a step's duration to the WAL's sync time that no earlier step
-    /// was charged for. At most `BUSY_US` of that time carries over.
-    fn overlap_with_log(&self) -> impl FnMut(Duration) -> Duration + '_ {
-        let mut charged_us = self.log_us.load(Ordering::Relaxed);
-        move |busy| {
-            let log_us = self.log_us.load(Ordering::Relaxed);
-            let owed_us = (log_us - charged_us).min(BUSY_US);
-            let cost_us = owed_us.min(busy.as_micros() as u64);
-            charged_us = log_us - owed_us + cost_us;
-            Duration::from_micros(cost_us)
-        }
-    }
-
-    /// Lowers the calling thread's priority, and returns a function that sleeps between a job's
-    /// steps while the WAL is busy. `cost` maps a step's duration to the time that it is charged
-    /// for.
-    fn pacer_with(&self, mut cost: impl FnMut(Duration) -> Duration) -> impl FnMut() {
-        yield_to_requests();
-        let mut started = Instant::now();
-        move || {
-            let now = Instant::now();
-            if now - started >= STEP_MIN {
-                thread::sleep(self.pause_after(cost(now - started), now));
-                started = Instant::now();
-            }
-        }
-    }
-
     fn micros(&self, time: Instant) -> u64 {
         u64::try_from((time - self.origin).as_micros()).unwrap_or(u64::MAX / 8)
     }
@@ -194,10 +147,10 @@ pub(crate) struct ReclaimThread {
 }
 
 impl ReclaimThread {
-    pub(crate) fn start(schedule: Arc<BackgroundSchedule>) -> std::io::Result<Self> {
+    pub(crate) fn start() -> std::io::Result<Self> {
         let is_stopped = Arc::new(AtomicBool::new(false));
         let shared = Arc::clone(&is_stopped);
-        let handle = spawn_thread("reclaim", move || reclaim(&schedule, &shared))?;
+        let handle = spawn_thread("reclaim", move || reclaim(&shared))?;
         Ok(Self { is_stopped, thread: handle.thread().clone() })
     }
 }
@@ -209,55 +162,18 @@ impl Drop for ReclaimThread {
     }
 }
 
-/// Frees the disk blocks of removed files in paced steps, so that WAL syncs do not stall. Polls
-/// while a removed file is still in use.
-fn reclaim(schedule: &BackgroundSchedule, is_stopped: &AtomicBool) {
+/// Frees the disk blocks of removed files one by one. Polls while one is still in use.
+fn reclaim(is_stopped: &AtomicBool) {
     let _abort = AbortOnPanic;
     let mut reclaimer = Reclaimer::start();
     while !is_stopped.load(Ordering::SeqCst) {
-        let mut pace = schedule.pacer();
-        while reclaimer.step() {
-            pace();
-        }
+        while reclaimer.step() {}
 
         if reclaimer.is_idle() {
             thread::park();
         } else {
             thread::park_timeout(RECLAIM_POLL);
         }
-    }
-}
-
-/// Limits the write rate of a checkpoint.
-pub(crate) struct BackgroundThrottle {
-    /// The earliest time for the next write.
-    next: Instant,
-    /// The time at which the job resumed after its last sleep.
-    resumed: Instant,
-    metrics: Arc<Metrics>,
-    /// The checkpoint backlog as a multiple of the size that triggers a checkpoint.
-    backlog_factor: Arc<AtomicU64>,
-}
-
-impl BackgroundThrottle {
-    pub(crate) fn new(metrics: Arc<Metrics>, backlog_factor: Arc<AtomicU64>) -> Self {
-        let now = Instant::now();
-        Self { next: now, resumed: now, metrics, backlog_factor }
-    }
-
-    /// Records `bytes` written and sleeps to keep to the rate. Idle time earns no credit.
-    pub(crate) fn wrote(&mut self, bytes: usize) {
-        let now = Instant::now();
-        self.metrics.disk.commit.observe(now - self.resumed);
-        self.metrics.disk.background_bytes.add(bytes as u64);
-
-        let factor = self.backlog_factor.load(Ordering::Relaxed).max(1);
-        let bytes_per_us = BACKGROUND_BYTES_PER_US.saturating_mul(factor);
-        let time = Duration::from_micros(bytes as u64 / bytes_per_us);
-
-        quoin_critical_task::sleep(self.next.saturating_duration_since(now));
-        self.next = self.next.max(now) + time;
-        self.resumed = Instant::now();
     }
 }
 
@@ -271,26 +187,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reading_job_is_charged_only_for_the_time_of_syncs() {
-        let ms = Duration::from_millis;
-        let schedule = BackgroundSchedule::new();
-        let mut cost = schedule.overlap_with_log();
-        assert_eq!(cost(ms(2)), ms(0));
-
-        schedule.log_synced(ms(3), Instant::now());
-        assert_eq!([2, 2, 2].map(ms).map(&mut cost), [2, 1, 0].map(ms));
-
-        schedule.log_synced(ms(60_000), Instant::now());
-        assert_eq!([70, 70, 70].map(ms).map(&mut cost), [70, 30, 0].map(ms));
-    }
-
-    #[test]
     fn jobs_share_their_pauses_only_while_the_log_is_busy() {
         let schedule = BackgroundSchedule::new();
         let at = |ms| schedule.origin + Duration::from_millis(ms);
         let pause = |from, to| schedule.pause_after(at(to) - at(from), at(to)).as_millis();
         assert_eq!(pause(0, 10), 0);
-        schedule.log_synced(Duration::ZERO, at(10));
+        schedule.log_synced(at(10));
         let replay = |now| schedule.replay_pause_after(Duration::from_millis(10), at(now));
         assert_eq!([replay(10), replay(10)].map(|pause| pause.as_millis()), [30, 60]);
         assert_eq!(pause(10, 12), 6, "replays do not delay jobs");

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -51,8 +51,6 @@ mod borrow;
 const INPUTS_PER_TURN: usize = 4096;
 /// The delay of a tick that the node does not need. It still reports corruption that reads found.
 const RESTING_TICK_DELAY: Duration = Duration::from_secs(1);
-/// How often paced writes are considered for admission.
-const PACING_INTERVAL: Duration = Duration::from_millis(1);
 /// How long shutdown waits for a final checkpoint; see [`Node::prepare_stop`].
 const STOP_CHECKPOINT_WAIT: Duration = Duration::from_secs(3);
 /// How long it waits for a repair instead. Kubernetes kills a pod after 30 s by default.
@@ -176,7 +174,6 @@ pub fn start(
         read_corruptions: BTreeSet::new(),
         is_embedded: quoin_critical_task::is_embedded(),
         is_replaying: true,
-        backlog_factor: Arc::default(),
     };
 
     // Replay on the calling thread. The log thread is already running and takes any log work.
@@ -250,8 +247,6 @@ struct ConsensusThread {
     startup_last_index: u64,
     /// The history that the transport knows.
     history: HistoryClaim,
-    /// The speedup factor for background writes.
-    backlog_factor: Arc<AtomicU64>,
 }
 
 /// The body of the consensus thread.
@@ -311,10 +306,8 @@ impl ConsensusThread {
             && self.admission.waiting == 0
             && self.stopping_since.is_none();
 
-        Some(if has_queued || self.node.wants_turn() {
+        Some(if has_queued || self.has_hold_changed() || self.node.wants_turn() {
             Instant::now()
-        } else if self.admission.is_pacing() {
-            Instant::now() + PACING_INTERVAL
         } else if self.is_resting {
             self.next_tick + RESTING_TICK_DELAY
         } else {
@@ -573,7 +566,6 @@ impl Environment for ConsensusThread {
         }
 
         let backlog = self.node.backlog();
-        self.backlog_factor.store(backlog.factor() as u64, Ordering::Relaxed);
         self.deps.member.space.set_unflushed_bytes(backlog.bytes as u64);
         if self.is_replaying {
             return;
@@ -660,9 +652,7 @@ impl Environment for ConsensusThread {
                 let written = self.jobs.checkpoint_replay(checkpoint);
                 self.node.checkpointed(written.map(|written| (meta, written)));
             }
-            NodeEvent::Checkpoint(meta, checkpoint) => {
-                self.jobs.checkpoint(meta, checkpoint, Arc::clone(&self.backlog_factor));
-            }
+            NodeEvent::Checkpoint(meta, checkpoint) => self.jobs.checkpoint(meta, checkpoint),
             NodeEvent::SendSnapshot(snapshot) => self.deps.network.send_snapshot(snapshot),
             NodeEvent::Witness(request) => self.deps.network.ask_witness(request),
             NodeEvent::WitnessRetired(record) => self.deps.network.retire_witness(record),
@@ -674,7 +664,7 @@ impl Environment for ConsensusThread {
             }
             NodeEvent::Compacted(hash) => {
                 let bytes = store_bytes(&self.node.store().view());
-                self.deps.hashes.compute(hash, bytes, &self.deps.member.background);
+                self.deps.hashes.compute(hash, bytes);
             }
             NodeEvent::StateHashed(point) => self.deps.member.state_points.push(point),
             // Tokens expire with the process that issued them, so replayed entries must not revive

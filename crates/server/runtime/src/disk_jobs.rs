@@ -4,8 +4,8 @@
 //! stop its ticks. Only the replay at startup waits for the disk.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 use quoin_critical_task::{AbortOnPanic, spawn_thread};
 use quoin_datadir::budget::{Budget, Writer};
@@ -16,7 +16,7 @@ use quoin_store::{Checkpoint, View, WriteOptions, WrittenCheckpoint};
 use quoin_vfs::FileSystem;
 use quoin_wal::{DurablePosition, EntrySpan, WalMetadata};
 
-use crate::background::{BackgroundThrottle, ReclaimThread, yield_to_requests};
+use crate::background::ReclaimThread;
 use crate::corruption::restart_for_rebuild;
 use crate::halt::{Halted, halt};
 use crate::inputs::{Input, InputSender};
@@ -59,14 +59,13 @@ impl DiskJobs {
             log_position,
             member: Arc::clone(member),
             inputs: inputs.clone(),
-            _reclaim: Arc::new(ReclaimThread::start(Arc::clone(&member.background))?),
+            _reclaim: Arc::new(ReclaimThread::start()?),
         };
 
         if let Some(period) = settings.scrub_period {
             let fs = Arc::clone(&jobs.fs);
             let dir = jobs.dir().clone();
-            let schedule = Arc::clone(&member.background);
-            scrub(fs, dir, period, member.corruption.clone(), inputs.clone(), schedule)?;
+            scrub(fs, dir, period, member.corruption.clone(), inputs.clone())?;
         }
         Ok(jobs)
     }
@@ -84,19 +83,20 @@ impl DiskJobs {
         spawned.is_ok()
     }
 
-    /// Writes a checkpoint at a rate that grows with `backlog_factor`. On failure, the WAL keeps
-    /// its entries.
-    pub(crate) fn checkpoint(
-        &self,
-        meta: SnapshotMeta,
-        checkpoint: Checkpoint,
-        backlog_factor: Arc<AtomicU64>,
-    ) {
+    /// Writes a checkpoint. On failure, the WAL keeps its entries.
+    ///
+    /// Writes may be waiting for it, so it runs at full speed and priority.
+    pub(crate) fn checkpoint(&self, meta: SnapshotMeta, checkpoint: Checkpoint) {
         let spawned = self.spawn("checkpoint", move |jobs| {
-            yield_to_requests();
-            let mut pace =
-                BackgroundThrottle::new(Arc::clone(&jobs.member.metrics), backlog_factor);
-            let written = jobs.write_checkpoint(&checkpoint, &mut |bytes| pace.wrote(bytes));
+            let metrics = &jobs.member.metrics.disk;
+            let mut block_started_at = Instant::now();
+            let mut record_block = |bytes| {
+                metrics.commit.observe(block_started_at.elapsed());
+                metrics.background_bytes.add(bytes as u64);
+                block_started_at = Instant::now();
+            };
+
+            let written = jobs.write_checkpoint(&checkpoint, &mut record_block);
             if written.is_some() {
                 write_snap_file(jobs.fs.as_ref(), jobs.dir(), checkpoint.view());
             }
@@ -124,14 +124,14 @@ impl DiskJobs {
     fn write_checkpoint(
         &self,
         checkpoint: &Checkpoint,
-        pace: &mut dyn FnMut(usize),
+        on_block: &mut dyn FnMut(usize),
     ) -> Option<WrittenCheckpoint> {
         let fs = self.fs.as_ref();
         let dir = self.dir();
         let turn = self.member.background.lock_store();
         let options = self.budget.checkpoint_options(WriteOptions::default().segment_bytes);
         let position = self.log_position.get();
-        let written = write_checkpoint(fs, dir, checkpoint, position, &options, pace);
+        let written = write_checkpoint(fs, dir, checkpoint, position, &options, on_block);
         drop(turn);
 
         let metrics = &self.member.metrics.disk;

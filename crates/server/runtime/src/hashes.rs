@@ -15,8 +15,6 @@ use quoin_gocompat::size;
 use quoin_log::{self as log, record};
 use quoin_store::{CompactionHash, HashKv, View};
 
-use crate::background::BackgroundSchedule;
-
 /// Number of hashes kept, as in etcd.
 const KEPT_MAX: usize = 10;
 /// Maximum number of compactions queued for hashing.
@@ -83,15 +81,10 @@ impl CompactionHashes {
 
     /// Queues a compaction for hashing, and spawns the hash thread on first use. `store_bytes` is
     /// the store size to log.
-    pub(crate) fn compute(
-        self: &Arc<Self>,
-        hash: CompactionHash,
-        store_bytes: usize,
-        schedule: &Arc<BackgroundSchedule>,
-    ) {
+    pub(crate) fn compute(self: &Arc<Self>, hash: CompactionHash, store_bytes: usize) {
         let compacted = HashJob { hash, applied: Instant::now(), store_bytes };
         let mut queue = self.queue.lock();
-        let sender = queue.get_or_insert_with(|| self.spawn_hasher(schedule));
+        let sender = queue.get_or_insert_with(|| self.spawn_hasher());
 
         // Count before sending, so that the hash thread cannot decrement first.
         self.in_flight.fetch_add(1, Ordering::Relaxed);
@@ -105,15 +98,14 @@ impl CompactionHashes {
     }
 
     /// Spawns the hash thread and returns its queue, which is disconnected if the spawn fails.
-    fn spawn_hasher(self: &Arc<Self>, schedule: &Arc<BackgroundSchedule>) -> SyncSender<HashJob> {
+    fn spawn_hasher(self: &Arc<Self>) -> SyncSender<HashJob> {
         let (sender, receiver) = mpsc::sync_channel::<HashJob>(WAITING_MAX);
         // `self` owns the sender, so a strong reference here would keep the thread alive forever.
         let hashes = Arc::downgrade(self);
-        let schedule = Arc::clone(schedule);
 
         let body = move || {
             for compacted in receiver {
-                let computed = compacted.hash.compute_paced(&mut schedule.read_pacer());
+                let computed = compacted.hash.compute();
                 let Some(hashes) = hashes.upgrade() else { return };
                 compacted.log_end(computed.ok());
                 match computed {

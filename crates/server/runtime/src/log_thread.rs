@@ -16,7 +16,7 @@ use quoin_node::{LogWork, WORK_PER_SYNC_MAX};
 use quoin_vfs::FileSystem;
 use quoin_wal::{LogSpace, ReleasedSegments, Spare, Wal, WalError};
 
-use crate::background::{BackgroundSchedule, yield_to_requests};
+use crate::background::BackgroundSchedule;
 use crate::channel;
 use crate::disk_jobs::write_snap_file;
 use crate::disk_watch::DiskWatch;
@@ -168,7 +168,7 @@ impl LogThread {
             let synced = Instant::now();
             self.synced_at = synced;
             self.watch.synced();
-            self.background.log_synced(synced - started_at, synced);
+            self.background.log_synced(synced);
             disk.log_sync.observe(synced - written);
             // Include the write time: a write also syncs when the segment has to grow.
             self.slow_syncs.observe(synced - started_at, synced);
@@ -315,12 +315,8 @@ fn free_in_background(released: ReleasedSegments) {
     if released.is_empty() {
         return;
     }
-    let free = move || {
-        yield_to_requests();
-        drop(released);
-    };
     // If spawning fails, the closure is dropped and the segments are freed on this thread.
-    drop(spawn_thread("log-release", free));
+    drop(spawn_thread("log-release", move || drop(released)));
 }
 
 /// Warns when WAL syncs are slow enough to put this member's leadership at risk.

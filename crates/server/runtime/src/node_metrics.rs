@@ -18,11 +18,9 @@ pub(crate) fn record_turn(metrics: &Metrics, counts: TurnCounts, took: Duration)
         failed_reads,
         retried_writes,
         leases_expired,
-        held_turns,
     } = counts;
 
     let store = &metrics.store;
-    store.held_turns.add(held_turns);
     metrics.consensus.slow_reads.add(slow_reads);
     metrics.consensus.failed_reads.add(failed_reads);
     metrics.consensus.retried_writes.add(retried_writes);

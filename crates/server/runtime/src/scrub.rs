@@ -15,7 +15,6 @@ use quoin_store::{Checkpoint, CheckpointError};
 use quoin_vfs::FileSystem;
 use quoin_wal::LogReader;
 
-use crate::background::{BackgroundSchedule, yield_to_requests};
 use crate::corruption::{CorruptionState, FindingKind};
 use crate::inputs::{Input, InputSender};
 
@@ -42,14 +41,12 @@ pub(crate) fn scrub(
     period: Duration,
     corruption: CorruptionState,
     inputs: InputSender,
-    schedule: Arc<BackgroundSchedule>,
 ) -> std::io::Result<()> {
     if let Some(id) = Checkpoint::list(fs.as_ref(), &dir.store()).unwrap_or_default().pop() {
         corruption.expect_checkpoint(id);
     }
 
     let run = move || {
-        yield_to_requests();
         let first_pause = period.min(FIRST_SCRUB_DELAY);
         let mut pause = first_pause;
         let mut repair_pause = first_pause;
@@ -58,7 +55,7 @@ pub(crate) fn scrub(
             pause = period;
             let started_at = Instant::now();
             let reports = corruption.reports();
-            let result = scrub_once(fs.as_ref(), &dir, &corruption, &schedule);
+            let result = scrub_once(fs.as_ref(), &dir, &corruption);
 
             // A read may have failed in a file that this scrub had already passed.
             let is_stale = corruption.reports() != reports;
@@ -123,18 +120,13 @@ fn scrub_once(
     fs: &dyn FileSystem,
     dir: &DataDir,
     state: &CorruptionState,
-    schedule: &BackgroundSchedule,
 ) -> Result<usize, ScrubError> {
-    let mut started = Instant::now();
     let mut unpaced_bytes = 0;
     let pace = &mut |bytes: usize| {
         unpaced_bytes += bytes as u64;
         if unpaced_bytes >= SCRUB_STEP_BYTES {
-            let rate_pause = Duration::from_micros(unpaced_bytes * 1_000_000 / SCRUB_BYTES_PER_S);
-            let shared_pause = schedule.pause_after(started.elapsed(), Instant::now());
-            sleep(shared_pause.max(rate_pause));
+            sleep(Duration::from_micros(unpaced_bytes * 1_000_000 / SCRUB_BYTES_PER_S));
             unpaced_bytes = 0;
-            started = Instant::now();
         }
     };
 
@@ -291,23 +283,17 @@ mod tests {
                     .write(&fs, &dir.store())
                     .unwrap();
             }
-            assert_eq!(
-                scrub_once(&fs, &dir, &CorruptionState::default(), &BackgroundSchedule::new()),
-                Ok(0)
-            );
+            assert_eq!(scrub_once(&fs, &dir, &CorruptionState::default()), Ok(0));
             fs.count_only(&[OpKind::Read]);
             fs.fail_after(0, Fault::Device);
             assert!(matches!(
-                (
-                    scrub_once(&fs, &dir, &CorruptionState::default(), &BackgroundSchedule::new()),
-                    has_checkpoint
-                ),
+                (scrub_once(&fs, &dir, &CorruptionState::default()), has_checkpoint),
                 (Err(ScrubError::CorruptStore(_)), true) | (Err(ScrubError::CorruptLog(_)), false)
             ));
             if has_checkpoint {
                 fs.fail_after(0, Fault::NoSpace);
                 assert!(matches!(
-                    scrub_once(&fs, &dir, &CorruptionState::default(), &BackgroundSchedule::new()),
+                    scrub_once(&fs, &dir, &CorruptionState::default()),
                     Err(ScrubError::Incomplete(_))
                 ));
             }

@@ -4,22 +4,20 @@
 //! wait for the whole file. Nothing is slow before that, so pacing by latency would be too late.
 //! The member instead flushes the volume in small steps while it sends.
 //!
-//! Invariant: a slow or hung disk delays each step by at most [`WAIT_MAX`], because that is when an
-//! operator needs the snapshot most.
+//! Invariant: the snapshot never waits for a flush, because an operator needs it most when the disk
+//! is slow or hung.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-
-use tokio::sync::oneshot;
+use std::thread::JoinHandle;
+use std::time::Instant;
 
 use crate::background::BackgroundSchedule;
 
 /// A smaller snapshot does not justify flushing the files of other programs.
 const FIRST_STEP_BYTES: u64 = 16 << 20;
 const STEP_BYTES: u64 = 2 << 20;
-const WAIT_MAX: Duration = Duration::from_millis(50);
 
 /// Flushes the WAL's volume during one snapshot.
 pub struct VolumeFlusher {
@@ -27,8 +25,8 @@ pub struct VolumeFlusher {
     flush: Arc<dyn Fn() + Send + Sync>,
     /// The bytes to send before the next flush.
     remaining_bytes: u64,
-    /// Closed when the last flush has finished.
-    pending: Option<oneshot::Receiver<()>>,
+    /// The thread of the last flush.
+    pending: Option<JoinHandle<()>>,
 }
 
 impl VolumeFlusher {
@@ -55,28 +53,21 @@ impl VolumeFlusher {
     /// Records that `bytes` bytes of a snapshot were sent to a local client.
     ///
     /// While the WAL is in use, flushes its volume every `STEP_BYTES`, so that the client's final
-    /// sync cannot stall it. Skips a flush if the previous one does not finish within `WAIT_MAX`.
-    pub async fn sent(&mut self, bytes: usize) {
+    /// sync cannot stall it. Only one flush runs at a time.
+    pub fn sent(&mut self, bytes: usize) {
         self.remaining_bytes = self.remaining_bytes.saturating_sub(bytes as u64);
         if self.remaining_bytes > 0 || !self.schedule.has_writers(Instant::now()) {
             return;
         }
 
-        self.remaining_bytes = STEP_BYTES;
-        if let Some(pending) = &mut self.pending
-            && tokio::time::timeout(WAIT_MAX, pending).await.is_err()
-        {
+        if self.pending.as_ref().is_some_and(|thread| !thread.is_finished()) {
             return;
         }
 
         // Shutdown would wait for the blocking pool. If no thread starts, the next step retries.
-        let (finished, pending) = oneshot::channel();
+        self.remaining_bytes = STEP_BYTES;
         let flush = Arc::clone(&self.flush);
-        drop(quoin_critical_task::spawn_thread("volume-flush", move || {
-            flush();
-            drop(finished);
-        }));
-        self.pending = Some(pending);
+        self.pending = quoin_critical_task::spawn_thread("volume-flush", move || flush()).ok();
     }
 }
 
@@ -100,21 +91,23 @@ impl std::fmt::Debug for VolumeFlusher {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
-    #[tokio::test(start_paused = true)]
-    async fn hung_flush_is_started_once_and_does_not_stop_the_snapshot() {
+    #[test]
+    fn hung_flush_is_started_once_and_does_not_stop_the_snapshot() {
         for has_writers in [false, true] {
             let schedule = Arc::new(BackgroundSchedule::new());
             if has_writers {
-                schedule.log_synced(Duration::ZERO, Instant::now() + Duration::from_secs(3600));
+                schedule.log_synced(Instant::now() + Duration::from_secs(3600));
             }
             // Each flush hangs until the test receives it.
             let (sender, flushes) = std::sync::mpsc::sync_channel(0);
             let mut flusher = VolumeFlusher::new(&schedule, move || sender.send(()).unwrap());
 
             for _ in 0..100 {
-                flusher.sent(1 << 20).await;
+                flusher.sent(1 << 20);
             }
             drop(flusher);
             assert_eq!(flushes.iter().count(), usize::from(has_writers));

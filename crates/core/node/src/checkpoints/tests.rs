@@ -8,7 +8,7 @@ use quoin_store::{EntryData, Store};
 use super::{
     Backlog, COOLDOWN_INDEX_BYTES, COOLDOWN_MULTIPLE, COOLDOWN_TICKS, CheckpointScheduler,
     REPLAY_WORK_MIN, RETRY_TICKS, REWRITE_TICKS, SEAL_SLACK_BYTES, SEAL_WAIT_MULTIPLE,
-    SEAL_WAIT_TICKS, backlog_limit,
+    SEAL_WAIT_TICKS, WriteHold, backlog_limit,
 };
 use crate::NodeOptions;
 
@@ -281,8 +281,9 @@ fn seal_wait_is_limited_in_time_and_memory() {
         ((SEAL_WAIT_MULTIPLE * UNFLUSHED_MIN - member.store.unflushed_bytes()) >> 20).max(1),
     );
     assert!(!member.starts());
+    member.checkpoints.applied_own(member.store.unflushed_bytes());
     let backlog = member.checkpoints.backlog(&member.store);
-    assert_eq!(backlog.bulk_headroom(), None, "pacing would keep the segment from filling");
+    assert_eq!(backlog.hold(), WriteHold::None, "a hold would keep the segment from filling");
     member.put_linkable(1);
     assert!(member.starts());
 }
@@ -303,25 +304,37 @@ fn seal_wait_ends_for_other_data_a_downgrade_or_a_stop() {
 }
 
 #[test]
-fn bulk_headroom_ends_before_small_writes_are_held_back() {
-    let backlog = |bytes| Backlog { bytes, due_bytes: 100, max_bytes: 800, is_flushing: true };
-    let headroom = [500, 501, 700, 900].map(|bytes| backlog(bytes).bulk_headroom());
-    assert_eq!(headroom, [None, Some(199), Some(0), Some(0)]);
+fn own_writes_count_until_a_checkpoint_has_flushed_them() {
+    let mut member = SchedulerFixture::new(10_000, 0);
+    let mut own_bytes_at_start = |added_bytes, index_bytes| {
+        member.put(1);
+        member.checkpoints.applied_own(added_bytes);
+        member.checkpoints.start(&member.store);
+        let own_bytes = member.checkpoints.backlog(&member.store).own_bytes;
+        member.checkpoints.finished(member.now, index_bytes);
+        own_bytes
+    };
+
+    assert_eq!(own_bytes_at_start(100, None), 100);
+    assert_eq!(own_bytes_at_start(20, Some(1)), 120, "the first checkpoint failed");
+    assert_eq!(own_bytes_at_start(3, Some(1)), 3);
 }
 
 /// Replacing the 250 MB of key files of 10 million keys takes about 15 s, while Kubernetes writes
 /// 255 MB. The threshold is back at its incremental value when the next checkpoint flushes those.
 #[test]
-fn writes_are_not_paced_after_a_large_index_was_replaced() {
+fn writes_do_not_wait_after_a_large_index_was_replaced() {
+    let bytes = 255_000_000 + 100_000_000;
     let due_bytes = 31_000_000;
     let backlog = |key_file_bytes| Backlog {
-        bytes: 255_000_000 + 100_000_000,
+        bytes,
+        own_bytes: bytes,
         due_bytes,
         max_bytes: backlog_limit(due_bytes, key_file_bytes),
         is_flushing: true,
     };
-    assert_eq!(backlog(250_000_000).bulk_headroom(), None);
-    assert!(backlog(1_000_000).throttles_proposals(), "a small index does not raise the limit");
+    assert_eq!(backlog(250_000_000).hold(), WriteHold::None);
+    assert!(backlog(1_000_000).is_full(), "a small index does not raise the limit");
 }
 
 #[test]

@@ -15,9 +15,7 @@ use super::rows::{IndexSource, WrittenChange};
 use super::v2::V2Encoder;
 use crate::file_error::CheckpointError;
 use crate::history::KeyFile;
-
-/// Bytes written between syncs, so that no sync delays the WAL for long.
-const SYNC_BYTES: usize = 1 << 20;
+use crate::history::segment::SYNC_BYTES;
 
 /// Writes and syncs the checkpoint file, with the rows of all keys unless there are key files.
 /// Returns the open file and its size in bytes.
@@ -114,7 +112,7 @@ struct BlockWriter<'a> {
     content: BytesMut,
     offset: u64,
     /// Bytes written since the last sync.
-    unsynced: usize,
+    unsynced: u64,
     pace: &'a mut dyn FnMut(usize),
 }
 
@@ -156,12 +154,12 @@ impl<'a> BlockWriter<'a> {
         Ok(self.offset)
     }
 
-    /// Appends a framed block. Frequent syncs keep each one from delaying the WAL for long, and
+    /// Appends a framed block. Regular syncs keep each one from delaying the WAL for long, and
     /// `pace` may block to throttle the I/O.
     fn write(&mut self, block: &[u8]) -> Result<(), CheckpointError> {
         self.file.write_at(block, self.offset).map_err(io_error(self.path))?;
         self.offset += block.len() as u64;
-        self.unsynced += block.len();
+        self.unsynced += block.len() as u64;
 
         if self.unsynced >= SYNC_BYTES {
             self.file.sync_data().map_err(io_error(self.path))?;

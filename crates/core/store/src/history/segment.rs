@@ -57,7 +57,7 @@ mod writer;
 
 pub(crate) use compress::TrainedDictionary;
 pub(crate) use packed::{Packing, is_linkable};
-pub(crate) use writer::SegmentWriter;
+pub(crate) use writer::{SYNC_BYTES, SegmentWriter};
 
 const MAGIC: &[u8; 8] = b"QUOINSEG";
 const VERSION: u32 = 2;

@@ -26,9 +26,6 @@ const NUMBER_GAP: u64 = 1 << 20;
 /// The gap is multiplied by up to this much, depending on the snapshot's index. After a rejected
 /// snapshot, the member's own numbers continue from that snapshot's, with no file to show it.
 const GAP_FACTORS: u64 = 1 << 12;
-/// Bytes written between syncs. It exceeds a checkpoint's, because the transfer waits for each sync
-/// and this member has no writes to acknowledge.
-const SYNC_BYTES: u64 = 8 << 20;
 
 /// Writes received records to segments and collects their locations.
 pub(super) struct IncomingSegments {
@@ -110,7 +107,7 @@ impl IncomingSegments {
         let next = number.checked_add(1).ok_or(io::Error::other("segment numbers are exhausted"));
         self.segments.next_number = next.map_err(io_error(&self.dir))?;
         let writer = SegmentWriter::create(fs, &self.dir, number)?;
-        Ok(writer.reusing(self.segments.dictionary.take()).syncing_every(SYNC_BYTES))
+        Ok(writer.reusing(self.segments.dictionary.take()))
     }
 
     fn finish_segment(&mut self) -> Result<(), ReceiveError> {

@@ -15,6 +15,7 @@ use super::incoming::{self, IncomingSegments, io_error};
 use super::resume::{ResumePoint, StreamStart, TransferOffer, read_revision};
 use crate::bbolt::{AnnouncedSnapshot, ReceiveError, remove_staged_and_spooled};
 use crate::checkpoint::{Checkpoint, CheckpointId, LoadedStore, ReceivedId};
+use crate::history::segment::SYNC_BYTES;
 use crate::key_loader::KeyLoader;
 use crate::kv::Kv;
 use crate::record::Record;
@@ -23,8 +24,6 @@ use crate::store::{AppliedEntry, Store};
 
 /// The head is stored in the subdirectory as this checkpoint.
 const HEAD: CheckpointId = CheckpointId { index: 0 };
-/// Bytes of the head written between syncs, so that a large one leaves no unsynced backlog.
-const HEAD_SYNC_BYTES: u64 = 1 << 20;
 
 /// Receives state transfers into one store directory, and remembers an interrupted one.
 ///
@@ -177,7 +176,7 @@ impl TransferReceiver {
         file.write_at(payload, offset).map_err(io_error(&path))?;
         self.attempt.head_bytes += payload.len() as u64;
 
-        if self.attempt.head_bytes / HEAD_SYNC_BYTES > offset / HEAD_SYNC_BYTES {
+        if self.attempt.head_bytes / SYNC_BYTES > offset / SYNC_BYTES {
             file.sync_data().map_err(io_error(&path))?;
         }
         Ok(())

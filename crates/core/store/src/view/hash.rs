@@ -54,18 +54,12 @@ impl CompactionHash {
     /// Computes the hash by reading all changes up to the compaction revision from the
     /// pre-compaction view.
     pub fn compute(&self) -> Result<HashKv, Error> {
-        self.compute_paced(&mut || ())
-    }
-
-    /// Computes the compaction's KV hash. Calls `pace` between records, which may block to throttle
-    /// the work.
-    pub fn compute_paced(&self, pace: &mut dyn FnMut()) -> Result<HashKv, Error> {
         let Self { view, revision } = self;
         // If a compaction keeps no key, etcd's keep set is empty and etcd hashes every row that it
         // has not yet removed. A tombstone exactly at the compaction revision is kept, which makes
         // the set non-empty.
         let keeps_nothing = view.is_empty_at(*revision) && !view.ends_with_deletion(*revision)?;
-        view.hash_up_to(*revision, keeps_nothing, pace)
+        view.hash_up_to(*revision, keeps_nothing)
     }
 }
 
@@ -80,12 +74,12 @@ impl View {
         }
 
         let at = if revision == 0 { self.revision } else { revision };
-        self.hash_up_to(at, self.is_empty_at(at), &mut || ())
+        self.hash_up_to(at, self.is_empty_at(at))
     }
 
     /// Hashes the changes up to main revision `at`. `empty` specifies that no key is visible at
     /// that revision.
-    fn hash_up_to(&self, at: i64, empty: bool, pace: &mut dyn FnMut()) -> Result<HashKv, Error> {
+    fn hash_up_to(&self, at: i64, empty: bool) -> Result<HashKv, Error> {
         let mut hash = crc32c::crc32c(BUCKET);
         for record in self.records_from(crate::Revision::first_of(0)) {
             let record = record.map_err(|_| Error::Corrupt)?;
@@ -93,7 +87,6 @@ impl View {
                 break;
             }
 
-            pace();
             if self.is_hashed(&record, at, empty) {
                 let row_key = record.revision.row_key(record.tombstone);
                 hash = crc32c::crc32c_append(hash, row_key.as_bytes());

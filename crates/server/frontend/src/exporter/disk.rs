@@ -19,7 +19,7 @@ impl Exporter {
             (
                 "etcd_disk_backend_commit_duration_seconds",
                 &disk.commit,
-                "The latency of writing one checkpoint or segment block, excluding throttling.",
+                "The latency of writing one checkpoint or segment block.",
             ),
             (
                 "etcd_disk_backend_snapshot_duration_seconds",

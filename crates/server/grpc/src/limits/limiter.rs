@@ -23,7 +23,8 @@ use tokio::sync::{Semaphore, watch};
 
 /// How often the rules and sizes are refreshed.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// After a size measurement, the limiter pauses for this multiple of the time that it took.
+/// After a size measurement, the limiter pauses for this multiple of the time that it took,
+/// unless a write waits for the next one.
 const PAUSE_FACTOR: u32 = 19;
 /// The maximum total size of the writes waiting for a measurement. Further writes are rejected
 /// immediately.
@@ -102,7 +103,8 @@ impl Limiter {
             // A new size limit rejects all growth until it is measured, so it skips the pause.
             let mut reports = accounts.iter().map(|account| account.report());
             let has_new = reports.any(|it| it.limit.has_size() && it.measured.is_none());
-            if started < pause_end && !has_new {
+            let is_awaited = self.measured.receiver_count() > 0;
+            if started < pause_end && !has_new && !is_awaited {
                 continue;
             }
 

@@ -94,47 +94,39 @@ fn transaction_costs_its_longer_branch() {
 }
 
 #[test]
-fn large_writes_are_paced_in_proportion_to_the_headroom() {
-    for headroom in [0, 100 * BULK_BYTES_MIN, 400 * BULK_BYTES_MIN] {
-        let now = Instant::now();
-        let mut admission = Numbered::new(now);
-        admission.pace(Some(headroom), || now);
-        assert_eq!(offer(&mut admission, 1, 500, BULK_BYTES_MIN), 500);
-        let mut admitted = 0;
-        for step in 1..=100 {
-            admission.pace(Some(headroom), || now + PACING_HORIZON / 100 * step);
-            admitted += admit(&mut admission).len();
-        }
-        assert_eq!(admitted, headroom / BULK_BYTES_MIN);
-        assert!(admission.is_pacing());
-        admission.pace(None, || now);
-        assert_eq!(admit(&mut admission).len(), 500 - admitted);
-        assert!(!admission.is_pacing());
-    }
+fn write_outwaits_a_slow_checkpoint() {
+    let now = Instant::now();
+    let mut admission = Numbered::new(now);
+    admission.set_hold(WriteHold::All);
+    assert_eq!(offer(&mut admission, 1, 1, 10), 1);
+    assert_eq!(admission.tick(now + 3 * WAIT_MAX), []);
+    assert_eq!(admit(&mut admission), []);
+
+    admission.set_hold(WriteHold::None);
+    assert_eq!(admission.tick(now + 3 * WAIT_MAX + EPOCH), [], "it may wait for the window too");
+    assert_eq!(admit(&mut admission), [(1, 0)]);
 }
 
 #[test]
-fn idle_time_earns_only_a_bounded_burst() {
+fn write_does_not_outwait_a_hung_checkpoint() {
     let now = Instant::now();
     let mut admission = Numbered::new(now);
-    for at in [now, now + 1000 * PACING_HORIZON] {
-        admission.pace(Some(80 * BULK_BYTES_MIN), || at);
-    }
-    assert_eq!(offer(&mut admission, 1, 100, BULK_BYTES_MIN), 90);
+    admission.set_hold(WriteHold::Large);
+    offer(&mut admission, 1, 1, BULK_BYTES_MIN);
+    assert_eq!(admission.tick(now + HELD_WAIT_MAX), [(1, 0)]);
 }
 
 #[test]
-fn small_writes_pass_paced_writes_of_other_connections_only() {
-    let now = Instant::now();
-    let mut admission = Numbered::new(now);
-    admission.pace(Some(0), || now);
+fn small_writes_pass_held_writes_of_other_connections_only() {
+    let mut admission = Numbered::new(Instant::now());
+    admission.set_hold(WriteHold::Large);
     offer(&mut admission, 1, 1, BULK_BYTES_MIN);
     let demand = WriteDemand { flow: FlowId(1), operations: 1 };
     assert!(matches!(admission.offer((1, 1), demand, 10), AdmissionDecision::Queued));
     offer(&mut admission, 2, 1, 1 << 20);
     offer(&mut admission, 3, 40, BULK_BYTES_MIN - 1);
     assert!(admit(&mut admission).into_iter().eq((0..40).map(|number| (3, number))));
-    admission.pace(None, || now);
+    admission.set_hold(WriteHold::None);
     let admitted = admit(&mut admission);
     assert_eq!(admitted, [(1, 0), (1, 1), (2, 0)]);
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use quoin_node::{Completion, MemoryBudget, RequestFailure, Urgency};
+use quoin_node::{Completion, MemoryBudget, RequestFailure, Urgency, WriteHold};
 use quoin_store::Applied;
 
 use super::ConsensusThread;
@@ -32,7 +32,7 @@ impl ConsensusThread {
     /// Passes new requests to the node, then proposes the queued writes that fit the window.
     /// Returns true if it proposed a queued write.
     pub(super) fn admit(&mut self, requests: impl Iterator<Item = QueuedRequest>) -> bool {
-        self.admission.pace(self.node.backlog().bulk_headroom(), Instant::now);
+        self.admission.set_hold(self.node.backlog().hold());
 
         let mut rejections = ResponseBatch::default();
         let now = self.deps.member.ticks();
@@ -64,7 +64,17 @@ impl ConsensusThread {
                 has_proposed = true;
             }
         }
+
+        if self.admission.queued_hold() != WriteHold::None {
+            self.deps.member.metrics.store.held_turns.add(1);
+        }
         has_proposed
+    }
+
+    /// Returns true if queued writes have waited for a checkpoint, and some may no longer have to.
+    pub(super) fn has_hold_changed(&self) -> bool {
+        let hold = self.admission.queued_hold();
+        hold != WriteHold::None && hold != self.node.backlog().hold()
     }
 
     /// Rejects the writes that have been queued too long, and updates memory bounds and metrics.

@@ -47,7 +47,6 @@ impl ConsensusThread {
             && !self.is_resting
             && self.stopping_since.is_none()
             && self.admission.waiting == 0
-            && !self.admission.is_pacing()
             && !self.node.wants_turn()
     }
 

@@ -37,6 +37,26 @@ fn only_files_of_the_newest_checkpoint_remain() {
     assert_eq!(names(&fs).len(), numbers.len() + 2, "{:?}", names(&fs));
 }
 
+/// If a sync takes 450 ms, one per MiB would limit a checkpoint to less than the WAL accepts.
+#[test]
+fn checkpoint_syncs_rarely() {
+    let fs = quoin_vfs::FaultFs::new(std::sync::Arc::new(new_fs()));
+    let mut store = Store::new();
+    // Values of this size are not compressed.
+    for n in 0..50_000 {
+        put(&mut store, &n.to_string(), &[7; 350], 0);
+    }
+
+    fs.count_only(&[quoin_vfs::OpKind::Sync]);
+    let mut written_bytes = 0;
+    let count = &mut |bytes| written_bytes += bytes;
+    let checkpoint = store.checkpoint(conf());
+    checkpoint.write_paced(&fs, Path::new(DIR), &WriteOptions::default(), count).unwrap();
+
+    assert!(written_bytes > 16 << 20, "{written_bytes}");
+    assert_eq!(fs.count(), 4, "two steps, the end of the segment, and the index");
+}
+
 /// Reads from segments return the same results as reads from memory.
 #[test]
 fn evicted_records_are_read_from_segments() {

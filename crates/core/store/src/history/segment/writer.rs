@@ -20,9 +20,10 @@ use crate::revision::Revision;
 
 /// Buffer size, in bytes, that triggers a write to the file.
 const BLOCK_BYTES: usize = 128 * 1024;
-/// Bytes written between syncs. Keeps each sync short, so that it does not delay WAL syncs on the
-/// same disk: 2 ms at 500 MB/s.
-const SYNC_BYTES: u64 = 1 << 20;
+/// Bytes written between syncs, which is what a WAL sync can queue behind: 17 ms at 500 MB/s. It
+/// is twice the writes that a member admits at once, so that a checkpoint needs fewer syncs than
+/// the WAL, and keeps up with it however long a sync takes.
+pub(crate) const SYNC_BYTES: u64 = 8 << 20;
 
 /// Writes a new segment file.
 pub(crate) struct SegmentWriter {
@@ -33,7 +34,6 @@ pub(crate) struct SegmentWriter {
     written: u64,
     /// Bytes written since the last sync.
     unsynced: u64,
-    sync_bytes: u64,
     /// Running CRC-32C of the bytes written to the file.
     checksum: u32,
     /// Number of records appended.
@@ -78,7 +78,6 @@ impl SegmentWriter {
             buffer: header(number, VERSION).to_vec(),
             written: 0,
             unsynced: 0,
-            sync_bytes: SYNC_BYTES,
             checksum: 0,
             count: 0,
             value_bytes,
@@ -93,11 +92,6 @@ impl SegmentWriter {
     pub(crate) fn reusing(mut self, dictionary: Option<TrainedDictionary>) -> Self {
         self.compressor.reuse(dictionary);
         self
-    }
-
-    /// Sets the number of bytes between syncs.
-    pub(crate) fn syncing_every(self, sync_bytes: u64) -> Self {
-        Self { sync_bytes, ..self }
     }
 
     /// Returns the dictionary for the next segment to reuse.
@@ -232,7 +226,7 @@ impl SegmentWriter {
     }
 
     /// Writes the buffer, and passes its size to `pace`, which may block to throttle the I/O. Syncs
-    /// every `sync_bytes`, so that no single sync delays the WAL for long.
+    /// every [`SYNC_BYTES`], so that no single sync delays the WAL for long.
     fn flush(&mut self, pace: &mut dyn FnMut(usize)) -> Result<(), CheckpointError> {
         let length = self.buffer.len();
         let written = self.segment.file.write_at(&self.buffer, self.written);
@@ -244,7 +238,7 @@ impl SegmentWriter {
         self.unsynced += length as u64;
         self.buffer.clear();
 
-        if self.unsynced >= self.sync_bytes {
+        if self.unsynced >= SYNC_BYTES {
             self.segment.file.sync_data().map_err(|source| self.failed(source))?;
             self.unsynced = 0;
         }
