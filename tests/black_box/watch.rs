@@ -9,7 +9,7 @@ use quoin_api::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, WatchCreateRequest, WatchResponse,
 };
 use quoin_api::mvccpb::KeyValue;
-use quoin_tests::blocking::{put_request, txn_of};
+use quoin_tests::blocking::{BlockingClient, put_all, put_request, txn_of};
 use quoin_tests::cluster::{Cluster, Member};
 use quoin_tests::grpc_proxy::Proxy;
 use quoin_tests::load::runtime;
@@ -521,6 +521,57 @@ fn check_lost_leader(route: ClientRoute) {
             (Code::Unavailable, "etcdserver: no leader")
         );
     });
+}
+
+/// Clients resume watches on quiet prefixes from before a long history of other keys, at a member
+/// that has restarted. Together they must read less than that history once.
+#[test]
+fn resumed_watches_do_not_read_the_history_of_other_keys() {
+    check_resumed_watches(ClientRoute::Direct);
+}
+
+#[test]
+fn resumed_watches_do_not_read_the_history_of_other_keys_through_the_proxy() {
+    check_resumed_watches(ClientRoute::Proxy);
+}
+
+fn check_resumed_watches(route: ClientRoute) {
+    const CLIENTS: usize = 50;
+    const HISTORY_BYTES: usize = 5_000_000;
+    const VALUE_BYTES: usize = 1000;
+    const TXN_KEYS: usize = 50;
+    // These two jobs also read the store's files.
+    let settings = [("snap-db-max-age", "0"), ("scrub-interval", "0")];
+    let (mut cluster, url) = Cluster::alone(&programs::subject_etcd(), "watch-resume", &settings);
+    let client = BlockingClient::new(&url);
+    let seen = client.put("start", b"").expect("a put");
+    let mut random = fastrand::Rng::with_seed(1);
+    for _ in 0..HISTORY_BYTES / VALUE_BYTES / TXN_KEYS {
+        let mut value = || (0..VALUE_BYTES).map(|_| random.u8(..)).collect();
+        let pairs = (0..TXN_KEYS).map(|key| (format!("busy/{key}"), value()));
+        client.txn(put_all(pairs)).expect("a transaction");
+    }
+    let pairs = (0..CLIENTS).map(|client| (format!("quiet/{client}/key"), Vec::new()));
+    let written = client.txn(put_all(pairs)).expect("a transaction").header.unwrap().revision;
+
+    cluster.stop(0);
+    cluster.restart(0);
+    let (_proxy, url) = route.open(&cluster);
+    let before = cluster.server(0).io_field("rchar:");
+    runtime().block_on(async {
+        for client in 0..CLIENTS {
+            let request = WatchCreateRequest {
+                range_end: format!("quiet/{client}0").into(),
+                start_revision: seen + 1,
+                ..watch_request(format!("quiet/{client}/"))
+            };
+            let mut stream = WatchStream::created(&url, request).await;
+            assert_eq!(revisions(&stream.receive().await), [written]);
+        }
+    });
+
+    let read_bytes = cluster.server(0).io_field("rchar:") - before;
+    assert!(read_bytes < HISTORY_BYTES as u64, "the member read {read_bytes} bytes");
 }
 
 /// A stopping member closes its watch streams with an error, and does not wait for the clients.

@@ -198,7 +198,19 @@ impl Server {
     /// # Panics
     /// If the process has exited.
     pub fn status_field(&self, field: &str) -> u64 {
-        let path = format!("/proc/{}/status", self.pid().as_raw_nonzero());
+        self.process_field("status", field)
+    }
+
+    /// Returns a number from `/proc/PID/io`.
+    ///
+    /// # Panics
+    /// If the process has exited.
+    pub fn io_field(&self, field: &str) -> u64 {
+        self.process_field("io", field)
+    }
+
+    fn process_field(&self, file: &str, field: &str) -> u64 {
+        let path = format!("/proc/{}/{file}", self.pid().as_raw_nonzero());
         let status = std::fs::read_to_string(path).expect("the process is running");
         let value =
             status.lines().find_map(|line| line.strip_prefix(field)?.split_whitespace().next());

@@ -8,6 +8,8 @@
 //! - The changes of a key are in ascending revision order.
 //! - A key is live if and only if its latest change is not a tombstone.
 
+use std::ops::ControlFlow;
+
 use crate::revision::{MAX_VERSION, Revision};
 use crate::state_hash::KeySums;
 use crate::tree::{Builder, Slot, Tree, TreeValue};
@@ -57,6 +59,10 @@ impl TreeValue for KeyState {
 
     fn is_live(&self) -> bool {
         self.latest.is_live()
+    }
+
+    fn modified(&self) -> i64 {
+        self.latest.modified.main
     }
 }
 
@@ -209,6 +215,17 @@ impl Slot<'_, KeyState> {
     pub(crate) fn visit_earlier(&self, visit: impl FnMut(KeyChange)) -> KeyMetadata {
         let (states, at) = self.column();
         states.visit_earlier(at, visit)
+    }
+
+    /// Calls `visit` for each change at or after main revision `since`, in ascending order, until
+    /// it breaks.
+    pub(crate) fn visit_since<B>(
+        &self,
+        since: i64,
+        visit: impl FnMut(KeyChange) -> ControlFlow<B>,
+    ) -> ControlFlow<B> {
+        let (states, at) = self.column();
+        states.visit_since(at, since, visit)
     }
 
     /// Returns the key's newest change at or before main revision `at`.

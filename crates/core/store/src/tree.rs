@@ -3,12 +3,15 @@
 //! The map is a B+tree of `Arc` nodes. A write copies only those nodes on its path that a reader
 //! still shares, so cloning the tree copies one pointer. Leaves store keys with prefix compression,
 //! and values in a layout chosen by the value type. Inner nodes store the total and live key counts
-//! of each child, so counting a range or finding the k-th live key takes logarithmic time.
+//! of each child, so counting a range or finding the k-th live key takes logarithmic time. Every node
+//! stores the revision of its newest change, so a search for changed keys skips unchanged subtrees.
 //!
 //! Invariants:
 //! - Keys are unique and ascending, within a leaf and across leaves.
 //! - A separator is greater than every key to its left, and at most every key to its right.
 //! - The counts in inner nodes are exact.
+//! - No value below a node was modified after the node's `modified` revision. That is only an upper
+//!   bound, because splits and removals do not lower it.
 //! - All leaves are at the same depth, and a non-empty tree has no empty leaf.
 
 use std::sync::Arc;

@@ -14,6 +14,7 @@ use quoin_api::mvccpb::KeyValue;
 use crate::AppliedEntry;
 use crate::alarm::Alarms;
 use crate::auth::{Auth, PermissionChecker, RequestUser};
+use crate::file_error::CheckpointError;
 use crate::history::HistoryView;
 use crate::index::KeyIndex;
 use crate::kv::{
@@ -22,7 +23,7 @@ use crate::kv::{
 };
 use crate::lease::{Lease, Leases};
 use crate::membership::Membership;
-use crate::record;
+use crate::record::{self, Record};
 use crate::revision::Revision;
 use crate::state_hash::{self, KeySums, NonKeyState, StatePoint};
 use crate::v2::V2View;
@@ -273,17 +274,19 @@ impl View {
             return Err(Error::Compacted);
         }
 
-        let records = self.history.iter_from(from);
-        Ok(records.map(|record| {
-            let record = record.map_err(|_| Error::Corrupt)?;
-            let mut pair = record::decode(&record.bytes).ok_or(Error::Corrupt)?;
-            // As in etcd, a tombstone record contains only the key, so set the event's mod revision
-            // here.
-            if record.tombstone {
-                pair.mod_revision = record.revision.main;
-            }
-            Ok(HistoryEvent { revision: record.revision, is_delete: record.tombstone, pair })
-        }))
+        Ok(self.history.iter_from(from).map(event_of))
+    }
+
+    /// Returns the events at `revisions`, none of which may precede the compacted revision.
+    pub(crate) fn listed_events<'a>(
+        &'a self,
+        revisions: &'a [Revision],
+    ) -> impl Iterator<Item = Result<HistoryEvent, Error>> + 'a {
+        assert!(
+            revisions.first().is_none_or(|first| first.main >= self.compacted),
+            "a compacted event is never skipped"
+        );
+        self.history.iter_listed(revisions).map(event_of)
     }
 
     /// Returns the lease with the given ID, if it exists.
@@ -334,6 +337,17 @@ impl View {
             compacted: self.compacted,
         }
     }
+}
+
+/// Decodes a record of the history.
+fn event_of(record: Result<Record, CheckpointError>) -> Result<HistoryEvent, Error> {
+    let record = record.map_err(|_| Error::Corrupt)?;
+    let mut pair = record::decode(&record.bytes).ok_or(Error::Corrupt)?;
+    // As in etcd, a tombstone record contains only the key, so set the event's mod revision here.
+    if record.tombstone {
+        pair.mod_revision = record.revision.main;
+    }
+    Ok(HistoryEvent { revision: record.revision, is_delete: record.tombstone, pair })
 }
 
 /// Maps an exceeded read budget to `Ok(None)`, and other failures to client errors.

@@ -8,8 +8,9 @@
 //!
 //! A watcher is *synced* if it has processed every event up to the published revision. It is
 //! *unsynced* if it started at a past revision or its stream's queue was full. New events are
-//! dispatched to the synced watchers of all streams together. Unsynced watchers read the history as
-//! fast as their own client consumes responses, so they never delay other clients.
+//! dispatched to the synced watchers of all streams together. Unsynced watchers read their events
+//! from the history as fast as their own client consumes responses, so they never delay other
+//! clients.
 //!
 //! Invariants:
 //! - A watcher receives its events in order, exactly once and without gaps. If an event is
@@ -25,6 +26,7 @@
 //! Submodules, in reading order:
 //! - `watcher`, `request`: watcher state and client requests.
 //! - `dispatch`, `catch_up`: delivery to synced and to unsynced watchers.
+//! - `backlog`: finding the past events of unsynced watchers in the index.
 //! - `large_revision`: revisions that need more than one slice.
 //! - `stream`: progress notifications and cancellation.
 //! - `recipients`, `matcher`, `intervals`: finding the watchers of an event.
@@ -39,6 +41,7 @@ use bytes::Bytes;
 
 use crate::view::View;
 
+mod backlog;
 mod batch;
 mod catch_up;
 mod dispatch;
@@ -114,7 +117,8 @@ pub struct WatchLimits {
     pub slice_deliveries: usize,
     /// Maximum event bytes per slice, summed over all receiving watchers.
     pub slice_bytes: usize,
-    /// Maximum events scanned per slice, whether or not they match a watcher.
+    /// Maximum events scanned per slice, whether or not they match a watcher. The limits of a search
+    /// in the index are proportional to it.
     pub slice_events: usize,
 }
 

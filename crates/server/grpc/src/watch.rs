@@ -36,7 +36,6 @@ use super::yielding::yield_to_sockets;
 use super::{Caller, Services, compression};
 
 mod internal;
-mod replay;
 mod shard;
 
 pub(super) use internal::{InternalWatch, WatchTarget};

@@ -53,16 +53,55 @@ impl HistoryView {
     /// error. It may also yield compacted records that have not been swept; use the index to
     /// identify those.
     pub(crate) fn iter_from(&self, revision: Revision) -> RecordIter<'_> {
-        // If `revision` has no record, start at the next record, which is either in the same chunk
-        // or first in the following chunk.
-        let chunk = self.chunks.partition_point(|chunk| chunk.first <= revision).saturating_sub(1);
-        let slot = match self.chunks.get(chunk) {
-            Some(_) => self.search(chunk, revision).unwrap_or_else(|slot| slot),
-            None => 0,
-        };
-
+        let (chunk, slot) = self.seek(revision);
         let ready = Vec::new().into_iter();
         RecordIter { view: self, chunk, slot, batch: FIRST_BATCH, ready, singles: 0, failed: None }
+    }
+
+    /// Returns an iterator over the records at `revisions`, which skips those that a compaction has
+    /// removed. The caller must stop after an error.
+    pub(crate) fn iter_listed<'a>(
+        &'a self,
+        revisions: &'a [Revision],
+    ) -> impl Iterator<Item = Result<Record, CheckpointError>> + 'a {
+        let mut slots = revisions.iter().filter_map(|revision| self.find(*revision));
+        let mut limit = FIRST_BATCH;
+        let batches = std::iter::from_fn(move || {
+            let mut batch = Vec::new();
+            let mut batch_bytes = 0;
+            while batch.len() < limit
+                && batch_bytes < ITER_BATCH_BYTES
+                && let Some((chunk, slot)) = slots.next()
+            {
+                let bytes = self.chunks[chunk].length(slot);
+                batch.push(RecordPosition { chunk, slot, bytes });
+                batch_bytes += bytes;
+            }
+
+            limit = (limit * 2).min(CHUNK_SLOTS);
+            if batch.is_empty() { None } else { Some(self.read_each(&batch)) }
+        });
+        batches.flatten()
+    }
+
+    /// Like [`Self::read`], but returns the records that precede an unreadable one, and then its
+    /// error.
+    fn read_each(&self, located: &[RecordPosition]) -> Vec<Result<Record, CheckpointError>> {
+        if let Ok(records) = self.read(located) {
+            return records.into_iter().map(Ok).collect();
+        }
+
+        let mut results = Vec::new();
+        for single in located.chunks(1) {
+            match self.read(single) {
+                Ok(records) => results.extend(records.into_iter().map(Ok)),
+                Err(error) => {
+                    results.push(Err(error));
+                    break;
+                }
+            }
+        }
+        results
     }
 }
 

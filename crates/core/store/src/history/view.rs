@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::chunk::Chunk;
+use super::chunk::{CHUNK_SLOTS, Chunk};
 use super::paged_list::PagedList;
 use super::segment::SegmentLocation;
 use crate::index::KeyChange;
@@ -164,6 +164,27 @@ impl HistoryView {
             start -= 1;
         }
         start
+    }
+
+    /// Estimates the cost of reading the records in `from..end`, as a number of small records. A
+    /// chunk that large records have filled counts as much as a full chunk of small ones.
+    pub(crate) fn read_cost(&self, from: Revision, end: Revision) -> usize {
+        let offset = |revision| {
+            let (chunk, slot) = self.seek(revision);
+            chunk * CHUNK_SLOTS + slot
+        };
+        offset(end).saturating_sub(offset(from))
+    }
+
+    /// Returns the chunk index and the slot of the first record at or after `revision`. The slot is
+    /// past the end of the chunk if that record is the first of the following chunk.
+    pub(super) fn seek(&self, revision: Revision) -> (usize, usize) {
+        let chunk = self.chunks.partition_point(|chunk| chunk.first <= revision).saturating_sub(1);
+        let slot = match self.chunks.get(chunk) {
+            Some(_) => self.search(chunk, revision).unwrap_or_else(|slot| slot),
+            None => 0,
+        };
+        (chunk, slot)
     }
 
     /// Returns the chunk index and the slot of the record at exactly `revision`, if there is one.

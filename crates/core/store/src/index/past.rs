@@ -5,6 +5,7 @@
 //! with many changes, the writer then copies only a few small nodes while readers hold an older
 //! version, and a lookup by revision takes logarithmic time.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use super::{KeyChange, is_obsolete_tombstone};
@@ -120,6 +121,15 @@ impl ChangeTree {
         }
     }
 
+    /// Calls `visit` for each change at or after main revision `since`, until it breaks.
+    pub(super) fn visit_since<B>(
+        &self,
+        since: i64,
+        visit: &mut impl FnMut(KeyChange) -> ControlFlow<B>,
+    ) -> ControlFlow<B> {
+        self.root.visit_since(since, visit)
+    }
+
     pub(super) fn oldest(&self) -> KeyChange {
         self.root.first()
     }
@@ -169,6 +179,25 @@ impl ChangeListNode {
                     return None;
                 }
                 Some(Arc::new(Self::Inner(vec![next])))
+            }
+        }
+    }
+
+    fn visit_since<B>(
+        &self,
+        since: i64,
+        visit: &mut impl FnMut(KeyChange) -> ControlFlow<B>,
+    ) -> ControlFlow<B> {
+        match self {
+            Self::Leaf(changes) => {
+                let older = changes.partition_point(|change| change.revision.main < since);
+                changes[older..].iter().copied().try_for_each(visit)
+            }
+            Self::Inner(children) => {
+                // The last child that starts before `since` may end after it.
+                let older = children.partition_point(|child| child.first().revision.main < since);
+                let mut newer = children[older.saturating_sub(1)..].iter();
+                newer.try_for_each(|child| child.visit_since(since, visit))
             }
         }
     }

@@ -20,7 +20,7 @@
 //! default to 0. Varints use the protobuf encoding.
 
 use std::convert::Infallible;
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use quoin_api::varint;
@@ -188,14 +188,26 @@ impl PackedStates {
         }
 
         if state.flags & RECENT != 0 {
-            // Recent changes can only be decoded newest first, so buffer and reverse them.
-            let mut recent = [None; RECENT_MAX];
-            for (slot, change) in recent.iter_mut().zip(state.recent()) {
-                *slot = Some(change);
-            }
-            recent.into_iter().rev().flatten().for_each(visit);
+            state.recent_ascending().for_each(visit);
         }
         state.latest
+    }
+
+    /// Calls `visit` for each change at or after main revision `since` of the key at position `at`,
+    /// in ascending order, until it breaks.
+    pub(super) fn visit_since<B>(
+        &self,
+        at: usize,
+        since: i64,
+        mut visit: impl FnMut(KeyChange) -> ControlFlow<B>,
+    ) -> ControlFlow<B> {
+        let state = self.state(at);
+        if let Some(older) = self.older(&state, at) {
+            older.visit_since(since, &mut visit)?;
+        }
+
+        let newest = state.recent_ascending().chain([state.latest.change()]);
+        newest.filter(|change| change.revision.main >= since).try_for_each(visit)
     }
 
     /// Returns the oldest change of the key at position `at`.
@@ -264,6 +276,12 @@ impl Column<KeyState> for PackedStates {
 
     fn is_live(&self, at: usize) -> bool {
         is_live(&self.bytes[self.range(at)])
+    }
+
+    fn modified(&self, at: usize) -> i64 {
+        // Every put calls this, so decode only the field after the flags.
+        let packed = &self.bytes[self.range(at)];
+        StateDecoder { rest: &packed[1..] }.varint() as i64
     }
 
     fn insert(&mut self, at: usize, value: KeyState) {
@@ -518,6 +536,16 @@ impl<'a> Unpacked<'a> {
             let revision = Revision { main, sub: (word >> 1) as u32 };
             KeyChange { revision, tombstone: word & 1 == 1 }
         })
+    }
+
+    /// Decodes the recent earlier changes, oldest first.
+    fn recent_ascending(&self) -> impl Iterator<Item = KeyChange> + use<> {
+        // Recent changes can only be decoded newest first, so buffer and reverse them.
+        let mut recent = [None; RECENT_MAX];
+        for (slot, change) in recent.iter_mut().zip(self.recent()) {
+            *slot = Some(change);
+        }
+        recent.into_iter().rev().flatten()
     }
 
     /// Converts to a `KeyState`, using `older` as its overflow change list.

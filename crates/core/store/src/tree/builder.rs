@@ -70,8 +70,9 @@ impl<V: TreeValue> Builder<V> {
         // Release spare capacity, since a freshly loaded leaf may not change for a long time.
         let mut values = std::mem::take(&mut self.values);
         let live = values.live_before(values.len());
+        let modified = (0..values.len()).map(|at| values.modified(at)).max().unwrap_or(0);
         values.shrink();
-        let leaf = Leaf { keys: Arc::new(PackedKeys::pack(&self.keys)), values, live };
+        let leaf = Leaf { keys: Arc::new(PackedKeys::pack(&self.keys)), values, live, modified };
         self.leaves.push((before, Arc::new(TreeNode::Leaf(leaf))));
 
         self.keys.clear();

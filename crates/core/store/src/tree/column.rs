@@ -7,6 +7,11 @@ pub(crate) trait TreeValue: Clone + Default {
 
     /// Returns whether the value is included in the tree's live key counts.
     fn is_live(&self) -> bool;
+
+    /// Returns the main revision of the value's latest change, or 0 if it has no revisions.
+    fn modified(&self) -> i64 {
+        0
+    }
 }
 
 impl TreeValue for () {
@@ -28,6 +33,9 @@ pub(crate) trait Column<V>: Clone + Default {
 
     /// Returns whether the value at position `at` is live.
     fn is_live(&self, at: usize) -> bool;
+
+    /// Returns [`TreeValue::modified`] of the value at position `at`.
+    fn modified(&self, at: usize) -> i64;
 
     /// Inserts `value` at position `at`, shifting later values to the right.
     fn insert(&mut self, at: usize, value: V);
@@ -65,6 +73,10 @@ impl<V: TreeValue> Column<V> for Vec<V> {
 
     fn is_live(&self, at: usize) -> bool {
         self[at].is_live()
+    }
+
+    fn modified(&self, at: usize) -> i64 {
+        self[at].modified()
     }
 
     fn insert(&mut self, at: usize, value: V) {

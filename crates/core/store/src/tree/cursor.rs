@@ -13,6 +13,8 @@ pub(crate) struct Cursor<'a, V: TreeValue> {
     stop: usize,
     end: Option<&'a [u8]>,
     live_only: bool,
+    /// If set, leaves that were last modified before this main revision are skipped.
+    since: Option<i64>,
 }
 
 impl<'a, V: TreeValue> Cursor<'a, V> {
@@ -77,12 +79,23 @@ impl<'a, V: TreeValue> Cursor<'a, V> {
     }
 
     fn new(end: Option<&'a [u8]>, live_only: bool) -> Self {
-        Self { ancestors: Vec::new(), leaf: None, next: 0, stop: 0, end, live_only }
+        Self { ancestors: Vec::new(), leaf: None, next: 0, stop: 0, end, live_only, since: None }
     }
 
     /// Restricts the cursor to live keys, skipping whole subtrees that have none.
     pub(crate) fn live_only(mut self) -> Self {
         self.live_only = true;
+        self
+    }
+
+    /// Skips the subtrees in which no value was modified at or after main revision `since`. The
+    /// cursor still yields the unchanged keys of the other leaves, so that the caller can bound its
+    /// work.
+    pub(crate) fn near_changes_since(mut self, since: i64) -> Self {
+        self.since = Some(since);
+        if self.leaf.is_some_and(|leaf| leaf.modified < since) {
+            self.next = self.stop;
+        }
         self
     }
 
@@ -106,8 +119,12 @@ impl<'a, V: TreeValue> Cursor<'a, V> {
             let mut candidates = at..inner.children.len();
             // Tombstones stay in the tree until compaction. Skip subtrees without live keys, so
             // that a large deleted range is not scanned.
-            let wanted = |at: &usize| !self.live_only || inner.counts[*at].live > 0;
-            let Some(child) = candidates.find(wanted) else { continue };
+            let is_live = |at: usize| !self.live_only || inner.counts[at].live > 0;
+            let is_changed =
+                |at: usize| self.since.is_none_or(|since| inner.children[at].modified() >= since);
+            let Some(child) = candidates.find(|&at| is_live(at) && is_changed(at)) else {
+                continue;
+            };
 
             self.ancestors.push((inner, child + 1));
             match &*inner.children[child] {

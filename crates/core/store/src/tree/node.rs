@@ -30,6 +30,8 @@ pub(super) struct Leaf<V: TreeValue> {
     pub(super) keys: Arc<PackedKeys>,
     pub(super) values: V::Column,
     pub(super) live: usize,
+    /// No value was modified after this main revision.
+    pub(super) modified: i64,
 }
 
 /// An inner node: its children, the separators between them, and each child's key counts.
@@ -40,6 +42,8 @@ pub(super) struct Inner<V: TreeValue> {
     pub(super) counts: Vec<KeyCounts>,
     /// The sum of `counts`.
     pub(super) total: KeyCounts,
+    /// No value of any child was modified after this main revision.
+    pub(super) modified: i64,
 }
 
 /// The result of splitting a node: the new right sibling and the separator to its left.
@@ -85,6 +89,11 @@ impl<'a, V: TreeValue> Slot<'a, V> {
         self.leaf.live == self.leaf.values.len() || self.leaf.values.is_live(self.at)
     }
 
+    /// Returns the main revision of the value's latest change.
+    pub(crate) fn modified(&self) -> i64 {
+        self.leaf.values.modified(self.at)
+    }
+
     /// Returns the leaf's value column and this entry's position in it.
     pub(crate) fn column(&self) -> (&'a V::Column, usize) {
         (&self.leaf.values, self.at)
@@ -125,6 +134,14 @@ impl<V: TreeValue> TreeNode<V> {
         match self {
             Self::Leaf(leaf) => KeyCounts { total: leaf.values.len(), live: leaf.live },
             Self::Inner(inner) => inner.total,
+        }
+    }
+
+    /// Returns a main revision after which no value of this subtree was modified.
+    pub(super) fn modified(&self) -> i64 {
+        match self {
+            Self::Leaf(leaf) => leaf.modified,
+            Self::Inner(inner) => inner.modified,
         }
     }
 
@@ -240,6 +257,7 @@ impl<V: TreeValue> TreeNode<V> {
                 left.keys = Arc::new(PackedKeys::concat(&left.keys, &right.keys));
                 left.values.append(right.values);
                 left.live += right.live;
+                left.modified = left.modified.max(right.modified);
             }
             (Self::Inner(left), Self::Inner(right)) => {
                 let joint = PackedKeys::concat(&left.separators, &PackedKeys::pack(&[separator]));
@@ -247,6 +265,7 @@ impl<V: TreeValue> TreeNode<V> {
                 left.children.extend(right.children);
                 left.counts.extend(right.counts);
                 left.total = left.total.plus(right.total);
+                left.modified = left.modified.max(right.modified);
             }
             (Self::Leaf(_), Self::Inner(_)) | (Self::Inner(_), Self::Leaf(_)) => {
                 unreachable!("siblings are at the same depth")
@@ -297,6 +316,7 @@ impl<V: TreeValue> Leaf<V> {
         if self.values.is_live(at) {
             self.live += 1;
         }
+        self.modified = self.modified.max(self.values.modified(at));
         debug_assert_eq!(self.keys.len(), self.values.len(), "each key has one value");
 
         // Split only after inserting a key, and never split a leaf with a single oversized key.
@@ -323,6 +343,7 @@ impl<V: TreeValue> Leaf<V> {
         if sibling.values.is_live(0) {
             sibling.live = 1;
         }
+        sibling.modified = sibling.values.modified(0);
 
         // A split always returns the right node, so swap if the new key belongs on the left.
         if at == 0 {
@@ -347,7 +368,8 @@ impl<V: TreeValue> Leaf<V> {
         let live = values.live_before(values.len());
         self.live -= live;
         debug_assert_eq!(self.live, self.values.live_before(at), "a leaf's live count is exact");
-        Split { separator, right: Arc::new(TreeNode::Leaf(Self { keys, values, live })) }
+        let right = Self { keys, values, live, modified: self.modified };
+        Split { separator, right: Arc::new(TreeNode::Leaf(right)) }
     }
 }
 
@@ -364,7 +386,8 @@ impl<V: TreeValue> Inner<V> {
         );
 
         let total = sum(&counts);
-        Self { separators: Arc::new(separators), children, counts, total }
+        let modified = children.iter().map(|child| child.modified()).max().unwrap_or(0);
+        Self { separators: Arc::new(separators), children, counts, total, modified }
     }
 
     /// Returns the index of the child whose range contains `key`.
@@ -388,10 +411,12 @@ impl<V: TreeValue> Inner<V> {
         let count = child.count();
         self.total = self.total.minus(self.counts[at]).plus(count);
         self.counts[at] = count;
+        self.modified = self.modified.max(child.modified());
 
         let Some(split) = split else { return (result, None) };
         let right_count = split.right.count();
         self.total = self.total.plus(right_count);
+        self.modified = self.modified.max(split.right.modified());
         Arc::make_mut(&mut self.separators).insert(at, &split.separator);
         self.counts.insert(at + 1, right_count);
         self.children.insert(at + 1, split.right);

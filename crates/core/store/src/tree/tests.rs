@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use super::node::{KeyCounts, MAX_LEAF_BYTES, MAX_WIDTH, TreeNode, sum};
 use super::{Builder, Tree, TreeValue};
 
-/// A value that is live when it is even.
+/// A value that is live when it is even, and is its own revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Number(u32);
 
@@ -15,6 +15,10 @@ impl TreeValue for Number {
 
     fn is_live(&self) -> bool {
         self.0.is_multiple_of(2)
+    }
+
+    fn modified(&self) -> i64 {
+        self.0.into()
     }
 }
 
@@ -76,6 +80,7 @@ fn check_node(node: &TreeNode<Number>, depth: usize, depths: &mut Vec<usize>) {
             let longest = (0..leaf.keys.len()).map(|at| leaf.keys.key(at).len()).max();
             assert!(leaf.keys.size() <= MAX_LEAF_BYTES + 2 * longest.unwrap_or(0));
             assert_eq!(leaf.live, leaf.values.iter().filter(|v| v.is_live()).count());
+            assert!(leaf.values.iter().all(|value| value.modified() <= leaf.modified));
             depths.push(depth);
         }
         TreeNode::Inner(inner) => {
@@ -84,6 +89,7 @@ fn check_node(node: &TreeNode<Number>, depth: usize, depths: &mut Vec<usize>) {
             assert!(inner.children.len() <= MAX_WIDTH);
             for (child, count) in inner.children.iter().zip(&inner.counts) {
                 assert_eq!(child.count(), *count);
+                assert!(child.modified() <= inner.modified);
                 check_node(child, depth + 1, depths);
             }
             assert_eq!(sum(&inner.counts), node.count());
@@ -112,6 +118,12 @@ fn check(tree: &Tree<Number>, model: &Model, probes: &[Vec<u8>]) {
         let slots = tree.range(from, Some(end));
         let found: Vec<_> = slots.map(|slot| (slot.key(), slot.value())).collect();
         assert_eq!(found, expected);
+        for since in [u32::MAX / 2, u32::MAX - u32::MAX / 100] {
+            let changed = expected.iter().filter(|(_, value)| value.0 >= since);
+            let slots = tree.range(from, Some(end)).near_changes_since(since.into());
+            let found = slots.filter(|slot| slot.modified() >= since.into());
+            assert!(found.map(|slot| slot.key()).eq(changed.map(|(key, _)| key.clone())));
+        }
         let live: Vec<_> = expected.into_iter().filter(|(_, value)| value.is_live()).collect();
         let slots = tree.range(from, Some(end)).live_only();
         let found: Vec<_> = slots.map(|slot| (slot.key(), slot.value())).collect();

@@ -5,11 +5,13 @@ use std::collections::BTreeSet;
 use quoin_api::error::Error;
 
 use super::WatchHub;
+use super::backlog::Backlog;
 use super::batch::{Covered, by_watcher};
 use super::large_revision::{LargeRevision, SliceOutcome};
 use super::matcher::CollectParams;
 use super::response::Grouping;
 use super::slots::WatcherSlot;
+use super::stream::Unsynced;
 use super::watcher::{CancelReason, WatchStreamId};
 use crate::view::View;
 
@@ -43,12 +45,6 @@ impl WatchHub {
         !self.streams[id.0].unsynced.slots.is_empty() && self.has_capacity(id)
     }
 
-    /// Returns the oldest revision that an unsynced watcher of the stream still needs.
-    pub fn catch_up_cursor(&self, id: WatchStreamId) -> Option<i64> {
-        let unsynced = &self.streams[id.0].unsynced;
-        if unsynced.slots.is_empty() { None } else { Some(unsynced.cursor) }
-    }
-
     /// Cancels the stream's watchers that need compacted events, as long as its queue has capacity
     /// for the cancel responses.
     fn cancel_compacted(&mut self, id: WatchStreamId, compacted: i64) {
@@ -72,12 +68,19 @@ impl WatchHub {
             return self.catch_up_large(id, large, view);
         }
 
+        self.search_backlog(id, view);
         let unsynced = &self.streams[id.0].unsynced;
+        let backlog = unsynced.backlog.as_ref().expect("the search has started");
         let from = unsynced.cursor;
+        if backlog.remaining_steps(view, from) > 0 {
+            return;
+        }
+
         // Collect at most 3/4 of the queue's capacity, because events that do not fit are encoded
         // for nothing. The rest covers the last revision and the response headers.
         let bytes = (self.capacity(id) / 4 * 3).min(SLICE_BYTES_MAX);
-        let wanted = CollectParams { matcher: &unsynced.matcher, to: self.dispatched(), bytes };
+        let matcher = &unsynced.matcher;
+        let wanted = CollectParams { matcher, to: backlog.to(), bytes, listed: backlog.listed() };
         let (mut batch, covered) = self.collect(view, from, wanted);
         batch.sort();
 
@@ -115,6 +118,17 @@ impl WatchHub {
             }
         }
         self.find_cursor(id);
+    }
+
+    /// Runs one slice of the search for the next events of the stream's unsynced watchers. Starts a
+    /// new search if they have passed the events of the previous one.
+    fn search_backlog(&mut self, id: WatchStreamId, view: &View) {
+        let dispatched = self.dispatched();
+        let Unsynced { slots, cursor, backlog, .. } = &mut self.streams[id.0].unsynced;
+        backlog.take_if(|backlog| backlog.to() < *cursor);
+
+        let start = || Box::new(Backlog::new(slots, dispatched, &self.options.limits));
+        backlog.get_or_insert_with(start).search(view, &self.watchers, *cursor);
     }
 
     /// Runs one bounded step of delivering a revision that is too large for a single step to the

@@ -5,7 +5,7 @@ use quoin_api::error::Error;
 use super::WatchHub;
 use super::batch::{Covered, EventBatch, WatcherDelivery, by_watcher, split_into_single_events};
 use super::large_revision::{LargeRevision, SliceOutcome};
-use super::matcher::CollectParams;
+use super::matcher::{CollectParams, ListedEvents};
 use super::queue::{EventsSize, StreamOutput};
 use super::recipients::Recipients;
 use super::response::{Grouping, TOO_LARGE, WatchResponseHead};
@@ -183,12 +183,17 @@ impl WatchHub {
         from: Revision,
         wanted: CollectParams<'_>,
     ) -> Result<Covered, Error> {
-        let CollectParams { matcher, to, bytes } = wanted;
+        let CollectParams { matcher, to, bytes, listed } = wanted;
+        let ListedEvents { revisions, end } =
+            listed.unwrap_or(ListedEvents { revisions: &[], end: from });
+        let unlisted = if end.main <= to { Some(view.events_at(end)?) } else { None };
+        let events = view.listed_events(revisions).chain(unlisted.into_iter().flatten());
+
         // The revision of the last event added. All earlier revisions are complete.
         let mut last = from.main;
         let mut scanned_bytes = 0;
         let mut recipients = Recipients::new(matcher, &self.watchers);
-        for (number, event) in view.events_at(from)?.enumerate() {
+        for (number, event) in events.enumerate() {
             let event = match event {
                 Ok(event) => event,
                 Err(error) => return end_before_unreadable(batch, from, last, error),

@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use super::intervals::{Intervals, UpperBound};
 use super::slots::WatcherSlot;
+use crate::revision::Revision;
 
 /// The key or key range that a watcher watches.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,12 +50,22 @@ pub(super) struct CollectParams<'a> {
     pub(super) to: i64,
     /// Memory limit in bytes. Once the batch reaches it, no further revision is started.
     pub(super) bytes: usize,
+    /// The first matching events, if they are known. Otherwise every event is read.
+    pub(super) listed: Option<ListedEvents<'a>>,
+}
+
+/// The revisions of all matching events before `end`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ListedEvents<'a> {
+    /// In ascending order.
+    pub(super) revisions: &'a [Revision],
+    pub(super) end: Revision,
 }
 
 impl<'a> CollectParams<'a> {
     /// Collects up to revision `to`, with no memory limit beyond the slice limits.
     pub(super) fn all(matcher: &'a Matcher, to: i64) -> Self {
-        Self { matcher, to, bytes: usize::MAX }
+        Self { matcher, to, bytes: usize::MAX, listed: None }
     }
 }
 

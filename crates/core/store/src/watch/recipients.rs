@@ -9,7 +9,7 @@ use std::ptr;
 use super::batch::Recipient;
 use super::matcher::Matcher;
 use super::slots::{Slab, WatcherSlot};
-use super::watcher::{WatcherOptions, WatcherState};
+use super::watcher::WatcherState;
 use crate::view::HistoryEvent;
 
 /// Finds the recipients of a sequence of events, which must be in revision order.
@@ -54,12 +54,10 @@ impl<'a> Recipients<'a> {
         self.list.clear();
         for &slot in self.matched.iter().copied().flatten() {
             let watcher = &self.watchers[slot as usize];
-            let WatcherOptions { puts, deletes, previous, .. } = watcher.options;
-            let is_wanted = if event.is_delete { deletes } else { puts };
             if watcher.next > revision {
                 self.next_start_revision = self.next_start_revision.min(watcher.next);
-            } else if is_wanted {
-                self.list.push(Recipient { slot, previous });
+            } else if watcher.options.wants(event.is_delete) {
+                self.list.push(Recipient { slot, previous: watcher.options.previous });
             }
         }
         &self.list

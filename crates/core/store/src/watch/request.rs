@@ -7,6 +7,7 @@ use quoin_api::etcdserverpb::watch_request::RequestUnion;
 use quoin_api::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 
 use super::WatchHub;
+use super::backlog::has_changed_since;
 use super::intervals::UpperBound;
 use super::matcher::WatchedKeys;
 use super::slots::WatcherSlot;
@@ -122,7 +123,11 @@ impl WatchHub {
         let keys = keys_of(request)?;
 
         let revision = self.newest().revision();
-        let dispatched = self.dispatched();
+        // A partly dispatched large revision counts as past, because its set of recipients is
+        // fixed. A watcher that starts there catches up from the history.
+        let starts_in_past = start > 0 && start <= self.dispatched();
+        let is_unsynced = starts_in_past && has_changed_since(self.newest(), &keys, start);
+
         let limits = &self.options.limits;
         let below_hub_limit = self.watchers.len() < limits.watchers;
         let stream = &mut self.streams[id.0];
@@ -147,15 +152,13 @@ impl WatchHub {
         if start > revision {
             stream.future.insert((start, watch_id));
         }
-        // A partly dispatched large revision counts as past, because its set of recipients is
-        // fixed. A watcher that starts there catches up from the history.
         let watcher = WatcherState {
             stream: id,
             id: watch_id,
             keys,
             next: if start == 0 { revision.saturating_add(1) } else { start },
             last_due: 0,
-            is_unsynced: start > 0 && start <= dispatched,
+            is_unsynced,
             is_idle: true,
             options: options_of(request),
         };

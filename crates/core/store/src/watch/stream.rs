@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quoin_api::etcdserverpb::WatchResponse;
 
 use super::WatchHub;
+use super::backlog::Backlog;
 use super::large_revision::LargeRevision;
 use super::matcher::Matcher;
 use super::queue::StreamQueue;
@@ -52,6 +53,8 @@ pub(super) struct Unsynced {
     pub(super) cursor: i64,
     /// The revision at `cursor`, while it is being delivered over several slices.
     pub(super) large: Option<Box<LargeRevision>>,
+    /// The next events of these watchers, once the search for them has started.
+    pub(super) backlog: Option<Box<Backlog>>,
 }
 
 impl Unsynced {
@@ -61,6 +64,10 @@ impl Unsynced {
             // The large revision was partly collected without the new watcher, so restart its
             // collection. No pending watcher has received any of its events.
             self.large = None;
+        }
+
+        if let Some(backlog) = &mut self.backlog {
+            backlog.insert(slot);
         }
 
         self.cursor = self.cursor.min(watcher.next);
@@ -76,9 +83,13 @@ impl Unsynced {
         if let Some(large) = &mut self.large {
             large.remove(slot);
         }
+        if let Some(backlog) = &mut self.backlog {
+            backlog.remove(slot);
+        }
         if self.slots.is_empty() {
             self.cursor = i64::MAX;
             self.large = None;
+            self.backlog = None;
         }
     }
 }
@@ -91,6 +102,7 @@ impl WatchHub {
             slots: BTreeSet::new(),
             cursor: i64::MAX,
             large: None,
+            backlog: None,
         };
         let stream = WatchStreamState {
             watchers: BTreeMap::new(),

@@ -1,5 +1,6 @@
 //! Tests of the watch hub and its components against simple reference models.
 
+mod backlog;
 mod large;
 mod matcher;
 mod model;

@@ -39,6 +39,13 @@ pub(super) struct WatcherOptions {
     pub(super) progress: bool,
 }
 
+impl WatcherOptions {
+    /// Returns whether the filters pass a deletion, or else a put.
+    pub(super) fn wants(self, is_delete: bool) -> bool {
+        if is_delete { self.deletes } else { self.puts }
+    }
+}
+
 /// The reason that the server canceled a watcher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CancelReason {

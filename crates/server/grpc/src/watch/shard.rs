@@ -21,7 +21,6 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::WatchRequest;
-use quoin_api::etcdserverpb::watch_request::RequestUnion;
 use quoin_config::Config;
 use quoin_log as log;
 use quoin_runtime::{NodeHandle, ViewNotifier};
@@ -29,7 +28,6 @@ use quoin_store::{WatchHub, WatchLimits, WatchOptions, WatchRejection, WatchStat
 use tokio::sync::{Notify, watch};
 use tonic::{Code, Status};
 
-use super::replay::Replay;
 use crate::preflight::{LEADERLESS_MAX, withdrawn};
 
 /// A response is fragmented if it exceeds the maximum request size by more than this, as in etcd.
@@ -80,7 +78,6 @@ struct ShardStream {
     waker: Option<Waker>,
     requires_leader: bool,
     waits_to_catch_up: bool,
-    replay: Replay,
     /// The stream's final status, once the shard has terminated it.
     final_status: Option<Status>,
 }
@@ -265,7 +262,6 @@ impl WatchShard {
                 waker: None,
                 requires_leader,
                 waits_to_catch_up: false,
-                replay: Replay::default(),
                 final_status: None,
             };
             streams.registered.insert(id, registered);
@@ -306,12 +302,6 @@ impl WatchShard {
         self.on_stream(id, |streams, stream| {
             // The hub must know every write that the client may have seen.
             self.publish_view(streams);
-            if let Some(RequestUnion::CreateRequest(create)) = &request.request_union
-                && let Some(registered) = streams.registered.get_mut(&id)
-            {
-                let revision = self.member.view().revision();
-                registered.replay.watcher_created(create.start_revision, revision);
-            }
             streams.hub.request(stream, request)
         })?
     }
@@ -342,11 +332,7 @@ impl WatchShard {
                 return (Some(bytes), false);
             }
 
-            let ShardState { hub, registered, .. } = streams;
-            let replay = &mut registered.get_mut(&id).expect("the stream is open").replay;
-            let cursor = hub.catch_up_cursor(stream);
-            let schedule = &self.member.background;
-            let more = replay.run(cursor, schedule, context, || hub.catch_up(stream));
+            let more = streams.hub.catch_up(stream);
             (streams.hub.take(stream), more)
         });
 

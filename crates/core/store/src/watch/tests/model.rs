@@ -33,7 +33,9 @@ fn every_watcher_gets_exactly_its_events() {
         totals.add(&run.totals);
     }
     // Check that the runs actually exercised each scenario.
-    let Totals { events, compacted, fragments, progress, lagging, previous, large, late } = totals;
+    let Totals { events, compacted, fragments, progress, lagging, previous, large, late, .. } =
+        totals;
+    assert!(totals.searching > 1000 && totals.listed > 1000, "{totals:?}");
     println!(
         "{events} events, {compacted} compacted, {fragments} fragments, {progress} progress, \
          {lagging} lagging, {previous} previous, {large} within a revision, {late} late"
@@ -43,7 +45,7 @@ fn every_watcher_gets_exactly_its_events() {
     assert!(progress > 500 && lagging > 500 && previous > 1000);
 }
 
-#[derive(Default)]
+#[derive(Clone, Copy, Debug, Default)]
 struct Totals {
     events: usize,
     compacted: usize,
@@ -55,6 +57,9 @@ struct Totals {
     /// same for unsynced watchers.
     large: usize,
     late: usize,
+    /// Number of steps in which a stream's search of the index was incomplete, and complete.
+    searching: usize,
+    listed: usize,
 }
 
 impl Totals {
@@ -67,6 +72,8 @@ impl Totals {
         self.previous += other.previous;
         self.large += other.large;
         self.late += other.late;
+        self.searching += other.searching;
+        self.listed += other.listed;
     }
 }
 
@@ -125,6 +132,13 @@ impl Run {
             .iter()
             .filter(|(id, _)| self.hub.streams[id.0].unsynced.large.is_some())
             .count();
+        for (id, _) in &self.streams {
+            match self.hub.streams[id.0].unsynced.backlog.as_ref().map(|backlog| backlog.listed()) {
+                Some(Some(_)) => self.totals.listed += 1,
+                Some(None) => self.totals.searching += 1,
+                None => {}
+            }
+        }
         match self.random.u64(..20) {
             0..=7 => self.write(),
             8 => self.compact(),

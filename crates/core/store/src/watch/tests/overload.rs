@@ -43,7 +43,7 @@ fn compact(store: &mut Store) {
     apply(store, &InternalRaftRequest { compaction, ..InternalRaftRequest::default() });
 }
 
-fn apply(store: &mut Store, request: &InternalRaftRequest) {
+pub(super) fn apply(store: &mut Store, request: &InternalRaftRequest) {
     let entry = request.encode_to_vec();
     let index = store.applied().index + 1;
     store.apply(index, 1, EntryData::Normal(&Bytes::from(entry))).unwrap();

@@ -26,13 +26,18 @@ const SYNCED: i64 = 3;
 
 /// Returns a store whose history is entirely on disk, and its fault-injecting file system.
 fn cold_store() -> (Store, FaultFs) {
-    let fs = FaultFs::new(Arc::new(MemFs::new()));
-    let dir = Path::new(DIR);
-    fs.create_dir_all(dir).unwrap();
     let mut store = Store::new();
     for _ in 2..=NEWEST {
         put(&mut store);
     }
+    reopen(store)
+}
+
+/// Writes a checkpoint of `store` and loads it. The file system then counts reads.
+pub(super) fn reopen(mut store: Store) -> (Store, FaultFs) {
+    let fs = FaultFs::new(Arc::new(MemFs::new()));
+    let dir = Path::new(DIR);
+    fs.create_dir_all(dir).unwrap();
     store.checkpoint(StoredConfState::default()).write(&fs, dir).unwrap();
     let loaded = Checkpoint::load_newest(&fs, dir).unwrap().unwrap();
     fs.count_only(&[OpKind::Read]);
