@@ -13,6 +13,7 @@ use quoin_tests::ctl::Etcdctl;
 use quoin_tests::load::runtime;
 use quoin_tests::programs;
 use quoin_tests::relay::listen;
+use quoin_tests::wait;
 
 const VALUE_BYTES: usize = 10_000;
 const KEYS: usize = 300;
@@ -73,22 +74,11 @@ fn snapshot_respects_the_send_rate_limit() {
 /// The first state transfer breaks halfway. The second one sends only the remaining records.
 #[test]
 fn interrupted_state_transfer_is_resumed() {
-    let mut cluster = Cluster::prepare(&programs::subject_etcd(), 3, "resume");
-    let direct = cluster.members[2].peer_url.clone();
     let has_cut = AtomicBool::new(false);
-    let relayed =
-        relay(&direct, move |client, server| cut_first_transfer(client, server, &has_cut));
-    cluster.members[2].advertised_peer_url.clone_from(&relayed);
-    for member in &mut cluster.members {
-        member.initial_cluster = member.initial_cluster.replace(&direct, &relayed);
-        member.set("snapshot-catchup-entries", "10");
-    }
-    cluster.start_all().expect("the cluster starts");
-    cluster.kill(2);
+    let mut cluster =
+        needing_snapshot(move |client, server| cut_first_transfer(client, server, &has_cut));
     let urls = cluster.endpoints();
     let ctl = |urls: &[String]| Etcdctl::new(&programs::subject_etcdctl(), urls);
-    retry_until_ready(&ctl(&urls[..1]), &["put", "ready", "1"]);
-    write(&urls[0], 0..KEYS);
     cluster.restart(2);
     let all = ["get", "key", "--prefix", "--write-out=json"];
     let pairs = |urls: &[String]| {
@@ -102,6 +92,48 @@ fn interrupted_state_transfer_is_resumed() {
     let resumed: Vec<bool> =
         attempts.map(|line| !line.contains("\"resumed-after-revision\":0")).collect();
     assert_eq!(resumed, [false, true], "{log}");
+}
+
+/// The leader commits a restarted member's publish entry before it sends the snapshot, so that
+/// member never applies the entry. It must not wait for the request to time out.
+#[test]
+fn publish_entry_in_a_snapshot_does_not_time_out() {
+    const NEW_URL: &str = "http://127.0.0.1:1";
+    let is_published = Arc::new(AtomicBool::new(false));
+    let allows_transfer = Arc::clone(&is_published);
+    let mut cluster = needing_snapshot(move |client, server| {
+        let is_refused = is_transfer(client) && !allows_transfer.load(Ordering::Relaxed);
+        copy_both_ways(client, server, if is_refused { 0 } else { usize::MAX });
+    });
+
+    cluster.members[2].set("advertise-client-urls", NEW_URL);
+    cluster.spawn(2);
+    let ctl = cluster.ctl(0);
+    wait::until("the new URL is published", || ctl.ok(&["member", "list"]).contains(NEW_URL));
+    is_published.store(true, Ordering::Relaxed);
+
+    cluster.wait_log(2, "published local member to cluster through raft");
+    let log = cluster.log(2);
+    assert!(!log.contains("failed to publish local member"), "{log}");
+}
+
+/// Returns a cluster whose third member is down and needs a snapshot. `forward` relays the
+/// connections to that member's peer port.
+fn needing_snapshot(forward: impl Fn(&TcpStream, &TcpStream) + Send + Sync + 'static) -> Cluster {
+    let mut cluster = Cluster::prepare(&programs::subject_etcd(), 3, "relayed");
+    let direct = cluster.members[2].peer_url.clone();
+    let relayed = relay(&direct, forward);
+    cluster.members[2].advertised_peer_url.clone_from(&relayed);
+    for member in &mut cluster.members {
+        member.initial_cluster = member.initial_cluster.replace(&direct, &relayed);
+        member.set("snapshot-catchup-entries", "10");
+    }
+
+    cluster.start_all().expect("the cluster starts");
+    cluster.kill(2);
+    retry_until_ready(&cluster.ctl(0), &["put", "ready", "1"]);
+    write(&cluster.endpoints()[0], 0..KEYS);
+    cluster
 }
 
 /// A joining member gets its messages by POST, and each linearizable read causes a heartbeat. The
@@ -143,13 +175,21 @@ fn relay(target: &str, forward: impl Fn(&TcpStream, &TcpStream) + Send + Sync + 
 
 /// Closes the first state transfer after half of the data.
 fn cut_first_transfer(client: &TcpStream, server: &TcpStream, has_cut: &AtomicBool) {
+    let cuts = is_transfer(client) && !has_cut.swap(true, Ordering::Relaxed);
+    copy_both_ways(client, server, if cuts { KEYS * VALUE_BYTES / 2 } else { usize::MAX });
+}
+
+fn is_transfer(client: &TcpStream) -> bool {
     const UPLOAD: &[u8] = b"POST /raft/state-transfer";
     let mut start = [0; UPLOAD.len()];
-    let is_upload = client.peek(&mut start).is_ok() && start == UPLOAD;
-    let cuts = is_upload && !has_cut.swap(true, Ordering::Relaxed);
+    client.peek(&mut start).is_ok() && start == UPLOAD
+}
+
+/// Relays a connection, and closes it once the client has sent `limit` bytes.
+fn copy_both_ways(client: &TcpStream, server: &TcpStream, limit: usize) {
     thread::scope(|scope| {
         scope.spawn(|| copy(server, client, usize::MAX));
-        copy(client, server, if cuts { KEYS * VALUE_BYTES / 2 } else { usize::MAX });
+        copy(client, server, limit);
     });
 }
 

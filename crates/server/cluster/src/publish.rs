@@ -45,7 +45,14 @@ pub async fn attributes(peers: &PeerView, name: &str, client_urls: &[String], ti
     loop {
         let form = if member.is_withdrawn() { None } else { form(peers).await };
         if let Some(form) = form {
-            match propose_attributes(member, form, name, client_urls).await {
+            // The entry may be part of a snapshot, and is then never applied here. It is idempotent.
+            let applied = member.peek().applied().index;
+            let proposed = tokio::select! {
+                biased;
+                proposed = propose_attributes(member, form, name, client_urls) => proposed,
+                () = wait_for_snapshot(member, applied) => continue,
+            };
+            match proposed {
                 Ok(_) => break,
                 Err(error) => {
                     let text = "failed to publish local member to cluster through raft";
@@ -71,6 +78,17 @@ async fn wait_until_added(member: &NodeHandle) {
     let started = Instant::now();
     while member.peek().membership().member(member.id).is_none() {
         pause(started, DECISION_POLL).await;
+    }
+}
+
+/// Waits until this member has installed a snapshot from the leader that is newer than `index`.
+async fn wait_for_snapshot(member: &NodeHandle, index: u64) {
+    loop {
+        let seen = member.view_changes.count();
+        if !member.peek().continues(index) {
+            return;
+        }
+        member.view_changes.after(seen).await;
     }
 }
 
