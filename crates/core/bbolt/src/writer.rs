@@ -1,6 +1,7 @@
 //! Encodes a bbolt file sequentially, following a precomputed layout.
 
 use bytes::Bytes;
+use quoin_vfs::Threshold;
 
 use crate::WriteError;
 use crate::format::{
@@ -12,7 +13,7 @@ use crate::page::PageKind;
 use crate::tree::{Element, ElementPayload, LevelId, PageSink};
 
 /// Output is buffered until it reaches this size. A page with overflow can produce a larger chunk.
-const CHUNK_BYTES: usize = 64 * 1024;
+const CHUNK_BYTES: Threshold = Threshold::new("bbolt: output chunk", 64 * 1024, 8192);
 
 /// Encodes a file one pair at a time, in the order used to compute its layout. Buffers about one
 /// page per tree level, plus the output that the caller has not taken.
@@ -27,7 +28,7 @@ pub struct Writer {
 
 impl Writer {
     pub(crate) fn new(layout: Layout) -> Self {
-        let mut out = Vec::with_capacity(CHUNK_BYTES + PAGE_BYTES);
+        let mut out = Vec::with_capacity(CHUNK_BYTES.value() + PAGE_BYTES);
         // bbolt stores the meta of transaction `n` on page `n % 2`. Write transactions 0 and 1 with
         // the same state, so that either meta suffices if the other is corrupt.
         for page in 0..META_PAGES {
@@ -80,7 +81,7 @@ impl Writer {
     /// every pair bounds the buffer to about one chunk plus one page with its overflow.
     pub fn take_chunk(&mut self) -> Option<Bytes> {
         let length = self.sink.out.len();
-        let is_due = length >= CHUNK_BYTES || (self.is_finished && length > 0);
+        let is_due = CHUNK_BYTES.is_reached(length) || (self.is_finished && length > 0);
         is_due.then(|| Bytes::from(std::mem::take(&mut self.sink.out)))
     }
 }

@@ -3,14 +3,14 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use quoin_vfs::{FileSystem, OpenMode, write_durably};
+use quoin_vfs::{FileSystem, OpenMode, Threshold, write_durably};
 
 use crate::DataDir;
 
 /// Maximum number of bytes read from a text file.
 const TEXT_BYTES_MAX: u64 = 1 << 20;
 /// Buffer size for copying a file.
-const COPY_BYTES: usize = 1 << 20;
+const COPY_BYTES: Threshold = Threshold::new("datadir: copy buffer", 1 << 20, 1000);
 /// Separates the name of a kept directory from its number.
 const KEPT: &str = ".kept-";
 /// Maximum number of kept directories with the same base name.
@@ -45,7 +45,7 @@ pub(crate) fn keep_copy(fs: &dyn FileSystem, dir: &Path) -> io::Result<()> {
     let kept = free_kept_name(fs, dir)?;
     create_durably(fs, &kept)?;
 
-    let mut buffer = vec![0; COPY_BYTES];
+    let mut buffer = vec![0; COPY_BYTES.value()];
     for name in fs.list(dir)?.iter().filter(|name| name.ends_with(".wal")) {
         let from = fs.open(&dir.join(name), OpenMode::Read)?;
         let to = fs.create(&kept.join(name))?;

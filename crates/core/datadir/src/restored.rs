@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use quoin_raft::{ConfState, Entry, EntryKind, HardState, Index, NodeId, SnapshotMeta, Term};
 use quoin_store::{CheckpointId, Member, Store};
-use quoin_vfs::{FileSystem, OpenMode};
+use quoin_vfs::{FileSystem, OpenMode, Threshold};
 use quoin_wal::{Wal, WalMetadata, WalOptions};
 
 use crate::DataDir;
@@ -21,7 +21,7 @@ use crate::files::create_durably;
 use crate::lineage;
 
 /// Buffer size for checksumming the checkpoint.
-const READ_BYTES: usize = 256 << 10;
+const READ_BYTES: Threshold = Threshold::new("datadir: checksum buffer", 256 << 10, 100);
 
 /// Writes the checkpoint of a store restored with [`Store::into_new_cluster`]. Gives it a new
 /// history ID first, so that peers with other data are rejected.
@@ -98,11 +98,11 @@ fn checksum(fs: &dyn FileSystem, path: &Path) -> io::Result<u32> {
     let file = fs.open(path, OpenMode::Read)?;
     let len = file.len()?;
 
-    let mut buffer = vec![0; READ_BYTES];
+    let mut buffer = vec![0; READ_BYTES.value()];
     let mut sum = 0;
-    for offset in (0..len).step_by(READ_BYTES) {
+    for offset in (0..len).step_by(buffer.len()) {
         let rest = usize::try_from(len - offset).unwrap_or(usize::MAX);
-        let part = &mut buffer[..rest.min(READ_BYTES)];
+        let part = &mut buffer[..READ_BYTES.cap(rest)];
         file.read_exact_at(part, offset)?;
         sum = crc32c::crc32c_append(sum, part);
     }

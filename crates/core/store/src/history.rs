@@ -56,7 +56,9 @@ mod tests;
 mod view;
 
 pub(crate) use cached::CachedRecords;
-pub(crate) use chunk::{CHUNK_SLOTS, Chunk, Records, filled};
+#[cfg(test)]
+pub(crate) use chunk::CHUNK_SLOTS;
+pub(crate) use chunk::{Chunk, FULL_CHUNK_SLOTS, Records, filled};
 pub(crate) use flushed::{FlushedSegments, MovedChunk};
 pub(crate) use gather::ChunkSorter;
 pub(crate) use locations::{Locations, LocationsBuilder};
@@ -168,7 +170,9 @@ impl History {
 
         // A checkpoint may be copying the chunks before the flush boundary concurrently. A record
         // appended to such a chunk would be lost when the copy is installed.
-        !has_free_slot || tail.first < self.flush_boundary || self.tail_bytes >= chunk::CHUNK_BYTES
+        !has_free_slot
+            || tail.first < self.flush_boundary
+            || chunk::CHUNK_BYTES.is_reached(self.tail_bytes)
     }
 
     /// Completes the tail chunk, and starts an empty one for the record at revision `first`.
@@ -194,7 +198,7 @@ impl History {
         }
 
         self.reserve_cache_for_unflushed();
-        let slots = (0..CHUNK_SLOTS).map(|_| OnceLock::new()).collect();
+        let slots = (0..FULL_CHUNK_SLOTS.value()).map(|_| OnceLock::new()).collect();
         let chunk = Chunk { first, len: 0, records: Records::Unflushed(slots) };
         self.view.chunks.push(chunk);
         self.dropped.push(DroppedSlots::default());

@@ -4,8 +4,10 @@
 //! validated, but only its location is kept. Memory use therefore grows with the number of keys and
 //! revisions, not with the size of the values.
 
+use quoin_vfs::Threshold;
+
 use crate::history::segment::SegmentLocation;
-use crate::history::{CHUNK_SLOTS, Chunk, History, LocationsBuilder};
+use crate::history::{Chunk, FULL_CHUNK_SLOTS, History, LocationsBuilder};
 use crate::index::{KeyChange, KeyIndex, KeyState, LoadedIndex};
 use crate::lease::Leases;
 use crate::record::{self, Record};
@@ -13,7 +15,7 @@ use crate::revision::Revision;
 use crate::state_hash::KeySums;
 
 /// Number of keys compacted per batch.
-const TRIM_STEP: usize = 4096;
+const TRIM_STEP: Threshold = Threshold::new("store: keys per trim at load", 4096, 2);
 
 /// Builds the key index.
 #[derive(Default)]
@@ -65,7 +67,7 @@ impl KeyLoader {
         // Each batch resumes at the previous batch's last key, which is now filtered out.
         while let Some(start) = from {
             let slots = index.range(&start, None).filter(|slot| !slot.is_compact(compacted));
-            let keys: Vec<Vec<u8>> = slots.take(TRIM_STEP).map(|slot| slot.key()).collect();
+            let keys: Vec<Vec<u8>> = slots.take(TRIM_STEP.value()).map(|slot| slot.key()).collect();
             for key in &keys {
                 let mut dropped = Vec::new();
                 let trim =
@@ -111,7 +113,7 @@ pub(crate) struct ChunkBuilder {
 
 impl ChunkBuilder {
     pub(crate) fn push(&mut self, location: &SegmentLocation<'_>) {
-        if self.chunk.len() == CHUNK_SLOTS {
+        if FULL_CHUNK_SLOTS.is_reached(self.chunk.len()) {
             self.end_chunk();
         }
         self.chunk.push(location);

@@ -98,6 +98,7 @@ struct FailurePlan {
     failure: Option<PlannedFailure>,
     failed: u64,
     available_bytes: Option<u64>,
+    piece_bytes: Option<usize>,
 }
 
 #[derive(Debug)]
@@ -140,6 +141,11 @@ impl FaultFs {
     /// Makes [`FileSystem::available_bytes`] return `bytes`. Writes are not affected.
     pub fn set_available_bytes(&self, bytes: u64) {
         self.plan.lock().available_bytes = Some(bytes);
+    }
+
+    /// Passes each write on in calls of at most `piece_bytes` bytes, wherever those end.
+    pub fn write_in_pieces(&self, piece_bytes: usize) {
+        self.plan.lock().piece_bytes = Some(piece_bytes);
     }
 
     /// Stops injecting failures.
@@ -284,7 +290,12 @@ impl File for FaultFile {
 
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
         self.pass(OpKind::Write)?;
-        self.inner.write_at(data, offset)
+        let Some(piece_bytes) = self.plan.lock().piece_bytes else {
+            return self.inner.write_at(data, offset);
+        };
+
+        let mut pieces = data.chunks(piece_bytes).zip((offset..).step_by(piece_bytes));
+        pieces.try_for_each(|(piece, offset)| self.inner.write_at(piece, offset))
     }
 
     fn sync_data(&self) -> io::Result<()> {

@@ -4,6 +4,7 @@
 //! - [`MemFs`] is in memory and tracks which bytes and directory entries have been synced.
 //!   [`MemFs::crash`] returns the state that a power loss would leave.
 //! - [`FaultFs`] wraps another file system and fails selected operations.
+//! - A [`Threshold`] is a buffer or batch size that the simulator scales down.
 //!
 //! The traits promise only what all file systems guarantee: data is durable after
 //! [`File::sync_data`], and directory entries are durable after [`FileSystem::sync_dir`].
@@ -26,6 +27,7 @@ mod names;
 mod os;
 #[cfg(test)]
 mod tests;
+mod threshold;
 
 pub use fault::{Fault, FaultFs, OpKind};
 pub use mem::{CrashMode, MemFs};
@@ -33,6 +35,7 @@ pub use names::{
     NameStatus, create_locked, publish, publish_copy, rename_open, sync_name, write_durably,
 };
 pub use os::{AnchoredFs, OsFs, Reclaimer};
+pub use threshold::{Threshold, ThresholdCounts, with_small_thresholds};
 
 /// How [`FileSystem::open`] opens a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

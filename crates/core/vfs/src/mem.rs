@@ -70,6 +70,7 @@ struct MemFsState {
     stopped: bool,
     /// See [`MemFs::split_writes`].
     page_bytes: Option<u64>,
+    has_cut_write: bool,
     /// Countdown of file syncs until an injected failure.
     failing_sync: Option<u64>,
     is_volatile: bool,
@@ -101,6 +102,7 @@ impl MemFs {
             stop_after: None,
             stopped: false,
             page_bytes: None,
+            has_cut_write: false,
             failing_sync: None,
             is_volatile: false,
             space: MemSpace::default(),
@@ -150,6 +152,12 @@ impl MemFs {
         self.state.lock().page_bytes = Some(page_bytes);
     }
 
+    /// Returns true if the file system has halted between two pages of one write.
+    #[must_use]
+    pub fn has_cut_write(&self) -> bool {
+        self.state.lock().has_cut_write
+    }
+
     /// Returns the number of mutating operations so far.
     #[must_use]
     pub fn ops(&self) -> u64 {
@@ -195,10 +203,14 @@ impl MemFsState {
         Ok(())
     }
 
+    fn is_due_to_stop(&self) -> bool {
+        self.stop_after.is_some_and(|limit| self.ops >= limit)
+    }
+
     /// Counts a mutating operation, or fails if the file system has halted.
     fn count_op(&mut self) -> io::Result<()> {
         // This runs before the operation, so the operation that triggers the halt has no effect.
-        if self.stop_after.is_some_and(|limit| self.ops >= limit) {
+        if self.is_due_to_stop() {
             self.stopped = true;
         }
         self.check_running()?;
@@ -552,6 +564,9 @@ impl File for MemFile {
                 self.write_once(&data[..in_page], offset)?;
                 data = &data[in_page..];
                 offset += in_page as u64;
+
+                let mut state = self.fs.state.lock();
+                state.has_cut_write = state.is_due_to_stop();
             }
         }
         self.write_once(data, offset)

@@ -6,12 +6,12 @@
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use crate::{File, FileSystem, Lock, OpenMode};
+use crate::{File, FileSystem, Lock, OpenMode, Threshold};
 
 /// Maximum number of copies that are made of a file whose temporary name keeps being deleted.
 const COPIES_MAX: usize = 16;
 /// Buffer size for copying a file.
-const COPY_BYTES: usize = 1 << 20;
+const COPY_BYTES: Threshold = Threshold::new("vfs: copy buffer", 1 << 20, 1000);
 
 /// How an open file or directory relates to a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -171,9 +171,10 @@ fn was_deleted(file: &dyn File, draft: &Path, error: &io::Error) -> bool {
 /// Copies all of `from` to the empty file `to`, and syncs it.
 fn copy(from: &dyn File, to: &dyn File) -> io::Result<()> {
     let len = from.len()?;
-    let mut buffer = vec![0; COPY_BYTES];
-    for offset in (0..len).step_by(COPY_BYTES) {
-        let piece = &mut buffer[..(len - offset).min(COPY_BYTES as u64) as usize];
+    let mut buffer = vec![0; COPY_BYTES.value()];
+    for offset in (0..len).step_by(buffer.len()) {
+        let rest = usize::try_from(len - offset).unwrap_or(usize::MAX);
+        let piece = &mut buffer[..COPY_BYTES.cap(rest)];
         from.read_exact_at(piece, offset)?;
         to.write_at(piece, offset)?;
     }

@@ -13,7 +13,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quoin_raft::{Entry, EntryId, EntryKind, Index, Term};
-use quoin_vfs::{FileSystem, OpenMode};
+use quoin_vfs::{FileSystem, OpenMode, Threshold};
 
 use crate::entry::{EntryRef, entry_in};
 use crate::error::{IoContext, WalError};
@@ -21,7 +21,7 @@ use crate::record::RecordLocation;
 use crate::tolerant::TolerantReader;
 
 /// A batch is complete once its entries need this much memory.
-pub(crate) const BATCH_BYTES: usize = 128 << 10;
+pub(crate) const BATCH_BYTES: Threshold = Threshold::new("wal: replay batch", 128 << 10, 1000);
 
 /// The entries that a scan found in a log. They can be read for as long as their segments exist.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -211,7 +211,7 @@ impl EntryBatch {
     /// Returns true if `entry`, the next one in the segment at `path`, belongs in this batch.
     fn is_continued_by(&self, entry: &EntryRef<'_>, path: &Path) -> bool {
         !self.is_complete
-            && self.bytes < BATCH_BYTES
+            && !BATCH_BYTES.is_reached(self.bytes)
             && self.last.0.checked_add(1) == Some(entry.index.0)
             && self.term == entry.term
             && self.kind == entry.kind

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quoin_raft::{Index, SnapshotMeta};
-use quoin_vfs::{FileSystem, Lock, NameStatus, OpenMode};
+use quoin_vfs::{FileSystem, Lock, NameStatus, OpenMode, Threshold};
 
 use crate::error::{IoContext, WalError};
 use crate::mark::{MarkFile, SyncedMark};
@@ -15,6 +15,9 @@ use crate::scan::{LogEnd, LogScan};
 use crate::segment::{self, SegmentName, Tail, write_zeros};
 use crate::wal::{SpareState, Wal};
 use crate::{Repair, Replay, WalOptions};
+
+/// Buffer size for rewriting the records after the synced mark.
+const REWRITE_BYTES: Threshold<u64> = Threshold::new("wal: rewrite at start", 256 << 10, 100);
 
 impl Wal {
     /// Returns true if `dir` contains at least one segment.
@@ -276,10 +279,10 @@ impl ValidatedLog {
         if let Some(mark) = self.mark
             && mark.sequence == self.end.name.sequence
         {
-            let mut window = vec![0; 256 * 1024];
+            let mut window = vec![0; REWRITE_BYTES.value() as usize];
             let mut at = mark.offset;
             while at < *offset {
-                let count = (offset - at).min(window.len() as u64);
+                let count = REWRITE_BYTES.cap(offset - at);
                 let part = &mut window[..count as usize];
                 file.read_exact_at(part, at).context("read", path)?;
                 // Rewriting the same bytes dirties the pages, so that the sync cannot skip them.

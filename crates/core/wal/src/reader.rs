@@ -12,7 +12,7 @@
 
 use std::path::Path;
 
-use quoin_vfs::File;
+use quoin_vfs::{File, Threshold};
 
 use crate::error::{IoContext, WalError};
 use crate::frame::{FrameSize, MAX_RECORD, WORD};
@@ -22,7 +22,7 @@ use crate::segment::ZEROS;
 const SECTOR: u64 = 512;
 
 /// Size of the read buffer. It grows for longer records.
-const WINDOW: usize = ZEROS.len();
+const WINDOW: Threshold = Threshold::new("wal: read window", ZEROS.len(), 1000);
 
 /// The result of reading the next frame of a segment.
 #[derive(Debug)]
@@ -160,7 +160,7 @@ impl<'a> WalSegmentReader<'a> {
         if start < self.window_start || start + len as u64 > window_end {
             // Read a full window, to avoid one system call per small record.
             let rest = usize::try_from(self.len - start).unwrap_or(usize::MAX);
-            self.window.resize(len.max(WINDOW).min(rest), 0);
+            self.window.resize(len.max(WINDOW.cap(rest)), 0);
             self.window_start = start;
             if let Err(error) = self.file.read_exact_at(&mut self.window, start) {
                 // The window still has bytes from its previous position.
@@ -230,12 +230,13 @@ pub(crate) fn end_of_nonzero_bytes(
 ) -> Result<Option<u64>, WalError> {
     let mut found = None;
     let mut offset = from;
-    let mut window = vec![0; len.saturating_sub(from).min(WINDOW as u64) as usize];
+    let rest = usize::try_from(len.saturating_sub(from)).unwrap_or(usize::MAX);
+    let mut window = vec![0; WINDOW.cap(rest)];
 
     // Scan to the end: sectors of an interrupted write reach the disk in any order, so data may
     // follow a run of zeros.
     while offset < len {
-        let count = (len - offset).min(WINDOW as u64) as usize;
+        let count = (len - offset).min(window.len() as u64) as usize;
         let part = &mut window[..count];
         file.read_exact_at(part, offset).context("read", path)?;
         if part != &ZEROS[..count] {

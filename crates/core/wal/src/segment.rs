@@ -9,7 +9,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use quoin_raft::Index;
-use quoin_vfs::{File, FileSystem};
+use quoin_vfs::{File, FileSystem, Threshold};
 
 use crate::error::{IoContext, WalError};
 
@@ -144,12 +144,14 @@ const PAGE: u64 = 4096;
 
 /// A shared buffer for writing zeros and comparing against them.
 pub(crate) static ZEROS: [u8; 256 * 1024] = [0; 256 * 1024];
+/// The most zeros that one call writes.
+const ZEROING_BYTES: Threshold<u64> = Threshold::new("wal: zeroing", ZEROS.len() as u64, 3000);
 
 /// Fills the byte range `from..to` with zeros.
 pub(crate) fn write_zeros(file: &dyn File, from: u64, to: u64) -> std::io::Result<()> {
     let mut offset = from;
     while offset < to {
-        let len = (to - offset).min(ZEROS.len() as u64);
+        let len = ZEROING_BYTES.cap(to - offset);
         file.write_at(&ZEROS[..len as usize], offset)?;
         offset += len;
     }

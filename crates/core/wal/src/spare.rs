@@ -7,7 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quoin_vfs::{File, FileSystem, Lock};
+use quoin_vfs::{File, FileSystem, Lock, Threshold};
 
 use crate::error::{IoContext, WalError};
 use crate::segment::write_zeros;
@@ -17,7 +17,7 @@ pub(crate) const FILE_NAME: &str = "spare.tmp";
 
 /// Bytes written between syncs. The log's own syncs can queue behind this much I/O: 2 ms at 500
 /// MB/s.
-const SYNC_BYTES: u64 = 1024 * 1024;
+const SYNC_BYTES: Threshold<u64> = Threshold::new("wal: spare segment sync", 1024 * 1024, 5000);
 
 /// Ties a preallocation job and its result to their log. It holds the directory lock, so that the
 /// log cannot be reopened while the job may still write there.
@@ -76,7 +76,7 @@ impl SpareJob {
                 return Err(full).context("extend", path);
             }
 
-            let end = self.bytes.min(offset + SYNC_BYTES);
+            let end = offset + SYNC_BYTES.cap(self.bytes - offset);
             write_zeros(&*file, offset, end).context("extend", path)?;
             file.sync_data().context("sync", path)?;
             offset = end;

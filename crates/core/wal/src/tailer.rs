@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use quoin_raft::{Entry, EntryId, Index};
-use quoin_vfs::{FileSystem, OpenMode};
+use quoin_vfs::{FileSystem, OpenMode, Threshold};
 
 use crate::WalMetadata;
 use crate::entry::decode_entry;
@@ -23,7 +23,7 @@ use crate::segment::{self, SegmentName};
 use crate::wire::DecodeError;
 
 /// Approximate number of bytes read from a segment per batch.
-const READ_AHEAD_BYTES: u64 = 1 << 20;
+const READ_AHEAD_BYTES: Threshold<u64> = Threshold::new("wal: tailer batch", 1 << 20, 2000);
 /// Memory limit for entries that are buffered until a record commits them.
 const UNCOMMITTED_BYTES_MAX: usize = 512 << 20;
 
@@ -179,7 +179,7 @@ impl Tailer {
         let mut reader =
             WalSegmentReader::new(&*file, &path, self.next.checksum)?.starting_at(start_offset);
 
-        while self.next.offset - start_offset < READ_AHEAD_BYTES {
+        while !READ_AHEAD_BYTES.is_reached(self.next.offset - start_offset) {
             let processed = match (reader.next()?, successor) {
                 (ReadStep::Record(record), _) => self.process_record(&record),
                 // In the last segment, a record that is being written can look torn or corrupt.

@@ -9,7 +9,7 @@ use std::io;
 use std::ops::RangeInclusive;
 use std::path::Path;
 
-use quoin_vfs::{File, FileSystem, OpenMode};
+use quoin_vfs::{File, FileSystem, OpenMode, Threshold};
 
 use crate::error::{IoContext, WalError};
 use crate::frame::{FrameSize, WORD};
@@ -19,7 +19,7 @@ use crate::{segment, wire};
 /// The granularity of disk read errors.
 const SECTOR: u64 = 512;
 /// Size of the read buffer. It grows for longer records.
-const WINDOW: u64 = 256 << 10;
+const WINDOW: Threshold<u64> = Threshold::new("wal: tolerant read window", 256 << 10, 300);
 /// Offset of the checksum in a frame: after the length word, the kind field and the checksum's tag.
 const CHECKSUM_AT: usize = WORD + 3;
 /// The bytes of a frame that include its checksum, a varint of at most 10 bytes.
@@ -152,7 +152,7 @@ impl<'a> TolerantReader<'a> {
 
         let kept = self.window.len();
         let from = offset + kept as u64;
-        let end = needed_end.max(self.read_ahead_to.min(from + WINDOW));
+        let end = needed_end.max(from + WINDOW.cap(self.read_ahead_to.saturating_sub(from)));
         self.window.resize((end - offset) as usize, 0);
         if self.file.read_exact_at(&mut self.window[kept..], from).is_err() {
             self.read_sectors(from, end);

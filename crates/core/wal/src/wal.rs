@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
 use quoin_raft::{Entry, HardState, Index, SnapshotMeta};
-use quoin_vfs::{File, FileSystem, Lock, NameStatus, OpenMode, publish_copy, rename_open};
+use quoin_vfs::{
+    File, FileSystem, Lock, NameStatus, OpenMode, Threshold, publish_copy, rename_open,
+};
 
 use crate::WalOptions;
 use crate::error::{IoContext, WalError};
@@ -107,7 +109,7 @@ const KEPT_GIVING_WAY: usize = 2;
 const SHORT_SEGMENT_DIVISOR: u64 = 16;
 
 /// Buffer size at which records are written out, without a sync.
-const BUFFER_BYTES: usize = 4 * 1024 * 1024;
+const BUFFER_BYTES: Threshold = Threshold::new("wal: write buffer", 4 * 1024 * 1024, 600);
 
 /// Upper bound on the bytes that a record adds to an entry's payload.
 const RECORD_OVERHEAD: u64 = 64;
@@ -441,7 +443,7 @@ impl Wal {
 
     /// Writes the buffer without syncing once it is large, to bound the memory of a long batch.
     fn write_if_large(&mut self) -> Result<(), WalError> {
-        if self.encoder.buffer.len() < BUFFER_BYTES {
+        if !BUFFER_BYTES.is_reached(self.encoder.buffer.len()) {
             return Ok(());
         }
         match self.poison_on_error(Self::write_buffer) {
@@ -462,7 +464,7 @@ impl Wal {
         self.unsynced += buffer.len() as u64;
         buffer.clear();
         // Release the memory that an unusually large entry needed.
-        buffer.shrink_to(BUFFER_BYTES);
+        buffer.shrink_to(BUFFER_BYTES.value());
         Ok(())
     }
 

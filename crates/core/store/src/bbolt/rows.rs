@@ -6,6 +6,7 @@ use quoin_api::error::Error;
 use quoin_api::etcdserverpb::AlarmType;
 use quoin_api::leasepb;
 use quoin_bbolt::UpdateValue;
+use quoin_vfs::Threshold;
 
 use super::export_error::ExportError;
 use super::{
@@ -22,9 +23,9 @@ use crate::revision::Revision;
 use crate::view::{KeptRevisions, View};
 
 /// Maximum number of records or leases per batch.
-const BATCH_ROWS: usize = 256;
+const BATCH_ROWS: Threshold = Threshold::new("store: rows per export batch", 256, 3);
 /// Size in bytes at which a batch of records is complete.
-const BATCH_BYTES: usize = 4 << 20;
+const BATCH_BYTES: Threshold = Threshold::new("store: bytes per export batch", 4 << 20, 500);
 
 /// A key-value pair of the database file, with its bucket.
 #[derive(Clone, Debug)]
@@ -157,11 +158,11 @@ impl DbRows {
 
     /// Returns a batch of the `key` bucket from revision `from`, and advances the cursor past it.
     fn records(&mut self, from: Revision) -> Result<Vec<DbRow>, Error> {
-        let mut rows = Vec::with_capacity(BATCH_ROWS);
+        let mut rows = Vec::with_capacity(BATCH_ROWS.value());
         let mut size = 0;
         for record in records(&self.view, from) {
             let Record { revision, tombstone, bytes } = record?;
-            if rows.len() == BATCH_ROWS || size >= BATCH_BYTES {
+            if BATCH_ROWS.is_reached(rows.len()) || BATCH_BYTES.is_reached(size) {
                 self.next = RowPosition::Records(revision);
                 return Ok(rows);
             }
@@ -178,7 +179,7 @@ impl DbRows {
     fn leases(&mut self, from: u64) -> Vec<DbRow> {
         let mut rows = Vec::new();
         for Lease { id, ttl_s, remaining_ttl_s, .. } in leases(&self.view, from) {
-            if rows.len() == BATCH_ROWS {
+            if BATCH_ROWS.is_reached(rows.len()) {
                 self.next = RowPosition::Leases(id as u64);
                 return rows;
             }

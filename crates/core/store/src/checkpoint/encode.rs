@@ -5,7 +5,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::auth;
 use super::blocks::{block, trailer_block};
 use super::format::{
-    BLOCK_BYTES, CheckpointForm, DELETE, END, HISTORY_SINCE, LEASE, MAGIC, PUT, put_bytes, put_list,
+    CheckpointForm, DELETE, END, FULL_BLOCK_BYTES, HISTORY_SINCE, LEASE, MAGIC, PUT, put_bytes,
+    put_list,
 };
 use super::state::Checkpoint;
 use super::v2::V2Encoder;
@@ -50,7 +51,7 @@ impl CheckpointStream {
 
     /// Encodes content until a full block is buffered or the state is exhausted.
     fn fill(&mut self) -> Result<(), CheckpointError> {
-        while self.content.len() < BLOCK_BYTES {
+        while !FULL_BLOCK_BYTES.is_reached(self.content.len()) {
             match &mut self.next {
                 StreamSection::Leases(id) => {
                     let id = *id;
@@ -85,7 +86,7 @@ impl CheckpointStream {
             let record = record?;
             // The iterator borrows the view and cannot be stored between calls. The next call
             // resumes at this record.
-            if out.len() >= BLOCK_BYTES {
+            if FULL_BLOCK_BYTES.is_reached(out.len()) {
                 self.next = StreamSection::Records(record.revision);
                 return Ok(());
             }
@@ -117,7 +118,7 @@ impl Iterator for CheckpointStream {
             return Some(Err(error));
         }
 
-        let length = self.content.len().min(BLOCK_BYTES);
+        let length = FULL_BLOCK_BYTES.cap(self.content.len());
         let payload = self.content.split_to(length);
         let block = match self.next {
             StreamSection::Done => return None,
@@ -200,7 +201,7 @@ fn put_member(out: &mut BytesMut, member: &Member) {
 /// which to resume.
 pub(super) fn put_leases(out: &mut BytesMut, leases: &Leases, from: i64) -> Option<i64> {
     for lease in leases.iter_from(from) {
-        if out.len() >= BLOCK_BYTES {
+        if FULL_BLOCK_BYTES.is_reached(out.len()) {
             return Some(lease.id);
         }
         out.put_u8(LEASE);

@@ -9,7 +9,8 @@ use quoin_vfs::{File, FileSystem};
 use super::blocks::{block, trailer_block};
 use super::encode::{put_head, put_leases};
 use super::format::{
-    BLOCK_BYTES, CheckpointForm, END, KEY_FILE_MAGIC, KEY_FILE_VERSION, key_file_path, put_list,
+    CheckpointForm, END, FULL_BLOCK_BYTES, KEY_FILE_MAGIC, KEY_FILE_VERSION, key_file_path,
+    put_list,
 };
 use super::rows::{IndexSource, WrittenChange};
 use super::v2::V2Encoder;
@@ -133,8 +134,8 @@ impl<'a> BlockWriter<'a> {
 
     /// Writes all full blocks and keeps the remainder buffered.
     fn flush(&mut self) -> Result<(), CheckpointError> {
-        while self.content.len() >= BLOCK_BYTES {
-            let payload = self.content.split_to(BLOCK_BYTES);
+        while FULL_BLOCK_BYTES.is_reached(self.content.len()) {
+            let payload = self.content.split_to(FULL_BLOCK_BYTES.value());
             self.write(&block(self.offset, &payload))?;
         }
         Ok(())
@@ -161,7 +162,7 @@ impl<'a> BlockWriter<'a> {
         self.offset += block.len() as u64;
         self.unsynced += block.len() as u64;
 
-        if self.unsynced >= SYNC_BYTES {
+        if SYNC_BYTES.is_reached(self.unsynced) {
             self.file.sync_data().map_err(io_error(self.path))?;
             self.unsynced = 0;
         }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use quoin_vfs::FileSystem;
+use quoin_vfs::{FileSystem, Threshold};
 
 use super::collect;
 use super::links::{Candidates, LinkedFile, SealedLog, ValueLink};
@@ -26,7 +26,7 @@ use crate::revision::Revision;
 use crate::view::KeptRevisions;
 
 /// Read batch size, in bytes, for copying records.
-const COPY_BYTES: usize = 1 << 20;
+const COPY_BYTES: Threshold = Threshold::new("store: bytes per copy of a chunk", 1 << 20, 300);
 /// The search for values stops after this many WAL segments that cannot be linked.
 const UNLINKED_MAX: usize = 2;
 
@@ -246,7 +246,7 @@ impl<'a> Flush<'a> {
             // A flushed chunk can be arbitrarily large, so read it in batches.
             let mut end = from;
             let mut bytes = 0;
-            while end < before.len() && bytes < COPY_BYTES {
+            while end < before.len() && !COPY_BYTES.is_reached(bytes) {
                 bytes += before.length(end);
                 end += 1;
             }

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::{BufMut, BytesMut};
 use quoin_api::history::HistoryId;
+use quoin_vfs::Threshold;
 
 use crate::view::View;
 
@@ -25,6 +26,9 @@ pub(super) const WITNESS_SINCE: u32 = 11;
 pub(super) const HISTORY_SINCE: u32 = 13;
 /// Maximum payload size of a block.
 pub(super) const BLOCK_BYTES: usize = 64 * 1024;
+/// The payload size at which a writer completes a block.
+pub(super) const FULL_BLOCK_BYTES: Threshold =
+    Threshold::new("store: checkpoint block", BLOCK_BYTES, 150);
 /// Size of a block header: the payload length and the checksum.
 pub(super) const BLOCK_HEAD_BYTES: usize = 8;
 

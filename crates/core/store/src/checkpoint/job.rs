@@ -14,7 +14,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quoin_vfs::{File, FileSystem, publish};
+use quoin_vfs::{File, FileSystem, Threshold, publish};
 
 use super::encode_index;
 use super::files::{self, CheckpointId};
@@ -32,7 +32,7 @@ use crate::history::{FlushedSegments, HistoryView, MovedChunk, segment};
 const INLINE_RECORDS_DIVISOR: u64 = 512;
 const INLINE_RECORDS_MIN: u64 = 16;
 /// Maximum number of key files. With the next limit, it bounds the cost of loading them.
-const KEY_FILES_MAX: usize = 128;
+const KEY_FILES_MAX: Threshold = Threshold::new("store: key files", 128, 3);
 /// All keys are written again once the later key files exceed the first divided by this value.
 const INCREMENTS_DIVISOR: u64 = 2;
 
@@ -233,7 +233,7 @@ impl CheckpointJob<'_> {
         let exists = |number| self.existing.contains(&key_file_path(self.dir, number));
         // A key file cannot remove rows, so the first checkpoint after a compaction starts over.
         previous.compacted == self.checkpoint.view.compacted
-            && previous.key_files.len() < KEY_FILES_MAX
+            && !KEY_FILES_MAX.is_reached(previous.key_files.len())
             && previous.key_bytes() - first.length <= first.length / INCREMENTS_DIVISOR
             && previous.key_files.iter().all(|file| exists(file.number))
     }

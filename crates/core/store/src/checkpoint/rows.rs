@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use quoin_api::varint::put_varint;
+use quoin_vfs::Threshold;
 
 use super::format::ROW;
 use super::state::Checkpoint;
@@ -14,7 +15,8 @@ use crate::revision::Revision;
 use crate::tree::Slot;
 
 /// Number of revisions whose locations are looked up together. They take about 35 MB.
-const BATCH_REVISIONS: usize = if cfg!(test) { 50 } else { 256 << 10 };
+const BATCH_REVISIONS: Threshold =
+    Threshold::new("store: revisions per lookup", if cfg!(test) { 50 } else { 256 << 10 }, 5);
 
 /// The inputs for encoding rows.
 #[derive(Clone, Copy)]
@@ -91,7 +93,7 @@ impl<'a> IndexSource<'a> {
         let mut revisions = Vec::new();
         while slots.peek().is_some() {
             revisions.clear();
-            while revisions.len() < BATCH_REVISIONS
+            while !BATCH_REVISIONS.is_reached(revisions.len())
                 && let Some(slot) = slots.next()
             {
                 let start = revisions.len();
@@ -119,7 +121,7 @@ impl<'a> IndexSource<'a> {
     ) -> Result<(), CheckpointError> {
         sort(&mut changes);
         let mut encoder = RowEncoder::new(self);
-        let mut located = changes.chunks(BATCH_REVISIONS).flat_map(|batch| {
+        let mut located = changes.chunks(BATCH_REVISIONS.value()).flat_map(|batch| {
             let revisions: Vec<_> = batch.iter().map(|change| change.revision).collect();
             self.locate(&revisions)
         });

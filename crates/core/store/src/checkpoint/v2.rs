@@ -3,7 +3,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::blocks::BlockReader;
-use super::format::{BLOCK_BYTES, END, ROW, put_bytes, put_list};
+use super::format::{END, FULL_BLOCK_BYTES, ROW, put_bytes, put_list};
 use crate::file_error::CheckpointError;
 use crate::v2::{V2Action, V2Event, V2Node, V2Row, V2Stats, V2Store, V2View};
 
@@ -73,7 +73,7 @@ fn put_head(out: &mut BytesMut, view: &V2View) {
 /// at which to resume.
 fn put_rows(out: &mut BytesMut, view: &V2View, from: Option<&[u8]>) -> Option<Bytes> {
     for row in view.rows(from) {
-        if out.len() >= BLOCK_BYTES {
+        if FULL_BLOCK_BYTES.is_reached(out.len()) {
             return Some(row.path);
         }
         let V2Row { path, created_index, modified_index, expiration_ns, value } = row;

@@ -3,6 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use quoin_vfs::Threshold;
 
 use super::cached::CachedRecords;
 use super::locations::Locations;
@@ -12,9 +13,12 @@ use crate::revision::Revision;
 
 /// Maximum number of records in a chunk.
 pub(crate) const CHUNK_SLOTS: usize = 1024;
+/// Number of records at which a chunk is full.
+pub(crate) const FULL_CHUNK_SLOTS: Threshold =
+    Threshold::new("store: records per chunk", CHUNK_SLOTS, 8);
 /// Size at which a chunk stops accepting records. Keeps cache eviction, which works on whole
 /// chunks, fine-grained.
-pub(super) const CHUNK_BYTES: usize = 1 << 20;
+pub(super) const CHUNK_BYTES: Threshold = Threshold::new("store: bytes per chunk", 1 << 20, 2000);
 
 /// A run of consecutive history records.
 #[derive(Clone, Debug)]

@@ -7,6 +7,8 @@
 use std::mem;
 use std::sync::Arc;
 
+use quoin_vfs::Threshold;
+
 use super::cached::CachedRecords;
 use super::chunk::{Chunk, Records};
 use super::locations::{Locations, LocationsBuilder};
@@ -16,7 +18,7 @@ use super::{History, HistoryView};
 use crate::revision::Revision;
 
 /// Number of unchanged chunks that one step of an installation may pass.
-const SKIPPED_PER_STEP: usize = 256;
+const SKIPPED_PER_STEP: Threshold = Threshold::new("store: chunks passed per step", 256, 2);
 
 /// A chunk whose records a checkpoint copied, fully or partly, into new segments.
 #[derive(Debug)]
@@ -103,7 +105,8 @@ impl History {
             // the previous one.
             let at = self.view.chunks.partition_point(|chunk| chunk.first < flushed.next);
             // A checkpoint leaves most chunks of a large store in place, so pass those quickly.
-            let ahead = (at..at + SKIPPED_PER_STEP).map_while(|at| self.view.chunks.get(at));
+            let ahead =
+                (at..at + SKIPPED_PER_STEP.value()).map_while(|at| self.view.chunks.get(at));
             let at = at + ahead.take_while(|chunk| self.is_in_place(chunk, &flushed)).count();
 
             let first = self.view.chunks.get(at).map(|chunk| chunk.first);

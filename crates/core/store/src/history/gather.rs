@@ -7,7 +7,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::chunk::{CHUNK_SLOTS, Chunk};
+use quoin_vfs::Threshold;
+
+use super::chunk::{Chunk, FULL_CHUNK_SLOTS};
 use super::locations::LocationsBuilder;
 use super::segment::{Packing, Segment, SegmentLocation};
 use crate::revision::Revision;
@@ -17,7 +19,8 @@ mod tests;
 
 /// Number of locations (20 MB) that are sorted together. Inserting them one by one would miss the
 /// CPU cache for every column of every location.
-const BATCH_LOCATIONS: usize = if cfg!(test) { 300 } else { 512 << 10 };
+const BATCH_LOCATIONS: Threshold =
+    Threshold::new("store: locations per sort", if cfg!(test) { 300 } else { 512 << 10 }, 7);
 
 /// A location that waits for its batch.
 #[derive(Debug)]
@@ -55,7 +58,7 @@ impl ChunkSorter {
             packing,
         });
 
-        if self.pending.len() == BATCH_LOCATIONS {
+        if BATCH_LOCATIONS.is_reached(self.pending.len()) {
             self.insert_pending();
         }
     }
@@ -76,7 +79,7 @@ impl ChunkSorter {
     fn insert(&mut self, location: &SegmentLocation<'_>) {
         let revision = location.revision;
         let chunk = match self.chunks.range_mut(..=revision).next_back() {
-            Some((_, chunk)) if chunk.len() < CHUNK_SLOTS => chunk,
+            Some((_, chunk)) if !FULL_CHUNK_SLOTS.is_reached(chunk.len()) => chunk,
             Some((&first, _)) => self.split(first, revision),
             None => self.chunks.entry(Revision::default().min(revision)).or_default(),
         };

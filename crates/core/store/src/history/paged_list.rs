@@ -8,7 +8,10 @@
 use std::ops::Index;
 use std::sync::Arc;
 
-const PAGE_ITEMS: usize = if cfg!(test) { 4 } else { 256 };
+use quoin_vfs::Threshold;
+
+const PAGE_ITEMS: Threshold =
+    Threshold::new("store: chunks per page", if cfg!(test) { 4 } else { 256 }, 4);
 
 /// A list that is cheap to clone, and cheap to change after that.
 #[derive(Clone, Debug)]
@@ -71,7 +74,7 @@ impl<T: Clone> PagedList<T> {
 
     pub(super) fn push(&mut self, item: T) {
         let pages = Arc::make_mut(&mut self.pages);
-        match pages.last_mut().filter(|page| page.items.len() < PAGE_ITEMS) {
+        match pages.last_mut().filter(|page| !PAGE_ITEMS.is_reached(page.items.len())) {
             Some(page) => Arc::make_mut(&mut page.items).push(item),
             None => pages.push(ListPage { start: self.len, items: Arc::new(vec![item]) }),
         }
@@ -89,7 +92,7 @@ impl<T: Clone> PagedList<T> {
 
         // Merge short pages, or the list of pages would grow as long as the list of items.
         let remaining = pages[page].items.len();
-        if page > 0 && pages[page - 1].items.len() + remaining <= PAGE_ITEMS / 2 {
+        if page > 0 && pages[page - 1].items.len() + remaining <= PAGE_ITEMS.value() / 2 {
             let merged = Arc::unwrap_or_clone(pages.remove(page).items);
             Arc::make_mut(&mut pages[page - 1].items).extend(merged);
         } else if remaining == 0 {

@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 
 use super::History;
 use super::cached::CachedRecords;
-use super::chunk::{CHUNK_BYTES, CHUNK_SLOTS, Chunk, RecordSlots, Records, filled};
+use super::chunk::{CHUNK_BYTES, Chunk, FULL_CHUNK_SLOTS, RecordSlots, Records, filled};
 use super::locations::LocationsBuilder;
 use crate::record;
 
@@ -85,7 +85,9 @@ impl History {
         let count = |at: usize| self.view.filled_len(at) - self.dropped[at].count;
         // Two full chunks shrink to half a chunk only after three quarters of their records are
         // dropped, which keeps the copying cost per dropped record low.
-        if count(before) + count(at) > CHUNK_SLOTS / 2 || !self.is_compatible(before, at) {
+        if count(before) + count(at) > FULL_CHUNK_SLOTS.value() / 2
+            || !self.is_compatible(before, at)
+        {
             return false;
         }
 
@@ -93,7 +95,7 @@ impl History {
             [before, at].into_iter().flat_map(|at| self.live_slots(at).map(move |slot| (at, slot)));
         let bytes: usize = slots.map(|(at, slot)| self.view.chunks[at].length(slot)).sum();
         // The cache evicts whole chunks, so only chunks in memory have a size limit.
-        !self.view.chunks[at].is_in_memory() || bytes <= CHUNK_BYTES
+        !self.view.chunks[at].is_in_memory() || bytes <= CHUNK_BYTES.value()
     }
 
     /// Returns the slots of chunk `at` whose records have not been dropped.

@@ -9,12 +9,14 @@
 //!   revision.
 //! - The buffer holds at most [`DEAD_BUFFER_MAX`] revisions plus the changes of one key.
 
+use quoin_vfs::Threshold;
+
 use super::Kv;
 use crate::index::KeyState;
 use crate::revision::Revision;
 
 /// Number of dead revisions (4 MB) to buffer before dropping their records.
-const DEAD_BUFFER_MAX: usize = 256 << 10;
+const DEAD_BUFFER_MAX: Threshold = Threshold::new("store: dead revisions", 256 << 10, 4);
 
 /// The state of an in-progress garbage collection.
 #[derive(Clone, Debug, Default)]
@@ -84,7 +86,7 @@ impl Kv {
             left -= scanned;
             garbage.round = round;
 
-            if garbage.round.is_none() || garbage.dead.len() >= DEAD_BUFFER_MAX {
+            if garbage.round.is_none() || DEAD_BUFFER_MAX.is_reached(garbage.dead.len()) {
                 // Sort newest first, because `pop` takes from the end. Dropping in revision order
                 // means that each chunk is rewritten only once.
                 garbage.dead.sort_unstable_by(|left, right| right.cmp(left));

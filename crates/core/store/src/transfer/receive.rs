@@ -176,7 +176,7 @@ impl TransferReceiver {
         file.write_at(payload, offset).map_err(io_error(&path))?;
         self.attempt.head_bytes += payload.len() as u64;
 
-        if self.attempt.head_bytes / SYNC_BYTES > offset / SYNC_BYTES {
+        if SYNC_BYTES.is_reached(offset % SYNC_BYTES.value() + payload.len() as u64) {
             file.sync_data().map_err(io_error(&path))?;
         }
         Ok(())

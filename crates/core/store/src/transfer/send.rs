@@ -4,6 +4,7 @@ use std::ops::Deref;
 
 use bytes::{BufMut, Bytes};
 use quoin_api::error::Error;
+use quoin_vfs::Threshold;
 
 use super::frame::{FrameEncoder, FrameKind};
 use super::resume::{StreamStart, TransferOffer, TransferOrigin, put_revision};
@@ -22,7 +23,7 @@ pub const TRANSFER_BATCH_BYTES: usize = 256 << 10;
 const RECORD_PREFIX_BYTES: usize = 17;
 /// A frame is also complete after skipping this many bytes of compacted records, because the
 /// receiver times out on an idle connection.
-const SKIPPED_BYTES_MAX: usize = 4 << 20;
+const SKIPPED_BYTES_MAX: Threshold = Threshold::new("store: skipped bytes per frame", 4 << 20, 300);
 
 /// An iterator over the frames of a state transfer. It buffers one frame, and stops after an error.
 pub struct TransferStream<'a> {
@@ -137,7 +138,7 @@ impl TransferStream<'_> {
         let mut batch = Vec::new();
         let mut bytes = 0;
         let mut skipped = 0;
-        while bytes < self.batch_bytes && skipped < SKIPPED_BYTES_MAX {
+        while bytes < self.batch_bytes && !SKIPPED_BYTES_MAX.is_reached(skipped) {
             let Some(record) = self.records.next().transpose()? else {
                 self.next = Some(FrameKind::Head);
                 self.is_after_records = true;

@@ -215,6 +215,7 @@ fn kill_keeps_the_pages_of_a_cut_write_without_making_them_durable() {
     fs.split_writes(1024);
     fs.stop_after(fs.ops() + 2);
     file.write_at(&[7; 5000], 100).unwrap_err();
+    assert!(fs.has_cut_write());
 
     let len = |fs: &MemFs| fs.open(path, OpenMode::Read).unwrap().len().unwrap();
     let after = fs.kill();

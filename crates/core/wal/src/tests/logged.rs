@@ -41,7 +41,11 @@ fn scan_holds_no_entries_and_a_batch_is_bounded() {
             let mut found = Vec::new();
             while !logged.is_empty() {
                 let batch = logged.take_batch(&fs).unwrap();
-                assert!((batch.len() - 1) * entry_bytes < BATCH_BYTES, "{} entries", batch.len());
+                assert!(
+                    (batch.len() - 1) * entry_bytes < BATCH_BYTES.value(),
+                    "{} entries",
+                    batch.len()
+                );
                 found.extend(batch);
             }
             assert!(found == written, "{count} entries of {size} bytes");

@@ -2,6 +2,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
+use crate::history::CHUNK_SLOTS;
 use crate::history::locations::tests::segments;
 use crate::history::segment::Packing;
 

@@ -9,6 +9,7 @@ use std::mem;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quoin_vfs::Threshold;
 use zstd::zstd_safe::{self, CCtx, CParameter, DCtx, DDict};
 
 use super::Segment;
@@ -17,14 +18,14 @@ use crate::file_error::CheckpointError;
 
 const LEVEL: i32 = 3;
 /// Size of a dictionary. A reader keeps one in memory for each segment.
-const DICTIONARY_BYTES: usize = 112 << 10;
+const DICTIONARY_BYTES: Threshold = Threshold::new("store: dictionary", 112 << 10, 600);
 /// Total size of the samples on which a dictionary is trained, and the most that one record adds.
-const TRAINING_BYTES: usize = 1 << 20;
-const SAMPLE_BYTES_MAX: usize = 32 << 10;
+const TRAINING_BYTES: Threshold = Threshold::new("store: dictionary training", 1 << 20, 4000);
+const SAMPLE_BYTES_MAX: Threshold = Threshold::new("store: dictionary sample", 32 << 10, 500);
 /// Training costs as much as compressing 30 MB, so later segments reuse a dictionary until it has
 /// compressed this many bytes. They start to use it after `REUSE_AFTER_BYTES` of samples.
-const REUSE_BYTES_MAX: usize = 1 << 30;
-const REUSE_AFTER_BYTES: usize = 256 << 10;
+const REUSE_BYTES_MAX: Threshold = Threshold::new("store: dictionary retirement", 1 << 30, 40_000);
+const REUSE_AFTER_BYTES: Threshold = Threshold::new("store: dictionary reuse", 256 << 10, 1000);
 /// Number of bytes in each probe of `looks_random`.
 const PROBE_BYTES: usize = 128;
 /// A record gets one probe per this many bytes, and at most `PROBES_MAX`.
@@ -110,7 +111,7 @@ impl Compressor {
         {
             dictionary.used_bytes += record.len();
         } else {
-            let sample = &record[..record.len().min(SAMPLE_BYTES_MAX)];
+            let sample = &record[..SAMPLE_BYTES_MAX.cap(record.len())];
             self.samples.extend_from_slice(sample);
             self.sample_sizes.push(sample.len());
         }
@@ -122,7 +123,8 @@ impl Compressor {
     /// Offers the dictionary of an earlier segment. Call this before the first record.
     pub(super) fn reuse(&mut self, dictionary: Option<TrainedDictionary>) {
         debug_assert!(self.context.is_none(), "a dictionary is offered before the first record");
-        self.dictionary = dictionary.filter(|offered| offered.used_bytes < REUSE_BYTES_MAX);
+        self.dictionary =
+            dictionary.filter(|offered| !REUSE_BYTES_MAX.is_reached(offered.used_bytes));
     }
 
     /// Returns the dictionary in use, or else an earlier segment's that is waiting to be reused.
@@ -136,7 +138,7 @@ impl Compressor {
     /// most once.
     pub(super) fn start_dictionary(&mut self) -> Option<TrainedDictionary> {
         let needed = if self.dictionary.is_some() { REUSE_AFTER_BYTES } else { TRAINING_BYTES };
-        if self.samples.len() < needed {
+        if !needed.is_reached(self.samples.len()) {
             return None;
         }
 
@@ -156,7 +158,7 @@ impl Compressor {
 /// Trains a dictionary on the concatenated `samples`, whose lengths are `sizes`. The result
 /// includes the compressed form that a segment stores.
 fn train(samples: &[u8], sizes: &[usize]) -> Option<TrainedDictionary> {
-    let mut content = Vec::with_capacity(DICTIONARY_BYTES);
+    let mut content = Vec::with_capacity(DICTIONARY_BYTES.value());
     zstd_safe::train_from_buffer(&mut content, samples, sizes).ok()?;
 
     let mut frame = Vec::new();

@@ -1,11 +1,13 @@
 //! Scrubbing: verifies a whole segment to detect corruption early.
 
+use quoin_vfs::Threshold;
+
 use super::{FOOTER_BYTES, HEADER_BYTES, check_record};
 use crate::file_error::CheckpointError;
 use crate::history::segments::ListedSegment;
 
 /// Size in bytes of each read during a scrub.
-const SCRUB_READ_BYTES: u64 = 256 * 1024;
+const SCRUB_READ_BYTES: Threshold<u64> = Threshold::new("store: scrub read", 256 * 1024, 300);
 
 impl ListedSegment {
     /// Reads the whole segment and verifies the file checksum. The header and footer were verified
@@ -15,7 +17,7 @@ impl ListedSegment {
         let mut at = 0;
         let mut checksum = 0;
         while at < end {
-            let next = end.min(at + SCRUB_READ_BYTES);
+            let next = at + SCRUB_READ_BYTES.cap(end - at);
             let piece = self.segment.read(at, next)?;
             checksum = crc32c::crc32c_append(checksum, &piece);
             pace(piece.len());

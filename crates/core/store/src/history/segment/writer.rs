@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-use quoin_vfs::{File, FileSystem};
+use quoin_vfs::{File, FileSystem, Threshold};
 
 use super::compress::{Compressor, TrainedDictionary};
 use super::packed::{self, COMPRESSED, DICTIONARY, PackedPayload, Packing};
@@ -19,11 +19,12 @@ use crate::record::Record;
 use crate::revision::Revision;
 
 /// Buffer size, in bytes, that triggers a write to the file.
-const BLOCK_BYTES: usize = 128 * 1024;
+const BLOCK_BYTES: Threshold = Threshold::new("store: segment write buffer", 128 * 1024, 300);
 /// Bytes written between syncs, which is what a WAL sync can queue behind: 17 ms at 500 MB/s. It
 /// is twice the writes that a member admits at once, so that a checkpoint needs fewer syncs than
 /// the WAL, and keeps up with it however long a sync takes.
-pub(crate) const SYNC_BYTES: u64 = 8 << 20;
+pub(crate) const SYNC_BYTES: Threshold<u64> =
+    Threshold::new("store: bytes between syncs", 8 << 20, 1000);
 
 /// Writes a new segment file.
 pub(crate) struct SegmentWriter {
@@ -185,7 +186,7 @@ impl SegmentWriter {
         self.buffer.extend_from_slice(payload);
         self.count += 1;
 
-        if self.buffer.len() >= BLOCK_BYTES {
+        if BLOCK_BYTES.is_reached(self.buffer.len()) {
             self.flush(pace)?;
         }
         let segment = &self.segment;
@@ -238,7 +239,7 @@ impl SegmentWriter {
         self.unsynced += length as u64;
         self.buffer.clear();
 
-        if self.unsynced >= SYNC_BYTES {
+        if SYNC_BYTES.is_reached(self.unsynced) {
             self.segment.file.sync_data().map_err(|source| self.failed(source))?;
             self.unsynced = 0;
         }
