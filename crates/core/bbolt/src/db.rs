@@ -141,6 +141,11 @@ impl Db {
         })
     }
 
+    /// Returns the number of the root bucket's root page.
+    pub(crate) fn root_page(&self) -> u64 {
+        self.meta.root
+    }
+
     /// Returns the root bucket, which contains the top-level buckets.
     fn root(&self) -> Bucket<'_> {
         Bucket { db: self, root: BucketRoot::Page(self.meta.root), sequence: 0 }

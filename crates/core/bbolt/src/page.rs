@@ -62,6 +62,11 @@ impl TreePage {
         Ok(Self { bytes, start, kind, count })
     }
 
+    /// Returns the whole page, including its padding.
+    pub(crate) fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
     /// Returns the key and the child page number of branch element `index`.
     pub(crate) fn branch(&self, index: usize) -> Result<(Bytes, u64), &'static str> {
         let at = HEADER_BYTES + index * ELEMENT_BYTES;

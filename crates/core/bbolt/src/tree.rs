@@ -66,6 +66,11 @@ impl<T: Extent> Element<T> {
     }
 }
 
+/// Returns the size of a page with `elements`, without its padding.
+pub(crate) fn content_bytes<T: Extent>(elements: &[Element<T>]) -> usize {
+    HEADER_BYTES + elements.iter().map(Element::bytes).sum::<usize>()
+}
+
 /// Identifies one level of one tree in a file.
 #[derive(Clone, Copy, Debug, Hash)]
 pub(crate) struct LevelId {
@@ -224,7 +229,7 @@ impl<T: Extent> TreeLevel<T> {
     fn emit(&mut self, sink: &mut impl PageSink<T>) -> Element<T> {
         let elements: Vec<Element<T>> = self.pending.drain(..self.fitting).collect();
         let first = elements.first().expect("a page has elements");
-        let bytes = HEADER_BYTES + elements.iter().map(Element::bytes).sum::<usize>();
+        let bytes = content_bytes(&elements);
         let key = first.key.clone();
         let child = sink.page(self.id, &elements, bytes);
         // Assign the remaining elements to the next page.

@@ -21,8 +21,10 @@ use crate::tree::{Element, ElementPayload, Extent, LevelId, PageSink};
 use crate::writer::{put_meta, put_page};
 use crate::{Stamp, WriteError};
 
+mod read;
+
 /// The reachable pages of a file, at 24 bytes each. The default describes an unwritten file.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub struct PageIndex {
     /// Sorted by `start`.
     reachable: Vec<KnownPage>,
@@ -30,7 +32,7 @@ pub struct PageIndex {
     pages: u64,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct KnownPage {
     /// A hash of the level and the first key.
     start: u64,
@@ -99,9 +101,22 @@ impl PageIndex {
         head
     }
 
+    fn sorted(mut self) -> Self {
+        self.reachable.sort_unstable_by_key(|page| page.start);
+        self.reachable.shrink_to_fit();
+        self
+    }
+
     fn find(&self, start: u64) -> Option<KnownPage> {
         let found = self.reachable.binary_search_by_key(&start, |page| page.start);
         found.ok().map(|at| self.reachable[at])
+    }
+}
+
+impl KnownPage {
+    fn new(level: LevelId, elements: &[Element<UpdateValue>], number: u64) -> Self {
+        let start = hash(level, elements.first().map(|element| &element.key));
+        Self { start, content: hash(level, elements), number }
     }
 }
 
@@ -140,9 +155,7 @@ impl<'a> Update<'a> {
     #[must_use]
     pub fn finish(mut self) -> (Vec<NewPage>, PageIndex) {
         let root = self.builder.finish(&mut self.sink);
-        let mut index = PageIndex { root, ..self.sink.new };
-        index.reachable.sort_unstable_by_key(|page| page.start);
-        index.reachable.shrink_to_fit();
+        let index = PageIndex { root, ..self.sink.new }.sorted();
         (self.sink.unwritten, index)
     }
 }
@@ -208,16 +221,15 @@ impl Extent for UpdateValue {
 
 impl PageSink<UpdateValue> for ReusingSink<'_> {
     fn page(&mut self, level: LevelId, elements: &[Element<UpdateValue>], bytes: usize) -> u64 {
-        let start = hash(level, elements.first().map(|element| &element.key));
-        let content = hash(level, elements);
-        if let Some(known) = self.old.find(start).filter(|known| known.content == content) {
+        let number = self.new.pages;
+        let page = KnownPage::new(level, elements, number);
+        if let Some(known) = self.old.find(page.start).filter(|old| old.content == page.content) {
             self.new.reachable.push(known);
             return known.number;
         }
 
-        let number = self.new.pages;
         self.new.pages += pages_for(bytes);
-        self.new.reachable.push(KnownPage { start, content, number });
+        self.new.reachable.push(page);
         let elements = elements.to_vec();
         self.unwritten.push(NewPage { number, kind: level.kind(), elements, bytes });
         number

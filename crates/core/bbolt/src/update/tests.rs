@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use quoin_vfs::{FileSystem, MemFs};
 
 use super::*;
-use crate::Db;
+use crate::{BboltError, Db};
 
 const NAMES: [&str; 2] = ["a", "b"];
 const STAMP: Stamp = Stamp { index: 1, term: 1, written_ms: 1 };
@@ -38,13 +38,21 @@ fn append(file: &mut Vec<u8>, old: &PageIndex, rows: &Rows) -> PageIndex {
     index
 }
 
-fn check(file: &[u8], index: &PageIndex, rows: &Rows) {
+fn open(file: &[u8], index: &PageIndex) -> Result<Db, BboltError> {
     let fs = MemFs::new();
     let copy = fs.create(Path::new("/db")).unwrap();
     copy.write_at(file, 0).unwrap();
     copy.write_at(&index.head(STAMP), 0).unwrap();
+    Db::open(&fs, Path::new("/db"))
+}
 
-    let db = Db::open(&fs, Path::new("/db")).unwrap();
+fn read_index(db: &Db) -> Option<PageIndex> {
+    PageIndex::read(db, &NAMES, |_, _, value| Some(UpdateValue::Bytes(value)))
+}
+
+fn check(file: &[u8], index: &PageIndex, rows: &Rows) {
+    let db = open(file, index).unwrap();
+    assert_eq!(read_index(&db).as_ref(), Some(index));
     for name in NAMES {
         let pairs = db.bucket(name.as_bytes()).unwrap().unwrap().pairs().map(Result::unwrap);
         assert_eq!(pairs.map(|pair| (pair.key, pair.value)).collect::<Rows>(), *rows);
@@ -79,6 +87,31 @@ proptest! {
             check(&file, index, rows);
         }
     }
+}
+
+/// Flips bits in the headers, tables, values and padding of every page.
+#[test]
+fn corrupt_page_is_never_reused() {
+    let rows: Rows = (0..30).map(|number| (key(number), Bytes::from("value"))).collect();
+    let mut intact = Vec::new();
+    let written = append(&mut intact, &PageIndex::default(), &rows);
+
+    let mut repaired = 0;
+    for page in META_PAGES..written.pages {
+        for offset in (0..48).chain([400, 700, PAGE_BYTES - 1]) {
+            let mut file = intact.clone();
+            file[page as usize * PAGE_BYTES + offset] ^= 1;
+            let Some(old) = open(&file, &written).ok().and_then(|db| read_index(&db)) else {
+                continue;
+            };
+
+            let index = append(&mut file, &old, &rows);
+            assert!(index.reachable.iter().all(|known| known.number != page), "{page} {offset}");
+            check(&file, &index, &rows);
+            repaired += 1;
+        }
+    }
+    assert!(repaired > 10, "{repaired}");
 }
 
 #[test]

@@ -2,18 +2,16 @@
 
 use bytes::Bytes;
 use quoin_api::error::Error;
-use quoin_bbolt::{NewPage, PageIndex, Update};
+use quoin_bbolt::{Db, NewPage, PageIndex, Update, UpdateValue};
 
-use super::BUCKETS;
 use super::export::DbExport;
 use super::export_error::ExportError;
 use super::keys::read_row_key;
 use super::rows::DbRows;
+use super::{BUCKETS, KEY};
 use crate::revision::Revision;
 use crate::view::View;
 
-/// The output is buffered until it reaches this size.
-const CHUNK_BYTES: usize = 256 << 10;
 /// The most records that are read past before a seek is cheaper.
 const SKIPPED_MAX: usize = 16;
 
@@ -24,6 +22,9 @@ pub struct DbUpdate<'a> {
 }
 
 impl<'a> DbUpdate<'a> {
+    /// The output is buffered until it reaches this size.
+    pub const CHUNK_BYTES: usize = 256 << 10;
+
     /// Prepares to write `view`.
     pub fn new(view: &'a View) -> Self {
         Self { view, rows: DbRows::with_v2(view.clone(), &view.conf()) }
@@ -34,6 +35,32 @@ impl<'a> DbUpdate<'a> {
         Ok(DbExport::from_rows(self.rows.clone())?.file_bytes())
     }
 
+    /// Reads the page index of `db`, and compares its records with those of the view. A page with
+    /// any other record is never reused.
+    ///
+    /// `proceed` gets the size of each pair. Returns `None` once it returns false, or if the file
+    /// cannot be appended to.
+    pub fn read_index(&self, db: &Db, mut proceed: impl FnMut(usize) -> bool) -> Option<PageIndex> {
+        let records = self.view.history.iter_from(Revision::first_of(0));
+        let mut records = records.map_while(Result::ok).fuse().peekable();
+        let mut is_own_record = |key: &[u8], value: &Bytes| {
+            let Some(row) = read_row_key(key) else { return false };
+            while records.next_if(|record| record.revision < row.revision).is_some() {}
+            let record = records.next_if(|record| record.revision == row.revision);
+            record.is_some_and(|record| record.bytes == value)
+        };
+
+        PageIndex::read(db, &BUCKETS, |bucket, key, value| {
+            if !proceed(key.len() + value.len()) {
+                None
+            } else if bucket == KEY && is_own_record(key, &value) {
+                Some(UpdateValue::Immutable(value.len()))
+            } else {
+                Some(UpdateValue::Bytes(value))
+            }
+        })
+    }
+
     /// Returns the size of the file `old` after [`Self::write`].
     pub fn bytes_after(&self, old: &PageIndex) -> Result<u64, ExportError> {
         Ok(self.visit_pages::<ExportError>(old, |_| Ok(()))?.file_bytes())
@@ -41,7 +68,8 @@ impl<'a> DbUpdate<'a> {
 
     /// Passes the bytes to add to the file `old` to `append`, and returns its new page index.
     ///
-    /// `old` must be empty, or hold a state that the view [continues](View::continues).
+    /// `old` must be empty, or be written or read for a state that the view
+    /// [continues](View::continues).
     pub fn write<E: From<ExportError>>(
         &self,
         old: &PageIndex,
@@ -50,7 +78,7 @@ impl<'a> DbUpdate<'a> {
         let mut read = record_reader(self.view);
         let mut chunk = Vec::new();
         let index = self.visit_pages::<E>(old, |page| {
-            if chunk.len() >= CHUNK_BYTES {
+            if chunk.len() >= Self::CHUNK_BYTES {
                 append(&chunk)?;
                 chunk.clear();
             }
