@@ -106,6 +106,7 @@ fn etcd_refuses_a_data_dir_locked_by_quoin() {
             files.any(|file| file.ends_with("snap/db")) || waiting.try_exit().is_some()
         });
         put_keys(&member.ctl(), "b", 1);
+        member.ctl().ok(&["defrag"]);
         quoin.stop();
         assert!(refusal(waiting).contains("invalid database"));
         let _quoin = start(&subject_etcd(), &member, dir.path());

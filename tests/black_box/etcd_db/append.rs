@@ -61,6 +61,28 @@ fn small_write_appends_and_etcd_reads_every_copy() {
 }
 
 #[test]
+fn restart_appends_and_etcd_reads_the_result() {
+    let dir = TempDir::new("restart");
+    let member = Member::single_member(dir.path(), "m1");
+    let mut quoin = start_filled(&member, dir.path());
+    let original = fs::File::open(database(&member)).expect("the database");
+    let bytes = original.metadata().expect("its size").len();
+
+    for prefix in ["a", "b"] {
+        quoin.stop();
+        quoin = start(&subject_etcd(), &member, dir.path());
+        put_keys(&member.ctl(), prefix, 1);
+    }
+    quoin.stop();
+    let after = original.metadata().expect("its size");
+    assert_eq!(after.nlink(), 1, "the file was replaced");
+    assert!(after.len() - bytes < 300_000, "{} bytes", after.len() - bytes);
+
+    let _etcd = start(&reference_etcd(), &member, dir.path());
+    assert_eq!(key_count(&member.ctl()), KEYS + 2);
+}
+
+#[test]
 fn hard_linked_database_does_not_change() {
     let dir = TempDir::new("linked");
     let member = Member::single_member(dir.path(), "m1");
@@ -84,7 +106,7 @@ fn hard_linked_database_does_not_change() {
 }
 
 #[test]
-fn defragmentation_and_shutdown_drop_dead_pages() {
+fn defragmentation_drops_dead_pages_even_before_a_shutdown() {
     let dir = TempDir::new("dead-pages");
     let member = Member::single_member(dir.path(), "m1");
     let mut quoin = start_filled(&member, dir.path());
@@ -106,6 +128,7 @@ fn defragmentation_and_shutdown_drop_dead_pages() {
     wait::until("the file is replaced", || !has_secret());
 
     overwrite_secret(KEYS + 5);
+    member.ctl().ok(&["defrag"]);
     quoin.stop();
     assert!(!has_secret());
 }

@@ -19,7 +19,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quoin_store::{AppliedEntry, DbUpdate, ExportError, View};
+use quoin_store::{ExportError, View};
 use quoin_vfs::{File, FileSystem, Lock, OpenMode, create_locked, rename_open};
 use quoin_wal::{Wal, WalError};
 use thiserror::Error;
@@ -48,8 +48,8 @@ pub struct EtcdDb {
     dir: DataDir,
     /// The file lock, or `None` while the file does not exist.
     lock: Option<Box<dyn Lock>>,
-    /// The database in place, if this process wrote it.
-    written: Option<refresh::WrittenDb>,
+    /// The database in place, if this process has written or read it.
+    known: Option<refresh::KnownDb>,
     quota_bytes: u64,
 }
 
@@ -100,7 +100,7 @@ impl EtcdDb {
             fs: Arc::clone(fs),
             dir: dir.clone(),
             lock: None,
-            written: None,
+            known: None,
             quota_bytes: u64::MAX,
         };
 
@@ -209,7 +209,7 @@ impl EtcdDb {
         let path = self.path();
         let lock = publish(fs, &snap.join(TEMP_PREFIX), &path, &mut self.lock, fill)?;
         let old_lock = self.lock.replace(lock);
-        self.written = None;
+        self.known = None;
         fs.sync_dir(&snap).map_err(failed(&snap))?;
 
         // A waiting etcd has the old file open and acquires its lock next, so invalidate that file.
@@ -252,10 +252,9 @@ pub fn write_new(
     write_snap_file(fs, dir, view)?;
 
     let snap = dir.snap();
-    let AppliedEntry { index, term } = view.applied();
-    let stamp = Stamp { index, term, written_ms: now_ms };
+    let target = refresh::TargetState::new(view, now_ms, refresh::UNSHARED_SYNC_BYTES)?;
     publish(fs, &snap.join(TEMP_PREFIX), &snap.join("db"), &mut None, |file, path| {
-        refresh::write_whole(file, path, &DbUpdate::new(view), stamp, &mut |_| Ok(())).map(drop)
+        refresh::write_whole(file, path, &target, &mut |_, _| Ok(())).map(drop)
     })?;
     fs.sync_dir(&snap).map_err(failed(&snap))
 }

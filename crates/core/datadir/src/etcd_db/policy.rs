@@ -3,6 +3,7 @@
 //! A *scheduled* refresh keeps the file within its maximum age. A *prompt* one follows a write at
 //! once, so that a copy of the file is nearly as current as one of etcd's. Even an append scans the
 //! whole index, so prompt refreshes need a light load, and have a small budget of their own.
+//! A member without a leader does not wait for either, because a recovery may copy its file next.
 //!
 //! Times are milliseconds of a monotonic clock that starts with the member.
 
@@ -19,7 +20,18 @@ const PROMPT_DIVISOR: u64 = 500;
 const PROMPT_CREDIT_MS_MAX: u64 = 2_000;
 /// The most entries between two polls that count as a light load.
 const LIGHT_ENTRIES_MAX: u64 = 200;
-/// The first refresh after a start writes the whole file, so it is prompt only for a smaller store.
+/// The entries that pay for one refresh. etcd commits its file after each entry of a light load,
+/// and a refresh with its share of the rewrites costs the device about as much as six commits.
+const PROMPT_ENTRIES: u64 = 10;
+/// The most entries that a member saves up for prompt refreshes.
+const PROMPT_CREDIT_ENTRIES_MAX: u64 = 3 * PROMPT_ENTRIES;
+/// This much time counts as an entry, so that the last writes of a quiet member get their refresh.
+const MS_PER_ENTRY: u64 = 4_000;
+/// A member that has no leader for this long is not just in an election.
+const LEADERLESS_MS_MIN: u64 = 2_000;
+/// The least time between two refreshes for the lack of a leader.
+const LEADERLESS_INTERVAL_MS_MIN: u64 = 10_000;
+/// The first refresh after a start reads the whole file, so it is prompt only for a smaller store.
 const SMALL_STORE_BYTES: u64 = 16 << 20;
 /// Delay after startup before refreshing a database that is valid but stale.
 const START_DELAY_MS: u64 = 10_000;
@@ -31,8 +43,6 @@ const MARGIN_MS: u64 = 2_000;
 const RELEASE_BYTES_MIN: u64 = 1 << 20;
 /// The file has no checksums, so a page that the disk has corrupted must not be reused forever.
 const REUSE_MS_MAX: u64 = 24 * 60 * 60 * 1000;
-/// The expected rate of a rewrite that yields to requests: 50 MB/s.
-const REWRITE_BYTES_PER_MS: u64 = 50_000;
 
 /// Schedules refreshes of `member/snap/db`.
 #[derive(Debug)]
@@ -45,15 +55,17 @@ pub struct RefreshPolicy {
     cooldown_until_ms: u64,
     /// The time from which the budget of prompt refreshes is unused.
     paid_until_ms: u64,
+    /// The value of [`earned_entries`] from which their budget of entries is unused.
+    paid_until_entries: u64,
+    /// Earliest time of the next refresh for the lack of a leader.
+    leaderless_cooldown_until_ms: u64,
     /// The cluster version at the last refresh, or at startup.
     version: Option<ClusterVersion>,
     /// The duration of the last refresh that wrote the whole file, or of a longer one since.
     rewrite_ms: u64,
-    /// The duration of the last whole write, excluding pauses.
-    rewrite_busy_ms: u64,
     /// Whether the file has pages from an earlier refresh, or from before a defragmentation.
     has_old_pages: bool,
-    /// The time after which the file must not keep old pages. Each whole write sets it.
+    /// The time after which the file must not keep old pages. Each whole write renews it.
     reuse_until_ms: u64,
 }
 
@@ -72,6 +84,8 @@ pub struct RefreshInputs {
     pub version: Option<ClusterVersion>,
     /// Whether the member has lost its log and not caught up yet.
     pub is_rebuilding: bool,
+    /// How long the member has had no leader, or 0 if it has one.
+    pub leaderless_ms: u64,
 }
 
 /// The action to take on `member/snap/db`.
@@ -143,11 +157,17 @@ impl RefreshInputs {
         let AppliedEntry { index, term } = self.applied;
         matches!(self.origin, Some(Origin::Copy(it)) if it.index == index && it.term == term)
     }
+
+    fn is_leaderless(&self) -> bool {
+        self.leaderless_ms >= LEADERLESS_MS_MIN
+    }
 }
 
 impl RefreshPolicy {
     /// Shutdown waits at most this long for a final refresh.
     pub const STOP_MS: u64 = 5_000;
+    /// The rate of a refresh that shares the disk with requests: 50 MB/s.
+    pub const BYTES_PER_MS: u64 = 50_000;
 
     /// Creates the schedule for a member that starts at cluster version `version`. A maximum age of
     /// zero keeps a marker in place of the database.
@@ -158,11 +178,12 @@ impl RefreshPolicy {
             refreshed_at_ms: None,
             cooldown_until_ms: 0,
             paid_until_ms: 0,
+            paid_until_entries: 0,
+            leaderless_cooldown_until_ms: 0,
             version,
             rewrite_ms: 0,
-            rewrite_busy_ms: 0,
             has_old_pages: false,
-            reuse_until_ms: u64::MAX,
+            reuse_until_ms: REUSE_MS_MAX,
         }
     }
 
@@ -178,8 +199,11 @@ impl RefreshPolicy {
         let is_recent = matches!(facts.origin, Some(Origin::Copy(stamp)) if stamp.index > 0);
         let is_urgent = !is_recent || facts.version != self.version;
         let is_due = is_urgent || self.may_be_prompt(now_ms, facts) || now_ms >= self.due_ms(facts);
+        let may_be_copied = facts.is_leaderless() && now_ms >= self.leaderless_cooldown_until_ms;
 
-        let write = if now_ms < self.cooldown_until_ms {
+        let write = if may_be_copied && !facts.is_current() {
+            RefreshAction::Refresh
+        } else if now_ms < self.cooldown_until_ms {
             RefreshAction::Keep
         } else if now_ms >= self.reuse_until_ms && (self.has_old_pages || !facts.is_current()) {
             RefreshAction::Rewrite
@@ -196,7 +220,9 @@ impl RefreshPolicy {
         let is_light = facts.recent_entries <= LIGHT_ENTRIES_MAX;
         let can_append = self.refreshed_at_ms.is_some();
         let debt_ms = self.paid_until_ms.saturating_sub(now_ms);
-        let has_credit = debt_ms <= PROMPT_CREDIT_MS_MAX * PROMPT_DIVISOR;
+        let debt_entries = self.paid_until_entries.saturating_sub(earned_entries(now_ms, facts));
+        let has_credit = debt_ms <= PROMPT_CREDIT_MS_MAX * PROMPT_DIVISOR
+            && debt_entries <= PROMPT_CREDIT_ENTRIES_MAX;
         is_light && has_credit && (can_append || facts.store_bytes < SMALL_STORE_BYTES)
     }
 
@@ -208,20 +234,23 @@ impl RefreshPolicy {
 
         // Allow for a write of the whole file that takes twice as long as expected. The store may
         // have grown much since the last one.
-        let expected_ms = self.rewrite_ms.max(facts.store_bytes / REWRITE_BYTES_PER_MS);
+        let expected_ms = self.rewrite_ms.max(facts.store_bytes / Self::BYTES_PER_MS);
         let lead_ms = 2 * expected_ms + MARGIN_MS;
         refreshed_at_ms.saturating_add(self.max_age_ms.saturating_sub(lead_ms))
     }
 
-    /// Returns the next action of a member that shuts down: first a refresh, and then a rewrite if
-    /// that is quick, because etcd may start from the file next.
+    /// Returns the next action of a member that shuts down: first a refresh, and then a rewrite
+    /// that is due and quick, because the next start does not know of it.
     ///
     /// The refresh is always tried, because a slow one does not predict the next.
     #[must_use]
-    pub fn decide_at_stop(&self, facts: &RefreshInputs) -> RefreshAction {
+    pub fn decide_at_stop(&self, now_ms: u64, facts: &RefreshInputs) -> RefreshAction {
+        let is_rewrite_due = self.has_old_pages && now_ms >= self.reuse_until_ms;
+        let is_quick = facts.store_bytes / Self::BYTES_PER_MS < Self::STOP_MS;
+
         let write = if !facts.is_current() {
             RefreshAction::Finish
-        } else if self.has_old_pages && self.rewrite_busy_ms < Self::STOP_MS {
+        } else if is_rewrite_due && is_quick {
             RefreshAction::Rewrite
         } else {
             RefreshAction::Keep
@@ -284,16 +313,25 @@ impl RefreshPolicy {
         self.cooldown_until_ms = started_ms + busy_ms * DUTY_DIVISOR;
         self.has_old_pages = is_append;
         if !is_append {
-            self.rewrite_busy_ms = busy_ms;
             self.reuse_until_ms = started_ms + REUSE_MS_MAX;
         }
 
         // Bytes count too, because they wear a fast disk as much as a slow one. The debt is
         // limited, so that one large rewrite delays prompt refreshes by at most the maximum age.
-        let cost_ms = busy_ms.max(outcome.written_bytes / REWRITE_BYTES_PER_MS);
+        let cost_ms = busy_ms.max(outcome.written_bytes / Self::BYTES_PER_MS);
         let debt_ms = self.paid_until_ms.saturating_sub(started_ms) + cost_ms * PROMPT_DIVISOR;
         let debt_ms_max = self.max_age_ms.saturating_add(PROMPT_CREDIT_MS_MAX * PROMPT_DIVISOR);
         self.paid_until_ms = started_ms + debt_ms.min(debt_ms_max);
+
+        let earned = earned_entries(started_ms, facts);
+        let debt_entries = self.paid_until_entries.saturating_sub(earned);
+        let debt_entries = debt_entries.min(PROMPT_CREDIT_ENTRIES_MAX) + PROMPT_ENTRIES;
+        self.paid_until_entries = earned + debt_entries;
+
+        if facts.is_leaderless() {
+            let interval_ms = LEADERLESS_INTERVAL_MS_MIN.max(cost_ms * DUTY_DIVISOR);
+            self.leaderless_cooldown_until_ms = started_ms + interval_ms;
+        }
 
         let took_ms = finished_ms - started_ms;
         self.rewrite_ms = if is_append { self.rewrite_ms.max(took_ms) } else { took_ms };
@@ -307,8 +345,14 @@ impl RefreshPolicy {
             self.reuse_until_ms = now_ms + RETRY_MS.max(rest_ms);
         } else {
             self.cooldown_until_ms = now_ms + RETRY_MS.min(self.max_age_ms).max(rest_ms);
+            self.leaderless_cooldown_until_ms = self.cooldown_until_ms;
         }
     }
+}
+
+/// Returns a count that grows with each applied entry, and slowly with time.
+fn earned_entries(now_ms: u64, facts: &RefreshInputs) -> u64 {
+    facts.applied.index + now_ms / MS_PER_ENTRY
 }
 
 /// Returns true if at most a third of a file of `file_bytes` is dead. Without dead pages, it would

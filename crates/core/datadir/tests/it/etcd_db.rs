@@ -12,7 +12,9 @@ use quoin_vfs::{CrashMode, Fault, FaultFs, FileSystem, MemFs, OpKind};
 use crate::fixtures::{check_same, entries, store_at};
 
 mod append;
+mod leaderless;
 mod prompt;
+mod restart;
 
 const REWRITTEN: Refreshed = Refreshed { file_bytes: 1 << 20, written_bytes: 1 << 20 };
 const TEN_MINUTES: u64 = 600_000;
@@ -192,6 +194,7 @@ fn behind() -> RefreshInputs {
         store_bytes: 0,
         version: None,
         is_rebuilding: false,
+        leaderless_ms: 0,
     }
 }
 
@@ -205,7 +208,7 @@ fn refresh_meets_max_age_within_five_percent_duty_cycle() {
             polls.find(|now| policy.decide(*now, &behind()) == RefreshAction::Refresh).unwrap();
         assert!(next >= 20 * took && next > TEN_MINUTES / 2, "{took}: {next}");
         assert!(next + took <= TEN_MINUTES || next <= 20 * took + 1000, "{took}: {next}");
-        assert_eq!(policy.decide_at_stop(&behind()), RefreshAction::Finish);
+        assert_eq!(policy.decide_at_stop(next, &behind()), RefreshAction::Finish);
     }
 }
 

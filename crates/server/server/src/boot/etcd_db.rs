@@ -6,6 +6,8 @@
 //! Invariants:
 //! - A refresh copies a view only once the member's log has all of its entries.
 //! - Shutdown waits at most [`RefreshPolicy::STOP_MS`] for the final refresh.
+//! - Nothing slows down a refresh that a shutdown or a recovery may wait for. The thread therefore
+//!   has normal priority, and keeps to a rate only while the running member has a leader.
 
 use std::io;
 use std::path::PathBuf;
@@ -25,7 +27,7 @@ use quoin_datadir::etcd_db::{
 use quoin_datadir::{DataDir, Rebuild};
 use quoin_frontend::db_status::DbStatus;
 use quoin_log as log;
-use quoin_runtime::{BACKGROUND_BYTES_PER_US, BackgroundSchedule, NodeHandle};
+use quoin_runtime::NodeHandle;
 use quoin_store::View;
 use quoin_vfs::FileSystem;
 
@@ -72,6 +74,7 @@ impl DbRefresher {
             status: Arc::clone(&status),
             started: Instant::now(),
             polled_index: checkpoint.applied().index,
+            leaderless_since: None,
             logged_at: None,
             warned_at: None,
         };
@@ -100,8 +103,8 @@ impl DbRefresher {
         let deadline = Instant::now() + limit - CLEANUP;
         drop(self.running);
 
-        // Use a new thread: it runs at normal priority, and it can be abandoned while it measures a
-        // large state, which cannot be interrupted.
+        // Use a new thread, which can be abandoned while it measures a large state or waits for the
+        // disk. Neither can be interrupted.
         let (sender, finished) = mpsc::channel();
         let finish = move || {
             let Ok(mut worker) = self.thread.join() else { return };
@@ -137,6 +140,8 @@ struct RefreshWorker {
     started: Instant,
     /// The applied index at the previous poll.
     polled_index: u64,
+    /// The first of the consecutive polls that have found no leader.
+    leaderless_since: Option<Instant>,
     /// When a refresh was last logged.
     logged_at: Option<Instant>,
     /// When a failure was last logged.
@@ -147,7 +152,6 @@ impl RefreshWorker {
     /// Polls until the sender of `stopped` is dropped.
     fn run(mut self, checkpoint: View, stopped: &Receiver<()>) -> Self {
         let _abort = AbortOnPanic;
-        quoin_runtime::yield_to_requests();
 
         // The checkpoint has no snapshot file if an older release wrote it, or if writing the file
         // failed.
@@ -159,9 +163,7 @@ impl RefreshWorker {
         let mut poll = FIRST_POLL;
         let mut moved = None;
         loop {
-            if self.member.wants_defragment.swap(false, Relaxed) {
-                self.policy.defragment();
-            }
+            self.poll_member();
             self.release_space();
             self.warn_if_moved(&mut moved);
 
@@ -182,15 +184,29 @@ impl RefreshWorker {
         }
     }
 
+    /// Takes note of a defragmentation, and of whether the member has a leader.
+    fn poll_member(&mut self) {
+        if self.member.wants_defragment.swap(false, Relaxed) {
+            self.policy.defragment();
+        }
+
+        if self.member.leader() == 0 {
+            self.leaderless_since.get_or_insert_with(Instant::now);
+        } else {
+            self.leaderless_since = None;
+        }
+    }
+
     /// Takes one action of the shutdown. Returns false if the database file is left stale.
     fn step_at_stop(&mut self, deadline: Instant) -> bool {
+        self.poll_member();
         let (view, facts) = self.observe();
         if !self.member.wait_for_log() {
             return false;
         }
 
         self.guard(&view);
-        let action = self.policy.decide_at_stop(&facts);
+        let action = self.policy.decide_at_stop(self.elapsed_ms(), &facts);
         self.perform(action, &view, &facts, &mut |_| Instant::now() < deadline);
 
         let (_, facts) = self.observe();
@@ -208,6 +224,7 @@ impl RefreshWorker {
             store_bytes: view.size() as u64,
             version: view.membership().version(),
             is_rebuilding: matches!(Rebuild::read(self.fs.as_ref(), &self.dir), Ok(Some(_))),
+            leaderless_ms: self.leaderless_since.map_or(0, |since| millis(since.elapsed())),
         };
 
         let index = match facts.origin {
@@ -254,12 +271,13 @@ impl RefreshWorker {
         let needs_spare_space = action.needs_spare_space(facts);
 
         let budget = &self.budget;
-        let mut throttle = RefreshThrottle::new(&self.member.background, started);
-        let mut proceed = |RefreshProgress { written, total }| {
+        let mut throttle = RefreshThrottle { resumed: started, slept: Duration::ZERO };
+        let mut proceed = |RefreshProgress { step_bytes, written, total }| {
             if !etcd_db::has_space(&budget.store_space(), written, total, needs_spare_space) {
                 return Err(EtcdDbError::NoSpace);
             }
-            throttle.pause(written, wait)
+            let has_leader = self.member.leader() != 0;
+            throttle.pause(if has_leader { step_bytes } else { 0 }, wait)
         };
         let refreshed = if action == RefreshAction::Rewrite {
             self.db.rewrite(view, at_ms, &mut proceed)
@@ -359,36 +377,26 @@ impl RefreshWorker {
     }
 }
 
-/// Limits a refresh to the background write rate, and pauses it while the member is busy.
-struct RefreshThrottle<'a> {
-    schedule: &'a BackgroundSchedule,
-    /// When the refresh first reported progress.
-    writing_since: Option<Instant>,
+/// Limits a refresh to [`RefreshPolicy::BYTES_PER_MS`], so that WAL syncs find the device idle.
+struct RefreshThrottle {
     /// When the refresh resumed after its last pause.
     resumed: Instant,
     /// The total length of the pauses.
     slept: Duration,
 }
 
-impl<'a> RefreshThrottle<'a> {
-    fn new(schedule: &'a BackgroundSchedule, started: Instant) -> Self {
-        Self { schedule, writing_since: None, resumed: started, slept: Duration::ZERO }
-    }
-
-    /// Pauses a refresh that has written `written_bytes` so far. Fails if `wait` cancels it.
+impl RefreshThrottle {
+    /// Pauses after a step of `step_bytes`. A slow step earns no credit, which would allow a burst.
+    /// Fails if `wait` cancels the refresh.
     fn pause(
         &mut self,
-        written_bytes: u64,
+        step_bytes: u64,
         wait: &mut dyn FnMut(Duration) -> bool,
     ) -> Result<(), EtcdDbError> {
         let now = Instant::now();
-        let spent = now - *self.writing_since.get_or_insert(now);
-        let due = Duration::from_micros(written_bytes / BACKGROUND_BYTES_PER_US);
-        let for_rate = due.saturating_sub(spent);
-        let for_requests = self.schedule.pause_after(now - self.resumed, now);
-        let for_snapshots = self.schedule.snapshot_pause(now);
+        let due = Duration::from_micros(step_bytes * 1000 / RefreshPolicy::BYTES_PER_MS);
 
-        let proceeds = wait(for_rate.max(for_requests).max(for_snapshots));
+        let proceeds = wait(due.saturating_sub(now - self.resumed));
         self.resumed = Instant::now();
         self.slept += self.resumed - now;
 

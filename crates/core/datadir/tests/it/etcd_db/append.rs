@@ -10,7 +10,7 @@ use quoin_store::{AppliedEntry, EntryData, Store};
 use super::*;
 use crate::fixtures::entries_of;
 
-fn large_store() -> Store {
+pub(super) fn large_store() -> Store {
     let mut store = store_at(&entries(Some("3.7.0"), 0), 3);
     for key in 0..400 {
         put(&mut store, key, 1000);
@@ -24,7 +24,7 @@ fn apply(store: &mut Store, request: &InternalRaftRequest) {
     store.apply(index + 1, term, EntryData::Normal(&data)).unwrap();
 }
 
-fn put(store: &mut Store, key: u32, bytes: usize) {
+pub(super) fn put(store: &mut Store, key: u32, bytes: usize) {
     let value = vec![store.applied().index as u8; bytes].into();
     let put = Some(PutRequest { key: key.to_string().into(), value, ..Default::default() });
     apply(store, &InternalRaftRequest { put, ..Default::default() });
@@ -52,7 +52,7 @@ fn change(store: &mut Store, random: &mut fastrand::Rng) {
 }
 
 /// Refreshes the database, and returns whether that was an append.
-fn appends(db: &mut EtcdDb, store: &Store) -> bool {
+pub(super) fn appends(db: &mut EtcdDb, store: &Store) -> bool {
     let refreshed = db.refresh(&store.view(), 1, &mut |_| Ok(())).unwrap();
     check(db, &[store.view()]);
     refreshed.written_bytes < refreshed.file_bytes
@@ -63,7 +63,7 @@ fn cancel_midway(progress: RefreshProgress) -> Result<(), EtcdDbError> {
 }
 
 /// Asserts that the database holds the one of `views` that its stamp names.
-fn check(db: &EtcdDb, views: &[View]) {
+pub(super) fn check(db: &EtcdDb, views: &[View]) {
     let Some(Origin::Copy(stamp)) = db.origin() else { panic!("the file has no stamp") };
     let expected =
         views.iter().find(|view| view.applied().index == stamp.index).expect("a known state");
@@ -130,7 +130,7 @@ fn canceled_append_is_repeated() {
 }
 
 #[test]
-fn pages_are_not_reused_without_proof() {
+fn file_that_another_program_changed_is_replaced() {
     let fs = handle(&new_fs());
     let mut store = large_store();
     let mut db = EtcdDb::lock(&fs, &dir()).unwrap();
@@ -143,7 +143,6 @@ fn pages_are_not_reused_without_proof() {
     let file = || fs.open(&dir().snap().join("db"), quoin_vfs::OpenMode::ReadWrite).unwrap();
 
     assert!(appends_after(&|_| ()));
-    assert!(!appends_after(&Store::mark_installed));
     assert!(!appends_after(&|_| file().set_len(20_000).unwrap()));
     assert!(!appends_after(&|_| file().write_at(&[0; 4096], 0).unwrap()));
     assert!(appends_after(&|_| ()));
@@ -160,25 +159,55 @@ fn store_that_has_grown_gets_time_for_a_rewrite() {
     assert_eq!(with_seconds_left(200), RefreshAction::Refresh);
 }
 
+/// A slow disk takes as long for each sync, however little it has to write.
 #[test]
-fn old_pages_are_dropped_daily_on_request_and_at_a_quick_stop() {
+fn rewrite_syncs_rarely_and_a_shutdown_only_at_its_end() {
+    let view = store_at(&entries_of(Some("3.7.0"), 10, 1 << 20), 13).view();
+    for (is_shutdown, step_syncs) in [(false, 2), (true, 0)] {
+        let faulty = Arc::new(FaultFs::new(handle(&new_fs())));
+        let fs: Arc<dyn FileSystem> = faulty.clone();
+        let mut db = EtcdDb::lock(&fs, &dir()).unwrap();
+
+        faulty.count_only(&[OpKind::Sync]);
+        let before = faulty.count();
+        let refresh = if is_shutdown { EtcdDb::refresh_quickly } else { EtcdDb::refresh };
+        refresh(&mut db, &view, 1, &mut |_| Ok(())).unwrap();
+        assert_eq!(faulty.count() - before, step_syncs + 2);
+    }
+}
+
+#[test]
+fn old_pages_are_dropped_daily_and_on_request() {
     let current = RefreshInputs { applied: AppliedEntry { index: 5, term: 1 }, ..behind() };
-    for (took_ms, at_stop) in [(100, RefreshAction::Rewrite), (9_000, RefreshAction::Keep)] {
+    for has_rewritten in [true, false] {
         let mut policy = RefreshPolicy::new(TEN_MINUTES, None);
-        policy.refreshed(&current, 0, took_ms, took_ms, REWRITTEN);
+        if has_rewritten {
+            policy.refreshed(&current, 0, 100, 100, REWRITTEN);
+        }
         assert_eq!(policy.decide(999 * TEN_MINUTES, &current), RefreshAction::Keep);
-        assert_eq!(policy.decide_at_stop(&current), RefreshAction::Keep);
 
         let appended = Refreshed { written_bytes: 4096, ..REWRITTEN };
         policy.refreshed(&current, TEN_MINUTES, TEN_MINUTES, 0, appended);
         assert_eq!(policy.decide(143 * TEN_MINUTES, &current), RefreshAction::Keep);
         assert_eq!(policy.decide(144 * TEN_MINUTES, &current), RefreshAction::Rewrite);
-        assert_eq!(policy.decide_at_stop(&behind()), RefreshAction::Finish);
-        assert_eq!(policy.decide_at_stop(&current), at_stop);
 
         policy.defragment();
         assert_eq!(policy.decide(TEN_MINUTES, &current), RefreshAction::Rewrite);
     }
+}
+
+#[test]
+fn stop_rewrites_only_if_that_is_due_and_quick() {
+    let current = RefreshInputs { applied: AppliedEntry { index: 5, term: 1 }, ..behind() };
+    let mut policy = RefreshPolicy::new(TEN_MINUTES, None);
+    policy.refreshed(&current, 0, 0, 0, Refreshed { written_bytes: 4096, ..REWRITTEN });
+    assert_eq!(policy.decide_at_stop(TEN_MINUTES, &current), RefreshAction::Keep);
+
+    policy.defragment();
+    let large = RefreshInputs { store_bytes: 1 << 30, ..current };
+    assert_eq!(policy.decide_at_stop(TEN_MINUTES, &behind()), RefreshAction::Finish);
+    assert_eq!(policy.decide_at_stop(TEN_MINUTES, &current), RefreshAction::Rewrite);
+    assert_eq!(policy.decide_at_stop(TEN_MINUTES, &large), RefreshAction::Keep);
 }
 
 #[test]
@@ -313,7 +342,7 @@ fn stop_replaces_a_marker_without_space_for_a_second_copy() {
     let policy = RefreshPolicy::new(TEN_MINUTES, None);
 
     assert!(policy.decide(0, &marker).needs_spare_space(&marker));
-    assert_eq!(policy.decide_at_stop(&marker), RefreshAction::Finish);
+    assert_eq!(policy.decide_at_stop(0, &marker), RefreshAction::Finish);
     assert!(!RefreshAction::Finish.needs_spare_space(&marker));
 }
 

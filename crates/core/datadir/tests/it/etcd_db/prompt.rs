@@ -6,17 +6,19 @@ use quoin_store::AppliedEntry;
 const HOUR: u64 = 6 * TEN_MINUTES;
 
 fn light(store_bytes: u64) -> RefreshInputs {
-    RefreshInputs { recent_entries: 2, store_bytes, ..behind() }
+    RefreshInputs { recent_entries: 10, store_bytes, ..behind() }
 }
 
 /// Polls each second for a day, and returns the times of the refreshes.
 fn refresh_times(facts: &RefreshInputs, busy_ms: u64, written_bytes: u64) -> Vec<u64> {
     let mut policy = RefreshPolicy::new(TEN_MINUTES, None);
     let outcome = Refreshed { file_bytes: u64::MAX, written_bytes };
+    let mut facts = *facts;
     let mut times = Vec::new();
     for now in (0..24 * HOUR).step_by(1000) {
-        if policy.decide(now, facts) == RefreshAction::Refresh {
-            policy.refreshed(facts, now, now + busy_ms, busy_ms, outcome);
+        facts.applied.index += facts.recent_entries;
+        if policy.decide(now, &facts) == RefreshAction::Refresh {
+            policy.refreshed(&facts, now, now + busy_ms, busy_ms, outcome);
             times.push(now);
         }
     }
@@ -27,8 +29,23 @@ fn refresh_times(facts: &RefreshInputs, busy_ms: u64, written_bytes: u64) -> Vec
 fn cheap_refresh_follows_each_light_write() {
     assert_eq!(refresh_times(&light(0), 2, 30_000).len() as u64, 24 * HOUR / 1000);
 
-    let current = RefreshInputs { applied: AppliedEntry { index: 5, term: 1 }, ..light(0) };
+    let applied = AppliedEntry { index: 5, term: 1 };
+    let current = RefreshInputs { applied, recent_entries: 0, ..light(0) };
     assert!(refresh_times(&current, 2, 30_000).is_empty());
+}
+
+/// A refresh costs the device more than etcd's commit of one entry.
+#[test]
+fn steady_writes_share_a_refresh() {
+    for (recent_entries, gap_ms) in [(0, 40_000), (1, 8_000), (5, 2_000)] {
+        let times = refresh_times(&RefreshInputs { recent_entries, ..light(0) }, 2, 30_000);
+        assert_eq!(times[..4], [0, 1_000, 2_000, 3_000], "a quiet member has saved up");
+
+        let gaps = times.windows(2).map(|pair| pair[1] - pair[0]);
+        assert_eq!(gaps.max(), Some(gap_ms));
+        let entries = recent_entries * 24 * HOUR / 1000;
+        assert!(times.len() as u64 <= entries / 10 + 24 * HOUR / 40_000 + 4, "{}", times.len());
+    }
 }
 
 #[test]
