@@ -8,6 +8,7 @@ use quoin_tests::blocking::{all_keys, put_request};
 use quoin_tests::cgroup::MemoryCgroup;
 use quoin_tests::cluster::Cluster;
 use quoin_tests::load::runtime;
+use quoin_tests::metrics::page;
 use quoin_tests::programs::subject_etcd;
 use quoin_tests::rng::Rng;
 use quoin_tests::temp_dir::TempDir;
@@ -90,6 +91,31 @@ fn writes_are_rejected_only_if_they_would_not_fit() {
 
     assert!(runtime().block_on(burst(url, 4000, VALUE_BYTES)) > 0);
     assert!(cluster.is_running(0));
+}
+
+/// Kubernetes resizes a pod in place, and `docker update` a container.
+#[test]
+fn buffers_follow_a_changed_limit() {
+    let dir = TempDir::new("memory-limit");
+    let cgroup = MemoryCgroup::new(LIMIT_BYTES);
+    let cluster = start(&[limited_server(&dir, 0, &cgroup)]);
+    let url = &cluster.endpoints()[0];
+
+    let wait_for_mib = |expected: [u64; 3]| {
+        let sizes_mib = || {
+            let page = page(url);
+            let buffers = ["cached_values", "unwritten_values", "large_answers"];
+            buffers.map(|name| page.value(&format!("quoin_{name}_max_bytes"), &[]) as u64 >> 20)
+        };
+        wait::until_value("the buffers fit the limit", sizes_mib, |sizes| *sizes == expected);
+    };
+    wait_for_mib([8, 16, 16]);
+
+    cgroup.set_limit(16 * LIMIT_BYTES);
+    wait_for_mib([32, 128, 256]);
+
+    cgroup.set_limit(2 * LIMIT_BYTES);
+    wait_for_mib([16, 32, 32]);
 }
 
 /// The leader's queue for that follower fills, and the follower later receives it all at once.

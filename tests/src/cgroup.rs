@@ -9,6 +9,7 @@ use crate::temp_dir::TempDir;
 #[derive(Debug)]
 pub struct MemoryCgroup {
     path: PathBuf,
+    limit_file: PathBuf,
     /// Provides a unique name.
     _dir: TempDir,
 }
@@ -29,8 +30,17 @@ impl MemoryCgroup {
         let dir = TempDir::new("cgroup");
         let path = Path::new(&parent).join(dir.path().file_name().expect("a name"));
         fs::create_dir(&path).expect("a memory limit needs root");
-        fs::write(path.join(limit), limit_bytes.to_string()).expect("the controller is enabled");
-        Self { path, _dir: dir }
+        let cgroup = Self { limit_file: path.join(limit), path, _dir: dir };
+        cgroup.set_limit(limit_bytes);
+        cgroup
+    }
+
+    /// Changes the limit, as resizing a container does.
+    ///
+    /// # Panics
+    /// If the kernel rejects the limit.
+    pub fn set_limit(&self, limit_bytes: u64) {
+        fs::write(&self.limit_file, limit_bytes.to_string()).expect("the controller is enabled");
     }
 
     /// Returns the line with which a shell script enters the cgroup.

@@ -141,12 +141,9 @@ pub(crate) struct CheckpointScheduler {
 impl CheckpointScheduler {
     /// Creates the scheduler for a member whose initial state is at `last_index`.
     pub(crate) fn new(last_index: Index, options: &NodeOptions) -> Self {
-        let unflushed_min = usize::try_from(options.segment_bytes / UNFLUSHED_DIVISOR);
-        let unflushed_wanted = unflushed_min.unwrap_or(usize::MAX).max(options.memory_budget / 2);
         Self {
             snapshot_count: options.snapshot_count,
-            unflushed_max: unflushed_wanted
-                .min(options.memory.unflushed_bytes() / BACKLOG_MULTIPLE),
+            unflushed_max: unflushed_max(options),
             backlog_max: options.memory.unflushed_bytes(),
             segment_bytes: options.segment_bytes,
             last_index,
@@ -180,6 +177,12 @@ impl CheckpointScheduler {
             is_repairing: false,
             to_log: None,
         }
+    }
+
+    /// Adjusts the thresholds to a new memory limit in `options`.
+    pub(crate) fn fit_memory(&mut self, options: &NodeOptions) {
+        self.unflushed_max = unflushed_max(options);
+        self.backlog_max = options.memory.unflushed_bytes();
     }
 
     /// Records that an entry of `bytes` bytes was applied.
@@ -545,6 +548,13 @@ impl CheckpointScheduler {
         let own_bytes = self.earlier_own_bytes.saturating_add(self.own_bytes);
         Backlog { bytes, own_bytes, due_bytes, max_bytes, is_flushing }
     }
+}
+
+/// Returns the unflushed bytes that trigger a checkpoint of a small key index.
+fn unflushed_max(options: &NodeOptions) -> usize {
+    let min_bytes = usize::try_from(options.segment_bytes / UNFLUSHED_DIVISOR);
+    let wanted_bytes = min_bytes.unwrap_or(usize::MAX).max(options.memory_budget / 2);
+    wanted_bytes.min(options.memory.unflushed_bytes() / BACKLOG_MULTIPLE)
 }
 
 /// Returns the unflushed bytes above which proposals are held back. `due_bytes` triggers a

@@ -22,6 +22,7 @@ const RESERVE_BYTES_MAX: usize = 256 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryBudget {
     limit_bytes: usize,
+    cache_bytes: usize,
 }
 
 impl MemoryBudget {
@@ -31,7 +32,19 @@ impl MemoryBudget {
     /// Creates the budget of a process that is killed beyond `limit_bytes`.
     #[must_use]
     pub const fn new(limit_bytes: usize) -> Self {
-        Self { limit_bytes }
+        Self { limit_bytes, cache_bytes: limit_bytes / 16 }
+    }
+
+    /// Returns this budget with a cache of `cache_bytes`, even if that exceeds its share.
+    #[must_use]
+    pub const fn with_cache(self, cache_bytes: usize) -> Self {
+        Self { cache_bytes, ..self }
+    }
+
+    /// Returns the limit, if there is one.
+    #[must_use]
+    pub fn limit_bytes(self) -> Option<usize> {
+        (self.limit_bytes != usize::MAX).then_some(self.limit_bytes)
     }
 
     /// Returns the most that applied entries may take, in total for all lagging followers.
@@ -58,10 +71,10 @@ impl MemoryBudget {
         UNSYNCED_BYTES_MAX.min(self.limit_bytes / 16)
     }
 
-    /// Returns the most that the cache of flushed records may take by default.
+    /// Returns the most that the cache of flushed records may take.
     #[must_use]
     pub fn cache_bytes(self) -> usize {
-        self.limit_bytes / 16
+        self.cache_bytes
     }
 
     /// Returns the most that the watch events of one thread may take while they are queued.

@@ -31,6 +31,7 @@ use crate::housekeeping::Housekeeping;
 use crate::leadership::{LeaderLink, Leadership};
 use crate::lessor::LeaseClock;
 use crate::log_work::HoldRequest;
+use crate::memory::MemoryBudget;
 use crate::older_entries::OlderEntries;
 use crate::reads::PendingReads;
 use crate::received_snapshots::ReceivedSnapshots;
@@ -268,6 +269,17 @@ impl<C: ClientWaiters> Node<C> {
             return Ok(());
         }
         self.raft.step(message)
+    }
+
+    /// Fits the buffers and the cache into a new budget. The bound on unsynced entries follows with
+    /// the next [`Node::set_space`].
+    pub fn set_memory(&mut self, memory: MemoryBudget) {
+        self.options.memory = memory;
+        self.options.memory_budget = memory.cache_bytes();
+
+        self.store.set_memory_budget(memory.cache_bytes());
+        self.checkpoints.fit_memory(&self.options);
+        self.retention.fit_memory(&self.options);
     }
 
     /// Reports the memory that the process uses, which bounds the entries that a follower accepts.

@@ -59,6 +59,11 @@ impl Retention {
         }
     }
 
+    /// Adjusts the bound to a new memory limit in `options`.
+    pub(crate) fn fit_memory(&mut self, options: &NodeOptions) {
+        self.bytes_max = options.memory.retained_bytes();
+    }
+
     /// Records that an entry of `bytes` bytes was applied.
     pub(crate) fn applied(&mut self, bytes: usize) {
         self.sizes.push_back(bytes);

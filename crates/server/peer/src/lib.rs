@@ -98,6 +98,7 @@ pub struct TransportOptions {
     /// Capacity of each stream's queue, in messages.
     pub stream_queue: usize,
     /// Capacity of each stream's queue, in bytes of entries. A pipeline queue gets half of it.
+    /// See [`Transport::set_stream_bytes`] to change it later.
     pub stream_bytes: usize,
     /// Capacity of each peer's pipeline (POST) queue, in messages.
     pub pipeline_queue: usize,

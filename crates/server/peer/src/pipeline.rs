@@ -24,6 +24,7 @@ use tokio::time::timeout;
 use super::dial::{self, IdleConnection, PeerConnection, PeerRequestError, ReadTimeout};
 use super::link::PeerLink;
 use super::queue::Lane;
+use super::shared::TransportContext;
 use super::urls::PeerUrl;
 use super::{codec, headers, id_text, limits, queue};
 
@@ -33,13 +34,14 @@ const SOURCE: &str = "pipeline";
 /// Handle to the POST workers of one peer.
 pub(super) struct Pipeline {
     queue: queue::Sender,
+    shared: Arc<TransportContext>,
 }
 
 impl Pipeline {
     /// Spawns the workers into `tasks`.
     pub(super) fn start(link: &Arc<PeerLink>, tasks: &mut JoinSet<()>) -> Self {
         let options = &link.shared.options;
-        let (queue, messages) = queue::bounded(options.pipeline_queue, options.stream_bytes / 2);
+        let (queue, messages) = queue::bounded(options.pipeline_queue);
         let messages = Arc::new(Mutex::new(messages));
 
         let alternating_lanes = [Lane::Urgent, Lane::Bulk].into_iter().cycle();
@@ -47,12 +49,13 @@ impl Pipeline {
             let worker = work(Arc::clone(link), Arc::clone(&messages), preferred);
             tasks.spawn_on(quoin_critical_task::guarded(worker), &link.shared.runtime);
         }
-        Self { queue }
+        Self { queue, shared: Arc::clone(&link.shared) }
     }
 
     /// Queues a message. Returns false if it was dropped because the queue is full.
     pub(super) fn offer(&self, message: Message) -> bool {
-        matches!(self.queue.offer(message), queue::OfferResult::Queued)
+        let bytes_max = self.shared.stream_bytes() / 2;
+        matches!(self.queue.offer(message, bytes_max), queue::OfferResult::Queued)
     }
 }
 

@@ -33,7 +33,6 @@ pub(super) struct Sender {
     urgent: mpsc::Sender<Message>,
     bulk: mpsc::Sender<BulkMessage>,
     waiting_bytes: Arc<AtomicUsize>,
-    bytes_max: usize,
 }
 
 /// The receiving half of a message queue.
@@ -62,23 +61,25 @@ pub(super) enum OfferResult {
     NotAttached(Message),
 }
 
-/// Creates a queue that holds up to `messages` messages per lane and `bytes_max` bytes of entries.
-/// A larger message is accepted only if the bulk lane is empty.
-pub(super) fn bounded(messages: usize, bytes_max: usize) -> (Sender, Receiver) {
+/// Creates a queue that holds up to `messages` messages per lane.
+pub(super) fn bounded(messages: usize) -> (Sender, Receiver) {
     let (urgent, urgent_end) = mpsc::channel(messages);
     let (bulk, bulk_end) = mpsc::channel(messages);
     let waiting_bytes = Arc::<AtomicUsize>::default();
 
     let receiver =
         Receiver { urgent: urgent_end, bulk: bulk_end, waiting_bytes: Arc::clone(&waiting_bytes) };
-    (Sender { urgent, bulk, waiting_bytes, bytes_max }, receiver)
+    (Sender { urgent, bulk, waiting_bytes }, receiver)
 }
 
 impl Sender {
     /// Queues a message without blocking, unless the queue is full or closed.
-    pub(super) fn offer(&self, message: Message) -> OfferResult {
+    ///
+    /// The queue is full at `bytes_max` bytes of entries. A larger message is accepted only if the
+    /// bulk lane is empty.
+    pub(super) fn offer(&self, message: Message, bytes_max: usize) -> OfferResult {
         if is_bulk(&message) {
-            return self.offer_bulk(message);
+            return self.offer_bulk(message, bytes_max);
         }
 
         // Urgent messages are small, so the count limit also bounds their size.
@@ -89,7 +90,7 @@ impl Sender {
         }
     }
 
-    fn offer_bulk(&self, message: Message) -> OfferResult {
+    fn offer_bulk(&self, message: Message, bytes_max: usize) -> OfferResult {
         // Reserve the bytes before queuing, so that concurrent senders cannot claim the same
         // capacity.
         let bytes = entry_bytes(&message);
@@ -97,7 +98,7 @@ impl Sender {
 
         // An empty queue accepts a message of any size; otherwise an oversized one could never be
         // sent.
-        let rejection = if before > 0 && before + bytes > self.bytes_max {
+        let rejection = if before > 0 && before + bytes > bytes_max {
             OfferResult::Full
         } else {
             match self.bulk.try_send(BulkMessage { message, bytes }) {

@@ -1,6 +1,7 @@
 //! State shared by all tasks of the transport.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use quoin_log::{Level, LogRecord, RepeatFilter};
@@ -14,6 +15,8 @@ use super::inbound::Inbound;
 /// The local member's options, identity, callbacks and runtime.
 pub(super) struct TransportContext {
     pub(super) options: TransportOptions,
+    /// The current value of [`TransportOptions::stream_bytes`].
+    pub(super) stream_bytes: AtomicUsize,
     pub(super) identity: LocalIdentity,
     pub(super) inbound: Arc<dyn Inbound>,
     pub(super) runtime: Handle,
@@ -21,6 +24,11 @@ pub(super) struct TransportContext {
 }
 
 impl TransportContext {
+    /// Returns the capacity of a stream's queue, in bytes of entries.
+    pub(super) fn stream_bytes(&self) -> usize {
+        self.stream_bytes.load(Ordering::Relaxed)
+    }
+
     /// Logs `record`, unless it repeats a warning and no peer has connected since.
     pub(super) fn log(&self, record: &LogRecord) {
         if record.level != Level::Warn || self.warnings.admits(record, Instant::now()) {

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use parking_lot::RwLock;
@@ -53,6 +54,7 @@ impl Transport {
     ) -> Result<Arc<Self>, IdentityError> {
         let identity = LocalIdentity::new(&options)?;
         let shared = TransportContext {
+            stream_bytes: options.stream_bytes.into(),
             options,
             identity,
             inbound,
@@ -64,6 +66,11 @@ impl Transport {
             snapshots_received: Semaphore::new(limits::SNAPSHOTS_RECEIVED),
             peers: RwLock::default(),
         }))
+    }
+
+    /// Changes [`TransportOptions::stream_bytes`], also for the existing queues.
+    pub fn set_stream_bytes(&self, bytes: usize) {
+        self.shared.stream_bytes.store(bytes, Ordering::Relaxed);
     }
 
     /// Adds a peer and starts connecting to it. Does nothing if the peer already exists.

@@ -61,7 +61,7 @@ impl StreamSlot {
 
         // Return the message, so that the caller can try another route.
         let Some(sender) = &attached.sender else { return OfferResult::NotAttached(message) };
-        sender.offer(message)
+        sender.offer(message, self.link.shared.stream_bytes())
     }
 
     /// Returns whether the peer has a stream attached.
@@ -72,7 +72,7 @@ impl StreamSlot {
     /// Attaches a new stream, replacing any previous one, and returns its response body.
     pub(super) fn attach(self: &Arc<Self>, history: HistoryId) -> StreamBody {
         let options = &self.link.shared.options;
-        let (sender, queue) = queue::bounded(options.stream_queue, options.stream_bytes);
+        let (sender, queue) = queue::bounded(options.stream_queue);
 
         let mut attached = self.attached.lock();
         attached.history = history;

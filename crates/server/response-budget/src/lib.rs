@@ -17,6 +17,7 @@
 //! Small responses are not counted here. The limit on in-flight requests bounds them.
 
 use std::pin::{Pin, pin};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -60,7 +61,7 @@ const UNIT_BYTES: usize = 1 << 10;
 #[derive(Debug)]
 pub struct ResponseBudget {
     units: Arc<Semaphore>,
-    total_units: u32,
+    total_units: AtomicU32,
     workers: Arc<Semaphore>,
     sending: Arc<SendingRegistry>,
 }
@@ -120,7 +121,23 @@ impl ResponseBudget {
         let total_units = u32::try_from(bytes / UNIT_BYTES).unwrap_or(u32::MAX);
         let units = Arc::new(Semaphore::new(total_units as usize));
         let workers = Arc::new(Semaphore::new(CONCURRENT_READS_MAX));
-        Self { units, total_units, workers, sending: Arc::default() }
+        Self { units, total_units: total_units.into(), workers, sending: Arc::default() }
+    }
+
+    /// Changes the size of the budget to `bytes`. Only one task may call this.
+    ///
+    /// The budget shrinks only by what is neither reserved nor awaited, so call this repeatedly.
+    pub fn resize(&self, bytes: usize) {
+        let wanted_units = u32::try_from(bytes / UNIT_BYTES).unwrap_or(u32::MAX);
+        let total_units = self.total_units.load(Ordering::Relaxed);
+
+        if wanted_units >= total_units {
+            self.units.add_permits((wanted_units - total_units) as usize);
+            self.total_units.store(wanted_units, Ordering::Relaxed);
+        } else {
+            let removed_units = self.units.forget_permits((total_units - wanted_units) as usize);
+            self.total_units.store(total_units - removed_units as u32, Ordering::Relaxed);
+        }
     }
 
     /// Measures a read, waits for budget, and builds the response on a worker thread.
@@ -165,12 +182,12 @@ impl ResponseBudget {
 
     /// Returns the size of the budget in bytes.
     pub fn max_bytes(&self) -> usize {
-        self.total_units as usize * UNIT_BYTES
+        self.total_units.load(Ordering::Relaxed) as usize * UNIT_BYTES
     }
 
     /// Returns the number of bytes currently reserved.
     pub fn used_bytes(&self) -> usize {
-        (self.total_units as usize).saturating_sub(self.units.available_permits()) * UNIT_BYTES
+        self.max_bytes().saturating_sub(self.units.available_permits() * UNIT_BYTES)
     }
 
     /// Returns whether a response of `bytes` needs a reservation.
@@ -219,7 +236,8 @@ impl ResponseBudget {
     }
 
     fn units_of(&self, bytes: usize) -> u32 {
-        u32::try_from(bytes / UNIT_BYTES).unwrap_or(u32::MAX).min(self.total_units)
+        let total_units = self.total_units.load(Ordering::Relaxed);
+        u32::try_from(bytes / UNIT_BYTES).unwrap_or(u32::MAX).min(total_units)
     }
 }
 

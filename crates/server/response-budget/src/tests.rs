@@ -227,3 +227,17 @@ fn aborted_response_resets_its_stream() {
         assert_eq!(reset.reason(), Some(h2::Reason::ENHANCE_YOUR_CALM));
     });
 }
+
+#[test]
+fn budget_grows_at_once_and_shrinks_as_reservations_end() {
+    let budget = ResponseBudget::new(2 << 20);
+    budget.resize(8 << 20);
+    let permit = budget.try_acquire(6 << 20).unwrap();
+
+    budget.resize(1 << 20);
+    assert_eq!([budget.used_bytes(), budget.max_bytes()], [6 << 20, 6 << 20]);
+
+    drop(permit);
+    budget.resize(1 << 20);
+    assert_eq!([budget.used_bytes(), budget.max_bytes()], [0, 1 << 20]);
+}

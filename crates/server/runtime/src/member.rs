@@ -67,7 +67,7 @@ pub struct RequestLimits {
     pub txn_ops: usize,
     /// Minimum lease TTL, in seconds.
     pub min_lease_ttl_s: i64,
-    /// Bounds the queues in which requests and events wait.
+    /// The budget at startup. [`NodeHandle::memory`] follows later changes of the limit.
     pub memory: MemoryBudget,
 }
 
@@ -105,6 +105,7 @@ pub struct NodeHandle {
     /// Shows whether the log has caught up with a view.
     pub log_barrier: Arc<LogBarrier>,
     follower_lag: ArcSwap<FollowerLag>,
+    memory: ArcSwap<MemoryBudget>,
     /// The member's metrics.
     pub metrics: Arc<Metrics>,
     ids: RequestIds,
@@ -214,6 +215,7 @@ impl NodeHandle {
         Self {
             id,
             cluster_id,
+            memory: ArcSwap::from_pointee(limits.memory),
             limits,
             hashes: Arc::default(),
             state_points: StatePoints::default(),
@@ -237,6 +239,16 @@ impl NodeHandle {
             view: ArcSwap::from_pointee(view),
             progress,
         }
+    }
+
+    /// Returns the budget for the current memory limit.
+    pub fn memory(&self) -> MemoryBudget {
+        **self.memory.load()
+    }
+
+    /// Replaces the memory budget. The node adopts it at its next tick.
+    pub fn set_memory(&self, memory: MemoryBudget) {
+        self.memory.store(Arc::new(memory));
     }
 
     /// Returns the latest published view of the store.

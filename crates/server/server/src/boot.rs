@@ -55,8 +55,8 @@ pub use self::host::{Progress, Storage};
 use self::recovery::recover_member;
 use self::running::RunningMember;
 pub use self::stop_source::StopReason;
+use crate::backup;
 use crate::notify::ServiceManager;
-use crate::{backup, memory};
 
 /// Runs a member until it receives a shutdown signal or is removed from the cluster. Returns the
 /// signal, if any.
@@ -115,7 +115,6 @@ pub fn run_with(
     if !config.discovery_srv.is_empty() {
         config.initial_cluster = bootstrap::cluster_from_srv(&config, has_run, &runtime)?;
     }
-    memory::fit_cache(&mut config);
     let config = Arc::new(config);
 
     let context = BootContext {

@@ -1,6 +1,7 @@
 //! Reads the memory limit of this process from its cgroup, of version 1 or 2, and its usage.
 
 use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 
 const VERSION_1_FILES: &[&str] = &["memory.limit_in_bytes"];
@@ -12,15 +13,19 @@ const UNLIMITED_BYTES_MIN: u64 = 1 << 62;
 
 /// Returns the lowest memory limit of this process's cgroup and its visible ancestors, if there is
 /// one.
-#[must_use]
-pub fn memory_limit() -> Option<u64> {
-    let cgroups = fs::read_to_string("/proc/self/cgroup").ok()?;
-    let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
+///
+/// # Errors
+/// Fails if a file exists but cannot be read, as when file descriptors are exhausted.
+pub fn memory_limit() -> io::Result<Option<u64>> {
+    let cgroups = read_or_empty(Path::new("/proc/self/cgroup"))?;
+    let mounts = read_or_empty(Path::new("/proc/self/mountinfo"))?;
 
-    // Version 2 shows the absence of a limit as `max`.
-    let read = |path: PathBuf| fs::read_to_string(path).ok()?.trim().parse::<u64>().ok();
-    let limits = limit_files(&cgroups, &mounts).into_iter().filter_map(read);
-    limits.filter(|bytes| *bytes < UNLIMITED_BYTES_MIN).min()
+    let mut limits = Vec::new();
+    for path in limit_files(&cgroups, &mounts) {
+        // Version 2 shows the absence of a limit as `max`.
+        limits.extend(read_or_empty(&path)?.trim().parse::<u64>().ok());
+    }
+    Ok(limits.into_iter().filter(|bytes| *bytes < UNLIMITED_BYTES_MIN).min())
 }
 
 /// Returns the bytes of this process that the kernel cannot reclaim to stay within the limit.
@@ -30,6 +35,18 @@ pub fn memory_used() -> Option<usize> {
     let field = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?;
     let kilobytes: usize = field.trim().strip_suffix(" kB")?.parse().ok()?;
     kilobytes.checked_mul(1024)
+}
+
+/// Reads a file. One that is missing or hidden from this process counts as empty.
+fn read_or_empty(path: &Path) -> io::Result<String> {
+    let is_hidden = |error: &io::Error| {
+        matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied)
+    };
+    match fs::read(path) {
+        Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
+        Err(error) if is_hidden(&error) => Ok(String::new()),
+        Err(error) => Err(error),
+    }
 }
 
 /// Returns the files that may hold a limit, given `/proc/self/cgroup` and `/proc/self/mountinfo`.

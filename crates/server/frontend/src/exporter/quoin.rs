@@ -266,7 +266,7 @@ impl Exporter {
             ),
             (
                 "quoin_cached_values_max_bytes",
-                self.config.memory_budget_bytes as u64,
+                self.member.memory().cache_bytes() as u64,
                 "The memory budget for cached records.",
             ),
             (

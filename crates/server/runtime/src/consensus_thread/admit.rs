@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use quoin_node::{Completion, MemoryBudget, RequestFailure, Urgency, WriteHold};
+use quoin_node::{Completion, RequestFailure, Urgency, WriteHold};
 use quoin_store::Applied;
 
 use super::ConsensusThread;
@@ -84,17 +84,26 @@ impl ConsensusThread {
             self.reject(&mut rejections, write);
         }
 
-        let memory = self.deps.member.limits.memory;
-        if memory != MemoryBudget::UNLIMITED
-            && let Some(used_bytes) = quoin_platform::memory_used()
-        {
-            self.admission.fit(memory, used_bytes);
-            self.node.set_memory_used(used_bytes);
-        }
+        self.fit_memory();
 
         let metrics = &self.deps.member.metrics.consensus;
         metrics.writes_queued.set(self.admission.waiting as i64);
         metrics.writes_queued_bytes.set(self.admission.waiting_bytes as i64);
+    }
+
+    /// Fits the node and the queues into the current memory limit.
+    fn fit_memory(&mut self) {
+        let memory = self.deps.member.memory();
+        if memory != self.node.options().memory {
+            self.node.set_memory(memory);
+        }
+
+        let is_limited = memory.limit_bytes().is_some();
+        let used_bytes = if is_limited { quoin_platform::memory_used() } else { Some(0) };
+        if let Some(used_bytes) = used_bytes {
+            self.admission.fit(memory, used_bytes);
+            self.node.set_memory_used(used_bytes);
+        }
     }
 
     /// Sends a turn's responses. A write stays in the admission window until its network thread has

@@ -189,6 +189,7 @@ fn node_options(config: &Config, id: NodeId) -> NodeOptions {
     let lease_checkpoints =
         config.feature_gates.explicit_value(Feature::LeaseCheckpoint).unwrap_or(true);
 
+    let memory = crate::memory::initial_budget(config);
     NodeOptions {
         id,
         election_ticks,
@@ -199,8 +200,8 @@ fn node_options(config: &Config, id: NodeId) -> NodeOptions {
         request_timeout_ticks: request_timeout_ticks(config),
         read_retry_ticks: ticks_of(config, READ_RETRY),
         snapshot_count: config.snapshot_count,
-        memory_budget: config.memory_budget_bytes,
-        memory: crate::memory::budget(),
+        memory_budget: memory.cache_bytes(),
+        memory,
         segment_bytes: WriteOptions::default().segment_bytes,
         catchup_entries: config.snapshot_catchup_entries,
         pre_vote: config.pre_vote,

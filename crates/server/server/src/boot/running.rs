@@ -257,8 +257,7 @@ fn transport(
         peer::TransportOptions::new(member.id, member.cluster_id, version::ETCD_VERSION);
     options.local_peer_urls = url_strings(&config.initial_advertise_peer_urls);
     options.dialer = dialer.clone();
-    // The queue of a stalled peer would keep entries that the log has discarded.
-    options.stream_bytes = options.stream_bytes.min(member.limits.memory.retained_bytes());
+    options.stream_bytes = crate::memory::stream_bytes(member.memory());
     options.verifies_sender = config.peer_verify_sender;
     options.election_timeout = Duration::from_millis(config.election_timeout as u64);
 

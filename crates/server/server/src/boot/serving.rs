@@ -68,6 +68,7 @@ impl RunningMember {
         tasks.push(quoin_critical_task::spawn(sampling));
         let services = self.services(quota, times, member_states, stopped);
         tasks.push(quoin_critical_task::spawn(Arc::clone(&services.limiter).run()));
+        tasks.push(self.spawn_memory_monitor(&services.response_budget));
 
         let exporter = self.exporter(&services);
         tasks.push(quoin_critical_task::spawn(exporter.clone().record_recent()));
@@ -174,7 +175,7 @@ impl RunningMember {
         let config = Arc::clone(&self.config);
         let transport = Arc::clone(&self.transport);
         let leases = LeaseRouter::new(Arc::clone(&member), transport, request_timeout(&config));
-        let response_budget = Arc::new(ResponseBudget::new(member.limits.memory.response_bytes()));
+        let response_budget = Arc::new(ResponseBudget::new(member.memory().response_bytes()));
         let watch = Arc::new(WatchShard::new(&member, &config));
         let limiter = Arc::new(Limiter::new(Arc::clone(&member)));
 

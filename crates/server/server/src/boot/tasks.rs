@@ -11,6 +11,7 @@ use quoin_critical_task::spawn;
 use quoin_frontend::clock::request_timeout;
 use quoin_grpc::quota::{self, Quota};
 use quoin_log as log;
+use quoin_response_budget::ResponseBudget;
 use quoin_runtime::NodeHandle;
 use tokio::task::JoinHandle;
 
@@ -41,6 +42,14 @@ impl RunningMember {
             tasks.push(spawn(memory::purge_periodically()));
         }
         Ok(tasks)
+    }
+
+    /// Spawns the task that fits the member's buffers into a changed memory limit.
+    pub(super) fn spawn_memory_monitor(&self, responses: &Arc<ResponseBudget>) -> JoinHandle<()> {
+        let member = Arc::clone(&self.member);
+        let config = Arc::clone(&self.config);
+        let transport = Arc::clone(&self.transport);
+        spawn(memory::follow_limit(member, config, transport, Arc::clone(responses)))
     }
 
     /// Returns the checker that compares this member's hashes with those of its peers.
