@@ -91,8 +91,8 @@ impl Peers {
         runtime: Handle,
     ) -> Self {
         let removed = Arc::new(Notify::new());
-        let schedule = Arc::clone(&member.background);
-        let snapshots = Arc::new(SnapshotReceiver::new(Arc::clone(&budget), schedule));
+        let store_writer = Arc::clone(&member.store_writer);
+        let snapshots = Arc::new(SnapshotReceiver::new(Arc::clone(&budget), store_writer));
         let unknown_senders = UnknownSenders::new(seed_urls, dialer, runtime.clone());
         Self {
             member,

@@ -16,7 +16,7 @@ use quoin_metrics::Direction;
 use quoin_node::wire;
 use quoin_peer::{SnapshotBody, SnapshotForm, SnapshotOffer};
 use quoin_raft::Body;
-use quoin_runtime::{BackgroundSchedule, Input, NodeHandle};
+use quoin_runtime::{Input, NodeHandle};
 use quoin_store::{
     AnnouncedSnapshot, LoadedStore, ReceiveError, ReceivedDatabase, ReceivedId, Store,
     TransferReceiver, WriteOptions,
@@ -39,7 +39,8 @@ const FULL_POLL: Duration = Duration::from_secs(1);
 /// The receiving side of all snapshot transfers to one member.
 pub(crate) struct SnapshotReceiver {
     budget: Arc<Budget>,
-    schedule: Arc<BackgroundSchedule>,
+    /// See [`NodeHandle::store_writer`].
+    store_writer: Arc<Mutex<()>>,
     fs: Arc<dyn FileSystem>,
     /// The store directory.
     dir: PathBuf,
@@ -60,7 +61,7 @@ enum SnapshotItem {
 }
 
 impl SnapshotReceiver {
-    pub(crate) fn new(budget: Arc<Budget>, schedule: Arc<BackgroundSchedule>) -> Self {
+    pub(crate) fn new(budget: Arc<Budget>, store_writer: Arc<Mutex<()>>) -> Self {
         let fs = budget.fs(Writer::Store);
         let dir = budget.dir().store();
         let transfer = TransferReceiver::new(&dir, WriteOptions::default().segment_bytes);
@@ -68,7 +69,7 @@ impl SnapshotReceiver {
         let transfer = Mutex::new(transfer);
         Self {
             budget,
-            schedule,
+            store_writer,
             fs,
             dir,
             permit,
@@ -186,7 +187,7 @@ impl SnapshotReceiver {
             match item {
                 SnapshotItem::Chunk(chunk) => received.push(&chunk)?,
                 SnapshotItem::End => {
-                    let _turn = self.schedule.lock_store();
+                    let _turn = self.store_writer.lock();
                     return received.finish(announced).map(Some);
                 }
             }
@@ -210,7 +211,7 @@ impl SnapshotReceiver {
                 SnapshotItem::Chunk(chunk) => transfer.push(fs, &chunk)?,
                 SnapshotItem::End if !transfer.is_complete() => break,
                 SnapshotItem::End => {
-                    let _turn = self.schedule.lock_store();
+                    let _turn = self.store_writer.lock();
                     return transfer.finish(fs, announced).map(Some);
                 }
             }
@@ -314,7 +315,7 @@ mod tests {
             let checkpoint = Store::new().checkpoint(StoredConfState::default());
             while !receiving.is_finished() {
                 thread::yield_now();
-                let _turn = receiver.schedule.lock_store();
+                let _turn = receiver.store_writer.lock();
                 checkpoint.write(fs.as_ref(), &dir.store()).unwrap();
             }
         });

@@ -15,7 +15,7 @@ use quoin_metrics::Direction;
 use quoin_node::{SnapshotToSend, wire};
 use quoin_peer::{SnapshotForm, SnapshotOffer, Transport};
 use quoin_raft::{Message, NodeId};
-use quoin_runtime::{BackgroundSchedule, Input, NodeHandle};
+use quoin_runtime::{Input, NodeHandle};
 use quoin_store::{Checkpoint, ExportError, TRANSFER_BATCH_BYTES, TransferOffer, TransferOrigin};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -150,7 +150,7 @@ impl SnapshotSender {
         let to = message.to.0;
         let source = Box::pin(ReceiverStream::new(receiver));
         self.transport.send_snapshot(to, wire::encode(message), form, source);
-        SnapshotUpload { chunks, rate: self.rate, schedule: Arc::clone(&self.member.background) }
+        SnapshotUpload { chunks, rate: self.rate }
     }
 }
 
@@ -158,7 +158,6 @@ impl SnapshotSender {
 struct SnapshotUpload {
     chunks: mpsc::Sender<io::Result<Bytes>>,
     rate: SendRate,
-    schedule: Arc<BackgroundSchedule>,
 }
 
 impl SnapshotUpload {
@@ -174,7 +173,6 @@ impl SnapshotUpload {
             }
         };
 
-        self.schedule.snapshot_sent(chunk.len(), Instant::now());
         while !chunk.is_empty() {
             if self.chunks.blocking_send(Ok(self.rate.take(&mut chunk))).is_err() {
                 return false;

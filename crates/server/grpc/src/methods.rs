@@ -220,7 +220,7 @@ async fn open_snapshot(
     let Services { member, config, .. } = &**services;
     // A client on this machine may save to the WAL's volume. Flushing it in steps keeps the
     // client's final sync from stalling the WAL.
-    let flusher = VolumeFlusher::for_client(caller.remote, config.wal_path(), &member.background);
+    let flusher = VolumeFlusher::for_client(caller.remote, config.wal_path(), &member.log_barrier);
 
     // The caller may lose its rights while the snapshot waits for its turn.
     snapshot::send(member, flusher, |view| services.require_root(&caller, view)).await

@@ -77,11 +77,6 @@ pub(super) async fn send(
     let metrics = Arc::clone(&member.metrics);
     let messages = send_within(&TRANSFERS, view, metrics).await?;
 
-    // Sent bytes pause the background refresh of `member/snap/db`.
-    let schedule = Arc::clone(&member.background);
-    let messages =
-        messages.inspect(move |_| schedule.snapshot_sent(BLOB_BYTES, Instant::now().into()));
-
     let Some(mut flusher) = flusher else { return Ok(Box::pin(messages)) };
     Ok(Box::pin(messages.inspect(move |_| flusher.sent(BLOB_BYTES))))
 }

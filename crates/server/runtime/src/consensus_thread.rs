@@ -130,7 +130,6 @@ pub fn start(
         inputs: deps.inputs.clone(),
         lender: Arc::clone(&deps.member.lender),
         metrics: Arc::clone(&deps.member.metrics),
-        background: Arc::clone(&deps.member.background),
         slow_syncs: SlowSyncs {
             expected: deps.tick,
             election_timeout: deps.tick.saturating_mul(node.options().election_ticks),

@@ -16,11 +16,11 @@ use quoin_store::{Checkpoint, View, WriteOptions, WrittenCheckpoint};
 use quoin_vfs::FileSystem;
 use quoin_wal::{DurablePosition, EntrySpan, WalMetadata};
 
-use crate::background::ReclaimThread;
 use crate::corruption::restart_for_rebuild;
 use crate::halt::{Halted, halt};
 use crate::inputs::{Input, InputSender};
 use crate::member::NodeHandle;
+use crate::reclaim::ReclaimThread;
 use crate::scrub::scrub;
 
 /// The member's data directory and how it is maintained.
@@ -128,7 +128,7 @@ impl DiskJobs {
     ) -> Option<WrittenCheckpoint> {
         let fs = self.fs.as_ref();
         let dir = self.dir();
-        let turn = self.member.background.lock_store();
+        let turn = self.member.store_writer.lock();
         let options = self.budget.checkpoint_options(WriteOptions::default().segment_bytes);
         let position = self.log_position.get();
         let written = write_checkpoint(fs, dir, checkpoint, position, &options, on_block);

@@ -26,13 +26,12 @@
 //! - `peer_network` (the transport interface) and `view_notifier` (wakeups for new views)
 //! - `hashes` (compaction hashes), `hash_requests` (requested hashes), `state_points` (state
 //!   hashes)
-//! - `background` and `volume_flush` (throttling), `scrub` and `corruption` (corruption found at
-//!   run time)
+//! - `disk_jobs`, `reclaim` and `volume_flush` (work on files)
+//! - `scrub` and `corruption` (corruption found at run time)
 //! - `member_log_lines`, `raft_log_lines` and [`audit`] (logging)
 
 mod admission;
 pub mod audit;
-mod background;
 mod channel;
 mod consensus_thread;
 mod corruption;
@@ -54,6 +53,7 @@ mod polling;
 mod presence;
 mod proposal;
 mod raft_log_lines;
+mod reclaim;
 mod requests;
 mod responses;
 mod scrub;
@@ -61,7 +61,6 @@ mod state_points;
 mod view_notifier;
 mod volume_flush;
 
-pub use background::{BACKGROUND_BYTES_PER_US, BackgroundSchedule, yield_to_requests};
 pub use consensus_thread::{Dependencies, NodeThreads, start};
 pub use corruption::{CorruptionState, FindingKind, restart_for_rebuild};
 pub use disk_jobs::DiskSettings;

@@ -16,7 +16,6 @@ use quoin_node::{LogWork, WORK_PER_SYNC_MAX};
 use quoin_vfs::FileSystem;
 use quoin_wal::{LogSpace, ReleasedSegments, Spare, Wal, WalError};
 
-use crate::background::BackgroundSchedule;
 use crate::channel;
 use crate::disk_jobs::write_snap_file;
 use crate::disk_watch::DiskWatch;
@@ -52,7 +51,6 @@ pub(super) struct LogThread {
     pub(super) inputs: InputSender,
     pub(super) lender: Arc<Lender>,
     pub(super) metrics: Arc<Metrics>,
-    pub(super) background: Arc<BackgroundSchedule>,
     pub(super) watch: Arc<DiskWatch>,
     pub(super) synced_at: Instant,
     pub(super) slow_syncs: SlowSyncs,
@@ -168,7 +166,6 @@ impl LogThread {
             let synced = Instant::now();
             self.synced_at = synced;
             self.watch.synced();
-            self.background.log_synced(synced);
             disk.log_sync.observe(synced - written);
             // Include the write time: a write also syncs when the segment has to grow.
             self.slow_syncs.observe(synced - started_at, synced);

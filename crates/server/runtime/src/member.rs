@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::TrySendError;
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::alarm_request::AlarmAction;
 use quoin_api::etcdserverpb::request_op::Request as Operation;
@@ -32,7 +33,6 @@ use tokio::sync::oneshot;
 
 use crate::admission::WriteDemand;
 use crate::audit::{self, SharedRecord};
-use crate::background::BackgroundSchedule;
 use crate::corruption::CorruptionState;
 use crate::disk_watch::DiskWatch;
 use crate::hashes::CompactionHashes;
@@ -98,8 +98,9 @@ pub struct NodeHandle {
     pub service_changes: Changes,
     /// Set by a `Defragment` request, until the writer of `member/snap/db` has seen it.
     pub wants_defragment: AtomicBool,
-    /// The schedule of deferrable background jobs.
-    pub background: Arc<BackgroundSchedule>,
+    /// Held to write a checkpoint or to stage a received snapshot. Both number and remove files in
+    /// the store directory, so they take turns.
+    pub store_writer: Arc<Mutex<()>>,
     /// Shows whether the log's disk is stalled.
     pub disk: Arc<DiskWatch>,
     /// Shows whether the log has caught up with a view.
@@ -226,7 +227,7 @@ impl NodeHandle {
             follower_lag: ArcSwap::default(),
             service_changes: Changes::default(),
             wants_defragment: AtomicBool::new(false),
-            background: Arc::new(BackgroundSchedule::new()),
+            store_writer: Arc::default(),
             view_notifiers: ViewNotifiers::default(),
             view_changes: Changes::default(),
             leader_changes: Changes::default(),

@@ -11,9 +11,8 @@ use std::net::{SocketAddr, UdpSocket};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::Instant;
 
-use crate::background::BackgroundSchedule;
+use crate::log_barrier::LogBarrier;
 
 /// A smaller snapshot does not justify flushing the files of other programs.
 const FIRST_STEP_BYTES: u64 = 16 << 20;
@@ -21,7 +20,9 @@ const STEP_BYTES: u64 = 2 << 20;
 
 /// Flushes the WAL's volume during one snapshot.
 pub struct VolumeFlusher {
-    schedule: Arc<BackgroundSchedule>,
+    log: Arc<LogBarrier>,
+    /// The log work that was durable when the snapshot started.
+    initial_durable: u64,
     flush: Arc<dyn Fn() + Send + Sync>,
     /// The bytes to send before the next flush.
     remaining_bytes: u64,
@@ -37,17 +38,22 @@ impl VolumeFlusher {
     pub fn for_client(
         client: Option<SocketAddr>,
         wal_dir: PathBuf,
-        schedule: &Arc<BackgroundSchedule>,
+        log: &Arc<LogBarrier>,
     ) -> Option<Self> {
         if client.is_some_and(|client| !is_local(client)) {
             return None;
         }
-        Some(Self::new(schedule, move || quoin_platform::flush_volume(&wal_dir)))
+        Some(Self::new(log, move || quoin_platform::flush_volume(&wal_dir)))
     }
 
-    fn new(schedule: &Arc<BackgroundSchedule>, flush: impl Fn() + Send + Sync + 'static) -> Self {
-        let schedule = Arc::clone(schedule);
-        Self { schedule, flush: Arc::new(flush), remaining_bytes: FIRST_STEP_BYTES, pending: None }
+    fn new(log: &Arc<LogBarrier>, flush: impl Fn() + Send + Sync + 'static) -> Self {
+        Self {
+            log: Arc::clone(log),
+            initial_durable: log.durable(),
+            flush: Arc::new(flush),
+            remaining_bytes: FIRST_STEP_BYTES,
+            pending: None,
+        }
     }
 
     /// Records that `bytes` bytes of a snapshot were sent to a local client.
@@ -56,7 +62,8 @@ impl VolumeFlusher {
     /// sync cannot stall it. Only one flush runs at a time.
     pub fn sent(&mut self, bytes: usize) {
         self.remaining_bytes = self.remaining_bytes.saturating_sub(bytes as u64);
-        if self.remaining_bytes > 0 || !self.schedule.has_writers(Instant::now()) {
+        let has_writers = self.log.durable() > self.initial_durable;
+        if self.remaining_bytes > 0 || !has_writers {
             return;
         }
 
@@ -91,20 +98,16 @@ impl std::fmt::Debug for VolumeFlusher {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     #[test]
     fn hung_flush_is_started_once_and_does_not_stop_the_snapshot() {
         for has_writers in [false, true] {
-            let schedule = Arc::new(BackgroundSchedule::new());
-            if has_writers {
-                schedule.log_synced(Instant::now() + Duration::from_secs(3600));
-            }
+            let log = Arc::new(LogBarrier::default());
             // Each flush hangs until the test receives it.
             let (sender, flushes) = std::sync::mpsc::sync_channel(0);
-            let mut flusher = VolumeFlusher::new(&schedule, move || sender.send(()).unwrap());
+            let mut flusher = VolumeFlusher::new(&log, move || sender.send(()).unwrap());
+            log.set_durable(u64::from(has_writers));
 
             for _ in 0..100 {
                 flusher.sent(1 << 20);
