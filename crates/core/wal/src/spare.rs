@@ -7,9 +7,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quoin_vfs::{File, FileSystem, Lock, Threshold};
+use quoin_vfs::{File, FileSystem, Lock, OpenMode, Threshold};
 
 use crate::error::{IoContext, WalError};
+use crate::reader::end_of_nonzero_bytes;
 use crate::segment::write_zeros;
 
 /// File name of the preallocated segment. etcd ignores `.tmp` files.
@@ -45,7 +46,8 @@ pub struct Spare {
 }
 
 impl SpareJob {
-    /// Zero-fills and syncs a full segment. Blocks for as long as writing a segment takes.
+    /// Zero-fills and syncs a full segment, unless an earlier process has left one. Blocks for as
+    /// long as writing a segment takes.
     ///
     /// # Errors
     /// Fails on an I/O error, or if `fits` rejects the number of bytes that are still to be
@@ -53,7 +55,7 @@ impl SpareJob {
     /// next segment on demand and issues another job later.
     pub fn run(self, fits: &dyn Fn(u64) -> bool) -> Result<Spare, WalError> {
         let path = self.dir.join(FILE_NAME);
-        match self.fill(&path, fits) {
+        match self.reuse(&path).map_or_else(|| self.fill(&path, fits), Ok) {
             Ok(file) => Ok(Spare { path, file, len: self.bytes, token: self.token }),
             Err(error) => {
                 self.fs.remove(&path).ok();
@@ -62,10 +64,25 @@ impl SpareJob {
         }
     }
 
+    /// Returns the file at `path` if it is a whole segment of zeros, which are then durable.
+    fn reuse(&self, path: &Path) -> Option<Box<dyn File>> {
+        let file = self.fs.open(path, OpenMode::ReadWrite).ok()?;
+        if file.len().ok()? != self.bytes {
+            return None;
+        }
+
+        // An interrupted rotation leaves a header in the file.
+        if end_of_nonzero_bytes(&*file, path, 0, self.bytes).ok()?.is_some() {
+            return None;
+        }
+
+        file.sync_data().ok()?;
+        Some(file)
+    }
+
     /// Creates the next segment's file and fills it with zeros. Syncs in small steps, so that the
     /// log's own syncs never queue behind much I/O. `fits` gets the bytes still to write.
     fn fill(&self, path: &Path, fits: &dyn Fn(u64) -> bool) -> Result<Box<dyn File>, WalError> {
-        // Truncate any old spare file, because it is unknown how much of it is durably zeroed.
         let file = self.fs.create(path).context("create", path)?;
 
         let mut offset = 0;

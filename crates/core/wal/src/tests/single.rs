@@ -96,6 +96,29 @@ fn spare_segment_is_used_and_requested_again() {
 }
 
 #[test]
+fn restart_writes_the_spare_again_only_if_it_is_not_a_segment_of_zeros() {
+    let segment = options().segment_bytes;
+    for (len, last_byte, is_reused) in [(segment, 0, true), (segment, 1, false), (900, 0, false)] {
+        let fs = new_fs();
+        drop(create(&fs).spare_job().unwrap().run(&|_| true).unwrap());
+        let spare = fs.open(&dir().join("spare.tmp"), OpenMode::ReadWrite).unwrap();
+        spare.set_len(len).unwrap();
+        spare.write_at(&[last_byte], len - 1).unwrap();
+
+        let counted = FaultFs::new(handle(&fs));
+        let (mut wal, _) = Wal::open(Arc::new(counted.clone()), dir(), None, &options()).unwrap();
+        counted.count_only(&[OpKind::Write]);
+        let before = counted.count();
+        let spare = wal.spare_job().unwrap().run(&|_| true).unwrap();
+        assert_eq!(counted.count() == before, is_reused);
+
+        let mut bytes = vec![1; segment as usize];
+        spare.file.read_exact_at(&mut bytes, 0).unwrap();
+        assert!(bytes.iter().all(|byte| *byte == 0));
+    }
+}
+
+#[test]
 fn preallocation_asks_before_it_takes_space() {
     let segment = options().segment_bytes;
     for (room, fits) in [(0, false), (segment - 1, false), (segment, true)] {
