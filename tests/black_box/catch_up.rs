@@ -100,9 +100,12 @@ fn interrupted_state_transfer_is_resumed() {
 fn publish_entry_in_a_snapshot_does_not_time_out() {
     const NEW_URL: &str = "http://127.0.0.1:1";
     let is_published = Arc::new(AtomicBool::new(false));
-    let allows_transfer = Arc::clone(&is_published);
+    let published = Arc::clone(&is_published);
+    let is_current = AtomicBool::new(false);
     let mut cluster = needing_snapshot(move |client, server| {
-        let is_refused = is_transfer(client) && !allows_transfer.load(Ordering::Relaxed);
+        // The first transfer after the commit may still have an earlier state.
+        let is_refused = is_transfer(client)
+            && !is_current.swap(published.load(Ordering::Relaxed), Ordering::Relaxed);
         copy_both_ways(client, server, if is_refused { 0 } else { usize::MAX });
     });
 

@@ -540,8 +540,8 @@ fn check_resumed_watches(route: ClientRoute) {
     const HISTORY_BYTES: usize = 5_000_000;
     const VALUE_BYTES: usize = 1000;
     const TXN_KEYS: usize = 50;
-    // These two jobs also read the store's files.
-    let settings = [("snap-db-max-age", "0"), ("scrub-interval", "0")];
+    // Checkpoints move the history to files, which two background jobs would also read.
+    let settings = [("snapshot-count", "10"), ("snap-db-max-age", "0"), ("scrub-interval", "0")];
     let (mut cluster, url) = Cluster::alone(&programs::subject_etcd(), "watch-resume", &settings);
     let client = BlockingClient::new(&url);
     let seen = client.put("start", b"").expect("a put");
