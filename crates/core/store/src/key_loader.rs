@@ -15,7 +15,7 @@ use crate::revision::Revision;
 use crate::state_hash::KeySums;
 
 /// Number of keys compacted per batch.
-const TRIM_STEP: Threshold = Threshold::new("store: keys per trim at load", 4096, 2);
+const TRIM_STEP: Threshold = Threshold::new("store: keys per trim at load", 4096, 1);
 
 /// Builds the key index.
 #[derive(Default)]
@@ -82,7 +82,8 @@ impl KeyLoader {
                 }
             }
 
-            from = keys.into_iter().last();
+            let is_full = TRIM_STEP.is_reached(keys.len());
+            from = if is_full { keys.into_iter().last() } else { None };
         }
 
         // Chunks normally keep dropped records until enough accumulate. Sweep them now, or they

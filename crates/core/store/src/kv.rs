@@ -35,7 +35,6 @@ use collect::Garbage;
 pub use encoder::ResponseEncoder;
 pub(crate) use pending::{PendingOp, RecordSource};
 pub use plan::{PlannedResponse, RangeRead};
-use quoin_vfs::Threshold;
 pub(crate) use reader::{KeySpan, KvReader};
 pub(crate) use txn::{plan_readonly, run_txn};
 pub(crate) use write::WriteTxn;
@@ -46,9 +45,9 @@ pub(crate) const FIRST_REVISION: i64 = 1;
 pub(crate) const NEVER_COMPACTED: i64 = -1;
 
 /// Maximum number of records read in one batch for filtering, sorting or comparing.
-const BATCH_KEYS: Threshold = Threshold::new("store: keys per read batch", 256, 3);
+const BATCH_KEYS: usize = 256;
 /// Size in bytes at which a batch of records is complete. The last record may exceed the limit.
-const BATCH_BYTES: Threshold = Threshold::new("store: bytes per read batch", 256 << 10, 500);
+const BATCH_BYTES: usize = 256 << 10;
 
 /// The reason that a KV request failed.
 #[derive(Debug)]

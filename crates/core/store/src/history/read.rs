@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::vec;
 
 use bytes::Bytes;
+use quoin_vfs::Threshold;
 
 use super::chunk::{CHUNK_SLOTS, RecordOrLocation};
 use super::segment::{Packing, SegmentLocation, append_record, check_record};
@@ -14,7 +15,7 @@ use crate::record::Record;
 use crate::revision::Revision;
 
 /// Maximum size of one file read, unless a single record is larger.
-const RUN_BYTES: u64 = 256 * 1024;
+const RUN_BYTES: Threshold<u64> = Threshold::new("store: bytes per file read", 256 * 1024, 500);
 /// Maximum gap, in bytes, between two records that are fetched with one read. Up to this gap, one
 /// read is cheaper than two.
 const GAP_BYTES: u64 = 2048;
@@ -22,9 +23,14 @@ const GAP_BYTES: u64 = 2048;
 /// is likely to continue.
 const FIRST_BATCH: usize = 8;
 /// Stored size in bytes at which a copier's batch is complete. It excludes linked values.
-const COPY_BATCH_BYTES: u64 = if cfg!(test) { 1000 } else { 1 << 20 };
+const COPY_BATCH_BYTES: Threshold<u64> = Threshold::new(
+    "store: bytes per copy of stored records",
+    if cfg!(test) { 1000 } else { 1 << 20 },
+    300,
+);
 /// Size in bytes at which an iterator's batch is complete. The last record may exceed the limit.
-const ITER_BATCH_BYTES: usize = 256 * 1024;
+const ITER_BATCH_BYTES: Threshold =
+    Threshold::new("store: bytes per iterator batch", 256 * 1024, 500);
 
 impl HistoryView {
     /// Reads the record at `revision`, or returns `None` if there is no such record.
@@ -70,7 +76,7 @@ impl HistoryView {
             let mut batch = Vec::new();
             let mut batch_bytes = 0;
             while batch.len() < limit
-                && batch_bytes < ITER_BATCH_BYTES
+                && !ITER_BATCH_BYTES.is_reached(batch_bytes)
                 && let Some((chunk, slot)) = slots.next()
             {
                 let bytes = self.chunks[chunk].length(slot);
@@ -142,7 +148,7 @@ impl RecordCopier<'_> {
             let (begin, end) = location.span();
             locations.push(location);
             bytes += end - begin;
-            if bytes >= COPY_BATCH_BYTES {
+            if COPY_BATCH_BYTES.is_reached(bytes) {
                 break;
             }
         }
@@ -234,7 +240,10 @@ impl RecordIter<'_> {
         let mut bytes = 0;
         let mut wanted = ReadBatch::with_capacity(limit);
         let first = self.slot;
-        while self.slot < filled && wanted.records.len() < limit && bytes < ITER_BATCH_BYTES {
+        while self.slot < filled
+            && wanted.records.len() < limit
+            && !ITER_BATCH_BYTES.is_reached(bytes)
+        {
             bytes += chunk.length(self.slot);
             wanted.push(chunk.find(self.slot));
             self.slot += 1;
@@ -322,7 +331,7 @@ fn read_stored(
             let next_end = next_end.max(end);
             let joins = Arc::ptr_eq(locations[next].segment, locations[first].segment)
                 && next_begin <= end + GAP_BYTES
-                && next_end - begin <= RUN_BYTES;
+                && !RUN_BYTES.is_reached(next_end - begin);
             if !joins {
                 break;
             }

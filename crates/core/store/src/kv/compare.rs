@@ -192,7 +192,7 @@ fn next_batch<'a>(
 ) -> Result<Vec<Slot<'a, KeyState>>, BudgetedReadError> {
     let mut batch = Vec::new();
     let mut batch_bytes = 0;
-    while !BATCH_KEYS.is_reached(batch.len()) && !BATCH_BYTES.is_reached(batch_bytes) {
+    while batch.len() < BATCH_KEYS && batch_bytes < BATCH_BYTES {
         let Some(key) = keys.next() else { break };
         budget.charge_keys(1)?;
 

@@ -239,7 +239,7 @@ impl<'a, 'b> KeySelector<'a, 'b> {
         }
         self.batch.push(found);
 
-        if BATCH_KEYS.is_reached(self.batch.len()) || BATCH_BYTES.is_reached(self.batch_bytes) {
+        if self.batch.len() >= BATCH_KEYS || self.batch_bytes >= BATCH_BYTES {
             self.filter_batch()?;
         }
         Ok(())
@@ -420,8 +420,7 @@ impl<'a, 'b> KeySelector<'a, 'b> {
                 pairs.push(pick.found.keys_only_pair());
             }
 
-            let is_full = BATCH_KEYS.is_reached(missing.len()) || BATCH_BYTES.is_reached(bytes);
-            if is_full || at + 1 == picks.len() {
+            if missing.len() >= BATCH_KEYS || bytes >= BATCH_BYTES || at + 1 == picks.len() {
                 let located: Vec<_> = missing.iter().map(|(_, located)| *located).collect();
                 let read = read_pairs(self.reader.history, &located)?;
                 for ((at, _), pair) in missing.drain(..).zip(read) {

@@ -20,12 +20,12 @@ const LEVEL: i32 = 3;
 /// Size of a dictionary. A reader keeps one in memory for each segment.
 const DICTIONARY_BYTES: Threshold = Threshold::new("store: dictionary", 112 << 10, 600);
 /// Total size of the samples on which a dictionary is trained, and the most that one record adds.
-const TRAINING_BYTES: Threshold = Threshold::new("store: dictionary training", 1 << 20, 4000);
-const SAMPLE_BYTES_MAX: Threshold = Threshold::new("store: dictionary sample", 32 << 10, 500);
+const TRAINING_BYTES: Threshold = Threshold::new("store: dictionary training", 1 << 20, 2800);
+const SAMPLE_BYTES_MAX: Threshold = Threshold::new("store: dictionary sample", 32 << 10, 400);
 /// Training costs as much as compressing 30 MB, so later segments reuse a dictionary until it has
 /// compressed this many bytes. They start to use it after `REUSE_AFTER_BYTES` of samples.
-const REUSE_BYTES_MAX: Threshold = Threshold::new("store: dictionary retirement", 1 << 30, 40_000);
-const REUSE_AFTER_BYTES: Threshold = Threshold::new("store: dictionary reuse", 256 << 10, 1000);
+const REUSE_BYTES_MAX: Threshold = Threshold::new("store: dictionary retirement", 1 << 30, 3000);
+const REUSE_AFTER_BYTES: Threshold = Threshold::new("store: dictionary reuse", 256 << 10, 400);
 /// Number of bytes in each probe of `looks_random`.
 const PROBE_BYTES: usize = 128;
 /// A record gets one probe per this many bytes, and at most `PROBES_MAX`.
