@@ -6,6 +6,8 @@
 use std::fmt;
 use std::ops::AddAssign;
 
+use quoin_vfs::ThresholdCounts;
+
 macro_rules! marks {
     ($($(#[doc = $doc:literal])+ $name:ident,)+) => {
         /// A fault or code path that a run can reach.
@@ -28,6 +30,8 @@ marks! {
     CrashAll,
     /// A member crashed in the middle of a disk write.
     CrashInWrite,
+    /// A member crashed between two pages of one write call.
+    CrashBetweenPages,
     /// A member crashed right after storing a leader's snapshot.
     CrashAtSnapshot,
     /// A member crashed after it had applied more than it had synced.
@@ -40,7 +44,7 @@ marks! {
     CrashInRecovery,
     /// A crash preserved only synced data.
     KeptSynced,
-    /// A crash preserved all written data.
+    /// A kill preserved all written data, without making it durable.
     KeptAll,
     /// A crash preserved some of the unsynced sectors.
     KeptSubset,
@@ -336,17 +340,24 @@ marks! {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Coverage {
     counts: Vec<u64>,
+    thresholds: ThresholdCounts,
 }
 
 impl Default for Coverage {
     fn default() -> Self {
-        Self { counts: vec![0; Mark::ALL.len()] }
+        Self { counts: vec![0; Mark::ALL.len()], thresholds: ThresholdCounts::new() }
     }
 }
 
 impl Coverage {
     pub(crate) fn hit(&mut self, point: Mark) {
         self.counts[point as usize] += 1;
+    }
+
+    pub(crate) fn add_thresholds(&mut self, reached: &ThresholdCounts) {
+        for (name, count) in reached {
+            *self.thresholds.entry(name).or_default() += count;
+        }
     }
 
     /// Returns how many times `point` was hit.
@@ -360,6 +371,13 @@ impl Coverage {
     pub fn missing(&self) -> Vec<Mark> {
         Mark::ALL.iter().copied().filter(|&point| self.count(point) == 0).collect()
     }
+
+    /// Returns the thresholds that were compared with some amount, but never reached.
+    #[must_use]
+    pub fn missing_thresholds(&self) -> Vec<&'static str> {
+        let missing = self.thresholds.iter().filter(|(_, count)| **count == 0);
+        missing.map(|(name, _)| *name).collect()
+    }
 }
 
 impl AddAssign<&Self> for Coverage {
@@ -367,6 +385,7 @@ impl AddAssign<&Self> for Coverage {
         for (sum, count) in self.counts.iter_mut().zip(&other.counts) {
             *sum += count;
         }
+        self.add_thresholds(&other.thresholds);
     }
 }
 
@@ -374,6 +393,9 @@ impl fmt::Display for Coverage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for &point in Mark::ALL {
             writeln!(f, "{:>10} {point:?}", self.count(point))?;
+        }
+        for (name, count) in &self.thresholds {
+            writeln!(f, "{count:>10} {name}")?;
         }
         Ok(())
     }

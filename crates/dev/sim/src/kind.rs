@@ -5,6 +5,10 @@ use crate::plan::Plan;
 /// One in this many seeds of the default kind edits the files of running members. The number is
 /// odd, so that those seeds have all cluster sizes.
 const FILE_EDITS_PERIOD: u64 = 9;
+/// Of every `SCALING_PERIOD` seeds, `SCALED_SEEDS` are scaled down. The period is coprime to those
+/// of the other choices.
+const SCALING_PERIOD: u64 = 7;
+const SCALED_SEEDS: u64 = 3;
 
 /// The faults or actions of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -35,6 +39,7 @@ impl RunKind {
     #[must_use]
     pub fn plan(self, seed: u64, members: Option<usize>) -> Plan {
         let plan = Plan { kind: self, ..Plan::draw(seed, members.unwrap_or(self.members(seed))) };
+        let plan = if seed % SCALING_PERIOD < SCALED_SEEDS { plan.scaled_down() } else { plan };
         match self {
             Self::Witness => plan.with_witness(),
             Self::FiniteDisk => plan.with_finite_disk(),

@@ -11,6 +11,9 @@ use crate::queue::{MS, SECOND, Time};
 use crate::rng::Rng;
 use crate::sabotage::Sabotage;
 
+/// The usual value of [`WorkloadPlan::long_values`].
+const LONG_VALUES: u64 = 150;
+
 type Simplify = fn(&mut Plan);
 
 /// Named plan simplifications, used to minimize a failure.
@@ -30,6 +33,7 @@ pub const SIMPLER: &[(&str, Simplify)] = &[
     ("no-lost-log", |plan| plan.faults.lost_log = 0),
     ("no-damage", |plan| plan.faults.corrupt_disk = 0),
     ("no-crash-at-snapshot", |plan| plan.faults.crash_at_snapshot = 0),
+    ("full-sizes", Plan::keep_full_sizes),
     ("two-clients", |plan| plan.load.clients = 2),
     ("one-client", |plan| plan.load.clients = 1),
 ];
@@ -55,6 +59,9 @@ pub struct Plan {
     pub variant: u64,
     /// Sequence numbers of the faults to inject, or `None` to inject all of them.
     pub kept_faults: Option<BTreeSet<u64>>,
+    /// Whether each [`quoin_vfs::Threshold`] has its small value, and a page is one sector. A crash
+    /// can then cut a write at each page.
+    pub(crate) is_scaled_down: bool,
     /// Length of the fault injection phase, in microseconds.
     pub(crate) duration: Time,
     pub(crate) load: WorkloadPlan,
@@ -79,6 +86,8 @@ pub(crate) struct WorkloadPlan {
     pub(crate) request_timeout: Time,
     /// Whether clients activate and deactivate alarms.
     pub(crate) alarms: bool,
+    /// Probability, in thousandths, that a value may span several sectors, and is compressible.
+    pub(crate) long_values: u64,
     /// Probability, in thousandths, that a value is large and incompressible.
     pub(crate) large_values: u64,
     /// The keys that fill a finite disk, or 0.
@@ -219,6 +228,7 @@ impl Plan {
             simpler: Vec::new(),
             variant: 0,
             kept_faults: None,
+            is_scaled_down: false,
             duration: rng.between(15, 30) * SECOND,
             load: WorkloadPlan::draw(&mut rng),
             limits: SharedSettings::draw(&mut rng),
@@ -239,6 +249,22 @@ impl Plan {
         simplify(self);
         self.simpler.push(name);
         true
+    }
+
+    /// Scales the thresholds down. One such run in four also has enough compressible values in a
+    /// segment to train a dictionary.
+    pub(crate) fn scaled_down(mut self) -> Self {
+        self.is_scaled_down = true;
+        if Rng::new(self.duration ^ self.load.request_timeout).chance(250) {
+            self.load.long_values = 800;
+        }
+        self
+    }
+
+    /// Undoes [`Self::scaled_down`].
+    fn keep_full_sizes(&mut self) {
+        self.is_scaled_down = false;
+        self.load.long_values = LONG_VALUES;
     }
 
     /// Lets other processes edit the files of running members.
@@ -314,6 +340,7 @@ impl Plan {
         self.sabotage = Some(sabotage);
         // Other bugs are planted by path, which would count as a write to a replaced directory.
         self.faults.edit_files = None;
+        self.keep_full_sizes();
         sabotage.provoke(&mut self);
         self
     }
@@ -327,6 +354,7 @@ impl WorkloadPlan {
             think_time: *rng.pick(&[5, 5, 20, 50, 100]) * MS,
             request_timeout: rng.between(500, 4000) * MS,
             alarms: rng.chance(300),
+            long_values: LONG_VALUES,
             // Large values make a run slower, so few runs have them.
             large_values: sometimes(&mut Rng::new(!rng.clone().seed()), 120, 300, 900),
             bulk_keys: 0,

@@ -32,6 +32,8 @@ sabotages! {
     CheckpointAheadOfLog,
     /// The disk reports a successful sync without syncing (etcd 14143).
     LyingDisk,
+    /// A batch of the WAL is written in several calls, which end inside a sector.
+    LogWrittenInPieces,
     /// The hard state is persisted without the vote.
     ForgetVote,
     /// An installed snapshot lacks the effect of one entry.
@@ -241,6 +243,7 @@ impl Sabotage {
             bug_of_forks!() => *kind = RunKind::Forks,
             Self::AckBeforeSync | Self::VoteBeforeSync => crash_during_syncs(plan),
             Self::ReceiptIsAck | Self::CheckpointAheadOfLog => crash_during_syncs(plan),
+            Self::LogWrittenInPieces => faults.crash_in_write = Some(SECOND),
             Self::ForgetVote => crash_with_late_messages(plan),
             Self::ProposalResent => network.broken = network.broken.max(100),
             Self::VoteForStaleLog | Self::UncheckedAppend | Self::UnclampedCommit => {

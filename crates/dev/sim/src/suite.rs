@@ -29,6 +29,16 @@ pub struct SuiteReport {
 /// Runs a seed with a plan.
 #[must_use]
 pub fn run_plan(seed: u64, plan: Plan) -> RunOutcome {
+    if !plan.is_scaled_down {
+        return run_kind(seed, plan);
+    }
+
+    let (mut outcome, reached) = quoin_vfs::with_small_thresholds(|| run_kind(seed, plan));
+    outcome.coverage.add_thresholds(&reached);
+    outcome
+}
+
+fn run_kind(seed: u64, plan: Plan) -> RunOutcome {
     match plan.kind.has_operator() {
         true => operator::run(seed, plan),
         false => Simulation::new(seed, plan).run(),

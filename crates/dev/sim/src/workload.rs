@@ -74,6 +74,8 @@ pub(crate) struct Workload {
     v2: V2Workload,
     /// Whether the workload activates and deactivates alarms.
     has_alarms: bool,
+    /// See [`WorkloadPlan::long_values`].
+    long_values: u64,
     /// Probability, in thousandths, that a value is large and incompressible.
     large_values: u64,
     bulk_keys: u64,
@@ -92,6 +94,7 @@ impl Workload {
             leases: Vec::new(),
             long_leases: Vec::new(),
             has_alarms: load.alarms,
+            long_values: load.long_values,
             large_values: load.large_values,
             bulk_keys: load.bulk_keys,
             started: false,
@@ -178,7 +181,8 @@ impl Workload {
         self.written += 1;
         // Make some values longer than a sector, so that their writes can be torn.
         let long = if self.bulk_keys > 0 { 700 } else { 3000 };
-        let padding = if self.rng.chance(150) { self.rng.below(long) } else { self.rng.below(40) };
+        let padding_max = if self.rng.chance(self.long_values) { long } else { 40 };
+        let padding = self.rng.below(padding_max);
         let mut value = format!("{}{}", self.written, ".".repeat(padding)).into_bytes();
         // Such values can fill a WAL segment, which a checkpoint then links as a value file.
         if self.large_values > 0 && self.rng.chance(self.large_values) {

@@ -9,6 +9,7 @@ const SEEDS: u64 = 1000;
 /// The first seed that detects each hard-to-find bug, tried first to keep the test fast. Simulator
 /// changes can shift these seeds; `cargo xtask sim --planted 1000` prints the current ones.
 const FOUND_BY: &[(Sabotage, u64)] = &[
+    (Sabotage::LogWrittenInPieces, 11),
     (Sabotage::MinorityConfirmsRead, 35),
     (Sabotage::StaysSoleMember, 26),
     (Sabotage::StaleVoteCounted, 411),
@@ -131,6 +132,12 @@ fn bugs_in_the_handling_of_edited_files_are_found_by_their_symptoms() {
         |it| matches!(it, Sabotage::PathBasedAccess | Sabotage::AckToDeletedFile),
         &bugs,
     );
+}
+
+#[test]
+fn write_that_ends_inside_a_sector_is_found_by_its_symptom() {
+    let bugs = [(Sabotage::LogWrittenInPieces, 11, "leaves a log that etcd rejects")];
+    check_symptoms(|it| it == Sabotage::LogWrittenInPieces, &bugs);
 }
 
 /// These bugs must be found by the checks of at-most-once delivery, not by a side effect.

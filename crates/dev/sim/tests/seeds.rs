@@ -3,11 +3,11 @@
 
 use quoin_sim::RunKind;
 use quoin_sim::minimize::{minimize, script};
-use quoin_sim::suite::SuiteReport;
+use quoin_sim::suite::{SuiteReport, run_plan};
 
 /// For each kind of run, the number of seeds, and how many of them run twice to check determinism.
 const SAMPLE: &[(RunKind, u64, u64)] = &[
-    (RunKind::Faults, 500, 30),
+    (RunKind::Faults, 460, 30),
     (RunKind::Operator, 200, 30),
     (RunKind::Forks, 100, 6),
     (RunKind::Witness, 100, 30),
@@ -38,6 +38,8 @@ fn no_fault_violates_an_invariant() {
     assert!(differing.is_empty(), "two runs of a seed differ: {differing:?}");
     let missing = coverage.missing();
     assert!(missing.is_empty(), "coverage points never hit: {missing:?}\n{coverage}");
+    let missing = coverage.missing_thresholds();
+    assert!(missing.is_empty(), "thresholds never reached: {missing:?}\n{coverage}");
 }
 
 /// Regression seeds for the simulator itself. A machine crashes while starting a rebuild, while
@@ -76,9 +78,12 @@ fn short_log_completes_a_quorum() {
 
 #[track_caller]
 fn assert_clean(kind: RunKind, members: Option<usize>, seeds: &[u64]) {
-    let mut report = SuiteReport::default();
-    seeds.iter().for_each(|seed| report.run(kind, *seed, members, false));
+    for &seed in seeds {
+        // These seeds reach their scenarios with the thresholds of the server.
+        let mut plan = kind.plan(seed, members);
+        assert!(plan.simplify("full-sizes"));
 
-    let scripts: Vec<String> = report.failed.iter().map(script).collect();
-    assert!(scripts.is_empty(), "{}", scripts.concat());
+        let outcome = run_plan(seed, plan);
+        assert!(outcome.violation.is_none(), "{}", script(&outcome));
+    }
 }

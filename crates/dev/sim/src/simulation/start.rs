@@ -12,7 +12,9 @@ use quoin_node::{MemoryBudget, NodeOptions, RequestIds};
 use quoin_raft::{Index, NodeId, SnapshotMeta, Term};
 use quoin_store::{AppliedEntry, TransferReceiver, View};
 use quoin_vfs::{CrashMode, FileSystem};
+use quoin_wal::{LogReader, WalError};
 
+use super::storage::SECTOR_BYTES;
 use super::{ProcessEvent, SimEvent, Simulation, TICK, TraceEvent, data_dir};
 use crate::check::shadow::ShadowLog;
 use crate::check::{CheckResult, unexpected};
@@ -27,6 +29,8 @@ use crate::workload::Workload;
 const EPOCH_MS: u64 = 1_700_000_000_000;
 /// A memory limit that allows about 25 unsynced entries.
 const LIMIT_BYTES: usize = 256 << 10;
+/// The size of a write call with the `LogWrittenInPieces` bug.
+const PIECE_BYTES: usize = 2 * SECTOR_BYTES;
 
 impl Simulation {
     /// Starts a member and checks the state that it recovers.
@@ -36,6 +40,9 @@ impl Simulation {
         if self.healing.is_some() && self.history.model().members().is_removed(id) {
             return Ok(());
         }
+        self.check_log_by_etcd_rules(member)?;
+        self.divide_writes(member);
+
         let crash = self.plan.faults.crash_in_write.is_some() && self.healing.is_none();
         if crash && self.faults.chance(100) {
             let operations = self.faults.between(0, 45);
@@ -103,6 +110,31 @@ impl Simulation {
             bug_state: PlantedBugState::default(),
         };
         self.started(member, process)
+    }
+
+    /// Checks that a crash has left no record that etcd would report as corrupt. Without its synced
+    /// mark, a log is read by etcd's rules.
+    fn check_log_by_etcd_rules(&self, member: usize) -> CheckResult {
+        let wal = data_dir().wal();
+        let reader = LogReader::new(&self.members[member].disk, &wal).without_mark();
+        match reader.snapshots(Index(u64::MAX)) {
+            Err(error @ WalError::Corrupt { .. }) => {
+                Err(format!("member {member} leaves a log that etcd rejects: {error}").into())
+            }
+            // Recovery judges a missing log.
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
+    /// Sets the points inside a write at which the next process can crash.
+    fn divide_writes(&self, member: usize) {
+        let machine = &self.members[member];
+        if self.plan.is_scaled_down {
+            machine.disk.split_writes(SECTOR_BYTES as u64);
+        }
+        if self.has_bug(Sabotage::LogWrittenInPieces) {
+            machine.files.write_in_pieces(PIECE_BYTES);
+        }
     }
 
     fn start_failed(&mut self, member: usize, error: &RecoverError) -> CheckResult {

@@ -23,6 +23,10 @@ use crate::store_files;
 pub(super) const SECTOR_BYTES: usize = 512;
 /// The factor by which a slow disk multiplies sync time.
 const SLOWNESS: u64 = 60;
+/// Probability, in thousandths, of a crash inside a checkpoint or a batch of several pages.
+const AIMED_CRASH_CHANCE: u64 = 40;
+/// The operations of a typical checkpoint, if each page is one.
+const CHECKPOINT_PAGES: u64 = 40;
 
 /// Whether the member survived adopting or discarding received snapshots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,6 +63,7 @@ impl Simulation {
             }
         }
         let early = self.rng.chance(written_early) || self.members[member].crash_on_next_write;
+        self.aim_crash_at_pages(member, (entry_bytes(&batch) / SECTOR_BYTES) as u64);
         let wal = &mut self.process(member).wal;
         let sealed = wal.sealed_index();
         let appended = batch.iter().try_for_each(|work| work.append_to(wal));
@@ -184,11 +189,27 @@ impl Simulation {
         Ok(SettleOutcome::Done)
     }
 
+    /// In a run that is scaled down, sometimes stops the member's disk within its next `pages`
+    /// pages. A stop at a random time would rarely fall inside a write.
+    fn aim_crash_at_pages(&mut self, member: usize, pages: u64) {
+        let has_crashes = self.plan.faults.crash_in_write.is_some() && self.healing.is_none();
+        if !self.plan.is_scaled_down || !has_crashes || pages == 0 || self.drill.is_running() {
+            return;
+        }
+
+        if self.faults.chance(AIMED_CRASH_CHANCE) {
+            let disk = &self.members[member].disk;
+            disk.stop_after(disk.ops() + self.faults.between(1, pages));
+            self.note(TraceEvent::DiskWillStop { member });
+        }
+    }
+
     /// Returns true if the batch being synced is larger than a sector and so can be torn.
     fn tears(&mut self, member: usize) -> bool {
-        let batch = self.process(member).syncing.iter().flatten();
-        let bytes: usize = batch.flat_map(|work| &work.entries).map(|entry| entry.data.len()).sum();
-        bytes > SECTOR_BYTES
+        self.process(member)
+            .syncing
+            .as_deref()
+            .is_some_and(|batch| entry_bytes(batch) > SECTOR_BYTES)
     }
 
     /// Sends the messages that were waiting for the sync, and marks the batch as durable.
@@ -241,6 +262,7 @@ impl Simulation {
         let is_logged = durable.holds(meta.id()) || self.plan.only_consequences;
         ensure(is_logged, || format!("the checkpoint at {} is ahead of the log", meta.index))?;
 
+        self.aim_crash_at_pages(member, CHECKPOINT_PAGES);
         let disk = self.failing_disk(member);
         let after = self.rng.around(20 * MS);
         if self.now < self.members[member].checkpoints_fail_until {
@@ -326,6 +348,9 @@ impl Simulation {
         if self.members[member].process.as_ref().is_some_and(|it| it.node.is_ahead_of_log()) {
             self.coverage.hit(Mark::CrashAheadOfLog);
         }
+        if self.members[member].disk.has_cut_write() {
+            self.coverage.hit(Mark::CrashBetweenPages);
+        }
         self.plant_in_log_tail(member);
         self.plant_in_key_files(member);
         let machine = &mut self.members[member];
@@ -338,7 +363,10 @@ impl Simulation {
             }
         }
         machine.crash_on_next_write = false;
-        machine.disk = machine.disk.crash(mode);
+        machine.disk = match mode {
+            CrashMode::KeepAll => machine.disk.kill(),
+            CrashMode::KeepSynced | CrashMode::Subset { .. } => machine.disk.crash(mode),
+        };
         machine.files = counting_reads(&machine.disk);
         machine.incarnation += 1;
         // A panic counts as a violation.
@@ -367,4 +395,8 @@ impl Simulation {
         let LocalSettings { segment_bytes, fill_bytes, .. } = self.settings(member);
         quoin_wal::WalOptions { segment_bytes, fill_bytes }
     }
+}
+
+fn entry_bytes(batch: &[LogWork]) -> usize {
+    batch.iter().flat_map(|work| &work.entries).map(|entry| entry.data.len()).sum()
 }
