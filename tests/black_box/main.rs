@@ -60,6 +60,7 @@ mod hung_disk;
 mod initial_root;
 mod inspect;
 mod key_spaces;
+mod kills;
 mod kubernetes;
 mod kubernetes_values;
 mod large_responses;

@@ -20,8 +20,6 @@ const FILE_SYSTEMS: [&str; 2] = ["ext4", "xfs"];
 const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 const VALUE_BYTES: usize = 200_000;
 const SLOW_SYNC: Duration = Duration::from_millis(100);
-/// The log lines of a member that does not start from its own files as they are.
-const REPAIRS: [&str; 3] = ["corrupt", "incomplete", "rebuild"];
 
 /// Members that each have a disk of their own.
 struct Machines {
@@ -47,11 +45,7 @@ impl Machines {
     fn start(&mut self) {
         self.cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
         for position in 0..self.disks.len() {
-            let log = self.cluster.log(position);
-            let is_repair = |line: &&str| {
-                !line.contains("\"info\"") && REPAIRS.iter().any(|word| line.contains(word))
-            };
-            assert_eq!(log.lines().find(is_repair), None);
+            assert_eq!(self.cluster.logged_repair(position), None);
         }
     }
 

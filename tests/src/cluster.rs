@@ -419,6 +419,16 @@ impl Cluster {
         self.servers[position].as_ref().expect("the member was started").log_text()
     }
 
+    /// Returns the first log line that shows that a member did not start from its files as they
+    /// were.
+    pub fn logged_repair(&self, position: usize) -> Option<String> {
+        const REPAIRS: [&str; 3] = ["corrupt", "incomplete", "rebuild"];
+        let is_repair = |line: &&str| {
+            !line.contains("\"info\"") && REPAIRS.iter().any(|word| line.contains(word))
+        };
+        self.log(position).lines().find(is_repair).map(str::to_owned)
+    }
+
     /// Returns whether a member has been started and not killed since.
     pub fn is_up(&self, position: usize) -> bool {
         self.servers.get(position).is_some_and(Option::is_some)
