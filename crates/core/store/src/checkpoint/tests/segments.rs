@@ -40,14 +40,14 @@ fn only_files_of_the_newest_checkpoint_remain() {
 /// If a sync takes 450 ms, one per MiB would limit a checkpoint to less than the WAL accepts.
 #[test]
 fn checkpoint_syncs_rarely() {
-    let fs = quoin_vfs::FaultFs::new(std::sync::Arc::new(new_fs()));
+    let fs = FaultFs::new(Arc::new(new_fs()));
     let mut store = Store::new();
     // Values of this size are not compressed.
     for n in 0..50_000 {
         put(&mut store, &n.to_string(), &[7; 350], 0);
     }
 
-    fs.count_only(&[quoin_vfs::OpKind::Sync]);
+    fs.count_only(&[OpKind::Sync]);
     let mut written_bytes = 0;
     let count = &mut |bytes| written_bytes += bytes;
     let checkpoint = store.checkpoint(conf());
