@@ -103,7 +103,8 @@ fn crash_during_append_leaves_either_state() {
         let fs = new_fs();
         let mut db = EtcdDb::lock(&handle(&fs), &dir()).unwrap();
         db.refresh(&views[0], 1, &mut |_| Ok(())).unwrap();
-        fs.stop_after(limit);
+        fs.split_writes(4096);
+        fs.stop_after(fs.ops() + limit);
         let refreshed = db.refresh(&views[1], 2, &mut |_| Ok(()));
 
         let subsets = (0..12).map(|seed| CrashMode::Subset { seed });
