@@ -117,8 +117,8 @@ pub struct WatchLimits {
     pub slice_deliveries: usize,
     /// Maximum event bytes per slice, summed over all receiving watchers.
     pub slice_bytes: usize,
-    /// Maximum events scanned per slice, whether or not they match a watcher. The limits of a search
-    /// in the index are proportional to it.
+    /// Maximum events scanned per slice, whether or not they match a watcher. The limits of a
+    /// search in the index are proportional to it.
     pub slice_events: usize,
 }
 
@@ -214,6 +214,11 @@ impl WatchHub {
     /// Sets the Raft term for response headers.
     pub fn set_term(&mut self, term: u64) {
         self.encoder.set_term(term);
+    }
+
+    /// Changes [`WatchLimits::hub_bytes`]. Responses that are already queued stay.
+    pub fn set_hub_bytes(&mut self, bytes: usize) {
+        self.options.limits.hub_bytes = bytes;
     }
 
     /// Queues a new view, whose events [`WatchHub::dispatch`] delivers later. The last view before

@@ -147,8 +147,7 @@ impl WatchShard {
         let defaults = WatchLimits::default();
         let watchers =
             (stream_watchers * FULL_STREAMS_MAX).clamp(defaults.watchers, u32::MAX as usize);
-        let hub_bytes = defaults.hub_bytes.min(member.limits.memory.event_bytes());
-        WatchLimits { watchers, stream_watchers, hub_bytes, ..defaults }
+        WatchLimits { watchers, stream_watchers, hub_bytes: hub_bytes(member), ..defaults }
     }
 
     /// Returns the hub's statistics. Blocks for at most one slice of work on the shard's thread.
@@ -387,6 +386,8 @@ impl WatchShard {
     /// compaction, which still has the events that watchers may not have received.
     fn publish_view(&self, streams: &mut ShardState) {
         streams.hub.set_term(self.member.term());
+        streams.hub.set_hub_bytes(hub_bytes(&self.member));
+
         // Load the view first: all pre-compaction views older than it are then already queued in
         // the notifier, so none is skipped.
         let view = self.member.view();
@@ -430,6 +431,11 @@ impl ShardStream {
             waker.wake();
         }
     }
+}
+
+/// Returns the bytes that a shard may queue under the member's current memory limit.
+fn hub_bytes(member: &NodeHandle) -> usize {
+    WatchLimits::default().hub_bytes.min(member.memory().event_bytes())
 }
 
 /// Returns an unpredictable random number.

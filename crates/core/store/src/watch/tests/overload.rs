@@ -88,6 +88,19 @@ fn queued_bytes_are_bounded_per_stream_and_per_hub() {
     assert_eq!(hub.queued(), 0);
 }
 
+/// A container's memory limit can change while streams are open.
+#[test]
+fn hub_limit_can_change() {
+    let limits = WatchLimits { floor_bytes: 0, hub_bytes: 1, ..WatchLimits::default() };
+    let (store, mut hub) = (Store::new(), hub(limits));
+    let stream = hub.open(store.view());
+    watch(&mut hub, stream, b"a");
+    assert!(!hub.has_capacity(stream));
+
+    hub.set_hub_bytes(1000);
+    assert!(hub.has_capacity(stream));
+}
+
 /// Bytes shared by the watchers of a stream must be counted once. Counting them per watcher would
 /// shrink the responses until they are too small to share and are copied for each watcher.
 #[test]
