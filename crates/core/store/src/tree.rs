@@ -3,8 +3,8 @@
 //! The map is a B+tree of `Arc` nodes. A write copies only those nodes on its path that a reader
 //! still shares, so cloning the tree copies one pointer. Leaves store keys with prefix compression,
 //! and values in a layout chosen by the value type. Inner nodes store the total and live key counts
-//! of each child, so counting a range or finding the k-th live key takes logarithmic time. Every node
-//! stores the revision of its newest change, so a search for changed keys skips unchanged subtrees.
+//! of each child, so counting a range or finding the k-th live key takes logarithmic time. Every
+//! node has the revision of its newest change, so a search for changes skips unchanged subtrees.
 //!
 //! Invariants:
 //! - Keys are unique and ascending, within a leaf and across leaves.

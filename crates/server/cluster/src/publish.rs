@@ -45,7 +45,7 @@ pub async fn attributes(peers: &PeerView, name: &str, client_urls: &[String], ti
     loop {
         let form = if member.is_withdrawn() { None } else { form(peers).await };
         if let Some(form) = form {
-            // The entry may be part of a snapshot, and is then never applied here. It is idempotent.
+            // An entry that a snapshot includes is never applied here. This one is idempotent.
             let applied = member.peek().applied().index;
             let proposed = tokio::select! {
                 biased;

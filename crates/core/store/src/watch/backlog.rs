@@ -1,13 +1,13 @@
 //! Finds the past events of a stream's unsynced watchers in the key index, so that a catch-up does
 //! not read the changes of other keys.
 //!
-//! The index is ordered by key, so the oldest events are known only after a search has visited every
-//! changed key of every watcher. A [`Backlog`] keeps a bounded number of them, and a new search
-//! starts once those are delivered.
+//! The index is ordered by key, so the oldest events are known only after a search has visited
+//! every changed key of every watcher. A [`Backlog`] keeps a bounded number of them, and a new
+//! search starts once those are delivered.
 //!
-//! If most of the history matches, reading all of it is cheaper than the repeated searches. A search
-//! therefore stops once it has cost as much as reading the revisions that it covers. A catch-up thus
-//! costs at most about twice as much as the cheaper method.
+//! If most of the history matches, reading all of it is cheaper than the repeated searches. A
+//! search therefore stops once it has cost as much as reading the revisions that it covers, so a
+//! catch-up costs at most about twice as much as reading the history.
 //!
 //! Invariants:
 //! - `found` has every event before `end` that a searched watcher still needs.
@@ -16,7 +16,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
-use super::WatchLimits;
 use super::intervals::UpperBound;
 use super::matcher::{ListedEvents, WatchedKeys};
 use super::slots::{Slab, WatcherSlot};
@@ -49,20 +48,17 @@ pub(super) struct Backlog {
 }
 
 impl Backlog {
-    /// Starts a search for the events of `slots` up to main revision `dispatched`.
-    pub(super) fn new(
-        slots: &BTreeSet<WatcherSlot>,
-        dispatched: i64,
-        limits: &WatchLimits,
-    ) -> Self {
+    /// Starts a search for the events of `slots` up to main revision `dispatched`. Its memory and
+    /// its slices are proportional to `slice_events`.
+    pub(super) fn new(slots: &BTreeSet<WatcherSlot>, dispatched: i64, slice_events: usize) -> Self {
         Self {
             unsearched: slots.iter().map(|slot| (*slot, None)).collect(),
             found: Vec::new(),
             dispatched,
             end: Revision::first_of(next_main(dispatched)),
             steps: 0,
-            found_max: limits.slice_events / 2,
-            slice_steps: limits.slice_events.saturating_mul(RECORD_STEPS / 2).max(1),
+            found_max: slice_events / 2,
+            slice_steps: slice_events.saturating_mul(RECORD_STEPS / 2).max(1),
         }
     }
 
@@ -185,8 +181,8 @@ impl Backlog {
     }
 }
 
-/// Returns whether any of `keys` changed at or after main revision `since`. The answer is valid only
-/// if that revision is not compacted.
+/// Returns whether any of `keys` changed at or after main revision `since`. The answer is valid
+/// only if that revision is not compacted.
 pub(super) fn has_changed_since(view: &View, keys: &WatchedKeys, since: i64) -> bool {
     entries(view, keys, None, since).any(|entry| entry.modified() >= since)
 }

@@ -127,7 +127,7 @@ impl WatchHub {
         let Unsynced { slots, cursor, backlog, .. } = &mut self.streams[id.0].unsynced;
         backlog.take_if(|backlog| backlog.to() < *cursor);
 
-        let start = || Box::new(Backlog::new(slots, dispatched, &self.options.limits));
+        let start = || Box::new(Backlog::new(slots, dispatched, self.options.limits.slice_events));
         backlog.get_or_insert_with(start).search(view, &self.watchers, *cursor);
     }
 
