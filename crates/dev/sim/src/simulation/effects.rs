@@ -27,7 +27,9 @@ impl Simulation {
         self.coverage.hit(Mark::ApplyRead);
         // A linked value takes one read in its segment and one in the value file.
         let reads_per_value = if self.plan.load.large_values > 0 { 2 } else { 1 };
-        ensure(reads <= needed * reads_per_value, || {
+        // Only small thresholds give a segment a dictionary, whose first use takes two reads.
+        let dictionary_reads = if self.plan.is_scaled_down { 2 } else { 0 };
+        ensure(reads <= needed * (reads_per_value + dictionary_reads), || {
             format!(
                 "member {member} read {reads} times to apply the entries after {after} up to \
                  {applied}, which compare {needed} values"
