@@ -9,16 +9,18 @@ const SEEDS: u64 = 1000;
 /// The first seed that detects each hard-to-find bug, tried first to keep the test fast. Simulator
 /// changes can shift these seeds; `cargo xtask sim --planted 1000` prints the current ones.
 const FOUND_BY: &[(Sabotage, u64)] = &[
+    (Sabotage::ReceiptIsAck, 30),
     (Sabotage::LogWrittenInPieces, 11),
-    (Sabotage::MinorityConfirmsRead, 35),
-    (Sabotage::StaysSoleMember, 26),
-    (Sabotage::StaleVoteCounted, 411),
-    (Sabotage::GhostTail, 23),
-    (Sabotage::ReadBeforeFirstCommit, 39),
-    (Sabotage::LogReleasedEarly, 1),
-    (Sabotage::ExLeaderRevokes, 43),
-    (Sabotage::ResumeAfterCompaction, 327),
-    (Sabotage::WitnessIgnoresSerial, 110),
+    (Sabotage::MinorityConfirmsRead, 191),
+    (Sabotage::StaysSoleMember, 401),
+    (Sabotage::StaleVoteCounted, 46),
+    (Sabotage::GhostTail, 85),
+    (Sabotage::ReadBeforeFirstCommit, 47),
+    (Sabotage::LogReleasedEarly, 3),
+    (Sabotage::ExLeaderRevokes, 97),
+    (Sabotage::ResumeAfterCompaction, 233),
+    (Sabotage::WitnessIgnoresSerial, 4),
+    (Sabotage::WitnessBlindWrite, 114),
 ];
 
 fn check(sabotage: Sabotage, only_consequences: bool) {
@@ -48,8 +50,8 @@ fn operator_bugs_are_found_by_their_symptoms() {
         (Sabotage::MissingMeansNew, 18, "starts, but the history has no state at its index 0"),
         (Sabotage::CorruptValueIsFatal, 208, "one corrupt value stops the only member"),
         (Sabotage::IndexNotRepaired, 0, "/keys-"),
-        (Sabotage::LogNotHeld, 40, "although its values are corrupt"),
-        (Sabotage::ShortLogVotesAtOnce, 7, "is not the committed one"),
+        (Sabotage::LogNotHeld, 23, "although its values are corrupt"),
+        (Sabotage::ShortLogVotesAtOnce, 23, "is not the committed one"),
         (Sabotage::ShortLogWaitsForever, 0, "commit nothing"),
         (Sabotage::VersionRisesUnasked, 0, "cannot return to cluster version"),
         (Sabotage::PermissionIsConfigured, 15, "a second cluster is founded"),
@@ -76,7 +78,7 @@ fn disk_space_bugs_are_found_by_their_symptoms() {
     let bugs = [
         (Sabotage::CollectionUnbudgeted, 1, "does not free its dead bytes"),
         (Sabotage::RebuildWithoutSpace, 43, "for a copy that does not fit"),
-        (Sabotage::ImportLeftoversKept, 3, "an import fails after an interruption"),
+        (Sabotage::ImportLeftoversKept, 12, "an import fails after an interruption"),
         (Sabotage::FailingCheckpointsIgnored, 0, "are documented"),
         (Sabotage::LogBytesUncounted, 2, "are documented"),
         (Sabotage::OneDiskStopsWrites, 0, "although a quorum has space"),
@@ -171,7 +173,7 @@ fn durability_bugs_are_found_without_disk_checks() {
 fn bugs_of_members_ahead_of_their_logs_are_found_by_their_symptoms() {
     let bugs = [
         (Sabotage::CheckpointAheadOfLog, 0, "is ahead of the log"),
-        (Sabotage::ReceiptIsAck, 0, "lost"),
+        (Sabotage::ReceiptIsAck, 30, "lost"),
     ];
     check_symptoms(
         |it| matches!(it, Sabotage::CheckpointAheadOfLog | Sabotage::ReceiptIsAck),
