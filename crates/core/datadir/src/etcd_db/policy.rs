@@ -25,8 +25,11 @@ const LIGHT_ENTRIES_MAX: u64 = 200;
 const PROMPT_ENTRIES: u64 = 10;
 /// The most entries that a member saves up for prompt refreshes.
 const PROMPT_CREDIT_ENTRIES_MAX: u64 = 3 * PROMPT_ENTRIES;
-/// This much time counts as an entry, so that the last writes of a quiet member get their refresh.
+/// This much time counts as an entry, so that sparse writes do not wait long for their refresh.
 const MS_PER_ENTRY: u64 = 4_000;
+/// After this long without an entry, a refresh needs no credit of entries. A script that has
+/// finished writing may copy the file next.
+const QUIET_MS_MIN: u64 = 5_000;
 /// A member that has no leader for this long is not just in an election.
 const LEADERLESS_MS_MIN: u64 = 2_000;
 /// The least time between two refreshes for the lack of a leader.
@@ -65,6 +68,8 @@ pub struct RefreshPolicy {
     rewrite_ms: u64,
     /// Whether the file has pages from an earlier refresh, or from before a defragmentation.
     has_old_pages: bool,
+    /// Whether the last refresh has left too many dead pages.
+    has_many_dead_pages: bool,
     /// The time after which the file must not keep old pages. Each whole write renews it.
     reuse_until_ms: u64,
 }
@@ -78,6 +83,8 @@ pub struct RefreshInputs {
     pub applied: AppliedEntry,
     /// The number of entries applied since the previous poll.
     pub recent_entries: u64,
+    /// How long the member has applied no entry.
+    pub quiet_ms: u64,
     /// The size of the member's data.
     pub store_bytes: u64,
     /// The cluster version.
@@ -110,6 +117,8 @@ pub struct Refreshed {
     pub file_bytes: u64,
     /// The part of it that this refresh wrote.
     pub written_bytes: u64,
+    /// The size that it would have without dead pages.
+    pub compact_bytes: u64,
 }
 
 /// The reason for replacing the database with a marker.
@@ -183,8 +192,21 @@ impl RefreshPolicy {
             version,
             rewrite_ms: 0,
             has_old_pages: false,
+            has_many_dead_pages: false,
             reuse_until_ms: REUSE_MS_MAX,
         }
+    }
+
+    /// Schedules the first rewrite of a file that an earlier process refreshed at `written_ms`, for
+    /// the end of that day. `written_ms` and `start_ms` are Unix times.
+    ///
+    /// The file does not record its last rewrite. A day counted from each start would never end on
+    /// a member that restarts often. Days begin at another time on each member, so that they do not
+    /// rewrite together.
+    pub fn inherit(&mut self, member_id: u64, written_ms: u64, start_ms: u64) {
+        let time_of_day_ms = written_ms.wrapping_add(member_id % REUSE_MS_MAX) % REUSE_MS_MAX;
+        let end_ms = written_ms.saturating_add(REUSE_MS_MAX - time_of_day_ms);
+        self.reuse_until_ms = end_ms.saturating_sub(start_ms).min(REUSE_MS_MAX);
     }
 
     /// Returns the action that a running member should take on its copy in `member/snap/db`.
@@ -221,8 +243,9 @@ impl RefreshPolicy {
         let can_append = self.refreshed_at_ms.is_some();
         let debt_ms = self.paid_until_ms.saturating_sub(now_ms);
         let debt_entries = self.paid_until_entries.saturating_sub(earned_entries(now_ms, facts));
-        let has_credit = debt_ms <= PROMPT_CREDIT_MS_MAX * PROMPT_DIVISOR
-            && debt_entries <= PROMPT_CREDIT_ENTRIES_MAX;
+        let has_entries =
+            debt_entries <= PROMPT_CREDIT_ENTRIES_MAX || facts.quiet_ms >= QUIET_MS_MIN;
+        let has_credit = has_entries && debt_ms <= PROMPT_CREDIT_MS_MAX * PROMPT_DIVISOR;
         is_light && has_credit && (can_append || facts.store_bytes < SMALL_STORE_BYTES)
     }
 
@@ -245,7 +268,8 @@ impl RefreshPolicy {
     /// The refresh is always tried, because a slow one does not predict the next.
     #[must_use]
     pub fn decide_at_stop(&self, now_ms: u64, facts: &RefreshInputs) -> RefreshAction {
-        let is_rewrite_due = self.has_old_pages && now_ms >= self.reuse_until_ms;
+        let is_expired = self.has_old_pages && now_ms >= self.reuse_until_ms;
+        let is_rewrite_due = is_expired || self.has_many_dead_pages;
         let is_quick = facts.store_bytes / Self::BYTES_PER_MS < Self::STOP_MS;
 
         let write = if !facts.is_current() {
@@ -312,6 +336,7 @@ impl RefreshPolicy {
         self.refreshed_at_ms = Some(started_ms);
         self.cooldown_until_ms = started_ms + busy_ms * DUTY_DIVISOR;
         self.has_old_pages = is_append;
+        self.has_many_dead_pages = !has_few_dead_pages(outcome.file_bytes, outcome.compact_bytes);
         if !is_append {
             self.reuse_until_ms = started_ms + REUSE_MS_MAX;
         }

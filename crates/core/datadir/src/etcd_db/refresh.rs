@@ -168,6 +168,14 @@ impl EtcdDb {
         if self.appendable(target.view).is_some() {
             return Ok(());
         }
+
+        // A file with this many dead pages is replaced anyway, if its replacement fits.
+        let compact_bytes = target.compact_bytes;
+        let is_oversized = !has_few_dead_pages(self.bytes(), compact_bytes);
+        if is_oversized && proceed(RefreshProgress::probe(compact_bytes)).is_ok() {
+            return Ok(());
+        }
+
         let Some((db, stamp)) = self.open_copy() else { return Ok(()) };
 
         let mut step_bytes = 0;
@@ -204,7 +212,7 @@ impl EtcdDb {
         }
 
         let written_bytes = file_bytes - old.index.file_bytes();
-        Ok(Some(Refreshed { file_bytes, written_bytes }))
+        Ok(Some(Refreshed { file_bytes, written_bytes, compact_bytes: target.compact_bytes }))
     }
 
     /// Carries out the planned `append` if it wastes little space, or if a rewrite does not fit.
@@ -274,7 +282,7 @@ impl EtcdDb {
             Ok(())
         })?;
         self.known = Some(target.written(index));
-        Ok(Refreshed { file_bytes: total, written_bytes: total })
+        Ok(Refreshed { file_bytes: total, written_bytes: total, compact_bytes: total })
     }
 
     /// Returns the database if it is as this process knows it, and `view` has the same records.

@@ -16,7 +16,8 @@ mod leaderless;
 mod prompt;
 mod restart;
 
-const REWRITTEN: Refreshed = Refreshed { file_bytes: 1 << 20, written_bytes: 1 << 20 };
+const REWRITTEN: Refreshed =
+    Refreshed { file_bytes: 1 << 20, written_bytes: 1 << 20, compact_bytes: 1 << 20 };
 const TEN_MINUTES: u64 = 600_000;
 
 fn dir() -> DataDir {
@@ -191,6 +192,7 @@ fn behind() -> RefreshInputs {
         origin,
         applied: AppliedEntry { index: 6, term: 1 },
         recent_entries: 5_000,
+        quiet_ms: 0,
         store_bytes: 0,
         version: None,
         is_rebuilding: false,

@@ -74,15 +74,19 @@ impl DbRefresher {
             status: Arc::clone(&status),
             started: Instant::now(),
             polled_index: checkpoint.applied().index,
+            changed_at: Instant::now(),
             leaderless_since: None,
             logged_at: None,
             warned_at: None,
         };
 
-        let current_at_ms = match worker.db.origin() {
-            Some(Origin::Copy(stamp)) if stamp.index > 0 => stamp.written_ms,
-            Some(Origin::Copy(_) | Origin::Marker | Origin::Other) | None => now_ms(),
-        };
+        let mut current_at_ms = now_ms();
+        if let Some(Origin::Copy(stamp)) = worker.db.origin()
+            && stamp.index > 0
+        {
+            worker.policy.inherit(worker.member.id, stamp.written_ms, current_at_ms);
+            current_at_ms = stamp.written_ms;
+        }
         status.current_at_ms.store(current_at_ms, Relaxed);
 
         // Write a required marker synchronously, because the member is about to serve requests.
@@ -140,6 +144,8 @@ struct RefreshWorker {
     started: Instant,
     /// The applied index at the previous poll.
     polled_index: u64,
+    /// The last poll that has found a new entry.
+    changed_at: Instant,
     /// The first of the consecutive polls that have found no leader.
     leaderless_since: Option<Instant>,
     /// When a refresh was last logged.
@@ -169,6 +175,9 @@ impl RefreshWorker {
 
             let (view, facts) = self.observe();
             self.polled_index = facts.applied.index;
+            if facts.recent_entries > 0 {
+                self.changed_at = Instant::now();
+            }
             if self.member.wait_for_log() {
                 let action = self.policy.decide(self.elapsed_ms(), &facts);
                 self.perform(action, &view, &facts, &mut wait);
@@ -217,10 +226,12 @@ impl RefreshWorker {
     fn observe(&self) -> (Arc<View>, RefreshInputs) {
         let at_ms = now_ms();
         let view = self.member.view();
+        let recent_entries = view.applied().index.saturating_sub(self.polled_index);
         let facts = RefreshInputs {
             origin: self.db.origin(),
             applied: view.applied(),
-            recent_entries: view.applied().index.saturating_sub(self.polled_index),
+            recent_entries,
+            quiet_ms: if recent_entries == 0 { millis(self.changed_at.elapsed()) } else { 0 },
             store_bytes: view.size() as u64,
             version: view.membership().version(),
             is_rebuilding: matches!(Rebuild::read(self.fs.as_ref(), &self.dir), Ok(Some(_))),

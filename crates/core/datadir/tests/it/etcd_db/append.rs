@@ -211,6 +211,15 @@ fn stop_rewrites_only_if_that_is_due_and_quick() {
     assert_eq!(policy.decide_at_stop(TEN_MINUTES, &large), RefreshAction::Keep);
 }
 
+/// Otherwise etcd would inherit a large file that is nearly empty.
+#[test]
+fn stop_rewrites_after_an_append_that_left_many_dead_pages() {
+    let current = RefreshInputs { applied: AppliedEntry { index: 5, term: 1 }, ..behind() };
+    let mut policy = RefreshPolicy::new(TEN_MINUTES, None);
+    policy.refreshed(&current, 0, 0, 0, Refreshed { file_bytes: 1 << 30, ..REWRITTEN });
+    assert_eq!(policy.decide_at_stop(0, &current), RefreshAction::Rewrite);
+}
+
 #[test]
 fn defragmentation_replaces_a_file_without_appends_once() {
     let current = RefreshInputs { applied: AppliedEntry { index: 5, term: 1 }, ..behind() };
@@ -264,7 +273,7 @@ fn append_yields_only_to_a_rewrite_that_it_would_prevent() {
 }
 
 /// Returns a store and its database, of which half is dead after the next append.
-fn half_deleted() -> (Store, EtcdDb) {
+pub(super) fn half_deleted() -> (Store, EtcdDb) {
     let mut store = large_store();
     let mut db = EtcdDb::lock(&handle(&new_fs()), &dir()).unwrap();
     put(&mut store, 400, 600_000);

@@ -23,7 +23,7 @@ fn lost_quorum_ends_the_cooldown_but_an_election_does_not() {
 fn flapping_leader_causes_few_refreshes() {
     for (busy_ms, written_bytes, expected) in [(1, 0, 60), (5_000, 0, 6), (1, 250_000_000, 6)] {
         let mut policy = RefreshPolicy::new(2 * TEN_MINUTES, None);
-        let outcome = Refreshed { file_bytes: 1 << 30, written_bytes };
+        let outcome = Refreshed { file_bytes: 1 << 30, written_bytes, compact_bytes: 1 << 30 };
         let facts = leaderless(2_000);
 
         let mut refreshes = 0;

@@ -12,7 +12,7 @@ fn light(store_bytes: u64) -> RefreshInputs {
 /// Polls each second for a day, and returns the times of the refreshes.
 fn refresh_times(facts: &RefreshInputs, busy_ms: u64, written_bytes: u64) -> Vec<u64> {
     let mut policy = RefreshPolicy::new(TEN_MINUTES, None);
-    let outcome = Refreshed { file_bytes: u64::MAX, written_bytes };
+    let outcome = Refreshed { file_bytes: 1 << 40, written_bytes, compact_bytes: 1 << 40 };
     let mut facts = *facts;
     let mut times = Vec::new();
     for now in (0..24 * HOUR).step_by(1000) {
@@ -46,6 +46,18 @@ fn steady_writes_share_a_refresh() {
         let entries = recent_entries * 24 * HOUR / 1000;
         assert!(times.len() as u64 <= entries / 10 + 24 * HOUR / 40_000 + 4, "{}", times.len());
     }
+}
+
+/// A script makes a few writes, and then copies the file.
+#[test]
+fn last_write_gets_its_refresh_without_credit() {
+    let mut policy = RefreshPolicy::new(TEN_MINUTES, None);
+    for now_ms in [0, 1_000, 2_000, 3_000] {
+        policy.refreshed(&light(0), now_ms, now_ms, 0, Refreshed { written_bytes: 1, ..REWRITTEN });
+    }
+
+    let decide = |quiet_ms| policy.decide(9_000, &RefreshInputs { quiet_ms, ..light(0) });
+    assert_eq!([4_999, 5_000].map(decide), [RefreshAction::Keep, RefreshAction::Refresh]);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use quoin_store::Store;
 use quoin_vfs::OpenMode;
 
-use super::append::{appends, check, large_store, put};
+use super::append::{appends, check, half_deleted, large_store, put};
 use super::*;
 
 /// Returns a disk whose database holds `store`.
@@ -79,6 +79,38 @@ fn start_repairs_what_the_disk_has_corrupted() {
         put(&mut store, 1, 1);
         assert_eq!(appends(&mut db, &store), is_append);
     }
+}
+
+#[test]
+fn file_that_is_mostly_dead_is_replaced_without_reading_it() {
+    let (mut store, mut db) = half_deleted();
+    store.mark_installed();
+
+    let mut read_bytes = 0;
+    let mut count = |progress: RefreshProgress| {
+        read_bytes += if progress.written == 0 { progress.step_bytes } else { 0 };
+        Ok(())
+    };
+    let refreshed = db.refresh(&store.view(), 1, &mut count).unwrap();
+    assert_eq!((read_bytes, refreshed.written_bytes), (0, refreshed.file_bytes));
+    check(&db, &[store.view()]);
+}
+
+/// The member restarts every hour, and appends to its file in each.
+#[test]
+fn frequent_restarts_do_not_prevent_the_daily_rewrite() {
+    const HOUR: u64 = 6 * TEN_MINUTES;
+    let rewrite_hours = |member_id| {
+        let rewrites = |hour: &u64| {
+            let mut policy = RefreshPolicy::new(TEN_MINUTES, None);
+            policy.inherit(member_id, hour * HOUR, hour * HOUR);
+            policy.decide(HOUR, &behind()) == RefreshAction::Rewrite
+        };
+        (0..72).filter(rewrites).collect::<Vec<u64>>()
+    };
+
+    assert_eq!(rewrite_hours(0), [23, 47, 71]);
+    assert_eq!(rewrite_hours(29 * HOUR), [18, 42, 66]);
 }
 
 #[test]
