@@ -67,7 +67,9 @@ impl SpareJob {
     /// Returns the file at `path` if it is a whole segment of zeros, which are then durable.
     fn reuse(&self, path: &Path) -> Option<Box<dyn File>> {
         let file = self.fs.open(path, OpenMode::ReadWrite).ok()?;
-        if file.len().ok()? != self.bytes {
+        // A second link belongs to a copy of the directory, whose member would write to it too.
+        let is_own = file.lock().ok()?.is_only_link(path);
+        if !is_own || file.len().ok()? != self.bytes {
             return None;
         }
 
@@ -83,6 +85,8 @@ impl SpareJob {
     /// Creates the next segment's file and fills it with zeros. Syncs in small steps, so that the
     /// log's own syncs never queue behind much I/O. `fits` gets the bytes still to write.
     fn fill(&self, path: &Path, fits: &dyn Fn(u64) -> bool) -> Result<Box<dyn File>, WalError> {
+        // Do not truncate an old file, which may be a segment under another link.
+        self.fs.remove(path).ok();
         let file = self.fs.create(path).context("create", path)?;
 
         let mut offset = 0;

@@ -118,6 +118,21 @@ fn restart_writes_the_spare_again_only_if_it_is_not_a_segment_of_zeros() {
     }
 }
 
+/// After `cp -al`, the original directory has made the shared spare its segment.
+#[test]
+fn new_spare_does_not_change_another_link_of_the_old_one() {
+    let fs = new_fs();
+    let mut wal = create(&fs);
+    let other = dir().join("other");
+    fs.create(&other).unwrap().write_at(b"records", 0).unwrap();
+    fs.link(&other, &dir().join("spare.tmp")).unwrap();
+
+    drop(wal.spare_job().unwrap().run(&|_| true).unwrap());
+    let mut bytes = [0; 7];
+    fs.open(&other, OpenMode::Read).unwrap().read_exact_at(&mut bytes, 0).unwrap();
+    assert_eq!(&bytes, b"records");
+}
+
 #[test]
 fn preallocation_asks_before_it_takes_space() {
     let segment = options().segment_bytes;
