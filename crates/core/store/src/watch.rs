@@ -9,8 +9,8 @@
 //! A watcher is *synced* if it has processed every event up to the published revision. It is
 //! *unsynced* if it started at a past revision or its stream's queue was full. New events are
 //! dispatched to the synced watchers of all streams together. Unsynced watchers read their events
-//! from the history as fast as their own client consumes responses, so they never delay other
-//! clients.
+//! from the history as fast as their own client consumes responses, so no other watcher waits
+//! for that client.
 //!
 //! Invariants:
 //! - A watcher receives its events in order, exactly once and without gaps. If an event is

@@ -6,8 +6,8 @@
 //! search starts once those are delivered.
 //!
 //! If most of the history matches, reading all of it is cheaper than the repeated searches. A
-//! search therefore stops once it has cost as much as reading the revisions that it covers, so a
-//! catch-up costs at most about twice as much as reading the history.
+//! search therefore stops once it has cost as much as reading the revisions that it covers, and no
+//! new one starts while the events are [dense](is_dense).
 //!
 //! Invariants:
 //! - `found` has every event before `end` that a searched watcher still needs.
@@ -25,8 +25,12 @@ use crate::revision::{Revision, next_main};
 use crate::tree::Slot;
 use crate::view::View;
 
-/// The cost of reading a small record, in steps. A step looks at one key or change in the index.
-const RECORD_STEPS: usize = 8;
+/// The cost of reading a small record, in steps. A step passes over one key or change in the index.
+const RECORD_STEPS: usize = 16;
+/// The cost of keeping an event, which includes sorting it.
+const EVENT_STEPS: usize = 8;
+/// Events are dense if at least one in this many records is one of them.
+const DENSE_RECORDS_MAX: usize = 4;
 /// The cost of finding a watcher's first key.
 const WATCHER_STEPS: usize = 32;
 
@@ -57,8 +61,8 @@ impl Backlog {
             dispatched,
             end: Revision::first_of(next_main(dispatched)),
             steps: 0,
-            found_max: slice_events / 2,
-            slice_steps: slice_events.saturating_mul(RECORD_STEPS / 2).max(1),
+            found_max: slice_events / 8,
+            slice_steps: slice_events.saturating_mul(RECORD_STEPS / 4).max(1),
         }
     }
 
@@ -144,9 +148,10 @@ impl Backlog {
     /// Adds the changes of one key that the watcher needs.
     fn add_changes(&mut self, entry: &Slot<'_, KeyState>, watcher: &WatcherState) {
         let mut changes = 0;
+        let mut events = 0;
         let visit = |KeyChange { revision, tombstone }| {
             // Also bound the changes that the watcher filters out, of which there may be millions.
-            if changes > self.found_max {
+            if events > self.found_max || changes > self.slice_steps {
                 self.end = self.end.min(revision);
             }
             if revision >= self.end {
@@ -156,11 +161,12 @@ impl Backlog {
             changes += 1;
             if watcher.options.wants(tombstone) {
                 self.found.push(revision);
+                events += 1;
             }
             ControlFlow::Continue(())
         };
         let _stopped: ControlFlow<()> = entry.visit_since(watcher.next, visit);
-        self.steps += changes;
+        self.steps += changes + events * EVENT_STEPS;
 
         if self.found.len() > 2 * self.found_max {
             self.keep_oldest();
@@ -179,6 +185,13 @@ impl Backlog {
         let kept = self.found.partition_point(|revision| *revision < self.end);
         self.found.truncate(kept);
     }
+}
+
+/// Returns whether `events` events are much of the history from main revision `from` to `to`.
+pub(super) fn is_dense(view: &View, from: i64, to: i64, events: usize) -> bool {
+    let end = Revision::first_of(next_main(to));
+    let records = view.history.read_cost(Revision::first_of(from), end);
+    records <= events.saturating_mul(DENSE_RECORDS_MAX)
 }
 
 /// Returns whether any of `keys` changed at or after main revision `since`. The answer is valid

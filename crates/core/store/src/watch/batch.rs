@@ -170,6 +170,11 @@ impl EventBatch {
         self.delivered_events
     }
 
+    /// Returns the number of events that have a recipient.
+    pub(super) fn events(&self) -> usize {
+        self.events.len()
+    }
+
     pub(super) fn deliveries(&self) -> &[WatcherDelivery] {
         &self.deliveries
     }

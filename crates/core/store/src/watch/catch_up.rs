@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use quoin_api::error::Error;
 
 use super::WatchHub;
-use super::backlog::Backlog;
+use super::backlog::{Backlog, is_dense};
 use super::batch::{Covered, by_watcher};
 use super::large_revision::{LargeRevision, SliceOutcome};
 use super::matcher::CollectParams;
@@ -28,7 +28,7 @@ impl WatchHub {
             return false;
         }
 
-        if !self.streams[id.0].unsynced.slots.is_empty() {
+        if self.is_behind(id) {
             // Use the oldest view: a newer one may follow a compaction that removed events that
             // these watchers still need.
             let view = self.views.front().expect("a hub with streams has a view").clone();
@@ -42,7 +42,12 @@ impl WatchHub {
         }
 
         self.send_progress(id);
-        !self.streams[id.0].unsynced.slots.is_empty() && self.has_capacity(id)
+        self.is_behind(id) && self.has_capacity(id)
+    }
+
+    /// Returns whether the stream has unsynced watchers.
+    pub fn is_behind(&self, id: WatchStreamId) -> bool {
+        !self.streams[id.0].unsynced.slots.is_empty()
     }
 
     /// Cancels the stream's watchers that need compacted events, as long as its queue has capacity
@@ -70,17 +75,18 @@ impl WatchHub {
 
         self.search_backlog(id, view);
         let unsynced = &self.streams[id.0].unsynced;
-        let backlog = unsynced.backlog.as_ref().expect("the search has started");
+        let backlog = unsynced.backlog.as_deref();
         let from = unsynced.cursor;
-        if backlog.remaining_steps(view, from) > 0 {
+        if backlog.is_some_and(|backlog| backlog.remaining_steps(view, from) > 0) {
             return;
         }
 
         // Collect at most 3/4 of the queue's capacity, because events that do not fit are encoded
         // for nothing. The rest covers the last revision and the response headers.
         let bytes = (self.capacity(id) / 4 * 3).min(SLICE_BYTES_MAX);
-        let matcher = &unsynced.matcher;
-        let wanted = CollectParams { matcher, to: backlog.to(), bytes, listed: backlog.listed() };
+        let to = backlog.map_or(self.dispatched(), Backlog::to);
+        let listed = backlog.and_then(Backlog::listed);
+        let wanted = CollectParams { matcher: &unsynced.matcher, to, bytes, listed };
         let (mut batch, covered) = self.collect(view, from, wanted);
         batch.sort();
 
@@ -94,6 +100,8 @@ impl WatchHub {
             }
             Err(error) => return self.cancel_unreadable(id, from, error),
         };
+
+        self.streams[id.0].unsynced.is_dense = is_dense(view, from, end, batch.events());
 
         let mut blocked = BTreeSet::new();
         let grouping = Grouping::CatchUp { end };
@@ -121,11 +129,14 @@ impl WatchHub {
     }
 
     /// Runs one slice of the search for the next events of the stream's unsynced watchers. Starts a
-    /// new search if they have passed the events of the previous one.
+    /// new search if they have passed the events of the previous one, unless those were dense.
     fn search_backlog(&mut self, id: WatchStreamId, view: &View) {
         let dispatched = self.dispatched();
-        let Unsynced { slots, cursor, backlog, .. } = &mut self.streams[id.0].unsynced;
+        let Unsynced { slots, cursor, backlog, is_dense, .. } = &mut self.streams[id.0].unsynced;
         backlog.take_if(|backlog| backlog.to() < *cursor);
+        if backlog.is_none() && *is_dense {
+            return;
+        }
 
         let start = || Box::new(Backlog::new(slots, dispatched, self.options.limits.slice_events));
         backlog.get_or_insert_with(start).search(view, &self.watchers, *cursor);

@@ -55,6 +55,8 @@ pub(super) struct Unsynced {
     pub(super) large: Option<Box<LargeRevision>>,
     /// The next events of these watchers, once the search for them has started.
     pub(super) backlog: Option<Box<Backlog>>,
+    /// Whether the last slice has delivered so much of the history that a search would not pay.
+    pub(super) is_dense: bool,
 }
 
 impl Unsynced {
@@ -90,6 +92,7 @@ impl Unsynced {
             self.cursor = i64::MAX;
             self.large = None;
             self.backlog = None;
+            self.is_dense = false;
         }
     }
 }
@@ -103,6 +106,7 @@ impl WatchHub {
             cursor: i64::MAX,
             large: None,
             backlog: None,
+            is_dense: false,
         };
         let stream = WatchStreamState {
             watchers: BTreeMap::new(),

@@ -12,7 +12,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
 use std::hash::{BuildHasher as _, Hasher as _};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -36,6 +35,8 @@ const FRAGMENT_OVERHEAD_BYTES: usize = 512 << 10;
 const PROGRESS_PERIOD_DEFAULT: Duration = Duration::from_secs(600);
 /// The minimum interval between progress notifications.
 pub const PROGRESS_PERIOD_MIN: Duration = Duration::from_millis(100);
+/// The slices of catch-up that run between two polls for I/O, which a request may wait for.
+const CATCH_UP_TURNS_PER_POLL: usize = 4;
 /// The error message for the streams of a hub that panicked.
 const HUB_FAILED: &str = "etcdserver: watch failed, retry";
 
@@ -77,9 +78,18 @@ pub(super) struct StreamId {
 struct ShardStream {
     waker: Option<Waker>,
     requires_leader: bool,
-    waits_to_catch_up: bool,
+    catch_up: CatchUpTurn,
     /// The stream's final status, once the shard has terminated it.
     final_status: Option<Status>,
+}
+
+/// A stream's place in the catch-up queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum CatchUpTurn {
+    Unqueued,
+    Queued,
+    /// The stream may run one slice.
+    Granted,
 }
 
 impl WatchShard {
@@ -165,16 +175,12 @@ impl WatchShard {
     /// Dispatches new views and schedules catch-up until the member stops, then terminates all
     /// streams.
     pub async fn run(self: Arc<Self>, mut stopped: watch::Receiver<bool>) {
-        let mut leaderless = pin!(self.end_streams_without_leader());
-        let mut withdrawals = pin!(self.end_streams_on_withdrawal());
-        loop {
-            tokio::select! {
-                () = self.notifier.notified() => self.dispatch().await,
-                () = self.catch_up_wanted.notified() => self.wake_next_catch_up().await,
-                never = &mut leaderless => match never {},
-                never = &mut withdrawals => match never {},
-                _ = stopped.changed() => break,
-            }
+        tokio::select! {
+            never = self.dispatch_views() => match never {},
+            never = self.grant_catch_up_turns() => match never {},
+            never = self.end_streams_without_leader() => match never {},
+            never = self.end_streams_on_withdrawal() => match never {},
+            _ = stopped.changed() => {}
         }
 
         let mut streams = self.streams.lock();
@@ -205,6 +211,14 @@ impl WatchShard {
         }
     }
 
+    /// Dispatches each new view.
+    async fn dispatch_views(&self) -> Infallible {
+        loop {
+            self.notifier.notified().await;
+            self.dispatch().await;
+        }
+    }
+
     /// Dispatches the latest view's events in slices, yielding in between so that streams can send.
     async fn dispatch(&self) {
         loop {
@@ -221,25 +235,16 @@ impl WatchShard {
         }
     }
 
-    /// Wakes one stream to run a slice of catch-up, then yields before scheduling the next stream.
+    /// Lets a few streams at a time run a slice of catch-up, and yields in between.
     ///
-    /// If the streams woke themselves, the runtime would run them repeatedly before polling for
-    /// I/O.
-    async fn wake_next_catch_up(&self) {
-        let is_last = {
-            let mut streams = self.streams.lock();
-            if let Some(id) = streams.catch_up_queue.pop_front()
-                && let Some(stream) = streams.registered.get_mut(&id)
-            {
-                stream.waits_to_catch_up = false;
-                stream.wake();
+    /// Every slice waits for its turn. Otherwise thousands of streams that resume together would
+    /// each run one before the runtime polls for I/O.
+    async fn grant_catch_up_turns(&self) -> Infallible {
+        loop {
+            self.catch_up_wanted.notified().await;
+            while self.streams.lock().grant_turns() {
+                tokio::task::yield_now().await;
             }
-            streams.catch_up_queue.is_empty()
-        };
-
-        tokio::task::yield_now().await;
-        if !is_last {
-            self.catch_up_wanted.notify_one();
         }
     }
 
@@ -260,7 +265,7 @@ impl WatchShard {
             let registered = ShardStream {
                 waker: None,
                 requires_leader,
-                waits_to_catch_up: false,
+                catch_up: CatchUpTurn::Unqueued,
                 final_status: None,
             };
             streams.registered.insert(id, registered);
@@ -275,7 +280,8 @@ impl WatchShard {
 
         // `on_stream` does nothing after a hub failure, but the stream must still be unregistered.
         let mut streams = self.streams.lock();
-        if streams.registered.remove(&id).is_some_and(|stream| stream.waits_to_catch_up) {
+        let removed = streams.registered.remove(&id);
+        if removed.is_some_and(|stream| stream.catch_up == CatchUpTurn::Queued) {
             streams.catch_up_queue.retain(|waiting| *waiting != id);
         }
         if streams.registered.is_empty() {
@@ -320,7 +326,8 @@ impl WatchShard {
 
     /// Polls for a stream's next response bytes. An error is the stream's final status.
     ///
-    /// If nothing is queued, runs one slice of catch-up for the stream's unsynced watchers.
+    /// If nothing is queued, runs one slice of catch-up for the stream's unsynced watchers, or
+    /// waits for its turn to do so.
     pub(super) fn poll_responses(
         &self,
         id: StreamId,
@@ -329,6 +336,13 @@ impl WatchShard {
         let taken = self.on_stream(id, |streams, stream| {
             if let Some(bytes) = streams.hub.take(stream) {
                 return (Some(bytes), false);
+            }
+
+            let turn = &mut streams.registered.get_mut(&id).expect("the stream is open").catch_up;
+            if *turn == CatchUpTurn::Granted {
+                *turn = CatchUpTurn::Unqueued;
+            } else if streams.hub.is_behind(stream) {
+                return (None, streams.hub.has_capacity(stream));
             }
 
             let more = streams.hub.catch_up(stream);
@@ -348,8 +362,8 @@ impl WatchShard {
 
         stream.waker = Some(context.waker().clone());
         // Queue the stream instead of waking it, so that unsynced streams take turns.
-        if more && !stream.waits_to_catch_up {
-            stream.waits_to_catch_up = true;
+        if more && stream.catch_up == CatchUpTurn::Unqueued {
+            stream.catch_up = CatchUpTurn::Queued;
             catch_up_queue.push_back(id);
             self.catch_up_wanted.notify_one();
         }
@@ -407,6 +421,17 @@ impl ShardState {
                 stream.wake();
             }
         }
+    }
+
+    /// Wakes the next streams of the catch-up queue. Returns false if it was empty.
+    fn grant_turns(&mut self) -> bool {
+        let count = self.catch_up_queue.len().min(CATCH_UP_TURNS_PER_POLL);
+        for id in self.catch_up_queue.drain(..count) {
+            let stream = self.registered.get_mut(&id).expect("a closed stream leaves the queue");
+            stream.catch_up = CatchUpTurn::Granted;
+            stream.wake();
+        }
+        count > 0
     }
 
     /// Terminates all streams and replaces the hub with an empty one.

@@ -58,7 +58,7 @@ struct CaughtUp {
 fn catch_up(hub: &mut WatchHub, stream: WatchStreamId) -> CaughtUp {
     let mut caught_up = CaughtUp::default();
     let mut bytes = BytesMut::new();
-    while !hub.streams[stream.0].unsynced.slots.is_empty() {
+    while hub.is_behind(stream) {
         hub.catch_up(stream);
         caught_up.slices += 1;
         assert!(caught_up.slices < 100_000, "the catch-up makes no progress");
@@ -182,7 +182,8 @@ fn dense_backlog_takes_slices_in_proportion_to_its_events() {
     let mut shuffled = ascending.clone();
     Rng::with_seed(1).shuffle(&mut shuffled);
 
-    for keys in [ascending, descending, shuffled] {
+    // In descending order, the first search meets the oldest events last.
+    for (keys, scans_max) in [(ascending, 2), (shuffled, 2), (descending, 10)] {
         let mut store = Store::new();
         let written: Vec<i64> =
             keys.iter().map(|key| put(&mut store, &format!("all/{key:05}"))).collect();
@@ -193,6 +194,22 @@ fn dense_backlog_takes_slices_in_proportion_to_its_events() {
         let caught_up = catch_up(&mut hub, stream);
         assert_eq!(caught_up.revisions[&0], written);
         let scan_slices = HISTORY / limits.slice_events;
-        assert!(caught_up.slices <= 5 * scan_slices, "{} slices", caught_up.slices);
+        assert!(caught_up.slices <= scans_max * scan_slices, "{} slices", caught_up.slices);
     }
+}
+
+/// A burst in the watched range is followed by a long history of other keys.
+#[test]
+fn search_resumes_after_dense_events() {
+    let mut store = Store::new();
+    let mut written: Vec<i64> = (0..2000).map(|key| put(&mut store, &format!("a/{key}"))).collect();
+    change_other_keys(&mut store, HISTORY);
+    written.push(put(&mut store, "a/last"));
+
+    let mut hub = hub(WatchLimits { slice_events: 512, ..WatchLimits::default() });
+    let stream = hub.open(store.view());
+    create(&mut hub, stream, prefix("a", 2));
+    let caught_up = catch_up(&mut hub, stream);
+    assert_eq!(caught_up.revisions[&0], written);
+    assert!(caught_up.slices <= 12, "{} slices", caught_up.slices);
 }

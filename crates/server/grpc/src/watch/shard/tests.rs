@@ -1,24 +1,29 @@
-//! Tests of the recovery from a panic in the hub.
+//! Tests of the scheduling of catch-up, and of the recovery from a panic in the hub.
 
 use std::task::Waker;
 
-use quoin_api::etcdserverpb::WatchCreateRequest;
+use prost::Message as _;
 use quoin_api::etcdserverpb::watch_request::RequestUnion;
+use quoin_api::etcdserverpb::{InternalRaftRequest, PutRequest, WatchCreateRequest};
 use quoin_metrics::Metrics;
 use quoin_node::RequestIds;
 use quoin_raft::NodeId;
 use quoin_runtime::RequestLimits;
-use quoin_store::Store;
+use quoin_store::{EntryData, Store};
 
 use super::*;
 
 fn shard() -> WatchShard {
+    shard_of(&Store::new())
+}
+
+fn shard_of(store: &Store) -> WatchShard {
     let memory = quoin_node::MemoryBudget::UNLIMITED;
     let limits = RequestLimits { request_bytes: 1 << 20, txn_ops: 128, min_lease_ttl_s: 1, memory };
     let (inputs, _) = quoin_runtime::input_channel();
     let metrics = Arc::new(Metrics::new(false));
     let ids = RequestIds::new(NodeId(7), 0);
-    let view = Store::new().view();
+    let view = store.view();
     let member = Arc::new(NodeHandle::new(7, 1, limits, metrics, ids, inputs, view));
     WatchShard::new(&member, &Config::default())
 }
@@ -30,6 +35,36 @@ fn create() -> WatchRequest {
 
 fn poll(shard: &WatchShard, id: StreamId) -> Poll<Result<Bytes, Status>> {
     shard.poll_responses(id, &mut Context::from_waker(Waker::noop()))
+}
+
+/// Many streams resume at once. Their first slices must not all run before the next poll for I/O.
+#[test]
+fn resumed_streams_wait_for_their_turn() {
+    let mut store = Store::new();
+    let put = Some(PutRequest { key: "a".into(), ..PutRequest::default() });
+    let entry = InternalRaftRequest { put, ..InternalRaftRequest::default() }.encode_to_vec();
+    store.apply(1, 1, EntryData::Normal(&entry.into())).expect("a put applies");
+    let shard = shard_of(&store);
+
+    let resume = |_| {
+        let id = shard.open(false).expect("the member is running");
+        let create =
+            WatchCreateRequest { key: "a".into(), start_revision: 1, ..Default::default() };
+        shard
+            .request(id, WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
+        assert!(poll(&shard, id).is_ready(), "the created response does not wait");
+        id
+    };
+    let streams: Vec<StreamId> = (0..2 * CATCH_UP_TURNS_PER_POLL).map(resume).collect();
+    let served = || streams.iter().filter(|id| poll(&shard, **id).is_ready()).count();
+
+    assert_eq!(served(), 0);
+    for _ in 0..2 {
+        assert!(shard.streams.lock().grant_turns());
+        assert_eq!(served(), CATCH_UP_TURNS_PER_POLL);
+    }
+    assert!(!shard.streams.lock().grant_turns());
+    assert_eq!(shard.stats().unsynced, 0);
 }
 
 /// After a panic in the hub, its streams must fail instead of hanging, and later users of the
