@@ -4,6 +4,9 @@
 //! admitted. Other writes wait here in one queue per connection, and the queues are served by
 //! deficit round robin. A flooding connection therefore waits behind its own writes.
 //!
+//! A slow disk takes as long to sync one window as several. Queued large writes therefore get at
+//! least one window per tick, up to [`WINDOWS_MAX`] in flight.
+//!
 //! Writes also wait here while checkpoints fall behind ([`WriteHold`]). Large ones do so first, and
 //! small writes of other connections pass them.
 //!
@@ -30,6 +33,10 @@ const WINDOW: u64 = 2048;
 /// The number of entry bytes that cost as much as one operation. A full window then holds 4 MiB,
 /// which a disk writes in about 10 ms.
 const BYTES_PER_UNIT: usize = 2 << 10;
+/// The most windows in flight, if commits are slow.
+const WINDOWS_MAX: u64 = 8;
+/// Under a memory limit, they take at most this fraction of it.
+const WINDOWS_MEMORY_DIVISOR: usize = 32;
 /// Writes of at least this many bytes are large.
 const BULK_BYTES_MIN: usize = 4 << 10;
 /// The cost that a connection may spend per round.
@@ -45,11 +52,10 @@ const WAITING_BYTES_MAX: usize = 256 << 20;
 const LIGHT_FLOW_COST: u64 = 128;
 /// Their small writes ignore the memory limit while fewer writes than this are queued.
 const SMALL_WAITING_MAX: usize = 2048;
-/// How long a write may stay queued before it is rejected.
+/// How long a write may stay queued before it is rejected, if no write has completed for as long.
 const WAIT_MAX: Duration = Duration::from_secs(5);
-/// The same, including the time that it waits for checkpoints. One frees the whole backlog at once,
-/// so on a slow disk or a busy CPU, a few writes wait long and the others not at all.
-const HELD_WAIT_MAX: Duration = Duration::from_secs(30);
+/// The same while writes complete, or wait for a checkpoint that will free the whole backlog.
+const BUSY_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Identifies the connection whose queue a write joins. Writes without a remote address share one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -88,8 +94,8 @@ pub(crate) struct AdmissionController<W> {
     pub(crate) waiting: usize,
     pub(crate) waiting_bytes: usize,
     waiting_bytes_max: usize,
-    /// The last tick at which writes were held.
-    held_at: Option<Instant>,
+    /// The last tick at which a write completed, or writes were held.
+    busy_at: Option<Instant>,
     /// The time of the last tick.
     now: Instant,
 }
@@ -101,6 +107,12 @@ struct AdmissionWindow {
     /// The cost in flight from this epoch; `previous` holds that from the epoch before.
     current: u64,
     previous: u64,
+    /// The cost that has entered since the last tick without using `extra`.
+    entered: u64,
+    /// The cost that may enter a full window until the next tick.
+    extra: u64,
+    /// The cost in flight at which `extra` does not apply.
+    extended_max: u64,
     hold: WriteHold,
 }
 
@@ -161,6 +173,9 @@ impl<W> AdmissionController<W> {
             epoch_started_at: now,
             current: 0,
             previous: 0,
+            entered: 0,
+            extra: 0,
+            extended_max: WINDOWS_MAX * WINDOW,
             hold: WriteHold::None,
         };
         Self {
@@ -170,7 +185,7 @@ impl<W> AdmissionController<W> {
             waiting: 0,
             waiting_bytes: 0,
             waiting_bytes_max: WAITING_BYTES_MAX,
-            held_at: None,
+            busy_at: None,
             now,
         }
     }
@@ -250,6 +265,10 @@ impl<W> AdmissionController<W> {
     pub(crate) fn fit(&mut self, memory: MemoryBudget, used_bytes: usize) {
         let other_bytes = used_bytes.saturating_sub(self.waiting_bytes);
         self.waiting_bytes_max = memory.queued_writes_bytes(other_bytes).min(WAITING_BYTES_MAX);
+
+        let share_bytes = memory.limit_bytes().unwrap_or(usize::MAX) / WINDOWS_MEMORY_DIVISOR;
+        self.window.extended_max =
+            (WINDOWS_MAX * WINDOW).min((share_bytes / BYTES_PER_UNIT) as u64);
     }
 
     /// Sets the writes that must wait for a checkpoint.
@@ -276,6 +295,9 @@ impl<W> AdmissionController<W> {
         let cost = u64::from(ticket.cost);
         debug_assert!(cost <= *in_flight, "a ticket is released at most once");
         *in_flight -= cost;
+        if cost > 0 {
+            self.busy_at = Some(self.now);
+        }
     }
 
     /// Advances the clock and the epoch. Removes and returns the writes that have been queued too
@@ -289,11 +311,16 @@ impl<W> AdmissionController<W> {
             window.previous = std::mem::take(&mut window.current);
         }
 
+        // Small writes are limited by the CPU rather than the disk, so more would only queue there.
+        let has_large_writes = self.waiting_bytes > self.waiting * BULK_BYTES_MIN;
+        let entered = std::mem::take(&mut window.entered);
+        window.extra = if has_large_writes { WINDOW.saturating_sub(entered) } else { 0 };
+
         if window.hold != WriteHold::None {
-            self.held_at = Some(now);
+            self.busy_at = Some(now);
         }
-        let was_held = self.held_at.is_some_and(|at| now - at < WAIT_MAX);
-        let wait_max = if was_held { HELD_WAIT_MAX } else { WAIT_MAX };
+        let is_busy = self.busy_at.is_some_and(|at| now - at < WAIT_MAX);
+        let wait_max = if is_busy { BUSY_WAIT_MAX } else { WAIT_MAX };
 
         let mut expired = Vec::new();
         self.queues.retain(|_, queue| {
@@ -327,7 +354,8 @@ impl AdmissionWindow {
     /// Returns true if the cost of the writes in flight, from this epoch and the last, allows
     /// another.
     fn is_open(&self) -> bool {
-        self.current + self.previous < WINDOW
+        let in_flight = self.current + self.previous;
+        in_flight < WINDOW || (self.extra > 0 && in_flight < self.extended_max)
     }
 
     /// Returns true if a write of `bytes` bytes must wait for a checkpoint.
@@ -343,6 +371,11 @@ impl AdmissionWindow {
     fn enter(&mut self, cost: u32) -> AdmissionTicket {
         debug_assert!(self.is_open(), "a write is admitted only while the window has capacity");
 
+        if self.current + self.previous < WINDOW {
+            self.entered += u64::from(cost);
+        } else {
+            self.extra = self.extra.saturating_sub(u64::from(cost));
+        }
         self.current += u64::from(cost);
         AdmissionTicket { epoch: self.epoch, cost }
     }

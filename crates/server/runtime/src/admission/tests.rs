@@ -82,6 +82,38 @@ fn lost_writes_leave_the_window_and_queued_writes_expire() {
     assert_eq!((admission.waiting, admission.waiting_bytes, admission.schedule.len()), (0, 0, 0));
 }
 
+/// No write completes, as during a long sync. Returns the writes of 1 MiB that enter at each tick.
+fn admitted_per_tick(memory: MemoryBudget) -> Vec<usize> {
+    let now = Instant::now();
+    let (mut admission, _) = full(now);
+    admission.fit(memory, 0);
+    offer(&mut admission, 1, 100, (1 << 20) - BYTES_PER_UNIT);
+
+    let admit_at = |tick| {
+        admission.tick(now + EPOCH / 20 * tick);
+        admit(&mut admission).len()
+    };
+    (1..=10).map(admit_at).collect()
+}
+
+#[test]
+fn large_writes_get_more_windows_while_commits_are_slow() {
+    assert_eq!(admitted_per_tick(MemoryBudget::UNLIMITED), [0, 4, 4, 4, 4, 4, 4, 4, 0, 0]);
+    assert_eq!(admitted_per_tick(MemoryBudget::new(256 << 20))[..3], [0, 4, 0]);
+    assert_eq!(admitted_per_tick(MemoryBudget::new(128 << 20)), [0; 10]);
+}
+
+#[test]
+fn write_stays_queued_while_others_complete() {
+    let now = Instant::now();
+    let (mut admission, ticket) = full(now);
+    offer(&mut admission, 1, 1, 10);
+    admission.tick(now + EPOCH);
+    admission.release(ticket);
+    assert_eq!(admission.tick(now + WAIT_MAX), []);
+    assert_eq!(admission.tick(now + WAIT_MAX + EPOCH), [(1, 0)]);
+}
+
 #[test]
 fn transaction_costs_its_longer_branch() {
     let txn = |request: Request, success, failure| {
@@ -113,7 +145,7 @@ fn write_does_not_outwait_a_hung_checkpoint() {
     let mut admission = Numbered::new(now);
     admission.set_hold(WriteHold::Large);
     offer(&mut admission, 1, 1, BULK_BYTES_MIN);
-    assert_eq!(admission.tick(now + HELD_WAIT_MAX), [(1, 0)]);
+    assert_eq!(admission.tick(now + BUSY_WAIT_MAX), [(1, 0)]);
 }
 
 #[test]
