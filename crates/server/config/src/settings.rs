@@ -510,7 +510,7 @@ settings! {
             "No effect; accepted for etcd compatibility. quoin sizes its compaction \
              batches automatically.";
         "compaction-sleep-interval" compaction_sleep_interval: GoDuration = secs(0),
-            "No effect; accepted for etcd compatibility. quoin paces compaction automatically.";
+            "No effect; accepted for etcd compatibility. quoin compacts without blocking requests.";
         "watch-progress-notify-interval" watch_progress_notify_interval: GoDuration = secs(0),
             "Interval between progress notifications for watches that request them. 0 \
              means 10m; the minimum is 100ms.";
