@@ -13,7 +13,7 @@
 //! A member that is short of disk space does not wait for much to accumulate, and a failed
 //! checkpoint is repeated until it succeeds.
 //!
-//! If clients write faster than checkpoints can flush, the [`Backlog`] tells which writes must
+//! If clients write faster than checkpoints can flush, the [`Backlog`] decides which writes must
 //! wait. They wait only while a checkpoint or its follow-up work is in progress.
 
 use quoin_datadir::budget::{Demand, LogBacklog};

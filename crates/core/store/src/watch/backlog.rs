@@ -194,7 +194,7 @@ pub(super) fn is_dense(view: &View, from: i64, to: i64, events: usize) -> bool {
     records <= events.saturating_mul(DENSE_RECORDS_MAX)
 }
 
-/// Returns whether any of `keys` changed at or after main revision `since`. The answer is valid
+/// Returns whether any of `keys` changed at or after main revision `since`. The result is valid
 /// only if that revision is not compacted.
 pub(super) fn has_changed_since(view: &View, keys: &WatchedKeys, since: i64) -> bool {
     entries(view, keys, None, since).any(|entry| entry.modified() >= since)
