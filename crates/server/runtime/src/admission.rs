@@ -4,8 +4,9 @@
 //! admitted. Other writes wait here in one queue per connection, and the queues are served by
 //! deficit round robin. A flooding connection therefore waits behind its own writes.
 //!
-//! A slow disk takes as long to sync one window as several. Queued large writes therefore get at
-//! least one window per tick, up to [`WINDOWS_MAX`] in flight.
+//! A disk with slow syncs takes as long for one window as for several, so queued large writes get
+//! at least one window per tick. On a disk with little bandwidth, more would delay every write. No
+//! more is therefore in flight than has completed in the last two epochs.
 //!
 //! Writes also wait here while checkpoints fall behind ([`WriteHold`]). Large ones do so first, and
 //! small writes of other connections pass them.
@@ -33,10 +34,11 @@ const WINDOW: u64 = 2048;
 /// The number of entry bytes that cost as much as one operation. A full window then holds 4 MiB,
 /// which a disk writes in about 10 ms.
 const BYTES_PER_UNIT: usize = 2 << 10;
-/// The most windows in flight, if commits are slow.
-const WINDOWS_MAX: u64 = 8;
-/// Under a memory limit, they take at most this fraction of it.
-const WINDOWS_MEMORY_DIVISOR: usize = 32;
+/// The most windows in flight, if commits are slow. They must fit in the eighth of the backlog that
+/// lies between holding large writes and holding all.
+const WINDOWS_MAX: u64 = 4;
+/// Under a memory limit, that eighth is this fraction of the limit.
+const WINDOWS_MEMORY_DIVISOR: usize = 64;
 /// Writes of at least this many bytes are large.
 const BULK_BYTES_MIN: usize = 4 << 10;
 /// The cost that a connection may spend per round.
@@ -107,6 +109,9 @@ struct AdmissionWindow {
     /// The cost in flight from this epoch; `previous` holds that from the epoch before.
     current: u64,
     previous: u64,
+    /// The cost that has completed in this epoch, and in the one before.
+    completed: u64,
+    previously_completed: u64,
     /// The cost that has entered since the last tick without using `extra`.
     entered: u64,
     /// The cost that may enter a full window until the next tick.
@@ -173,6 +178,8 @@ impl<W> AdmissionController<W> {
             epoch_started_at: now,
             current: 0,
             previous: 0,
+            completed: 0,
+            previously_completed: 0,
             entered: 0,
             extra: 0,
             extended_max: WINDOWS_MAX * WINDOW,
@@ -281,23 +288,30 @@ impl<W> AdmissionController<W> {
         if self.waiting > 0 { self.window.hold } else { WriteHold::None }
     }
 
-    /// Releases a write's share of the window, unless its epoch has already expired.
+    /// Releases the share of a write that has its response.
+    pub(crate) fn release(&mut self, ticket: AdmissionTicket) {
+        let cost = self.cancel(ticket);
+        if cost > 0 {
+            self.window.completed += cost;
+            self.busy_at = Some(self.now);
+        }
+    }
+
+    /// Frees a write's share of the window and returns it, or returns 0 if its epoch has expired.
     ///
     /// Shares expire after two epochs, so that lost writes do not block others until they time out.
-    pub(crate) fn release(&mut self, ticket: AdmissionTicket) {
+    pub(crate) fn cancel(&mut self, ticket: AdmissionTicket) -> u64 {
         let age_epochs = self.window.epoch.wrapping_sub(ticket.epoch);
         let in_flight = match age_epochs {
             0 => &mut self.window.current,
             1 => &mut self.window.previous,
-            _ => return,
+            _ => return 0,
         };
 
         let cost = u64::from(ticket.cost);
         debug_assert!(cost <= *in_flight, "a ticket is released at most once");
         *in_flight -= cost;
-        if cost > 0 {
-            self.busy_at = Some(self.now);
-        }
+        cost
     }
 
     /// Advances the clock and the epoch. Removes and returns the writes that have been queued too
@@ -309,6 +323,7 @@ impl<W> AdmissionController<W> {
             window.epoch = window.epoch.wrapping_add(1);
             window.epoch_started_at = now;
             window.previous = std::mem::take(&mut window.current);
+            window.previously_completed = std::mem::take(&mut window.completed);
         }
 
         // Small writes are limited by the CPU rather than the disk, so more would only queue there.
@@ -355,7 +370,8 @@ impl AdmissionWindow {
     /// another.
     fn is_open(&self) -> bool {
         let in_flight = self.current + self.previous;
-        in_flight < WINDOW || (self.extra > 0 && in_flight < self.extended_max)
+        let extended = self.extended_max.min(self.completed + self.previously_completed);
+        in_flight < WINDOW || (self.extra > 0 && in_flight < extended)
     }
 
     /// Returns true if a write of `bytes` bytes must wait for a checkpoint.

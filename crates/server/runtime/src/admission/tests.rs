@@ -82,10 +82,15 @@ fn lost_writes_leave_the_window_and_queued_writes_expire() {
     assert_eq!((admission.waiting, admission.waiting_bytes, admission.schedule.len()), (0, 0, 0));
 }
 
-/// No write completes, as during a long sync. Returns the writes of 1 MiB that enter at each tick.
-fn admitted_per_tick(memory: MemoryBudget) -> Vec<usize> {
+/// After `completed` windows no write completes, as during a long sync. Returns the writes of 1 MiB
+/// that enter at each tick.
+fn admitted_per_tick(memory: MemoryBudget, completed: usize) -> Vec<usize> {
     let now = Instant::now();
-    let (mut admission, _) = full(now);
+    let (mut admission, mut ticket) = full(now);
+    for _ in 0..completed {
+        admission.release(ticket);
+        ticket = admission.window.enter(WINDOW as u32);
+    }
     admission.fit(memory, 0);
     offer(&mut admission, 1, 100, (1 << 20) - BYTES_PER_UNIT);
 
@@ -93,14 +98,21 @@ fn admitted_per_tick(memory: MemoryBudget) -> Vec<usize> {
         admission.tick(now + EPOCH / 20 * tick);
         admit(&mut admission).len()
     };
-    (1..=10).map(admit_at).collect()
+    (1..=6).map(admit_at).collect()
 }
 
 #[test]
 fn large_writes_get_more_windows_while_commits_are_slow() {
-    assert_eq!(admitted_per_tick(MemoryBudget::UNLIMITED), [0, 4, 4, 4, 4, 4, 4, 4, 0, 0]);
-    assert_eq!(admitted_per_tick(MemoryBudget::new(256 << 20))[..3], [0, 4, 0]);
-    assert_eq!(admitted_per_tick(MemoryBudget::new(128 << 20)), [0; 10]);
+    assert_eq!(admitted_per_tick(MemoryBudget::UNLIMITED, 9), [0, 4, 4, 4, 0, 0]);
+    assert_eq!(admitted_per_tick(MemoryBudget::new(512 << 20), 9), [0, 4, 0, 0, 0, 0]);
+    assert_eq!(admitted_per_tick(MemoryBudget::new(256 << 20), 9), [0; 6]);
+}
+
+/// On a disk that is hung or has little bandwidth, small writes would wait behind them.
+#[test]
+fn large_writes_get_no_more_windows_than_have_completed() {
+    assert_eq!(admitted_per_tick(MemoryBudget::UNLIMITED, 0), [0; 6]);
+    assert_eq!(admitted_per_tick(MemoryBudget::UNLIMITED, 2), [0, 4, 0, 0, 0, 0]);
 }
 
 #[test]

@@ -57,7 +57,7 @@ impl ConsensusThread {
         while let Some((write, ticket)) = self.admission.admit_next() {
             // Short waits are common under load, and asking may lock the client's connection.
             if write.arrival_tick < now && write.waiter.is_abandoned() {
-                self.admission.release(ticket);
+                self.admission.cancel(ticket);
                 rejections.add(write.fail(RequestFailure::NeverProposed));
             } else {
                 self.propose(write, ticket);
