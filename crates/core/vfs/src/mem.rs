@@ -22,7 +22,7 @@
 //!
 //! [`MemFs::stop_after`] halts the file system after a number of mutating operations, so that a
 //! test can crash a scenario at each of its steps. [`MemFs::split_writes`] adds a step for each
-//! page of a write. [`MemFs::kill`] ends only the process, so a later crash can still lose data.
+//! page of a write. [`MemFs::kill`] halts only the process, so a later crash can still lose data.
 
 mod content;
 mod directory;

@@ -13,7 +13,7 @@
 //!
 //! A log written by [`crate::Wal`] or etcd therefore always opens after a crash. Corruption after
 //! the synced mark goes undetected if it looks like a torn write: a zeroed sector, a length that
-//! points past the end of the file, or a last record that ends in zeros. Without a mark, the first
+//! points past the end of the file, or a last record with a zeroed tail. Without a mark, the first
 //! two apply to the whole last segment except its header, as in etcd.
 
 use std::path::{Path, PathBuf};

@@ -114,8 +114,8 @@ impl Tail {
         }
         debug_assert!(end <= self.zeroed, "records are written only over zeros");
 
-        // Use one call, which a kill cuts at a page boundary. If a call ended inside a record and
-        // inside a sector, a kill could leave a record that etcd reports as corrupt.
+        // Use one call, which a kill cuts at a page boundary. With several, a kill between two
+        // could leave a partly written sector, which etcd reports as corruption.
         self.file.write_at(bytes, self.end).repeatable("write", &self.path)?;
         self.end = end;
         Ok(())
