@@ -11,10 +11,9 @@
 //! lost write or second lock holder fails the test.
 //!
 //! In reading order: `scenario`, `accidents`, `run`, `observation`, `known`, `incident`,
-//! `trials`, `site`, `host`.
+//! `trials`, `site`.
 
 mod accidents;
-mod host;
 mod incident;
 mod known;
 mod observation;
@@ -26,6 +25,7 @@ mod trials;
 use std::fmt::Write as _;
 
 use quoin_tests::links;
+use quoin_tests::managed::Programs;
 use quoin_tests::programs::{is_upstream, repetitions, slow_tests, subject_etcd};
 use quoin_tests::seeds::{self, IsolatedTest};
 
@@ -33,7 +33,6 @@ use self::accidents::Accident;
 use self::known::{Difference, KnownCase, differences};
 use self::run::Step;
 use self::scenario::Scenario;
-use self::site::Programs;
 
 /// Selects the side and the seed that a process runs in its own namespaces.
 const RUN: &str = "PARITY_RUN";

@@ -6,10 +6,11 @@ use std::time::Duration;
 use quoin_tests::hung_disk::HungDisk;
 use quoin_tests::install::succeed;
 use quoin_tests::links::address;
+use quoin_tests::managed::Goal;
 
 use super::accidents::Accident::*;
 use super::scenario::Incident;
-use super::site::{BACKUP, Goal, Site, authority};
+use super::site::{BACKUP, Site, authority};
 use super::trials;
 
 /// Long enough for a member's periodic work to meet what the operator has done.
@@ -22,6 +23,7 @@ const DELETED: [&str; 3] = ["data/member/wal/*", "data/member/snap/db", "data"];
 impl Incident {
     pub(super) fn strike(self, site: &mut Site) -> Goal {
         let Self { victim, variant, .. } = self;
+        let next = site.next(victim);
         let host = &site.hosts[victim];
         match self.accident {
             DeletedTemporaryFiles => delete_temporary_files(site, victim),
@@ -49,7 +51,7 @@ impl Incident {
             RevertedToSoleMember => revert(site, 0, "cp -a ../alone data"),
             RevertedBeforeReplacement => {
                 copy_volume(site, victim, "earlier")?;
-                site.replace(site.next(victim), victim)?;
+                site.replace(next, victim)?;
                 revert(site, victim, "cp -a ../earlier data");
             }
             FormerMembersReturn => {
@@ -59,7 +61,7 @@ impl Incident {
             }
             ForcedTwice => {
                 force(site, victim)?;
-                site.join(site.next(victim), victim)?;
+                site.join(next, victim)?;
                 return force(site, victim);
             }
             NewConnectionsRejected | InboundRejected | SilentNameServer => {
@@ -76,7 +78,7 @@ impl Incident {
             }
             MemberDown => site.power_off(victim),
             RollingRestart => return restart_in_turn(site),
-            Replacement => return site.replace(victim, site.next(victim)),
+            Replacement => return site.replace(victim, next),
             PowerCut => site.cut_power(|_| ()),
         }
         Ok(())
@@ -137,7 +139,8 @@ impl Incident {
         let other = authority(&site.cluster.dir().join(format!("{:?}", self.accident)));
         if self.accident == StagedCa {
             host.install(&other.path("ca.pem"), "ca.pem");
-            return site.restart(site.next(self.victim));
+            let next = site.next(self.victim);
+            return site.restart(next);
         }
 
         let (certificate, key) = match self.variant % 3 {

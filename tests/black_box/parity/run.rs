@@ -3,13 +3,14 @@
 use std::fs;
 use std::time::Duration;
 
+use quoin_tests::managed::{Goal, Programs};
 use quoin_tests::member_files;
 
 use super::accidents::Accident;
 use super::incident::copy_volume;
 use super::observation::{Check, Observation};
 use super::scenario::{Incident, Scenario};
-use super::site::{BACKUP, Goal, Programs, Site};
+use super::site::{BACKUP, Site};
 
 /// Starts each line of output that describes a step.
 const STEP: &str = "step ";

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use quoin_tests::http::{Connection, Request};
 use quoin_tests::hung_disk::HungDisk;
+use quoin_tests::managed::Goal;
 
-use super::site::{Goal, Site};
+use super::site::Site;
 
 const SLOW_SYNC: Duration = Duration::from_millis(1600);
 const SLOW_WRITES: usize = 4;

@@ -1,18 +1,22 @@
 //! The machine around one member: its volume, its user and its memory limit.
+//!
+//! All methods panic if a command fails or a file cannot be written.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use quoin_tests::cgroup::MemoryCgroup;
-use quoin_tests::install::succeed;
-use quoin_tests::temp_dir::TempDir;
+use crate::cgroup::MemoryCgroup;
+use crate::install::succeed;
+use crate::temp_dir::TempDir;
 
 const NOBODY: &str = "65534";
 const MEMORY_LIMIT_BYTES: u64 = 128 << 20;
 
-pub(super) struct Host {
+/// A machine, whose files are removed on drop.
+#[derive(Debug)]
+pub struct Host {
     is_mounted: bool,
     runs_as_root: bool,
     cgroup: Option<MemoryCgroup>,
@@ -20,16 +24,17 @@ pub(super) struct Host {
 }
 
 impl Host {
-    pub(super) fn new(runs_as_root: bool) -> Self {
+    /// Creates a host with an empty volume. Its service runs as `nobody` unless `runs_as_root`.
+    pub fn new(runs_as_root: bool) -> Self {
         let host =
             Self { is_mounted: false, runs_as_root, cgroup: None, dir: TempDir::new("host") };
-        fs::create_dir(host.volume()).unwrap();
+        fs::create_dir(host.volume()).expect("a new directory");
         host.hand_over();
         host
     }
 
     /// Makes the volume an ext4 file system of 10 GiB, which reserves a share for root.
-    pub(super) fn mount_ext4(&mut self, reserved_percent: u32) {
+    pub fn mount_ext4(&mut self, reserved_percent: u32) {
         self.shell("truncate -s 10G ../image");
         self.shell(&format!("mkfs.ext4 -q -m {reserved_percent} -E lazy_journal_init=1 ../image"));
         self.shell("mount -o loop,noinit_itable ../image .");
@@ -38,11 +43,12 @@ impl Host {
     }
 
     /// Returns the path of a file that is not on the volume.
-    pub(super) fn file(&self, name: &str) -> PathBuf {
+    pub fn file(&self, name: &str) -> PathBuf {
         self.dir.join(name)
     }
 
-    pub(super) fn data_dir(&self) -> PathBuf {
+    /// Returns the member's data directory.
+    pub fn data_dir(&self) -> PathBuf {
         self.volume().join("data")
     }
 
@@ -51,17 +57,17 @@ impl Host {
     }
 
     /// Runs a command line at the root of the volume, where the data directory is `data`.
-    pub(super) fn shell(&self, line: &str) {
+    pub fn shell(&self, line: &str) {
         succeed(Command::new("sh").args(["-c", line]).current_dir(self.volume()));
     }
 
     /// Copies `source` to the host's file `name`, which any user can read.
-    pub(super) fn install(&self, source: &str, name: &str) {
+    pub fn install(&self, source: &str, name: &str) {
         succeed(Command::new("install").args(["-m", "644", source]).arg(self.file(name)));
     }
 
     /// Gives the volume and its files to the member's user.
-    pub(super) fn hand_over(&self) {
+    pub fn hand_over(&self) {
         if !self.runs_as_root {
             // A running member may delete a file before `chown` reaches it.
             self.shell(&format!("chown -fR {NOBODY}:{NOBODY} . || true"));
@@ -69,20 +75,20 @@ impl Host {
     }
 
     /// Gives another program's file all the space that `df` shows as available.
-    pub(super) fn fill(&self) {
+    pub fn fill(&self) {
         assert!(self.is_mounted, "only the host's own file system may be filled");
-        let space = rustix::fs::statvfs(self.volume()).unwrap();
+        let space = rustix::fs::statvfs(self.volume()).expect("the volume is mounted");
         // This fails for the last blocks if the member takes one meanwhile, and keeps the others.
         self.shell(&format!("fallocate -l {} neighbor || true", space.f_bavail * space.f_frsize));
     }
 
     /// Creates the cgroup that the next [`Self::service`] runs in.
-    pub(super) fn limit_memory(&mut self) {
+    pub fn limit_memory(&mut self) {
         self.cgroup = Some(MemoryCgroup::new(MEMORY_LIMIT_BYTES));
     }
 
     /// Writes a script that runs `program` as this host's service does, and returns its path.
-    pub(super) fn service(&self, program: &Path) -> PathBuf {
+    pub fn service(&self, program: &Path) -> PathBuf {
         let mut script = "#!/bin/sh -e\n".to_owned();
         if let Some(cgroup) = &self.cgroup {
             script += &cgroup.enter_command();
@@ -94,8 +100,8 @@ impl Host {
         script += &format!("'{}' \"$@\"\n", program.display());
 
         let path = self.file("service");
-        fs::write(&path, script).unwrap();
-        fs::set_permissions(&path, Permissions::from_mode(0o755)).unwrap();
+        fs::write(&path, script).expect("the directory is writable");
+        fs::set_permissions(&path, Permissions::from_mode(0o755)).expect("our file");
         path
     }
 }
