@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quoin_api::etcdserverpb::DowngradeRequest;
 use quoin_api::etcdserverpb::downgrade_request::DowngradeAction;
+use quoin_tests::blocking::BlockingClient;
 use quoin_tests::cluster::{Cluster, Member, leader_known_to, retry_until_ready};
 use quoin_tests::ledger::Ledger;
 use quoin_tests::load::runtime;
@@ -177,6 +178,65 @@ fn corruption_checks_pass_in_a_mixed_cluster() {
         server.expect_log(line);
     }
     assert_eq!(ctl.ok(&["alarm", "list"]), "");
+}
+
+/// Only one member has `CompactHashCheck`: first etcd, then quoin. The others hash the compactions
+/// of a large store for it, and stop when it drops the gate.
+#[test]
+fn members_hash_compactions_while_a_peer_checks_them() {
+    const CHECKER: usize = 2;
+    let (subject, reference) = (programs::subject_etcd(), programs::reference_etcd());
+    let has_gates = programs::etcd_version(&reference).minor >= 6;
+    let first = if has_gates { reference } else { subject.clone() };
+    let mut cluster = Cluster::prepare_mixed(&[subject.clone(), subject.clone(), first], "checker");
+    cluster.members[CHECKER].set("compact-hash-check-time", "1000000000");
+    cluster.members[CHECKER].set("feature-gates", "CompactHashCheck=true");
+    cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
+
+    let client = BlockingClient::new(&cluster.members[0].client_url);
+    for key in 0..40 {
+        wait::until_ok("a put", || client.put(&format!("key/{key}"), &vec![7; 500_000]));
+    }
+
+    // A member needs a round of polling to notice a change, so compact until both have.
+    let compact_until = |cluster: &mut Cluster, is_hashed: bool| {
+        wait::until_ok("both members have noticed the gate", || {
+            let revision = client.put("key", b"value").map_err(|error| error.to_string())?;
+            client.compact().map_err(|error| error.to_string())?;
+            let end = format!(r#"scheduled compaction","compact-revision":{revision},"#);
+            for position in 0..CHECKER {
+                cluster.wait_log(position, &end);
+                let log = cluster.log(position);
+                let line = log.lines().find(|line| line.contains(&end)).expect("a logged end");
+                if line.contains(r#""hash":"#) != is_hashed {
+                    return Err(line.to_owned());
+                }
+            }
+            Ok(revision)
+        })
+    };
+    let check = |cluster: &mut Cluster| {
+        let ctl = cluster.reference_ctl(0);
+        wait::until("the checker leads", || {
+            let leader = cluster.leader_blocking();
+            cluster.reference_ctl(leader).run(&["move-leader", &ctl.member_id("m3")]);
+            cluster.leader_blocking() == CHECKER
+        });
+        let revision = compact_until(cluster, true);
+        let checked = format!(r#"cluster","number-of-peers-checked":2,"revision":{revision},"#);
+        cluster.wait_log(CHECKER, &checked);
+        assert_eq!(ctl.ok(&["alarm", "list"]), "");
+    };
+
+    check(&mut cluster);
+
+    cluster.members[CHECKER].unset("feature-gates");
+    cluster.switch(CHECKER, &subject);
+    compact_until(&mut cluster, false);
+
+    cluster.members[CHECKER].set("feature-gates", "CompactHashCheck=true");
+    cluster.switch(CHECKER, &subject);
+    check(&mut cluster);
 }
 
 /// A downgrade lowers the cluster version until it is canceled.

@@ -7,11 +7,13 @@ use prost::Message as _;
 use quoin_api::etcdserverpb::kv_client::KvClient;
 use quoin_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use quoin_api::etcdserverpb::{CompactionRequest, HashKvRequest, PutRequest};
+use quoin_tests::blocking::BlockingClient;
 use quoin_tests::cluster::Cluster;
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::frames::{DATA, END_STREAM, Frame, RawConnection, SETTINGS, WINDOW_UPDATE};
 use quoin_tests::load::runtime;
 use quoin_tests::metrics::page;
+use quoin_tests::rng::Rng;
 use quoin_tests::{programs, rpc, wait};
 
 /// Timeout for background effects, allowing for a busy machine.
@@ -127,6 +129,44 @@ fn history_is_compacted_by_age() {
     let read = || complaint(&ctl, &["get", "key", "--rev=2"]);
     wait::until_value("revision 2 is compacted", read, |error| error.as_deref() == Some(COMPACTED));
     assert_eq!(ctl.ok(&["get", "key"]), "key\nnew\n");
+}
+
+/// A default member does not hash the compactions of a large store. `HashKV` at that revision then
+/// returns what etcd returns after a restart.
+#[test]
+fn compaction_of_a_large_store_reads_no_records() {
+    const VALUES: usize = 40;
+    const VALUE_BYTES: usize = 500_000;
+    let fill = |url: &str| {
+        let (client, mut rng) = (BlockingClient::new(url), Rng::new(1));
+        for key in 0..VALUES {
+            client.put(&format!("key/{key}"), &rng.bytes(VALUE_BYTES)).expect("a put");
+        }
+        client.advance(30);
+        client.latest_hash().1
+    };
+
+    // Checkpoints move the records to files, which two background jobs would also read.
+    let settings = [("snapshot-count", "10"), ("snap-db-max-age", "0"), ("scrub-interval", "0")];
+    let (mut subject, url) = Cluster::alone(&programs::subject_etcd(), "unhashed", &settings);
+    let revision = fill(&url);
+    subject.stop(0);
+    subject.restart(0);
+
+    let client = BlockingClient::new(&url);
+    let before = subject.server(0).io_field("rchar:");
+    client.compact().expect("a compaction");
+    let read_bytes = subject.server(0).io_field("rchar:") - before;
+    assert!(read_bytes < (VALUES * VALUE_BYTES / 10) as u64, "the member read {read_bytes} bytes");
+    subject.wait_log(0, &format!(r#"scheduled compaction","compact-revision":{revision},"#));
+
+    let (mut reference, url) = Cluster::alone(&programs::reference_etcd(), "unhashed-etcd", &[]);
+    assert_eq!(fill(&url), revision);
+    BlockingClient::new(&url).compact().expect("a compaction");
+    reference.stop(0);
+    reference.restart(0);
+    // The current revision is the compacted one, which etcd 3.4 rejects if the request names it.
+    assert_eq!(client.hash(revision), BlockingClient::new(&url).hash(0));
 }
 
 /// The member must notify the hashing thread before it responds to a physical compaction.

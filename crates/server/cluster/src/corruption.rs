@@ -9,7 +9,8 @@
 //! In addition, quoin members continuously compare their state hashes (`state_check`).
 //!
 //! Members that are unreachable, behind or ahead are skipped, because hashes are comparable only
-//! over the same revision range.
+//! over the same revision range. `peer_view` makes the other members hash their compactions if this
+//! one has `CompactHashCheck`.
 //!
 //! See `hash_kv` for the peer request. The store decides which requests the alarm blocks.
 

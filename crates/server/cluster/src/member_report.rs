@@ -23,6 +23,8 @@ pub struct MemberReport {
     pub state: MemberState,
     /// `None` for etcd and older releases.
     pub evidence: Option<HealthEvidence>,
+    /// Whether it has `CompactHashCheck`. `None` for etcd and older releases.
+    pub(crate) checks_compactions: Option<bool>,
     /// Whether its disk budget is under pressure. A header carries this.
     #[serde(skip)]
     pub(crate) lacks_space: bool,
@@ -64,7 +66,7 @@ struct MemberStateFields {
 
 impl From<MemberState> for MemberReport {
     fn from(state: MemberState) -> Self {
-        Self { state, evidence: None, lacks_space: false }
+        Self { state, evidence: None, checks_compactions: None, lacks_space: false }
     }
 }
 
@@ -73,6 +75,11 @@ impl MemberReport {
     /// evidence, which counts as having observed no fault.
     pub(crate) fn of_voter(&self, id: u64) -> VoterReport {
         VoterReport::new(id, &self.state, self.evidence.clone().unwrap_or_default())
+    }
+
+    /// Returns whether the member may ask for compaction hashes when it leads.
+    pub(crate) fn may_check_compactions(&self) -> bool {
+        self.checks_compactions != Some(false)
     }
 
     /// Encodes the report of member `member_id`.
@@ -145,7 +152,8 @@ mod tests {
     #[tokio::test]
     async fn only_the_expected_member_is_believed() {
         let state = MemberState { revision: 9, leader: u64::MAX, ..MemberState::default() };
-        let report = MemberReport { lacks_space: true, ..state.into() };
+        let checks_compactions = Some(false);
+        let report = MemberReport { checks_compactions, lacks_space: true, ..state.into() };
         let url = serve(&report.to_response(1, 2), 3).await;
 
         assert_eq!(fetch_from(&[&url], 1, 2).await, Ok(report));
@@ -169,5 +177,6 @@ mod tests {
     fn unknown_and_missing_fields_are_tolerated() {
         let report: MemberReport = serde_json::from_str(r#"{"revision":3,"later":1}"#).unwrap();
         assert_eq!(report, MemberState { revision: 3, ..MemberState::default() }.into());
+        assert!(report.may_check_compactions(), "an older release expects every hash");
     }
 }

@@ -92,7 +92,9 @@ impl MemberStates {
             ..MemberState::default()
         };
         let lacks_space = member.space.pressure() != Pressure::Ample;
-        MemberReport { state, evidence: Some(self.sources.gather()), lacks_space }
+        let checks_compactions = Some(member.hashes.has_check());
+        let evidence = Some(self.sources.gather());
+        MemberReport { state, evidence, checks_compactions, lacks_space }
     }
 
     /// Returns each member with its state, from a round that completed after this call started.

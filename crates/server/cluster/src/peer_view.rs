@@ -1,9 +1,10 @@
 //! This member's view of the others, and the one task that polls them.
 //!
 //! The cluster version, downgrades, the v2 API, the health model and membership changes read it.
-//! A decision that needs the present state asks through it, which also updates it.
+//! A decision that needs the present state asks through it, which also updates it. The polling task
+//! also records whether a peer may need this member's compaction hashes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -57,6 +58,16 @@ impl PeerRound {
         let version = |report: &Result<_, _>| PeerVersion::of(report.as_ref().ok()?);
         self.reports.iter().map(|(id, report)| (*id, version(report))).collect()
     }
+
+    /// Returns the peers that may run `CompactHashCheck`. A peer that did not respond counts if it
+    /// is in `previous`, the result of the last round.
+    fn compaction_checkers(&self, previous: &BTreeSet<u64>) -> BTreeSet<u64> {
+        let checkers = self.reports.iter().filter(|(id, report)| match report {
+            Ok(report) => report.may_check_compactions(),
+            Err(_) => previous.contains(id),
+        });
+        checkers.map(|(id, _)| *id).collect()
+    }
 }
 
 impl PeerView {
@@ -68,10 +79,14 @@ impl PeerView {
 
     /// Polls the peers. Never returns.
     pub async fn run(self: Arc<Self>) {
+        let mut checkers = BTreeSet::new();
         loop {
             let elections = self.member.leader_changes.count();
             let started = Instant::now();
-            self.round.send_replace(self.ask_all().await);
+            let round = self.ask_all().await;
+            checkers = round.compaction_checkers(&checkers);
+            self.member.hashes.set_peer_may_check(!checkers.is_empty());
+            self.round.send_replace(round);
 
             let is_decided = self.member.peek().membership().version().is_some();
             let is_complete = self.last_versions().values().all(Option::is_some);
@@ -158,5 +173,35 @@ impl PeerView {
         let known = self.versions.lock();
         let others = view.membership().members().filter(|other| other.id != self.member.id);
         others.map(|other| (other.id, known.get(&other.id).copied())).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quoin_api::quoinpb::MemberState;
+
+    use super::*;
+
+    #[test]
+    fn peer_counts_as_a_checker_until_it_denies_that_or_leaves() {
+        let report = |checks_compactions| {
+            Ok(MemberReport { checks_compactions, ..MemberState::default().into() })
+        };
+        let silent = Err(ReportFailure { url: String::new(), error: PeerError::TimedOut });
+
+        let mut checkers = BTreeSet::new();
+        for (step, response, expected) in [
+            ("never seen", Some(silent.clone()), false),
+            ("etcd", Some(report(None)), true),
+            ("stopped", Some(silent.clone()), true),
+            ("quoin", Some(report(Some(false))), false),
+            ("stopped again", Some(silent), false),
+            ("quoin with the gate", Some(report(Some(true))), true),
+            ("removed", None, false),
+        ] {
+            let reports = response.into_iter().map(|response| (2, response)).collect();
+            checkers = PeerRound { as_leader: false, reports }.compaction_checkers(&checkers);
+            assert_eq!(checkers.contains(&2), expected, "{step}");
+        }
     }
 }

@@ -36,7 +36,7 @@ pub(super) async fn range_stream(
 }
 
 /// Proposes a compaction. With `physical`, also waits until this member has dropped the compacted
-/// records and computed the compaction's hash.
+/// records and computed the compaction's hash, if it gets one.
 pub(super) async fn compact(
     services: &Arc<Services>,
     request: CompactionRequest,

@@ -25,7 +25,7 @@ use quoin_node::{
     TurnCounts,
 };
 use quoin_raft::{Message, NodeId, Notice, SnapshotMeta, StepError};
-use quoin_store::{AuthChange, V2Changes, View};
+use quoin_store::{AuthChange, CompactionHash, V2Changes, View};
 use quoin_wal::Wal;
 
 use crate::admission::AdmissionController;
@@ -33,7 +33,7 @@ use crate::channel;
 use crate::corruption::FindingKind;
 use crate::disk_jobs::{DiskJobs, DiskSettings};
 use crate::halt::{Halted, halt};
-use crate::hashes::{CompactionHashes, store_bytes};
+use crate::hashes::{AppliedCompaction, CompactionHashes, store_bytes};
 use crate::inputs::{Input, InputReceiver, InputSender, QueuedInput};
 use crate::log_thread::{LogThread, SlowSyncs};
 use crate::member::NodeHandle;
@@ -170,6 +170,7 @@ pub fn start(
         turn_started_at: Instant::now(),
         last_leader_tick: None,
         compacted_at: None,
+        unhashed: None,
         read_corruptions: BTreeSet::new(),
         is_embedded: quoin_critical_task::is_embedded(),
         is_replaying: true,
@@ -237,6 +238,8 @@ struct ConsensusThread {
     last_leader_tick: Option<Instant>,
     /// The time at which the compaction that is still in progress was applied.
     compacted_at: Option<Instant>,
+    /// A compaction without a hash, whose end is logged once its garbage is collected.
+    unhashed: Option<AppliedCompaction>,
     /// The read errors that have been reported.
     read_corruptions: BTreeSet<String>,
     is_embedded: bool,
@@ -503,14 +506,37 @@ impl ConsensusThread {
         }
     }
 
-    /// Records the compaction metrics once the view has no garbage left to collect.
+    /// Hashes an applied compaction, if the hash is needed.
+    fn handle_compaction(&mut self, hash: CompactionHash) {
+        let view = self.node.store().view();
+        // Garbage collection continues for both compactions, so the earlier one has no end of its
+        // own.
+        self.log_unhashed(&view);
+
+        let bytes = store_bytes(&view);
+        if self.deps.hashes.should_compute(bytes) {
+            self.deps.hashes.compute(hash, bytes);
+        } else {
+            self.unhashed = Some(AppliedCompaction::new(&hash));
+            // The garbage of a store with few keys is gone before this event.
+            self.note_compaction(&view);
+        }
+    }
+
+    fn log_unhashed(&mut self, view: &View) {
+        if let Some(compaction) = self.unhashed.take() {
+            compaction.log_end(None, store_bytes(view));
+        }
+    }
+
+    /// Records the end of a compaction once the view has no garbage left to collect.
     fn note_compaction(&mut self, view: &View) {
-        let Some(started_at) = self.compacted_at else { return };
         if view.has_garbage() {
             return;
         }
-        self.compacted_at = None;
+        self.log_unhashed(view);
 
+        let Some(started_at) = self.compacted_at.take() else { return };
         let metrics = &self.deps.member.metrics.store;
         metrics.compaction.observe(started_at.elapsed());
         metrics.compacted_at_s.store(seconds_since_epoch(), Ordering::Relaxed);
@@ -661,10 +687,7 @@ impl Environment for ConsensusThread {
                     self.node.backfilled(None);
                 }
             }
-            NodeEvent::Compacted(hash) => {
-                let bytes = store_bytes(&self.node.store().view());
-                self.deps.hashes.compute(hash, bytes);
-            }
+            NodeEvent::Compacted(hash) => self.handle_compaction(hash),
             NodeEvent::StateHashed(point) => self.deps.member.state_points.push(point),
             // Tokens expire with the process that issued them, so replayed entries must not revive
             // them.

@@ -14,7 +14,7 @@ use quoin_cluster::standing::StandingStart;
 use quoin_cluster::wall_clock::now_ms;
 use quoin_cluster::witness::WitnessClient;
 use quoin_cluster::{MemberChanges, PeerView, Peers, SendRate, StateMonitor, join};
-use quoin_config::{Config, url_strings, version};
+use quoin_config::{Config, Feature, url_strings, version};
 use quoin_datadir::budget::{Budget, Writer};
 use quoin_datadir::etcd_db::EtcdDb;
 use quoin_datadir::{DataDir, Rebuild};
@@ -26,8 +26,8 @@ use quoin_node::recover::Recovered;
 use quoin_node::standing::Standing;
 use quoin_peer::{self as peer, Dialer, Transport};
 use quoin_runtime::{
-    Dependencies, DiskSettings, InputSender, NodeHandle, NodeThreads, PeerNetwork, RequestLimits,
-    RuntimeWaiters, input_channel,
+    CompactionHashes, Dependencies, DiskSettings, InputSender, NodeHandle, NodeThreads,
+    PeerNetwork, RequestLimits, RuntimeWaiters, input_channel,
 };
 use quoin_vfs::FileSystem;
 use tokio::runtime::Handle;
@@ -225,6 +225,8 @@ fn new_member(
     let mut member =
         NodeHandle::new(metadata.node.0, metadata.cluster, limits, metrics, ids, inputs, view);
     member.space = Arc::clone(recovered.budget.gauge());
+    let has_check = config.feature_gates.enabled(Feature::CompactHashCheck);
+    member.hashes = Arc::new(CompactionHashes::new(has_check));
     member
 }
 
