@@ -1,7 +1,7 @@
 //! Chooses a backend server for each connection and tracks which servers are unreachable.
 //!
 //! Invariants:
-//! - An unreachable server gets no connections until a retry reaches it.
+//! - An unreachable server is tried again after the retry delay, or when no other is reachable.
 //! - Each connection attempt times out after [`CONNECT_TIMEOUT`].
 
 use std::sync::Arc;
@@ -58,6 +58,22 @@ impl BackendPool {
     /// Connects to the next active server, and fails over to others. Returns `None` if none is
     /// reachable.
     pub(crate) async fn connect(&self) -> Option<TcpStream> {
+        let mut inactive: Vec<_> = self.all.iter().filter(|server| !server.is_active()).collect();
+        if let Some(stream) = self.connect_active().await {
+            return Some(stream);
+        }
+
+        // A rolling restart can deactivate every server within one retry delay.
+        inactive.sort_by_key(|server| server.endpoint.priority);
+        for server in inactive {
+            if let Ok(stream) = server.activate().await {
+                return Some(stream);
+            }
+        }
+        None
+    }
+
+    async fn connect_active(&self) -> Option<TcpStream> {
         // Each failure deactivates a server, so one attempt per server is enough.
         for _ in &self.all {
             let server = self.choose()?;
@@ -124,17 +140,19 @@ impl BackendServer {
         (u64::from(self.endpoint.weight) * 100).max(1)
     }
 
+    /// Connects to an inactive server, and activates it if that succeeds.
+    async fn activate(&self) -> Result<TcpStream, String> {
+        let stream = connect(&self.endpoint.address).await?;
+        if !self.is_active.swap(true, Ordering::Relaxed) {
+            log::info!("activated", "address" => &self.endpoint.address);
+        }
+        Ok(stream)
+    }
+
     async fn retry(self: Arc<Self>, retry_delay: Duration) {
-        match connect(&self.endpoint.address).await {
-            Ok(_) => {
-                self.is_active.store(true, Ordering::Relaxed);
-                log::info!("activated", "address" => &self.endpoint.address);
-            }
-            Err(reason) => {
-                log::warn!("failed to activate endpoint (stay inactive for another interval)",
-                    "address" => &self.endpoint.address, "interval" => retry_delay,
-                    "error" => reason);
-            }
+        if let Err(reason) = self.activate().await {
+            log::warn!("failed to activate endpoint (stay inactive for another interval)",
+                "address" => &self.endpoint.address, "interval" => retry_delay, "error" => reason);
         }
     }
 }

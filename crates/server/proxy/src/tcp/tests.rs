@@ -81,6 +81,24 @@ async fn round_robin_skips_failed_servers_until_they_recover() {
     drop((one, two));
 }
 
+/// Both servers restart in turn, within one retry delay.
+#[tokio::test]
+async fn failed_server_is_tried_at_once_when_no_other_is_reachable() {
+    let (one, one_address) = listener().await;
+    let (two, two_address) = listener().await;
+    let servers = servers(&[&one_address, &two_address], LONG);
+
+    drop(one);
+    servers.connect().await.unwrap();
+    assert_eq!(servers.active(), [&two_address]);
+
+    let _back = TcpListener::bind(&one_address).await.unwrap();
+    drop(two);
+    let reached = servers.connect().await.unwrap().peer_addr().unwrap().to_string();
+    assert_eq!(reached, one_address);
+    assert_eq!(servers.active(), [&one_address]);
+}
+
 #[tokio::test]
 async fn selection_follows_srv_priority_and_weight() {
     let (often, often_address) = listener().await;
