@@ -344,3 +344,22 @@ fn require_leader_calls_fail_without_a_leader() {
         kv.range(range).await.expect("a read that does not require a leader");
     });
 }
+
+/// A stopping member closes a session's stream with an error, and does not wait for the client.
+#[test]
+fn keep_alive_stream_closes_when_the_member_stops() {
+    let (mut cluster, url) = Cluster::alone(&programs::subject_etcd(), "lease-stop", &[]);
+    runtime().block_on(async {
+        let (id, _) = grant(&url, 0, 600).await.unwrap();
+        let requests =
+            tokio_stream::once(LeaseKeepAliveRequest { id }).chain(tokio_stream::pending());
+        let mut lease = rpc::lease(rpc::channel(&url, SOON));
+        let mut responses = lease.lease_keep_alive(requests).await.unwrap().into_inner();
+        assert_eq!(responses.message().await.unwrap().unwrap().ttl, 600);
+
+        let stopped = tokio::task::spawn_blocking(move || cluster.stop(0));
+        let end = responses.message().await.expect_err("the member stops");
+        assert_eq!(end.message(), "etcdserver: server stopped");
+        stopped.await.expect("the member exits in time");
+    });
+}

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use quoin_tests::cluster::{Cluster, Member};
 use quoin_tests::ctl::Etcdctl;
+use quoin_tests::http::{Connection, Request};
 use quoin_tests::metrics::page;
 use quoin_tests::programs::{subject_etcd, subject_etcdctl, subject_etcdutl};
 use quoin_tests::server::{Launch, Server, shell_code};
@@ -162,4 +163,25 @@ fn in_flight_write_survives_sigterm() {
     cluster.server(1).signal(Signal::CONT);
     assert_eq!(put.join().unwrap().stdout, "OK\n");
     cluster.server(0).wait_exit(Duration::from_secs(30)).expect("the member exits");
+}
+
+/// Without the header, the client would send its next request into a socket that closes.
+#[test]
+fn last_response_before_a_stop_closes_its_connection() {
+    let mut cluster =
+        Cluster::start_with(&subject_etcd(), 2, "last-response", &[("election-timeout", "4000")]);
+    let url = cluster.endpoints().remove(0);
+    cluster.server(1).signal(Signal::STOP);
+    let mut connection = Connection::new(&url);
+    let request = Request::new("POST", "/v3/kv/put").body("application/json", r#"{"key": "aw=="}"#);
+    let put = std::thread::spawn(move || connection.send(&request));
+    let pending = || page(&url).value("etcd_server_proposals_pending", &[]) > 0.0;
+    wait::until("the write is proposed", pending);
+
+    cluster.server(0).signal(Signal::TERM);
+    wait::until("the port is closed", || TcpStream::connect(url.replace("http://", "")).is_err());
+    cluster.server(1).signal(Signal::CONT);
+
+    let head = put.join().unwrap().unwrap().head;
+    assert_eq!((head.status, head.header("Connection")), (200, Some("close")));
 }

@@ -199,12 +199,19 @@ impl Http1Connection {
 
         // A client behind a load balancer reaches another member only with a new connection.
         let is_closing = response.headers().contains_key(http::header::CONNECTION)
-            || self.router.member.is_withdrawn();
+            || self.router.member.is_withdrawn()
+            || self.is_stopping();
         let keeps_alive = keeps_alive && is_body_read && !is_closing;
         let responded = self.respond(response, &method, version, keeps_alive);
         let Some(cutoff) = cutoff else { return responded.await };
         let responded = Box::pin(tokio::time::timeout_at(cutoff, responded)).await;
         responded.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+    }
+
+    /// Returns whether a response must announce the end of the connection. The client would
+    /// otherwise send its next request into a socket that is about to close.
+    fn is_stopping(&self) -> bool {
+        *self.router.services.stopped.borrow()
     }
 
     fn cluster_id(&self) -> u64 {
@@ -228,6 +235,7 @@ impl Http1Connection {
             && keeps_alive
             && version == http::Version::HTTP_11
             && self.router.is_serving()
+            && !self.is_stopping()
         {
             match self.try_v2_fast_path(&method, &target, &headers, &first).await {
                 Some(FastPathResponse::Key(reply)) => return Ok(HandlerOutput::Key(reply)),

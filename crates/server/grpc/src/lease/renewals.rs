@@ -37,6 +37,8 @@ pub(crate) struct Renewals<B> {
     /// Completes when the member has had no leader for too long. Set only if the client requires a
     /// leader.
     leader_lost: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    /// Completes when the member shuts down.
+    stopped: Pin<Box<dyn Future<Output = ()> + Send>>,
 }
 
 /// The state shared between a stream and the callbacks of its in-flight renewals.
@@ -72,12 +74,16 @@ where
         let leader_lost =
             if needs_leader { Some(leader_lost(member, election).fuse().boxed()) } else { None };
 
+        let mut stopped = services.stopped.clone();
+        let stopped = async move { drop(stopped.wait_for(|is_stopped| *is_stopped).await) };
+
         let services = Arc::clone(services);
         let state = Mutex::default();
         Self {
             requests: Some(requests),
             queue: Arc::new(RenewalQueue { services, caller, state }),
             leader_lost,
+            stopped: stopped.fuse().boxed(),
         }
     }
 
@@ -119,7 +125,8 @@ where
         }
 
         self.take_requests(context);
-        let mut state = self.queue.state.lock();
+        let this = &mut *self;
+        let mut state = this.queue.state.lock();
         // Only the front slot can be sent. The waker is stored under the same lock that `complete`
         // takes, so no wakeup is lost.
         match state.slots.front_mut().map(Option::take) {
@@ -128,7 +135,13 @@ where
                 state.first += 1;
                 Poll::Ready(Some(result))
             }
-            None if self.requests.is_none() => Poll::Ready(None),
+            None if this.requests.is_none() => Poll::Ready(None),
+            // A session's stream never ends by itself, and would keep a stopping member's port
+            // closed for the whole grace period. A stream still gets its first renewal.
+            None if state.first > 0 && this.stopped.as_mut().poll(context).is_ready() => {
+                this.requests = None;
+                Poll::Ready(Some(Err(Error::Stopped.into())))
+            }
             Some(None) | None => {
                 state.stream = Some(context.waker().clone());
                 Poll::Pending
