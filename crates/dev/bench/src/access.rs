@@ -34,7 +34,7 @@ impl ClientSecurity {
     }
 
     /// Like [`Self::with_tls`], but also presents a client certificate.
-    pub(crate) fn with_mutual_tls(
+    pub fn with_mutual_tls(
         self,
         trusted: &Path,
         certificate: &Path,

@@ -31,6 +31,7 @@ pub use lists::ListOptions;
 use objects::ObjectCatalog;
 pub use population::ObjectCounts;
 use population::Population;
+pub use preload::{FillOptions, fill};
 pub use samples::{SampleOptions, write_samples};
 pub use traffic::TrafficOptions;
 pub use writer::WriteOptions;

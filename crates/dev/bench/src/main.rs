@@ -45,6 +45,7 @@ fn main() -> ExitCode {
         Some(("replicas", arguments)) => scenarios::run_replicas(arguments),
         Some(("kubernetes", arguments)) => scenarios::run_kubernetes(arguments),
         Some(("kubernetes-pods", arguments)) => scenarios::run_pods(arguments),
+        Some(("kubernetes-fill", arguments)) => scenarios::fill::run(arguments),
         Some(("idle", arguments)) => scenarios::idle::run(arguments),
         Some(("maintenance", arguments)) => scenarios::maintenance::run(arguments),
         Some(("slow-disk", arguments)) => scenarios::slow_disk::run(arguments),
@@ -90,6 +91,7 @@ fn command() -> Command {
         .subcommand(expire_command())
         .subcommand(scenarios::kubernetes_command())
         .subcommand(scenarios::pods_command())
+        .subcommand(scenarios::fill::command())
         .subcommand(scenarios::catch_up_command())
         .subcommand(scenarios::replicas_command())
         .subcommand(scenarios::idle::command())

@@ -2,6 +2,7 @@
 //! arguments that they share with the scenarios in the submodules.
 
 pub(crate) mod apiserver;
+pub(crate) mod fill;
 pub(crate) mod gateway;
 pub(crate) mod idle;
 pub(crate) mod maintenance;
