@@ -15,7 +15,7 @@ pub struct CertificateAuthority {
 const SETTINGS: &str = "[ca]\ndefault_ca = authority\n[authority]\ndatabase = index.txt\n\
     rand_serial = yes\ncrlnumber = crlnumber\nnew_certs_dir = .\ndefault_md = sha256\n\
     default_days = 30\ndefault_crl_days = 30\npolicy = names\ncopy_extensions = copy\n\
-    unique_subject = no\n[names]\ncommonName = supplied\n";
+    unique_subject = no\n[names]\ncommonName = optional\norganizationName = optional\n";
 
 const NEW_KEY: [&str; 5] = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"];
 
@@ -93,11 +93,21 @@ impl CertificateAuthority {
         self.sign_with(name, hosts, &[], &dates);
     }
 
+    /// Issues a certificate without a common name, which therefore names no user.
+    pub fn sign_anonymous(&self, name: &str, hosts: &str) {
+        self.issue(name, hosts, &["-subj", &format!("/O={name}")], &[]);
+    }
+
     fn sign_with(&self, name: &str, hosts: &str, extensions: &[&str], dates: &[&str]) {
+        let subject = format!("/CN={name}");
+        self.issue(name, hosts, &[&["-subj", &subject], extensions].concat(), dates);
+    }
+
+    fn issue(&self, name: &str, hosts: &str, fields: &[&str], dates: &[&str]) {
         let (key, certificate) = (format!("{name}.key"), format!("{name}.pem"));
-        let (subject, hosts) = (format!("/CN={name}"), format!("subjectAltName={hosts}"));
-        let files = ["-keyout", &key, "-out", "request", "-subj", &subject, "-addext", &hosts];
-        self.openssl(&[&["req"], &NEW_KEY[..], &files, extensions].concat());
+        let hosts = format!("subjectAltName={hosts}");
+        let files = ["-keyout", &key, "-out", "request", "-addext", &hosts];
+        self.openssl(&[&["req"], &NEW_KEY[..], &files, fields].concat());
         let request = ["-batch", "-notext", "-in", "request", "-out", &certificate];
         self.ca(&[&request[..], dates].concat());
     }

@@ -19,6 +19,7 @@ const MEMORY_LIMIT_BYTES: u64 = 128 << 20;
 pub struct Host {
     is_mounted: bool,
     runs_as_root: bool,
+    group: Option<usize>,
     cgroup: Option<MemoryCgroup>,
     dir: TempDir,
 }
@@ -26,8 +27,8 @@ pub struct Host {
 impl Host {
     /// Creates a host with an empty volume. Its service runs as `nobody` unless `runs_as_root`.
     pub fn new(runs_as_root: bool) -> Self {
-        let host =
-            Self { is_mounted: false, runs_as_root, cgroup: None, dir: TempDir::new("host") };
+        let dir = TempDir::new("host");
+        let host = Self { is_mounted: false, runs_as_root, group: None, cgroup: None, dir };
         fs::create_dir(host.volume()).expect("a new directory");
         host.hand_over();
         host
@@ -74,17 +75,26 @@ impl Host {
         }
     }
 
-    /// Gives another program's file all the space that `df` shows as available.
+    /// Extends another program's file by all the space that `df` shows as available.
     pub fn fill(&self) {
         assert!(self.is_mounted, "only the host's own file system may be filled");
         let space = rustix::fs::statvfs(self.volume()).expect("the volume is mounted");
-        // This fails for the last blocks if the member takes one meanwhile, and keeps the others.
-        self.shell(&format!("fallocate -l {} neighbor || true", space.f_bavail * space.f_frsize));
+        let free = space.f_bavail * space.f_frsize;
+        let taken = fs::metadata(self.volume().join("neighbor")).map_or(0, |file| file.len());
+        if free > 0 {
+            // This fails for the last blocks if the member takes one meanwhile.
+            self.shell(&format!("fallocate -o {taken} -l {free} neighbor || true"));
+        }
     }
 
     /// Creates the cgroup that the next [`Self::service`] runs in.
     pub fn limit_memory(&mut self) {
         self.cgroup = Some(MemoryCgroup::new(MEMORY_LIMIT_BYTES));
+    }
+
+    /// Gives the next [`Self::service`] a group ID, by which a firewall can tell its packets.
+    pub fn set_group(&mut self, group: usize) {
+        self.group = Some(group);
     }
 
     /// Writes a script that runs `program` as this host's service does, and returns its path.
@@ -94,6 +104,9 @@ impl Host {
             script += &cgroup.enter_command();
         }
         script += "exec ";
+        if let Some(group) = self.group {
+            script += &format!("setpriv --regid={group} --clear-groups ");
+        }
         if !self.runs_as_root {
             script += &format!("setpriv --reuid={NOBODY} --regid={NOBODY} --clear-groups ");
         }

@@ -91,7 +91,7 @@ pub fn upstream_etcd(name: &str) -> PathBuf {
 }
 
 /// Builds `package` of the Go module in `tests/<module>`, and returns the path of the program.
-/// The package is an import path, or a directory such as `./once` with a single `main.go`.
+/// The package is an import path, or a directory such as `./once`.
 ///
 /// # Panics
 /// If the build fails.
@@ -99,7 +99,9 @@ pub fn go_program(module: &str, package: &str) -> PathBuf {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join(module);
     let mut sources = vec![dir.join("go.mod"), dir.join("go.sum")];
     if package.starts_with('.') {
-        sources.push(dir.join(package).join("main.go"));
+        let files = std::fs::read_dir(dir.join(package)).expect("the package exists");
+        sources.extend(files.flatten().map(|file| file.path()));
+        sources.sort();
     }
     let sources: Vec<&Path> = sources.iter().map(PathBuf::as_path).collect();
 

@@ -17,6 +17,7 @@
 
 pub mod background;
 pub mod blocking;
+pub mod busy_cpu;
 pub mod certificates;
 pub mod cgroup;
 pub mod checker;

@@ -13,7 +13,7 @@ use crate::host::Host;
 use crate::hung_disk::HungDisk;
 use crate::{programs, wait};
 
-/// How long an operator repeats a command. etcd rejects membership changes for 5 s after a start.
+/// etcd rejects membership changes for 5 s after a start.
 const PATIENCE: Duration = Duration::from_secs(25);
 const RETRY_PAUSE: Duration = Duration::from_millis(700);
 /// How long a service manager waits between SIGTERM and SIGKILL.
@@ -58,6 +58,10 @@ impl Programs {
 pub struct ManagedCluster {
     /// The implementation that is deployed.
     pub programs: Programs,
+    /// The variables with which the operator runs `etcdctl`.
+    pub ctl_env: Vec<(&'static str, String)>,
+    /// How long the operator repeats a command.
+    pub patience: Duration,
     /// Whether a new member is a learner at first.
     pub adds_learners: bool,
     /// Whether the service manager of each host starts its member.
@@ -80,6 +84,8 @@ impl ManagedCluster {
 
         Self {
             programs,
+            ctl_env: Vec::new(),
+            patience: PATIENCE,
             adds_learners: true,
             is_enabled: vec![false; hosts.len()],
             hung_disks: hosts.iter().map(|_| None).collect(),
@@ -167,6 +173,7 @@ impl ManagedCluster {
     /// Runs an `etcdctl` command once.
     pub fn ctl(&self, at: usize, args: &[&str]) -> Goal<String> {
         let ctl = Etcdctl::new(&self.programs.etcdctl, &self.cluster.endpoints()[at..=at]);
+        let ctl = self.ctl_env.iter().fold(ctl, |ctl, (name, value)| ctl.env(name, value));
         let outcome = ctl.run(&[&["--command-timeout=3s"], args].concat());
         let error = outcome.stderr.lines().last().unwrap_or_default();
         if outcome.code == 0 { Ok(outcome.stdout) } else { Err(format!("{args:?}: {error}")) }
@@ -174,7 +181,7 @@ impl ManagedCluster {
 
     /// Repeats an `etcdctl` command until it succeeds, for a limited time.
     pub fn insist(&mut self, at: usize, args: &[&str]) -> Goal<String> {
-        wait::within(PATIENCE, || {
+        wait::within(self.patience, || {
             let outcome = self.ctl(at, args);
             if outcome.is_err() {
                 std::thread::sleep(RETRY_PAUSE);

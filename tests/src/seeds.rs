@@ -62,6 +62,16 @@ pub fn run_all(
     jobs: usize,
     judge: impl Fn(u64) -> Result<String, String> + Sync,
 ) {
+    let failed = failures(seeds, jobs, judge);
+    assert!(failed.is_empty(), "these seeds failed: {failed:?}");
+}
+
+/// Like [`run_all`], but returns the seeds that have failed.
+pub fn failures(
+    seeds: &BTreeSet<u64>,
+    jobs: usize,
+    judge: impl Fn(u64) -> Result<String, String> + Sync,
+) -> BTreeSet<u64> {
     let pending = Mutex::new(seeds.iter().copied());
     let next = || pending.lock().expect("no holder panics").next();
     let work = || {
@@ -78,9 +88,8 @@ pub fn run_all(
         failed
     };
 
-    let failed: BTreeSet<u64> = std::thread::scope(|scope| {
+    std::thread::scope(|scope| {
         let workers: Vec<_> = (0..jobs).map(|_| scope.spawn(work)).collect();
         workers.into_iter().flat_map(|it| it.join().expect("a judge does not panic")).collect()
-    });
-    assert!(failed.is_empty(), "these seeds failed: {failed:?}");
+    })
 }
