@@ -239,7 +239,7 @@ fn patroni_survives_the_loss_of_either_host() {
 /// Returns a command that runs its further arguments, unprivileged, as the first process of a PID
 /// namespace. Killing the command kills every process in it, including PostgreSQL, which detaches
 /// from Patroni. The IPC namespace frees PostgreSQL's shared memory.
-fn in_pid_namespace(dir: &Path) -> Launch {
+pub(crate) fn in_pid_namespace(dir: &Path) -> Launch {
     let unshare = Launch::new(Path::new("unshare"), dir, "patroni");
     let unshare = unshare.args(&["--pid", "--ipc", "--mount-proc", "--kill-child"]);
     if rustix::process::geteuid().is_root() {
