@@ -6,7 +6,6 @@
 //! own network namespace and its own `/etc`, because kubeadm uses fixed ports and paths.
 
 mod large_lists;
-mod slow_disk;
 mod suites;
 
 use std::path::{Path, PathBuf};
@@ -45,14 +44,6 @@ struct Programs {
     kubeadm: PathBuf,
 }
 
-/// The members that each API server uses.
-#[derive(Clone, Copy)]
-enum EtcdServers {
-    /// Only that of its own node, which is kubeadm's default.
-    Local,
-    All,
-}
-
 /// A control plane node.
 struct Node<'a> {
     name: String,
@@ -63,7 +54,7 @@ struct Node<'a> {
 
 impl<'a> Node<'a> {
     /// Creates the node's network namespace on the bridge, and writes its kubeadm configuration.
-    fn new(programs: &'a Programs, parent: &Path, position: usize, servers: EtcdServers) -> Self {
+    fn new(programs: &'a Programs, parent: &Path, position: usize) -> Self {
         let name = node_name(position);
         ip(&format!("netns add {name}"));
         ip(&format!("link add {name} type veth peer name eth0 netns {name}"));
@@ -73,7 +64,7 @@ impl<'a> Node<'a> {
         ip(&format!("-netns {name} link set lo up"));
         let dir = parent.join(&name);
         std::fs::create_dir_all(dir.join("etc/kubernetes/pki/etcd")).expect("a new directory");
-        std::fs::write(dir.join("etc/kubeadm.yaml"), kubeadm_config(&dir, position, servers))
+        std::fs::write(dir.join("etc/kubeadm.yaml"), kubeadm_config(&dir, position))
             .expect("the directory is writable");
         Self { name, dir, programs }
     }
@@ -158,12 +149,6 @@ impl<'a> Node<'a> {
 
 #[test]
 fn kubernetes_works_while_each_member_is_killed_once() {
-    // An API server that uses only its local member fails with it.
-    on_nodes(EtcdServers::All, kill_each_member);
-}
-
-/// Runs `test` on configured nodes, in a network of their own.
-fn on_nodes(servers: EtcdServers, test: impl FnOnce(&[Node<'_>])) {
     // Install first, because the namespace has no route out.
     let programs = Programs {
         kubernetes: from_conda_forge("kubernetes"),
@@ -171,7 +156,7 @@ fn on_nodes(servers: EtcdServers, test: impl FnOnce(&[Node<'_>])) {
     };
     isolated(|| {
         let dir = TempDir::new("kubernetes");
-        test(&configure_nodes(&programs, dir.path(), servers));
+        kill_each_member(&configure_nodes(&programs, dir.path()));
     });
 }
 
@@ -216,17 +201,16 @@ fn kill_each_member(nodes: &[Node<'_>]) {
 }
 
 /// Creates the nodes, and runs kubeadm on each.
-fn configure_nodes<'a>(programs: &'a Programs, dir: &Path, servers: EtcdServers) -> Vec<Node<'a>> {
+fn configure_nodes<'a>(programs: &'a Programs, dir: &Path) -> Vec<Node<'a>> {
     // `ip netns` keeps its names in `/run`. This mount is private to the test.
     succeed(Command::new("mount").args(["--no-mtab", "--types", "tmpfs", "none", "/run"]));
     ip("link add nodes type bridge");
     ip(&format!("address add {}/24 dev nodes", address(NODES)));
     ip("link set nodes up");
-    let nodes: Vec<Node<'_>> = (0..NODES).map(|at| Node::new(programs, dir, at, servers)).collect();
+    let nodes: Vec<Node<'_>> = (0..NODES).map(|at| Node::new(programs, dir, at)).collect();
     let first = &nodes[0];
     first.init_phase("certs", "all");
     first.init_phase("kubeconfig", "controller-manager");
-    first.init_phase("kubeconfig", "scheduler");
     for node in &nodes[1..] {
         for name in SHARED_FILES.map(|name| format!("pki/{name}")) {
             std::fs::copy(first.file(&name), node.file(&name)).expect("kubeadm wrote the file");
@@ -242,11 +226,9 @@ fn configure_nodes<'a>(programs: &'a Programs, dir: &Path, servers: EtcdServers)
 }
 
 /// Returns the kubeadm configuration of the node at `position`, whose files are in `dir`.
-fn kubeadm_config(dir: &Path, position: usize, servers: EtcdServers) -> String {
-    let api_server_args = match servers {
-        EtcdServers::Local => json!([]),
-        EtcdServers::All => json!([{"name": "etcd-servers", "value": client_urls().join(",")}]),
-    };
+fn kubeadm_config(dir: &Path, position: usize) -> String {
+    // An API server that uses only its local member fails with it.
+    let api_server_args = json!([{"name": "etcd-servers", "value": client_urls().join(",")}]);
     let peers = (0..NODES).map(|at| format!("{}=https://{}:2380", node_name(at), address(at)));
     let peers = peers.collect::<Vec<String>>().join(",");
     // Naming a socket keeps kubeadm from searching for the host's container runtime.

@@ -95,6 +95,7 @@ mod proxy;
 mod python_v2;
 mod ranges;
 mod recovery;
+mod rehearsal;
 mod repairs;
 mod replicas;
 mod rights;
