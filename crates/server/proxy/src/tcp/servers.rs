@@ -16,6 +16,8 @@ use tokio::time::{sleep, timeout};
 
 /// Timeout of one connection attempt.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a connection waits for an inactive server. Its client may have another gateway to try.
+const FALLBACK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The retry delay used when `--retry-delay` is zero, as in etcd.
 const DEFAULT_RETRY_DELAY: Duration = Duration::from_secs(5 * 60);
 
@@ -58,19 +60,14 @@ impl BackendPool {
     /// Connects to the next active server, and fails over to others. Returns `None` if none is
     /// reachable.
     pub(crate) async fn connect(&self) -> Option<TcpStream> {
-        let mut inactive: Vec<_> = self.all.iter().filter(|server| !server.is_active()).collect();
+        let inactive = self.all.iter().filter(|server| !server.is_active());
+        let inactive: Vec<_> = inactive.cloned().collect();
         if let Some(stream) = self.connect_active().await {
             return Some(stream);
         }
 
         // A rolling restart can deactivate every server within one retry delay.
-        inactive.sort_by_key(|server| server.endpoint.priority);
-        for server in inactive {
-            if let Ok(stream) = server.activate().await {
-                return Some(stream);
-            }
-        }
-        None
+        timeout(FALLBACK_TIMEOUT, activate_any(inactive)).await.ok().flatten()
     }
 
     async fn connect_active(&self) -> Option<TcpStream> {
@@ -155,6 +152,21 @@ impl BackendServer {
                 "address" => &self.endpoint.address, "interval" => retry_delay, "error" => reason);
         }
     }
+}
+
+/// Tries all `servers` at once, and returns the first connection.
+async fn activate_any(servers: Vec<Arc<BackendServer>>) -> Option<TcpStream> {
+    let mut attempts = JoinSet::new();
+    for server in servers {
+        attempts.spawn(async move { server.activate().await });
+    }
+
+    while let Some(attempt) = attempts.join_next().await {
+        if let Ok(Ok(stream)) = attempt {
+            return Some(stream);
+        }
+    }
+    None
 }
 
 /// Connects to `host:port`.
