@@ -29,6 +29,10 @@ use crate::{Caller, Reply, Services};
 /// The maximum number of renewals in flight per stream. Further requests are left unread.
 const RENEWALS_PER_STREAM: usize = 64;
 
+/// How long a stream stays open once the member stops. A client that has just opened it still gets
+/// its renewal, and Patroni does not repeat one that fails.
+const STOP_DELAY: Duration = Duration::from_millis(100);
+
 /// The response stream of one `LeaseKeepAlive` RPC.
 pub(crate) struct Renewals<B> {
     /// `None` once the client has closed its side of the stream or the request body has failed.
@@ -37,7 +41,7 @@ pub(crate) struct Renewals<B> {
     /// Completes when the member has had no leader for too long. Set only if the client requires a
     /// leader.
     leader_lost: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
-    /// Completes when the member shuts down.
+    /// Completes soon after the member begins to shut down.
     stopped: Pin<Box<dyn Future<Output = ()> + Send>>,
 }
 
@@ -75,7 +79,10 @@ where
             if needs_leader { Some(leader_lost(member, election).fuse().boxed()) } else { None };
 
         let mut stopped = services.stopped.clone();
-        let stopped = async move { drop(stopped.wait_for(|is_stopped| *is_stopped).await) };
+        let stopped = async move {
+            stopped.wait_for(|is_stopped| *is_stopped).await.ok();
+            tokio::time::sleep(STOP_DELAY).await;
+        };
 
         let services = Arc::clone(services);
         let state = Mutex::default();
@@ -137,8 +144,8 @@ where
             }
             None if this.requests.is_none() => Poll::Ready(None),
             // A session's stream never ends by itself, and would keep a stopping member's port
-            // closed for the whole grace period. A stream still gets its first renewal.
-            None if state.first > 0 && this.stopped.as_mut().poll(context).is_ready() => {
+            // closed for the whole grace period.
+            None if this.stopped.as_mut().poll(context).is_ready() => {
                 this.requests = None;
                 Poll::Ready(Some(Err(Error::Stopped.into())))
             }
