@@ -31,7 +31,9 @@ use std::path::Path;
 use std::sync::Mutex;
 
 use quoin_tests::links;
-use quoin_tests::programs::{is_upstream, older_etcd, repetitions, slow_tests, subject_etcd};
+use quoin_tests::programs::{
+    is_upstream, older_etcd, reference_etcd, repetitions, slow_tests, subject_etcd,
+};
 use quoin_tests::seeds::{self, IsolatedTest};
 
 use self::applications::Group;
@@ -47,7 +49,7 @@ const RUN: &str = "REHEARSAL_RUN";
 const ATTEMPTS: usize = 3;
 
 /// The events of the short form.
-const SAMPLE: &str = "Migration,RollingRestart,HungDisk,FullDisk";
+const SAMPLE: &str = "Migration,Upgrade,RollingRestart,HungDisk,FullDisk";
 
 /// The reports of one seed and group.
 struct Round {
@@ -132,13 +134,13 @@ impl Rehearsal {
         persistent.retain(|it| !it.is_listed);
 
         for attempt in 2..=ATTEMPTS {
-            let mut steps: Vec<Step> =
-                persistent.iter().filter(|it| !it.is_certain).map(|it| it.step).collect();
-            steps.dedup();
-            if steps.is_empty() {
+            let doubtful = persistent.iter().filter(|it| !it.is_certain);
+            let doubtful: Vec<Step> = doubtful.map(|it| it.step).collect();
+            if doubtful.is_empty() {
                 break;
             }
 
+            let steps = schedule::with_prerequisites(&selected_steps(seed), &doubtful);
             let round = self.round(group, seed, attempt, &steps);
             let found = self.rules.findings(&round.map_err(|output| format!("{text}{output}"))?);
             found.iter().for_each(|it| writeln!(text, "attempt {attempt}: {it}").unwrap());
@@ -163,7 +165,12 @@ impl Rehearsal {
             }
             let order = Order { side, group, steps: steps.to_vec() };
             let output = self.output(&format!("{side:?}-{group:?}-{seed}-{attempt}"), &order)?;
-            Ok::<Report, String>(Report::parse(&output))
+            let report = Report::parse(&output);
+            Ok::<Report, String>(if side == Side::Reference {
+                report.while_sound()
+            } else {
+                report
+            })
         };
 
         if !self.runs_sides_at_once {
@@ -176,20 +183,23 @@ impl Rehearsal {
         })
     }
 
-    /// Runs an order, unless `REHEARSAL_RESULTS` has its output under `name`.
+    /// Runs an order, unless `REHEARSAL_RESULTS` has its output under `name`, from the same program.
     fn output(&self, name: &str, order: &Order) -> Result<String, String> {
-        let order = order.to_string();
         let Some(dir) = std::env::var_os("REHEARSAL_RESULTS") else {
-            return self.test.run(RUN, &order);
+            return self.test.run(RUN, &order.to_string());
         };
+        let program = if order.side == Side::Subject { subject_etcd() } else { reference_etcd() };
+        let built = program.metadata().and_then(|it| it.modified()).expect("the program exists");
+        let title = format!("{order}; {:?}; {program:?} of {built:?}", Size::selected());
+
         let file = Path::new(&dir).join(name);
         let kept = std::fs::read_to_string(&file).unwrap_or_default();
-        if kept.lines().next() == Some(&order) {
+        if kept.lines().next() == Some(&title) {
             return Ok(kept);
         }
 
-        let output = self.test.run(RUN, &order)?;
-        std::fs::write(&file, format!("{order}\n{output}")).expect("the directory exists");
+        let output = self.test.run(RUN, &order.to_string())?;
+        std::fs::write(&file, format!("{title}\n{output}")).expect("the directory exists");
         Ok(output)
     }
 }

@@ -66,6 +66,8 @@ pub struct ManagedCluster {
     pub adds_learners: bool,
     /// Whether the service manager of each host starts its member.
     pub is_enabled: Vec<bool>,
+    /// How often a member was found to have exited by itself.
+    pub exits: u64,
     /// The fault of each member's disk.
     pub hung_disks: Vec<Option<HungDisk>>,
     /// The processes and their configuration.
@@ -88,6 +90,7 @@ impl ManagedCluster {
             patience: PATIENCE,
             adds_learners: true,
             is_enabled: vec![false; hosts.len()],
+            exits: 0,
             hung_disks: hosts.iter().map(|_| None).collect(),
             cluster,
             hosts,
@@ -139,6 +142,7 @@ impl ManagedCluster {
     pub fn supervise(&mut self) {
         for at in self.everyone() {
             if self.is_enabled[at] && !self.cluster.is_running(at) {
+                self.exits += u64::from(self.cluster.is_up(at));
                 self.cluster.spawn(at);
             }
         }

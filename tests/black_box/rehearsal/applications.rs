@@ -5,16 +5,15 @@ use std::net::TcpStream;
 use std::path::Path;
 
 use quoin_tests::go_client::GoClient;
-use quoin_tests::links::address;
 use quoin_tests::ports::free_port;
 use quoin_tests::server::{Launch, Server};
-use quoin_tests::wait;
+use quoin_tests::{programs, wait};
 use serde_json::Value;
 
 use super::kubernetes::ControlPlane;
 use super::patroni::{self, Database, Release};
-use super::schedule::{LOCAL_MEMBER, MEMBERS};
-use super::stage::{ANONYMOUS, Size, Stage};
+use super::schedule::LOCAL_MEMBER;
+use super::stage::{ANONYMOUS, Size, Stage, member_addresses};
 use super::tally::{Count, Tally};
 
 /// The applications that share a cluster.
@@ -22,8 +21,8 @@ use super::tally::{Count, Tally};
 pub(super) enum Group {
     /// Beside etcd 3.7, with authentication.
     Main,
-    /// Beside Debian's etcd 3.4, which has the v2 API. Debian's Patroni is here with v3 too,
-    /// because it does not log in again when etcd 3.7 rejects a renewal.
+    /// Beside Debian's etcd 3.4, which has the v2 API. It also has the applications whose
+    /// renewals etcd 3.7 rejects under authentication: Debian's Patroni, and etcd's gRPC proxy.
     Legacy,
 }
 
@@ -68,6 +67,7 @@ impl Applications {
                 applications.start_patroni(stage, "patroni-v2", Release::Current, "etcd", group);
                 applications.start_patroni(stage, "debian-v2", Release::Debian, "etcd", group);
                 applications.start_patroni(stage, "debian-v3", Release::Debian, "etcd3", group);
+                applications.start_proxy(stage);
             }
         }
 
@@ -102,7 +102,7 @@ impl Applications {
     fn start_balancers(&mut self, stage: &Stage) {
         let home = stage.home("balancers");
         let etcd = &stage.own_programs.etcd;
-        let members: Vec<String> = (0..MEMBERS).map(|at| format!("{}:2379", address(at))).collect();
+        let members = member_addresses();
         let endpoints = format!("--endpoints={}", members.join(","));
 
         // With one balancer for each kind of client, each member gets one client of each kind.
@@ -113,11 +113,17 @@ impl Applications {
                 Launch::new(etcd, &home, "gateway").args(&arguments)
             });
         }
+    }
 
+    fn start_proxy(&mut self, stage: &Stage) {
+        let home = stage.home("proxy");
+        let is_etcd = programs::is_upstream(&stage.own_programs.etcd);
+        let etcd = if is_etcd { programs::reference_etcd() } else { programs::subject_etcd() };
+        let endpoints = format!("--endpoints={}", member_addresses().join(","));
         let [certificate, key] = stage.authority.files(ANONYMOUS);
         let ca = stage.authority.path("ca.pem");
         self.start_balancer("proxy", "grpc", |listen| {
-            Launch::new(etcd, &home, "proxy")
+            Launch::new(&etcd, &home, "proxy")
                 .args(&["grpc-proxy", "start", &endpoints, "--listen-addr", listen])
                 .args(&["--advertise-client-url", listen])
                 .args(&["--cert", &certificate, "--key", &key, "--cacert", &ca])
@@ -159,11 +165,11 @@ impl Applications {
         self.ask_both("unsettled").map(parse).concat()
     }
 
-    /// Makes each Patroni use this member, which it would otherwise choose at random.
-    pub(super) fn attach_patroni(&self, member: usize) {
-        if !self.databases.is_empty() {
-            patroni::attach_to(member);
-        }
+    /// Gives a member every Patroni, and its share of the balancers' clients. Chance and the earlier
+    /// events would otherwise decide whom its fault affects.
+    pub(super) fn gather_at(&mut self, member: usize) {
+        self.ask("spread");
+        patroni::attach_to(member);
     }
 
     pub(super) fn restart_exited(&mut self) {

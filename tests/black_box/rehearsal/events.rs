@@ -17,6 +17,9 @@ const NEXT_HOST: Duration = Duration::from_secs(2);
 const FAULT: Duration = Duration::from_secs(40);
 const CUT: Duration = Duration::from_secs(60);
 const SLOW_SYNC: Duration = Duration::from_millis(300);
+/// A disk stalls a few times before it hangs.
+const STALLS: usize = 2;
+const STALL: Duration = Duration::from_secs(2);
 
 const IMPORT_MB: usize = 500;
 /// This is more than the two WAL segments that etcd allocates in advance.
@@ -46,16 +49,23 @@ impl Run {
             }
             Event::CertificateRenewal => {
                 self.stage.renew_certificates();
+                (0..MEMBERS).try_for_each(|at| self.stage.expect_current_certificate(at))?;
                 self.stage.wait_until_healthy(member)
             }
             Event::SnapshotSave | Event::Import => self.during(event, member, |_| Ok(())),
             Event::Deletion => self.delete_import(),
             Event::KilledLeader => self.crash(&[member]),
             Event::RestartOfAll => self.crash(&Vec::from_iter(0..MEMBERS)),
-            Event::CutOff => self.during(event, member, |run| run.last(CUT)),
+            Event::CutOff => self.during(event, member, |run| {
+                run.endure(CUT);
+                run.stage.expect_unhealthy(member)
+            }),
             Event::FullDisk => self.fill_disk(member),
             Event::SlowDisk | Event::HungDisk | Event::BusyCpu => {
-                self.during(event, member, |run| run.last(FAULT))?;
+                self.during(event, member, |run| {
+                    run.endure(FAULT);
+                    Ok(())
+                })?;
                 self.stage.wait_until_healthy(member)
             }
         }
@@ -88,6 +98,12 @@ impl Run {
                 meanwhile(self)
             }
             Event::HungDisk => {
+                for _ in 0..STALLS {
+                    let stall = HungDisk::hang(pid);
+                    self.endure(STALL);
+                    drop(stall);
+                    self.endure(STALL);
+                }
                 let _disk = HungDisk::hang(pid);
                 meanwhile(self)
             }
@@ -98,12 +114,6 @@ impl Run {
             _ => unreachable!("{event:?} does not last"),
         };
         goal.and(self.wait_for_jobs())
-    }
-
-    #[expect(clippy::unnecessary_wraps, reason = "it takes the place of an event")]
-    fn last(&mut self, duration: Duration) -> Goal {
-        self.endure(duration);
-        Ok(())
     }
 
     fn wait_for_jobs(&mut self) -> Goal {
@@ -137,9 +147,10 @@ impl Run {
             false
         });
 
+        let had_effect = self.stage.expect_unhealthy(member);
         self.stage.hosts[member].shell("rm neighbor");
         self.wait_for_jobs()?;
-        self.stage.wait_until_healthy(member)
+        self.stage.wait_until_healthy(member).and(had_effect)
     }
 
     /// Only etcd needs a defragmentation to return the space.

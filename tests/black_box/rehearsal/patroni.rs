@@ -11,8 +11,7 @@ use quoin_tests::ports::free_port;
 use quoin_tests::server::Server;
 use serde_json::{Value, json};
 
-use super::schedule::MEMBERS;
-use super::stage::{ANONYMOUS, Firewall, Stage, USER};
+use super::stage::{ANONYMOUS, Firewall, Stage, USER, member_addresses};
 use crate::patroni::in_pid_namespace;
 
 /// The default is 10 s, with which most short events would fall between two of Patroni's cycles.
@@ -124,9 +123,8 @@ fn store_settings(stage: &Stage, home: &Path, has_auth: bool) -> Value {
     let own_key = home.join("client.key");
     fs::write(&own_key, fs::read(key).unwrap()).unwrap();
 
-    let hosts: Vec<String> = (0..MEMBERS).map(|at| format!("{}:2379", address(at))).collect();
     let mut settings = json!({
-        "hosts": hosts,
+        "hosts": member_addresses(),
         "protocol": "https",
         "cacert": stage.authority.path("ca.pem"),
         "cert": certificate,

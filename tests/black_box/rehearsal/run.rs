@@ -3,6 +3,9 @@
 use std::fmt;
 use std::time::{Duration, Instant};
 
+use quoin_tests::managed::Goal;
+use quoin_tests::programs::is_upstream;
+
 use super::applications::{Applications, Group};
 use super::parse_name;
 use super::schedule::Step;
@@ -75,7 +78,7 @@ pub(super) fn run(order: &Order) {
 impl Run {
     fn step(&mut self, step: Step) {
         let prepared = self.stage.move_leader(step.leader);
-        self.applications.attach_patroni(step.member);
+        self.applications.gather_at(step.member);
         self.wait_until_settled();
         let preparation = self.applications.report();
 
@@ -89,15 +92,26 @@ impl Run {
         for (application, earlier) in preparation {
             tallies.entry(application).or_default().add_losses(&earlier);
         }
+        for application in &unsettled {
+            tallies.get_mut(application).expect("it has a tally").add(Count::Stranded, 1);
+        }
+
         let mut operator = Tally::default();
-        for error in [prepared, goal].into_iter().filter_map(Result::err) {
+        for error in [prepared, goal, self.expect_no_exit()].into_iter().filter_map(Result::err) {
             operator.add(Count::MissedGoals, 1);
             operator.errors.insert(error, 1);
         }
         tallies.insert("operator".to_owned(), operator);
 
-        println!("{step} took {took:.1?}; unsettled: {unsettled:?}; {}", self.stage.usage());
+        println!("{step} took {took:.1?}; {}", self.stage.usage());
         tally::print(step, &tallies);
+    }
+
+    /// etcd exits on a full disk, but nothing here may end a member of quoin.
+    fn expect_no_exit(&mut self) -> Goal {
+        let exits = std::mem::take(&mut self.stage.exits);
+        let is_allowed = exits == 0 || is_upstream(&self.stage.programs.etcd);
+        if is_allowed { Ok(()) } else { Err(format!("{exits} exits of members")) }
     }
 
     /// Returns the applications that still do not work.

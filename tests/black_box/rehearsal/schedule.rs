@@ -127,6 +127,17 @@ pub(super) fn draw(seed: u64, has_older_release: bool) -> Vec<Step> {
     alone.chain(overlaps).map(|(event, during)| cast(event, during, &mut rng)).collect()
 }
 
+/// Returns the `chosen` steps of a schedule, and the earlier ones that they depend on.
+pub(super) fn with_prerequisites(schedule: &[Step], chosen: &[Step]) -> Vec<Step> {
+    let deletes = chosen.iter().any(|step| step.event == Deletion);
+    let is_needed = |step: &Step| match (step.event, step.during) {
+        (Migration | Upgrade, _) => true,
+        (Import, None) => deletes,
+        _ => false,
+    };
+    schedule.iter().copied().filter(|step| chosen.contains(step) || is_needed(step)).collect()
+}
+
 fn cast(event: Event, during: Option<Event>, rng: &mut Rng) -> Step {
     let members: Vec<usize> = (0..MEMBERS).collect();
     let mut candidates = members.clone();
@@ -150,6 +161,10 @@ fn each_seed_has_every_event_and_deletes_after_it_imports() {
         assert_eq!(alone[0], if seed % 2 == 0 { Migration } else { Upgrade });
         assert!(Event::ALL[2..].iter().all(|it| position(*it).is_some()), "{steps:?}");
         assert!(position(Import) < position(Deletion), "{steps:?}");
+
+        let deletion = *steps.iter().find(|step| step.event == Deletion).unwrap();
+        let repeated = with_prerequisites(&steps, &[deletion]).into_iter().map(|step| step.event);
+        assert_eq!(Vec::from_iter(repeated), [alone[0], Import, Deletion]);
         assert!(steps.iter().all(|step| Step::parse(&step.to_string()) == *step));
     }
 }

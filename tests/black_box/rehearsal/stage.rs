@@ -207,6 +207,24 @@ impl Stage {
         self.insist(at, &["endpoint", "health", "--cluster"]).map(drop)
     }
 
+    /// Checks that a fault has taken a member out of service.
+    pub(super) fn expect_unhealthy(&self, at: usize) -> Goal {
+        let health = self.ctl(at, &["endpoint", "health"]);
+        if health.is_err() { Ok(()) } else { Err("the fault has no effect".to_owned()) }
+    }
+
+    /// Checks that a new connection to a member gets the certificate in its file.
+    pub(super) fn expect_current_certificate(&self, at: usize) -> Goal {
+        let [certificate, key] = self.authority.files(ROOT);
+        let mut connect = Command::new("openssl");
+        connect.args(["s_client", "-connect", &format!("{}:2379", address(at))]);
+        connect.args(["-cert", &certificate, "-key", &key]);
+
+        let current = fs::read_to_string(self.hosts[at].file("member.pem")).unwrap();
+        let is_served = printed(&mut connect).contains(&current);
+        if is_served { Ok(()) } else { Err("a member serves its old certificate".to_owned()) }
+    }
+
     /// Restarts each member that has been down for the [`RESTART_DELAY`].
     pub(super) fn restart_exited(&mut self) {
         for at in 0..MEMBERS {
@@ -215,7 +233,7 @@ impl Stage {
             } else if self.exited_at[at].get_or_insert_with(Instant::now).elapsed() > RESTART_DELAY
             {
                 self.exited_at[at] = None;
-                self.cluster.spawn(at);
+                self.supervise();
             }
         }
     }
@@ -296,6 +314,11 @@ impl Drop for Firewall {
     fn drop(&mut self) {
         succeed(Command::new("nft").arg(format!("delete table ip {}", self.0)));
     }
+}
+
+/// Returns the host and the client port of each member.
+pub(super) fn member_addresses() -> Vec<String> {
+    (0..MEMBERS).map(|at| format!("{}:2379", address(at))).collect()
 }
 
 /// Returns the addresses of all certificates. Clients reach the balancers on loopback.

@@ -8,7 +8,8 @@ use super::schedule::Event;
 use super::tally::{Count, Tally};
 
 const COLUMNS: &str = "| failed requests | relists | lost sessions | lost locks | lost leaderships \
-    | missed events | missed goals | write gap, s | read gap, s | watch gap, s | write p99, s |";
+    | missed events | stranded | missed goals | write gap, s | read gap, s | watch gap, s \
+    | write p99, s |";
 
 /// The events of a step, and an application.
 type Row = (Event, Option<Event>, String);

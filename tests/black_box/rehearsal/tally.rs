@@ -20,6 +20,7 @@ pub(super) enum Count {
     LostLocks,
     LostLeaderships,
     MissedEvents,
+    Stranded,
     MissedGoals,
 }
 
@@ -39,13 +40,14 @@ pub(super) struct Tally {
 pub(super) struct Report(pub(super) Vec<(Step, String, Tally)>);
 
 impl Count {
-    pub(super) const ALL: [Self; 7] = [
+    pub(super) const ALL: [Self; 8] = [
         Self::FailedRequests,
         Self::Relists,
         Self::LostSessions,
         Self::LostLocks,
         Self::LostLeaderships,
         Self::MissedEvents,
+        Self::Stranded,
         Self::MissedGoals,
     ];
 
@@ -120,6 +122,16 @@ impl Report {
             (Step::parse(step), application.to_owned(), Tally::parse(&tally))
         };
         Self(output.lines().filter_map(|line| line.strip_prefix(TALLY)).map(parse).collect())
+    }
+
+    /// Drops the steps after the first that missed a goal. The cluster may be broken in those.
+    pub(super) fn while_sound(mut self) -> Self {
+        let missed = self.0.iter().find(|(_, _, tally)| tally.count(Count::MissedGoals) > 0);
+        if let Some(&(last, ..)) = missed {
+            let end = self.0.iter().rposition(|(step, ..)| *step == last).expect("it was found");
+            self.0.truncate(end + 1);
+        }
+        self
     }
 
     pub(super) fn find(&self, step: Step, application: &str) -> Option<&Tally> {

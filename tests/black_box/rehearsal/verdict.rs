@@ -53,10 +53,11 @@ impl Rules {
         for (step, application, ours) in &round.ours.0 {
             for count in Count::ALL {
                 let theirs = round.theirs.find(*step, application).map(|it| it.count(count));
-                let baseline = if self.has_promises && step.is_hidden() { Some(0) } else { theirs };
-                let is_forbidden = self.has_promises && step.is_routine() && count.is_loss();
-                let is_certain = is_forbidden && ours.count(count) > 0;
-                if !is_certain && !baseline.is_some_and(|it| is_worse(ours, count, it)) {
+                let theirs = theirs.unwrap_or_default();
+                let is_promised = self.is_promised(*step, count);
+                let is_compared = !round.theirs.0.is_empty();
+                let limit = if is_promised { 0 } else { limit(count, theirs, ours.clients) };
+                if ours.count(count) <= limit || !(is_promised || is_compared) {
                     continue;
                 }
 
@@ -65,22 +66,31 @@ impl Rules {
                     application: application.clone(),
                     count,
                     ours: ours.clone(),
-                    theirs: theirs.unwrap_or_default(),
-                    is_certain,
+                    theirs,
+                    is_certain: is_promised && count.is_loss(),
                     is_listed: self.known.iter().any(|it| it.covers(*step, application, count)),
                 });
             }
         }
         findings
     }
+
+    /// Returns whether a count must be zero, whatever it is on etcd.
+    fn is_promised(&self, step: Step, count: Count) -> bool {
+        let is_promised = match count {
+            Count::Stranded | Count::MissedGoals => true,
+            _ => step.is_hidden() || (step.is_routine() && count.is_loss()),
+        };
+        self.has_promises && is_promised
+    }
 }
 
 /// Chance decides how many clients are on a member, and which of them have a request in flight.
 /// So a count may exceed etcd's by half, and each client may have one more write and one more read
 /// fail. A loss that etcd does not have is always worse.
-fn is_worse(ours: &Tally, count: Count, theirs: u64) -> bool {
-    let in_flight = if count.is_loss() { 0 } else { 2 * ours.clients.min(10) };
-    ours.count(count) > theirs + theirs.div_ceil(2) + in_flight
+fn limit(count: Count, theirs: u64, clients: u64) -> u64 {
+    let in_flight = if count.is_loss() { 0 } else { 2 * clients.min(10) };
+    theirs + theirs / 2 + in_flight
 }
 
 impl Finding {
@@ -136,7 +146,10 @@ fn verdict_tolerates_noise_but_no_new_loss() {
         ("CutOff/0/0", Count::LostLocks, 1, 0, Some((false, false))),
         ("CutOff/0/0", Count::LostSessions, 150, 100, None),
         ("CutOff/0/0", Count::LostSessions, 151, 100, Some((false, false))),
-        ("HungDisk/0/0", Count::FailedRequests, 3, 100, Some((false, false))),
+        ("CutOff/0/0", Count::LostLeaderships, 2, 1, Some((false, false))),
+        ("CutOff/0/0", Count::Stranded, 1, 1, Some((true, false))),
+        ("HungDisk/0/0", Count::FailedRequests, 1, 100, Some((false, false))),
+        ("HungDisk/0/0", Count::LostLeaderships, 1, 1, Some((true, false))),
         ("FullDisk/0/0", Count::LostLocks, 1, 0, Some((false, true))),
         ("FullDisk/0/0", Count::MissedEvents, 1, 0, Some((false, false))),
     ] {

@@ -6,12 +6,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
 	"go.uber.org/zap"
+	"google.golang.org/grpc"
 )
 
 const (
@@ -22,8 +24,8 @@ const (
 )
 
 // connect returns a client that presents a certificate. The anonymous one logs in with a password.
-func (r *rehearsal) connect(certificate string, endpoints ...string) *clientv3.Client {
-	config := clientv3.Config{Endpoints: endpoints, TLS: r.tls(certificate), Logger: zap.NewNop()}
+func (r *rehearsal) connect(certificate string, endpoints []string, options ...grpc.DialOption) *clientv3.Client {
+	config := clientv3.Config{Endpoints: endpoints, TLS: r.tls(certificate), DialOptions: options, Logger: zap.NewNop()}
 	if certificate == anonymous {
 		config.Username = user
 		config.Password = user
@@ -101,8 +103,12 @@ func idle(session *concurrency.Session) {
 
 func (r *rehearsal) startGRPCClients(m *meter, endpoint string) {
 	m.addClients(balancedClients)
+	dial := grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
+		return r.balanced.dial(ctx, "tcp", address)
+	})
+
 	for number := range balancedClients {
-		s := grpcSource{r.connect(anonymous, endpoint), fmt.Sprintf("/%s/%d/", m.name, number)}
+		s := grpcSource{r.connect(anonymous, []string{endpoint}, dial), fmt.Sprintf("/%s/%d/", m.name, number)}
 		f := m.follow(s)
 		go m.keepRegistered(s.client, fmt.Sprintf("/services/%s/%d", m.name, number), idle)
 

@@ -206,7 +206,8 @@ func (c *jsonClient) keepSession(m *meter) {
 func (r *rehearsal) startJSONClients(m *meter, endpoint string) {
 	m.addClients(balancedClients)
 	connection := func() *http.Client {
-		return &http.Client{Transport: &http.Transport{TLSClientConfig: r.tls(anonymous), MaxConnsPerHost: 1}}
+		transport := &http.Transport{DialContext: r.balanced.dial, TLSClientConfig: r.tls(anonymous), MaxConnsPerHost: 1}
+		return &http.Client{Transport: transport}
 	}
 
 	for number := range balancedClients {

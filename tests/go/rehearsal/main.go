@@ -19,8 +19,9 @@
 //	snapshot NAME N FILE  saves a snapshot of member N
 //	pad NAME MB           adds to the log, but not to the store
 //
-// These observe:
+// These control and observe:
 //
+//	spread                reconnects the clients of the balancers
 //	jobs                  the number of running jobs
 //	unsettled             the applications that do not work yet
 //	report                each application's tally since the last report, in JSON
@@ -53,6 +54,7 @@ type rehearsal struct {
 	endpoints    []string
 	meters       map[string]*meter
 	jobs         atomic.Int64
+	balanced     dialer
 }
 
 func must[T any](value T, err error) T {
@@ -106,6 +108,9 @@ func (r *rehearsal) start(command string, m *meter, arguments []string) {
 
 func (r *rehearsal) run(words []string) any {
 	switch words[0] {
+	case "spread":
+		r.balanced.spread()
+		return nil
 	case "jobs":
 		return r.jobs.Load()
 	case "unsettled":

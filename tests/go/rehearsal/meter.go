@@ -41,6 +41,7 @@ const (
 	lostLocks       count = "LostLocks"
 	lostLeaderships count = "LostLeaderships"
 	missedEvents    count = "MissedEvents"
+	missedGoals     count = "MissedGoals"
 	relists         count = "Relists"
 )
 

@@ -51,7 +51,7 @@ func (r *rehearsal) startRegistry(m *meter, services int) {
 			certificate = anonymous
 		}
 
-		client := r.connect(certificate, r.endpoints...)
+		client := r.connect(certificate, r.endpoints)
 		sources[number] = grpcSource{client, fmt.Sprintf("/configuration/%d/", number)}
 		feeds[number] = m.follow(sources[number])
 		go m.keepRegistered(client, fmt.Sprintf("/services/%d", number), during)
@@ -107,7 +107,8 @@ func (m *meter) hold(session *concurrency.Session, t title) {
 	}
 
 	m.insist(requestTimeout, func(ctx context.Context) error {
-		response, err := session.Client().Txn(ctx).If(t.isOwner()).Commit()
+		// Without an operation, the transaction would be serializable.
+		response, err := session.Client().Txn(ctx).If(t.isOwner()).Then(clientv3.OpGet("/locks")).Commit()
 		if err == nil && !response.Succeeded {
 			m.add(t.loss, 1)
 		}

@@ -35,7 +35,7 @@ const (
 
 func (r *rehearsal) startChurn(m *meter, history int) {
 	m.addClients(1)
-	client := r.connect(user, r.endpoints...)
+	client := r.connect(user, r.endpoints)
 	change := func(ctx context.Context, serial int) error {
 		var value strings.Builder
 		for field := range churnFields {
@@ -60,7 +60,7 @@ func (r *rehearsal) startChurn(m *meter, history int) {
 // load sends incompressible values as fast as the cluster takes them. A transaction reaches the log
 // even if its comparison fails.
 func (r *rehearsal) load(m *meter, megabytes int, isStored bool) {
-	client := r.connect(user, r.endpoints...)
+	client := r.connect(user, r.endpoints)
 	defer client.Close()
 	comparison := clientv3.Compare(clientv3.Version("/absent"), ">", 0)
 	if isStored {
@@ -92,7 +92,7 @@ func (r *rehearsal) load(m *meter, megabytes int, isStored bool) {
 }
 
 func (r *rehearsal) deleteImport(m *meter) {
-	client := r.connect(root, r.endpoints...)
+	client := r.connect(root, r.endpoints)
 	defer client.Close()
 
 	var revision int64
@@ -114,7 +114,7 @@ func (r *rehearsal) deleteImport(m *meter) {
 
 // saveSnapshot does what `etcdctl snapshot save` does, but can also discard the snapshot.
 func (r *rehearsal) saveSnapshot(m *meter, endpoint, path string) {
-	client := r.connect(root, endpoint)
+	client := r.connect(root, []string{endpoint})
 	defer client.Close()
 	file := must(os.Create(path))
 	defer file.Close()
@@ -127,6 +127,7 @@ func (r *rehearsal) saveSnapshot(m *meter, endpoint, path string) {
 		err = file.Sync()
 	}
 	if err != nil {
-		m.fail(err)
+		m.add(missedGoals, 1)
+		m.note(err)
 	}
 }
