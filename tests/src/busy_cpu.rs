@@ -52,7 +52,7 @@ impl BusyCpu {
             set("cpu.max", format!("{QUOTA_US} {PERIOD_US}"));
         }
 
-        // The loop ends with the test, even if that is killed.
+        // The loop exits with the test, even if that is killed.
         let spin = Launch::new(Path::new("sh"), dir.path(), "neighbor");
         let spin = spin.args(&["-c", "while kill -0 $PPID; do :; done"]);
         let neighbors: Vec<Server> = (0..NEIGHBORS).map(|_| Server::spawn(&spin)).collect();

@@ -19,9 +19,9 @@ use super::tally::{Count, Tally};
 /// The applications that share a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Group {
-    /// Beside etcd 3.7, with authentication.
+    /// Runs with authentication, and is compared with etcd 3.7.
     Main,
-    /// Beside Debian's etcd 3.4, which has the v2 API. It also has the applications whose
+    /// Is compared with Debian's etcd 3.4, which has the v2 API. It also has the applications whose
     /// renewals etcd 3.7 rejects under authentication: Debian's Patroni, and etcd's gRPC proxy.
     Legacy,
 }

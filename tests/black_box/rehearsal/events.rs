@@ -1,4 +1,4 @@
-//! Makes each event happen, and ends it as an operator would.
+//! Makes each event happen, and repairs it as an operator would.
 
 use std::time::Duration;
 

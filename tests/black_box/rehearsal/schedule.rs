@@ -11,7 +11,7 @@ pub(super) const MEMBERS: usize = 3;
 /// The member on the host of the local API server. A replacement would replace that server too.
 pub(super) const LOCAL_MEMBER: usize = 0;
 
-/// `events` says what each one does.
+/// The module `events` performs these.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Event {
     Migration,
@@ -45,7 +45,7 @@ pub(super) struct Step {
     pub(super) during: Option<Event>,
     /// The affected member, or the first of several.
     pub(super) member: usize,
-    /// The leader when the event begins.
+    /// The leader when the event starts.
     pub(super) leader: usize,
 }
 

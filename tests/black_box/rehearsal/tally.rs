@@ -1,4 +1,4 @@
-//! What one application saw in one step, and the lines in which a run reports it.
+//! The figures of one application in one step, and the lines in which a run reports them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

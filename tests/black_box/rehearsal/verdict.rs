@@ -6,7 +6,7 @@ use super::schedule::{Event, Step};
 use super::tally::{Count, Report, Tally};
 use super::{Round, parse_name};
 
-/// What the subject is held to.
+/// The rules that apply to the subject.
 pub(super) struct Rules {
     /// Whether quoin's own promises apply: no routine event costs a loss, and some failures cost
     /// nothing at all.

@@ -102,7 +102,7 @@ func idle(session *concurrency.Session) {
 }
 
 func (r *rehearsal) startGRPCClients(m *meter, endpoint string) {
-	m.addClients(balancedClients)
+	m.setClients(balancedClients)
 	dial := grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
 		return r.balanced.dial(ctx, "tcp", address)
 	})

@@ -204,7 +204,7 @@ func (c *jsonClient) keepSession(m *meter) {
 }
 
 func (r *rehearsal) startJSONClients(m *meter, endpoint string) {
-	m.addClients(balancedClients)
+	m.setClients(balancedClients)
 	connection := func() *http.Client {
 		transport := &http.Transport{DialContext: r.balanced.dial, TLSClientConfig: r.tls(anonymous), MaxConnsPerHost: 1}
 		return &http.Client{Transport: transport}

@@ -91,7 +91,7 @@ func (c kubernetesClient) storeLists() int {
 }
 
 func (r *rehearsal) startKubernetesClient(m *meter, server string) {
-	m.addClients(1)
+	m.setClients(1)
 	transport := &http.Transport{TLSClientConfig: r.tls(root), ForceAttemptHTTP2: true}
 	c := kubernetesClient{&http.Client{Transport: transport}, server, m.name}
 	name := func(serial int) string { return fmt.Sprintf("%s-%d", m.name, serial%ownPods) }

@@ -74,10 +74,10 @@ func newMeter(name string) *meter {
 	return m
 }
 
-func (m *meter) addClients(clients int) {
+func (m *meter) setClients(clients int) {
 	m.mutex.Lock()
 	defer m.mutex.Unlock()
-	m.tally.Clients += clients
+	m.tally.Clients = clients
 }
 
 func (m *meter) add(what count, amount int) {

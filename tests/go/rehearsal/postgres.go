@@ -46,7 +46,7 @@ func (c *postgresClient) query(ctx context.Context, statement string) ([][][]byt
 }
 
 func startPostgresClient(m *meter, hosts string) {
-	m.addClients(1)
+	m.setClients(1)
 	c := &postgresClient{url: "postgres://postgres@" + hosts + "/?sslmode=disable&target_session_attrs=read-write"}
 	m.insist(requestTimeout, func(ctx context.Context) error {
 		_, err := c.query(ctx, "CREATE TABLE IF NOT EXISTS writes ()")

@@ -34,7 +34,7 @@ type title struct {
 }
 
 func (r *rehearsal) startRegistry(m *meter, services int) {
-	m.addClients(services)
+	m.setClients(services)
 	sources := make([]grpcSource, services)
 	feeds := make([]*feed, services)
 

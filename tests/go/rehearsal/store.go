@@ -34,7 +34,7 @@ const (
 )
 
 func (r *rehearsal) startChurn(m *meter, history int) {
-	m.addClients(1)
+	m.setClients(1)
 	client := r.connect(user, r.endpoints)
 	change := func(ctx context.Context, serial int) error {
 		var value strings.Builder
@@ -60,6 +60,7 @@ func (r *rehearsal) startChurn(m *meter, history int) {
 // load sends incompressible values as fast as the cluster takes them. A transaction reaches the log
 // even if its comparison fails.
 func (r *rehearsal) load(m *meter, megabytes int, isStored bool) {
+	m.setClients(importers)
 	client := r.connect(user, r.endpoints)
 	defer client.Close()
 	comparison := clientv3.Compare(clientv3.Version("/absent"), ">", 0)

@@ -41,7 +41,7 @@ pub(crate) struct Renewals<B> {
     /// Completes when the member has had no leader for too long. Set only if the client requires a
     /// leader.
     leader_lost: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
-    /// Completes soon after the member begins to shut down.
+    /// Completes soon after the member starts to shut down.
     stopped: Pin<Box<dyn Future<Output = ()> + Send>>,
 }
 
@@ -143,7 +143,7 @@ where
                 Poll::Ready(Some(result))
             }
             None if this.requests.is_none() => Poll::Ready(None),
-            // A session's stream never ends by itself, and would keep a stopping member's port
+            // A session's stream never closes by itself, and would keep a stopping member's port
             // closed for the whole grace period.
             None if this.stopped.as_mut().poll(context).is_ready() => {
                 this.requests = None;
