@@ -183,7 +183,7 @@ impl Rehearsal {
         })
     }
 
-    /// Runs an order, unless `REHEARSAL_RESULTS` has its output under `name`, from the same program.
+    /// Runs an order, unless `REHEARSAL_RESULTS` has the same program's output under `name`.
     fn output(&self, name: &str, order: &Order) -> Result<String, String> {
         let Some(dir) = std::env::var_os("REHEARSAL_RESULTS") else {
             return self.test.run(RUN, &order.to_string());

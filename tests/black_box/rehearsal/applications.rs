@@ -165,7 +165,7 @@ impl Applications {
         self.ask_both("unsettled").map(parse).concat()
     }
 
-    /// Gives a member every Patroni, and its share of the balancers' clients. Chance and the earlier
+    /// Gives a member every Patroni, and its share of the balancers' clients. Chance and earlier
     /// events would otherwise decide whom its fault affects.
     pub(super) fn gather_at(&mut self, member: usize) {
         self.ask("spread");
