@@ -168,12 +168,17 @@ fn in_flight_write_survives_sigterm() {
 /// Without the header, the client would send its next request into a socket that closes.
 #[test]
 fn last_response_before_a_stop_closes_its_connection() {
-    let mut cluster =
-        Cluster::start_with(&subject_etcd(), 2, "last-response", &[("election-timeout", "4000")]);
+    let v3 = Request::new("POST", "/v3/kv/put").body("application/json", r#"{"key": "aw=="}"#);
+    check_last_response(v3, 200);
+    check_last_response(Request::new("PUT", "/v2/keys/k").form("value=v"), 201);
+}
+
+fn check_last_response(request: Request, status: u16) {
+    let settings = [("election-timeout", "4000"), ("enable-v2", "true")];
+    let mut cluster = Cluster::start_with(&subject_etcd(), 2, "last-response", &settings);
     let url = cluster.endpoints().remove(0);
     cluster.server(1).signal(Signal::STOP);
     let mut connection = Connection::new(&url);
-    let request = Request::new("POST", "/v3/kv/put").body("application/json", r#"{"key": "aw=="}"#);
     let put = std::thread::spawn(move || connection.send(&request));
     let pending = || page(&url).value("etcd_server_proposals_pending", &[]) > 0.0;
     wait::until("the write is proposed", pending);
@@ -183,5 +188,30 @@ fn last_response_before_a_stop_closes_its_connection() {
     cluster.server(1).signal(Signal::CONT);
 
     let head = put.join().unwrap().unwrap().head;
-    assert_eq!((head.status, head.header("Connection")), (200, Some("close")));
+    assert_eq!((head.status, head.header("Connection")), (status, Some("close")));
+}
+
+/// Patroni sends a request's head and body separately, and demotes its primary if a renewal fails.
+#[test]
+fn renewal_whose_body_arrives_during_a_stop_succeeds() {
+    let (mut cluster, url) = Cluster::alone(&subject_etcd(), "late-renewal", &[]);
+    let grant = Request::new("POST", "/v3/lease/grant");
+    let grant = grant.body("application/json", r#"{"ID": 7, "TTL": 600}"#);
+    assert_eq!(Connection::new(&url).send(&grant).unwrap().head.status, 200);
+
+    let body = r#"{"ID": 7}"#;
+    let head = format!("Host: localhost\r\nContent-Length: {}", body.len());
+    let mut socket = TcpStream::connect(url.replace("http://", "")).unwrap();
+    socket.set_read_timeout(Some(wait::DEADLINE)).unwrap();
+    write!(socket, "POST /v3/lease/keepalive HTTP/1.1\r\n{head}\r\n\r\n").unwrap();
+    let method = [("grpc_method", "LeaseKeepAlive")];
+    wait::until("the call runs", || page(&url).value("grpc_server_started_total", &method) > 0.0);
+
+    cluster.server(0).signal(Signal::TERM);
+    // A gRPC stream is closed within this time.
+    std::thread::sleep(Duration::from_millis(250));
+    socket.write_all(body.as_bytes()).unwrap();
+
+    let response = std::io::read_to_string(socket).unwrap();
+    assert!(response.contains(r#""TTL":"600""#), "{response}");
 }

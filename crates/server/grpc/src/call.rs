@@ -192,7 +192,11 @@ where
     if let Handler::LeaseKeepAlive = handler {
         let requests = RequestStream::new(body, limit, encoding, received, connection);
         services.admit(&caller, rpc.privilege()).await?;
-        let renewals = Renewals::new(&services, requests, terms.requires_leader, caller);
+        let mut renewals = Renewals::new(&services, requests, terms.requires_leader, caller);
+        // A JSON call is one renewal, whose body may come late. Patroni does not repeat it.
+        if head.extensions.get::<FromGateway>().is_none() {
+            renewals.close_at_stop();
+        }
         return Ok(encoded::respond(encoded::stream(renewals, deadline)));
     }
 

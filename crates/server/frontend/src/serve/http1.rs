@@ -189,11 +189,13 @@ impl Http1Connection {
         let (response, is_body_read) = match self.handle(head).await? {
             HandlerOutput::Response(response, is_body_read) => (response, is_body_read),
             HandlerOutput::Key(reply) => {
+                let keeps_alive = !self.is_stopping();
+                let cluster_id = self.cluster_id();
                 with_date(|date| {
-                    v2_response::write(&reply, self.cluster_id(), date, &mut self.output)
+                    v2_response::write(&reply, cluster_id, date, keeps_alive, &mut self.output)
                 });
                 self.flush().await?;
-                return Ok(true);
+                return Ok(keeps_alive);
             }
         };
 

@@ -30,7 +30,7 @@ use crate::{Caller, Reply, Services};
 const RENEWALS_PER_STREAM: usize = 64;
 
 /// How long a stream stays open once the member stops. A client that has just opened it still gets
-/// its renewal, and Patroni does not repeat one that fails.
+/// its renewal.
 const STOP_DELAY: Duration = Duration::from_millis(100);
 
 /// The response stream of one `LeaseKeepAlive` RPC.
@@ -41,7 +41,7 @@ pub(crate) struct Renewals<B> {
     /// Completes when the member has had no leader for too long. Set only if the client requires a
     /// leader.
     leader_lost: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
-    /// Completes soon after the member starts to shut down.
+    /// Completes when a stopping member closes the stream.
     stopped: Pin<Box<dyn Future<Output = ()> + Send>>,
 }
 
@@ -78,20 +78,24 @@ where
         let leader_lost =
             if needs_leader { Some(leader_lost(member, election).fuse().boxed()) } else { None };
 
-        let mut stopped = services.stopped.clone();
-        let stopped = async move {
-            stopped.wait_for(|is_stopped| *is_stopped).await.ok();
-            tokio::time::sleep(STOP_DELAY).await;
-        };
-
         let services = Arc::clone(services);
         let state = Mutex::default();
         Self {
             requests: Some(requests),
             queue: Arc::new(RenewalQueue { services, caller, state }),
             leader_lost,
-            stopped: stopped.fuse().boxed(),
+            stopped: std::future::pending().boxed(),
         }
+    }
+
+    /// Closes the stream soon after the member starts to shut down, instead of draining it.
+    pub(crate) fn close_at_stop(&mut self) {
+        let mut stopped = self.queue.services.stopped.clone();
+        let stopped = async move {
+            stopped.wait_for(|is_stopped| *is_stopped).await.ok();
+            tokio::time::sleep(STOP_DELAY).await;
+        };
+        self.stopped = stopped.fuse().boxed();
     }
 
     /// Reads requests and starts their renewals, up to `RENEWALS_PER_STREAM` in flight.

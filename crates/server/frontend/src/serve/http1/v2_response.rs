@@ -13,7 +13,13 @@ const CORS_HEADERS: &str = "Access-Control-Allow-Methods: POST, GET, OPTIONS, PU
                        Access-Control-Allow-Headers: accept, content-type, authorization\r\n";
 
 /// Appends the response to `out`. `date` is the value of the `Date` header.
-pub(super) fn write(response: &V2KeyResponse, cluster_id: u64, date: &str, out: &mut Vec<u8>) {
+pub(super) fn write(
+    response: &V2KeyResponse,
+    cluster_id: u64,
+    date: &str,
+    keeps_alive: bool,
+    out: &mut Vec<u8>,
+) {
     let V2KeyResponse { status, etcd_index, raft_index, raft_term, body } = response;
     let reason = status.canonical_reason().unwrap_or_default();
     let status = status.as_u16();
@@ -24,6 +30,9 @@ pub(super) fn write(response: &V2KeyResponse, cluster_id: u64, date: &str, out: 
          X-Etcd-Index: {etcd_index}\r\nX-Raft-Index: {raft_index}\r\nX-Raft-Term: {raft_term}\r\n\
          X-Etcd-Cluster-Id: {cluster_id:x}\r\n{CORS_HEADERS}Date: {date}\r\n"
     );
+    if !keeps_alive {
+        out.extend_from_slice(b"Connection: close\r\n");
+    }
 
     let body_head = if response.has_content_length() {
         write!(out, "Content-Length: {length}\r\n\r\n")
