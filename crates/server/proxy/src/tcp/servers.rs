@@ -60,14 +60,12 @@ impl BackendPool {
     /// Connects to the next active server, and fails over to others. Returns `None` if none is
     /// reachable.
     pub(crate) async fn connect(&self) -> Option<TcpStream> {
-        let inactive = self.all.iter().filter(|server| !server.is_active());
-        let inactive: Vec<_> = inactive.cloned().collect();
         if let Some(stream) = self.connect_active().await {
             return Some(stream);
         }
 
         // A rolling restart can deactivate every server within one retry delay.
-        timeout(FALLBACK_TIMEOUT, activate_any(inactive)).await.ok().flatten()
+        timeout(FALLBACK_TIMEOUT, activate_any(self.all.clone())).await.ok().flatten()
     }
 
     async fn connect_active(&self) -> Option<TcpStream> {
