@@ -8,7 +8,7 @@
 //! | `REHEARSAL_EVENTS` | only these events, such as `Import,FullDisk` |
 //! | `REHEARSAL_GROUPS` | only these groups of applications: `Main` or `Legacy` |
 //! | `REHEARSAL_JOBS` | the number of concurrent clusters; with more than one, ignore the gaps |
-//! | `REHEARSAL_RESULTS` | a directory that keeps the output of each run, to resume a long test |
+//! | `REHEARSAL_RESULTS` | a directory that keeps each output, to resume the unchanged test |
 //! | `REHEARSAL_EXTRA_PODS` | adds that many pods, and runs only the routine events on quoin |
 //! | `QUOIN_OLDER_ETCD` | odd seeds start on this release of quoin, instead of etcd |
 //!

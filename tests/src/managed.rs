@@ -2,6 +2,7 @@
 //!
 //! A procedure may find the cluster in any state, so it returns an error instead of panicking.
 
+use std::os::unix::process::ExitStatusExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -161,10 +162,17 @@ impl ManagedCluster {
 
     /// Stops a member as a service manager does. Having to kill it misses the goal.
     pub fn stop(&mut self, at: usize) -> Goal {
-        let is_running = self.cluster.is_running(at);
-        let has_stopped = !is_running || self.cluster.server(at).terminate(STOP_GRACE).is_ok();
+        let stopped = if self.cluster.is_up(at) { self.terminate(at) } else { Ok(()) };
         self.power_off(at);
-        if has_stopped { Ok(()) } else { Err(format!("m{} ignores SIGTERM", at + 1)) }
+        stopped
+    }
+
+    /// Counts an exit if the member has ended by itself, or crashes during its shutdown.
+    fn terminate(&mut self, at: usize) -> Goal {
+        let status = self.cluster.server(at).terminate(STOP_GRACE);
+        let status = status.map_err(|_| format!("m{} ignores SIGTERM", at + 1))?;
+        self.exits += u64::from(status.signal() != Some(Signal::TERM.as_raw()));
+        Ok(())
     }
 
     /// Stops a member, and starts it without waiting for it.

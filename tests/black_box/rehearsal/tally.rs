@@ -124,13 +124,20 @@ impl Report {
         Self(output.lines().filter_map(|line| line.strip_prefix(TALLY)).map(parse).collect())
     }
 
-    /// Drops the steps after the first that missed a goal. The cluster may be broken in those.
+    /// Drops the steps after the first that missed a goal, and an application's tally in a step
+    /// that it began stranded. Those counts have an earlier cause.
     pub(super) fn while_sound(mut self) -> Self {
         let missed = self.0.iter().find(|(_, _, tally)| tally.count(Count::MissedGoals) > 0);
         if let Some(&(last, ..)) = missed {
             let end = self.0.iter().rposition(|(step, ..)| *step == last).expect("it was found");
             self.0.truncate(end + 1);
         }
+
+        let mut is_stranded = BTreeMap::new();
+        self.0.retain(|(_, application, tally)| {
+            let before = is_stranded.insert(application.clone(), tally.count(Count::Stranded) > 0);
+            before != Some(true)
+        });
         self
     }
 

@@ -87,9 +87,9 @@ impl Rules {
 
 /// Chance decides how many clients are on a member, and which of them have a request in flight.
 /// So a count may exceed etcd's by half, and each client may have one more write and one more read
-/// fail. A loss that etcd does not have is always worse.
+/// fail. A loss or a relist that etcd does not have is always worse.
 fn limit(count: Count, theirs: u64, clients: u64) -> u64 {
-    let in_flight = if count.is_loss() { 0 } else { 2 * clients.min(10) };
+    let in_flight = if count == Count::FailedRequests { 2 * clients.min(10) } else { 0 };
     theirs + theirs / 2 + in_flight
 }
 
@@ -143,6 +143,7 @@ fn verdict_tolerates_noise_but_no_new_loss() {
         ("Import+BusyCpu/0/0", Count::LostSessions, 1, 9, None),
         ("Import/0/0", Count::FailedRequests, 2, 0, None),
         ("Import/0/0", Count::FailedRequests, 3, 0, Some((false, false))),
+        ("Import/0/0", Count::Relists, 1, 0, Some((false, false))),
         ("CutOff/0/0", Count::LostLocks, 1, 0, Some((false, false))),
         ("CutOff/0/0", Count::LostSessions, 150, 100, None),
         ("CutOff/0/0", Count::LostSessions, 151, 100, Some((false, false))),

@@ -59,17 +59,18 @@ type meter struct {
 	// Runs before each report, to add counts that a server keeps.
 	collect func()
 
-	// Also guards the probes and the feeds.
+	// Also guards the probes, the feeds and the posts.
 	mutex     sync.Mutex
 	tally     tally
 	latencies []time.Duration
 	probes    []*probe
 	feeds     []*feed
+	posts     map[string]*post
 	troubleAt time.Time
 }
 
 func newMeter(name string) *meter {
-	m := &meter{name: name, collect: func() {}}
+	m := &meter{name: name, collect: func() {}, posts: map[string]*post{}}
 	m.report()
 	return m
 }
@@ -128,6 +129,9 @@ func (m *meter) isSettled() bool {
 	isOld := func(since time.Time) bool { return !since.IsZero() && time.Since(since) > calmTime }
 	isStuck := slices.ContainsFunc(m.probes, func(p *probe) bool { return isOld(p.waitingSince) })
 	isBlind := slices.ContainsFunc(m.feeds, func(f *feed) bool { return isOld(f.waitingSince()) })
+	for _, p := range m.posts {
+		isStuck = isStuck || (p.holders == 0 && isOld(p.leftAt))
+	}
 	return time.Since(m.troubleAt) > calmTime && !isStuck && !isBlind
 }
 

@@ -27,10 +27,18 @@ const (
 
 // A title is a lock or a leadership.
 type title struct {
+	key     string
 	acquire func(context.Context) error
 	isOwner func() clientv3.Cmp
 	release func(context.Context) error
 	loss    count
+}
+
+// A post is a title, as all its contenders see it together.
+type post struct {
+	holders      int
+	acquisitions int
+	leftAt       time.Time
 }
 
 func (r *rehearsal) startRegistry(m *meter, services int) {
@@ -71,12 +79,14 @@ func (r *rehearsal) startRegistry(m *meter, services int) {
 }
 
 func lock(session *concurrency.Session, name string) title {
-	mutex := concurrency.NewMutex(session, "/locks/"+name)
-	return title{mutex.Lock, mutex.IsOwner, mutex.Unlock, lostLocks}
+	key := "/locks/" + name
+	mutex := concurrency.NewMutex(session, key)
+	return title{key, mutex.Lock, mutex.IsOwner, mutex.Unlock, lostLocks}
 }
 
 func leadership(session *concurrency.Session, name string) title {
-	election := concurrency.NewElection(session, "/elections/"+name)
+	key := "/elections/" + name
+	election := concurrency.NewElection(session, key)
 	campaign := func(ctx context.Context) error { return election.Campaign(ctx, "candidate") }
 	isOwner := func() clientv3.Cmp {
 		return clientv3.Compare(clientv3.CreateRevision(election.Key()), "=", election.Rev())
@@ -86,7 +96,7 @@ func leadership(session *concurrency.Session, name string) title {
 		_, err := session.Client().Delete(ctx, election.Key())
 		return err
 	}
-	return title{campaign, isOwner, resign, lostLeaderships}
+	return title{key, campaign, isOwner, resign, lostLeaderships}
 }
 
 // hold waits for a title, keeps it for a while, and checks that it still has it.
@@ -98,6 +108,8 @@ func (m *meter) hold(session *concurrency.Session, t title) {
 		}
 		return
 	}
+	isLatest, leave := m.enter(t.key)
+	defer leave()
 
 	select {
 	case <-session.Ctx().Done():
@@ -109,10 +121,36 @@ func (m *meter) hold(session *concurrency.Session, t title) {
 	m.insist(requestTimeout, func(ctx context.Context) error {
 		// Without an operation, the transaction would be serializable.
 		response, err := session.Client().Txn(ctx).If(t.isOwner()).Then(clientv3.OpGet("/locks")).Commit()
-		if err == nil && !response.Succeeded {
+		if err == nil && !(response.Succeeded && isLatest()) {
 			m.add(t.loss, 1)
 		}
 		return err
 	})
 	m.insist(requestTimeout, t.release)
+}
+
+// enter records a holder of a title. isLatest returns whether nobody has acquired it since.
+func (m *meter) enter(key string) (isLatest func() bool, leave func()) {
+	m.mutex.Lock()
+	defer m.mutex.Unlock()
+	if m.posts[key] == nil {
+		m.posts[key] = &post{}
+	}
+	p := m.posts[key]
+	p.holders++
+	p.acquisitions++
+	own := p.acquisitions
+
+	isLatest = func() bool {
+		m.mutex.Lock()
+		defer m.mutex.Unlock()
+		return p.acquisitions == own
+	}
+	leave = func() {
+		m.mutex.Lock()
+		defer m.mutex.Unlock()
+		p.holders--
+		p.leftAt = time.Now()
+	}
+	return isLatest, leave
 }

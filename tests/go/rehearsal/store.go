@@ -25,6 +25,9 @@ const (
 	churnFields   = 80
 	churnInterval = 200 * time.Millisecond
 
+	// The pods of the smallest store take more than this.
+	snapshotMin = 1 << 20
+
 	importPrefix = "/import/"
 	importValue  = 10_000
 	importBatch  = 50
@@ -121,8 +124,12 @@ func (r *rehearsal) saveSnapshot(m *meter, endpoint, path string) {
 	defer file.Close()
 
 	snapshot, err := client.Snapshot(context.Background())
+	var size int64
 	if err == nil {
-		_, err = io.Copy(file, snapshot)
+		size, err = io.Copy(file, snapshot)
+	}
+	if err == nil && size < snapshotMin {
+		err = fmt.Errorf("the snapshot has only %d bytes", size)
 	}
 	if err == nil && path != os.DevNull {
 		err = file.Sync()
