@@ -11,11 +11,13 @@ use std::time::Duration;
 
 use quoin_tests::cluster::{Cluster, make_leader, retry_until_ready, wait_for_leader};
 use quoin_tests::go_client::GoClient;
+use quoin_tests::http::{Connection, Request};
 use quoin_tests::links::{self, isolated};
 use quoin_tests::load::runtime;
 use quoin_tests::metrics::page;
 use quoin_tests::programs::{reference_etcd, repetitions, subject_etcd};
 use quoin_tests::wait;
+use rustix::process::Signal;
 use serde_json::Value;
 
 /// How long the load runs before the leader is killed.
@@ -88,6 +90,45 @@ fn no_request_fails_when_the_leader_is_killed() {
     trial.print("quoin");
     reference.inspect(|reference| reference.print("etcd"));
     assert!(retried > 0.0, "no write was lost with its leader, so the test proves nothing");
+}
+
+/// The dead leader's clients reconnect before the election is over. A rejected watch loses its
+/// progress, and a login without a leader allows only reads.
+#[test]
+fn requests_that_need_a_leader_wait_for_the_failover() {
+    let settings = [("election-timeout", "8000")];
+    let mut cluster = Cluster::start_with(&subject_etcd(), 3, "needs-leader", &settings);
+    let leader = cluster.leader_blocking();
+    let [survivor, paused] = [1, 2].map(|offset| (leader + offset) % 3);
+    let url = cluster.members[survivor].client_url.clone();
+    let ctl = cluster.ctl(survivor);
+    ctl.ok(&["user", "add", "root:secret"]);
+    ctl.ok(&["auth", "enable"]);
+
+    cluster.server(paused).signal(Signal::STOP);
+    cluster.kill(leader);
+    wait::until("the election begins", || page(&url).value("etcd_server_has_leader", &[]) == 0.0);
+
+    let post = move |path: &str, header: (&str, &str), body: &str| {
+        let request = Request::new("POST", path).header(header.0, header.1);
+        Connection::new(&url).send(&request.body("application/json", body)).unwrap().text()
+    };
+    let requests = std::thread::spawn(move || {
+        let credentials = r#"{"name": "root", "password": "secret"}"#;
+        let login = post("/v3/auth/authenticate", ("Grpc-Metadata-Hasleader", "true"), credentials);
+        let response: Value = serde_json::from_str(&login).unwrap();
+        let token = response["token"].as_str().unwrap_or_else(|| panic!("{login}"));
+        post("/v3/kv/put", ("Authorization", token), r#"{"key": "aw=="}"#)
+    });
+    let logins = || {
+        let metrics = page(&cluster.members[survivor].client_url);
+        metrics.value("grpc_server_started_total", &[("grpc_method", "Authenticate")])
+    };
+    wait::until("the login has arrived", || logins() > 0.0);
+    cluster.server(paused).signal(Signal::CONT);
+
+    let put = requests.join().unwrap();
+    assert!(put.contains("revision"), "{put}");
 }
 
 #[test]

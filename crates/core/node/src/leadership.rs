@@ -21,12 +21,14 @@ pub(crate) struct Leadership {
     leader: NodeId,
     /// The tick at which the last leader became known.
     since: u64,
+    /// The tick of the last message from a leader.
+    heard_at: Option<u64>,
     link: LeaderLink,
 }
 
 impl Leadership {
     pub(crate) fn new() -> Self {
-        Self { leader: NodeId::NONE, since: 0, link: LeaderLink::Basic }
+        Self { leader: NodeId::NONE, since: 0, heard_at: None, link: LeaderLink::Basic }
     }
 
     /// Records the current leader, which may be `NodeId::NONE`. Returns true if the leader changed.
@@ -40,6 +42,16 @@ impl Leadership {
             self.since = now;
         }
         true
+    }
+
+    /// Records a message from the leader.
+    pub(crate) fn hear(&mut self, now: u64) {
+        self.heard_at = Some(now);
+    }
+
+    /// Returns true if a leader has sent a message within the last `ticks`.
+    pub(crate) fn has_heard_within(&self, ticks: u32, now: u64) -> bool {
+        self.heard_at.is_some_and(|at| now < at.saturating_add(u64::from(ticks)))
     }
 
     pub(crate) fn set_link(&mut self, link: LeaderLink) {

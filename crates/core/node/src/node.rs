@@ -262,6 +262,9 @@ impl<C: ClientWaiters> Node<C> {
         }
 
         self.apply_lag.observe(&message.body);
+        if message.from == self.raft.leader() {
+            self.leadership.hear(self.now);
+        }
 
         // The leader sends the entries again, as after a loss.
         let backlog = || self.checkpoints.backlog(&self.store);
@@ -492,6 +495,9 @@ impl<C: ClientWaiters> Node<C> {
         NodeStatus {
             term: self.raft.term(),
             leader: self.raft.leader(),
+            has_heard_leader: self
+                .leadership
+                .has_heard_within(self.options.election_ticks, self.now),
             commit: self.raft.commit(),
             applied: self.applied(),
             durable_entry: self.raft.durable_entry(),

@@ -116,6 +116,8 @@ pub struct NodeStatus {
     pub term: Term,
     /// The current leader, or `NodeId::NONE` if unknown.
     pub leader: NodeId,
+    /// True if a leader has sent a message within the last election timeout.
+    pub has_heard_leader: bool,
     /// The highest committed index.
     pub commit: Index,
     /// The highest applied index.

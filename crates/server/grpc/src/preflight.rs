@@ -69,7 +69,7 @@ impl Preflight {
         if !self.has_valid_version {
             return Err(Error::InvalidClientApiVersion);
         }
-        if self.requires_leader && member.leader() == 0 {
+        if self.requires_leader && member.lacks_leader() {
             return Err(Error::NoLeader);
         }
         Ok(())

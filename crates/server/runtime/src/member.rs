@@ -152,6 +152,7 @@ struct PublishedStatus {
 struct LeadershipStatus {
     term: AtomicU64,
     leader: AtomicU64,
+    has_heard_leader: AtomicBool,
     is_leader: AtomicBool,
     is_learner: AtomicBool,
     is_refilling: AtomicBool,
@@ -294,6 +295,9 @@ impl NodeHandle {
             self.leader_changes.record();
         }
 
+        if leadership.has_heard_leader.load(Ordering::Relaxed) != status.has_heard_leader {
+            leadership.has_heard_leader.store(status.has_heard_leader, Ordering::Relaxed);
+        }
         if leadership.is_refilling.load(Ordering::Relaxed) != status.is_refilling {
             leadership.is_refilling.store(status.is_refilling, Ordering::Relaxed);
         }
@@ -355,6 +359,14 @@ impl NodeHandle {
     /// Returns the leader's ID, or 0 if there is no known leader.
     pub fn leader(&self) -> u64 {
         self.progress.leadership.leader.load(Ordering::Relaxed)
+    }
+
+    /// Returns true if this member has no leader, and has heard none for an election timeout.
+    ///
+    /// Clients of etcd learn of a leader's death no sooner. The clients of a dead leader reconnect
+    /// during the failover, and would lose the watches that require a leader.
+    pub fn lacks_leader(&self) -> bool {
+        self.leader() == 0 && !self.progress.leadership.has_heard_leader.load(Ordering::Relaxed)
     }
 
     /// Returns true if this member is the leader.
