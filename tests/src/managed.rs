@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use rustix::process::Signal;
+use serde_json::Value;
 
 use crate::cluster::Cluster;
 use crate::ctl::Etcdctl;
@@ -240,9 +241,24 @@ impl ManagedCluster {
         self.start(at);
         if self.adds_learners {
             let id = self.id(at, through)?.ok_or("the learner is not listed")?;
-            self.insist(through, &["member", "promote", &id])?;
+            self.promote(&id, through)?;
         }
         self.wait_for_writes(at)
+    }
+
+    /// Asks the leader, because etcd does not forward the user of a client certificate.
+    fn promote(&mut self, id: &str, through: usize) -> Goal {
+        let leads = |at: &usize| {
+            let status = self.ctl(*at, &["endpoint", "status", "--write-out=json"]);
+            let status: Value =
+                serde_json::from_str(&status.unwrap_or_default()).unwrap_or_default();
+            let status = &status[0]["Status"];
+            status["leader"].is_number() && status["leader"] == status["header"]["member_id"]
+        };
+
+        let mut running = self.everyone().filter(|at| self.cluster.is_up(*at));
+        let leader = running.find(leads).unwrap_or(through);
+        self.insist(leader, &["member", "promote", id]).map(drop)
     }
 
     /// Removes member `at` through member `through`, and adds it again.
