@@ -92,8 +92,8 @@ fn no_request_fails_when_the_leader_is_killed() {
     assert!(retried > 0.0, "no write was lost with its leader, so the test proves nothing");
 }
 
-/// The dead leader's clients reconnect before the election is over. A rejected watch loses its
-/// progress, and a login without a leader allows only reads.
+/// The dead leader's clients reconnect before the election is over. clientv3 repeats no login or
+/// watch that is rejected for lack of a leader.
 #[test]
 fn requests_that_need_a_leader_wait_for_the_failover() {
     let settings = [("election-timeout", "8000")];

@@ -108,12 +108,12 @@ impl Services {
     /// member's state) without a leader.
     pub(super) async fn confirm_passwords(&self) -> Result<TokenScope, Error> {
         let member = &self.member;
-        if member.lacks_leader() {
+        if member.leader() == 0 {
             return Ok(TokenScope::LocalReads);
         }
 
         let leader_lost = async {
-            while !member.lacks_leader() {
+            while member.leader() != 0 {
                 tokio::time::sleep(LEADER_POLL).await;
             }
         };
@@ -129,7 +129,7 @@ impl Services {
         };
 
         // A learner never campaigns, so it can remember a leader that is long gone.
-        let has_no_leader = member.lacks_leader() || member.is_learner();
+        let has_no_leader = member.leader() == 0 || member.is_learner();
         if has_no_leader { Ok(TokenScope::LocalReads) } else { Err(error) }
     }
 
@@ -200,7 +200,7 @@ impl Services {
             (user, TokenScope::Full) => Ok(user),
             (user, TokenScope::LocalReads) if caller.is_single_read => Ok(user),
             // Clients log in again after `InvalidAuthToken`, which helps only if there is a leader.
-            (_, TokenScope::LocalReads) if self.member.lacks_leader() => Err(Error::NoLeader),
+            (_, TokenScope::LocalReads) if self.member.leader() == 0 => Err(Error::NoLeader),
             (_, TokenScope::LocalReads) => Err(Error::InvalidAuthToken),
         }
     }
