@@ -1,7 +1,7 @@
 //! Creates an empty log atomically: a crash leaves either a complete log or none.
 //!
-//! A missing directory is built under a temporary name and renamed. An existing directory may be a
-//! mount point or a symbolic link and cannot be replaced, so its first segment is renamed instead.
+//! The first segment is written under a temporary name and renamed. The directory is never renamed:
+//! it may be a mount point, and SMB does not rename a directory while a file in it is open.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,7 +19,7 @@ use crate::wal::SpareState;
 use crate::{Wal, WalError, WalMetadata, WalOptions};
 
 const FIRST: SegmentName = SegmentName { sequence: 0, first: Index::ZERO };
-/// Temporary name of the first segment when the log is created in an existing directory.
+/// Temporary name of the first segment.
 const TEMP_SEGMENT_NAME: &str = "first.tmp";
 
 impl Wal {
@@ -48,58 +48,16 @@ impl Wal {
         if Self::exists(&*fs, dir)? {
             return Err(WalError::Exists { dir: dir.to_owned() });
         }
-
-        let mut wal = if Self::is_vacant(&*fs, dir)? {
-            Self::create_in_place(fs, dir, metadata, options)?
-        } else if fs.exists(dir).context("look for", dir)? {
+        if fs.exists(dir).context("look for", dir)? && !Self::is_vacant(&*fs, dir)? {
             return Err(io::Error::from(io::ErrorKind::DirectoryNotEmpty))
                 .context("create a log in", dir);
-        } else {
-            Self::create_via_temp_dir(fs, dir, metadata, options)?
-        };
-
-        quoin_vfs::sync_name(wal.fs.as_ref(), dir).context("sync the directory of", dir)?;
-
-        dir.clone_into(&mut wal.dir);
-        wal.tail.path = FIRST.path(dir);
-        Ok(wal)
-    }
-
-    /// Builds the log in `<dir>.tmp` and renames that to `dir`. The caller must sync the parent and
-    /// update the paths in the result, which still name the temporary directory.
-    fn create_via_temp_dir(
-        fs: Arc<dyn FileSystem>,
-        dir: &Path,
-        metadata: &WalMetadata,
-        options: &WalOptions,
-    ) -> Result<Self, WalError> {
-        // Use the same temporary name as etcd.
-        let mut temp_path = dir.as_os_str().to_owned();
-        temp_path.push(".tmp");
-        let temp_path = PathBuf::from(temp_path);
-        fs.create_dir_all(&temp_path).context("create", &temp_path)?;
-        let lock = lock_dir(&*fs, &temp_path)?;
-
-        // Files from an earlier attempt were never acknowledged. Remove them only under the lock,
-        // because another process may be creating its log here.
-        for name in fs.list(&temp_path).context("list", &temp_path)? {
-            let path = temp_path.join(name);
-            fs.remove(&path).context("remove", &path)?;
         }
 
-        let mark = MarkFile::create(&*fs, &temp_path)?;
-        let mut wal = Self::begin(fs, FIRST.path(&temp_path), lock, metadata, options)?;
-        wal.mark = Some(mark);
-        wal.sync()?;
-
-        // Sync before the rename, or a crash could leave a log directory without its segment.
-        wal.fs.sync_dir(&temp_path).context("sync", &temp_path)?;
-        wal.fs.rename(&temp_path, dir).context("rename", &temp_path)?;
-        Ok(wal)
+        fs.create_dir_all(dir).context("create", dir)?;
+        quoin_vfs::sync_name(fs.as_ref(), dir).context("sync the directory of", dir)?;
+        Self::create_in_place(fs, dir, metadata, options)
     }
 
-    /// Creates the log in an existing directory, which may be a mount point and cannot be replaced.
-    /// Renaming the first segment makes the creation atomic instead.
     fn create_in_place(
         fs: Arc<dyn FileSystem>,
         dir: &Path,
@@ -119,7 +77,8 @@ impl Wal {
 
         let mut wal = Self::begin(fs, temp_path.clone(), lock, metadata, options)?;
         wal.sync()?;
-        let renamed = rename_open(&*wal.fs, &*wal.tail.file, &temp_path, &FIRST.path(dir));
+        wal.tail.path = FIRST.path(dir);
+        let renamed = rename_open(&*wal.fs, &*wal.tail.file, &temp_path, &wal.tail.path);
         renamed.context("rename", &temp_path)?;
         wal.fs.sync_dir(dir).context("sync", dir)?;
 
