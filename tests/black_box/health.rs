@@ -14,7 +14,7 @@ use quoin_tests::http::{Connection, Request};
 use quoin_tests::hung_disk::HungDisk;
 use quoin_tests::install::succeed;
 use quoin_tests::links::{self, isolated};
-use quoin_tests::programs::subject_etcd;
+use quoin_tests::programs::{reference_etcdctl, subject_etcd, subject_etcdctl};
 use quoin_tests::rpc::http_get;
 use quoin_tests::temp_dir::TempDir;
 use quoin_tests::{metrics, wait};
@@ -75,6 +75,35 @@ fn probes_fail_while_no_write_commits() {
         wait::until("the probes fail", || [status("/health"), status("/readyz")] == [503; 2]);
         assert_eq!([status("/livez"), status("/health?serializable=true")], [200; 2]);
     }
+}
+
+/// A rolling restart that went on would stop all writes.
+#[test]
+fn health_checks_wait_for_the_members_own_disk() {
+    let mut cluster = Cluster::start(&subject_etcd(), 3, "own-disk");
+    let leader = cluster.leader_blocking();
+    let sick = (leader + 1) % 3;
+    let urls = cluster.endpoints();
+    let pid = cluster.server(sick).pid();
+    let scripts_pass = || {
+        [subject_etcdctl(), reference_etcdctl()].map(|program| {
+            let ctl = Etcdctl::new(&program, &urls[leader..=leader]);
+            ctl.line("endpoint health --cluster --command-timeout=3s").code == 0
+        })
+    };
+
+    let hung = HungDisk::hang(pid);
+    assert_eq!(scripts_pass(), [false; 2]);
+    let (status, reason) = http_get(&urls[sick], "/health");
+    assert!(status == 503 && reason.contains("disk has stalled"), "{status} {reason}");
+    assert_eq!(http_get(&urls[sick], "/health?serializable=true").0, 200);
+    assert_eq!(http_get(&urls[leader], "/health").0, 200);
+    cluster.members[sick].client().put("k", b"still served").unwrap();
+    drop(hung);
+
+    let _slow = HungDisk::under(pid, Duration::from_millis(300));
+    wait::until("a slow disk passes", || scripts_pass() == [true; 2]);
+    assert_eq!(http_get(&urls[sick], "/health").0, 200);
 }
 
 /// The hung voter still completes reads.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quoin_api::error::Error;
 use quoin_health::{Assessment, HealthEvidence, Impairment, VoterReport, assess};
 use quoin_store::Member;
 use tokio::sync::Mutex;
@@ -98,6 +99,18 @@ impl HealthMonitor {
             | Impairment::CutOff
             | Impairment::Partitioned => Ok(()),
         }
+    }
+
+    /// Waits until this member's own log has all that it has applied.
+    ///
+    /// etcd's reads and writes wait for its disk, so scripts take `/health` and the list of alarms
+    /// for proof that they may stop the next member.
+    ///
+    /// # Errors
+    /// Fails after the request timeout.
+    pub async fn confirm_disk(&self) -> Result<(), Error> {
+        let EvidenceSources { member, request_timeout, .. } = &self.sources;
+        timeout(*request_timeout, member.log_barrier.passed()).await.map_err(|_| Error::Timeout)
     }
 
     /// Returns the witness's status with the exclusions that the leader knows. A follower reads

@@ -320,6 +320,9 @@ fn accepts_gzip(headers: &HeaderMap) -> bool {
     })
 }
 
+/// Follows etcd's reason in the response of `/health`.
+const DISK_STALLED: &str = "this member's disk has stalled";
+
 /// The maximum number of metrics pages rendered concurrently in this process.
 const CONCURRENT_SCRAPES_MAX: usize = 2;
 
@@ -379,7 +382,7 @@ async fn health(exporter: &Exporter, method: &Method, query: &str) -> Response<F
     }
 
     let serializable = parameters(query, "serializable").first().is_some_and(|it| it == "true");
-    let reason = unhealthy(member, &parameters(query, "exclude"), serializable).await;
+    let reason = unhealthy(exporter, &parameters(query, "exclude"), serializable).await;
     let witness = if serializable {
         exporter.witness.status()
     } else {
@@ -417,7 +420,8 @@ fn health_body(reason: String, witness: Option<WitnessStatus>) -> String {
 /// Returns the reason that this member is unhealthy, or an empty string if it is healthy.
 ///
 /// `excluded` names the alarms to ignore. With `serializable`, a local read is enough.
-async fn unhealthy(member: &NodeHandle, excluded: &[String], serializable: bool) -> String {
+async fn unhealthy(exporter: &Exporter, excluded: &[String], serializable: bool) -> String {
+    let member = &exporter.member;
     for alarm in member.alarms() {
         let (name, reason) = match alarm.alarm() {
             AlarmType::Nospace => ("NOSPACE", "ALARM NOSPACE"),
@@ -436,8 +440,12 @@ async fn unhealthy(member: &NodeHandle, excluded: &[String], serializable: bool)
     if member.leader() == 0 {
         return "RAFT NO LEADER".to_owned();
     }
-    let read = checks::linearizable_read(member).await;
-    read.err().map(|error| format!("RANGE ERROR:{error}")).unwrap_or_default()
+    if let Err(error) = checks::linearizable_read(member).await {
+        return format!("RANGE ERROR:{error}");
+    }
+
+    let disk = exporter.health.confirm_disk().await;
+    disk.err().map(|error| format!("RANGE ERROR:{error}; {DISK_STALLED}")).unwrap_or_default()
 }
 
 #[cfg(test)]

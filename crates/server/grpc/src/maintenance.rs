@@ -49,6 +49,10 @@ pub(super) async fn alarm(
     let request = InternalRaftRequest { alarm, ..Default::default() };
     let request = services.with_auth_header(&caller, request)?;
     let mut response: AlarmResponse = services.propose(request).await?;
+    if is_get {
+        // `etcdctl endpoint health` ends with this request.
+        services.changes.health().confirm_disk().await?;
+    }
     if lists_no_space {
         services.member.add_disk_alarm(&mut response.alarms);
     }
