@@ -43,6 +43,7 @@ mod etcd_db;
 mod every_rpc;
 mod failover;
 mod faults;
+mod file_owners;
 mod flags;
 mod founding;
 mod full_disk;

@@ -109,7 +109,8 @@ pub trait FileSystem: Send + Sync + fmt::Debug {
     /// Fails if existence cannot be determined.
     fn exists(&self, path: &Path) -> io::Result<bool>;
 
-    /// Returns false if `path` is a symbolic link or belongs to another user.
+    /// Returns false if `path` is a symbolic link, or has an owner that this process would not have
+    /// given it.
     ///
     /// # Errors
     /// Returns any I/O error.

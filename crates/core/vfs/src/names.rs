@@ -87,7 +87,7 @@ pub fn sync_name(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
 }
 
 /// Returns the directory of `path`, which is `.` for a bare name.
-fn parent(path: &Path) -> &Path {
+pub(crate) fn parent(path: &Path) -> &Path {
     path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 

@@ -8,7 +8,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use rustix::fs::{AtFlags, Dir, FileType, OFlags};
+use rustix::fs::{AtFlags, Dir, FileType, OFlags, Uid};
 use rustix::io::Errno;
 
 use crate::{File, FileSystem, HeldSpace, Lock, NameStatus, OpenMode};
@@ -16,11 +16,13 @@ use crate::{File, FileSystem, HeldSpace, Lock, NameStatus, OpenMode};
 mod by_path;
 mod location;
 mod lock;
+mod owner;
 mod reclaim;
 mod space;
 
 pub use by_path::OsFs;
 use location::{Location, OsAnchors, kind, name_status};
+use owner::ForeignName;
 use reclaim::InUse;
 pub use reclaim::Reclaimer;
 
@@ -126,8 +128,13 @@ impl FileSystem for AnchoredFs {
     }
 
     fn is_owned(&self, path: &Path) -> io::Result<bool> {
-        let entry = self.locate(path)?.stat_entry()?;
-        Ok(kind(&entry) != FileType::Symlink && entry.st_uid == rustix::process::geteuid().as_raw())
+        let at = self.locate(path)?;
+        let entry = at.stat_entry()?;
+        let owner = Uid::from_raw(entry.st_uid);
+
+        let is_own = owner == rustix::process::geteuid();
+        let is_given = ForeignName::of(&at).is_some_and(|name| name.user == owner);
+        Ok(kind(&entry) != FileType::Symlink && (is_own || is_given))
     }
 
     fn available_bytes(&self, path: &Path) -> u64 {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, Stat};
 use rustix::io::{Errno, retry_on_intr};
 
+use super::owner::ForeignName;
 use crate::NameStatus;
 use crate::anchors::Anchors;
 
@@ -54,6 +55,13 @@ impl<'a> Location<'a> {
     }
 
     pub(super) fn open(&self, flags: OFlags) -> io::Result<fs::File> {
+        if flags.contains(OFlags::CREATE)
+            && let Some(name) = ForeignName::of(self)
+            && let Some(file) = name.create_file(flags, FILE_MODE)?
+        {
+            return Ok(file);
+        }
+
         let flags = flags | OFlags::CLOEXEC;
         Ok(retry_on_intr(|| rustix::fs::openat(self.base(), self.path, flags, FILE_MODE))?.into())
     }
@@ -90,7 +98,10 @@ impl<'a> Location<'a> {
     }
 
     pub(super) fn create_dir(&self) -> Result<(), Errno> {
-        rustix::fs::mkdirat(self.base(), self.path, DIR_MODE)
+        match ForeignName::of(self) {
+            Some(name) => name.create_dir(DIR_MODE),
+            None => rustix::fs::mkdirat(self.base(), self.path, DIR_MODE),
+        }
     }
 
     /// Creates the missing directories up to the anchor. Existing ones keep their mode.

@@ -5,7 +5,7 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use quoin_config::Config;
@@ -154,8 +154,7 @@ fn touch(dir: &Path) -> Result<(), String> {
     if let Ok(metadata) = fs::metadata(dir) {
         warn_unless_private(dir, &metadata);
     } else {
-        let created = fs::DirBuilder::new().recursive(true).mode(PRIVATE_DIR).create(dir);
-        created.map_err(|error| path_error("mkdir", dir, &error))?;
+        OsFs.create_dir_all(dir).map_err(|error| path_error("mkdir", dir, &error))?;
     }
 
     let probe = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned()).join(".touch");

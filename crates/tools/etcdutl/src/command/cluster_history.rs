@@ -2,8 +2,6 @@
 //!
 //! See `quoin_datadir::choice` for the files.
 
-use std::io;
-use std::os::unix::fs::{MetadataExt as _, chown};
 use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -18,7 +16,6 @@ use quoin_datadir::{DataDir, Marker};
 
 use crate::action::{UtlAction, UtlCommand, UtlInvocation};
 use crate::files::failed;
-use crate::handover::Handover;
 
 /// How long `keep` waits for the nodes to follow, and how often it checks.
 const KEEP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -71,13 +68,9 @@ pub(super) fn found(invocation: &UtlInvocation) -> Result<(), Exit> {
         return Err(Exit::failure(format!("{root} already holds a member")));
     }
 
-    // An existing directory may hold other files, so `hand_over` changes only the marker there.
-    let path = Path::new(&root);
-    let handover = Handover::plan(path, None).filter(|_| !path.exists());
     let marker = Marker::Founding.path(&overview.dir);
-    let written = permit_founding(fs, &overview.dir).and_then(|()| hand_over(&marker, &root));
+    let written = permit_founding(fs, &overview.dir);
     written.map_err(|error| Exit::failure(failed("create", &marker, &error)))?;
-    handover.as_ref().map_or(Ok(()), Handover::apply).map_err(Exit::failure)?;
     output::print(&format!("The next start in {root} may found a cluster.\n"))
 }
 
@@ -103,9 +96,7 @@ pub(super) fn keep(invocation: &UtlInvocation) -> Result<(), Exit> {
     let dir = &overview.dir;
     let marker = Marker::Chosen.path(dir);
     let failure = |error| Exit::failure(failed("write", &marker, &error));
-    request_discard(fs, dir, &histories)
-        .and_then(|()| hand_over(&marker, &root))
-        .map_err(failure)?;
+    request_discard(fs, dir, &histories).map_err(failure)?;
 
     // The member removes the file once no node has these histories.
     let deadline = Instant::now() + KEEP_TIMEOUT;
@@ -132,42 +123,4 @@ fn read_data_dir(invocation: &UtlInvocation) -> Result<(String, Overview), Exit>
     }
     let overview = Overview::read(invocation.fs.as_ref(), &DataDir::new(Path::new(&root)));
     Ok((root, overview.map_err(Exit::failure)?))
-}
-
-/// Gives a marker that root has created, and its directory, to the user of the member.
-fn hand_over(marker: &Path, root: &str) -> io::Result<()> {
-    let directory = marker.parent().expect("a marker is in a directory");
-    inherit_owner(directory, Path::new(root))?;
-
-    match inherit_owner(marker, directory) {
-        // A running node has already followed the marker and removed it.
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        result => result,
-    }
-}
-
-/// Gives `path` to the owner of `parent`, if it belongs to root.
-fn inherit_owner(path: &Path, parent: &Path) -> io::Result<()> {
-    let owner = parent.metadata()?;
-    if path.metadata()?.uid() == 0 && owner.uid() != 0 {
-        chown(path, Some(owner.uid()), Some(owner.gid()))?;
-    }
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn marker_that_the_node_has_already_removed_is_no_error() {
-        let root = tempfile::tempdir().unwrap();
-        let marker = Marker::Chosen.path(&DataDir::new(root.path()));
-        let root = root.path().to_str().unwrap();
-        assert_eq!(hand_over(&marker, root).unwrap_err().kind(), io::ErrorKind::NotFound);
-
-        std::fs::create_dir_all(marker.parent().unwrap()).unwrap();
-
-        hand_over(&marker, root).unwrap();
-    }
 }
