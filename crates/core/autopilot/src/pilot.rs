@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quoin_health::majority;
+
 use crate::PilotSettings;
 use crate::contacts::Contacts;
 use crate::health::Health;
 use crate::policy::{Action, Decision, Situation};
 use crate::report::{
-    Hello, MemberState, NodeState, Probe, ProbeFailure, Profile, Report, Seat, quorum, reports,
-    verified,
+    Hello, MemberState, NodeState, Probe, ProbeFailure, Profile, Report, Seat, reports, verified,
 };
 
 /// The pause after a leadership transfer doubles up to this many times, and is reset after twice
@@ -270,7 +271,7 @@ pub(crate) fn leaderless_advice(reports: &[&Report], blank: &[&Profile]) -> Stri
     let is_wiped =
         |seat: &&Seat| blank.iter().any(|node| node.name == seat.name && node.id != seat.id);
     let (wiped, silent): (Vec<&Seat>, Vec<&Seat>) = missing.partition(is_wiped);
-    if voters == 0 || voters - wiped.len() - silent.len() >= quorum(voters) {
+    if voters == 0 || voters - wiped.len() - silent.len() >= majority(voters) {
         return "no leader responds; check the connections between the voters".to_owned();
     }
     let remedy = format!(

@@ -20,9 +20,11 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
 
+use quoin_health::majority;
+
 use crate::PilotSettings;
 use crate::health::{Condition, Standing};
-use crate::report::{Profile, Seat, SeatRole, name_order, quorum};
+use crate::report::{Profile, Seat, SeatRole, name_order};
 
 /// Maximum number of members, including learners and replicas.
 const MEMBERS_MAX: usize = 32;
@@ -99,7 +101,7 @@ impl<'a> Situation<'a> {
         if let Some(member) = self.members.iter().find(is_manual) {
             return Err(format!("{} does not respond as an autopilot", member.seat.title()));
         }
-        if self.healthy_voters() < quorum(self.voters().count()) {
+        if self.healthy_voters() < majority(self.voters().count()) {
             return Err("too few voters are healthy to change the membership".to_owned());
         }
         if let Some(decision) = self.moved().or_else(|| self.wiped()) {

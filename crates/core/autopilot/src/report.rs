@@ -198,8 +198,3 @@ pub(crate) fn verified(probes: &[Probe]) -> impl Iterator<Item = &Report> + Clon
 pub(crate) fn name_order(name: &str) -> (usize, &str) {
     (name.len(), name)
 }
-
-/// Returns the quorum size for `voters` voters.
-pub(crate) fn quorum(voters: usize) -> usize {
-    voters / 2 + 1
-}

@@ -11,6 +11,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quoin_raft::majority;
 use quoin_vfs::FileSystem;
 use quoin_wal::WalMetadata;
 
@@ -131,7 +132,7 @@ impl RepeatedForce {
             Some(ForceEffect::Forces)
         } else if self.is_voter && voters == 1 {
             Some(ForceEffect::IfCorrupt)
-        } else if !self.is_voter || self.has_witness || survey.ready + 1 > voters / 2 {
+        } else if !self.is_voter || self.has_witness || survey.ready + 1 >= majority(voters) {
             Some(ForceEffect::Ignored)
         } else {
             (has_every_write || waited >= BOOT_WAIT).then_some(ForceEffect::Forces)

@@ -15,7 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quoin_raft::{Entry, EntryId, EntryKind, NodeId, SnapshotMeta};
+use quoin_raft::{Entry, EntryId, EntryKind, NodeId, SnapshotMeta, majority};
 use quoin_vfs::FileSystem;
 use quoin_wal::{LogReader, WalMetadata};
 
@@ -100,7 +100,7 @@ impl ShortLog {
     #[must_use]
     pub fn start_delay(&self, survey: &VoterSurvey) -> Option<Duration> {
         let voters = self.other_voters.len() + 1;
-        let quorum = voters / 2 + 1;
+        let quorum = majority(voters);
         let others = || self.other_voters.keys();
         let not_short = || others().filter(|id| !survey.short.contains_key(id));
         let intact = not_short().filter(|id| survey.running.contains(id)).count();

@@ -15,6 +15,7 @@ use std::fmt;
 
 pub use evidence::HealthEvidence;
 use quoin_api::quoinpb::MemberState;
+pub use quoin_raft::majority;
 
 /// Everything that is known from one voter. The default is a voter that does not respond.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -217,10 +218,6 @@ impl Assessment {
 #[must_use]
 pub fn quorum_size(voters: usize, has_witness: bool) -> usize {
     if has_witness { voters.div_ceil(2) } else { majority(voters) }
-}
-
-fn majority(voters: usize) -> usize {
-    voters / 2 + 1
 }
 
 impl Impairment {

@@ -18,6 +18,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quoin_api::history::HistoryId;
+use quoin_raft::majority;
 use quoin_store::{HistoryChange, Membership, StatePoint};
 
 #[cfg(test)]
@@ -259,7 +260,7 @@ fn by_majority(mut groups: Vec<Vec<&StateReport>>, voters: &BTreeSet<u64>) -> St
     groups.sort_by_key(votes);
     let largest = groups.pop().expect("there are at least two groups");
 
-    let majority = voters.len() / 2 + 1;
+    let majority = majority(voters.len());
     if votes(&largest) + missing < majority {
         return StateVerdict::Split;
     }

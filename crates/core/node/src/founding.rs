@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use quoin_api::history::HistoryId;
 use quoin_api::replica::is_replica_id;
 use quoin_datadir::plan::BlankRule;
-use quoin_raft::NodeId;
+use quoin_raft::{NodeId, majority};
 use quoin_store::Member;
 use quoin_wal::WalMetadata;
 
@@ -193,7 +193,7 @@ impl BlankNode {
 
         let counts: Vec<VoterResponses> =
             clusters.iter().map(|it| it.count(own, answers)).collect();
-        if counts.iter().any(|count| count.intact > count.all / 2) {
+        if counts.iter().any(|count| count.intact >= majority(count.all)) {
             BlankStep::Rebuild(own)
         } else if counts.iter().all(|count| count.silent == 0 && count.intact > 0) {
             BlankStep::Join(own)

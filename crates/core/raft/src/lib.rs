@@ -122,6 +122,7 @@ pub use error::{ProposalDropped, ReadDropped, RestoreError, StepError};
 pub use message::{Body, Message, Proposal, Rejection};
 pub use notice::{NOTICES_MAX, Notice, VoteDecision, VoteKind};
 pub use progress::ProgressState;
+pub use quorum::majority;
 pub use raft::Raft;
 pub use ready::{ReadState, Ready, SoftState};
 pub use status::{FollowerLag, PeerStatus, RaftStatus, Role};

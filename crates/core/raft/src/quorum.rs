@@ -329,7 +329,8 @@ enum VoteResult {
 }
 
 /// Returns the quorum size for `count` voters. With no voters, the quorum is unreachable.
-fn majority(count: usize) -> usize {
+#[must_use]
+pub fn majority(count: usize) -> usize {
     count / 2 + 1
 }
 

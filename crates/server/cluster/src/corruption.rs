@@ -295,7 +295,7 @@ fn compare(local_id: u64, hash: HashKv, responses: &PeerHashes) -> HashCompariso
     }
 
     // A majority of the peers and this member.
-    let quorum = responses.len().div_ceil(2) + 1;
+    let quorum = quoin_raft::majority(responses.len() + 1);
     let majority_hash = members.iter().find(|(_, ids)| ids.len() >= quorum).map(|(hash, _)| *hash);
     let Some(majority_hash) = majority_hash else { return HashComparison::Different(vec![0]) };
     members.remove(&majority_hash);

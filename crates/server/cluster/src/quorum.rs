@@ -6,6 +6,7 @@
 //! `changes` runs these checks if `--strict-reconfig-check` is on, and always for the last voter.
 
 use quoin_api::error::Error;
+use quoin_raft::majority;
 
 /// The state of a voter, as seen by the local member.
 #[derive(Clone, Copy, Debug)]
@@ -18,10 +19,6 @@ pub(crate) struct Voter {
     pub(crate) is_connected: bool,
 }
 
-fn quorum(voters: usize) -> usize {
-    voters / 2 + 1
-}
-
 fn started<'a>(voters: impl IntoIterator<Item = &'a Voter>) -> usize {
     voters.into_iter().filter(|voter| voter.is_started).count()
 }
@@ -32,7 +29,7 @@ fn connected(voters: &[Voter]) -> usize {
 
 /// Checks that adding a member preserves quorum. The new member counts as down.
 pub(crate) fn check_add(voters: &[Voter], is_learner: bool) -> Result<(), Error> {
-    let after = quorum(voters.len() + 1);
+    let after = majority(voters.len() + 1);
     // Exempt single-member clusters, which otherwise could never grow.
     let is_alone = voters.len() == 1;
 
@@ -51,11 +48,11 @@ pub(crate) fn check_add(voters: &[Voter], is_learner: bool) -> Result<(), Error>
 pub(crate) fn check_remove(voters: &[Voter], id: u64, is_down: bool) -> Result<(), Error> {
     let others: Vec<&Voter> = voters.iter().filter(|voter| voter.id != id).collect();
     // This also rejects removing the last voter.
-    if started(others.iter().copied()) < quorum(others.len()) {
+    if started(others.iter().copied()) < majority(others.len()) {
         return Err(Error::MemberNotEnoughStarted);
     }
 
-    let after = quorum(voters.len().saturating_sub(1));
+    let after = majority(voters.len().saturating_sub(1));
     if !is_down && connected(voters) <= after {
         return Err(Error::Unhealthy);
     }
@@ -65,7 +62,7 @@ pub(crate) fn check_remove(voters: &[Voter], id: u64, is_down: bool) -> Result<(
 /// Checks that promoting a learner preserves quorum. The learner counts as started, since it must
 /// be in sync.
 pub(crate) fn check_promote(voters: &[Voter]) -> Result<(), Error> {
-    let is_enough = started(voters) + 1 >= quorum(voters.len() + 1);
+    let is_enough = started(voters) + 1 >= majority(voters.len() + 1);
     if is_enough { Ok(()) } else { Err(Error::MemberNotEnoughStarted) }
 }
 
