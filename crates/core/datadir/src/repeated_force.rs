@@ -66,13 +66,14 @@ pub struct ForceSurvey {
 }
 
 /// The process that responds at a member's peer URLs in the membership.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OwnAddress {
     /// The one that asks.
     ThisProcess,
     /// A running member.
     AnotherProcess,
     /// None.
+    #[default]
     Silent,
 }
 

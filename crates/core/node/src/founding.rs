@@ -9,19 +9,21 @@
 //! - A node does not vote under an ID that is known to have had a log, while a silent voter may
 //!   hold entries that this log had too.
 
-use std::collections::BTreeMap;
-
 use quoin_api::history::HistoryId;
 use quoin_api::replica::is_replica_id;
 use quoin_datadir::plan::BlankRule;
+use quoin_datadir::repeated_force::OwnAddress;
 use quoin_raft::{NodeId, majority};
 use quoin_store::Member;
 use quoin_wal::WalMetadata;
 
+use crate::startup::{ExistingCluster, Opening, PeerAnswer, PeerSurvey, StartStep};
+
 #[cfg(test)]
 mod tests;
 
-const NO_QUORUM: &str = "this member has lost its data, and the others have no quorum without it; \
+/// The reason why a node that must be rebuilt waits.
+pub const NO_QUORUM: &str = "this member has lost its data, and the others have no quorum without it; \
                          start them, or run `etcdutl recover` on one";
 
 /// A blank node, as its configuration describes it.
@@ -34,71 +36,22 @@ pub struct BlankNode {
     /// The IDs that it would found a cluster with or has been added under. `None` if it is
     /// [forbidden](BlankRule::Forbidden) to found one.
     pub planned: Option<WalMetadata>,
-    /// Whether it is the only initial member.
-    pub is_alone: bool,
-}
-
-/// The responses of the other nodes, by their peer URLs.
-pub type PeerAnswers = BTreeMap<Vec<String>, PeerAnswer>;
-
-/// The response of another node to a blank node.
-#[derive(Clone, Debug)]
-pub enum PeerAnswer {
-    /// It is down or starting.
-    Unavailable,
-    /// It is blank, and has no permission to found the same cluster.
-    Blank,
-    /// It is blank and has that permission.
-    Founder,
-    /// It is a member of a cluster.
-    Member(ExistingCluster),
-}
-
-/// A cluster, as one of its members reports it.
-#[derive(Clone, Debug)]
-pub struct ExistingCluster {
-    /// The cluster ID.
-    pub id: u64,
-    /// The reporting member's history.
-    pub history: HistoryId,
-    /// The members.
-    pub members: Vec<Member>,
-}
-
-/// The next step of a blank node.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum BlankStep {
-    /// Ask again later. The text is the reason, for the operator.
-    Wait(&'static str),
-    /// Exit with this message, as etcd does.
-    Refuse(String),
-    /// Write the first entries of a new cluster.
-    Found,
-    /// Start with an empty log, as a member that has never run.
-    Join(WalMetadata),
-    /// Be rebuilt as this member, once the others have a quorum without it.
-    Rebuild(WalMetadata),
-}
-
-impl BlankStep {
-    /// The step of a node that must be rebuilt, while the others have no quorum without it.
-    pub const NO_QUORUM: Self = Self::Wait(NO_QUORUM);
+    /// The peer URLs of each other initial member.
+    pub peers: Vec<Vec<String>>,
 }
 
 impl BlankNode {
     /// Decides whether this node, which has no data, founds a cluster, joins one, is rebuilt or
     /// waits.
     ///
-    /// `answers` has one response from each of the other initial members, from the members that
+    /// `survey` has one response from each of the other initial members, from the members that
     /// those list, and from the nodes that have dialed this one.
-    #[must_use]
-    pub fn step(&self, answers: &PeerAnswers) -> BlankStep {
-        let mut clusters: Vec<&ExistingCluster> =
-            answers.values().filter_map(PeerAnswer::cluster).collect();
+    pub(crate) fn step(&self, survey: &PeerSurvey) -> StartStep {
+        let mut clusters: Vec<&ExistingCluster> = survey.clusters().collect();
         match (self.rule, self.planned) {
-            (BlankRule::New, Some(own)) if !self.is_alone => {
+            (BlankRule::New, Some(own)) if !self.peers.is_empty() => {
                 let obstacle = clusters.iter().find_map(|it| it.founding_obstacle(own));
-                return obstacle.map_or(BlankStep::Found, BlankStep::Refuse);
+                return obstacle.map_or(StartStep::Open(Opening::Found), StartStep::Refuse);
             }
             // The first member of a grown cluster lists only itself, and is found by its peers.
             (BlankRule::New | BlankRule::Existing, Some(own)) => {
@@ -108,29 +61,43 @@ impl BlankNode {
         }
 
         if clusters.is_empty() {
-            self.step_without_cluster(answers)
+            self.step_without_cluster(survey)
         } else {
-            self.step_in_cluster(&clusters, answers)
+            self.step_in_cluster(&clusters, survey)
         }
     }
 
+    /// Returns the ID of the cluster that this node has the operator's permission to found.
+    #[must_use]
+    pub fn permitted_cluster(&self) -> Option<u64> {
+        self.planned.filter(|_| self.rule == BlankRule::Permitted).map(|own| own.cluster)
+    }
+
+    /// Returns the other voters of the reported clusters that list this node.
+    pub fn listed_voters<'a>(&self, survey: &'a PeerSurvey) -> impl Iterator<Item = &'a Member> {
+        let is_planned = |id| self.planned.is_none_or(|own| own.cluster == id);
+        let clusters = survey.clusters().filter(move |it| is_planned(it.id));
+        let seated = clusters.filter_map(|it| Some((it, self.seat(it)?.id)));
+        seated.flat_map(|(cluster, own)| cluster.voters().filter(move |voter| voter.id != own))
+    }
+
     /// Decides the step if no peer reports a cluster.
-    fn step_without_cluster(&self, answers: &PeerAnswers) -> BlankStep {
-        let all_agree = answers.values().all(|answer| matches!(answer, PeerAnswer::Founder));
-        let has_cluster = answers.values().any(|answer| answer.cluster().is_some());
+    fn step_without_cluster(&self, survey: &PeerSurvey) -> StartStep {
+        let all_agree = survey.answers.values().all(|answer| matches!(answer, PeerAnswer::Founder));
+        let has_cluster = survey.clusters().next().is_some();
         match self.rule {
-            BlankRule::New => BlankStep::Found,
-            BlankRule::Existing if has_cluster => BlankStep::Refuse(
+            BlankRule::New => StartStep::Open(Opening::Found),
+            BlankRule::Existing if has_cluster => StartStep::Refuse(
                 "the cluster no longer lists this member; run `etcdctl member add`, and start it \
                  with the settings that the command prints"
                     .to_owned(),
             ),
-            BlankRule::Existing => BlankStep::Wait("no member responds"),
-            BlankRule::Permitted if all_agree => BlankStep::Found,
+            BlankRule::Existing => StartStep::Wait("no member responds"),
+            BlankRule::Permitted if all_agree => StartStep::Open(Opening::Found),
             BlankRule::Permitted => {
-                BlankStep::Wait("all initial members must run, and be allowed to bootstrap")
+                StartStep::Wait("all initial members must run, and be allowed to bootstrap")
             }
-            BlankRule::Forbidden => BlankStep::Wait(
+            BlankRule::Forbidden => StartStep::Wait(
                 "no member responds; start one, restore a backup, or allow an empty cluster with \
                  `etcdutl cluster found`",
             ),
@@ -138,14 +105,14 @@ impl BlankNode {
     }
 
     /// Decides the step from the reports of one or more members.
-    fn step_in_cluster(&self, clusters: &[&ExistingCluster], answers: &PeerAnswers) -> BlankStep {
+    fn step_in_cluster(&self, clusters: &[&ExistingCluster], survey: &PeerSurvey) -> StartStep {
         let differs = |one: &&ExistingCluster| {
             clusters
                 .iter()
                 .any(|other| one.id != other.id || one.history.conflicts_with(other.history))
         };
         if clusters.iter().any(differs) {
-            return BlankStep::Wait(
+            return StartStep::Wait(
                 "the other members have different histories; run \
                  `etcdctl --endpoints=URL diagnose`",
             );
@@ -153,12 +120,12 @@ impl BlankNode {
 
         let seats: Vec<&Member> = clusters.iter().filter_map(|it| self.seat(it)).collect();
         let Some(seat) = seats.first() else {
-            return BlankStep::Wait(
+            return StartStep::Wait(
                 "the cluster does not list this node; run `etcdctl --endpoints=URL member add`",
             );
         };
         if seats.iter().any(|other| other.id != seat.id) {
-            return BlankStep::Wait("the other members list this node under different IDs");
+            return StartStep::Wait("the other members list this node under different IDs");
         }
 
         let metadata = WalMetadata { node: NodeId(seat.id), cluster: clusters[0].id };
@@ -166,11 +133,11 @@ impl BlankNode {
         let is_founder = self.rule == BlankRule::Permitted && self.planned == Some(metadata);
         // A member that has published client URLs has run before, so it has lost its log and votes.
         if seats.iter().any(|seat| !seat.client_urls.is_empty()) {
-            self.step_after_loss(metadata, clusters, answers)
+            self.step_after_loss(metadata, clusters, survey)
         } else if is_founder && !is_restored {
-            BlankStep::Found
+            StartStep::Open(Opening::Found)
         } else {
-            BlankStep::Join(metadata)
+            StartStep::Open(Opening::Join(metadata))
         }
     }
 
@@ -182,23 +149,22 @@ impl BlankNode {
         &self,
         own: WalMetadata,
         clusters: &[&ExistingCluster],
-        answers: &PeerAnswers,
-    ) -> BlankStep {
+        survey: &PeerSurvey,
+    ) -> StartStep {
         if matches!(self.rule, BlankRule::Permitted | BlankRule::Forbidden) {
-            return BlankStep::Rebuild(own);
+            return rebuild_step(own, survey);
         }
         if is_replica_id(own.node.0) {
-            return BlankStep::Join(own);
+            return StartStep::Open(Opening::Join(own));
         }
 
-        let counts: Vec<VoterResponses> =
-            clusters.iter().map(|it| it.count(own, answers)).collect();
+        let counts: Vec<VoterResponses> = clusters.iter().map(|it| it.count(own, survey)).collect();
         if counts.iter().any(|count| count.intact >= majority(count.all)) {
-            BlankStep::Rebuild(own)
+            rebuild_step(own, survey)
         } else if counts.iter().all(|count| count.silent == 0 && count.intact > 0) {
-            BlankStep::Join(own)
+            StartStep::Open(Opening::Join(own))
         } else {
-            BlankStep::NO_QUORUM
+            StartStep::Wait(NO_QUORUM)
         }
     }
 
@@ -211,6 +177,17 @@ impl BlankNode {
             None => member.peer_urls.iter().any(|url| self.peer_urls.contains(url)),
         };
         cluster.members.iter().find(is_own)
+    }
+}
+
+/// Decides the step of a node that may return only through a rebuild, as member `own`.
+fn rebuild_step(own: WalMetadata, survey: &PeerSurvey) -> StartStep {
+    if survey.own_address == OwnAddress::AnotherProcess {
+        StartStep::Wait("another process responds at this node's peer URL")
+    } else if survey.can_spare(own) {
+        StartStep::Rebuild(own)
+    } else {
+        StartStep::Wait(NO_QUORUM)
     }
 }
 
@@ -242,28 +219,19 @@ impl ExistingCluster {
         None
     }
 
-    fn count(&self, own: WalMetadata, answers: &PeerAnswers) -> VoterResponses {
-        let voters: Vec<&Member> = self.members.iter().filter(|it| !it.is_learner).collect();
+    fn count(&self, own: WalMetadata, survey: &PeerSurvey) -> VoterResponses {
+        let voters: Vec<&Member> = self.voters().collect();
         let mut count = VoterResponses { all: voters.len(), intact: 0, silent: 0 };
 
         for voter in voters.iter().filter(|voter| voter.id != own.node.0) {
-            match answers.get(&voter.peer_urls) {
-                Some(answer) if answer.cluster().is_some() => count.intact += 1,
-                Some(PeerAnswer::Blank | PeerAnswer::Founder | PeerAnswer::Member(_)) => {}
-                Some(PeerAnswer::Unavailable) | None => count.silent += 1,
+            match survey.answer(&voter.peer_urls) {
+                answer if answer.cluster().is_some() => count.intact += 1,
+                PeerAnswer::Blank | PeerAnswer::Founder | PeerAnswer::Member(_) => {}
+                PeerAnswer::Unavailable | PeerAnswer::Starting | PeerAnswer::Forcing => {
+                    count.silent += 1;
+                }
             }
         }
         count
-    }
-}
-
-impl PeerAnswer {
-    /// Returns the reported cluster. A member that has no log yet knows none.
-    #[must_use]
-    pub fn cluster(&self) -> Option<&ExistingCluster> {
-        match self {
-            Self::Member(cluster) if !cluster.members.is_empty() => Some(cluster),
-            Self::Member(_) | Self::Unavailable | Self::Blank | Self::Founder => None,
-        }
     }
 }

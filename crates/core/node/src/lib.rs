@@ -25,6 +25,7 @@
 //! - `shortage`, `unwritten`: a disk that is full, or nearly so.
 //! - `unsynced`, `apply_lag`: the applied state, while it is ahead of a slow disk.
 //! - [`log_work`]: WAL writes, and the messages that must wait for their sync.
+//! - [`startup`]: each step of a start that depends on the other members.
 //! - [`founding`]: whether a blank node founds a cluster, joins one or is rebuilt.
 //! - [`recover`]: building a node from a data directory.
 //! - `replay`, `older_entries`: applying a long log at startup.
@@ -64,6 +65,7 @@ mod senders;
 mod shortage;
 mod snapshot_to_send;
 pub mod standing;
+pub mod startup;
 mod turn;
 mod unsynced;
 mod unwritten;

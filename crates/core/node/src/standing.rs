@@ -29,7 +29,7 @@ use quoin_api::history::HistoryId;
 use quoin_api::replica::is_replica_id;
 use quoin_store::{Member, Membership};
 
-use crate::founding::ExistingCluster;
+use crate::startup::ExistingCluster;
 
 #[cfg(test)]
 mod tests;

@@ -38,6 +38,7 @@ mod network;
 mod planted;
 mod short_logs;
 mod start;
+mod survey;
 mod tamper;
 mod undetectable;
 mod versions;

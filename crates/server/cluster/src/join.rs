@@ -11,7 +11,7 @@ use quoin_api::error::Error;
 use quoin_api::replica::is_replica_id;
 use quoin_config::{Config, InitialCluster, Url, url_strings, version};
 use quoin_log::{self as log, record};
-use quoin_node::founding::ExistingCluster;
+use quoin_node::startup::ExistingCluster;
 use quoin_peer::Dialer;
 use quoin_raft::NodeId;
 use quoin_store::{ClusterVersion, Member};

@@ -14,8 +14,7 @@
 //! - [`LeaseRouter`]: forwarding lease requests to the leader.
 //! - [`MemberChanges`]: adding, updating, promoting and removing members.
 //! - [`join`]: joining an existing cluster.
-//! - [`founding`]: a blank node that founds a cluster or finds its own.
-//! - [`repeated_force`]: whether `--force-new-cluster` takes effect a second time.
+//! - [`startup`]: the survey of a start that depends on the other members.
 //! - [`autopilot`]: founding a cluster and managing its members without an operator.
 //! - [`witness`]: the client of the cluster's witness.
 //! - `quorum`: checks that a membership change preserves quorum.
@@ -38,7 +37,6 @@ mod changes;
 mod corruption;
 pub mod downgrade;
 mod evidence;
-pub mod founding;
 mod hash_kv;
 pub mod introductions;
 pub mod join;
@@ -54,12 +52,11 @@ mod promotion;
 pub mod publish;
 mod quorum;
 pub mod rebuild;
-pub mod repeated_force;
 mod send_rate;
-pub mod short_log;
 mod snapshot_receiver;
 mod snapshot_sender;
 pub mod standing;
+pub mod startup;
 mod state_check;
 mod strangers;
 mod unknown_senders;

@@ -25,7 +25,7 @@ use quoin_tls::resolver::look_up_address;
 use serde::de::DeserializeOwned;
 use tokio::task::AbortHandle;
 
-pub(crate) use self::queries::{BLANK_PATH, DOWNGRADE_PATH, VersionBody, member_lists};
+pub(crate) use self::queries::{DOWNGRADE_PATH, VersionBody, member_lists};
 
 /// Timeout of a `GET` request, including the dial.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);

@@ -15,21 +15,16 @@ use futures_util::future::{join, join_all};
 use quoin_datadir::rebuild::end_rebuild_alarm;
 use quoin_health::{Assessment, VoterReport, assess};
 use quoin_log as log;
-use quoin_node::founding::ExistingCluster;
 use quoin_peer::Dialer;
 use quoin_raft::NodeId;
 use quoin_runtime::{Halted, Input, next_period, restart_for_rebuild};
 use quoin_store::Member as StoredMember;
-use quoin_wal::WalMetadata;
 use tokio::time::{Instant, sleep};
 
 use crate::corruption::{clear_alarm, has_alarm};
 use crate::peer_http::PeerPort;
 use crate::{Peers, member_report};
 
-/// Maximum wait for the other members to become healthy. Members that lost power together restart
-/// together, and one of them may have to be rebuilt first.
-const QUORUM_WAIT_MAX: Duration = Duration::from_secs(300);
 /// Delay between rounds of health checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of backoff slots. A member waits `id % BACKOFF_SLOTS` extra pauses between attempts, so
@@ -40,61 +35,6 @@ const BACKOFF_SLOTS: u64 = 7;
 /// this, so that two corrupted members do not keep the cluster busy with transfers.
 const TRANSFER_BACKOFF_MAX: Duration = Duration::from_secs(64);
 
-/// Waits until the other voters form a healthy majority without this member. `urls` are their peer
-/// URLs.
-///
-/// # Errors
-/// Returns a message for the operator if they cannot form a majority, if the wait times out, or if
-/// this member was removed.
-pub async fn wait_for_peer_quorum(
-    dialer: &Dialer,
-    urls: &[String],
-    local: &WalMetadata,
-) -> Result<(), String> {
-    let deadline = Instant::now() + QUORUM_WAIT_MAX;
-    let mut has_logged = false;
-    loop {
-        for port in urls.iter().map(|url| PeerPort::new(dialer, url)) {
-            let Ok(existing) = port.any_cluster().await else { continue };
-            if let Err(reason) = check_listed(&existing, local) {
-                // Trust the member list only if the peer is healthy: a rebuilding peer's list is
-                // still empty.
-                if port.serves_reads(existing.id).await {
-                    return Err(reason);
-                }
-                continue;
-            }
-
-            check_sparable(&existing, local)?;
-            if has_peer_quorum(dialer, &existing, local).await {
-                return Ok(());
-            }
-            // One response is enough, because it lists all members.
-            break;
-        }
-
-        if !has_logged {
-            has_logged = true;
-            log::warn!("waiting to rebuild: the other members have no quorum without this member",
-                "local-member-id" => format!("{:x}", local.node.0));
-        }
-        if Instant::now() >= deadline {
-            return Err("the other members have no quorum without this member".to_owned());
-        }
-        sleep(CHECK_INTERVAL).await;
-    }
-}
-
-/// Returns whether the other voters of `cluster` are a healthy quorum.
-pub(crate) async fn has_peer_quorum(
-    dialer: &Dialer,
-    cluster: &ExistingCluster,
-    local: &WalMetadata,
-) -> bool {
-    let voters: Vec<&StoredMember> = voters(&cluster.members).collect();
-    assess_peers(dialer, &voters, local).await.can_spare(local.node.0)
-}
-
 /// Handles corruption that is detected at runtime. Returns only in an embedded member, which halts
 /// instead of restarting.
 ///
@@ -103,7 +43,6 @@ pub(crate) async fn has_peer_quorum(
 /// Otherwise it keeps serving its intact data.
 pub async fn monitor(peers: Arc<Peers>, dialer: Dialer, can_rebuild: bool) {
     let Peers { member, fs, dir, .. } = &*peers;
-    let local = WalMetadata { node: NodeId(member.id), cluster: member.cluster_id };
     let mut has_logged = false;
     let mut transfers = TransferBackoff::default();
     // Clear the alarm only once after a rebuild: any later alarm has a different cause.
@@ -117,18 +56,20 @@ pub async fn monitor(peers: Arc<Peers>, dialer: Dialer, can_rebuild: bool) {
 
         let Some(reason) = member.corruption.unrepairable() else { continue };
         let view = member.view();
-        let voters: Vec<&StoredMember> = voters(view.membership().members()).collect();
+        let voters: Vec<&StoredMember> =
+            view.membership().members().filter(|it| !it.is_learner).collect();
+        let assess = || assess_peers(&dialer, member.cluster_id, &voters, Some(member.id));
         let shortfall = peers.budget.rebuild_shortfall();
         let fits = can_rebuild && shortfall == 0;
 
-        let mut assessment = assess_peers(&dialer, &voters, &local).await;
+        let mut assessment = assess().await;
         if fits && assessment.can_spare(member.id) {
             // Announce the rebuild, then check again: a peer may be running the same check and must
             // not count on this member from now on. Announcing before the first check would let a
             // member that is needed for quorum block the rebuild of another corrupted member that
             // is down.
             member.corruption.set_leaving(true);
-            assessment = assess_peers(&dialer, &voters, &local).await;
+            assessment = assess().await;
         }
 
         let healthy: Vec<u64> = assessment.fit_voters().collect();
@@ -210,59 +151,30 @@ async fn clear_rebuild_alarm(peers: &Peers) -> bool {
     true
 }
 
-fn voters<'a>(
-    members: impl IntoIterator<Item = &'a StoredMember>,
-) -> impl Iterator<Item = &'a StoredMember> {
-    members.into_iter().filter(|member| !member.is_learner)
-}
-
-/// Assesses the cluster as it would be without this member. A voter counts as up only if it
-/// completes a linearizable read, which is the only evidence that etcd gives.
-async fn assess_peers(
+/// Assesses the `voters` of `cluster` as they would be without member `own`. A voter counts as up
+/// only if it completes a linearizable read, which is the only evidence that etcd gives.
+pub(crate) async fn assess_peers(
     dialer: &Dialer,
+    cluster: u64,
     voters: &[&StoredMember],
-    local: &WalMetadata,
+    own: Option<u64>,
 ) -> Assessment {
-    assess(&join_all(voters.iter().map(|voter| report_of(dialer, voter, local))).await)
+    let report = async |voter: &StoredMember| {
+        if Some(voter.id) == own {
+            return VoterReport { id: voter.id, ..VoterReport::default() };
+        }
+        report_of(dialer, cluster, voter).await
+    };
+    assess(&join_all(voters.iter().map(|voter| report(voter))).await)
 }
 
-async fn report_of(dialer: &Dialer, voter: &StoredMember, local: &WalMetadata) -> VoterReport {
-    let id = voter.id;
-    if id == local.node.0 {
-        return VoterReport { id, ..VoterReport::default() };
-    }
+async fn report_of(dialer: &Dialer, cluster: u64, voter: &StoredMember) -> VoterReport {
+    let reads = voter.peer_urls.iter().map(|url| PeerPort::new(dialer, url).serves_reads(cluster));
+    let (reads, report) = join(join_all(reads), member_report::fetch(dialer, cluster, voter)).await;
 
-    let reads =
-        voter.peer_urls.iter().map(|url| PeerPort::new(dialer, url).serves_reads(local.cluster));
-    let (reads, report) =
-        join(join_all(reads), member_report::fetch(dialer, local.cluster, voter)).await;
-    let report = report.map(|report| report.of_voter(id));
+    let report = report.map(|report| report.of_voter(voter.id));
     let is_up = report.is_ok() && reads.contains(&true);
-    VoterReport { id, is_up, ..report.unwrap_or_default() }
-}
-
-/// Fails if the cluster could not spare this member even with all voters healthy.
-fn check_sparable(existing: &ExistingCluster, local: &WalMetadata) -> Result<(), String> {
-    let healthy = |it: &StoredMember| VoterReport { id: it.id, is_up: true, ..Default::default() };
-    let reports: Vec<VoterReport> = voters(&existing.members).map(healthy).collect();
-    if assess(&reports).can_spare(local.node.0) {
-        return Ok(());
-    }
-
-    let others = reports.iter().filter(|voter| voter.id != local.node.0).count();
-    Err(format!("the other {others} of {} voters do not form a majority", reports.len()))
-}
-
-fn check_listed(existing: &ExistingCluster, local: &WalMetadata) -> Result<(), String> {
-    if existing.id != local.cluster {
-        return Err(format!(
-            "the peers belong to cluster {:x}, not {:x}",
-            existing.id, local.cluster
-        ));
-    }
-
-    let is_listed = existing.members.iter().any(|member| member.id == local.node.0);
-    if is_listed { Ok(()) } else { Err("this member was removed from the cluster".to_owned()) }
+    VoterReport { id: voter.id, is_up, ..report.unwrap_or_default() }
 }
 
 #[cfg(test)]
@@ -280,16 +192,5 @@ mod tests {
             assert!(!transfers.is_due(now + CHECK_INTERVAL));
             now += TRANSFER_BACKOFF_MAX;
         }
-    }
-
-    #[test]
-    fn rebuild_requires_membership_in_same_cluster() {
-        let members = vec![StoredMember { id: 3, ..StoredMember::default() }];
-        let existing =
-            ExistingCluster { id: 7, members, history: quoin_api::history::HistoryId::UNKNOWN };
-        let local = |node, cluster| WalMetadata { node: NodeId(node), cluster };
-        assert_eq!(check_listed(&existing, &local(3, 7)), Ok(()));
-        assert!(check_listed(&existing, &local(3, 8)).is_err());
-        assert!(check_listed(&existing, &local(4, 7)).is_err());
     }
 }

@@ -164,7 +164,7 @@ async fn sight(
     let member = &peers.member;
     let cluster = match port.cluster(member.cluster_id).await {
         Ok(cluster) => cluster,
-        Err(_) if port.blank().await.is_ok() => return Sighting::Blank,
+        Err(_) if port.get("/quoin/founding").await.is_ok() => return Sighting::Blank,
         Err(_) => return Sighting::Silent,
     };
 

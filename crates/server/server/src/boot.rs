@@ -31,7 +31,6 @@ mod recovery;
 mod revision_times;
 mod running;
 mod serving;
-mod short_log;
 mod shutdown;
 mod sockets;
 mod srv;

@@ -1,5 +1,6 @@
 use super::PeerAnswer::{Blank, Founder, Unavailable};
 use super::*;
+use crate::startup::tests::survey;
 
 const OWN: WalMetadata = WalMetadata { node: NodeId(1), cluster: 7 };
 
@@ -23,38 +24,42 @@ fn intact(size: u64) -> PeerAnswer {
 }
 
 /// Returns the step, or `None` for a wait. `answers` are those of members 2 and up.
-fn step(rule: BlankRule, is_alone: bool, answers: &[PeerAnswer]) -> Option<BlankStep> {
+fn step(rule: BlankRule, is_alone: bool, answers: &[PeerAnswer]) -> Option<StartStep> {
     let planned = (rule != BlankRule::Forbidden).then_some(OWN);
-    let node = BlankNode { rule, peer_urls: urls(1), planned, is_alone };
-    let step = node.step(&(2..).map(urls).zip(answers.iter().cloned()).collect());
-    Some(step).filter(|step| !matches!(step, BlankStep::Wait(_)))
+    let peers = if is_alone { Vec::new() } else { vec![urls(2), urls(3)] };
+    let node = BlankNode { rule, peer_urls: urls(1), planned, peers };
+    let step = node.step(&survey(answers, &[2, 3]));
+    Some(step).filter(|step| !matches!(step, StartStep::Wait(_)))
 }
 
 /// Returns the steps with and without the permission.
-fn steps(answers: &[PeerAnswer]) -> [Option<BlankStep>; 2] {
+fn steps(answers: &[PeerAnswer]) -> [Option<StartStep>; 2] {
     [BlankRule::Permitted, BlankRule::Forbidden].map(|rule| step(rule, false, answers))
 }
 
 #[test]
 fn founding_needs_every_member_and_the_permission() {
-    assert_eq!(steps(&[]), [Some(BlankStep::Found), None]);
-    assert_eq!(steps(&[Founder, Founder]), [Some(BlankStep::Found), None]);
+    assert_eq!(steps(&[]), [Some(StartStep::Open(Opening::Found)), None]);
+    assert_eq!(steps(&[Founder, Founder]), [Some(StartStep::Open(Opening::Found)), None]);
     assert_eq!(steps(&[Founder, Unavailable]), [None, None]);
     assert_eq!(steps(&[Founder, Blank]), [None, None]);
     let begun = [listing("0-x", 1, &[]), Unavailable];
-    assert_eq!(steps(&begun), [Some(BlankStep::Found), Some(BlankStep::Join(OWN))]);
+    assert_eq!(
+        steps(&begun),
+        [Some(StartStep::Open(Opening::Found)), Some(StartStep::Open(Opening::Join(OWN)))]
+    );
 }
 
 #[test]
 fn node_joins_a_restored_cluster_with_an_empty_log() {
     let answers = [listing("5-x", 1, &[]), Founder];
-    assert_eq!(steps(&answers), [const { Some(BlankStep::Join(OWN)) }; 2]);
+    assert_eq!(steps(&answers), [const { Some(StartStep::Open(Opening::Join(OWN))) }; 2]);
 }
 
 #[test]
 fn node_that_has_run_is_rebuilt() {
-    let answers = [listing("0-a", 1, &[]), listing("0-a", 1, &["client"])];
-    assert_eq!(steps(&answers), [const { Some(BlankStep::Rebuild(OWN)) }; 2]);
+    let answers = [listing("0-a", 1, &[]), intact(3)];
+    assert_eq!(steps(&answers), [const { Some(StartStep::Rebuild(OWN)) }; 2]);
 }
 
 #[test]
@@ -65,8 +70,11 @@ fn node_waits_while_the_members_disagree() {
 
 #[test]
 fn one_of_several_founders_exits_if_it_has_run() {
-    assert_eq!(step(BlankRule::New, false, &[Unavailable, Blank]), Some(BlankStep::Found));
-    let refusal = BlankStep::Refuse("member 1 has already been bootstrapped".to_owned());
+    assert_eq!(
+        step(BlankRule::New, false, &[Unavailable, Blank]),
+        Some(StartStep::Open(Opening::Found))
+    );
+    let refusal = StartStep::Refuse("member 1 has already been bootstrapped".to_owned());
     assert_eq!(step(BlankRule::New, false, &[intact(3), Unavailable]), Some(refusal));
 }
 
@@ -74,26 +82,29 @@ fn one_of_several_founders_exits_if_it_has_run() {
 fn sole_founder_ignores_a_caller_of_another_cluster() {
     let PeerAnswer::Member(cluster) = intact(2) else { unreachable!() };
     let foreign = PeerAnswer::Member(ExistingCluster { id: 8, ..cluster });
-    assert_eq!(step(BlankRule::New, true, &[foreign]), Some(BlankStep::Found));
+    assert_eq!(step(BlankRule::New, true, &[foreign]), Some(StartStep::Open(Opening::Found)));
 }
 
 #[test]
 fn emptied_member_votes_only_if_waiting_can_save_no_entry() {
     for (rule, is_alone) in [(BlankRule::Existing, false), (BlankRule::New, true)] {
         let step = |answers: &[PeerAnswer]| step(rule, is_alone, answers);
-        assert_eq!(step(&[intact(3), intact(3)]), Some(BlankStep::Rebuild(OWN)));
+        assert_eq!(step(&[intact(3), intact(3)]), Some(StartStep::Rebuild(OWN)));
         assert_eq!(step(&[intact(3), Unavailable]), None);
         assert_eq!(step(&[intact(3)]), None);
         // Only a learner has the data.
         assert_eq!(step(&[intact(1)]), None);
-        assert_eq!(step(&[intact(3), Blank]), Some(BlankStep::Join(OWN)));
-        assert_eq!(step(&[intact(2)]), Some(BlankStep::Join(OWN)));
-        assert_eq!(step(&[listing("0-a", 1, &[]), Unavailable]), Some(BlankStep::Join(OWN)));
+        assert_eq!(step(&[intact(3), Blank]), Some(StartStep::Open(Opening::Join(OWN))));
+        assert_eq!(step(&[intact(2)]), Some(StartStep::Open(Opening::Join(OWN))));
+        assert_eq!(
+            step(&[listing("0-a", 1, &[]), Unavailable]),
+            Some(StartStep::Open(Opening::Join(OWN)))
+        );
     }
 }
 
 #[test]
 fn added_member_exits_once_the_cluster_has_removed_it() {
     let step = step(BlankRule::Existing, false, &[listing("1-f", 2, &[])]);
-    assert!(matches!(step, Some(BlankStep::Refuse(_))), "{step:?}");
+    assert!(matches!(step, Some(StartStep::Refuse(_))), "{step:?}");
 }

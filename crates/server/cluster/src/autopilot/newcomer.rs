@@ -97,7 +97,7 @@ impl<'a> NewcomerRounds<'a> {
                 let report = |hello: &_| newcomer.lock().respond(hello, ms_since(started));
                 match request.uri().path() {
                     PATH => Some(probe::reply(request, report).await),
-                    crate::peer_http::BLANK_PATH => Some(http::Response::new(String::new())),
+                    crate::startup::FOUNDING_PATH => Some(http::Response::new(String::new())),
                     _ => None,
                 }
             })

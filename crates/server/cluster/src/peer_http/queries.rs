@@ -1,17 +1,15 @@
-//! The requests that several modules send. All but [`PeerPort::blank`] work with etcd too.
+//! The requests that several modules send. All work with etcd too.
 
 use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{Stream, StreamExt as _};
 use http::StatusCode;
-use quoin_node::founding::ExistingCluster;
+use quoin_node::startup::ExistingCluster;
 use quoin_peer::{CLUSTER_ID, Dialer, QUOIN_VERSION, claimed_history};
 use serde::{Deserialize, Serialize};
 
 use super::{PeerError, PeerPort, PeerResponse, REQUEST_TIMEOUT};
 use crate::member_list::read_members;
 
-/// The path at which a node without data responds while it looks for its cluster.
-pub(crate) const BLANK_PATH: &str = "/quoin/founding";
 /// The path that reports whether a downgrade is in progress, after a linearizable read.
 pub(crate) const DOWNGRADE_PATH: &str = "/downgrade/enabled";
 
@@ -46,11 +44,6 @@ impl PeerPort<'_> {
         let response = self.get("/version").await?;
         let quoin = response.headers.get(QUOIN_VERSION).and_then(|it| it.to_str().ok());
         Ok(VersionBody { quoin: quoin.unwrap_or_default().to_owned(), ..response.json()? })
-    }
-
-    /// Returns the response of a node that has no data, and is waiting for its cluster.
-    pub(crate) async fn blank(self) -> Result<PeerResponse, PeerError> {
-        self.get(BLANK_PATH).await
     }
 
     /// Returns whether a member of `cluster` completes a linearizable read here. It then has its

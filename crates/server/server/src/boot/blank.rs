@@ -5,32 +5,27 @@
 //! This module supplies the settings and the peers' responses, and prepares the directory.
 
 use std::collections::BTreeSet;
-use std::io;
-use std::sync::Arc;
-use std::time::Duration;
 
-use quoin_cluster::founding::{self, PeerCallers};
 use quoin_cluster::join;
+use quoin_cluster::startup::WaitingMember;
 use quoin_config::{ClusterState, Config, InitialCluster, url_strings};
 use quoin_datadir::choice::{discard_history, spend_force, withdraw_founding};
 use quoin_datadir::inventory::Overview;
 use quoin_datadir::plan::{BlankRule, FoundingFlags};
 use quoin_datadir::{Bootstrap, DataDir, Rebuild, RecoverError};
 use quoin_log as log;
-use quoin_node::founding::{BlankNode, BlankStep};
-use quoin_node::standing::LISTENING_TIME;
+use quoin_node::founding::BlankNode;
+use quoin_node::startup::{Opening, StartCase, StartStep};
 use quoin_raft::Term;
 use quoin_runtime::{Halted, restart_member};
 use quoin_vfs::{FileSystem, OsFs};
 use quoin_wal::WalMetadata;
-use tokio::sync::watch;
 
 use super::bootstrap::{self, FirstStart};
 use super::context::BootContext;
 use super::data_dir::{self, rebuild_blocker};
 use super::error::BootError;
 use super::waiting;
-use crate::network::has_remote_peer_url;
 
 /// Returns the settings that decide how a blank node starts.
 pub(super) fn flags(config: &Config) -> FoundingFlags {
@@ -63,24 +58,24 @@ pub(super) fn find_cluster(
     let own_urls = members.remove(&config.name).unwrap_or_default();
     let mut peer_urls = url_strings(&own_urls);
     peer_urls.extend(url_strings(&config.initial_advertise_peer_urls));
-    let peers: Vec<Vec<String>> = members.values().map(|urls| url_strings(urls)).collect();
-    let node = BlankNode {
+    let member = WaitingMember::new(StartCase::Blank(BlankNode {
         rule,
         peer_urls,
         planned: planned.as_ref().map(|bootstrap| bootstrap.metadata),
-        is_alone: peers.is_empty(),
-    };
+        peers: members.values().map(|urls| url_strings(urls)).collect(),
+    }));
 
-    let callers = Arc::new(PeerCallers::default());
-    let metadata = match wait_for_step(context, &node, &peers, &callers)? {
-        BlankStep::Wait(_) => unreachable!("the wait is over"),
-        BlankStep::Refuse(reason) => return Err(BootError::Bootstrap(reason)),
-        BlankStep::Found => return Ok(planned.expect("only a node with a plan founds a cluster")),
-        BlankStep::Join(metadata) => metadata,
-        BlankStep::Rebuild(metadata) => {
-            start_rebuild(context, metadata, &peers, &callers)?;
+    let metadata = match waiting::for_step(context, &member)? {
+        StartStep::Open(Opening::Found) => {
+            return Ok(planned.expect("only a node with a plan founds a cluster"));
+        }
+        StartStep::Open(Opening::Join(metadata)) => metadata,
+        StartStep::Rebuild(metadata) => {
+            start_rebuild(context, metadata, &member)?;
             metadata
         }
+        StartStep::Refuse(reason) => return Err(BootError::Bootstrap(reason)),
+        step @ (StartStep::Wait(_) | StartStep::Open(_)) => unreachable!("{step:?} without data"),
     };
 
     // Otherwise a restart before the first entry would bootstrap a cluster.
@@ -88,43 +83,20 @@ pub(super) fn find_cluster(
     Ok(Bootstrap { metadata, members: Vec::new() })
 }
 
-/// Queries `peers`, and the members that dial this node, until the next step is decided.
-fn wait_for_step(
-    context: &BootContext<'_>,
-    node: &BlankNode,
-    peers: &[Vec<String>],
-    callers: &Arc<PeerCallers>,
-) -> io::Result<BlankStep> {
-    // A node that lists only itself learns of members that were added later when they dial it.
-    let listens =
-        node.rule == BlankRule::New && node.is_alone && has_remote_peer_url(context.config);
-    let listening_time = if listens { LISTENING_TIME } else { Duration::ZERO };
-
-    let handler = founding::handler(node, Arc::clone(callers));
-    let (reasons, reason) = watch::channel("it has no data, and looks for its cluster".to_owned());
-    let search = async {
-        tokio::time::sleep(listening_time).await;
-        let report = |reason| drop(reasons.send_replace(reason));
-        founding::wait_for_step(context.dialer(), node, peers, callers, report).await
-    };
-    waiting::wait(context, Some(handler), reason, search)
-}
-
 /// Marks the directory for a rebuild under the IDs that the member had before it lost its data.
 fn start_rebuild(
     context: &BootContext<'_>,
     metadata: WalMetadata,
-    peers: &[Vec<String>],
-    callers: &PeerCallers,
+    member: &WaitingMember,
 ) -> Result<(), BootError> {
     let BootContext { config, fs, dir, .. } = *context;
     if config.force_new_cluster {
         spend_force(fs.as_ref(), dir)?;
     }
 
-    let mut contacts = BTreeSet::from_iter(peers.concat());
+    let mut contacts = BTreeSet::from_iter(member.case().contacts().concat());
     contacts.extend(join::seed_urls(config));
-    contacts.extend(callers.urls());
+    contacts.extend(member.callers());
 
     let rebuild = Rebuild { metadata, term: Term::ZERO, contacts: Vec::from_iter(contacts) };
     rebuild.start(fs.as_ref(), dir).map_err(RecoverError::from)?;

@@ -2,13 +2,14 @@
 //!
 //! See `quoin_datadir::repeated_force` for the rule.
 
-use quoin_cluster::repeated_force::ForcedMember;
+use quoin_cluster::startup::WaitingMember;
 use quoin_config::url_strings;
 use quoin_datadir::Marker;
 use quoin_datadir::choice::{force_again, spend_force};
 use quoin_datadir::inventory::Overview;
 use quoin_datadir::repeated_force::{ForceEffect, RepeatedForce};
 use quoin_log as log;
+use quoin_node::startup::{Opening, StartCase, StartStep};
 
 use super::context::BootContext;
 use super::error::BootError;
@@ -30,10 +31,11 @@ pub(super) fn decide(context: &BootContext<'_>) -> Result<ForceEffect, BootError
 
     let advertised = url_strings(&config.initial_advertise_peer_urls);
     let has_witness = !config.witness.is_empty();
-    let member = ForcedMember::new(RepeatedForce::read(fs, &overview, &advertised, has_witness));
-    let reason = waiting::because("it has --force-new-cluster, and asks the other voters first");
-    let decision = member.wait(context.dialer());
-    let effect = waiting::wait(context, Some(member.handler()), reason, decision)?;
+    let force = RepeatedForce::read(fs, &overview, &advertised, has_witness);
+    let step = waiting::for_step(context, &WaitingMember::new(StartCase::Forced(force)))?;
+    let StartStep::Open(Opening::Force(effect)) = step else {
+        unreachable!("{step:?} for a forced start")
+    };
 
     if effect == ForceEffect::Forces {
         force_again(fs, dir)?;

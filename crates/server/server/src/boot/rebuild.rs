@@ -3,7 +3,8 @@
 //!
 //! See `quoin_datadir::rebuild` for what happens to the files.
 
-use quoin_cluster::{join, rebuild::wait_for_peer_quorum};
+use quoin_cluster::join;
+use quoin_cluster::startup::WaitingMember;
 use quoin_config::url_strings;
 use quoin_datadir::inventory::Overview;
 use quoin_datadir::plan::{
@@ -12,6 +13,7 @@ use quoin_datadir::plan::{
 use quoin_datadir::rebuild::SurvivingState;
 use quoin_datadir::{Budget, DataDir, MismatchError, RecoverError, kept_directories, scan};
 use quoin_log as log;
+use quoin_node::startup::{StartCase, StartStep};
 use quoin_vfs::FileSystem;
 
 use super::context::BootContext;
@@ -89,9 +91,8 @@ pub(super) fn prepare(
     log::error!("this member's data files are corrupt", "error" => corruption.to_string(),
         "local-member-id" => format!("{:x}", metadata.node.0));
 
-    let quorum_check = wait_for_peer_quorum(context.dialer(), &rebuild.contacts, &metadata);
-    let reason = waiting::because("its files are corrupt, and a rebuild needs a quorum without it");
-    if let Err(reason) = waiting::wait(context, None, reason, quorum_check)? {
+    let member = WaitingMember::new(StartCase::Corrupt(rebuild.clone()));
+    if let StartStep::Refuse(reason) = waiting::for_step(context, &member)? {
         log::error!("cannot rebuild this member from its peers", "error" => reason);
         return Err(unrepaired(context, corruption));
     }

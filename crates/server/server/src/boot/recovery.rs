@@ -14,7 +14,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use quoin_cluster::autopilot::stored_bootstrap;
-use quoin_cluster::short_log::ShortLogOutcome;
+use quoin_cluster::startup::WaitingMember;
 use quoin_cluster::wall_clock::now_ms;
 use quoin_config::{Config, Feature};
 use quoin_datadir::choice::force_again;
@@ -30,13 +30,14 @@ use quoin_grpc::watch::PROGRESS_PERIOD_MIN;
 use quoin_log as log;
 use quoin_node::NodeOptions;
 use quoin_node::recover::{Recovered, recover_with};
+use quoin_node::startup::{StartCase, StartStep};
 use quoin_raft::NodeId;
 use quoin_runtime::RuntimeWaiters;
 use quoin_store::WriteOptions;
 
 use super::context::BootContext;
 use super::error::BootError;
-use super::{autopilot, blank, bootstrap, data_dir, force, initial_root, rebuild, short_log};
+use super::{autopilot, blank, bootstrap, data_dir, force, initial_root, rebuild, waiting};
 
 /// The largest `--max-request-bytes` that etcd recommends.
 const RECOMMENDED_REQUEST_BYTES: usize = 10 << 20;
@@ -161,21 +162,25 @@ fn repair(
     corruption: RecoverError,
 ) -> Result<Option<OtherMembers>, BootError> {
     if let Some(log) = ShortLog::read(context.fs.as_ref(), context.dir) {
-        match short_log::wait(context, log)? {
-            Some(ShortLogOutcome::Needed) => {
+        match waiting::for_step(context, &WaitingMember::new(StartCase::ShortLog(log)))? {
+            StartStep::Open(_) => {
                 log::error!("starting with incomplete files, because no quorum of intact members \
                              exists; acknowledged writes may be lost",
                     "error" => corruption.to_string());
                 return Ok(Some(OtherMembers::MayBeAhead));
             }
-            Some(ShortLogOutcome::Spared) if rebuild::fits(context) => {}
-            Some(ShortLogOutcome::Spared) => {
+            StartStep::Rebuild(_) if rebuild::fits(context) => {}
+            StartStep::Rebuild(_) => {
                 log::warn!("starting with a short log, because this member cannot be rebuilt; the \
                             other members have every committed entry",
                     "error" => corruption.to_string());
                 return Ok(Some(OtherMembers::MayBeAhead));
             }
-            None => return Err(rebuild::unrepaired(context, corruption)),
+            StartStep::Refuse(reason) => {
+                log::error!("cannot rebuild this member from its peers", "error" => reason);
+                return Err(rebuild::unrepaired(context, corruption));
+            }
+            StartStep::Wait(_) => unreachable!("the wait is over"),
         }
     }
 

@@ -5,15 +5,21 @@
 
 use std::convert::Infallible;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
+use quoin_cluster::startup::WaitingMember;
 use quoin_cluster::waiting::{WaitReason, client_handler};
+use quoin_datadir::plan::BlankRule;
+use quoin_node::standing::LISTENING_TIME;
+use quoin_node::startup::{StartCase, StartStep};
 use quoin_peer::{StartupHandler, serve_starting};
 use tokio::sync::watch;
 
 use super::context::BootContext;
 use super::listeners::PeerListeners;
 use super::stop_source::unless_stopped;
+use crate::network::has_remote_peer_url;
 
 /// How long the client ports leave connections unaccepted.
 const SILENCE: Duration = Duration::from_secs(1);
@@ -22,6 +28,27 @@ const SILENCE: Duration = Duration::from_secs(1);
 pub(super) fn because(reason: &str) -> WaitReason {
     let (_, receiver) = watch::channel(reason.to_owned());
     receiver
+}
+
+/// Surveys the other members until the start of `member` has a step other than a wait.
+pub(super) fn for_step(
+    context: &BootContext<'_>,
+    member: &Arc<WaitingMember>,
+) -> io::Result<StartStep> {
+    // A node that lists only itself learns of members that were added later when they dial it.
+    let is_sole_founder = matches!(member.case(),
+        StartCase::Blank(node) if node.rule == BlankRule::New && node.peers.is_empty());
+    let awaits_callers = is_sole_founder && has_remote_peer_url(context.config);
+
+    let description = member.case().description();
+    let (reasons, reason) = watch::channel(format!("{description}, and asks the other members"));
+    let survey = async {
+        if awaits_callers {
+            tokio::time::sleep(LISTENING_TIME).await;
+        }
+        member.wait(context.dialer(), |reason| drop(reasons.send_replace(reason))).await
+    };
+    wait(context, Some(member.handler()), reason, survey)
 }
 
 /// Awaits `work`, while the client ports report `reason`.

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quoin_datadir::choice::{concede, concession, end_concession};
-use quoin_node::founding::PeerAnswer;
 use quoin_node::standing::{Arbiter, OtherSide, OwnSide, Sighting, Standing};
+use quoin_node::startup::PeerAnswer;
 use quoin_raft::NodeId;
 use quoin_store::View;
 
@@ -103,7 +103,9 @@ impl OperatorRun {
                     superseding: None,
                 }),
                 (None, PeerAnswer::Blank | PeerAnswer::Founder) => Sighting::Blank,
-                (None, PeerAnswer::Unavailable) => Sighting::Silent,
+                (None, PeerAnswer::Unavailable | PeerAnswer::Starting | PeerAnswer::Forcing) => {
+                    Sighting::Silent
+                }
             };
             Some((other, sighting))
         };

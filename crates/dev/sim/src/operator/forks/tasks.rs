@@ -1,19 +1,23 @@
 //! The server's work outside the node: the start of a blank node or a copy, the publication of a
 //! member's attributes, and the comparison of states. The decisions are those of `quoin_node`.
 
+use std::time::Duration;
+
 use quoin_api::history::HistoryId;
 use quoin_api::membershippb::{Attributes, ClusterMemberAttrSetRequest};
 use quoin_datadir::Marker;
 use quoin_datadir::inventory::Overview;
 use quoin_datadir::plan::{BlankRule, FoundingFlags, StartKind};
 use quoin_node::agreement::{Agreement, Relation, StateReport, StateVerdict};
-use quoin_node::founding::{BlankNode, BlankStep, ExistingCluster, PeerAnswer, PeerAnswers};
+use quoin_node::founding::{BlankNode, NO_QUORUM};
+use quoin_node::startup::{Opening, PeerAnswer, StartCase, StartStep, Startup};
 use quoin_raft::NodeId;
 use quoin_store::MemberChange;
 
-use super::{CLUSTER, LISTED, OperatorRun, founders, member, metadata};
+use super::{LISTED, OperatorRun, founders, member, metadata};
 use crate::check::{CheckResult, Violation, ensure, unexpected};
 use crate::coverage::Mark;
+use crate::operator::survey::survey_of;
 use crate::sabotage::Sabotage;
 use crate::simulation::data_dir;
 
@@ -58,29 +62,34 @@ impl OperatorRun {
         let node = self.blank_node(id)?;
         let others = || LISTED.into_iter().filter(|other| *other != id);
         // A sole founder knows no peer until one dials it.
-        let knows_peers = !node.is_alone || others().any(|other| self.dials(other, id));
+        let is_alone = node.peers.is_empty();
+        let knows_peers = !is_alone || others().any(|other| self.dials(other, id));
         let answer = |other: NodeId| (member(other.0).peer_urls, self.answer(other));
-        let answers: PeerAnswers = others().filter(|_| knows_peers).map(answer).collect();
+        let answers = others().filter(|_| knows_peers).map(answer);
+        let survey = survey_of(answers, |it| LISTED.contains(&it) && self.is_in_full_cluster(it));
 
-        let mut step = node.step(&answers);
-        if node.rule == BlankRule::Existing && self.has_bug(Sabotage::EmptiedMemberVotes) {
-            step = if step == BlankStep::NO_QUORUM { BlankStep::Join(metadata(id)) } else { step };
+        let votes_at_once =
+            node.rule == BlankRule::Existing && self.has_bug(Sabotage::EmptiedMemberVotes);
+        let mut step = Startup::new(StartCase::Blank(node)).step(&survey, Duration::ZERO);
+        if votes_at_once && step == StartStep::Wait(NO_QUORUM) {
+            step = StartStep::Open(Opening::Join(metadata(id)));
         }
 
         match step {
-            BlankStep::Found => {
+            StartStep::Open(Opening::Found) => {
                 let is_second = self.forks.has_found_once && self.forks.has_founded;
                 ensure(!is_second, || "a second cluster is founded".to_owned())?;
-                let members = if node.is_alone { vec![member(id.0)] } else { founders() };
+                let members = if is_alone { vec![member(id.0)] } else { founders() };
                 self.machine(id).stopped.initial_members = members;
             }
             // The process would exit until that leader has stepped down, as etcd's does.
-            BlankStep::Join(_) if self.is_counted_on(id) => return Ok(()),
-            BlankStep::Join(metadata) => self.machine(id).stopped.promises.metadata = metadata,
-            BlankStep::Rebuild(_) if others().all(|other| self.is_in_full_cluster(other)) => {
-                self.quarantine(id)?;
+            StartStep::Open(Opening::Join(_)) if self.is_counted_on(id) => return Ok(()),
+            StartStep::Open(Opening::Join(own)) => self.machine(id).stopped.promises.metadata = own,
+            StartStep::Open(Opening::Force(_) | Opening::Unchanged) => {
+                return Err(unexpected("a blank node opens its files"));
             }
-            BlankStep::Rebuild(_) | BlankStep::Wait(_) | BlankStep::Refuse(_) => return Ok(()),
+            StartStep::Rebuild(_) => self.quarantine(id)?,
+            StartStep::Wait(_) | StartStep::Refuse(_) => return Ok(()),
         }
         self.machine(id).is_waiting = false;
         self.start(id)
@@ -101,7 +110,9 @@ impl OperatorRun {
         };
 
         let planned = (rule != BlankRule::Forbidden).then(|| metadata(id));
-        Ok(BlankNode { rule, peer_urls: member(id.0).peer_urls, planned, is_alone })
+        let others = LISTED.into_iter().filter(|other| *other != id && !is_alone);
+        let peers = others.map(|other| member(other.0).peer_urls).collect();
+        Ok(BlankNode { rule, peer_urls: member(id.0).peer_urls, planned, peers })
     }
 
     /// Returns whether a leader remembers entries that member `id` has acknowledged.
@@ -112,10 +123,8 @@ impl OperatorRun {
     }
 
     pub(super) fn answer(&self, id: NodeId) -> PeerAnswer {
-        if let Some(node) = self.node(id) {
-            let members = node.store().membership().members().cloned().collect();
-            let history = node.history_claim().applied;
-            return PeerAnswer::Member(ExistingCluster { id: CLUSTER, history, members });
+        if let Some(answer) = self.running_answer(id) {
+            return answer;
         }
         let machine = &self.machines[&id];
         let is_founder = self.forks.has_found_once && machine.stopped.files.has(Marker::Founding);
