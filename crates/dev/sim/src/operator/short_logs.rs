@@ -10,12 +10,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quoin_api::history::HistoryId;
 use quoin_datadir::OtherMembers;
-use quoin_datadir::short_log::{ShortLog, VoterSurvey};
+use quoin_datadir::short_log::ShortLog;
+use quoin_node::startup::{ExistingCluster, PeerAnswer, StartCase, StartStep, Startup};
 use quoin_raft::{Index, NodeId};
 
 use super::OperatorRun;
 use super::files::{DirectoryImage, is_wal_segment};
+use super::machine::member;
+use super::survey::survey_of;
 use crate::check::{CheckResult, Violation};
 use crate::coverage::Mark;
 use crate::sabotage::Sabotage;
@@ -28,7 +32,7 @@ const ELECTIONS_MAX: usize = 20;
 
 /// The members check their turn to start at this interval, up to `WAITS_MAX` times.
 const WAIT: Duration = Duration::from_secs(30);
-const WAITS_MAX: u32 = 6;
+const WAITS_MAX: u32 = 7;
 
 /// The members whose logs lack their newest entries.
 type ShortLogs = BTreeMap<NodeId, ShortLog>;
@@ -58,12 +62,14 @@ impl OperatorRun {
         self.drop_lost_entries(lost)?;
 
         intact.iter().filter(|id| Some(**id) != silent).try_for_each(|id| self.start(*id))?;
-        self.start_needed(&short, stuck, Duration::ZERO)?;
+        let startup = |log: &ShortLog| Startup::new(StartCase::ShortLog(log.clone()));
+        let mut waiting = short.iter().map(|(id, log)| (*id, startup(log))).collect();
+        self.start_needed(&short, &mut waiting, stuck, Duration::ZERO)?;
         self.await_leader()?;
         silent.filter(|_| lost.is_none()).map_or(Ok(()), |id| self.start(id))?;
         for waits in 1..=WAITS_MAX {
             if self.running().len() <= self.machines.len() / 2 {
-                self.start_needed(&short, stuck, WAIT * waits)?;
+                self.start_needed(&short, &mut waiting, stuck, WAIT * waits)?;
             }
         }
         self.commit_write()?;
@@ -119,23 +125,29 @@ impl OperatorRun {
     fn start_needed(
         &mut self,
         short: &ShortLogs,
+        waiting: &mut BTreeMap<NodeId, Startup>,
         stuck: Option<NodeId>,
         waited: Duration,
     ) -> CheckResult {
-        let survey = VoterSurvey {
-            short: short.iter().map(|(id, log)| (*id, log.last)).collect(),
-            running: self.running().into_iter().chain(stuck).collect(),
+        // A member whose disk hangs responds, but is of no use to a quorum.
+        let hung = |id: NodeId| {
+            let cluster = self.machines[&id].stopped.promises.metadata.cluster;
+            let history = HistoryId::UNKNOWN;
+            PeerAnswer::Member(ExistingCluster { id: cluster, history, members: Vec::new() })
         };
+        let answer = |id: NodeId| {
+            let answer = if Some(id) == stuck { Some(hung(id)) } else { self.running_answer(id) };
+            Some((member(id.0).peer_urls, answer?))
+        };
+        let mut survey = survey_of(self.ids().into_iter().filter_map(answer), |_| false);
+        survey.short_logs = short.iter().map(|(id, log)| (*id, log.last)).collect();
 
-        for (id, log) in short.iter().filter(|(id, _)| !survey.running.contains(id)) {
-            let mut delay = log.start_delay(&survey);
-            if self.has_bug(Sabotage::ShortLogVotesAtOnce) {
-                delay = Some(Duration::ZERO);
-            } else if self.has_bug(Sabotage::ShortLogWaitsForever) {
-                delay = delay.filter(Duration::is_zero);
-            }
-
-            if delay.is_some_and(|delay| delay <= waited) {
+        let has_no_clock = self.has_bug(Sabotage::ShortLogWaitsForever);
+        let waited = if has_no_clock { Duration::ZERO } else { waited };
+        let running = self.running();
+        for (id, startup) in waiting.iter_mut().filter(|(id, _)| !running.contains(id)) {
+            let is_due = matches!(startup.step(&survey, waited), StartStep::Open(_));
+            if is_due || self.has_bug(Sabotage::ShortLogVotesAtOnce) {
                 self.coverage.hit(Mark::ShortLogNeeded);
                 self.start_on_short_log(*id)?;
             }

@@ -4,11 +4,13 @@
 //! cluster with such a member, so the operator restores its files before it contacts its peers.
 
 use std::path::Path;
+use std::time::Duration;
 
 use quoin_datadir::rebuild::{Rebuild, SurvivingState};
 use quoin_datadir::{Marker, RecoverError};
 use quoin_health::{HealthEvidence, VoterReport, assess};
-use quoin_raft::NodeId;
+use quoin_node::startup::{PeerAnswer, PeerSurvey, StartCase, StartStep, Startup};
+use quoin_raft::{NodeId, Term};
 use quoin_vfs::FileSystem as _;
 
 use super::OperatorRun;
@@ -251,7 +253,17 @@ impl OperatorRun {
             VoterReport { id: voter, is_up, evidence, ..VoterReport::default() }
         };
         let voters = self.histories.latest().conf().voters.into_iter();
-        self.leader().is_some() && assess(&Vec::from_iter(voters.map(report))).can_spare(id.0)
+        let assessment = assess(&Vec::from_iter(voters.map(report)));
+        let Some(PeerAnswer::Member(cluster)) =
+            self.leader().and_then(|it| self.running_answer(it))
+        else {
+            return false;
+        };
+
+        let metadata = self.machines[&id].stopped.promises.metadata;
+        let case = StartCase::Corrupt(Rebuild { metadata, term: Term::ZERO, contacts: Vec::new() });
+        let survey = PeerSurvey { assessments: vec![(cluster, assessment)], ..Default::default() };
+        Startup::new(case).step(&survey, Duration::ZERO) == StartStep::Rebuild(metadata)
     }
 }
 

@@ -1,16 +1,14 @@
 //! Accidents of a whole cluster, each of which has one right outcome.
 
-use std::time::Duration;
-
 use quoin_datadir::choice::force_again;
 use quoin_datadir::inventory::Overview;
-use quoin_datadir::repeated_force::{
-    BOOT_WAIT, ForceEffect, ForceSurvey, OwnAddress, RepeatedForce,
-};
+use quoin_datadir::repeated_force::{BOOT_WAIT, ForceEffect, RepeatedForce};
+use quoin_node::startup::{Opening, StartCase, StartStep, Startup};
 use quoin_raft::NodeId;
 
 use super::{LISTED, OperatorMachine, OperatorRun, member};
 use crate::check::{CheckResult, ensure, unexpected};
+use crate::operator::survey::survey_of;
 use crate::sabotage::Sabotage;
 use crate::simulation::data_dir;
 
@@ -127,12 +125,12 @@ impl OperatorRun {
         self.last_id += added.len() as u64;
         added.iter().try_for_each(|id| self.add_voter(*id))?;
 
-        self.restart_with_flag(survivor, added.len())?;
+        self.restart_with_flag(survivor)?;
         let voters = self.view(survivor).conf().voters.len();
         ensure(voters == added.len() + 1, || "the flag removes members that respond".to_owned())?;
 
         self.machines.retain(|id, _| !added.contains(id));
-        self.restart_with_flag(survivor, 0)?;
+        self.restart_with_flag(survivor)?;
         ensure(self.leaders() == [survivor], || "the survivor stays without a quorum".to_owned())
     }
 
@@ -145,21 +143,17 @@ impl OperatorRun {
     }
 
     /// Restarts a member whose last start had `--force-new-cluster` too, as `server::boot::force`
-    /// does. `ready` other voters respond.
-    fn restart_with_flag(&mut self, id: NodeId, ready: usize) -> CheckResult {
+    /// does.
+    fn restart_with_flag(&mut self, id: NodeId) -> CheckResult {
         self.stop(id);
         let disk = self.machines[&id].stopped.files.mount();
         let overview = Overview::read(&disk, &data_dir()).map_err(unexpected)?;
         let force = RepeatedForce::read(&disk, &overview, &member(id.0).peer_urls, false);
-        let survey = ForceSurvey {
-            ready,
-            starting: 0,
-            is_superseded: false,
-            address: OwnAddress::ThisProcess,
-        };
-        let effect = force.effect(&survey, Duration::ZERO).or(force.effect(&survey, BOOT_WAIT));
+        let answer = |other: NodeId| Some((member(other.0).peer_urls, self.running_answer(other)?));
+        let survey = survey_of(self.running().into_iter().filter_map(answer), |_| true);
+        let step = Startup::new(StartCase::Forced(force)).step(&survey, BOOT_WAIT);
 
-        let forces = (effect == Some(ForceEffect::Forces)
+        let forces = (step == StartStep::Open(Opening::Force(ForceEffect::Forces))
             && !self.has_bug(Sabotage::ForceActsOnce))
             || self.has_bug(Sabotage::ForceActsAlways);
         let stopped = &mut self.machine(id).stopped;
