@@ -5,7 +5,9 @@
 
 use quoin_api::quoinpb::WitnessStatusResponse;
 use quoin_api::quoinpb::witness_status_response::State;
-use quoin_health::{Assessment, HealthEvidence, Impairment, VoterReport, assess, quorum_size};
+use quoin_health::{
+    Assessment, HealthEvidence, Impairment, Obstacle, Service, VoterReport, assess, quorum_size,
+};
 
 use crate::metrics::label;
 use crate::{Observed, ObservedMember};
@@ -81,6 +83,27 @@ impl Observed {
         Some(committed.saturating_sub(status.applied_index))
     }
 
+    /// Returns why `member` refuses clients, as the metrics of any member report it.
+    ///
+    /// A member that takes this client's connection has returned since its peers have asked it.
+    pub fn withdrawal(&self, member: &ObservedMember) -> Option<Obstacle> {
+        let id = format!("{:x}", member.id);
+        let reporters =
+            self.members.iter().filter(|it| !member.takes_connections || it.id == member.id);
+        let mut series = reporters.flat_map(|it| it.metrics.labeled("quoin_member_withdrawn"));
+        let (labels, _) = series.find(|(labels, _)| label(labels, "member_id") == Some(&id))?;
+        Obstacle::from_name(label(labels, "reason")?)
+    }
+
+    /// Returns the evidence of `member`, with the service that the client API lacks.
+    fn evidence(&self, member: &ObservedMember) -> Option<HealthEvidence> {
+        let to_serving = self.withdrawal(member);
+        let to_voting =
+            to_serving.filter(|it| matches!(it, Obstacle::Outsider | Obstacle::Superseded));
+        let service = Service { to_serving, to_voting, to_leading: to_serving };
+        Some(HealthEvidence { service, ..member.evidence.clone()? })
+    }
+
     /// Applies the health model.
     pub fn assessment(&self) -> Assessment {
         let excluded = self.witness().into_iter().flat_map(|witness| &witness.excluded);
@@ -97,7 +120,7 @@ impl Observed {
                 is_up: self.is_up(voter),
                 leader: status.map(|status| status.leader),
                 term: status.map_or(0, |status| status.term),
-                evidence: voter.evidence.as_ref().unwrap_or(&without_evidence).clone(),
+                evidence: self.evidence(voter).unwrap_or_else(|| without_evidence.clone()),
             }
         };
         assess(&self.voters().map(report).collect::<Vec<_>>())
@@ -107,7 +130,7 @@ impl Observed {
     pub fn impairment(&self, member: &ObservedMember) -> Option<Impairment> {
         let assessment = self.assessment();
         if member.is_learner {
-            assessment.learner_impairment(member.evidence.as_ref()?)
+            assessment.learner_impairment(&self.evidence(member)?)
         } else {
             assessment.impairment(member.id)
         }

@@ -71,7 +71,7 @@ kind_table! {
     MemberUnreachable => Warning Health [CertificateExpired];
     /// A member was added but never started.
     MemberNotStarted => Warning Health [];
-    /// The members' data is inconsistent (a CORRUPT alarm is active).
+    /// A member's data differs from that of the others, or a CORRUPT alarm is active.
     Corrupt => Critical Health [];
     /// A member's disk lacks space for its next writes.
     DiskFull => Critical Detail [];

@@ -52,6 +52,12 @@ impl HistoryId {
         differ(self.origin, other.origin) || differ(self.name, other.name)
     }
 
+    /// Returns whether the history is known to start from the empty state.
+    #[must_use]
+    pub fn is_founded(self) -> bool {
+        self.origin == Self::FOUNDING.origin
+    }
+
     /// Returns whether an entry has declared the history, as a forced start's does.
     #[must_use]
     pub fn is_declared(self) -> bool {

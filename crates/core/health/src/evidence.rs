@@ -3,7 +3,7 @@
 use quoin_api::quoinpb::MemberHealth;
 use serde::{Deserialize, Serialize};
 
-use crate::Impairment;
+use crate::{Impairment, Obstacle, Service};
 
 /// One member's evidence. Members exchange it as JSON, so fields may only be added. The default
 /// is for etcd, which reports none.
@@ -23,6 +23,8 @@ pub struct HealthEvidence {
     pub lagging: Vec<u64>,
     /// The voters that the witness may refuse to vote for.
     pub excluded: Vec<u64>,
+    /// Whether it serves, votes and leads. Clients get this from the metrics.
+    pub service: Service,
 }
 
 impl From<MemberHealth> for HealthEvidence {
@@ -34,6 +36,7 @@ impl From<MemberHealth> for HealthEvidence {
             unreachable: reported.unreachable,
             lagging: reported.lagging,
             excluded: reported.excluded,
+            service: Service::default(),
         }
     }
 }
@@ -46,6 +49,10 @@ impl HealthEvidence {
             Some(Impairment::DiskStalled)
         } else if self.is_rebuilding {
             Some(Impairment::Rebuilding)
+        } else if self.service.concession().is_some() {
+            Some(Impairment::Conceded)
+        } else if self.service.to_serving == Some(Obstacle::Diverged) {
+            Some(Impairment::Diverged)
         } else {
             None
         }

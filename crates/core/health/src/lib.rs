@@ -7,6 +7,7 @@
 //! Invariant: if [`Assessment::tolerance`] is n, writes continue after any n voters fail.
 
 mod evidence;
+mod service;
 #[cfg(test)]
 mod tests;
 
@@ -16,6 +17,7 @@ use std::fmt;
 pub use evidence::HealthEvidence;
 use quoin_api::quoinpb::MemberState;
 pub use quoin_raft::majority;
+pub use service::{Obstacle, Service};
 
 /// Everything that is known from one voter. The default is a voter that does not respond.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -41,6 +43,10 @@ pub enum Impairment {
     DiskStalled,
     /// It does not vote until it has been rebuilt.
     Rebuilding,
+    /// It leaves the cluster to another side, and does not vote.
+    Conceded,
+    /// Its state differs from that of a majority.
+    Diverged,
     /// It has no leader.
     CutOff,
     /// It does not durably acknowledge the leader's entries in time.
@@ -225,10 +231,13 @@ impl Impairment {
     #[must_use]
     pub fn stores_entries(self) -> bool {
         match self {
-            Self::Excluded | Self::Partitioned => true,
-            Self::Down | Self::DiskStalled | Self::Rebuilding | Self::CutOff | Self::Lagging => {
-                false
-            }
+            Self::Excluded | Self::Partitioned | Self::Diverged => true,
+            Self::Down
+            | Self::DiskStalled
+            | Self::Rebuilding
+            | Self::Conceded
+            | Self::CutOff
+            | Self::Lagging => false,
         }
     }
 
@@ -239,6 +248,8 @@ impl Impairment {
             Self::Down => "down",
             Self::DiskStalled => "disk-stalled",
             Self::Rebuilding => "rebuilding",
+            Self::Conceded => "conceded",
+            Self::Diverged => "diverged",
             Self::CutOff => "cut-off",
             Self::Lagging => "lagging",
             Self::Excluded => "excluded",
@@ -254,6 +265,8 @@ impl fmt::Display for Impairment {
             Self::Down => "is down",
             Self::DiskStalled => "cannot write its log; its disk is slow, hung or full",
             Self::Rebuilding => "is being rebuilt, and does not vote",
+            Self::Conceded => "leaves the service to another side, and does not vote",
+            Self::Diverged => "has other data than the majority, and refuses clients",
             Self::CutOff => "has no leader",
             Self::Lagging => "does not store new entries in time",
             Self::Excluded => "is excluded by the witness",

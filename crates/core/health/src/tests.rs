@@ -16,6 +16,7 @@ fn cluster(letters: &str) -> Assessment {
         evidence: HealthEvidence {
             is_disk_stalled: letter == 's',
             is_rebuilding: letter == 'r',
+            service: Service::default(),
             writes_witness: "wx".contains(letter),
             unreachable: if letter == 'p' { vec![2] } else { ids('d') },
             lagging: if id == 1 { ids('l') } else { Vec::new() },
@@ -108,4 +109,21 @@ fn leader_that_no_follower_can_dial_is_partitioned() {
     let assessment = assess(&[1, 2, 3].map(report));
     assert_eq!(Vec::from_iter(assessment.impaired()), [(1, Impairment::Partitioned)]);
     assert_eq!(assessment.tolerance(), Some(0));
+}
+
+#[test]
+fn voter_that_has_conceded_or_diverged_is_not_fit() {
+    let conceded = Service { to_voting: Some(Obstacle::Outsider), ..Service::default() };
+    let diverged = Service { to_serving: Some(Obstacle::Diverged), ..Service::default() };
+    for (service, impairment) in
+        [(conceded, Impairment::Conceded), (diverged, Impairment::Diverged)]
+    {
+        let mut reports = [1, 2, 3].map(|id| VoterReport { id, is_up: true, ..Default::default() });
+        reports[0].evidence.service = service;
+
+        let assessment = assess(&reports);
+        assert_eq!(assessment.impairment(1), Some(impairment));
+        assert_eq!(assessment.tolerance(), Some(0));
+        assert!(assessment.can_spare(1) && !assessment.can_spare(2));
+    }
 }

@@ -6,8 +6,9 @@
 //! | finding | meaning | remedy |
 //! |---|---|---|
 //! | the histories conflict | two clusters | none; the operator chooses |
-//! | the hashes differ, and the history is shared | corruption | the minority is rebuilt |
-//! | the hashes differ, and the history is unknown | either | an alarm; the operator chooses |
+//! | the hashes differ, and the history is shared | corruption | the minority withdraws, and is rebuilt |
+//! | the hashes differ, and the history is unknown | either | the minority withdraws |
+//! | the hashes differ, and no majority agrees | either | an alarm; the operator chooses |
 //! | only unused leases differ, and the history is unknown | etcd tolerates that | a warning |
 //! | only v2 differs, and the history is unknown | etcd dropped v2 keys | see [`StateVerdict`] |
 //!
@@ -61,6 +62,8 @@ pub struct Agreement {
     pub index: u64,
     /// Whether every member that has ever started has a hash at that index.
     pub is_complete: bool,
+    /// Whether this member and a majority of the voters have one.
+    pub is_conclusive: bool,
     /// The outcome among the members that have one.
     pub verdict: StateVerdict,
 }
@@ -176,8 +179,30 @@ impl Agreement {
         let is_complete = index > 0 && started.all(|member| compared.contains(&member.id));
 
         let voters = membership.members().filter(|member| !member.is_learner);
-        let voters = voters.map(|voter| voter.id).collect();
-        Self { index, is_complete, verdict: verdict(&hashed, &voters) }
+        let voters: BTreeSet<u64> = voters.map(|voter| voter.id).collect();
+        let compared_voters = compared.iter().filter(|id| voters.contains(id)).count();
+        let is_conclusive =
+            compared.contains(&own.member) && compared_voters >= majority(voters.len());
+        Self { index, is_complete, is_conclusive, verdict: verdict(&hashed, &voters) }
+    }
+
+    /// Returns whether the comparing member, `own`, differs from a majority. Returns `None` if this
+    /// round does not show that, so that the last finding holds.
+    ///
+    /// If no majority agrees, no member is more suspect than another, and the alarm applies.
+    #[must_use]
+    pub fn has_diverged(&self, own: u64) -> Option<bool> {
+        match &self.verdict {
+            _ if !self.is_conclusive => None,
+            StateVerdict::Undecided => None,
+            StateVerdict::Minority { corrupt, unproved } => {
+                Some(corrupt.contains(&own) || unproved.contains(&own))
+            }
+            StateVerdict::Same
+            | StateVerdict::Split
+            | StateVerdict::UnevenLeases { .. }
+            | StateVerdict::StaleV2 { .. } => Some(false),
+        }
     }
 
     /// Returns the entry that gives the history to the members that know none, if the leader should

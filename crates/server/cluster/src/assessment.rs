@@ -89,9 +89,11 @@ impl HealthMonitor {
             return Ok(());
         };
         match impairment {
-            Impairment::DiskStalled | Impairment::Rebuilding | Impairment::Lagging => {
-                Err(impairment)
-            }
+            Impairment::DiskStalled
+            | Impairment::Rebuilding
+            | Impairment::Conceded
+            | Impairment::Diverged
+            | Impairment::Lagging => Err(impairment),
             Impairment::Excluded if has_witness => Err(impairment),
             // A linearizable read reports a missing leader.
             Impairment::Excluded

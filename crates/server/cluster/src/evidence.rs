@@ -55,6 +55,7 @@ impl EvidenceSources {
             unreachable: voters.filter(|id| !self.reaches(*id)).collect(),
             lagging: lag.lagging.iter().map(|id| id.0).collect(),
             excluded,
+            service: quoin_health::Service::default(),
         }
     }
 

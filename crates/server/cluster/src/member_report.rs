@@ -174,6 +174,16 @@ mod tests {
     }
 
     #[test]
+    fn known_obstacles_are_read_and_others_are_ignored() {
+        for obstacle in quoin_health::Obstacle::ALL {
+            let name = serde_json::to_string(&obstacle).unwrap();
+            let json = format!(r#"{{"service":{{"to_serving":{name},"to_voting":"later"}}}}"#);
+            let service = serde_json::from_str::<HealthEvidence>(&json).unwrap().service;
+            assert_eq!((service.to_serving, service.to_voting), (Some(obstacle), None));
+        }
+    }
+
+    #[test]
     fn unknown_and_missing_fields_are_tolerated() {
         let report: MemberReport = serde_json::from_str(r#"{"revision":3,"later":1}"#).unwrap();
         assert_eq!(report, MemberState { revision: 3, ..MemberState::default() }.into());

@@ -146,8 +146,8 @@ impl StateMonitor {
     /// difference. Never returns.
     ///
     /// After a full agreement, rounds are skipped for a while unless an entry is applied. With an
-    /// interval of 0, conflicting histories are still reported, but different hashes cause no alarm
-    /// or rebuild.
+    /// interval of 0, conflicting histories are still reported, but different hashes cause no alarm,
+    /// withdrawal or rebuild.
     pub async fn run(self: Arc<Self>) {
         let interval = self.config.state_check_interval.std();
         let period = if interval.is_zero() { DEFAULT_PERIOD } else { interval };
@@ -169,7 +169,7 @@ impl StateMonitor {
                     self.remedy(&round.agreement, round.agreement.verdict != previous).await;
                 }
 
-                let Agreement { index, is_complete, verdict } = round.agreement;
+                let Agreement { index, is_complete, verdict, .. } = round.agreement;
                 let is_agreed = is_named && is_complete && verdict == StateVerdict::Same;
                 agreed = if is_agreed { Some((index, Instant::now())) } else { None };
                 previous = verdict;

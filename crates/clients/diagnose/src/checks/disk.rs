@@ -5,6 +5,7 @@
 //! on a full disk.
 
 use quoin_gocompat::size;
+use quoin_health::Obstacle;
 
 use crate::metrics::label;
 use crate::{Finding, FindingKind, Observed, ObservedMember, ObservedStatus, Severity};
@@ -26,6 +27,11 @@ pub(super) fn free_space(observed: &Observed) -> Vec<Finding> {
         let shortage = directory_shortage(member, status);
         let needed = LOG_SEGMENTS_BYTES + status.db_bytes / HEADROOM_DATABASE_DIVISOR;
         let headroom = headroom(member);
+        if member.metrics.is_empty() && observed.withdrawal(member) == Some(Obstacle::DiskFull) {
+            why.push(format!("{} is short of space, and refuses clients", member.title()));
+            severity = Severity::Critical;
+            continue;
+        }
         if shortage.is_none() && headroom.is_none_or(|headroom| headroom >= needed) {
             continue;
         }

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quoin_health::Obstacle;
+
 use super::members::replace_command;
 use crate::english::list;
 use crate::metrics::label;
@@ -27,7 +29,7 @@ pub(super) fn conflict(observed: &Observed) -> Vec<Finding> {
     let why = nodes.iter().map(|([history, name, url], (revision, keys))| {
         format!("{name} at {url}: history {history}, revision {revision}, keys: {keys}")
     });
-    let why = why.chain(observed.members.iter().filter_map(concession_text));
+    let why = why.chain(observed.members.iter().filter_map(|it| concession_text(observed, it)));
 
     let kind = FindingKind::HistoryConflict;
     match histories.len() {
@@ -52,7 +54,7 @@ pub(super) fn conflict(observed: &Observed) -> Vec<Finding> {
 
 /// Reports a member that concedes, although no node with another history responds.
 fn without_conflict(observed: &Observed, member: &ObservedMember) -> Option<Finding> {
-    let why = vec![concession_text(member)?];
+    let why = vec![concession_text(observed, member)?];
     let finding = |what: &str| {
         Finding::new(
             FindingKind::HistoryConflict,
@@ -61,22 +63,24 @@ fn without_conflict(observed: &Observed, member: &ObservedMember) -> Option<Find
         )
     };
 
-    Some(match concession(member)? {
+    Some(match concession(observed, member)? {
         "outsider" => finding("does not have the data of its cluster, as after a reverted disk")
             .ctl(replace_command(observed, member), "then stop it, and move its data away"),
+        // Only earlier releases report this.
         "premature" => finding("was forced while its cluster worked").fix(
             "etcdutl cluster keep --data-dir DIR",
             "on its host, if that cluster is gone for good; its later writes are lost",
         ),
         _ => finding("was removed by another history, which does not respond")
-            .fix("systemctl restart etcd", "on its host, if that history is gone for good"),
+            .fix("systemctl restart etcd", "on its host, if it does not serve again within 10 s"),
     })
 }
 
 /// Returns whether a conflict, rather than the network, keeps members apart.
 pub(super) fn has_conflict(observed: &Observed) -> bool {
-    let reports_one =
-        |it: &ObservedMember| concession(it).is_some() || it.is_set("quoin_history_conflicts");
+    let reports_one = |it: &ObservedMember| {
+        concession(observed, it).is_some() || it.is_set("quoin_history_conflicts")
+    };
     !observed.conflicts.is_empty() || observed.members.iter().any(reports_one)
 }
 
@@ -89,13 +93,18 @@ pub(super) fn link_advice(observed: &Observed) -> &'static str {
 }
 
 /// Returns the reason for which `member` leaves the service to another side, if it does.
-fn concession(member: &ObservedMember) -> Option<&str> {
+fn concession<'a>(observed: &Observed, member: &'a ObservedMember) -> Option<&'a str> {
+    if let Some(reason @ (Obstacle::Outsider | Obstacle::Superseded)) = observed.withdrawal(member)
+    {
+        return Some(reason.name());
+    }
     let mut reasons = member.metrics.labeled("quoin_history_conceded");
     label(reasons.find(|(_, value)| *value > 0.0)?.0, "reason")
 }
 
-fn concession_text(member: &ObservedMember) -> Option<String> {
-    concession(member).map(|_| format!("{} leaves the service to the other side", member.title()))
+fn concession_text(observed: &Observed, member: &ObservedMember) -> Option<String> {
+    concession(observed, member)
+        .map(|_| format!("{} leaves the service to the other side", member.title()))
 }
 
 /// Reports members that lack v2 keys because their state has passed through etcd.

@@ -28,6 +28,8 @@ pub(super) fn foreign(observed: &Observed) -> Vec<Finding> {
 /// Reports members that do not serve, or that this client cannot query.
 pub(super) fn unresponsive(observed: &Observed) -> Vec<Finding> {
     let unresponsive = observed.members.iter().filter(|it| !it.serves() || !it.failure.is_empty());
+    // Other checks report why a member has withdrawn.
+    let unresponsive = unresponsive.filter(|it| observed.withdrawal(it).is_none());
     unresponsive.map(|member| diagnose_unresponsive(observed, member)).collect()
 }
 

@@ -34,7 +34,8 @@ pub(super) fn corrupt(observed: &Observed) -> Vec<Finding> {
         };
         let why = vec![format!("{title} has an active CORRUPT alarm")];
         let finding = Finding::new(FindingKind::Corrupt, "the members' data is inconsistent", why);
-        if member.is_some_and(ObservedMember::is_quoin) {
+        // Only a member that knows its history is rebuilt.
+        if observed.history.is_some() && member.is_some_and(ObservedMember::is_quoin) {
             return finding
                 .fix("", "wait a few minutes: the member is rebuilt from its peers automatically")
                 .fix("journalctl -u etcd -n 50", "on its host, if the alarm persists: shows why");

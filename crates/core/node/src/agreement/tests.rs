@@ -51,6 +51,17 @@ fn majority_of_the_voters_decides_within_a_history() {
 }
 
 #[test]
+fn only_a_majority_starts_or_ends_a_divergence() {
+    let of = |hashes: &[u64]| {
+        let states = Vec::from_iter(hashes.iter().map(|hash| ("x-x", *hash, 0)));
+        agreement(&reports(&states)).has_diverged(1)
+    };
+    assert_eq!(of(&[2, 1, 1]), Some(true));
+    assert_eq!([of(&[2]), of(&[2, 1])], [None; 2]);
+    assert_eq!([of(&[1, 1]), of(&[1, 1, 2]), of(&[1, 2, 3])], [Some(false); 3]);
+}
+
+#[test]
 fn member_is_corrupt_only_if_it_shares_the_history() {
     assert_eq!(verdict(&[("x-x", 2, 0), ("0-a", 1, 0), ("0-a", 1, 0)]), minority(&[], &[1]));
     assert_eq!(verdict(&[("0-a", 2, 0), ("x-x", 1, 0), ("x-x", 1, 0)]), minority(&[], &[1]));
@@ -110,7 +121,8 @@ fn newest_index_of_the_most_members_is_compared() {
     }
     reports[0].points.push(point(20, 7, 0));
 
-    let expected = Agreement { index: 9, is_complete: true, verdict: StateVerdict::Same };
+    let expected =
+        Agreement { index: 9, is_complete: true, is_conclusive: true, verdict: StateVerdict::Same };
     assert_eq!(agreement(&reports), expected);
 }
 
