@@ -67,22 +67,8 @@ pub fn end_discard(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
     Marker::Chosen.clear(fs, dir)
 }
 
-/// Records that the forced history `own` has conceded to the history `rival`. Otherwise it would
-/// take over at any start at which that one does not respond.
-///
-/// # Errors
-/// Fails on an I/O error.
-pub fn concede(
-    fs: &dyn FileSystem,
-    dir: &DataDir,
-    own: HistoryId,
-    rival: HistoryId,
-) -> io::Result<()> {
-    Marker::Conceded.write(fs, dir, &format!("{own} {rival}\n"))
-}
-
-/// Returns the two histories of [`concede`], unless [`end_concession`] has followed. The record is
-/// void for a member that no longer has the first one.
+/// Returns the forced history and the one that it has conceded to, if an earlier release has
+/// recorded those.
 ///
 /// # Errors
 /// Fails if the file is corrupt or unreadable.
@@ -93,7 +79,7 @@ pub fn concession(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<Option<[Hist
     Ok(Some([parse(own)?, parse(rival)?]))
 }
 
-/// Removes the record of [`concede`], if there is one.
+/// Removes the record of a [`concession`], if there is one.
 ///
 /// # Errors
 /// Fails on an I/O error.

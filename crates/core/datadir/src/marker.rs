@@ -43,7 +43,7 @@ pub enum Marker {
     Chosen,
     /// The member was forced, and the file names the witness's record that it has yet to retire.
     Tombstone,
-    /// The member was forced while its cluster worked. The file names both histories.
+    /// The member was forced while its cluster worked. Only earlier releases write this.
     Conceded,
 }
 

@@ -96,8 +96,7 @@ impl RepeatedForce {
             SurvivingState::read(fs, &overview.dir);
         let metadata = metadata.unwrap_or_default();
         let own_urls = members.remove(&metadata.node.0).unwrap_or_default();
-        let serves_alone = members.is_empty() && !overview.has(Marker::Conceded);
-        let listed_urls = if serves_alone { Vec::new() } else { own_urls };
+        let listed_urls = if members.is_empty() { Vec::new() } else { own_urls };
         members.retain(|id, _| !learners.contains(id));
 
         let is_advertised = listed_urls.iter().any(|url| advertised_urls.contains(url));

@@ -93,6 +93,8 @@ pub enum NodeInput<C: ClientWaiters> {
     },
     /// The member's claim to serve has changed.
     Standing(Standing),
+    /// Whether the member's state differs from that of a majority.
+    Diverged(bool),
     /// Transfer leadership to this member.
     TransferLeader(NodeId),
     /// Advance the election timer by this many ticks, so that the first election starts sooner.
@@ -246,6 +248,7 @@ fn dispatch<C: ClientWaiters>(node: &mut Node<C>, input: NodeInput<C>) -> Result
         NodeInput::RepairCheckpoint => node.repair_checkpoint(),
         NodeInput::Space { pressure, headroom } => node.set_space(pressure, headroom),
         NodeInput::Standing(standing) => node.set_standing(standing),
+        NodeInput::Diverged(has_diverged) => node.set_diverged(has_diverged),
         NodeInput::TransferLeader(to) => node.transfer_leader(to),
         NodeInput::AdvanceElectionTimer(ticks) => node.advance_election_timer(ticks),
         NodeInput::Campaign => node.campaign(),

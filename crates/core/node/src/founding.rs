@@ -31,6 +31,8 @@ pub const NO_QUORUM: &str = "this member has lost its data, and the others have 
 pub struct BlankNode {
     /// The operator's intent.
     pub rule: BlankRule,
+    /// Whether it leaves a lost quorum to the operator, as with `--found-once`.
+    pub needs_quorum: bool,
     /// Its advertised peer URLs.
     pub peer_urls: Vec<String>,
     /// The IDs that it would found a cluster with or has been added under. `None` if it is
@@ -151,7 +153,7 @@ impl BlankNode {
         clusters: &[&ExistingCluster],
         survey: &PeerSurvey,
     ) -> StartStep {
-        if matches!(self.rule, BlankRule::Permitted | BlankRule::Forbidden) {
+        if self.needs_quorum {
             return rebuild_step(own, survey);
         }
         if is_replica_id(own.node.0) {

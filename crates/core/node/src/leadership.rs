@@ -20,7 +20,7 @@ pub enum LeaderLink {
 pub(crate) struct Leadership {
     leader: NodeId,
     /// The tick at which the last leader became known.
-    since: u64,
+    since: Option<u64>,
     /// The tick of the last message from a leader.
     heard_at: Option<u64>,
     link: LeaderLink,
@@ -28,7 +28,7 @@ pub(crate) struct Leadership {
 
 impl Leadership {
     pub(crate) fn new() -> Self {
-        Self { leader: NodeId::NONE, since: 0, heard_at: None, link: LeaderLink::Basic }
+        Self { leader: NodeId::NONE, since: None, heard_at: None, link: LeaderLink::Basic }
     }
 
     /// Records the current leader, which may be `NodeId::NONE`. Returns true if the leader changed.
@@ -39,9 +39,14 @@ impl Leadership {
 
         self.leader = leader;
         if !leader.is_none() {
-            self.since = now;
+            self.since = Some(now);
         }
         true
+    }
+
+    /// Returns true if this node has known a leader since its start.
+    pub(crate) fn has_had_leader(&self) -> bool {
+        self.since.is_some()
     }
 
     /// Records a message from the leader.
@@ -75,6 +80,6 @@ impl Leadership {
     /// Returns true if a new leader appeared at most `within` ticks after the tick `request`, which
     /// suggests that the previous leader lost the request.
     pub(crate) fn changed_after(&self, request: u64, within: u64) -> bool {
-        request < self.since && self.since <= request + within
+        self.since.is_some_and(|since| request < since && since <= request + within)
     }
 }

@@ -20,7 +20,8 @@
 //! - `checkpoints`, `housekeeping`: checkpoint scheduling and background work in the store.
 //! - `backlog`: which writes wait for a checkpoint.
 //! - `retention`: log entries kept in memory for followers.
-//! - `withdrawal`: when a member rejects requests.
+//! - [`service`]: whether a member serves, votes and leads.
+//! - `withdrawal`: when its disk keeps it from serving.
 //! - `write_stall`: when it completes no write.
 //! - `shortage`, `unwritten`: a disk that is full, or nearly so.
 //! - `unsynced`, `apply_lag`: the applied state, while it is ahead of a slow disk.
@@ -62,6 +63,7 @@ mod replay;
 pub mod request_id;
 mod retention;
 mod senders;
+pub mod service;
 mod shortage;
 mod snapshot_to_send;
 pub mod standing;

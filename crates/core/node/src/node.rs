@@ -94,6 +94,8 @@ pub struct Node<C: ClientWaiters> {
     is_refilling: bool,
     write_stall: WriteStall,
     pub(crate) standing: Standing,
+    /// Whether the state differs from that of a majority.
+    pub(crate) has_diverged: bool,
     pub(crate) shortage: Shortage,
     pub(crate) unwritten: UnwrittenEntries,
     pub(crate) apply_lag: ApplyLag,
@@ -135,6 +137,7 @@ impl<C: ClientWaiters> Node<C> {
             is_refilling: raft.is_refilling(),
             write_stall: WriteStall::default(),
             standing: Standing::default(),
+            has_diverged: false,
             shortage: Shortage::default(),
             unwritten: UnwrittenEntries::default(),
             apply_lag: ApplyLag::default(),
@@ -165,7 +168,7 @@ impl<C: ClientWaiters> Node<C> {
     pub fn propose(&mut self, id: u64, data: Bytes, urgency: Urgency, waiter: C::Write) {
         // Clients are rejected earlier. An urgent write is the member's own, such as for an alarm,
         // and is useful even if the member never learns its outcome.
-        if self.is_withdrawn() && urgency == Urgency::Normal {
+        if self.service().is_withdrawn() && urgency == Urgency::Normal {
             self.completions.push(Completion::Write(waiter, Err(RequestFailure::Withdrawn)));
             return;
         }
@@ -195,7 +198,7 @@ impl<C: ClientWaiters> Node<C> {
 
     /// Queues a linearizable read. A later turn completes `waiter` once the read can be served.
     pub fn read(&mut self, waiter: C::Read) {
-        if self.is_withdrawn() {
+        if self.service().is_withdrawn() {
             self.completions.push(Completion::Read(waiter, Err(RequestFailure::Withdrawn)));
             return;
         }
@@ -367,7 +370,7 @@ impl<C: ClientWaiters> Node<C> {
             || self.raft.last_entry().index > self.applied()
             || self.writes.waiting() > 0
             || self.reads.len() > 0
-            || self.shortage.is_withdrawn()
+            || self.shortage.obstacle().is_some()
             || self.store.has_leases()
             || self.housekeeping.is_pending()
             || self.checkpoints.has_timers()
@@ -502,10 +505,8 @@ impl<C: ClientWaiters> Node<C> {
             applied: self.applied(),
             durable_entry: self.raft.durable_entry(),
             is_leader: self.raft.role() == Role::Leader,
-            is_refilling: self.raft.is_refilling(),
-            is_withdrawn: self.is_withdrawn(),
-            is_withdrawal_a_stall: self.shortage.is_stall,
-            standing: self.standing,
+            has_had_leader: self.leadership.has_had_leader(),
+            service: self.service(),
             is_write_stalled: self
                 .write_stall
                 .has_lasted(self.applied(), self.options.request_timeout_ticks),

@@ -2,41 +2,48 @@
 
 use quoin_raft::Index;
 
+use crate::service::Obstacle;
+
 /// A member's shortage of disk space, and its withdrawal.
 #[derive(Debug, Default)]
 pub(crate) struct Shortage {
     /// Set from `Pressure::Short` until `Pressure::Ample`, so that the member does not flap.
     pub(crate) is_short: bool,
-    pub(crate) service: Service,
-    /// Whether the last withdrawal was for a stalled disk that had space.
-    pub(crate) is_stall: bool,
+    pub(crate) service: DiskService,
     /// The last compaction that this node has applied since its start.
     pub(crate) compaction: Index,
 }
 
-/// Whether a member serves its clients.
+/// Whether its disk lets a member serve clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Service {
+pub(crate) enum DiskService {
     #[default]
     Serving,
     /// The member rejects new requests. Its writes in flight have until this tick.
-    Withdrawn { drain_until: u64 },
+    Withdrawn { cause: Obstacle, drain_until: u64 },
     /// The member still rejects requests, until a read shows that it has caught up.
-    CatchingUp { is_reading: bool },
+    CatchingUp { cause: Obstacle, is_reading: bool },
 }
 
 impl Shortage {
-    /// Returns true if the member rejects requests.
-    pub(crate) fn is_withdrawn(&self) -> bool {
-        self.service != Service::Serving
+    /// Returns the fault for which the member rejects requests, if any.
+    pub(crate) fn obstacle(&self) -> Option<Obstacle> {
+        match self.service {
+            DiskService::Serving => None,
+            DiskService::Withdrawn { cause, .. } | DiskService::CatchingUp { cause, .. } => {
+                Some(cause)
+            }
+        }
     }
 
     /// Records the outcome of the read that shows whether the member has caught up.
     pub(crate) fn read_ended(&mut self, has_caught_up: bool) {
         match self.service {
-            Service::CatchingUp { .. } if has_caught_up => self.service = Service::Serving,
-            Service::CatchingUp { .. } => self.service = Service::CatchingUp { is_reading: false },
-            Service::Serving | Service::Withdrawn { .. } => {}
+            DiskService::CatchingUp { .. } if has_caught_up => self.service = DiskService::Serving,
+            DiskService::CatchingUp { cause, .. } => {
+                self.service = DiskService::CatchingUp { cause, is_reading: false }
+            }
+            DiskService::Serving | DiskService::Withdrawn { .. } => {}
         }
     }
 }

@@ -1,43 +1,43 @@
 //! Decides which side serves when two sides have one cluster ID.
 //!
 //! A member of the side without a claim *concedes*: it keeps its data, stays out of elections, and
-//! rejects requests while it has no leader.
+//! is withdrawn while it has no leader.
 //!
 //! | this member | the other side | result |
 //! |---|---|---|
-//! | does not know all its members | is larger, lists it, and works | [`Standing::Outsider`] |
-//! | was removed by it | was forced, and has served | [`Standing::Superseded`] |
-//! | was forced, and has not served | works, and dials this member | [`Standing::Premature`] |
+//! | does not know all its members | is larger, lists it, and can commit | [`Standing::Outsider`] |
+//! | was removed by it | was forced, and runs | [`Standing::Superseded`] |
+//! | has founded its history after it lost its data | lists it | [rejoins](OwnSide::must_rejoin) |
 //!
-//! A side *works* if it completes a linearizable read. The first rule compares member lists, so it
-//! also applies to etcd members. An old copy of the same history is an outsider even if the other
-//! side does not work, which the copy itself can cause.
+//! The first rule compares member lists, so it also applies to etcd members. The second needs no
+//! quorum on the other side, because etcd's removed members exit without one too.
 //!
 //! Invariants:
-//! - A forced member either concedes before it first leads, or never. Its former peers concede only
-//!   in the second case, so a forced start never stops both sides.
+//! - A concession lapses without its evidence, and nothing about it is stored.
 //! - A member that merely lags never concedes, and of two sides only the smaller has outsiders.
-//! - Silence lifts no concession to or by a forced member, because the other side would then have
-//!   to concede. The exception is a restored member, which is the operator's choice too.
+//! - A forced member never concedes to its former peers, so a forced start never stops both sides.
+//! - A member rejoins only if it had no data when its process started.
 //!
-//! A forced read replica is a standby at another site. It never concedes, and supersedes only the
-//! members that have had no leader since their start.
+//! A forced read replica is a standby at another site. It supersedes only the members that have had
+//! no leader since their start.
 
 use std::time::Duration;
 
 use quoin_api::history::HistoryId;
 use quoin_api::replica::is_replica_id;
+use quoin_raft::{EntryId, Term};
 use quoin_store::{Member, Membership};
 
+use crate::service::Obstacle;
 use crate::startup::ExistingCluster;
 
 #[cfg(test)]
 mod tests;
 
 /// How long a node that could serve alone first waits to be dialed. Members redial every 100 ms.
-pub const LISTENING_TIME: Duration = Duration::from_millis(250);
+pub const DIAL_WAIT: Duration = Duration::from_millis(250);
 
-/// How long a concession that can lapse lasts without new evidence.
+/// How long a concession lasts without new evidence. That covers an election on the other side.
 pub const LAPSE_MS: u64 = 10_000;
 
 /// A member's claim to serve.
@@ -46,16 +46,12 @@ pub enum Standing {
     /// No other side has a better claim.
     #[default]
     Uncontested,
-    /// The member is starting. As the only voter, it does not lead yet.
-    Listening,
-    /// Like `Listening`, on a forced member that has not served, and so supersedes no other.
-    Untried,
-    /// A working cluster dials the member, whose files are empty, restored or reverted.
+    /// The first round is not over. As the only voter, the member does not lead yet.
+    Pending,
+    /// A working cluster dials the member, whose files are restored or reverted.
     Outsider,
-    /// A forced member has removed this one, and has served since.
+    /// A forced member has removed this one.
     Superseded,
-    /// The member was forced while its cluster still works.
-    Premature,
 }
 
 /// This member, at the end of a round.
@@ -73,19 +69,8 @@ pub struct OwnSide<'a> {
     pub has_leader: bool,
     /// Whether it has known one since its start.
     pub has_had_leader: bool,
-    /// Whether a linearizable read that started after the sightings has completed.
+    /// Whether a linearizable read that started after the round's responses has completed.
     pub is_current: bool,
-}
-
-/// The response of a node during a round.
-#[derive(Clone, Debug)]
-pub enum Sighting {
-    /// It does not respond, or belongs to another cluster.
-    Silent,
-    /// It has no data.
-    Blank,
-    /// It has this member's cluster ID.
-    Member(OtherSide),
 }
 
 /// A member with the same cluster ID, which may belong to another side.
@@ -95,194 +80,92 @@ pub struct OtherSide {
     pub cluster: ExistingCluster,
     /// Whether it has dialed this member's address. A clone at another address is never dialed.
     pub has_dialed: bool,
-    /// Whether it has completed a linearizable read.
-    pub is_working: bool,
-    /// Its ID, if this member lists it, and it [supersedes](Standing::supersedes) this member.
+    /// Whether it serves linearizable reads, and the disks of a quorum work.
+    pub can_commit: bool,
+    /// Its ID, if this member lists it, and it [supersedes](OwnSide::supersedes) this member.
     pub superseding: Option<u64>,
 }
 
-/// Derives a member's standing from rounds of sightings.
+/// Derives a member's standing from rounds of responses.
 #[derive(Debug)]
 pub struct Arbiter {
     standing: Standing,
-    /// The history that the member has conceded to.
-    rival: HistoryId,
     /// The time of the last evidence for the concession.
     evidence_at_ms: u64,
 }
 
 impl Standing {
-    /// All standings, in the order of their discriminants.
-    pub const ALL: [Self; 6] = [
-        Self::Uncontested,
-        Self::Listening,
-        Self::Untried,
-        Self::Outsider,
-        Self::Superseded,
-        Self::Premature,
-    ];
-
-    /// Returns why the member concedes, and how to resolve that. Returns `None` if it does not.
+    /// Returns why the member concedes, if it does.
     #[must_use]
-    pub fn concession(self) -> Option<&'static str> {
+    pub fn concession(self) -> Option<Obstacle> {
         match self {
-            Self::Uncontested | Self::Listening | Self::Untried => None,
-            Self::Outsider => Some(
-                "etcdserver: this member's data is not that of the working cluster that lists it; \
-                 stop it and run `etcdctl member replace` on that cluster, or stop that cluster",
-            ),
-            Self::Superseded => Some(
-                "etcdserver: another history has removed this member, as after a forced start; \
-                 run `etcdutl cluster keep` on the side to keep, or restart it if that one is gone",
-            ),
-            Self::Premature => Some(
-                "etcdserver: this member was forced into a new cluster while the old one works; \
-                 run `etcdutl cluster keep` on the side to keep",
-            ),
+            Self::Uncontested | Self::Pending => None,
+            Self::Outsider => Some(Obstacle::Outsider),
+            Self::Superseded => Some(Obstacle::Superseded),
         }
     }
+}
 
-    /// Returns whether the member is forced, and has no claim to replace its former peers yet.
-    #[must_use]
-    pub fn is_provisional(self) -> bool {
-        matches!(self, Self::Untried | Self::Premature)
-    }
-
-    /// Returns whether `own`, which has this standing, replaces member `id` of another history.
-    ///
-    /// A stale member has removed IDs too, and a restore uses those again. Unless it may have been
-    /// forced, it counts only while it has a leader.
-    #[must_use]
-    pub fn supersedes(self, own: &OwnSide<'_>, id: u64) -> bool {
-        let has_claim = matches!(self, Self::Uncontested | Self::Listening);
-        has_claim && (own.history.is_declared() || own.has_leader) && own.membership.is_removed(id)
+impl Default for Arbiter {
+    fn default() -> Self {
+        Self { standing: Standing::Pending, evidence_at_ms: 0 }
     }
 }
 
 impl Arbiter {
-    /// Creates the arbiter of a starting member, which listens until its first round.
-    ///
-    /// `has_own_vote` is whether its stored vote is for itself. A forced start clears the vote,
-    /// except on a read replica.
-    /// `conceded` is the history to which an earlier process has conceded as premature.
-    #[must_use]
-    pub fn new(own: &OwnSide<'_>, has_own_vote: bool, conceded: Option<HistoryId>) -> Self {
-        let is_untried = own.history.is_declared() && own.is_sole_voter() && !has_own_vote;
-        let standing = match (is_untried, conceded) {
-            (true, Some(_)) => Standing::Premature,
-            (true, None) => Standing::Untried,
-            (false, _) => Standing::Listening,
-        };
-        Self { standing, rival: conceded.unwrap_or_default(), evidence_at_ms: 0 }
-    }
-
     /// Returns the standing after the last round.
     #[must_use]
     pub fn standing(&self) -> Standing {
         self.standing
     }
 
-    /// Returns the history that the member concedes to, if it does.
-    #[must_use]
-    pub fn rival(&self) -> Option<HistoryId> {
-        self.standing.concession().map(|_| self.rival)
-    }
+    /// Updates the standing from the `sides` that have responded in one round. While the member
+    /// concedes, each round must ask the nodes of the previous one.
+    pub fn round(&mut self, own: &OwnSide<'_>, sides: &[OtherSide], now_ms: u64) {
+        // An outsider has no leader, and so cannot show again that it is current.
+        let own =
+            OwnSide { is_current: own.is_current || self.standing == Standing::Outsider, ..*own };
+        let has_lapsed = now_ms.saturating_sub(self.evidence_at_ms) >= LAPSE_MS;
 
-    /// Returns whether the first round must wait for [`LISTENING_TIME`]. `is_remote` is whether
-    /// members on other hosts can dial this one, so that a local server starts at once.
-    #[must_use]
-    pub fn must_listen(&self, own: &OwnSide<'_>, is_remote: bool) -> bool {
-        self.standing == Standing::Untried || (is_remote && own.is_sole_voter())
-    }
-
-    /// Returns whether it matters if `side` works. Finding out takes seconds if it does not.
-    #[must_use]
-    pub fn needs_read(standing: Standing, own: &OwnSide<'_>, side: &OtherSide) -> bool {
-        let is_decided = side.superseding.is_some()
-            || side.is_forced_away_from(own)
-            || (side.shares_history(own) && (own.has_leader || own.is_sole_voter()));
-        side.has_dialed && (standing == Standing::Untried || !is_decided)
-    }
-
-    /// Lifts a premature member's concession, because the operator has chosen its history.
-    pub fn keep_own_side(&mut self) {
-        assert_eq!(
-            self.standing,
-            Standing::Premature,
-            "other concessions do not outlast a restart"
-        );
-        self.standing = Standing::Uncontested;
-    }
-
-    /// Updates the standing from the responses in one round. While the member concedes, each round
-    /// must ask the nodes of the previous one.
-    pub fn round(&mut self, own: &OwnSide<'_>, sightings: &[Sighting], now_ms: u64) {
-        let sides: Vec<&OtherSide> = sightings.iter().filter_map(Sighting::side).collect();
-        if self.concession_holds(own, &sides, now_ms) && !self.is_rival_gone(own, sightings) {
-            return;
-        }
-
-        let is_untried = self.standing == Standing::Untried;
-        let concession = |side: &OtherSide| {
-            if side.superseding.is_some() && !side.is_outlasted_standby(own) {
-                Some(Standing::Superseded)
-            } else if !side.has_dialed {
-                None
-            } else if is_untried && side.is_working && side.has_other_history(own) {
-                Some(Standing::Premature)
-            } else {
-                side.excludes(own).then_some(Standing::Outsider)
-            }
-        };
-        let found = sides.iter().find_map(|side| Some((concession(side)?, side.cluster.history)));
-        let (standing, rival) = found.unwrap_or_default();
-
-        self.standing = standing;
-        self.rival = rival;
-        self.evidence_at_ms = now_ms;
-    }
-
-    /// Returns whether the member concedes, and that has not lapsed.
-    ///
-    /// The other side loses its quorum whenever another member restarts. That makes no empty or
-    /// reverted member right, but a restore is the operator's replacement for such a cluster.
-    fn concession_holds(&mut self, own: &OwnSide<'_>, sides: &[&OtherSide], now_ms: u64) -> bool {
-        let is_restored = own.history.is_restored();
-        let has_evidence = match self.standing {
-            Standing::Uncontested | Standing::Listening | Standing::Untried => return false,
-            Standing::Superseded if sides.iter().any(|it| it.is_outlasted_standby(own)) => {
-                return false;
-            }
-            Standing::Superseded => !is_restored || sides.iter().any(|it| it.superseding.is_some()),
-            Standing::Premature => true,
-            Standing::Outsider => sides.iter().any(|side| {
-                side.has_unknown_members(own.membership) && (side.is_working || !is_restored)
-            }),
-        };
-
-        if has_evidence {
+        if let Some(standing) = sides.iter().find_map(|side| side.claim_against(&own)) {
+            self.standing = standing;
             self.evidence_at_ms = now_ms;
+        } else if has_lapsed || self.standing == Standing::Pending {
+            self.standing = Standing::Uncontested;
         }
-        now_ms.saturating_sub(self.evidence_at_ms) < LAPSE_MS
-    }
-
-    /// Returns whether every node has responded, and none has the data of the rival side.
-    fn is_rival_gone(&self, own: &OwnSide<'_>, sightings: &[Sighting]) -> bool {
-        let may_be_rival = |sighting: &Sighting| match sighting {
-            Sighting::Silent => true,
-            Sighting::Blank => false,
-            Sighting::Member(side) => {
-                let is_apart =
-                    side.has_other_history(own) || side.has_unknown_members(own.membership);
-                is_apart && !side.cluster.history.conflicts_with(self.rival)
-            }
-        };
-        !sightings.is_empty() && !sightings.iter().any(may_be_rival)
     }
 }
 
 impl OwnSide<'_> {
-    fn is_sole_voter(&self) -> bool {
+    /// Returns whether this member replaces member `id` of another history, unless it concedes.
+    ///
+    /// A stale member has removed IDs too, and a restore uses those again. Unless it may have been
+    /// forced, it counts only while it has a leader.
+    #[must_use]
+    pub fn supersedes(&self, id: u64) -> bool {
+        (self.history.is_declared() || self.has_leader) && self.membership.is_removed(id)
+    }
+
+    /// Returns whether this member must set its files aside and join `side`, because it has lost
+    /// its data and has then founded a cluster again. `started_at` was its last entry at its start.
+    ///
+    /// Nothing in the files shows which of two histories is the older one. So a member that has led
+    /// rejoins only in the process that has founded its cluster, and only a working one.
+    #[must_use]
+    pub fn must_rejoin(&self, started_at: EntryId, side: &OtherSide) -> bool {
+        // The first entries of a cluster have term 1, and those of its first leader a later one.
+        let was_empty = started_at.term == Term(1) && self.history.is_founded();
+        if !was_empty || self.is_refilling || !side.has_dialed || !side.cluster.lists(self.id) {
+            return false;
+        }
+
+        let is_sole_outsider = self.is_sole_voter() && side.excludes(self);
+        is_sole_outsider || (!self.has_had_leader && side.has_other_history(self))
+    }
+
+    /// Returns whether this member is the only voter, and so could serve without any other.
+    #[must_use]
+    pub fn is_sole_voter(&self) -> bool {
         let voters = self.membership.members().filter(|member| !member.is_learner);
         !self.is_refilling && voters.map(|voter| voter.id).eq([self.id])
     }
@@ -294,27 +177,31 @@ impl OwnSide<'_> {
         let members = side.cluster.members.as_slice();
         let is_listed = members.iter().any(|member| member.id == self.id);
         let is_stranded = !self.has_leader && !self.is_sole_voter();
-        let is_own_side = side.has_dialed && side.is_working && !side.has_other_history(self);
+        let is_own_side = side.has_dialed && side.can_commit && !side.has_other_history(self);
         if is_stranded && is_own_side && is_listed { members } else { &[] }
     }
 }
 
-impl Sighting {
-    /// Returns the node's side, if it has one.
-    #[must_use]
-    pub fn side(&self) -> Option<&OtherSide> {
-        match self {
-            Self::Silent | Self::Blank => None,
-            Self::Member(side) => Some(side),
-        }
-    }
-}
-
 impl OtherSide {
+    /// Returns whether it matters to `own` if this side can commit. Finding out can take seconds.
+    #[must_use]
+    pub fn needs_check(&self, own: &OwnSide<'_>) -> bool {
+        self.has_dialed && self.superseding.is_none() && !self.is_forced_away_from(own)
+    }
+
     /// Returns whether this side has a member that `membership` neither lists nor has removed.
     #[must_use]
     pub fn has_unknown_members(&self, membership: &Membership) -> bool {
         self.member_ids().any(|id| membership.member(id).is_none() && !membership.is_removed(id))
+    }
+
+    /// Returns the standing in which this side leaves `own`, if it has the better claim.
+    fn claim_against(&self, own: &OwnSide<'_>) -> Option<Standing> {
+        if self.superseding.is_some() && !self.is_outlasted_standby(own) {
+            Some(Standing::Superseded)
+        } else {
+            (self.has_dialed && self.excludes(own)).then_some(Standing::Outsider)
+        }
     }
 
     /// Returns whether this side's member list proves that `own` is not part of it.
@@ -322,14 +209,13 @@ impl OtherSide {
         // A current member of the same side would know every member of the earlier list.
         let is_current = own.is_current || (own.is_sole_voter() && !own.has_leader);
         let is_apart = is_current || self.has_other_history(own);
-        let has_claim = self.is_working || self.shares_history(own);
 
-        let voters = self.cluster.members.iter().filter(|member| !member.is_learner).count();
+        let voters = self.cluster.voters().count();
         let own_voters = own.membership.members().filter(|member| !member.is_learner).count();
-        let includes_own = voters > own_voters && self.member_ids().any(|id| id == own.id);
+        let includes_own = voters > own_voters && self.cluster.lists(own.id);
 
         is_apart
-            && has_claim
+            && self.can_commit
             && includes_own
             && self.has_unknown_members(own.membership)
             && !self.is_forced_away_from(own)
@@ -338,10 +224,6 @@ impl OtherSide {
     /// Only a forced start removes a member that another side still works with.
     fn is_forced_away_from(&self, own: &OwnSide<'_>) -> bool {
         self.member_ids().any(|id| own.membership.is_removed(id))
-    }
-
-    fn shares_history(&self, own: &OwnSide<'_>) -> bool {
-        self.cluster.history.is_shared_with(own.history)
     }
 
     fn is_outlasted_standby(&self, own: &OwnSide<'_>) -> bool {

@@ -1,7 +1,7 @@
 //! Decides each step of a start that depends on the other members.
 //!
 //! Most starts need no peer. The others have a [`StartCase`], which comes from the files and the
-//! flags. The server surveys the peers in rounds, and after each one [`Startup::step`] says whether
+//! flags. The server surveys the peers in rounds, and after each one [`Startup::step`] decides whether
 //! to wait, to open the files, to be rebuilt, or to refuse.
 //!
 //! | case | rule |
@@ -10,6 +10,7 @@
 //! | forced | `quoin_datadir::repeated_force` |
 //! | short log | `quoin_datadir::short_log` |
 //! | corrupt | is rebuilt once the others can spare it |
+//! | conceded | is rebuilt if its former cluster still works, and otherwise serves |
 //!
 //! Invariant: a member is rebuilt only if the other voters are a healthy quorum. It does not vote
 //! meanwhile, so a cluster that needed it could never elect a leader again.
@@ -17,7 +18,7 @@
 use std::time::Duration;
 
 use quoin_datadir::Rebuild;
-use quoin_datadir::repeated_force::{ForceEffect, ForceSurvey, RepeatedForce};
+use quoin_datadir::repeated_force::{BOOT_WAIT, ForceEffect, ForceSurvey, RepeatedForce};
 use quoin_datadir::short_log::{ShortLog, VoterSurvey};
 use quoin_health::{VoterReport, assess};
 use quoin_wal::WalMetadata;
@@ -46,6 +47,9 @@ pub enum StartCase {
     ShortLog(ShortLog),
     /// Its files are corrupt.
     Corrupt(Rebuild),
+    /// An earlier release has recorded that it was forced next to its working cluster, and has never
+    /// served. The node describes it as it would be without its files.
+    Conceded(BlankNode),
 }
 
 /// The next step of a start.
@@ -87,7 +91,7 @@ impl StartCase {
     #[must_use]
     pub fn contacts(&self) -> Vec<Vec<String>> {
         match self {
-            Self::Blank(node) => node.peers.clone(),
+            Self::Blank(node) | Self::Conceded(node) => node.peers.clone(),
             Self::Forced(force) => force.other_voters.values().cloned().collect(),
             Self::ShortLog(log) => log.other_voters.values().cloned().collect(),
             Self::Corrupt(rebuild) => rebuild.contacts.iter().map(|it| vec![it.clone()]).collect(),
@@ -98,7 +102,7 @@ impl StartCase {
     #[must_use]
     pub fn metadata(&self) -> Option<WalMetadata> {
         match self {
-            Self::Blank(_) => None,
+            Self::Blank(_) | Self::Conceded(_) => None,
             Self::Forced(force) => Some(force.metadata),
             Self::ShortLog(log) => Some(log.metadata),
             Self::Corrupt(rebuild) => Some(rebuild.metadata),
@@ -113,6 +117,7 @@ impl StartCase {
             Self::Forced(_) => "it has --force-new-cluster",
             Self::ShortLog(_) => "its log has lost entries",
             Self::Corrupt(_) => "its files are corrupt",
+            Self::Conceded(_) => "it was forced while its cluster worked",
         }
     }
 }
@@ -131,6 +136,7 @@ impl Startup {
             StartCase::Forced(force) => forced_step(force, survey, waited),
             StartCase::ShortLog(log) => short_log_step(log, &mut self.quorum_since, survey, waited),
             StartCase::Corrupt(rebuild) => repair_step(rebuild.metadata, survey, waited),
+            StartCase::Conceded(node) => conceded_step(node, survey, waited),
         };
 
         if let StartStep::Rebuild(own) = step {
@@ -190,6 +196,18 @@ fn short_log_step(
     match repair {
         StartStep::Wait(_) if !is_due => repair,
         StartStep::Rebuild(_) => repair,
+        StartStep::Wait(_) | StartStep::Open(_) | StartStep::Refuse(_) => {
+            StartStep::Open(Opening::Unchanged)
+        }
+    }
+}
+
+/// Serving would stop the former cluster, so its members first get time to boot and to elect.
+fn conceded_step(node: &BlankNode, survey: &PeerSurvey, waited: Duration) -> StartStep {
+    let limit = if survey.clusters().next().is_some() { QUORUM_WAIT_MAX } else { BOOT_WAIT };
+    match node.step(survey) {
+        StartStep::Rebuild(own) => StartStep::Rebuild(own),
+        StartStep::Wait(_) if waited < limit => StartStep::Wait("that cluster may still work"),
         StartStep::Wait(_) | StartStep::Open(_) | StartStep::Refuse(_) => {
             StartStep::Open(Opening::Unchanged)
         }

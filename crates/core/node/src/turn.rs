@@ -15,7 +15,7 @@ use quoin_store::{
 use quoin_wal::EntrySpan;
 
 use crate::lessor::LeaseTime;
-use crate::standing::Standing;
+use crate::service::Service;
 use crate::{LogWork, SnapshotToSend};
 
 /// A notification or work request from the node to its environment.
@@ -126,15 +126,10 @@ pub struct NodeStatus {
     pub durable_entry: EntryId,
     /// True if this node is the leader.
     pub is_leader: bool,
-    /// True if this node lost its log and does not vote until the leader has refilled it.
-    pub is_refilling: bool,
-    /// True if this node rejects requests, because it has conceded to another side, its disk is
-    /// full or stalled, or it has yet to catch up after that.
-    pub is_withdrawn: bool,
-    /// True if the disk had space when it last caused a withdrawal.
-    pub is_withdrawal_a_stall: bool,
-    /// The node's claim to serve.
-    pub standing: Standing,
+    /// True if this node has known a leader since its start.
+    pub has_had_leader: bool,
+    /// Whether this node serves, votes and leads.
+    pub service: Service,
     /// True if entries have waited for a whole request timeout, and none was applied.
     pub is_write_stalled: bool,
     /// A voter that is short of disk space, if those with space are no quorum. No write may then

@@ -1,5 +1,5 @@
-//! Withdraws a member from service while its disk is full or stalled, or it has conceded to another
-//! side (see [`standing`](crate::standing)).
+//! Withdraws a member while its disk is full or stalled, and applies its
+//! [`service`](crate::service) to the node.
 //!
 //! A member that is short of space gets no entries unless the cluster needs it (see `quoin_raft`),
 //! so its clients would wait in vain. A *withdrawn* member fails their requests at once. It serves
@@ -13,7 +13,8 @@ use quoin_datadir::budget::Pressure;
 
 use crate::leases::ReadIndexWaiter;
 use crate::node::Node;
-use crate::shortage::Service;
+use crate::service::{Obstacle, Service, ServiceFacts};
+use crate::shortage::DiskService;
 use crate::standing::Standing;
 use crate::{ClientWaiters, RequestFailure};
 
@@ -48,21 +49,29 @@ impl<C: ClientWaiters> Node<C> {
         }
     }
 
-    /// Returns true if the member rejects requests.
-    pub(crate) fn is_withdrawn(&self) -> bool {
-        let has_conceded = self.standing.concession().is_some();
-        self.shortage.is_withdrawn() || (has_conceded && self.raft.leader().is_none())
+    /// Records whether the member's state differs from that of a majority.
+    pub fn set_diverged(&mut self, has_diverged: bool) {
+        self.has_diverged = has_diverged;
     }
 
-    /// Keeps the member out of elections if its standing demands that. Replay can change whether it
-    /// is the only voter.
-    fn update_abstention(&mut self) {
-        let abstains = match self.standing {
-            Standing::Uncontested => false,
-            Standing::Listening | Standing::Untried => self.is_sole_voter(),
-            Standing::Outsider | Standing::Superseded | Standing::Premature => true,
+    /// Returns whether the member serves, votes and leads.
+    pub(crate) fn service(&self) -> Service {
+        let facts = ServiceFacts {
+            standing: self.standing,
+            disk: self.shortage.obstacle(),
+            has_diverged: self.has_diverged,
+            is_refilling: self.raft.is_refilling(),
+            is_sole_voter: self.is_sole_voter(),
+            has_leader: !self.raft.leader().is_none(),
         };
-        self.raft.set_abstains(abstains);
+        facts.service()
+    }
+
+    /// Keeps the member out of elections if its service demands that. Raft itself withholds the
+    /// vote of a log that it refills.
+    fn update_abstention(&mut self) {
+        let service = self.service();
+        self.raft.set_abstains(service.to_voting.is_some() && !service.is_rebuilding());
     }
 
     fn is_sole_voter(&self) -> bool {
@@ -79,13 +88,17 @@ impl<C: ClientWaiters> Node<C> {
         let must_withdraw = sits_out || is_blocked || (is_short && self.raft.is_disk_stalled());
 
         match (self.shortage.service, must_withdraw) {
-            (Service::Serving | Service::CatchingUp { .. }, true) => self.withdraw(),
-            (Service::Withdrawn { .. } | Service::CatchingUp { is_reading: false }, false) => {
-                self.shortage.service = Service::CatchingUp { is_reading: true };
+            (DiskService::Serving | DiskService::CatchingUp { .. }, true) => self.withdraw(),
+            (
+                DiskService::Withdrawn { cause, .. }
+                | DiskService::CatchingUp { cause, is_reading: false },
+                false,
+            ) => {
+                self.shortage.service = DiskService::CatchingUp { cause, is_reading: true };
                 self.push_read(ReadIndexWaiter::CatchUp);
             }
-            (Service::Withdrawn { .. }, true)
-            | (Service::Serving | Service::CatchingUp { is_reading: true }, false) => {}
+            (DiskService::Withdrawn { .. }, true)
+            | (DiskService::Serving | DiskService::CatchingUp { is_reading: true, .. }, false) => {}
         }
 
         // After this report, the outcome of a write in flight would never arrive.
@@ -112,8 +125,8 @@ impl<C: ClientWaiters> Node<C> {
     fn withdraw(&mut self) {
         let drain_ticks = self.options.election_ticks / DRAIN_DIVISOR;
         let drain_until = self.now.saturating_add(u64::from(drain_ticks));
-        self.shortage.service = Service::Withdrawn { drain_until };
-        self.shortage.is_stall = !self.shortage.is_short;
+        let cause = if self.shortage.is_short { Obstacle::DiskFull } else { Obstacle::DiskStalled };
+        self.shortage.service = DiskService::Withdrawn { cause, drain_until };
 
         // A lease request waits only on the leader, and can be served by the next one.
         for reader in self.reads.take_all() {
@@ -125,7 +138,9 @@ impl<C: ClientWaiters> Node<C> {
     }
 
     fn is_drain_over(&self) -> bool {
-        let Service::Withdrawn { drain_until } = self.shortage.service else { return false };
+        let DiskService::Withdrawn { drain_until, .. } = self.shortage.service else {
+            return false;
+        };
         self.now >= drain_until
     }
 }

@@ -294,8 +294,10 @@ marks! {
     OutsiderConceded,
     /// A member conceded to a forced one that had removed it.
     SupersededConceded,
-    /// A forced member conceded to its working cluster.
-    PrematureConceded,
+    /// A concession lapsed without its evidence.
+    ConcessionLapsed,
+    /// An emptied member discarded the history that it had founded.
+    EmptiedMemberRejoined,
     /// A member was rebuilt because it was blank or had a stale v2 store.
     RebuiltAmongForks,
     /// A leader gave the history to members that knew none.

@@ -150,10 +150,14 @@ sabotages! {
     MembersAreNotCompared,
     /// Members that a forced member has removed elect a leader.
     FormerMembersServe,
-    /// A member that is forced next to its working cluster serves, and so stops that cluster.
-    PrematureForceServes,
-    /// Such a member forgets at a restart that it has conceded.
-    ConcessionIsForgotten,
+    /// A member keeps conceding to a side that is gone.
+    ConcessionNeverLapses,
+    /// An emptied member keeps the history that it has founded.
+    EmptiedMemberStaysOut,
+    /// A member discards its history although it had data at its start.
+    MemberWithDataRejoins,
+    /// A member serves although its state differs from that of a majority.
+    DivergedMemberServes,
     /// An emptied member with `--initial-cluster-state=existing` votes at once.
     EmptiedMemberVotes,
     /// `--force-new-cluster` is ignored whenever the last start had it too.
@@ -205,8 +209,10 @@ macro_rules! bug_of_forks {
             | Sabotage::OutsiderServes
             | Sabotage::MembersAreNotCompared
             | Sabotage::FormerMembersServe
-            | Sabotage::PrematureForceServes
-            | Sabotage::ConcessionIsForgotten
+            | Sabotage::ConcessionNeverLapses
+            | Sabotage::EmptiedMemberStaysOut
+            | Sabotage::MemberWithDataRejoins
+            | Sabotage::DivergedMemberServes
             | Sabotage::EmptiedMemberVotes
             | Sabotage::ForceActsOnce
             | Sabotage::ForceActsAlways

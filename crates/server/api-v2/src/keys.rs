@@ -78,8 +78,8 @@ where
 {
     let form = v2.form(parts, body).await?;
     // Even a local read would be stale without a bound. Clients try another member after a 5xx.
-    if v2.member.is_withdrawn() {
-        let cause = format!("{}: {WITHDRAWN_MESSAGE}", v2.member.withdrawal_reason());
+    if let Some(obstacle) = v2.member.service().to_serving {
+        let cause = format!("{}: {WITHDRAWN_MESSAGE}", obstacle.message());
         return Err(KeyError::request(KeyErrorCode::RaftInternal, cause));
     }
 

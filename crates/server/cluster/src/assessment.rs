@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quoin_api::error::Error;
-use quoin_health::{Assessment, HealthEvidence, Impairment, VoterReport, assess};
+use quoin_health::{Assessment, HealthEvidence, Impairment, Obstacle, VoterReport, assess};
 use quoin_store::Member;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
@@ -59,6 +59,18 @@ impl HealthMonitor {
             reports.insert(*id, VoterReport { leader: None, ..report.of_voter(*id) });
         }
         self.assess_with(reports, self.evidence())
+    }
+
+    /// Returns each member that refuses clients, with the reason. That of a peer is from the last
+    /// poll.
+    pub fn withdrawals(&self) -> BTreeMap<u64, Obstacle> {
+        let own = &self.sources.member;
+        let mut services = vec![(own.id, own.service())];
+        for (id, report) in &self.peers.rounds().borrow().reports {
+            let evidence = report.as_ref().ok().and_then(|report| report.evidence.as_ref());
+            services.extend(evidence.map(|evidence| (*id, evidence.service)));
+        }
+        services.into_iter().filter_map(|(id, it)| Some((id, it.to_serving?))).collect()
     }
 
     /// Asks the other voters, and assesses the cluster.

@@ -3,8 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use quoin_datadir::budget::Pressure;
-use quoin_health::HealthEvidence;
+use quoin_health::{HealthEvidence, Obstacle};
 use quoin_peer::Transport;
 use quoin_runtime::NodeHandle;
 
@@ -47,15 +46,17 @@ impl EvidenceSources {
             Some(witness) if !self.member.is_leader() => witness.excluded.clone(),
             Some(_) | None => lag.excluded.iter().map(|id| id.0).collect(),
         };
-        let is_full = self.member.is_withdrawn() && self.member.space.pressure() != Pressure::Ample;
+        let service = self.member.service();
+        let has_disk_fault =
+            matches!(service.to_serving, Some(Obstacle::DiskFull | Obstacle::DiskStalled));
         HealthEvidence {
-            is_disk_stalled: is_full || self.member.disk.waited() > stall_time,
+            is_disk_stalled: has_disk_fault || self.member.disk.waited() > stall_time,
             is_rebuilding: !self.member.is_intact(),
             writes_witness: witness.is_some_and(|it| it.state == WitnessState::Ready),
             unreachable: voters.filter(|id| !self.reaches(*id)).collect(),
             lagging: lag.lagging.iter().map(|id| id.0).collect(),
             excluded,
-            service: quoin_health::Service::default(),
+            service,
         }
     }
 

@@ -356,9 +356,8 @@ impl Inbound for Peers {
         report_snapshot(&self.runtime, Arc::clone(&self.member), peer, ok);
     }
 
-    /// A member without a history exits on this response, which needs a claim to replace it.
     fn is_removed(&self, peer: u64) -> bool {
-        self.member.is_removed(peer) && !self.member.standing().is_provisional()
+        self.member.is_removed(peer)
     }
 
     /// Returns whether `peer` is in the local membership, or was confirmed as a member elsewhere.

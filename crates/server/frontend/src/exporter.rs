@@ -115,7 +115,7 @@ impl Exporter {
         self.write_quoin(&mut page, &sample);
         certificates::write(&mut page, &self.config);
         health::write(&mut page, &self.health, &self.member);
-        history::write(&mut page, &self.monitor.histories(), self.member.standing());
+        history::write(&mut page, &self.monitor.histories(), self.member.service());
         self.limiter.write(&mut page);
         process::write(&mut page);
         unused::write(&mut page);

@@ -50,7 +50,7 @@ pub(super) async fn alarm(
     let request = services.with_auth_header(&caller, request)?;
     let mut response: AlarmResponse = services.propose(request).await?;
     if is_get {
-        // `etcdctl endpoint health` ends with this request.
+        // This is the last request of `etcdctl endpoint health`.
         services.changes.health().confirm_disk().await?;
     }
     if lists_no_space {
@@ -73,8 +73,8 @@ pub(super) async fn status(
     if leader == 0 {
         errors.push(Error::NoLeader.message().to_owned());
     }
-    if member.is_withdrawn() {
-        errors.push(member.withdrawal_reason().to_owned());
+    if let Some(obstacle) = member.service().to_serving {
+        errors.push(obstacle.message().to_owned());
     }
     errors.extend(member.alarms().iter().map(alarm_text));
 

@@ -9,7 +9,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::TrySendError;
 
 use arc_swap::ArcSwap;
@@ -23,7 +23,7 @@ use quoin_api::etcdserverpb::{
 use quoin_api::replica::is_replica_id;
 use quoin_datadir::budget::{Pressure, SpaceGauge};
 use quoin_metrics::Metrics;
-use quoin_node::standing::Standing;
+use quoin_node::service::Service;
 use quoin_node::{
     LeaseCall, LeaseTime, MemoryBudget, NodeStatus, PROPOSALS_BYTES_MAX, RequestFailure, RequestIds,
 };
@@ -45,18 +45,13 @@ use crate::presence::PresenceObserver;
 use crate::proposal::{EncodedProposal, ProposalCallback, ProposalOutcome, Proposer};
 use crate::requests::{ClientRequestQueue, QueuedRequest, REQUESTS_BYTES_MAX, REQUESTS_MAX};
 use crate::responses::{ResponseQueue, Waiter, error_of};
+use crate::service_cell::ServiceCell;
 use crate::state_points::StatePoints;
 use crate::view_notifier::ViewNotifiers;
 
 /// Maximum total size of queued peer messages; a single message may be larger. Messages over the
 /// limit are dropped, as if the network had lost them.
 const PEERS_BYTES_MAX: usize = 256 << 20;
-
-/// The reasons that probes and status reports give for a withdrawal because of the disk.
-const SHORTAGE_REASON: &str =
-    "etcdserver: this member is short of disk space, or is catching up after that";
-const STALL_REASON: &str =
-    "etcdserver: this member's disk has stalled, or it is catching up after that";
 
 /// The configured limits that requests are validated against.
 #[derive(Clone, Debug)]
@@ -155,11 +150,8 @@ struct LeadershipStatus {
     has_heard_leader: AtomicBool,
     is_leader: AtomicBool,
     is_learner: AtomicBool,
-    is_refilling: AtomicBool,
-    is_withdrawn: AtomicBool,
-    is_withdrawal_a_stall: AtomicBool,
-    /// An index into [`Standing::ALL`].
-    standing: AtomicU8,
+    has_had_leader: AtomicBool,
+    service: ServiceCell,
     is_write_stalled: AtomicBool,
     short_voter: AtomicU64,
     /// Unlike the other fields, it is ordered after the view of its turn.
@@ -298,17 +290,16 @@ impl NodeHandle {
         if leadership.has_heard_leader.load(Ordering::Relaxed) != status.has_heard_leader {
             leadership.has_heard_leader.store(status.has_heard_leader, Ordering::Relaxed);
         }
-        if leadership.is_refilling.load(Ordering::Relaxed) != status.is_refilling {
-            leadership.is_refilling.store(status.is_refilling, Ordering::Relaxed);
+        if self.has_had_leader() != status.has_had_leader {
+            leadership.has_had_leader.store(status.has_had_leader, Ordering::Relaxed);
         }
-        if self.standing() != status.standing {
-            leadership.standing.store(status.standing as u8, Ordering::Relaxed);
+        let before = self.service();
+        if before != status.service {
+            leadership.service.store(status.service);
         }
-        if self.is_withdrawn() != status.is_withdrawn {
-            leadership.is_withdrawal_a_stall.store(status.is_withdrawal_a_stall, Ordering::Relaxed);
-            leadership.is_withdrawn.store(status.is_withdrawn, Ordering::Relaxed);
+        if before.is_withdrawn() != status.service.is_withdrawn() {
             self.service_changes.record();
-            log_service(&status);
+            log_service(status.service);
         }
         if self.is_write_stalled() != status.is_write_stalled {
             leadership.is_write_stalled.store(status.is_write_stalled, Ordering::Relaxed);
@@ -393,8 +384,7 @@ impl NodeHandle {
     /// Returns true if this member is neither being rebuilt nor about to discard its data for a
     /// rebuild.
     pub fn is_intact(&self) -> bool {
-        !self.progress.leadership.is_refilling.load(Ordering::Relaxed)
-            && !self.corruption.is_leaving()
+        !self.service().is_rebuilding() && !self.corruption.is_leaving()
     }
 
     /// Returns true if entries have waited for a whole request timeout, and none was applied.
@@ -402,22 +392,19 @@ impl NodeHandle {
         self.progress.leadership.is_write_stalled.load(Ordering::Relaxed)
     }
 
-    /// Returns this member's claim to serve.
-    pub fn standing(&self) -> Standing {
-        Standing::ALL[usize::from(self.progress.leadership.standing.load(Ordering::Relaxed))]
+    /// Returns true if this member has known a leader since its start.
+    pub fn has_had_leader(&self) -> bool {
+        self.progress.leadership.has_had_leader.load(Ordering::Relaxed)
     }
 
-    /// Returns the reason that probes and status reports give while [`Self::is_withdrawn`].
-    pub fn withdrawal_reason(&self) -> &'static str {
-        let is_stall = self.progress.leadership.is_withdrawal_a_stall.load(Ordering::Relaxed);
-        let of_disk = if is_stall { STALL_REASON } else { SHORTAGE_REASON };
-        self.standing().concession().unwrap_or(of_disk)
+    /// Returns whether this member serves, votes and leads.
+    pub fn service(&self) -> Service {
+        self.progress.leadership.service.load()
     }
 
-    /// Returns true if this member rejects requests, because it has conceded to another side, is
-    /// short of disk space, or has yet to catch up after a shortage.
+    /// Returns true if this member refuses clients.
     pub fn is_withdrawn(&self) -> bool {
-        self.progress.leadership.is_withdrawn.load(Ordering::Relaxed)
+        self.service().is_withdrawn()
     }
 
     /// Returns true if the member can complete no write now: it has no leader, or is withdrawn.

@@ -140,16 +140,25 @@ fn capabilities(version: &str) -> LogRecord {
 }
 
 /// Logs that the member has withdrawn from service, or has returned to it.
-pub(crate) fn log_service(status: &quoin_node::NodeStatus) {
-    if !status.is_withdrawn {
-        quoin_log::info!("this member has caught up; it serves client requests again");
-    } else if let Some(reason) = status.standing.concession() {
-        quoin_log::error!("another side serves this cluster; this member rejects client requests",
-            "reason" => reason);
-    } else if status.is_withdrawal_a_stall {
-        quoin_log::error!("this member's disk has stalled; it rejects client requests");
-    } else {
-        quoin_log::error!("this member is short of disk space; it rejects client requests");
+pub(crate) fn log_service(service: crate::Service) {
+    use crate::Obstacle;
+
+    match service.to_serving {
+        None => quoin_log::info!("this member has caught up; it serves client requests again"),
+        Some(Obstacle::DiskFull) => {
+            quoin_log::error!("this member is short of disk space; it rejects client requests");
+        }
+        Some(Obstacle::DiskStalled) => {
+            quoin_log::error!("this member's disk has stalled; it rejects client requests");
+        }
+        Some(obstacle @ (Obstacle::Outsider | Obstacle::Superseded)) => {
+            quoin_log::error!(
+                "another side serves this cluster; this member rejects client requests",
+                "reason" => obstacle.message());
+        }
+        Some(obstacle @ (Obstacle::Diverged | Obstacle::Starting | Obstacle::Rebuilding)) => {
+            quoin_log::error!("this member rejects client requests", "reason" => obstacle.message());
+        }
     }
 }
 

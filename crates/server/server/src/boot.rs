@@ -16,6 +16,7 @@ pub(crate) mod autopilot;
 pub(crate) mod blank;
 pub(crate) mod bootstrap;
 mod client_port;
+mod conceded;
 mod context;
 pub(crate) mod data_dir;
 mod discovery;
@@ -124,7 +125,8 @@ pub fn run_with(
         listeners: &listeners.peer,
         runtime: &runtime,
     };
-    let (mut recovered, db) = recover_member(&context, has_run)?;
+    let is_set_aside = conceded::resolve(&context)?;
+    let (mut recovered, db) = recover_member(&context, has_run && !is_set_aside)?;
     if backup.is_some() {
         // WAL segments buffer entries while the backup repository is unavailable. With only one
         // retained segment, any rotation could leave a gap in the backup.

@@ -83,7 +83,7 @@ pub(crate) fn add(exit: Exit, may_write: bool) -> Exit {
 
 fn for_reasons(reasons: &[RequestFailure]) -> Option<&'static str> {
     if reasons.contains(&RequestFailure::Withdrawn) {
-        return Some("this member has withdrawn; `endpoint status` says why, and others may serve");
+        return Some("this member has withdrawn; other members may serve, and know why");
     }
     HINTS.iter().find(|(errors, _)| has_any(reasons, errors)).map(|(_, hint)| *hint)
 }

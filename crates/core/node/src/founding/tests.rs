@@ -27,7 +27,8 @@ fn intact(size: u64) -> PeerAnswer {
 fn step(rule: BlankRule, is_alone: bool, answers: &[PeerAnswer]) -> Option<StartStep> {
     let planned = (rule != BlankRule::Forbidden).then_some(OWN);
     let peers = if is_alone { Vec::new() } else { vec![urls(2), urls(3)] };
-    let node = BlankNode { rule, peer_urls: urls(1), planned, peers };
+    let needs_quorum = matches!(rule, BlankRule::Permitted | BlankRule::Forbidden);
+    let node = BlankNode { rule, needs_quorum, peer_urls: urls(1), planned, peers };
     let step = node.step(&survey(answers, &[2, 3]));
     Some(step).filter(|step| !matches!(step, StartStep::Wait(_)))
 }

@@ -1,7 +1,7 @@
 use quoin_api::replica::replica_id;
 use quoin_store::{EntryData, MemberChange, Store};
 
-use super::Standing::{Outsider, Premature, Superseded, Uncontested};
+use super::Standing::{Outsider, Superseded, Uncontested};
 use super::*;
 
 const ORIGINAL: &str = "0-a";
@@ -39,7 +39,7 @@ fn own<'a>(history: &str, store: &'a Store) -> OwnSide<'a> {
 fn caller(history: &str, members: &[u64]) -> OtherSide {
     let members = members.iter().copied().map(member).collect();
     let cluster = ExistingCluster { id: 7, history: history.parse().unwrap(), members };
-    OtherSide { cluster, has_dialed: true, is_working: true, superseding: None }
+    OtherSide { cluster, has_dialed: true, can_commit: true, superseding: None }
 }
 
 fn forced(id: u64) -> OtherSide {
@@ -47,13 +47,12 @@ fn forced(id: u64) -> OtherSide {
 }
 
 fn round(arbiter: &mut Arbiter, own: &OwnSide<'_>, sides: &[OtherSide], now_ms: u64) -> Standing {
-    let sightings: Vec<Sighting> = sides.iter().cloned().map(Sighting::Member).collect();
-    arbiter.round(own, &sightings, now_ms);
+    arbiter.round(own, sides, now_ms);
     arbiter.standing()
 }
 
 fn first_round(own: &OwnSide<'_>, side: OtherSide) -> Standing {
-    round(&mut Arbiter::new(own, false, None), own, &[side], 0)
+    round(&mut Arbiter::default(), own, &[side], 0)
 }
 
 #[test]
@@ -65,9 +64,8 @@ fn sole_member_concedes_only_to_a_working_cluster_that_dials_it() {
             let own = own(history, &store);
             let side = caller(theirs, &[1, 2, 3]);
             assert_eq!(first_round(&own, side.clone()), Outsider);
-            let stuck = OtherSide { is_working: false, ..side.clone() };
-            let is_copy = (history, theirs) == (ORIGINAL, ORIGINAL);
-            assert_eq!(first_round(&own, stuck), if is_copy { Outsider } else { Uncontested });
+            let stuck = OtherSide { can_commit: false, ..side.clone() };
+            assert_eq!(first_round(&own, stuck), Uncontested);
             assert_eq!(first_round(&own, OtherSide { has_dialed: false, ..side }), Uncontested);
         }
     }
@@ -93,54 +91,54 @@ fn member_that_may_lag_accepts_the_new_members_instead() {
 }
 
 #[test]
-fn only_a_restored_outsider_replaces_a_cluster_without_a_quorum() {
-    let store = state(&[1], &[]);
-    let working = caller(ORIGINAL, &[1, 2, 3]);
-    let stuck = [OtherSide { is_working: false, ..working.clone() }];
-    for (history, expected) in [("5-b", Uncontested), ("0-b", Outsider), (ORIGINAL, Outsider)] {
+fn outsider_concedes_only_while_the_cluster_can_commit() {
+    let store = state(&[1, 2], &[]);
+    let working = [caller(ORIGINAL, &[1, 2, 3, 4, 5])];
+    let stuck = [OtherSide { can_commit: false, ..working[0].clone() }];
+    for history in ["5-b", "0-b", ORIGINAL] {
         let own = own(history, &store);
-        let arbiter = &mut Arbiter::new(&own, false, None);
-        assert_eq!(round(arbiter, &own, std::slice::from_ref(&working), 0), Outsider);
-        assert_eq!(round(arbiter, &own, &stuck, LAPSE_MS - 1), Outsider);
-        assert_eq!(round(arbiter, &own, &stuck, LAPSE_MS), expected);
-        assert_eq!(round(arbiter, &own, &[], 2 * LAPSE_MS), Uncontested);
+        let current = OwnSide { has_leader: true, is_current: true, ..own };
+        let arbiter = &mut Arbiter::default();
+        assert_eq!(round(arbiter, &current, &working, 0), Outsider);
+        assert_eq!(round(arbiter, &own, &working, LAPSE_MS), Outsider);
+        assert_eq!(round(arbiter, &own, &stuck, 2 * LAPSE_MS - 1), Outsider);
+        assert_eq!(round(arbiter, &own, &stuck, 2 * LAPSE_MS), Uncontested);
     }
 }
 
 #[test]
-fn forced_member_concedes_before_it_serves_or_never() {
+fn forced_member_never_concedes_to_its_former_peers() {
     let store = state(&[1], &[2, 3]);
     let own = own(FORCED, &store);
-    let original = [caller(ORIGINAL, &[1, 2, 3, 4])];
-
-    let early = &mut Arbiter::new(&own, false, None);
-    assert!(early.must_listen(&own, false));
-    assert_eq!(round(early, &own, &original, 0), Premature);
-    assert_eq!(round(early, &own, &[], u64::MAX), Premature);
-    assert!(!early.standing().supersedes(&own, 2));
-
-    let late = &mut Arbiter::new(&own, false, None);
-    assert_eq!(round(late, &own, &[], 0), Uncontested);
-    assert_eq!(round(late, &own, &original, 1), Uncontested);
-    assert!(late.standing().supersedes(&own, 2));
-
-    let restarted = &mut Arbiter::new(&own, true, None);
-    assert!(!restarted.must_listen(&own, false));
-    assert!(restarted.standing().supersedes(&own, 2));
-    assert_eq!(round(restarted, &own, &original, 0), Uncontested);
+    assert_eq!(first_round(&own, caller(ORIGINAL, &[1, 2, 3, 4])), Uncontested);
+    assert!(own.supersedes(2));
 }
 
 #[test]
-fn premature_member_concedes_across_restarts_until_every_rival_is_blank() {
-    let store = state(&[1], &[2, 3]);
-    let own = own(FORCED, &store);
-    let arbiter = &mut Arbiter::new(&own, false, ORIGINAL.parse().ok());
-    for sightings in [&[][..], &[Sighting::Blank, Sighting::Silent]] {
-        arbiter.round(&own, sightings, u64::MAX);
-        assert_eq!(arbiter.standing(), Premature);
-    }
-    arbiter.round(&own, &[Sighting::Blank, Sighting::Blank], u64::MAX);
-    assert_eq!(arbiter.standing(), Uncontested);
+fn only_a_member_that_started_without_data_rejoins() {
+    let [new_log, used_log] = [1, 2].map(|term| EntryId { term: Term(term), ..EntryId::default() });
+    let working = caller(FORCED, &[1, 2, 3]);
+    let stuck = OtherSide { can_commit: false, ..working.clone() };
+
+    // One of three founders has nothing to lose until it has had a leader.
+    let three = state(&[1, 2, 3], &[]);
+    let founder = own("0-x", &three);
+    assert!(founder.must_rejoin(new_log, &stuck));
+    assert!(!founder.must_rejoin(new_log, &caller(ORIGINAL, &[1, 2, 3])));
+    assert!(!founder.must_rejoin(new_log, &caller(FORCED, &[2])));
+    assert!(!own("5-x", &three).must_rejoin(new_log, &working));
+    let with_data = OwnSide { has_had_leader: true, ..own("0-b", &three) };
+    assert!(!with_data.must_rejoin(new_log, &working));
+    assert!(!own("0-b", &three).must_rejoin(used_log, &working));
+
+    // A sole founder may have taken writes.
+    let one = state(&[1], &[]);
+    let leader =
+        OwnSide { has_leader: true, has_had_leader: true, is_current: true, ..own("0-b", &one) };
+    assert!(leader.must_rejoin(new_log, &working));
+    assert!(leader.must_rejoin(new_log, &caller("x-x", &[1, 2, 3])));
+    assert!(!leader.must_rejoin(new_log, &stuck));
+    assert!(!leader.must_rejoin(used_log, &working));
 }
 
 #[test]
@@ -153,31 +151,22 @@ fn cluster_does_not_concede_to_an_emptied_member_that_adds_its_address() {
 }
 
 #[test]
-fn stale_member_does_not_stop_a_restored_cluster_for_good() {
+fn stale_member_supersedes_none() {
     let stale = state(&[1, 2], &[3]);
-    assert!(!Uncontested.supersedes(&own(ORIGINAL, &stale), 3));
-
-    let store = state(&[3, 4, 5], &[]);
-    let own = own("5-b", &store);
-    let arbiter = &mut Arbiter::new(&own, false, None);
-    assert_eq!(round(arbiter, &own, &[forced(4)], 0), Superseded);
-    assert_eq!(round(arbiter, &own, &[], LAPSE_MS), Uncontested);
+    assert!(!own(ORIGINAL, &stale).supersedes(3));
 }
 
 #[test]
-fn removed_member_concedes_until_the_forced_data_is_gone() {
+fn removed_member_concedes_only_while_the_forced_one_runs() {
     let store = state(&[2, 3, 9], &[]);
     let own = OwnSide { has_leader: true, has_had_leader: true, ..own(ORIGINAL, &store) };
-    for successor in [Sighting::Blank, Sighting::Member(caller(ORIGINAL, &[2, 3, 9]))] {
-        let arbiter = &mut Arbiter::new(&own, false, None);
-        assert_eq!(round(arbiter, &own, &[forced(9)], 0), Superseded);
-        assert_eq!(round(arbiter, &own, &[], u64::MAX), Superseded);
+    let without_quorum = [OtherSide { can_commit: false, ..forced(9) }];
 
-        let restarting = OtherSide { superseding: None, ..forced(9) };
-        assert_eq!(round(arbiter, &own, &[restarting], u64::MAX), Superseded);
-        arbiter.round(&own, &[successor], u64::MAX);
-        assert_eq!(arbiter.standing(), Uncontested);
-    }
+    let arbiter = &mut Arbiter::default();
+    assert_eq!(round(arbiter, &own, &[forced(9)], 0), Superseded);
+    assert_eq!(round(arbiter, &own, &without_quorum, LAPSE_MS), Superseded);
+    assert_eq!(round(arbiter, &own, &[], 2 * LAPSE_MS - 1), Superseded);
+    assert_eq!(round(arbiter, &own, &[], 2 * LAPSE_MS), Uncontested);
 }
 
 #[test]
@@ -187,10 +176,10 @@ fn forced_replica_stops_only_members_that_have_had_no_leader() {
     let addition = MemberChange::Add(Member { is_learner: true, ..member(replica) });
     store.apply(3, 1, EntryData::ConfChange(&addition.encode(0))).unwrap();
     let starting = own(ORIGINAL, &store);
-    let arbiter = &mut Arbiter::new(&starting, false, None);
+    let arbiter = &mut Arbiter::default();
     assert_eq!(round(arbiter, &starting, &[forced(replica)], 0), Superseded);
     let running = OwnSide { has_had_leader: true, ..starting };
-    assert_eq!(round(arbiter, &running, &[forced(replica)], 1), Uncontested);
+    assert_eq!(round(arbiter, &running, &[forced(replica)], LAPSE_MS), Uncontested);
 
     let promoted = state(&[2, 3, replica], &[]);
     let running = OwnSide { has_had_leader: true, ..own(ORIGINAL, &promoted) };

@@ -1,4 +1,4 @@
-//! What a starting member has learned about the other nodes in one round.
+//! A starting member's knowledge of the other nodes after one round.
 
 use std::collections::BTreeMap;
 

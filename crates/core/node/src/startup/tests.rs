@@ -19,7 +19,7 @@ fn member_of(id: u64, voters: &[u64]) -> PeerAnswer {
     PeerAnswer::Member(ExistingCluster { id, history: HistoryId::UNKNOWN, members })
 }
 
-/// Returns the survey with these answers of members 2 and up, of which `healthy` serve reads.
+/// Returns the survey with these responses of members 2 and up, of which `healthy` serve reads.
 pub(crate) fn survey(answers: &[PeerAnswer], healthy: &[u64]) -> PeerSurvey {
     let assessed = |cluster: &ExistingCluster| {
         let report = |id| VoterReport { id, is_up: healthy.contains(&id), ..Default::default() };
@@ -97,4 +97,22 @@ fn forced_member_counts_only_the_voters_of_its_own_cluster() {
     assert_eq!([Forcing, member_of(7, &[1, 2, 3])].map(is_ignored), [true; 2]);
     let others = [Unavailable, Starting, member_of(8, &[1, 2, 3]), member_of(7, &[1, 9])];
     assert_eq!(others.map(is_ignored), [false; 4]);
+}
+
+#[test]
+fn conceded_member_serves_only_if_its_former_cluster_stays_away() {
+    let rule = quoin_datadir::plan::BlankRule::Forbidden;
+    let node =
+        BlankNode { rule, needs_quorum: true, peer_urls: urls(1), planned: None, peers: vec![] };
+    let step = |answers: &[PeerAnswer], healthy: &[u64], waited| {
+        Startup::new(StartCase::Conceded(node.clone())).step(&survey(answers, healthy), waited)
+    };
+
+    let former = [member_of(7, &[1, 2, 3])];
+    assert_eq!(step(&former, &[2, 3], SECOND), StartStep::Rebuild(OWN));
+    assert!(matches!(step(&former, &[2], BOOT_WAIT), StartStep::Wait(_)));
+    assert!(matches!(step(&[], &[], SECOND), StartStep::Wait(_)));
+    for (answers, waited) in [(&former[..], QUORUM_WAIT_MAX), (&[], BOOT_WAIT)] {
+        assert_eq!(step(answers, &[], waited), StartStep::Open(Opening::Unchanged));
+    }
 }

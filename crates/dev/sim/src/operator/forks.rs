@@ -8,7 +8,8 @@
 //! `tasks` and `standing` have the server's work outside the node, and `checks` has the invariants:
 //! - Of two sides, at most one acknowledges writes if a member of one dials a member of the other.
 //! - A member and its leader have the same state at the same index.
-//! - No member loses a key, is stopped or is called corrupt, except by the operator's command.
+//! - No member loses a key, is stopped or is called corrupt, except by the operator's command. One
+//!   that has lost its data may set aside what it has written since.
 //! - Two members that accept writes and have different keys state conflicting histories.
 //! - Files with `--found-once` found one cluster.
 
@@ -238,17 +239,21 @@ impl OperatorRun {
         let history = self.view(kept).history_id();
         for id in self.running() {
             if self.view(id).history_id().conflicts_with(history) {
-                let mut files = self.machines[&id].capture().files;
-                files.change(|disk| discard_history(disk, &data_dir()))?;
-                files.change(|disk| set_aside_if_removed(disk, &data_dir(), false))?;
-
-                let stopped =
-                    StoppedMember { files, ..StoppedMember::new(metadata(id), Vec::new()) };
-                self.machines.insert(id, OperatorMachine::new(stopped));
-                self.boot(id)?;
+                self.discard(id)?;
             }
         }
         Ok(())
+    }
+
+    /// Restarts a member with its files set aside.
+    fn discard(&mut self, id: NodeId) -> CheckResult {
+        let mut files = self.machines[&id].capture().files;
+        files.change(|disk| discard_history(disk, &data_dir()))?;
+        files.change(|disk| set_aside_if_removed(disk, &data_dir(), false))?;
+
+        let stopped = StoppedMember { files, ..StoppedMember::new(metadata(id), Vec::new()) };
+        self.machines.insert(id, OperatorMachine::new(stopped));
+        self.boot(id)
     }
 
     /// Lets a member miss writes, and then catch up from an etcd leader.

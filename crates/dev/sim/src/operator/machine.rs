@@ -81,12 +81,10 @@ pub(super) struct OperatorProcess {
     pub(super) compared: Index,
     /// Whether the process has proposed its client URLs.
     pub(super) is_published: bool,
-    /// In a run of forks, the source of the node's standing, from its first round on.
-    pub(super) arbiter: Option<Arbiter>,
-    /// Whether the node has known a leader.
-    pub(super) has_had_leader: bool,
-    /// The addresses that the node keeps asking while it concedes.
-    pub(super) watched: BTreeSet<NodeId>,
+    /// In a run of forks, the source of the node's standing.
+    pub(super) arbiter: Arbiter,
+    /// The last entry of the log at the start.
+    pub(super) started_at: quoin_raft::EntryId,
 }
 
 impl OperatorMachine {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use quoin_datadir::etcd_db::{EtcdDb, EtcdDbError, MarkerReason};
 use quoin_datadir::{Bootstrap, Marker, OtherMembers, RecoverError};
 use quoin_node::recover::recover_with;
-use quoin_node::standing::Standing;
+use quoin_node::standing::{Arbiter, Standing};
 use quoin_node::{Node, NodeOptions};
 use quoin_raft::{Index, NodeId};
 use quoin_store::View;
@@ -117,13 +117,14 @@ impl OperatorRun {
         };
         database.recovered().expect(DISK_WORKS);
         if self.has_forks() {
-            node.set_standing(Standing::Untried);
+            node.set_standing(Standing::Pending);
         }
         // With etcd's default for `--max-wals`, the newest value files are also WAL segments.
         if self.plan.load.large_values > 0 {
             wal.keep_segments(5);
         }
-        let (applied, last) = (node.status().applied, node.raft().last_entry().index);
+        let started_at = node.raft().last_entry();
+        let (applied, last) = (node.status().applied, started_at.index);
         self.note(&format!("{id} starts at {applied} with a log up to {last}"));
         let corruption = store_files::scrub(&disk);
         let process = OperatorProcess {
@@ -138,9 +139,8 @@ impl OperatorRun {
             is_disk_hung: false,
             compared: applied,
             is_published: false,
-            arbiter: None,
-            has_had_leader: false,
-            watched: std::collections::BTreeSet::new(),
+            arbiter: Arbiter::default(),
+            started_at,
         };
         Ok(RecoveredProcess { process, metadata, is_imported, corruption })
     }

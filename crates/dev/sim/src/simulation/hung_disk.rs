@@ -4,6 +4,7 @@
 //! The second check applies only when there are no other faults. With message loss, or with slow
 //! or stopped peers, leadership transfers may fail indefinitely.
 
+use quoin_health::Obstacle;
 use quoin_raft::{Entry, EntryKind};
 
 use super::Simulation;
@@ -22,7 +23,7 @@ impl Simulation {
         let bytes_max = node.options().memory.unsynced_bytes() as u64;
         let mut unsynced = node.raft().entries_from(node.raft().durable_index().next(), u64::MAX);
         unsynced.retain(|entry| entry.index <= status.applied);
-        if status.is_withdrawn && status.is_withdrawal_a_stall {
+        if status.service.to_serving == Some(Obstacle::DiskStalled) {
             self.coverage.hit(Mark::WithdrawnForStall);
         }
 

@@ -70,9 +70,9 @@ impl Simulation {
         let status = self.process(member).node.status();
         if !status.short_voter.is_none() {
             self.coverage.hit(Mark::QuorumShort);
-        } else if status.is_withdrawn && log == LogBacklog::Stuck {
+        } else if status.service.is_withdrawn() && log == LogBacklog::Stuck {
             self.coverage.hit(Mark::WithdrawnForCheckpoints);
-        } else if status.is_withdrawn && !status.is_withdrawal_a_stall {
+        } else if status.service.to_serving == Some(quoin_health::Obstacle::DiskFull) {
             self.coverage.hit(Mark::WithdrawnForSpace);
         }
     }
@@ -110,7 +110,7 @@ impl Simulation {
         }
 
         ensure(!status.is_leader, || format!("member {member} leads on a full disk"))?;
-        ensure(status.is_withdrawn, || format!("member {member} lets its clients wait"))?;
+        ensure(status.service.is_withdrawn(), || format!("member {member} lets its clients wait"))?;
         ensure(!(has_grown && is_drill), || {
             format!("member {member} spends its reserve on entries")
         })
@@ -196,7 +196,7 @@ impl Simulation {
         }
 
         let mut processes = self.members.iter().filter_map(|machine| machine.process.as_ref());
-        if processes.any(|process| process.node.status().is_withdrawn) {
+        if processes.any(|process| process.node.status().service.is_withdrawn()) {
             self.coverage.hit(Mark::WroteWithoutMinority);
         }
         self.healing = Some(HealingPhase::starting_at(self.now));

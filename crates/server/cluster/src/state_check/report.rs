@@ -104,7 +104,7 @@ impl StateMonitor {
         if let Some(id) = target.query().and_then(|id| u64::from_str_radix(id, 16).ok()) {
             let view = self.member.view();
             let own = own_side(&self.member, &view, false);
-            report.supersedes = self.member.standing().supersedes(&own, id);
+            report.supersedes = own.supersedes(id) && self.member.service().concession().is_none();
         }
 
         let response = if target.path() == HASHES_PATH {
@@ -166,7 +166,7 @@ pub(crate) fn own_side<'a>(member: &NodeHandle, view: &'a View, is_current: bool
         membership: view.membership(),
         is_refilling: !member.is_intact(),
         has_leader: member.leader() != 0,
-        has_had_leader: member.metrics.consensus.leader_changes.load() > 0,
+        has_had_leader: member.has_had_leader(),
         is_current,
     }
 }

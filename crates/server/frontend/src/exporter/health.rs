@@ -1,7 +1,7 @@
 //! The metrics of the health model.
 
 use quoin_cluster::HealthMonitor;
-use quoin_metrics::MetricsPage;
+use quoin_metrics::{MetricKind, MetricsPage};
 use quoin_runtime::NodeHandle;
 
 pub(super) fn write(page: &mut MetricsPage, health: &HealthMonitor, member: &NodeHandle) {
@@ -12,6 +12,13 @@ pub(super) fn write(page: &mut MetricsPage, health: &HealthMonitor, member: &Nod
     let misses_leader = evidence.unreachable.contains(&member.leader());
     let help = "Whether this member has a leader, but no usable connection to it.";
     page.gauge("quoin_leader_unreachable", f64::from(misses_leader), help);
+
+    // A withdrawn member's own metrics may be out of reach, so its peers report it too.
+    let help = "1 for each member that refuses clients, by the reason.";
+    let mut family = page.family(MetricKind::Gauge, "quoin_member_withdrawn", help);
+    for (id, obstacle) in health.withdrawals() {
+        family.sample(&[("member_id", &format!("{id:x}")), ("reason", obstacle.name())], 1.0);
+    }
 
     // Only the leader has the evidence.
     let mut tolerance = 0;

@@ -2,21 +2,18 @@
 
 use quoin_api::quoinpb::{HistoriesResponse, NodeHistory};
 use quoin_metrics::{MetricKind, MetricsPage};
-use quoin_runtime::Standing;
+use quoin_runtime::{Obstacle, Service};
 
 /// Writes the metrics that reveal a split cluster. A history identifies the founding, restore or
 /// forced start that a node's data stems from.
-pub(super) fn write(page: &mut MetricsPage, histories: &HistoriesResponse, standing: Standing) {
+pub(super) fn write(page: &mut MetricsPage, histories: &HistoriesResponse, service: Service) {
     let help = "The number of nodes with another history, or with a member's ID twice.";
     page.gauge("quoin_history_conflicts", histories.conflicts.len() as f64, help);
     let help = "Whether this member leaves the cluster to another side, by the reason.";
     let mut family = page.family(MetricKind::Gauge, "quoin_history_conceded", help);
-    for (reason, conceding) in [
-        ("outsider", Standing::Outsider),
-        ("superseded", Standing::Superseded),
-        ("premature", Standing::Premature),
-    ] {
-        family.sample(&[("reason", reason)], f64::from(standing == conceding));
+    for reason in [Obstacle::Outsider, Obstacle::Superseded] {
+        family
+            .sample(&[("reason", reason.name())], f64::from(service.concession() == Some(reason)));
     }
 
     let help = "Whether this member rejects v2 requests because etcd has dropped its v2 keys.";

@@ -12,7 +12,7 @@ use http::{Method, Response, StatusCode, Uri};
 use http_body_util::Full;
 use quoin_api::etcdserverpb::{AlarmType, RangeRequest};
 use quoin_log as log;
-use quoin_runtime::NodeHandle;
+use quoin_runtime::{NodeHandle, Obstacle};
 
 use super::responses::{failure, method_not_allowed, text};
 use crate::exporter::Exporter;
@@ -107,9 +107,7 @@ pub(super) async fn linearizable_read(member: &NodeHandle) -> Result<(), String>
 
     let read = member.linearize().await;
     read.map_err(|error| {
-        let reason =
-            if member.is_withdrawn() { member.withdrawal_reason() } else { error.message() };
-        reason.to_owned()
+        member.service().to_serving.map_or(error.message(), Obstacle::message).to_owned()
     })
 }
 

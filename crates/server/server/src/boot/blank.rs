@@ -60,6 +60,7 @@ pub(super) fn find_cluster(
     peer_urls.extend(url_strings(&config.initial_advertise_peer_urls));
     let member = WaitingMember::new(StartCase::Blank(BlankNode {
         rule,
+        needs_quorum: config.found_once,
         peer_urls,
         planned: planned.as_ref().map(|bootstrap| bootstrap.metadata),
         peers: members.values().map(|urls| url_strings(urls)).collect(),
@@ -105,15 +106,18 @@ fn start_rebuild(
     Ok(())
 }
 
-/// Restarts a member that has stopped because its history was discarded.
+/// Restarts a member that has stopped because it must discard its history.
 pub(super) fn discard(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), BootError> {
-    if let Some(obstacle) = rebuild_blocker(dir) {
-        return Err(BootError::Bootstrap(format!(
-            "cannot discard this member's history, because {obstacle}; empty its directories"
-        )));
-    }
-
+    check_discardable(dir)?;
     discard_history(fs, dir)?;
     let Halted = restart_member("join the history that the operator has kept");
     Ok(())
+}
+
+/// Fails if the member's files cannot be set aside.
+pub(super) fn check_discardable(dir: &DataDir) -> Result<(), BootError> {
+    let Some(obstacle) = rebuild_blocker(dir) else { return Ok(()) };
+    Err(BootError::Bootstrap(format!(
+        "cannot discard this member's history, because {obstacle}; empty its directories"
+    )))
 }

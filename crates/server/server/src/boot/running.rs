@@ -97,13 +97,14 @@ impl RunningMember {
         let Recovered { mut node, wal, budget, rebuild, imported, .. } = recovered;
         let recovered_commit = node.raft().commit().0;
 
-        let standing = StandingStart {
-            has_own_vote: node.raft().status().vote.0 == member.id,
-            is_remote: has_remote_peer_url(config),
-        };
-        node.set_standing(Standing::Untried);
-
         let can_rebuild = storage.is_on_disk() && rebuild::is_possible(db.dir());
+        let standing = StandingStart {
+            last_entry: node.raft().last_entry(),
+            is_remote: has_remote_peer_url(config),
+            can_rebuild,
+        };
+        node.set_standing(Standing::Pending);
+
         let fs = budget.fs(Writer::Store);
         let dir = db.dir().clone();
         db.set_quota(config.quota_bytes());

@@ -11,7 +11,7 @@ use std::time::Duration;
 use quoin_cluster::startup::WaitingMember;
 use quoin_cluster::waiting::{WaitReason, client_handler};
 use quoin_datadir::plan::BlankRule;
-use quoin_node::standing::LISTENING_TIME;
+use quoin_node::standing::DIAL_WAIT;
 use quoin_node::startup::{StartCase, StartStep};
 use quoin_peer::{StartupHandler, serve_starting};
 use tokio::sync::watch;
@@ -44,7 +44,7 @@ pub(super) fn for_step(
     let (reasons, reason) = watch::channel(format!("{description}, and asks the other members"));
     let survey = async {
         if awaits_callers {
-            tokio::time::sleep(LISTENING_TIME).await;
+            tokio::time::sleep(DIAL_WAIT).await;
         }
         member.wait(context.dialer(), |reason| drop(reasons.send_replace(reason))).await
     };

@@ -34,7 +34,7 @@ Resolves a conflict between histories in favor of the member that runs in --data
 Every running node with a history in --discard renames its files to member/*.kept-N, and restarts
 without data to join the kept history. No file is deleted.
 
---discard is required, except on a forced member that has withdrawn in favor of its old cluster.
+--discard is required, except on a member of an earlier release that has the file member/conceded.
 ";
 
 static FOUND_FLAGS: &[Flag] =

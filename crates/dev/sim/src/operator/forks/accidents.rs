@@ -3,12 +3,16 @@
 use quoin_datadir::choice::force_again;
 use quoin_datadir::inventory::Overview;
 use quoin_datadir::repeated_force::{BOOT_WAIT, ForceEffect, RepeatedForce};
+use quoin_node::agreement::{Agreement, StateReport};
+use quoin_node::standing::LAPSE_MS;
 use quoin_node::startup::{Opening, StartCase, StartStep, Startup};
 use quoin_raft::NodeId;
 
 use super::{LISTED, OperatorMachine, OperatorRun, member};
 use crate::check::{CheckResult, ensure, unexpected};
+use crate::member::SimInput;
 use crate::operator::survey::survey_of;
+use crate::queue::MS;
 use crate::sabotage::Sabotage;
 use crate::simulation::data_dir;
 
@@ -17,11 +21,13 @@ impl OperatorRun {
         let mut order = LISTED;
         order.rotate_left(self.rng.below(LISTED.len()));
 
-        match self.rng.between(0, 5) {
+        match self.rng.between(0, 7) {
             0 if self.forks.is_grown => self.lose_first_member(),
             1 if self.forks.is_grown => self.lose_disk_while_one_lags(order),
             0..=2 => self.return_after_force(order),
             3 => self.force_next_to_cluster(order[0]),
+            4 => self.diverge(order[0]),
+            5 if !self.forks.has_found_once => self.boot_emptied_first(order),
             _ => self.force_twice(order[0]),
         }
     }
@@ -99,21 +105,67 @@ impl OperatorRun {
         ensure(self.leaders().contains(&survivor), || "the forced member stops".to_owned())
     }
 
-    /// Forces a member while the others work. All then restart, that member first.
+    /// Forces a member while the others work, and then stops it.
     fn force_next_to_cluster(&mut self, id: NodeId) -> CheckResult {
         self.stop(id);
         self.settle_forks()?;
         self.copy(id, id, true)?;
+        // The others' messages reach it before they have asked it anything.
+        self.tick()?;
         self.settle_forks()?;
+        ensure(self.serving() == [id], || "the forced member does not serve alone".to_owned())?;
 
-        LISTED.into_iter().for_each(|any| self.stop(any));
-        self.boot(id)?;
-        self.run_for(10)?;
-        LISTED.into_iter().filter(|other| *other != id).try_for_each(|other| self.boot(other))?;
+        self.stop(id);
+        self.now += LAPSE_MS * MS;
         self.settle_forks()?;
+        ensure(self.serving().len() == 2, || "a majority stays withdrawn".to_owned())
+    }
 
-        let is_serving = self.serving().iter().any(|other| *other != id);
-        ensure(is_serving, || "a forced member stops the running cluster".to_owned())
+    /// Stops all members. One loses its data, and boots long before the others.
+    fn boot_emptied_first(&mut self, [emptied, others @ ..]: [NodeId; 3]) -> CheckResult {
+        let keys = self.view(emptied).keys();
+        LISTED.into_iter().for_each(|id| self.stop(id));
+        self.wipe(emptied, false)?;
+        self.boot(emptied)?;
+        self.run_for(30)?;
+
+        others.into_iter().try_for_each(|id| self.boot(id))?;
+        self.settle_forks()?;
+        self.settle_forks()?;
+        let has_returned = self.is_whole() && self.view(emptied).keys() >= keys;
+        ensure(has_returned, || "an emptied member stays out of its cluster".to_owned())
+    }
+
+    /// Lets one member report another state hash for one comparison.
+    fn diverge(&mut self, id: NodeId) -> CheckResult {
+        for odd in [Some(id), None] {
+            let mut reports = LISTED.map(|any| self.state_report(any));
+            for report in reports.iter_mut().filter(|it| Some(NodeId(it.member)) == odd) {
+                report.points[0].state ^= 1;
+                report.points[0].without_leases ^= 1;
+            }
+            LISTED
+                .into_iter()
+                .zip(&reports)
+                .try_for_each(|(any, own)| self.compare(any, own, &reports))?;
+
+            self.run_for(1)?;
+            let is_withdrawn =
+                |any: &NodeId| self.node(*any).is_some_and(|it| it.status().service.is_withdrawn());
+            let withdrawn: Vec<NodeId> = LISTED.into_iter().filter(is_withdrawn).collect();
+            ensure(withdrawn == odd.as_slice(), || {
+                format!("{odd:?} differs, but {withdrawn:?} withdraw")
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Notifies member `id`, whose report is `own`, whether it differs from a majority of `reports`.
+    fn compare(&mut self, id: NodeId, own: &StateReport, reports: &[StateReport]) -> CheckResult {
+        let agreement = Agreement::of(own, reports, self.view(id).membership());
+        let Some(has_diverged) = agreement.has_diverged(id.0) else { return Ok(()) };
+        let withdraws = has_diverged && !self.has_bug(Sabotage::DivergedMemberServes);
+        self.submit(id, SimInput::Diverged(withdraws))
     }
 
     /// Forces a survivor and grows its cluster. It restarts with the flag, first while the new

@@ -1,66 +1,70 @@
 //! The rounds of `cluster::standing`, in which a member learns whether another side must serve.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use quoin_datadir::choice::{concede, concession, end_concession};
-use quoin_node::standing::{Arbiter, OtherSide, OwnSide, Sighting, Standing};
-use quoin_node::startup::PeerAnswer;
-use quoin_raft::NodeId;
+use quoin_node::standing::{OtherSide, OwnSide, Standing};
+use quoin_raft::{EntryId, NodeId, Term};
 use quoin_store::View;
 
 use super::OperatorRun;
-use crate::check::{CheckResult, unexpected};
+use crate::check::{CheckResult, ensure};
 use crate::coverage::Mark;
 use crate::member::SimInput;
 use crate::queue::MS;
 use crate::sabotage::Sabotage;
-use crate::simulation::data_dir;
 
 impl OperatorRun {
     /// Runs one round of the member at address `id`, if it runs.
     pub(super) fn arbitrate(&mut self, id: NodeId) -> CheckResult {
-        let Some(node) = self.node(id) else { return Ok(()) };
-        let status = node.status();
-        let has_own_vote = node.raft().status().vote == node.options().id;
-        self.process(id).has_had_leader |= !status.leader.is_none();
-
-        let sightings = self.sightings(id);
-        let view = self.view(id);
-        let own = self.own_side(id, &view);
-        let now_ms = self.now / MS;
-        let forgets = self.has_bug(Sabotage::ConcessionIsForgotten);
-        let process = self.process(id);
-        let stored = concession(&process.disk, &data_dir()).map_err(unexpected)?;
-        let stored = stored.filter(|[history, _]| *history == own.history && !forgets);
-
-        let new_arbiter = || Arbiter::new(&own, has_own_vote, stored.map(|[_, rival]| rival));
-        let arbiter = process.arbiter.get_or_insert_with(new_arbiter);
-        let before = arbiter.standing();
-        arbiter.round(&own, &Vec::from_iter(sightings.values().cloned()), now_ms);
-        let standing = arbiter.standing();
-        let rival = arbiter.rival();
-
-        process.watched = sightings.into_keys().filter(|_| rival.is_some()).collect();
-        match rival.filter(|_| standing == Standing::Premature) {
-            Some(_) if before == Standing::Premature => Ok(()),
-            Some(rival) => concede(&process.disk, &data_dir(), own.history, rival),
-            None if before == Standing::Premature => end_concession(&process.disk, &data_dir()),
-            None => Ok(()),
-        }
-        .map_err(unexpected)?;
-
-        let standing = if self.ignores(standing) { Standing::Uncontested } else { standing };
-        if standing == status.standing {
+        if self.node(id).is_none() {
             return Ok(());
         }
+
+        let others = self.ids().into_iter().filter(|other| *other != id);
+        let sides: Vec<OtherSide> = others.filter_map(|other| self.other_side(id, other)).collect();
+        let view = self.view(id);
+        let own = self.own_side(id, &view);
+        if self.must_rejoin(id, &own, &sides) {
+            return self.rejoin(id);
+        }
+
+        let now_ms = if self.has_bug(Sabotage::ConcessionNeverLapses) { 0 } else { self.now / MS };
+        let arbiter = &mut self.process(id).arbiter;
+        let before = arbiter.standing();
+        arbiter.round(&own, &sides, now_ms);
+        let standing = arbiter.standing();
+        if standing == before {
+            return Ok(());
+        }
+
         match standing {
             Standing::Outsider => self.coverage.hit(Mark::OutsiderConceded),
             Standing::Superseded => self.coverage.hit(Mark::SupersededConceded),
-            Standing::Premature => self.coverage.hit(Mark::PrematureConceded),
-            Standing::Uncontested | Standing::Listening | Standing::Untried => {}
+            Standing::Uncontested if before != Standing::Pending => {
+                self.coverage.hit(Mark::ConcessionLapsed);
+            }
+            Standing::Uncontested | Standing::Pending => {}
         }
+        let standing = if self.ignores(standing) { Standing::Uncontested } else { standing };
         self.note(&format!("{id} is {standing:?}"));
         self.submit(id, SimInput::Standing(standing))
+    }
+
+    fn must_rejoin(&mut self, id: NodeId, own: &OwnSide<'_>, sides: &[OtherSide]) -> bool {
+        let mut started_at = self.process(id).started_at;
+        if self.has_bug(Sabotage::MemberWithDataRejoins) {
+            started_at = EntryId { term: Term(1), ..started_at };
+        }
+        sides.iter().any(|side| own.must_rejoin(started_at, side))
+            && !self.has_bug(Sabotage::EmptiedMemberStaysOut)
+    }
+
+    /// Lets a member discard the history that it has founded.
+    fn rejoin(&mut self, id: NodeId) -> CheckResult {
+        let started_at = self.process(id).started_at;
+        ensure(started_at.term <= Term(1), || format!("member {id} discards its data"))?;
+
+        self.note(&format!("{id} rejoins"));
+        self.coverage.hit(Mark::EmptiedMemberRejoined);
+        self.discard(id)
     }
 
     /// Returns whether the member at address `from` runs, and lists a peer at address `to`.
@@ -79,37 +83,11 @@ impl OperatorRun {
             id: process.node.options().id.0,
             history: view.history_id(),
             membership: view.membership(),
-            is_refilling: status.is_refilling,
+            is_refilling: status.service.is_rebuilding(),
             has_leader,
-            has_had_leader: process.has_had_leader,
+            has_had_leader: status.has_had_leader,
             is_current: has_leader && is_current,
         }
-    }
-
-    /// Asks the nodes that the transport of `id` rejects, that reject it, or that it watches.
-    fn sightings(&self, id: NodeId) -> BTreeMap<NodeId, Sighting> {
-        let watched = self.machines[&id].process.iter().flat_map(|process| &process.watched);
-        let watched: BTreeSet<NodeId> = watched.copied().collect();
-        let others = self.ids().into_iter().filter(|other| *other != id);
-
-        let sight = |other| {
-            let sighting = match (self.other_side(id, other), self.answer(other)) {
-                (Some(side), _) => Sighting::Member(side),
-                (None, _) if !watched.contains(&other) => return None,
-                (None, PeerAnswer::Member(cluster)) => Sighting::Member(OtherSide {
-                    cluster,
-                    has_dialed: false,
-                    is_working: false,
-                    superseding: None,
-                }),
-                (None, PeerAnswer::Blank | PeerAnswer::Founder) => Sighting::Blank,
-                (None, PeerAnswer::Unavailable | PeerAnswer::Starting | PeerAnswer::Forcing) => {
-                    Sighting::Silent
-                }
-            };
-            Some((other, sighting))
-        };
-        others.filter_map(sight).collect()
     }
 
     /// Returns the side of `other`, if one of the two has rejected the other's dial.
@@ -125,14 +103,14 @@ impl OperatorRun {
 
         let status = theirs.status();
         let view = self.view(other);
-        let supersedes =
-            status.standing.supersedes(&self.own_side(other, &view), own.options().id.0);
+        let supersedes = self.own_side(other, &view).supersedes(own.options().id.0)
+            && status.service.concession().is_none();
         let superseding = (has_rejected && supersedes).then_some(theirs.options().id.0);
-        let is_working = !status.leader.is_none() && !status.is_withdrawn;
+        let can_commit = !status.leader.is_none() && !status.service.is_withdrawn();
         (has_dialed || has_rejected).then_some(OtherSide {
             cluster,
             has_dialed,
-            is_working,
+            can_commit,
             superseding,
         })
     }
@@ -142,8 +120,7 @@ impl OperatorRun {
         match standing {
             Standing::Outsider => self.has_bug(Sabotage::OutsiderServes),
             Standing::Superseded => self.has_bug(Sabotage::FormerMembersServe),
-            Standing::Premature => self.has_bug(Sabotage::PrematureForceServes),
-            Standing::Uncontested | Standing::Listening | Standing::Untried => false,
+            Standing::Uncontested | Standing::Pending => false,
         }
     }
 }

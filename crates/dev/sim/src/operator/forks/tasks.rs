@@ -112,7 +112,8 @@ impl OperatorRun {
         let planned = (rule != BlankRule::Forbidden).then(|| metadata(id));
         let others = LISTED.into_iter().filter(|other| *other != id && !is_alone);
         let peers = others.map(|other| member(other.0).peer_urls).collect();
-        Ok(BlankNode { rule, peer_urls: member(id.0).peer_urls, planned, peers })
+        let needs_quorum = self.forks.has_found_once;
+        Ok(BlankNode { rule, needs_quorum, peer_urls: member(id.0).peer_urls, planned, peers })
     }
 
     /// Returns whether a leader remembers entries that member `id` has acknowledged.
@@ -196,7 +197,7 @@ impl OperatorRun {
         Ok(())
     }
 
-    fn state_report(&self, id: NodeId) -> StateReport {
+    pub(super) fn state_report(&self, id: NodeId) -> StateReport {
         let view = self.view(id);
         let options = self.node(id).expect("only a running member reports").options();
         let mut report = StateReport {
