@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use quoin_datadir::rebuild::end_rebuild_alarm;
-use quoin_health::{Assessment, VoterReport, assess};
+use quoin_health::{Assessment, Obstacle, VoterReport, assess};
 use quoin_log as log;
 use quoin_peer::Dialer;
 use quoin_raft::NodeId;
@@ -38,7 +38,7 @@ const TRANSFER_BACKOFF_MAX: Duration = Duration::from_secs(64);
 /// Handles corruption that is detected at runtime. Returns only in an embedded member, which halts
 /// instead of restarting.
 ///
-/// A corrupted leader first transfers leadership. If `can_rebuild` is set, the disk has space for a
+/// A corrupted or diverged leader transfers leadership. If `can_rebuild` is set, the disk has space for a
 /// second copy and the other voters form a healthy majority, the member restarts to be rebuilt.
 /// Otherwise it keeps serving its intact data.
 pub async fn monitor(peers: Arc<Peers>, dialer: Dialer, can_rebuild: bool) {
@@ -54,13 +54,20 @@ pub async fn monitor(peers: Arc<Peers>, dialer: Dialer, can_rebuild: bool) {
             may_have_alarm = !clear_rebuild_alarm(&peers).await;
         }
 
-        let Some(reason) = member.corruption.unrepairable() else { continue };
+        let reason = member.corruption.unrepairable();
+        let has_diverged = member.service().to_leading == Some(Obstacle::Diverged);
+        if reason.is_none() && !(has_diverged && member.is_leader()) {
+            continue;
+        }
+
         let view = member.view();
         let voters: Vec<&StoredMember> =
             view.membership().members().filter(|it| !it.is_learner).collect();
         let assess = || assess_peers(&dialer, member.cluster_id, &voters, Some(member.id));
         let shortfall = peers.budget.rebuild_shortfall();
-        let fits = can_rebuild && shortfall == 0;
+        let is_corrupt = reason.is_some();
+        let fits = is_corrupt && can_rebuild && shortfall == 0;
+        let reason = reason.unwrap_or_default();
 
         let mut assessment = assess().await;
         if fits && assessment.can_spare(member.id) {
@@ -85,7 +92,7 @@ pub async fn monitor(peers: Arc<Peers>, dialer: Dialer, can_rebuild: bool) {
                 let Halted = restart_for_rebuild(fs.as_ref(), dir, &reason);
                 return;
             }
-            Some(_) | None if has_logged => {}
+            Some(_) | None if has_logged || !is_corrupt => {}
             Some(_) | None if !can_rebuild => {
                 has_logged = true;
                 log::error!("found corruption; replace this member", "error" => reason);

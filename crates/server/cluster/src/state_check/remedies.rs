@@ -1,7 +1,7 @@
 //! Acts on the comparison of the members' states.
 //!
-//! A member that differs from a majority of the voters raises the CORRUPT alarm for itself, as
-//! etcd's check would. If it shares their history, it is rebuilt from them, at most once
+//! A member that differs from a majority of the voters withdraws, and the others keep serving. If it
+//! shares their history, it is rebuilt from them, at most once
 //! ([`rebuild`](crate::rebuild)), and keeps its old files. If no majority can agree, the leader
 //! raises the alarm for the whole cluster.
 
@@ -36,13 +36,18 @@ impl StateMonitor {
         others.iter().chain([&round.own]).all(|report| report.history != HistoryId::UNKNOWN)
     }
 
-    /// Raises alarms and requests rebuilds after a comparison of the members' state hashes.
-    /// `is_new` is false if the last verdict was the same.
+    /// Withdraws the member, raises alarms and requests rebuilds after a comparison of the members'
+    /// state hashes. `is_new` is false if the last verdict was the same.
     ///
     /// Member ID 0 means the whole cluster. An `unproved` member differs from the majority,
     /// but is not known to share its history.
     pub(super) async fn remedy(&self, agreement: &Agreement, is_new: bool) {
         let member = &self.member;
+        if let Some(has_diverged) = agreement.has_diverged(member.id) {
+            // The next round repeats an input that does not fit into the queue.
+            member.input(Input::Diverged(has_diverged)).ok();
+        }
+
         let index = agreement.index;
         match &agreement.verdict {
             StateVerdict::Undecided if is_new => {
@@ -64,9 +69,10 @@ impl StateMonitor {
             | StateVerdict::Split
             | StateVerdict::UnevenLeases { .. } => {}
             StateVerdict::Minority { corrupt, unproved } => {
-                // Raise the alarm first: a member that restarts for a rebuild cannot propose.
-                for id in corrupt.iter().chain(unproved) {
-                    self.alarm(*id, index).await;
+                for id in corrupt.iter().chain(unproved).filter(|_| is_new) {
+                    log::error!("found a member whose state differs from the majority",
+                        "local-member-id" => format!("{:x}", member.id),
+                        "differing-member-id" => format!("{id:x}"), "applied-index" => index);
                 }
                 if corrupt.contains(&member.id) {
                     self.rebuild_diverged(index, is_new);
@@ -85,22 +91,6 @@ impl StateMonitor {
                     self.refresh_v2(current, stale, is_new);
                 }
             }
-        }
-    }
-
-    /// Logs that member `id` differs from the majority at log index `index`, unless it already has
-    /// the CORRUPT alarm. Only that member and the leader raise the alarm.
-    async fn alarm(&self, id: u64, index: u64) {
-        let member = &self.member;
-        if has_alarm(member, id) {
-            return;
-        }
-
-        log::error!("found a member whose state differs from the majority",
-            "local-member-id" => format!("{:x}", member.id),
-            "differing-member-id" => format!("{id:x}"), "applied-index" => index);
-        if id == member.id || member.is_leader() {
-            raise_alarm(member, id).await;
         }
     }
 
