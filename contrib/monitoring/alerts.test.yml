@@ -14,6 +14,7 @@ tests:
       - {series: 'quoin_quota_warning{job="etcd",percent="85"}', values: '0x30 1x30'}
       - {series: 'etcd_mvcc_db_total_size_in_bytes{job="etcd",instance="a"}', values: '1000000000x60'}
       - {series: 'quoin_disk_headroom_bytes{job="etcd",instance="a"}', values: '380000000x30 370000000x30'}
+      - {series: 'quoin_member_withdrawn{job="etcd",member_id="1",reason="diverged"}', values: '_x31 1x30'}
       - {series: 'quoin_history_conflicts{job="etcd",instance="a"}', values: '0x30 1x30'}
       - {series: 'quoin_checkpoints_failing{job="etcd",instance="a"}', values: '0x29 1x31'}
       - {series: 'quoin_requests_waiting{job="etcd",instance="a"}', values: '40x30 60x30'}
@@ -34,6 +35,7 @@ tests:
         eval_time: 60m
         exp_samples:
           - {labels: '{alertname="QuoinMemberDown"}', value: 1}
+          - {labels: '{alertname="QuoinMemberWithdrawn"}', value: 1}
           - {labels: '{alertname="QuoinNoLeader"}', value: 1}
           - {labels: '{alertname="QuoinAlarmRaised"}', value: 1}
           - {labels: '{alertname="QuoinQuotaNearlyFull"}', value: 1}

@@ -10,6 +10,13 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} cannot be scraped.'
           description: 'Run `etcdctl diagnose`, and read `journalctl -u etcd` on its machine.'
+      - alert: QuoinMemberWithdrawn
+        expr: max by (job, member_id, reason) (quoin_member_withdrawn) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: 'Member {{ $labels.member_id }} of {{ $labels.job }} refuses clients: {{ $labels.reason }}.'
+          description: '`etcdctl diagnose` shows the remedy, if its endpoints include another member.'
       - alert: QuoinVoterImpaired
         expr: max by (job) (quoin_impaired_voters) > 0 or max by (job) (quoin_disk_stalled) == 1 or max by (job) (quoin_leader_unreachable) == 1
         for: 5m

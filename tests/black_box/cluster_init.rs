@@ -256,6 +256,7 @@ fn files_for_systemd_fit_the_unit() {
     for line in ["data-dir: /var/lib/etcd/data", "retention: \"1h\"", "enable-v2: false"] {
         assert!(config.contains(&format!("{line}\n")), "{config}");
     }
+    assert!(config.contains("listen-metrics-urls: \"https://10.0.0.1:2381\"\n"), "{config}");
     let files = config.lines().filter_map(|line| Some(line.split_once("-file: ")?.1));
     let mut names: Vec<_> = files.map(|path| path.strip_prefix("/etc/etcd/").unwrap()).collect();
     names.push("etcd.yaml");

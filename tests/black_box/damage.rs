@@ -280,8 +280,8 @@ fn two_corrupted_members_are_rebuilt_in_turn() {
 }
 
 /// One member is restored from an older snapshot than the others and is given their history, so its
-/// log matches theirs but its data does not. It raises the CORRUPT alarm and is rebuilt from its
-/// peers, also without any write.
+/// log matches theirs but its data does not. It withdraws and is rebuilt from its peers,
+/// also without any write.
 #[test]
 fn diverged_member_is_rebuilt() {
     let mut cluster = start("states", &[("state-check-interval", "300000000")]);
@@ -299,8 +299,7 @@ fn diverged_member_is_rebuilt() {
     cluster.start_all().unwrap_or_else(|text| panic!("{text}"));
     let server = cluster.server(1);
     server.expect_log(REBUILT);
-    let cleared = "cleared the alarm for a member that was rebuilt";
-    server.expect_log(cleared);
+    assert!(server.log_text().contains("this member's data differs from that of the majority"));
     assert!(server.log_text().contains("differs from that of the majority of members"));
     let ctl = cluster.ctl_all();
     assert_eq!(ctl.ok(&["alarm", "list"]), "");
@@ -326,7 +325,7 @@ pub(crate) fn copy_history(from: &Path, to: &Path) {
     store.checkpoint(store.view().conf()).write(&OsFs, &to).expect("the checkpoint is replaced");
 }
 
-/// Sends `entries` puts, ignoring errors: writes are rejected while the CORRUPT alarm is active.
+/// Sends `entries` puts, ignoring errors.
 fn write(url: &str, entries: usize) {
     let client = BlockingClient::new(url);
     (0..entries).for_each(|_| drop(client.put("last", b"one")));

@@ -8,7 +8,6 @@ mod learners;
 mod minority;
 mod sizing;
 
-use quoin_api::rpc::WITHDRAWN_MESSAGE;
 use quoin_tests::blocking::{BlockingClient, NO_SPACE};
 use quoin_tests::cluster::Cluster;
 use quoin_tests::rng::Rng;
@@ -59,19 +58,14 @@ pub(crate) fn fill_until_alarm(disks: &[&SmallDisk], client: &BlockingClient) ->
     })
 }
 
-/// Keeps `disk` full, and writes through `writer`, until the member at `url` rejects requests.
+/// Keeps `disk` full, and writes through `writer`, until the member at `url` refuses clients.
 pub(crate) fn fill_until_withdrawn(disk: &SmallDisk, url: &str, writer: &BlockingClient) {
     let value = Rng::new(1).bytes(VALUE_BYTES);
-    let full = BlockingClient::new(url);
     wait::until("the member withdraws", || {
         disk.fill();
         writer.put("probe", &value).expect("a quorum has space");
-        is_withdrawn(&full)
+        quoin_tests::ports::is_refused(url)
     });
-}
-
-pub(crate) fn is_withdrawn(member: &BlockingClient) -> bool {
-    member.get("missing").is_err_and(|error| error.message() == WITHDRAWN_MESSAGE)
 }
 
 #[test]

@@ -77,7 +77,7 @@ fn probes_fail_while_no_write_commits() {
     }
 }
 
-/// A rolling restart that went on would stop all writes.
+/// A rolling restart that continued would stop all writes.
 #[test]
 fn health_checks_wait_for_the_members_own_disk() {
     let mut cluster = Cluster::start(&subject_etcd(), 3, "own-disk");

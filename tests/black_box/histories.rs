@@ -41,13 +41,22 @@ fn try_histories(member: &Member) -> Result<HistoriesResponse, tonic::Status> {
     })
 }
 
+/// Returns the history of a member that may be withdrawn, as it reports that to its peers.
+fn history_at_peer_port(member: &Member) -> HistoryId {
+    let (_, report) = rpc::http_get(&member.peer_url, "/quoin/history");
+    let report: serde_json::Value = serde_json::from_str(&report).expect("a report");
+    report["history"].as_str().and_then(|id| id.parse().ok()).expect("a history")
+}
+
 fn history(member: &Member) -> HistoryId {
     wait::until_ok("the member responds", || try_histories(member)).local.unwrap_or_default().id()
 }
 
 /// Starts a cluster in which every member has the key `old`, and saves a snapshot of it.
 fn start(size: usize, label: &str) -> (Cluster, String) {
-    let cluster = Cluster::start(&subject_etcd(), size, label);
+    let mut cluster = Cluster::prepare(&subject_etcd(), size, label);
+    cluster.members.iter_mut().for_each(Member::add_metrics_url);
+    cluster.start_all().unwrap();
     cluster.ctl(0).ok(&["put", "old", "1"]);
     for member in &cluster.members {
         assert_eq!(keys(member), "old");
@@ -63,6 +72,7 @@ fn start_grown(programs: &[PathBuf], label: &str) -> Cluster {
     let mut cluster = Cluster::start_with(&programs[0], 1, label, &[NO_HEALTH_CHECK]);
     cluster.stop(0);
     member_files::copy(&cluster.members[0].data_dir, &cluster.dir().join("alone"));
+    cluster.members[0].add_metrics_url();
     cluster.restart(0);
 
     for (number, program) in (2..).zip(&programs[1..]) {

@@ -13,7 +13,7 @@ use quoin_tests::member_files::{store_files, wait_for_checkpoint};
 use quoin_tests::watch::{WatchStream, watch_request};
 use quoin_tests::{programs, rpc, wait};
 use rustix::process::Signal;
-use tonic::{Code, Status};
+use tonic::Status;
 
 const WRITES_DURING_HANG: usize = 100;
 /// More than the leader sends without an acknowledgment.
@@ -98,7 +98,9 @@ fn database_copy_follows_a_very_slow_log() {
 
 #[test]
 fn member_too_far_ahead_of_its_disk_withdraws_until_the_disk_returns() {
-    let mut cluster = Cluster::start(&programs::subject_etcd(), 3, "hung-bound");
+    let mut cluster = Cluster::prepare(&programs::subject_etcd(), 3, "hung-bound");
+    cluster.members.iter_mut().for_each(|member| member.add_metrics_url());
+    cluster.start_all().unwrap();
     let leader = cluster.leader_blocking();
     let sick = (leader + 1) % 3;
     let [at_leader, at_sick] = [leader, sick].map(|at| cluster.members[at].client());
@@ -111,8 +113,8 @@ fn member_too_far_ahead_of_its_disk_withdraws_until_the_disk_returns() {
     cluster.wait_log(sick, "this member's disk has stalled; it rejects client requests");
     let ahead_mib = cluster.members[sick].metric(UNSYNCED_BYTES) / f64::from(1 << 20);
     assert!((62.0..=64.0).contains(&ahead_mib), "{ahead_mib}");
-    assert_eq!(at_sick.put("k", b"rejected").unwrap_err().code(), Code::Unavailable);
-    let (status, reason) = rpc::http_get(&cluster.members[sick].client_url, "/readyz");
+    wait::until("the member refuses clients", || cluster.members[sick].refuses_connections());
+    let (status, reason) = rpc::http_get(cluster.members[sick].metrics_url(), "/readyz");
     assert!(status == 503 && reason.contains("disk has stalled"), "{status} {reason}");
     at_leader.put("k", b"accepted").unwrap();
 

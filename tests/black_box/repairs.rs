@@ -13,7 +13,7 @@ use quoin_tests::rng::Rng;
 use quoin_tests::small_disk::{MIB, SmallDisk};
 use quoin_tests::{programs, wait};
 
-use crate::full_disk::{fill_until_withdrawn, is_withdrawn};
+use crate::full_disk::fill_until_withdrawn;
 
 const KEYS: usize = 20;
 const SMALL_VALUE_BYTES: usize = 1000;
@@ -200,7 +200,7 @@ fn corrupt_member_keeps_voting_until_a_rebuild_fits() {
         // The member must later store each write that it misses, in the space that is freed.
         disk.fill();
         let member = &cluster.members[0];
-        if !is_withdrawn(&member.client()) {
+        if !member.refuses_connections() {
             fill_until_withdrawn(&disk, &member.client_url, &cluster.members[1].client());
         }
         wal_bytes < FREE_BYTES && !is_freeing

@@ -168,7 +168,7 @@ impl ManagedCluster {
         stopped
     }
 
-    /// Counts an exit if the member has ended by itself, or crashes during its shutdown.
+    /// Counts an exit if the member has exited by itself, or crashes during its shutdown.
     fn terminate(&mut self, at: usize) -> Goal {
         let status = self.cluster.server(at).terminate(STOP_GRACE);
         let status = status.map_err(|_| format!("m{} ignores SIGTERM", at + 1))?;

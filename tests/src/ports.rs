@@ -50,3 +50,9 @@ mod tests {
         TcpListener::bind(("127.0.0.1", two)).unwrap();
     }
 }
+
+/// Returns whether nothing listens at the address of `url`, which starts with `http://`.
+pub fn is_refused(url: &str) -> bool {
+    let connected = std::net::TcpStream::connect(url.trim_start_matches("http://"));
+    connected.is_err_and(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)
+}

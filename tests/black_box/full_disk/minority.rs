@@ -5,10 +5,9 @@ use std::net::TcpStream;
 use std::path::PathBuf;
 use std::time::Instant;
 
-use quoin_api::etcdserverpb::RangeRequest;
 use quoin_api::rpc::WITHDRAWN_MESSAGE;
-use quoin_tests::blocking::{BlockingClient, NO_SPACE, get_request};
-use quoin_tests::cluster::{Cluster, make_leader};
+use quoin_tests::blocking::{BlockingClient, NO_SPACE};
+use quoin_tests::cluster::{Cluster, Member, make_leader};
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::http::{self, Connection, Request};
 use quoin_tests::load::runtime;
@@ -21,12 +20,15 @@ use super::{DISK_BYTES, VALUE_BYTES, fill_until_alarm, fill_until_withdrawn};
 
 /// More values than a member's reserve holds.
 const VALUES: usize = 60;
+/// The first bytes of a gRPC client.
+const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
 /// Starts a cluster in which each of the first members has one of `disks`, and `leader` leads.
 fn start(programs: &[PathBuf], disks: &[&SmallDisk], leader: usize) -> Cluster {
     let mut cluster = Cluster::prepare_mixed(programs, "minority");
     for (member, disk) in cluster.members.iter_mut().zip(disks) {
         member.data_dir = disk.path().join("data");
+        member.add_metrics_url();
     }
     cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
     runtime().block_on(make_leader(&cluster.endpoints(), leader));
@@ -37,11 +39,15 @@ fn quoins() -> [PathBuf; 3] {
     [(); 3].map(|()| subject_etcd())
 }
 
-/// Opens an HTTP/2 connection as a gRPC client does, which then waits for the server's settings.
-fn connect(url: &str) -> TcpStream {
+fn leads(member: &Member) -> bool {
+    member.metric("etcd_server_is_leader") == 1.0
+}
+
+/// Opens a connection, and sends `first`.
+fn connect(url: &str, first: &[u8]) -> TcpStream {
     let mut stream = TcpStream::connect(url.trim_start_matches("http://")).expect("a listener");
     stream.set_read_timeout(Some(wait::DEADLINE)).expect("a socket");
-    stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").expect("a write");
+    stream.write_all(first).expect("a write");
     stream
 }
 
@@ -64,25 +70,21 @@ fn check_catches_up(cluster: &mut Cluster, disk: &SmallDisk, revision: i64) {
 
 /// Checks what clients, probes and tools see of the first member, whose disk is full.
 fn check_withdrawn(cluster: &Cluster) {
-    let url = &cluster.members[0].client_url;
-    // The member closes a connection soon, so each request has its own.
-    let client = || cluster.members[0].client();
-    let local = RangeRequest { serializable: true, ..get_request("key") };
-    for error in [client().put("key", b"").err(), client().range(local).err()] {
-        let error = error.expect("the member is withdrawn");
-        assert_eq!((error.code(), error.message()), (tonic::Code::Unavailable, WITHDRAWN_MESSAGE));
-    }
+    let member = &cluster.members[0];
+    assert!(member.refuses_connections());
 
-    let statuses = ["/livez", "/readyz", "/health"].map(|path| http::get(url, path).head.status);
+    let probe = |path| http::get(member.metrics_url(), path);
+    let statuses = ["/livez", "/readyz", "/health"].map(|path| probe(path).head.status);
     assert_eq!(statuses, [200, 503, 503]);
-    assert!(http::get(url, "/v2/keys/key").head.status >= 500, "v2 clients try another member");
-    assert!(client().status().errors.concat().contains("short of disk space"));
-    assert!(cluster.members[0].metric("quoin_disk_pressure") > 0.0);
+    assert!(probe("/readyz").text().contains("short of disk space"));
+    assert!(member.metric("quoin_disk_pressure") > 0.0);
 
     let status = cluster.ctl_all().run(&["status"]);
     assert!(status.stdout.contains("m1 cannot write its log; its disk"), "{status:?}");
-    let report = cluster.ctl_all().run(&["diagnose"]);
-    assert!(report.stdout.contains("m1 has little more than its reserve left"), "{report:?}");
+    let report = || cluster.ctl_all().run(&["diagnose"]).stdout;
+    let names_it = |text: &String| text.contains("m1 is short of space, and refuses clients");
+    let report = wait::until_value("diagnose names the cause", report, names_it);
+    assert!(!report.contains("unreachable"), "{report}");
 }
 
 #[test]
@@ -102,11 +104,12 @@ fn full_leader_hands_over_and_sends_its_clients_away() {
         (connection, head)
     });
 
-    let mut open = connect(&url);
+    let mut open = connect(&url, HTTP2_PREFACE);
+    let mut idle = connect(&url, b"GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n");
 
     fill_until_withdrawn(&disk, &url, &writer);
     let revision = write_much(&writer);
-    assert_ne!(cluster.leader_blocking(), 0);
+    assert!(!leads(&cluster.members[0]));
     assert!(writer.members_without_space().expect("the alarms").is_empty());
 
     let [v3, v2] = watches.map(|(mut connection, head)| connection.read_body(&head, deadline));
@@ -116,7 +119,7 @@ fn full_leader_hands_over_and_sends_its_clients_away() {
     // A client that stays with one member leaves only when it loses its connection.
     disk.fill();
     assert!(open.read_to_end(&mut Vec::new()).expect("the connection closes") > 0);
-    assert_eq!(connect(&url).read_to_end(&mut Vec::new()).expect("the connection closes"), 0);
+    assert!(idle.read_to_end(&mut Vec::new()).expect("the connection closes") > 0);
     check_withdrawn(&cluster);
 
     // Each tool sends its first request to any of the endpoints.
@@ -128,10 +131,10 @@ fn full_leader_hands_over_and_sends_its_clients_away() {
     (0..6).for_each(|_| v2.ok_lines(&["--no-sync set small value", "--no-sync rm small"]));
 
     // This is too little to catch up, and the leader must not send more than fits.
-    let applied = || cluster.members[0].client().status().raft_applied_index;
+    let applied = || cluster.members[0].metric("etcd_server_proposals_applied_total");
     let before = applied();
     disk.free(12 * MIB);
-    wait::until("the member takes entries", || applied() > before + 1);
+    wait::until("the member takes entries", || applied() > before + 1.0);
     let pressure = || cluster.members[0].metric("quoin_disk_pressure");
     wait::until("the member is short again", || pressure() > 1.0);
     assert!(!cluster.log(0).contains("the log waits"), "the member keeps its reserve");
@@ -148,12 +151,9 @@ fn member_that_starts_on_a_full_disk_says_so() {
     disk.free(4 * MIB);
 
     cluster.spawn(0);
-    let url = cluster.members[0].client_url.clone();
-    wait::until("the member responds", || cluster.ctl(0).run(&["status"]).stdout.contains("disk"));
-    let put = Request::new("POST", "/v3/kv/put").body("application/json", r#"{"key":"eA=="}"#);
-    let rejection = wait::until_ok("a response", || Connection::new(&url).send(&put));
-    assert!(rejection.text().contains(WITHDRAWN_MESSAGE), "{}", rejection.text());
-    assert_eq!(http::get(&url, "/readyz").head.status, 503);
+    cluster.wait_log(0, "this member is short of disk space");
+    wait::until("the member refuses clients", || cluster.members[0].refuses_connections());
+    check_withdrawn(&cluster);
 
     check_catches_up(&mut cluster, &disk, revision);
 }
@@ -181,7 +181,7 @@ fn member_is_short_of_space_while_its_snapshot_does_not_fit() {
 
     cluster.spawn(0);
     cluster.wait_log(0, "a snapshot from the leader does not fit");
-    let url = cluster.members[0].client_url.clone();
+    let url = cluster.members[0].metrics_url().to_owned();
     let status = || Connection::new(&url).send(&Request::new("GET", "/metrics"));
     wait::until("the metric names the disk", || {
         status().is_ok_and(|page| page.text().contains("quoin_disk_pressure 2"))
@@ -218,7 +218,7 @@ fn full_member_of_a_mixed_cluster_stops_no_write() {
     let full = cluster.members[0].client();
     wait::until("the full member hands over", || {
         disk.fill();
-        full.put("probe", &vec![0; VALUE_BYTES]).is_err() && cluster.leader_blocking() != 0
+        full.put("probe", &vec![0; VALUE_BYTES]).is_err() && !leads(&cluster.members[0])
     });
     wait::until_ok("writes succeed", || writer.put("key", b""));
     let revision = write_much(&writer);

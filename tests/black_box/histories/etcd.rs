@@ -98,6 +98,41 @@ fn unused_lease_that_one_member_lacks_raises_no_alarm() {
     wait_for_one_history(&cluster);
 }
 
+/// etcd runs with members whose roles differ, because its checks compare only keys.
+#[test]
+fn member_whose_state_differs_withdraws_alone() {
+    let mut cluster = Cluster::start(&reference_etcd(), 3, "uneven-roles");
+    let [earlier, later] =
+        ["earlier.db", "later.db"].map(|name| cluster.dir().join(name).display().to_string());
+    cluster.ctl(0).until_ok(&["snapshot", "save", &earlier]);
+    cluster.ctl(0).ok(&["role", "add", "later"]);
+    cluster.ctl(0).ok(&["snapshot", "save", &later]);
+
+    (0..3).for_each(|position| cluster.wipe(position));
+    for (member, snapshot) in cluster.members.iter().zip([&earlier, &later, &later]) {
+        member.restore(&reference_etcdutl(), snapshot, &[]).success();
+    }
+    cluster.members[0].add_metrics_url();
+    cluster.start_all().unwrap();
+    (0..2).for_each(|position| switch(&mut cluster, position, &subject_etcd()));
+    runtime().block_on(make_leader(&cluster.endpoints(), 0));
+    switch(&mut cluster, 2, &subject_etcd());
+
+    sides::wait_until_withdrawn(&mut cluster, 0, "differs from that of the majority");
+    wait::until("it hands over", || cluster.members[0].metric("etcd_server_is_leader") == 0.0);
+    cluster.ctl(1).until_ok(&["put", "k", "v"]);
+    assert_eq!(cluster.ctl(1).ok(&["alarm", "list"]), "");
+    let diagnosis = || cluster.ctl_all().run(&["diagnose"]).stdout;
+    let diagnosis =
+        wait::until_value("the cause", diagnosis, |it| it.contains("m1 has other data"));
+    assert!(diagnosis.contains("member replace m1"), "{diagnosis}");
+
+    // It still votes, and stays withdrawn without the majority that it differs from.
+    cluster.kill(2);
+    cluster.ctl(1).until_ok(&["put", "k", "v"]);
+    assert!(cluster.members[0].refuses_connections());
+}
+
 #[test]
 fn both_restore_tools_start_the_same_history_with_a_bumped_revision() {
     let (mut cluster, snapshot) = start(2, "both-tools");

@@ -1,5 +1,6 @@
 //! After an accident, only the side with a claim to the cluster serves.
 
+use quoin_tests::hung_disk::HungDisk;
 use quoin_tests::links;
 use quoin_tests::ports::free_port;
 use quoin_tests::programs::reference_etcd;
@@ -8,26 +9,20 @@ use super::*;
 
 const OUTSIDER: &str = "is not that of the working cluster that lists it";
 const SUPERSEDED: &str = "another history has removed this member";
-const PREMATURE: &str = "forced into a new cluster while the old one works";
 const REBUILDING: &str = "this member has lost its data; rebuilding from the leader";
 
-/// Waits until a member rejects all requests, and gives `reason` in its log, probes and status.
+/// Waits until a member refuses clients, and gives `reason` in its log and its probes.
 #[track_caller]
-fn wait_until_withdrawn(cluster: &mut Cluster, position: usize, reason: &str) {
-    cluster.wait_log(position, "another side serves this cluster");
-    assert!(cluster.log(position).contains(reason), "{}", cluster.log(position));
-
+pub(super) fn wait_until_withdrawn(cluster: &mut Cluster, position: usize, reason: &str) {
+    cluster.wait_log(position, reason);
     let member = &cluster.members[position];
-    let status = member.ctl().until_ok(&["endpoint", "status", "-w", "json"]);
-    assert!(status.contains(reason), "{status}");
-    for probe in ["/readyz", "/health"] {
-        assert_eq!(rpc::http_get(&member.client_url, probe).0, 503, "{probe}");
-    }
-    assert!(rpc::http_get(&member.client_url, "/readyz").1.contains(reason));
-    for request in [&["put", "own", "1"][..], &["get", "old", "--consistency=s"]] {
-        let outcome = member.ctl().run(&[request, &["--command-timeout=500ms"]].concat());
-        assert_ne!(outcome.code, 0, "{outcome:?}");
-    }
+    wait::until("the member refuses clients", || member.refuses_connections());
+
+    let readiness = || rpc::http_get(member.metrics_url(), "/readyz");
+    wait::until_value("the probe has the reason", readiness, |(_, text)| text.contains(reason));
+    let statuses =
+        ["/livez", "/readyz", "/health"].map(|it| rpc::http_get(member.metrics_url(), it).0);
+    assert_eq!(statuses, [200, 503, 503]);
 }
 
 fn revert_first_member(cluster: &mut Cluster) {
@@ -44,15 +39,15 @@ fn first_member_without_the_clusters_data_withdraws() {
 
     revert_first_member(&mut cluster);
     wait_until_withdrawn(&mut cluster, 0, OUTSIDER);
-    let diagnosis = cluster.ctl_all().run(&["diagnose"]);
-    assert!(diagnosis.stdout.contains("member replace"), "{diagnosis:?}");
+    let diagnosis = || cluster.ctl_all().run(&["diagnose"]).stdout;
+    wait::until_value("diagnose has the remedy", diagnosis, |it| it.contains("a reverted disk"));
 
     cluster.restore(0, &snapshot, &[SAME_IDS]);
     cluster.spawn(0);
     wait_until_withdrawn(&mut cluster, 0, OUTSIDER);
     cluster.ctl(1).until_ok(&["put", "new", "1"]);
 
-    keep(&cluster.members[1], &[history(&cluster.members[0])]);
+    keep(&cluster.members[1], &[history_at_peer_port(&cluster.members[0])]);
     assert_eq!(keys(&cluster.members[0]), "new old");
 }
 
@@ -86,12 +81,7 @@ fn emptied_first_member_on_a_network_is_rebuilt() {
 
         cluster.wipe(0);
         cluster.spawn(0);
-        // A busy host can miss its callers, and then withdraws.
-        let has_decided = |log: &String| log.contains(REBUILDING) || log.contains(OUTSIDER);
-        let log = wait::until_value("the member decides", || cluster.log(0), has_decided);
-        if !log.contains(REBUILDING) {
-            keep(&cluster.members[1], &[history(&cluster.members[0])]);
-        }
+        cluster.wait_log(0, REBUILDING);
         assert_eq!(keys(&cluster.members[0]), "old");
     });
 }
@@ -153,43 +143,117 @@ fn former_members_withdraw_until_the_operator_chooses() {
 }
 
 #[test]
-fn forced_member_does_not_stop_the_original_cluster() {
+fn majority_serves_again_once_the_forced_member_is_stopped() {
     let (mut cluster, _) = start(3, "forced");
     cluster.stop(2);
     cluster.ctl(0).until_ok(&["put", "original", "1"]);
     cluster.members[2].set(FORCE, "true");
-    cluster.spawn(2);
-    wait_until_withdrawn(&mut cluster, 2, PREMATURE);
+    cluster.restart(2);
+    assert_eq!(keys(&cluster.members[2]), "old");
+    (0..2).for_each(|position| wait_until_withdrawn(&mut cluster, position, SUPERSEDED));
 
     cluster.stop(2);
-    cluster.spawn(2);
-    wait_until_withdrawn(&mut cluster, 2, PREMATURE);
-    (0..3).for_each(|position| cluster.wait_log(position, OTHER_HISTORY));
-    assert_eq!(keys(&cluster.members[1]), "old original");
-
-    keep(&cluster.members[0], &[history(&cluster.members[2])]);
-    assert_eq!(keys(&cluster.members[2]), "old original");
+    cluster.members[..2].iter().for_each(|it| assert_eq!(keys(it), "old original"));
 }
 
 #[test]
-fn premature_member_takes_over_only_by_the_operators_choice() {
-    let (mut cluster, _) = start(3, "premature");
+fn forced_member_serves_next_to_a_cluster_whose_disks_hang() {
+    let (mut cluster, _) = start(3, "forced-hung");
+    let _hung = [1, 2].map(|position| HungDisk::hang(cluster.server(position).pid()));
+    cluster.kill(0);
+    cluster.members[0].set(FORCE, "true");
+    cluster.restart(0);
+
+    cluster.ctl(0).ok(&["put", "new", "1"]);
+    (1..3).for_each(|position| wait_until_withdrawn(&mut cluster, position, SUPERSEDED));
+}
+
+#[test]
+fn restored_member_serves_once_the_disks_of_its_cluster_hang() {
+    let mut cluster = start_grown(&vec![subject_etcd(); 3], "restored-hung");
+    let snapshot = cluster.dir().join("saved.db");
+    cluster.ctl(1).ok(&["snapshot", "save", &snapshot.display().to_string()]);
+    cluster.restore(0, &snapshot, &[SAME_IDS]);
+    cluster.spawn(0);
+    wait_until_withdrawn(&mut cluster, 0, OUTSIDER);
+
+    let _hung = [1, 2].map(|position| HungDisk::hang(cluster.server(position).pid()));
+    assert_eq!(keys(&cluster.members[0]), "old");
+}
+
+/// An earlier release has left the marker on a member that was forced next to its cluster.
+#[test]
+fn member_that_has_conceded_rejoins_after_an_upgrade() {
+    let (mut cluster, _) = start(3, "conceded");
     cluster.stop(2);
-    cluster.ctl(0).until_ok(&["put", "original", "1"]);
     utl().ok(&["recover", "--yes", &data_dir_flag(&cluster.members[2])]);
-    cluster.spawn(2);
-    wait_until_withdrawn(&mut cluster, 2, PREMATURE);
+    let marker = cluster.members[2].data_dir.join("member/conceded");
+    fs::write(&marker, "f63daf7d\n1-9f3c 0-5a17\n").unwrap();
+    cluster.ctl(0).until_ok(&["put", "original", "1"]);
 
-    (0..3).for_each(|position| cluster.kill(position));
-    cluster.spawn(2);
-    wait_until_withdrawn(&mut cluster, 2, PREMATURE);
-    let diagnosis = cluster.ctl(2).run(&["diagnose"]);
-    assert!(diagnosis.stdout.contains("etcdutl cluster keep --data-dir DIR"), "{diagnosis:?}");
-
-    utl().ok(&["cluster", "keep", &data_dir_flag(&cluster.members[2])]);
-    assert_eq!(keys(&cluster.members[2]), "old");
-    cluster.stop(2);
+    cluster.members[2].set(FORCE, "true");
     cluster.restart(2);
+    assert_eq!(keys(&cluster.members[2]), "old original");
+    assert!(has_kept_files(&cluster.members[2]) && !marker.exists());
+    assert!(!cluster.log(0).contains(SUPERSEDED));
+}
+
+/// Stops all members, and starts the first without its data.
+fn boot_emptied_first(cluster: &mut Cluster) {
+    (0..cluster.members.len()).for_each(|position| cluster.kill(position));
+    cluster.wipe(0);
+    cluster.spawn(0);
+    history(&cluster.members[0]);
+}
+
+#[test]
+fn emptied_first_member_sets_aside_what_it_wrote_and_rejoins() {
+    let mut cluster = start_grown(&vec![subject_etcd(); 3], "emptied-first");
+    boot_emptied_first(&mut cluster);
+    cluster.ctl(0).until_ok(&["put", "meanwhile", "1"]);
+
+    (1..3).for_each(|position| cluster.spawn(position));
+    cluster.wait_log(0, REBUILDING);
+    assert_eq!(keys(&cluster.members[0]), "old");
+    assert!(has_kept_files(&cluster.members[0]));
+}
+
+#[test]
+fn emptied_member_that_boots_first_rejoins_a_migrated_cluster() {
+    for size in [2, 3] {
+        let mut cluster = Cluster::start(&reference_etcd(), size, "emptied-migrated");
+        cluster.ctl(0).ok(&["put", "old", "1"]);
+        (0..size).for_each(|position| cluster.switch(position, &subject_etcd()));
+        wait::until("all know the history", || {
+            cluster.members.iter().all(|it| history(it).is_declared())
+        });
+
+        boot_emptied_first(&mut cluster);
+        cluster.kill(0);
+        cluster.spawn(0);
+        (1..size).for_each(|position| cluster.spawn(position));
+        assert_eq!(keys(&cluster.members[0]), "old");
+    }
+}
+
+/// All members boot without their volumes, and the first then gets its own back.
+#[test]
+fn member_with_the_data_is_not_rebuilt_from_a_majority_that_started_empty() {
+    let (mut cluster, _) = start(3, "volumes");
+    let volume = cluster.dir().join("volume");
+    (0..3).for_each(|position| cluster.kill(position));
+    fs::rename(&cluster.members[0].data_dir, &volume).unwrap();
+    (1..3).for_each(|position| cluster.wipe(position));
+    cluster.start_all().unwrap();
+
+    cluster.wipe(0);
+    fs::rename(&volume, &cluster.members[0].data_dir).unwrap();
+    cluster.spawn(0);
+    cluster.wait_log(0, OTHER_HISTORY);
+    // The command waits for several rounds of the comparison.
+    cluster.ctl(1).run(&["diagnose"]);
+    assert_eq!(try_histories(&cluster.members[0]).unwrap().local.unwrap().keys, 1);
+    assert!(!has_kept_files(&cluster.members[0]));
 }
 
 #[test]

@@ -125,7 +125,7 @@ impl Report {
     }
 
     /// Drops the steps after the first that missed a goal, and an application's tally in a step
-    /// that it began stranded. Those counts have an earlier cause.
+    /// that it started stranded. Those counts have an earlier cause.
     pub(super) fn while_sound(mut self) -> Self {
         let missed = self.0.iter().find(|(_, _, tally)| tally.count(Count::MissedGoals) > 0);
         if let Some(&(last, ..)) = missed {

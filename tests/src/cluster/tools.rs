@@ -30,7 +30,24 @@ impl Member {
 
     /// Returns the value of a metric.
     pub fn metric(&self, name: &str) -> f64 {
-        metrics::page(&self.client_url).value(name, &[])
+        metrics::page(self.metrics_url()).value(name, &[])
+    }
+
+    /// Gives the member a port for its metrics and probes, which stays open while it is withdrawn.
+    pub fn add_metrics_url(&mut self) {
+        self.set("listen-metrics-urls", &format!("http://127.0.0.1:{}", crate::ports::free_port()));
+    }
+
+    /// Returns the URL of [`Self::add_metrics_url`], or else the client URL.
+    pub fn metrics_url(&self) -> &str {
+        let settings = self.settings.iter().filter(|(flag, _)| *flag == "listen-metrics-urls");
+        let mut plain = settings.map(|(_, url)| url).filter(|url| url.starts_with("http://"));
+        plain.next().unwrap_or(&self.client_url)
+    }
+
+    /// Returns whether nothing listens at the client URL.
+    pub fn refuses_connections(&self) -> bool {
+        crate::ports::is_refused(&self.client_url)
     }
 
     /// Runs `snapshot restore` of `tool` to create this member's data directory.

@@ -9,7 +9,8 @@ const RULES: &str = include_str!("../../../contrib/monitoring/alerts.yml");
 
 /// The alert that fires if a member cannot be scraped.
 const MEMBER_DOWN: &str = "QuoinMemberDown";
-const EVALUATED: [&str; 9] = [
+const EVALUATED: [&str; 10] = [
+    "QuoinMemberWithdrawn",
     "QuoinVoterImpaired",
     "QuoinNoLeader",
     "QuoinAlarmRaised",
@@ -70,7 +71,8 @@ mod tests {
 
     #[test]
     fn each_alert_fires_for_its_gauges() {
-        let cases: [&[&str]; 9] = [
+        let cases: [&[&str]; 10] = [
+            &["quoin_member_withdrawn{member_id=\"1\",reason=\"diverged\"} 1"],
             &["quoin_impaired_voters 2"],
             &["etcd_server_has_leader 0"],
             &["etcd_debugging_server_alarms{alarm_type=\"NOSPACE\"} 1"],

@@ -52,7 +52,7 @@ pub use certificate::{Certificate, ValidityPeriod, key_of_certificate};
 pub use connector::Connector;
 pub use dial::{DialError, dial};
 pub use files::InMemoryPem;
-pub use listener::{BoundSocket, SocketFile, SocketListener};
+pub use listener::{BoundSocket, ListenAddress, SocketFile, SocketListener};
 pub use names::SubjectAltNames;
 pub use proxy::{ProxyMode, is_forwarded, prepare_request};
 pub use reason::{TlsRejection, reason, tls_reason};

@@ -34,6 +34,33 @@ pub enum BoundSocket {
     Unix(unix::UnixListener, Arc<SocketFile>),
 }
 
+/// The address of a [`BoundSocket`], at which its owner can listen again after closing it.
+#[derive(Clone, Debug)]
+pub enum ListenAddress {
+    /// A TCP address, with the port that was assigned.
+    Tcp {
+        /// The local address.
+        address: SocketAddr,
+        /// Whether the socket has `SO_REUSEPORT`.
+        shares_port: bool,
+    },
+    /// The path of a Unix socket.
+    Unix(String),
+}
+
+impl ListenAddress {
+    /// Listens at this address.
+    ///
+    /// # Errors
+    /// Fails if the address is in use or no longer local.
+    pub fn listen(&self) -> io::Result<BoundSocket> {
+        match self {
+            Self::Tcp { address, shares_port } => Ok(listen(*address, *shares_port)?),
+            Self::Unix(path) => BoundSocket::unix(path),
+        }
+    }
+}
+
 impl BoundSocket {
     /// Listens on `host:port` as Go does: a name resolves to its IPv4 address if it has one, and a
     /// wildcard or empty host binds all IPv4 and IPv6 addresses.
@@ -89,6 +116,20 @@ impl BoundSocket {
             }
             Self::Unix(_, file) => file.0.display().to_string(),
         }
+    }
+
+    /// Returns the address at which to listen again once this socket is closed.
+    ///
+    /// # Errors
+    /// Fails if the OS does not report it.
+    pub fn listen_address(&self) -> io::Result<ListenAddress> {
+        Ok(match self {
+            Self::Tcp(listener) => ListenAddress::Tcp {
+                address: listener.local_addr()?,
+                shares_port: sockopt::socket_reuseport(listener)?,
+            },
+            Self::Unix(..) => ListenAddress::Unix(self.address()),
+        })
     }
 
     /// Returns another handle to the same socket.

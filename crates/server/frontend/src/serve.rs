@@ -1,7 +1,7 @@
 //! The client port, which serves gRPC and plain HTTP over HTTP/1 and HTTP/2 on the same socket.
 //!
 //! Each network thread runs one event loop and owns its connections. A separate thread accepts
-//! connections and distributes them round-robin.
+//! connections and distributes them round-robin (`accept`).
 //!
 //! Invariants:
 //! - A connection stays on one thread for its whole lifetime.
@@ -9,6 +9,7 @@
 //!   the number of connections and RPCs, and `grpc::partial_requests` bounds the bytes of partially
 //!   received requests.
 
+mod accept;
 mod client_socket;
 mod connection;
 mod gate;
@@ -22,18 +23,17 @@ mod traced;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
-use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::sync::Arc;
 use std::thread;
-use std::time::Duration;
 
 use quoin_critical_task::AbortOnPanic;
 use quoin_log as log;
 use quoin_runtime::ResponseQueue;
-use quoin_tls::{Acceptor, DetachedSocket, MaybeTlsStream};
+use quoin_tls::MaybeTlsStream;
 use tokio::sync::{mpsc, watch};
 
-use limits::{ConnectionLimiter, ConnectionPermit};
+use accept::{AcceptedConnection, Dispatcher, Protocols, accept_all};
+use limits::ConnectionLimiter;
 pub use router::Router;
 
 use crate::exporter::Exporter;
@@ -41,9 +41,6 @@ use crate::tls::{ClientListener, ListenerTraffic};
 
 /// The capacity of each network thread's queue of accepted connections.
 const ACCEPT_QUEUE_MAX: usize = 1024;
-/// The initial and maximum backoff after a failed accept.
-const ACCEPT_BACKOFF_MIN: Duration = Duration::from_millis(5);
-const ACCEPT_BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 /// The threads that serve the client port.
 #[derive(Debug)]
@@ -76,7 +73,8 @@ impl NetworkThreads {
             })?);
         }
 
-        handles.push(spawn("accept", move || accept_all(listeners, queues, limits, stopped))?);
+        let dispatcher = Dispatcher { member: Arc::clone(&router.member), queues, limits };
+        handles.push(spawn("accept", move || accept_all(listeners, dispatcher, stopped))?);
         Ok(Self { threads: handles, stop })
     }
 
@@ -110,93 +108,6 @@ where
             }
         });
     })
-}
-
-/// Accepts connections on all listeners until shutdown, and distributes them round-robin.
-async fn accept_all(
-    listeners: Vec<ClientListener>,
-    queues: Vec<mpsc::Sender<AcceptedConnection>>,
-    limits: ConnectionLimiter,
-    stopped: watch::Receiver<bool>,
-) {
-    let mut accepting = tokio::task::JoinSet::new();
-    for listener in listeners {
-        let queues = queues.clone();
-        let limits = limits.clone();
-        let stopped = stopped.clone();
-        accepting.spawn(async move {
-            let _abort = AbortOnPanic;
-            let address = listener.socket.address();
-            if let Err(error) = accept(listener, queues, limits, stopped).await {
-                log::error!("stopped accepting client connections",
-                    "address" => address, "error" => error.to_string());
-            }
-        });
-    }
-
-    while accepting.join_next().await.is_some() {}
-}
-
-/// Accepts connections until shutdown, and passes them round-robin to the network threads'
-/// `queues`. Each socket is detached from this event loop, so that its thread can register it.
-async fn accept(
-    listener: ClientListener,
-    queues: Vec<mpsc::Sender<AcceptedConnection>>,
-    limits: ConnectionLimiter,
-    mut stopped: watch::Receiver<bool>,
-) -> io::Result<()> {
-    let ClientListener { socket, tls, accepts_plaintext, traffic } = listener;
-    let listener = socket.attach()?;
-    let mut next_thread = 0;
-    let mut backoff = ACCEPT_BACKOFF_MIN;
-
-    loop {
-        let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
-            _ = stopped.changed() => return Ok(()),
-        };
-
-        match accepted {
-            Ok(stream) => {
-                backoff = ACCEPT_BACKOFF_MIN;
-                // At the limit, accept and close the connection so that the client fails over
-                // immediately. In the listen backlog it would just wait.
-                let Some(permit) = limits.try_acquire(stream.as_fd().as_raw_fd()) else { continue };
-
-                next_thread = (next_thread + 1) % queues.len();
-                let stream = stream.detach()?;
-                let tls = tls.clone();
-                let assigned =
-                    AcceptedConnection { stream, tls, accepts_plaintext, traffic, permit };
-                // The send fails only during shutdown, and dropping the connection is then correct.
-                drop(queues[next_thread].send(assigned).await);
-            }
-            Err(error) if is_transient(&error) => {
-                log::warn!("failed to accept a client connection", "error" => error.to_string());
-                // Probably out of file descriptors. Back off to let connections close.
-                tokio::time::sleep(backoff).await;
-                backoff = ACCEPT_BACKOFF_MAX.min(backoff * 2);
-            }
-            Err(error) => return Err(error),
-        }
-    }
-}
-
-/// Returns whether an accept error is temporary or affects only one connection, so that the
-/// listener remains usable.
-fn is_transient(error: &io::Error) -> bool {
-    !matches!(error.kind(), io::ErrorKind::InvalidInput | io::ErrorKind::NotConnected)
-}
-
-/// An accepted connection on its way to a network thread.
-struct AcceptedConnection {
-    stream: DetachedSocket,
-    /// The TLS acceptor, if the listener serves TLS.
-    tls: Option<Arc<Acceptor>>,
-    /// Whether the listener also accepts plaintext connections.
-    accepts_plaintext: bool,
-    traffic: ListenerTraffic,
-    permit: ConnectionPermit,
 }
 
 /// Returns the router for one kind of connection.
@@ -236,10 +147,8 @@ async fn run_network_thread(
             next = assigned.recv() => next,
             _ = stop.changed() => None,
         };
-        let Some(AcceptedConnection { stream, tls, accepts_plaintext, traffic, permit }) = next
-        else {
-            break;
-        };
+        let Some(AcceptedConnection { stream, protocols, permit }) = next else { break };
+        let Protocols { tls, accepts_plaintext, traffic } = protocols;
 
         let attached = stream.attach().and_then(|stream| stream.set_nodelay().map(|()| stream));
         match attached {

@@ -23,8 +23,7 @@ use crate::tls::{self, ListenerTraffic};
 const STOP_GRACE: Duration = Duration::from_secs(1);
 /// How often shutdown checks for in-flight writes after the grace period.
 const DRAIN_POLL: Duration = Duration::from_millis(50);
-/// How long a withdrawn member keeps a connection. A status request is sent sooner, and a brief
-/// withdrawal disturbs no connection.
+/// How long a withdrawn member keeps a connection, so that a brief withdrawal disturbs none.
 const WITHDRAWN_GRACE: Duration = Duration::from_secs(1);
 /// How long a client may take to send the bytes that identify its protocol.
 const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(30);
@@ -117,19 +116,17 @@ fn log_closed(error: &str) {
 async fn serve_http2(opened: ClientSocket, router: Arc<Router>, mut stopped: StopSignal) {
     let mut connection = http2::Http2Connection::new(opened, Arc::clone(&router));
     let served = async {
-        if router.is_serving() {
+        if router.is_ready() {
             connection.run().await
         } else {
             // Without the SETTINGS frame, gRPC clients keep using other members.
             Box::pin(connection.run_withholding_settings()).await
         }
     };
-    // The set polls its future only when that is woken, which spares each request a shared lock.
-    let mut withdrawal = FuturesUnordered::from_iter([lasting_withdrawal(&router)]);
     let end = tokio::select! {
         end = served => Some(end),
         _ = stopped.changed() => None,
-        _ = withdrawal.next() => None,
+        () = lasting_withdrawal(&router) => None,
     };
 
     let end = match end {
@@ -157,19 +154,24 @@ async fn serve_http2(opened: ClientSocket, router: Arc<Router>, mut stopped: Sto
 /// Completes once the member has been withdrawn for `WITHDRAWN_GRACE`. Many clients, and all that
 /// are behind a TCP load balancer, try another member only when they lose their connection.
 async fn lasting_withdrawal(router: &Router) {
-    loop {
-        router.member.until_withdrawn(true).await;
-        tokio::time::sleep(WITHDRAWN_GRACE).await;
-        if router.member.is_withdrawn() {
-            return;
+    let lasting = async {
+        loop {
+            router.member.until_withdrawn(true).await;
+            tokio::time::sleep(WITHDRAWN_GRACE).await;
+            if router.member.is_withdrawn() {
+                return;
+            }
         }
-    }
+    };
+    // The set polls its future only when that is woken, which spares each request a shared lock.
+    FuturesUnordered::from_iter([lasting]).next().await;
 }
 
 async fn serve_http1(opened: ClientSocket, router: Arc<Router>, mut stopped: StopSignal) {
     let served = http1::Http1Connection::new(opened, Arc::clone(&router)).run(stopped.clone());
     let end = tokio::select! {
         end = served => end,
+        () = lasting_withdrawal(&router) => return log_closed("the member has withdrawn"),
         () = shutdown_drained(&mut stopped, &router) => {
             return log::debug!("force-closed a connection");
         }

@@ -183,23 +183,17 @@ impl Http2Connection {
         served
     }
 
-    /// Serves the connection, but sends nothing until the member serves clients or a request
-    /// arrives.
+    /// Serves the connection, but sends nothing until the member is ready or a request arrives.
     ///
     /// gRPC clients use a connection only after receiving the server's SETTINGS frame. Until then
     /// they keep using other endpoints, as they do with an etcd that is not accepting connections
     /// yet.
     pub(super) async fn run_withholding_settings(&mut self) -> Result<(), Http2Error> {
         let router = Arc::clone(&self.router);
-        let serves = async {
-            router.gate.wait().await;
-            router.member.until_withdrawn(false).await;
-        };
-
         self.is_muted = true;
         tokio::select! {
             end = self.run() => return end,
-            () = serves => self.is_muted = false,
+            () = router.gate.wait() => self.is_muted = false,
         }
         self.run().await
     }

@@ -119,8 +119,8 @@ impl Router {
 
     /// Returns true if a request must wait until the member is ready.
     ///
-    /// Status requests pass only while there is no leader or the member is withdrawn, so that
-    /// operators can diagnose that. Otherwise the member is about to be ready.
+    /// Status requests pass only while there is no leader, so that operators can diagnose that.
+    /// Otherwise the member is about to be ready.
     fn must_wait<B>(&self, request: &Request<B>) -> bool {
         if self.is_ready() {
             return false;
@@ -132,11 +132,7 @@ impl Router {
         if self.config.enable_console && quoin_console::owns(path.as_bytes()) {
             return false;
         }
-        // The probe fails at once, and gives the reason.
-        if self.member.is_withdrawn() && path == "/readyz" {
-            return false;
-        }
-        !self.member.is_stuck() || !gate::is_status(path)
+        self.member.leader() != 0 || !gate::is_status(path)
     }
 
     /// Returns a router for one network thread, with its own watch shard.

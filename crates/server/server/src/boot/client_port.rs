@@ -1,8 +1,8 @@
 //! Decides when the client port opens and when the member is ready.
 //!
 //! A member is ready once it has published itself through Raft, which needs a quorum. If there is
-//! no leader or no disk space, the port opens earlier, restricted by `serve::gate`, so that an
-//! operator can see why the member is not ready.
+//! no leader, the port opens earlier, restricted by `serve::gate`, so that an operator can see why
+//! the member is not ready. If the member is withdrawn, that makes the port refuse connections.
 
 use std::io;
 use std::pin::pin;
@@ -128,7 +128,8 @@ impl RunningMember {
 
         let mut published = pin!(published);
         while timeout(EARLY_OPEN, &mut published).await.is_err() {
-            if member.is_stuck() && member.view().membership().member(member.id).is_some() {
+            let is_listed = member.view().membership().member(member.id).is_some();
+            if member.is_withdrawn() || (member.leader() == 0 && is_listed) {
                 port.open()?;
             }
         }

@@ -10,6 +10,7 @@ pub(super) const CLIENT_DIR: &str = "client";
 
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
+const METRICS_PORT: u16 = 2381;
 const SYNTAX: &str = "expected NAME=HOST or NAME=HOST:CLIENT_PORT:PEER_PORT, with an IPv6 address \
                       in brackets";
 
@@ -59,6 +60,12 @@ impl PlannedMember {
     /// Returns the hosts for the member's certificates.
     pub(super) fn hosts(&self) -> Vec<Host> {
         [&self.host].into_iter().chain(&self.alt_names).cloned().collect()
+    }
+
+    /// Returns the usual port for metrics, or the next one that the member does not use.
+    pub(super) fn metrics_port(&self) -> u16 {
+        let is_free = |port: &u16| ![self.client_port, self.peer_port].contains(port);
+        (METRICS_PORT..METRICS_PORT + 3).find(is_free).expect("a member has two other ports")
     }
 
     /// Returns the URL at which others reach `port`.

@@ -78,10 +78,13 @@ impl ClusterSettings {
     }
 
     /// Returns the paragraphs of the optional settings.
-    fn optional(&self, members: &[PlannedMember]) -> String {
+    fn optional(&self, member: &PlannedMember, members: &[PlannedMember]) -> String {
         let mut text = String::new();
         if self.layout == Layout::Service {
             text += SERVICE_SETTINGS;
+            text += "# A member that refuses clients still serves its probes and metrics here.\n";
+            let url = member.listen_url(member.metrics_port());
+            text += &format!("listen-metrics-urls: \"{url}\"\n\n");
         }
         if self.has_autopilot {
             let urls: Vec<String> = members.iter().map(|it| it.url(it.peer_port)).collect();
@@ -102,7 +105,7 @@ pub(super) fn config(
     settings: &ClusterSettings,
 ) -> String {
     let token = &settings.token;
-    let optional = settings.optional(members);
+    let optional = settings.optional(member, members);
     let entry = |it: &PlannedMember| format!("{}={}", it.name, it.url(it.peer_port));
     let cluster = members.iter().map(entry).collect::<Vec<_>>().join(",");
     let PlannedMember { name, client_port, peer_port, .. } = member;
