@@ -30,13 +30,14 @@ pub(super) enum Accident {
     RestoredFromDatabase,
     /// The parent of the data directory gets mode 0711 and another owner.
     UnlistableParent,
-    /// A member restarts without its volume.
+    /// A member restarts without its volume, while the others run or before they boot.
     LostVolume,
     /// The first member's volume is reverted to when it was alone.
     RevertedToSoleMember,
     /// A volume is reverted to before another member was replaced.
     RevertedBeforeReplacement,
-    /// A survivor is forced into a new cluster, and the other machines boot again.
+    /// A member is forced into a new cluster. The others boot later, keep running, or run on disks
+    /// that hang. The operator then keeps the forced member, or stops it.
     FormerMembersReturn,
     /// A failover manager forces the same survivor at each of two failures.
     ForcedTwice,
@@ -59,7 +60,8 @@ pub(super) enum Accident {
     /// A cluster that has run etcd gets the image under test, with a memory limit. A sole member
     /// has a long log.
     ImageSwap,
-    /// Likewise, but one member was once restored from a snapshot that lacked an unused lease.
+    /// Likewise, but one member was once restored from a snapshot that lacked an unused lease
+    /// or a role.
     ImageSwapAfterUnevenRestore,
     /// One machine is off.
     MemberDown,
@@ -144,7 +146,7 @@ impl Accident {
 
     pub(super) fn may_follow(self, first: Self) -> bool {
         let fills = |it| matches!(it, FullDisk | OnlyRootHasSpace);
-        let is_traced_twice = first == HungDisks && self == SlowDisks;
+        let is_traced_twice = first == HungDisks && matches!(self, SlowDisks | FormerMembersReturn);
         let is_filled_twice = fills(self) && fills(first);
         self != first && !self.starts_on_etcd() && !is_filled_twice && !is_traced_twice
     }

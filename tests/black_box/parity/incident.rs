@@ -18,6 +18,9 @@ const LINGER: Duration = Duration::from_secs(3);
 /// etcd lists its directories every 30 s, and exits if one is gone. It has not settled before.
 const UNTIL_PURGE: Duration = Duration::from_secs(31);
 
+/// quoin concedes for this long after the other side is gone.
+const UNTIL_LAPSE: Duration = Duration::from_secs(10);
+
 const DELETED: [&str; 3] = ["data/member/wal/*", "data/member/snap/db", "data"];
 
 impl Incident {
@@ -47,18 +50,15 @@ impl Incident {
             LostLogTail => return lose_log_tails(site),
             RestoredFromDatabase => return restore_from_database(site, victim),
             UnlistableParent => host.shell("chown 0:0 . && chmod 711 ."),
-            LostVolume => revert(site, victim, "mkdir -m 700 data"),
+            LostVolume if variant < 3 => revert(site, victim, "mkdir -m 700 data"),
+            LostVolume => boot_emptied_first(site, victim),
             RevertedToSoleMember => revert(site, 0, "cp -a ../alone data"),
             RevertedBeforeReplacement => {
                 copy_volume(site, victim, "earlier")?;
                 site.replace(next, victim)?;
                 revert(site, victim, "cp -a ../earlier data");
             }
-            FormerMembersReturn => {
-                force(site, victim)?;
-                site.cluster.members[victim].unset("force-new-cluster");
-                site.everyone().for_each(|at| site.start(at));
-            }
+            FormerMembersReturn => return force_next_to_others(site, victim, variant),
             ForcedTwice => {
                 force(site, victim)?;
                 site.join(next, victim)?;
@@ -73,7 +73,7 @@ impl Incident {
             SlowLink => return trials::share_slow_link(site, victim),
             ImageSwap => return swap_images(site),
             ImageSwapAfterUnevenRestore => {
-                restore_unevenly(site, victim)?;
+                restore_unevenly(site, victim, variant)?;
                 return swap_images(site);
             }
             MemberDown => site.power_off(victim),
@@ -97,6 +97,13 @@ impl Incident {
             FullDisk | OnlyRootHasSpace => site.hosts[victim].shell("rm -f neighbor"),
             HungDisks => site.hung_disks.fill_with(|| None),
             UnlistableParent => site.hosts[victim].hand_over(),
+            FormerMembersReturn if self.variant >= 3 => {
+                site.power_off(victim);
+                site.hung_disks.fill_with(|| None);
+                site.user.run("rollback");
+                std::thread::sleep(UNTIL_LAPSE);
+                return Some(Ok(()));
+            }
             FormerMembersReturn | ForcedTwice => return Some(grow_again(site, victim)),
             NewConnectionsRejected | InboundRejected | SilentNameServer => {
                 succeed(Command::new("nft").arg(format!("delete table ip {:?}", self.accident)));
@@ -191,9 +198,9 @@ fn restore_from_database(site: &mut Site, at: usize) -> Goal {
     site.restore_cluster(|_| "copy.db")
 }
 
-fn restore_unevenly(site: &mut Site, odd: usize) -> Goal {
+fn restore_unevenly(site: &mut Site, odd: usize, variant: usize) -> Goal {
     site.save("earlier.db")?;
-    site.insist(0, &["lease", "grant", "3600"])?;
+    site.insist(0, if variant < 3 { &["lease", "grant", "3600"] } else { &["role", "add", "r"] })?;
     site.save("later.db")?;
 
     site.restore_cluster(|at| if at == odd { "earlier.db" } else { "later.db" })?;
@@ -214,6 +221,14 @@ fn revert(site: &mut Site, at: usize, create: &str) {
     site.hosts[at].shell(&format!("rm -rf data; {create} || true"));
     site.hosts[at].hand_over();
     site.start(at);
+}
+
+/// Turns the enabled machines off. One boots without its data, and the others do so later.
+fn boot_emptied_first(site: &mut Site, at: usize) {
+    site.cut_power(|site| {
+        revert(site, at, "mkdir -m 700 data");
+        std::thread::sleep(LINGER);
+    });
 }
 
 fn restore_one(site: &mut Site, at: usize) -> Goal {
@@ -248,6 +263,26 @@ fn force(site: &mut Site, survivor: usize) -> Goal {
     site.cluster.members[survivor].set("force-new-cluster", "true");
     site.start(survivor);
     site.wait_for_writes(survivor)
+}
+
+/// Forces a member while the others are off, run, or run on disks that hang.
+fn force_next_to_others(site: &mut Site, at: usize, variant: usize) -> Goal {
+    let others: Vec<usize> = site.everyone().filter(|other| *other != at).collect();
+    match variant % 3 {
+        0 => others.iter().for_each(|other| site.power_off(*other)),
+        1 => hang_disks(site, site.next(at), others.len()),
+        _ => {}
+    }
+
+    site.power_off(at);
+    site.user.run("rollback");
+    site.cluster.members[at].set("force-new-cluster", "true");
+    site.start(at);
+    let forced = site.wait_for_writes(at);
+
+    site.cluster.members[at].unset("force-new-cluster");
+    others.into_iter().for_each(|other| site.start(other));
+    forced
 }
 
 fn grow_again(site: &mut Site, survivor: usize) -> Goal {
