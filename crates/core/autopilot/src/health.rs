@@ -23,7 +23,7 @@ pub(crate) enum Condition {
 
 /// A member as the leader sees it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Standing<'a> {
+pub(crate) struct ObservedSeat<'a> {
     pub(crate) seat: &'a Seat,
     /// The member's settings, if it responded.
     pub(crate) profile: Option<&'a Profile>,
@@ -52,7 +52,7 @@ struct ConditionTimeline {
 }
 
 impl Health {
-    /// Records a round of the leader `own`, and returns the standing of every member. A member is
+    /// Records a round of the leader `own`, and returns its view of every member. A member is
     /// stable once it has been healthy for `stable_ms`.
     pub(crate) fn observe<'a>(
         &mut self,
@@ -62,7 +62,7 @@ impl Health {
         connected: &BTreeSet<u64>,
         stable_ms: u64,
         now_ms: u64,
-    ) -> Vec<Standing<'a>> {
+    ) -> Vec<ObservedSeat<'a>> {
         if self.term != state.term {
             *self = Self { term: state.term, applied: state.applied, ..Self::default() };
         }
@@ -77,7 +77,7 @@ impl Health {
         };
         let assessment = assess_as_voters(state, |id| Some(response_of(id)?.1));
 
-        let standing = |seat: &'a Seat| {
+        let observe_seat = |seat: &'a Seat| {
             let found = response_of(seat.id);
             let stores = assessment.impairment(seat.id).is_none_or(Impairment::stores_entries);
             let condition = match found {
@@ -107,7 +107,7 @@ impl Health {
             };
             let timeline = self.timelines.entry(seat.id).or_insert(new);
             timeline.record(condition, stable_ms, now_ms);
-            Standing {
+            ObservedSeat {
                 seat,
                 profile: found.map(|(profile, _)| profile),
                 condition,
@@ -115,7 +115,7 @@ impl Health {
                 unstable_ms: timeline.unstable_since_ms.map_or(0, |at| now_ms.saturating_sub(at)),
             }
         };
-        state.seats.iter().map(standing).collect()
+        state.seats.iter().map(observe_seat).collect()
     }
 }
 
@@ -163,7 +163,7 @@ impl ConditionTimeline {
     }
 }
 
-impl Standing<'_> {
+impl ObservedSeat<'_> {
     /// Returns true if the member has been in `condition` for at least `duration_ms`.
     pub(crate) fn has_been(&self, condition: Condition, duration_ms: u64) -> bool {
         self.condition == condition && self.for_ms >= duration_ms

@@ -49,9 +49,9 @@ impl PilotSettings {
         self.election_ms / 2
     }
 
-    /// Returns how long a blank node listens before it founds a cluster. A member that knows its
+    /// Returns how long a blank node waits before it founds a cluster. A member that knows its
     /// address probes it within one timeout and one pause.
-    fn listening_ms(&self) -> u64 {
+    fn founding_wait_ms(&self) -> u64 {
         2 * self.election_ms
     }
 

@@ -4,7 +4,7 @@
 //! has data or remembers a cluster. It then publishes all these nodes as its plan. It
 //! founds the cluster when all of them publish the same plan. Two groups can therefore found
 //! separate clusters only if no node of one knows an address of the other. A member may know this
-//! node without being known to it, so the node also listens for probes first.
+//! node without being known to it, so the node also waits for probes first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -106,10 +106,10 @@ impl Newcomer {
             self.may_found = false;
             return self.join(&related);
         }
-        let listened_ms = now_ms.saturating_sub(*self.started_ms.get_or_insert(now_ms));
-        let has_listened = listened_ms >= self.settings.listening_ms();
+        let waited_ms = now_ms.saturating_sub(*self.started_ms.get_or_insert(now_ms));
+        let has_waited = waited_ms >= self.settings.founding_wait_ms();
         match self.nodes(probes) {
-            Ok(nodes) => self.found(&nodes, &published, has_listened),
+            Ok(nodes) => self.found(&nodes, &published, has_waited),
             Err(reason) => NewcomerStep::Wait(reason),
         }
     }
@@ -185,7 +185,7 @@ impl Newcomer {
         &mut self,
         nodes: &BTreeMap<u64, &Report>,
         published: &[Profile],
-        has_listened: bool,
+        has_waited: bool,
     ) -> NewcomerStep {
         let profiles = nodes.values().map(|report| &report.profile).chain([&self.profile]);
         let mut founders: Vec<&Profile> = profiles.clone().filter(|it| !it.is_replica).collect();
@@ -214,7 +214,7 @@ impl Newcomer {
         };
         self.planned = founders.into_iter().map(seat).collect();
         let is_founder = self.planned.iter().any(|seat| seat.id == self.profile.id);
-        if !is_founder || !has_listened || self.plan != published || !nodes.values().all(agrees) {
+        if !is_founder || !has_waited || self.plan != published || !nodes.values().all(agrees) {
             return NewcomerStep::Wait("the nodes are agreeing on a new cluster".to_owned());
         }
         NewcomerStep::Found(self.planned.clone())

@@ -23,7 +23,7 @@ use std::fmt;
 use quoin_health::majority;
 
 use crate::PilotSettings;
-use crate::health::{Condition, Standing};
+use crate::health::{Condition, ObservedSeat};
 use crate::report::{Profile, Seat, SeatRole, name_order};
 
 /// Maximum number of members, including learners and replicas.
@@ -74,7 +74,7 @@ impl fmt::Display for Decision {
 pub(crate) struct Situation<'a> {
     pub(crate) own: &'a Profile,
     pub(crate) settings: &'a PilotSettings,
-    pub(crate) members: Vec<Standing<'a>>,
+    pub(crate) members: Vec<ObservedSeat<'a>>,
     /// The blank nodes that ask to be added.
     pub(crate) applicants: Vec<&'a Profile>,
     /// The URLs at which the members respond, including the leader.
@@ -91,7 +91,7 @@ impl<'a> Situation<'a> {
             return Ok(None);
         }
         // etcd and older releases cannot apply the addition of several learners.
-        let is_manual = |member: &&Standing| match member.profile {
+        let is_manual = |member: &&ObservedSeat| match member.profile {
             _ if member.seat.role == SeatRole::Replica => false,
             Some(profile) => profile.size == 0,
             None => {
@@ -149,7 +149,7 @@ impl<'a> Situation<'a> {
     }
 
     fn wiped(&self) -> Option<Decision> {
-        let is_wiped = |member: &&Standing| {
+        let is_wiped = |member: &&ObservedSeat| {
             let seat = member.seat;
             let has_name = |other: &Profile| other.id != seat.id && other.name == seat.name;
             let took_over = |other: &&Profile| {
@@ -190,7 +190,7 @@ impl<'a> Situation<'a> {
     fn obstacle(&self, node: &Profile) -> Option<String> {
         let mut responding = self.members.iter().filter_map(|member| member.profile);
         // etcd crashes on a second learner, and a member that is down may be etcd.
-        let may_be_etcd = |member: &&Standing| {
+        let may_be_etcd = |member: &&ObservedSeat| {
             self.may_be_restarting(member)
                 && member.seat.role != SeatRole::Replica
                 && member.seat.is_started
@@ -223,7 +223,7 @@ impl<'a> Situation<'a> {
             return Ok(Some(decide(Action::Remove, learner.seat, "it retires")));
         }
 
-        let is_unwanted = |member: &&Standing| match member.seat.role {
+        let is_unwanted = |member: &&ObservedSeat| match member.seat.role {
             SeatRole::Voter => false,
             SeatRole::Learner => true,
             SeatRole::Replica => !member.seat.is_started || self.members.len() >= MEMBERS_MAX,
@@ -240,10 +240,10 @@ impl<'a> Situation<'a> {
         if voters > size {
             return self.shrink().map(Some);
         }
-        let is_spare = |it: &&Standing| {
+        let is_spare = |it: &&ObservedSeat| {
             it.seat.role == SeatRole::Learner && self.is_stable(it) && !it.is_retiring()
         };
-        let spares: Vec<&Standing> = self.members.iter().filter(is_spare).collect();
+        let spares: Vec<&ObservedSeat> = self.members.iter().filter(is_spare).collect();
         let best = spares.iter().max_by_key(|it| rank(it));
         let unhealthy = self.voters().filter(|voter| voter.condition.is_failing());
         let worst = unhealthy.max_by_key(|voter| voter.unstable_ms);
@@ -279,7 +279,7 @@ impl<'a> Situation<'a> {
     }
 
     /// Promotes `spare` if a voter retires, which makes that voter surplus.
-    fn succession(&self, spare: Option<&Standing>) -> Result<Option<Decision>, String> {
+    fn succession(&self, spare: Option<&ObservedSeat>) -> Result<Option<Decision>, String> {
         let Some(voter) = self.voters().find(|voter| voter.is_retiring()) else { return Ok(None) };
         let reason = format!("{} retires", voter.seat.title());
         let spare = spare.ok_or_else(|| format!("{reason}, and no spare is stable"))?;
@@ -290,11 +290,11 @@ impl<'a> Situation<'a> {
     /// restarting delays only a change toward a size that it has not reported.
     fn check_sizes(&self) -> Result<(), String> {
         let size = self.own.size;
-        let disagrees = |voter: &&Standing| voter.profile.is_some_and(|it| it.size != size);
+        let disagrees = |voter: &&ObservedSeat| voter.profile.is_some_and(|it| it.size != size);
         if let Some(voter) = self.voters().find(disagrees) {
             return Err(format!("{} has another --autopilot-size", voter.seat.title()));
         }
-        let may_disagree = |voter: &&Standing| {
+        let may_disagree = |voter: &&ObservedSeat| {
             self.may_be_restarting(voter) && self.sizes.get(&voter.seat.id) != Some(&size)
         };
         match self.voters().find(may_disagree) {
@@ -320,7 +320,7 @@ impl<'a> Situation<'a> {
     }
 
     /// Removes `voter`. The leader instead transfers leadership to the most preferred other voter.
-    fn remove_voter(&self, voter: &Standing, reason: &str) -> Option<Decision> {
+    fn remove_voter(&self, voter: &ObservedSeat, reason: &str) -> Option<Decision> {
         if voter.seat.id != self.own.id {
             return Some(decide(Action::Remove, voter.seat, reason));
         }
@@ -329,7 +329,7 @@ impl<'a> Situation<'a> {
         Some(decide(Action::TransferLeadership, best.seat, reason))
     }
 
-    fn voters(&self) -> impl Iterator<Item = &Standing<'a>> {
+    fn voters(&self) -> impl Iterator<Item = &ObservedSeat<'a>> {
         self.members.iter().filter(|member| member.seat.role == SeatRole::Voter)
     }
 
@@ -337,11 +337,11 @@ impl<'a> Situation<'a> {
         self.voters().filter(|voter| voter.condition == Condition::Healthy).count()
     }
 
-    fn is_stable(&self, member: &Standing) -> bool {
+    fn is_stable(&self, member: &ObservedSeat) -> bool {
         member.has_been(Condition::Healthy, self.settings.stable_ms())
     }
 
-    fn is_dead(&self, member: &Standing) -> bool {
+    fn is_dead(&self, member: &ObservedSeat) -> bool {
         let grace_ms = self.settings.grace_ms;
         match member.seat.role {
             SeatRole::Voter => member.condition.is_failing() && member.unstable_ms >= grace_ms,
@@ -349,19 +349,19 @@ impl<'a> Situation<'a> {
         }
     }
 
-    fn may_be_restarting(&self, member: &Standing) -> bool {
+    fn may_be_restarting(&self, member: &ObservedSeat) -> bool {
         member.condition == Condition::Silent && !self.is_dead(member)
     }
 }
 
 /// Orders members by how much they are wanted as voters. Low names come last in line for removal,
 /// because a StatefulSet deletes its highest ordinals first.
-fn rank<'a>(member: &Standing<'a>) -> impl Ord + use<'a> {
+fn rank<'a>(member: &ObservedSeat<'a>) -> impl Ord + use<'a> {
     let name = member.profile.map_or(&member.seat.name, |profile| &profile.name);
     (!member.is_retiring(), member.priority(), Reverse(name_order(name)), member.seat.id)
 }
 
-fn describe(member: &Standing) -> &'static str {
+fn describe(member: &ObservedSeat) -> &'static str {
     match member.condition {
         Condition::Healthy | Condition::Unprobed => "healthy",
         Condition::Unhealthy => "unhealthy",

@@ -247,7 +247,7 @@ fn cluster_is_founded_only_if_all_known_nodes_agree() {
 
 /// A member whose previous round waited for a silent node probes after 1.5 election timeouts.
 #[test]
-fn blank_node_listens_for_probes_before_it_founds() {
+fn blank_node_waits_for_probes_before_it_founds() {
     for is_probed in [false, true] {
         let mut node = Newcomer::new(profile(1, 1), settings(&[]), true);
         for now_ms in [0, 500, 1000, 1500] {

@@ -5,9 +5,9 @@
 //! could elect a leader that lacks committed entries. And the current leader would never resend the
 //! entries that the node had acknowledged. The node therefore rejoins in three steps:
 //!
-//! 1. *Listening*: it ignores all messages until it hears from a leader. It then enters a term
-//!    higher than any in which it could have voted, and responds with that term, which deposes the
-//!    leader.
+//! 1. *Awaiting a leader*: it ignores all messages until it hears from a leader. It then enters a
+//!    term higher than any in which it could have voted, and responds with that term, which deposes
+//!    the leader.
 //! 2. *Refilling*: it accepts and acknowledges entries, but neither votes nor campaigns. The next
 //!    leader is thus elected by a majority that excludes this node. For every entry committed with
 //!    this node's help, that majority includes another node that has the entry.
@@ -36,7 +36,7 @@ pub(crate) enum LostLog {
     Intact,
     /// The node is waiting to hear from a leader. `known` is its latest known term from before the
     /// loss.
-    Listening { known: Term },
+    AwaitingLeader { known: Term },
     /// The node has entered a term above all its lost votes and is receiving the log.
     Refilling,
 }
@@ -50,7 +50,7 @@ impl LostLog {
     pub(crate) fn restored(before: Option<Term>, since: Term) -> Self {
         match before {
             None => Self::Intact,
-            Some(known) if since <= known => Self::Listening { known },
+            Some(known) if since <= known => Self::AwaitingLeader { known },
             Some(_) => Self::Refilling,
         }
     }

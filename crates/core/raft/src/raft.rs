@@ -140,7 +140,7 @@ impl Raft {
         validate::message(&message, self.config.id)?;
         let Message { to: _, from, term, body } = message;
         self.suspects.remove(&from);
-        if let LostLog::Listening { known } = self.lost_log {
+        if let LostLog::AwaitingLeader { known } = self.lost_log {
             self.start_refilling(known, from, term, &body);
             return Ok(());
         }

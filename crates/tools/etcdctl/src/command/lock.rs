@@ -119,13 +119,13 @@ pub(super) async fn lock(invocation: &CtlInvocation) -> Result<(), Exit> {
 }
 
 pub(super) async fn elect(invocation: &CtlInvocation) -> Result<(), Exit> {
-    let is_listening = invocation.flags.bool("listen");
+    let is_observer = invocation.flags.bool("listen");
     let (name, proposal) = match invocation.arguments.as_slice() {
-        [_] if !is_listening => {
+        [_] if !is_observer => {
             return Err(Exit::bad_arguments("no proposal argument but -l not set"));
         }
         [name] => (name, None),
-        [_, _] if is_listening => {
+        [_, _] if is_observer => {
             return Err(Exit::bad_arguments("proposal given but -l is set"));
         }
         [name, proposal] => (name, Some(Bytes::copy_from_slice(proposal))),
