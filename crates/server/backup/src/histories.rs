@@ -1,13 +1,13 @@
 //! Groups timelines by history, for an operator who must choose one.
 //!
-//! The groups are for display only. A restore checks the [lineage](crate::lineage) itself.
+//! The groups are for display only. A restore checks the [lineage](crate::ancestry) itself.
 
 use std::cmp::Reverse;
 
 use quoin_api::history::HistoryId;
 
+use crate::ancestry::{Relation, compare_with_history};
 use crate::error::Error;
-use crate::lineage::{Relation, compare_with_history};
 use crate::repository::Repository;
 use crate::snapshot::Manifest;
 use crate::timeline::Timeline;

@@ -15,19 +15,19 @@
 //!
 //! Suggested reading order: `names` (object layout), `seal` (compression and encryption),
 //! `repository` (object store access), `marks`, `batch`, `snapshot`, `timeline` (listings),
-//! `lineage`, `plan` (resolving a target), `histories`, `restore`, `omissions`, `verify`, `prune`,
+//! `ancestry`, `plan` (resolving a target), `histories`, `restore`, `omissions`, `verify`, `prune`,
 //! `shipper` (the upload threads).
 //!
 //! The caller provides access to the server ([`BackupSource`]) and sets the membership of a
 //! restored cluster.
 
+mod ancestry;
 mod batch;
 mod clock;
 mod error;
 #[doc(hidden)]
 pub mod fuzzing;
 mod histories;
-mod lineage;
 mod marks;
 mod metrics;
 mod names;

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::fmt;
 
-use crate::lineage::{Relation, compare_with_history, find_fork};
+use crate::ancestry::{Relation, compare_with_history, find_fork};
 use crate::names::{Point, TimelineId};
 use crate::repository::Repository;
 use crate::timeline::Timeline;

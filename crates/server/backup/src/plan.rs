@@ -9,10 +9,10 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+use crate::ancestry::{Relation, compare};
 use crate::batch::LogBatch;
 use crate::clock::Timestamp;
 use crate::error::Error;
-use crate::lineage::{Relation, compare};
 use crate::names::{BatchId, Point};
 use crate::planted::InjectedBackupBug;
 use crate::repository::Repository;

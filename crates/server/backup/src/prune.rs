@@ -18,8 +18,8 @@ use std::time::Duration;
 
 use quoin_log as log;
 
+use crate::ancestry::{Relation, compare_with_history, find_fork};
 use crate::error::Error;
-use crate::lineage::{Relation, compare_with_history, find_fork};
 use crate::names::{BatchId, PARTS, Point, TimelineId};
 use crate::planted::InjectedBackupBug;
 use crate::repository::Repository;

@@ -11,9 +11,9 @@ use quoin_log as log;
 use quoin_raft::Entry;
 use quoin_store::{Checkpoint, Store};
 
+use crate::ancestry::find_fork;
 use crate::batch::LogBatch;
 use crate::error::Error;
-use crate::lineage::find_fork;
 use crate::marks::Mark;
 use crate::names::Point;
 use crate::plan::{Goal, RestorePlan};

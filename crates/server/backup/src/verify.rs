@@ -3,9 +3,9 @@
 
 use std::path::Path;
 
+use crate::ancestry::find_fork;
 use crate::batch::LogBatch;
 use crate::error::Error;
-use crate::lineage::find_fork;
 use crate::names::Point;
 use crate::plan::Goal;
 use crate::repository::Repository;

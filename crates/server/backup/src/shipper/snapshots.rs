@@ -11,8 +11,8 @@ use quoin_log as log;
 use quoin_raft::{EntryId, Index};
 
 use super::shared::{CLOCK_SKEW_MAX, ShipperContext, ShipperState, TimelineProgress};
+use crate::ancestry::find_fork;
 use crate::error::Error;
-use crate::lineage::find_fork;
 use crate::names::{Point, TimelineId};
 use crate::prune::{delete_orphaned_parts, prune};
 use crate::scratch::Scratch;
