@@ -142,7 +142,7 @@ impl Store {
             segments,
             cache_budget: self.kv.history.cache_budget(),
             has_garbage: self.kv.has_garbage(),
-            lineage: Arc::clone(&self.lineage),
+            instance: Arc::clone(&self.instance),
         }
     }
 
@@ -152,7 +152,7 @@ impl Store {
     pub fn install_checkpoint(&mut self, written: WrittenCheckpoint) {
         // A snapshot from the leader may have replaced the store during the write. The segments
         // then belong to a different history.
-        if Arc::ptr_eq(&self.lineage, &written.lineage) {
+        if Arc::ptr_eq(&self.instance, &written.instance) {
             debug_assert!(
                 written.id.index <= self.applied.index,
                 "a checkpoint holds an earlier state"

@@ -58,7 +58,7 @@ pub struct Store {
     /// The index of the leader's snapshot that this store started from, or 0.
     installed_at: u64,
     /// Identity token that distinguishes this store from one that replaces it.
-    pub(crate) lineage: Arc<()>,
+    pub(crate) instance: Arc<()>,
     /// The size of the checkpoint file that was loaded or installed last.
     pub(crate) checkpoint_bytes: u64,
     /// Views from just before recent compactions, until `take_pre_compaction_views` is called.
@@ -186,7 +186,7 @@ impl Store {
             applied: AppliedEntry::default(),
             history_id: HistoryId::FOUNDING,
             installed_at: 0,
-            lineage: Arc::default(),
+            instance: Arc::default(),
             compaction: None,
             auth_changes: Vec::new(),
             pre_compaction_views: Vec::new(),

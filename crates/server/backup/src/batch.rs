@@ -29,7 +29,7 @@ use crate::error::Error;
 use crate::marks::{Mark, Marks};
 
 const MALFORMED: &str = "is not a valid log batch";
-const LINEAGE_MAGIC: &[u8] = b"LINEAGE2";
+const VERSION_2_MAGIC: &[u8] = b"LINEAGE2";
 
 /// The payload of a batch object: log entries and their marks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -82,7 +82,7 @@ impl Anchor {
 
 impl Links {
     fn encode(&self, payload: &mut Vec<u8>) {
-        payload.put_slice(LINEAGE_MAGIC);
+        payload.put_slice(VERSION_2_MAGIC);
         self.start.encode(payload);
         payload.put_u32(self.checksums.len() as u32);
         for checksum in &self.checksums {
@@ -92,10 +92,10 @@ impl Links {
 
     /// Parses the start of a payload. Returns `None` for format version 1.
     fn parse(payload: &mut Bytes) -> Result<Option<Self>, TryGetError> {
-        if !payload.starts_with(LINEAGE_MAGIC) {
+        if !payload.starts_with(VERSION_2_MAGIC) {
             return Ok(None);
         }
-        payload.advance(LINEAGE_MAGIC.len());
+        payload.advance(VERSION_2_MAGIC.len());
 
         let start = Anchor::parse(payload)?;
         let count = payload.try_get_u32()?;

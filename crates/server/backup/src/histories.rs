@@ -1,6 +1,6 @@
 //! Groups timelines by history, for an operator who must choose one.
 //!
-//! The groups are for display only. A restore checks the [lineage](crate::ancestry) itself.
+//! The groups are for display only. A restore checks the [ancestry](crate::ancestry) itself.
 
 use std::cmp::Reverse;
 

@@ -2,7 +2,7 @@
 //!
 //! The members of a cluster write timelines with the same history, so a restore can use any of
 //! them. If the target is ambiguous or the best timeline is corrupt, planning fails and the
-//! operator must choose. The latest state is determined by log index and lineage, never by
+//! operator must choose. The latest state is determined by log index and ancestry, never by
 //! wall-clock time.
 
 use std::fmt;
@@ -198,7 +198,7 @@ fn furthest<'a>(
     for other in all.iter().filter(|timeline| timeline.id != id) {
         let is_superseded = match compare(repository, best, other, u64::MAX)? {
             Relation::Same => true,
-            // An outage can leave a timeline of unknown lineage. The restore reports it as an
+            // An outage can leave a timeline of unknown ancestry. The restore reports it as an
             // omission.
             Relation::Unknown => other.end().revision <= end.revision,
             // If the two clusters ran concurrently, the operator may want to restore either.

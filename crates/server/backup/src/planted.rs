@@ -8,14 +8,14 @@
 pub(crate) enum InjectedBackupBug {
     /// If the newest object is corrupt, a restore silently falls back to an older timeline.
     FallBackOnCorruption,
-    /// A restore picks the latest timeline by wall-clock time and ignores lineage.
+    /// A restore picks the latest timeline by wall-clock time and ignores ancestry.
     LatestByTime,
     /// A restore combines objects by log index and ignores checksums and forks.
     JoinByIndex,
     /// Pruning counts a clock jump as elapsed time.
     PruneByClock,
     /// Pruning deletes another timeline without proof that it has the same history.
-    PruneWithoutLineage,
+    PruneWithoutAncestry,
     /// Pruning deletes snapshot parts if a single listing lacks their manifest.
     TrustListing,
     /// Pruning deletes older snapshots even if the snapshot that replaces them is corrupt.

@@ -49,7 +49,7 @@ pub(crate) fn prune(
 ) -> Result<usize, Error> {
     let Some(base) = base_snapshot(repository, timeline, retention)? else { return Ok(0) };
 
-    // Delete superseded timelines first, oldest first: the lineage proof for each depends on
+    // Delete superseded timelines first, oldest first: the ancestry proof for each depends on
     // objects that are deleted after it.
     let mut deleted = 0;
     for inactive in superseded(repository, timeline, base)?.iter().rev() {
@@ -115,7 +115,7 @@ fn superseded(
         let relation = compare_with_history(repository, &history, &timeline, u64::MAX)?;
         let is_proved = relation == Relation::Same && find_fork(repository, &timeline)?.is_none();
 
-        if is_proved || InjectedBackupBug::PruneWithoutLineage.is_planted() {
+        if is_proved || InjectedBackupBug::PruneWithoutAncestry.is_planted() {
             superseded.push(timeline);
         } else {
             log::info!("backup keeps an inactive timeline with a different or unknown history",
@@ -191,8 +191,8 @@ fn delete_before(
     let verified = timeline.verified.iter().filter(|(snapshot, _)| is_old(snapshot));
 
     // Keep two batches. The last batch dates the state of any later snapshots (see
-    // `Timeline::end`). The batch with the base snapshot's entry is the lineage proof for timelines
-    // that stop at that entry.
+    // `Timeline::end`). The batch with the base snapshot's entry is the ancestry proof for
+    // timelines that stop at that entry.
     let spared = base.map(|base| [timeline.last_batch(), timeline.batch_with(base.index)]);
     let is_spared = |batch: BatchId| spared.is_some_and(|spared| spared.contains(&Some(batch)));
     let batches = timeline.batches.iter().filter(|batch| is_old(&batch.end) && !is_spared(**batch));

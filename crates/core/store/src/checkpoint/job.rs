@@ -69,7 +69,7 @@ pub struct WrittenCheckpoint {
     /// Whether garbage collection had work, but no space for any of it.
     pub is_collection_blocked: bool,
     /// Identifies, by pointer, the store instance that produced the checkpoint.
-    pub(crate) lineage: Arc<()>,
+    pub(crate) instance: Arc<()>,
     pub(crate) flushed: FlushedSegments,
 }
 
@@ -153,7 +153,7 @@ pub(super) fn write(
         id: checkpoint.id(),
         index_bytes,
         is_collection_blocked,
-        lineage: Arc::clone(&checkpoint.lineage),
+        instance: Arc::clone(&checkpoint.instance),
         flushed: FlushedSegments::new(view, moved, segments),
     })
 }

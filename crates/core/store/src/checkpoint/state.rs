@@ -20,7 +20,7 @@ pub struct Checkpoint {
     /// Whether the view may still contain compacted records.
     pub(super) has_garbage: bool,
     /// Identifies, by pointer, the store instance that this state came from.
-    pub(super) lineage: Arc<()>,
+    pub(super) instance: Arc<()>,
 }
 
 impl fmt::Debug for Checkpoint {

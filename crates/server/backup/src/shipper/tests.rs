@@ -57,7 +57,7 @@ fn random_runs_detect_each_injected_bug() {
         (InjectedBackupBug::LatestByTime, "is not the latest"),
         (InjectedBackupBug::JoinByIndex, "mixes histories"),
         (InjectedBackupBug::PruneByClock, "within the retention"),
-        (InjectedBackupBug::PruneWithoutLineage, "of another history"),
+        (InjectedBackupBug::PruneWithoutAncestry, "of another history"),
         (InjectedBackupBug::TrustListing, "within the retention"),
         (InjectedBackupBug::TrustBaseSnapshot, "within the retention"),
     ] {
