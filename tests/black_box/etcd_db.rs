@@ -182,8 +182,8 @@ fn database_copy_includes_writes_since_the_takeover() {
 }
 
 #[test]
-fn every_reader_rejects_the_marker() {
-    let dir = TempDir::new("marker");
+fn every_reader_rejects_the_placeholder() {
+    let dir = TempDir::new("placeholder");
     let member = Member::single_member(dir.path(), "m1");
     let mut quoin = start(&subject_etcd(), &member.with(&[("snap-db-max-age", "0")]), dir.path());
     put_keys(&member.ctl(), "a", 3);

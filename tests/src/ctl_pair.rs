@@ -130,13 +130,13 @@ fn hide_cells(text: &str) -> String {
     text.split('\n').map(shown).collect::<Vec<String>>().join("\n")
 }
 
-/// Masks every duration and size that follows a known marker, because they vary between runs.
+/// Masks every duration and size that follows a known label, because they vary between runs.
 fn hide_varying(text: &str) -> String {
     let mut rest = text;
     let mut result = String::new();
-    while let Some((before, marker)) = next_marker(rest) {
-        result.push_str(&rest[..before + marker.len()]);
-        rest = &rest[before + marker.len()..];
+    while let Some((before, label)) = next_label(rest) {
+        result.push_str(&rest[..before + label.len()]);
+        rest = &rest[before + label.len()..];
         let is_part = |c: char| c.is_ascii_alphanumeric() || c == '.' || c == '\u{b5}';
         let after = rest.trim_start_matches(is_part);
         if after.len() < rest.len() {
@@ -147,8 +147,8 @@ fn hide_varying(text: &str) -> String {
     result + rest
 }
 
-fn next_marker(text: &str) -> Option<(usize, &'static str)> {
-    let markers = [
+fn next_label(text: &str) -> Option<(usize, &'static str)> {
+    let labels = [
         "took = ",
         "]. took ",
         "remaining(",
@@ -161,7 +161,7 @@ fn next_marker(text: &str) -> Option<(usize, &'static str)> {
         "\"DBSize\" : ",
         "\"DBSizeInUse\" : ",
     ];
-    let found = markers.iter().filter_map(|marker| text.find(marker).map(|at| (at, *marker)));
+    let found = labels.iter().filter_map(|label| text.find(label).map(|at| (at, *label)));
     found.min()
 }
 

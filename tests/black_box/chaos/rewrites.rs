@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use super::round;
 
-const MARKER: &str = "marker";
+const SENTINEL: &str = "marker";
 
 pub(super) fn run(site: &mut Deployment, rng: &mut Rng) {
     let [recovers, compacts, restores] = [30, 40, 30].map(|percent| rng.chance(percent));
@@ -34,7 +34,7 @@ pub(super) fn run(site: &mut Deployment, rng: &mut Rng) {
 fn compact(site: &mut Deployment, rng: &mut Rng) {
     eprintln!("compact");
     round::check_tolerance(site, None, rng);
-    let printed = site.until_ok(&["put", MARKER, "compacted", "-w", "json"]);
+    let printed = site.until_ok(&["put", SENTINEL, "compacted", "-w", "json"]);
     let response: Value = serde_json::from_str(&printed).unwrap();
     let revision = response["header"]["revision"].to_string();
     wait::until("the revision is compacted", || {
@@ -43,7 +43,7 @@ fn compact(site: &mut Deployment, rng: &mut Rng) {
         outcome.code == 0 || outcome.stderr.contains("has been compacted")
     });
 
-    check_marker(site, "compacted");
+    check_sentinel(site, "compacted");
 }
 
 /// Restores one voter while the others run, and then the first voters from the same snapshot. The
@@ -51,9 +51,9 @@ fn compact(site: &mut Deployment, rng: &mut Rng) {
 fn restore(site: &mut Deployment) {
     eprintln!("restore");
     let file = site.dir().join("restored").display().to_string();
-    site.until_ok(&["put", MARKER, "saved"]);
+    site.until_ok(&["put", SENTINEL, "saved"]);
     site.until_ok(&["snapshot", "save", &file]);
-    site.until_ok(&["put", MARKER, "lost"]);
+    site.until_ok(&["put", SENTINEL, "lost"]);
 
     site.wipe(0);
     start_restored(site, 0, &file);
@@ -64,7 +64,7 @@ fn restore(site: &mut Deployment) {
     site.layout.foreign = None;
     (0..site.layout.voters).for_each(|at| start_restored(site, at, &file));
 
-    check_marker(site, "saved");
+    check_sentinel(site, "saved");
     if slow_tests() {
         site.indicators().check(ClusterCondition::Healthy, "after the restore");
     }
@@ -77,9 +77,9 @@ fn start_restored(site: &mut Deployment, at: usize, snapshot: &str) {
     site.spawn(at);
 }
 
-fn check_marker(site: &mut Deployment, expected: &str) {
+fn check_sentinel(site: &mut Deployment, expected: &str) {
     for at in site.repair().voters().into_iter().chain(site.layout.replica()) {
-        let value = site.ctl([at]).until_ok(&["get", MARKER, "--print-value-only"]);
+        let value = site.ctl([at]).until_ok(&["get", SENTINEL, "--print-value-only"]);
         assert_eq!(value.trim_end(), expected, "at {at}");
     }
 }

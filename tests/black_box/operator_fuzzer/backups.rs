@@ -49,13 +49,13 @@ pub(crate) fn restore_database(world: &mut World) -> Verdict {
     world.terminate(at)?;
     let database = world.nodes[at].data_dir().join("member/snap/db");
     std::fs::copy(&database, &path).map_err(|error| format!("{}: {error}", text(&database)))?;
-    if world.nodes[at].has_marker() {
+    if world.nodes[at].has_placeholder() {
         let to = world.new_path("unrestored");
         let args =
             ["snapshot", "restore", text(&path), "--skip-hash-check", "--data-dir", text(&to)];
         let outcome = world.etcdutl(&args);
         if outcome.code == 0 || !outcome.stderr.contains("marker") {
-            return Err(format!("the restore does not reject the marker: {outcome:?}"));
+            return Err(format!("the restore does not reject the placeholder: {outcome:?}"));
         }
         world.start(at);
         return Ok(());

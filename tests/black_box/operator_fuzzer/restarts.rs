@@ -71,7 +71,7 @@ pub(crate) fn swap(world: &mut World) -> Verdict {
             Program::Etcd
         }
         Program::Quoin => {
-            may_refuse |= !is_clean || world.nodes[at].has_marker();
+            may_refuse |= !is_clean || world.nodes[at].has_placeholder();
             Program::Etcd
         }
     };

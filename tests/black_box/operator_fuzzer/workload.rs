@@ -23,7 +23,7 @@ use super::world::{POLL, World};
 
 /// Longer than any sequence, so that no lease expires.
 const LEASE_TTL_S: i64 = 600;
-/// Every value contains this marker, so that bit flips can target values.
+/// Every value contains this text, so that bit flips can target values.
 pub(crate) const VALUE_MARK: &str = "=value=";
 
 /// Sends a batch of puts, overwrites and deletes to one voter.

@@ -97,8 +97,8 @@ impl Node {
         self.config.settings.iter().any(|(flag, _)| *flag == name)
     }
 
-    /// Returns true if `member/snap/db` is a marker file instead of a database.
-    pub(crate) fn has_marker(&self) -> bool {
+    /// Returns true if `member/snap/db` is a placeholder instead of a database.
+    pub(crate) fn has_placeholder(&self) -> bool {
         self.config.settings.contains(&("snap-db-max-age", "0".to_owned()))
     }
 

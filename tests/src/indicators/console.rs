@@ -13,7 +13,7 @@ use crate::wait;
 
 /// The timeout of the page's requests.
 const TIMEOUT: Duration = Duration::from_secs(5);
-const LINK_MARKER: &str = "/console/#secret=";
+const LINK_PATTERN: &str = "/console/#secret=";
 const UNIMPLEMENTED: &str = "HTTP 501";
 
 /// A running `etcdctl console`.
@@ -26,9 +26,9 @@ pub(super) struct ConsoleProcess {
 impl ConsoleProcess {
     pub(super) fn start(ctl: &Etcdctl, dir: &Path) -> Self {
         let mut process = Server::spawn(&ctl.launch(dir, "console"));
-        let link = process.wait_log(LINK_MARKER, wait::DEADLINE).map(|()| {
+        let link = process.wait_log(LINK_PATTERN, wait::DEADLINE).map(|()| {
             let log = process.log_text();
-            let link = log.lines().find_map(|line| line.split_once(LINK_MARKER));
+            let link = log.lines().find_map(|line| line.split_once(LINK_PATTERN));
             let (origin, secret) = link.expect("the log has the link");
             (origin.to_owned(), secret.to_owned())
         });

@@ -12,9 +12,9 @@ const MAX_COLUMNS: usize = 100;
 /// Maximum size of a file in the repository.
 const MAX_BYTES: usize = 1 << 20;
 
-/// Markers of unfinished work, which are not allowed on the main branch.
-const MARKERS: &[&str] = &[concat!("FIX", "ME"), concat!("X", "XX"), concat!("HA", "CK")];
-/// The only allowed marker. The same line must state when to resolve it, using the word in
+/// Tags of unfinished work, which are not allowed on the main branch.
+const TAGS: &[&str] = &[concat!("FIX", "ME"), concat!("X", "XX"), concat!("HA", "CK")];
+/// The only allowed tag. The same line must state when to resolve it, using the word in
 /// `CONDITION`.
 const POSTPONED: &str = concat!("TO", "DO");
 const CONDITION: &str = "until";
@@ -46,7 +46,7 @@ pub(super) fn check_text(path: &str, text: &str) -> Vec<Finding> {
     if is_generated(path) || !HAND_WRITTEN.contains(&extension(path)) {
         return Vec::new();
     }
-    let mut findings = markers(path, text);
+    let mut findings = tags(path, text);
     findings.extend(trailing_space(path, text));
     if extension(path) == "rs" {
         findings.extend(length(path, text));
@@ -98,15 +98,15 @@ pub(super) fn lines_without_tests(text: &str) -> usize {
     lines.windows(2).position(is_tests).unwrap_or(lines.len())
 }
 
-fn markers(path: &str, text: &str) -> Vec<Finding> {
+fn tags(path: &str, text: &str) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (number, line) in numbered(text) {
         let words = || line.split(|c: char| !(c.is_alphanumeric() || c == '_'));
-        for marker in MARKERS.iter().filter(|marker| words().any(|word| word == **marker)) {
+        for tag in TAGS.iter().filter(|tag| words().any(|word| word == **tag)) {
             findings.push(Finding::new(
                 path,
                 number,
-                format!("{marker}: resolve it or file an issue"),
+                format!("{tag}: resolve it or file an issue"),
             ));
         }
         if words().any(|word| word == POSTPONED) && !line.contains(CONDITION) {
@@ -162,17 +162,17 @@ mod tests {
     }
 
     #[test]
-    fn markers_match_whole_words() {
-        check("a.rs", &format!("let a = 1;\n// {}: odd\n", MARKERS[0]), &[2]);
-        check("a.md", MARKERS[1], &[1]);
-        check("a.toml", &format!("# {} here", MARKERS[2]), &[1]);
-        check("a.rs", &format!("// mktemp {}{}", MARKERS[1], MARKERS[1]), &[]);
-        check("a.proto", &format!("// {}", MARKERS[0]), &[]);
-        check("api/src/generated/a.rs", &format!("// {}", MARKERS[0]), &[]);
+    fn tags_match_whole_words() {
+        check("a.rs", &format!("let a = 1;\n// {}: odd\n", TAGS[0]), &[2]);
+        check("a.md", TAGS[1], &[1]);
+        check("a.toml", &format!("# {} here", TAGS[2]), &[1]);
+        check("a.rs", &format!("// mktemp {}{}", TAGS[1], TAGS[1]), &[]);
+        check("a.proto", &format!("// {}", TAGS[0]), &[]);
+        check("api/src/generated/a.rs", &format!("// {}", TAGS[0]), &[]);
     }
 
     #[test]
-    fn postponed_marker_needs_condition() {
+    fn postponed_tag_needs_condition() {
         check("a.rs", &format!("// {POSTPONED}: some day\n"), &[1]);
         check("a.rs", &format!("// {POSTPONED}: keep until 3.8 is out\n"), &[]);
     }

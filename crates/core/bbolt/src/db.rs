@@ -65,8 +65,8 @@ impl Db {
     /// Same as [`Self::open`].
     pub fn from_file(file: Box<dyn File>, path: &Path) -> Result<Self, BboltError> {
         let io = |action| move |source| BboltError::Io { action, path: path.to_owned(), source };
-        if Origin::of(file.as_ref()).map_err(io("read"))? == Origin::Marker {
-            return Err(BboltError::Marker { path: path.to_owned() });
+        if Origin::of(file.as_ref()).map_err(io("read"))? == Origin::Placeholder {
+            return Err(BboltError::Placeholder { path: path.to_owned() });
         }
         let bytes = file.len().map_err(io("measure"))?;
         let meta = newest_meta(file.as_ref(), bytes).map_err(io("read"))?;

@@ -29,7 +29,7 @@ pub enum BboltError {
         "{path:?} is a marker, not a database: the member keeps no copy of its data in this file. \
          Use `etcdctl snapshot save` on a running member, or `etcdutl export` on a stopped one"
     )]
-    Marker {
+    Placeholder {
         /// Path of the file.
         path: PathBuf,
     },

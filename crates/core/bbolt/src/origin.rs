@@ -11,8 +11,9 @@
 //! | time of the state, in milliseconds since the epoch | 8 |
 //! | FNV-1a of the preceding 32 bytes | 8 |
 //!
-//! A member that keeps no copy writes a *marker* instead: text, padded to cover both meta pages,
-//! that bbolt refuses to open. An empty file would not work, because bbolt would initialize it.
+//! A member that keeps no copy writes a *placeholder* instead: text, padded to cover both meta
+//! pages, that bbolt refuses to open. An empty file would not work, because bbolt would initialize
+//! it.
 
 use std::path::Path;
 
@@ -23,13 +24,13 @@ use crate::format::{META_PAGES, PAGE_BYTES, fnv1a, u64_at};
 
 const STAMP_MAGIC: &[u8] = b"quoindb1";
 const STAMP_BYTES: usize = 40;
-const MARKER_MAGIC: &str = "quoin marker: this file is not a database.\n";
+const PLACEHOLDER_MAGIC: &str = "quoin marker: this file is not a database.\n";
 
 /// The program that last wrote a database file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// The file is quoin's placeholder marker and contains no data.
-    Marker,
+    /// The file is quoin's placeholder and contains no data.
+    Placeholder,
     /// quoin wrote the file as a copy of its state, and etcd has not modified it.
     Copy(Stamp),
     /// etcd or a tool wrote the file, or it is not a database.
@@ -69,19 +70,19 @@ impl Origin {
             return Ok(Self::Other);
         }
         file.read_exact_at(&mut head, 0)?;
-        if head.starts_with(MARKER_MAGIC.as_bytes()) {
-            return Ok(Self::Marker);
+        if head.starts_with(PLACEHOLDER_MAGIC.as_bytes()) {
+            return Ok(Self::Placeholder);
         }
         Ok(Stamp::decode(&head[STAMP_AT..]).map_or(Self::Other, Self::Copy))
     }
 
-    /// Returns the content of a marker. `reason` is a short sentence for the operator.
+    /// Returns the content of a placeholder. `reason` is a short sentence for the operator.
     #[must_use]
-    pub fn marker(reason: &str) -> Vec<u8> {
+    pub fn placeholder(reason: &str) -> Vec<u8> {
         let text = format!(
-            "{MARKER_MAGIC}{reason}\nThe data is in member/store and member/wal. Do not delete \
-             this file.\nUse `etcdctl snapshot save` for a backup, or `etcdutl export` to return \
-             to etcd.\n"
+            "{PLACEHOLDER_MAGIC}{reason}\nThe data is in member/store and member/wal. Do not \
+             delete this file.\nUse `etcdctl snapshot save` for a backup, or `etcdutl export` to \
+             return to etcd.\n"
         );
         let mut bytes = text.into_bytes();
         bytes.resize(META_PAGES as usize * PAGE_BYTES, b'\n');

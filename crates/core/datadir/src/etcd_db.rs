@@ -5,8 +5,8 @@
 //! it after a rollback.
 //!
 //! Invariants:
-//! - The file is either a complete database or a *marker*: a small file that states why there is no
-//!   database, and that etcd and all restore tools reject.
+//! - The file is either a complete database or a *placeholder*: a small file that states why there
+//!   is no database, and that etcd and all restore tools reject.
 //! - The database is never ahead of the durable log. It may be behind: etcd then replays the log,
 //!   or refuses to start if the log records a later snapshot.
 //! - A new file is locked before it is renamed into place, so etcd, which waits for that lock,
@@ -32,7 +32,8 @@ mod refresh;
 mod snap_files;
 
 pub use policy::{
-    MarkerReason, RefreshAction, RefreshInputs, RefreshPolicy, Refreshed, has_space, should_release,
+    PlaceholderReason, RefreshAction, RefreshInputs, RefreshPolicy, Refreshed, has_space,
+    should_release,
 };
 pub use quoin_bbolt::{Origin, Stamp};
 pub use refresh::RefreshProgress;
@@ -126,8 +127,8 @@ impl EtcdDb {
         Ok(db)
     }
 
-    /// Removes temporary files left by a previous process, or writes a marker if the database is
-    /// missing.
+    /// Removes temporary files left by a previous process, or writes a placeholder if the database
+    /// is missing.
     ///
     /// Call this after recovery.
     ///
@@ -136,7 +137,7 @@ impl EtcdDb {
     pub fn recovered(&mut self) -> Result<(), EtcdDbError> {
         let snap = self.dir.snap();
         if !self.exists(&self.path())? {
-            return self.mark(MarkerReason::Pending);
+            return self.write_placeholder(PlaceholderReason::Pending);
         }
 
         for name in self.fs.list(&snap).map_err(failed(&snap))? {
@@ -165,7 +166,7 @@ impl EtcdDb {
         self.dir.snap().join("db")
     }
 
-    /// Returns what kind of file is in place (a quoin copy, a marker or another database), or
+    /// Returns what kind of file is in place (a quoin copy, a placeholder or another database), or
     /// `None` if it is missing or unreadable.
     #[must_use]
     pub fn origin(&self) -> Option<Origin> {
@@ -178,13 +179,14 @@ impl EtcdDb {
         self.fs.open(&self.path(), OpenMode::Read).and_then(|file| file.len()).unwrap_or(0)
     }
 
-    /// Replaces the database with a marker that states `reason`.
+    /// Replaces the database with a placeholder that states `reason`.
     ///
     /// # Errors
     /// Fails on an I/O error. If the disk stays full, the file consists of zeros instead.
-    pub fn mark(&mut self, reason: MarkerReason) -> Result<(), EtcdDbError> {
-        let marker = Origin::marker(reason.text());
-        let write = |file: &dyn File, path: &Path| file.write_at(&marker, 0).map_err(failed(path));
+    pub fn write_placeholder(&mut self, reason: PlaceholderReason) -> Result<(), EtcdDbError> {
+        let placeholder = Origin::placeholder(reason.text());
+        let write =
+            |file: &dyn File, path: &Path| file.write_at(&placeholder, 0).map_err(failed(path));
         match self.replace(write) {
             Err(EtcdDbError::NoSpace) => {}
             other => return other,
@@ -192,7 +194,7 @@ impl EtcdDb {
 
         // A sparse file uses no blocks, and bbolt rejects its zeros. It frees those of the old
         // file, which is not truncated because a backup may be reading it or have a link to it.
-        self.replace(|file, path| file.set_len(marker.len() as u64).map_err(failed(path)))?;
+        self.replace(|file, path| file.set_len(placeholder.len() as u64).map_err(failed(path)))?;
         self.replace(write)
     }
 
@@ -215,7 +217,9 @@ impl EtcdDb {
         // A waiting etcd has the old file open and acquires its lock next, so invalidate that file.
         // This must follow the sync, because until then a crash can restore the old file.
         if let Some(old_lock) = old_lock {
-            old_lock.invalidate_if_unlinked(&Origin::marker("Replaced.")).map_err(failed(&snap))?;
+            old_lock
+                .invalidate_if_unlinked(&Origin::placeholder("Replaced."))
+                .map_err(failed(&snap))?;
         }
         Ok(())
     }

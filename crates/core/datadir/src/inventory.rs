@@ -191,7 +191,7 @@ impl Overview {
     pub fn copy_index(&self) -> Index {
         match self.origin {
             Some(Origin::Copy(stamp)) => Index(stamp.index),
-            Some(Origin::Marker | Origin::Other) | None => Index::ZERO,
+            Some(Origin::Placeholder | Origin::Other) | None => Index::ZERO,
         }
     }
 }

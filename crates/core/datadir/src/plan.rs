@@ -242,7 +242,7 @@ pub fn check_blank(overview: &Overview) -> Result<(), RecoverError> {
     if overview.has_store {
         return Err(RecoverError::NoLog { store: dir.store(), wal: dir.wal() });
     }
-    if overview.origin == Some(Origin::Marker) || overview.copy_index() > Index::ZERO {
+    if overview.origin == Some(Origin::Placeholder) || overview.copy_index() > Index::ZERO {
         return Err(RecoverError::NoLog { store: dir.snap(), wal: dir.wal() });
     }
     Ok(())

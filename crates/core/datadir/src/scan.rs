@@ -133,7 +133,7 @@ pub fn scan(fs: &dyn FileSystem, dir: &DataDir) -> Result<Scan, RecoverError> {
         Some(Origin::Copy(stamp)) if needs_copy && stamp.index > 0 => {
             Some(scanner.read_copy(stamp.term, &mut scan))
         }
-        Some(Origin::Copy(_) | Origin::Marker) | None => None,
+        Some(Origin::Copy(_) | Origin::Placeholder) | None => None,
     };
     scan.inventory.database = database;
     Ok(scan)

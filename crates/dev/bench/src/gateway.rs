@@ -22,7 +22,7 @@ const KEYS: usize = 100;
 /// Value size of the ranges and watch events.
 const SMALL_BYTES: usize = 256;
 /// A field name that occurs once per event. Base64 cannot contain it.
-const EVENT_MARKER: &str = "\"mod_revision\"";
+const EVENT_PATTERN: &str = "\"mod_revision\"";
 
 /// Options for the gateway benchmark.
 #[derive(Clone, Debug)]
@@ -129,7 +129,7 @@ fn sample(
             threads.push(scope.spawn(move || send(client, share)));
         }
         for mut watcher in watchers {
-            threads.push(scope.spawn(move || wait_for(&mut watcher, EVENT_MARKER, total)));
+            threads.push(scope.spawn(move || wait_for(&mut watcher, EVENT_PATTERN, total)));
         }
         threads.into_iter().try_for_each(join)
     })?;
@@ -155,23 +155,23 @@ fn watch(mut client: RestClient) -> Result<RestClient, Error> {
     Ok(client)
 }
 
-/// Reads a watch stream until `marker` has occurred `count` times.
-fn wait_for(client: &mut RestClient, marker: &str, count: usize) -> Result<(), Error> {
+/// Reads a watch stream until `pattern` has occurred `count` times.
+fn wait_for(client: &mut RestClient, pattern: &str, count: usize) -> Result<(), Error> {
     let mut input = Vec::new();
     let mut seen = 0;
     while seen < count {
         if let Some(status) = client.receive(&mut input)? {
             return Err(Error::Server(format!("a watch ended after {seen} events: {status:?}")));
         }
-        seen += take_markers(&mut input, marker);
+        seen += take_matches(&mut input, pattern);
     }
     Ok(())
 }
 
-/// Counts the markers in `input`, and keeps only the bytes that may start another one.
-fn take_markers(input: &mut Vec<u8>, marker: &str) -> usize {
-    let count = String::from_utf8_lossy(input).matches(marker).count();
-    input.drain(..input.len().saturating_sub(marker.len() - 1));
+/// Counts the matches in `input`, and keeps only the bytes that may start another one.
+fn take_matches(input: &mut Vec<u8>, pattern: &str) -> usize {
+    let count = String::from_utf8_lossy(input).matches(pattern).count();
+    input.drain(..input.len().saturating_sub(pattern.len() - 1));
     count
 }
 
@@ -196,7 +196,7 @@ mod tests {
             let mut events = 0;
             for chunk in stream.chunks(size) {
                 input.extend_from_slice(chunk);
-                events += take_markers(&mut input, EVENT_MARKER);
+                events += take_matches(&mut input, EVENT_PATTERN);
             }
             assert_eq!(events, 2, "{size}");
         }

@@ -200,7 +200,7 @@ fn moved_file_is_reopened_or_records_count_as_lost() {
     let mut record = |operation| {
         AuditRecord::begin(queue, operation, None).end("OK");
         writer.drain(queue);
-        // A drain with no records must not write the gap marker to the deleted file.
+        // A drain with no records must not write the gap notice to the deleted file.
         writer.drain(queue);
     };
     let operations = |path: &Path| -> Vec<Value> {

@@ -31,7 +31,7 @@ pub(crate) struct AuditWriter<W> {
     batch: Vec<u8>,
     /// Whether the file's last line is incomplete.
     is_torn: bool,
-    /// Whether the open file was deleted and reopening failed. Gap markers must not be written to
+    /// Whether the open file was deleted and reopening failed. Gap notices must not be written to
     /// it.
     is_deleted: bool,
     /// Number of lost records not yet reported in the file.
@@ -50,7 +50,7 @@ impl<W: AuditSink> AuditWriter<W> {
         let dropped = queue.take(&mut batch);
         let mut rest = &batch[..];
         let opened = if rest.is_empty() { Ok(()) } else { self.reopen_if_needed() };
-        // Write the gap marker first, so that no record follows an unreported gap.
+        // Write the gap notice first, so that no record follows an unreported gap.
         if let Err(error) =
             opened.and_then(|()| self.report_gap()).and_then(|()| self.write(&mut rest))
         {
@@ -84,19 +84,19 @@ impl<W: AuditSink> AuditWriter<W> {
         if reopened? {
             log::warn!("reopened the audit log because its file was removed or renamed");
             self.is_torn = false;
-            self.write_marker("\"op\":\"AuditReopen\"")?;
+            self.write_notice("\"op\":\"AuditReopen\"")?;
         }
         Ok(())
     }
 
-    fn write_marker(&mut self, fields: &str) -> io::Result<()> {
+    fn write_notice(&mut self, fields: &str) -> io::Result<()> {
         let mut line = Vec::new();
         Timestamps::default().begin_line(&mut line, SystemTime::now());
         writeln!(line, "{fields}}}")?;
         self.write(&mut &line[..])
     }
 
-    /// Terminates an incomplete last line, then writes an `AuditLost` marker if records were lost.
+    /// Terminates an incomplete last line, then writes an `AuditLost` notice if records were lost.
     fn report_gap(&mut self) -> io::Result<()> {
         if self.is_deleted {
             return Ok(());
@@ -105,7 +105,7 @@ impl<W: AuditSink> AuditWriter<W> {
             self.write(&mut &b"\n"[..])?;
         }
         if self.unreported > 0 {
-            self.write_marker(&format!("\"op\":\"AuditLost\",\"records\":{}", self.unreported))?;
+            self.write_notice(&format!("\"op\":\"AuditLost\",\"records\":{}", self.unreported))?;
             self.unreported = 0;
         }
         Ok(())

@@ -13,8 +13,8 @@ pub struct DbStatus {
     pub index: AtomicU64,
     /// When the file was last known to be current, in milliseconds since the epoch.
     pub current_at_ms: AtomicU64,
-    /// Whether the file is a marker database instead of a copy of the store.
-    pub is_marker: AtomicBool,
+    /// Whether the file is a placeholder instead of a copy of the store.
+    pub is_placeholder: AtomicBool,
 }
 
 impl DbStatus {
@@ -28,7 +28,7 @@ impl DbStatus {
     }
 
     /// Returns true if `member/snap/db` is only a placeholder instead of a copy of the store.
-    pub fn is_marker(&self) -> bool {
-        self.is_marker.load(Relaxed)
+    pub fn is_placeholder(&self) -> bool {
+        self.is_placeholder.load(Relaxed)
     }
 }

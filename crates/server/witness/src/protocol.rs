@@ -8,7 +8,7 @@
 //! | `DELETE`, optionally with a condition | 204, also if the record is missing; 412 |
 //! | `GET /health` | 200 |
 //!
-//! Only responses about a record have the [`MARKER`] header, so a client can distinguish them from
+//! Only responses about a record have the [`WITNESS_HEADER`], so a client can distinguish them from
 //! the responses of another web server or a proxy.
 
 use http::HeaderName;
@@ -18,7 +18,7 @@ pub const VALUE_BYTES_MAX: usize = 4096;
 pub(crate) const NAME_BYTES_MAX: usize = 64;
 
 pub(crate) const RECORDS_PATH: &str = "/v1/records/";
-pub(crate) const MARKER: HeaderName = HeaderName::from_static("x-quoin-witness");
+pub(crate) const WITNESS_HEADER: HeaderName = HeaderName::from_static("x-quoin-witness");
 
 /// Returns whether `name` is a valid record name. Such a name is safe in URLs and file names.
 pub(crate) fn is_name(name: &str) -> bool {

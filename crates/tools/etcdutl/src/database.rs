@@ -64,7 +64,7 @@ pub(crate) fn rewrite(
     sync_name(fs, path)?;
     // An etcd that is waiting for the lock has the old file open. Invalidate that file, so that
     // etcd cannot serve stale data from it.
-    let invalidated = lock.invalidate_if_unlinked(&Origin::marker("Replaced."));
+    let invalidated = lock.invalidate_if_unlinked(&Origin::placeholder("Replaced."));
     invalidated.map_err(|error| failed("write", path, &error))
 }
 

@@ -1,4 +1,4 @@
-//! Decides when `member/snap/db` is refreshed, and when a marker replaces it.
+//! Decides when `member/snap/db` is refreshed, and when a placeholder replaces it.
 //!
 //! A *scheduled* refresh keeps the file within its maximum age. A *prompt* one follows a write at
 //! once, so that a copy of the file is nearly as current as one of etcd's. Even an append scans the
@@ -42,7 +42,7 @@ const START_DELAY_MS: u64 = 10_000;
 const RETRY_MS: u64 = 30_000;
 /// Refreshes start this much early, to allow for the caller's polling interval.
 const MARGIN_MS: u64 = 2_000;
-/// A database smaller than this is never replaced by a marker to free disk space.
+/// A database smaller than this is never replaced by a placeholder to free disk space.
 const RELEASE_BYTES_MIN: u64 = 1 << 20;
 /// The file has no checksums, so a page that the disk has corrupted must not be reused forever.
 const REUSE_MS_MAX: u64 = 24 * 60 * 60 * 1000;
@@ -50,7 +50,7 @@ const REUSE_MS_MAX: u64 = 24 * 60 * 60 * 1000;
 /// Schedules refreshes of `member/snap/db`.
 #[derive(Debug)]
 pub struct RefreshPolicy {
-    /// Maximum staleness of the file. Zero disables the copy and keeps a marker in its place.
+    /// Maximum staleness of the file. Zero disables the copy and keeps a placeholder in its place.
     max_age_ms: u64,
     /// The start of the last successful refresh.
     refreshed_at_ms: Option<u64>,
@@ -106,8 +106,8 @@ pub enum RefreshAction {
     Rewrite,
     /// Write the current state at shutdown, as quickly as possible.
     Finish,
-    /// Write a marker.
-    Mark(MarkerReason),
+    /// Write a placeholder.
+    WritePlaceholder(PlaceholderReason),
 }
 
 /// The result of a refresh.
@@ -121,9 +121,9 @@ pub struct Refreshed {
     pub compact_bytes: u64,
 }
 
-/// The reason for replacing the database with a marker.
+/// The reason for replacing the database with a placeholder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MarkerReason {
+pub enum PlaceholderReason {
     /// The operator disabled the database copy.
     Disabled,
     /// The disk is nearly full.
@@ -135,8 +135,8 @@ pub enum MarkerReason {
     Pending,
 }
 
-impl MarkerReason {
-    /// Returns the explanation that is written into the marker and logged.
+impl PlaceholderReason {
+    /// Returns the explanation that is written into the placeholder and logged.
     #[must_use]
     pub fn text(self) -> &'static str {
         match self {
@@ -151,11 +151,11 @@ impl MarkerReason {
 impl RefreshAction {
     /// Returns true if the action must leave space for a second copy of the database.
     ///
-    /// A running member that replaces a [marker](crate::etcd_db) must, or it could soon have to
-    /// restore the marker.
+    /// A running member that replaces a [placeholder](crate::etcd_db) must, or it could soon have
+    /// to restore the placeholder.
     #[must_use]
     pub fn needs_spare_space(self, facts: &RefreshInputs) -> bool {
-        facts.origin == Some(Origin::Marker) && self != Self::Finish
+        facts.origin == Some(Origin::Placeholder) && self != Self::Finish
     }
 }
 
@@ -179,7 +179,7 @@ impl RefreshPolicy {
     pub const BYTES_PER_MS: u64 = 50_000;
 
     /// Creates the schedule for a member that starts at cluster version `version`. A maximum age of
-    /// zero keeps a marker in place of the database.
+    /// zero keeps a placeholder in place of the database.
     #[must_use]
     pub fn new(max_age_ms: u64, version: Option<ClusterVersion>) -> Self {
         Self {
@@ -285,13 +285,13 @@ impl RefreshPolicy {
     /// Returns the action after `failed` did not fit on the disk. A database that cannot be
     /// refreshed would pass for a recent one, but an append may still fit where a rewrite does not.
     ///
-    /// `Mark` replaces the stale database with a marker.
+    /// `WritePlaceholder` replaces the stale database.
     #[must_use]
     pub fn decide_without_space(failed: RefreshAction, facts: &RefreshInputs) -> RefreshAction {
-        if failed == RefreshAction::Rewrite || facts.origin == Some(Origin::Marker) {
+        if failed == RefreshAction::Rewrite || facts.origin == Some(Origin::Placeholder) {
             RefreshAction::Keep
         } else {
-            RefreshAction::Mark(MarkerReason::NoSpace)
+            RefreshAction::WritePlaceholder(PlaceholderReason::NoSpace)
         }
     }
 
@@ -301,19 +301,19 @@ impl RefreshPolicy {
         self.reuse_until_ms = 0;
     }
 
-    /// Returns `write`, unless `member/snap/db` must be a [marker](crate::etcd_db). That is so if
-    /// the copy is disabled, the member is being rebuilt, or the file is unreadable.
+    /// Returns `write`, unless `member/snap/db` must be a [placeholder](crate::etcd_db). That is so
+    /// if the copy is disabled, the member is being rebuilt, or the file is unreadable.
     fn unless_marked(&self, facts: &RefreshInputs, write: RefreshAction) -> RefreshAction {
-        let mark = |reason| match facts.origin {
-            Some(Origin::Marker) => RefreshAction::Keep,
-            Some(Origin::Copy(_) | Origin::Other) | None => RefreshAction::Mark(reason),
+        let placeholder = |reason| match facts.origin {
+            Some(Origin::Placeholder) => RefreshAction::Keep,
+            Some(Origin::Copy(_) | Origin::Other) | None => RefreshAction::WritePlaceholder(reason),
         };
         if self.max_age_ms == 0 {
-            mark(MarkerReason::Disabled)
+            placeholder(PlaceholderReason::Disabled)
         } else if facts.is_rebuilding {
-            mark(MarkerReason::Rebuilding)
+            placeholder(PlaceholderReason::Rebuilding)
         } else if facts.origin.is_none() {
-            mark(MarkerReason::Pending)
+            placeholder(PlaceholderReason::Pending)
         } else {
             write
         }
@@ -417,8 +417,8 @@ pub fn has_space(space: &Space, written: u64, total: u64, needs_spare_space: boo
     }
 }
 
-/// Returns true if a database of `bytes` bytes must be replaced by a marker, to leave space for the
-/// WAL and checkpoints.
+/// Returns true if a database of `bytes` bytes must be replaced by a placeholder, to leave space
+/// for the WAL and checkpoints.
 #[must_use]
 pub fn should_release(space: &Space, bytes: u64) -> bool {
     bytes >= RELEASE_BYTES_MIN && space.must_give_way()

@@ -198,7 +198,7 @@ impl EtcdDb {
         let db = Db::open(self.fs.as_ref(), &self.path()).ok()?;
         match Origin::of(db.file().as_ref()).ok()? {
             Origin::Copy(stamp) if self.has_one_link() => Some((db, stamp)),
-            Origin::Copy(_) | Origin::Marker | Origin::Other => None,
+            Origin::Copy(_) | Origin::Placeholder | Origin::Other => None,
         }
     }
 

@@ -43,10 +43,10 @@ fn refresh(db: &mut EtcdDb, index: u64) -> Result<Refreshed, EtcdDbError> {
     db.refresh(&view_at(index), 1, &mut |_| Ok(()))
 }
 
-/// Verifies the database contents and returns its index, or `None` for a marker.
+/// Verifies the database contents and returns its index, or `None` for a placeholder.
 fn checked_index(db: &EtcdDb) -> Option<u64> {
     match db.origin().expect("the file exists") {
-        Origin::Marker => None,
+        Origin::Placeholder => None,
         Origin::Copy(stamp) => {
             let import = DbImport::read(db.fs().as_ref(), &db.path()).unwrap();
             assert_eq!(import.index(), stamp.index);
@@ -56,12 +56,12 @@ fn checked_index(db: &EtcdDb) -> Option<u64> {
             }
             Some(stamp.index)
         }
-        Origin::Other => panic!("the file is neither a copy nor a marker"),
+        Origin::Other => panic!("the file is neither a copy nor a placeholder"),
     }
 }
 
 #[test]
-fn crash_leaves_complete_database_or_marker() {
+fn crash_leaves_complete_database_or_placeholder() {
     let states = [Some(0), Some(10), Some(18), None];
     for limit in 0..200 {
         let fs = new_fs();
@@ -73,7 +73,7 @@ fn crash_leaves_complete_database_or_marker() {
                 refresh(&mut db, index)?;
                 done += 1;
             }
-            db.mark(MarkerReason::Disabled).map(|()| done += 1)
+            db.write_placeholder(PlaceholderReason::Disabled).map(|()| done += 1)
         };
         let is_complete = run().is_ok();
         for mode in [CrashMode::KeepSynced, CrashMode::KeepAll, CrashMode::Subset { seed: limit }] {
@@ -99,7 +99,7 @@ fn lock_survives_every_replacement() {
     assert!(is_locked());
     refresh(&mut db, 10).unwrap();
     assert!(is_locked());
-    db.mark(MarkerReason::NoSpace).unwrap();
+    db.write_placeholder(PlaceholderReason::NoSpace).unwrap();
     assert!(is_locked());
     drop(db);
     assert!(!is_locked());
@@ -117,13 +117,13 @@ fn canceled_refresh_keeps_old_database() {
 
 /// An empty database would be mistaken for the member's data.
 #[test]
-fn existing_member_without_database_gets_marker() {
+fn existing_member_without_database_gets_placeholder() {
     let fs = handle(&new_fs());
     fs.create_dir_all(&dir().store()).unwrap();
     let mut db = EtcdDb::lock(&fs, &dir()).unwrap();
     assert_eq!(db.origin(), None);
     db.recovered().unwrap();
-    assert_eq!(db.origin(), Some(Origin::Marker));
+    assert_eq!(db.origin(), Some(Origin::Placeholder));
 }
 
 /// Simulates the first startup after an upgrade, with no database file and a full disk.
@@ -217,18 +217,24 @@ fn refresh_meets_max_age_within_five_percent_duty_cycle() {
 #[test]
 fn file_state_determines_urgency() {
     let mut policy = RefreshPolicy::new(TEN_MINUTES, None);
-    let (marker, version) = (Some(Origin::Marker), "3.7.0".parse().ok());
+    let (placeholder, version) = (Some(Origin::Placeholder), "3.7.0".parse().ok());
     for (facts, action) in [
         (behind(), RefreshAction::Keep),
         (RefreshInputs { origin: Some(Origin::Other), ..behind() }, RefreshAction::Refresh),
-        (RefreshInputs { origin: marker, ..behind() }, RefreshAction::Refresh),
+        (RefreshInputs { origin: placeholder, ..behind() }, RefreshAction::Refresh),
         (RefreshInputs { version, ..behind() }, RefreshAction::Refresh),
-        (RefreshInputs { origin: None, ..behind() }, RefreshAction::Mark(MarkerReason::Pending)),
+        (
+            RefreshInputs { origin: None, ..behind() },
+            RefreshAction::WritePlaceholder(PlaceholderReason::Pending),
+        ),
         (
             RefreshInputs { is_rebuilding: true, ..behind() },
-            RefreshAction::Mark(MarkerReason::Rebuilding),
+            RefreshAction::WritePlaceholder(PlaceholderReason::Rebuilding),
         ),
-        (RefreshInputs { is_rebuilding: true, origin: marker, ..behind() }, RefreshAction::Keep),
+        (
+            RefreshInputs { is_rebuilding: true, origin: placeholder, ..behind() },
+            RefreshAction::Keep,
+        ),
     ] {
         assert_eq!(policy.decide(0, &facts), action, "{facts:?}");
     }
@@ -241,7 +247,7 @@ fn file_state_determines_urgency() {
     );
     assert_eq!(
         RefreshPolicy::new(0, None).decide(0, &behind()),
-        RefreshAction::Mark(MarkerReason::Disabled)
+        RefreshAction::WritePlaceholder(PlaceholderReason::Disabled)
     );
     policy.failed(RefreshAction::Refresh, 0, 0);
     assert_eq!(policy.decide(29_000, &behind()), RefreshAction::Keep);

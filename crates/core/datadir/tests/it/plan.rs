@@ -68,7 +68,7 @@ fn overview(random: &mut Rng) -> Overview {
         has_store,
         has_segments: has_store && random.bool(),
         store_owner: pick(random, &[None, Some(METADATA), Some(METADATA), Some(other_member)]),
-        origin: pick(random, &[None, Some(Origin::Marker), Some(Origin::Other), Some(copy)]),
+        origin: pick(random, &[None, Some(Origin::Placeholder), Some(Origin::Other), Some(copy)]),
     }
 }
 

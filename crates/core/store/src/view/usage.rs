@@ -143,7 +143,7 @@ impl UsageAccumulator<'_> {
             if other_bytes == 0 {
                 self.usage.history_bytes += located.bytes as u64;
             } else {
-                // Saturate, because the marker record of a revision bump is empty regardless of its
+                // Saturate, because the record of a revision bump is empty regardless of its
                 // index entry.
                 let field_bytes = located.bytes.saturating_sub(other_bytes as usize);
                 self.usage.value_bytes += record::value_length(field_bytes) as u64;

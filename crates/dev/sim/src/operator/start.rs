@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quoin_datadir::etcd_db::{EtcdDb, EtcdDbError, MarkerReason};
+use quoin_datadir::etcd_db::{EtcdDb, EtcdDbError, PlaceholderReason};
 use quoin_datadir::{Bootstrap, Marker, OtherMembers, RecoverError};
 use quoin_node::recover::recover_with;
 use quoin_node::standing::{Arbiter, Standing};
@@ -54,7 +54,7 @@ impl OperatorRun {
         let machine = self.machine(id);
         let Some(process) = machine.process.as_mut().filter(|_| is_due) else { return };
         if machine.is_rebuilding {
-            process.database.mark(MarkerReason::Rebuilding).expect(DISK_WORKS);
+            process.database.write_placeholder(PlaceholderReason::Rebuilding).expect(DISK_WORKS);
         } else if let Err(error) = process.database.refresh(view, now_ms, &mut |_| Ok(())) {
             // A member with corrupt values cannot export its state, and keeps the old copy.
             let is_expected = machine.is_corrupt || matches!(error, EtcdDbError::Canceled);
@@ -227,9 +227,9 @@ impl RecoveredProcess {
         DirectoryImage::read(&self.process.disk, DATA_ROOT)
     }
 
-    /// Replaces `member/snap/db` with a marker, as the server does when the copy is disabled.
+    /// Replaces `member/snap/db` with a placeholder, as the server does when the copy is disabled.
     pub(super) fn mark_database(&mut self) {
-        self.process.database.mark(MarkerReason::Disabled).expect(DISK_WORKS);
+        self.process.database.write_placeholder(PlaceholderReason::Disabled).expect(DISK_WORKS);
     }
 
     /// Checks that the state, and the log up to `commit`, match `history`.

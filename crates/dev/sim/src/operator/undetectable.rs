@@ -34,7 +34,7 @@ impl DirectoryEdit {
         let has_copy = || match self.origin() {
             Some(Origin::Copy(stamp)) => stamp.index > 0,
             Some(Origin::Other) => true,
-            Some(Origin::Marker) | None => false,
+            Some(Origin::Placeholder) | None => false,
         };
         !self.edited.contents().any(|(path, _)| holds_data(path)) && !has_copy()
     }

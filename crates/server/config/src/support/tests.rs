@@ -266,7 +266,7 @@ const EFFECTS: &[(&str, &str, &str)] = &[
         "full_store_rejects_growth_until_compacted_and_disarmed",
     ),
     ("scrub-interval", "tests/black_box/damage.rs", "scrub_detects_corruption_in_unread_data"),
-    ("snap-db-max-age", "tests/black_box/etcd_db.rs", "every_reader_rejects_the_marker"),
+    ("snap-db-max-age", "tests/black_box/etcd_db.rs", "every_reader_rejects_the_placeholder"),
     (
         "peer-verify-sender",
         "tests/black_box/peer_tls.rs",

@@ -21,8 +21,8 @@ use quoin_cluster::wall_clock::now_ms;
 use quoin_critical_task::{AbortOnPanic, spawn_thread};
 use quoin_datadir::budget::{Budget, Writer};
 use quoin_datadir::etcd_db::{
-    self, EtcdDb, EtcdDbError, MarkerReason, Origin, RefreshAction, RefreshInputs, RefreshPolicy,
-    RefreshProgress, Refreshed,
+    self, EtcdDb, EtcdDbError, Origin, PlaceholderReason, RefreshAction, RefreshInputs,
+    RefreshPolicy, RefreshProgress, Refreshed,
 };
 use quoin_datadir::{DataDir, Rebuild};
 use quoin_frontend::db_status::DbStatus;
@@ -89,10 +89,11 @@ impl DbRefresher {
         }
         status.current_at_ms.store(current_at_ms, Relaxed);
 
-        // Write a required marker synchronously, because the member is about to serve requests.
+        // Write a required placeholder synchronously, because the member is about to serve
+        // requests.
         let (_, facts) = worker.observe();
-        if let RefreshAction::Mark(reason) = worker.policy.decide(0, &facts) {
-            worker.mark(reason);
+        if let RefreshAction::WritePlaceholder(reason) = worker.policy.decide(0, &facts) {
+            worker.write_placeholder(reason);
         }
 
         let (running, stopped) = mpsc::channel();
@@ -219,7 +220,7 @@ impl RefreshWorker {
         self.perform(action, &view, &facts, &mut |_| Instant::now() < deadline);
 
         let (_, facts) = self.observe();
-        facts.is_current() || facts.origin == Some(Origin::Marker)
+        facts.is_current() || facts.origin == Some(Origin::Placeholder)
     }
 
     /// Samples the member's view and the file's state, and updates the shared status.
@@ -240,10 +241,10 @@ impl RefreshWorker {
 
         let index = match facts.origin {
             Some(Origin::Copy(stamp)) => stamp.index,
-            Some(Origin::Marker | Origin::Other) | None => u64::MAX,
+            Some(Origin::Placeholder | Origin::Other) | None => u64::MAX,
         };
         self.status.index.store(index, Relaxed);
-        self.status.is_marker.store(facts.origin == Some(Origin::Marker), Relaxed);
+        self.status.is_placeholder.store(facts.origin == Some(Origin::Placeholder), Relaxed);
         if facts.is_current() {
             self.status.current_at_ms.store(at_ms, Relaxed);
         }
@@ -261,7 +262,7 @@ impl RefreshWorker {
     ) {
         match action {
             RefreshAction::Keep => {}
-            RefreshAction::Mark(reason) => self.mark(reason),
+            RefreshAction::WritePlaceholder(reason) => self.write_placeholder(reason),
             RefreshAction::Refresh | RefreshAction::Rewrite | RefreshAction::Finish => {
                 self.refresh(action, view, facts, wait)
             }
@@ -278,7 +279,7 @@ impl RefreshWorker {
         let started = Instant::now();
         let started_ms = self.elapsed_ms();
         let at_ms = now_ms();
-        let was_marker = facts.origin == Some(Origin::Marker);
+        let was_placeholder = facts.origin == Some(Origin::Placeholder);
         let needs_spare_space = action.needs_spare_space(facts);
 
         let budget = &self.budget;
@@ -310,8 +311,10 @@ impl RefreshWorker {
             Err(error) => {
                 self.policy.failed(action, self.elapsed_ms(), busy_ms);
                 match (error, RefreshPolicy::decide_without_space(action, facts)) {
-                    (EtcdDbError::NoSpace, RefreshAction::Mark(reason)) => self.mark(reason),
-                    (EtcdDbError::NoSpace, _) if was_marker => {}
+                    (EtcdDbError::NoSpace, RefreshAction::WritePlaceholder(reason)) => {
+                        self.write_placeholder(reason)
+                    }
+                    (EtcdDbError::NoSpace, _) if was_placeholder => {}
                     // Keep the old database, because it may hold the only intact copy of a record.
                     (error, _) => self.report(Err(error)),
                 }
@@ -349,21 +352,21 @@ impl RefreshWorker {
             "written-bytes" => outcome.written_bytes, "took" => took);
     }
 
-    /// Replaces the file with a marker if the store needs its disk space.
+    /// Replaces the file with a placeholder if the store needs its disk space.
     fn release_space(&mut self) {
         if etcd_db::should_release(&self.budget.store_space(), self.db.bytes()) {
-            self.mark(MarkerReason::NoSpace);
+            self.write_placeholder(PlaceholderReason::NoSpace);
         }
     }
 
-    /// Replaces the file with a marker.
-    fn mark(&mut self, reason: MarkerReason) {
-        let marked = self.db.mark(reason);
+    /// Replaces the file with a placeholder.
+    fn write_placeholder(&mut self, reason: PlaceholderReason) {
+        let written = self.db.write_placeholder(reason);
         self.observe();
-        if marked.is_ok() {
+        if written.is_ok() {
             log::warn!("replaced member/snap/db with a marker", "reason" => reason.text());
         }
-        self.report(marked);
+        self.report(written);
     }
 
     /// See [`etcd_db::guard_version`].

@@ -18,7 +18,7 @@ use quoin_peer::Dialer;
 use quoin_s3::with_cause;
 
 use super::Version;
-use crate::protocol::{MARKER, RECORDS_PATH, VALUE_BYTES_MAX};
+use crate::protocol::{RECORDS_PATH, VALUE_BYTES_MAX, WITNESS_HEADER};
 
 const IDLE_CONNECTIONS_MAX: usize = 2;
 /// Shorter than the server's idle timeout, so that the server does not close a connection while a
@@ -94,7 +94,7 @@ impl RemoteClient {
         let mut sender = self.connection().await?;
         let response = sender.send_request(request).await.map_err(|error| with_cause(&error))?;
         let (head, body) = response.into_parts();
-        if !head.headers.contains_key(MARKER) {
+        if !head.headers.contains_key(WITNESS_HEADER) {
             return Err(format!("the response ({}) is not from `etcd witness`", head.status));
         }
         let body = Limited::new(body, VALUE_BYTES_MAX).collect().await;

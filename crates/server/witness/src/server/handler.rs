@@ -11,7 +11,7 @@ use hyper::body::Incoming;
 use quoin_log as log;
 
 use super::files::{RecordFiles, RecordFilesError};
-use crate::protocol::{MARKER, RECORDS_PATH, VALUE_BYTES_MAX, is_name};
+use crate::protocol::{RECORDS_PATH, VALUE_BYTES_MAX, WITNESS_HEADER, is_name};
 
 type WitnessResponse = Response<Full<Bytes>>;
 
@@ -38,7 +38,7 @@ pub(super) async fn respond(
             result.unwrap_or_else(|error| failed(name, &error))
         }
     };
-    response.headers_mut().insert(MARKER, HeaderValue::from_static("1"));
+    response.headers_mut().insert(WITNESS_HEADER, HeaderValue::from_static("1"));
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
 }

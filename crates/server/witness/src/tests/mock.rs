@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use quoin_peer::Dialer;
 use tokio::net::TcpListener;
 
-use crate::protocol::MARKER;
+use crate::protocol::WITNESS_HEADER;
 use crate::{Error, Store};
 
 const NO_SUCH_KEY: &str = "<Error><Code>NoSuchKey</Code></Error>";
@@ -34,7 +34,7 @@ enum MockFlaw {
     WantsUnquoted,
     /// Rejects every quoted `If-Match`, and ignores any other.
     IgnoresUnquoted,
-    /// Responds to every request with this status and body, and without the marker.
+    /// Responds to every request with this status and body, and without the witness header.
     Fails(u16, &'static str),
 }
 
@@ -64,7 +64,7 @@ impl MockStore {
                 (204, Bytes::new())
             }
         };
-        let response = Response::builder().status(status).header(MARKER, "1");
+        let response = Response::builder().status(status).header(WITNESS_HEADER, "1");
         let response = response.header("last-modified", "Thu, 01 Jan 2026 00:00:00 GMT");
         response.header("etag", self.etag()).body(body.into()).unwrap()
     }

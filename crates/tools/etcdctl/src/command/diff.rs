@@ -122,7 +122,7 @@ impl Difference {
         self.old.as_ref().or(self.new.as_ref()).map_or(&[], |pair| &pair.key)
     }
 
-    /// Returns the marker for text output and the name for JSON output.
+    /// Returns the symbol for text output and the name for JSON output.
     fn kind(&self) -> (&'static str, &'static str) {
         match (&self.old, &self.new) {
             (None, _) => ("+", "added"),

@@ -124,7 +124,7 @@ fn checkpoint_text(checkpoint: &CheckpointFacts) -> String {
 fn database_text(inventory: &Inventory) -> Option<String> {
     let Overview { origin, .. } = inventory.overview;
     let kind = match origin? {
-        Origin::Marker => return Some("a placeholder without data".to_owned()),
+        Origin::Placeholder => return Some("a placeholder without data".to_owned()),
         Origin::Copy(_) => "quoin's copy",
         Origin::Other => "etcd's database",
     };

@@ -159,9 +159,11 @@ impl Restore {
     /// Verifies the snapshot's checksum and loads its state.
     fn load(&self, fs: &dyn FileSystem) -> Result<Store, String> {
         match Origin::read(fs, &self.snapshot) {
-            // Open a marker file to get the error that explains it. The hash check would
+            // Open a placeholder to get the error that explains it. The hash check would
             // misleadingly suggest `--skip-hash-check`.
-            Ok(Origin::Marker) => drop(Db::open(fs, &self.snapshot).map_err(|it| it.to_string())?),
+            Ok(Origin::Placeholder) => {
+                drop(Db::open(fs, &self.snapshot).map_err(|it| it.to_string())?)
+            }
             Ok(Origin::Copy(stamp)) => {
                 warn!("restoring a copy of member/snap/db, which may lack recent writes",
                     "written" => Timestamp::from_unix_ms(stamp.written_ms).to_string());

@@ -233,12 +233,12 @@ fn defragmentation_replaces_a_file_without_appends_once() {
 
 #[test]
 fn only_a_failed_refresh_marks_the_database_for_lack_of_space() {
-    use RefreshAction::{Keep, Mark, Refresh, Rewrite};
-    let marker = RefreshInputs { origin: Some(Origin::Marker), ..behind() };
+    use RefreshAction::{Keep, Refresh, Rewrite, WritePlaceholder};
+    let placeholder = RefreshInputs { origin: Some(Origin::Placeholder), ..behind() };
     let after = RefreshPolicy::decide_without_space;
 
-    assert_eq!(after(Refresh, &behind()), Mark(MarkerReason::NoSpace));
-    assert_eq!(after(Refresh, &marker), Keep);
+    assert_eq!(after(Refresh, &behind()), WritePlaceholder(PlaceholderReason::NoSpace));
+    assert_eq!(after(Refresh, &placeholder), Keep);
     assert_eq!(after(Rewrite, &behind()), Keep);
 }
 
@@ -347,13 +347,13 @@ fn database_above_the_quota_is_not_rewritten_for_each_change() {
 }
 
 #[test]
-fn stop_replaces_a_marker_without_space_for_a_second_copy() {
-    let marker = RefreshInputs { origin: Some(Origin::Marker), ..behind() };
+fn stop_replaces_a_placeholder_without_space_for_a_second_copy() {
+    let placeholder = RefreshInputs { origin: Some(Origin::Placeholder), ..behind() };
     let policy = RefreshPolicy::new(TEN_MINUTES, None);
 
-    assert!(policy.decide(0, &marker).needs_spare_space(&marker));
-    assert_eq!(policy.decide_at_stop(0, &marker), RefreshAction::Finish);
-    assert!(!RefreshAction::Finish.needs_spare_space(&marker));
+    assert!(policy.decide(0, &placeholder).needs_spare_space(&placeholder));
+    assert_eq!(policy.decide_at_stop(0, &placeholder), RefreshAction::Finish);
+    assert!(!RefreshAction::Finish.needs_spare_space(&placeholder));
 }
 
 #[test]
