@@ -29,10 +29,10 @@ const WATCHERS_AHEAD: i64 = 2;
 /// Number of preceding requests to include in a mismatch report.
 const SHOWN: usize = 5;
 /// The oldest tested etcd version that sends a progress notification only when all watchers are
-/// synced.
+/// current.
 const PROGRESS_IN_ORDER: Version = Version { major: 3, minor: 5 };
 /// Time for an older etcd to sync its watchers, which it does every 100 ms. A compaction would
-/// cancel an unsynced watcher, even one without pending events.
+/// cancel a lagging watcher, even one without pending events.
 const WATCH_SYNC_DELAY: Duration = Duration::from_millis(500);
 
 /// Time for etcd to commit a change to its backend, which it does every 100 ms.
@@ -185,7 +185,7 @@ impl Run {
         Ok(())
     }
 
-    /// Opens watchers on both servers, waits until they are synced, and compares their events.
+    /// Opens watchers on both servers, waits until they are current, and compares their events.
     async fn open_watchers(&mut self) -> Result<Watchers, String> {
         let first = self.generator.watch();
         let reference = Watching::open(self.reference.streams.clone(), first.clone()).await?;

@@ -164,7 +164,7 @@ async fn future_revision_watch_does_not_starve_other_watches() {
 /// response, or it would drop all later progress requests on the stream.
 #[tokio::test]
 async fn ignored_progress_request_does_not_block_later_ones() {
-    // etcd 3.4 responds immediately, even if its watchers are not synced.
+    // etcd 3.4 responds immediately, even if its watchers are not current.
     let reference = programs::reference_etcd();
     let program = if is_old(&reference) { programs::subject_etcd() } else { reference };
     let cluster = Cluster::start(&program, 1, "grpc-proxy-progress");

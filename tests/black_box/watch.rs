@@ -187,7 +187,7 @@ impl WatchRecorder {
         self.expect("the name of a compacted watcher", 2, 3).await;
         self.compact(9).await;
         self.put("x", "3").await;
-        self.expect("synced watchers survive compaction", 2, 4).await;
+        self.expect("current watchers survive compaction", 2, 4).await;
         let previous =
             WatchCreateRequest { start_revision: 9, prev_kv: true, ..watch_request("x") };
         self.open(previous).await;

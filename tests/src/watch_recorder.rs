@@ -78,7 +78,7 @@ impl Watching {
         Ok(())
     }
 
-    /// Waits for a progress notification, which means that all watchers are synced, or until the
+    /// Waits for a progress notification, which means that all watchers are current, or until the
     /// stream is quiet for a while. etcd never sends one on a stream where a compaction canceled a
     /// watcher.
     ///

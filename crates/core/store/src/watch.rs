@@ -3,14 +3,14 @@
 //! A [`WatchHub`] is a state machine with no threads, clock or sockets. Its owner passes it each
 //! new view ([`WatchHub::publish`]) and each client request ([`WatchHub::request`]), and takes each
 //! stream's encoded responses ([`WatchHub::take`]). Work is done in bounded steps called *slices*:
-//! [`WatchHub::dispatch`] serves the synced watchers, and [`WatchHub::catch_up`] serves the
-//! unsynced watchers of one stream.
+//! [`WatchHub::dispatch`] serves the current watchers, and [`WatchHub::catch_up`] serves the
+//! lagging watchers of one stream.
 //!
-//! A watcher is *synced* if it has processed every event up to the published revision. It is
-//! *unsynced* if it started at a past revision or its stream's queue was full. New events are
-//! dispatched to the synced watchers of all streams together. Unsynced watchers read their events
+//! A watcher is *current* if it has processed every event up to the published revision. It is
+//! *lagging* if it started at a past revision or its stream's queue was full. New events are
+//! dispatched to the current watchers of all streams together. Lagging watchers read their events
 //! from the history as fast as their own client consumes responses, so no other watcher waits
-//! for that client.
+//! for that client. etcd calls the two states synced and unsynced.
 //!
 //! Invariants:
 //! - A watcher receives its events in order, exactly once and without gaps. If an event is
@@ -25,8 +25,8 @@
 //!
 //! Submodules, in reading order:
 //! - `watcher`, `request`: watcher state and client requests.
-//! - `dispatch`, `catch_up`: delivery to synced and to unsynced watchers.
-//! - `backlog`: finding the past events of unsynced watchers in the index.
+//! - `dispatch`, `catch_up`: delivery to current and to lagging watchers.
+//! - `backlog`: finding the past events of lagging watchers in the index.
 //! - `large_revision`: revisions that need more than one slice.
 //! - `stream`: progress notifications and cancellation.
 //! - `recipients`, `matcher`, `intervals`: finding the watchers of an event.
@@ -70,7 +70,7 @@ pub use watcher::WatchStreamId;
 use watcher::WatcherState;
 
 /// Maximum number of views queued for dispatch. Only the newest view and those from just before a
-/// compaction are kept. Beyond this limit, synced watchers may be canceled as compacted.
+/// compaction are kept. Beyond this limit, current watchers may be canceled as compacted.
 const VIEWS_MAX: usize = 16;
 
 /// Configuration of a `WatchHub`.
@@ -96,11 +96,11 @@ pub struct WatchLimits {
     pub watchers: usize,
     /// Maximum number of watchers on one stream.
     pub stream_watchers: usize,
-    /// Maximum bytes queued on one stream before its watchers become unsynced.
+    /// Maximum bytes queued on one stream before its watchers start to lag.
     pub stream_bytes: usize,
     /// Bytes that each stream may always queue, even when `hub_bytes` is exhausted.
     pub floor_bytes: usize,
-    /// Maximum bytes queued across all streams. Beyond this, watchers become unsynced on streams
+    /// Maximum bytes queued across all streams. Beyond this, watchers start to lag on streams
     /// that exceed `floor_bytes`.
     pub hub_bytes: usize,
     /// Maximum number of single-revision responses per stream in one slice. Beyond this, several
@@ -155,8 +155,8 @@ pub struct WatchStats {
     pub streams: usize,
     /// Number of watchers across all streams.
     pub watchers: usize,
-    /// Number of unsynced watchers, which are behind the published revision.
-    pub unsynced: usize,
+    /// Number of lagging watchers, which are behind the published revision.
+    pub lagging: usize,
     /// Bytes queued for clients.
     pub queued_bytes: usize,
     /// Events queued for clients.
@@ -172,11 +172,11 @@ pub struct WatchHub {
     encoder: ResponseEncoder,
     /// Views awaiting dispatch, oldest first. The newest is kept while any stream is open.
     views: VecDeque<View>,
-    /// Events up to this revision have been dispatched to all synced watchers.
+    /// Events up to this revision have been dispatched to all current watchers.
     published: i64,
     /// The revision after `published`, while it is being dispatched over several slices.
     large_revision: Option<LargeRevision>,
-    synced: Matcher,
+    current: Matcher,
     watchers: Slab<WatcherState>,
     streams: Slab<WatchStreamState>,
     /// Total queued bytes that belong to a single stream.
@@ -200,7 +200,7 @@ impl WatchHub {
             views: VecDeque::new(),
             published: 0,
             large_revision: None,
-            synced: Matcher::new(options.seed),
+            current: Matcher::new(options.seed),
             watchers: Slab::default(),
             streams: Slab::default(),
             own_queued: 0,
@@ -230,7 +230,7 @@ impl WatchHub {
         }
 
         let Some(last) = self.views.back_mut() else {
-            // First view: new watchers either start after it, or read earlier events as unsynced
+            // First view: new watchers either start after it, or read earlier events as lagging
             // watchers.
             self.published = self.published.max(view.revision());
             self.views.push_back(view);
@@ -339,7 +339,7 @@ impl WatchHub {
         WatchStats {
             streams: self.streams.len(),
             watchers: self.watchers.len(),
-            unsynced: self.streams.iter().map(|stream| stream.unsynced.slots.len()).sum(),
+            lagging: self.streams.iter().map(|stream| stream.lagging.slots.len()).sum(),
             queued_bytes: self.queued(),
             queued_events: self.streams.iter().map(|stream| stream.queue.events()).sum(),
             taken_events: self.taken_events,

@@ -74,7 +74,7 @@ fn sample(
     figures.add("put p99 during catch-up, ms", during.quantile_ms(990));
     figures.add("failed puts", (history.failed() + alone.failed() + during.failed()) as f64);
     figures.add("events/s", events / outcome.elapsed.as_secs_f64());
-    // From 100% on, the watchers were synced for part of the sample, and the history is too short.
+    // From 100% on, the watchers were current for part of the sample, and the history is too short.
     let backlog = (history.succeeded() + alone.succeeded()) * (streams * watchers) as u64;
     figures.add("backlog delivered, %", 100.0 * events / backlog as f64);
     Ok(())

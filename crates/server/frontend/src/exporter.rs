@@ -147,7 +147,7 @@ impl Exporter {
             let one = shard.stats();
             all.streams += one.streams;
             all.watchers += one.watchers;
-            all.unsynced += one.unsynced;
+            all.lagging += one.lagging;
             all.queued_bytes += one.queued_bytes;
             all.queued_events += one.queued_events;
             all.taken_events += one.taken_events;

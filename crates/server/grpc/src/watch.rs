@@ -4,7 +4,7 @@
 //! a hub for that thread's streams, and a task that publishes new views to the hub.
 //!
 //! A stream is an HTTP body that reads watch requests and yields the hub's encoded responses. It
-//! also drives the catch-up of its own unsynced watchers. The body is polled only while the
+//! also drives the catch-up of its own lagging watchers. The body is polled only while the
 //! client's HTTP/2 window is open, so the hub's limits bound the memory used by a client that stops
 //! reading.
 

@@ -297,7 +297,7 @@ pub(super) fn watchers(observed: &Observed) -> Vec<Finding> {
     const SLOW: &str = "etcd_debugging_mvcc_slow_watcher_total";
     const WAITING: &str = "etcd_debugging_mvcc_pending_events_total";
     let behind = observed.responding().filter_map(|(member, _)| {
-        // Use the lower of both samples, because every new watcher is briefly unsynced.
+        // Use the lower of both samples, because every new watcher lags briefly.
         let slow = member.metrics.value(SLOW)?.min(member.before.value(SLOW)?);
         let waiting = member.metrics.value(WAITING).unwrap_or(0.0);
         let title = member.title();

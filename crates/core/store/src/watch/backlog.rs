@@ -1,4 +1,4 @@
-//! Finds the past events of a stream's unsynced watchers in the key index, so that a catch-up does
+//! Finds the past events of a stream's lagging watchers in the key index, so that a catch-up does
 //! not read the changes of other keys.
 //!
 //! The index is ordered by key, so the oldest events are known only after a search has visited
@@ -34,7 +34,7 @@ const DENSE_RECORDS_MAX: usize = 4;
 /// The cost of finding a watcher's first key.
 const WATCHER_STEPS: usize = 32;
 
-/// The oldest events that the unsynced watchers of a stream need, and the search for them.
+/// The oldest events that the lagging watchers of a stream need, and the search for them.
 #[derive(Debug)]
 pub(super) struct Backlog {
     /// The watchers whose search is not complete, each with the last key that it has visited.

@@ -1,4 +1,4 @@
-//! Dispatch: delivers new events to the synced watchers of all streams together.
+//! Dispatch: delivers new events to the current watchers of all streams together.
 
 use quoin_api::error::Error;
 
@@ -18,18 +18,18 @@ use crate::view::View;
 const SCANNED_BYTES_MAX: usize = 1 << 20;
 
 impl WatchHub {
-    /// Delivers one slice (a bounded batch) of new events to the synced watchers. Returns `true` if
-    /// events remain.
+    /// Delivers one slice (a bounded batch) of new events to the current watchers. Returns `true`
+    /// if events remain.
     pub fn dispatch(&mut self) -> bool {
         while let Some(view) = self.views.front().cloned() {
             if self.published < view.revision() {
-                if self.synced.is_empty() {
+                if self.current.is_empty() {
                     self.large_revision = None;
                     self.published = view.revision();
                 } else if self.published.saturating_add(1) < view.compact_revision() {
                     // Undispatched events were compacted because the view queue overflowed.
                     // Catch-up determines which watchers are affected.
-                    self.unsync_all(view.revision());
+                    self.mark_all_lagging(view.revision());
                 } else {
                     self.dispatch_slice(&view);
                 }
@@ -48,7 +48,7 @@ impl WatchHub {
         false
     }
 
-    /// Sends the synced watchers one slice (a bounded batch) of events after `published`: several
+    /// Sends the current watchers one slice (a bounded batch) of events after `published`: several
     /// whole revisions, or part of a "large" revision that exceeds a slice.
     fn dispatch_slice(&mut self, view: &View) {
         if let Some(large) = self.large_revision.take() {
@@ -57,7 +57,7 @@ impl WatchHub {
 
         let from = next_main(self.published);
         let (mut batch, covered) =
-            self.collect(view, from, CollectParams::all(&self.synced, view.revision()));
+            self.collect(view, from, CollectParams::all(&self.current, view.revision()));
         match covered {
             Ok(Covered::UpTo(end)) => {
                 // Streams that would get too many responses get several revisions in each.
@@ -77,7 +77,7 @@ impl WatchHub {
                 self.large_revision = Some(large);
             }
             // The next revision is unreadable. Catch-up cancels only the watchers that need it.
-            Err(_) => self.unsync_all(view.revision()),
+            Err(_) => self.mark_all_lagging(view.revision()),
         }
     }
 
@@ -111,24 +111,24 @@ impl WatchHub {
         batch.take_sorted(|slot| stream_of(slot).due_responses > limit)
     }
 
-    /// Queues deliveries for synced watchers, and marks a watcher as unsynced if its stream's queue
+    /// Queues deliveries for current watchers, and marks a watcher as lagging if its stream's queue
     /// is full.
     fn offer(&mut self, grouping: Grouping, batch: &EventBatch, deliveries: &[WatcherDelivery]) {
         for (slot, deliveries) in by_watcher(deliveries) {
-            // An earlier revision of this batch may have canceled or unsynced the watcher.
-            if self.watchers.get_mut(slot as usize).is_none_or(|watcher| watcher.is_unsynced) {
+            // An earlier revision of this batch may have canceled the watcher, or made it lag.
+            if self.watchers.get_mut(slot as usize).is_none_or(|watcher| watcher.is_lagging) {
                 continue;
             }
             // A full stream must not block the others. Its watcher catches up from the history
             // later.
             if let Err(first_unsent) = self.send(slot, grouping, batch, deliveries) {
-                self.unsync(slot, first_unsent);
+                self.mark_lagging(slot, first_unsent);
             }
         }
     }
 
-    /// Runs one bounded step (a slice) of delivering a revision that exceeds a slice to the synced
-    /// watchers. If it is unreadable, they become unsynced, and catch-up cancels those that need
+    /// Runs one bounded step (a slice) of delivering a revision that exceeds a slice to the current
+    /// watchers. If it is unreadable, they start to lag, and catch-up cancels those that need
     /// it.
     fn dispatch_large(&mut self, mut large: LargeRevision, view: &View) {
         // Skipping a watcher whose stream is full is cheap, so continue within this slice. Bound
@@ -137,20 +137,20 @@ impl WatchHub {
             match self.advance_large(&mut large, view, None) {
                 Ok(SliceOutcome::StreamFull(slot)) => {
                     large.remove(slot);
-                    self.unsync(slot, large.revision);
+                    self.mark_lagging(slot, large.revision);
                 }
                 Ok(SliceOutcome::More) => break,
                 Ok(SliceOutcome::Done) => {
                     self.published = large.revision;
                     return;
                 }
-                Err(_) => return self.unsync_all(view.revision()),
+                Err(_) => return self.mark_all_lagging(view.revision()),
             }
         }
         self.large_revision = Some(large);
     }
 
-    /// Returns the newest revision whose dispatch to synced watchers has started or completed.
+    /// Returns the newest revision whose dispatch to current watchers has started or completed.
     pub(super) fn dispatched(&self) -> i64 {
         self.large_revision.as_ref().map_or(self.published, |large| large.revision)
     }

@@ -148,19 +148,19 @@ impl WatchHub {
     }
 
     /// Runs one slice of a large revision: collects events or, once all are collected, queues them
-    /// for some watchers. Serves the unsynced watchers of the given stream, or the synced watchers
-    /// if `unsynced` is `None`. Fails if the events are unreadable.
+    /// for some watchers. Serves the lagging watchers of the given stream, or the current watchers
+    /// if `lagging` is `None`. Fails if the events are unreadable.
     pub(super) fn advance_large(
         &mut self,
         large: &mut LargeRevision,
         view: &View,
-        unsynced: Option<WatchStreamId>,
+        lagging: Option<WatchStreamId>,
     ) -> Result<SliceOutcome, Error> {
         let Some(next) = large.next else { return Ok(self.send_large(large)) };
 
-        let matcher = match unsynced {
-            Some(id) => &self.streams[id.0].unsynced.matcher,
-            None => &self.synced,
+        let matcher = match lagging {
+            Some(id) => &self.streams[id.0].lagging.matcher,
+            None => &self.current,
         };
         let wanted = CollectParams::all(matcher, large.revision);
         large.next = match self.collect_into(&mut large.batch, view, next, wanted)? {

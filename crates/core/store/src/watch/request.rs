@@ -126,7 +126,7 @@ impl WatchHub {
         // A partly dispatched large revision counts as past, because its set of recipients is
         // fixed. A watcher that starts there catches up from the history.
         let starts_in_past = start > 0 && start <= self.dispatched();
-        let is_unsynced = starts_in_past && has_changed_since(self.newest(), &keys, start);
+        let is_lagging = starts_in_past && has_changed_since(self.newest(), &keys, start);
 
         let limits = &self.options.limits;
         let below_hub_limit = self.watchers.len() < limits.watchers;
@@ -158,7 +158,7 @@ impl WatchHub {
             keys,
             next: if start == 0 { revision.saturating_add(1) } else { start },
             last_due: 0,
-            is_unsynced,
+            is_lagging,
             is_idle: true,
             options: options_of(request),
         };
@@ -167,10 +167,10 @@ impl WatchHub {
             .expect("the number of watchers is limited");
         stream.watchers.insert(watch_id, IdState::Active(slot));
         let watcher = &self.watchers[slot as usize];
-        if watcher.is_unsynced {
-            stream.unsynced.insert(watcher, slot);
+        if watcher.is_lagging {
+            stream.lagging.insert(watcher, slot);
         } else {
-            self.synced.insert(&watcher.keys, slot);
+            self.current.insert(&watcher.keys, slot);
         }
         Ok((watch_id, slot))
     }

@@ -45,13 +45,13 @@ pub(super) struct WatchResponseHead {
 /// How revisions are grouped into responses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Grouping {
-    /// One response per revision, as etcd sends to synced watchers. Clients rely on this: some read
-    /// only the first event of a response, and some expect one response per write.
+    /// One response per revision, as etcd sends to current watchers. Clients rely on this: some
+    /// read only the first event of a response, and some expect one response per write.
     EachRevision,
     /// As many revisions per response as fit. Used when a stream would otherwise get more responses
     /// at once than etcd would buffer for it.
     Burst,
-    /// As many revisions per response as fit, for an unsynced watcher. The watcher has no other
+    /// As many revisions per response as fit, for a lagging watcher. The watcher has no other
     /// events up to the revision `end`, so its last response has that in its header, as in etcd.
     CatchUp { end: i64 },
 }

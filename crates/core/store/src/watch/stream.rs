@@ -23,7 +23,7 @@ pub(super) struct WatchStreamState {
     /// The next watch ID to assign if the client does not choose one.
     pub(super) next_id: i64,
     pub(super) queue: StreamQueue,
-    pub(super) unsynced: Unsynced,
+    pub(super) lagging: LaggingWatchers,
     /// Watchers that start after the published revision, as (start revision, watch ID).
     pub(super) future: BTreeSet<(i64, i64)>,
     /// The current revision at the time of the outstanding progress request, if there is one.
@@ -46,7 +46,7 @@ pub(super) enum IdState {
 
 /// The watchers of a stream that are behind the published revision.
 #[derive(Debug)]
-pub(super) struct Unsynced {
+pub(super) struct LaggingWatchers {
     pub(super) matcher: Matcher,
     pub(super) slots: BTreeSet<WatcherSlot>,
     /// The lowest revision that any of these watchers still needs.
@@ -59,7 +59,7 @@ pub(super) struct Unsynced {
     pub(super) is_dense: bool,
 }
 
-impl Unsynced {
+impl LaggingWatchers {
     /// Adds a watcher that must catch up, and moves the cursor back to its next revision if needed.
     pub(super) fn insert(&mut self, watcher: &WatcherState, slot: WatcherSlot) {
         if self.large.as_ref().is_some_and(|large| watcher.next <= large.revision) {
@@ -100,7 +100,7 @@ impl Unsynced {
 impl WatchHub {
     /// Opens a stream and publishes `view`, which must be the newest view.
     pub fn open(&mut self, view: View) -> WatchStreamId {
-        let unsynced = Unsynced {
+        let lagging = LaggingWatchers {
             matcher: Matcher::new(self.options.seed),
             slots: BTreeSet::new(),
             cursor: i64::MAX,
@@ -112,7 +112,7 @@ impl WatchHub {
             watchers: BTreeMap::new(),
             next_id: 0,
             queue: StreamQueue::default(),
-            unsynced,
+            lagging,
             future: BTreeSet::new(),
             progress_since: None,
             due_responses: 0,
@@ -147,7 +147,7 @@ impl WatchHub {
     }
 
     /// Sends a periodic progress notification to each watcher of the stream that requested them, is
-    /// synced, and has received no events since the previous call.
+    /// current, and has received no events since the previous call.
     pub fn notify_progress(&mut self, id: WatchStreamId) {
         self.start_future_watchers(id);
 
@@ -163,16 +163,16 @@ impl WatchHub {
             let was_idle = std::mem::replace(&mut watcher.is_idle, true);
             let watch_id = watcher.id;
             let next = watcher.next;
-            let is_synced = !watcher.is_unsynced && next <= self.published.saturating_add(1);
+            let is_current = !watcher.is_lagging && next <= self.published.saturating_add(1);
             let has_started = !self.streams[id.0].future.contains(&(next, watch_id));
-            if was_idle && is_synced && has_started && self.has_capacity(id) {
+            if was_idle && is_current && has_started && self.has_capacity(id) {
                 let response = WatchResponse { watch_id, ..WatchResponse::default() };
                 self.send_control(id, self.published, response);
             }
         }
     }
 
-    /// Responds to the outstanding progress requests of all streams that are synced.
+    /// Responds to the outstanding progress requests of all streams that are current.
     pub(super) fn send_waiting_progress(&mut self) {
         let waiting: Vec<WatchStreamId> = self.progress_waiting.iter().copied().collect();
         for id in waiting {
@@ -189,11 +189,11 @@ impl WatchHub {
         let stream = &mut self.streams[id.0];
         let Some(since) = stream.progress_since else { return };
 
-        let is_synced = stream.unsynced.slots.is_empty() && stream.future.is_empty();
+        let is_current = stream.lagging.slots.is_empty() && stream.future.is_empty();
         // While a large revision is being dispatched, some watchers may already have received it.
         // Wait until it completes, so that the reported revision does not go backward.
-        let is_synced = is_synced && self.large_revision.is_none();
-        if is_synced && since <= published && has_capacity {
+        let is_current = is_current && self.large_revision.is_none();
+        if is_current && since <= published && has_capacity {
             stream.progress_since = None;
             self.progress_waiting.remove(&id);
             let response = WatchResponse { watch_id: ALL_WATCHERS, ..WatchResponse::default() };
@@ -238,10 +238,10 @@ impl WatchHub {
         let watcher = self.watchers.remove(slot as usize);
         let stream = &mut self.streams[watcher.stream.0];
         stream.future.remove(&(watcher.next, watcher.id));
-        if watcher.is_unsynced {
-            stream.unsynced.remove(&watcher, slot);
+        if watcher.is_lagging {
+            stream.lagging.remove(&watcher, slot);
         } else {
-            self.synced.remove(&watcher.keys, slot);
+            self.current.remove(&watcher.keys, slot);
             if let Some(large) = &mut self.large_revision {
                 large.remove(slot);
             }

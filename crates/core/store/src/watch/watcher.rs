@@ -13,14 +13,14 @@ pub(super) struct WatcherState {
     /// The client-visible watch ID. Unique only within the stream.
     pub(super) id: i64,
     pub(super) keys: WatchedKeys,
-    /// The lowest revision that may still be sent to this watcher. For a synced watcher, this can
+    /// The lowest revision that may still be sent to this watcher. For a current watcher, this can
     /// lag behind the published revision.
     pub(super) next: i64,
     /// The last revision that burst detection counted for this watcher in its stream's
     /// `due_responses`.
     pub(super) last_due: i64,
     /// Whether the watcher is catching up from the history.
-    pub(super) is_unsynced: bool,
+    pub(super) is_lagging: bool,
     /// Whether no events were sent since the last progress interval.
     pub(super) is_idle: bool,
     pub(super) options: WatcherOptions,

@@ -72,7 +72,7 @@ impl Exporter {
         page.gauge("etcd_debugging_mvcc_watch_stream_total", watch.streams as f64, help);
         page.gauge("etcd_debugging_mvcc_watcher_total", watch.watchers as f64, "Watchers.");
         let help = "The number of unsynced watchers.";
-        page.gauge("etcd_debugging_mvcc_slow_watcher_total", watch.unsynced as f64, help);
+        page.gauge("etcd_debugging_mvcc_slow_watcher_total", watch.lagging as f64, help);
         let help = "The total number of events sent to watchers.";
         page.counter("etcd_debugging_mvcc_events_total", watch.taken_events, help);
         let help = "The number of events queued for clients.";

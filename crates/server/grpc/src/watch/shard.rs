@@ -326,7 +326,7 @@ impl WatchShard {
 
     /// Polls for a stream's next response bytes. An error is the stream's final status.
     ///
-    /// If nothing is queued, runs one slice of catch-up for the stream's unsynced watchers, or
+    /// If nothing is queued, runs one slice of catch-up for the stream's lagging watchers, or
     /// waits for its turn to do so.
     pub(super) fn poll_responses(
         &self,
@@ -361,7 +361,7 @@ impl WatchShard {
         }
 
         stream.waker = Some(context.waker().clone());
-        // Queue the stream instead of waking it, so that unsynced streams take turns.
+        // Queue the stream instead of waking it, so that lagging streams take turns.
         if more && stream.catch_up == CatchUpTurn::Unqueued {
             stream.catch_up = CatchUpTurn::Queued;
             catch_up_queue.push_back(id);

@@ -130,7 +130,7 @@ pub(crate) struct Broadcasts {
     table: Mutex<BroadcastTable>,
 }
 
-/// Resolves to the revision up to which a watch is synced.
+/// Resolves to the revision up to which a watch is current.
 pub(crate) type ProgressReceiver = oneshot::Receiver<i64>;
 
 /// Whether a broadcast's task should exit or continue.

@@ -33,7 +33,7 @@ const RANGE: &str = Rpc::Range.path();
 const CURRENT_REVISION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for creating the short-lived probe watch.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Interval for resending a progress request, which etcd ignores while a watch is unsynced.
+/// Interval for resending a progress request, which etcd ignores while a watch lags.
 const PROGRESS_REPEAT: Duration = Duration::from_millis(200);
 /// Maximum number of watches per stream.
 const WATCHES_MAX: usize = 1 << 17;

@@ -98,7 +98,7 @@ fn resumed_watchers_read_only_their_own_events() {
 
 /// A watcher without past events must not wait for another watcher of its stream.
 #[test]
-fn watcher_of_unchanged_keys_starts_synced() {
+fn watcher_of_unchanged_keys_starts_current() {
     let mut store = Store::new();
     let seen = put(&mut store, "quiet/a");
     change_other_keys(&mut store, 1000);
@@ -107,9 +107,9 @@ fn watcher_of_unchanged_keys_starts_synced() {
     let stream = hub.open(store.view());
     create(&mut hub, stream, prefix("busy", seen + 1));
     create(&mut hub, stream, prefix("quiet", seen + 1));
-    assert_eq!(hub.stats().unsynced, 1);
+    assert_eq!(hub.stats().lagging, 1);
     create(&mut hub, stream, prefix("quiet", seen));
-    assert_eq!(hub.stats().unsynced, 2);
+    assert_eq!(hub.stats().lagging, 2);
 }
 
 #[test]

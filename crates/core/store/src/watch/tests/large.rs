@@ -116,7 +116,7 @@ fn large_revision_is_dispatched_in_slices_and_stored_once() {
     assert_eq!(hub.queued(), 0, "shared bytes are freed with the last reference");
 }
 
-/// Covers unsynced watchers of a large revision, with and without previous values and fragments.
+/// Covers lagging watchers of a large revision, with and without previous values and fragments.
 #[test]
 fn catch_up_delivers_a_large_revision_in_slices() {
     let (mut store, mut hub) = (full_store(), hub(LIMITS));
@@ -208,9 +208,9 @@ fn encoding_stops_at_the_maximum_message_size() {
         put(&mut store, format!("k{key:08}"), Bytes::from(vec![b'v'; VALUE_BYTES]));
     }
     let start_revision = store.view().revision() + 1;
-    let (synced, later, plain) =
+    let (current, later, plain) =
         (hub.open(store.view()), hub.open(store.view()), hub.open(store.view()));
-    watch_all(&mut hub, synced, WatchCreateRequest { prev_kv: true, ..Default::default() });
+    watch_all(&mut hub, current, WatchCreateRequest { prev_kv: true, ..Default::default() });
     watch_all(&mut hub, plain, WatchCreateRequest::default());
     delete_all(&mut store);
     hub.publish(store.view());
@@ -221,7 +221,7 @@ fn encoding_stops_at_the_maximum_message_size() {
     assert!(most < 500_000, "{most} bytes of a revision were in memory");
     let create = WatchCreateRequest { prev_kv: true, start_revision, ..Default::default() };
     watch_all(&mut hub, later, create);
-    for stream in [synced, later] {
+    for stream in [current, later] {
         let (responses, _) = read(&mut hub, stream);
         let canceled: Vec<bool> = responses.iter().map(|response| response.canceled).collect();
         assert_eq!(canceled, [false, true], "created, then canceled without events");

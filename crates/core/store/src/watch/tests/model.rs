@@ -53,8 +53,8 @@ struct Totals {
     progress: usize,
     lagging: usize,
     previous: usize,
-    /// Number of steps with a large revision in progress for synced watchers; `late` counts the
-    /// same for unsynced watchers.
+    /// Number of steps with a large revision in progress for current watchers; `late` counts the
+    /// same for lagging watchers.
     large: usize,
     late: usize,
     /// Number of steps in which a stream's search of the index was incomplete, and complete.
@@ -130,10 +130,10 @@ impl Run {
         self.totals.late += self
             .streams
             .iter()
-            .filter(|(id, _)| self.hub.streams[id.0].unsynced.large.is_some())
+            .filter(|(id, _)| self.hub.streams[id.0].lagging.large.is_some())
             .count();
         for (id, _) in &self.streams {
-            match self.hub.streams[id.0].unsynced.backlog.as_ref().map(|backlog| backlog.listed()) {
+            match self.hub.streams[id.0].lagging.backlog.as_ref().map(|backlog| backlog.listed()) {
                 Some(Some(_)) => self.totals.listed += 1,
                 Some(None) => self.totals.searching += 1,
                 None => {}

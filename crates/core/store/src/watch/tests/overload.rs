@@ -114,7 +114,7 @@ fn watchers_catching_up_together_share_large_responses() {
     (0..PUTS).for_each(|_| put(&mut store));
     hub.publish(store.view());
     while hub.dispatch() {}
-    assert_eq!(hub.stats().unsynced, WATCHERS);
+    assert_eq!(hub.stats().lagging, WATCHERS);
     let mut copied = 0;
     for _ in 0..PUTS {
         while hub.take(stream).is_some() {}
@@ -146,7 +146,7 @@ fn idle_streams_hold_no_bytes_and_no_view() {
 /// Entries are applied in batches, so a compaction can directly follow writes that have not been
 /// dispatched yet.
 #[test]
-fn synced_watchers_miss_no_events_on_compaction_within_a_batch() {
+fn current_watchers_miss_no_events_on_compaction_within_a_batch() {
     let (mut store, mut hub) = (Store::new(), hub(WatchLimits::default()));
     let stream = hub.open(store.view());
     watch(&mut hub, stream, b"a");

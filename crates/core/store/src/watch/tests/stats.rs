@@ -46,7 +46,7 @@ fn stats_track_watchers_and_queued_events() {
     request(&mut hub, stream, create(0));
     request(&mut hub, stream, create(2));
     let stats = hub.stats();
-    assert_eq!((stats.streams, stats.watchers, stats.unsynced), (1, 2, 1));
+    assert_eq!((stats.streams, stats.watchers, stats.lagging), (1, 2, 1));
     assert_eq!(
         (stats.queued_events, stats.taken_events),
         (0, 0),
@@ -57,7 +57,7 @@ fn stats_track_watchers_and_queued_events() {
     take_all(&mut hub, stream);
     while hub.catch_up(stream) {}
     let stats = hub.stats();
-    assert_eq!((stats.unsynced, stats.queued_events, stats.taken_events), (0, 3, 0));
+    assert_eq!((stats.lagging, stats.queued_events, stats.taken_events), (0, 3, 0));
     put(&mut store);
     hub.publish(store.view());
     while hub.dispatch() {}

@@ -22,7 +22,7 @@ const DIR: &str = "/store";
 const NEWEST: i64 = 120;
 const OLD: i64 = 1;
 const OLD_WITH_PREVIOUS: i64 = 2;
-const SYNCED: i64 = 3;
+const CURRENT: i64 = 3;
 
 /// Returns a store whose history is entirely on disk, and its fault-injecting file system.
 fn cold_store() -> (Store, FaultFs) {
@@ -108,7 +108,7 @@ fn check(is_persistent: bool, fail: impl FnOnce(&FaultFs)) {
     let stream = hub.open(store.view());
     watch(&mut hub, stream, OLD, 2);
     watch(&mut hub, stream, OLD_WITH_PREVIOUS, 2);
-    watch(&mut hub, stream, SYNCED, 0);
+    watch(&mut hub, stream, CURRENT, 0);
     let mut received = BTreeMap::new();
     fail(&fs);
     drain(&mut hub, stream, &mut received);
@@ -143,11 +143,11 @@ fn check(is_persistent: bool, fail: impl FnOnce(&FaultFs)) {
         );
     }
     assert_eq!(
-        received[&SYNCED].revisions,
+        received[&CURRENT].revisions,
         [NEWEST + 1],
-        "a synced watcher does not read from disk"
+        "a current watcher does not read from disk"
     );
-    assert_eq!(received[&SYNCED].canceled, None);
+    assert_eq!(received[&CURRENT].canceled, None);
 }
 
 #[test]

@@ -64,7 +64,7 @@ fn resumed_streams_wait_for_their_turn() {
         assert_eq!(served(), CATCH_UP_TURNS_PER_POLL);
     }
     assert!(!shard.streams.lock().grant_turns());
-    assert_eq!(shard.stats().unsynced, 0);
+    assert_eq!(shard.stats().lagging, 0);
 }
 
 /// After a panic in the hub, its streams must fail instead of hanging, and later users of the

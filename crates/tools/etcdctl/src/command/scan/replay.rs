@@ -15,7 +15,7 @@ use tokio::time::timeout;
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait for a watch response before requesting a progress notification.
 const PROGRESS_PERIOD: Duration = Duration::from_millis(50);
-/// The number of consecutive progress notifications that show a watch to be synced. One is not
+/// The number of consecutive progress notifications that show a watch to be current. One is not
 /// enough: etcd 3.4 responds immediately, but syncs watchers only every 100 ms.
 const PROGRESS_COUNT: usize = 5;
 
@@ -84,8 +84,8 @@ impl EventReplay {
                 return Err(error);
             }
             let is_progress = response.events.is_empty() && !response.created;
-            let is_synced = response.header.is_some_and(|header| header.revision >= until);
-            progress = if is_progress && is_synced { progress + 1 } else { 0 };
+            let is_current = response.header.is_some_and(|header| header.revision >= until);
+            progress = if is_progress && is_current { progress + 1 } else { 0 };
             let mut last = 0;
             for event in response.events {
                 let (kind, pair) = (event.r#type(), event.kv.unwrap_or_default());
@@ -103,7 +103,7 @@ impl EventReplay {
     }
 }
 
-/// Before 3.6, etcd reports progress while a watcher is still unsynced. Only the events show that
+/// Before 3.6, etcd reports progress while a watcher is still lagging. Only the events show that
 /// it is still reading the history, so they must not be filtered.
 async fn reports_progress_early(client: &Client) -> bool {
     let version = client.any_status().await.map(|status| status.version).unwrap_or_default();
