@@ -347,8 +347,8 @@ fn import_waits_for_a_checkpoint_at_normal_priority() {
             importer.put(put_request(key.to_string(), vec![0; 1_000_000])).await.expect("a put");
         }
     });
-    let held_turns = || page(&url).value("quoin_held_turns_total", &[]);
-    wait::until_value("the import waits", held_turns, |turns| *turns > 0.0);
+    let delayed_turns = || page(&url).value("quoin_held_turns_total", &[]);
+    wait::until_value("the import waits", delayed_turns, |turns| *turns > 0.0);
 
     assert_eq!(thread_nice(pid, "checkpoint"), thread_nice(pid, "consensus"));
     let mut other = rpc::kv(rpc::channel(&url, PATIENCE));

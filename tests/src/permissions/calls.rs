@@ -19,7 +19,7 @@ const ALLOWED: i64 = 7;
 /// Lease attached to the key `x1`, which only `root` may write.
 const FOREIGN: i64 = 8;
 /// Lease used for locks and elections.
-const HELD: i64 = 9;
+const LOCK_LEASE: i64 = 9;
 /// JSON form of a leader key that no longer holds the election.
 const LEADER: &str = r#"{"name":<k>,"key":<k/0>,"rev":"1","lease":"9"}"#;
 
@@ -35,7 +35,7 @@ pub fn leases() -> Vec<Call> {
     let attach = |key, lease| put("attach", key, lease, false);
     let keys = [("k1", ALLOWED), ("x1", FOREIGN), ("k2", 0), ("x", 0), ("k", 0)];
     let keys = keys.map(|(key, lease)| attach(key, lease));
-    [grant(ALLOWED), grant(FOREIGN), grant(HELD)].into_iter().chain(keys).collect()
+    [grant(ALLOWED), grant(FOREIGN), grant(LOCK_LEASE)].into_iter().chain(keys).collect()
 }
 
 fn bytes(text: &str) -> Bytes {
@@ -244,8 +244,8 @@ fn of_leases() -> Vec<Call> {
 
 fn sessions() -> Vec<Call> {
     let lock = |name, key: &str| {
-        let request = LockRequest { name: bytes(key), lease: HELD };
-        let json = format!("{{\"name\":<{key}>,\"lease\":\"{HELD}\"}}");
+        let request = LockRequest { name: bytes(key), lease: LOCK_LEASE };
+        let json = format!("{{\"name\":<{key}>,\"lease\":\"{LOCK_LEASE}\"}}");
         Call::new(name, "Lock/Lock", &request, "lock/lock", &json)
     };
     let unlock = |name, key: &str| {
@@ -253,8 +253,8 @@ fn sessions() -> Vec<Call> {
         Call::new(name, "Lock/Unlock", &request, "lock/unlock", &format!("{{\"key\":<{key}>}}"))
     };
     let campaign = |name, key: &str| {
-        let request = CampaignRequest { name: bytes(key), lease: HELD, value: bytes("v") };
-        let json = format!("{{\"name\":<{key}>,\"lease\":\"{HELD}\",\"value\":<v>}}");
+        let request = CampaignRequest { name: bytes(key), lease: LOCK_LEASE, value: bytes("v") };
+        let json = format!("{{\"name\":<{key}>,\"lease\":\"{LOCK_LEASE}\",\"value\":<v>}}");
         Call::new(name, "Election/Campaign", &request, "election/campaign", &json)
     };
     let leader = |name, key: &str| {
@@ -262,7 +262,7 @@ fn sessions() -> Vec<Call> {
         let json = format!("{{\"name\":<{key}>}}");
         Call::new(name, "Election/Leader", &request, "election/leader", &json)
     };
-    let gone = LeaderKey { name: bytes("k"), key: bytes("k/0"), rev: 1, lease: HELD };
+    let gone = LeaderKey { name: bytes("k"), key: bytes("k/0"), rev: 1, lease: LOCK_LEASE };
     let proclaim = ProclaimRequest { leader: Some(gone.clone()), value: bytes("v") };
     let resign = ResignRequest { leader: Some(gone) };
     let proclaim_json = format!("{{\"leader\":{LEADER},\"value\":<v>}}");

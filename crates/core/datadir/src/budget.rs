@@ -3,8 +3,8 @@
 //! Writers get their file system from the budget, which checks each write against the band of
 //! their class (`rules`, `metered`). The budget also allocates its reserve, so that a neighbor
 //! that fills the volume cannot take it, and returns a part when a permitted write finds the
-//! volume full. A file system that cannot hold space still gets the bands. The kernel's responses
-//! count for more than the figures of `statvfs` (`volume`, `probe`).
+//! volume full. A file system that cannot reserve space still gets the bands. The kernel's
+//! responses count for more than the figures of `statvfs` (`volume`, `probe`).
 //!
 //! Invariants:
 //! - The last free bytes are the WAL's.
@@ -130,7 +130,7 @@ impl SpaceGauge {
 }
 
 impl Budget {
-    /// Creates the budget for `dir`. It holds no space until the first [`Self::poll`].
+    /// Creates the budget for `dir`. It reserves no space until the first [`Self::poll`].
     #[must_use]
     pub fn new(fs: &Arc<dyn FileSystem>, dir: &DataDir, wal: &WalOptions) -> Arc<Self> {
         let store = Volume::new(fs, &dir.store());
@@ -187,7 +187,7 @@ impl Budget {
     }
 
     /// Returns the free space that optional files in `dir` must leave, if they are written without
-    /// [`Self::fs`]. The space that the member holds is not free, so it does not count.
+    /// [`Self::fs`]. The space that the member has reserved is not free, so it does not count.
     ///
     /// Optional files are those that the member can do without, such as a backup's staging files.
     /// Returns 0 if `dir` is on none of the member's volumes.
@@ -197,7 +197,7 @@ impl Budget {
         let Some(volume) = volume else { return 0 };
 
         let floor = self.needs(volume).floor(Writer::Optional);
-        floor.saturating_sub(volume.held_bytes())
+        floor.saturating_sub(volume.allocated_bytes())
     }
 
     /// Returns the options of the next checkpoint, which grant its garbage collection the space

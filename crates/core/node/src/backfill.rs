@@ -72,7 +72,7 @@ impl<C: ClientWaiters> Node<C> {
             self.backfill.is_reading = true;
             self.backfill.tried.retain(|node, _| self.raft.conf().contains(*node));
             self.backfill.tried.insert(to, span.last.index);
-            self.retention.hold_after(to, span.first, self.now);
+            self.retention.retain_after(to, span.first, self.now);
             turn.events.push(NodeEvent::Backfill(span));
         }
 

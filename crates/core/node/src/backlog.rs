@@ -24,7 +24,7 @@ pub struct Backlog {
 
 /// The writes of a member's clients that must wait for a checkpoint. Urgent writes never do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WriteHold {
+pub enum WriteDelay {
     /// No write waits.
     None,
     /// Only large writes wait.
@@ -36,16 +36,16 @@ pub enum WriteHold {
 impl Backlog {
     /// Returns the writes that must wait for the backlog to shrink.
     #[must_use]
-    pub fn hold(self) -> WriteHold {
+    pub fn delay(self) -> WriteDelay {
         let share_bytes = self.max_bytes / SHARE_DIVISOR;
         let is_nearly_full = self.is_flushing && self.bytes > self.max_bytes - share_bytes;
 
         if self.is_full() && self.own_bytes > 2 * share_bytes {
-            WriteHold::All
+            WriteDelay::All
         } else if is_nearly_full && self.own_bytes > share_bytes {
-            WriteHold::Large
+            WriteDelay::Large
         } else {
-            WriteHold::None
+            WriteDelay::None
         }
     }
 
@@ -70,20 +70,26 @@ mod tests {
 
     #[test]
     fn large_writes_wait_before_small_ones() {
-        let holds = [700, 701, 800, 801].map(|bytes| backlog(bytes, bytes).hold());
-        assert_eq!(holds, [WriteHold::None, WriteHold::Large, WriteHold::Large, WriteHold::All]);
+        let delays = [700, 701, 800, 801].map(|bytes| backlog(bytes, bytes).delay());
+        assert_eq!(
+            delays,
+            [WriteDelay::None, WriteDelay::Large, WriteDelay::Large, WriteDelay::All]
+        );
     }
 
     /// A follower with a slow disk flushes a bulk load that went through the leader.
     #[test]
     fn clients_wait_only_for_a_backlog_that_they_added_to() {
-        let holds = [0, 100, 101, 201].map(|own_bytes| backlog(5000, own_bytes).hold());
-        assert_eq!(holds, [WriteHold::None, WriteHold::None, WriteHold::Large, WriteHold::All]);
+        let delays = [0, 100, 101, 201].map(|own_bytes| backlog(5000, own_bytes).delay());
+        assert_eq!(
+            delays,
+            [WriteDelay::None, WriteDelay::None, WriteDelay::Large, WriteDelay::All]
+        );
     }
 
     #[test]
     fn nothing_waits_without_a_checkpoint_that_ends_the_wait() {
         let idle = Backlog { is_flushing: false, ..backlog(5000, 5000) };
-        assert_eq!(idle.hold(), WriteHold::None);
+        assert_eq!(idle.delay(), WriteDelay::None);
     }
 }

@@ -21,7 +21,7 @@ use quoin_raft::{Index, SnapshotMeta};
 use quoin_store::Store;
 
 use crate::NodeOptions;
-use crate::backlog::{Backlog, WriteHold};
+use crate::backlog::{Backlog, WriteDelay};
 
 #[cfg(test)]
 mod tests;
@@ -38,7 +38,7 @@ const LOG_BACKLOG_MULTIPLE: u64 = 2;
 /// the threshold rises to one unit per [`INDEX_BYTES_PER_WORK`] bytes of its index.
 const REPLAY_WORK_MIN: u64 = 250_000;
 const INDEX_BYTES_PER_WORK: u64 = 16;
-/// Proposals are held back when the unflushed bytes exceed this multiple of the checkpoint
+/// Proposals are delayed when the unflushed bytes exceed this multiple of the checkpoint
 /// threshold. That is 128 MiB with a 32 MiB memory budget.
 const BACKLOG_MULTIPLE: usize = 8;
 /// The limit is at least this share of the key files, so that it covers the writes that arrive
@@ -53,7 +53,7 @@ const STARTUP_MULTIPLE: usize = 2;
 const COOLDOWN_TICKS: u64 = 10;
 const COOLDOWN_INDEX_BYTES: u64 = 64 << 10;
 /// The cooldown is cut short when the unflushed bytes reach this multiple of the checkpoint
-/// threshold. This leaves time for the next checkpoint before proposals are held back.
+/// threshold. This leaves time for the next checkpoint before proposals are delayed.
 const COOLDOWN_MULTIPLE: usize = 3;
 /// Segment files are rewritten only if that frees at least this fraction of a segment and, unless
 /// space is short, the next fraction of their total size.
@@ -359,7 +359,7 @@ impl CheckpointScheduler {
 
         if self.in_progress {
             // Once writes have to wait, the next checkpoint skips the cooldown.
-            self.is_behind |= self.backlog(store).hold() != WriteHold::None;
+            self.is_behind |= self.backlog(store).delay() != WriteDelay::None;
             return false;
         }
         // Until the store has absorbed the previous checkpoint's record locations, it cannot tell
@@ -557,7 +557,7 @@ fn unflushed_max(options: &NodeOptions) -> usize {
     wanted_bytes.min(options.memory.unflushed_bytes() / BACKLOG_MULTIPLE)
 }
 
-/// Returns the unflushed bytes above which proposals are held back. `due_bytes` triggers a
+/// Returns the unflushed bytes above which proposals are delayed. `due_bytes` triggers a
 /// checkpoint. The limit grows with the key files, to cover the writes during their rewrite.
 fn backlog_limit(due_bytes: usize, key_file_bytes: u64) -> usize {
     let for_index = key_file_bytes.saturating_mul(BACKLOG_INDEX_PERCENT) / 100;

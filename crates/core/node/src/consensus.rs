@@ -41,7 +41,7 @@ impl<C: ClientWaiters> Node<C> {
     fn submit_writes(&mut self, can_propose: bool) {
         // A write of an earlier term may need a retry, which must precede the newer writes.
         if !can_propose || self.writes.may_retry_before(self.raft.term()) {
-            self.writes.hold();
+            self.writes.postpone();
             return;
         }
 
@@ -174,7 +174,7 @@ impl<C: ClientWaiters> Node<C> {
 
         let meta = self.snapshot_meta();
         let checkpoint = self.checkpoint_at(&meta);
-        self.retention.hold_after(message.to, meta.index, self.now);
+        self.retention.retain_after(message.to, meta.index, self.now);
         let Message { from, to, term, .. } = message;
         let retained_bytes = self.options.memory.retained_bytes();
         let snapshot = SnapshotToSend { to, retained_bytes, from, term, meta, checkpoint };

@@ -79,8 +79,8 @@ pub enum NodeInput<C: ClientWaiters> {
     /// The last entry of a newly sealed WAL segment. Only affects when checkpoints start.
     LogSealed(Index),
     /// Whether store files are corrupt, so that salvage may need WAL segments that the member does
-    /// not. See [`HELD_SEGMENTS`](crate::HELD_SEGMENTS).
-    HoldLog(bool),
+    /// not. See [`PINNED_SEGMENTS`](crate::PINNED_SEGMENTS).
+    PinLog(bool),
     /// A file is corrupt. A new checkpoint replaces the index files with the index in memory.
     /// Startup then skips the WAL segments before the one with the checkpoint's last entry.
     RepairCheckpoint,
@@ -244,7 +244,7 @@ fn dispatch<C: ClientWaiters>(node: &mut Node<C>, input: NodeInput<C>) -> Result
         NodeInput::Backfilled(entries) => node.backfilled(entries),
         NodeInput::Checkpointed(written) => node.checkpointed(written.map(|written| *written)),
         NodeInput::LogSealed(index) => node.checkpoints.log_sealed(index),
-        NodeInput::HoldLog(holds) => node.hold_log(holds),
+        NodeInput::PinLog(pins) => node.pin_log(pins),
         NodeInput::RepairCheckpoint => node.repair_checkpoint(),
         NodeInput::Space { pressure, headroom } => node.set_space(pressure, headroom),
         NodeInput::Standing(standing) => node.set_standing(standing),

@@ -2,7 +2,7 @@
 //! records with the file locations that a checkpoint assigned to them.
 //!
 //! The work runs in short slices, so it never delays a request for long. The slices follow each
-//! other without a pause, because a physical compaction or a held write may be waiting for them.
+//! other without a pause, because a physical compaction or a delayed write may be waiting for them.
 
 use quoin_store::Store;
 

@@ -77,12 +77,12 @@ mod withdrawal;
 mod write_stall;
 mod writes;
 
-pub use backlog::{Backlog, WriteHold};
+pub use backlog::{Backlog, WriteDelay};
 pub use driver::{Environment, NodeInput};
 pub use leadership::LeaderLink;
 pub use leases::LeaseCall;
 pub use lessor::LeaseTime;
-pub use log_work::{HELD_SEGMENTS, LogWork, WORK_PER_SYNC_MAX};
+pub use log_work::{LogWork, PINNED_SEGMENTS, WORK_PER_SYNC_MAX};
 pub use memory::MemoryBudget;
 pub use node::Node;
 pub use options::NodeOptions;

@@ -16,7 +16,7 @@ use quoin_wal::{Wal, WalError, WalPosition};
 
 /// The number of WAL segments that a member with corrupt store files retains. etcd retains as many
 /// by default, so operators have the space.
-pub const HELD_SEGMENTS: usize = 5;
+pub const PINNED_SEGMENTS: usize = 5;
 
 /// The most [`LogWork`] that shares one sync. It covers all that queues up during a stall, or a
 /// slow disk would never catch up.
@@ -47,8 +47,8 @@ pub struct LogWork {
     /// Entries up to this index are no longer needed, so WAL segments wholly before it can be
     /// deleted.
     pub release: Option<Index>,
-    /// A change to the WAL's hold, which applies to this batch and all later ones.
-    pub hold_request: Option<HoldRequest>,
+    /// A change to the WAL's pin, which applies to this batch and all later ones.
+    pub pin_request: Option<PinRequest>,
     /// Whether the batch needs a sync. False if only the commit index changed, which is safe to
     /// lose in a crash.
     pub must_sync: bool,
@@ -56,13 +56,13 @@ pub struct LogWork {
     pub messages: Vec<Message>,
 }
 
-/// A change to the hold that exempts the newest segments from release. Only the WAL knows whether
-/// a hold is active; see [`Wal::hold_segments`].
+/// A change to the pin that exempts the newest segments from release. Only the WAL knows whether
+/// a pin is active; see [`Wal::pin_segments`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HoldRequest {
-    /// Start a hold, unless one is active.
+pub enum PinRequest {
+    /// Start a pin, unless one is active.
     Start,
-    /// Cancel the hold, if one is active.
+    /// Cancel the pin, if one is active.
     Cancel,
 }
 
@@ -94,10 +94,10 @@ impl LogWork {
     /// Fails if the WAL cannot be written. The WAL then rejects all further operations, and the
     /// member must stop without sending anything more.
     pub fn append_to(&self, wal: &mut Wal) -> Result<(), WalError> {
-        // Do not wait for a release: the size of a hold depends on the segments at its start.
-        match self.hold_request {
-            Some(HoldRequest::Start) => wal.hold_segments(HELD_SEGMENTS),
-            Some(HoldRequest::Cancel) => wal.hold_segments(0),
+        // Do not wait for a release: the size of a pin depends on the segments at its start.
+        match self.pin_request {
+            Some(PinRequest::Start) => wal.pin_segments(PINNED_SEGMENTS),
+            Some(PinRequest::Cancel) => wal.pin_segments(0),
             None => {}
         }
 

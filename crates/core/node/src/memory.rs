@@ -10,7 +10,7 @@
 
 const RETAINED_BYTES_MAX: usize = 256 << 20;
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
-/// Half of the unflushed records that hold back writes, because no checkpoint can flush these.
+/// Half of the unflushed records that delay writes, because no checkpoint can flush these.
 const UNSYNCED_BYTES_MAX: usize = 64 << 20;
 
 /// Several of the largest requests must fit in a queue, however low the limit is.
@@ -59,7 +59,7 @@ impl MemoryBudget {
         RESPONSE_BYTES_MAX.min(self.limit_bytes / 8)
     }
 
-    /// Returns the size of the unflushed records at which the member holds back its own writes.
+    /// Returns the size of the unflushed records at which the member delays its own writes.
     #[must_use]
     pub fn unflushed_bytes(self) -> usize {
         self.limit_bytes / 8

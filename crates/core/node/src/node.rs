@@ -30,7 +30,7 @@ use crate::forwarded::{Forwarded, ForwardedBatch};
 use crate::housekeeping::Housekeeping;
 use crate::leadership::{LeaderLink, Leadership};
 use crate::lessor::LeaseClock;
-use crate::log_work::HoldRequest;
+use crate::log_work::PinRequest;
 use crate::memory::MemoryBudget;
 use crate::older_entries::OlderEntries;
 use crate::reads::PendingReads;
@@ -106,7 +106,7 @@ pub struct Node<C: ClientWaiters> {
     /// A checkpoint that has started, and waits until its last entry is durable.
     pub(crate) unsynced_checkpoint: Option<(SnapshotMeta, Checkpoint)>,
     /// A request that waits for the next batch of log work.
-    hold_request: Option<HoldRequest>,
+    pin_request: Option<PinRequest>,
     pub(crate) housekeeping: Housekeeping,
 
     pub(crate) counts: TurnCounts,
@@ -155,7 +155,7 @@ impl<C: ClientWaiters> Node<C> {
             received_snapshots: ReceivedSnapshots::default(),
             checkpoints: CheckpointScheduler::new(Index(store.applied().index), &options),
             unsynced_checkpoint: None,
-            hold_request: None,
+            pin_request: None,
             housekeeping: Housekeeping::default(),
             counts: TurnCounts::default(),
             store,
@@ -440,8 +440,8 @@ impl<C: ClientWaiters> Node<C> {
 
     /// Starts or stops retaining extra WAL segments, from which corrupt store files may be
     /// salvaged. Takes effect with the next batch of log work.
-    pub fn hold_log(&mut self, holds: bool) {
-        self.hold_request = Some(if holds { HoldRequest::Start } else { HoldRequest::Cancel });
+    pub fn pin_log(&mut self, pins: bool) {
+        self.pin_request = Some(if pins { PinRequest::Start } else { PinRequest::Cancel });
     }
 
     /// Schedules a checkpoint that replaces the index files with the index in memory, because a
@@ -627,7 +627,7 @@ impl<C: ClientWaiters> Node<C> {
 
         // An empty batch never reaches the WAL, and releases nothing.
         if !turn.log.is_empty() {
-            turn.log.hold_request = self.hold_request.take();
+            turn.log.pin_request = self.pin_request.take();
         }
 
         turn.completions.append(&mut self.completions);

@@ -7,7 +7,7 @@
 //!
 //! Invariants:
 //! - Entries after a sent snapshot are retained until the follower is within the normal catch-up
-//!   window, or makes no progress for [`HELD_MS`].
+//!   window, or makes no progress for [`RETENTION_MS`].
 //! - The entries stay within their share of the memory budget, regardless of what followers need.
 //!   Those that are not durable yet always stay, and have a share of their own.
 //! - A leader retains at most [`REPLICATED_BYTES_MAX`] if every follower has the oldest entry.
@@ -20,7 +20,7 @@ use quoin_raft::{Index, NodeId, ProgressState, Raft};
 use crate::options::NodeOptions;
 
 /// Entries stop being retained for a snapshot recipient that makes no progress for this long.
-const HELD_MS: u64 = 60_000;
+const RETENTION_MS: u64 = 60_000;
 /// A follower can need entries again, for example after its disk was rolled back. This much is
 /// cheap to keep, and covers the whole catch-up window if the entries are small.
 const REPLICATED_BYTES_MAX: usize = 4 << 20;
@@ -30,7 +30,7 @@ const REPLICATED_BYTES_MAX: usize = 4 << 20;
 pub(crate) struct Retention {
     /// Number of entries that a follower may lag without needing a snapshot.
     catchup_entries: u64,
-    held_ticks: u64,
+    retention_ticks: u64,
     /// Size of each retained entry, oldest first.
     sizes: VecDeque<usize>,
     bytes: usize,
@@ -51,7 +51,7 @@ impl Retention {
     pub(crate) fn new(options: &NodeOptions) -> Self {
         Self {
             catchup_entries: options.catchup_entries,
-            held_ticks: HELD_MS.div_ceil(options.tick_ms.max(1)),
+            retention_ticks: RETENTION_MS.div_ceil(options.tick_ms.max(1)),
             sizes: VecDeque::new(),
             bytes: 0,
             bytes_max: options.memory.retained_bytes(),
@@ -93,8 +93,8 @@ impl Retention {
 
     /// Retains the entries after `index` for follower `to`, which is receiving a snapshot at that
     /// index or a backfill from it.
-    pub(crate) fn hold_after(&mut self, to: NodeId, index: Index, now: u64) {
-        let until = now.saturating_add(self.held_ticks);
+    pub(crate) fn retain_after(&mut self, to: NodeId, index: Index, now: u64) {
+        let until = now.saturating_add(self.retention_ticks);
         self.receivers.insert(to, LaggingFollower { retain_after: index, until });
     }
 
@@ -112,7 +112,7 @@ impl Retention {
             let is_in_flight = peer.state == ProgressState::Snapshot;
             if is_in_flight || peer.match_index > receiver.retain_after {
                 receiver.retain_after = receiver.retain_after.max(peer.match_index);
-                receiver.until = now.saturating_add(self.held_ticks);
+                receiver.until = now.saturating_add(self.retention_ticks);
             }
 
             let is_behind = is_in_flight

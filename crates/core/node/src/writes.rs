@@ -143,7 +143,7 @@ impl<W> PendingWrites<W> {
 
     /// Records that the queued proposals must wait for a later turn, which then checks whether
     /// their clients have left.
-    pub(crate) fn hold(&mut self) {
+    pub(crate) fn postpone(&mut self) {
         self.has_waited = true;
     }
 
@@ -200,7 +200,7 @@ impl<W> PendingWrites<W> {
         // Raft rejects the whole batch during a leadership transfer or when too many bytes are
         // uncommitted. The batch is then retried every turn until its waiters time out.
         if !propose(self.proposals.values().cloned().collect()) {
-            self.hold();
+            self.postpone();
             return;
         }
 

@@ -226,7 +226,7 @@ impl Progress {
     pub(crate) fn become_probe(&mut self) {
         self.next_index = match self.flow {
             Flow::Snapshot { pending, .. } => self.match_index.max(pending).next(),
-            Flow::Probe | Flow::Replicate { .. } => self.held_index().next(),
+            Flow::Probe | Flow::Replicate { .. } => self.received_index().next(),
         };
         // In-flight appends may be lost, along with the commit indexes that they carried.
         self.sent_commit = self.sent_commit.min(self.next_index.prev());
@@ -236,7 +236,7 @@ impl Progress {
 
     /// Switches to pipelined replication, starting after the match index or a later receipt.
     pub(crate) fn become_replicate(&mut self) {
-        self.next_index = self.held_index().next();
+        self.next_index = self.received_index().next();
         self.paused = false;
         self.flow = Flow::Replicate { inflight: VecDeque::new() };
     }
@@ -355,7 +355,7 @@ impl Progress {
     /// Handles a receipt for the entries up to `index`.
     pub(crate) fn accept_receipt(&mut self, index: Index) {
         // A follower that has stopped applying repeats its receipt, and must not get more.
-        if index <= self.held_index() {
+        if index <= self.received_index() {
             return;
         }
 
@@ -368,7 +368,7 @@ impl Progress {
     }
 
     /// Returns the last entry that the follower is known to hold, on disk or only in memory.
-    fn held_index(&self) -> Index {
+    fn received_index(&self) -> Index {
         self.match_index.max(self.received)
     }
 

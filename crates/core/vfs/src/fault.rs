@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::{File, FileSystem, HeldSpace, Lock, NameStatus, OpenMode};
+use crate::{File, FileSystem, Lock, NameStatus, OpenMode, ReservedSpace};
 
 /// The operations that can fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -247,8 +247,8 @@ impl FileSystem for FaultFs {
         self.inner.volume(path)
     }
 
-    fn hold_space(&self, dir: &Path) -> io::Result<Box<dyn HeldSpace>> {
-        self.inner.hold_space(dir)
+    fn reserve_space(&self, dir: &Path) -> io::Result<Box<dyn ReservedSpace>> {
+        self.inner.reserve_space(dir)
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>> {

@@ -129,12 +129,12 @@ pub trait FileSystem: Send + Sync + fmt::Debug {
         0
     }
 
-    /// Returns an empty holder of space on the volume of `dir`. It has no name, so copies of the
-    /// directory omit it, and its space returns when the process exits.
+    /// Returns an empty reservation of space on the volume of `dir`. It has no name, so copies of
+    /// the directory omit it, and its space returns when the process exits.
     ///
     /// # Errors
-    /// Fails if the file system cannot hold space.
-    fn hold_space(&self, _dir: &Path) -> io::Result<Box<dyn HeldSpace>> {
+    /// Fails if the file system cannot reserve space.
+    fn reserve_space(&self, _dir: &Path) -> io::Result<Box<dyn ReservedSpace>> {
         Err(io::ErrorKind::Unsupported.into())
     }
 
@@ -264,11 +264,11 @@ pub trait File: Send + Sync + fmt::Debug {
 }
 
 /// Allocated space that no other process can take, until it is dropped.
-pub trait HeldSpace: Send + Sync + fmt::Debug {
-    /// Allocates or frees space, so that `bytes` bytes are held.
+pub trait ReservedSpace: Send + Sync + fmt::Debug {
+    /// Allocates or frees space, so that `bytes` bytes are reserved.
     ///
     /// # Errors
-    /// Fails if the volume is full. The amount held is then unchanged.
+    /// Fails if the volume is full. The amount reserved is then unchanged.
     fn resize(&mut self, bytes: u64) -> io::Result<()>;
 }
 

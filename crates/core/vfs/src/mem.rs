@@ -39,10 +39,10 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::anchors::Anchors;
-use crate::{Fault, File, FileSystem, HeldSpace, Lock, NameStatus, OpenMode};
+use crate::{Fault, File, FileSystem, Lock, NameStatus, OpenMode, ReservedSpace};
 use content::FileContent;
 use directory::{Inode, MemDirectory};
-use space::{MemHeldSpace, MemSpace, OpenContent};
+use space::{MemReservedSpace, MemSpace, OpenContent};
 
 pub use content::CrashMode;
 
@@ -475,8 +475,8 @@ impl FileSystem for MemFs {
         self.state.lock().available_bytes()
     }
 
-    fn hold_space(&self, _: &Path) -> io::Result<Box<dyn HeldSpace>> {
-        Ok(Box::new(MemHeldSpace { fs: self.clone(), bytes: 0 }))
+    fn reserve_space(&self, _: &Path) -> io::Result<Box<dyn ReservedSpace>> {
+        Ok(Box::new(MemReservedSpace { fs: self.clone(), bytes: 0 }))
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>> {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use rustix::fs::{AtFlags, Dir, FileType, OFlags, Uid};
 use rustix::io::Errno;
 
-use crate::{File, FileSystem, HeldSpace, Lock, NameStatus, OpenMode};
+use crate::{File, FileSystem, Lock, NameStatus, OpenMode, ReservedSpace};
 
 mod by_path;
 mod location;
@@ -147,9 +147,9 @@ impl FileSystem for AnchoredFs {
         found.map_or(0, |found| i128::from(found.st_dev) as u64)
     }
 
-    fn hold_space(&self, dir: &Path) -> io::Result<Box<dyn HeldSpace>> {
+    fn reserve_space(&self, dir: &Path) -> io::Result<Box<dyn ReservedSpace>> {
         let at = self.locate(dir)?;
-        Ok(space::hold(quoin_platform::unnamed_file(at.base(), at.path)?))
+        Ok(space::reserve(quoin_platform::unnamed_file(at.base(), at.path)?))
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>> {

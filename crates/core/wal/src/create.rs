@@ -119,7 +119,7 @@ impl Wal {
             segments_min: 1,
             space: crate::LogSpace::Ample,
             is_previous_small: false,
-            segments_held: 0,
+            segments_pinned: 0,
             failed: false,
             written: 0,
             spare: SpareState::default(),

@@ -198,7 +198,7 @@ impl LoggedEntries {
 
     /// Returns the memory that the locations use.
     #[cfg(test)]
-    pub(crate) fn held_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.batches.capacity() * size_of::<EntryBatch>()
     }
 }

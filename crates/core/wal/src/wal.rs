@@ -44,8 +44,8 @@ pub struct Wal {
     pub(crate) space: LogSpace,
     /// Whether the segment before the tail was sealed early, and has no preallocated space.
     pub(crate) is_previous_small: bool,
-    /// See [`Wal::hold_segments`].
-    pub(crate) segments_held: usize,
+    /// See [`Wal::pin_segments`].
+    pub(crate) segments_pinned: usize,
     pub(crate) tail: Tail,
     pub(crate) encoder: WalRecordEncoder,
     pub(crate) mark: Option<MarkFile>,
@@ -66,7 +66,7 @@ pub struct Wal {
 pub enum LogSpace {
     /// Not at all.
     Ample,
-    /// It has no preallocated segment, and keeps or holds at most two segments.
+    /// It has no preallocated segment, and keeps or pins at most two segments.
     Low,
     /// It also seals segments early, because only a sealed segment can be released, and keeps no
     /// large one.
@@ -241,13 +241,13 @@ impl Wal {
     }
 
     /// Exempts the newest `count` segments from [`Wal::release_to`], or up to twice as many if the
-    /// log has them when the hold starts. Zero cancels it. [`Wal::keep_segments`] still applies.
+    /// log has them when the pin starts. Zero cancels it. [`Wal::keep_segments`] still applies.
     ///
-    /// A hold keeps entries from which corrupt store files may be salvaged. Repeating the call does
+    /// A pin keeps entries from which corrupt store files may be salvaged. Repeating the call does
     /// not enlarge it.
-    pub fn hold_segments(&mut self, count: usize) {
-        if count == 0 || self.segments_held == 0 {
-            self.segments_held = self.segments.len().clamp(count, 2 * count);
+    pub fn pin_segments(&mut self, count: usize) {
+        if count == 0 || self.segments_pinned == 0 {
+            self.segments_pinned = self.segments.len().clamp(count, 2 * count);
         }
     }
 
@@ -397,7 +397,7 @@ impl Wal {
     /// With little disk space, only enough stay for a tailer to follow a rotation. With a shortage,
     /// the segment before the tail stays only if it is small.
     fn kept_segments(&self) -> usize {
-        let wanted = self.segments_min.max(self.segments_held);
+        let wanted = self.segments_min.max(self.segments_pinned);
         match self.space {
             LogSpace::Ample => wanted,
             LogSpace::Short if !self.is_previous_small => 1,

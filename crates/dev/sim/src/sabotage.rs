@@ -125,7 +125,7 @@ sabotages! {
     /// A running member keeps the corrupt index file that its scrub found.
     IndexNotRepaired,
     /// A member with corrupt values releases WAL segments, which may have the only intact copy.
-    LogNotHeld,
+    LogNotPinned,
     /// A member whose log has lost its end starts without waiting for the other voters.
     ShortLogVotesAtOnce,
     /// Such a member waits forever for a voter that may be intact.
@@ -242,7 +242,7 @@ impl Sabotage {
             | Self::MissingMeansNew
             | Self::CorruptValueIsFatal
             | Self::IndexNotRepaired
-            | Self::LogNotHeld
+            | Self::LogNotPinned
             | Self::ShortLogVotesAtOnce
             | Self::ShortLogWaitsForever
             | Self::VersionRisesUnasked => *kind = RunKind::Operator,

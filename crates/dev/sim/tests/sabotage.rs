@@ -50,7 +50,7 @@ fn operator_bugs_are_found_by_their_symptoms() {
         (Sabotage::MissingMeansNew, 18, "starts, but the history has no state at its index 0"),
         (Sabotage::CorruptValueIsFatal, 208, "one corrupt value stops the only member"),
         (Sabotage::IndexNotRepaired, 0, "/keys-"),
-        (Sabotage::LogNotHeld, 23, "although its values are corrupt"),
+        (Sabotage::LogNotPinned, 23, "although its values are corrupt"),
         (Sabotage::ShortLogVotesAtOnce, 23, "is not the committed one"),
         (Sabotage::ShortLogWaitsForever, 0, "commit nothing"),
         (Sabotage::VersionRisesUnasked, 0, "cannot return to cluster version"),

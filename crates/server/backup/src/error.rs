@@ -29,7 +29,7 @@ pub enum Error {
     Gap(String),
     /// No timeline's range includes the restore target, which is described here.
     #[error("no backup holds {0}")]
-    NotHeld(String),
+    NotCovered(String),
     /// Timelines with different histories hold the restore target.
     #[error("{0}")]
     Ambiguous(String),

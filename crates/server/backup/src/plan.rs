@@ -64,7 +64,7 @@ impl<'a> RestorePlan<'a> {
         to: RestoreTarget,
     ) -> Result<Self, Error> {
         let mut plans = Vec::new();
-        let mut failure = Error::NotHeld(to.to_string());
+        let mut failure = Error::NotCovered(to.to_string());
         for timeline in candidates(repository, all, to)? {
             match Self::within(repository, timeline, to) {
                 Ok(plan) => plans.push(plan),

@@ -39,7 +39,7 @@ pub struct LimitPermit {
 enum ReservationState {
     #[default]
     None,
-    Held,
+    Granted,
     /// Rejected by the account at this index of `demands`.
     Rejected(usize),
 }
@@ -157,7 +157,7 @@ impl LimitPermit {
         for (account, demand) in &self.demands[..full.unwrap_or(0)] {
             account.cancel(demand.growth);
         }
-        self.reservation = full.map_or(ReservationState::Held, ReservationState::Rejected);
+        self.reservation = full.map_or(ReservationState::Granted, ReservationState::Rejected);
         full.is_none()
     }
 
@@ -173,7 +173,7 @@ impl LimitPermit {
     /// request.
     pub fn renew(&mut self, mut newer: Self) {
         assert!(
-            !matches!(self.reservation, ReservationState::Held),
+            !matches!(self.reservation, ReservationState::Granted),
             "renewing a held permit would leak its reservation"
         );
         self.demands = std::mem::take(&mut newer.demands);
@@ -184,7 +184,7 @@ impl LimitPermit {
     pub fn settle(&mut self) {
         match std::mem::take(&mut self.reservation) {
             ReservationState::None => {}
-            ReservationState::Held => {
+            ReservationState::Granted => {
                 self.demands.iter().for_each(|(account, it)| account.settle(it.growth))
             }
             ReservationState::Rejected(position) => self.demands[position].0.count_size_rejection(),

@@ -182,7 +182,7 @@ pub struct StoreMetrics {
     pub unwritten_max_bytes: AtomicU64,
     /// The number of consensus loop iterations in which writes were stalled waiting for a
     /// checkpoint.
-    pub held_turns: Counter,
+    pub delayed_turns: Counter,
 }
 
 /// Disk I/O metrics of the WAL and of background jobs.
@@ -352,7 +352,7 @@ impl Metrics {
                 segment_live_bytes: AtomicU64::new(0),
                 unwritten_bytes: AtomicU64::new(0),
                 unwritten_max_bytes: AtomicU64::new(0),
-                held_turns: Counter::default(),
+                delayed_turns: Counter::default(),
             },
             disk: DiskMetrics::new(),
             http: HttpMetrics::default(),

@@ -155,8 +155,8 @@ impl ResponseBudget {
         // The closure owns the permit, because it keeps running if the RPC is canceled.
         let built = self.off_thread(move || (read.build(), permit)).await?;
         let (built, permit) = built;
-        let (payload, held_bytes) = built?;
-        Ok((payload, self.shrink_to(permit, held_bytes)))
+        let (payload, memory_bytes) = built?;
+        Ok((payload, self.shrink_to(permit, memory_bytes)))
     }
 
     /// Runs an expensive read on a worker thread, waiting if too many are already running.

@@ -8,8 +8,8 @@
 //! at least one window per tick. On a disk with little bandwidth, more would delay every write. No
 //! more is therefore in flight than has completed in the last two epochs.
 //!
-//! Writes also wait here while checkpoints fall behind ([`WriteHold`]). Large ones do so first, and
-//! small writes of other connections pass them.
+//! Writes also wait here while checkpoints fall behind ([`WriteDelay`]). Large ones do so first,
+//! and small writes of other connections pass them.
 //!
 //! Invariants:
 //! - Urgent requests, lease renewals and reads bypass admission.
@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 
 use quoin_api::etcdserverpb::RequestOp;
 use quoin_api::etcdserverpb::request_op::Request;
-use quoin_node::{MemoryBudget, WriteHold};
+use quoin_node::{MemoryBudget, WriteDelay};
 
 #[cfg(test)]
 mod tests;
@@ -35,7 +35,7 @@ const WINDOW: u64 = 2048;
 /// which a disk writes in about 10 ms.
 const BYTES_PER_UNIT: usize = 2 << 10;
 /// The most windows in flight, if commits are slow. They must fit in the eighth of the backlog that
-/// lies between holding large writes and holding all.
+/// lies between delaying large writes and delaying all.
 const WINDOWS_MAX: u64 = 4;
 /// Under a memory limit, that eighth is this fraction of the limit.
 const WINDOWS_MEMORY_DIVISOR: usize = 64;
@@ -96,7 +96,7 @@ pub(crate) struct AdmissionController<W> {
     pub(crate) waiting: usize,
     pub(crate) waiting_bytes: usize,
     waiting_bytes_max: usize,
-    /// The last tick at which a write completed, or writes were held.
+    /// The last tick at which a write completed, or writes were delayed.
     busy_at: Option<Instant>,
     /// The time of the last tick.
     now: Instant,
@@ -118,7 +118,7 @@ struct AdmissionWindow {
     extra: u64,
     /// The cost in flight at which `extra` does not apply.
     extended_max: u64,
-    hold: WriteHold,
+    delay: WriteDelay,
 }
 
 #[derive(Debug)]
@@ -183,7 +183,7 @@ impl<W> AdmissionController<W> {
             entered: 0,
             extra: 0,
             extended_max: WINDOWS_MAX * WINDOW,
-            hold: WriteHold::None,
+            delay: WriteDelay::None,
         };
         Self {
             window,
@@ -279,13 +279,13 @@ impl<W> AdmissionController<W> {
     }
 
     /// Sets the writes that must wait for a checkpoint.
-    pub(crate) fn set_hold(&mut self, hold: WriteHold) {
-        self.window.hold = hold;
+    pub(crate) fn set_delay(&mut self, delay: WriteDelay) {
+        self.window.delay = delay;
     }
 
-    /// Returns the hold that queued writes are subject to, if there are any.
-    pub(crate) fn queued_hold(&self) -> WriteHold {
-        if self.waiting > 0 { self.window.hold } else { WriteHold::None }
+    /// Returns the delay that queued writes are subject to, if there are any.
+    pub(crate) fn queued_delay(&self) -> WriteDelay {
+        if self.waiting > 0 { self.window.delay } else { WriteDelay::None }
     }
 
     /// Releases the share of a write that has its response.
@@ -331,7 +331,7 @@ impl<W> AdmissionController<W> {
         let entered = std::mem::take(&mut window.entered);
         window.extra = if has_large_writes { WINDOW.saturating_sub(entered) } else { 0 };
 
-        if window.hold != WriteHold::None {
+        if window.delay != WriteDelay::None {
             self.busy_at = Some(now);
         }
         let is_busy = self.busy_at.is_some_and(|at| now - at < WAIT_MAX);
@@ -376,10 +376,10 @@ impl AdmissionWindow {
 
     /// Returns true if a write of `bytes` bytes must wait for a checkpoint.
     fn defers(&self, bytes: usize) -> bool {
-        match self.hold {
-            WriteHold::None => false,
-            WriteHold::Large => bytes >= BULK_BYTES_MIN,
-            WriteHold::All => true,
+        match self.delay {
+            WriteDelay::None => false,
+            WriteDelay::Large => bytes >= BULK_BYTES_MIN,
+            WriteDelay::All => true,
         }
     }
 

@@ -308,7 +308,7 @@ impl ConsensusThread {
             && self.admission.waiting == 0
             && self.stopping_since.is_none();
 
-        Some(if has_queued || self.has_hold_changed() || self.node.wants_turn() {
+        Some(if has_queued || self.has_delay_changed() || self.node.wants_turn() {
             Instant::now()
         } else if self.is_resting {
             self.next_tick + RESTING_TICK_DELAY
@@ -442,7 +442,7 @@ impl ConsensusThread {
         log::warn!("a read found corruption; writing a new checkpoint", "error" => reason.clone());
         self.deps.member.corruption.report(FindingKind::DataLost, reason.clone());
         self.read_corruptions.insert(reason);
-        self.react(Input::HoldLog(true));
+        self.react(Input::PinLog(true));
         self.react(Input::RepairCheckpoint);
     }
 

@@ -60,10 +60,10 @@ pub(crate) fn scrub(
             // A read may have failed in a file that this scrub had already passed.
             let is_stale = corruption.reports() != reports;
             // While store files are corrupt, the WAL retains extra segments for a salvage.
-            let hold_log = |holds| drop(inputs.send(Input::HoldLog(holds).into()));
+            let pin_log = |pins| drop(inputs.send(Input::PinLog(pins).into()));
             match result {
-                Err(ScrubError::CorruptStore(_)) => hold_log(true),
-                Ok(_) | Err(ScrubError::CorruptLog(_)) if !is_stale => hold_log(false),
+                Err(ScrubError::CorruptStore(_)) => pin_log(true),
+                Ok(_) | Err(ScrubError::CorruptLog(_)) if !is_stale => pin_log(false),
                 Ok(_) | Err(_) => {}
             }
 

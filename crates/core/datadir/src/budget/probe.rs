@@ -49,10 +49,10 @@ impl ProbeFiles {
     }
 }
 
-/// Grows an allocation of `held` bytes toward `ceiling`, and returns the size that it reaches. That
-/// is within `step` of the largest one. `grow` tries to set the size.
+/// Grows an allocation of `allocated` bytes toward `ceiling`, and returns the size that it reaches.
+/// That is within `step` of the largest one. `grow` tries to set the size.
 pub(super) fn search(
-    mut held: u64,
+    mut allocated: u64,
     ceiling: u64,
     step: u64,
     mut grow: impl FnMut(u64) -> bool,
@@ -62,14 +62,14 @@ pub(super) fn search(
     // The stride doubles until the first failure, and then halves with each attempt.
     let mut stride = step;
     let mut has_failed = false;
-    while held < ceiling && stride >= step {
-        let bytes = held.saturating_add(stride).min(ceiling);
+    while allocated < ceiling && stride >= step {
+        let bytes = allocated.saturating_add(stride).min(ceiling);
         if grow(bytes) {
-            held = bytes;
+            allocated = bytes;
         } else {
             has_failed = true;
         }
         stride = if has_failed { stride / 2 } else { stride.saturating_mul(2) };
     }
-    held
+    allocated
 }

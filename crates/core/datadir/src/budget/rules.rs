@@ -18,7 +18,7 @@ use quoin_wal::LogSpace;
 
 /// The WAL's reserve is this fraction of a WAL segment.
 pub(super) const LOG_RESERVE_DIVISOR: u64 = 8;
-/// The held space changes in steps of this fraction of the WAL's reserve.
+/// The allocated reserve changes in steps of this fraction of the WAL's reserve.
 const STEP_DIVISOR: u64 = 8;
 
 /// The margin of a store is this many times the WAL's reserve, plus an eighth of the store.
@@ -86,7 +86,7 @@ pub enum Pressure {
 /// One volume of a member, at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Space {
-    /// The free space, including the space that the member holds.
+    /// The free space, including the space that the member has reserved.
     pub free_bytes: u64,
     /// The size of the WAL's reserve, even if the WAL is on another volume.
     pub log_reserve_bytes: u64,
@@ -231,7 +231,7 @@ impl Space {
     }
 
     /// Returns the space to allocate in advance: the reserve, in whole steps.
-    pub(super) fn held_bytes(&self) -> u64 {
+    pub(super) fn allocated_bytes(&self) -> u64 {
         self.reserve_bytes().next_multiple_of(self.step_bytes())
     }
 

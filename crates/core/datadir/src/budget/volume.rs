@@ -1,4 +1,4 @@
-//! One volume of a member: the reserve that it holds there, and the free space that it believes in.
+//! One volume of a member: its reserve there, and the free space that it believes in.
 //!
 //! `statvfs` shows neither a user's quota, nor that of a btrfs subvolume, nor whether a file can be
 //! created. When the kernel refuses what `statvfs` has promised, the volume has a *hidden limit*.
@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use quoin_vfs::{FileSystem, HeldSpace, is_full};
+use quoin_vfs::{FileSystem, ReservedSpace, is_full};
 
 use super::probe::{ProbeFiles, search};
 use super::{Space, Writer};
@@ -37,9 +37,9 @@ pub(super) struct Volume {
 
 #[derive(Debug, Default)]
 struct Reserve {
-    holder: Option<Box<dyn HeldSpace>>,
+    allocation: Option<Box<dyn ReservedSpace>>,
     bytes: u64,
-    /// Whether the file system has turned out to hold no space in advance.
+    /// Whether the file system has turned out to allocate no space in advance.
     is_unsupported: bool,
     limit: Option<HiddenLimit>,
 }
@@ -77,7 +77,7 @@ impl Volume {
     }
 
     /// Returns the size of the reserve that is allocated.
-    pub(super) fn held_bytes(&self) -> u64 {
+    pub(super) fn allocated_bytes(&self) -> u64 {
         self.reserve.lock().bytes
     }
 
@@ -92,7 +92,7 @@ impl Volume {
     /// Resizes the reserve, and probes a hidden limit.
     pub(super) fn poll(&self, needs: Space) {
         let mut reserve = self.reserve.lock();
-        self.hold(&mut reserve, needs);
+        self.allocate(&mut reserve, needs);
         match &mut reserve.limit {
             Some(limit) if limit.pause_polls > 0 => limit.pause_polls -= 1,
             Some(_) => self.probe(&mut reserve, needs),
@@ -170,7 +170,7 @@ impl Volume {
 
     /// Allocates the space reserved for the WAL and the next checkpoint, as far as it is free, so
     /// that other processes cannot take it.
-    fn hold(&self, reserve: &mut Reserve, needs: Space) {
+    fn allocate(&self, reserve: &mut Reserve, needs: Space) {
         let free_bytes = self.believed(reserve, needs).free_bytes;
         // The free space is unknown.
         if free_bytes == u64::MAX {
@@ -178,7 +178,7 @@ impl Volume {
         }
 
         let step = needs.step_bytes();
-        let wanted = needs.held_bytes();
+        let wanted = needs.allocated_bytes();
         let bytes = wanted.min(free_bytes / step * step);
 
         // Each change costs a journal commit, so give space back only when much of it is unneeded.
@@ -196,7 +196,7 @@ impl Volume {
     /// Measures a hidden limit by allocating space, and keeps as much of that as the reserve needs.
     fn probe(&self, reserve: &mut Reserve, needs: Space) {
         let step = needs.step_bytes();
-        let wanted = needs.held_bytes();
+        let wanted = needs.allocated_bytes();
         self.resize(reserve, wanted.min(reserve.bytes)).ok();
         let files = ProbeFiles::create(self.fs.as_ref(), &self.dir);
 
@@ -257,12 +257,12 @@ impl Volume {
             return Err(io::ErrorKind::Unsupported.into());
         }
 
-        let resized = match &mut reserve.holder {
-            Some(holder) => holder.resize(bytes),
+        let resized = match &mut reserve.allocation {
+            Some(allocation) => allocation.resize(bytes),
             None => self
                 .fs
-                .hold_space(&self.path)
-                .and_then(|it| reserve.holder.insert(it).resize(bytes)),
+                .reserve_space(&self.path)
+                .and_then(|it| reserve.allocation.insert(it).resize(bytes)),
         };
         match &resized {
             Ok(()) => reserve.bytes = bytes,

@@ -141,11 +141,11 @@ fn log_on_a_full_disk_runs_indefinitely_if_checkpoints_release_it() {
 }
 
 #[test]
-fn kept_and_held_segments_give_way() {
+fn kept_and_pinned_segments_give_way() {
     let (disk, budget) = budget();
     let mut wal = create_log(&budget);
     wal.keep_segments(5);
-    wal.hold_segments(5);
+    wal.pin_segments(5);
     (0..5 * OPTIONS.segment_bytes / BLOCK as u64).for_each(|_| append(&mut wal).unwrap());
     wal.release_to(wal.last_index()).unwrap();
     assert_eq!(log_segments(&disk), 5);

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use quoin_api::raftpb;
 use quoin_datadir::{Bootstrap, Imported, OtherMembers, RecoverError, TakeoverError};
-use quoin_node::log_work::HoldRequest;
+use quoin_node::log_work::PinRequest;
 use quoin_node::recover::{Recovered, recover, recover_with};
 use quoin_raft::{Body, ConfState, Entry, EntryKind, Index, Message, NodeId, SnapshotMeta};
 use quoin_store::{
@@ -373,14 +373,14 @@ fn unrecorded_checkpoint_is_recorded_after_a_restart() {
 
 /// The WAL may have the only intact copy of a corrupt value.
 #[test]
-fn repair_is_recorded_and_holds_the_log() {
+fn repair_is_recorded_and_pins_the_log() {
     let fs = fs();
     write_log(&fs, &entries(Some("3.6.0"), 5), 8);
     let bootstrap = Bootstrap { metadata: METADATA, members: Vec::new() };
     let recovered = recover::<()>(&fs, &dir(), &OPTIONS, options(), &bootstrap);
     let mut node = recovered.unwrap().node;
     node.turn();
-    node.hold_log(true);
+    node.pin_log(true);
     node.repair_checkpoint();
     let Some(quoin_node::NodeEvent::Checkpoint(meta, checkpoint)) = node.turn().events.pop() else {
         panic!("no checkpoint starts");
@@ -388,12 +388,12 @@ fn repair_is_recorded_and_holds_the_log() {
     node.checkpointed(Some((meta, checkpoint.write(fs.as_ref(), &dir().store()).unwrap())));
     let work = node.turn().log;
     assert_eq!(work.snapshot.map(|meta| meta.index), Some(Index(8)));
-    assert_eq!(work.hold_request, Some(HoldRequest::Start));
+    assert_eq!(work.pin_request, Some(PinRequest::Start));
 }
 
-/// The log has seven segments when the hold starts, and thirteen at the first release.
+/// The log has seven segments when the pin starts, and thirteen at the first release.
 #[test]
-fn hold_keeps_its_initial_size_until_canceled() {
+fn pin_keeps_its_initial_size_until_canceled() {
     let fs = fs();
     write_log(&fs, &entries(Some("3.6.0"), 5), 8);
     let bootstrap = Bootstrap { metadata: METADATA, members: Vec::new() };
@@ -411,8 +411,8 @@ fn hold_keeps_its_initial_size_until_canceled() {
     add_six_segments(&mut wal);
 
     for (request, retained) in [(Some(true), 7), (None, 7), (Some(true), 7), (Some(false), 1)] {
-        if let Some(holds) = request {
-            node.hold_log(holds);
+        if let Some(pins) = request {
+            node.pin_log(pins);
         }
         assert!(node.turn().log.is_empty());
 

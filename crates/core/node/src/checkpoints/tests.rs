@@ -8,7 +8,7 @@ use quoin_store::{EntryData, Store};
 use super::{
     Backlog, COOLDOWN_INDEX_BYTES, COOLDOWN_MULTIPLE, COOLDOWN_TICKS, CheckpointScheduler,
     REPLAY_WORK_MIN, RETRY_TICKS, REWRITE_TICKS, SEAL_SLACK_BYTES, SEAL_WAIT_MULTIPLE,
-    SEAL_WAIT_TICKS, WriteHold, backlog_limit,
+    SEAL_WAIT_TICKS, WriteDelay, backlog_limit,
 };
 use crate::NodeOptions;
 
@@ -283,7 +283,7 @@ fn seal_wait_is_limited_in_time_and_memory() {
     assert!(!member.starts());
     member.checkpoints.applied_own(member.store.unflushed_bytes());
     let backlog = member.checkpoints.backlog(&member.store);
-    assert_eq!(backlog.hold(), WriteHold::None, "a hold would keep the segment from filling");
+    assert_eq!(backlog.delay(), WriteDelay::None, "a delay would keep the segment from filling");
     member.put_linkable(1);
     assert!(member.starts());
 }
@@ -333,7 +333,7 @@ fn writes_do_not_wait_after_a_large_index_was_replaced() {
         max_bytes: backlog_limit(due_bytes, key_file_bytes),
         is_flushing: true,
     };
-    assert_eq!(backlog(250_000_000).hold(), WriteHold::None);
+    assert_eq!(backlog(250_000_000).delay(), WriteDelay::None);
     assert!(backlog(1_000_000).is_full(), "a small index does not raise the limit");
 }
 

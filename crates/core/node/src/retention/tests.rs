@@ -234,7 +234,7 @@ fn retention_for_silent_follower_expires() {
     world.node.report_snapshot(NodeId(3), true);
     world.write(3 * CATCHUP);
     assert_eq!(world.kept(), world.node.status().applied.0 - index.0);
-    for _ in 0..=HELD_MS.div_ceil(crate::tests::options().tick_ms) {
+    for _ in 0..=RETENTION_MS.div_ceil(crate::tests::options().tick_ms) {
         world.tick();
     }
     world.write(1);

@@ -112,7 +112,7 @@ fn lost_write_is_not_retried_after_its_client_left() {
 }
 
 #[test]
-fn held_write_is_not_proposed_after_its_client_left() {
+fn postponed_write_is_not_proposed_after_its_client_left() {
     let mut follower = Follower::start();
     follower.node.set_leader_link(LeaderLink::Down);
     let has_left = follower.write(1);

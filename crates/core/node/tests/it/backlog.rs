@@ -7,7 +7,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use quoin_api::etcdserverpb::{InternalRaftRequest, PutRequest};
 use quoin_datadir::DataDir;
-use quoin_node::{Completion, Node, Urgency, WriteHold};
+use quoin_node::{Completion, Node, Urgency, WriteDelay};
 use quoin_raft::{Body, EntryKind, Message, NodeId, Proposal, SnapshotMeta, Term};
 use quoin_store::{Checkpoint, WriteOptions};
 use quoin_vfs::{FileSystem, MemFs};
@@ -51,7 +51,7 @@ fn memory_is_bounded_regardless_of_write_rate() {
     let mut peak = 0;
     let mut waits = 0;
     for id in 1..=WRITES {
-        while machine.node.backlog().hold() != WriteHold::None {
+        while machine.node.backlog().delay() != WriteDelay::None {
             waits += 1;
             finish(&fs, &mut machine, &mut disk);
         }
@@ -67,7 +67,7 @@ fn memory_is_bounded_regardless_of_write_rate() {
 
 /// A load that comes through another member exceeds the limit, whatever this one's clients do.
 #[test]
-fn writes_of_other_members_hold_back_no_client() {
+fn writes_of_other_members_delay_no_client() {
     let fs: Arc<dyn FileSystem> = Arc::new(MemFs::new());
     let mut disk = SlowDisk::default();
     let mut machine = leader(&fs, &mut disk);
@@ -86,7 +86,7 @@ fn writes_of_other_members_hold_back_no_client() {
     machine.node.propose(71, put(71), Urgency::Normal, ());
     machine.settle(&mut disk);
     assert_eq!(disk.completed, 1);
-    assert_eq!(machine.node.backlog().hold(), WriteHold::None);
+    assert_eq!(machine.node.backlog().delay(), WriteDelay::None);
 }
 
 fn leader(fs: &Arc<dyn FileSystem>, disk: &mut SlowDisk) -> Machine {
@@ -113,7 +113,8 @@ fn put(id: u64) -> Bytes {
 
 /// Writes the pending checkpoint and lets the node process the result.
 fn finish(fs: &Arc<dyn FileSystem>, machine: &mut Machine, disk: &mut SlowDisk) {
-    let (meta, checkpoint) = disk.waiting.take().expect("held writes imply a pending checkpoint");
+    let (meta, checkpoint) =
+        disk.waiting.take().expect("delayed writes imply a pending checkpoint");
     let dir = DataDir::new(Path::new(ROOT)).store();
     let written = checkpoint.write_paced(fs.as_ref(), &dir, &WriteOptions::default(), &mut |_| ());
     machine.node.checkpointed(Some((meta, written.expect("in-memory writes succeed"))));

@@ -100,7 +100,7 @@ impl Leader<'_> {
     /// of this node's durable log. Ties go to the lowest ID.
     fn successor(&self) -> Option<NodeId> {
         let persisted = self.log.persisted();
-        let held_by = |node: NodeId| -> Option<Index> {
+        let match_if_ahead = |node: NodeId| -> Option<Index> {
             let progress = self.state.progress.get(&node)?;
             let is_ahead = progress.is_recently_active() && progress.match_index() > persisted;
             if is_ahead && node != self.config.id { Some(progress.match_index()) } else { None }
@@ -108,12 +108,12 @@ impl Leader<'_> {
 
         // If only a minority is ahead, the other disks are stalled too, and a new leader would not
         // help.
-        if !self.quorum().could_elect(|voter| held_by(voter).is_some()) {
+        if !self.quorum().could_elect(|voter| match_if_ahead(voter).is_some()) {
             return None;
         }
 
         // The most up-to-date voter catches up soonest.
-        let most = self.conf.voters.iter().filter_map(|&voter| held_by(voter)).max()?;
-        self.conf.voters.iter().copied().find(|&voter| held_by(voter) == Some(most))
+        let most = self.conf.voters.iter().filter_map(|&voter| match_if_ahead(voter)).max()?;
+        self.conf.voters.iter().copied().find(|&voter| match_if_ahead(voter) == Some(most))
     }
 }

@@ -73,7 +73,7 @@ impl ResponseEncoder {
 
     /// Returns the bytes of memory that the remaining parts occupy, for the response budget. An
     /// unread record costs only its position.
-    pub fn held_bytes(&self) -> usize {
+    pub fn memory_bytes(&self) -> usize {
         let held = |part: &MessagePart| match part {
             MessagePart::Encoded(bytes) => bytes.len(),
             MessagePart::Records { located, .. } => size_of_val(located.as_slice()),

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use super::content::{BLOCK, FileContent};
 use super::directory::Inode;
 use super::{MemFs, MemFsState};
-use crate::{Fault, HeldSpace};
+use crate::{Fault, ReservedSpace};
 
 /// A handle that keeps a file's space allocated.
 pub(super) type OpenContent = Arc<Arc<Mutex<FileContent>>>;
@@ -22,7 +22,7 @@ pub(super) struct MemSpace {
     /// `None` if the volume is unlimited.
     pub(super) capacity: Option<u64>,
     open: Vec<Weak<Arc<Mutex<FileContent>>>>,
-    held: u64,
+    reserved: u64,
     /// The free space that the volume reports beyond its capacity.
     hidden: u64,
     reserves_nothing: bool,
@@ -50,12 +50,12 @@ impl MemFs {
         self.state.lock().space.hidden = bytes;
     }
 
-    /// Makes a [`HeldSpace`] unable to grow, as on ZFS. A crash undoes this.
+    /// Makes a [`ReservedSpace`] unable to grow, as on ZFS. A crash undoes this.
     pub fn reserve_nothing(&self) {
         self.state.lock().space.reserves_nothing = true;
     }
 
-    /// Returns the space that files and [`HeldSpace`] take.
+    /// Returns the space that files and [`ReservedSpace`] take.
     #[must_use]
     pub fn used_bytes(&self) -> u64 {
         self.state.lock().used_bytes()
@@ -73,7 +73,7 @@ impl MemFsState {
                 by_file.insert(node.identity(), content.lock().allocated());
             }
         }
-        by_file.values().sum::<u64>() + self.space.held
+        by_file.values().sum::<u64>() + self.space.reserved
     }
 
     pub(super) fn available_bytes(&self) -> u64 {
@@ -97,12 +97,12 @@ impl MemFsState {
 }
 
 #[derive(Debug)]
-pub(super) struct MemHeldSpace {
+pub(super) struct MemReservedSpace {
     pub(super) fs: MemFs,
     pub(super) bytes: u64,
 }
 
-impl HeldSpace for MemHeldSpace {
+impl ReservedSpace for MemReservedSpace {
     fn resize(&mut self, bytes: u64) -> io::Result<()> {
         let mut state = self.fs.state.lock();
         if state.space.reserves_nothing && bytes > self.bytes {
@@ -111,15 +111,15 @@ impl HeldSpace for MemHeldSpace {
         if bytes.saturating_sub(self.bytes) > state.free_bytes() {
             return Err(Fault::NoSpace.error());
         }
-        state.space.held = state.space.held - self.bytes + bytes;
+        state.space.reserved = state.space.reserved - self.bytes + bytes;
         self.bytes = bytes;
         Ok(())
     }
 }
 
-impl Drop for MemHeldSpace {
+impl Drop for MemReservedSpace {
     fn drop(&mut self) {
-        self.fs.state.lock().space.held -= self.bytes;
+        self.fs.state.lock().space.reserved -= self.bytes;
     }
 }
 
@@ -135,18 +135,18 @@ mod tests {
         let fs = MemFs::new();
         let path = Path::new("/file");
         fs.set_capacity(4096);
-        let mut held = fs.hold_space(Path::new("/")).unwrap();
-        held.resize(1024).unwrap();
+        let mut reserved = fs.reserve_space(Path::new("/")).unwrap();
+        reserved.resize(1024).unwrap();
 
         let file = fs.create(path).unwrap();
         file.set_len(8192).unwrap();
         assert_eq!(fs.available_bytes(path), 3072, "a hole takes no space");
         assert!(is_full(&file.write_at(&[1; 4096], 0).unwrap_err()));
         assert_eq!(fs.available_bytes(path), 0, "the part that fits is written");
-        assert!(is_full(&held.resize(2048).unwrap_err()));
+        assert!(is_full(&reserved.resize(2048).unwrap_err()));
 
         fs.remove(path).unwrap();
-        drop(held);
+        drop(reserved);
         assert_eq!(fs.available_bytes(path), 1024);
         drop(file);
         assert_eq!(fs.available_bytes(path), 4096);

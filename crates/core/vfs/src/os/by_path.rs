@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 
 use super::AnchoredFs;
-use crate::{File, FileSystem, HeldSpace, Lock, OpenMode};
+use crate::{File, FileSystem, Lock, OpenMode, ReservedSpace};
 
 /// The operating system's file system, without anchors. Its locks also exclude etcd.
 #[derive(Clone, Copy, Debug, Default)]
@@ -59,8 +59,8 @@ impl FileSystem for OsFs {
         AnchoredFs::UNANCHORED.volume(path)
     }
 
-    fn hold_space(&self, dir: &Path) -> io::Result<Box<dyn HeldSpace>> {
-        AnchoredFs::UNANCHORED.hold_space(dir)
+    fn reserve_space(&self, dir: &Path) -> io::Result<Box<dyn ReservedSpace>> {
+        AnchoredFs::UNANCHORED.reserve_space(dir)
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>> {

@@ -9,11 +9,12 @@ use rustix::fs::{FallocateFlags, StatVfs, fallocate, fstatfs, fstatvfs, statfs, 
 use rustix::process::geteuid;
 
 use super::location::Location;
-use crate::HeldSpace;
+use crate::ReservedSpace;
 
 /// The unit of `st_blocks`.
 const STAT_BLOCK_BYTES: u64 = 512;
-/// Each allocation adds this fraction to the held space, up to a multiple of the smallest piece.
+/// Each allocation adds this fraction to the reserved space, up to a multiple of the smallest
+/// piece.
 const PIECE_DIVISOR: u64 = 64;
 const PIECE_BYTES_MIN: u64 = 64 << 10;
 
@@ -58,18 +59,18 @@ fn is_root() -> bool {
     *IS_ROOT
 }
 
-/// Returns a holder that allocates its space in `file`, which is empty and has no name.
-pub(super) fn hold(file: fs::File) -> Box<dyn HeldSpace> {
-    Box::new(OsHeldSpace { file, bytes: 0 })
+/// Returns a reservation that allocates its space in `file`, which is empty and has no name.
+pub(super) fn reserve(file: fs::File) -> Box<dyn ReservedSpace> {
+    Box::new(OsReservedSpace { file, bytes: 0 })
 }
 
 #[derive(Debug)]
-struct OsHeldSpace {
+struct OsReservedSpace {
     file: fs::File,
     bytes: u64,
 }
 
-impl OsHeldSpace {
+impl OsReservedSpace {
     /// Extends the file to `bytes`. A failure can leave a part of the range allocated.
     fn allocate(&self, bytes: u64) -> io::Result<()> {
         // btrfs frees only whole extents, and makes one for each call. So the file is allocated in
@@ -88,7 +89,7 @@ impl OsHeldSpace {
     }
 }
 
-impl HeldSpace for OsHeldSpace {
+impl ReservedSpace for OsReservedSpace {
     fn resize(&mut self, bytes: u64) -> io::Result<()> {
         if bytes <= self.bytes {
             self.file.set_len(bytes)?;

@@ -35,7 +35,7 @@ fn scan_holds_no_entries_and_a_batch_is_bounded() {
         let entry_bytes = size_of::<Entry>() + size;
 
         for mut logged in scans(&fs) {
-            let held = logged.held_bytes();
+            let held = logged.memory_bytes();
             assert!(held * 500 < written.len() * entry_bytes, "{held} bytes for {count} entries");
 
             let mut found = Vec::new();

@@ -90,20 +90,20 @@ fn kept_segments_can_be_read_and_removed_ones_are_reported() {
 }
 
 #[test]
-fn hold_is_bounded_and_does_not_release_kept_segments() {
+fn pin_is_bounded_and_does_not_release_kept_segments() {
     let fs = new_fs();
     let mut wal = create(&fs);
     wal.keep_segments(3);
     let mut last = 0;
     // Each write starts a new segment.
-    for (written, held, left) in
+    for (written, pinned, left) in
         [(6, 5, 7), (2, 5, 7), (0, 0, 3), (12, 5, 10), (0, 0, 3), (0, 5, 3), (4, 5, 5)]
     {
         for _ in 0..written {
             last += 1;
             write(&mut wal, last, &[entry(last, 1, 7_000)]);
         }
-        wal.hold_segments(held);
+        wal.pin_segments(pinned);
         wal.release_to(Index(last)).unwrap();
         assert_eq!(wal.segments.len(), left, "after entry {last}");
     }

@@ -5,7 +5,7 @@ use quoin_api::etcdserverpb::{Compare, TxnRequest};
 use quoin_api::mvccpb::KeyValue;
 use quoin_datadir::rebuild;
 use quoin_datadir::salvage::salvage;
-use quoin_node::HELD_SEGMENTS;
+use quoin_node::PINNED_SEGMENTS;
 use quoin_raft::NodeId;
 use quoin_store::View;
 use quoin_vfs::{FileSystem as _, MemFs, OpenMode};
@@ -69,7 +69,7 @@ impl OperatorRun {
         for (&id, held) in corrupt.iter().zip(held) {
             let Some(left) = self.log_segments(id)? else { continue };
             let released = held.iter().flatten().find(|name| !left.contains(name));
-            ensure(released.is_none() || left.len() >= HELD_SEGMENTS, || {
+            ensure(released.is_none() || left.len() >= PINNED_SEGMENTS, || {
                 format!("member {id} releases {released:?}, although its values are corrupt")
             })?;
         }
@@ -95,7 +95,7 @@ impl OperatorRun {
 
     /// Reports corrupt values as the scrub does, and returns the WAL segments from before that.
     fn report(&mut self, id: NodeId) -> Result<Option<Vec<String>>, Violation> {
-        self.submit(id, SimInput::HoldLog(!self.has_bug(Sabotage::LogNotHeld)))?;
+        self.submit(id, SimInput::PinLog(!self.has_bug(Sabotage::LogNotPinned)))?;
         let segments = self.log_segments(id)?;
         self.submit(id, SimInput::RepairCheckpoint)?;
         Ok(segments)

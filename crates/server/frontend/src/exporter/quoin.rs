@@ -300,7 +300,7 @@ impl Exporter {
         }
 
         let help = "The total number of consensus turns in which writes waited for a checkpoint.";
-        page.counter("quoin_held_turns_total", metrics.held_turns.load(), help);
+        page.counter("quoin_held_turns_total", metrics.delayed_turns.load(), help);
         let help = "The total number of bytes written by checkpoints and segment rewrites.";
         page.counter("quoin_background_written_bytes_total", disk.background_bytes.load(), help);
     }

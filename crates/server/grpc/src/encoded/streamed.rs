@@ -63,8 +63,8 @@ impl StreamedMessage {
     }
 
     /// Returns the memory that the response needs until it is sent.
-    pub(crate) fn held_bytes(&self) -> usize {
-        self.rest.as_ref().map_or(0, ResponseEncoder::held_bytes) + self.length.min(WINDOW_BYTES)
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.rest.as_ref().map_or(0, ResponseEncoder::memory_bytes) + self.length.min(WINDOW_BYTES)
     }
 
     /// Returns whether some key-value pairs have yet to be read from the store.

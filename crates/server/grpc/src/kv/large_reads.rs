@@ -130,7 +130,7 @@ impl LargeRead for LargeResponse {
         }
 
         let (response, message) = started?;
-        let held_bytes = message.held_bytes();
-        Ok(((response, message), held_bytes))
+        let memory_bytes = message.memory_bytes();
+        Ok(((response, message), memory_bytes))
     }
 }

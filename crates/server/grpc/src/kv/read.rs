@@ -132,11 +132,11 @@ impl KvRead {
         // Keep the selected keys only if their response budget is available now, which bounds the
         // number of selections in memory. Otherwise select them again later.
         let services = Arc::clone(services);
-        let held_bytes = message.held_bytes();
-        let Some(permit) = services.response_budget.try_acquire(held_bytes) else {
+        let memory_bytes = message.memory_bytes();
+        let Some(permit) = services.response_budget.try_acquire(memory_bytes) else {
             return InlineOutcome::Deferred(Box::pin(self.read_large(services)));
         };
-        message.reservation = Some(services.response_budget.shrink_to(permit, held_bytes));
+        message.reservation = Some(services.response_budget.shrink_to(permit, memory_bytes));
 
         InlineOutcome::Deferred(Box::pin(async move {
             let member = Arc::clone(&services.member);

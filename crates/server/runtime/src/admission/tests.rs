@@ -141,12 +141,12 @@ fn transaction_costs_its_longer_branch() {
 fn write_outwaits_a_slow_checkpoint() {
     let now = Instant::now();
     let mut admission = Numbered::new(now);
-    admission.set_hold(WriteHold::All);
+    admission.set_delay(WriteDelay::All);
     assert_eq!(offer(&mut admission, 1, 1, 10), 1);
     assert_eq!(admission.tick(now + 3 * WAIT_MAX), []);
     assert_eq!(admit(&mut admission), []);
 
-    admission.set_hold(WriteHold::None);
+    admission.set_delay(WriteDelay::None);
     assert_eq!(admission.tick(now + 3 * WAIT_MAX + EPOCH), [], "it may wait for the window too");
     assert_eq!(admit(&mut admission), [(1, 0)]);
 }
@@ -155,22 +155,22 @@ fn write_outwaits_a_slow_checkpoint() {
 fn write_does_not_outwait_a_hung_checkpoint() {
     let now = Instant::now();
     let mut admission = Numbered::new(now);
-    admission.set_hold(WriteHold::Large);
+    admission.set_delay(WriteDelay::Large);
     offer(&mut admission, 1, 1, BULK_BYTES_MIN);
     assert_eq!(admission.tick(now + BUSY_WAIT_MAX), [(1, 0)]);
 }
 
 #[test]
-fn small_writes_pass_held_writes_of_other_connections_only() {
+fn small_writes_pass_delayed_writes_of_other_connections_only() {
     let mut admission = Numbered::new(Instant::now());
-    admission.set_hold(WriteHold::Large);
+    admission.set_delay(WriteDelay::Large);
     offer(&mut admission, 1, 1, BULK_BYTES_MIN);
     let demand = WriteDemand { flow: FlowId(1), operations: 1 };
     assert!(matches!(admission.offer((1, 1), demand, 10), AdmissionDecision::Queued));
     offer(&mut admission, 2, 1, 1 << 20);
     offer(&mut admission, 3, 40, BULK_BYTES_MIN - 1);
     assert!(admit(&mut admission).into_iter().eq((0..40).map(|number| (3, number))));
-    admission.set_hold(WriteHold::None);
+    admission.set_delay(WriteDelay::None);
     let admitted = admit(&mut admission);
     assert_eq!(admitted, [(1, 0), (1, 1), (2, 0)]);
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use quoin_node::{Completion, RequestFailure, Urgency, WriteHold};
+use quoin_node::{Completion, RequestFailure, Urgency, WriteDelay};
 use quoin_store::Applied;
 
 use super::ConsensusThread;
@@ -32,7 +32,7 @@ impl ConsensusThread {
     /// Passes new requests to the node, then proposes the queued writes that fit the window.
     /// Returns true if it proposed a queued write.
     pub(super) fn admit(&mut self, requests: impl Iterator<Item = QueuedRequest>) -> bool {
-        self.admission.set_hold(self.node.backlog().hold());
+        self.admission.set_delay(self.node.backlog().delay());
 
         let mut rejections = ResponseBatch::default();
         let now = self.deps.member.ticks();
@@ -65,16 +65,16 @@ impl ConsensusThread {
             }
         }
 
-        if self.admission.queued_hold() != WriteHold::None {
-            self.deps.member.metrics.store.held_turns.add(1);
+        if self.admission.queued_delay() != WriteDelay::None {
+            self.deps.member.metrics.store.delayed_turns.add(1);
         }
         has_proposed
     }
 
     /// Returns true if queued writes have waited for a checkpoint, and some may no longer have to.
-    pub(super) fn has_hold_changed(&self) -> bool {
-        let hold = self.admission.queued_hold();
-        hold != WriteHold::None && hold != self.node.backlog().hold()
+    pub(super) fn has_delay_changed(&self) -> bool {
+        let delay = self.admission.queued_delay();
+        delay != WriteDelay::None && delay != self.node.backlog().delay()
     }
 
     /// Rejects the writes that have been queued too long, and updates memory bounds and metrics.

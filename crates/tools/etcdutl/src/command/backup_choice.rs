@@ -40,7 +40,7 @@ pub(super) fn plan(
                 let printed = scratch().and_then(|it| print_contents(repository, &plan, &it));
                 printed.unwrap_or_else(|reason| print_row("keys", &format!("unknown: {reason}")));
             }
-            Err(Error::NotHeld(_)) => print_row("select", &format!("it does not hold {target}")),
+            Err(Error::NotCovered(_)) => print_row("select", &format!("it does not hold {target}")),
             Err(error) => print_row("problem", &error.to_string()),
         }
         output::eprint("\n");

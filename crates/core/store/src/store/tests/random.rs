@@ -355,7 +355,7 @@ fn check_bytes(view: &View, range: &RangeRequest, expected: Result<&RangeRespons
     let kvs = response.kvs.clone();
     let encoded = RangeResponse { kvs, ..RangeResponse::default() }.encoded_len();
     check_plan(view.plan_range(range).unwrap(), &response.encode_to_vec());
-    let held = view.plan_range(range).unwrap().into_encoder().held_bytes();
+    let held = view.plan_range(range).unwrap().into_encoder().memory_bytes();
     assert!(held <= measured.unwrap() + response.encoded_len() - encoded, "{range:?}");
     let bytes_max = |bytes| {
         let mut bound = ReadBudget { keys: 1000, bytes };
