@@ -23,7 +23,7 @@
 //! - [`service`]: whether a member serves, votes and leads.
 //! - `withdrawal`: when its disk keeps it from serving.
 //! - `write_stall`: when it completes no write.
-//! - `shortage`, `unwritten`: a disk that is full, or nearly so.
+//! - `disk_state`, `unwritten`: a disk that is full, or nearly so.
 //! - `unsynced`, `apply_lag`: the applied state, while it is ahead of a slow disk.
 //! - [`log_work`]: WAL writes, and the messages that must wait for their sync.
 //! - [`startup`]: each step of a start that depends on the other members.
@@ -43,6 +43,7 @@ mod backlog;
 mod by_id;
 mod checkpoints;
 mod consensus;
+mod disk_state;
 pub mod driver;
 mod forwarded;
 pub mod founding;
@@ -64,7 +65,6 @@ pub mod request_id;
 mod retention;
 mod senders;
 pub mod service;
-mod shortage;
 mod snapshot_to_send;
 pub mod standing;
 pub mod startup;

@@ -26,6 +26,7 @@ use quoin_store::{AppliedEntry, Checkpoint, EntryData, Store, V2Changes, Written
 use crate::apply_lag::ApplyLag;
 use crate::backlog::Backlog;
 use crate::checkpoints::CheckpointScheduler;
+use crate::disk_state::Shortage;
 use crate::forwarded::{Forwarded, ForwardedBatch};
 use crate::housekeeping::Housekeeping;
 use crate::leadership::{LeaderLink, Leadership};
@@ -37,7 +38,6 @@ use crate::reads::PendingReads;
 use crate::received_snapshots::ReceivedSnapshots;
 use crate::retention::Retention;
 use crate::senders::ConfirmedSenders;
-use crate::shortage::Shortage;
 use crate::standing::Standing;
 use crate::unwritten::UnwrittenEntries;
 use crate::write_stall::WriteStall;

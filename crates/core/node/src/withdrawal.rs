@@ -11,10 +11,10 @@
 
 use quoin_datadir::budget::Pressure;
 
+use crate::disk_state::DiskService;
 use crate::leases::ReadIndexWaiter;
 use crate::node::Node;
 use crate::service::{Obstacle, Service, ServiceFacts};
-use crate::shortage::DiskService;
 use crate::standing::Standing;
 use crate::{ClientWaiters, RequestFailure};
 

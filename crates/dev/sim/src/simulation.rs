@@ -13,7 +13,7 @@
 //! - `forgery`: messages that no quoin member would send.
 //! - `hung_disk`: checks that a leader with a hung disk steps down.
 //! - `space`: finite disks, their neighbors, and the checks on their use.
-//! - `shortage`: members that are short of disk space, and the check that writes continue.
+//! - `full_disks`: members that are short of disk space, and the check that writes continue.
 //! - `membership`: membership changes.
 //! - `witness`: the witness and its faults.
 //! - `snapshot_loop`: checks that a follower is not sent one snapshot after another.
@@ -34,6 +34,7 @@ mod edits;
 mod effects;
 mod faults;
 mod forgery;
+mod full_disks;
 mod healing;
 mod hung_disk;
 mod import;
@@ -43,7 +44,6 @@ mod misdirected;
 mod planted;
 mod probe;
 mod request;
-mod shortage;
 mod snapshot_loop;
 pub(crate) mod snapshots;
 mod space;

@@ -1,9 +1,9 @@
 //! The last phase of a run with finite disks: the cluster must free space on disks that stay full.
 //!
-//! After a step in which only a minority is full (see `shortage`), neighbors take every free byte,
-//! and one member restarts with a corrupt file. An operator then deletes most keys and compacts.
-//! Every member must apply that and give the dead bytes back, using only its reserve. Afterwards
-//! the neighbors leave, and the cluster must recover again.
+//! After a step in which only a minority is full (see `full_disks`), neighbors take every free
+//! byte, and one member restarts with a corrupt file. An operator then deletes most keys and
+//! compacts. Every member must apply that and give the dead bytes back, using only its reserve.
+//! Afterwards the neighbors leave, and the cluster must recover again.
 
 use quoin_api::etcdserverpb::CompactionRequest;
 use quoin_vfs::CrashMode;
