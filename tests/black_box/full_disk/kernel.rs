@@ -16,7 +16,7 @@ use super::VALUE_BYTES;
 /// The space that a member may use before it is full.
 const LIMIT_BYTES: u64 = 200 * MIB;
 const AMPLE: f64 = 0.0;
-const SHORT: f64 = 2.0;
+const FULL: f64 = 2.0;
 
 /// A cluster's only member.
 struct SoleMember {
@@ -70,17 +70,17 @@ impl SoleMember {
 }
 
 #[test]
-fn member_without_inodes_is_short_until_they_return() {
+fn member_without_inodes_lacks_space_until_they_return() {
     let disk = SmallDisk::new(LIMIT_BYTES);
     let member = SoleMember::start(disk.path(), &[]);
     let inodes = disk.take_inodes();
     wait::until("a checkpoint finds no inode", || {
         let is_rejected = (0..100).any(|_| member.client.put("key", b"value").is_err());
-        is_rejected && member.pressure() == SHORT
+        is_rejected && member.pressure() == FULL
     });
 
     std::fs::remove_dir_all(inodes).expect("the files exist");
-    wait::until("the shortage ends without a write", || member.pressure() == AMPLE);
+    wait::until("space returns without a write", || member.pressure() == AMPLE);
     wait::until_ok("writes succeed again", || member.client.put("key", b"value"));
 }
 

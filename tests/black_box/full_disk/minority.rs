@@ -136,7 +136,7 @@ fn full_leader_hands_over_and_sends_its_clients_away() {
     disk.free(12 * MIB);
     wait::until("the member takes entries", || applied() > before + 1.0);
     let pressure = || cluster.members[0].metric("quoin_disk_pressure");
-    wait::until("the member is short again", || pressure() > 1.0);
+    wait::until("the member lacks space again", || pressure() > 1.0);
     assert!(!cluster.log(0).contains("the log waits"), "the member keeps its reserve");
     check_catches_up(&mut cluster, &disk, revision);
 }
@@ -159,7 +159,7 @@ fn member_that_starts_on_a_full_disk_says_so() {
 }
 
 #[test]
-fn member_is_short_of_space_while_its_snapshot_does_not_fit() {
+fn member_lacks_space_while_its_snapshot_does_not_fit() {
     let disk = SmallDisk::new(4 * DISK_BYTES);
     let mut cluster = start(&quoins(), &[&disk], 1);
     cluster.stop(0);

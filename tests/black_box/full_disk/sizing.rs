@@ -136,11 +136,11 @@ fn check_sizing(
     );
     // With a larger quota, the constant part of the disk could not make up for a wrong factor.
     assert!(peak_bytes <= factor * quota_bytes, "the store and member/snap exceed the factor");
-    check_no_shortage(&mut member);
+    check_has_space(&mut member);
     sizes
 }
 
-fn check_no_shortage(member: &mut SmallMember) {
+fn check_has_space(member: &mut SmallMember) {
     let log = member.cluster.server(0).log_text();
     for event in ["no quorum has disk space", "too little free", "failed to save snapshot"] {
         assert!(!log.contains(event), "the member logged {event:?}");
@@ -193,13 +193,13 @@ fn churn_at_quota(
 /// Waits until `member/snap/db` is a database with every write. A restart skips the pause after the
 /// last refresh, which can take minutes.
 fn refresh_database(member: &mut SmallMember) {
-    check_no_shortage(member);
+    check_has_space(member);
     member.cluster.kill(0);
     member.cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
     member.client = BlockingClient::new(&member.cluster.members[0].client_url);
 
     let read = || {
-        check_no_shortage(member);
+        check_has_space(member);
         let page = metrics::page(&member.cluster.members[0].client_url);
         ["quoin_snap_db_is_marker", "quoin_snap_db_age_seconds"].map(|name| page.value(name, &[]))
     };

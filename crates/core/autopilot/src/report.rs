@@ -78,7 +78,7 @@ pub struct MemberState {
     pub last_entry: (u64, u64),
     /// False while the member is corrupt or being rebuilt.
     pub is_intact: bool,
-    /// Whether the member is short of disk space, or nearly so.
+    /// Whether the member lacks disk space, or nearly does.
     #[serde(default)]
     pub lacks_space: bool,
     /// The member's evidence of its health.

@@ -8,8 +8,9 @@
 //!
 //! Invariants:
 //! - The last free bytes are the WAL's.
-//! - Optional files never cause a shortage, except by finding a limit that `statvfs` hides.
-//! - Polling alone clears a shortage once there is space.
+//! - Optional files never make the member lack space, except by finding a limit that `statvfs`
+//!   hides.
+//! - Polling alone ends a lack of space once there is enough.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -63,7 +64,7 @@ pub struct AvailableBytes {
 pub struct SpaceGauge {
     demand: Mutex<Demand>,
     is_low: AtomicBool,
-    is_short: AtomicBool,
+    is_full: AtomicBool,
     is_log_waiting: AtomicBool,
     is_snapshot_waiting: AtomicBool,
     available: Mutex<AvailableBytes>,
@@ -89,12 +90,14 @@ impl SpaceGauge {
         *self.demand.lock()
     }
 
-    /// Sets whether the WAL waits for space. That is a shortage, whatever the measurements say.
+    /// Sets whether the WAL waits for space. The disk then counts as full, whatever the
+    /// measurements say.
     pub fn set_log_waiting(&self, is_waiting: bool) {
         self.is_log_waiting.store(is_waiting, Ordering::Relaxed);
     }
 
-    /// Sets whether a snapshot that the member needs does not fit. That is a shortage too.
+    /// Sets whether a snapshot that the member needs does not fit. The disk then counts as full
+    /// too.
     pub fn set_snapshot_waiting(&self, is_waiting: bool) {
         self.is_snapshot_waiting.store(is_waiting, Ordering::Relaxed);
     }
@@ -111,9 +114,9 @@ impl SpaceGauge {
 
     /// Returns how scarce disk space was at the last sample, on the member's worst volume.
     pub fn pressure(&self) -> Pressure {
-        let causes = [&self.is_short, &self.is_log_waiting, &self.is_snapshot_waiting];
+        let causes = [&self.is_full, &self.is_log_waiting, &self.is_snapshot_waiting];
         if causes.iter().any(|cause| cause.load(Ordering::Relaxed)) {
-            Pressure::Short
+            Pressure::Full
         } else if self.is_low.load(Ordering::Relaxed) {
             Pressure::Low
         } else {
@@ -121,7 +124,7 @@ impl SpaceGauge {
         }
     }
 
-    /// Returns how many more bytes fit before a volume is short of space, as of the last sample.
+    /// Returns how many more bytes fit before a volume lacks space, as of the last sample.
     ///
     /// The value is stored inverted, so that a default gauge is unlimited.
     pub fn headroom(&self) -> u64 {
@@ -247,7 +250,7 @@ impl Budget {
         let pressure = store.pressure().max(log.pressure());
         let headroom = store.headroom().min(log.headroom());
         self.gauge.is_low.store(pressure >= Pressure::Low, Ordering::Relaxed);
-        self.gauge.is_short.store(pressure == Pressure::Short, Ordering::Relaxed);
+        self.gauge.is_full.store(pressure == Pressure::Full, Ordering::Relaxed);
         self.gauge.scarcity.store(u64::MAX - headroom, Ordering::Relaxed);
         self.gauge.pressure()
     }

@@ -29,7 +29,7 @@ pub enum Obstacle {
     Starting,
     /// It has lost its log, and the leader has yet to refill it.
     Rebuilding,
-    /// It is short of disk space, or has yet to catch up after that.
+    /// It lacks disk space, or has yet to catch up after that.
     DiskFull,
     /// Its disk has stalled, or it has yet to catch up after that.
     DiskStalled,

@@ -64,7 +64,7 @@ impl<C: ClientWaiters> Node<C> {
                     turn.completions.push(Completion::Read(waiter, Ok(())))
                 }
                 ReadIndexWaiter::Lease(call, waiter) => self.serve_lease(call, waiter),
-                ReadIndexWaiter::CatchUp => self.shortage.read_ended(true),
+                ReadIndexWaiter::CatchUp => self.disk_state.read_ended(true),
                 ReadIndexWaiter::Lessor(term) => {
                     self.lessor_confirmed(term);
                     // The next turn proposes the revocations of the expired leases.
@@ -116,7 +116,7 @@ impl<C: ClientWaiters> Node<C> {
             self.checkpoints.applied_downgrade(entry.index);
         }
         if let Some(compaction) = self.store.take_compaction() {
-            self.shortage.compaction = entry.index;
+            self.disk_state.compaction = entry.index;
             turn.events.push(NodeEvent::Compacted(compaction));
         }
         turn.events.extend(self.store.take_state_point().map(NodeEvent::StateHashed));

@@ -85,13 +85,13 @@ impl<C: ClientWaiters> Node<C> {
     fn short_span(&self, follower: NodeId) -> Option<EntrySpan> {
         let first = self.raft.stalled_at(follower)?;
         let last = self.raft.last_compacted();
-        let is_short = last.index.0.saturating_sub(first.0) <= self.options.catchup_entries;
+        let is_within_window = last.index.0.saturating_sub(first.0) <= self.options.catchup_entries;
         // Only the state and the history of a founded cluster follow from its entries.
         let is_founded = self.store.history_id().origin == HistoryId::FOUNDING.origin;
         let is_enough = first > Index::ZERO || is_founded;
 
         let span = EntrySpan { first, last, max_bytes: self.retention.backfill_bytes() };
-        (is_short && is_enough).then_some(span)
+        (is_within_window && is_enough).then_some(span)
     }
 
     /// Returns the span from the follower's last entry to the start of the in-memory log, or `None`

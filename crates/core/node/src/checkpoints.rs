@@ -10,7 +10,7 @@
 //! checkpoint can refer to the values there. The third trigger also fires on an idle store, and
 //! after a received snapshot, where the checkpoint removes the files of the replaced state.
 //!
-//! A member that is short of disk space does not wait for much to accumulate, and a failed
+//! A member that lacks disk space does not wait for much to accumulate, and a failed
 //! checkpoint is repeated until it succeeds.
 //!
 //! If clients write faster than checkpoints can flush, the [`Backlog`] decides which writes must
@@ -56,7 +56,7 @@ const COOLDOWN_INDEX_BYTES: u64 = 64 << 10;
 /// threshold. This leaves time for the next checkpoint before proposals are delayed.
 const COOLDOWN_MULTIPLE: usize = 3;
 /// Segment files are rewritten only if that frees at least this fraction of a segment and, unless
-/// space is short, the next fraction of their total size.
+/// space is scarce, the next fraction of their total size.
 const WORTHWHILE_DIVISOR: u64 = 32;
 const DEAD_DIVISOR: u64 = 16;
 /// Minimum delay between a checkpoint and the next checkpoint that only reclaims disk space.
@@ -106,9 +106,10 @@ pub(crate) struct CheckpointScheduler {
     earlier_own_bytes: usize,
     /// Whether the last checkpoint failed.
     has_failed: bool,
-    is_short_of_space: bool,
-    /// Whether no checkpoint has released the segments that the WAL kept before this shortage.
-    is_shortage_new: bool,
+    lacks_space: bool,
+    /// Whether no checkpoint has released the segments that the WAL kept before the disk became
+    /// full.
+    is_newly_full: bool,
     /// Value of [`Store::replay_work`] when the last checkpoint started.
     last_work: u64,
     in_progress: bool,
@@ -158,8 +159,8 @@ impl CheckpointScheduler {
             own_bytes: 0,
             earlier_own_bytes: 0,
             has_failed: false,
-            is_short_of_space: false,
-            is_shortage_new: false,
+            lacks_space: false,
+            is_newly_full: false,
             last_work: 0,
             in_progress: false,
             memory_not_before: 0,
@@ -203,15 +204,15 @@ impl CheckpointScheduler {
         self.unreleased = Some(index);
     }
 
-    /// Sets whether the disk budget is short of space. A shortage cancels all delays, because the
+    /// Sets whether the disk budget lacks space. A full disk cancels all delays, because the
     /// WAL uses up the reserve until a checkpoint succeeds.
-    pub(crate) fn set_short_of_space(&mut self, is_short: bool) {
-        if is_short && !self.is_short_of_space {
+    pub(crate) fn set_lacks_space(&mut self, lacks_space: bool) {
+        if lacks_space && !self.lacks_space {
             self.memory_not_before = 0;
             self.files_not_before = 0;
-            self.is_shortage_new = true;
+            self.is_newly_full = true;
         }
-        self.is_short_of_space = is_short;
+        self.lacks_space = lacks_space;
     }
 
     /// Postpones the next checkpoint that only reclaims disk space, because the last one had no
@@ -284,7 +285,7 @@ impl CheckpointScheduler {
         // The cost of a rewrite is proportional to the live bytes, so a large store waits until a
         // significant fraction is dead.
         let (all, dead) = store.file_bytes();
-        let share = if self.is_short_of_space { 0 } else { all / DEAD_DIVISOR };
+        let share = if self.lacks_space { 0 } else { all / DEAD_DIVISOR };
         self.rewrites = !is_collecting && dead >= self.worthwhile_bytes().max(share);
     }
 
@@ -405,7 +406,7 @@ impl CheckpointScheduler {
         let is_expensive = work >= REPLAY_WORK_MIN.max(cost / INDEX_BYTES_PER_WORK);
         let is_large = self.log_bytes >= self.log_bytes_max(store);
 
-        let frees_log = self.is_short_of_space && self.frees_log(applied);
+        let frees_log = self.lacks_space && self.frees_log(applied);
         let has_unused_files = self.has_unused_files && applied > Index::ZERO;
         let frees_files = self.rewrites || frees_log || has_unused_files;
 
@@ -434,7 +435,7 @@ impl CheckpointScheduler {
         self.last_index = applied;
         self.last_work = store.replay_work();
         if self.log_bytes > 0 {
-            self.is_shortage_new = false;
+            self.is_newly_full = false;
         }
         if self.unreleased.is_some_and(|sealed| applied > sealed) {
             self.unreleased = None;
@@ -452,10 +453,10 @@ impl CheckpointScheduler {
 
     /// Returns true if a checkpoint may let the WAL release segments, which needs a new entry.
     ///
-    /// A new shortage of disk space counts, because the WAL then keeps fewer old segments.
+    /// A disk that has just become full counts, because the WAL then keeps fewer old segments.
     fn frees_log(&self, applied: Index) -> bool {
         self.unreleased.is_some_and(|sealed| applied > sealed)
-            || (self.is_shortage_new && self.log_bytes > 0)
+            || (self.is_newly_full && self.log_bytes > 0)
             || self.log_bytes >= self.worthwhile_bytes()
     }
 

@@ -1,14 +1,14 @@
-//! The state of a member that is short of disk space. `withdrawal` changes it.
+//! The state of a member that lacks disk space. `withdrawal` changes it.
 
 use quoin_raft::Index;
 
 use crate::service::Obstacle;
 
-/// A member's shortage of disk space, and its withdrawal.
+/// Whether a member lacks disk space, and its withdrawal.
 #[derive(Debug, Default)]
-pub(crate) struct Shortage {
-    /// Set from `Pressure::Short` until `Pressure::Ample`, so that the member does not flap.
-    pub(crate) is_short: bool,
+pub(crate) struct DiskState {
+    /// Set from `Pressure::Full` until `Pressure::Ample`, so that the member does not flap.
+    pub(crate) lacks_space: bool,
     pub(crate) service: DiskService,
     /// The last compaction that this node has applied since its start.
     pub(crate) compaction: Index,
@@ -25,7 +25,7 @@ pub(crate) enum DiskService {
     CatchingUp { cause: Obstacle, is_reading: bool },
 }
 
-impl Shortage {
+impl DiskState {
     /// Returns the fault for which the member rejects requests, if any.
     pub(crate) fn obstacle(&self) -> Option<Obstacle> {
         match self.service {

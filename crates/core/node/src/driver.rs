@@ -88,7 +88,7 @@ pub enum NodeInput<C: ClientWaiters> {
     Space {
         /// How scarce space is.
         pressure: Pressure,
-        /// The bytes that fit before a shortage.
+        /// The bytes that fit before the disk is full.
         headroom: u64,
     },
     /// The member's claim to serve has changed.

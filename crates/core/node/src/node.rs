@@ -26,7 +26,7 @@ use quoin_store::{AppliedEntry, Checkpoint, EntryData, Store, V2Changes, Written
 use crate::apply_lag::ApplyLag;
 use crate::backlog::Backlog;
 use crate::checkpoints::CheckpointScheduler;
-use crate::disk_state::Shortage;
+use crate::disk_state::DiskState;
 use crate::forwarded::{Forwarded, ForwardedBatch};
 use crate::housekeeping::Housekeeping;
 use crate::leadership::{LeaderLink, Leadership};
@@ -96,7 +96,7 @@ pub struct Node<C: ClientWaiters> {
     pub(crate) standing: Standing,
     /// Whether the state differs from that of a majority.
     pub(crate) has_diverged: bool,
-    pub(crate) shortage: Shortage,
+    pub(crate) disk_state: DiskState,
     pub(crate) unwritten: UnwrittenEntries,
     pub(crate) apply_lag: ApplyLag,
 
@@ -138,7 +138,7 @@ impl<C: ClientWaiters> Node<C> {
             write_stall: WriteStall::default(),
             standing: Standing::default(),
             has_diverged: false,
-            shortage: Shortage::default(),
+            disk_state: DiskState::default(),
             unwritten: UnwrittenEntries::default(),
             apply_lag: ApplyLag::default(),
             raft,
@@ -225,7 +225,7 @@ impl<C: ClientWaiters> Node<C> {
                 self.completions.push(Completion::Lease(waiter, Err(failure)))
             }
             ReadIndexWaiter::Lessor(term) => self.lessor_unconfirmed(term),
-            ReadIndexWaiter::CatchUp => self.shortage.read_ended(false),
+            ReadIndexWaiter::CatchUp => self.disk_state.read_ended(false),
         }
     }
 
@@ -370,7 +370,7 @@ impl<C: ClientWaiters> Node<C> {
             || self.raft.last_entry().index > self.applied()
             || self.writes.waiting() > 0
             || self.reads.len() > 0
-            || self.shortage.obstacle().is_some()
+            || self.disk_state.obstacle().is_some()
             || self.store.has_leases()
             || self.housekeeping.is_pending()
             || self.checkpoints.has_timers()
@@ -510,7 +510,7 @@ impl<C: ClientWaiters> Node<C> {
             is_write_stalled: self
                 .write_stall
                 .has_lasted(self.applied(), self.options.request_timeout_ticks),
-            short_voter: self.raft.short_voter(),
+            full_voter: self.raft.full_voter(),
             is_sole_and_current: self.is_sole_and_current(),
         }
     }

@@ -147,8 +147,8 @@ fn bodies() -> Vec<Body> {
         },
         Body::AppendResponse { index: Index(8), reject: None },
         Body::AppendResponse { index: Index(7), reject: Some(rejection) },
-        Body::Heartbeat { commit: Index(6), context: context.clone(), short_voter: NodeId::NONE },
-        Body::Heartbeat { commit: Index(6), context: context.clone(), short_voter: NodeId(3) },
+        Body::Heartbeat { commit: Index(6), context: context.clone(), full_voter: NodeId::NONE },
+        Body::Heartbeat { commit: Index(6), context: context.clone(), full_voter: NodeId(3) },
         Body::HeartbeatResponse {
             context: context.clone(),
             lacks_space: false,
@@ -201,7 +201,7 @@ fn empty_snapshot_in_other_messages_is_ignored() {
     let mut wire = raftpb::Message { snapshot: Some(empty), ..raftpb::Message::default() };
     wire.set_type(raftpb::MessageType::MsgHeartbeat);
     let body =
-        Body::Heartbeat { commit: Index(0), context: Bytes::new(), short_voter: NodeId::NONE };
+        Body::Heartbeat { commit: Index(0), context: Bytes::new(), full_voter: NodeId::NONE };
     assert_eq!(wire::decode(wire).map(|message| message.body), Ok(body));
 }
 
@@ -510,7 +510,7 @@ fn messages_from_unknown_sender_are_rejected() {
     settle(&mut node, &mut wal);
     let before = (node.status(), node.raft().last_entry());
     let context = Bytes::new();
-    let deadly = Body::Heartbeat { commit: Index(99), context, short_voter: NodeId::NONE };
+    let deadly = Body::Heartbeat { commit: Index(99), context, full_voter: NodeId::NONE };
     for body in bodies().into_iter().chain([deadly.clone()]) {
         let unknown_sender = Message { to: NodeId(1), from: NodeId(66), term: Term(7), body };
         let heard = if let Body::Snapshot(snapshot) = &unknown_sender.body {
@@ -533,7 +533,7 @@ fn messages_from_unknown_sender_are_rejected() {
         let body = Body::Heartbeat {
             commit: Index(commit),
             context: Bytes::new(),
-            short_voter: NodeId::NONE,
+            full_voter: NodeId::NONE,
         };
         Message { to: NodeId(1), from: NodeId(from), term: Term(7), body }
     };
@@ -589,7 +589,7 @@ fn election_can_be_hastened_until_leader_is_known() {
     let (mut node, mut wal) = follower();
     settle(&mut node, &mut wal);
     let body =
-        Body::Heartbeat { commit: Index::ZERO, context: Bytes::new(), short_voter: NodeId::NONE };
+        Body::Heartbeat { commit: Index::ZERO, context: Bytes::new(), full_voter: NodeId::NONE };
     let heartbeat = Message { to: NodeId(1), from: NodeId(2), term: Term(2), body };
     node.step(heartbeat).expect("the heartbeat is valid");
     node.advance_election_timer(u32::MAX);

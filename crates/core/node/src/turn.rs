@@ -132,9 +132,9 @@ pub struct NodeStatus {
     pub service: Service,
     /// True if entries have waited for a whole request timeout, and none was applied.
     pub is_write_stalled: bool,
-    /// A voter that is short of disk space, if those with space are no quorum. No write may then
+    /// A voter that lacks disk space, if those with space are no quorum. No write may then
     /// add data.
-    pub short_voter: NodeId,
+    pub full_voter: NodeId,
     /// True if the latest published view is linearizable without a read index, until the next
     /// status is published. This holds for the only member of a cluster: no client can observe a
     /// write before this member publishes it.

@@ -1,7 +1,7 @@
 //! Bounds the received entries that are not on disk yet by the free disk space and by memory.
 //!
-//! A follower that catches up could receive more than its disk holds before it notices a shortage.
-//! So it drops entries while those that it has yet to write would take much of its headroom.
+//! A follower that catches up could receive more than its disk holds before it notices the lack of
+//! space. So it drops entries while those that it has yet to write would take much of its headroom.
 //!
 //! The leader's pace also ignores a follower with a slow disk. That follower drops entries as a
 //! last resort: while it is close to its memory limit, and its log or its checkpoint lags.
@@ -23,7 +23,7 @@ const KEEPING_UP_BYTES: u64 = 8 << 20;
 pub(crate) struct UnwrittenEntries {
     /// The bytes that still fit in memory, if that is limited.
     free_memory: Option<u64>,
-    /// The bytes that fit before a shortage, if they are known.
+    /// The bytes that fit before the disk is full, if they are known.
     headroom: Option<u64>,
     /// The bytes in each write in flight, by its number.
     writes: VecDeque<(u64, u64)>,

@@ -60,8 +60,8 @@ fn encode_body(body: Body, wire: &mut raftpb::Message) -> i32 {
         }
         Body::AppendResponse { index, reject } => append_response(index, reject, wire),
         // etcd reads neither `reject_hint` nor `reject` in these two messages.
-        Body::Heartbeat { commit, context, short_voter } => {
-            wire.reject_hint = short_voter.0;
+        Body::Heartbeat { commit, context, full_voter } => {
+            wire.reject_hint = full_voter.0;
             wire.commit = commit.0;
             wire.context = context;
             Type::MsgHeartbeat
@@ -211,7 +211,7 @@ fn decode_body(kind: Type, wire: raftpb::Message) -> Result<Body, WireError> {
         Type::MsgHeartbeat => Body::Heartbeat {
             commit: Index(wire.commit),
             context: wire.context,
-            short_voter: NodeId(wire.reject_hint),
+            full_voter: NodeId(wire.reject_hint),
         },
         Type::MsgHeartbeatResp => {
             let receipt = Index(wire.commit);

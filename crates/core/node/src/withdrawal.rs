@@ -1,11 +1,11 @@
 //! Withdraws a member while its disk is full or stalled, and applies its
 //! [`service`](crate::service) to the node.
 //!
-//! A member that is short of space gets no entries unless the cluster needs it (see `quoin_raft`),
+//! A member that lacks space gets no entries unless the cluster needs it (see `quoin_raft`),
 //! so its clients would wait in vain. A *withdrawn* member fails their requests at once. It serves
 //! again when it has space, or is needed, and has caught up.
 //!
-//! A member whose log is stalled during a shortage is withdrawn too, even if it is needed. So is
+//! A member whose log is stalled while it lacks space is withdrawn too, even if it is needed. So is
 //! one that can apply no more [`unsynced`](crate::unsynced) entries, once its disk is a whole
 //! request timeout behind. Until then its clients wait, as they would on etcd.
 
@@ -25,16 +25,16 @@ const DRAIN_DIVISOR: u32 = 2;
 const OFFER_DIVISOR: u64 = 8;
 
 impl<C: ClientWaiters> Node<C> {
-    /// Records how scarce disk space is, and how many bytes fit before a shortage.
+    /// Records how scarce disk space is, and how many bytes fit before the disk is full.
     pub fn set_space(&mut self, pressure: Pressure, headroom: u64) {
         self.unwritten.set_headroom(headroom);
         self.limit_unsynced(headroom);
-        self.checkpoints.set_short_of_space(pressure == Pressure::Short);
+        self.checkpoints.set_lacks_space(pressure == Pressure::Full);
         match pressure {
-            Pressure::Short => self.shortage.is_short = true,
+            Pressure::Full => self.disk_state.lacks_space = true,
             Pressure::Low => {}
             Pressure::Ample => {
-                self.shortage.is_short = false;
+                self.disk_state.lacks_space = false;
                 self.raft.set_lacks_space(false);
             }
         }
@@ -58,7 +58,7 @@ impl<C: ClientWaiters> Node<C> {
     pub(crate) fn service(&self) -> Service {
         let facts = ServiceFacts {
             standing: self.standing,
-            disk: self.shortage.obstacle(),
+            disk: self.disk_state.obstacle(),
             has_diverged: self.has_diverged,
             is_refilling: self.raft.is_refilling(),
             is_sole_voter: self.is_sole_voter(),
@@ -82,19 +82,19 @@ impl<C: ClientWaiters> Node<C> {
     pub(crate) fn update_service(&mut self) {
         self.update_abstention();
 
-        let is_short = self.shortage.is_short;
-        let sits_out = is_short && self.raft.can_spare_own_disk();
+        let lacks_space = self.disk_state.lacks_space;
+        let sits_out = lacks_space && self.raft.can_spare_own_disk();
         let is_blocked = self.is_blocked_by_disk();
-        let must_withdraw = sits_out || is_blocked || (is_short && self.raft.is_disk_stalled());
+        let must_withdraw = sits_out || is_blocked || (lacks_space && self.raft.is_disk_stalled());
 
-        match (self.shortage.service, must_withdraw) {
+        match (self.disk_state.service, must_withdraw) {
             (DiskService::Serving | DiskService::CatchingUp { .. }, true) => self.withdraw(),
             (
                 DiskService::Withdrawn { cause, .. }
                 | DiskService::CatchingUp { cause, is_reading: false },
                 false,
             ) => {
-                self.shortage.service = DiskService::CatchingUp { cause, is_reading: true };
+                self.disk_state.service = DiskService::CatchingUp { cause, is_reading: true };
                 self.push_read(ReadIndexWaiter::CatchUp);
             }
             (DiskService::Withdrawn { .. }, true)
@@ -103,7 +103,7 @@ impl<C: ClientWaiters> Node<C> {
 
         // After this report, the outcome of a write in flight would never arrive.
         let is_draining = sits_out && self.writes.waiting() > 0 && !self.is_drain_over();
-        if is_short && !is_draining {
+        if lacks_space && !is_draining {
             self.raft.set_lacks_space(true);
         }
     }
@@ -113,7 +113,7 @@ impl<C: ClientWaiters> Node<C> {
     pub(crate) fn offer_compaction(&mut self) {
         if self.now.is_multiple_of(u64::from(self.options.election_ticks)) {
             let bytes_max = self.options.segment_bytes / OFFER_DIVISOR;
-            self.raft.offer_entries(self.shortage.compaction, bytes_max);
+            self.raft.offer_entries(self.disk_state.compaction, bytes_max);
         }
     }
 
@@ -125,8 +125,9 @@ impl<C: ClientWaiters> Node<C> {
     fn withdraw(&mut self) {
         let drain_ticks = self.options.election_ticks / DRAIN_DIVISOR;
         let drain_until = self.now.saturating_add(u64::from(drain_ticks));
-        let cause = if self.shortage.is_short { Obstacle::DiskFull } else { Obstacle::DiskStalled };
-        self.shortage.service = DiskService::Withdrawn { cause, drain_until };
+        let cause =
+            if self.disk_state.lacks_space { Obstacle::DiskFull } else { Obstacle::DiskStalled };
+        self.disk_state.service = DiskService::Withdrawn { cause, drain_until };
 
         // A lease request waits only on the leader, and can be served by the next one.
         for reader in self.reads.take_all() {
@@ -138,7 +139,7 @@ impl<C: ClientWaiters> Node<C> {
     }
 
     fn is_drain_over(&self) -> bool {
-        let DiskService::Withdrawn { drain_until, .. } = self.shortage.service else {
+        let DiskService::Withdrawn { drain_until, .. } = self.disk_state.service else {
             return false;
         };
         self.now >= drain_until

@@ -132,7 +132,7 @@ struct Transfer {
 enum TransferReason {
     /// The driver or another node requested it.
     Request,
-    /// The leader is short of disk space.
+    /// The leader lacks disk space.
     Space,
     /// The leader's disk has stalled.
     Stall,

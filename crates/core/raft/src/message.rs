@@ -52,14 +52,14 @@ pub enum Body {
         commit: Index,
         /// Identifies a read round. The receiver echoes it unchanged.
         context: Bytes,
-        /// A voter that is short of disk space, if the voters with space are no quorum.
-        short_voter: NodeId,
+        /// A voter that lacks disk space, if the voters with space are no quorum.
+        full_voter: NodeId,
     },
     /// The response to a heartbeat.
     HeartbeatResponse {
         /// The heartbeat's context, byte for byte.
         context: Bytes,
-        /// Set if the sender is short of disk space.
+        /// Set if the sender lacks disk space.
         lacks_space: bool,
         /// The sender's applied index if its disk is behind that, and otherwise zero. It affects
         /// only flow control, because a crash can still lose those entries.

@@ -61,7 +61,7 @@ pub(crate) struct Progress {
     fed_ticks: u32,
     /// Ticks since the follower last responded to a heartbeat.
     silent_ticks: u32,
-    /// Whether the follower has reported that it is short of disk space.
+    /// Whether the follower has reported that it lacks disk space.
     lacks_space: bool,
     /// The last entry that the follower gets although it lacks space.
     offered: Index,
@@ -152,7 +152,7 @@ impl Progress {
         self.lacks_space
     }
 
-    /// Records the follower's report. After the first report of a shortage, a follower whose
+    /// Records the follower's report. After the first report of a full disk, a follower whose
     /// position is known still gets the entry after those that it has stored.
     pub(crate) fn set_lacks_space(&mut self, lacks_space: bool) {
         if lacks_space && !self.lacks_space {

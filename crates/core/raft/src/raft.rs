@@ -460,9 +460,9 @@ impl Raft {
                 let prev = EntryId { index: prev_index, term: prev_term };
                 return self.handle_append(from, prev, entries, commit);
             }
-            Body::Heartbeat { commit, context, short_voter } => {
+            Body::Heartbeat { commit, context, full_voter } => {
                 self.follow(from)?;
-                self.space.short_voter = short_voter;
+                self.space.full_voter = full_voter;
                 return self.handle_heartbeat(from, commit, context);
             }
             Body::Snapshot(snapshot) => {

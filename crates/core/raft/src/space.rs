@@ -1,9 +1,9 @@
-//! Keeps a member that is short of disk space out of replication, unless the cluster needs it.
+//! Keeps a member that lacks disk space out of replication, unless the cluster needs it.
 //!
-//! A follower reports its shortage in heartbeat responses. While the voters with space are a
-//! quorum, the leader sends it no entries, and a leader that is short itself transfers leadership.
-//! Otherwise the *quorum is short*: every member gets entries, so that deletes can commit, and the
-//! leader's heartbeats tell all members to reject writes that add data.
+//! A follower reports a lack of space in heartbeat responses. While the voters with space are a
+//! quorum, the leader sends it no entries, and a leader that lacks space itself transfers
+//! leadership. Otherwise the *quorum lacks space*: every member gets entries, so that deletes can
+//! commit, and the leader's heartbeats tell all members to reject writes that add data.
 //!
 //! A follower that sits out still gets the few entries with which it can free space: the one after
 //! its report, which lets it release its last WAL segment, and those up to a nearby compaction.
@@ -16,16 +16,16 @@ use crate::types::NodeId;
 /// A node's knowledge of the disk space in its group.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SpaceState {
-    /// Whether this node is short of space.
+    /// Whether this node lacks space.
     pub(crate) lacks_space: bool,
-    /// While the quorum is short, a voter that lacks space. The latest leader has decided that.
-    pub(crate) short_voter: NodeId,
+    /// While the quorum lacks space, a voter that lacks it. The latest leader has decided that.
+    pub(crate) full_voter: NodeId,
 }
 
 impl SpaceState {
     /// Returns true if the voters that have space are no quorum.
-    pub(crate) fn is_quorum_short(self) -> bool {
-        !self.short_voter.is_none()
+    pub(crate) fn quorum_lacks_space(self) -> bool {
+        !self.full_voter.is_none()
     }
 
     /// Returns true if this node should get no entries.
@@ -35,6 +35,6 @@ impl SpaceState {
 
     /// Returns true if a node should get no entries, given whether it `lacks_space`.
     pub(crate) fn sits_out(self, lacks_space: bool) -> bool {
-        lacks_space && !self.is_quorum_short()
+        lacks_space && !self.quorum_lacks_space()
     }
 }

@@ -6,7 +6,7 @@ use crate::raft::Raft;
 use crate::types::{Index, NodeId};
 
 impl Raft {
-    /// Sets whether this node is short of disk space.
+    /// Sets whether this node lacks disk space.
     pub fn set_lacks_space(&mut self, lacks_space: bool) {
         if self.space.lacks_space == lacks_space {
             return;
@@ -16,19 +16,19 @@ impl Raft {
         self.report_space(self.role.followed());
     }
 
-    /// Returns a voter that is short of disk space if the responsive voters with space are no
+    /// Returns a voter that lacks disk space if the responsive voters with space are no
     /// quorum, and otherwise [`NodeId::NONE`].
     #[must_use]
-    pub fn short_voter(&self) -> NodeId {
-        self.space.short_voter
+    pub fn full_voter(&self) -> NodeId {
+        self.space.full_voter
     }
 
-    /// Returns true if a leader is known that would commit without this node, were it short of
+    /// Returns true if a leader is known that would commit without this node, if it lacked
     /// space. A follower assumes so until its leader reports otherwise.
     pub fn can_spare_own_disk(&mut self) -> bool {
         match self.as_leader() {
             Some(leader) => leader.followers_have_space(),
-            None => !self.leader().is_none() && !self.space.is_quorum_short(),
+            None => !self.leader().is_none() && !self.space.quorum_lacks_space(),
         }
     }
 
@@ -46,7 +46,7 @@ impl Raft {
         self.writes.is_stalled()
     }
 
-    /// Reports to `leader` whether this node is short of space, without waiting for a heartbeat.
+    /// Reports to `leader` whether this node lacks space, without waiting for a heartbeat.
     /// The entries that arrive in one heartbeat interval could fill the rest of the disk.
     pub(crate) fn report_space(&mut self, leader: NodeId) {
         if leader.is_none() {

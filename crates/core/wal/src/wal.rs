@@ -70,7 +70,7 @@ pub enum LogSpace {
     Low,
     /// It also seals segments early, because only a sealed segment can be released, and keeps no
     /// large one.
-    Short,
+    Full,
 }
 
 /// The preallocation state of the next segment.
@@ -105,8 +105,8 @@ const RELEASED_MAX: usize = 8;
 /// The segments that a tailer needs in order to follow a rotation.
 const KEPT_GIVING_WAY: usize = 2;
 
-/// While space is short, a segment is sealed at this fraction of its size.
-const SHORT_SEGMENT_DIVISOR: u64 = 16;
+/// While the disk is full, a segment is sealed at this fraction of its size.
+const SMALL_SEGMENT_DIVISOR: u64 = 16;
 
 /// Buffer size at which records are written out, without a sync.
 const BUFFER_BYTES: Threshold = Threshold::new("wal: write buffer", 4 * 1024 * 1024, 600);
@@ -148,7 +148,7 @@ impl Wal {
         }
 
         if !entries.is_empty() {
-            self.seal_if_short()?;
+            self.seal_if_disk_full()?;
         }
         for (position, entry) in entries.iter().enumerate() {
             // The first entry may overlap the log: this is how a follower overwrites a failed
@@ -394,22 +394,22 @@ impl Wal {
 
     /// Returns how many segments stay even if recovery does not need them.
     ///
-    /// With little disk space, only enough stay for a tailer to follow a rotation. With a shortage,
-    /// the segment before the tail stays only if it is small.
+    /// With little disk space, only enough stay for a tailer to follow a rotation. With a full
+    /// disk, the segment before the tail stays only if it is small.
     fn kept_segments(&self) -> usize {
         let wanted = self.segments_min.max(self.segments_pinned);
         match self.space {
             LogSpace::Ample => wanted,
-            LogSpace::Short if !self.is_previous_small => 1,
-            LogSpace::Low | LogSpace::Short => wanted.min(KEPT_GIVING_WAY),
+            LogSpace::Full if !self.is_previous_small => 1,
+            LogSpace::Low | LogSpace::Full => wanted.min(KEPT_GIVING_WAY),
         }
     }
 
-    /// Seals a small segment while space is short. This precedes new entries, because a segment is
-    /// released only once a checkpoint covers an entry of the next one.
-    fn seal_if_short(&mut self) -> Result<(), WalError> {
-        let is_due = self.space == LogSpace::Short
-            && self.tail.end >= self.growth.segment_bytes / SHORT_SEGMENT_DIVISOR;
+    /// Seals a small segment while the disk is full. This precedes new entries, because a segment
+    /// is released only once a checkpoint covers an entry of the next one.
+    fn seal_if_disk_full(&mut self) -> Result<(), WalError> {
+        let is_due = self.space == LogSpace::Full
+            && self.tail.end >= self.growth.segment_bytes / SMALL_SEGMENT_DIVISOR;
         if !is_due || !self.encoder.buffer.is_empty() {
             return Ok(());
         }

@@ -321,7 +321,7 @@ marks! {
     /// A member withdrew from service, because it could apply no more ahead of its disk.
     WithdrawnForStall,
     /// The voters with space were no quorum.
-    QuorumShort,
+    QuorumLacksSpace,
     /// The cluster kept writing while the disks of a minority were full.
     WroteWithoutMinority,
     /// The WAL had used up its reserve.

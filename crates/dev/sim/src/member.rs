@@ -81,7 +81,7 @@ pub(crate) struct SpaceWatch {
     pub(crate) headroom: u64,
     /// Ticks for which it has rejected writes although a quorum has space.
     pub(crate) wrong_ticks: u64,
-    /// Ticks for which it has been short of space while a quorum is not.
+    /// Ticks for which it has lacked space while a quorum has space.
     pub(crate) spared_ticks: u64,
     /// The end of its log at the last tick.
     pub(crate) last_index: Index,

@@ -195,7 +195,7 @@ sabotages! {
     /// One full disk makes the followers reject writes.
     OneDiskStopsWrites,
     /// The leader keeps sending entries to a follower whose disk is full.
-    ShortageUnreported,
+    FullDiskUnreported,
 }
 
 /// The pattern of the bugs that are planted in runs of forks.
@@ -281,7 +281,7 @@ impl Sabotage {
             Self::RebuildWithoutSpace
             | Self::ImportLeftoversKept
             | Self::OneDiskStopsWrites
-            | Self::ShortageUnreported => limit_disks(plan),
+            | Self::FullDiskUnreported => limit_disks(plan),
             Self::FailingCheckpointsIgnored => break_checkpoints(plan),
             Self::LogBytesUncounted => grow_log_quickly(plan),
             Self::ZombieHeard => faults.unknown_sender = Some(SECOND),

@@ -13,7 +13,7 @@
 //! - `forgery`: messages that no quoin member would send.
 //! - `hung_disk`: checks that a leader with a hung disk steps down.
 //! - `space`: finite disks, their neighbors, and the checks on their use.
-//! - `full_disks`: members that are short of disk space, and the check that writes continue.
+//! - `full_disks`: members that lack disk space, and the check that writes continue.
 //! - `membership`: membership changes.
 //! - `witness`: the witness and its faults.
 //! - `snapshot_loop`: checks that a follower is not sent one snapshot after another.

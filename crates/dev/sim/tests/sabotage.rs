@@ -84,7 +84,7 @@ fn disk_space_bugs_are_found_by_their_symptoms() {
         (Sabotage::FailingCheckpointsIgnored, 0, "are documented"),
         (Sabotage::LogBytesUncounted, 2, "are documented"),
         (Sabotage::OneDiskStopsWrites, 0, "although a quorum has space"),
-        (Sabotage::ShortageUnreported, 0, "spends its reserve on entries"),
+        (Sabotage::FullDiskUnreported, 0, "spends its reserve on entries"),
     ];
     check_symptoms(Sabotage::needs_finite_disk, &bugs);
 }

@@ -66,7 +66,7 @@ const PROMOTE_REJECTED: RejectionMessages = RejectionMessages {
 /// A reason why a learner that has caught up could stop all writes as a voter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PromotionObstacle {
-    /// It is short of disk space, or nearly so.
+    /// It lacks disk space, or nearly does.
     LacksSpace,
     /// It would not acknowledge the next entry.
     Impaired(Impairment),

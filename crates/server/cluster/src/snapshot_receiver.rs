@@ -220,7 +220,7 @@ impl SnapshotReceiver {
     }
 
     /// Frees the space of a snapshot that did not fit, and declines the next ones for a while. The
-    /// member is short of space until then.
+    /// member lacks space until then.
     fn give_up_space(self: &Arc<Self>) {
         self.transfer.lock().discard(self.fs.as_ref());
         let allowance = self.budget.store_space().allowance(Writer::Store);
@@ -229,11 +229,11 @@ impl SnapshotReceiver {
             "free-bytes" => allowance);
 
         self.budget.gauge().set_snapshot_waiting(true);
-        tokio::spawn(Arc::clone(self).clear_shortage());
+        tokio::spawn(Arc::clone(self).await_space());
     }
 
     /// Waits until the next snapshot may fit, which takes at most `FULL_PAUSE`.
-    async fn clear_shortage(self: Arc<Self>) {
+    async fn await_space(self: Arc<Self>) {
         let mut is_waiting = true;
         while is_waiting {
             tokio::time::sleep(FULL_POLL).await;

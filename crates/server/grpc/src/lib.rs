@@ -73,7 +73,7 @@ use quoin_store::EntryReply;
 use tokio::sync::watch as watched;
 use tonic::Status;
 
-use crate::quota::{Quota, QuotaGuard, QuotaShortage, StoreSize};
+use crate::quota::{Quota, QuotaGuard, QuotaRejection, StoreSize};
 
 pub use inspect::times::RevisionSampler;
 
@@ -209,8 +209,8 @@ impl Services {
         Ok(QuotaGuard { quota: Arc::clone(&self.quota), cost })
     }
 
-    /// Charges `cost` to the quota, waiting out a transient shortage, and raises NOSPACE if the
-    /// store is full. On success, the caller must call [`Quota::release`].
+    /// Charges `cost` to the quota, waiting out a transient lack of space, and raises NOSPACE if
+    /// the store is full. On success, the caller must call [`Quota::release`].
     ///
     /// `request_bytes` is the memory that the request holds while it waits.
     async fn await_space(&self, cost: i64, request_bytes: usize) -> Result<(), Error> {
@@ -220,21 +220,21 @@ impl Services {
         }
 
         let mut charged = if self.member.peek().has_no_space_alarm() {
-            Err(QuotaShortage::Alarm)
+            Err(QuotaRejection::Alarm)
         } else {
             self.quota.charge(cost, request_bytes, size).await
         };
 
         // Catch up first: this member may not have applied a compaction that freed space, or the
         // entry that disarmed the alarm.
-        let is_refused = matches!(charged, Err(QuotaShortage::Full | QuotaShortage::Alarm));
+        let is_refused = matches!(charged, Err(QuotaRejection::Full | QuotaRejection::Alarm));
         if is_refused && self.member.linearize().await.is_ok() {
             charged = if self.has_no_space_alarm() {
-                Err(QuotaShortage::Alarm)
+                Err(QuotaRejection::Alarm)
             } else {
                 self.quota.charge(cost, request_bytes, size).await
             };
-            if charged == Err(QuotaShortage::Full) {
+            if charged == Err(QuotaRejection::Full) {
                 self.raise_no_space().await;
             }
         }

@@ -91,7 +91,7 @@ pub(crate) struct StoreSize {
     lease_bytes: usize,
     /// Whether a compaction is still freeing records.
     is_shrinking: bool,
-    /// The disk budget's headroom, or `None` if the quorum is short of space or NOSPACE is active.
+    /// The disk budget's headroom, or `None` if the quorum lacks space or NOSPACE is active.
     disk_bytes: Option<u64>,
 }
 
@@ -100,7 +100,7 @@ impl StoreSize {
     /// writes must be rejected.
     pub(crate) fn of(member: &NodeHandle) -> Self {
         let view = member.peek();
-        let disk_bytes = if view.has_no_space_alarm() || member.is_quorum_short() {
+        let disk_bytes = if view.has_no_space_alarm() || member.quorum_lacks_space() {
             None
         } else if member.is_learner() {
             // Rejecting would save no space: a read replica also stores writes sent to others.
@@ -120,22 +120,24 @@ impl StoreSize {
 
 /// The reason that a write does not fit in the quota.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum QuotaShortage {
+pub(crate) enum QuotaRejection {
     /// The write would fit if no other writes were in flight.
     InFlight,
     /// The store is too large, but a compaction is still freeing records.
     Compacting,
     /// The store is too large. Only this case raises the NOSPACE alarm.
     Full,
-    /// The alarm is active, or the quorum is short of disk space.
+    /// The alarm is active, or the quorum lacks disk space.
     Alarm,
 }
 
-impl From<QuotaShortage> for Error {
-    fn from(shortage: QuotaShortage) -> Self {
-        match shortage {
-            QuotaShortage::InFlight => Self::TooManyRequests,
-            QuotaShortage::Compacting | QuotaShortage::Full | QuotaShortage::Alarm => Self::NoSpace,
+impl From<QuotaRejection> for Error {
+    fn from(rejection: QuotaRejection) -> Self {
+        match rejection {
+            QuotaRejection::InFlight => Self::TooManyRequests,
+            QuotaRejection::Compacting | QuotaRejection::Full | QuotaRejection::Alarm => {
+                Self::NoSpace
+            }
         }
     }
 }
@@ -184,7 +186,7 @@ impl Quota {
         &self,
         cost: i64,
         size: impl FnOnce() -> StoreSize,
-    ) -> Result<(), QuotaShortage> {
+    ) -> Result<(), QuotaRejection> {
         // Add the cost before checking, so that concurrent writers see each other. `Acquire` pairs
         // with `release`: a write that is no longer pending is visible in the size below.
         let in_flight = self.pending.fetch_add(cost, Ordering::Acquire);
@@ -204,8 +206,8 @@ impl Quota {
     /// the other writes that are admitted but not yet applied.
     ///
     /// Only `Full` makes the caller raise NOSPACE. `Alarm` means that it is already active, or that
-    /// the quorum is short of disk space.
-    fn check(&self, cost: i64, in_flight: i64, size: StoreSize) -> Result<(), QuotaShortage> {
+    /// the quorum lacks disk space.
+    fn check(&self, cost: i64, in_flight: i64, size: StoreSize) -> Result<(), QuotaRejection> {
         let limit = self.limit.unwrap_or(i64::MAX);
         let stored = self.without_free_leases(size.bytes, size.lease_bytes);
         let stored = i64::try_from(stored).unwrap_or(i64::MAX);
@@ -214,22 +216,22 @@ impl Quota {
         let size_after = stored.saturating_add(cost);
         let fits = |size: i64| self.limit.is_none_or(|limit| size < limit);
         if !fits(size_after) {
-            let shortage =
-                if size.is_shrinking { QuotaShortage::Compacting } else { QuotaShortage::Full };
-            return Err(shortage);
+            let rejection =
+                if size.is_shrinking { QuotaRejection::Compacting } else { QuotaRejection::Full };
+            return Err(rejection);
         }
 
         // The budget's slack covers one write, so only a burst must fit into the headroom.
-        let disk_bytes = size.disk_bytes.ok_or(QuotaShortage::Alarm)?;
+        let disk_bytes = size.disk_bytes.ok_or(QuotaRejection::Alarm)?;
         let fits_disk = in_flight.unsigned_abs().saturating_mul(DISK_COPIES) <= disk_bytes;
         if fits(size_after.saturating_add(in_flight)) && fits_disk {
             Ok(())
         } else {
-            Err(QuotaShortage::InFlight)
+            Err(QuotaRejection::InFlight)
         }
     }
 
-    /// Like [`Quota::try_charge`], but waits for a transient shortage to pass.
+    /// Like [`Quota::try_charge`], but waits for a transient lack of space to pass.
     ///
     /// `request_bytes` is the memory that the request holds meanwhile; it does not wait if too many
     /// bytes already do. Waiters queue on `first_waiter`, so that only one polls.
@@ -238,10 +240,10 @@ impl Quota {
         cost: i64,
         request_bytes: usize,
         size: impl Fn() -> StoreSize,
-    ) -> Result<(), QuotaShortage> {
+    ) -> Result<(), QuotaRejection> {
         let attempt = || self.try_charge(cost, &size);
         let is_final =
-            |result| !matches!(result, Err(QuotaShortage::InFlight | QuotaShortage::Compacting));
+            |result| !matches!(result, Err(QuotaRejection::InFlight | QuotaRejection::Compacting));
 
         let mut result = attempt();
         if is_final(result) {

@@ -1,7 +1,7 @@
 //! The log thread: writes queued work to the WAL, syncs once per batch, then reports it as durable.
 //!
 //! If the disk is full and the WAL has used up its reserve, the thread waits for space, and the
-//! member is short of space meanwhile. A sole member whose WAL was deleted waits likewise.
+//! member lacks space meanwhile. A sole member whose WAL was deleted waits likewise.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -210,7 +210,7 @@ impl LogThread {
                 Err(error) => return Err(error),
             }
 
-            self.set_space(LogSpace::Short);
+            self.set_space(LogSpace::Full);
             self.budget.sample();
             if !self.pause() {
                 return Ok(false);
@@ -240,8 +240,8 @@ impl LogThread {
     /// Measures the free space often enough that writes cannot outrun the measurement.
     fn check_space(&mut self) {
         let written = self.wal.written_bytes();
-        let is_ample = self.budget.gauge().pressure() == Pressure::Ample
-            && self.wal.space() != LogSpace::Short;
+        let is_ample =
+            self.budget.gauge().pressure() == Pressure::Ample && self.wal.space() != LogSpace::Full;
         if is_ample && written - self.sampled_at_bytes < SAMPLE_BYTES {
             return;
         }

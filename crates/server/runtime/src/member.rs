@@ -39,7 +39,7 @@ use crate::hashes::CompactionHashes;
 use crate::inputs::{InputSender, PeerQueuePermit, QueuedInput};
 use crate::lending::{Errand, Lender};
 use crate::log_barrier::LogBarrier;
-use crate::member_log_lines::{log_service, log_shortage};
+use crate::member_log_lines::{log_quorum_space, log_service};
 use crate::polling::Changes;
 use crate::presence::PresenceObserver;
 use crate::proposal::{EncodedProposal, ProposalCallback, ProposalOutcome, Proposer};
@@ -153,7 +153,7 @@ struct LeadershipStatus {
     has_had_leader: AtomicBool,
     service: ServiceCell,
     is_write_stalled: AtomicBool,
-    short_voter: AtomicU64,
+    full_voter: AtomicU64,
     /// Unlike the other fields, it is ordered after the view of its turn.
     is_sole_and_current: AtomicBool,
 }
@@ -304,9 +304,9 @@ impl NodeHandle {
         if self.is_write_stalled() != status.is_write_stalled {
             leadership.is_write_stalled.store(status.is_write_stalled, Ordering::Relaxed);
         }
-        if self.short_voter() != status.short_voter.0 {
-            let before = leadership.short_voter.swap(status.short_voter.0, Ordering::Relaxed);
-            log_shortage(NodeId(before), status.short_voter);
+        if self.full_voter() != status.full_voter.0 {
+            let before = leadership.full_voter.swap(status.full_voter.0, Ordering::Relaxed);
+            log_quorum_space(NodeId(before), status.full_voter);
         }
         if self.is_sole_and_current() != status.is_sole_and_current {
             leadership.is_sole_and_current.store(status.is_sole_and_current, Ordering::SeqCst);
@@ -434,25 +434,25 @@ impl NodeHandle {
     }
 
     /// Returns true if the voters with disk space are no quorum, so that no write may add data.
-    pub fn is_quorum_short(&self) -> bool {
-        self.short_voter() != 0
+    pub fn quorum_lacks_space(&self) -> bool {
+        self.full_voter() != 0
     }
 
-    fn short_voter(&self) -> u64 {
-        self.progress.leadership.short_voter.load(Ordering::Relaxed)
+    fn full_voter(&self) -> u64 {
+        self.progress.leadership.full_voter.load(Ordering::Relaxed)
     }
 
-    /// Returns the stored alarms, and NOSPACE while the quorum is short of disk space.
+    /// Returns the stored alarms, and NOSPACE while the quorum lacks disk space.
     pub fn alarms(&self) -> Vec<AlarmMember> {
         let mut alarms = self.peek().alarms(AlarmType::None);
         self.add_disk_alarm(&mut alarms);
         alarms
     }
 
-    /// Adds NOSPACE to `alarms` while the quorum is short of disk space. That alarm is not stored,
+    /// Adds NOSPACE to `alarms` while the quorum lacks disk space. That alarm is not stored,
     /// so it clears by itself and cannot be disarmed.
     pub fn add_disk_alarm(&self, alarms: &mut Vec<AlarmMember>) {
-        let alarm = AlarmMember { member_id: self.short_voter(), alarm: AlarmType::Nospace.into() };
+        let alarm = AlarmMember { member_id: self.full_voter(), alarm: AlarmType::Nospace.into() };
         if alarm.member_id != 0 && !alarms.contains(&alarm) {
             alarms.push(alarm);
         }
@@ -475,7 +475,7 @@ impl NodeHandle {
     #[must_use]
     pub fn wait_for_log(&self) -> bool {
         // The caller's view keeps obsolete files, whose space the log may need.
-        self.log_barrier.wait_while(|| self.space.pressure() != Pressure::Short)
+        self.log_barrier.wait_while(|| self.space.pressure() != Pressure::Full)
     }
 
     /// Returns a response header for `revision`.

@@ -162,14 +162,14 @@ pub(crate) fn log_service(service: crate::Service) {
     }
 }
 
-/// Logs the start or the end of a shortage of disk space in the quorum. The IDs name a voter that
-/// is short, if there is such a shortage.
-pub(crate) fn log_shortage(before: quoin_raft::NodeId, short_voter: quoin_raft::NodeId) {
-    if short_voter.is_none() {
+/// Logs the start or the end of a lack of disk space in the quorum. The IDs name a voter that
+/// lacks space, if the quorum does.
+pub(crate) fn log_quorum_space(before: quoin_raft::NodeId, full_voter: quoin_raft::NodeId) {
+    if full_voter.is_none() {
         quoin_log::info!("a quorum has disk space again; accepting all writes");
     } else if before.is_none() {
         quoin_log::error!("no quorum has disk space; rejecting writes that add data",
-            "alarm" => "NOSPACE", "alarm-member-id" => format!("{:x}", short_voter.0));
+            "alarm" => "NOSPACE", "alarm-member-id" => format!("{:x}", full_voter.0));
     }
 }
 

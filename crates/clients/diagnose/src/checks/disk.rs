@@ -24,7 +24,7 @@ pub(super) fn free_space(observed: &Observed) -> Vec<Finding> {
     let mut severity = Severity::Warning;
     let mut has_budget = false;
     for (member, status) in observed.responding() {
-        let shortage = directory_shortage(member, status);
+        let shortfall = directory_shortfall(member, status);
         let needed = LOG_SEGMENTS_BYTES + status.db_bytes / HEADROOM_DATABASE_DIVISOR;
         let headroom = headroom(member);
         if member.metrics.is_empty() && observed.withdrawal(member) == Some(Obstacle::DiskFull) {
@@ -32,12 +32,12 @@ pub(super) fn free_space(observed: &Observed) -> Vec<Finding> {
             severity = Severity::Critical;
             continue;
         }
-        if shortage.is_none() && headroom.is_none_or(|headroom| headroom >= needed) {
+        if shortfall.is_none() && headroom.is_none_or(|headroom| headroom >= needed) {
             continue;
         }
 
         let title = member.title();
-        why.extend(shortage);
+        why.extend(shortfall);
         why.extend(super::kept::describe(member));
         why.push(match headroom {
             None => format!("{title} exits if a write fails"),
@@ -66,8 +66,8 @@ pub(super) fn free_space(observed: &Observed) -> Vec<Finding> {
 }
 
 /// Describes the first directory of `member` that lacks free space. The reserve that a member holds
-/// does not count as free, because the member is short of space before it uses that.
-fn directory_shortage(member: &ObservedMember, status: &ObservedStatus) -> Option<String> {
+/// does not count as free, because the member lacks space before it uses that.
+fn directory_shortfall(member: &ObservedMember, status: &ObservedStatus) -> Option<String> {
     member.metrics.labeled("quoin_disk_available_bytes").find_map(|(labels, available)| {
         let dir = label(labels, "dir")?;
         let available = available as u64;
@@ -120,7 +120,7 @@ pub(super) fn alarm(member: &ObservedMember) -> Option<Finding> {
     Some(finding.caused_by(cause))
 }
 
-/// Returns the bytes that `member` can write before it is short of space, if it has a disk budget.
+/// Returns the bytes that `member` can write before it lacks space, if it has a disk budget.
 fn headroom(member: &ObservedMember) -> Option<u64> {
     member.metrics.value("quoin_disk_headroom_bytes").map(|bytes| bytes as u64)
 }

@@ -15,7 +15,7 @@ pub(super) struct ProbeFiles(Vec<Box<dyn File>>);
 
 impl ProbeFiles {
     /// Creates the files in `dir`. Returns `None` if the volume lacks the inodes or the space. No
-    /// other error is a shortage.
+    /// other error counts as a full disk.
     pub(super) fn create(fs: &dyn FileSystem, dir: &Path) -> Option<Self> {
         let path = dir.join(FILE_NAME);
         let mut files = Vec::new();

@@ -5,13 +5,13 @@
 //! | band | size | who may use it |
 //! |---|---|---|
 //! | the WAL's reserve | an eighth of a WAL segment | the WAL; the store, except the last eighth |
-//! | slack | as much again, for the writes in flight when a shortage starts | also the store |
+//! | slack | as much again, for the writes in flight when the disk becomes full | also the store |
 //! | working space | the index, and the live records of the largest segment | also the store |
 //! | the next checkpoint | the records that are only in memory | also the store |
 //! | margin | 128 MB and an eighth of the store, at most four times the store | also the store |
 //! | the rest | | also optional files |
 //!
-//! The first four bands are the *reserve*. The member is short of space once the whole margin is
+//! The first four bands are the *reserve*. The member lacks space once the whole margin is
 //! used, and optional files give way once part of it is.
 
 use quoin_wal::LogSpace;
@@ -76,11 +76,11 @@ pub enum Pressure {
     /// More data fits.
     #[default]
     Ample,
-    /// There is so little space that a shortage does not end, because it would return at once.
+    /// There is so little space that a lack of it does not end, because it would return at once.
     Low,
     /// The next checkpoint may not fit, or a required write fails. The member must take no more
     /// data.
-    Short,
+    Full,
 }
 
 /// One volume of a member, at one moment.
@@ -122,14 +122,14 @@ impl Space {
     /// Returns the space that the member keeps from other processes.
     ///
     /// It covers the next checkpoint and garbage collection. The WAL's reserve counts twice, to
-    /// allow for the writes in flight when a shortage starts.
+    /// allow for the writes in flight when the disk becomes full.
     #[must_use]
     pub fn reserve_bytes(&self) -> u64 {
         let Demand { unflushed_bytes, index_bytes, collection_bytes, .. } = self.demand;
         2 * self.log_bytes() + index_bytes + collection_bytes + unflushed_bytes
     }
 
-    /// Returns how much more the member may write before it is short of space.
+    /// Returns how much more the member may write before it lacks space.
     #[must_use]
     pub fn headroom(&self) -> u64 {
         self.free_bytes.saturating_sub(self.reserve_bytes())
@@ -166,14 +166,14 @@ impl Space {
     }
 
     /// Returns the level that makes the WAL save space: at `Low` it keeps fewer segments and
-    /// none preallocated, and at `Short` it also rotates early.
+    /// none preallocated, and at `Full` it also rotates early.
     ///
-    /// `Short` lasts as long as a shortage can. A member that sits out gets only one more entry,
-    /// and must rotate before it even if a checkpoint has just freed a little space.
+    /// `Full` lasts as long as the member can lack space. A member that sits out gets only one more
+    /// entry, and must rotate before it even if a checkpoint has just freed a little space.
     #[must_use]
     pub fn for_log(&self) -> LogSpace {
         if self.headroom() == 0 || self.free_bytes < self.resumption_bytes() {
-            LogSpace::Short
+            LogSpace::Full
         } else if self.must_give_way() {
             LogSpace::Low
         } else {
@@ -193,8 +193,9 @@ impl Space {
     /// Returns the free space that a rebuild lacks.
     ///
     /// The old files stay until the operator deletes them, so the new copy must fit next to them
-    /// without a shortage. If files are kept already, the rebuild must also leave as much free as
-    /// all kept files will take. Repeated rebuilds thus use at most half of the unused space.
+    /// without filling the disk. If files are kept already, the rebuild must also leave as much
+    /// free as all kept files will take. Repeated rebuilds thus use at most half of the unused
+    /// space.
     #[must_use]
     pub fn rebuild_shortfall(&self, bytes: RebuildBytes) -> u64 {
         let left_free = if bytes.kept == 0 { 0 } else { bytes.kept + bytes.replaced };
@@ -203,12 +204,12 @@ impl Space {
 
     /// Returns how scarce space is on this volume.
     ///
-    /// A shortage lasts from `Short` until `Ample`, so that it does not flap. A WAL that
+    /// A member lacks space from `Full` until `Ample`, so that it does not flap. A WAL that
     /// checkpoints do not keep short also counts as pressure.
     #[must_use]
     pub fn pressure(&self) -> Pressure {
         if self.headroom() == 0 || self.demand.log == LogBacklog::Stuck {
-            Pressure::Short
+            Pressure::Full
         } else if self.free_bytes < self.resumption_bytes() || self.demand.log == LogBacklog::Large
         {
             Pressure::Low
@@ -217,7 +218,7 @@ impl Space {
         }
     }
 
-    /// Returns the free space at which a shortage is over.
+    /// Returns the free space at which a member no longer lacks space.
     pub(super) fn resumption_bytes(&self) -> u64 {
         self.reserve_bytes() + self.log_reserve_bytes.min(self.reserve_bytes())
     }

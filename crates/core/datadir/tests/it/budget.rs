@@ -41,7 +41,7 @@ fn fill(fs: &dyn FileSystem, name: &str) -> u64 {
 fn neighbor_cannot_take_the_reserve() {
     let (disk, budget) = budget();
     fill(&disk, "/neighbor");
-    assert_eq!(budget.poll(), Pressure::Short);
+    assert_eq!(budget.poll(), Pressure::Full);
 
     assert_eq!(fill(budget.fs(Writer::Optional).as_ref(), "/optional"), 0);
     let stored = fill(budget.fs(Writer::Store).as_ref(), "/store");
@@ -58,15 +58,15 @@ fn neighbor_cannot_take_the_reserve() {
 
 /// The member stays withdrawn meanwhile, and only a rotation lets it release its last segment.
 #[test]
-fn log_rotates_early_until_the_shortage_is_over() {
+fn log_rotates_early_until_space_returns() {
     let (disk, budget) = budget();
     fill(&disk, "/neighbor");
-    assert_eq!(budget.poll(), Pressure::Short);
+    assert_eq!(budget.poll(), Pressure::Full);
 
     let flushed_bytes = OPTIONS.segment_bytes / 16;
     budget.gauge().set_unflushed_bytes(DEMAND.unflushed_bytes - flushed_bytes);
     assert_eq!(budget.sample(), Pressure::Low);
-    assert_eq!(budget.log_space().for_log(), LogSpace::Short);
+    assert_eq!(budget.log_space().for_log(), LogSpace::Full);
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn member_that_starts_without_its_reserve_can_still_collect() {
 }
 
 #[test]
-fn optional_files_cause_no_shortage() {
+fn optional_files_never_fill_the_disk() {
     let (_disk, budget) = budget();
     assert!(fill(budget.fs(Writer::Optional).as_ref(), "/optional") > CAPACITY / 2);
     assert_eq!(budget.poll(), Pressure::Ample);
@@ -90,7 +90,7 @@ fn optional_files_cause_no_shortage() {
 fn log_that_no_checkpoint_releases_stops_writes() {
     let (_disk, budget) = budget();
     budget.gauge().set_demand(Demand { log: LogBacklog::Stuck, ..DEMAND });
-    assert_eq!(budget.poll(), Pressure::Short);
+    assert_eq!(budget.poll(), Pressure::Full);
 }
 
 fn create_log(budget: &Arc<Budget>) -> Wal {
@@ -150,7 +150,7 @@ fn kept_and_pinned_segments_give_way() {
     wal.release_to(wal.last_index()).unwrap();
     assert_eq!(log_segments(&disk), 5);
 
-    for (space, segments) in [(LogSpace::Low, 2), (LogSpace::Short, 1)] {
+    for (space, segments) in [(LogSpace::Low, 2), (LogSpace::Full, 1)] {
         wal.set_space(space);
         wal.release_to(wal.last_index()).unwrap();
         assert_eq!(log_segments(&disk), segments, "{space:?}");

@@ -50,14 +50,14 @@ fn assert_stays(budget: &Budget, pressure: Pressure) {
 }
 
 #[test]
-fn refused_write_is_a_shortage_until_a_probe_finds_space() {
+fn refused_write_means_a_full_disk_until_a_probe_finds_space() {
     for holds_space in [true, false] {
         let (disk, budget) = under_quota(holds_space);
         leave(&disk, 0);
         let written = write(&budget, Writer::Log, BLOCK);
         assert_eq!(written.is_ok(), holds_space, "only a real reserve covers the write");
-        assert_eq!(budget.sample(), Pressure::Short);
-        assert_stays(&budget, Pressure::Short);
+        assert_eq!(budget.sample(), Pressure::Full);
+        assert_stays(&budget, Pressure::Full);
 
         disk.set_capacity(QUOTA);
         assert_stays(&budget, Pressure::Ample);
@@ -66,11 +66,11 @@ fn refused_write_is_a_shortage_until_a_probe_finds_space() {
 }
 
 #[test]
-fn reserve_that_cannot_grow_is_a_shortage() {
+fn reserve_that_cannot_grow_means_a_full_disk() {
     let (disk, budget) = under_quota(true);
     leave(&disk, BLOCK);
     budget.gauge().set_demand(demand(2 * CHECKPOINT_BYTES));
-    assert_stays(&budget, Pressure::Short);
+    assert_stays(&budget, Pressure::Full);
 
     write(&budget, Writer::Store, CHECKPOINT_BYTES).expect("the reserve has stayed");
 }
@@ -95,11 +95,11 @@ fn optional_files_respect_a_limit_once_it_is_known() {
 }
 
 #[test]
-fn waiting_log_is_a_shortage_whatever_a_probe_finds() {
+fn waiting_log_means_a_full_disk_whatever_a_probe_finds() {
     let (_disk, budget) = under_quota(true);
     budget.gauge().set_log_waiting(true);
-    assert_eq!(budget.gauge().pressure(), Pressure::Short);
-    assert_stays(&budget, Pressure::Short);
+    assert_eq!(budget.gauge().pressure(), Pressure::Full);
+    assert_stays(&budget, Pressure::Full);
 
     budget.gauge().set_log_waiting(false);
     assert_eq!(budget.gauge().pressure(), Pressure::Ample);

@@ -421,7 +421,7 @@ fn pin_keeps_its_initial_size_until_canceled() {
         let body = Body::Heartbeat {
             commit: Index::ZERO,
             context: Bytes::new(),
-            short_voter: NodeId::NONE,
+            full_voter: NodeId::NONE,
         };
         node.step(Message { from: NodeId(2), to: METADATA.node, term, body }).unwrap();
         node.turn().log.append_to(&mut wal).unwrap();

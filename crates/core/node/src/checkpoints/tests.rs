@@ -338,12 +338,12 @@ fn writes_do_not_wait_after_a_large_index_was_replaced() {
 }
 
 #[test]
-fn shortage_releases_a_sealed_segment_after_the_next_entry() {
+fn full_disk_releases_a_sealed_segment_after_the_next_entry() {
     let mut member = SchedulerFixture::new(10_000, 0);
     member.put(1);
-    member.checkpoints.set_short_of_space(true);
+    member.checkpoints.set_lacks_space(true);
     member.checkpoints.log_sealed(Index(1));
-    assert!(member.starts(), "a new shortage releases the segments that were kept");
+    assert!(member.starts(), "a full disk releases the segments that were kept");
     member.checkpoints.finished(member.now, Some(1));
 
     member.wait(REWRITE_TICKS);

@@ -133,7 +133,7 @@ fn lost_write_is_retried_before_newer_writes() {
 
     follower.receive(
         3,
-        Body::Heartbeat { commit: Index::ZERO, context: Bytes::new(), short_voter: NodeId::NONE },
+        Body::Heartbeat { commit: Index::ZERO, context: Bytes::new(), full_voter: NodeId::NONE },
     );
     follower.write(2);
     assert_eq!(follower.forwarded(), NONE);

@@ -65,8 +65,8 @@ impl Leader<'_> {
         let commit = progress.match_index().min(self.log.commit());
         progress.sent_heartbeat(commit);
 
-        let short_voter = self.space.short_voter;
-        self.send(to, Body::Heartbeat { commit, context, short_voter });
+        let full_voter = self.space.full_voter;
+        self.send(to, Body::Heartbeat { commit, context, full_voter });
         Some(commit)
     }
 

@@ -9,17 +9,17 @@ use crate::quorum::VoterShare;
 use crate::types::{EntryKind, Index, NodeId};
 
 impl Leader<'_> {
-    /// Decides whether the quorum is short of space, and broadcasts a change. Transfers
+    /// Decides whether the quorum lacks space, and broadcasts a change. Transfers
     /// leadership if only this node has to sit out.
     pub(crate) fn update_space(&mut self) {
-        let first_short = self.conf.voters.iter().copied().find(|&voter| self.lacks_space(voter));
-        let short_voter = first_short.filter(|_| !self.can_commit_with(|it| self.has_space(it)));
-        let was_quorum_short = self.space.is_quorum_short();
-        self.space.short_voter = short_voter.unwrap_or(NodeId::NONE);
+        let first_full = self.conf.voters.iter().copied().find(|&voter| self.lacks_space(voter));
+        let full_voter = first_full.filter(|_| !self.can_commit_with(|it| self.has_space(it)));
+        let lacked_space = self.space.quorum_lacks_space();
+        self.space.full_voter = full_voter.unwrap_or(NodeId::NONE);
 
-        if self.space.is_quorum_short() != was_quorum_short {
+        if self.space.quorum_lacks_space() != lacked_space {
             self.broadcast_heartbeat();
-            if !was_quorum_short {
+            if !lacked_space {
                 // A member can release its last WAL segment only after a later entry. This one is
                 // dropped during a transfer, after which the new leader appends one.
                 self.propose(vec![Proposal { kind: EntryKind::Normal, data: Bytes::new() }]).ok();
@@ -58,7 +58,7 @@ impl Leader<'_> {
         }
     }
 
-    /// Returns true if `node` is short of space and is not needed.
+    /// Returns true if `node` lacks space and is not needed.
     pub(super) fn sits_out(&self, node: NodeId) -> bool {
         self.space.sits_out(self.lacks_space(node))
     }

@@ -79,7 +79,7 @@ impl Leader<'_> {
             return;
         }
 
-        // A voter that has stored nothing in this term may have yet to report its shortage.
+        // A voter that has stored nothing in this term may have yet to report a full disk.
         let is_fit =
             |voter: &NodeId| self.has_space(*voter) && self.match_index(*voter) > Index::ZERO;
         let fit = self.conf.voters.iter().copied().filter(is_fit);

@@ -95,7 +95,7 @@ fn body() -> impl Strategy<Value = Body> {
         4 => append(),
         3 => append_response(),
         1 => (index(), context(), 0..5u64).prop_map(|(commit, context, voter)| {
-            Body::Heartbeat { commit, context, short_voter: NodeId(voter) }
+            Body::Heartbeat { commit, context, full_voter: NodeId(voter) }
         }),
         2 => (context(), any::<bool>(), index()).prop_map(|(context, lacks_space, receipt)| {
             Body::HeartbeatResponse { context, lacks_space, receipt }
@@ -194,7 +194,7 @@ fn append_one(prev: EntryId, entry: EntryId) -> Body {
 fn heartbeat_commit_beyond_log_is_fatal() {
     let mut member = Member::new(config(1), conf(&[1, 2, 3], &[]));
     let heartbeat =
-        Body::Heartbeat { commit: Index(7), context: Bytes::new(), short_voter: NodeId::NONE };
+        Body::Heartbeat { commit: Index(7), context: Bytes::new(), full_voter: NodeId::NONE };
     let error = member.raft.step(message(1, heartbeat)).unwrap_err();
     assert_eq!(error, StepError::LogLost { commit: Index(7), last_index: Index(0) });
     assert!(error.is_fatal());
@@ -239,7 +239,7 @@ fn heartbeat_contexts_are_returned_byte_for_byte() {
         let heartbeat = Body::Heartbeat {
             commit: Index(0),
             context: context.clone(),
-            short_voter: NodeId::NONE,
+            full_voter: NodeId::NONE,
         };
         member.raft.step(message(1, heartbeat)).unwrap();
         let ready = member.raft.ready().unwrap();
@@ -285,7 +285,7 @@ fn vote_counts_only_when_its_write_is_durable() {
     let mut member = Member::new(config(1), conf(&[1], &[]));
     let raft = &mut member.raft;
     let heartbeat =
-        Body::Heartbeat { commit: Index(0), context: Bytes::new(), short_voter: NodeId::NONE };
+        Body::Heartbeat { commit: Index(0), context: Bytes::new(), full_voter: NodeId::NONE };
     raft.step(message(4, heartbeat)).unwrap();
     let older = raft.ready().unwrap();
     raft.campaign();

@@ -32,7 +32,7 @@ fn step(raft: &mut Raft, term: u64, body: Body) {
 }
 
 fn heartbeat() -> Body {
-    Body::Heartbeat { commit: Index::ZERO, context: Default::default(), short_voter: NodeId::NONE }
+    Body::Heartbeat { commit: Index::ZERO, context: Default::default(), full_voter: NodeId::NONE }
 }
 
 #[test]

@@ -418,9 +418,9 @@ fn describe(message: &Message) -> String {
             let (hint_index, hint_term) = (rejection.hint_index, rejection.hint_term);
             format!("mismatch at {index}, try {hint_index}@{hint_term}")
         }
-        Body::Heartbeat { commit, context, short_voter } => {
+        Body::Heartbeat { commit, context, full_voter } => {
             let space =
-                if short_voter.is_none() { String::new() } else { format!("short={short_voter} ") };
+                if full_voter.is_none() { String::new() } else { format!("full={full_voter} ") };
             format!("heartbeat commit={commit} {space}{}", text(context))
         }
         Body::HeartbeatResponse { context, lacks_space, receipt } => {

@@ -1,4 +1,4 @@
-//! Members that are short of disk space. `scripts/full_disk.txt` has the messages.
+//! Members that lack disk space. `scripts/full_disk.txt` has the messages.
 
 use bytes::Bytes;
 use quoin_raft::{Index, NodeId};
@@ -25,7 +25,7 @@ fn witness_stands_in_for_the_full_member_of_a_pair() {
 
     assert!(group.commits());
     assert_eq!(last_index(&group, 1), before);
-    assert_eq!(group.members[0].raft.short_voter(), NodeId::NONE);
+    assert_eq!(group.members[0].raft.full_voter(), NodeId::NONE);
 }
 
 #[test]
@@ -40,13 +40,13 @@ fn full_member_of_a_pair_is_needed_while_the_witness_is_silent() {
     // The verdict does not flap.
     for _ in 0..100 {
         group.run(1);
-        assert_eq!(group.members[1].raft.short_voter(), NodeId(2));
+        assert_eq!(group.members[1].raft.full_voter(), NodeId(2));
     }
     assert_eq!(group.members[0].raft.commit(), last_index(&group, 0));
 
     group.latency = 0;
     group.run(3 * SILENT_TICKS);
-    assert_eq!(group.members[1].raft.short_voter(), NodeId::NONE);
+    assert_eq!(group.members[1].raft.full_voter(), NodeId::NONE);
 }
 
 #[test]

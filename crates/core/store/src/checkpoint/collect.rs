@@ -11,11 +11,11 @@ use crate::history::ListedSegment;
 /// One job copies about this many full segments' worth of uncompressed records. This bounds the
 /// time during which new records pile up.
 const COPIED_SEGMENTS_MAX: u64 = 4;
-/// A segment is short if it is smaller than the full segment size divided by this value, and its
+/// A segment is small if its size is below the full segment size divided by this value, and its
 /// uncompressed records would not fill a segment either.
-const SHORT_SEGMENT_DIVISOR: u64 = 4;
-/// Short segments are merged when there are more than this many.
-const SHORT_SEGMENTS_MAX: usize = 8;
+const SMALL_SEGMENT_DIVISOR: u64 = 4;
+/// Small segments are merged when there are more than this many.
+const SMALL_SEGMENTS_MAX: usize = 8;
 
 /// The work of one collection.
 pub(super) struct Collection {
@@ -33,7 +33,7 @@ struct CopyLimits {
 }
 
 /// Selects the segments whose live records a checkpoint copies, so that it can delete their files:
-/// mostly dead ones, and short ones if there are many. The copies must fit in `room_bytes` of disk.
+/// mostly dead ones, and small ones if there are many. The copies must fit in `room_bytes` of disk.
 pub(super) fn select<'a>(
     listed: impl Iterator<Item = &'a ListedSegment>,
     full_segment_bytes: u64,
@@ -42,25 +42,25 @@ pub(super) fn select<'a>(
     let work_bytes = COPIED_SEGMENTS_MAX * full_segment_bytes;
     let mut limits = CopyLimits { work_bytes, disk_bytes: room_bytes };
 
-    let mut short: Vec<_> = listed.collect();
+    let mut small: Vec<_> = listed.collect();
     let mostly_dead: Vec<_> =
-        short.iter().copied().filter(|listed| listed.is_mostly_dead()).collect();
+        small.iter().copied().filter(|listed| listed.is_mostly_dead()).collect();
 
     // Ignore the work limit for one, or a segment above it would never be reclaimed.
     let has_garbage = !mostly_dead.is_empty();
     let mut segments = limits.take(mostly_dead, 1);
     let is_blocked = has_garbage && segments.is_empty();
 
-    // With few writes, every checkpoint adds a short segment. Each costs a file descriptor and a
+    // With few writes, every checkpoint adds a small segment. Each costs a file descriptor and a
     // read at startup.
-    short.retain(|listed| {
+    small.retain(|listed| {
         !segments.contains(&listed.segment.number())
-            && listed.disk_bytes() < full_segment_bytes / SHORT_SEGMENT_DIVISOR
+            && listed.disk_bytes() < full_segment_bytes / SMALL_SEGMENT_DIVISOR
             && listed.unpacked_bytes < full_segment_bytes
     });
-    if short.len() > SHORT_SEGMENTS_MAX {
+    if small.len() > SMALL_SEGMENTS_MAX {
         // This checkpoint adds one, so merging three reduces their number.
-        segments.extend(limits.take(short, 3));
+        segments.extend(limits.take(small, 3));
     }
 
     Collection { segments, is_blocked }

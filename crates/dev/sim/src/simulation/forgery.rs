@@ -95,7 +95,7 @@ impl Simulation {
             }
             1 => (
                 "heartbeat",
-                Body::Heartbeat { commit: next, context: Bytes::new(), short_voter: NodeId::NONE },
+                Body::Heartbeat { commit: next, context: Bytes::new(), full_voter: NodeId::NONE },
             ),
             2 => {
                 let (last_index, last_term) = (next, term);
@@ -104,7 +104,7 @@ impl Simulation {
             3 => ("timeout now", Body::TimeoutNow),
             _ => (
                 "heartbeat",
-                Body::Heartbeat { commit, context: Bytes::new(), short_voter: NodeId::NONE },
+                Body::Heartbeat { commit, context: Bytes::new(), full_voter: NodeId::NONE },
             ),
         };
         let message = Message { to, from: NON_MEMBER, term, body };

@@ -44,7 +44,7 @@ impl Simulation {
         }
 
         self.report_space(member);
-        self.count_shortage(member, demand.log);
+        self.count_full_disk(member, demand.log);
         self.check_rejections(member)?;
         self.check_full_member(member)
     }
@@ -66,10 +66,10 @@ impl Simulation {
         }
     }
 
-    fn count_shortage(&mut self, member: usize, log: LogBacklog) {
+    fn count_full_disk(&mut self, member: usize, log: LogBacklog) {
         let status = self.process(member).node.status();
-        if !status.short_voter.is_none() {
-            self.coverage.hit(Mark::QuorumShort);
+        if !status.full_voter.is_none() {
+            self.coverage.hit(Mark::QuorumLacksSpace);
         } else if status.service.is_withdrawn() && log == LogBacklog::Stuck {
             self.coverage.hit(Mark::WithdrawnForCheckpoints);
         } else if status.service.to_serving == Some(quoin_health::Obstacle::DiskFull) {
@@ -79,7 +79,7 @@ impl Simulation {
 
     /// Fails if `member` keeps rejecting writes with NOSPACE although a quorum has space.
     fn check_rejections(&mut self, member: usize) -> CheckResult {
-        let rejects = !self.process(member).node.status().short_voter.is_none();
+        let rejects = !self.process(member).node.status().full_voter.is_none();
         let is_wrong = rejects && self.is_spared_by_quorum(member);
         let ticks_max = self.reaction_ticks();
 
@@ -90,11 +90,11 @@ impl Simulation {
         })
     }
 
-    /// Fails if `member` is short of space while a quorum is not, and keeps leading, serving or
+    /// Fails if `member` lacks space while a quorum has space, and keeps leading, serving or
     /// taking entries.
     fn check_full_member(&mut self, member: usize) -> CheckResult {
-        let is_short = self.process(member).space.pressure == Pressure::Short;
-        let must_sit_out = is_short && self.is_spared_by_quorum(member);
+        let lacks_space = self.process(member).space.pressure == Pressure::Full;
+        let must_sit_out = lacks_space && self.is_spared_by_quorum(member);
         let ticks_max = self.reaction_ticks();
         // At other times, it may take the entries up to a compaction.
         let is_drill = matches!(self.drill.step, DrillStep::WriteWithoutMinority { .. });

@@ -78,10 +78,10 @@ impl Simulation {
             (Sabotage::StrippedRanges, Body::Append { entries, .. }) if !serves => {
                 entries.iter_mut().for_each(strip_ranges);
             }
-            (Sabotage::OneDiskStopsWrites, Body::Heartbeat { short_voter, .. }) => {
-                *short_voter = full.unwrap_or(*short_voter);
+            (Sabotage::OneDiskStopsWrites, Body::Heartbeat { full_voter, .. }) => {
+                *full_voter = full.unwrap_or(*full_voter);
             }
-            (Sabotage::ShortageUnreported, Body::HeartbeatResponse { lacks_space, .. }) => {
+            (Sabotage::FullDiskUnreported, Body::HeartbeatResponse { lacks_space, .. }) => {
                 *lacks_space = false;
             }
             (Sabotage::ReceiptIsAck, body @ Body::HeartbeatResponse { .. }) => {

@@ -94,8 +94,8 @@ impl Simulation {
         // The probes of the healing phase test the disk, not the quota.
         let is_over_quota =
             request.client.is_some() && process.view.size() as u64 >= space.quota_bytes;
-        let is_short = !process.node.status().short_voter.is_none();
-        is_over_quota || is_short || process.view.has_no_space_alarm()
+        let quorum_lacks_space = !process.node.status().full_voter.is_none();
+        is_over_quota || quorum_lacks_space || process.view.has_no_space_alarm()
     }
 
     /// Repeats the current write later. To the rest of the member, the disk hangs.
@@ -103,7 +103,7 @@ impl Simulation {
         self.coverage.hit(Mark::LogWaitedForSpace);
         self.note(TraceEvent::LogWaits { member });
         let process = self.process(member);
-        process.wal.set_space(LogSpace::Short);
+        process.wal.set_space(LogSpace::Full);
         process.budget.sample();
 
         let machine = &mut self.members[member];

@@ -36,7 +36,7 @@ fn stored(bytes: usize) -> impl Fn() -> StoreSize {
 #[test]
 fn write_must_leave_the_store_below_the_quota() {
     let quota = Quota::new(1000);
-    assert_eq!(quota.try_charge(100, stored(900)), Err(QuotaShortage::Full));
+    assert_eq!(quota.try_charge(100, stored(900)), Err(QuotaRejection::Full));
     assert_eq!(quota.try_charge(99, stored(900)), Ok(()), "a rejected write is not charged");
     quota.release(99);
     assert_eq!(quota.try_charge(99, stored(900)), Ok(()), "a finished write is not charged");
@@ -46,20 +46,20 @@ fn write_must_leave_the_store_below_the_quota() {
 fn disk_limits_bursts_and_stops_writes_even_without_a_quota() {
     let quota = Quota::new(-1);
     let disk = |disk_bytes| move || StoreSize { disk_bytes, ..stored(0)() };
-    assert_eq!(quota.try_charge(600, disk(None)), Err(QuotaShortage::Alarm));
+    assert_eq!(quota.try_charge(600, disk(None)), Err(QuotaRejection::Alarm));
     assert_eq!(quota.try_charge(0, disk(None)), Ok(()), "a delete is exempt");
     assert_eq!(quota.try_charge(600, disk(Some(1000))), Ok(()));
-    assert_eq!(quota.try_charge(1, disk(Some(1000))), Err(QuotaShortage::InFlight));
+    assert_eq!(quota.try_charge(1, disk(Some(1000))), Err(QuotaRejection::InFlight));
 }
 
 /// In-flight compare-and-swaps that end up storing nothing must not raise NOSPACE on an empty
 /// store.
 #[tokio::test(start_paused = true)]
 async fn write_waits_for_the_outcome_of_in_flight_writes() {
-    for (size_after, expected) in [(0, Ok(())), (600, Err(QuotaShortage::Full))] {
+    for (size_after, expected) in [(0, Ok(())), (600, Err(QuotaRejection::Full))] {
         let (quota, size) = (Quota::new(1000), std::cell::Cell::new(0));
         assert_eq!(quota.try_charge(600, stored(0)), Ok(()));
-        assert_eq!(quota.try_charge(600, stored(0)), Err(QuotaShortage::InFlight));
+        assert_eq!(quota.try_charge(600, stored(0)), Err(QuotaRejection::InFlight));
         let first = async {
             tokio::time::sleep(WAIT_MAX / 2).await;
             size.set(size_after);
@@ -74,11 +74,14 @@ async fn write_waits_for_the_outcome_of_in_flight_writes() {
 async fn waiting_is_bounded_and_never_reports_a_full_store() {
     let (quota, began) = (Quota::new(1000), tokio::time::Instant::now());
     assert_eq!(quota.try_charge(600, stored(0)), Ok(()));
-    assert_eq!(quota.charge(600, WAITING_BYTES_MAX, stored(0)).await, Err(QuotaShortage::InFlight));
+    assert_eq!(
+        quota.charge(600, WAITING_BYTES_MAX, stored(0)).await,
+        Err(QuotaRejection::InFlight)
+    );
     assert_eq!(began.elapsed(), Duration::ZERO);
-    assert_eq!(quota.charge(600, 600, stored(0)).await, Err(QuotaShortage::InFlight));
+    assert_eq!(quota.charge(600, 600, stored(0)).await, Err(QuotaRejection::InFlight));
     let compacting = || StoreSize { bytes: 2000, is_shrinking: true, ..stored(0)() };
-    assert_eq!(quota.charge(1, 1, compacting).await, Err(QuotaShortage::Compacting));
+    assert_eq!(quota.charge(1, 1, compacting).await, Err(QuotaRejection::Compacting));
     assert_eq!(quota.pending.load(Ordering::Relaxed), 600);
 }
 
@@ -123,6 +126,6 @@ fn leases_count_beyond_an_eighth_of_the_quota() {
         Quota::new(8000).try_charge(LEASE_COST, size)
     };
     assert_eq!(charge(7900, 1000), Ok(()), "an earlier release accepted this store");
-    assert_eq!(charge(7900, 1064), Err(QuotaShortage::Full));
-    assert_eq!(charge(0, 9000), Err(QuotaShortage::Full));
+    assert_eq!(charge(7900, 1064), Err(QuotaRejection::Full));
+    assert_eq!(charge(0, 9000), Err(QuotaRejection::Full));
 }

@@ -31,7 +31,7 @@ fn incremental_checkpoint_writes_in_proportion_to_the_changes() {
     assert!((90 * 40..90 * 80).contains(&(busy - large)), "{large} and {busy} bytes");
 }
 
-/// Short segments are merged meanwhile, so later files move the records of earlier ones.
+/// Small segments are merged meanwhile, so later files move the records of earlier ones.
 #[test]
 fn key_files_are_merged_before_they_pile_up() {
     let (mut member, mut counts) = (filled(400), Vec::new());

@@ -390,7 +390,7 @@ fn rewrites_are_limited_by_the_uncompressed_size() {
 
 /// The compaction makes all segments short at once.
 #[test]
-fn merging_short_segments_is_limited_too() {
+fn merging_small_segments_is_limited_too() {
     let mut member = LoggedStore::new(64 << 10);
     (0..16).for_each(|round| write_compressible_segment(&mut member, round));
     let old = member.files("segment-");

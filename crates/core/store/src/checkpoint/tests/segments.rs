@@ -172,7 +172,7 @@ fn open_segments(store: &Store) -> Vec<u64> {
 
 /// Checkpoints with few changes produce short segments, which are merged before they pile up.
 #[test]
-fn short_segments_are_merged() {
+fn small_segments_are_merged() {
     let fs = new_fs();
     let mut store = full_store();
     for n in 0..100 {
