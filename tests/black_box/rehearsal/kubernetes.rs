@@ -83,8 +83,8 @@ impl ControlPlane {
     pub(super) fn restart_if_exited(&mut self) {
         assert_eq!(self.api_server.try_exit(), None, "the API server has exited");
         if self.controller_manager.try_exit().is_some() {
-            let log = self.controller_manager.log_tail();
-            assert!(log.contains("leaderelection lost"), "{log}");
+            let log = self.controller_manager.log_text();
+            assert!(log.contains("leaderelection lost"), "{}", self.controller_manager.log_tail());
             self.lost_leaderships += 1;
             self.controller_manager = Server::spawn(&self.controller_launch);
         }
