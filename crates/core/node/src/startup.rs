@@ -10,13 +10,14 @@
 //! | forced | `quoin_datadir::repeated_force` |
 //! | short log | `quoin_datadir::short_log` |
 //! | corrupt | is rebuilt once the others can spare it |
-//! | conceded | is rebuilt if its former cluster still works, and otherwise serves |
+//! | conceded | is rebuilt if its former cluster works, and otherwise refuses |
 //!
 //! Invariant: a member is rebuilt only if the other voters are a healthy quorum. It does not vote
 //! meanwhile, so a cluster that needed it could never elect a leader again.
 
 use std::time::Duration;
 
+use quoin_api::history::HistoryId;
 use quoin_datadir::Rebuild;
 use quoin_datadir::repeated_force::{BOOT_WAIT, ForceEffect, ForceSurvey, RepeatedForce};
 use quoin_datadir::short_log::{ShortLog, VoterSurvey};
@@ -36,6 +37,10 @@ pub const QUORUM_WAIT_MAX: Duration = Duration::from_secs(300);
 
 const NO_QUORUM: &str = "the other members have no quorum without this member";
 
+const CANNOT_REJOIN: &str = "this member was forced while its cluster worked, and cannot rejoin \
+                             it; start that cluster, replace this member, or delete the file \
+                             member/conceded to serve this member's data instead";
+
 /// The reason why a start depends on the other members.
 #[derive(Clone, Debug)]
 pub enum StartCase {
@@ -48,8 +53,13 @@ pub enum StartCase {
     /// Its files are corrupt.
     Corrupt(Rebuild),
     /// An earlier release has recorded that it was forced next to its working cluster, and has never
-    /// served. The node describes it as it would be without its files.
-    Conceded(BlankNode),
+    /// served.
+    Conceded {
+        /// The member as it would be without its files.
+        node: BlankNode,
+        /// The history of that cluster.
+        rival: HistoryId,
+    },
 }
 
 /// The next step of a start.
@@ -91,7 +101,7 @@ impl StartCase {
     #[must_use]
     pub fn contacts(&self) -> Vec<Vec<String>> {
         match self {
-            Self::Blank(node) | Self::Conceded(node) => node.peers.clone(),
+            Self::Blank(node) | Self::Conceded { node, .. } => node.peers.clone(),
             Self::Forced(force) => force.other_voters.values().cloned().collect(),
             Self::ShortLog(log) => log.other_voters.values().cloned().collect(),
             Self::Corrupt(rebuild) => rebuild.contacts.iter().map(|it| vec![it.clone()]).collect(),
@@ -102,7 +112,7 @@ impl StartCase {
     #[must_use]
     pub fn metadata(&self) -> Option<WalMetadata> {
         match self {
-            Self::Blank(_) | Self::Conceded(_) => None,
+            Self::Blank(_) | Self::Conceded { .. } => None,
             Self::Forced(force) => Some(force.metadata),
             Self::ShortLog(log) => Some(log.metadata),
             Self::Corrupt(rebuild) => Some(rebuild.metadata),
@@ -117,7 +127,7 @@ impl StartCase {
             Self::Forced(_) => "it has --force-new-cluster",
             Self::ShortLog(_) => "its log has lost entries",
             Self::Corrupt(_) => "its files are corrupt",
-            Self::Conceded(_) => "it was forced while its cluster worked",
+            Self::Conceded { .. } => "it was forced while its cluster worked",
         }
     }
 }
@@ -136,7 +146,7 @@ impl Startup {
             StartCase::Forced(force) => forced_step(force, survey, waited),
             StartCase::ShortLog(log) => short_log_step(log, &mut self.quorum_since, survey, waited),
             StartCase::Corrupt(rebuild) => repair_step(rebuild.metadata, survey, waited),
-            StartCase::Conceded(node) => conceded_step(node, survey, waited),
+            StartCase::Conceded { node, rival } => conceded_step(node, *rival, survey, waited),
         };
 
         if let StartStep::Rebuild(own) = step {
@@ -202,14 +212,19 @@ fn short_log_step(
     }
 }
 
-/// Serving would stop the former cluster, so its members first get time to boot and to elect.
-fn conceded_step(node: &BlankNode, survey: &PeerSurvey, waited: Duration) -> StartStep {
-    let limit = if survey.clusters().next().is_some() { QUORUM_WAIT_MAX } else { BOOT_WAIT };
+/// Serving would replace the former cluster with old data, so only the operator may choose that.
+fn conceded_step(
+    node: &BlankNode,
+    rival: HistoryId,
+    survey: &PeerSurvey,
+    waited: Duration,
+) -> StartStep {
+    let is_rival = survey.clusters().all(|cluster| !cluster.history.conflicts_with(rival));
     match node.step(survey) {
-        StartStep::Rebuild(own) => StartStep::Rebuild(own),
-        StartStep::Wait(_) if waited < limit => StartStep::Wait("that cluster may still work"),
-        StartStep::Wait(_) | StartStep::Open(_) | StartStep::Refuse(_) => {
-            StartStep::Open(Opening::Unchanged)
+        StartStep::Rebuild(own) if is_rival => StartStep::Rebuild(own),
+        _ if waited < BOOT_WAIT => StartStep::Wait("it can rejoin only if that cluster works"),
+        StartStep::Wait(_) | StartStep::Open(_) | StartStep::Rebuild(_) | StartStep::Refuse(_) => {
+            StartStep::Refuse(CANNOT_REJOIN.to_owned())
         }
     }
 }

@@ -97,7 +97,7 @@ impl WaitingMember {
     /// Returns the peer URLs of each node to ask in the round after `previous`.
     fn contacts(&self, previous: &PeerSurvey) -> BTreeSet<Vec<String>> {
         let mut contacts = BTreeSet::from_iter(self.case.contacts());
-        if let StartCase::Blank(node) | StartCase::Conceded(node) = &self.case {
+        if let StartCase::Blank(node) | StartCase::Conceded { node, .. } = &self.case {
             contacts.extend(self.callers().into_iter().map(|url| vec![url]));
             let voters = node.listed_voters(previous).take(DISCOVERED_MAX);
             contacts.extend(voters.map(|voter| voter.peer_urls.clone()));
@@ -144,7 +144,7 @@ impl WaitingMember {
         match &self.case {
             StartCase::Forced(_) => return,
             _ if clusters.is_empty() => return,
-            StartCase::Blank(node) | StartCase::Conceded(node) => {
+            StartCase::Blank(node) | StartCase::Conceded { node, .. } => {
                 survey.own_address = self.own_address(dialer, &node.peer_urls).await;
             }
             StartCase::ShortLog(_) | StartCase::Corrupt(_) => {}
@@ -211,7 +211,7 @@ impl WaitingMember {
             StartCase::Forced(_) => {
                 log::warn!("waiting for the other voters before forcing a new cluster again");
             }
-            StartCase::Conceded(_) => {
+            StartCase::Conceded { .. } => {
                 log::warn!("this member was forced while its cluster worked, and looks for it");
             }
             StartCase::ShortLog(_) | StartCase::Corrupt(_) => {

@@ -1,4 +1,3 @@
-use quoin_api::history::HistoryId;
 use quoin_raft::{EntryId, Index, NodeId, Term};
 use quoin_store::Member;
 
@@ -17,6 +16,13 @@ fn member_of(id: u64, voters: &[u64]) -> PeerAnswer {
         |&id| Member { id, peer_urls: urls(id), client_urls: urls(id), ..Member::default() };
     let members = voters.iter().map(voter).collect();
     PeerAnswer::Member(ExistingCluster { id, history: HistoryId::UNKNOWN, members })
+}
+
+/// Returns a member of a cluster of three that this member has never joined.
+fn never_seen() -> PeerAnswer {
+    let mut cluster = member_of(7, &[1, 2, 3]).cluster().unwrap().clone();
+    cluster.members[0].client_urls.clear();
+    PeerAnswer::Member(cluster)
 }
 
 /// Returns the survey with these responses of members 2 and up, of which `healthy` serve reads.
@@ -100,19 +106,23 @@ fn forced_member_counts_only_the_voters_of_its_own_cluster() {
 }
 
 #[test]
-fn conceded_member_serves_only_if_its_former_cluster_stays_away() {
+fn conceded_member_is_rebuilt_from_its_former_cluster_or_refuses() {
     let rule = quoin_datadir::plan::BlankRule::Forbidden;
     let node =
         BlankNode { rule, needs_quorum: true, peer_urls: urls(1), planned: None, peers: vec![] };
-    let step = |answers: &[PeerAnswer], healthy: &[u64], waited| {
-        Startup::new(StartCase::Conceded(node.clone())).step(&survey(answers, healthy), waited)
+    let case = StartCase::Conceded { node, rival: "0-a".parse().unwrap() };
+    let step = |answer: PeerAnswer, healthy: &[u64], waited| {
+        Startup::new(case.clone()).step(&survey(&[answer], healthy), waited)
     };
 
-    let former = [member_of(7, &[1, 2, 3])];
-    assert_eq!(step(&former, &[2, 3], SECOND), StartStep::Rebuild(OWN));
-    assert!(matches!(step(&former, &[2], BOOT_WAIT), StartStep::Wait(_)));
-    assert!(matches!(step(&[], &[], SECOND), StartStep::Wait(_)));
-    for (answers, waited) in [(&former[..], QUORUM_WAIT_MAX), (&[], BOOT_WAIT)] {
-        assert_eq!(step(answers, &[], waited), StartStep::Open(Opening::Unchanged));
+    let former = member_of(7, &[1, 2, 3]);
+    assert_eq!(step(former.clone(), &[2, 3], SECOND), StartStep::Rebuild(OWN));
+    assert!(matches!(step(Unavailable, &[], SECOND), StartStep::Wait(_)));
+
+    let other =
+        ExistingCluster { history: "0-b".parse().unwrap(), ..former.cluster().unwrap().clone() };
+    for answer in [Unavailable, member_of(7, &[2, 3]), never_seen(), PeerAnswer::Member(other)] {
+        assert_eq!(step(answer, &[2, 3], BOOT_WAIT), refusal(CANNOT_REJOIN));
     }
+    assert_eq!(step(former, &[2], BOOT_WAIT), refusal(CANNOT_REJOIN));
 }

@@ -79,7 +79,7 @@ impl WaitingMember {
                 }
                 PeerAnswer::Starting
             }
-            StartCase::Corrupt(_) | StartCase::Conceded(_) => PeerAnswer::Starting,
+            StartCase::Corrupt(_) | StartCase::Conceded { .. } => PeerAnswer::Starting,
         }
     }
 
