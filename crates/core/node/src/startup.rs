@@ -37,6 +37,8 @@ pub const QUORUM_WAIT_MAX: Duration = Duration::from_secs(300);
 
 const NO_QUORUM: &str = "the other members have no quorum without this member";
 
+const NEVER_JOINED: &str =
+    "this member has never joined the working cluster, which may have other data";
 const CANNOT_REJOIN: &str = "this member was forced while its cluster worked, and cannot rejoin \
                              it; start that cluster, replace this member, or delete the file \
                              member/conceded to serve this member's data instead";
@@ -232,7 +234,14 @@ fn conceded_step(
 /// Decides whether member `own`, whose files are unusable, is rebuilt from the others.
 fn repair_step(own: WalMetadata, survey: &PeerSurvey, waited: Duration) -> StartStep {
     if survey.can_spare(own) {
-        return StartStep::Rebuild(own);
+        // Members that have lost their data and have bootstrapped again list this one too.
+        let mut seats = survey.working_clusters().flat_map(|cluster| &cluster.members);
+        let has_joined = seats.any(|seat| seat.id == own.node.0 && !seat.client_urls.is_empty());
+        return if has_joined {
+            StartStep::Rebuild(own)
+        } else {
+            StartStep::Refuse(NEVER_JOINED.to_owned())
+        };
     }
 
     // The list of a peer that is being rebuilt proves nothing, because it is incomplete.

@@ -60,6 +60,11 @@ fn corrupt_member_is_rebuilt_only_by_a_healthy_quorum() {
 }
 
 #[test]
+fn corrupt_member_is_not_rebuilt_from_a_majority_that_started_empty() {
+    assert_eq!(corrupt_step(&[never_seen()], &[2, 3], SECOND), refusal(NEVER_JOINED));
+}
+
+#[test]
 fn only_a_working_cluster_proves_that_a_corrupt_member_is_not_listed() {
     let removed = refusal("this member was removed from the cluster");
     assert_eq!(corrupt_step(&[member_of(7, &[2])], &[2], SECOND), removed);

@@ -254,11 +254,14 @@ impl OperatorRun {
         };
         let voters = self.histories.latest().conf().voters.into_iter();
         let assessment = assess(&Vec::from_iter(voters.map(report)));
-        let Some(PeerAnswer::Member(cluster)) =
+        let Some(PeerAnswer::Member(mut cluster)) =
             self.leader().and_then(|it| self.running_answer(it))
         else {
             return false;
         };
+
+        // Only runs of forks publish client URLs, but every member here has run.
+        cluster.members.iter_mut().for_each(|it| it.client_urls.clone_from(&it.peer_urls));
 
         let metadata = self.machines[&id].stopped.promises.metadata;
         let case = StartCase::Corrupt(Rebuild { metadata, term: Term::ZERO, contacts: Vec::new() });
