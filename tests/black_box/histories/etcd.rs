@@ -114,6 +114,7 @@ fn member_whose_state_differs_withdraws_alone() {
     }
     cluster.members[0].add_metrics_url();
     cluster.start_all().unwrap();
+    cluster.set_all(&[("state-check-interval", "300000000")]);
     (0..2).for_each(|position| switch(&mut cluster, position, &subject_etcd()));
     runtime().block_on(make_leader(&cluster.endpoints(), 0));
     switch(&mut cluster, 2, &subject_etcd());
@@ -130,6 +131,15 @@ fn member_whose_state_differs_withdraws_alone() {
     // It still votes, and stays withdrawn without the majority that it differs from.
     cluster.kill(2);
     cluster.ctl(1).until_ok(&["put", "k", "v"]);
+    assert!(cluster.members[0].refuses_connections());
+
+    // No majority is left once the dead member is removed.
+    let list = cluster.ctl(1).ok(&["member", "list"]);
+    let dead = list.lines().find(|line| line.contains(", m3,")).and_then(|it| it.split(',').next());
+    cluster.ctl(1).until_ok(&["member", "remove", dead.unwrap()]);
+    // This command outlasts several comparisons.
+    cluster.ctl(1).run(&["diagnose"]);
+    cluster.ctl(1).ok(&["put", "k", "v"]);
     assert!(cluster.members[0].refuses_connections());
 }
 

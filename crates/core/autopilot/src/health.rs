@@ -79,7 +79,8 @@ impl Health {
 
         let observe_seat = |seat: &'a Seat| {
             let found = response_of(seat.id);
-            let stores = assessment.impairment(seat.id).is_none_or(Impairment::stores_entries);
+            let is_of_use = |it: Impairment| it.stores_entries() && it != Impairment::Diverged;
+            let stores = assessment.impairment(seat.id).is_none_or(is_of_use);
             let condition = match found {
                 // It would be an impaired voter. The assessment covers the disks of the voters.
                 Some((_, it)) if it.lacks_space && seat.role == SeatRole::Learner => {

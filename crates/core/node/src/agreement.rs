@@ -36,6 +36,8 @@ pub struct StateReport {
     pub history: HistoryId,
     /// The IDs in the node's membership.
     pub members: Vec<u64>,
+    /// Whether an earlier round has shown the node that it differs from a majority.
+    pub has_diverged: bool,
     /// Recent state hashes.
     pub points: Vec<StatePoint>,
 }
@@ -73,7 +75,8 @@ pub struct Agreement {
 pub enum StateVerdict {
     /// All have the same state.
     Same,
-    /// They differ, and voters whose hash is missing could still complete a majority.
+    /// They differ, and voters whose hash is missing could still complete a majority, or one side
+    /// is already known to be wrong.
     Undecided,
     /// They differ, and no majority is possible.
     Split,
@@ -285,7 +288,14 @@ fn by_majority(mut groups: Vec<Vec<&StateReport>>, voters: &BTreeSet<u64>) -> St
     groups.sort_by_key(votes);
     let largest = groups.pop().expect("there are at least two groups");
 
+    // A member that is known to differ may have passed its state on, or the majority that showed it
+    // may have been removed. Either way, its state neither outvotes nor stops the others.
+    let is_suspect = |group: &Vec<&StateReport>| group.iter().any(|report| report.has_diverged);
     let majority = majority(voters.len());
+    if is_suspect(&largest) || (votes(&largest) < majority && groups.iter().any(is_suspect)) {
+        return StateVerdict::Undecided;
+    }
+
     if votes(&largest) + missing < majority {
         return StateVerdict::Split;
     }

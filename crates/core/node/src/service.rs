@@ -42,7 +42,7 @@ impl ServiceFacts {
     pub fn service(self) -> Service {
         let concession = self.standing.concession();
         let is_pending = self.standing == Standing::Pending && self.is_sole_voter;
-        let fault = self.disk.or(self.has_diverged.then_some(Obstacle::Diverged));
+        let fault = self.has_diverged.then_some(Obstacle::Diverged).or(self.disk);
 
         let to_voting = if self.is_refilling {
             Some(Obstacle::Rebuilding)

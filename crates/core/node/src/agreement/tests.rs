@@ -17,6 +17,7 @@ fn reports(states: &[Reported]) -> Vec<StateReport> {
         process: member,
         history: history.parse().unwrap(),
         members: vec![1, 2, 3, 4],
+        has_diverged: false,
         points: vec![point(9, state, v2)],
     };
     (1..).zip(states).map(report).collect()
@@ -59,6 +60,18 @@ fn only_a_majority_starts_or_ends_a_divergence() {
     assert_eq!(of(&[2, 1, 1]), Some(true));
     assert_eq!([of(&[2]), of(&[2, 1])], [None; 2]);
     assert_eq!([of(&[1, 1]), of(&[1, 1, 2]), of(&[1, 2, 3])], [Some(false); 3]);
+}
+
+#[test]
+fn member_that_is_known_to_differ_neither_outvotes_nor_stops_the_others() {
+    let of = |hashes: [u64; 3]| {
+        let mut reports = reports(&hashes.map(|hash| ("0-a", hash, 0)));
+        reports[0].has_diverged = true;
+        agreement(&reports).verdict
+    };
+    assert_eq!(of([2, 1, 1]), minority(&[1], &[]));
+    assert_eq!(of([1, 1, 1]), StateVerdict::Same);
+    assert_eq!([of([2, 2, 1]), of([1, 2, 3])], [StateVerdict::Undecided, StateVerdict::Undecided]);
 }
 
 #[test]

@@ -8,7 +8,7 @@ use quoin_config::url_strings;
 use quoin_node::agreement::StateReport;
 use quoin_node::standing::OwnSide;
 use quoin_peer::{HISTORY_PATH, plain_text, wrong_method};
-use quoin_runtime::NodeHandle;
+use quoin_runtime::{NodeHandle, Obstacle};
 use quoin_store::{STATE_HASH_VERSION, StatePoint, View};
 use serde::{Deserialize, Serialize};
 
@@ -39,6 +39,9 @@ pub(crate) struct NodeReport {
     /// Each point's hash without the leases. Older releases do not send it.
     #[serde(default)]
     without_leases: Vec<u64>,
+    /// Whether the node has withdrawn because it differs. Older releases do not send it.
+    #[serde(default)]
+    has_diverged: bool,
     /// The histories that the operator has discarded in favor of this one.
     pub(super) discards: Vec<String>,
     /// Whether the node supersedes the member whose ID is the request's query, in hexadecimal.
@@ -74,6 +77,7 @@ impl NodeReport {
             process: self.process,
             history: self.history.parse().unwrap_or_default(),
             members: self.members.clone(),
+            has_diverged: self.has_diverged,
             points: points.iter().enumerate().map(point).collect(),
         }
     }
@@ -140,6 +144,7 @@ impl StateMonitor {
             without_leases: points.iter().map(|point| point.without_leases).collect(),
             discards: self.findings.lock().discards.iter().map(ToString::to_string).collect(),
             supersedes: false,
+            has_diverged: self.member.service().to_serving == Some(Obstacle::Diverged),
         }
     }
 

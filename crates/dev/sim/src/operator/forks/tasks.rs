@@ -199,12 +199,15 @@ impl OperatorRun {
 
     pub(super) fn state_report(&self, id: NodeId) -> StateReport {
         let view = self.view(id);
-        let options = self.node(id).expect("only a running member reports").options();
+        let node = self.node(id).expect("only a running member reports");
+        let options = node.options();
         let mut report = StateReport {
             member: options.id.0,
             process: options.seed,
             history: view.history_id(),
             members: view.membership().members().map(|member| member.id).collect(),
+            has_diverged: node.status().service.to_serving
+                == Some(quoin_health::Obstacle::Diverged),
             points: vec![view.state_point()],
         };
         if self.has_bug(Sabotage::ForkIsCompared) {
