@@ -46,6 +46,13 @@ fn first_member_without_the_clusters_data_withdraws() {
     cluster.spawn(0);
     wait_until_withdrawn(&mut cluster, 0, OUTSIDER);
     cluster.ctl(1).until_ok(&["put", "new", "1"]);
+    let diagnosis = || cluster.ctl_all().run(&["diagnose"]).stdout;
+    let diagnosis =
+        wait::until_value("the conflict", diagnosis, |it| it.contains("2 different histories"));
+    assert!(
+        diagnosis.contains("m1 leaves the service") && !diagnosis.contains("is down"),
+        "{diagnosis}"
+    );
 
     keep(&cluster.members[1], &[history_at_peer_port(&cluster.members[0])]);
     assert_eq!(keys(&cluster.members[0]), "new old");

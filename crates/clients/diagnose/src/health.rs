@@ -10,7 +10,7 @@ use quoin_health::{
 };
 
 use crate::metrics::label;
-use crate::{Observed, ObservedMember};
+use crate::{Observed, ObservedHistory, ObservedMember};
 
 /// Whether the cluster can commit writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,16 +83,21 @@ impl Observed {
         Some(committed.saturating_sub(status.applied_index))
     }
 
-    /// Returns why `member` refuses clients, as the metrics of any member report it.
-    ///
-    /// A member that takes this client's connection has returned since its peers have asked it.
+    /// Returns why `member` refuses clients, if it does. A member that takes this client's
+    /// connection has returned since its peers have asked it.
     pub fn withdrawal(&self, member: &ObservedMember) -> Option<Obstacle> {
-        let id = format!("{:x}", member.id);
-        let reporters =
-            self.members.iter().filter(|it| !member.takes_connections || it.id == member.id);
-        let mut series = reporters.flat_map(|it| it.metrics.labeled("quoin_member_withdrawn"));
-        let (labels, _) = series.find(|(labels, _)| label(labels, "member_id") == Some(&id))?;
-        Obstacle::from_name(label(labels, "reason")?)
+        if member.takes_connections {
+            return member.reported_withdrawal(member.id);
+        }
+
+        // The peers' metrics may be at another URL, and they get no report from another history.
+        let mut reported = self.members.iter().filter_map(|it| it.reported_withdrawal(member.id));
+        let is_at_its_address = |node: &ObservedHistory| member.peer_urls.contains(&node.peer_url);
+        let is_other_side = member.status.is_none() && self.conflicts.iter().any(is_at_its_address);
+        reported
+            .next()
+            .or(member.has_unreported_impairment.then_some(Obstacle::Diverged))
+            .or(is_other_side.then_some(Obstacle::Outsider))
     }
 
     /// Returns the evidence of `member`, with the service that the client API lacks.
@@ -193,6 +198,14 @@ impl ObservedMember {
     /// Returns what the member waits for, if it has not opened its data yet.
     pub fn wait_reason(&self) -> Option<&str> {
         label(self.metrics.labeled("quoin_startup_waiting").next()?.0, "reason")
+    }
+
+    /// Returns why member `id` refuses clients, according to this member's metrics.
+    fn reported_withdrawal(&self, id: u64) -> Option<Obstacle> {
+        let id = format!("{id:x}");
+        let mut series = self.metrics.labeled("quoin_member_withdrawn");
+        let (labels, _) = series.find(|(labels, _)| label(labels, "member_id") == Some(&id))?;
+        Obstacle::from_name(label(labels, "reason")?)
     }
 
     /// Returns the number of voters that the witness has excluded, if the member reports that.

@@ -118,6 +118,10 @@ pub struct ObservedMember {
     pub has_stale_v2: bool,
     /// The member's evidence of its health. etcd and older releases report none.
     pub evidence: Option<HealthEvidence>,
+    /// Whether a peer counts the member as impaired although its evidence shows no reason. The
+    /// client API has no field for a state that differs.
+    #[serde(skip)]
+    pub has_unreported_impairment: bool,
     /// The member's metrics at the start of the observation.
     #[serde(skip)]
     pub before: ScrapedMetrics,

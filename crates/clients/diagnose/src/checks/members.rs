@@ -73,7 +73,10 @@ fn diagnose_unresponsive(observed: &Observed, member: &ObservedMember) -> Findin
     let is_gone = !member.takes_connections && !member.failure.is_empty();
     let remedy = if is_gone { "systemctl start etcd" } else { "systemctl restart etcd" };
     let finding = Finding::new(FindingKind::MemberDown, what, why)
-        .fix("journalctl -u etcd -n 50; df -h", "on its host: why did it stop? Is the disk full?")
+        .fix(
+            "journalctl -u etcd -n 50; df -h",
+            "on its host: why did it stop or withdraw? Is the disk full?",
+        )
         .fix(remedy, "on its host");
     if member.id == 0 {
         return finding;

@@ -85,6 +85,10 @@ fn hold_text(version: HeldVersion) -> String {
 /// Adds a line for each member that does not serve, or that the cluster cannot count on.
 fn member_lines(observed: &Observed, line: &mut impl FnMut(&str, &str)) {
     for member in observed.members.iter().filter(|it| !it.serves()) {
+        if observed.withdrawal(member).is_some() {
+            line("Refuses:", &format!("{} leaves the service to the other side", title(member)));
+            continue;
+        }
         let label = if observed.is_up(member) { "No reply:" } else { "Down:" };
         line(label, &format!("{}: {}", title(member), error(member)));
     }
