@@ -7,7 +7,7 @@ use std::fs;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::{AsFd, BorrowedFd};
-use std::os::unix::fs::FileTypeExt as _;
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::os::unix::net as unix;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -34,7 +34,7 @@ pub enum BoundSocket {
     Unix(unix::UnixListener, Arc<SocketFile>),
 }
 
-/// The address of a [`BoundSocket`], at which its owner can listen again after closing it.
+/// The address of a closed listener, at which its owner can listen again.
 #[derive(Clone, Debug)]
 pub enum ListenAddress {
     /// A TCP address, with the port that was assigned.
@@ -44,8 +44,13 @@ pub enum ListenAddress {
         /// Whether the socket has `SO_REUSEPORT`.
         shares_port: bool,
     },
-    /// The path of a Unix socket.
-    Unix(String),
+    /// A Unix socket.
+    Unix {
+        /// The path of its file.
+        path: String,
+        /// The file's mode and group, which the operator may have changed. `None` if it is gone.
+        metadata: Option<fs::Metadata>,
+    },
 }
 
 impl ListenAddress {
@@ -56,7 +61,15 @@ impl ListenAddress {
     pub fn listen(&self) -> io::Result<BoundSocket> {
         match self {
             Self::Tcp { address, shares_port } => Ok(listen(*address, *shares_port)?),
-            Self::Unix(path) => BoundSocket::unix(path),
+            Self::Unix { path, metadata } => {
+                let socket = BoundSocket::unix(path)?;
+                if let Some(metadata) = metadata {
+                    // Only root may give the file to a group that it is not in.
+                    std::os::unix::fs::chown(path, None, Some(metadata.gid())).ok();
+                    fs::set_permissions(path, metadata.permissions())?;
+                }
+                Ok(socket)
+            }
         }
     }
 }
@@ -116,20 +129,6 @@ impl BoundSocket {
             }
             Self::Unix(_, file) => file.0.display().to_string(),
         }
-    }
-
-    /// Returns the address at which to listen again once this socket is closed.
-    ///
-    /// # Errors
-    /// Fails if the OS does not report it.
-    pub fn listen_address(&self) -> io::Result<ListenAddress> {
-        Ok(match self {
-            Self::Tcp(listener) => ListenAddress::Tcp {
-                address: listener.local_addr()?,
-                shares_port: sockopt::socket_reuseport(listener)?,
-            },
-            Self::Unix(..) => ListenAddress::Unix(self.address()),
-        })
     }
 
     /// Returns another handle to the same socket.
@@ -209,6 +208,23 @@ pub enum SocketListener {
 }
 
 impl SocketListener {
+    /// Stops listening, so that connections are refused.
+    ///
+    /// # Errors
+    /// Fails if the OS does not report the address.
+    pub fn close(self) -> io::Result<ListenAddress> {
+        Ok(match self {
+            Self::Tcp(listener) => ListenAddress::Tcp {
+                address: listener.local_addr()?,
+                shares_port: sockopt::socket_reuseport(&listener)?,
+            },
+            Self::Unix(_, file) => ListenAddress::Unix {
+                path: file.0.display().to_string(),
+                metadata: fs::metadata(&file.0).ok(),
+            },
+        })
+    }
+
     /// Waits for the next connection. This method is cancel safe.
     ///
     /// # Errors
@@ -238,5 +254,26 @@ impl Drop for SocketFile {
     fn drop(&mut self) {
         // If this fails, the next listener on this path replaces the file.
         fs::remove_file(&self.0).ok();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn unix_socket_returns_with_its_mode() {
+        let path = std::env::temp_dir().join(format!("quoin-listener-{}", std::process::id()));
+        let listener = BoundSocket::unix(path.to_str().unwrap()).unwrap().attach().unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o770)).unwrap();
+
+        let address = listener.close().unwrap();
+        assert!(unix::UnixStream::connect(&path).is_err());
+
+        let _socket = address.listen().unwrap();
+        assert!(unix::UnixStream::connect(&path).is_ok());
+        assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o770);
     }
 }

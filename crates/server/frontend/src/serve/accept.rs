@@ -79,16 +79,16 @@ impl Dispatcher {
     async fn serve(&self, listener: ClientListener) -> io::Result<()> {
         let ClientListener { mut socket, tls, accepts_plaintext, traffic } = listener;
         let protocols = Protocols { tls, accepts_plaintext, traffic };
-        let address = socket.listen_address()?;
         let name = socket.address();
 
         loop {
+            let listener = socket.attach()?;
             tokio::select! {
                 biased;
                 () = self.member.until_withdrawn(true) => {}
-                failed = self.accept(socket.attach()?, &protocols) => return failed,
+                failed = self.accept(&listener, &protocols) => return failed,
             }
-            socket = self.listen_again(&address, &name).await;
+            socket = self.listen_again(&listener.close()?, &name).await;
         }
     }
 
@@ -109,7 +109,7 @@ impl Dispatcher {
     }
 
     /// Accepts connections on `listener`. Returns only with an error.
-    async fn accept(&self, listener: SocketListener, protocols: &Protocols) -> io::Result<()> {
+    async fn accept(&self, listener: &SocketListener, protocols: &Protocols) -> io::Result<()> {
         let mut next_thread = 0;
         let mut backoff = BACKOFF_MIN;
 
