@@ -41,10 +41,11 @@ pub fn summarize_corrupt_log(fs: &dyn FileSystem, dir: &Path) -> CorruptLogSumma
     found
 }
 
-/// Returns the log's owner, from the first segment with an intact header.
+/// Returns the log's owner, from the last segment with an intact header. Earlier segments may be
+/// obsolete, so that no start reads them.
 #[must_use]
 pub fn metadata(fs: &dyn FileSystem, dir: &Path) -> Option<WalMetadata> {
-    for name in segment::list(fs, dir).ok()? {
+    for name in segment::list(fs, dir).ok()?.into_iter().rev() {
         let mut found = CorruptLogSummary::default();
         read(fs, dir, name, &mut found, |found| found.metadata.is_some()).ok();
         if found.metadata.is_some() {
