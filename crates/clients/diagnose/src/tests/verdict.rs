@@ -1,6 +1,7 @@
 //! Tests the verdict on a cluster's health, where the sources of a member's state disagree.
 
-use quoin_api::quoinpb::{MemberHealth, MemberState};
+use quoin_api::etcdserverpb::Member;
+use quoin_api::quoinpb::{AssessResponse, MemberHealth, MemberState, MemberStatesResponse};
 use quoin_health::HealthEvidence;
 
 use super::*;
@@ -28,6 +29,35 @@ fn relayed_state_covers_an_unreachable_member_but_not_a_silent_one() {
 
     let unknown = check(|it| down(it, 2, false, 1), &[FindingKind::MemberUnreachable]);
     assert!(!unknown.is_cluster_healthy());
+}
+
+#[test]
+fn diverged_member_is_found_with_or_without_the_metrics_of_its_peers() {
+    let by_metrics: fn(&mut Observed) = |it| {
+        let id = it.members[2].id;
+        it.members[0].metrics = metrics(&format!(
+            "quoin_member_withdrawn{{member_id=\"{id:x}\",reason=\"diverged\"}} 1"
+        ));
+    };
+    let by_verdict: fn(&mut Observed) = |it| {
+        let member = Some(Member { id: it.members[2].id, ..Member::default() });
+        let members = vec![MemberState { member, ..MemberState::default() }];
+        let states = Some(MemberStatesResponse { members, ..MemberStatesResponse::default() });
+        let impaired = vec![it.members[2].id];
+        it.add_relayed(&AssessResponse { states, impaired, ..AssessResponse::default() });
+    };
+
+    for report in [by_metrics, by_verdict] {
+        let fault = |it: &mut Observed| {
+            it.members[2].takes_connections = false;
+            it.members[2].failure = "connection refused".to_owned();
+            it.members[2].evidence = Some(HealthEvidence::default());
+            report(it);
+        };
+        assert!(
+            !check(fault, &[FindingKind::Corrupt, FindingKind::NoRedundancy]).is_cluster_healthy()
+        );
+    }
 }
 
 #[test]
