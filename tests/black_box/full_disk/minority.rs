@@ -128,7 +128,8 @@ fn full_leader_hands_over_and_sends_its_clients_away() {
         ctl.ok_lines(&["put small value"; 6]);
     }
     let v2 = cluster.ctl_all().env("ETCDCTL_API", "2");
-    (0..6).for_each(|_| v2.ok_lines(&["--no-sync set small value", "--no-sync rm small"]));
+    // As in etcd, `rm` tries only one endpoint, even if that refuses the connection.
+    v2.ok_lines(&["--no-sync set small value"; 6]);
 
     // This is too little to catch up, and the leader must not send more than fits.
     let applied = || cluster.members[0].metric("etcd_server_proposals_applied_total");

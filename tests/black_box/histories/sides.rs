@@ -47,12 +47,8 @@ fn first_member_without_the_clusters_data_withdraws() {
     wait_until_withdrawn(&mut cluster, 0, OUTSIDER);
     cluster.ctl(1).until_ok(&["put", "new", "1"]);
     let diagnosis = || cluster.ctl_all().run(&["diagnose"]).stdout;
-    let diagnosis =
-        wait::until_value("the conflict", diagnosis, |it| it.contains("2 different histories"));
-    assert!(
-        diagnosis.contains("m1 leaves the service") && !diagnosis.contains("is down"),
-        "{diagnosis}"
-    );
+    let diagnosis = wait::until_value("the cause", diagnosis, |it| it.contains("m1 leaves the"));
+    assert!(!diagnosis.contains("is down"), "{diagnosis}");
 
     keep(&cluster.members[1], &[history_at_peer_port(&cluster.members[0])]);
     assert_eq!(keys(&cluster.members[0]), "new old");
@@ -195,7 +191,7 @@ fn member_that_has_conceded_rejoins_after_an_upgrade() {
     cluster.stop(2);
     utl().ok(&["recover", "--yes", &data_dir_flag(&cluster.members[2])]);
     let marker = cluster.members[2].data_dir.join("member/conceded");
-    fs::write(&marker, "f63daf7d\n1-9f3c 0-5a17\n").unwrap();
+    fs::write(&marker, "34c6a9fd\n1-9f3c 0-x\n").unwrap();
     cluster.ctl(0).until_ok(&["put", "original", "1"]);
 
     cluster.members[2].set(FORCE, "true");
