@@ -121,6 +121,7 @@ impl RepeatedForce {
             OwnAddress::Silent => self.has_moved,
         };
         let voters = self.other_voters.len() + 1;
+        let responding = survey.ready + 1;
         // Every write of two voters is on both.
         let has_every_write = voters == 2 && survey.starting == 0;
 
@@ -132,7 +133,7 @@ impl RepeatedForce {
             Some(ForceEffect::Forces)
         } else if self.is_voter && voters == 1 {
             Some(ForceEffect::IfCorrupt)
-        } else if !self.is_voter || self.has_witness || survey.ready + 1 >= majority(voters) {
+        } else if !self.is_voter || self.has_witness || responding >= majority(voters) {
             Some(ForceEffect::Ignored)
         } else {
             (has_every_write || waited >= BOOT_WAIT).then_some(ForceEffect::Forces)

@@ -6,7 +6,7 @@
 //! | finding | meaning | remedy |
 //! |---|---|---|
 //! | the histories conflict | two clusters | none; the operator chooses |
-//! | the hashes differ, and the history is shared | corruption | the minority withdraws, and is rebuilt |
+//! | the hashes differ, and the history is shared | corruption | the minority is rebuilt |
 //! | the hashes differ, and the history is unknown | either | the minority withdraws |
 //! | the hashes differ, and no majority agrees | either | an alarm; the operator chooses |
 //! | only unused leases differ, and the history is unknown | etcd tolerates that | a warning |

@@ -23,8 +23,8 @@ use crate::startup::{ExistingCluster, Opening, PeerAnswer, PeerSurvey, StartStep
 mod tests;
 
 /// The reason why a node that must be rebuilt waits.
-pub const NO_QUORUM: &str = "this member has lost its data, and the others have no quorum without it; \
-                         start them, or run `etcdutl recover` on one";
+pub const NO_QUORUM: &str = "this member has lost its data, and the others have no quorum without \
+                             it; start them, or run `etcdutl recover` on one";
 
 /// A blank node, as its configuration describes it.
 #[derive(Clone, Debug)]

@@ -1,8 +1,8 @@
 //! Decides each step of a start that depends on the other members.
 //!
 //! Most starts need no peer. The others have a [`StartCase`], which comes from the files and the
-//! flags. The server surveys the peers in rounds, and after each one [`Startup::step`] decides whether
-//! to wait, to open the files, to be rebuilt, or to refuse.
+//! flags. The server surveys the peers in rounds, and after each one [`Startup::step`] decides
+//! whether to wait, to open the files, to be rebuilt, or to refuse.
 //!
 //! | case | rule |
 //! |---|---|
@@ -54,8 +54,8 @@ pub enum StartCase {
     ShortLog(ShortLog),
     /// Its files are corrupt.
     Corrupt(Rebuild),
-    /// An earlier release has recorded that it was forced next to its working cluster, and has never
-    /// served.
+    /// An earlier release has recorded that it was forced next to its working cluster, and has
+    /// never served.
     Conceded {
         /// The member as it would be without its files.
         node: BlankNode,

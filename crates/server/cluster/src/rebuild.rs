@@ -38,9 +38,9 @@ const TRANSFER_BACKOFF_MAX: Duration = Duration::from_secs(64);
 /// Handles corruption that is detected at runtime. Returns only in an embedded member, which halts
 /// instead of restarting.
 ///
-/// A corrupted or diverged leader transfers leadership. If `can_rebuild` is set, the disk has space for a
-/// second copy and the other voters form a healthy majority, the member restarts to be rebuilt.
-/// Otherwise it keeps serving its intact data.
+/// A corrupted or diverged leader transfers leadership. If `can_rebuild` is set, the disk has space
+/// for a second copy and the other voters form a healthy majority, a corrupted member restarts to
+/// be rebuilt. Otherwise it keeps serving its intact data.
 pub async fn monitor(peers: Arc<Peers>, dialer: Dialer, can_rebuild: bool) {
     let Peers { member, fs, dir, .. } = &*peers;
     let mut has_logged = false;

@@ -146,8 +146,8 @@ impl StateMonitor {
     /// difference. Never returns.
     ///
     /// After a full agreement, rounds are skipped for a while unless an entry is applied. With an
-    /// interval of 0, conflicting histories are still reported, but different hashes cause no alarm,
-    /// withdrawal or rebuild.
+    /// interval of 0, conflicting histories are still reported, but different hashes cause no
+    /// alarm, withdrawal or rebuild.
     pub async fn run(self: Arc<Self>) {
         let interval = self.config.state_check_interval.std();
         let period = if interval.is_zero() { DEFAULT_PERIOD } else { interval };

@@ -157,7 +157,8 @@ pub(crate) fn log_service(service: crate::Service) {
                 "reason" => obstacle.message());
         }
         Some(obstacle @ (Obstacle::Diverged | Obstacle::Starting | Obstacle::Rebuilding)) => {
-            quoin_log::error!("this member rejects client requests", "reason" => obstacle.message());
+            quoin_log::error!("this member rejects client requests",
+                "reason" => obstacle.message());
         }
     }
 }

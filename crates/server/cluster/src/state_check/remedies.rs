@@ -1,7 +1,7 @@
 //! Acts on the comparison of the members' states.
 //!
-//! A member that differs from a majority of the voters withdraws, and the others keep serving. If it
-//! shares their history, it is rebuilt from them, at most once
+//! A member that differs from a majority of the voters withdraws, and the others keep serving. If
+//! it shares their history, it is rebuilt from them, at most once
 //! ([`rebuild`](crate::rebuild)), and keeps its old files. If no majority can agree, the leader
 //! raises the alarm for the whole cluster.
 

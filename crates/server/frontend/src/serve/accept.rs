@@ -117,7 +117,8 @@ impl Dispatcher {
             let stream = match listener.accept().await {
                 Ok(stream) => stream,
                 Err(error) if is_transient(&error) => {
-                    log::warn!("failed to accept a client connection", "error" => error.to_string());
+                    log::warn!("failed to accept a client connection",
+                        "error" => error.to_string());
                     // Probably out of file descriptors. Back off to let connections close.
                     sleep(backoff).await;
                     backoff = BACKOFF_MAX.min(backoff * 2);

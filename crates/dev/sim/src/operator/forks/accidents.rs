@@ -160,7 +160,7 @@ impl OperatorRun {
         Ok(())
     }
 
-    /// Notifies member `id`, whose report is `own`, whether it differs from a majority of `reports`.
+    /// Notifies member `id`, whose report is `own`, whether it differs from most of `reports`.
     fn compare(&mut self, id: NodeId, own: &StateReport, reports: &[StateReport]) -> CheckResult {
         let agreement = Agreement::of(own, reports, self.view(id).membership());
         let Some(has_diverged) = agreement.has_diverged(id.0) else { return Ok(()) };
