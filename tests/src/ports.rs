@@ -38,6 +38,12 @@ pub fn free_port() -> u16 {
     panic!("no free port in the block from {}", BLOCK.0);
 }
 
+/// Returns whether nothing listens at the address of `url`, which starts with `http://`.
+pub fn is_refused(url: &str) -> bool {
+    let connected = std::net::TcpStream::connect(url.trim_start_matches("http://"));
+    connected.is_err_and(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -49,10 +55,4 @@ mod tests {
         TcpListener::bind(("127.0.0.1", one)).unwrap();
         TcpListener::bind(("127.0.0.1", two)).unwrap();
     }
-}
-
-/// Returns whether nothing listens at the address of `url`, which starts with `http://`.
-pub fn is_refused(url: &str) -> bool {
-    let connected = std::net::TcpStream::connect(url.trim_start_matches("http://"));
-    connected.is_err_and(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)
 }
