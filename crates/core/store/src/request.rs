@@ -70,11 +70,21 @@ fn read_any(entry: &Bytes) -> Result<Envelope, EntryDecodeError> {
     // never treated as a v2 request.
     match InternalRaftRequest::decode(entry.clone()) {
         Ok(envelope) => read_envelope(envelope),
-        Err(error) => match V2Request::decode(entry.clone()) {
-            Ok(request) => read_v2(request),
-            Err(_) => Err(EntryDecodeError::Undecodable(error.to_string())),
+        Err(error) => match bare_v2_request(entry) {
+            Some(request) => read_v2(request),
+            // etcd before 3.7 logs names that are not UTF-8. No user or role here has such a name.
+            None if fast_decode::looks_up_name(entry) => {
+                Ok(Envelope { id: 0, user: RequestUser::default(), request: EntryRequest::Nothing })
+            }
+            None => Err(EntryDecodeError::Undecodable(error.to_string())),
         },
     }
+}
+
+/// Decodes an entry that is not an `InternalRaftRequest`. Almost any message decodes as a v2
+/// request, but only a real one has a method.
+fn bare_v2_request(entry: &Bytes) -> Option<V2Request> {
+    V2Request::decode(entry.clone()).ok().filter(|request| !request.method.is_empty())
 }
 
 /// Decodes a non-empty entry if it affects the membership or the v2 store. Returns `None` for all
@@ -89,8 +99,7 @@ pub(crate) fn read_cluster_request(
                 || envelope.cluster_member_attr_set.is_some()
                 || envelope.downgrade_info_set.is_some()
         }
-        // An entry that is not an `InternalRaftRequest` must be a v2 request.
-        Err(_) => true,
+        Err(_) => bare_v2_request(entry).is_some(),
     };
     if affects_cluster { Ok(Some(read(entry)?.request)) } else { Ok(None) }
 }

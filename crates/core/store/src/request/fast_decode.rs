@@ -64,6 +64,20 @@ pub(super) fn read(entry: &Bytes) -> Option<Envelope> {
     Some(Envelope { id, user, request })
 }
 
+/// Returns whether the entry holds an auth request that has no effect unless the user or role that
+/// it names exists.
+pub(super) fn looks_up_name(entry: &Bytes) -> bool {
+    /// The fields that log in, get, delete, grant and revoke.
+    const LOOKUPS: [u64; 9] = [1012, 1101, 1102, 1104, 1105, 1201, 1202, 1203, 1204];
+
+    let mut fields = FieldCursor::of(entry, 0..entry.len());
+    let mut tags = std::iter::from_fn(|| {
+        let tag = fields.number()?;
+        fields.bytes().map(|_| tag)
+    });
+    tags.any(|found| LOOKUPS.iter().any(|field| tag(*field, BYTES) == found))
+}
+
 /// Decodes the `RequestHeader` at `range` into the request ID and the user. `None` makes the caller
 /// fall back to prost.
 fn read_header(entry: &Bytes, range: Range<usize>) -> Option<(u64, RequestUser)> {

@@ -456,6 +456,27 @@ fn member_attributes_are_accepted_in_v2_and_v3_form() {
 }
 
 #[test]
+fn entry_that_only_etcd_decodes_is_skipped_only_if_it_has_no_effect() {
+    let mut store = Store::new();
+    let mut nested = txn_request(vec![Operation::RequestPut(put("a", "1"))]);
+    for _ in 0..60 {
+        nested = txn_request(vec![Operation::RequestTxn(nested.txn.unwrap())]);
+    }
+    let with_latin1_name = |field| {
+        let mut entry = b"\xa2\x06\x02\x08\x07".to_vec();
+        prost::encoding::bytes::encode(field, &b"\x0a\x01\xe9".to_vec(), &mut entry);
+        entry
+    };
+    let [user_add, user_get] = [1100, 1102].map(with_latin1_name);
+
+    for entry in [nested.encode_to_vec(), user_add] {
+        let fatal = apply_bytes(&mut store, &entry).unwrap_err();
+        assert!(matches!(fatal, Fatal::Undecodable { index: 1, .. }), "{fatal}");
+    }
+    assert_eq!(apply_bytes(&mut store, &user_get).unwrap().reply(), Ok(EntryReply::None));
+}
+
+#[test]
 fn unsupported_entry_is_fatal_and_changes_nothing() {
     let mut store = Store::new();
     apply(&mut store, put_request(put("a", "1"))).unwrap();
