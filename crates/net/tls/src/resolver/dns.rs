@@ -27,9 +27,15 @@ const IPV6_WAIT: Duration = Duration::from_millis(500);
 const ADVERTISED_BYTES: u16 = 1232;
 /// The size of the receive buffer. A response that fills it is fetched again over TCP.
 const DATAGRAM_BYTES: usize = 4096;
-/// Flags in the third byte of the DNS header.
+/// The DNS header has the ID, a byte of flags, a byte with the response code, and four counts.
+const HEADER_BYTES: usize = 12;
+const FLAGS_OFFSET: usize = 2;
 const RESPONSE_FLAG: u8 = 0x80;
 const TRUNCATED_FLAG: u8 = 0x02;
+const CODE_MASK: u8 = 0x0f;
+const QUESTION_COUNT: std::ops::Range<usize> = 4..6;
+/// The size of the fields that follow the name of a question.
+const TYPE_AND_CLASS_BYTES: usize = 4;
 
 const NAME_BYTES_MAX: usize = 253;
 const LABEL_BYTES_MAX: usize = 63;
@@ -233,8 +239,7 @@ async fn exchange(
     kind: TYPE,
     has_edns: bool,
 ) -> io::Result<Vec<u8>> {
-    let id = random_id();
-    let mut query = Packet::new_query(id);
+    let mut query = Packet::new_query(random_id());
     query.set_flags(PacketFlag::RECURSION_DESIRED);
     let name = Name::new_unchecked(name);
     query.questions.push(Question::new(name, QTYPE::TYPE(kind), QCLASS::CLASS(CLASS::IN), false));
@@ -243,7 +248,7 @@ async fn exchange(
     let query = query.build_bytes_vec().map_err(io::Error::other)?;
 
     if !conf.uses_tcp
-        && let Some(response) = exchange_udp(server, id, &query).await?
+        && let Some(response) = exchange_udp(server, &query).await?
     {
         return Ok(response);
     }
@@ -251,7 +256,7 @@ async fn exchange(
 }
 
 /// Returns `None` if the response is truncated. The caller's timeout bounds the loop.
-async fn exchange_udp(server: SocketAddr, id: u16, query: &[u8]) -> io::Result<Option<Vec<u8>>> {
+async fn exchange_udp(server: SocketAddr, query: &[u8]) -> io::Result<Option<Vec<u8>>> {
     let socket = UdpSocket::bind(any_address(server)).await?;
     socket.connect(server).await?;
     socket.send(query).await?;
@@ -259,15 +264,13 @@ async fn exchange_udp(server: SocketAddr, id: u16, query: &[u8]) -> io::Result<O
     let mut response = vec![0; DATAGRAM_BYTES];
     loop {
         let length = socket.recv(&mut response).await?;
-        // Only the header is read here: a truncated response can stop in the middle of a record.
-        let Some(&[high, low, flags]) = response[..length].first_chunk() else { continue };
-        // Ignore datagrams with the wrong ID, so that a spoofed response has to guess it.
-        if u16::from_be_bytes([high, low]) != id || flags & RESPONSE_FLAG == 0 {
+        // Ignore other datagrams, so that a spoofed response has to guess the ID and the question.
+        if !is_response_to(query, &response[..length]) {
             continue;
         }
 
         response.truncate(length);
-        let is_whole = flags & TRUNCATED_FLAG == 0 && length < DATAGRAM_BYTES;
+        let is_whole = response[FLAGS_OFFSET] & TRUNCATED_FLAG == 0 && length < DATAGRAM_BYTES;
         return Ok(is_whole.then_some(response));
     }
 }
@@ -280,7 +283,35 @@ async fn exchange_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
 
     let mut response = vec![0; usize::from(stream.read_u16().await?)];
     stream.read_exact(&mut response).await?;
+    if !is_response_to(query, &response) {
+        return Err(io::Error::other("invalid DNS response"));
+    }
     Ok(response)
+}
+
+/// Returns whether `response` has the ID and the question of `query`. Reads no further, because a
+/// truncated response can stop in the middle of a record.
+fn is_response_to(query: &[u8], response: &[u8]) -> bool {
+    let Some((header, body)) = response.split_first_chunk::<HEADER_BYTES>() else { return false };
+    let has_question = header[QUESTION_COUNT] != [0, 0];
+    if header[..FLAGS_OFFSET] != query[..FLAGS_OFFSET] || header[FLAGS_OFFSET] & RESPONSE_FLAG == 0
+    {
+        return false;
+    }
+    // A server may omit the question from an error that says nothing about the name.
+    if !has_question {
+        let code = header[FLAGS_OFFSET + 1] & CODE_MASK;
+        return code != RCODE::NoError as u8 && code != RCODE::NameError as u8;
+    }
+
+    // The first name of a message is never compressed, and a zero byte terminates it.
+    let question = &query[HEADER_BYTES..];
+    let name_bytes = question.iter().take_while(|byte| **byte != 0).count() + 1;
+    let (name, rest) = question.split_at(name_bytes);
+    body.split_at_checked(name_bytes).is_some_and(|(other_name, other_rest)| {
+        other_name.eq_ignore_ascii_case(name)
+            && other_rest.starts_with(&rest[..TYPE_AND_CLASS_BYTES])
+    })
 }
 
 fn random_id() -> u16 {

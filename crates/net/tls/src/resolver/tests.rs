@@ -32,8 +32,8 @@ fn zone(name: &str, kind: QTYPE) -> (RCODE, Vec<RData<'static>>) {
     (RCODE::NoError, records)
 }
 
-/// Serves [`zone`]. Each response follows one with a wrong ID. The name `filtered` gets no response
-/// for IPv6, and `old` gets an error for EDNS.
+/// Serves [`zone`]. Each response follows one with a wrong ID, and one to another question. The
+/// name `filtered` gets no response for IPv6, and `old` gets an error for EDNS.
 async fn serve(socket: tokio::net::UdpSocket) -> Option<()> {
     let mut query = [0; 512];
     loop {
@@ -48,6 +48,11 @@ async fn serve(socket: tokio::net::UdpSocket) -> Option<()> {
 
         let mut reply = Packet::new_reply(query.id().wrapping_add(1));
         reply.set_flags(PacketFlag::RECURSION_AVAILABLE);
+        reply.questions.push(question.clone());
+        socket.send_to(&reply.build_bytes_vec().ok()?, client).await.ok()?;
+
+        reply.set_id(query.id());
+        reply.questions[0].qname = Name::new_unchecked("unrelated.good");
         socket.send_to(&reply.build_bytes_vec().ok()?, client).await.ok()?;
 
         let (code, records) = if name == "old" && query.opt().is_some() {
@@ -56,7 +61,8 @@ async fn serve(socket: tokio::net::UdpSocket) -> Option<()> {
             zone(&name, question.qtype)
         };
         let answer = |data| ResourceRecord::new(question.qname.clone(), CLASS::IN, 1, data);
-        reply.set_id(query.id());
+        let shouted = name.to_uppercase();
+        reply.questions[0].qname = Name::new_unchecked(&shouted);
         *reply.rcode_mut() = code;
         reply.answers = records.into_iter().map(answer).collect();
         socket.send_to(&reply.build_bytes_vec().ok()?, client).await.ok()?;
@@ -141,6 +147,7 @@ async fn later_caller_joins_the_lookup_of_an_earlier_one() {
 
     let query = Packet::parse(&query[..length]).unwrap();
     let mut reply = Packet::new_reply(query.id());
+    reply.questions.clone_from(&query.questions);
     let record = RData::A(A { address: u32::from_be_bytes(ADDRESS) });
     reply.answers.push(ResourceRecord::new(query.questions[0].qname.clone(), CLASS::IN, 1, record));
     socket.send_to(&reply.build_bytes_vec().unwrap(), client).await.unwrap();
