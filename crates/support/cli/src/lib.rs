@@ -16,6 +16,7 @@ pub mod flags;
 pub mod manual;
 pub mod moment;
 pub mod output;
+pub mod password_file;
 pub mod plural;
 pub mod process;
 pub mod program;

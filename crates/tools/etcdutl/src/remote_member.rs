@@ -7,16 +7,14 @@ use quoin_api::etcdserverpb::{RangeRequest, ResponseHeader, StatusResponse};
 use quoin_backup::{Error, Observation};
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::FlagValues;
+use quoin_cli::password_file::PasswordFile;
 use quoin_client::{Client, Credentials, Options};
 use quoin_raft::{EntryId, Index, NodeId, Term};
 use quoin_wal::WalMetadata;
 use tokio::runtime::Handle;
 
-use crate::files::failed;
-
 /// The timeout for a response, or for the next chunk of a snapshot.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
-const PASSWORD_FILE_BYTES_MAX: u64 = 64 << 10;
 
 /// The connections to one member. Another thread must drive the runtime while a method blocks.
 pub(crate) struct RemoteMember {
@@ -114,9 +112,7 @@ pub(crate) fn credentials(flags: &FlagValues) -> Result<Option<Credentials>, Exi
         return Ok(None);
     }
 
-    let text = quoin_gocompat::read_file(&file, PASSWORD_FILE_BYTES_MAX);
-    let text = text.map_err(|error| Exit::failure(failed("open", file.as_ref(), &error)))?;
-    let text = String::from_utf8_lossy(&text);
-    let password = text.lines().next().unwrap_or_default().to_owned();
+    let unusable = |reason| Exit::failure(format!("cannot use --password-file {file}: {reason}"));
+    let password = PasswordFile::read(file.as_ref()).map_err(unusable)?.password;
     Ok(Some(Credentials::Password { user, password }))
 }

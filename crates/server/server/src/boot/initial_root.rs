@@ -23,9 +23,9 @@ use quoin_api::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
     InternalRaftRequest,
 };
+use quoin_cli::password_file::PasswordFile;
 use quoin_config::Config;
 use quoin_datadir::{DataDir, Marker, choice};
-use quoin_gocompat::{read_file, system_error};
 use quoin_log as log;
 use quoin_runtime::NodeHandle;
 use quoin_store::{Auth, Password, View};
@@ -42,7 +42,6 @@ const SALT_PREFIX_TEXT: &[u8] = b"initroot";
 const SALT_OFFSET: usize = 7;
 /// bcrypt ignores everything after this many bytes.
 const PASSWORD_BYTES_MAX: usize = 72;
-const FILE_BYTES_MAX: u64 = 4096;
 /// The maximum number of proposals, including those that succeed.
 const ATTEMPTS_MAX: usize = 300;
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -80,29 +79,12 @@ pub(crate) fn read_password(config: &Config) -> Result<String, String> {
     let unusable =
         |reason: &str| format!("cannot use --initial-root-password-file {path}: {reason}");
 
-    let bytes = read_file(path, FILE_BYTES_MAX).map_err(|error| unusable(&system_error(&error)))?;
-    parse_password(&bytes).map_err(unusable)
-}
-
-fn parse_password(bytes: &[u8]) -> Result<String, &'static str> {
-    let text = match str::from_utf8(bytes) {
-        Ok(text) if !text.contains('\0') => text,
-        Ok(_) | Err(_) => return Err("the file is not UTF-8 text"),
-    };
-
-    // An editor shows neither a byte order mark nor trailing white space.
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    let text = text.trim_end();
-
-    if text.is_empty() {
-        Err("the password is empty")
-    } else if text.contains(['\r', '\n']) {
-        Err("line 2 is unexpected; the file must have one line, the password")
-    } else if text.len() > PASSWORD_BYTES_MAX {
-        Err("the password is longer than 72 bytes")
-    } else {
-        Ok(text.to_owned())
+    let password = PasswordFile::read(Path::new(path)).and_then(PasswordFile::into_only_line);
+    let password = password.map_err(|reason| unusable(&reason))?;
+    if password.len() > PASSWORD_BYTES_MAX {
+        return Err(unusable("the password is longer than 72 bytes"));
     }
+    Ok(password)
 }
 
 /// Creates or removes the marker. Call this with the data directory locked, before the WAL is
@@ -280,18 +262,6 @@ async fn log_enabled(config: &Config, hash: Option<String>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn password_loses_only_a_byte_order_mark_and_final_white_space() {
-        for text in [" p w", " p w \n", " p w\t\r\n\r\n", "\u{feff} p w\n\n"] {
-            assert_eq!(parse_password(text.as_bytes()).as_deref(), Ok(" p w"), "{text:?}");
-        }
-        let invalid: [&[u8]; 7] =
-            [b"", b"\n", b"\xef\xbb\xbf\r\n", b"\npw", b"a\nb", b"p\0w\0", &[b'x'; 73]];
-        for bytes in invalid {
-            assert!(parse_password(bytes).is_err(), "{bytes:?}");
-        }
-    }
 
     #[test]
     fn hashes_are_valid_salted_and_recognizable() {

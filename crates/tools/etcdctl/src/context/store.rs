@@ -9,6 +9,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{self, Path, PathBuf};
 
 use quoin_cli::exit::Exit;
+use quoin_cli::password_file::PasswordFile;
 use quoin_gocompat::{read_file, system_error};
 use rustix::fs::{FlockOperation, flock};
 
@@ -19,7 +20,6 @@ use super::syntax::{self, LineError};
 /// The environment variable that overrides the location of the file.
 pub(crate) const FILE_VARIABLE: &str = "ETCDCTL_CONTEXT_FILE";
 const FILE_BYTES_MAX: u64 = 1 << 20;
-const PASSWORD_BYTES_MAX: u64 = 64 << 10;
 
 /// A parsed context file.
 #[derive(Default)]
@@ -126,17 +126,10 @@ impl Context {
         let Some(path) = self.value("password-file").map(Path::new) else {
             return Ok(self.value("password").map(str::to_owned));
         };
-        let bytes = read_file(path, PASSWORD_BYTES_MAX);
-        let bytes = bytes.map_err(|error| failed("read the password file", path, &error))?;
-        let text = syntax::decode(&bytes).map_err(|error| at_line(path, &error))?;
-        let mut lines = (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty());
-        match (lines.next(), lines.next()) {
-            (Some((_, password)), None) => Ok(Some(password.to_owned())),
-            (None, _) => Err(at_line(path, &LineError::new(1, "the password file is empty"))),
-            (_, Some((line, _))) => {
-                Err(at_line(path, &LineError::new(line, "a password file must have one line")))
-            }
-        }
+        let password = PasswordFile::read(path).and_then(PasswordFile::into_only_line);
+        password.map(Some).map_err(|reason| {
+            Exit::failure(format!("cannot read the password file {}: {reason}", path.display()))
+        })
     }
 }
 
