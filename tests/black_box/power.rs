@@ -49,6 +49,12 @@ impl Machines {
         }
     }
 
+    /// Starts the stopped members with another program.
+    fn run(&mut self, program: &Path) {
+        (0..self.disks.len()).for_each(|position| self.cluster.set_program(position, program));
+        self.start();
+    }
+
     fn cut_power(&mut self, positions: &[usize]) {
         positions.iter().for_each(|position| self.cluster.kill(*position));
         positions.iter().for_each(|position| self.disks[*position].cut_power());
@@ -141,6 +147,41 @@ fn cuts_under_load_lose_no_write() {
             churn.stop();
             let ledger = ledger.stop();
             (0..size).for_each(|position| ledger.check(&machines.client(position)));
+        }
+    });
+}
+
+/// The members' checkpoints and logs differ after a cut, and the export applies neither log.
+#[test]
+fn etcd_serves_every_write_from_exports_after_a_cut() {
+    let rounds = programs::repetitions("POWER_EXPORTS", 1, 6);
+    on_each_file_system(|kind| {
+        let mut rng = Rng::new(Rng::seed_of_run("power"));
+        // After etcd 3.5, the cluster holds its version.
+        for (etcd, version) in [(programs::reference_etcd(), "3.7"), (programs::etcd_3_5(), "3.5")]
+        {
+            let mut machines = Machines::prepare(kind, 3);
+            machines.run(&etcd);
+            let urls = machines.cluster.endpoints();
+            let churn = churn(urls[0].clone(), rng.fork());
+            let ledger = Ledger::start(urls, WRITE_TIMEOUT);
+
+            for _ in 0..rounds {
+                machines.wait_for_writes(100);
+                (0..3).for_each(|at| machines.cluster.switch(at, &programs::subject_etcd()));
+                machines.wait_for_writes(rng.between(10, 100));
+                machines.client(0).compact().ok();
+                machines.wait_for_writes(rng.between(1, 60));
+                machines.cut_power(&[0, 1, 2]);
+
+                let target = format!("--target-version={version}");
+                (0..3).for_each(|position| machines.cluster.export(position, &[&target]));
+                machines.run(&etcd);
+            }
+
+            churn.stop();
+            let ledger = ledger.stop();
+            (0..3).for_each(|position| ledger.check(&machines.client(position)));
         }
     });
 }

@@ -4,6 +4,7 @@
 //! Snapshots are restored with the `etcdutl` next to the reference etcd or, if there is none, with
 //! the reference `etcdctl`, which supports restores up to etcd 3.5.
 
+mod crash;
 mod held_version;
 mod next_etcd;
 

@@ -22,7 +22,7 @@ fn cluster_version(member: &Member) -> String {
     versions["etcdcluster"].as_str().unwrap_or_default().to_owned()
 }
 
-fn wait_for_version(cluster: &Cluster, version: &str) {
+pub(super) fn wait_for_version(cluster: &Cluster, version: &str) {
     for member in &cluster.members {
         wait::until_value(version, || cluster_version(member), |found| found == version);
     }

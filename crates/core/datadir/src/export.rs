@@ -1,11 +1,15 @@
 //! Exports a quoin data directory as an etcd data directory for the same member and cluster.
 //!
 //! ```text
-//! <target>/member/snap/db                    the state at the last committed entry
-//! <target>/member/snap/<term>-<index>.snap   the membership at that entry, for etcd before 3.6
-//! <target>/member/wal/                       a new WAL: a snapshot record for that entry, all
+//! <target>/member/snap/db                    the state of the newest checkpoint
+//! <target>/member/snap/<term>-<index>.snap   the membership of that state, for etcd before 3.6
+//! <target>/member/wal/                       a new WAL: a snapshot record for that state, all
 //!                                            later entries, and the term and vote
 //! ```
+//!
+//! etcd applies those entries, so an export works although one of them crashes quoin. Only if the
+//! target etcd cannot apply some entry does the export apply the log, up to that entry; see
+//! [`handover`].
 //!
 //! Invariants:
 //! - The member keeps its vote and every entry that it acknowledged, including entries not known to
@@ -13,20 +17,22 @@
 //! - The source directory is only read. The target is renamed into place once it is complete and
 //!   durable.
 
+mod handover;
+
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quoin_raft::{ConfState, Entry, HardState, Index, NodeId, SnapshotMeta, Term};
+use quoin_raft::{ConfState, HardState, Index, NodeId, SnapshotMeta, Term};
 use quoin_store::{
     AppliedEntry, Checkpoint, ClusterVersion, ExportError, Fatal, SnapFile, Store, View,
 };
 use quoin_vfs::{FileSystem, Lock, create_locked};
-use quoin_wal::{Replay, Wal, WalError, WalMetadata};
+use quoin_wal::{LoggedEntries, Replay, Wal, WalError, WalMetadata};
 use thiserror::Error;
 
-use crate::DataDir;
-use crate::{RecoverError, data_of, newest_state};
+use self::handover::Handover;
+use crate::{DataDir, RecoverError, data_of, newest_state};
 
 /// Summary of a completed export.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,6 +67,20 @@ pub enum ExportDirError {
     /// A log entry cannot be applied.
     #[error(transparent)]
     Entry(#[from] Fatal),
+    /// A log entry cannot be applied, and cannot be left to etcd either.
+    #[error(
+        "{source}; the export must apply the log up to entry {through}, which it cannot leave \
+         to etcd {}; choose another --target-version, or restore a backup",
+        format_args!("{}.{}", etcd.major, etcd.minor)
+    )]
+    Handover {
+        /// The error of the entry that failed.
+        source: Fatal,
+        /// The index of the last entry that the export must apply.
+        through: Index,
+        /// The version of the target etcd.
+        etcd: ClusterVersion,
+    },
     /// The database cannot be written.
     #[error(transparent)]
     Database(#[from] ExportError),
@@ -98,15 +118,14 @@ pub enum ExportDirError {
         /// The file or directory.
         path: PathBuf,
     },
-    /// The WAL has uncommitted entries that the target etcd version does not understand.
+    /// The WAL has an uncommitted entry that the target etcd version does not understand.
     #[error(
-        "{entries} entries at the end of the log are not supported by that etcd version \
-         and are not known to be committed; restart the member, wait until it serves \
-         requests, and stop it"
+        "entry {index} at the end of the log is not supported by that etcd version and is not \
+         known to be committed; restart the member, wait until it serves requests, and stop it"
     )]
-    UnsupportedEntries {
-        /// The number of unsupported entries.
-        entries: usize,
+    UnsupportedEntry {
+        /// The index of the entry.
+        index: Index,
     },
 }
 
@@ -133,43 +152,48 @@ pub fn export(
         }
     }
 
-    let state = ExportSource::read(fs, source, version)?;
-    let ExportSource {
-        metadata,
-        checkpoint,
-        meta,
-        hard_state,
-        entries,
-        revision,
-        version,
-        is_v2_used,
-        dropped_witness,
-    } = state;
+    let mut state = MemberState::load(fs, source)?;
+    let handover = Handover::plan(fs.as_ref(), &state.store, &state.entries, version)?;
+    state.advance_for_etcd(fs.as_ref(), &handover)?;
+    if let Some(version) = version {
+        if let Some(index) = handover.unsupported.filter(|index| *index > state.applied()) {
+            return Err(ExportDirError::UnsupportedEntry { index });
+        }
+        state.store.lower_version(version);
+    }
+    let checkpoint = state.checkpoint(source)?;
 
     // Write under a temporary name and rename last, so etcd finds a complete directory or none.
     let snap = draft.join("snap");
     fs.create_dir_all(&snap).map_err(io_error("create", &snap))?;
     let database = snap.join("db");
-    // Blocks a concurrent export to this target, and a member starting there before the final sync.
     let locked = create_locked(fs.as_ref(), &database);
-    let (_, _target_lock) = locked.map_err(io_error("lock", &database))?;
+    let (_, excludes_other_exports) = locked.map_err(io_error("lock", &database))?;
 
     write_database(fs.as_ref(), &database, &checkpoint)?;
     let snap_file = checkpoint.snap_file();
     let name = SnapFile::name(snap_file.index, snap_file.term);
     write_file(fs.as_ref(), &snap.join(name), [Ok(snap_file.encode())])?;
     fs.sync_dir(&snap).map_err(io_error("sync", &snap))?;
-    write_log(fs, &draft.join("wal"), &metadata, &meta, &hard_state, &entries)?;
+    write_log(fs, &draft.join("wal"), &state)?;
 
-    // The contents must be durable before the rename.
+    // The contents must be durable before the rename, and on SMB no file in them may be open.
     fs.sync_dir(&draft).map_err(io_error("sync", &draft))?;
+    drop(excludes_other_exports);
     fs.rename(&draft, &member).map_err(io_error("rename", &draft))?;
     fs.sync_dir(target).map_err(io_error("sync", target))?;
 
-    let Index(index) = meta.index;
-    let Term(term) = meta.term;
-    let entries = entries.len();
-    Ok(Exported { metadata, index, term, revision, entries, version, is_v2_used, dropped_witness })
+    let AppliedEntry { index, term } = state.store.applied();
+    Ok(Exported {
+        metadata: state.metadata,
+        index,
+        term,
+        revision: state.store.revision(),
+        entries: state.entries.len(),
+        version: state.store.membership().version(),
+        is_v2_used: state.store.v2().is_used(),
+        dropped_witness: handover.witness,
+    })
 }
 
 /// The committed state of a member, used to seed a new cluster. Entries not known to be committed
@@ -195,7 +219,7 @@ pub fn committed_state(
     source: &DataDir,
 ) -> Result<CommittedState, ExportDirError> {
     let lock = lock(fs.as_ref(), &source.wal())?;
-    Ok(ExportSource::read(fs, source, None)?.committed_state(Some(lock)))
+    read_committed(fs, source, Some(lock))
 }
 
 /// Reads the committed state of a member that may be running.
@@ -214,13 +238,31 @@ pub fn committed_v2_state(
     let mut read = committed_state(fs, source);
     if matches!(read, Err(ExportDirError::InUse { .. })) {
         for _ in 0..ATTEMPTS {
-            read = ExportSource::read(fs, source, None).map(|state| state.committed_state(None));
+            read = read_committed(fs, source, None);
             if read.is_ok() {
                 break;
             }
         }
     }
     read
+}
+
+/// Applies all committed entries. `lock` is the WAL's lock, or `None` if the member is running.
+fn read_committed(
+    fs: &Arc<dyn FileSystem>,
+    source: &DataDir,
+    lock: Option<Arc<dyn Lock>>,
+) -> Result<CommittedState, ExportDirError> {
+    let mut state = MemberState::load(fs, source)?;
+    state.apply_through(fs.as_ref(), Index(u64::MAX))?;
+
+    let checkpoint = state.checkpoint(source)?;
+    Ok(CommittedState {
+        hard_state: HardState { commit: state.applied(), ..state.hard_state },
+        view: checkpoint.view().clone(),
+        snap_file: checkpoint.snap_file(),
+        _lock: lock,
+    })
 }
 
 /// Acquires the WAL lock, which both quoin and etcd hold while running.
@@ -232,118 +274,83 @@ fn lock(fs: &dyn FileSystem, wal: &Path) -> Result<Arc<dyn Lock>, ExportDirError
     }
 }
 
-/// A member's state at its last entry known to be committed, plus the rest of its log.
-struct ExportSource {
+/// A member's state at a committed entry, and the rest of its log.
+struct MemberState {
     metadata: WalMetadata,
-    checkpoint: Checkpoint,
-    meta: SnapshotMeta,
     hard_state: HardState,
-    /// The entries after that state, which are not known to be committed.
-    entries: Vec<Entry>,
-    revision: i64,
-    /// The cluster version, after any requested downgrade.
-    version: Option<ClusterVersion>,
-    is_v2_used: bool,
-    dropped_witness: Option<String>,
+    store: Store,
+    /// The entries that follow the state of `store`.
+    entries: LoggedEntries,
 }
 
-impl ExportSource {
-    /// Drops the uncommitted entries. `lock` is the WAL's lock, or `None` if the member is running.
-    fn committed_state(self, lock: Option<Arc<dyn Lock>>) -> CommittedState {
-        let view = self.checkpoint.view().clone();
-        let snap_file = self.checkpoint.snap_file();
-        CommittedState { hard_state: self.hard_state, view, snap_file, _lock: lock }
-    }
-
-    /// Loads the member's newest state and applies its committed entries in memory. Drops the
-    /// witness, which etcd cannot use, and lowers the cluster version to `target` if given.
-    fn read(
-        fs: &Arc<dyn FileSystem>,
-        source: &DataDir,
-        target: Option<ClusterVersion>,
-    ) -> Result<Self, ExportDirError> {
+impl MemberState {
+    /// Loads the member's newest checkpoint or database, and applies no entry.
+    fn load(fs: &Arc<dyn FileSystem>, source: &DataDir) -> Result<Self, ExportDirError> {
         let loaded = newest_state(fs, source)?;
         let from = loaded.as_ref().map(|(_, meta)| meta);
         let replay = quoin_wal::read(fs.as_ref(), &source.wal(), from)?;
-        let Replay { metadata, mut hard_state, mut entries, .. } = replay;
+        let Replay { metadata, hard_state, mut entries, .. } = replay;
 
-        let mut store = loaded.map_or_else(Store::new, |(store, _)| store);
-        for entry in entries.read(fs.as_ref()) {
+        let store = loaded.map_or_else(Store::new, |(store, _)| store);
+        let entries = entries.split_off(Index(store.applied().index));
+        Ok(Self { metadata, hard_state, store, entries })
+    }
+
+    fn applied(&self) -> Index {
+        Index(self.store.applied().index)
+    }
+
+    /// Applies the committed entries that cannot be left to etcd.
+    fn advance_for_etcd(
+        &mut self,
+        fs: &dyn FileSystem,
+        handover: &Handover,
+    ) -> Result<(), ExportDirError> {
+        match self.apply_through(fs, handover.through) {
+            Err(ExportDirError::Entry(source)) => {
+                let Handover { through, etcd, .. } = *handover;
+                Err(ExportDirError::Handover { source, through, etcd })
+            }
+            other => other,
+        }
+    }
+
+    /// Applies the entries up to `through` in memory, as far as they are known to be committed.
+    fn apply_through(&mut self, fs: &dyn FileSystem, through: Index) -> Result<(), ExportDirError> {
+        for entry in self.entries.read(fs) {
             let entry = entry?;
-            let is_sole_voter = store.view().conf().voters == [metadata.node.0];
-            // Another leader may overwrite uncommitted entries, so keep them in the log and do not
-            // apply them. A sole voter is its own quorum, so all its entries count.
-            if entry.index > hard_state.commit && !is_sole_voter {
+            // Another leader may overwrite uncommitted entries. A sole voter is its own quorum, so
+            // all its entries count, even if its stored commit index lags.
+            let is_sole_voter = self.store.view().conf().voters == [self.metadata.node.0];
+            let is_committed = entry.index <= self.hard_state.commit || is_sole_voter;
+            if entry.index > through || !is_committed {
                 break;
             }
-            store.apply(entry.index.0, entry.term.0, data_of(&entry)?)?;
+            self.store.apply(entry.index.0, entry.term.0, data_of(&entry)?)?;
         }
-        let entries = entries.split_off(Index(store.applied().index)).load(fs.as_ref())?;
 
-        let dropped_witness = store.take_witness().map(|witness| witness.url);
-        let AppliedEntry { index, term } = store.applied();
-        if index == 0 {
+        self.entries = self.entries.split_off(self.applied());
+        Ok(())
+    }
+
+    /// Captures the state without the witness, which etcd cannot use.
+    fn checkpoint(&mut self, source: &DataDir) -> Result<Checkpoint, ExportDirError> {
+        if self.applied() == Index::ZERO {
             return Err(ExportDirError::Empty { path: source.wal() });
         }
-        debug_assert!(
-            entries.first().is_none_or(|first| first.index == Index(index).next()),
-            "every entry is either in the exported state or in the exported log"
-        );
 
-        // A sole voter's entries are committed even if its stored commit index lags.
-        hard_state.commit = Index(index);
-        if let Some(target) = target {
-            lower_to(&mut store, target, &entries)?;
-        }
+        self.store.take_witness();
+        Ok(self.store.checkpoint(self.store.view().conf()))
+    }
 
-        let view = store.view();
-        let conf = view.conf();
+    /// Returns the WAL's snapshot record for the state.
+    fn snapshot_meta(&self) -> SnapshotMeta {
+        let AppliedEntry { index, term } = self.store.applied();
+        let conf = self.store.view().conf();
         let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect();
-        let voters = ids(&conf.voters);
-        let learners = ids(&conf.learners);
-        let meta = SnapshotMeta {
-            index: Index(index),
-            term: Term(term),
-            conf: ConfState { voters, learners },
-        };
-        let revision = view.revision();
-        let version = view.membership().version();
-        Ok(Self {
-            metadata,
-            checkpoint: store.checkpoint(conf),
-            meta,
-            hard_state,
-            entries,
-            revision,
-            version,
-            is_v2_used: store.v2().is_used(),
-            dropped_witness,
-        })
+        let conf = ConfState { voters: ids(&conf.voters), learners: ids(&conf.learners) };
+        SnapshotMeta { index: Index(index), term: Term(term), conf }
     }
-}
-
-/// Lowers the cluster version to `target` if it is higher. Fails if etcd at that version would not
-/// understand one of the uncommitted `entries`, which are exported too.
-fn lower_to(
-    store: &mut Store,
-    target: ClusterVersion,
-    entries: &[Entry],
-) -> Result<(), ExportDirError> {
-    let mut unsupported = 0;
-    for entry in entries {
-        // An unknown entry would crash the older etcd on every startup.
-        if !Store::is_supported_by(data_of(entry)?, target) {
-            unsupported += 1;
-        }
-    }
-    if unsupported > 0 {
-        return Err(ExportDirError::UnsupportedEntries { entries: unsupported });
-    }
-
-    if store.membership().version().is_some_and(|current| current > target) {
-        store.lower_version(target);
-    }
-    Ok(())
 }
 
 fn write_database(
@@ -370,17 +377,23 @@ fn write_file<B: AsRef<[u8]>>(
     file.sync_all().map_err(io_error("sync", path))
 }
 
-fn write_log(
-    fs: &Arc<dyn FileSystem>,
-    dir: &Path,
-    metadata: &WalMetadata,
-    meta: &SnapshotMeta,
-    hard_state: &HardState,
-    entries: &[Entry],
-) -> Result<(), WalError> {
-    let mut wal = Wal::create(Arc::clone(fs), dir, metadata, &quoin_wal::WalOptions::default())?;
-    wal.append_snapshot(meta)?;
-    wal.append(Some(hard_state), entries)?;
+fn write_log(fs: &Arc<dyn FileSystem>, dir: &Path, state: &MemberState) -> Result<(), WalError> {
+    let options = quoin_wal::WalOptions::default();
+    let mut wal = Wal::create(Arc::clone(fs), dir, &state.metadata, &options)?;
+    let meta = state.snapshot_meta();
+    wal.append_snapshot(&meta)?;
+
+    let mut last = meta.index;
+    for entry in state.entries.read(fs.as_ref()) {
+        let entry = entry?;
+        assert_eq!(entry.index, last.next(), "each entry is in the exported state or log");
+        last = entry.index;
+        wal.append(None, &[entry])?;
+    }
+
+    // etcd ignores a snapshot record that is ahead of the commit index.
+    let commit = state.hard_state.commit.clamp(meta.index, last);
+    wal.append(Some(&HardState { commit, ..state.hard_state }), &[])?;
     wal.sync()
 }
 

@@ -3,7 +3,7 @@
 
 use quoin_api::raftpb::{ConfChange, ConfChangeType};
 use quoin_datadir::FORCED_REQUEST_ID;
-use quoin_raft::{ConfChangeKind, Entry, EntryKind, Term};
+use quoin_raft::{ConfChangeKind, Entry, EntryKind, Index, Term};
 use quoin_store::{EntryData, HistoryChange, V2Changes, Witness};
 
 use crate::leases::ReadIndexWaiter;
@@ -18,7 +18,11 @@ impl<C: ClientWaiters> Node<C> {
         // Reserve up front: repeated reallocation costs more than building the results.
         turn.completions.reserve(committed.len().min(self.writes.waiting()));
         for entry in committed {
-            if let Err(reason) = self.apply(&entry, turn) {
+            self.applying = Some(entry.index);
+            let applied = self.apply(&entry, turn);
+            self.applying = None;
+
+            if let Err(reason) = applied {
                 // Apply nothing further. The member stops.
                 turn.fatal = Some(NodeFatal::Apply(reason));
                 return;
@@ -72,6 +76,12 @@ impl<C: ClientWaiters> Node<C> {
                 }
             }
         }
+    }
+
+    /// Returns the entry whose application has panicked, for a caller that has caught a panic.
+    #[must_use]
+    pub fn interrupted_entry(&self) -> Option<Index> {
+        self.applying
     }
 
     /// Applies one entry. An error is fatal, and the member must stop.

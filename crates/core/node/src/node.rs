@@ -76,6 +76,8 @@ pub struct Node<C: ClientWaiters> {
     pub(crate) store: Store,
     /// At startup, the entries that the store needs before those in Raft's log.
     pub(crate) older_entries: Option<OlderEntries>,
+    /// The entry that is being applied.
+    pub(crate) applying: Option<Index>,
 
     // Pending requests, and results to deliver in the next turn.
     pub(crate) writes: PendingWrites<C::Write>,
@@ -143,6 +145,7 @@ impl<C: ClientWaiters> Node<C> {
             apply_lag: ApplyLag::default(),
             raft,
             older_entries: None,
+            applying: None,
             writes: PendingWrites::new(),
             forwarded: Forwarded::default(),
             reads: PendingReads::new(first_context),

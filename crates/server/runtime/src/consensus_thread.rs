@@ -8,6 +8,7 @@
 //! node is idle. A turn is one pass that takes Raft's `Ready` and applies committed entries.
 
 use std::collections::BTreeSet;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
@@ -32,7 +33,7 @@ use crate::admission::AdmissionController;
 use crate::channel;
 use crate::corruption::FindingKind;
 use crate::disk_jobs::{DiskJobs, DiskSettings};
-use crate::halt::{Halted, halt};
+use crate::halt::{Halted, halt, halt_at_entry, log_panic_at_entry};
 use crate::hashes::{AppliedCompaction, CompactionHashes, store_bytes};
 use crate::inputs::{Input, InputReceiver, InputSender, QueuedInput};
 use crate::log_thread::{LogThread, SlowSyncs};
@@ -481,10 +482,21 @@ impl ConsensusThread {
         self.loaded_durable = durable;
     }
 
+    /// Runs one turn, and returns whether the node is idle. Logs the entry whose application
+    /// panics, because the operator needs it and a backtrace lacks it.
+    fn turn(&mut self) -> Result<bool, Halted> {
+        catch_unwind(AssertUnwindSafe(|| driver::turn(self))).unwrap_or_else(|panic| {
+            if let Some(index) = self.node.interrupted_entry() {
+                log_panic_at_entry(index);
+            }
+            resume_unwind(panic)
+        })
+    }
+
     /// Runs turns until the node is idle.
     fn run_until_idle(&mut self) {
         self.load_durable();
-        while let Ok(is_idle) = driver::turn(self)
+        while let Ok(is_idle) = self.turn()
             && !is_idle
         {
             self.load_durable();
@@ -739,7 +751,7 @@ impl Environment for ConsensusThread {
             (NodeFatal::Apply(_), Some(corruption)) if has_others => {
                 self.jobs.restart_for_rebuild(&corruption)
             }
-            (NodeFatal::Apply(reason), _) => halt("failed to apply an entry", &reason),
+            (NodeFatal::Apply(reason), _) => halt_at_entry(&reason),
             // Only a log known to have lost entries is rebuilt. On any other conflict, the other
             // log may be the corrupt one, and this member may hold the last copy of a committed
             // entry.

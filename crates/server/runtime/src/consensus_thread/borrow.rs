@@ -3,7 +3,6 @@
 use std::sync::{Arc, Mutex};
 
 use quoin_critical_task::AbortOnPanic;
-use quoin_node::driver;
 
 use super::ConsensusThread;
 use crate::inputs::Input;
@@ -76,7 +75,7 @@ impl ConsensusThread {
                 return false;
             }
 
-            let Ok(is_idle) = driver::turn(self) else { return false };
+            let Ok(is_idle) = self.turn() else { return false };
             if is_idle {
                 return self.can_lend();
             }

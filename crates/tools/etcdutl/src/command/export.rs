@@ -1,7 +1,6 @@
 //! `export`: converts the data directory of a stopped quoin member to etcd's format.
 //!
-//! The implementation is in `quoin_datadir::export`, because it reads the member as recovery does:
-//! the checkpoint, then the WAL after it.
+//! The implementation is in `quoin_datadir::export`, which the simulator runs too.
 
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
@@ -20,6 +19,9 @@ Creates an etcd data directory from the data directory of a stopped quoin member
 
 etcd starts on the result with the same flags, as the same member of the same cluster, with all keys
 and the member's Raft vote. The source is not modified. Start only one of the two, never both.
+
+The result has the member's last checkpoint, and the later log entries for etcd to apply. So an
+export also works if an entry crashes quoin.
 
 etcd rejects a cluster version above its own. Use --target-version to lower the cluster version,
 with the same value for all members.
@@ -76,15 +78,15 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     create_dir_durably(invocation.fs.as_ref(), &target).map_err(Exit::failure)?;
     let exported = export(&invocation.fs, &source, &target, version);
     let exported = exported.map_err(|error| Exit::failure(with_salvage_hint(&error)))?;
-    let Exported { metadata, index, revision, version, is_v2_used, dropped_witness, .. } = exported;
+    let Exported { metadata, index, revision, entries, version, .. } = exported;
 
     let lacks_v2 = |version: ClusterVersion| {
         TargetVersion { major: version.major, minor: version.minor } >= WITHOUT_V2
     };
-    if is_v2_used && version.is_none_or(lacks_v2) {
+    if exported.is_v2_used && version.is_none_or(lacks_v2) {
         output::eprint(NO_V2);
     }
-    if let Some(url) = dropped_witness {
+    if let Some(url) = exported.dropped_witness {
         output::eprint(&format!(
             "Warning: the export omits the witness {url}, because etcd cannot use one. The cluster \
              needs a majority of its voters. Start etcd without --witness.\n"
@@ -100,6 +102,13 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
         output::eprint(&format!(
             "Warning: etcd {older} can panic on the entries of quoin members. Stop and export all \
              members before you start it.\n"
+        ));
+    }
+
+    if entries > 0 {
+        output::eprint(&format!(
+            "The database is at index {index}. At its start, etcd applies the log up to index {}.\n",
+            index + entries as u64
         ));
     }
 

@@ -1,0 +1,111 @@
+//! Tests the way back to etcd after a crash of all members, as `docs/guides/moving.md` has it.
+//!
+//! The planted bug is real: quoin cannot decode a transaction that is nested as deeply as etcd
+//! allows. No member accepts such a request, so the test writes the entry into their logs.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use prost::Message as _;
+use quoin_api::etcdserverpb::request_op::Request;
+use quoin_api::etcdserverpb::{InternalRaftRequest, RequestHeader};
+use quoin_raft::{Entry, EntryKind, HardState};
+use quoin_tests::blocking::{put_request, txn_of};
+use quoin_tests::cluster::Cluster;
+use quoin_tests::ledger::Ledger;
+use quoin_tests::programs::{etcd_3_5, reference_etcd, subject_etcd};
+use quoin_tests::wait;
+use quoin_vfs::OsFs;
+use quoin_wal::{Wal, WalOptions};
+
+use super::check_same_hash;
+
+const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+const NESTING: usize = 60;
+
+#[test]
+fn etcd_3_7_applies_the_entry_that_stops_every_member() {
+    // Without a checkpoint, the export leaves almost the whole log to etcd.
+    let cluster = Cluster::start(&subject_etcd(), 3, "crash-3-7");
+    crash_and_return(cluster, &reference_etcd(), "--target-version=3.7");
+}
+
+#[test]
+fn etcd_3_5_applies_the_entry_that_stops_every_member_during_a_hold() {
+    let etcd = etcd_3_5();
+    let mut cluster = Cluster::start_with(&etcd, 3, "crash-3-5", &[("snapshot-count", "30")]);
+    super::held_version::wait_for_version(&cluster, "3.5.0");
+    for position in 0..3 {
+        // The members get checkpoints at different entries.
+        cluster.members[position].set("snapshot-count", &(20 + 17 * position).to_string());
+        cluster.switch(position, &subject_etcd());
+    }
+    crash_and_return(cluster, &etcd, "--target-version=3.5");
+}
+
+fn crash_and_return(mut cluster: Cluster, etcd: &Path, target: &str) {
+    let ledger = Ledger::start(cluster.endpoints(), WRITE_TIMEOUT);
+    let client = cluster.members[0].client();
+    wait::until("the clients write", || client.status().header.unwrap().revision > 150);
+    let ledger = ledger.stop();
+    let index = plant_entry(&mut cluster);
+
+    for position in 0..3 {
+        cluster.spawn(position);
+        let log = cluster.server(position).expect_failure(&[]);
+        let last_line = log.lines().last().unwrap();
+        let names_all = [&format!("entry {index} "), "etcdutl export", "After a crash"];
+        assert!(names_all.iter().all(|text| last_line.contains(text)), "{last_line}");
+
+        cluster.export(position, &[target]);
+        cluster.set_program(position, etcd);
+    }
+
+    cluster.start_all().unwrap();
+    for member in &cluster.members {
+        ledger.check(&member.client());
+        assert_eq!(member.client().get("planted").unwrap(), Some(b"1".to_vec()));
+    }
+    cluster.ctl(0).until_ok(&["put", "later", "1"]);
+    check_same_hash(&cluster.members);
+}
+
+/// Kills the members, and appends one committed entry to their logs. Returns its index.
+fn plant_entry(cluster: &mut Cluster) -> u64 {
+    let open = |cluster: &Cluster, position: usize| {
+        let dir = cluster.members[position].data_dir.join("member/wal");
+        let from = quoin_wal::snapshots(&OsFs, &dir).unwrap().pop().unwrap();
+        let (wal, replay) =
+            Wal::open(Arc::new(OsFs), &dir, Some(&from), &WalOptions::default()).unwrap();
+        (wal, replay.hard_state, replay.entries.last().unwrap_or(from.id()))
+    };
+    // The entry needs the same index in all logs.
+    wait::until("the members stop with equal logs", || {
+        (0..3).for_each(|position| cluster.kill(position));
+        let [first, second, third] = [0, 1, 2].map(|position| open(cluster, position).2);
+        let is_equal = first == second && second == third;
+        if !is_equal {
+            cluster.start_all().unwrap();
+        }
+        is_equal
+    });
+
+    let mut txn = txn_of([Request::RequestPut(put_request("planted", "1"))]);
+    for _ in 0..NESTING {
+        txn = txn_of([Request::RequestTxn(txn)]);
+    }
+    let header = Some(RequestHeader { id: 1, ..RequestHeader::default() });
+    let data = InternalRaftRequest { header, txn: Some(txn), ..Default::default() }.encode_to_vec();
+
+    let append = |position| {
+        let (mut wal, hard_state, last) = open(cluster, position);
+        let index = last.index.next();
+        let entry =
+            Entry { kind: EntryKind::Normal, term: last.term, index, data: data.clone().into() };
+        wal.append(Some(&HardState { commit: index, ..hard_state }), &[entry]).unwrap();
+        wal.sync().unwrap();
+        index.0
+    };
+    [0, 1, 2].map(append)[0]
+}
