@@ -89,7 +89,7 @@ pub use membership::{
 };
 pub use pending::{Effect, EntryReply, PendingReply};
 pub use revision::Revision;
-pub use state_hash::{STATE_HASH_VERSION, STATE_POINT_INTERVAL, StatePoint};
+pub use state_hash::{STATE_HASH_VERSION, STATE_POINT_INTERVAL, StatePart, StatePoint};
 pub use store::{Applied, AppliedEntry, EntryData, Fatal, SegmentUsage, Store};
 pub use tally::{RequestKind, Tally};
 pub use transfer::{

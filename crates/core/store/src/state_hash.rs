@@ -37,6 +37,39 @@ const FACTORS: [u64; 5] = [
     0xc4ce_b9fe_1a85_ec53,
 ];
 
+/// A part of the state that the hashes cover. `etcdutl trial` compares each between the members of
+/// an etcd cluster, to predict whether their hashes will agree.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StatePart {
+    /// The live keys.
+    Keys,
+    /// The store's revision.
+    Revision,
+    /// The lease IDs.
+    Leases,
+    /// The active alarms.
+    Alarms,
+    /// The IDs of the voters.
+    Voters,
+    /// The auth revision, and whether authentication is enabled.
+    Auth,
+    /// The v2 store.
+    V2,
+}
+
+impl StatePart {
+    /// All parts.
+    pub const ALL: [Self; 7] = [
+        Self::Keys,
+        Self::Revision,
+        Self::Leases,
+        Self::Alarms,
+        Self::Voters,
+        Self::Auth,
+        Self::V2,
+    ];
+}
+
 /// The state hash at a log index, which members compare with each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StatePoint {
@@ -87,20 +120,34 @@ pub const STATE_HASH_VERSION: u32 = 2;
 
 /// Computes the state hash after the entry at `index`.
 pub(crate) fn point(index: u64, keys: KeySums, rest: &NonKeyState<'_>) -> StatePoint {
-    let add = |sum: u64, number: u64| sum.wrapping_add(number);
-    let alarms = rest.alarms.of_kind(AlarmType::None as i32).into_iter();
-    let alarms =
-        alarms.map(|raised| mix([raised.member_id, raised.alarm as u64, 0, 0, 0])).fold(0, add);
-    // Exclude learners: one member may have deferred a learner's addition while another loaded a
-    // snapshot that contains it.
-    let voters = rest.membership.members().filter(|member| !member.is_learner);
-    let members = voters.map(|voter| mix([voter.id, 0, 1, 0, 0])).fold(0, add);
-    let auth = mix([rest.auth.revision(), rest.auth.is_enabled().into(), 0, 0, 0]);
+    let [keys, revision, leases, alarms, voters, auth, v2] =
+        StatePart::ALL.map(|part| part_hash(part, keys, rest));
 
-    let cluster = alarms.wrapping_add(members).wrapping_add(auth);
-    let state = mix([keys.live, rest.revision as u64, rest.leases, cluster, index]);
-    let without_leases = mix([keys.live, rest.revision as u64, 0, cluster, index]);
-    StatePoint { index, state, without_leases, v2: rest.v2 }
+    let cluster = alarms.wrapping_add(voters).wrapping_add(auth);
+    let state = mix([keys, revision, leases, cluster, index]);
+    let without_leases = mix([keys, revision, 0, cluster, index]);
+    StatePoint { index, state, without_leases, v2 }
+}
+
+fn part_hash(part: StatePart, keys: KeySums, rest: &NonKeyState<'_>) -> u64 {
+    match part {
+        StatePart::Keys => keys.live,
+        StatePart::Revision => rest.revision as u64,
+        StatePart::Leases => rest.leases,
+        StatePart::Alarms => {
+            let alarms = rest.alarms.of_kind(AlarmType::None as i32).into_iter();
+            let hashes = alarms.map(|it| mix([it.member_id, it.alarm as u64, 0, 0, 0]));
+            hashes.fold(0, u64::wrapping_add)
+        }
+        StatePart::Voters => {
+            // Exclude learners: one member may have deferred a learner's addition while another
+            // loaded a snapshot that contains it.
+            let voters = rest.membership.members().filter(|member| !member.is_learner);
+            voters.map(|voter| mix([voter.id, 0, 1, 0, 0])).fold(0, u64::wrapping_add)
+        }
+        StatePart::Auth => mix([rest.auth.revision(), rest.auth.is_enabled().into(), 0, 0, 0]),
+        StatePart::V2 => rest.v2,
+    }
 }
 
 /// Returns the hash of a lease ID.

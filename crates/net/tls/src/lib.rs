@@ -60,4 +60,6 @@ pub use self_signed::{CertKeyPaths, SELF_SIGNED_FILE, self_signed};
 pub use settings::{AlpnProtocols, CipherSuites, EnabledTlsVersions, TlsOptions};
 pub use socket::{DetachedSocket, Socket};
 pub use stream::{MaybeTlsStream, PeerCertificate};
-pub use subject::{common_name_of_file, expiry_of_file, validity_of_file};
+pub use subject::{
+    common_name_of_file, expiry_of_file, unsupported_keys_of_file, validity_of_file,
+};

@@ -10,7 +10,7 @@
 
 use crate::certificate::{Certificate, ValidityPeriod};
 use crate::der::next;
-use crate::files::{PemSource, certificates, malformed};
+use crate::files::{PemSource, certificates, malformed, trusted_certificates};
 
 /// The OID of the common name attribute, 2.5.4.3.
 const COMMON_NAME: &[u8] = &[0x55, 0x04, 0x03];
@@ -36,6 +36,12 @@ pub fn validity_of_file(path: &str) -> Result<ValidityPeriod, String> {
     let chain = certificates(PemSource::File(path))?;
     let first = chain.first().and_then(|first| Certificate::read(first));
     first.and_then(|certificate| certificate.validity()).ok_or_else(malformed)
+}
+
+/// Describes each key that the crypto provider does not support, among the CAs in a file.
+pub fn unsupported_keys_of_file(path: &str) -> Vec<String> {
+    let trusted = trusted_certificates(PemSource::File(path)).unwrap_or_default();
+    trusted.iter().filter_map(|der| Certificate::read(der)?.unsupported_key()).collect()
 }
 
 /// Returns the earliest expiry among the certificates in a file, in Unix seconds, or `None` if it

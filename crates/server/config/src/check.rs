@@ -115,6 +115,13 @@ impl ConfigCheck {
         }
     }
 
+    /// Turns the errors so far into warnings, for a caller to whom only a failed start is an error.
+    pub fn demote_errors(&mut self) {
+        for problem in &mut self.problems {
+            problem.severity = ProblemSeverity::Warning;
+        }
+    }
+
     /// Returns the problems: those of flags and variables first, then those of the file by line.
     pub fn into_problems(mut self) -> Vec<ConfigProblem> {
         let source = &self.source.name;

@@ -10,13 +10,16 @@ mod certificates;
 mod paths;
 mod urls;
 
+use std::cell::OnceCell;
+use std::path::Path;
 use std::process::ExitCode;
 
 use quoin_cli::output;
 use quoin_config::ProblemSeverity::{Error, Warning};
-use quoin_config::{ClusterState, Config, ConfigCheck, ConfigProblem, IgnoredClusterSettings};
+use quoin_config::{ClusterState, Config, ConfigCheck, ConfigProblem, IgnoredClusterSettings, Url};
+use quoin_gocompat::system_error;
 
-use self::capture::Report;
+use self::capture::{CheckPurpose, Report};
 use crate::backup::PreparedBackup;
 use crate::boot::{self, autopilot, blank, data_dir, initial_root};
 use crate::configure::read_bounded;
@@ -26,7 +29,7 @@ use crate::network::default_host;
 pub(crate) fn run(mut check: ConfigCheck) -> ExitCode {
     let config = check.config.take();
     let ignored = check.ignored.clone();
-    let mut report = Report::new(check);
+    let mut report = Report::new(check, CheckPurpose::Review);
 
     let mut summary = None;
     if let Some(mut config) = config {
@@ -53,34 +56,63 @@ fn count(number: usize, noun: &str) -> String {
     if number == 1 { format!("1 {noun}") } else { format!("{number} {noun}s") }
 }
 
+/// The result of [`as_replacement`].
+#[derive(Debug, Default)]
+pub struct Replacement {
+    /// The configuration, if it can be read.
+    pub config: Option<Config>,
+    /// An error is a setting with which quoin does not start, or rejects connections that etcd
+    /// accepts. Every other problem is a warning.
+    pub problems: Vec<ConfigProblem>,
+    /// The error of a file that a start needs, and that the caller cannot read.
+    pub unreadable: Option<String>,
+}
+
 /// Checks whether quoin can replace an etcd that runs with the arguments `args`, which start with
-/// the program name, and the variables `env`. Returns the configuration, if it can be read, and its
-/// problems.
+/// the program name, and the variables `env`. `peer_urls` are those at which other members dial it.
 ///
 /// The caller may see the member's directories read-only, so this does not check for write access.
 #[must_use]
 pub fn as_replacement(
     args: &[String],
     env: &[(String, String)],
-) -> (Option<Config>, Vec<ConfigProblem>) {
-    let mut args = args.to_vec();
-    args.insert(args.len().min(1), "--check-config".to_owned());
-    let Some(mut check) = ConfigCheck::if_requested(&args, env, read_bounded) else {
-        return (None, Vec::new());
+    peer_urls: &[String],
+) -> Replacement {
+    let unreadable = OnceCell::new();
+    let read = |path: &Path| {
+        read_bounded(path).inspect_err(|error| {
+            unreadable.get_or_init(|| format!("open {}: {}", path.display(), system_error(error)));
+        })
     };
 
+    let starts = Config::parse(args, env, read).is_ok();
+    let mut args = args.to_vec();
+    args.insert(args.len().min(1), "--check-config".to_owned());
+    let Some(mut check) = ConfigCheck::if_requested(&args, env, read) else {
+        return Replacement::default();
+    };
+    if starts {
+        check.demote_errors();
+    }
+
+    let peer_urls: Vec<Url> = peer_urls.iter().filter_map(|url| Url::parse(url).ok()).collect();
+    let has_tls_peers = peer_urls.iter().any(Url::is_tls);
     let mut config = check.config.take();
     let ignored = check.ignored.clone();
-    let mut report = Report::new(check);
+    let mut report = Report::new(check, CheckPurpose::Replacement { has_tls_peers });
     if let Some(config) = &mut config {
         complete(config, &mut report);
+        if has_tls_peers {
+            config.initial_advertise_peer_urls = peer_urls;
+        }
         examine(config, &ignored, &mut report);
     }
 
+    let unreadable = unreadable.into_inner().or(report.needed_bad_file.take());
     // The etcd that runs now, or after a rollback, may exit on a newer name.
     let mut problems = report.into_problems();
     problems.retain(|problem| !problem.suggests_newer_name());
-    (config, problems)
+    Replacement { config, problems, unreadable }
 }
 
 /// Fills in the defaults that depend on other settings or on the host.

@@ -7,12 +7,15 @@
 //! - etcd's files are only opened for reading, and no request changes its state.
 //! - The trial stops at the first difference, because all later results would depend on it.
 //! - A revision is either compared or reported in a gap.
+//! - A trial passes only after it has compared every key.
 //! - No value is printed.
 //!
 //! Suggested reading order: `verdict` (the results), `launch` (how etcd was started), `preflight`,
 //! `shadow` (quoin's store), `watch` (etcd's events), `events`, `keys` and `tables` (the
-//! comparisons), `peers` (the other members), `comparison` (one pass over all of them).
+//! comparisons), `peers` (the other members), `callers` (permissions), `comparison` (one pass over
+//! all of them).
 
+mod callers;
 mod comparison;
 mod events;
 mod interruption;
@@ -32,10 +35,12 @@ mod watch;
 use std::time::{Duration, Instant};
 
 use quoin_api::error::Error as EtcdError;
+use quoin_api::etcdserverpb::{AuthUserListRequest, RangeRequest};
 use quoin_client::ConnectStage;
 
 use self::comparison::Comparison;
 use self::interruption::Interruption;
+use self::keys::ALL_KEYS;
 use self::progress::Progress;
 use self::setup::Trial;
 use self::verdict::Verdict;
@@ -48,7 +53,8 @@ const STEP_PAUSE: Duration = Duration::from_millis(500);
 const SHORT_PAUSE: Duration = Duration::from_millis(50);
 /// The longest pause after a step that etcd has not served.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(8);
-/// The time that the last comparisons may take after the trial is over.
+/// The time that the last comparisons may take after the trial is over, or after the last page of
+/// its first pass.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause before another snapshot grows from the first bound to the second, because each is a
 /// load on etcd.
@@ -65,6 +71,11 @@ impl Trial {
         match self.compare_through_gaps(verdict, &mut progress) {
             Ok(()) if verdict.gap_count > 0 && verdict.compared.revisions == 0 => {
                 verdict.error = Some("all revisions are in gaps".to_owned());
+            }
+            Ok(()) if verdict.compared.key_passes == 0 => {
+                let compared = verdict.compared.keys;
+                let all = verdict.needs.unwrap_or_default().keys;
+                verdict.error = Some(format!("only {compared} of {all} keys were compared"));
             }
             Ok(()) => {}
             Err(Interruption::Differs(differences)) => verdict.differences = differences,
@@ -87,6 +98,7 @@ impl Trial {
         progress: &mut Progress,
     ) -> Result<(), Interruption> {
         self.check_connection()?;
+        self.check_access()?;
         let status = self.member.status()?;
         verdict.member.id = format!("{:x}", status.header.unwrap_or_default().member_id);
         verdict.member.version = status.version;
@@ -99,10 +111,6 @@ impl Trial {
                 ended => return ended,
             };
             let has_started = verdict.compared.snapshots > 0;
-            if !has_started && reason.contains(EtcdError::UserEmpty.message()) {
-                let reason = format!("{reason}; pass --user and --password-file");
-                return Err(Interruption::Failed(reason));
-            }
             if !has_started && (attempt == FIRST_SNAPSHOT_ATTEMPTS || self.is_over()) {
                 return Err(Interruption::Failed(reason));
             }
@@ -131,6 +139,39 @@ impl Trial {
         let is_tls = self.options.tls.is_some() && failure.stage != ConnectStage::Dial;
         let flags = if is_tls { "--cacert, --cert and --key" } else { "--endpoint" };
         Err(Interruption::Failed(format!("{endpoint}: {failure}; check {flags}")))
+    }
+
+    /// Fails with the remedy if the member is a learner, or denies the trial's user.
+    fn check_access(&self) -> Result<(), Interruption> {
+        let RemoteMember { endpoint, client, runtime, .. } = &self.member;
+        let probe = async {
+            if self.options.credentials.is_some() {
+                client.authenticate().await?;
+                return client.auth(AuthUserListRequest {}).await.map(drop);
+            }
+            // This adds no log entry. etcd checks the permission first, and then reads no key.
+            let all = RangeRequest {
+                key: ALL_KEYS.into(),
+                range_end: ALL_KEYS.into(),
+                ..Default::default()
+            };
+            client.range(RangeRequest { revision: i64::MAX, ..all }).await.map(drop)
+        };
+
+        let Err(quoin_client::Error::Server(error)) = runtime.block_on(probe) else {
+            return Ok(());
+        };
+        let remedy = match error {
+            EtcdError::NotSupportedForLearner => "run the trial on a voter, or promote this member",
+            EtcdError::UserEmpty
+            | EtcdError::UserNotFound
+            | EtcdError::PermissionDenied
+            | EtcdError::AuthFailed => {
+                "pass --user and --password-file of a user with the root role"
+            }
+            _ => return Ok(()),
+        };
+        Err(Interruption::Failed(format!("{endpoint}: {}; {remedy}", error.message())))
     }
 
     /// Fails if etcd rejects the password. Each further attempt would cost it a hash.
@@ -166,22 +207,34 @@ impl Trial {
                 Err(ended) => return Err(ended),
             }
         }
-        Self::finish(&mut comparison, verdict)
+        self.finish(&mut comparison, verdict, progress)
     }
 
-    /// Compares what etcd has done up to now.
-    fn finish(comparison: &mut Comparison<'_>, verdict: &mut Verdict) -> Result<(), Interruption> {
-        let deadline = Instant::now() + FINISH_TIMEOUT;
+    /// Compares what etcd has done up to now, and completes the first pass over the keys.
+    fn finish(
+        &self,
+        comparison: &mut Comparison<'_>,
+        verdict: &mut Verdict,
+        progress: &mut Progress,
+    ) -> Result<(), Interruption> {
+        let mut deadline = Instant::now() + FINISH_TIMEOUT;
         let mut reason = "etcd's WAL or watch stream has not delivered its last writes".to_owned();
         let mut is_last_round = false;
         while Instant::now() < deadline {
-            match comparison.step(verdict) {
+            let keys_before = verdict.compared.keys;
+            let stepped = comparison.step(verdict);
+            let needs_pass = verdict.compared.key_passes == 0
+                && !verdict.preflight.has_error()
+                && !self.is_stopped();
+            let is_done = is_last_round && !needs_pass && comparison.is_last_round_done(verdict);
+
+            match stepped {
                 // An earlier round would compare a state that lacks etcd's last entries.
                 Ok(true) if !is_last_round => {
                     comparison.begin_last_round();
                     is_last_round = true;
                 }
-                Ok(_) if is_last_round && comparison.is_last_round_done(verdict) => return Ok(()),
+                Ok(_) if is_done => return Ok(()),
                 Ok(_) => {}
                 Err(Interruption::Unavailable(cause)) => {
                     reason = cause;
@@ -189,7 +242,16 @@ impl Trial {
                 }
                 Err(ended) => return Err(ended),
             }
-            std::thread::sleep(SHORT_PAUSE);
+
+            if needs_pass && verdict.compared.keys > keys_before {
+                deadline = Instant::now() + FINISH_TIMEOUT;
+            }
+            if needs_pass && comparison.has_used_last_pages() {
+                progress.report(verdict, "; continuing until all keys are compared");
+                std::thread::sleep(STEP_PAUSE);
+            } else {
+                std::thread::sleep(SHORT_PAUSE);
+            }
         }
         Err(Interruption::Unavailable(reason))
     }

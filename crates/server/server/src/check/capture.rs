@@ -8,32 +8,56 @@ use quoin_config::{ConfigCheck, ConfigProblem, ProblemSeverity};
 use quoin_gocompat::yaml::YamlNode;
 use quoin_log::{self as log, Level, LineFormat, LogClock, LogRecord, Logger};
 
+/// A placeholder for the files that auto TLS would write. No file has this path.
+pub(super) const GENERATED: &str = "/dev/null/generated";
 /// A warning that every member with the default token type logs.
 const DEFAULT_TOKEN_WARNING: &str = "simple token is not cryptographically signed";
 
+/// The question that a check answers. It determines which problems are errors.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum CheckPurpose {
+    /// Whether the configuration has mistakes.
+    Review,
+    /// Whether quoin would do worse than the etcd that runs with this configuration.
+    Replacement {
+        /// Whether other members dial this one with TLS.
+        has_tls_peers: bool,
+    },
+}
+
 /// The problems found so far.
 pub(super) struct Report {
+    pub(super) purpose: CheckPurpose,
     check: ConfigCheck,
     logged: LogBuffer,
     /// The files that have been reported as unusable. Later errors about them are repetitions.
     pub(super) bad_files: Vec<String>,
+    /// The error of the first startup step that has failed on one of those files.
+    pub(super) needed_bad_file: Option<String>,
 }
 
 impl Report {
     /// Makes this thread keep its warnings and errors for [`Self::step`], until
     /// [`Self::into_problems`].
-    pub(super) fn new(check: ConfigCheck) -> Self {
+    pub(super) fn new(check: ConfigCheck, purpose: CheckPurpose) -> Self {
         let logged = LogBuffer::default();
         let sinks: Vec<Box<dyn Write + Send>> = vec![Box::new(logged.clone())];
         let logger = Logger::new(Level::Warn, LineFormat::Json, LogClock::system(), sinks);
         log::set_thread_logger(Some(Arc::new(logger)));
-        Self { check, logged, bad_files: Vec::new() }
+        Self { purpose, check, logged, bad_files: Vec::new(), needed_bad_file: None }
+    }
+
+    /// Returns the severity of a mistake that does not stop a start, and that affects etcd alike.
+    pub(super) fn mistake(&self) -> ProblemSeverity {
+        match self.purpose {
+            CheckPurpose::Review => ProblemSeverity::Error,
+            CheckPurpose::Replacement { .. } => ProblemSeverity::Warning,
+        }
     }
 
     /// Adds a problem of one of the settings in `flags`.
     pub(super) fn add(&mut self, severity: ProblemSeverity, flags: &[&str], message: String) {
-        let is_repeated = self.bad_files.iter().any(|path| message.contains(&format!(" {path}: ")));
-        if !is_repeated {
+        if !self.names_bad_file(&message) && !names_file(&message, GENERATED) {
             self.check.report(severity, flags, message);
         }
     }
@@ -50,10 +74,17 @@ impl Report {
         match result {
             Ok(value) => Some(value),
             Err(reason) => {
+                if self.names_bad_file(&reason) {
+                    self.needed_bad_file.get_or_insert_with(|| reason.clone());
+                }
                 self.add(ProblemSeverity::Error, flags, reason);
                 None
             }
         }
+    }
+
+    fn names_bad_file(&self, message: &str) -> bool {
+        self.bad_files.iter().any(|path| names_file(message, path))
     }
 
     fn add_logged(&mut self, flags: &[&str]) {
@@ -68,6 +99,10 @@ impl Report {
         log::set_thread_logger(None);
         self.check.into_problems()
     }
+}
+
+fn names_file(message: &str, path: &str) -> bool {
+    message.contains(&format!(" {path}: "))
 }
 
 /// Formats a JSON log line as `message (field=value, ...)`.

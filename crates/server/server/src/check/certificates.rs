@@ -7,18 +7,19 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use quoin_config::ProblemSeverity::{self, Error, Warning};
 use quoin_config::{Config, Url};
 use quoin_frontend::tls;
-use quoin_tls::{Acceptor, AlpnProtocols, Connector, Socket, TlsOptions, validity_of_file};
+use quoin_tls::{
+    Acceptor, AlpnProtocols, Connector, Socket, TlsOptions, unsupported_keys_of_file,
+    validity_of_file,
+};
 use tokio::net::UnixStream;
 
-use super::capture::Report;
+use super::capture::{CheckPurpose, GENERATED, Report};
 use crate::boot::listeners::{check_metrics_tls, client_and_metrics_urls};
 
 /// A certificate that expires within this many days is reported, as by `etcdctl diagnose`.
 const EXPIRY_WARNING_DAYS: u64 = 14;
 const HOUR_S: u64 = 60 * 60;
 const DAY_S: u64 = 24 * HOUR_S;
-/// A placeholder for the files that auto TLS would write. No file has this path.
-const GENERATED: &str = "/dev/null/generated";
 
 const CLIENT_FLAGS: [&str; 8] = [
     "cert-file",
@@ -49,18 +50,21 @@ struct ServedCertificate<'a> {
     key_file: &'a str,
     ca_file: &'a str,
     advertised: &'a [Url],
-    /// The severity if `ca_file` does not vouch for the certificate.
-    untrusted: ProblemSeverity,
+    /// The severity if the certificate cannot serve.
+    unfit: ProblemSeverity,
+    /// Whether those who connect use `ca_file` too. Clients may know the server by another CA.
+    verifies_itself: bool,
 }
 
 /// Checks the certificates and CAs of the client and peer ports.
 pub(super) fn check(config: &Config, report: &mut Report) {
     let config = &without_generation(config);
-    report.bad_files.push(GENERATED.to_owned());
-
-    report.step(&CLIENT_FLAGS, client_acceptor(config));
+    let client_listener = report.step(&CLIENT_FLAGS, client_acceptor(config)).flatten();
     let peer_tls = report.step(&PEER_FLAGS, tls::peers(config));
     let peer_listener = peer_tls.and_then(|peer_tls| peer_tls.acceptor);
+
+    let has_tls_peers = report.purpose == CheckPurpose::Replacement { has_tls_peers: true };
+    let for_peers = if has_tls_peers { Error } else { report.mistake() };
 
     let client = ServedCertificate {
         flag: "cert-file",
@@ -68,8 +72,8 @@ pub(super) fn check(config: &Config, report: &mut Report) {
         key_file: &config.key_file,
         ca_file: &config.trusted_ca_file,
         advertised: &config.advertise_client_urls,
-        // That file verifies clients, who may know the server by another CA.
-        untrusted: Warning,
+        unfit: report.mistake(),
+        verifies_itself: false,
     };
     let peer = ServedCertificate {
         flag: "peer-cert-file",
@@ -77,30 +81,44 @@ pub(super) fn check(config: &Config, report: &mut Report) {
         key_file: &config.peer_key_file,
         ca_file: &config.peer_trusted_ca_file,
         advertised: &config.initial_advertise_peer_urls,
-        untrusted: Error,
+        unfit: for_peers,
+        verifies_itself: true,
     };
     check_served(&client, report);
     let is_peer_valid = check_served(&peer, report);
 
     let is_dialer_valid = match config.peer_client_cert_file.as_str() {
         "" => is_peer_valid,
-        file => check_dates("peer-client-cert-file", file, Error, report),
+        file => check_dates("peer-client-cert-file", file, for_peers, report),
     };
     if is_dialer_valid && let Some(listener) = peer_listener {
-        check_dialer(config, &listener, report);
+        check_dialer(config, &listener, for_peers, report);
     }
 
-    check_ca("trusted-ca-file", &config.trusted_ca_file, report);
-    check_ca("peer-trusted-ca-file", &config.peer_trusted_ca_file, report);
+    // etcd serves the clients of a weak CA. Each peer's own check shows whether it has one.
+    let loses_clients = report.purpose != CheckPurpose::Review && client_listener.is_some();
+    let weak = if loses_clients { Error } else { Warning };
+    check_ca("trusted-ca-file", &config.trusted_ca_file, weak, report);
+    check_ca("peer-trusted-ca-file", &config.peer_trusted_ca_file, Warning, report);
 }
 
 /// Checks a CA file by itself, because the loaders stop at an unusable certificate before it.
-fn check_ca(flag: &str, file: &str, report: &mut Report) {
+/// `weak` is the severity of a CA whose signatures quoin cannot verify.
+fn check_ca(flag: &str, file: &str, weak: ProblemSeverity, report: &mut Report) {
     if file.is_empty() {
         return;
     }
 
-    report.step(&[flag], connector_trusting(file));
+    if let Err(reason) = connector_trusting(file) {
+        report.add(report.mistake(), &[flag], reason);
+    }
+    for reason in unsupported_keys_of_file(file) {
+        let message = format!(
+            "quoin rejects the certificates of a CA in {file}, which has an {reason}; replace \
+             that CA, or remove it if it is unused"
+        );
+        report.add(weak, &[flag], message);
+    }
     // A bundle may keep an expired CA next to its successor.
     check_dates(flag, file, Warning, report);
 }
@@ -138,8 +156,10 @@ fn client_acceptor(config: &Config) -> Result<Option<Arc<Acceptor>>, String> {
 /// Connects to the certificate under each advertised name. Returns whether it is within its
 /// validity period and has a trusted issuer.
 fn check_served(served: &ServedCertificate<'_>, report: &mut Report) -> bool {
-    let ServedCertificate { flag, file, key_file, ca_file, advertised, untrusted } = *served;
-    if !check_dates(flag, file, Error, report) {
+    let ServedCertificate { flag, file, key_file, ca_file, advertised, unfit, verifies_itself } =
+        *served;
+    let untrusted = if verifies_itself { unfit } else { Warning };
+    if !check_dates(flag, file, unfit, report) {
         return false;
     }
 
@@ -158,17 +178,17 @@ fn check_served(served: &ServedCertificate<'_>, report: &mut Report) -> bool {
     let mut is_trusted = true;
     for url in advertised.iter().filter(|url| url.is_tls() && !url.is_unix()) {
         // A certificate that is its own CA can fail only for its names and usages.
-        let unfit = verify(file, url.host());
-        if let Some(reason) = &unfit {
-            report.add(Error, &[flag], format!("{file} cannot serve {url}: {reason}"));
+        let own_fault = verify(file, url.host());
+        if let Some(reason) = &own_fault {
+            report.add(unfit, &[flag], format!("{file} cannot serve {url}: {reason}"));
         }
 
         // Without a CA file, members use the system's CAs, and clients use their own.
-        if ca_file.is_empty() && untrusted == Warning {
+        if ca_file.is_empty() && !verifies_itself {
             continue;
         }
         let Some(reason) = verify(ca_file, url.host()) else { continue };
-        if unfit.as_ref() == Some(&reason) {
+        if own_fault.as_ref() == Some(&reason) {
             continue;
         }
 
@@ -180,7 +200,12 @@ fn check_served(served: &ServedCertificate<'_>, report: &mut Report) -> bool {
 }
 
 /// Checks that a peer with this member's settings would accept this member's connections.
-fn check_dialer(config: &Config, listener: &Acceptor, report: &mut Report) {
+fn check_dialer(
+    config: &Config,
+    listener: &Acceptor,
+    rejected: ProblemSeverity,
+    report: &mut Report,
+) {
     let (flag, file, key_file) = match config.peer_client_cert_file.as_str() {
         "" => ("peer-cert-file", &config.peer_cert_file, &config.peer_key_file),
         _ => ("peer-client-cert-file", &config.peer_client_cert_file, &config.peer_client_key_file),
@@ -199,7 +224,7 @@ fn check_dialer(config: &Config, listener: &Acceptor, report: &mut Report) {
     let has_allowlist =
         !config.peer_cert_allowed_cn.is_empty() || !config.peer_cert_allowed_hostname.is_empty();
     let is_certain = !has_allowlist || reason.contains("failed to verify certificate");
-    let severity = if is_certain { Error } else { Warning };
+    let severity = if is_certain { rejected } else { Warning };
     report.add(severity, &[flag], format!("peers reject {file} as a client certificate: {reason}"));
 }
 

@@ -67,7 +67,8 @@ pub(super) fn check_files(config: &Config, report: &mut Report) {
         if !path.is_empty()
             && let Err(error) = read_file(&*path, FILE_BYTES_MAX)
         {
-            report.add(Error, &[flag], format!("cannot read {path}: {}", system_error(&error)));
+            let message = format!("cannot read {path}: {}", system_error(&error));
+            report.add(report.mistake(), &[flag], message);
             bad_files.push(path.clone());
         }
     }

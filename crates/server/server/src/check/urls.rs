@@ -61,7 +61,7 @@ fn check_shared_ports(config: &Config, report: &mut Report) {
         ("listen-client-http-urls", &config.listen_client_http_urls),
         ("listen-metrics-urls", &config.listen_metrics_urls),
     ];
-    let severity = if config.socket_reuse_port { Warning } else { Error };
+    let severity = if config.socket_reuse_port { Warning } else { report.mistake() };
 
     for (position, (flag, urls)) in kinds.iter().enumerate() {
         for (other, taken) in &kinds[..position] {

@@ -1,5 +1,6 @@
 //! `trial`: the command line, signals and output of a [trial](crate::trial).
 
+use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,6 +14,7 @@ use quoin_client::{Options, Tls};
 use quoin_config::Config;
 use quoin_datadir::DataDir;
 use quoin_gocompat::{UrlParts, escape_controls};
+use quoin_server::check::{Replacement, as_replacement};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::action::{UtlAction, UtlCommand, UtlInvocation, group};
@@ -30,8 +32,9 @@ Run it on the host of one member, and name that member with --pid, --manifest or
 trial loads one snapshot, applies the entries of the member's WAL to quoin's store, and compares the
 events, keys, leases, users and members. It does not join the cluster, and only reads etcd's files.
 
-The trial ends after --duration, on SIGINT or SIGTERM, or at the first difference. The exit code is
-0 if it passed, 1 if there is a difference or a preflight error, and 2 if it could not finish.
+The trial runs for --duration, and until it has compared every key once. It stops early on SIGINT or
+SIGTERM, or at the first difference. The exit code is 0 if it passed, 1 if there is a difference or
+a preflight error, and 2 if it could not finish.
 ";
 
 static FLAGS: &[Flag] = &[
@@ -56,6 +59,9 @@ pub(super) const COMMAND: UtlCommand = UtlCommand {
     group: group::MIGRATION,
     ..UtlCommand::new("trial", UtlAction::Trial)
 };
+
+const SAME_PATHS: &str = "run the trial as root or as etcd's user, where it sees the files at \
+    etcd's paths: for an etcd in a container, in a container with the same mounts";
 
 /// Pings detect a watch whose connection is dead. etcd rejects much more frequent ones.
 const KEEPALIVE_TIME: Duration = Duration::from_secs(30);
@@ -149,20 +155,7 @@ fn try_member(
     launch: &Launch,
     verdict: &mut Verdict,
 ) -> Result<(), String> {
-    if let Some(dir) = &launch.working_dir {
-        std::env::set_current_dir(dir).map_err(|error| failed("enter", dir, &error))?;
-    }
-    let (config, problems) = quoin_server::check::as_replacement(&launch.args, &launch.env);
-    verdict.preflight.check_configuration(&problems, &launch.unknown_env);
-    let config = config.ok_or("the member's configuration cannot be read")?;
-    verdict.preflight.check_installer(&config);
-    verdict.member.name.clone_from(&config.name);
-    for line in verdict.preflight.lines() {
-        output::eprint(&format!("{}\n", escape_controls(line.as_bytes())));
-    }
-
-    let dir = DataDir::new(Path::new(&config.data_dir)).with_wal(&config.wal_path());
-    check_exists(invocation.fs.as_ref(), &dir.wal())?;
+    let (config, dir) = read_configuration(invocation, launch, verdict)?;
     check_outside(&settings.scratch_dir, Path::new(&config.data_dir))?;
     check_outside(&settings.scratch_dir, &dir.wal())?;
 
@@ -178,6 +171,7 @@ fn try_member(
     let trial = Trial {
         member: member.map_err(|error| format!("{endpoint}: {error}"))?,
         options: settings.options,
+        launch: launch.clone(),
         config,
         dir,
         scratch_dir: settings.scratch_dir,
@@ -189,11 +183,48 @@ fn try_member(
     Ok(())
 }
 
+/// Checks the member's configuration, and finds its files. A file that the trial cannot read says
+/// nothing about the migration, so it is an error of the trial and no finding.
+fn read_configuration(
+    invocation: &UtlInvocation,
+    launch: &Launch,
+    verdict: &mut Verdict,
+) -> Result<(Config, DataDir), String> {
+    let invisible = |reason: String| format!("{reason}; {SAME_PATHS}");
+    if let Some(dir) = &launch.working_dir {
+        std::env::set_current_dir(dir).map_err(|error| invisible(failed("enter", dir, &error)))?;
+    }
+    let Replacement { config, problems, unreadable } =
+        as_replacement(&launch.args, &launch.env, &[]);
+    if let Some(reason) = unreadable {
+        return Err(invisible(reason));
+    }
+
+    let Some(config) = config else {
+        verdict.preflight.check_configuration(&problems, &launch.unknown_env);
+        return Err("the member's configuration cannot be read".to_owned());
+    };
+    let dir = DataDir::new(Path::new(&config.data_dir)).with_wal(&config.wal_path());
+    check_exists(invocation.fs.as_ref(), &dir.wal()).map_err(invisible)?;
+
+    verdict.member.name.clone_from(&config.name);
+    verdict.preflight.check_configuration(&problems, &launch.unknown_env);
+    verdict.preflight.check_installer(&config);
+    for line in verdict.preflight.lines() {
+        output::eprint(&format!("{}\n", escape_controls(line.as_bytes())));
+    }
+    Ok((config, dir))
+}
+
 /// Runs the trial on a thread, while this task drives its connections. The first signal stops the
 /// trial, and a second one terminates the process.
+///
+/// SIGHUP stops the trial only if its verdict would go to the terminal that has closed.
 async fn run_until_signal(trial: Trial, mut verdict: Verdict) -> std::io::Result<Verdict> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut hangup = signal(SignalKind::hangup())?;
+    let needs_terminal = std::io::stdout().is_terminal();
     let intercepted = [Signal::Terminate, Signal::Interrupt].map(Signal::intercept);
 
     let is_stopped = Arc::clone(&trial.is_stopped);
@@ -205,6 +236,7 @@ async fn run_until_signal(trial: Trial, mut verdict: Verdict) -> std::io::Result
         finished = &mut running => return Ok(finished?),
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
+        _ = hangup.recv(), if needs_terminal => {}
     }
 
     drop(intercepted);

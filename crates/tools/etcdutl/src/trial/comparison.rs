@@ -6,13 +6,15 @@ use quoin_api::etcdserverpb::RangeRequest;
 use quoin_backup::{Error, Observation};
 use quoin_raft::Index;
 
+use super::callers::denied_request;
 use super::events::EventQueues;
 use super::interruption::Interruption;
 use super::keys::{ALL_KEYS, KeyPage};
 use super::peers::Peers;
+use super::preflight::Preflight;
 use super::setup::Trial;
 use super::shadow::Shadow;
-use super::tables::UnmatchedRows;
+use super::tables::{TableReader, UnmatchedRows};
 use super::verdict::{Difference, Verdict};
 use super::watch::StoreSize;
 
@@ -82,9 +84,14 @@ impl<'a> Comparison<'a> {
         self.last_pages = Some(LAST_PAGES);
     }
 
+    /// Returns whether the last round has compared its share of the keys.
+    pub(super) fn has_used_last_pages(&self) -> bool {
+        self.last_pages == Some(0)
+    }
+
     pub(super) fn is_last_round_done(&self, verdict: &Verdict) -> bool {
         let has_begun = self.next_round > Instant::now();
-        let has_keys_left = self.next_key.is_some() && self.last_pages != Some(0);
+        let has_keys_left = self.next_key.is_some() && !self.has_used_last_pages();
         let has_revisions_left = verdict.last_revision < self.round_revision;
         has_begun && self.rows.is_none() && !has_keys_left && !has_revisions_left
     }
@@ -113,7 +120,7 @@ impl<'a> Comparison<'a> {
             self.rows = Some((rows, observed.committed.index));
             self.next_round = Instant::now() + ROUND_INTERVAL;
         }
-        let is_caught_up = self.apply_entries(&observed)?;
+        let is_caught_up = self.apply_entries(&observed, &mut verdict.preflight)?;
         self.compare_events(verdict)?;
         if is_caught_up && self.shadow.revision() < observed.revision {
             none(self.events.missing_at(self.shadow.revision() + 1))?;
@@ -149,10 +156,19 @@ impl<'a> Comparison<'a> {
         let surveyed = self.peers.survey(self.trial, own_id, &members, &mut verdict.preflight);
         verdict.preflight.check_started(&members, &view);
         verdict.preflight.check_cluster(config, &surveyed, &view);
+        // Later rounds would resolve names and run handshakes again.
+        if verdict.compared.rounds == 0 {
+            verdict.preflight.check_as_peer(&self.trial.launch, own_id, &members);
+        }
 
         self.round_revision = revision;
         self.next_key.get_or_insert_with(|| ALL_KEYS.to_vec());
-        Ok(UnmatchedRows::read(member, &members, &view, &mut verdict.compared)?)
+
+        let round = verdict.compared.rounds;
+        let reader = TableReader { trial: self.trial, member, view: &view, round };
+        let rows = reader.read()?;
+        self.peers.read_tables(&reader);
+        Ok(rows)
     }
 
     /// Reports the rows that still differ, once the store has passed their index.
@@ -161,13 +177,18 @@ impl<'a> Comparison<'a> {
         let Some((rows, index)) = &self.rows else { return Ok(()) };
         // Wait for the events up to that index too, which may name the cause.
         let is_due = applied >= *index && self.events.is_settled();
-        if !rows.is_empty() && !is_due {
+        let has_rows = !rows.is_empty() || self.peers.rows().any(|rows| !rows.is_empty());
+        if has_rows && !is_due {
             return Ok(());
         }
 
-        none(rows.differences(&self.shadow.view()))?;
+        let view = self.shadow.view();
+        none(rows.differences(&view))?;
+        verdict.hidden = self.peers.rows().flat_map(|rows| rows.hidden.clone()).collect();
+        verdict.hidden.extend(&rows.hidden);
+        verdict.compared.add_round(&view);
+        self.peers.finish_round(&view, &mut verdict.preflight);
         self.rows = None;
-        verdict.compared.rounds += 1;
         Ok(())
     }
 
@@ -195,7 +216,11 @@ impl<'a> Comparison<'a> {
     }
 
     /// Applies entries up to the commit index of `observed`. Returns whether it has reached that.
-    fn apply_entries(&mut self, observed: &Observation) -> Result<bool, Interruption> {
+    fn apply_entries(
+        &mut self,
+        observed: &Observation,
+        preflight: &mut Preflight,
+    ) -> Result<bool, Interruption> {
         self.shadow.check_log()?;
         for _ in 0..ENTRIES_PER_STEP {
             if self.shadow.applied() >= observed.committed.index || self.events.is_full() {
@@ -203,13 +228,17 @@ impl<'a> Comparison<'a> {
             }
             let Some(entry) = self.shadow.next_entry(observed.committed)? else { break };
 
+            if let Some(denied) = denied_request(&self.shadow.view(), &entry) {
+                preflight.check_caller(&denied);
+            }
             if let Some(events) = self.shadow.apply(&entry)? {
                 self.events.push(events);
             }
             if let Some((rows, index)) = &mut self.rows
                 && entry.index <= *index
             {
-                rows.drop_matches(&self.shadow.view());
+                let view = self.shadow.view();
+                self.peers.rows().chain([rows]).for_each(|rows| rows.drop_matches(&view));
             }
             self.shadow.flush_if_due()?;
         }

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-use super::record::{RevisionEvents, differences};
+use super::record::{RevisionEvents, Skip, differences};
 use super::verdict::{Difference, Verdict};
 use super::watch::{StoreSize, watch};
 use crate::remote_member::RemoteMember;
@@ -64,15 +64,10 @@ impl EventQueues {
             let quoin = self.applied.pop_front().expect("the queue has a first revision");
             self.applied_events -= quoin.records.len();
 
-            // Some etcd releases omit the deletions at the revision of a compaction.
-            let lacks_deletes = || {
-                let puts = quoin.records.iter().filter(|record| !record.is_delete);
-                etcd.records != quoin.records && puts.eq(&etcd.records) && is_compacted(revision)
-            };
-            if etcd.revision > revision || etcd.records.is_empty() || lacks_deletes() {
-                verdict.open_gap("these revisions were compacted, or too far back to watch");
+            if let Some(skip) = skip_of(&quoin, etcd, &is_compacted) {
+                verdict.open_gap(skip.reason());
                 verdict.last_revision = revision;
-                if etcd.revision <= revision + i64::from(!etcd.records.is_empty()) {
+                if etcd.revision <= revision + i64::from(etcd.skip.is_none()) {
                     verdict.continue_after(revision);
                 }
                 continue;
@@ -116,8 +111,50 @@ impl EventQueues {
     }
 }
 
+/// Returns why the revision of `quoin` cannot be compared with `etcd`, the watch's next events.
+fn skip_of(
+    quoin: &RevisionEvents,
+    etcd: &RevisionEvents,
+    is_compacted: impl Fn(i64) -> bool,
+) -> Option<Skip> {
+    if etcd.skip.is_some() {
+        return etcd.skip;
+    }
+    if etcd.revision > quoin.revision {
+        return Some(if is_compacted(quoin.revision) { Skip::Compacted } else { Skip::Omitted });
+    }
+
+    // Some etcd releases omit the deletions at the revision of a compaction.
+    let puts = quoin.records.iter().filter(|record| !record.is_delete);
+    let lacks_deletes = etcd.records != quoin.records && puts.eq(&etcd.records);
+    (lacks_deletes && is_compacted(quoin.revision)).then_some(Skip::Compacted)
+}
+
 impl Drop for EventQueues {
     fn drop(&mut self) {
         self.watch.abort();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quoin_api::mvccpb::KeyValue;
+
+    use super::super::record::KeyRecord;
+    use super::*;
+
+    fn put_at(revision: i64) -> RevisionEvents {
+        let records = vec![KeyRecord::new(&KeyValue::default(), false)];
+        RevisionEvents { revision, records, skip: None }
+    }
+
+    #[test]
+    fn a_missing_revision_counts_as_compacted_only_if_etcd_has_compacted_it() {
+        assert_eq!(skip_of(&put_at(5), &put_at(5), |_| true), None);
+        assert_eq!(skip_of(&put_at(5), &put_at(6), |_| true), Some(Skip::Compacted));
+        assert_eq!(skip_of(&put_at(5), &put_at(6), |_| false), Some(Skip::Omitted));
+
+        let backlog = RevisionEvents::skipped(9, Skip::Backlog);
+        assert_eq!(skip_of(&put_at(5), &backlog, |_| true), Some(Skip::Backlog));
     }
 }

@@ -12,7 +12,7 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 const ENV_FROM: &str = "envFrom";
 
 /// How etcd is started.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Launch {
     /// The arguments, starting with the program name.
     pub(crate) args: Vec<String>,
@@ -38,9 +38,9 @@ impl Launch {
         };
 
         let args = words("cmdline")?;
-        if !args.first().is_some_and(|program| is_etcd(program)) {
+        if !is_member(&args) {
             let program = args.first().cloned().unwrap_or_default();
-            return Err(format!("process {pid} runs {program:?}, not etcd"));
+            return Err(format!("process {pid} runs {program:?}, and is not an etcd member"));
         }
         let pair = |word: &String| word.split_once('=').map(|(a, b)| (a.to_owned(), b.to_owned()));
         let env = words("environ")?.iter().filter_map(pair).collect();
@@ -55,12 +55,18 @@ impl Launch {
 
     fn of_pod(pod: &YamlNode) -> Result<Self, String> {
         let containers = items(field(field(pod, "spec"), "containers"));
-        let runs_etcd = |it: &&YamlNode| command_line(it).first().is_some_and(|it| is_etcd(it));
-        let Some(container) = containers.iter().find(runs_etcd) else {
-            return Err("no container's command is etcd; use --pid instead".to_owned());
+        let mut members: Vec<_> =
+            containers.iter().filter(|it| is_member(&command_line(it))).collect();
+        // A sidecar such as `etcd-backup` can have flags alone, too.
+        if members.len() > 1 {
+            members.retain(|it| Path::new(&command_line(it)[0]).ends_with("etcd"));
+        }
+        let [container] = members[..] else {
+            return Err("not exactly one container runs an etcd member; use --pid instead".into());
         };
 
-        let mut launch = Self::default();
+        let working_dir = Some(text(field(container, "workingDir"))).filter(|dir| !dir.is_empty());
+        let mut launch = Self { working_dir: working_dir.map(PathBuf::from), ..Self::default() };
         for variable in items(field(container, "env")) {
             let name = text(field(variable, "name"));
             if *field(variable, "valueFrom") == YamlNode::Null {
@@ -107,9 +113,13 @@ fn command_line(container: &YamlNode) -> Vec<String> {
     ["command", "args"].iter().flat_map(|name| items(field(container, name))).map(text).collect()
 }
 
-/// Accepts names such as `etcd-3.5.21`, which Kubernetes' image has.
-fn is_etcd(program: &str) -> bool {
-    Path::new(program).file_name().is_some_and(|it| it.to_string_lossy().starts_with("etcd"))
+/// Returns whether a command line starts a member, and not a tool or a subcommand such as
+/// `grpc-proxy`. Accepts names such as `etcd-3.5.21`, which Kubernetes' image has.
+fn is_member(words: &[String]) -> bool {
+    let name = words.first().and_then(|program| Path::new(program).file_name()?.to_str());
+    let suffix = name.and_then(|name| name.strip_prefix("etcd"));
+    let is_etcd = suffix.is_some_and(|it| !it.starts_with(|c: char| c.is_ascii_alphabetic()));
+    is_etcd && words.get(1).is_none_or(|word| word.starts_with(['-', '$']))
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, String> {
@@ -151,8 +161,11 @@ mod tests {
         let launch = of_pod(
             "spec:
   containers:
-  - {name: sidecar, command: [backup]}
+  - {command: [etcd-backup, --name=b]}
+  - {command: [etcd, grpc-proxy, start]}
+  - {command: [etcdctl, --debug]}
   - command: [/usr/local/bin/etcd, --name=a]
+    workingDir: /srv
     args: [--data-dir=$(DIR)/data]
     env:
     - {name: DIR, value: /var/lib/etcd}
@@ -163,6 +176,7 @@ mod tests {
         assert_eq!(launch.args[1..], ["--name=a", "--data-dir=/var/lib/etcd/data"]);
         assert_eq!(launch.env, [("DIR".to_owned(), "/var/lib/etcd".to_owned())]);
         assert_eq!(launch.unknown_env, ["NODE"]);
+        assert_eq!(launch.working_dir, Some("/srv".into()));
     }
 
     #[test]

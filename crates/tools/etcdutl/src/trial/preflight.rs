@@ -10,10 +10,13 @@ use quoin_api::etcdserverpb::Member;
 use quoin_config::{Config, ConfigProblem, ProblemSeverity};
 use quoin_datadir::DataDir;
 use quoin_diagnose::{Diagnosis, FindingKind, Observed, ObservedMember, ScrapedMetrics};
-use quoin_gocompat::size;
+use quoin_gocompat::{quote, size};
+use quoin_server::check::as_replacement;
 use quoin_store::{ClusterVersion, View};
 use serde::{Serialize, Serializer};
 
+use super::callers::DeniedRequest;
+use super::launch::Launch;
 use super::verdict::Needs;
 
 /// The etcd 3 minor versions from which quoin takes over.
@@ -22,12 +25,13 @@ const MINORS: std::ops::RangeInclusive<u64> = 4..=7;
 /// (CVE-2026-33343 and CVE-2026-44283), as minor and patch versions.
 const CHECKS_NESTED_SINCE: [(u64, u64); 3] = [(4, 44), (5, 30), (6, 11)];
 
-/// Installers that need care, each with a directory that only it uses.
-const INSTALLERS: [(&str, Status, &str); 4] = [
-    ("/var/lib/rancher/rke2/", Status::Error, "RKE2 starts its own etcd on quoin's files"),
-    ("/var/etcd/data/", Status::Error, "Gardener's etcd-backup-restore may delete quoin's files"),
-    ("/system/secrets/etcd/", Status::Warning, "Talos's copy of member/snap/db may lack writes"),
-    ("/bitnami/etcd/", Status::Warning, "quoin's image does not have Bitnami's scripts"),
+/// Installers that need care, each with a directory that it uses. A path is only a guess, so a
+/// match is a warning.
+const INSTALLERS: [(&str, &str, &str); 4] = [
+    ("/var/lib/rancher/rke2/", "RKE2", "starts its own etcd on quoin's files"),
+    ("/var/etcd/data/new.etcd/", "Gardener", "may delete quoin's files"),
+    ("/system/secrets/etcd/", "Talos", "copies member/snap/db, which may lack writes"),
+    ("/bitnami/etcd/", "Bitnami", "has scripts that quoin's image lacks"),
 ];
 
 /// The findings, by check and subject.
@@ -55,6 +59,14 @@ enum Status {
     Error,
 }
 
+/// How another etcd member compares with the trial's. A text describes the first difference.
+pub(super) enum Agreement {
+    NotCompared,
+    Equal,
+    Tolerated(String),
+    Diverged(String),
+}
+
 /// A member's responses in one round.
 #[derive(Default)]
 pub(super) struct SurveyedMember {
@@ -75,28 +87,44 @@ impl Preflight {
             let message = "quoin accepts the flags, variables, certificates and names";
             self.add(Check::Configuration, "", Status::Ok, message);
         }
-        for problem in problems {
-            let status = match problem.severity {
-                ProblemSeverity::Error => Status::Error,
-                ProblemSeverity::Warning => Status::Warning,
-            };
-            let line = problem.line.map(|line| format!(":{line}")).unwrap_or_default();
-            let message = format!("{}{line}: {}", problem.source, problem.message);
-            self.add(Check::Configuration, &message, status, &message);
-        }
+        problems.iter().for_each(|problem| self.add_problem(problem));
         for name in unknown_env {
             let message = format!("{name}: only Kubernetes knows the value; use --pid to check it");
             self.add(Check::Configuration, name, Status::Unknown, message);
         }
     }
 
+    /// Checks the peer certificates against the URLs at which the other `members` dial this one.
+    pub(super) fn check_as_peer(&mut self, launch: &Launch, own_id: u64, members: &[Member]) {
+        let own = members.iter().find(|member| member.id == own_id);
+        let Some(own) = own.filter(|_| members.len() > 1) else { return };
+
+        let mut problems = as_replacement(&launch.args, &launch.env, &own.peer_ur_ls).problems;
+        problems.retain(|problem| problem.severity == ProblemSeverity::Error);
+        problems.iter().for_each(|problem| self.add_problem(problem));
+    }
+
     pub(crate) fn check_installer(&mut self, config: &Config) {
-        let paths = [format!("{}/", config.data_dir), config.cert_file.clone()];
-        let is_used = |dir: &str| paths.iter().any(|path| path.starts_with(dir));
-        match INSTALLERS.iter().find(|(dir, ..)| is_used(dir)) {
-            Some((_, status, message)) => self.add(Check::Installer, "", *status, *message),
-            None => self.add(Check::Installer, "", Status::Ok, "no path is an unsafe installer's"),
+        self.add(Check::Installer, "", Status::Ok, "no path is an unsafe installer's");
+        for path in [&config.data_dir, &config.cert_file] {
+            let is_below = |dir: &str| Path::new(path).starts_with(dir);
+            if let Some((_, name, risk)) = INSTALLERS.iter().find(|(dir, ..)| is_below(dir)) {
+                let message = format!("the path {path} suggests {name}, which {risk}");
+                self.add(Check::Installer, "", Status::Warning, message);
+            }
         }
+    }
+
+    /// Reports a request that would fail after the migration. Names the last caller of each RPC.
+    pub(super) fn check_caller(&mut self, denied: &DeniedRequest) {
+        let rpc = denied.rpc.name();
+        let message = match denied.user.as_str() {
+            "" => format!("a client calls {rpc} without a login, which quoin requires"),
+            user => {
+                format!("user {} calls {rpc}, for which quoin requires the root role", quote(user))
+            }
+        };
+        self.add(Check::Authentication, rpc, Status::Error, message);
     }
 
     pub(super) fn check_cluster(
@@ -131,19 +159,32 @@ impl Preflight {
         }
     }
 
-    /// Lists another etcd member as not compared, until [`Self::check_agreement`] has a result.
-    pub(super) fn expect_agreement(&mut self, name: &str) {
-        let message = format!("{name} was not compared; it is a learner, or does not respond");
-        self.add(Check::Agreement, name, Status::Unknown, message);
+    /// Records how another etcd member compares with the trial's.
+    pub(super) fn check_agreement(&mut self, name: &str, agreement: Agreement) {
+        let (status, message) = match agreement {
+            Agreement::NotCompared => {
+                (Status::Unknown, "was not compared; it is a learner, or does not respond".into())
+            }
+            Agreement::Equal => (Status::Ok, "agrees with this member".into()),
+            Agreement::Tolerated(it) => {
+                (Status::Warning, format!("has other leases, which quoin tolerates: {it}"))
+            }
+            Agreement::Diverged(it) => {
+                (Status::Error, format!("has diverged from this member: {it}"))
+            }
+        };
+        // The first difference is the closest to the cause.
+        let key = (Check::Agreement, name.to_owned());
+        if self.0.get(&key).is_none_or(|(known, _)| *known < status) {
+            self.0.insert(key, (status, format!("{name} {message}")));
+        }
     }
 
-    /// Records how the keys of another etcd member differ from those of the trial's, if they do.
-    pub(super) fn check_agreement(&mut self, name: &str, difference: Option<String>) {
-        let (status, message) = match difference {
-            None => (Status::Ok, format!("{name} agrees with this member on the compared keys")),
-            Some(it) => (Status::Error, format!("{name} has diverged from this member: {it}")),
-        };
-        self.add(Check::Agreement, name, status, message);
+    /// Returns the names of the other members that have never been compared completely.
+    pub(super) fn uncompared_members(&self) -> Vec<&str> {
+        let unknown = self.0.iter().filter(|(_, (status, _))| *status == Status::Unknown);
+        let members = unknown.filter(|((check, _), _)| *check == Check::Agreement);
+        members.map(|((_, name), _)| name.as_str()).collect()
     }
 
     pub(super) fn check_disk(&mut self, dir: &DataDir, needs: Option<Needs>) {
@@ -163,6 +204,18 @@ impl Preflight {
     pub(crate) fn lines(&self) -> Vec<String> {
         let line = |row: Row<'_>| format!("{:<8} {:<15} {}", row.status, row.check, row.message);
         self.rows().map(line).collect()
+    }
+
+    fn add_problem(&mut self, problem: &ConfigProblem) {
+        let status = match problem.severity {
+            ProblemSeverity::Error => Status::Error,
+            ProblemSeverity::Warning => Status::Warning,
+        };
+        let line = problem.line.map(|line| format!(":{line}")).unwrap_or_default();
+        let message = format!("{}{line}: {}", problem.source, problem.message);
+
+        self.0.remove(&(Check::Configuration, String::new()));
+        self.add(Check::Configuration, &message, status, &message);
     }
 
     fn check_version(&mut self, member: &SurveyedMember) {
@@ -211,8 +264,8 @@ impl Preflight {
 
         let releases = || members.iter().filter_map(|member| release(member.version.as_ref()?));
         if releases().any(|(minor, _)| minor < *MINORS.end()) {
-            let message =
-                "member list and endpoint status need a login in quoin; check your clients";
+            let message = "member list and endpoint status need a login in quoin, and a compaction \
+                           needs the root role; check your clients";
             self.add(CHECK, "", Status::Warning, message);
         } else {
             self.add(CHECK, "", Status::Ok, "it is on, with the rules of etcd 3.7");
@@ -324,14 +377,21 @@ mod tests {
     }
 
     #[test]
-    fn installers_are_known_by_their_paths() {
-        for (data_dir, is_unsafe) in
-            [("/var/lib/rancher/rke2/server/db/etcd", true), ("/var/lib/etcd", false)]
-        {
+    fn an_installer_is_a_warning_that_names_its_path() {
+        for (data_dir, installer) in [
+            ("/var/lib/rancher/rke2/server/db/etcd", Some("RKE2")),
+            ("/var/etcd/data/new.etcd", Some("Gardener")),
+            ("/var/etcd/data", None),
+        ] {
+            let config = Config { data_dir: data_dir.to_owned(), ..Config::default() };
             let mut preflight = Preflight::default();
-            preflight
-                .check_installer(&Config { data_dir: data_dir.to_owned(), ..Config::default() });
-            assert_eq!(preflight.has_error(), is_unsafe, "{data_dir}");
+            preflight.check_installer(&config);
+
+            let is_reported = match installer {
+                Some(name) => has(&preflight, "warning", &format!("{data_dir} suggests {name}")),
+                None => has(&preflight, "ok", "no path"),
+            };
+            assert!(is_reported && !preflight.has_error(), "{:?}", preflight.lines());
         }
     }
 }

@@ -15,13 +15,32 @@ pub(super) const DIFFERENCES_MAX: usize = 20;
 #[derive(Debug)]
 pub(super) struct RevisionEvents {
     pub(super) revision: i64,
-    /// Empty if the watch skips this revision and those before it.
     pub(super) records: Vec<KeyRecord>,
+    /// Set if the watch skips this revision and those before it.
+    pub(super) skip: Option<Skip>,
+}
+
+/// The reason why the trial lacks etcd's events of a revision.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Skip {
+    Compacted,
+    Backlog,
+    Omitted,
 }
 
 impl RevisionEvents {
-    pub(super) fn skipped(revision: i64) -> Self {
-        Self { revision, records: Vec::new() }
+    pub(super) fn skipped(revision: i64, skip: Skip) -> Self {
+        Self { revision, records: Vec::new(), skip: Some(skip) }
+    }
+}
+
+impl Skip {
+    pub(super) fn reason(self) -> &'static str {
+        match self {
+            Self::Compacted => "etcd compacted these revisions before it sent them",
+            Self::Backlog => "these revisions were too far back to watch",
+            Self::Omitted => "etcd's watch omitted these revisions, although etcd still has them",
+        }
     }
 }
 

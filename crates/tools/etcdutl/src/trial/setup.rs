@@ -3,19 +3,23 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use quoin_client::Options;
 use quoin_config::Config;
 use quoin_datadir::DataDir;
 
+use super::launch::Launch;
 use crate::remote_member::RemoteMember;
+
+const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The member and the settings of a trial.
 pub(crate) struct Trial {
     pub(crate) member: RemoteMember,
     /// The options of the connections to all members.
     pub(crate) options: Options,
+    pub(crate) launch: Launch,
     pub(crate) config: Config,
     pub(crate) dir: DataDir,
     /// The directory in which the trial creates its own.
@@ -28,6 +32,17 @@ pub(crate) struct Trial {
 impl Trial {
     pub(super) fn is_over(&self) -> bool {
         self.is_stopped() || self.deadline.is_some_and(|deadline| Instant::now() >= deadline)
+    }
+
+    /// Returns the page at `path` of a member's client URL, or an empty one after an error.
+    pub(super) fn fetch(&self, member: &RemoteMember, path: &str) -> String {
+        let tls = self.options.tls.clone().unwrap_or_default();
+        let url = format!("{}{path}", member.endpoint.trim_end_matches('/'));
+        let fetch = quoin_client::v2::fetch(&url, &tls, FETCH_TIMEOUT);
+        let fetch = async { tokio::time::timeout(FETCH_TIMEOUT, fetch).await };
+
+        let page = member.runtime.block_on(fetch).ok().and_then(Result::ok);
+        String::from_utf8_lossy(&page.unwrap_or_default()).into_owned()
     }
 
     pub(super) fn is_stopped(&self) -> bool {

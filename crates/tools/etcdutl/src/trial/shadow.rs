@@ -106,7 +106,7 @@ impl Shadow {
         let events = view.events_from(revision).map_err(failed)?;
         let records = events.map(|event| event.map(|it| KeyRecord::new(&it.pair, it.is_delete)));
         let records = records.collect::<Result<_, _>>().map_err(failed)?;
-        Ok(Some(RevisionEvents { revision, records }))
+        Ok(Some(RevisionEvents { revision, records, skip: None }))
     }
 
     /// Writes the new records to the scratch directory once they take too much memory.

@@ -1,79 +1,190 @@
-//! Compares the leases, users, roles and members.
+//! Compares everything but the keys: each other [`StatePart`], and the users and roles.
 //!
 //! etcd cannot read these at a revision. Each row that it returns is from some entry between the
 //! store's position before the requests and the commit index after them. So a row differs only if
 //! it matches quoin's after none of those entries.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 
 use quoin_api::authpb::Permission;
 use quoin_api::error::Error as EtcdError;
 use quoin_api::etcdserverpb as pb;
 use quoin_backup::Error;
+use quoin_diagnose::ScrapedMetrics;
 use quoin_gocompat::{format_id, quote};
-use quoin_store::{Auth, View};
+use quoin_store::{Auth, ClusterVersion, StatePart, View};
 
 use super::record::DIFFERENCES_MAX;
-use super::verdict::{Compared, Difference};
+use super::setup::Trial;
+use super::verdict::Difference;
 use crate::remote_member::RemoteMember;
 
 /// The users, and the roles, that one round reads in detail. Each read is an entry in etcd's log.
-const DETAILS_PER_ROUND: usize = 10;
+pub(super) const DETAILS_PER_ROUND: usize = 10;
 /// The row of a subject that only exists.
 const PRESENT: &str = "present";
+/// An etcd before this version crashes on the entry of an `AuthStatus` request.
+const AUTH_STATUS_SINCE: ClusterVersion = ClusterVersion { major: 3, minor: 5, patch: 0 };
+/// A read of a missing v2 key returns the v2 index with this error code.
+const V2_KEY_NOT_FOUND: u64 = 100;
 
-/// The name of a row.
+/// The name of a row, in the order in which differences are reported.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Subject {
-    Lease(i64),
     User(String),
     RolesOfUser(String),
     Role(String),
     PermissionsOfRole(String),
     Member(u64),
+    Alarms,
+    AuthRevision,
+    AuthEnabled,
+    V2Index,
+    Revision,
+    Lease(i64),
 }
 
-/// etcd's rows that have not matched quoin's so far. `None` is a row that etcd lacks.
-pub(super) struct UnmatchedRows(BTreeMap<Subject, Option<String>>);
+/// The rows of one etcd member that have not matched quoin's so far.
+pub(super) struct UnmatchedRows {
+    /// `None` is a row that etcd lacks.
+    rows: BTreeMap<Subject, Option<String>>,
+    /// The parts of the state that this member's API does not show.
+    pub(super) hidden: Vec<&'static str>,
+}
 
-impl UnmatchedRows {
-    /// Reads etcd's tables, and keeps the rows that differ from those of `view`. The member must
-    /// have applied the entries of `view`, and `members` must have been read since.
-    pub(super) fn read(
-        member: &RemoteMember,
-        members: &[pb::Member],
-        view: &View,
-        compared: &mut Compared,
-    ) -> Result<Self, Error> {
-        let mut rows = Self(subjects(view).map(|subject| (subject, None)).collect());
+/// The requests of one round to one member.
+pub(super) struct TableReader<'a> {
+    pub(super) trial: &'a Trial,
+    pub(super) member: &'a RemoteMember,
+    pub(super) view: &'a View,
+    pub(super) round: u64,
+}
 
-        for it in members {
-            let row = member_row(&it.name, &it.peer_ur_ls, &it.client_ur_ls, it.is_learner);
-            rows.0.insert(Subject::Member(it.id), Some(row));
+impl TableReader<'_> {
+    /// Reads the member's tables, and keeps the rows that differ from those of the view.
+    pub(super) fn read(&self) -> Result<UnmatchedRows, Error> {
+        let Self { member, view, .. } = *self;
+        // After this read, the member has applied every entry of the view.
+        let revision = member.linearize()?.revision;
+
+        let rows = subjects(view).map(|subject| (subject, None)).collect();
+        let mut rows = UnmatchedRows { rows, hidden: Vec::new() };
+        for part in StatePart::ALL {
+            match part {
+                // See `keys`.
+                StatePart::Keys => {}
+                StatePart::Revision => rows.add(Subject::Revision, revision),
+                StatePart::Leases => {
+                    let leases = member.call(member.client.lease_list())?.leases;
+                    rows.add_present(leases.iter().map(|lease| Subject::Lease(lease.id)));
+                }
+                // A list of the alarms would be a log entry.
+                StatePart::Alarms => {
+                    let errors = member.status()?.errors;
+                    let alarms = errors.iter().filter_map(|error| parse_alarm(error));
+                    rows.add(Subject::Alarms, alarms_row(alarms));
+                }
+                StatePart::Voters => self.read_members(&mut rows)?,
+                StatePart::Auth => self.read_auth(&mut rows)?,
+                StatePart::V2 => self.read_v2_index(&mut rows),
+            }
         }
-        compared.members = members.len();
 
-        let leases = member.call(member.client.lease_list())?.leases;
-        rows.add_present(leases.iter().map(|lease| Subject::Lease(lease.id)));
-        compared.leases = leases.len();
-
-        // A cluster that has never had a user or role gets no log entry from the trial.
-        if view.auth().revision() > Auth::default().revision() {
-            rows.read_auth(member, compared)?;
-        }
         rows.drop_matches(view);
         Ok(rows)
     }
 
+    fn read_members(&self, rows: &mut UnmatchedRows) -> Result<(), Error> {
+        for it in self.member.call(self.member.client.member_list(false))?.members {
+            let row = member_row(&it.name, &it.peer_ur_ls, &it.client_ur_ls, it.is_learner);
+            rows.add(Subject::Member(it.id), row);
+        }
+        Ok(())
+    }
+
+    fn read_auth(&self, rows: &mut UnmatchedRows) -> Result<(), Error> {
+        // A cluster that has never had a user or role gets no log entry from the trial.
+        let is_used = self.view.auth().revision() > Auth::default().revision();
+        if is_used {
+            self.read_users_and_roles(rows)?;
+        }
+
+        if is_used && self.view.membership().version() >= Some(AUTH_STATUS_SINCE) {
+            let status = self.member.call(self.member.client.auth(pb::AuthStatusRequest {}))?;
+            rows.add(Subject::AuthRevision, status.auth_revision);
+            rows.add(Subject::AuthEnabled, status.enabled);
+            return Ok(());
+        }
+
+        if is_used {
+            rows.hidden.push("whether authentication is enabled");
+        }
+        let metrics = ScrapedMetrics::read(&self.trial.fetch(self.member, "/metrics"));
+        match metrics.value("etcd_debugging_auth_revision") {
+            Some(revision) => rows.add(Subject::AuthRevision, revision as u64),
+            None => rows.hidden.push("the auth revision"),
+        }
+        Ok(())
+    }
+
+    fn read_users_and_roles(&self, rows: &mut UnmatchedRows) -> Result<(), Error> {
+        let Self { member, round, .. } = *self;
+        let client = &member.client;
+        let users = member.call(client.auth(pb::AuthUserListRequest {}))?.users;
+        let roles = member.call(client.auth(pb::AuthRoleListRequest {}))?.roles;
+        rows.add_present(users.iter().cloned().map(Subject::User));
+        rows.add_present(roles.iter().cloned().map(Subject::Role));
+
+        for name in turn(&users, round) {
+            let request = client.auth(pb::AuthUserGetRequest { name: name.clone() });
+            let found = member.call(unless(EtcdError::UserNotFound, request))?;
+            let row = found.map(|user| roles_row(&user.roles));
+            rows.rows.insert(Subject::RolesOfUser(name.clone()), row);
+        }
+
+        // etcd reports a fixed permission for the root role, instead of the stored ones.
+        for name in turn(&roles, round).filter(|name| *name != "root") {
+            let request = client.auth(pb::AuthRoleGetRequest { role: name.clone() });
+            let found = member.call(unless(EtcdError::RoleNotFound, request))?;
+            let row = found.map(|role| permissions_row(&role.perm));
+            rows.rows.insert(Subject::PermissionsOfRole(name.clone()), row);
+        }
+        Ok(())
+    }
+
+    /// Reads the index, which counts the v2 store's changes. Only that of a used store must agree.
+    fn read_v2_index(&self, rows: &mut UnmatchedRows) {
+        if !self.view.v2().is_used() {
+            return;
+        }
+
+        let page = self.trial.fetch(self.member, "/v2/keys/_quoin_trial");
+        let error: serde_json::Value = serde_json::from_str(&page).unwrap_or_default();
+        match error["index"].as_u64().filter(|_| error["errorCode"] == V2_KEY_NOT_FOUND) {
+            Some(index) => rows.add(Subject::V2Index, index),
+            None => rows.hidden.push("the v2 index"),
+        }
+    }
+}
+
+impl UnmatchedRows {
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.rows.is_empty()
     }
 
     /// Drops the rows that match `view`. Call this after each entry.
     pub(super) fn drop_matches(&mut self, view: &View) {
-        self.0.retain(|subject, etcd| row(view, subject) != *etcd);
+        self.rows.retain(|subject, etcd| row(view, subject) != *etcd);
     }
 
+    /// Returns whether quoin's members would serve with these differences between them. They
+    /// tolerate leases without keys, and a lease with keys shows in the keys.
+    pub(super) fn is_tolerated(&self) -> bool {
+        self.rows.keys().all(|subject| matches!(subject, Subject::Lease(_)))
+    }
+
+    /// Describes the rows, with the leases last.
     pub(super) fn differences(&self, view: &View) -> Vec<Difference> {
         let describe = |(subject, etcd): (&Subject, &Option<String>)| {
             let (kind, name) = match subject {
@@ -81,43 +192,26 @@ impl UnmatchedRows {
                 Subject::User(name) | Subject::RolesOfUser(name) => ("user", quote(name)),
                 Subject::Role(name) | Subject::PermissionsOfRole(name) => ("role", quote(name)),
                 Subject::Member(id) => ("member", format!("{id:x}")),
+                Subject::Revision => ("store", "revision".to_owned()),
+                Subject::Alarms => ("store", "alarms".to_owned()),
+                Subject::AuthRevision => ("auth", "revision".to_owned()),
+                Subject::AuthEnabled => ("auth", "enabled".to_owned()),
+                Subject::V2Index => ("v2", "index".to_owned()),
             };
             let or_absent = |row: Option<String>| row.unwrap_or_else(|| "absent".to_owned());
             let etcd = or_absent(etcd.clone());
             let quoin = or_absent(row(view, subject));
             Difference { kind, name, revision: view.revision(), etcd, quoin }
         };
-        self.0.iter().take(DIFFERENCES_MAX).map(describe).collect()
+        self.rows.iter().take(DIFFERENCES_MAX).map(describe).collect()
     }
 
-    fn read_auth(&mut self, member: &RemoteMember, compared: &mut Compared) -> Result<(), Error> {
-        let client = &member.client;
-        let users = member.call(client.auth(pb::AuthUserListRequest {}))?.users;
-        let roles = member.call(client.auth(pb::AuthRoleListRequest {}))?.roles;
-        self.add_present(users.iter().cloned().map(Subject::User));
-        self.add_present(roles.iter().cloned().map(Subject::Role));
-        compared.users = users.len();
-        compared.roles = roles.len();
-
-        for name in turn(&users, compared.rounds) {
-            let request = client.auth(pb::AuthUserGetRequest { name: name.clone() });
-            let found = member.call(unless(EtcdError::UserNotFound, request))?;
-            let row = found.map(|user| roles_row(&user.roles));
-            self.0.insert(Subject::RolesOfUser(name.clone()), row);
-        }
-
-        // etcd reports a fixed permission for the root role, instead of the stored ones.
-        for name in turn(&roles, compared.rounds).filter(|name| *name != "root") {
-            let request = client.auth(pb::AuthRoleGetRequest { role: name.clone() });
-            let found = member.call(unless(EtcdError::RoleNotFound, request))?;
-            let row = found.map(|role| permissions_row(&role.perm));
-            self.0.insert(Subject::PermissionsOfRole(name.clone()), row);
-        }
-        Ok(())
+    fn add(&mut self, subject: Subject, row: impl Display) {
+        self.rows.insert(subject, Some(row.to_string()));
     }
 
     fn add_present(&mut self, subjects: impl Iterator<Item = Subject>) {
-        self.0.extend(subjects.map(|subject| (subject, Some(PRESENT.to_owned()))));
+        subjects.for_each(|subject| self.add(subject, PRESENT));
     }
 }
 
@@ -160,6 +254,11 @@ fn row(view: &View, subject: &Subject) -> Option<String> {
         Subject::PermissionsOfRole(name) => {
             role(name).map(|it| permissions_row(&it.key_permission))
         }
+        Subject::Revision => Some(view.revision().to_string()),
+        Subject::Alarms => Some(alarms_row(view.alarms(pb::AlarmType::None).into_iter())),
+        Subject::AuthRevision => Some(view.auth().revision().to_string()),
+        Subject::AuthEnabled => Some(view.auth().is_enabled().to_string()),
+        Subject::V2Index => Some(view.v2().index().to_string()),
         Subject::Member(id) => {
             // The log does not show whether etcd has accepted a second learner, until that starts.
             let membership = view.membership();
@@ -168,6 +267,21 @@ fn row(view: &View, subject: &Subject) -> Option<String> {
             Some(member_row(&it.name, &it.peer_urls, &it.client_urls, it.is_learner))
         }
     }
+}
+
+/// Parses an error of a status, such as `memberID:7 alarm:NOSPACE`. etcd omits member 0.
+fn parse_alarm(error: &str) -> Option<pb::AlarmMember> {
+    let field = |name: &str| error.split_once(name)?.1.split_whitespace().next();
+    let alarm = pb::AlarmType::from_str_name(field("alarm:")?)?.into();
+    let member_id = field("memberID:").map_or(Ok(0), str::parse).ok()?;
+    Some(pb::AlarmMember { member_id, alarm })
+}
+
+fn alarms_row(alarms: impl Iterator<Item = pb::AlarmMember>) -> String {
+    let describe =
+        |it: pb::AlarmMember| format!("{} of {:x}", it.alarm().as_str_name(), it.member_id);
+    let described: BTreeSet<String> = alarms.map(describe).collect();
+    format!("[{}]", Vec::from_iter(described).join(", "))
 }
 
 fn roles_row(roles: &[String]) -> String {

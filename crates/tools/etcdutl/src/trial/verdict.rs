@@ -1,17 +1,22 @@
 //! The results of a trial. Their serialized form is the command's JSON output.
 
+use std::collections::BTreeSet;
+
+use quoin_store::View;
 use serde::Serialize;
 
 use super::preflight::Preflight;
+use super::tables::DETAILS_PER_ROUND;
 
 /// Later gaps are only counted, so that a trial of weeks needs bounded memory.
 const GAPS_LISTED_MAX: usize = 100;
 
 /// The limits of every trial, whatever its result.
-pub(super) const NOT_PROVEN: [&str; 4] = [
+const NOT_PROVEN: [&str; 5] = [
     "quoin took no part in Raft and served no client, so replication, failover, lease expiry and \
      latency were not tested",
     "responses, passwords and v2 keys were not compared",
+    "the clients' certificates were not checked; quoin rejects RSA keys below 2,048 bits",
     "requests that this cluster did not receive were not tested",
     "the other members' flags, certificates and disks were not checked; run a trial on each host",
 ];
@@ -32,6 +37,9 @@ pub(crate) struct Verdict {
     pub(super) gap_count: u64,
     #[serde(skip)]
     pub(super) is_gap_open: bool,
+    /// The parts of the state that a member's API did not show in the last round.
+    #[serde(skip)]
+    pub(super) hidden: BTreeSet<&'static str>,
     pub(crate) preflight: Preflight,
     pub(super) needs: Option<Needs>,
 }
@@ -76,7 +84,8 @@ pub(super) struct Compared {
 /// One thing on which quoin and etcd disagree.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Difference {
-    /// `event`, `key`, `lease`, `user`, `role`, `member`, `entry` or `snapshot`.
+    /// `event`, `key`, `lease`, `user`, `role`, `member`, `auth`, `store`, `v2`, `entry` or
+    /// `snapshot`.
     pub(super) kind: &'static str,
     /// The key, name or ID, in printable form.
     pub(super) name: String,
@@ -108,6 +117,18 @@ pub(super) struct Needs {
     pub(super) memory_bytes: Option<u64>,
 }
 
+impl Compared {
+    /// Counts a round whose tables have matched those of `view`.
+    pub(super) fn add_round(&mut self, view: &View) {
+        let membership = view.membership();
+        self.rounds += 1;
+        self.leases = view.leases().count();
+        self.users = view.auth().users().count();
+        self.roles = view.auth().roles().count();
+        self.members = membership.members().count() + membership.deferred_learners().len();
+    }
+}
+
 impl Verdict {
     pub(crate) fn outcome(&self) -> Outcome {
         if !self.differences.is_empty() || self.preflight.has_error() {
@@ -119,6 +140,24 @@ impl Verdict {
         }
     }
 
+    /// Returns what this trial has left out, and then the limits of every trial.
+    pub(super) fn not_proven(&self) -> Vec<String> {
+        let hidden = self.hidden.iter();
+        let mut lines: Vec<String> =
+            hidden.map(|part| format!("not every member's API shows {part}")).collect();
+
+        let Compared { users, roles, rounds, .. } = self.compared;
+        let detailed = DETAILS_PER_ROUND.saturating_mul(rounds as usize);
+        if users.max(roles) > detailed {
+            lines.push(format!(
+                "only {detailed} users and roles each were compared beyond their names"
+            ));
+        }
+
+        lines.extend(NOT_PROVEN.map(str::to_owned));
+        lines
+    }
+
     /// Returns the verdict as one line of JSON.
     pub(crate) fn json(&self) -> String {
         #[derive(Serialize)]
@@ -126,10 +165,11 @@ impl Verdict {
             result: Outcome,
             #[serde(flatten)]
             verdict: &'a Verdict,
-            not_proven: [&'static str; 4],
+            not_proven: Vec<String>,
         }
 
-        let complete = Complete { result: self.outcome(), verdict: self, not_proven: NOT_PROVEN };
+        let not_proven = self.not_proven();
+        let complete = Complete { result: self.outcome(), verdict: self, not_proven };
         serde_json::to_string(&complete).expect("every map has text keys") + "\n"
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use quoin_cli::plural::counted;
 use quoin_gocompat::{GoDuration, escape_controls, size};
 
-use super::verdict::{Difference, Gap, NOT_PROVEN, Needs, Outcome, Verdict};
+use super::verdict::{Difference, Gap, Needs, Outcome, Verdict};
 
 impl Verdict {
     /// Returns the report, whose last line is the outcome.
@@ -29,7 +29,7 @@ impl Verdict {
             ("Gaps", gaps),
             ("Preflight", self.preflight.lines()),
             ("In quoin, this data needs", self.needs.map(needs).unwrap_or_default()),
-            ("Not proven", NOT_PROVEN.map(str::to_owned).into()),
+            ("Not proven", self.not_proven()),
         ];
         let mut text = String::new();
         for (title, lines) in sections.iter().filter(|(_, lines)| !lines.is_empty()) {
@@ -105,10 +105,18 @@ fn needs(needs: Needs) -> Vec<String> {
 fn outcome(verdict: &Verdict) -> String {
     let error = verdict.error.as_deref().unwrap_or_default();
     match verdict.outcome() {
-        Outcome::Passed if verdict.gap_count > 0 => {
-            "PASSED: no difference was found, but the gaps were not compared".to_owned()
+        Outcome::Passed => {
+            let mut omitted = verdict.preflight.uncompared_members();
+            omitted.extend((verdict.gap_count > 0).then_some("the gaps"));
+            let passed = "PASSED: no difference was found";
+            match omitted[..] {
+                [] => passed.to_owned(),
+                [member] if verdict.gap_count == 0 => {
+                    format!("{passed}, but {member} was not compared")
+                }
+                _ => format!("{passed}, but {} were not compared", omitted.join(" and ")),
+            }
         }
-        Outcome::Passed => "PASSED: no difference was found".to_owned(),
         Outcome::Failed if !verdict.differences.is_empty() => {
             "FAILED: quoin and etcd differ; do not migrate this cluster".to_owned()
         }

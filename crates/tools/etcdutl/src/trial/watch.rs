@@ -16,7 +16,7 @@ use tokio::sync::mpsc::Sender;
 use tokio::time::{sleep, timeout};
 
 use super::keys::ALL_KEYS;
-use super::record::{KeyRecord, RevisionEvents};
+use super::record::{KeyRecord, RevisionEvents, Skip};
 
 /// The revisions that the watch may be behind etcd.
 const BACKLOG_REVISIONS_MAX: i64 = 5_000;
@@ -72,7 +72,7 @@ pub(super) async fn watch(client: Client, start: StoreSize, sender: Sender<Revis
                 received.store(now.revision, Relaxed);
                 backlog = Backlog::after(now);
                 // This can wait for long, so check the backlog again afterward.
-                sender.send(RevisionEvents::skipped(now.revision)).await.ok();
+                sender.send(RevisionEvents::skipped(now.revision, Skip::Backlog)).await.ok();
                 continue;
             }
             // The checks go first, so that a trial that wakes up reads no further.
@@ -138,11 +138,12 @@ fn revisions_of(response: WatchResponse) -> Vec<RevisionEvents> {
         .map(|events| RevisionEvents {
             revision: revision_of(&events[0]),
             records: events.iter().filter_map(record_of).collect(),
+            skip: None,
         })
         .collect();
 
     if response.compact_revision > 0 {
-        revisions.push(RevisionEvents::skipped(response.compact_revision));
+        revisions.push(RevisionEvents::skipped(response.compact_revision, Skip::Compacted));
     }
     revisions
 }
