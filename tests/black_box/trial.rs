@@ -1,6 +1,7 @@
 //! Tests `etcdutl trial` next to real etcd members.
 
 mod bugs;
+mod prediction;
 mod preflight;
 mod safety;
 mod workload;
@@ -32,7 +33,9 @@ impl RunningTrial {
 
     /// Stops the trial, and returns its exit code and verdict.
     fn stop(mut self) -> (i32, Value) {
-        self.0.signal(Signal::INT);
+        if self.0.try_exit().is_none() {
+            self.0.signal(Signal::INT);
+        }
         self.verdict()
     }
 

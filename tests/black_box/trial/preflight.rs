@@ -5,8 +5,8 @@ use quoin_api::etcdserverpb::request_op::Request;
 use quoin_tests::blocking::{get_request, put_request, txn_of};
 use quoin_tests::cluster::Cluster;
 use quoin_tests::ctl::Etcdctl;
-use quoin_tests::programs;
 use quoin_tests::server::Server;
+use quoin_tests::{http, programs};
 use serde_json::json;
 
 use super::{RunningTrial, command, pid_flag};
@@ -79,4 +79,53 @@ fn reports_members_that_have_never_started() {
     assert_eq!((code, &verdict["differences"]), (1, &json!([])), "{verdict}");
     assert_eq!(verdict["compared"]["members"], 5);
     assert!(verdict["preflight"].to_string().contains("has never started"), "{verdict}");
+}
+
+/// None of these says anything about the migration.
+#[test]
+fn names_the_remedy_if_it_cannot_start() {
+    let etcd = programs::reference_etcd();
+    let mut cluster = Cluster::start_with(&etcd, 1, "trial-remedy", &[("bcrypt-cost", "4")]);
+    cluster.grow(&etcd, "m2", &[], &["--learner"]);
+    let dir = cluster.dir().to_owned();
+    let expect = |flags: &[&str], remedy: &str| {
+        let launch = command(&dir, flags).args(&["-w", "json"]);
+        let (code, verdict) = RunningTrial(Server::spawn(&launch)).verdict();
+        assert!(code == 2 && verdict["error"].to_string().contains(remedy), "{verdict}");
+    };
+    expect(&["--config-file=m2.yaml"], "run the trial on a voter");
+
+    let member = &cluster.members[0];
+    let unmounted = member.with(&[("data-dir", "/no/such/volume")]);
+    let url = member.client_url.replace("http:", "https:");
+    let files = "{cert-file: /no/such.pem, key-file: /no/such.key}";
+    let secure = member.with(&[("listen-client-urls", &url), ("client-transport-security", files)]);
+    std::fs::write(dir.join("unmounted.yaml"), unmounted.yaml()).unwrap();
+    std::fs::write(dir.join("secure.yaml"), secure.yaml()).unwrap();
+    for file in ["unmounted.yaml", "secure.yaml", "missing.yaml"] {
+        expect(&["--config-file", file], "in a container with the same mounts");
+    }
+
+    member.ctl().ok(&["user", "add", "alice:secret"]);
+    member.ctl().enable_auth("secret");
+    std::fs::write(dir.join("password"), "secret").unwrap();
+    expect(&["--config-file=m1.yaml"], "pass --user");
+    expect(&["--config-file=m1.yaml", "--user=alice", "--password-file=password"], "the root role");
+}
+
+#[test]
+fn the_last_line_names_a_member_that_was_not_compared() {
+    let mut cluster = Cluster::start(&programs::reference_etcd(), 3, "trial-down");
+    // An alarm is part of the state, and all members have this one.
+    let alarm = r#"{"action":"ACTIVATE","memberID":"7","alarm":"NOSPACE"}"#;
+    let url = &cluster.members[0].client_url;
+    let request = http::Request::new("POST", "/v3/maintenance/alarm").header("Host", "etcd");
+    http::Connection::new(url).send(&request.body("application/json", alarm)).unwrap();
+    assert!(cluster.ctl(0).ok(&["alarm", "list"]).contains("NOSPACE"));
+    cluster.stop(2);
+
+    let pid = pid_flag(&mut cluster);
+    let mut trial = Server::spawn(&command(cluster.dir(), &[&pid, "--duration=1ms"]));
+    trial.expect_log("PASSED: no difference was found, but m3 was not compared");
+    assert!(trial.log_text().contains("m2 agrees with this member"), "{}", trial.log_text());
 }

@@ -91,6 +91,36 @@ fn logs_in_again_after_etcd_3_4_has_invalidated_the_token() {
     assert_eq!(verdict["compared"]["revisions"], 1, "{verdict}");
 }
 
+/// Each value is a page of its own, and a trial that is over reads only 20 pages at full speed.
+#[test]
+fn passes_only_after_it_has_compared_every_key() {
+    let mut cluster = Cluster::start(&programs::reference_etcd(), 1, "trial-pass");
+    let client = cluster.members[0].client();
+    for key in 0..36 {
+        client.put(&format!("large/{key}"), &vec![7; 600_000]).unwrap();
+    }
+
+    let (code, verdict) = RunningTrial::beside(&mut cluster).stop();
+    let error = verdict["error"].to_string();
+    assert!(code == 2 && error.contains("of 36 keys were compared"), "{verdict}");
+
+    let pid = pid_flag(&mut cluster);
+    let short = command(cluster.dir(), &[&pid, "--duration=1ms", "-w", "json"]);
+    let (code, verdict) = RunningTrial(Server::spawn(&short)).verdict();
+    assert_eq!((code, &verdict["compared"]["key_passes"]), (0, &1.into()), "{verdict}");
+}
+
+#[test]
+fn survives_a_hangup_if_its_verdict_goes_to_a_file() {
+    let mut cluster = Cluster::start(&programs::reference_etcd(), 1, "trial-hangup");
+    let mut trial = RunningTrial::beside(&mut cluster);
+
+    trial.0.signal(Signal::HUP);
+    let revision = cluster.members[0].client().put("a", b"1").unwrap();
+    trial.0.expect_log(&format!("at revision {revision};"));
+    assert_eq!(trial.stop().0, 0);
+}
+
 #[test]
 fn names_an_unreadable_snap_file() {
     let mut cluster = Cluster::start(&programs::reference_etcd(), 1, "trial-unreadable");
