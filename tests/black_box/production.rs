@@ -250,18 +250,44 @@ fn a_witness_lets_one_of_two_members_continue() {
 }
 
 #[test]
-fn a_cluster_of_debian_migrates_and_returns() {
+fn a_cluster_from_a_tarball_migrates_and_returns() {
     let migrate = "moving.md#From etcd";
+    let export = "moving.md#Export all members together";
     let mut shell = Workstation::new();
-    shell.run("start_debian_cluster; etcdctl put first x", "OK");
+    let etcd = programs::etcd_3_5();
+    shell.run(&format!("start_tarball_cluster {}; etcdctl put first x", etcd.display()), "OK");
 
     shell.follow(&[migrate]);
     shell.run("count_quoin_members; etcdctl put second x", "3\nOK");
     shell.follow(&["moving.md#Swap the binary"]);
     shell.run("count_quoin_members; etcdctl put third x", "0\nOK");
 
-    shell.follow(&[migrate, "moving.md#The held version"]);
-    shell.follow(&["moving.md#Export all members together"]);
+    shell.follow(&[migrate]);
+    shell.run("etcdctl put fourth x; kill_members", "OK");
+    shell.follow(&[export]);
+    shell.expect_keys("first fourth second third");
+
+    shell.follow(&[migrate, "moving.md#The held version", export]);
     shell.run("count_quoin_members", "0");
+    shell.expect_keys("first fourth second third");
+}
+
+#[test]
+fn a_cluster_of_debian_migrates_and_returns() {
+    let migrate = "moving.md#Install quoin's packages";
+    let mut shell = Workstation::new();
+    shell.run("start_debian_cluster; etcdctl put first x", "OK");
+
+    shell.follow(&[migrate]);
+    shell.run("count_quoin_members; etcdctl put second x", "3\nOK");
+    shell.follow(&["moving.md#Return to Debian's packages"]);
+    shell.run("count_quoin_members; etcdctl put third x", "0\nOK");
+
+    shell.follow(&[migrate, "moving.md#The held version"]);
+    shell.run("on m1 m2 m3 <<< 'systemctl stop etcd'", "");
+    let export = "cd /var/lib/etcd/default
+        etcdutl export --data-dir=. --output-dir=exported --target-version=3.4 &> /dev/null &&
+        mv member quoin && mv exported/member . && apt install --allow-downgrades etcd-server";
+    shell.run(&format!("on m1 m2 m3 <<< '{export}'; count_quoin_members"), "0");
     shell.expect_keys("first second third");
 }

@@ -1,9 +1,9 @@
 # shellcheck shell=bash
 # Stands in for ssh, scp, systemd and apt, so that a page can operate several hosts.
 #
-# A host is a directory. A command on it runs in a mount namespace with the host's own /etc and
-# /var/lib, and a shared /mnt. The hosts share the network. Without root, the user etcd is root in a
-# user namespace. The timeout of a step bounds every wait.
+# A host is a directory. A command on it runs in a mount namespace with the host's own /etc,
+# /var/lib and /usr/local/bin, and a shared /mnt. The hosts share the network. Without root, the
+# user etcd is root in a user namespace. The timeout of a step bounds every wait.
 
 export PROGRAMS=$PWD/target/release HOSTS=$PWD/hosts USER_ID=0
 export PATH=$PROGRAMS:$PATH:/usr/sbin
@@ -16,7 +16,7 @@ fi
 
 make_host() {
     local root=$HOSTS/$1
-    mkdir -p "$root"/{etc/default,lib/bin,home}
+    mkdir -p "$root"/{etc/default,lib/bin,local,home}
     install -d -m 700 "$root/lib/etcd"
     ((USER_ID == 0)) || chown $USER_ID:$USER_ID "$root/lib/etcd"
     echo "etcd:x:$USER_ID:$USER_ID::/var/lib/etcd:" > "$root/etc/passwd"
@@ -46,6 +46,7 @@ enter() {
         mount --bind "$PROGRAMS/$program" "$root/lib/bin/$program" || return
     done
     cd "$root/home" && mount --rbind "$root/lib" /var/lib && mount --bind "$root/etc" /etc &&
+        mount --bind "$root/local" /usr/local/bin &&
         mount --bind "$HOSTS/shared" /mnt && PATH=/var/lib/bin:$PATH THIS_HOST=$1 exec bash -c "${*:2}"
 }
 
@@ -102,6 +103,7 @@ start_service() {
     is_running && return
     local program=etcd
     [[ -e /var/lib/runs-debian ]] && program=debian-etcd
+    [[ -e /usr/local/bin/etcd ]] && program=/usr/local/bin/etcd
     : > /var/lib/log
     (
         set -a

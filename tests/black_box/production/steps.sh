@@ -167,6 +167,24 @@ start_debian_cluster() {
         --cert prod/client/client.crt --key prod/client/client.key https://127.0.0.1:2379/version
 }
 
+# Starts the etcd $1 as a user's own unit would, with quoin's tarball unpacked on each host.
+start_tarball_cluster() {
+    local host
+    for host in "$HOSTS"/m[123]; do
+        install "$1" "$host/local/etcd"
+        mkdir "$host/home/quoin-v1-linux-amd64"
+        ln -s /var/lib/bin/{etcd,etcdutl} "$host/home/quoin-v1-linux-amd64"
+        echo ETCD_DATA_DIR=/var/lib/etcd > "$host/etc/default/etcd"
+    done
+    start_plain_cluster
+    await_line '"etcdcluster":"3.5' curl -s http://127.0.0.1:2379/version
+}
+
+kill_members() {
+    # shellcheck disable=SC2016 # The hosts expand the commands.
+    on m1 m2 m3 <<< 'kill -KILL $(< /var/lib/pid)'
+}
+
 count_quoin_members() {
     etcdctl status | grep -c '^m[0-9] .* quoin '
 }
