@@ -10,7 +10,7 @@
 //! - The last free bytes are the WAL's.
 //! - Optional files never make the member lack space, except by finding a limit that `statvfs`
 //!   hides.
-//! - Polling alone ends a lack of space once there is enough.
+//! - Polling alone clears a lack of space once there is enough.
 
 use std::io;
 use std::path::{Path, PathBuf};
