@@ -260,7 +260,7 @@ impl EtcdSite {
         failures
     }
 
-    /// Starts a trial, and waits until it compares or has given up.
+    /// Starts a trial, and waits until it compares or has exited.
     fn start_trial(&mut self, position: usize) -> RunningTrial {
         let pid = format!("--pid={}", self.cluster.server(position).pid().as_raw_nonzero());
         let mut launch = command(self.cluster.dir(), &[&pid, "--duration=0", "-w", "json"]);

@@ -81,7 +81,7 @@ fn reports_members_that_have_never_started() {
     assert!(verdict["preflight"].to_string().contains("has never started"), "{verdict}");
 }
 
-/// None of these says anything about the migration.
+/// None of these predicts the migration.
 #[test]
 fn names_the_remedy_if_it_cannot_start() {
     let etcd = programs::reference_etcd();

@@ -298,7 +298,7 @@ fn is_response_to(query: &[u8], response: &[u8]) -> bool {
     {
         return false;
     }
-    // A server may omit the question from an error that says nothing about the name.
+    // A server may omit the question from an error that does not concern the name.
     if !has_question {
         let code = header[FLAGS_OFFSET + 1] & CODE_MASK;
         return code != RCODE::NoError as u8 && code != RCODE::NameError as u8;

@@ -13,7 +13,7 @@ pub(super) const GENERATED: &str = "/dev/null/generated";
 /// A warning that every member with the default token type logs.
 const DEFAULT_TOKEN_WARNING: &str = "simple token is not cryptographically signed";
 
-/// The question that a check answers. It determines which problems are errors.
+/// The purpose of a check. It determines which problems are errors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CheckPurpose {
     /// Whether the configuration has mistakes.

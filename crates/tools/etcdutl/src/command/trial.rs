@@ -183,7 +183,7 @@ fn try_member(
     Ok(())
 }
 
-/// Checks the member's configuration, and finds its files. A file that the trial cannot read says
+/// Checks the member's configuration, and finds its files. A file that the trial cannot read proves
 /// nothing about the migration, so it is an error of the trial and no finding.
 fn read_configuration(
     invocation: &UtlInvocation,
