@@ -19,7 +19,7 @@ use crate::cluster::ClusterMetadata;
 use crate::history_id::HistoryChange;
 use crate::kv::{KvError, PendingOp, RecordSource, WriteTxn, run_txn};
 use crate::lease::LeaseChange;
-use crate::membership::{ClusterVersion, Downgrade, MembershipChange, WitnessChange};
+use crate::membership::{ClusterVersion, Downgrade, MembershipChange};
 use crate::pending::{ApplyOutput, PendingReply, SimpleResult};
 use crate::request::{
     EntryRequest, Envelope, is_supported_by, may_read_values, read, read_cluster_request,
@@ -183,16 +183,6 @@ impl Store {
             return None;
         };
         request.ver.parse().ok()
-    }
-
-    /// Returns the change of the witness that a `ConfChange` entry requests, if any.
-    #[must_use]
-    pub fn witness_change_in(entry: &Bytes) -> Option<WitnessChange> {
-        let change = ConfChange::decode(entry.clone()).ok()?;
-        let Ok(MembershipChange::Witness(change)) = MembershipChange::read(&change) else {
-            return None;
-        };
-        Some(change)
     }
 
     /// Returns whether [`Self::apply`] can interpret the entry. Any other entry must be kept out of

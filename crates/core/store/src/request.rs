@@ -72,11 +72,10 @@ fn read_any(entry: &Bytes) -> Result<Envelope, EntryDecodeError> {
         Ok(envelope) => read_envelope(envelope),
         Err(error) => match bare_v2_request(entry) {
             Some(request) => read_v2(request),
-            // etcd before 3.7 logs names that are not UTF-8. No user or role here has such a name.
-            None if fast_decode::looks_up_name(entry) => {
-                Ok(Envelope { id: 0, user: RequestUser::default(), request: EntryRequest::Nothing })
-            }
-            None => Err(EntryDecodeError::Undecodable(error.to_string())),
+            None => match InternalRaftRequest::decode(&*fast_decode::with_valid_strings(entry)) {
+                Ok(envelope) => read_envelope(envelope),
+                Err(_) => Err(EntryDecodeError::Undecodable(error.to_string())),
+            },
         },
     }
 }
@@ -117,7 +116,7 @@ pub(crate) fn is_supported_by(entry: &Bytes, version: ClusterVersion) -> bool {
             // etcd crashes on an unknown request field, and again on every restart.
             return false;
         }
-    } else if since(7) {
+    } else if since(7) && bare_v2_request(entry).is_some() {
         // etcd 3.7 cannot decode bare v2 requests and crashes on such an entry.
         return false;
     }

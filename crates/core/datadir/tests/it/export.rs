@@ -3,12 +3,9 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use prost::Message as _;
-use quoin_api::etcdserverpb::{InternalRaftRequest, Request};
 use quoin_datadir::export::{ExportDirError, Exported, export};
 use quoin_datadir::{DataDir, RecoverError};
-use quoin_raft::{Entry, EntryKind, HardState, Index, NodeId};
+use quoin_raft::{Entry, HardState, Index, NodeId};
 use quoin_store::{Checkpoint, Store};
 use quoin_vfs::FileSystem;
 
@@ -47,74 +44,38 @@ fn log_tail(fs: &Arc<dyn FileSystem>) -> Vec<Entry> {
     replay.entries.load(fs.as_ref()).unwrap()
 }
 
-/// Appends an entry with `data` to `entries`.
-fn push(entries: &mut Vec<Entry>, data: impl Into<Bytes>) {
-    let index = Index(entries.len() as u64 + 1);
-    entries.push(Entry { kind: EntryKind::Normal, term: TERM, index, data: data.into() });
-}
-
-fn v2_write() -> Vec<u8> {
-    let request = Request { method: "PUT".into(), path: "/1/a".into(), ..Request::default() };
-    InternalRaftRequest { v2: Some(request), ..InternalRaftRequest::default() }.encode_to_vec()
-}
-
-/// Entry 3 sets the cluster version. Entries after the commit index may have been acknowledged.
+/// With two members, entries after the commit index may have been acknowledged and must be kept.
 #[test]
-fn exported_state_is_the_checkpoint_and_the_log_has_all_later_entries() {
-    for (checkpoint, index) in [(0, 3), (10, 10)] {
+fn exported_state_is_at_commit_index() {
+    for checkpoint in [0, 10] {
         let (fs, entries) = (fs(), entries(Some("3.7.0"), 20));
         write_log(&fs, &entries, 18);
         if checkpoint > 0 {
             write_checkpoint(fs.as_ref(), &mut store_at(&entries, checkpoint));
         }
         let exported = export_at(&fs, None).unwrap();
-        assert_eq!((exported.index, exported.term), (index, TERM.0));
-        assert_eq!(log_tail(&fs), entries[index as usize..]);
-
+        assert_eq!((exported.index, exported.term, exported.entries), (18, TERM.0, 5));
+        assert_eq!(log_tail(&fs), entries[18..]);
+        let expected = store_at(&entries, 18);
         let recovered = start(&fs).unwrap();
-        assert_eq!(recovered.imported.map(|imported| imported.index), Some(index));
-        check_same(&recovered.node.store().view(), &store_at(&entries, index).view());
+        assert_eq!(recovered.imported.map(|imported| imported.index), Some(18));
+        check_same(&recovered.node.store().view(), &expected.view());
         assert_eq!(recovered.node.raft().conf().voters, [NodeId(1), NodeId(2)]);
         assert!(fs.list(&dir().snap()).unwrap().is_empty(), "the source directory is not modified");
     }
 }
 
-#[test]
-fn an_entry_that_quoin_cannot_apply_is_left_to_an_etcd_that_supports_the_rest() {
-    for (version, target, index) in [
-        ("3.7.0", None, Err(6)),
-        ("3.5.0", None, Ok(3)),
-        ("3.5.0", Some("3.6.0"), Err(6)),
-        // etcd would not reset the v2 store at its first write.
-        ("3.7.0", Some("3.5.0"), Err(6)),
-    ] {
-        let (fs, mut entries) = (fs(), entries(Some(version), 1));
-        push(&mut entries, vec![0xff]);
-        push(&mut entries, v2_write());
-        write_log(&fs, &entries, 6);
-
-        let exported = export_at(&fs, target).map(|exported| exported.index);
-        let exported = exported.map_err(|error| match error {
-            ExportDirError::Handover { through, .. } => through.0,
-            other => panic!("{other}"),
-        });
-        assert_eq!(exported, index, "{version} to {target:?}");
-    }
-}
-
 /// All of a sole voter's entries are committed, regardless of its stored commit index.
 #[test]
-fn sole_voter_applies_an_unsupported_entry_after_its_commit_index() {
+fn sole_voter_exports_all_entries_as_committed() {
     let (fs, mut entries) = (fs(), entries(Some("3.7.0"), 20));
     entries.remove(1);
     for (index, entry) in (1..).zip(&mut entries) {
         entry.index = Index(index);
     }
-    push(&mut entries, v2_write());
     write_log(&fs, &entries, 3);
-
-    let exported = export_at(&fs, Some("3.7.0")).unwrap();
-    assert_eq!((exported.index, exported.entries, exported.is_v2_used), (23, 0, true));
+    let exported = export_at(&fs, None).unwrap();
+    assert_eq!((exported.index, exported.entries), (22, 0));
 }
 
 #[test]
@@ -125,14 +86,14 @@ fn export_lowers_cluster_version_for_older_etcd() {
     entries.push(raised);
     write_log(&unsettled, &entries, 18);
     let refused = export_at(&unsettled, Some("3.4.0")).unwrap_err();
-    assert!(matches!(refused, ExportDirError::UnsupportedEntry { index: Index(24) }), "{refused}");
+    assert!(matches!(refused, ExportDirError::UnsupportedEntries { entries: 1 }), "{refused}");
     // The remaining uncommitted entries are puts, which every etcd version supports.
     entries.pop();
     let fs = fs();
     write_log(&fs, &entries, 18);
     let exported = export_at(&fs, Some("3.4.0")).unwrap();
     assert_eq!(exported.version.unwrap().to_string(), "3.4.0");
-    assert_eq!((exported.entries, log_tail(&fs)), (20, entries[3..].to_vec()));
+    assert_eq!((exported.entries, log_tail(&fs)), (5, entries[18..].to_vec()));
     let recovered = start(&fs).unwrap();
     let version = recovered.node.store().membership().version();
     assert_eq!(version, exported.version);

@@ -1,11 +1,10 @@
 //! Fast path for decoding the most common entries: a header plus a put or a transaction.
 //!
 //! prost initializes every field of an `InternalRaftRequest`, which costs more than applying a put,
-//! so these entries are decoded by hand. Anything else, including nested transactions, falls back
-//! to prost.
+//! so these entries are decoded by hand. Anything else falls back to prost.
 //!
-//! Invariant: any entry that this module accepts decodes identically with prost. Otherwise members
-//! would diverge.
+//! Invariant: any entry that [`read`] accepts decodes identically with prost, within prost's limit of
+//! about 50 nested transactions. Otherwise members would diverge.
 
 use std::ops::Range;
 
@@ -28,6 +27,9 @@ const HEADER: u64 = tag(100, BYTES);
 /// Protobuf wire types.
 const NUMBER: u64 = 0;
 const BYTES: u64 = 2;
+
+/// The deepest nesting of transactions. etcd's default `--max-txn-ops` allows no more.
+const NESTING_MAX: usize = 128;
 
 /// Returns the protobuf tag of field number `field` with wire type `kind`.
 const fn tag(field: u64, kind: u64) -> u64 {
@@ -59,23 +61,33 @@ pub(super) fn read(entry: &Bytes) -> Option<Envelope> {
     };
     let request = match request? {
         (PUT, put) => EntryRequest::Put(read_put(entry, put)?),
-        (_, txn) => EntryRequest::Txn(read_txn(entry, txn)?),
+        (_, txn) => EntryRequest::Txn(read_txn(entry, txn, NESTING_MAX)?),
     };
     Some(Envelope { id, user, request })
 }
 
-/// Returns whether the entry holds an auth request that has no effect unless the user or role that
-/// it names exists.
-pub(super) fn looks_up_name(entry: &Bytes) -> bool {
-    /// The fields that log in, get, delete, grant and revoke.
-    const LOOKUPS: [u64; 9] = [1012, 1101, 1102, 1104, 1105, 1201, 1202, 1203, 1204];
+/// Returns a copy of the entry in which the strings of the header and of an auth request are UTF-8.
+/// etcd before 3.7 accepts any bytes there, and every member must apply such an entry.
+pub(super) fn with_valid_strings(entry: &Bytes) -> Vec<u8> {
+    const SUBSTITUTE: u8 = 0x1a;
 
-    let mut fields = FieldCursor::of(entry, 0..entry.len());
-    let mut tags = std::iter::from_fn(|| {
-        let tag = fields.number()?;
-        fields.bytes().map(|_| tag)
-    });
-    tags.any(|found| LOOKUPS.iter().any(|field| tag(*field, BYTES) == found))
+    let mut copy = entry.to_vec();
+    for (field, message) in FieldCursor::of(entry, 0..entry.len()).delimited() {
+        let has_strings_up_to = match field {
+            // `RoleGrantPermission` and `RoleRevokePermission` have keys after the name.
+            1203 | 1204 => 1,
+            100 | 1000..1300 => u64::MAX,
+            _ => continue,
+        };
+
+        for (field, string) in FieldCursor::of(entry, message).delimited() {
+            if field <= has_strings_up_to && str::from_utf8(&entry[string.clone()]).is_err() {
+                let invalid = copy[string].iter_mut().filter(|byte| !byte.is_ascii());
+                invalid.for_each(|byte| *byte = SUBSTITUTE);
+            }
+        }
+    }
+    copy
 }
 
 /// Decodes the `RequestHeader` at `range` into the request ID and the user. `None` makes the caller
@@ -125,8 +137,9 @@ fn read_put(entry: &Bytes, range: Range<usize>) -> Option<PutRequest> {
     Some(put)
 }
 
-/// Decodes the transaction at `range`. `None` makes the caller fall back to prost.
-fn read_txn(entry: &Bytes, range: Range<usize>) -> Option<TxnRequest> {
+/// Decodes the transaction at `range`, with up to `levels` more inside it. `None` makes the caller
+/// fall back to prost.
+fn read_txn(entry: &Bytes, range: Range<usize>, levels: usize) -> Option<TxnRequest> {
     const COMPARE: u64 = tag(1, BYTES);
     const SUCCESS: u64 = tag(2, BYTES);
     const FAILURE: u64 = tag(3, BYTES);
@@ -138,8 +151,8 @@ fn read_txn(entry: &Bytes, range: Range<usize>) -> Option<TxnRequest> {
         let part = fields.bytes()?;
         match tag {
             COMPARE => push(&mut txn.compare, read_compare(entry, part)?),
-            SUCCESS => push(&mut txn.success, read_operation(entry, part)?),
-            FAILURE => push(&mut txn.failure, read_operation(entry, part)?),
+            SUCCESS => push(&mut txn.success, read_operation(entry, part, levels)?),
+            FAILURE => push(&mut txn.failure, read_operation(entry, part, levels)?),
             _ => return None,
         }
     }
@@ -199,12 +212,12 @@ fn read_compare(entry: &Bytes, range: Range<usize>) -> Option<Compare> {
     Some(compare)
 }
 
-/// Decodes the transaction operation at `range`. `None`, as for a nested transaction, makes the
-/// caller fall back to prost.
-fn read_operation(entry: &Bytes, range: Range<usize>) -> Option<RequestOp> {
+/// Decodes the transaction operation at `range`. `None` makes the caller fall back to prost.
+fn read_operation(entry: &Bytes, range: Range<usize>, levels: usize) -> Option<RequestOp> {
     const RANGE: u64 = tag(1, BYTES);
     const PUT: u64 = tag(2, BYTES);
     const DELETE_RANGE: u64 = tag(3, BYTES);
+    const NESTED: u64 = tag(4, BYTES);
 
     let mut fields = FieldCursor::of(entry, range);
     let tag = fields.number()?;
@@ -220,6 +233,7 @@ fn read_operation(entry: &Bytes, range: Range<usize>) -> Option<RequestOp> {
         DELETE_RANGE => {
             Operation::RequestDeleteRange(DeleteRangeRequest::decode(entry.slice(part)).ok()?)
         }
+        NESTED => Operation::RequestTxn(read_txn(entry, part, levels.checked_sub(1)?)?),
         _ => return None,
     };
     Some(RequestOp { request: Some(request) })
@@ -316,6 +330,22 @@ impl<'a> FieldCursor<'a> {
         let field = self.at..end;
         self.at = end;
         Some(field)
+    }
+
+    /// Returns the number and byte range of each length-delimited field, up to any malformed one.
+    fn delimited(mut self) -> Vec<(u64, Range<usize>)> {
+        let mut found = Vec::new();
+        while let Some(tag) = self.number() {
+            let is_valid = match tag & 7 {
+                NUMBER => self.number().is_some(),
+                BYTES => self.bytes().map(|range| found.push((tag >> 3, range))).is_some(),
+                _ => false,
+            };
+            if !is_valid {
+                break;
+            }
+        }
+        found
     }
 }
 

@@ -456,24 +456,37 @@ fn member_attributes_are_accepted_in_v2_and_v3_form() {
 }
 
 #[test]
-fn entry_that_only_etcd_decodes_is_skipped_only_if_it_has_no_effect() {
-    let mut store = Store::new();
-    let mut nested = txn_request(vec![Operation::RequestPut(put("a", "1"))]);
-    for _ in 0..60 {
-        nested = txn_request(vec![Operation::RequestTxn(nested.txn.unwrap())]);
-    }
-    let with_latin1_name = |field| {
-        let mut entry = b"\xa2\x06\x02\x08\x07".to_vec();
-        prost::encoding::bytes::encode(field, &b"\x0a\x01\xe9".to_vec(), &mut entry);
-        entry
+fn transaction_is_applied_up_to_etcds_nesting_and_never_skipped() {
+    let nested = |levels| {
+        let mut request = txn_request(vec![Operation::RequestPut(put("a", "1"))]);
+        for _ in 0..levels {
+            request = txn_request(vec![Operation::RequestTxn(request.txn.unwrap())]);
+        }
+        request
     };
-    let [user_add, user_get] = [1100, 1102].map(with_latin1_name);
 
-    for entry in [nested.encode_to_vec(), user_add] {
-        let fatal = apply_bytes(&mut store, &entry).unwrap_err();
-        assert!(matches!(fatal, Fatal::Undecodable { index: 1, .. }), "{fatal}");
-    }
-    assert_eq!(apply_bytes(&mut store, &user_get).unwrap().reply(), Ok(EntryReply::None));
+    let mut store = Store::new();
+    assert_eq!(revision_of(apply(&mut store, nested(128))), 2);
+    let fatal = apply_bytes(&mut store, &nested(129).encode_to_vec()).unwrap_err();
+    assert!(matches!(fatal, Fatal::Undecodable { index: 2, .. }), "{fatal}");
+}
+
+#[test]
+fn auth_request_whose_name_is_not_utf8_is_applied() {
+    let mut store = Store::new();
+    let mut request = |field, name: &[u8]| {
+        let mut message = Vec::new();
+        prost::encoding::bytes::encode(1, &name.to_vec(), &mut message);
+        // A header with only an ID.
+        let mut entry = b"\xa2\x06\x02\x08\x07".to_vec();
+        prost::encoding::bytes::encode(field, &message, &mut entry);
+        apply_bytes(&mut store, &entry).unwrap().reply().map(drop)
+    };
+
+    let [change_password, add_role, delete_role] = [1103, 1200, 1201];
+    assert_eq!(request(change_password, b"ren\xe9"), Err(Error::UserNotFound));
+    assert_eq!(request(add_role, b"caf\xe9"), Ok(()));
+    assert_eq!(request(delete_role, b"caf\xe9"), Ok(()));
 }
 
 #[test]

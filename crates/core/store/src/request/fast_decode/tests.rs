@@ -28,7 +28,12 @@ fn operation() -> impl Strategy<Value = RequestOp> {
         Operation::RequestDeleteRange(DeleteRangeRequest { key, range_end, prev_kv })
     });
     let put = put().prop_map(Operation::RequestPut);
-    prop_oneof![range, delete, put].prop_map(|request| RequestOp { request: Some(request) })
+    let wrap = |request| RequestOp { request: Some(request) };
+    prop_oneof![range, delete, put].prop_map(wrap).prop_recursive(2, 4, 2, move |inner| {
+        let txn = |(success, failure)| TxnRequest { compare: Vec::new(), success, failure };
+        (vec(inner.clone(), 0..2), vec(inner, 0..2))
+            .prop_map(move |branches| wrap(Operation::RequestTxn(txn(branches))))
+    })
 }
 
 fn compare() -> impl Strategy<Value = Compare> {
