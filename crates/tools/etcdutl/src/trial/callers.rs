@@ -26,9 +26,8 @@ pub(super) fn denied_request(view: &View, entry: &Entry) -> Option<DeniedRequest
     let header = request.header.unwrap_or_default();
     let user = RequestUser { name: header.username, auth_revision: header.auth_revision };
 
-    // Apply authorizes the other requests, so the comparisons cover them. etcd's own periodic
-    // compactions have no user.
-    let rpc = if request.compaction.is_some() && !user.name.is_empty() {
+    // Apply authorizes the other requests, so the comparisons cover them.
+    let rpc = if request.compaction.is_some() {
         Rpc::Compact
     } else if request.lease_grant.is_some() {
         Rpc::LeaseGrant

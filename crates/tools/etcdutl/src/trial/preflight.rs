@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use quoin_api::etcdserverpb::Member;
+use quoin_api::rpc::Rpc;
 use quoin_config::{Config, ConfigProblem, ProblemSeverity};
 use quoin_datadir::DataDir;
 use quoin_diagnose::{Diagnosis, FindingKind, Observed, ObservedMember, ScrapedMetrics};
@@ -117,6 +118,13 @@ impl Preflight {
 
     /// Reports a request that would fail after the migration. Names the last caller of each RPC.
     pub(super) fn check_caller(&mut self, denied: &DeniedRequest) {
+        // etcd's own periodic compactions have no user either.
+        if denied.rpc == Rpc::Compact && denied.user.is_empty() {
+            let message = "the log has a compaction without a user; unless a member's \
+                --auto-compaction-retention caused it, its client must log in with the root role";
+            return self.add(Check::Authentication, "anonymous", Status::Warning, message);
+        }
+
         let rpc = denied.rpc.name();
         let message = match denied.user.as_str() {
             "" => format!("a client calls {rpc} without a login, which quoin requires"),
