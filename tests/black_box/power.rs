@@ -151,7 +151,7 @@ fn cuts_under_load_lose_no_write() {
     });
 }
 
-/// The members' checkpoints and logs differ after a cut, and the export applies neither log.
+/// The members' checkpoints, logs and commit indexes differ after a cut.
 #[test]
 fn etcd_serves_every_write_from_exports_after_a_cut() {
     let rounds = programs::repetitions("POWER_EXPORTS", 1, 6);

@@ -1,17 +1,18 @@
 //! Tests the way back to etcd after a crash of all members, as `docs/guides/moving.md` has it.
 //!
-//! The planted bug is real: quoin cannot decode a transaction that is nested as deeply as etcd
-//! allows. No member accepts such a request, so the test writes the entry into their logs.
+//! The planted bug is real: quoin cannot decode a transaction that is nested more deeply than etcd
+//! allows by default. No member accepts such a request, so the test writes the entry into their logs.
 
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message as _;
+use quoin_api::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use quoin_api::etcdserverpb::request_op::Request;
-use quoin_api::etcdserverpb::{InternalRaftRequest, RequestHeader};
+use quoin_api::etcdserverpb::{Compare, InternalRaftRequest, RangeRequest, RequestHeader};
 use quoin_raft::{Entry, EntryKind, HardState};
-use quoin_tests::blocking::{put_request, txn_of};
+use quoin_tests::blocking::{BlockingClient, put_request, txn_of};
 use quoin_tests::cluster::Cluster;
 use quoin_tests::ledger::Ledger;
 use quoin_tests::programs::{etcd_3_5, reference_etcd, subject_etcd};
@@ -22,11 +23,10 @@ use quoin_wal::{Wal, WalOptions};
 use super::check_same_hash;
 
 const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
-const NESTING: usize = 60;
+const NESTING: usize = 150;
 
 #[test]
 fn etcd_3_7_applies_the_entry_that_stops_every_member() {
-    // Without a checkpoint, the export leaves almost the whole log to etcd.
     let cluster = Cluster::start(&subject_etcd(), 3, "crash-3-7");
     crash_and_return(cluster, &reference_etcd(), "--target-version=3.7");
 }
@@ -49,26 +49,49 @@ fn crash_and_return(mut cluster: Cluster, etcd: &Path, target: &str) {
     let client = cluster.members[0].client();
     wait::until("the clients write", || client.status().header.unwrap().revision > 150);
     let ledger = ledger.stop();
+    let updated = update_after_rejected_txn(&client);
     let index = plant_entry(&mut cluster);
 
     for position in 0..3 {
         cluster.spawn(position);
         let log = cluster.server(position).expect_failure(&[]);
         let last_line = log.lines().last().unwrap();
-        let names_all = [&format!("entry {index} "), "etcdutl export", "After a crash"];
+        let names_all = [&format!("entry {index} "), "export --stop-before", "After a crash"];
         assert!(names_all.iter().all(|text| last_line.contains(text)), "{last_line}");
 
-        cluster.export(position, &[target]);
+        cluster.export(position, &[target, &format!("--stop-before={index}")]);
         cluster.set_program(position, etcd);
     }
 
     cluster.start_all().unwrap();
     for member in &cluster.members {
         ledger.check(&member.client());
+        assert_eq!(member.client().get(updated).unwrap(), Some(b"new".to_vec()));
         assert_eq!(member.client().get("planted").unwrap(), Some(b"1".to_vec()));
     }
     cluster.ctl(0).until_ok(&["put", "later", "1"]);
     check_same_hash(&cluster.members);
+}
+
+/// Sends a transaction that quoin rejects and that etcd 3.5 would apply from its log, and then an
+/// update that compares a revision. Returns the updated key.
+fn update_after_rejected_txn(client: &BlockingClient) -> &'static str {
+    let future = RangeRequest { key: "a".into(), revision: 1 << 40, ..RangeRequest::default() };
+    let rejected = [Request::RequestPut(put_request("a", "1")), Request::RequestRange(future)];
+    client.txn(txn_of(rejected)).unwrap_err();
+
+    let key = "compared";
+    let revision = client.put(key, b"old").unwrap();
+    let unchanged = Compare {
+        key: key.into(),
+        target: CompareTarget::Mod.into(),
+        target_union: Some(TargetUnion::ModRevision(revision)),
+        ..Compare::default()
+    };
+    let mut update = txn_of([Request::RequestPut(put_request(key, "new"))]);
+    update.compare.push(unchanged);
+    assert!(client.txn(update).unwrap().succeeded);
+    key
 }
 
 /// Kills the members, and appends one committed entry to their logs. Returns its index.

@@ -1,23 +1,21 @@
 //! Exports a quoin data directory as an etcd data directory for the same member and cluster.
 //!
 //! ```text
-//! <target>/member/snap/db                    the state of the newest checkpoint
+//! <target>/member/snap/db                    the state at the last committed entry
 //! <target>/member/snap/<term>-<index>.snap   the membership of that state, for etcd before 3.6
 //! <target>/member/wal/                       a new WAL: a snapshot record for that state, all
 //!                                            later entries, and the term and vote
 //! ```
 //!
-//! etcd applies those entries, so an export works although one of them crashes quoin. Only if the
-//! target etcd cannot apply some entry does the export apply the log, up to that entry; see
-//! [`handover`].
+//! The export applies all committed entries itself, because etcd accepts some requests that quoin
+//! has rejected. One such entry would shift all later revisions, and undo the acknowledged writes
+//! that compare them. If an entry crashes quoin, the export can leave it and the later ones to etcd.
 //!
 //! Invariants:
 //! - The member keeps its vote and every entry that it acknowledged, including entries not known to
 //!   be committed.
 //! - The source directory is only read. The target is renamed into place once it is complete and
 //!   durable.
-
-mod handover;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -31,7 +29,6 @@ use quoin_vfs::{FileSystem, Lock, create_locked};
 use quoin_wal::{LoggedEntries, Replay, Wal, WalError, WalMetadata};
 use thiserror::Error;
 
-use self::handover::Handover;
 use crate::{DataDir, RecoverError, data_of, newest_state};
 
 /// Summary of a completed export.
@@ -67,20 +64,6 @@ pub enum ExportDirError {
     /// A log entry cannot be applied.
     #[error(transparent)]
     Entry(#[from] Fatal),
-    /// A log entry cannot be applied, and cannot be left to etcd either.
-    #[error(
-        "{source}; the export must apply the log up to entry {through}, which it cannot leave \
-         to etcd {}; choose another --target-version, or restore a backup",
-        format_args!("{}.{}", etcd.major, etcd.minor)
-    )]
-    Handover {
-        /// The error of the entry that failed.
-        source: Fatal,
-        /// The index of the last entry that the export must apply.
-        through: Index,
-        /// The version of the target etcd.
-        etcd: ClusterVersion,
-    },
     /// The database cannot be written.
     #[error(transparent)]
     Database(#[from] ExportError),
@@ -118,10 +101,10 @@ pub enum ExportDirError {
         /// The file or directory.
         path: PathBuf,
     },
-    /// The WAL has an uncommitted entry that the target etcd version does not understand.
+    /// The target etcd version does not understand an entry that the export has not applied.
     #[error(
-        "entry {index} at the end of the log is not supported by that etcd version and is not \
-         known to be committed; restart the member, wait until it serves requests, and stop it"
+        "entry {index} at the end of the log is not supported by that etcd version; restart the \
+         member, wait until it serves requests, and stop it, or choose another --target-version"
     )]
     UnsupportedEntry {
         /// The index of the entry.
@@ -132,7 +115,8 @@ pub enum ExportDirError {
 /// Exports the data directory of a stopped member to `target`, in etcd's format.
 ///
 /// If `version` is lower than the cluster version, the exported cluster version is lowered to it.
-/// All members must then be exported with the same `version`.
+/// All members must then be exported with the same `version`. The entries from `stop_before` on
+/// stay in the log, even if they are committed.
 ///
 /// # Errors
 /// See `ExportDirError`.
@@ -141,6 +125,7 @@ pub fn export(
     source: &DataDir,
     target: &Path,
     version: Option<ClusterVersion>,
+    stop_before: Option<Index>,
 ) -> Result<Exported, ExportDirError> {
     let _lock = lock(fs.as_ref(), &source.wal())?;
     let member = target.join("member");
@@ -153,14 +138,12 @@ pub fn export(
     }
 
     let mut state = MemberState::load(fs, source)?;
-    let handover = Handover::plan(fs.as_ref(), &state.store, &state.entries, version)?;
-    state.advance_for_etcd(fs.as_ref(), &handover)?;
+    state.apply_committed(fs.as_ref(), stop_before)?;
     if let Some(version) = version {
-        if let Some(index) = handover.unsupported.filter(|index| *index > state.applied()) {
-            return Err(ExportDirError::UnsupportedEntry { index });
-        }
+        state.check_supported_by(fs.as_ref(), version)?;
         state.store.lower_version(version);
     }
+    let dropped_witness = state.store.membership().witness().map(|witness| witness.url.clone());
     let checkpoint = state.checkpoint(source)?;
 
     // Write under a temporary name and rename last, so etcd finds a complete directory or none.
@@ -192,7 +175,7 @@ pub fn export(
         entries: state.entries.len(),
         version: state.store.membership().version(),
         is_v2_used: state.store.v2().is_used(),
-        dropped_witness: handover.witness,
+        dropped_witness,
     })
 }
 
@@ -254,7 +237,7 @@ fn read_committed(
     lock: Option<Arc<dyn Lock>>,
 ) -> Result<CommittedState, ExportDirError> {
     let mut state = MemberState::load(fs, source)?;
-    state.apply_through(fs.as_ref(), Index(u64::MAX))?;
+    state.apply_committed(fs.as_ref(), None)?;
 
     let checkpoint = state.checkpoint(source)?;
     Ok(CommittedState {
@@ -300,36 +283,42 @@ impl MemberState {
         Index(self.store.applied().index)
     }
 
-    /// Applies the committed entries that cannot be left to etcd.
-    fn advance_for_etcd(
+    /// Applies the entries that are known to be committed, in memory.
+    fn apply_committed(
         &mut self,
         fs: &dyn FileSystem,
-        handover: &Handover,
+        stop_before: Option<Index>,
     ) -> Result<(), ExportDirError> {
-        match self.apply_through(fs, handover.through) {
-            Err(ExportDirError::Entry(source)) => {
-                let Handover { through, etcd, .. } = *handover;
-                Err(ExportDirError::Handover { source, through, etcd })
-            }
-            other => other,
-        }
-    }
-
-    /// Applies the entries up to `through` in memory, as far as they are known to be committed.
-    fn apply_through(&mut self, fs: &dyn FileSystem, through: Index) -> Result<(), ExportDirError> {
         for entry in self.entries.read(fs) {
             let entry = entry?;
             // Another leader may overwrite uncommitted entries. A sole voter is its own quorum, so
             // all its entries count, even if its stored commit index lags.
             let is_sole_voter = self.store.view().conf().voters == [self.metadata.node.0];
             let is_committed = entry.index <= self.hard_state.commit || is_sole_voter;
-            if entry.index > through || !is_committed {
+            if !is_committed || stop_before.is_some_and(|stop| entry.index >= stop) {
                 break;
             }
             self.store.apply(entry.index.0, entry.term.0, data_of(&entry)?)?;
         }
 
         self.entries = self.entries.split_off(self.applied());
+        Ok(())
+    }
+
+    /// Fails if a remaining entry would crash `etcd` at every start. An entry that quoin cannot
+    /// decode has come from an etcd.
+    fn check_supported_by(
+        &self,
+        fs: &dyn FileSystem,
+        etcd: ClusterVersion,
+    ) -> Result<(), ExportDirError> {
+        for entry in self.entries.read(fs) {
+            let entry = entry?;
+            let data = data_of(&entry)?;
+            if Store::can_apply(data) && !Store::is_supported_by(data, etcd) {
+                return Err(ExportDirError::UnsupportedEntry { index: entry.index });
+            }
+        }
         Ok(())
     }
 

@@ -124,6 +124,8 @@ impl ClusterMetadata {
         if self.membership.version().is_some_and(|current| current > version) {
             Arc::make_mut(&mut self.membership).version = Some(version);
             self.v2.overwrite_file(CLUSTER_VERSION_PATH, &version.to_string());
+            // During a downgrade, an etcd below its target does not start.
+            self.set_downgrade(Downgrade { target_version: None });
         }
     }
 

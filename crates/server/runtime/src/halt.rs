@@ -12,8 +12,8 @@ use quoin_log as log;
 use quoin_raft::Index;
 
 const APPLY_FAILED: &str = "failed to apply an entry";
-const WAY_OUT: &str = "If all members stop at this entry, run `etcdutl export` on each and start \
-    etcd on the results; see \"After a crash\" in docs/guides/moving.md";
+const WAY_OUT: &str = "If all members stop at this entry, run `etcdutl export --stop-before=INDEX` \
+    on each and start etcd on the results; see \"After a crash\" in docs/guides/moving.md";
 
 /// The scope of an embedded member is closed. The caller must return without sending anything.
 #[derive(Debug)]

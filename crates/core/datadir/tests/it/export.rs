@@ -3,6 +3,9 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use prost::Message as _;
+use quoin_api::etcdserverpb::InternalRaftRequest;
+use quoin_api::membershippb::DowngradeInfoSetRequest;
 use quoin_datadir::export::{ExportDirError, Exported, export};
 use quoin_datadir::{DataDir, RecoverError};
 use quoin_raft::{Entry, HardState, Index, NodeId};
@@ -18,7 +21,7 @@ fn target() -> &'static Path {
 
 fn export_at(fs: &Arc<dyn FileSystem>, version: Option<&str>) -> Result<Exported, ExportDirError> {
     let version = version.map(|version| version.parse().unwrap());
-    export(fs, &dir(), target(), version)
+    export(fs, &dir(), target(), version, None)
 }
 
 /// Recovers a member from the exported directory.
@@ -65,6 +68,34 @@ fn exported_state_is_at_commit_index() {
     }
 }
 
+#[test]
+fn an_entry_that_quoin_cannot_apply_can_be_left_to_etcd() {
+    let (fs, mut entries) = (fs(), entries(Some("3.7.0"), 20));
+    entries[14].data = vec![0xff].into();
+    write_log(&fs, &entries, 18);
+    let failure = export_at(&fs, None).unwrap_err();
+    assert!(matches!(failure, ExportDirError::Entry(_)), "{failure}");
+
+    let version = "3.5.0".parse().ok();
+    let exported = export(&fs, &dir(), target(), version, Some(Index(15))).unwrap();
+    assert_eq!((exported.index, log_tail(&fs)), (14, entries[14..].to_vec()));
+}
+
+/// etcd does not start during a downgrade to a version above its own.
+#[test]
+fn export_for_an_older_etcd_cancels_a_downgrade() {
+    let (fs, mut entries) = (fs(), entries(Some("3.7.0"), 20));
+    let downgrade_info_set = Some(DowngradeInfoSetRequest { enabled: true, ver: "3.6.0".into() });
+    let request = InternalRaftRequest { downgrade_info_set, ..InternalRaftRequest::default() };
+    entries[14].data = request.encode_to_vec().into();
+    write_log(&fs, &entries, 18);
+    assert!(store_at(&entries, 18).membership().downgrade().target_version.is_some());
+
+    export_at(&fs, Some("3.5.0")).unwrap();
+    let recovered = start(&fs).unwrap();
+    assert_eq!(recovered.node.store().membership().downgrade().target_version, None);
+}
+
 /// All of a sole voter's entries are committed, regardless of its stored commit index.
 #[test]
 fn sole_voter_exports_all_entries_as_committed() {
@@ -86,7 +117,7 @@ fn export_lowers_cluster_version_for_older_etcd() {
     entries.push(raised);
     write_log(&unsettled, &entries, 18);
     let refused = export_at(&unsettled, Some("3.4.0")).unwrap_err();
-    assert!(matches!(refused, ExportDirError::UnsupportedEntries { entries: 1 }), "{refused}");
+    assert!(matches!(refused, ExportDirError::UnsupportedEntry { index: Index(24) }), "{refused}");
     // The remaining uncommitted entries are puts, which every etcd version supports.
     entries.pop();
     let fs = fs();

@@ -119,7 +119,7 @@ impl OperatorRun {
         let stopped = &mut self.machine(id).stopped;
         let disk = stopped.files.mount();
         let fs: Arc<dyn FileSystem> = Arc::new(disk.clone());
-        export(&fs, &data_dir(), Path::new(EXPORT_ROOT), None).map_err(unexpected)?;
+        export(&fs, &data_dir(), Path::new(EXPORT_ROOT), None, None).map_err(unexpected)?;
         stopped.files = DirectoryImage::read(&disk, EXPORT_ROOT);
         stopped.has_force_flag = false;
         Ok(())

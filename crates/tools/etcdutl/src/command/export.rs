@@ -6,8 +6,9 @@ use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
 use quoin_datadir::DataDir;
-use quoin_datadir::export::{Exported, export};
-use quoin_store::ClusterVersion;
+use quoin_datadir::export::{ExportDirError, Exported, export};
+use quoin_raft::Index;
+use quoin_store::{ClusterVersion, Fatal};
 
 use super::salvage::with_salvage_hint;
 use crate::action::{UtlAction, UtlCommand, UtlInvocation, group};
@@ -20,8 +21,8 @@ Creates an etcd data directory from the data directory of a stopped quoin member
 etcd starts on the result with the same flags, as the same member of the same cluster, with all keys
 and the member's Raft vote. The source is not modified. Start only one of the two, never both.
 
-The result has the member's last checkpoint, and the later log entries for etcd to apply. So an
-export also works if an entry crashes quoin.
+If a log entry crashes quoin, give its index as --stop-before. The export then leaves that entry and
+the later ones for etcd to apply.
 
 etcd rejects a cluster version above its own. Use --target-version to lower the cluster version,
 with the same value for all members.
@@ -32,6 +33,7 @@ static FLAGS: &[Flag] = &[
     Flag::text("wal-dir", "path to the member's WAL directory (default: inside --data-dir)"),
     Flag::text("output-dir", "path of the etcd data directory to create (required)"),
     Flag::text("target-version", "etcd version that will use the exported directory, such as 3.6"),
+    Flag::int("stop-before", "index of the first log entry to leave for etcd to apply"),
 ];
 
 pub(super) const COMMAND: UtlCommand = UtlCommand {
@@ -66,6 +68,12 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
         patch: 0,
     });
 
+    let stop_before = match u64::try_from(flags.int("stop-before")) {
+        Ok(0) if !flags.is_set("stop-before") => None,
+        Ok(index @ 1..) => Some(Index(index)),
+        _ => return Err(Exit::failure("--stop-before must be the index of a log entry")),
+    };
+
     let data_dir = path_of(flags.text("data-dir").as_bytes());
     check_exists(invocation.fs.as_ref(), &data_dir).map_err(Exit::failure)?;
     let mut source = DataDir::new(&data_dir);
@@ -76,9 +84,9 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
 
     let target = path_of(flags.text("output-dir").as_bytes());
     create_dir_durably(invocation.fs.as_ref(), &target).map_err(Exit::failure)?;
-    let exported = export(&invocation.fs, &source, &target, version);
-    let exported = exported.map_err(|error| Exit::failure(with_salvage_hint(&error)))?;
-    let Exported { metadata, index, revision, entries, version, .. } = exported;
+    let exported = export(&invocation.fs, &source, &target, version, stop_before);
+    let exported = exported.map_err(|error| Exit::failure(with_hint(&error)))?;
+    let Exported { metadata, index, revision, version, .. } = exported;
 
     let lacks_v2 = |version: ClusterVersion| {
         TargetVersion { major: version.major, minor: version.minor } >= WITHOUT_V2
@@ -105,13 +113,6 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
         ));
     }
 
-    if entries > 0 {
-        output::eprint(&format!(
-            "The database is at index {index}. At its start, etcd applies the log up to index {}.\n",
-            index + entries as u64
-        ));
-    }
-
     let version = version.map_or("none".to_owned(), |version| version.to_string());
     output::print(&format!(
         "Member {:x} of cluster {:x} exported to {}: index {index}, revision {revision}, cluster \
@@ -120,4 +121,16 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
         metadata.cluster,
         target.display()
     ))
+}
+
+/// Adds the next step to an error.
+fn with_hint(error: &ExportDirError) -> String {
+    match error {
+        ExportDirError::Entry(
+            Fatal::Undecodable { index, .. }
+            | Fatal::Unsupported { index, .. }
+            | Fatal::ConfChange { index, .. },
+        ) => format!("{error}; --stop-before={index} leaves it to etcd"),
+        other => with_salvage_hint(other),
+    }
 }
