@@ -33,7 +33,7 @@ use crate::admission::AdmissionController;
 use crate::channel;
 use crate::corruption::FindingKind;
 use crate::disk_jobs::{DiskJobs, DiskSettings};
-use crate::halt::{Halted, halt, halt_at_entry, log_panic_at_entry};
+use crate::halt::{Halted, halt, halt_at_entry};
 use crate::hashes::{AppliedCompaction, CompactionHashes, store_bytes};
 use crate::inputs::{Input, InputReceiver, InputSender, QueuedInput};
 use crate::log_thread::{LogThread, SlowSyncs};
@@ -482,14 +482,12 @@ impl ConsensusThread {
         self.loaded_durable = durable;
     }
 
-    /// Runs one turn, and returns whether the node is idle. Logs the entry whose application
-    /// panics, because the operator needs it and a backtrace lacks it.
+    /// Runs one turn, and returns whether the node is idle. A panic in apply halts the member like
+    /// an error, because the operator needs the entry's index and a backtrace lacks it.
     fn turn(&mut self) -> Result<bool, Halted> {
         catch_unwind(AssertUnwindSafe(|| driver::turn(self))).unwrap_or_else(|panic| {
-            if let Some(index) = self.node.interrupted_entry() {
-                log_panic_at_entry(index);
-            }
-            resume_unwind(panic)
+            let Some(index) = self.node.interrupted_entry() else { resume_unwind(panic) };
+            Err(halt_at_entry(&format!("entry {index} causes a panic")))
         })
     }
 

@@ -9,9 +9,7 @@ use std::sync::OnceLock;
 
 use quoin_critical_task::Scope;
 use quoin_log as log;
-use quoin_raft::Index;
 
-const APPLY_FAILED: &str = "failed to apply an entry";
 const WAY_OUT: &str = "If all members stop at this entry, run `etcdutl export --stop-before=INDEX` \
     on each and start etcd on the results; see \"After a crash\" in docs/guides/moving.md";
 
@@ -38,12 +36,7 @@ pub(crate) fn halt(message: &str, reason: &str) -> Halted {
 
 /// Stops a member that cannot apply an entry, which `reason` names.
 pub(crate) fn halt_at_entry(reason: &str) -> Halted {
-    halt(APPLY_FAILED, &format!("{reason}. {WAY_OUT}"))
-}
-
-/// Logs that the entry at `index` has caused a panic, which then stops the member.
-pub(crate) fn log_panic_at_entry(index: Index) {
-    log::fatal!(APPLY_FAILED, "error" => format!("entry {index} causes a panic. {WAY_OUT}"));
+    halt("failed to apply an entry", &format!("{reason}. {WAY_OUT}"))
 }
 
 static BEFORE_RESTART: OnceLock<fn()> = OnceLock::new();
