@@ -37,6 +37,7 @@ const NETWORKED: &[&str] = &[
     "runtime",
     "s3",
     "server",
+    "socket",
     "telemetry",
     "tests",
     "tls",

@@ -4,7 +4,8 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use quoin_tls::{AlpnProtocols, Socket};
+use quoin_socket::Socket;
+use quoin_tls::AlpnProtocols;
 use tokio::time::timeout;
 
 use crate::Tls;

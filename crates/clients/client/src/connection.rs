@@ -24,7 +24,7 @@ use hyper::body::Incoming;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use quoin_gocompat::system_error;
-use quoin_tls::{DialError, ProxyMode, Socket, dial};
+use quoin_socket::{DialError, ProxyMode, Socket, dial};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::oneshot;

@@ -3,7 +3,7 @@
 //! A domain advertises TLS client endpoints as the service `etcd-client-ssl`, and plaintext ones as
 //! `etcd-client`.
 
-use quoin_tls::resolver::{ServiceRecord, look_up_services};
+use quoin_socket::resolver::{ServiceRecord, look_up_services};
 
 /// An endpoint found in an SRV record.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -6,7 +6,8 @@
 use std::io;
 use std::sync::Arc;
 
-use quoin_tls::{AlpnProtocols, Connector, InMemoryPem, MaybeTlsStream, Socket, TlsOptions};
+use quoin_socket::Socket;
+use quoin_tls::{AlpnProtocols, Connector, InMemoryPem, MaybeTlsStream, TlsOptions};
 
 /// Client TLS settings. An empty string leaves a field unset.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -27,9 +27,9 @@ use crate::names::{SubjectAltNames, texts};
 use crate::reason::{reason, rejected_names};
 use crate::reload::Reloadable;
 use crate::settings::TlsOptions;
-use crate::socket::Socket;
 use crate::stream::MaybeTlsStream;
 use crate::{config, lenient_sni};
+use quoin_socket::Socket;
 
 /// Timeout of a TLS handshake, as in etcd.
 pub(crate) const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(10);

@@ -15,9 +15,9 @@ use crate::files::{InMemoryPem, PemSource};
 use crate::lenient_sni;
 use crate::reload::Reloadable;
 use crate::settings::{AlpnProtocols, TlsOptions};
-use crate::socket::Socket;
 use crate::stream::MaybeTlsStream;
 use crate::verifier;
+use quoin_socket::Socket;
 
 /// Establishes outgoing TLS connections.
 #[derive(Debug)]

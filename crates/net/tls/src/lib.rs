@@ -1,13 +1,11 @@
-//! Sockets and TLS for listeners and outgoing connections: certificate reloading, peer
-//! verification, and handshakes with bounded cost.
+//! TLS for listeners and outgoing connections: certificate reloading, peer verification, and
+//! handshakes with bounded cost.
 //!
 //! In reading order:
 //!
 //! - [`TlsOptions`]: the TLS configuration.
 //! - [`Acceptor`] and [`Connector`]: the server and client sides of the handshake.
 //! - [`MaybeTlsStream`]: a connection with or without TLS.
-//! - [`Socket`] and [`BoundSocket`]: the underlying TCP and Unix sockets.
-//! - [`resolver`]: the addresses of names, and the names of addresses.
 //! - [`self_signed()`]: automatically generated certificates.
 //!
 //! Invariants:
@@ -22,24 +20,19 @@ mod config;
 mod connector;
 mod constraints;
 mod der;
-mod dial;
 mod files;
 #[doc(hidden)]
 pub mod fuzzing;
 mod handshake_limit;
 mod lenient_sni;
-mod listener;
 mod names;
 mod policies;
 mod provider;
-mod proxy;
 mod reason;
 mod reload;
-pub mod resolver;
 mod revocations;
 mod self_signed;
 mod settings;
-mod socket;
 mod stream;
 mod subject;
 #[cfg(test)]
@@ -50,15 +43,11 @@ mod verifier;
 pub use acceptor::{Acceptor, RejectedConnection};
 pub use certificate::{Certificate, ValidityPeriod, key_of_certificate};
 pub use connector::Connector;
-pub use dial::{DialError, dial};
 pub use files::InMemoryPem;
-pub use listener::{BoundSocket, ListenAddress, SocketFile, SocketListener};
 pub use names::SubjectAltNames;
-pub use proxy::{ProxyMode, is_forwarded, prepare_request};
 pub use reason::{TlsRejection, reason, tls_reason};
 pub use self_signed::{CertKeyPaths, SELF_SIGNED_FILE, self_signed};
 pub use settings::{AlpnProtocols, CipherSuites, EnabledTlsVersions, TlsOptions};
-pub use socket::{DetachedSocket, Socket};
 pub use stream::{MaybeTlsStream, PeerCertificate};
 pub use subject::{
     common_name_of_file, expiry_of_file, unsupported_keys_of_file, validity_of_file,

@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use quoin_gocompat::quote;
 
 use crate::certificate::Certificate;
-use crate::resolver::{look_up_host, look_up_names};
+use quoin_socket::resolver::{look_up_host, look_up_names};
 
 /// DER tags of DNS name and IP address SANs.
 const HOST: u8 = 0x82;

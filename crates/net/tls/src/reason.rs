@@ -3,7 +3,6 @@
 use std::io;
 use std::net::IpAddr;
 
-use quoin_gocompat::system_error;
 use rustls::pki_types::{ServerName, UnixTime};
 use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, PeerIncompatible};
 use time::OffsetDateTime;
@@ -47,11 +46,7 @@ impl TlsRejection {
 /// Returns the log message for a connection error. Errors that are not from TLS use the OS's
 /// message.
 pub fn reason(error: &io::Error) -> String {
-    tls_reason(error).unwrap_or_else(|| match error.kind() {
-        io::ErrorKind::UnexpectedEof => "EOF".to_owned(),
-        io::ErrorKind::TimedOut => "i/o timeout".to_owned(),
-        _ => system_error(error),
-    })
+    tls_reason(error).unwrap_or_else(|| quoin_socket::reason(error))
 }
 
 /// Returns the log message for `error` if it is a TLS error.

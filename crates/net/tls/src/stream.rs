@@ -11,8 +11,8 @@ use tokio_rustls::TlsStream;
 
 use crate::certificate::{Certificate, ValidityPeriod};
 use crate::certificate_rules::is_valid_for;
-use crate::socket::Socket;
 use crate::subject::common_name;
+use quoin_socket::Socket;
 
 /// An incoming or outgoing connection, with or without TLS. The TLS state is boxed, so plain
 /// connections do not pay for it.

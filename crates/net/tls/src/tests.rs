@@ -32,8 +32,9 @@ use crate::subject::common_name;
 use crate::trust::{Purpose, TrustStore};
 use crate::{
     Acceptor, CertKeyPaths, CipherSuites, Connector, InMemoryPem, MaybeTlsStream,
-    RejectedConnection, Socket, TlsOptions, self_signed,
+    RejectedConnection, TlsOptions, self_signed,
 };
+use quoin_socket::Socket;
 
 const SERVER: &str = "server.test";
 

@@ -21,7 +21,7 @@ use hyper_util::rt::TokioIo;
 use quoin_config::Url;
 use quoin_gocompat::UrlParts;
 use quoin_peer::{CLUSTER_ID, ConnectError, Dialer, SERVER_FROM};
-use quoin_tls::resolver::look_up_address;
+use quoin_socket::resolver::look_up_address;
 use serde::de::DeserializeOwned;
 use tokio::task::AbortHandle;
 

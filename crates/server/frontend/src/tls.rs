@@ -11,9 +11,10 @@ use std::sync::Arc;
 
 use quoin_config::{Config, Url};
 use quoin_log as log;
+use quoin_socket::{BoundSocket, Socket};
 use quoin_tls::{
-    Acceptor, AlpnProtocols, BoundSocket, CertKeyPaths, CipherSuites, EnabledTlsVersions,
-    MaybeTlsStream, SELF_SIGNED_FILE, Socket, TlsOptions, self_signed,
+    Acceptor, AlpnProtocols, CertKeyPaths, CipherSuites, EnabledTlsVersions, MaybeTlsStream,
+    SELF_SIGNED_FILE, TlsOptions, self_signed,
 };
 
 pub use auto::{effective_for_clients, effective_for_peers};

@@ -168,7 +168,7 @@ pub(super) fn request(
     shared.history().add_header(headers);
 
     if url.scheme == PeerScheme::Http {
-        quoin_tls::prepare_request(&mut request, &url.authority);
+        quoin_socket::prepare_request(&mut request, &url.authority);
     }
     request
 }

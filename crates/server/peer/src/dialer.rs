@@ -5,9 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 
 use quoin_gocompat::connect_error_text;
-use quoin_tls::{
-    Connector, DialError, MaybeTlsStream, ProxyMode, Socket, TlsOptions, dial, reason,
-};
+use quoin_socket::{DialError, ProxyMode, Socket, dial};
+use quoin_tls::{Connector, MaybeTlsStream, TlsOptions, reason};
 use tokio::net::UnixStream;
 
 use super::history::HistoryGate;
@@ -128,7 +127,7 @@ impl Dialer {
         if let Ok(url) = PeerUrl::parse(url)
             && url.scheme == PeerScheme::Http
         {
-            quoin_tls::prepare_request(request, &url.authority);
+            quoin_socket::prepare_request(request, &url.authority);
         }
     }
 

@@ -16,7 +16,8 @@ use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use quoin_log as log;
-use quoin_tls::{Acceptor, Socket};
+use quoin_socket::Socket;
+use quoin_tls::Acceptor;
 use tokio::task::JoinSet;
 
 use super::inbound::BoxFuture;

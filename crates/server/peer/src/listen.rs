@@ -13,7 +13,8 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use quoin_log::{LogRecord, record};
-use quoin_tls::{Acceptor, MaybeTlsStream, Socket, SocketListener};
+use quoin_socket::{Socket, SocketListener};
+use quoin_tls::{Acceptor, MaybeTlsStream};
 use tokio::task::JoinSet;
 
 use super::Transport;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use quoin_config::{Config, Url};
 use quoin_log as log;
-use quoin_tls::resolver::{look_up_one, source_address};
+use quoin_socket::resolver::{look_up_one, source_address};
 
 /// How long a new member waits for peer host names to resolve, and its retry interval, as in etcd.
 const RESOLVE_TIME_MAX: Duration = Duration::from_secs(30);

@@ -16,7 +16,8 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use quoin_gocompat::system_error;
-use quoin_tls::{AlpnProtocols, ProxyMode, Socket};
+use quoin_socket::{ProxyMode, Socket};
+use quoin_tls::AlpnProtocols;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -152,7 +153,7 @@ async fn send(
     tokio::spawn(async move { connection.await.ok() });
     let mut message = message(request)?;
     if request.url.scheme == "http" {
-        quoin_tls::prepare_request(&mut message, &address(&request.url)?);
+        quoin_socket::prepare_request(&mut message, &address(&request.url)?);
     }
     sender.send_request(message).await.map_err(connection_error)
 }
@@ -186,13 +187,13 @@ fn address(url: &Url) -> Result<String, Error> {
 /// Returns whether requests for `url` go through `HTTP_PROXY`, which sees them in plaintext.
 pub fn is_forwarded(url: &str) -> bool {
     let address = Url::parse(url).ok().filter(|url| url.scheme == "http").map(|url| address(&url));
-    address.and_then(Result::ok).is_some_and(|address| quoin_tls::is_forwarded(&address))
+    address.and_then(Result::ok).is_some_and(|address| quoin_socket::is_forwarded(&address))
 }
 
 async fn connect(url: &Url, limit: Duration) -> Result<(TcpStream, SocketAddr), Error> {
     let address = address(url)?;
     let route = if url.scheme == "https" { ProxyMode::Tunnel } else { ProxyMode::Forward };
-    let dialed = timeout(limit, quoin_tls::dial(&address, route, None)).await;
+    let dialed = timeout(limit, quoin_socket::dial(&address, route, None)).await;
     let dialed =
         dialed.map_err(|_| Error::Connection(format!("dial tcp {address}: i/o timeout")))?;
     let stream = dialed.map_err(|error| Error::Connection(error.to_string()))?;

@@ -11,7 +11,8 @@ use std::time::Duration;
 use quoin_critical_task::AbortOnPanic;
 use quoin_log as log;
 use quoin_runtime::NodeHandle;
-use quoin_tls::{Acceptor, BoundSocket, DetachedSocket, ListenAddress, SocketListener};
+use quoin_socket::{BoundSocket, DetachedSocket, ListenAddress, SocketListener};
+use quoin_tls::Acceptor;
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 

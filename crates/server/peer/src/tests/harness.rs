@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use quoin_api::etcdserverpb::LeaseTimeToLiveResponse;
 use quoin_api::raftpb::{Entry, Message, MessageType, Snapshot, SnapshotMetadata};
 use quoin_log::{LogRecord, LogValue};
-use quoin_tls::SocketListener;
+use quoin_socket::SocketListener;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};

@@ -11,7 +11,8 @@ use quoin_cli::flags::FlagValues;
 use quoin_client::{Client, Options, Tls};
 use quoin_gocompat::{UrlParts, quote, split_fragment, system_error};
 use quoin_log as log;
-use quoin_tls::{Acceptor, BoundSocket, SocketListener};
+use quoin_socket::{BoundSocket, SocketListener};
+use quoin_tls::Acceptor;
 use tokio::time::sleep;
 
 use crate::grpc::members::ProxyMembers;

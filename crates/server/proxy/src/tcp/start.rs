@@ -12,8 +12,8 @@ use quoin_cli::output;
 use quoin_client::{Discovered, discover_records};
 use quoin_gocompat::{quote, system_error};
 use quoin_log as log;
-use quoin_tls::BoundSocket;
-use quoin_tls::resolver::{look_up_host, source_address};
+use quoin_socket::BoundSocket;
+use quoin_socket::resolver::{look_up_host, source_address};
 use tokio::net::TcpListener;
 
 use crate::tcp::address::{HostPort, host_port};

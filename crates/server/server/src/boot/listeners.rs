@@ -10,7 +10,8 @@ use quoin_config::{Config, Url};
 use quoin_frontend::tls::{self, ClientListener, ListenerTraffic, PeerTls};
 use quoin_log as log;
 use quoin_peer as peer;
-use quoin_tls::{Acceptor, AlpnProtocols, BoundSocket, TlsOptions};
+use quoin_socket::BoundSocket;
+use quoin_tls::{Acceptor, AlpnProtocols, TlsOptions};
 
 use super::error::BootError;
 use super::sockets;

@@ -3,7 +3,7 @@
 use quoin_config::Url;
 use quoin_gocompat::system_error;
 use quoin_log as log;
-use quoin_tls::BoundSocket;
+use quoin_socket::BoundSocket;
 use rustix::process::{Resource, getrlimit};
 
 use super::error::BootError;

@@ -7,9 +7,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use quoin_config::ProblemSeverity::{self, Error, Warning};
 use quoin_config::{Config, Url};
 use quoin_frontend::tls;
+use quoin_socket::Socket;
 use quoin_tls::{
-    Acceptor, AlpnProtocols, Connector, Socket, TlsOptions, unsupported_keys_of_file,
-    validity_of_file,
+    Acceptor, AlpnProtocols, Connector, TlsOptions, unsupported_keys_of_file, validity_of_file,
 };
 use tokio::net::UnixStream;
 

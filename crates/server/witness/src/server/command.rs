@@ -9,7 +9,8 @@ use quoin_cli::flags::{Argument, Flag, FlagValues};
 use quoin_cli::program::{self, ServerAction};
 use quoin_cli::tree::Command;
 use quoin_log as log;
-use quoin_tls::{Acceptor, AlpnProtocols, BoundSocket, TlsOptions};
+use quoin_socket::BoundSocket;
+use quoin_tls::{Acceptor, AlpnProtocols, TlsOptions};
 use quoin_vfs::OsFs;
 use tokio::signal::unix::{SignalKind, signal};
 

@@ -4,7 +4,7 @@ use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
 use quoin_console::{ConsoleEndpoint, ConsoleSettings, RemoteConsole};
-use quoin_tls::BoundSocket;
+use quoin_socket::BoundSocket;
 
 use super::metric;
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};

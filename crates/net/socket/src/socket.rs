@@ -60,7 +60,7 @@ impl Socket {
     }
 
     /// Waits until the other side closes the connection. Never returns if data arrives first.
-    pub(crate) async fn closed(&self) {
+    pub async fn closed(&self) {
         let ready = match self {
             Self::Tcp(stream) => stream.ready(Interest::READABLE).await,
             Self::Unix(stream) => stream.ready(Interest::READABLE).await,

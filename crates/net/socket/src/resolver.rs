@@ -97,7 +97,7 @@ pub fn look_up_one(host: &str, port: u16) -> Result<SocketAddr, LookupError> {
 }
 
 /// Returns all names of `address`.
-pub(crate) async fn look_up_names(address: IpAddr) -> Result<Vec<String>, LookupError> {
+pub async fn look_up_names(address: IpAddr) -> Result<Vec<String>, LookupError> {
     let mut error = LookupError::unknown(&address.to_string());
     let mut names = Vec::new();
     for source in sources::listed(&read(NSSWITCH_CONF)) {
