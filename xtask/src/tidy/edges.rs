@@ -41,6 +41,7 @@ const NETWORKED: &[&str] = &[
     "telemetry",
     "tests",
     "tls",
+    "trial",
     "utl",
     "witness",
 ];

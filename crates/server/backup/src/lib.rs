@@ -35,6 +35,8 @@ mod omissions;
 mod plan;
 mod planted;
 mod prune;
+#[cfg(feature = "remote")]
+mod remote_member;
 mod repository;
 mod restore;
 mod scratch;
@@ -54,6 +56,8 @@ pub use metrics::BackupMetrics;
 pub use names::{Point, TimelineId};
 pub use omissions::{Omission, omissions};
 pub use plan::{RestorePlan, RestoreTarget};
+#[cfg(feature = "remote")]
+pub use remote_member::RemoteMember;
 pub use repository::Repository;
 pub use restore::restore;
 pub use scratch::{RESTORE_SCRATCH, Scratch};

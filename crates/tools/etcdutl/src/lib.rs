@@ -14,12 +14,11 @@ mod created;
 mod database;
 mod files;
 mod handover;
+mod login;
 mod new_files;
 mod new_member;
 mod pki;
 mod printer;
-mod remote_member;
-mod trial;
 mod version;
 
 use std::io::Write;

@@ -8,22 +8,19 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quoin_backup::{
-    BackupSettings, BackupSource, Error, Observation, Repository, Scratch, Shipper, SnapshotFile,
-};
+use quoin_backup::{BackupSettings, Error, RemoteMember, Repository, Shipper};
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::FlagValues;
 use quoin_cli::process::Signal;
 use quoin_client::{Options, Tls};
 use quoin_datadir::DataDir;
 use quoin_log::warn;
-use quoin_raft::EntryId;
 use quoin_vfs::OsFs;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::action::UtlInvocation;
 use crate::files::{check_exists, failed};
-use crate::remote_member::{RemoteMember, credentials};
+use crate::login::credentials;
 
 const METRICS_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -104,19 +101,4 @@ fn connect(flags: &FlagValues) -> Result<RemoteMember, Exit> {
     let tls = Some(tls).filter(|tls| *tls != Tls::default());
     let options = Options { tls, credentials: credentials(flags)?, ..Options::default() };
     RemoteMember::connect(&flags.text("endpoint"), &options).map_err(Exit::bad_connection)
-}
-
-impl BackupSource for RemoteMember {
-    fn observe(&self) -> Result<Observation, Error> {
-        self.position()
-    }
-
-    fn snapshot(
-        &self,
-        scratch: &Scratch,
-        _: &mut dyn FnMut(EntryId),
-    ) -> Result<SnapshotFile, Error> {
-        let (applied, chunks) = self.stream_snapshot()?;
-        SnapshotFile::from_stream(scratch, applied, chunks)
-    }
 }

@@ -1,4 +1,4 @@
-//! `trial`: the command line, signals and output of a [trial](crate::trial).
+//! `trial`: the command line, signals and output of a [trial](quoin_trial).
 
 use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use quoin_backup::RemoteMember;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Flag, FlagValues};
 use quoin_cli::output;
@@ -15,15 +16,15 @@ use quoin_config::Config;
 use quoin_datadir::DataDir;
 use quoin_gocompat::{UrlParts, escape_controls};
 use quoin_server::check::{Replacement, as_replacement};
+use quoin_trial::launch::Launch;
+use quoin_trial::setup::Trial;
+use quoin_trial::verdict::{Outcome, Verdict};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::action::{UtlAction, UtlCommand, UtlInvocation, group};
 use crate::files::{check_exists, failed};
+use crate::login::credentials;
 use crate::printer::UtlFormat;
-use crate::remote_member::{RemoteMember, credentials};
-use crate::trial::launch::Launch;
-use crate::trial::setup::Trial;
-use crate::trial::verdict::{Outcome, Verdict};
 
 const HELP: &str = "\
 Compares quoin with a running etcd on its own traffic, and checks whether quoin can replace it.

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use quoin_store::View;
 use serde::Serialize;
 
-use super::preflight::Preflight;
-use super::tables::DETAILS_PER_ROUND;
+use crate::preflight::Preflight;
+use crate::tables::DETAILS_PER_ROUND;
 
 /// Later gaps are only counted, so that a trial of weeks needs bounded memory.
 const GAPS_LISTED_MAX: usize = 100;
@@ -23,31 +23,34 @@ const NOT_PROVEN: [&str; 5] = [
 
 /// The results so far.
 #[derive(Debug, Default, Serialize)]
-pub(crate) struct Verdict {
+pub struct Verdict {
     /// The reason why the trial could not compare until its end.
-    pub(crate) error: Option<String>,
-    pub(crate) member: TriedMember,
-    pub(super) seconds: u64,
+    pub error: Option<String>,
+    /// The member whose log was read.
+    pub member: TriedMember,
+    pub(crate) seconds: u64,
     /// Every revision from the first snapshot up to this one is compared, or in a gap.
-    pub(super) last_revision: i64,
-    pub(super) compared: Compared,
-    pub(super) differences: Vec<Difference>,
-    pub(super) gaps: Vec<Gap>,
+    pub(crate) last_revision: i64,
+    pub(crate) compared: Compared,
+    pub(crate) differences: Vec<Difference>,
+    pub(crate) gaps: Vec<Gap>,
     /// The number of gaps, including those that are not listed.
-    pub(super) gap_count: u64,
+    pub(crate) gap_count: u64,
     #[serde(skip)]
-    pub(super) is_gap_open: bool,
+    pub(crate) is_gap_open: bool,
     /// The parts of the state that a member's API did not show in the last round.
     #[serde(skip)]
-    pub(super) hidden: BTreeSet<&'static str>,
-    pub(crate) preflight: Preflight,
-    pub(super) needs: Option<Needs>,
+    pub(crate) hidden: BTreeSet<&'static str>,
+    /// The findings about the migration.
+    pub preflight: Preflight,
+    pub(crate) needs: Option<Needs>,
 }
 
 /// The summary of a verdict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Outcome {
+pub enum Outcome {
+    /// There was no difference and no preflight error.
     Passed,
     /// There is a difference, or the preflight has an error.
     Failed,
@@ -57,69 +60,70 @@ pub(crate) enum Outcome {
 
 /// The member whose log the trial reads.
 #[derive(Debug, Default, Serialize)]
-pub(crate) struct TriedMember {
-    pub(crate) name: String,
-    pub(super) id: String,
-    pub(super) version: String,
+pub struct TriedMember {
+    /// The member's name.
+    pub name: String,
+    pub(crate) id: String,
+    pub(crate) version: String,
 }
 
 /// How much was compared.
 #[derive(Debug, Default, Serialize)]
-pub(super) struct Compared {
-    pub(super) snapshots: u64,
-    pub(super) revisions: u64,
-    pub(super) events: u64,
+pub(crate) struct Compared {
+    pub(crate) snapshots: u64,
+    pub(crate) revisions: u64,
+    pub(crate) events: u64,
     /// A key counts once in each pass.
-    pub(super) keys: u64,
+    pub(crate) keys: u64,
     /// The complete passes over all keys.
-    pub(super) key_passes: u64,
+    pub(crate) key_passes: u64,
     /// The rounds that compared the following tables, whose sizes are those of the last round.
-    pub(super) rounds: u64,
-    pub(super) leases: usize,
-    pub(super) users: usize,
-    pub(super) roles: usize,
-    pub(super) members: usize,
+    pub(crate) rounds: u64,
+    pub(crate) leases: usize,
+    pub(crate) users: usize,
+    pub(crate) roles: usize,
+    pub(crate) members: usize,
 }
 
 /// One thing on which quoin and etcd disagree.
 #[derive(Debug, PartialEq, Eq, Serialize)]
-pub(super) struct Difference {
+pub(crate) struct Difference {
     /// `event`, `key`, `lease`, `user`, `role`, `member`, `auth`, `store`, `v2`, `entry` or
     /// `snapshot`.
-    pub(super) kind: &'static str,
+    pub(crate) kind: &'static str,
     /// The key, name or ID, in printable form.
-    pub(super) name: String,
-    pub(super) revision: i64,
-    pub(super) etcd: String,
-    pub(super) quoin: String,
+    pub(crate) name: String,
+    pub(crate) revision: i64,
+    pub(crate) etcd: String,
+    pub(crate) quoin: String,
 }
 
 /// Revisions whose events were not compared.
 #[derive(Debug, PartialEq, Eq, Serialize)]
-pub(super) struct Gap {
-    pub(super) after_revision: i64,
+pub(crate) struct Gap {
+    pub(crate) after_revision: i64,
     /// The revision after which the comparison continued, if it did.
-    pub(super) through_revision: Option<i64>,
-    pub(super) reason: String,
+    pub(crate) through_revision: Option<i64>,
+    pub(crate) reason: String,
 }
 
 /// The disk and memory that the data takes in quoin.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
-pub(super) struct Needs {
-    pub(super) keys: usize,
+pub(crate) struct Needs {
+    pub(crate) keys: usize,
     /// The size of the trial's store files.
-    pub(super) store_bytes: u64,
+    pub(crate) store_bytes: u64,
     /// The space for those files, `member/snap/db` and the WAL.
-    pub(super) disk_bytes: u64,
+    pub(crate) disk_bytes: u64,
     /// The free space that a member's first start needs in addition to etcd's files.
-    pub(super) import_bytes: u64,
+    pub(crate) import_bytes: u64,
     /// The trial's own memory plus a member's cache, if the system reports it.
-    pub(super) memory_bytes: Option<u64>,
+    pub(crate) memory_bytes: Option<u64>,
 }
 
 impl Compared {
     /// Counts a round whose tables have matched those of `view`.
-    pub(super) fn add_round(&mut self, view: &View) {
+    pub(crate) fn add_round(&mut self, view: &View) {
         let membership = view.membership();
         self.rounds += 1;
         self.leases = view.leases().count();
@@ -130,7 +134,8 @@ impl Compared {
 }
 
 impl Verdict {
-    pub(crate) fn outcome(&self) -> Outcome {
+    /// Returns the conclusion from all results.
+    pub fn outcome(&self) -> Outcome {
         if !self.differences.is_empty() || self.preflight.has_error() {
             Outcome::Failed
         } else if self.error.is_some() {
@@ -141,7 +146,7 @@ impl Verdict {
     }
 
     /// Returns what this trial has left out, and then the limits of every trial.
-    pub(super) fn not_proven(&self) -> Vec<String> {
+    pub(crate) fn not_proven(&self) -> Vec<String> {
         let hidden = self.hidden.iter();
         let mut lines: Vec<String> =
             hidden.map(|part| format!("not every member's API shows {part}")).collect();
@@ -159,7 +164,7 @@ impl Verdict {
     }
 
     /// Returns the verdict as one line of JSON.
-    pub(crate) fn json(&self) -> String {
+    pub fn json(&self) -> String {
         #[derive(Serialize)]
         struct Complete<'a> {
             result: Outcome,
@@ -174,7 +179,7 @@ impl Verdict {
     }
 
     /// Records that the revisions after the last one are not compared, unless a gap is still open.
-    pub(super) fn open_gap(&mut self, reason: &str) {
+    pub(crate) fn open_gap(&mut self, reason: &str) {
         if self.is_gap_open {
             return;
         }
@@ -189,7 +194,7 @@ impl Verdict {
     }
 
     /// Records that the comparison continues after `revision`, which closes an open gap.
-    pub(super) fn continue_after(&mut self, revision: i64) {
+    pub(crate) fn continue_after(&mut self, revision: i64) {
         self.last_revision = revision;
         self.is_gap_open = false;
         if let Some(gap) = self.gaps.last_mut() {

@@ -11,11 +11,11 @@ use quoin_store::{DbImport, ImportError, SnapFile, Store, View, WriteOptions};
 use quoin_vfs::{FileSystem, OsFs};
 use quoin_wal::{Tailer, WalMetadata};
 
-use super::interruption::Interruption;
-use super::preflight::free_bytes;
-use super::record::{KeyRecord, RevisionEvents};
-use super::setup::Trial;
-use super::verdict::{Difference, Needs};
+use crate::interruption::Interruption;
+use crate::preflight::free_bytes;
+use crate::record::{KeyRecord, RevisionEvents};
+use crate::setup::Trial;
+use crate::verdict::{Difference, Needs};
 
 /// Records are flushed to the scratch directory once they take this much memory.
 const UNFLUSHED_BYTES_MAX: usize = 32 << 20;
@@ -35,16 +35,16 @@ const SNAP_FILES_KEPT: usize = 3;
 const FIXED_DISK_BYTES: u64 = 512 << 20;
 
 /// A store that follows etcd's WAL.
-pub(super) struct Shadow {
+pub(crate) struct Shadow {
     store: Store,
     tailer: Tailer,
-    pub(super) identity: WalMetadata,
+    pub(crate) identity: WalMetadata,
     scratch: Scratch,
 }
 
 impl Shadow {
     /// Imports a snapshot of the member, and opens its WAL after that.
-    pub(super) fn load(trial: &Trial) -> Result<Self, Interruption> {
+    pub(crate) fn load(trial: &Trial) -> Result<Self, Interruption> {
         let observed = trial.member.position()?;
         let identity = observed.identity;
         open_log(trial, observed.committed.index, identity)?;
@@ -67,30 +67,30 @@ impl Shadow {
         Ok(shadow)
     }
 
-    pub(super) fn view(&self) -> View {
+    pub(crate) fn view(&self) -> View {
         self.store.view()
     }
 
-    pub(super) fn revision(&self) -> i64 {
+    pub(crate) fn revision(&self) -> i64 {
         self.store.revision()
     }
 
-    pub(super) fn applied(&self) -> Index {
+    pub(crate) fn applied(&self) -> Index {
         Index(self.store.applied().index)
     }
 
     /// Checks that the WAL is still the one that the store has followed.
-    pub(super) fn check_log(&self) -> Result<(), Error> {
+    pub(crate) fn check_log(&self) -> Result<(), Error> {
         Ok(self.tailer.check(&OsFs)?)
     }
 
     /// Returns the next entry, if the WAL has it and `committed` or a later record commits it.
-    pub(super) fn next_entry(&mut self, committed: EntryId) -> Result<Option<Entry>, Error> {
+    pub(crate) fn next_entry(&mut self, committed: EntryId) -> Result<Option<Entry>, Error> {
         Ok(self.tailer.next(&OsFs, committed)?.map(|tailed| tailed.entry))
     }
 
     /// Applies `entry`, and returns the events of its revision, if it has one.
-    pub(super) fn apply(&mut self, entry: &Entry) -> Result<Option<RevisionEvents>, Interruption> {
+    pub(crate) fn apply(&mut self, entry: &Entry) -> Result<Option<RevisionEvents>, Interruption> {
         let before = self.revision();
         let applied =
             data_of(entry).and_then(|data| self.store.apply(entry.index.0, entry.term.0, data));
@@ -110,17 +110,17 @@ impl Shadow {
     }
 
     /// Writes the new records to the scratch directory once they take too much memory.
-    pub(super) fn flush_if_due(&mut self) -> Result<(), Interruption> {
+    pub(crate) fn flush_if_due(&mut self) -> Result<(), Interruption> {
         if self.store.unflushed_bytes() > UNFLUSHED_BYTES_MAX { self.flush() } else { Ok(()) }
     }
 
     /// Drops some records of compacted revisions.
-    pub(super) fn collect(&mut self) {
+    pub(crate) fn collect(&mut self) {
         self.store.collect(COLLECTED_PER_STEP);
     }
 
     /// Returns what a member with this store and a cache of `cache_bytes` needs.
-    pub(super) fn needs(&self, etcd_used_bytes: u64, cache_bytes: usize) -> Needs {
+    pub(crate) fn needs(&self, etcd_used_bytes: u64, cache_bytes: usize) -> Needs {
         let store = &self.store;
         let (key_file_bytes, _) = store.key_files();
         let flushed_bytes = store.segments().bytes + key_file_bytes + store.checkpoint_bytes();

@@ -4,30 +4,34 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quoin_api::etcdserverpb::{RangeRequest, ResponseHeader, StatusResponse};
-use quoin_backup::{Error, Observation};
-use quoin_cli::exit::Exit;
-use quoin_cli::flags::FlagValues;
-use quoin_cli::password_file::PasswordFile;
-use quoin_client::{Client, Credentials, Options};
+use quoin_client::{Client, Options};
 use quoin_raft::{EntryId, Index, NodeId, Term};
 use quoin_wal::WalMetadata;
 use tokio::runtime::Handle;
+
+use crate::error::Error;
+use crate::scratch::Scratch;
+use crate::snapshot::SnapshotFile;
+use crate::source::{BackupSource, Observation};
 
 /// The timeout for a response, or for the next chunk of a snapshot.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The connections to one member. Another thread must drive the runtime while a method blocks.
-pub(crate) struct RemoteMember {
-    pub(crate) endpoint: String,
-    pub(crate) client: Client,
+pub struct RemoteMember {
+    /// The client URL.
+    pub endpoint: String,
+    /// A client of this member alone.
+    pub client: Client,
     /// A separate client without a request timeout, for streaming snapshots.
     snapshots: Client,
-    pub(crate) runtime: Handle,
+    /// The runtime of the clients.
+    pub runtime: Handle,
 }
 
 impl RemoteMember {
     /// Starts connecting to `endpoint`. Must be called within a tokio runtime.
-    pub(crate) fn connect(endpoint: &str, options: &Options) -> Result<Self, quoin_client::Error> {
+    pub fn connect(endpoint: &str, options: &Options) -> Result<Self, quoin_client::Error> {
         let options = Options { endpoints: vec![endpoint.to_owned()], ..options.clone() };
         Ok(Self {
             endpoint: endpoint.to_owned(),
@@ -39,7 +43,7 @@ impl RemoteMember {
 
     /// Performs a linearizable read, which waits until the member has applied everything committed
     /// before the call.
-    pub(crate) fn linearize(&self) -> Result<ResponseHeader, Error> {
+    pub fn linearize(&self) -> Result<ResponseHeader, Error> {
         let request = RangeRequest { key: "backup".into(), count_only: true, ..Default::default() };
         // Log in explicitly after a failure. Without a token, the server authenticates by client
         // certificate and does not ask for a login.
@@ -50,14 +54,15 @@ impl RemoteMember {
         Ok(response?.header.unwrap_or_default())
     }
 
-    pub(crate) fn status(&self) -> Result<StatusResponse, Error> {
+    /// Returns the member's status.
+    pub fn status(&self) -> Result<StatusResponse, Error> {
         let status = || self.call(self.client.status(&self.endpoint));
         // Some etcd releases require the root role, so retry after `linearize`, which logs in.
         status().or_else(|_| self.linearize().and_then(|_| status()))
     }
 
     /// Returns the member's commit position, and a lower bound for the revision at that position.
-    pub(crate) fn position(&self) -> Result<Observation, Error> {
+    pub fn position(&self) -> Result<Observation, Error> {
         // The fields of one status response are not read atomically. Separate calls order them: the
         // revision is read before the index, and the term after it.
         let revision = self.status()?.header.unwrap_or_default().revision;
@@ -75,7 +80,7 @@ impl RemoteMember {
     }
 
     /// Starts a snapshot. Returns the index of an entry that it includes, and its chunks.
-    pub(crate) fn stream_snapshot(
+    pub fn stream_snapshot(
         &self,
     ) -> Result<(u64, impl Iterator<Item = Result<Bytes, Error>>), Error> {
         let applied = self.status()?.raft_index;
@@ -87,7 +92,7 @@ impl RemoteMember {
     }
 
     /// Waits for the response to `call`.
-    pub(crate) fn call<T>(
+    pub fn call<T>(
         &self,
         call: impl Future<Output = Result<T, quoin_client::Error>>,
     ) -> Result<T, Error> {
@@ -101,18 +106,17 @@ impl RemoteMember {
     }
 }
 
-/// Reads the login that `--user` and `--password-file` give.
-pub(crate) fn credentials(flags: &FlagValues) -> Result<Option<Credentials>, Exit> {
-    let user = flags.text("user");
-    let file = flags.text("password-file");
-    if user.is_empty() != file.is_empty() {
-        return Err(Exit::bad_arguments("--user and --password-file must be used together"));
-    }
-    if user.is_empty() {
-        return Ok(None);
+impl BackupSource for RemoteMember {
+    fn observe(&self) -> Result<Observation, Error> {
+        self.position()
     }
 
-    let unusable = |reason| Exit::failure(format!("cannot use --password-file {file}: {reason}"));
-    let password = PasswordFile::read(file.as_ref()).map_err(unusable)?.password;
-    Ok(Some(Credentials::Password { user, password }))
+    fn snapshot(
+        &self,
+        scratch: &Scratch,
+        _: &mut dyn FnMut(EntryId),
+    ) -> Result<SnapshotFile, Error> {
+        let (applied, chunks) = self.stream_snapshot()?;
+        SnapshotFile::from_stream(scratch, applied, chunks)
+    }
 }

@@ -15,8 +15,8 @@ use quoin_client::Client;
 use tokio::sync::mpsc::Sender;
 use tokio::time::{sleep, timeout};
 
-use super::keys::ALL_KEYS;
-use super::record::{KeyRecord, RevisionEvents, Skip};
+use crate::keys::ALL_KEYS;
+use crate::record::{KeyRecord, RevisionEvents, Skip};
 
 /// The revisions that the watch may be behind etcd.
 const BACKLOG_REVISIONS_MAX: i64 = 5_000;
@@ -28,10 +28,10 @@ const CHECK_AGE_MAX: Duration = Duration::from_secs(3);
 
 /// The size of etcd's store at some time.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct StoreSize {
-    pub(super) revision: i64,
+pub(crate) struct StoreSize {
+    pub(crate) revision: i64,
     /// The bytes that are in use in the database.
-    pub(super) bytes: i64,
+    pub(crate) bytes: i64,
 }
 
 /// Estimates the bytes of a backlog from the growth of the database. A compaction can hide some.
@@ -62,7 +62,7 @@ impl Backlog {
 }
 
 /// Sends the revisions after `start`, until the receiver is dropped.
-pub(super) async fn watch(client: Client, start: StoreSize, sender: Sender<RevisionEvents>) {
+pub(crate) async fn watch(client: Client, start: StoreSize, sender: Sender<RevisionEvents>) {
     let received = AtomicI64::new(start.revision);
     let mut backlog = Backlog::after(start);
 

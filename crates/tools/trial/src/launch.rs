@@ -5,32 +5,32 @@ use std::path::{Path, PathBuf};
 use quoin_gocompat::read_file;
 use quoin_gocompat::yaml::{self, YamlNode};
 
-use crate::files::failed;
-
 const FILE_BYTES_MAX: u64 = 16 << 20;
 /// The field of a container that sets variables without naming them.
 const ENV_FROM: &str = "envFrom";
 
 /// How etcd is started.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Launch {
+pub struct Launch {
     /// The arguments, starting with the program name.
-    pub(crate) args: Vec<String>,
-    pub(crate) env: Vec<(String, String)>,
+    pub args: Vec<String>,
+    /// The environment variables.
+    pub env: Vec<(String, String)>,
     /// The directory to which relative paths refer, if it is known.
-    pub(crate) working_dir: Option<PathBuf>,
+    pub working_dir: Option<PathBuf>,
     /// The sources of variables whose values only Kubernetes knows.
-    pub(crate) unknown_env: Vec<String>,
+    pub unknown_env: Vec<String>,
 }
 
 impl Launch {
-    pub(crate) fn of_config_file(path: &str) -> Self {
+    /// Returns the launch of a member that reads the configuration file at `path`.
+    pub fn of_config_file(path: &str) -> Self {
         let args = vec!["etcd".to_owned(), format!("--config-file={path}")];
         Self { args, ..Self::default() }
     }
 
     /// Reads the command line and the environment of a running process, on Linux.
-    pub(crate) fn of_process(pid: i64) -> Result<Self, String> {
+    pub fn of_process(pid: i64) -> Result<Self, String> {
         let dir = PathBuf::from(format!("/proc/{pid}"));
         let words = |name: &str| -> Result<Vec<String>, String> {
             let bytes = read(&dir.join(name))?;
@@ -48,7 +48,7 @@ impl Launch {
     }
 
     /// Reads the etcd container of a pod's manifest.
-    pub(crate) fn of_manifest(path: &Path) -> Result<Self, String> {
+    pub fn of_manifest(path: &Path) -> Result<Self, String> {
         let pod = yaml::read(&read(path)?).and_then(|file| Self::of_pod(&file.root));
         pod.map_err(|reason| format!("cannot use {path:?}: {reason}"))
     }
@@ -123,7 +123,9 @@ fn is_member(words: &[String]) -> bool {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, String> {
-    read_file(path, FILE_BYTES_MAX).map_err(|error| failed("open", path, &error))
+    read_file(path, FILE_BYTES_MAX).map_err(|error| {
+        format!("open {}: {}", path.display(), quoin_gocompat::system_error(&error))
+    })
 }
 
 fn field<'a>(node: &'a YamlNode, name: &str) -> &'a YamlNode {

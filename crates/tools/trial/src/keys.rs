@@ -6,26 +6,26 @@
 use quoin_api::etcdserverpb::{RangeRequest, RangeResponse};
 use quoin_store::{KeyStatus, View};
 
-use super::interruption::Interruption;
-use super::record::{DIFFERENCES_MAX, KeyRecord, differences};
-use super::verdict::Difference;
+use crate::interruption::Interruption;
+use crate::record::{DIFFERENCES_MAX, KeyRecord, differences};
+use crate::verdict::Difference;
 
 const PAGE_KEYS: usize = 500;
 const PAGE_BYTES: usize = 512 << 10;
 /// As a key, the lowest one. As the end of a range, all later keys.
-pub(super) const ALL_KEYS: &[u8] = &[0];
+pub(crate) const ALL_KEYS: &[u8] = &[0];
 
 /// A range of keys in quoin's store.
-pub(super) struct KeyPage {
-    pub(super) request: RangeRequest,
+pub(crate) struct KeyPage {
+    pub(crate) request: RangeRequest,
     records: Vec<KeyRecord>,
     /// The start of the next page, or `None` after the last.
-    pub(super) next: Option<Vec<u8>>,
+    pub(crate) next: Option<Vec<u8>>,
 }
 
 impl KeyPage {
     /// Reads the page that starts at `from`.
-    pub(super) fn read(view: &View, from: &[u8]) -> Result<Self, Interruption> {
+    pub(crate) fn read(view: &View, from: &[u8]) -> Result<Self, Interruption> {
         let mut next = None;
         let mut keys = 0;
         let mut bytes = 0;
@@ -54,12 +54,12 @@ impl KeyPage {
         Ok(Self { request, records, next })
     }
 
-    pub(super) fn keys(&self) -> u64 {
+    pub(crate) fn keys(&self) -> u64 {
         self.records.len() as u64
     }
 
     /// Compares the page with etcd's response to [`Self::request`].
-    pub(super) fn differences(&self, etcd: &RangeResponse) -> Vec<Difference> {
+    pub(crate) fn differences(&self, etcd: &RangeResponse) -> Vec<Difference> {
         let etcd_records = records_of(etcd);
         // A response at the limit omits the later keys.
         let known = match etcd_records.last().filter(|_| etcd.more) {

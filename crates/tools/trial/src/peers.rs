@@ -7,19 +7,19 @@ use std::collections::BTreeMap;
 
 use quoin_api::error::Error as EtcdError;
 use quoin_api::etcdserverpb as pb;
+use quoin_backup::RemoteMember;
 use quoin_client::Error;
 use quoin_diagnose::ScrapedMetrics;
 use quoin_store::View;
 
-use super::keys::{ALL_KEYS, KeyPage};
-use super::preflight::{Agreement, Preflight, SurveyedMember};
-use super::setup::Trial;
-use super::tables::{TableReader, UnmatchedRows};
-use crate::remote_member::RemoteMember;
+use crate::keys::{ALL_KEYS, KeyPage};
+use crate::preflight::{Agreement, Preflight, SurveyedMember};
+use crate::setup::Trial;
+use crate::tables::{TableReader, UnmatchedRows};
 
 /// The other members of the cluster.
 #[derive(Default)]
-pub(super) struct Peers(BTreeMap<u64, Peer>);
+pub(crate) struct Peers(BTreeMap<u64, Peer>);
 
 struct Peer {
     name: String,
@@ -36,7 +36,7 @@ struct Peer {
 
 impl Peers {
     /// Starts a round with `members`, of which the trial reads the WAL of `own_id`.
-    pub(super) fn survey(
+    pub(crate) fn survey(
         &mut self,
         trial: &Trial,
         own_id: u64,
@@ -68,7 +68,7 @@ impl Peers {
     }
 
     /// Reads the tables of each member, as `own` does for the trial's.
-    pub(super) fn read_tables(&mut self, own: &TableReader<'_>) {
+    pub(crate) fn read_tables(&mut self, own: &TableReader<'_>) {
         for peer in self.0.values_mut() {
             let reader = TableReader { member: &peer.remote, ..*own };
             peer.rows = if peer.is_serving { reader.read().ok() } else { None };
@@ -77,12 +77,12 @@ impl Peers {
     }
 
     /// Returns the rows of all members in this round.
-    pub(super) fn rows(&mut self) -> impl Iterator<Item = &mut UnmatchedRows> {
+    pub(crate) fn rows(&mut self) -> impl Iterator<Item = &mut UnmatchedRows> {
         self.0.values_mut().filter_map(|peer| peer.rows.as_mut())
     }
 
     /// Reports the rows that have matched no state up to `view`, which matches the trial's member.
-    pub(super) fn finish_round(&mut self, view: &View, preflight: &mut Preflight) {
+    pub(crate) fn finish_round(&mut self, view: &View, preflight: &mut Preflight) {
         for peer in self.0.values_mut() {
             let Some(rows) = peer.rows.take() else { continue };
             peer.has_finished_round = true;
@@ -103,7 +103,7 @@ impl Peers {
     }
 
     /// Compares each member with `page`, which is known to match the trial's own member.
-    pub(super) fn compare(&mut self, page: &KeyPage, preflight: &mut Preflight) {
+    pub(crate) fn compare(&mut self, page: &KeyPage, preflight: &mut Preflight) {
         for peer in self.0.values_mut() {
             let is_compared = peer.is_serving && peer.compare(page, preflight);
             let is_first_page = page.request.key == ALL_KEYS;

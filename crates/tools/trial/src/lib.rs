@@ -20,15 +20,15 @@ mod comparison;
 mod events;
 mod interruption;
 mod keys;
-pub(crate) mod launch;
+pub mod launch;
 mod peers;
-pub(crate) mod preflight;
+pub mod preflight;
 mod progress;
 mod record;
-pub(crate) mod setup;
+pub mod setup;
 mod shadow;
 mod tables;
-pub(crate) mod verdict;
+pub mod verdict;
 mod verdict_text;
 mod watch;
 
@@ -36,6 +36,7 @@ use std::time::{Duration, Instant};
 
 use quoin_api::error::Error as EtcdError;
 use quoin_api::etcdserverpb::{AuthUserListRequest, RangeRequest};
+use quoin_backup::RemoteMember;
 use quoin_client::ConnectStage;
 
 use self::comparison::Comparison;
@@ -45,7 +46,6 @@ use self::progress::Progress;
 use self::setup::Trial;
 use self::verdict::Verdict;
 use self::verdict_text::span;
-use crate::remote_member::RemoteMember;
 
 /// The pause between two steps of a comparison that has caught up.
 const STEP_PAUSE: Duration = Duration::from_millis(500);
@@ -65,7 +65,7 @@ const FIRST_SNAPSHOT_ATTEMPTS: usize = 3;
 
 impl Trial {
     /// Runs the trial to its end, and adds its results to `verdict`.
-    pub(crate) fn run(&self, verdict: &mut Verdict) {
+    pub fn run(&self, verdict: &mut Verdict) {
         let started = Instant::now();
         let mut progress = Progress::new(started);
         match self.compare_through_gaps(verdict, &mut progress) {

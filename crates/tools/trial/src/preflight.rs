@@ -16,9 +16,9 @@ use quoin_server::check::as_replacement;
 use quoin_store::{ClusterVersion, View};
 use serde::{Serialize, Serializer};
 
-use super::callers::DeniedRequest;
-use super::launch::Launch;
-use super::verdict::Needs;
+use crate::callers::DeniedRequest;
+use crate::launch::Launch;
+use crate::verdict::Needs;
 
 /// The etcd 3 minor versions from which quoin takes over.
 const MINORS: std::ops::RangeInclusive<u64> = 4..=7;
@@ -37,7 +37,7 @@ const INSTALLERS: [(&str, &str, &str); 4] = [
 
 /// The findings, by check and subject.
 #[derive(Debug, Default)]
-pub(crate) struct Preflight(BTreeMap<(Check, String), (Status, String)>);
+pub struct Preflight(BTreeMap<(Check, String), (Status, String)>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Check {
@@ -61,7 +61,7 @@ enum Status {
 }
 
 /// How another etcd member compares with the trial's. A text describes the first difference.
-pub(super) enum Agreement {
+pub(crate) enum Agreement {
     NotCompared,
     Equal,
     Tolerated(String),
@@ -70,20 +70,16 @@ pub(super) enum Agreement {
 
 /// A member's responses in one round.
 #[derive(Default)]
-pub(super) struct SurveyedMember {
-    pub(super) name: String,
+pub(crate) struct SurveyedMember {
+    pub(crate) name: String,
     /// `None` if the member has not responded.
-    pub(super) version: Option<String>,
-    pub(super) metrics: ScrapedMetrics,
+    pub(crate) version: Option<String>,
+    pub(crate) metrics: ScrapedMetrics,
 }
 
 impl Preflight {
     /// Adds the results of `etcd --check-config`. `unknown_env` are variables that it did not see.
-    pub(crate) fn check_configuration(
-        &mut self,
-        problems: &[ConfigProblem],
-        unknown_env: &[String],
-    ) {
+    pub fn check_configuration(&mut self, problems: &[ConfigProblem], unknown_env: &[String]) {
         if problems.is_empty() {
             let message = "quoin accepts the flags, variables, certificates and names";
             self.add(Check::Configuration, "", Status::Ok, message);
@@ -96,7 +92,7 @@ impl Preflight {
     }
 
     /// Checks the peer certificates against the URLs at which the other `members` dial this one.
-    pub(super) fn check_as_peer(&mut self, launch: &Launch, own_id: u64, members: &[Member]) {
+    pub(crate) fn check_as_peer(&mut self, launch: &Launch, own_id: u64, members: &[Member]) {
         let own = members.iter().find(|member| member.id == own_id);
         let Some(own) = own.filter(|_| members.len() > 1) else { return };
 
@@ -105,7 +101,8 @@ impl Preflight {
         problems.iter().for_each(|problem| self.add_problem(problem));
     }
 
-    pub(crate) fn check_installer(&mut self, config: &Config) {
+    /// Warns about each installer whose directory occurs in the member's paths.
+    pub fn check_installer(&mut self, config: &Config) {
         self.add(Check::Installer, "", Status::Ok, "no path is an unsafe installer's");
         for path in [&config.data_dir, &config.cert_file] {
             let is_below = |dir: &str| Path::new(path).starts_with(dir);
@@ -117,7 +114,7 @@ impl Preflight {
     }
 
     /// Reports a request that would fail after the migration. Names the last caller of each RPC.
-    pub(super) fn check_caller(&mut self, denied: &DeniedRequest) {
+    pub(crate) fn check_caller(&mut self, denied: &DeniedRequest) {
         // etcd's own periodic compactions have no user either.
         if denied.rpc == Rpc::Compact && denied.user.is_empty() {
             let message = "the log has a compaction without a user; unless a member's \
@@ -135,7 +132,7 @@ impl Preflight {
         self.add(Check::Authentication, rpc, Status::Error, message);
     }
 
-    pub(super) fn check_cluster(
+    pub(crate) fn check_cluster(
         &mut self,
         config: &Config,
         members: &[SurveyedMember],
@@ -151,7 +148,7 @@ impl Preflight {
 
     /// Reports members that have never started, or never all at once. Replaces the findings of the
     /// previous round.
-    pub(super) fn check_started(&mut self, members: &[Member], view: &View) {
+    pub(crate) fn check_started(&mut self, members: &[Member], view: &View) {
         const SUBJECT: &str = "never started";
         self.0.remove(&(Check::Version, SUBJECT.to_owned()));
 
@@ -168,7 +165,7 @@ impl Preflight {
     }
 
     /// Records how another etcd member compares with the trial's.
-    pub(super) fn check_agreement(&mut self, name: &str, agreement: Agreement) {
+    pub(crate) fn check_agreement(&mut self, name: &str, agreement: Agreement) {
         let (status, message) = match agreement {
             Agreement::NotCompared => {
                 (Status::Unknown, "was not compared; it is a learner, or does not respond".into())
@@ -189,13 +186,13 @@ impl Preflight {
     }
 
     /// Returns the names of the other members that have never been compared completely.
-    pub(super) fn uncompared_members(&self) -> Vec<&str> {
+    pub(crate) fn uncompared_members(&self) -> Vec<&str> {
         let unknown = self.0.iter().filter(|(_, (status, _))| *status == Status::Unknown);
         let members = unknown.filter(|((check, _), _)| *check == Check::Agreement);
         members.map(|((_, name), _)| name.as_str()).collect()
     }
 
-    pub(super) fn check_disk(&mut self, dir: &DataDir, needs: Option<Needs>) {
+    pub(crate) fn check_disk(&mut self, dir: &DataDir, needs: Option<Needs>) {
         let Some(needs) = needs else { return };
         let free = free_bytes(&dir.snap());
         let status = if free >= needs.import_bytes { Status::Ok } else { Status::Error };
@@ -204,12 +201,13 @@ impl Preflight {
         self.add(Check::Disk, "", status, message);
     }
 
-    pub(crate) fn has_error(&self) -> bool {
+    /// Returns whether a finding rules out the migration.
+    pub fn has_error(&self) -> bool {
         self.0.values().any(|(status, _)| *status == Status::Error)
     }
 
     /// Returns one line for each finding.
-    pub(crate) fn lines(&self) -> Vec<String> {
+    pub fn lines(&self) -> Vec<String> {
         let line = |row: Row<'_>| format!("{:<8} {:<15} {}", row.status, row.check, row.message);
         self.rows().map(line).collect()
     }
@@ -342,7 +340,7 @@ impl Serialize for Preflight {
 
 /// Returns the space on the volume of `dir` that every user can write. The trial may run as root
 /// while etcd does not.
-pub(super) fn free_bytes(dir: &Path) -> u64 {
+pub(crate) fn free_bytes(dir: &Path) -> u64 {
     let volume = rustix::fs::statvfs(dir).ok().filter(|volume| volume.f_blocks > 0);
     volume.map_or(u64::MAX, |volume| volume.f_bavail.saturating_mul(volume.f_frsize))
 }

@@ -11,14 +11,14 @@ use quoin_store::{RequestUser, View};
 
 /// A request that etcd has accepted, and that quoin would deny.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct DeniedRequest {
-    pub(super) rpc: Rpc,
+pub(crate) struct DeniedRequest {
+    pub(crate) rpc: Rpc,
     /// Empty for an anonymous caller.
-    pub(super) user: String,
+    pub(crate) user: String,
 }
 
 /// Checks the caller of `entry` against the users of `view`, the state before that entry.
-pub(super) fn denied_request(view: &View, entry: &Entry) -> Option<DeniedRequest> {
+pub(crate) fn denied_request(view: &View, entry: &Entry) -> Option<DeniedRequest> {
     if !view.auth().is_enabled() || entry.kind != EntryKind::Normal {
         return None;
     }

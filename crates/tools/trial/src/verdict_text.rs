@@ -5,11 +5,11 @@ use std::time::Duration;
 use quoin_cli::plural::counted;
 use quoin_gocompat::{GoDuration, escape_controls, size};
 
-use super::verdict::{Difference, Gap, Needs, Outcome, Verdict};
+use crate::verdict::{Difference, Gap, Needs, Outcome, Verdict};
 
 impl Verdict {
     /// Returns the report, whose last line is the outcome.
-    pub(crate) fn text(&self) -> String {
+    pub fn text(&self) -> String {
         let mut differences: Vec<String> = self.differences.iter().flat_map(difference).collect();
         let mut gaps: Vec<String> = self.gaps.iter().map(gap).collect();
         let unlisted = self.gap_count - self.gaps.len() as u64;
@@ -44,7 +44,7 @@ impl Verdict {
 }
 
 /// Returns the counts for a line of progress.
-pub(super) fn progress(verdict: &Verdict) -> String {
+pub(crate) fn progress(verdict: &Verdict) -> String {
     let revisions = counted(verdict.compared.revisions, "revision");
     let keys = counted(verdict.compared.keys, "key");
     let gaps = counted(verdict.gap_count, "gap");
@@ -129,6 +129,6 @@ fn outcome(verdict: &Verdict) -> String {
 }
 
 /// Formats whole seconds, such as `1m30s`.
-pub(super) fn span(duration: Duration) -> GoDuration {
+pub(crate) fn span(duration: Duration) -> GoDuration {
     GoDuration::from_secs(duration.as_secs().cast_signed())
 }

@@ -6,17 +6,17 @@ use quoin_api::etcdserverpb::RangeRequest;
 use quoin_backup::{Error, Observation};
 use quoin_raft::Index;
 
-use super::callers::denied_request;
-use super::events::EventQueues;
-use super::interruption::Interruption;
-use super::keys::{ALL_KEYS, KeyPage};
-use super::peers::Peers;
-use super::preflight::Preflight;
-use super::setup::Trial;
-use super::shadow::Shadow;
-use super::tables::{TableReader, UnmatchedRows};
-use super::verdict::{Difference, Verdict};
-use super::watch::StoreSize;
+use crate::callers::denied_request;
+use crate::events::EventQueues;
+use crate::interruption::Interruption;
+use crate::keys::{ALL_KEYS, KeyPage};
+use crate::peers::Peers;
+use crate::preflight::Preflight;
+use crate::setup::Trial;
+use crate::shadow::Shadow;
+use crate::tables::{TableReader, UnmatchedRows};
+use crate::verdict::{Difference, Verdict};
+use crate::watch::StoreSize;
 
 /// The interval between two rounds. Each compares the tables, and starts a pass over the keys
 /// unless one is running.
@@ -27,7 +27,7 @@ const LAST_PAGES: usize = 20;
 const ENTRIES_PER_STEP: usize = 20_000;
 
 /// The state of the comparisons.
-pub(super) struct Comparison<'a> {
+pub(crate) struct Comparison<'a> {
     trial: &'a Trial,
     shadow: Shadow,
     events: EventQueues,
@@ -45,7 +45,7 @@ pub(super) struct Comparison<'a> {
 
 impl<'a> Comparison<'a> {
     /// Loads a snapshot, and starts watching the revisions after it.
-    pub(super) fn start(trial: &'a Trial, verdict: &mut Verdict) -> Result<Self, Interruption> {
+    pub(crate) fn start(trial: &'a Trial, verdict: &mut Verdict) -> Result<Self, Interruption> {
         let bytes = trial.member.status()?.db_size_in_use;
         let shadow = Shadow::load(trial)?;
         let start = StoreSize { revision: shadow.revision(), bytes };
@@ -67,7 +67,7 @@ impl<'a> Comparison<'a> {
 
     /// Runs the comparisons that are due, and applies etcd's new entries. Returns whether the store
     /// has reached etcd's commit index.
-    pub(super) fn step(&mut self, verdict: &mut Verdict) -> Result<bool, Interruption> {
+    pub(crate) fn step(&mut self, verdict: &mut Verdict) -> Result<bool, Interruption> {
         let stepped = self.compare_and_apply(verdict);
         // A member that was restored or replaced differs too, but that is not quoin's fault.
         if let Err(Interruption::Differs(_)) = stepped
@@ -79,17 +79,17 @@ impl<'a> Comparison<'a> {
     }
 
     /// Makes the next step begin the last round.
-    pub(super) fn begin_last_round(&mut self) {
+    pub(crate) fn begin_last_round(&mut self) {
         self.next_round = Instant::now();
         self.last_pages = Some(LAST_PAGES);
     }
 
     /// Returns whether the last round has compared its share of the keys.
-    pub(super) fn has_used_last_pages(&self) -> bool {
+    pub(crate) fn has_used_last_pages(&self) -> bool {
         self.last_pages == Some(0)
     }
 
-    pub(super) fn is_last_round_done(&self, verdict: &Verdict) -> bool {
+    pub(crate) fn is_last_round_done(&self, verdict: &Verdict) -> bool {
         let has_begun = self.next_round > Instant::now();
         let has_keys_left = self.next_key.is_some() && !self.has_used_last_pages();
         let has_revisions_left = verdict.last_revision < self.round_revision;

@@ -5,13 +5,13 @@
 
 use std::collections::VecDeque;
 
+use quoin_backup::RemoteMember;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-use super::record::{RevisionEvents, Skip, differences};
-use super::verdict::{Difference, Verdict};
-use super::watch::{StoreSize, watch};
-use crate::remote_member::RemoteMember;
+use crate::record::{RevisionEvents, Skip, differences};
+use crate::verdict::{Difference, Verdict};
+use crate::watch::{StoreSize, watch};
 
 /// The revisions that the watch may be ahead of the WAL.
 const RECEIVED_REVISIONS_MAX: usize = 32 << 10;
@@ -19,7 +19,7 @@ const RECEIVED_REVISIONS_MAX: usize = 32 << 10;
 const APPLIED_EVENTS_MAX: usize = 64 << 10;
 
 /// The events of both sides that are not yet compared.
-pub(super) struct EventQueues {
+pub(crate) struct EventQueues {
     applied: VecDeque<RevisionEvents>,
     applied_events: usize,
     /// The oldest revision from the watch. The later ones are in `received`.
@@ -30,30 +30,30 @@ pub(super) struct EventQueues {
 
 impl EventQueues {
     /// Starts watching the revisions after `start`.
-    pub(super) fn start(member: &RemoteMember, start: StoreSize) -> Self {
+    pub(crate) fn start(member: &RemoteMember, start: StoreSize) -> Self {
         let (sender, received) = mpsc::channel(RECEIVED_REVISIONS_MAX);
         let watch = member.runtime.spawn(watch(member.client.clone(), start, sender));
         Self { applied: VecDeque::new(), applied_events: 0, next_received: None, received, watch }
     }
 
     /// Adds the next revision of quoin's store.
-    pub(super) fn push(&mut self, events: RevisionEvents) {
+    pub(crate) fn push(&mut self, events: RevisionEvents) {
         self.applied_events += events.records.len();
         self.applied.push_back(events);
     }
 
-    pub(super) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.applied_events >= APPLIED_EVENTS_MAX
     }
 
     /// Returns whether every revision of quoin's store is compared, or in a gap.
-    pub(super) fn is_settled(&self) -> bool {
+    pub(crate) fn is_settled(&self) -> bool {
         self.applied.is_empty()
     }
 
     /// Compares the revisions that both sides have. `is_compacted` returns whether etcd has
     /// compacted its history up to a revision.
-    pub(super) fn compare(
+    pub(crate) fn compare(
         &mut self,
         verdict: &mut Verdict,
         is_compacted: impl Fn(i64) -> bool,
@@ -85,13 +85,13 @@ impl EventQueues {
     }
 
     /// Returns the events of quoin's first revision after `revision`, which etcd has not reached.
-    pub(super) fn surplus_after(&self, revision: i64) -> Vec<Difference> {
+    pub(crate) fn surplus_after(&self, revision: i64) -> Vec<Difference> {
         let surplus = self.applied.iter().find(|events| events.revision > revision);
         surplus.map_or(Vec::new(), |it| differences("event", it.revision, &[], &it.records))
     }
 
     /// Returns etcd's events of `revision`, which quoin has not reached, once they have arrived.
-    pub(super) fn missing_at(&mut self, revision: i64) -> Vec<Difference> {
+    pub(crate) fn missing_at(&mut self, revision: i64) -> Vec<Difference> {
         if !self.is_settled() {
             return Vec::new();
         }

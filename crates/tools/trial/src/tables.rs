@@ -11,17 +11,17 @@ use quoin_api::authpb::Permission;
 use quoin_api::error::Error as EtcdError;
 use quoin_api::etcdserverpb as pb;
 use quoin_backup::Error;
+use quoin_backup::RemoteMember;
 use quoin_diagnose::ScrapedMetrics;
 use quoin_gocompat::{format_id, quote};
 use quoin_store::{Auth, ClusterVersion, StatePart, View};
 
-use super::record::DIFFERENCES_MAX;
-use super::setup::Trial;
-use super::verdict::Difference;
-use crate::remote_member::RemoteMember;
+use crate::record::DIFFERENCES_MAX;
+use crate::setup::Trial;
+use crate::verdict::Difference;
 
 /// The users, and the roles, that one round reads in detail. Each read is an entry in etcd's log.
-pub(super) const DETAILS_PER_ROUND: usize = 10;
+pub(crate) const DETAILS_PER_ROUND: usize = 10;
 /// The row of a subject that only exists.
 const PRESENT: &str = "present";
 /// An etcd before this version crashes on the entry of an `AuthStatus` request.
@@ -46,24 +46,24 @@ enum Subject {
 }
 
 /// The rows of one etcd member that have not matched quoin's so far.
-pub(super) struct UnmatchedRows {
+pub(crate) struct UnmatchedRows {
     /// `None` is a row that etcd lacks.
     rows: BTreeMap<Subject, Option<String>>,
     /// The parts of the state that this member's API does not show.
-    pub(super) hidden: Vec<&'static str>,
+    pub(crate) hidden: Vec<&'static str>,
 }
 
 /// The requests of one round to one member.
-pub(super) struct TableReader<'a> {
-    pub(super) trial: &'a Trial,
-    pub(super) member: &'a RemoteMember,
-    pub(super) view: &'a View,
-    pub(super) round: u64,
+pub(crate) struct TableReader<'a> {
+    pub(crate) trial: &'a Trial,
+    pub(crate) member: &'a RemoteMember,
+    pub(crate) view: &'a View,
+    pub(crate) round: u64,
 }
 
 impl TableReader<'_> {
     /// Reads the member's tables, and keeps the rows that differ from those of the view.
-    pub(super) fn read(&self) -> Result<UnmatchedRows, Error> {
+    pub(crate) fn read(&self) -> Result<UnmatchedRows, Error> {
         let Self { member, view, .. } = *self;
         // After this read, the member has applied every entry of the view.
         let revision = member.linearize()?.revision;
@@ -169,23 +169,23 @@ impl TableReader<'_> {
 }
 
 impl UnmatchedRows {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }
 
     /// Drops the rows that match `view`. Call this after each entry.
-    pub(super) fn drop_matches(&mut self, view: &View) {
+    pub(crate) fn drop_matches(&mut self, view: &View) {
         self.rows.retain(|subject, etcd| row(view, subject) != *etcd);
     }
 
     /// Returns whether quoin's members would serve with these differences between them. They
     /// tolerate leases without keys, and a lease with keys shows in the keys.
-    pub(super) fn is_tolerated(&self) -> bool {
+    pub(crate) fn is_tolerated(&self) -> bool {
         self.rows.keys().all(|subject| matches!(subject, Subject::Lease(_)))
     }
 
     /// Describes the rows, with the leases last.
-    pub(super) fn differences(&self, view: &View) -> Vec<Difference> {
+    pub(crate) fn differences(&self, view: &View) -> Vec<Difference> {
         let describe = |(subject, etcd): (&Subject, &Option<String>)| {
             let (kind, name) = match subject {
                 Subject::Lease(id) => ("lease", format_id(*id)),

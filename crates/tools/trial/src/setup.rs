@@ -5,37 +5,42 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use quoin_backup::RemoteMember;
 use quoin_client::Options;
 use quoin_config::Config;
 use quoin_datadir::DataDir;
 
-use super::launch::Launch;
-use crate::remote_member::RemoteMember;
+use crate::launch::Launch;
 
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The member and the settings of a trial.
-pub(crate) struct Trial {
-    pub(crate) member: RemoteMember,
+pub struct Trial {
+    /// The etcd member whose log is read.
+    pub member: RemoteMember,
     /// The options of the connections to all members.
-    pub(crate) options: Options,
-    pub(crate) launch: Launch,
-    pub(crate) config: Config,
-    pub(crate) dir: DataDir,
+    pub options: Options,
+    /// How that member was started.
+    pub launch: Launch,
+    /// Its settings, as quoin reads them.
+    pub config: Config,
+    /// Its data directory.
+    pub dir: DataDir,
     /// The directory in which the trial creates its own.
-    pub(crate) scratch_dir: PathBuf,
+    pub scratch_dir: PathBuf,
     /// The time at which the trial is over. Without one, it runs until it is stopped.
-    pub(crate) deadline: Option<Instant>,
-    pub(crate) is_stopped: Arc<AtomicBool>,
+    pub deadline: Option<Instant>,
+    /// Set by a signal to stop the trial.
+    pub is_stopped: Arc<AtomicBool>,
 }
 
 impl Trial {
-    pub(super) fn is_over(&self) -> bool {
+    pub(crate) fn is_over(&self) -> bool {
         self.is_stopped() || self.deadline.is_some_and(|deadline| Instant::now() >= deadline)
     }
 
     /// Returns the page at `path` of a member's client URL, or an empty one after an error.
-    pub(super) fn fetch(&self, member: &RemoteMember, path: &str) -> String {
+    pub(crate) fn fetch(&self, member: &RemoteMember, path: &str) -> String {
         let tls = self.options.tls.clone().unwrap_or_default();
         let url = format!("{}{path}", member.endpoint.trim_end_matches('/'));
         let fetch = quoin_client::v2::fetch(&url, &tls, FETCH_TIMEOUT);
@@ -45,7 +50,7 @@ impl Trial {
         String::from_utf8_lossy(&page.unwrap_or_default()).into_owned()
     }
 
-    pub(super) fn is_stopped(&self) -> bool {
+    pub(crate) fn is_stopped(&self) -> bool {
         self.is_stopped.load(Ordering::Relaxed)
     }
 }

@@ -6,36 +6,36 @@ use std::fmt;
 use quoin_api::mvccpb::KeyValue;
 use quoin_gocompat::{format_id, quote};
 
-use super::verdict::Difference;
+use crate::verdict::Difference;
 
 /// The number of differences to report. One wrong request can affect every key.
-pub(super) const DIFFERENCES_MAX: usize = 20;
+pub(crate) const DIFFERENCES_MAX: usize = 20;
 
 /// The events of one revision.
 #[derive(Debug)]
-pub(super) struct RevisionEvents {
-    pub(super) revision: i64,
-    pub(super) records: Vec<KeyRecord>,
+pub(crate) struct RevisionEvents {
+    pub(crate) revision: i64,
+    pub(crate) records: Vec<KeyRecord>,
     /// Set if the watch skips this revision and those before it.
-    pub(super) skip: Option<Skip>,
+    pub(crate) skip: Option<Skip>,
 }
 
 /// The reason why the trial lacks etcd's events of a revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Skip {
+pub(crate) enum Skip {
     Compacted,
     Backlog,
     Omitted,
 }
 
 impl RevisionEvents {
-    pub(super) fn skipped(revision: i64, skip: Skip) -> Self {
+    pub(crate) fn skipped(revision: i64, skip: Skip) -> Self {
         Self { revision, records: Vec::new(), skip: Some(skip) }
     }
 }
 
 impl Skip {
-    pub(super) fn reason(self) -> &'static str {
+    pub(crate) fn reason(self) -> &'static str {
         match self {
             Self::Compacted => "etcd compacted these revisions before it sent them",
             Self::Backlog => "these revisions were too far back to watch",
@@ -46,9 +46,9 @@ impl Skip {
 
 /// A key's state or deletion. It holds a checksum instead of the value, so that a backlog is small.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct KeyRecord {
-    pub(super) key: Vec<u8>,
-    pub(super) is_delete: bool,
+pub(crate) struct KeyRecord {
+    pub(crate) key: Vec<u8>,
+    pub(crate) is_delete: bool,
     create_revision: i64,
     mod_revision: i64,
     version: i64,
@@ -58,7 +58,7 @@ pub(super) struct KeyRecord {
 }
 
 impl KeyRecord {
-    pub(super) fn new(pair: &KeyValue, is_delete: bool) -> Self {
+    pub(crate) fn new(pair: &KeyValue, is_delete: bool) -> Self {
         Self {
             key: pair.key.to_vec(),
             is_delete,
@@ -91,7 +91,7 @@ impl fmt::Display for KeyRecord {
 
 /// Returns the keys whose records differ, in the order of the lists. The result is empty only if
 /// the lists are equal.
-pub(super) fn differences(
+pub(crate) fn differences(
     kind: &'static str,
     revision: i64,
     etcd: &[KeyRecord],

@@ -1,10 +1,10 @@
 //! The errors of a comparison, by what the trial does next.
 
-use super::verdict::Difference;
+use crate::verdict::Difference;
 
 /// The reason why a comparison cannot continue.
 #[derive(Debug)]
-pub(super) enum Interruption {
+pub(crate) enum Interruption {
     /// etcd or its WAL is unavailable. The same step may succeed later.
     Unavailable(String),
     /// The WAL does not continue the trial's store, so another snapshot is needed.
