@@ -18,9 +18,10 @@ use quoin_runtime::Input;
 use quoin_store::Member;
 use tokio::time::{Instant, sleep};
 
-use crate::peer_http::PeerPort;
-use crate::state_check::{NodeReport, own_side};
-use crate::{Peers, member_report};
+use crate::Peers;
+use crate::health::member_report;
+use crate::integrity::state_check::{NodeReport, own_side};
+use crate::transport::peer_http::PeerPort;
 
 /// The pause after a round that has asked a node.
 const PAUSE: Duration = Duration::from_millis(250);

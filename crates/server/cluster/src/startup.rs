@@ -20,9 +20,9 @@ use quoin_raft::{EntryId, NodeId};
 use tokio::time::{Instant, sleep, timeout};
 
 pub(crate) use self::routes::FOUNDING_PATH;
-use crate::peer_http::{PeerError, PeerPort};
-use crate::rebuild::assess_peers;
-use crate::state_check::NodeReport;
+use crate::integrity::rebuild::assess_peers;
+use crate::integrity::state_check::NodeReport;
+use crate::transport::peer_http::{PeerError, PeerPort};
 
 mod routes;
 

@@ -22,7 +22,7 @@ use quoin_peer::Dialer;
 use tokio::sync::OwnedMutexGuard;
 use tokio::task::JoinHandle;
 
-use crate::peer_http::{self, PeerError, PeerPort, RequestConnection};
+use crate::transport::peer_http::{self, PeerError, PeerPort, RequestConnection};
 
 /// How long a connection is reused. It notices no change of DNS records or certificates.
 const CONNECTION_AGE_MAX: Duration = Duration::from_secs(10);
@@ -158,7 +158,7 @@ mod tests {
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
-    use crate::peer_http::tests::encode;
+    use crate::transport::peer_http::tests::encode;
 
     /// The connections, and the scripted node that they probe.
     struct ProbedNode {

@@ -17,7 +17,7 @@ use quoin_peer::{Dialer, plain_text, wrong_method};
 use tokio::time::timeout;
 
 use super::connections::{ProbeConnections, ProbeTarget};
-use crate::peer_http::{self, PeerError, PeerPort};
+use crate::transport::peer_http::{self, PeerError, PeerPort};
 
 pub(crate) const PATH: &str = "/quoin/autopilot";
 

@@ -19,7 +19,7 @@ use quoin_peer::{StartupHandler, sender_url};
 use quoin_raft::{EntryId, Index, NodeId, Term};
 
 use super::{DISCOVERED_MAX, WaitingMember};
-use crate::peer_http::{PeerPort, identify};
+use crate::transport::peer_http::{PeerPort, identify};
 
 pub(crate) const FOUNDING_PATH: &str = "/quoin/founding";
 const FORCED_PATH: &str = "/quoin/forced";

@@ -17,7 +17,7 @@ use tokio::time::sleep;
 use super::status::WitnessError;
 use super::{RETRY_DELAY, WitnessClient, record};
 use crate::MemberChanges;
-use crate::peer_http::PeerError;
+use crate::transport::peer_http::PeerError;
 
 /// Interval at which a member checks whether the witness needs a record.
 pub(super) const CHECK_PERIOD: Duration = Duration::from_millis(250);

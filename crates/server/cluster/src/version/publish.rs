@@ -17,10 +17,10 @@ use quoin_runtime::NodeHandle;
 use quoin_store::{Applied, ClusterVersion, EntryReply, VersionStep};
 use tokio::time::Instant;
 
-use crate::downgrade;
-use crate::member_report::ReportFailure;
-use crate::peer_versions::{self, PublishFormat, VersionsByPeer};
-use crate::peer_view::PeerView;
+use crate::health::member_report::ReportFailure;
+use crate::health::peer_view::PeerView;
+use crate::version::downgrade;
+use crate::version::peer_versions::{self, PublishFormat, VersionsByPeer};
 
 /// The key of the cluster version in the v2 store.
 const VERSION_PATH: &str = "/0/version";

@@ -27,10 +27,10 @@ use quoin_runtime::NodeHandle;
 use quoin_store::{ClusterVersion, Membership, VersionStep};
 use tokio::time::Instant;
 
-use crate::peer_http::identify;
-use crate::peer_versions::{VersionsByPeer, minor};
-use crate::peer_view::PeerView;
-use crate::publish;
+use crate::health::peer_view::PeerView;
+use crate::transport::peer_http::identify;
+use crate::version::peer_versions::{VersionsByPeer, minor};
+use crate::version::publish;
 
 /// The first etcd version that can be downgraded. etcd 3.4 crashes on the log entry, and etcd 3.5
 /// refuses to start once it has applied it.
@@ -246,7 +246,7 @@ pub(crate) async fn reply(member: &NodeHandle, method: &Method) -> Response<Stri
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::peer_versions::PeerVersion;
+    use crate::version::peer_versions::PeerVersion;
 
     const fn version(minor: u64) -> ClusterVersion {
         ClusterVersion { major: 3, minor, patch: 0 }

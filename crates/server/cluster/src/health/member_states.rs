@@ -19,10 +19,10 @@ use quoin_store::Member;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep_until};
 
-use crate::evidence::EvidenceSources;
-use crate::member_report::{MemberReport, ReportFailure};
-use crate::peer_http::PeerError;
-use crate::peer_view::{PEER_TIMEOUT, PeerView};
+use crate::health::evidence::EvidenceSources;
+use crate::health::member_report::{MemberReport, ReportFailure};
+use crate::health::peer_view::{PEER_TIMEOUT, PeerView};
+use crate::transport::peer_http::PeerError;
 
 /// The minimum time between the starts of two rounds, which bounds the load that clients can put on
 /// the peer port.

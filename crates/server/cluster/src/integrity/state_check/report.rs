@@ -13,7 +13,7 @@ use quoin_store::{STATE_HASH_VERSION, StatePoint, View};
 use serde::{Deserialize, Serialize};
 
 use super::StateMonitor;
-use crate::peer_http::{PeerPort, REQUEST_TIMEOUT, identify};
+use crate::transport::peer_http::{PeerPort, REQUEST_TIMEOUT, identify};
 
 /// The state hashes alone, for releases without histories. The number is the version of the hash.
 pub(crate) const HASHES_PATH: &str = "/quoin/states/2";
@@ -181,7 +181,7 @@ mod tests {
     use quoin_peer::Dialer;
 
     use super::*;
-    use crate::peer_http::tests::serve;
+    use crate::transport::peer_http::tests::serve;
 
     fn report(hash_version: u32) -> NodeReport {
         let points = vec![[64, u64::MAX, 1]];

@@ -17,9 +17,9 @@ use quoin_raft::NodeId;
 use quoin_store::{ClusterVersion, Member};
 use quoin_wal::WalMetadata;
 
-use crate::peer_http::{DOWNGRADE_PATH, PeerPort};
-use crate::peer_versions::minor;
-use crate::publish;
+use crate::transport::peer_http::{DOWNGRADE_PATH, PeerPort};
+use crate::version::peer_versions::minor;
+use crate::version::publish;
 
 /// Fetches this member's ID and the cluster ID from the peers in `--initial-cluster`. `resolve`
 /// resolves a URL's host to an address.

@@ -27,7 +27,7 @@ use quoin_peer::Dialer;
 use quoin_runtime::NodeHandle;
 use quoin_store::{HashKv, Membership, View};
 
-use crate::hash_kv::{self, PeerHash};
+use crate::integrity::hash_kv::{self, PeerHash};
 
 /// The ID of each peer, with the result of requesting its hash.
 type PeerHashes = Vec<(u64, Result<PeerHash, Error>)>;

@@ -10,7 +10,7 @@ use quoin_peer::Dialer;
 use quoin_store::Member;
 use serde::{Deserialize, Serialize};
 
-use crate::peer_http::{PeerError, PeerPort, VersionBody, broken, identify};
+use crate::transport::peer_http::{PeerError, PeerPort, VersionBody, broken, identify};
 
 pub(crate) const PATH: &str = "/quoin/member-state";
 const LACKS_SPACE: &str = "x-quoin-lacks-space";
@@ -137,7 +137,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::peer_http::tests::serve;
+    use crate::transport::peer_http::tests::serve;
 
     async fn fetch_from(
         urls: &[&str],

@@ -16,9 +16,9 @@ use quoin_store::Member;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::member_report::{self, MemberReport, ReportFailure};
-use crate::peer_http::PeerError;
-use crate::peer_versions::{
+use crate::health::member_report::{self, MemberReport, ReportFailure};
+use crate::transport::peer_http::PeerError;
+use crate::version::peer_versions::{
     PeerVersion, V2Rejection, VersionsByPeer, may_run_etcd_3_4, v2_rejection,
 };
 

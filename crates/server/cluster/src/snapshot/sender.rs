@@ -21,7 +21,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::send_rate::SendRate;
+use crate::snapshot::send_rate::SendRate;
 
 /// Capacity of the channel to the network, in chunks.
 const QUEUED_CHUNKS: usize = 16;

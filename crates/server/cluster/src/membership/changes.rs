@@ -21,12 +21,12 @@ use quoin_runtime::{Input, NodeHandle, error_of, next_period};
 use quoin_store::{self as store, DEFAULT_MAX_LEARNERS, EntryReply, MemberChange, member_id};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::assessment::HealthMonitor;
-use crate::evidence::EvidenceSources;
-use crate::peer_http::PeerPort;
-use crate::peer_view::PeerView;
-use crate::promotion;
-use crate::quorum::{self, Voter};
+use crate::health::assessment::HealthMonitor;
+use crate::health::evidence::EvidenceSources;
+use crate::health::peer_view::PeerView;
+use crate::membership::promotion;
+use crate::membership::quorum::{self, Voter};
+use crate::transport::peer_http::PeerPort;
 use crate::wall_clock::since_epoch;
 use crate::witness::WitnessClient;
 

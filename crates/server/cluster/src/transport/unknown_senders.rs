@@ -25,7 +25,7 @@ use quoin_runtime::{Input, NodeHandle};
 use quoin_store::Membership;
 use tokio::runtime::Handle;
 
-use crate::peer_http::member_lists;
+use crate::transport::peer_http::member_lists;
 
 /// Minimum interval between lookups.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(1);

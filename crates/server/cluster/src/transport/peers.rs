@@ -28,17 +28,21 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
 use crate::autopilot::{self, Autopilot, PilotEffects};
-use crate::changes::MemberChanges;
-use crate::member_states::MemberStates;
-use crate::peer_http::DOWNGRADE_PATH;
-use crate::peer_versions::versions;
-use crate::send_rate::SendRate;
-use crate::snapshot_receiver::SnapshotReceiver;
-use crate::snapshot_sender::{SnapshotSender, report_snapshot};
-use crate::state_check::{HASHES_PATH, StateMonitor};
-use crate::strangers::Strangers;
-use crate::unknown_senders::UnknownSenders;
-use crate::{downgrade, hash_kv, lease, member_list, member_report, promotion};
+use crate::health::member_report;
+use crate::health::member_states::MemberStates;
+use crate::integrity::hash_kv;
+use crate::integrity::state_check::{HASHES_PATH, StateMonitor};
+use crate::lease;
+use crate::membership::changes::MemberChanges;
+use crate::membership::{member_list, promotion};
+use crate::snapshot::receiver::SnapshotReceiver;
+use crate::snapshot::send_rate::SendRate;
+use crate::snapshot::sender::{SnapshotSender, report_snapshot};
+use crate::transport::peer_http::DOWNGRADE_PATH;
+use crate::transport::strangers::Strangers;
+use crate::transport::unknown_senders::UnknownSenders;
+use crate::version::downgrade;
+use crate::version::peer_versions::versions;
 
 /// How long connections to a removed member stay open. A removed etcd keeps running for the same
 /// time.

@@ -20,8 +20,8 @@ use quoin_config::version;
 use quoin_runtime::NodeHandle;
 use quoin_store::{ClusterVersion, View};
 
-use crate::member_report::MemberReport;
-use crate::peer_http::VersionBody;
+use crate::health::member_report::MemberReport;
+use crate::transport::peer_http::VersionBody;
 
 /// From this cluster version on, no member needs v2 requests for member attributes or the cluster
 /// version.

@@ -8,7 +8,7 @@ use quoin_peer::{CLUSTER_ID, Dialer, QUOIN_VERSION, claimed_history};
 use serde::{Deserialize, Serialize};
 
 use super::{PeerError, PeerPort, PeerResponse, REQUEST_TIMEOUT};
-use crate::member_list::read_members;
+use crate::membership::member_list::read_members;
 
 /// The path that reports whether a downgrade is in progress, after a linearizable read.
 pub(crate) const DOWNGRADE_PATH: &str = "/downgrade/enabled";
@@ -97,8 +97,8 @@ mod tests {
     use http::Response;
 
     use super::*;
-    use crate::peer_http::identify;
-    use crate::peer_http::tests::serve;
+    use crate::transport::peer_http::identify;
+    use crate::transport::peer_http::tests::serve;
 
     /// If another cluster's member takes over a peer's address and is counted as healthy, a corrupt
     /// member could discard the last copy of its data.

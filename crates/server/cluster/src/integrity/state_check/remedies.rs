@@ -2,7 +2,7 @@
 //!
 //! A member that differs from a majority of the voters withdraws, and the others keep serving. If
 //! it shares their history, it is rebuilt from them, at most once
-//! ([`rebuild`](crate::rebuild)), and keeps its old files. If no majority can agree, the leader
+//! ([`rebuild`](crate::integrity::rebuild)), and keeps its old files. If no majority can agree, the leader
 //! raises the alarm for the whole cluster.
 
 use quoin_api::history::HistoryId;
@@ -15,7 +15,7 @@ use quoin_store::MemberChange;
 
 use super::report::NodeReport;
 use super::{StateMonitor, StateRound};
-use crate::corruption::{has_alarm, raise_alarm};
+use crate::integrity::corruption::{has_alarm, raise_alarm};
 
 /// A member stops rebuilding for its v2 store once it has kept this many directories, three per
 /// rebuild. A rebuild causes an election, which another member with a stale store may win.

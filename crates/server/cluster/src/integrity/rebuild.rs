@@ -21,9 +21,10 @@ use quoin_runtime::{Halted, Input, next_period, restart_for_rebuild};
 use quoin_store::Member as StoredMember;
 use tokio::time::{Instant, sleep};
 
-use crate::corruption::{clear_alarm, has_alarm};
-use crate::peer_http::PeerPort;
-use crate::{Peers, member_report};
+use crate::Peers;
+use crate::health::member_report;
+use crate::integrity::corruption::{clear_alarm, has_alarm};
+use crate::transport::peer_http::PeerPort;
 
 /// Delay between rounds of health checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

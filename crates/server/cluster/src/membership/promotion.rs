@@ -12,9 +12,9 @@ use quoin_log as log;
 use quoin_peer::{plain_text, wrong_method};
 use quoin_store::Member;
 
-use crate::changes::MemberChanges;
-use crate::member_list;
-use crate::peer_http::{PeerPort, PeerResponse, empty_request, identify};
+use crate::membership::changes::MemberChanges;
+use crate::membership::member_list;
+use crate::transport::peer_http::{PeerPort, PeerResponse, empty_request, identify};
 
 const PATH: &str = "/members/promote/";
 /// etcd's internal error message for an unknown member.

@@ -17,7 +17,7 @@ use quoin_runtime::NodeHandle;
 use quoin_store::{HashKv, Member as StoredMember};
 use serde::{Deserialize, Serialize};
 
-use crate::peer_http::{PeerPort, PeerResponse};
+use crate::transport::peer_http::{PeerPort, PeerResponse};
 
 pub(crate) const PATH: &str = "/members/hashkv";
 const MISMATCH: &str = "cluster ID mismatch";

@@ -11,9 +11,9 @@ use quoin_store::Member;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use crate::evidence::EvidenceSources;
-use crate::member_report::MemberReport;
-use crate::peer_view::PeerView;
+use crate::health::evidence::EvidenceSources;
+use crate::health::member_report::MemberReport;
+use crate::health::peer_view::PeerView;
 use crate::witness::{WitnessState, WitnessStatus};
 
 /// How long a probe waits for the leader. Kubernetes allows a probe 1 s by default.

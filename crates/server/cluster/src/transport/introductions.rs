@@ -9,7 +9,7 @@ use futures_util::StreamExt as _;
 use quoin_peer::Dialer;
 
 use crate::Peers;
-use crate::peer_http::member_lists;
+use crate::transport::peer_http::member_lists;
 
 /// The pause between two requests for the members of the cluster that is being joined.
 const LOOKUP_PAUSE: Duration = Duration::from_secs(1);

@@ -1,0 +1,6 @@
+//! Checks that the members have the same data, and the rebuild of one that does not.
+
+pub(crate) mod corruption;
+pub(crate) mod hash_kv;
+pub mod rebuild;
+pub(crate) mod state_check;
