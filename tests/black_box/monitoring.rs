@@ -14,8 +14,8 @@ use serde_json::Value;
 
 const ALERTS: &str = include_str!("../../contrib/monitoring/alerts.yml");
 const DASHBOARD: &str = include_str!("../../contrib/monitoring/dashboard.json");
-/// Prefix of the metrics that exist only when backups are enabled.
-const BACKUP_METRIC_PREFIX: &str = "quoin_backup_";
+/// The metrics that have a series only with backups, or for a withdrawn member.
+const OPTIONAL_METRICS: [&str; 2] = ["quoin_backup_", "quoin_member_withdrawn"];
 
 /// Returns the PromQL expression of each alert, by alert name.
 fn alerts() -> BTreeMap<&'static str, &'static str> {
@@ -54,7 +54,7 @@ fn members_export_the_metrics_of_alerts_and_panels() {
     let metrics = words.filter(|word| word.starts_with("quoin_") || word.starts_with("etcd_"));
     prometheus.wait_for("both members", "count(quoin_build_info) == 2");
     for query in metrics.map(str::to_owned).chain(queries()) {
-        if query.contains(BACKUP_METRIC_PREFIX) {
+        if OPTIONAL_METRICS.iter().any(|name| query.contains(name)) {
             assert!(prometheus.query(&query).is_empty(), "{query}");
         } else {
             prometheus.wait_for("query", &query);
