@@ -55,7 +55,7 @@ jobs:
       - uses: actions/cache@v5
         with:
           path: ${{ env.QUOIN_CACHE }}/test-programs
-          key: test-programs-${{ hashFiles('tests/*/go.sum', 'tests/*/packages.txt', 'tests/*/requirements.txt') }}
+          key: test-programs-${{ hashFiles('tests/*/*/go.sum', 'tests/*/*/packages.txt', 'tests/*/*/requirements.txt') }}
           restore-keys: test-programs-
 
       # The tests need root for their network namespaces and mounts.

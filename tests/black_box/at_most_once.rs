@@ -1,4 +1,4 @@
-//! Checks that clientv3's retries never apply a write twice. The client is `tests/go/once`.
+//! Checks that clientv3's retries never apply a write twice. The client is `tests/clients/go/once`.
 //!
 //! If a member returns `DeadlineExceeded` slightly before the client's deadline, clientv3 resends
 //! the write to another endpoint, and both copies can commit.

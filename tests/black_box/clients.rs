@@ -29,7 +29,7 @@ struct Script {
 }
 
 fn file(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("clients").join(name)
 }
 
 fn text(path: &Path) -> String {
@@ -94,7 +94,7 @@ fn python_script(name: &str) -> Script {
         _ => "upb",
     };
     Script {
-        program: from_pypi("python").join("python3"),
+        program: from_pypi("clients/python").join("python3"),
         args: vec![text(&file(&format!("python/{name}.py")))],
         env: Some(("PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION", protobuf.to_owned())),
     }
@@ -151,7 +151,7 @@ fn java_jetcd() {
 
 #[test]
 fn go_clientv3() {
-    let program = go_program("go", ".");
+    let program = go_program("clients/go", ".");
     check("clientv3", &Script { program, args: Vec::new(), env: None });
 }
 

@@ -8,7 +8,7 @@ use quoin_tests::{install, programs};
 
 #[test]
 fn data_from_every_release_opens_intact() {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("compat/compat.py");
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("data/compat/compat.py");
     let mut check = Command::new("python3");
     check.arg(script).env("ETCD", programs::subject_etcd());
     check.env("ETCDCTL", programs::subject_etcdctl()).env("ETCDUTL", programs::subject_etcdutl());

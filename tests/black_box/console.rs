@@ -1,6 +1,6 @@
 //! Tests the web console in headless Chromium, served both by a member and by `etcdctl console`.
 //!
-//! The browser flows are the scripts in `tests/console`. `QUOIN_SCREENSHOTS=DIR` keeps their
+//! The browser flows are the scripts in `tests/scenarios/console`. `QUOIN_SCREENSHOTS=DIR` keeps their
 //! screenshots.
 
 use std::ffi::OsString;
@@ -26,7 +26,7 @@ const RANGE: [&str; 2] = ["-d", r#"{"key":"YQ=="}"#];
 
 /// Returns the command that runs a flow on the console at `link`.
 fn flow(script: &str, link: &str, gateway: &str) -> Command {
-    let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("console");
+    let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios/console");
     let mut node = Command::new("node");
     node.arg(scripts.join(script)).env("NODE_PATH", install::npm("console", &scripts));
     node.env("LINK", link).env("GATEWAY", gateway);

@@ -1,5 +1,5 @@
 //! Runs the images of a release under Docker, and under a kubelet with kubeadm. The scenarios are
-//! in `tests/containers`. They need root, cgroup v1, and the files of `cargo xtask dist`.
+//! in `tests/scenarios/containers`. They need root, cgroup v1, and the files of `cargo xtask dist`.
 
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
@@ -51,7 +51,7 @@ fn run(name: &str) {
 /// Unpacks Debian's container runtimes, with the dependencies that this machine lacks. Installing
 /// them would start their daemons, and change the machine's firewall.
 fn unpack_daemons() -> PathBuf {
-    let list = Path::new(env!("CARGO_MANIFEST_DIR")).join("containers/debian.txt");
+    let list = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios/containers/debian.txt");
     let cache = once("containers", &[&list], |cache| {
         let downloads = cache.join("apt");
         let root = cache.join("root");

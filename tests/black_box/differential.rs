@@ -46,8 +46,8 @@ fn random_requests_match_etcd() {
 /// A regression in etcd makes the two releases differ, so one of these tests needs an entry in
 /// `KNOWN`. quoin keeps the older behavior.
 #[test]
-fn random_requests_match_the_previous_etcd() {
-    compare_with(&programs::previous_etcd());
+fn random_requests_match_the_etcd_3_6() {
+    compare_with(&programs::etcd_3_6());
 }
 
 /// Both servers use the same name and advertised peer URL, so that even the cluster and member IDs

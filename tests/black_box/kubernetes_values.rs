@@ -27,7 +27,7 @@ struct Sample {
 
 /// Builds and runs the Go helper that wraps Kubernetes' encoder, and returns its output.
 fn kubernetes(mode: &str) -> String {
-    let program = go_program("kubernetes-values", ".");
+    let program = go_program("clients/kubernetes-values", ".");
     printed(Command::new(program).arg(mode))
 }
 

@@ -42,7 +42,7 @@ fn check(parts: &[&str], label: &str, etcd: PathBuf, etcdctl: PathBuf) {
     let programs = Programs {
         name: label.to_owned(),
         built: built.map(|(name, program)| (name.to_owned(), program)).into(),
-        installed: vec![from_pypi("python")],
+        installed: vec![from_pypi("clients/python")],
     };
     pages::run(parts, &programs).unwrap_or_else(|text| panic!("{text}"));
 }

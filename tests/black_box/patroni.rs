@@ -2,7 +2,7 @@
 //!
 //! Each host runs a member, a Patroni that uses only that member, and PostgreSQL. A witness runs
 //! alongside them. Losing a host kills all its processes with SIGKILL. The versions and Patroni's
-//! settings are in `tests/patroni`.
+//! settings are in `tests/programs/patroni`.
 //!
 //! The test takes minutes and prints the failover times. It needs PID namespaces. When root runs
 //! it, the user `nobody` must be able to read `QUOIN_CACHE`.
@@ -22,7 +22,7 @@ use quoin_tests::server::{Launch, START_TIMEOUT, Server};
 use quoin_tests::wait;
 use serde_json::Value;
 
-const FILES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/patroni");
+const FILES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/programs/patroni");
 /// `ttl` in `patroni.yml`.
 const TTL: Duration = Duration::from_secs(20);
 const LEADER_KEY: &str = "/service/pair/leader";
@@ -41,7 +41,7 @@ struct Database {
 impl Database {
     /// Configures the database on the host of the member at `host`.
     fn prepare(cluster: &Cluster, host: usize) -> Self {
-        let patroni = from_pypi("patroni").join("patroni");
+        let patroni = from_pypi("programs/patroni").join("patroni");
         let postgres = from_conda_forge("patroni");
         let (name, port) = (format!("host{host}"), free_port());
         let home = cluster.dir().join(&name);

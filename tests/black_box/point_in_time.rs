@@ -461,7 +461,7 @@ fn sidecar_backs_up_a_running_etcd() {
 
 /// Starts an S3 server that serves the subdirectories of `dir` as buckets.
 fn serve_s3(dir: &Path, address: &str) -> Server {
-    let launch = Launch::new(&from_conda_forge("s3").join("rclone"), dir, "s3")
+    let launch = Launch::new(&from_conda_forge("rclone").join("rclone"), dir, "s3")
         .args(&["serve", "s3", ".", "--addr", address, "--auth-key", "user,password"])
         .args(&["--config=", "--cache-dir=cache"]);
     let server = Server::spawn(&launch);

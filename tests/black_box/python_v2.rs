@@ -13,8 +13,8 @@ const MEMBERS: usize = 3;
 fn python_etcd_client_works() {
     let program = programs::subject_etcd();
     let cluster = Cluster::start_with(&program, MEMBERS, "python", &[("enable-v2", "true")]);
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("python/v2_client.py");
-    let mut command = Command::new(from_pypi("python").join("python3"));
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/python/v2_client.py");
+    let mut command = Command::new(from_pypi("clients/python").join("python3"));
     let stdout = printed(command.arg(script).args(cluster.endpoints()));
     assert_eq!(stdout, "python-etcd: all done\n");
 }

@@ -9,7 +9,7 @@ use quoin_tests::temp_dir::TempDir;
 
 #[test]
 fn topology_suite_passes() {
-    let suite = go_tests("vitess", "vitess.io/vitess/go/vt/topo/etcd2topo");
+    let suite = go_tests("programs/vitess", "vitess.io/vitess/go/vt/topo/etcd2topo");
     // The tests use fixed ports.
     isolated(|| {
         let dir = TempDir::new("vitess");

@@ -261,7 +261,7 @@ fn responses_match_etcd_through_the_proxy() {
 }
 
 fn golden() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("golden/watch")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("data/golden/watch")
 }
 
 fn read(path: &Path) -> String {

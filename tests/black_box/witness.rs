@@ -118,7 +118,7 @@ fn survivor_continues_and_nothing_is_lost() {
 
 #[test]
 fn s3_bucket_serves_as_the_witness() {
-    let program = from_conda_forge("witness").join("weed");
+    let program = from_conda_forge("seaweedfs").join("weed");
     isolated(|| run_faults(Some(&program), 2));
 }
 

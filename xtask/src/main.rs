@@ -73,7 +73,7 @@ fn ci(test_args: &[&str]) -> Result<(), String> {
 fn kubernetes() -> Result<(), String> {
     let mut go = Command::new("go");
     let table = capture(
-        go.args(["run", ".", "types"]).current_dir(root().join("tests/kubernetes-values")),
+        go.args(["run", ".", "types"]).current_dir(root().join("tests/clients/kubernetes-values")),
     )?;
     let path = root().join("crates/clients/kubernetes/src/types.txt");
     std::fs::write(&path, table).map_err(|error| format!("{}: {error}", path.display()))

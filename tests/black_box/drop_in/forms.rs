@@ -80,7 +80,7 @@ fn compare(case: &Path) -> Result<bool, String> {
 #[test]
 fn accepts_the_same_keys_and_certificates_as_etcd() {
     let (tests, dir) = (Path::new(env!("CARGO_MANIFEST_DIR")), TempDir::new("forms"));
-    let keys = go_program("go", "./keys");
+    let keys = go_program("clients/go", "./keys");
     // Large RSA keys take minutes to generate.
     let large = if slow_tests() { "4096 6000 8192" } else { "" };
     let script = tests.join("black_box/drop_in/forms.sh");

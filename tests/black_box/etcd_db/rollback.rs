@@ -7,7 +7,7 @@ use quoin_tests::certificates::CertificateAuthority;
 use quoin_tests::cluster::{Cluster, Member};
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::programs::{
-    previous_etcd, reference_etcd, reference_etcdutl, reference_v2_etcd, reference_v2_etcdctl,
+    etcd_3_6, reference_etcd, reference_etcdutl, reference_v2_etcd, reference_v2_etcdctl,
     subject_etcd,
 };
 use quoin_tests::wait;
@@ -141,7 +141,7 @@ fn member_rolls_back_to_etcd_3_7() {
 
 #[test]
 fn downgraded_cluster_rolls_back_to_etcd_3_6() {
-    let (etcd, quoin) = (previous_etcd(), subject_etcd());
+    let (etcd, quoin) = (etcd_3_6(), subject_etcd());
     let mut site = Secured::start(&quoin, 3, &[]);
     site.wait_for_version("3.7");
     site.root(0).ok(&["downgrade", "enable", "3.6"]);

@@ -21,7 +21,7 @@ const PATIENCE: Duration = Duration::from_secs(300);
 #[test]
 fn api_server_starts_on_a_gibibyte_of_secrets() {
     let kubernetes = from_conda_forge("kubernetes");
-    let storage = go_program("kubernetes-storage", ".");
+    let storage = go_program("clients/kubernetes-storage", ".");
     isolated(|| {
         let mut cluster = Cluster::start(&reference_etcd(), 1, "secrets");
         let url = cluster.endpoints().remove(0);

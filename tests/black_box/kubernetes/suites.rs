@@ -37,7 +37,7 @@ fn apiextensions_conversion_suite_passes() {
 #[test]
 fn controller_runtime_cache_suite_passes() {
     let kubernetes = from_conda_forge("kubernetes");
-    let suite = go_tests("controller-runtime", "sigs.k8s.io/controller-runtime/pkg/cache");
+    let suite = go_tests("programs/controller-runtime", "sigs.k8s.io/controller-runtime/pkg/cache");
     isolated(|| {
         for (role, etcd) in programs::both() {
             let dir = TempDir::new("envtest");
@@ -62,9 +62,9 @@ fn controller_runtime_cache_suite_passes() {
 
 /// Runs the tests of `package`, each of which starts an API server for custom resources.
 fn check_apiextensions(package: &str, tests: usize) {
-    let suite = go_tests("apiextensions", &format!("{APIEXTENSIONS}/{package}"));
+    let suite = go_tests("programs/apiextensions", &format!("{APIEXTENSIONS}/{package}"));
     // The servers read their certificate from the module's source, which is not in our cache.
-    let module = Path::new(env!("CARGO_MANIFEST_DIR")).join("apiextensions");
+    let module = Path::new(env!("CARGO_MANIFEST_DIR")).join("programs/apiextensions");
     succeed(online("go").args(["mod", "download", APIEXTENSIONS]).current_dir(module));
 
     let listed = printed(Command::new(&suite).arg("-test.list=^Test"));

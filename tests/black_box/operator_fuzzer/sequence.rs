@@ -30,7 +30,7 @@ const STRAY_PERCENT: u64 = 12;
 const IDLE_TIME: Duration = Duration::from_secs(11);
 /// How many times to run a sequence before a port conflict counts as a failure.
 const PORT_ATTEMPTS: usize = 3;
-/// Archives in `tests/compat`, and whether they have users and v2 keys.
+/// Archives in `tests/data/compat`, and whether they have users and v2 keys.
 const RELEASES: &[(&str, bool)] = &[("07af619", true), ("874f28d", false)];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -244,7 +244,8 @@ fn enable_auth(world: &World) -> Verdict {
 /// Starts a member on a directory that an earlier release wrote, and adds its keys to the history.
 fn open_release(world: &mut World, release: &str, has_users: bool) -> Verdict {
     world.steps.push(format!("0. the data directory of release {release}"));
-    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("compat/{release}.tar.xz"));
+    let archive =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("data/compat/{release}.tar.xz"));
     let (archive, dir) = (text(&archive), text(world.dir.path()));
     files::tar(&["-C", dir, "--exclude=*.tmp", "-xf", archive, "data", "expected.json"]);
     let expected = files::contents(&world.dir.join("expected.json"));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-/// Something that a user can try. `tests/go/observe` performs all but the last.
+/// Something that a user can try. `tests/clients/go/observe` performs all but the last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Check {
     /// The writes that were acknowledged before the accident are there.

@@ -48,7 +48,7 @@ struct Run {
     site: Site,
     /// The other accident, in the steps that two overlapping ones affect.
     overlapping: Option<Accident>,
-    /// The failures of the last step, as `tests/go/observe` has reported them.
+    /// The failures of the last step, as `tests/clients/go/observe` has reported them.
     last: String,
 }
 

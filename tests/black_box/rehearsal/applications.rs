@@ -1,4 +1,4 @@
-//! Starts the applications of a group, and collects their tallies from `tests/go/rehearsal`.
+//! Starts the applications of a group, and collects their tallies from `tests/clients/go/rehearsal`.
 
 use std::collections::BTreeMap;
 use std::net::TcpStream;

@@ -19,7 +19,7 @@ const LOOP_WAIT_S: u64 = 2;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Release {
-    /// The one that `tests/patroni` pins.
+    /// The one that `tests/programs/patroni` pins.
     Current,
     Debian,
 }
@@ -33,7 +33,7 @@ impl Release {
     /// Returns the program, and the directory of PostgreSQL's programs.
     fn programs(self) -> (PathBuf, PathBuf) {
         let patroni = match self {
-            Self::Current => from_pypi("patroni").join("patroni"),
+            Self::Current => from_pypi("programs/patroni").join("patroni"),
             Self::Debian => "/usr/bin/patroni".into(),
         };
         (patroni, from_conda_forge("patroni"))

@@ -80,7 +80,7 @@ impl Tally {
         self.write_p99 = self.write_p99.max(other.write_p99);
     }
 
-    /// Parses a report of `tests/go/rehearsal`.
+    /// Parses a report of `tests/clients/go/rehearsal`.
     pub(super) fn parse_all(report: &Value) -> BTreeMap<String, Self> {
         entries(report).map(|(name, tally)| (name.clone(), Self::parse(tally))).collect()
     }

@@ -6,7 +6,7 @@ use quoin_tests::cluster::{Cluster, Member, make_leader};
 use quoin_tests::load::{Load, runtime};
 use quoin_tests::member_files::contents;
 use quoin_tests::programs::{
-    etcd_3_5, previous_etcd, reference_v2_etcd, reference_v2_etcdctl, subject_etcd, subject_etcdutl,
+    etcd_3_5, etcd_3_6, reference_v2_etcd, reference_v2_etcdctl, subject_etcd, subject_etcdutl,
 };
 use quoin_tests::rng::Rng;
 use quoin_tests::{http, wait};
@@ -216,7 +216,7 @@ fn new_cluster_hashes_passwords_before_all_members_have_started() {
 /// `downgrade enable` undoes this step, so it needs no command.
 #[test]
 fn version_of_etcd_3_6_is_not_held() {
-    let mut cluster = Cluster::start(&previous_etcd(), 1, "held-3-6");
+    let mut cluster = Cluster::start(&etcd_3_6(), 1, "held-3-6");
     wait_for_version(&cluster, "3.6.0");
     cluster.switch(0, &subject_etcd());
     wait_for_version(&cluster, "3.7.0");

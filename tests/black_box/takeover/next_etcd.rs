@@ -1,4 +1,4 @@
-//! Runs quoin with the prerelease of etcd 3.8 that `tests/next/go.mod` pins.
+//! Runs quoin with the prerelease of etcd 3.8 that `tests/programs/etcd-3.8/go.mod` pins.
 //!
 //! quoin counts as etcd 3.7, so it shares only clusters of that version with etcd 3.8. The other
 //! tests of takeover let etcd bootstrap the cluster, which would give it version 3.8.
@@ -7,7 +7,7 @@ use quoin_tests::cluster::{Cluster, Member, SAME_IDS, make_leader, retry_until_r
 use quoin_tests::http;
 use quoin_tests::load::{Load, runtime};
 use quoin_tests::member_files::contents;
-use quoin_tests::programs::{next_etcd, subject_etcd};
+use quoin_tests::programs::{etcd_3_8, subject_etcd};
 use quoin_tests::rng::Rng;
 use quoin_tests::server::Server;
 use quoin_tests::wait;
@@ -16,7 +16,7 @@ use super::{SHORT_LOG, exchange_snapshots, fill, put_many, save};
 
 #[test]
 fn random_requests_leave_all_members_identical() {
-    let programs = [subject_etcd(), next_etcd(), subject_etcd()];
+    let programs = [subject_etcd(), etcd_3_8(), subject_etcd()];
     let cluster = Cluster::start_mixed(&programs, "next-random");
     wait_for_version(&cluster, "3.7.0");
 
@@ -33,7 +33,7 @@ fn random_requests_leave_all_members_identical() {
 
 #[test]
 fn members_catch_up_from_each_others_snapshots() {
-    let programs = [next_etcd(), next_etcd(), subject_etcd()];
+    let programs = [etcd_3_8(), etcd_3_8(), subject_etcd()];
     let mut cluster = Cluster::prepare_mixed(&programs, "next-snapshots");
     cluster.set_all(&SHORT_LOG);
     cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
@@ -45,7 +45,7 @@ fn members_catch_up_from_each_others_snapshots() {
 
 #[test]
 fn members_join_each_other() {
-    let (next, quoin) = (next_etcd(), subject_etcd());
+    let (next, quoin) = (etcd_3_8(), subject_etcd());
     let mut cluster = Cluster::start(&quoin, 1, "next-members");
     cluster.reference_ctl(0).ok(&["put", "key", "value"]);
     cluster.grow(&next, "m2", &[], &[]);
@@ -61,7 +61,7 @@ fn members_join_each_other() {
 
 #[test]
 fn cluster_upgrades_to_etcd_and_returns_after_a_downgrade() {
-    let (next, quoin) = (next_etcd(), subject_etcd());
+    let (next, quoin) = (etcd_3_8(), subject_etcd());
     let mut cluster = Cluster::start(&quoin, 3, "next-circle");
     wait_for_version(&cluster, "3.7.0");
     let load = Load::start(&cluster.endpoints(), &mut Rng::new(Rng::seed_of_run("next-circle")));
@@ -80,13 +80,13 @@ fn cluster_upgrades_to_etcd_and_returns_after_a_downgrade() {
 #[test]
 fn directory_of_etcd_opens_only_after_a_downgrade() {
     // If quoin has run first, its log replays without etcd's database.
-    for founder in [next_etcd(), subject_etcd()] {
+    for founder in [etcd_3_8(), subject_etcd()] {
         check_takeover_after_a_downgrade(Cluster::start(&founder, 1, "next-takeover"));
     }
 }
 
 fn check_takeover_after_a_downgrade(mut cluster: Cluster) {
-    cluster.switch(0, &next_etcd());
+    cluster.switch(0, &etcd_3_8());
     let member = cluster.members[0].clone();
     wait_for_version(&cluster, "3.8.0");
     fill(&member, "next-takeover");
@@ -108,7 +108,7 @@ fn check_takeover_after_a_downgrade(mut cluster: Cluster) {
 
 #[test]
 fn etcd_restores_a_snapshot_of_quoin() {
-    let next = next_etcd();
+    let next = etcd_3_8();
     let cluster = Cluster::start(&subject_etcd(), 1, "next-restore");
     let file = cluster.dir().join("subject.snap");
     fill(&cluster.members[0], "next-restore");

@@ -138,7 +138,7 @@ impl EtcdSite {
         let etcd = match plan.minor {
             4 => programs::reference_v2_etcd(),
             5 => programs::etcd_3_5(),
-            6 => programs::previous_etcd(),
+            6 => programs::etcd_3_6(),
             _ => programs::reference_etcd(),
         };
         let mut cluster = Cluster::prepare(&etcd, plan.size, "trial-prediction");

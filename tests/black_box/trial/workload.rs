@@ -29,7 +29,7 @@ fn no_difference_beside_etcd_3_5() {
 
 #[test]
 fn no_difference_beside_etcd_3_6() {
-    finds_no_difference(&programs::previous_etcd());
+    finds_no_difference(&programs::etcd_3_6());
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Writes a small data directory with every kind of store file, for `tests/compat`. A server would
+//! Writes a small data directory with every kind of store file, for `tests/data/compat`. A server would
 //! need 64 MB for a value file and 65,536 records for a key file.
 //!
 //! `SAMPLE_DIR=<path>` keeps the directory.
