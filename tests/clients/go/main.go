@@ -1,6 +1,6 @@
 // What programs do with clientv3, etcd's own client: with users, over TLS.
 //
-// tests/black_box/clients.rs gives the arguments. Every operation is checked; the last line says that
+// tests/black_box/applications/clients.rs gives the arguments. Every operation is checked; the last line says that
 // all of it was done.
 package main
 

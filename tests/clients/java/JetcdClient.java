@@ -27,7 +27,7 @@ import java.util.concurrent.ExecutionException;
 import java.util.concurrent.LinkedBlockingQueue;
 
 /**
- * What programs do with jetcd: with users, over TLS. tests/black_box/clients.rs gives the arguments.
+ * What programs do with jetcd: with users, over TLS. tests/black_box/applications/clients.rs gives the arguments.
  *
  * <p>Every operation is checked; the last line says that all of it was done.
  */

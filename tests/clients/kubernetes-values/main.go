@@ -3,7 +3,7 @@
 //	types   writes the table of crates/clients/kubernetes: the fields of every kind that is stored
 //	values  writes a line for each kind: its name, a stored value in base64, the same as JSON
 //
-// `cargo xtask kubernetes` runs the first, tests/black_box/kubernetes_values.rs both.
+// `cargo xtask kubernetes` runs the first, tests/black_box/applications/kubernetes_values.rs both.
 package main
 
 import (

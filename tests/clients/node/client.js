@@ -1,6 +1,6 @@
 // What programs do with etcd3 for Node: with users, over TLS.
 //
-// tests/black_box/clients.rs gives the arguments. Every operation is asserted; the last line says that
+// tests/black_box/applications/clients.rs gives the arguments. Every operation is asserted; the last line says that
 // all of it was done.
 
 const assert = require('assert');

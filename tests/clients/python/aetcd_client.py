@@ -1,6 +1,6 @@
 """What programs do with aetcd, which has no TLS: with a user.
 
-tests/black_box/clients.rs gives the arguments. Every operation is asserted; the last line says that
+tests/black_box/applications/clients.rs gives the arguments. Every operation is asserted; the last line says that
 all of it was done.
 """
 

@@ -1,6 +1,6 @@
 """CoreDNS answers from the records that its etcd plugin reads: with a user, over TLS.
 
-tests/black_box/clients.rs gives the program, a port for it, and the arguments of all scripts.
+tests/black_box/applications/clients.rs gives the program, a port for it, and the arguments of all scripts.
 """
 
 import json

@@ -1,4 +1,4 @@
-"""What programs do with etcd3: with a user, over TLS. tests/black_box/clients.rs gives the arguments.
+"""What programs do with etcd3: with a user, over TLS. tests/black_box/applications/clients.rs gives the arguments.
 
 Every operation is asserted; the first that goes wrong ends the script with its traceback. The
 last line says that all of it was done.

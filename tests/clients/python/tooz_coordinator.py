@@ -1,6 +1,6 @@
 """What services do with tooz, which finds its members and locks by the JSON gateway.
 
-Over TLS; it cannot log in. tests/black_box/clients.rs gives the arguments. Every operation is
+Over TLS; it cannot log in. tests/black_box/applications/clients.rs gives the arguments. Every operation is
 asserted; the last line says that all of it was done.
 """
 

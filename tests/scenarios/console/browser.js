@@ -1,4 +1,4 @@
-// What the flows share. tests/black_box/console.rs starts the servers and sets these variables:
+// What the flows share. tests/black_box/tools/console.rs starts the servers and sets these variables:
 //
 //   LINK         the address of the console
 //   GATEWAY      a member, to change the cluster behind the page's back

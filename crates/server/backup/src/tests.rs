@@ -2,7 +2,7 @@
 //! version 1 batches.
 //!
 //! See `format` for the encoding tests. Running backups are tested in `shipper::tests` and, end to
-//! end, in `tests/black_box/point_in_time.rs`.
+//! end, in `tests/black_box/restore/point_in_time.rs`.
 
 mod format;
 

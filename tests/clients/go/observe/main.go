@@ -1,6 +1,6 @@
 // Reports what a user of clientv3 sees of a cluster, through each member and with all endpoints.
 //
-// Each argument is one member's endpoint. tests/black_box/parity sends one command per line. The
+// Each argument is one member's endpoint. tests/black_box/accidents/parity sends one command per line. The
 // response is one line that lists the failures, separated by tabs, each as "Check@target: reason".
 //
 //	check     runs every check once

@@ -1,6 +1,6 @@
 // Writes unique keys with clientv3 and short deadlines, then checks that none was written twice.
 //
-// Each argument is the comma-separated endpoint list of one client. tests/black_box/at_most_once.rs
+// Each argument is the comma-separated endpoint list of one client. tests/black_box/cluster/at_most_once.rs
 // injects the faults, and sends one command per line, each of which gets one line in response:
 //
 //	burst   writes from many goroutines, with deadlines that often expire

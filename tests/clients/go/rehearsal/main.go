@@ -1,7 +1,7 @@
 // Runs the clients of the rehearsal, and counts what they see.
 //
 // The arguments are the directory of the certificates, and the endpoint of each member.
-// tests/black_box/rehearsal sends one command per line, and each has one line as its response.
+// tests/black_box/accidents/rehearsal sends one command per line, and each has one line as its response.
 //
 // These commands start an application, which runs until the program exits:
 //

@@ -32,7 +32,7 @@ const (
 	watching
 )
 
-// The names of the counts are those of tests/black_box/rehearsal/tally.rs.
+// The names of the counts are those of tests/black_box/accidents/rehearsal/tally.rs.
 type count string
 
 const (

@@ -1,0 +1,15 @@
+//! `etcdctl`, `etcdutl` and the console.
+
+mod cluster_init;
+mod console;
+mod contexts;
+mod ctl;
+mod ctl_forms;
+mod ctl_tls;
+mod diagnose;
+mod grammar;
+mod mirror;
+mod status;
+mod targets;
+mod terminal;
+mod utl;
