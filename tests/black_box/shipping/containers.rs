@@ -39,7 +39,7 @@ fn run(name: &str) {
     let release = target_dir().join("dist-release");
     assert!(release.exists(), "{release:?} is missing; run `.ci/run full containers`");
 
-    let packages = ["chart", "coredns", "kubeadm", "kubernetes"];
+    let packages = ["helm", "coredns", "kubeadm", "kubernetes"];
     let mut python = script::python(&format!("containers/{name}.py"), &packages);
     python.env("QUOIN_RELEASE", release);
     python.env("QUOIN_DEBIAN_ROOT", unpack_daemons());
