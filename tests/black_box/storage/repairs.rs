@@ -2,6 +2,7 @@
 //! file, does not need it, or lacks space for a second copy. `damage` tests the rebuilds.
 
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use quoin_tests::blocking::BlockingClient;
 use quoin_tests::cluster::Cluster;
@@ -192,7 +193,16 @@ fn corrupt_member_keeps_voting_until_a_rebuild_fits() {
     std::fs::write(operator_file, "precious").expect("a new file");
     let segment = largest_segment(&data_dir);
 
+    let mut filled_at = Instant::now();
     wait::until("the member has no space left to give up", || {
+        // The WAL is sealed only before an entry. If that fails for the member's last one, it keeps
+        // the whole segment, so let the member resume and fill the disk again.
+        if filled_at.elapsed() > Duration::from_secs(20) {
+            disk.free_all();
+            wait::until_ok("the member serves again", || client.get("probe"));
+            filled_at = Instant::now();
+        }
+
         let wal_bytes = allocated_bytes(&data_dir.join("member/wal"));
         // A removed segment takes space until its last `close` returns.
         let known_bytes = allocated_bytes(disk.path()) + reserve_bytes(cluster.server(0));
