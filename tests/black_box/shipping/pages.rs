@@ -75,6 +75,11 @@ fn readme_with_quoin() {
 }
 
 #[test]
+fn readme_of_the_packages_with_quoin() {
+    check_ours(&["../../contrib/package/README.md"]);
+}
+
+#[test]
 fn first_steps_with_quoin() {
     check_ours(&["first-steps.md"]);
 }

@@ -11,7 +11,7 @@ use crate::command::{root, succeed};
 pub(super) fn tarball(release: &Release, architecture: Architecture) -> Result<(), String> {
     let staged = release.staged(architecture);
     for (from, to) in [
-        ("README.md", "README.md"),
+        ("contrib/package/README.md", "README.md"),
         ("CHANGELOG.md", "CHANGELOG.md"),
         ("contrib/systemd/etcd.service", "etcd.service"),
     ] {
