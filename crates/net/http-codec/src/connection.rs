@@ -166,11 +166,13 @@ impl Http2ServerConnection {
             settings.push((MAX_CONCURRENT_STREAMS, limits.streams_max));
         }
         frame::write_settings(output.buffer(), &settings);
+
         // SETTINGS cannot change the connection window, so enlarge it with WINDOW_UPDATE.
         let more = limits.connection_window.saturating_sub(DEFAULT_WINDOW);
         if more > 0 {
             frame::write_window_update(output.buffer(), 0, more);
         }
+
         Self {
             limits,
             handshake: HandshakeState::Preface,

@@ -54,17 +54,20 @@ impl Http2Head {
                 headers.append(name, value);
             }
         }
+
         let method = pseudo.method.ok_or(Malformed("missing :method"))?;
         let method = Method::from_bytes(&method).map_err(|_| Malformed("invalid :method"))?;
         pseudo.scheme.ok_or(Malformed("missing :scheme"))?;
         let path = crate::target::escape(pseudo.path.ok_or(Malformed("missing :path"))?);
         let path = PathAndQuery::from_maybe_shared(path).map_err(|_| Malformed("invalid :path"))?;
+
         if let Some(authority) = pseudo.authority
             && !headers.contains_key(HOST)
         {
             let host = HeaderValue::from_maybe_shared(authority);
             headers.insert(HOST, host.map_err(|_| Malformed("invalid :authority"))?);
         }
+
         let content_length = content_length(&headers)?;
         Ok(Self { method, path, headers, content_length })
     }

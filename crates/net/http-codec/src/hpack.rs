@@ -82,6 +82,7 @@ impl Decoder {
         let mut fields_bytes = 0;
         let mut may_resize = true;
         let mut input = HpackCursor { rest: block };
+
         while let Some(&first) = input.rest.first() {
             if first & 0xe0 == 0x20 {
                 // A table size update is allowed only at the start of a block.
@@ -92,6 +93,7 @@ impl Decoder {
                 self.resize(size)?;
                 continue;
             }
+
             may_resize = false;
             let field = if first & 0x80 != 0 {
                 let index = input.integer(7)?;
@@ -103,12 +105,14 @@ impl Decoder {
             } else {
                 self.literal(&mut input, 4)?
             };
+
             // Bound the output: a small block can reference a large entry thousands of times.
             fields_bytes += entry_bytes(&field);
             if fields_bytes <= max_bytes {
                 fields.push(field);
             }
         }
+
         Ok((fields_bytes <= max_bytes).then_some(fields))
     }
 

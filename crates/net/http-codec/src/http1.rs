@@ -118,18 +118,21 @@ impl RequestHead {
         let (method, target, version) = request_line(&head[first.0..first.1])?;
         let method = Method::from_bytes(method).map_err(|_| MALFORMED)?;
         let target = target_of(&method, head.slice_ref(target))?;
+
         let (headers, field_error) = fields(lines)?;
         let body = body_of(&headers, version)?;
         check_host(&headers, version)?;
         if let Some(reason) = field_error {
             return Err(HeadError::Malformed(reason));
         }
+
         let has = |token: &str| {
             let values = headers.get_all(CONNECTION).into_iter();
             let mut tokens = values.flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
             tokens.any(|it| it.trim_ascii().eq_ignore_ascii_case(token.as_bytes()))
         };
         let keeps_alive = !has("close") && (version == Version::HTTP_11 || has("keep-alive"));
+
         let expectation = match headers.get(EXPECT).map(HeaderValue::as_bytes) {
             None | Some(b"") => Expectation::None,
             Some(value) if value.eq_ignore_ascii_case(b"100-continue") => Expectation::Continue,
@@ -194,16 +197,19 @@ fn target_of(method: &Method, target: Bytes) -> Result<Uri, HeadError> {
 fn fields(lines: HeadLines<'_>) -> Result<(HeaderMap, Option<&'static str>), HeadError> {
     /// Initial capacity, enough for the headers of most clients.
     const INITIAL_CAPACITY: usize = 8;
+
     let head = lines.head;
     let mut headers = HeaderMap::with_capacity(INITIAL_CAPACITY);
     let mut field_error = None;
     let mut lines = lines.peekable();
+
     while let Some((begin, end)) = lines.next() {
         let line = &head[begin..end];
         let colon = memchr::memchr(b':', line).ok_or(MALFORMED)?;
         if line.starts_with(b" ") || line.starts_with(b"\t") {
             return Err(MALFORMED);
         }
+
         let mut value = head.slice_ref(line[colon + 1..].trim_ascii());
         // Obsolete line folding: a line that starts with whitespace continues the previous value.
         let is_more = |(begin, _): &(usize, usize)| matches!(head[*begin], b' ' | b'\t');
@@ -216,6 +222,7 @@ fn fields(lines: HeadLines<'_>) -> Result<(HeaderMap, Option<&'static str>), Hea
             }
             value = unfolded.into();
         }
+
         let name = HeaderName::from_bytes(&line[..colon]);
         match (name, HeaderValue::from_maybe_shared(value)) {
             (Ok(name), Ok(value)) => {

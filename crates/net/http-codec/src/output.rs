@@ -82,6 +82,7 @@ impl OutputBuffer {
             }
             self.parts.pop_front();
         }
+
         self.sent += count;
         // Compact once half of the buffer is sent. Otherwise it would grow without bound if the
         // socket never drains it completely. The copy is no larger than the bytes already sent.

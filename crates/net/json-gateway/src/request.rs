@@ -124,20 +124,24 @@ fn write_message(
     if first.raw != "{" {
         return Err(tokens.unexpected(&first));
     }
+
     let mut seen = Vec::new();
     let mut seen_oneofs = Vec::new();
     loop {
         let name = tokens.next()?;
         let Some(text) = &name.text else { return Ok(()) };
+
         let field = message.get_field_by_json_name(text);
         let Some(field) = field.or_else(|| message.get_field_by_name(text)) else {
             tokens.skip_value()?;
             continue;
         };
+
         if seen.contains(&field.number()) {
             return Err(tokens.error(&name, &format!("duplicate field {}", name.raw)));
         }
         seen.push(field.number());
+
         let value = tokens.next()?;
         if value.raw == "null" {
             continue;
@@ -146,6 +150,7 @@ fn write_message(
             write_list(tokens, &value, &field, out, depth)?;
             continue;
         }
+
         if let Some(oneof) = field.containing_oneof() {
             if seen_oneofs.contains(&oneof) {
                 let (raw, oneof) = (name.raw, oneof.full_name());
@@ -187,35 +192,46 @@ fn write_value(
 ) -> Result<(), String> {
     if let Kind::Message(message) = field.kind() {
         tokens.put_back(&value);
-        encode_key(field.number(), WireType::LengthDelimited, out);
-        let start = out.len();
-        write_message(tokens, &message, out, depth + 1)?;
-        // Inserting the length shifts the message body, which is usually short.
-        let mut length = Vec::new();
-        encode_varint((out.len() - start) as u64, &mut length);
-        out.splice(start..start, length);
-        return Ok(());
+        return write_nested(tokens, &message, field, out, depth);
     }
-    let written = match scalar(&value, field) {
+
+    match scalar(&value, field) {
         Some(RequestScalar::Number(number)) => {
             encode_key(field.number(), WireType::Varint, out);
             encode_varint(number, out);
-            true
         }
         Some(RequestScalar::Bytes(bytes)) => {
             encode_key(field.number(), WireType::LengthDelimited, out);
             encode_varint(bytes.len() as u64, out);
             out.extend_from_slice(&bytes);
-            true
         }
-        Some(RequestScalar::UnknownEnumName) => true,
-        None => false,
-    };
-    written.then_some(()).ok_or_else(|| {
-        let (kind, name) = (kind_name(&field.kind()), field.json_name());
-        let text = format!("invalid value for {kind} field {name}: {}", value.raw);
-        tokens.error(&value, &text)
-    })
+        Some(RequestScalar::UnknownEnumName) => {}
+        None => {
+            let (kind, name) = (kind_name(&field.kind()), field.json_name());
+            let text = format!("invalid value for {kind} field {name}: {}", value.raw);
+            return Err(tokens.error(&value, &text));
+        }
+    }
+    Ok(())
+}
+
+/// Writes the next JSON object as a length-delimited `field` of a message at `depth`.
+fn write_nested(
+    tokens: &mut JsonTokens<'_>,
+    message: &MessageDescriptor,
+    field: &FieldDescriptor,
+    out: &mut Vec<u8>,
+    depth: usize,
+) -> Result<(), String> {
+    encode_key(field.number(), WireType::LengthDelimited, out);
+    let start = out.len();
+    write_message(tokens, message, out, depth + 1)?;
+
+    // Inserting the length shifts the message body, which is usually short.
+    let mut length = Vec::new();
+    encode_varint((out.len() - start) as u64, &mut length);
+    out.splice(start..start, length);
+    Ok(())
 }
 
 /// A non-message field value in its wire representation.
@@ -237,6 +253,7 @@ fn scalar(value: &JsonToken<'_>, field: &FieldDescriptor) -> Option<RequestScala
     };
     // Protobuf sign-extends negative numbers to 64 bits, even for `int32`.
     let signed = |number: i64| RequestScalar::Number(number.cast_unsigned());
+
     match field.kind() {
         Kind::Bool => match value.raw {
             "true" => Some(RequestScalar::Number(1)),
@@ -297,6 +314,7 @@ fn number_in_text(text: &str) -> Option<&str> {
 fn integer(number: &str) -> Option<i128> {
     /// Number of decimal digits in `u64::MAX`.
     const DIGITS_MAX: usize = 20;
+
     let (is_negative, number) = match number.strip_prefix('-') {
         Some(number) => (true, number),
         None => (false, number),
@@ -304,12 +322,15 @@ fn integer(number: &str) -> Option<i128> {
     if !number.starts_with(|first: char| first.is_ascii_digit()) {
         return None;
     }
+
     let (mantissa, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-    let (whole, fraction) = (whole.trim_start_matches('0'), fraction.trim_end_matches('0'));
+    let whole = whole.trim_start_matches('0');
+    let fraction = fraction.trim_end_matches('0');
     if whole.is_empty() && fraction.is_empty() {
         return Some(0);
     }
+
     let exponent = exponent.parse::<i32>().ok()?;
     let shift = usize::try_from(exponent.unsigned_abs()).ok()?;
     let digits = if exponent < 0 {
@@ -323,6 +344,7 @@ fn integer(number: &str) -> Option<i128> {
         }
         format!("{whole}{fraction}{}", "0".repeat(zeros))
     };
+
     let value = digits.parse::<i128>().ok()?;
     Some(if is_negative { -value } else { value })
 }

@@ -90,6 +90,7 @@ impl ResponseWriter {
             self.end_message(out);
             return Ok(true);
         }
+
         let available = &self.input[..self.input.len().min(level.left)];
         let Some(key) = FieldKey::read(available)? else {
             let is_truncated = available.len() == level.left;
@@ -97,6 +98,7 @@ impl ResponseWriter {
         };
         let bytes = key.bytes.checked_add(key.value_bytes).ok_or(MalformedResponse)?;
         let left = level.left.checked_sub(bytes).ok_or(MalformedResponse)?;
+
         let field = level.message.get_field(key.field);
         if let Some(field) = &field
             && let Kind::Message(message) = field.kind()
@@ -110,11 +112,13 @@ impl ResponseWriter {
             self.begin_message(message, key.value_bytes, out);
             return Ok(true);
         }
+
         if self.input.len() < bytes {
             return Ok(false);
         }
         level.left = left;
         let value = self.input.split_to(bytes).freeze().slice(key.bytes..);
+
         if let Some(field) = &field
             && field.is_packed()
             && key.has_length
@@ -122,6 +126,7 @@ impl ResponseWriter {
             level.write_packed(field, &value, out)?;
             return Ok(true);
         }
+
         let value = if key.has_length {
             ResponseScalar::Bytes(value)
         } else {
@@ -209,6 +214,7 @@ impl FieldKey {
     fn read(bytes: &[u8]) -> Result<Option<Self>, MalformedResponse> {
         let Some((key, key_bytes)) = read_varint(bytes)? else { return Ok(None) };
         let field = u32::try_from(key >> 3).map_err(|_| MalformedResponse)?;
+
         let rest = &bytes[key_bytes..];
         let (length_bytes, value_bytes, has_length) = match key & 7 {
             0 => match read_varint(rest)? {
@@ -226,6 +232,7 @@ impl FieldKey {
             5 => (0, 4, false),
             _ => return Err(MalformedResponse),
         };
+
         Ok(Some(Self { field, bytes: key_bytes + length_bytes, value_bytes, has_length }))
     }
 }
@@ -288,6 +295,7 @@ impl ResponseScalar {
             }
             _ => return Err(MalformedResponse),
         };
+
         written.expect("writing to a Vec cannot fail");
         Ok(())
     }

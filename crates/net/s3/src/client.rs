@@ -44,11 +44,13 @@ pub fn clients_with(
         return Err(Error::Settings(reason.to_owned()));
     }
     check_variables(&builder).map_err(Error::Settings)?;
+
     let backoff = BackoffConfig { max_backoff: BACKOFF_MAX, ..BackoffConfig::default() };
     let retry = match retry_timeout {
         Some(retry_timeout) => RetryConfig { backoff, max_retries: RETRIES_MAX, retry_timeout },
         None => RetryConfig { backoff, max_retries: 0, retry_timeout: Duration::ZERO },
     };
+
     let builder = builder.with_bucket_name(bucket).with_retry(retry).with_disable_bulk_delete(true);
     let checked = match builder.get_config_value(&AmazonS3ConfigKey::Checksum) {
         Some(_) => builder.clone(),

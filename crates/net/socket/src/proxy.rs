@@ -148,11 +148,13 @@ fn unescape(text: &str) -> Vec<u8> {
 fn is_exempt(list: &str, address: &str) -> bool {
     let Some((host, port)) = split_host_port(&address.to_lowercase()) else { return true };
     let ip = host.parse::<IpAddr>().ok().map(|ip| ip.to_canonical());
+
     let matches = |entry: &str| {
         if let Some((network, bits)) = entry.split_once('/') {
             let network = network.parse().ok().zip(bits.parse().ok());
             return ip.zip(network).is_some_and(|(ip, (network, bits))| is_in(ip, network, bits));
         }
+
         let (name, only) = split_host_port(entry).unwrap_or_else(|| (entry.to_owned(), port));
         let domain = name.strip_prefix('*').unwrap_or(&name);
         let is_below =
@@ -163,6 +165,7 @@ fn is_exempt(list: &str, address: &str) -> bool {
         };
         entry == "*" || (is_match && only == port)
     };
+
     let is_local =
         ["", "localhost"].contains(&host.as_str()) || ip.is_some_and(|ip| ip.is_loopback());
     is_local || list.split(',').map(str::trim).any(matches)

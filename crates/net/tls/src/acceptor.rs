@@ -171,12 +171,15 @@ async fn read_hello(socket: &mut Socket) -> io::Result<Accepted> {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         records.extend_from_slice(&buffer[..count]);
+
         // A ClientHello almost always arrives in one read, so simply reparse it after each read.
         lenient_sni::hide(&mut records);
-        let (mut hello, mut unread) = (HelloAcceptor::default(), records.as_slice());
+        let mut hello = HelloAcceptor::default();
+        let mut unread = records.as_slice();
         while !unread.is_empty() {
             hello.read_tls(&mut unread)?;
         }
+
         match hello.accept() {
             Ok(Some(accepted)) => return Ok(accepted),
             Ok(None) => {}
@@ -189,6 +192,7 @@ async fn read_hello(socket: &mut Socket) -> io::Result<Accepted> {
             }
         }
     }
+
     Err(io::Error::other("tls: the client hello is too long"))
 }
 

@@ -108,21 +108,27 @@ impl<'a> Certificate<'a> {
         let mut whole = take(SEQUENCE, &mut bytes).filter(|_| bytes.is_empty())?.content;
         let signed = take(SEQUENCE, &mut whole)?;
         let mut rest = signed.content;
+
         let is_version_3 = rest.starts_with(VERSION_3);
         // Reject unknown versions: treating one as v1 would ignore the extensions, and so every
         // constraint.
         if rest.first() == Some(&VERSION) {
             next(&mut rest).filter(|it| is_version_3 || OLD_VERSIONS.contains(&it.encoded))?;
         }
+
         let start = rest;
         let serial = take(INTEGER, &mut rest)?.content;
         let mut field = || take(SEQUENCE, &mut rest).map(|value| value.content);
-        let (algorithm, issuer) = (field()?, field()?);
-        let (validity, subject, key) = (field()?, field()?, field()?);
+        let algorithm = field()?;
+        let issuer = field()?;
+        let validity = field()?;
+        let subject = field()?;
+        let key = field()?;
         if serial.first().is_none_or(|first| *first >= 0x80) {
             return None;
         }
         let (fields, _) = start.split_at(start.len() - rest.len());
+
         let mut extensions = &[][..];
         while !rest.is_empty() {
             let field = next(&mut rest)?;
@@ -135,6 +141,7 @@ impl<'a> Certificate<'a> {
             let mut list = field.content;
             extensions = take(SEQUENCE, &mut list).filter(|_| list.is_empty())?.content;
         }
+
         Some(Self {
             signed: signed.encoded,
             signature: whole,
@@ -156,24 +163,30 @@ impl<'a> Certificate<'a> {
     /// The result is v3 and omits the extensions that `constraints` checks instead of webpki. A
     /// leaf also loses its basic constraints, because webpki rejects a leaf that is a CA.
     pub(crate) fn normalize(&self, is_leaf: bool) -> Option<Vec<u8>> {
-        let (mut rest, mut extensions, mut seen) = (self.extensions, Vec::new(), Vec::new());
+        let mut rest = self.extensions;
+        let mut extensions = Vec::new();
+        let mut seen = Vec::new();
         while let Some(mut extension) = next(&mut rest) {
             let id = next(&mut extension.content)?;
             let is_checked_here = POLICY_EXTENSIONS.contains(&id.content)
                 || [ALTERNATIVE_NAMES, NAME_CONSTRAINTS].contains(&id.content);
+
             // Reject duplicate extensions, since only the first would be checked.
             if seen.contains(&id.content) {
                 return None;
             }
             seen.push(id.content);
+
             if !(is_checked_here || is_leaf && id.content == BASIC_CONSTRAINTS) {
                 extensions.extend(extension.encoded);
             }
         }
+
         // Reject a malformed extension, which could hide the ones after it.
         if !rest.is_empty() {
             return None;
         }
+
         let extensions = write(EXTENSIONS, &[&write(SEQUENCE, &[&extensions])?])?;
         let signed = write(SEQUENCE, &[VERSION_3, self.fields, &extensions])?;
         write(SEQUENCE, &[&signed, self.signature])

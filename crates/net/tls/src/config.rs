@@ -75,6 +75,7 @@ fn load(settings: &TlsOptions) -> Result<ServerConfigs, String> {
     let cert_source = PemSource::File(&settings.cert_file);
     let local_cert = local_cert(cert_source, PemSource::File(&settings.key_file), &provider)?;
     let clients = verifier::for_clients(settings, &provider)?;
+
     let build = |provider| {
         let builder = ServerConfig::builder_with_provider(provider);
         let builder = builder.with_protocol_versions(&settings.versions.supported());
@@ -82,12 +83,14 @@ fn load(settings: &TlsOptions) -> Result<ServerConfigs, String> {
         let builder = builder.with_client_cert_verifier(Arc::clone(&clients));
         let mut config = builder.with_cert_resolver(Arc::clone(&local_cert) as _);
         config.alpn_protocols = settings.protocols.names();
+
         // Disable session resumption: a resumed session presents no certificate, so a revoked
         // client would be accepted. etcd clients keep their connections open and do not resume.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         Ok::<_, String>(Arc::new(config))
     };
+
     let mut with_p384 = CryptoProvider::clone(&provider);
     with_p384.kx_groups.extend(provider::groups(&[NamedGroup::secp384r1])?);
     Ok(ServerConfigs { standard: build(provider)?, with_p384: build(Arc::new(with_p384))? })

@@ -46,6 +46,7 @@ pub(crate) fn check(chain: &[&Certificate<'_>], root: &Certificate<'_>) -> Resul
 pub(crate) fn check_extensions(certificate: &Certificate<'_>) -> Result<(), Error> {
     let is_list = |id| certificate.extension(id).is_none_or(|it| only(SEQUENCE, it).is_some());
     let bases = || bases(certificate, PERMITTED).chain(bases(certificate, EXCLUDED));
+
     let is_name = |name: DerValue<'_>| match name.kind {
         EMAIL | DNS | URI => name.content.is_ascii(),
         IP => [4, 16].contains(&name.content.len()),
@@ -60,6 +61,7 @@ pub(crate) fn check_extensions(certificate: &Certificate<'_>) -> Result<(), Erro
     if !is_well_formed {
         return Err(Error::MalformedExtensions);
     }
+
     let is_handled = |name: DerValue<'_>| HANDLED.contains(&name.kind);
     let is_understood = |id: &[u8]| match id {
         ALTERNATIVE_NAMES => certificate.alternative_names().any(is_handled),
@@ -97,6 +99,7 @@ fn is_permitted(issuer: &Certificate<'_>, name: &DerValue<'_>) -> bool {
         _ => Some(""),
     };
     let Some(domain) = domain else { return false };
+
     let matches = |base: &DerValue<'_>, is_excluded: bool| {
         let base_text = String::from_utf8_lossy(base.content);
         match (name.kind, base_text.split_once('@')) {
@@ -111,6 +114,7 @@ fn is_permitted(issuer: &Certificate<'_>, name: &DerValue<'_>) -> bool {
             _ => is_in(domain, &base_text) || is_excluded && may_cover(domain, &base_text),
         }
     };
+
     let of_kind = |tag| bases(issuer, tag).filter(|base| base.kind == name.kind);
     (of_kind(PERMITTED).next().is_none() || of_kind(PERMITTED).any(|base| matches(&base, false)))
         && !of_kind(EXCLUDED).any(|base| matches(&base, true))

@@ -23,6 +23,7 @@ const NOW: Duration = Duration::from_secs(2_000_000_000);
 pub fn accepted<'a>(chain: [&'a [u8]; 3], revoked: &[u8]) -> Option<&'a [u8]> {
     let list = revocations::parse(revoked);
     let certificate = Certificate::read(chain[0])?;
+
     let claims = |it: &Certificate<'_>| {
         let name = common_name(it.subject).map(str::to_owned);
         (name, it.validity(), it.serial.to_vec(), it.key.to_vec())
@@ -33,6 +34,7 @@ pub fn accepted<'a>(chain: [&'a [u8]; 3], revoked: &[u8]) -> Option<&'a [u8]> {
         assert_eq!(claims(&plain), claimed);
         assert_eq!(plain.alternative_names().count(), 0, "names are checked on the original");
     }
+
     let [leaf, intermediate, ca] = chain.map(CertificateDer::from);
     is_valid_for(&leaf, "good.test");
     let provider = CipherSuites::default().provider().expect("the fuzzers enable a provider");
@@ -40,6 +42,7 @@ pub fn accepted<'a>(chain: [&'a [u8]; 3], revoked: &[u8]) -> Option<&'a [u8]> {
     let now = UnixTime::since_unix_epoch(NOW);
     let checked = trusted.check(&leaf, &[intermediate], now, Purpose::Client);
     checked.map_err(|error| certificate_reason(&error)).ok()?;
+
     let is_revoked = list.is_ok_and(|it| !matches!(it.find_serial(certificate.serial), Ok(None)));
     (!is_revoked).then_some(certificate.signed)
 }

@@ -58,16 +58,19 @@ fn invalid_name(hello: &[u8], kind: [u8; 2]) -> Option<usize> {
     const FIXED_BYTES: usize = 4 + 2 + 32;
     /// Size of the name list's length, plus the first name's type and length.
     const NAME_OFFSET: usize = 2 + 1 + 2;
+
     let vector = |at: usize, width: usize| {
         let digits = hello.get(at..at + width)?.iter();
         let end = at + width + digits.fold(0, |sum, digit| sum << 8 | usize::from(*digit));
         (end <= hello.len()).then_some(at + width..end)
     };
+
     hello.first().filter(|first| **first == CLIENT_HELLO)?;
     // The session ID, the cipher suites and the compression methods precede the extensions.
     let at =
         [1, 2, 1].into_iter().try_fold(FIXED_BYTES, |at, width| Some(vector(at, width)?.end))?;
     let extensions = vector(at, 2)?;
+
     let mut at = extensions.start;
     while at < extensions.end {
         let content = vector(at + kind.len(), 2)?;

@@ -68,12 +68,14 @@ impl SubjectAltNames {
         if self.hosts.is_empty() {
             return Err(self.mismatch(&remote.to_string()));
         }
+
         let is_valid = |found: &String| self.hosts.iter().any(|host| is_same_host(host, found));
         let mut failure = match look_up_names(remote).await {
             Ok(names) if names.iter().any(is_valid) => return Ok(()),
             Ok(_) => None,
             Err(error) => Some(error),
         };
+
         for host in self.hosts.iter().filter(|host| !host.starts_with("*.")) {
             match look_up_host(host, 0).await {
                 Ok(found) if found.iter().any(|it| it.ip().to_canonical() == remote) => {
@@ -83,9 +85,11 @@ impl SubjectAltNames {
                 Err(error) => failure = Some(error),
             }
         }
+
         let hosts: Vec<String> = self.hosts.iter().map(|host| quote(host).to_string()).collect();
         let failure = failure.map(|error| format!(" ({error})")).unwrap_or_default();
-        let (remote, hosts) = (quote(remote.to_string()), hosts.join(" "));
+        let remote = quote(remote.to_string());
+        let hosts = hosts.join(" ");
         Err(format!("tls: {remote} does not match any of DNSNames [{hosts}]{failure}"))
     }
 

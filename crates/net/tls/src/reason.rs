@@ -90,20 +90,21 @@ fn alert_name(alert: AlertDescription) -> String {
         AlertDescription::InsufficientSecurity => "insufficient security level",
         AlertDescription::DecodeError => "error decoding message",
         AlertDescription::DecryptError => "error decrypting message",
-        // For the others, split the variant name into words: `BadCertificate` becomes `bad
-        // certificate`.
-        other => {
-            let mut words = String::new();
-            for letter in format!("{other:?}").chars() {
-                if letter.is_ascii_uppercase() && !words.is_empty() {
-                    words.push(' ');
-                }
-                words.push(letter.to_ascii_lowercase());
-            }
-            return words;
-        }
+        other => return lowercase_words(&format!("{other:?}")),
     };
     name.to_owned()
+}
+
+/// Splits a variant name into words: `BadCertificate` becomes `bad certificate`.
+fn lowercase_words(name: &str) -> String {
+    let mut words = String::new();
+    for letter in name.chars() {
+        if letter.is_ascii_uppercase() && !words.is_empty() {
+            words.push(' ');
+        }
+        words.push(letter.to_ascii_lowercase());
+    }
+    words
 }
 
 /// Returns the log message for a rejected certificate.

@@ -56,6 +56,7 @@ impl<T> Reloadable<T> {
         // Stat before reading, so that a concurrent change is detected on the next call.
         let stamps = Stamps::of(&self.settings);
         let mut current = self.current.lock();
+
         if current.stamps != stamps {
             match (self.load)(&self.settings, &self.pem) {
                 Ok(value) => {
@@ -76,6 +77,7 @@ impl<T> Reloadable<T> {
                 Err(_) => {}
             }
         }
+
         Arc::clone(&current.value)
     }
 }

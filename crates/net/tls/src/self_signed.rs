@@ -45,21 +45,26 @@ pub fn self_signed(dir: &Path, hosts: &[&str], years: usize) -> Result<CertKeyPa
     if years == 0 {
         return Err("selfSignedCertValidity is invalid,it should be greater than 0".to_owned());
     }
+
     let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
     let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir);
     created.map_err(|error| format!("mkdir {}: {}", dir.display(), system_error(&error)))?;
-    let (cert, key) = (dir.join(SELF_SIGNED_FILE), dir.join("key.pem"));
+
+    let cert = dir.join(SELF_SIGNED_FILE);
+    let key = dir.join("key.pem");
     let text = |path: &PathBuf| path.display().to_string();
     let pair = CertKeyPaths { cert_file: text(&cert), key_file: text(&key) };
     if cert.exists() && key.exists() {
         return Ok(pair);
     }
+
     let days = i64::try_from(years.min(YEARS_MAX) * 365).unwrap_or(i64::MAX);
     let until = OffsetDateTime::now_utc() + Duration::days(days);
     log::warn!("automatically generate certificates",
         "certificate-validity-bound-not-after" => format_rfc3339(until).unwrap_or_default());
     let created = generate_cert(hosts, until)
         .map_err(|error| format!("failed to generate a certificate: {error}"))?;
+
     // Write the certificate last. After a crash in between, the incomplete pair is regenerated.
     write_pem(&key, "PRIVATE KEY", &created.key, 0o600)?;
     log::info!("created key file", "path" => &pair.key_file);

@@ -88,12 +88,14 @@ impl TrustStore {
         let end_entity =
             EndEntityCert::try_from(&leaf.normalized).map_err(|error| from_webpki_error(&error))?;
         leaf.original.check_time(now).map_err(|error| from_webpki_error(&error))?;
+
         if self.certificates.contains(leaf_der) {
             let checked = constraints::check_extensions(&leaf.original);
             return checked
                 .and_then(|()| purpose.check(&leaf.original))
                 .map_err(|error| from_webpki_error(&error));
         }
+
         let others = others.iter().take(INTERMEDIATES_MAX);
         let others: Vec<_> = others.filter_map(|other| Presented::read(other, false)).collect();
         let mut presented: Vec<&Presented<'_>> = vec![&leaf];
@@ -105,14 +107,17 @@ impl TrustStore {
                 presented.push(other);
             }
         }
+
         let presented = presented.as_slice();
         let others: Vec<_> =
             presented[1..].iter().map(|it| it.normalized.as_ref().into()).collect();
+
         let algorithms =
             self.algorithms.all.iter().map(|&algorithm| AsSigned { algorithm, presented });
         let algorithms: Vec<AsSigned<'_>> = algorithms.collect();
         let algorithms: Vec<&dyn SignatureVerificationAlgorithm> =
             algorithms.iter().map(|algorithm| algorithm as _).collect();
+
         let check_path = |path: &VerifiedPath<'_>| self.check_path(path, presented, now, purpose);
         let path = end_entity.verify_for_usage(
             &algorithms,
@@ -157,6 +162,7 @@ impl TrustStore {
             chain.push(found.ok_or(Error::UnknownIssuer)?);
         }
         let path_len = chain.len() - 1;
+
         // The CA file may hold both the old and the renewed certificate for one key, so try every
         // match.
         let (subject, key) = (&path.anchor().subject, &path.anchor().subject_public_key_info);
@@ -165,6 +171,7 @@ impl TrustStore {
             if trusted.subject != subject.as_ref() || trusted.key != key.as_ref() {
                 continue;
             }
+
             let checked = match trusted.may_sign() {
                 false => Err(Error::UnknownIssuer),
                 true if !trusted.allows_path_len(path_len) => Err(Error::PathLenConstraintViolated),

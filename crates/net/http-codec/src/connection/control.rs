@@ -31,11 +31,13 @@ impl Http2ServerConnection {
                 _ => Err(ConnectionError::frame_size("SETTINGS ACK with a payload")),
             };
         }
+
         if !self.budgets.settings.take(now_ms) {
             return Err(enhance_your_calm("too many SETTINGS frames"));
         }
         let settings = frame::settings(payload)
             .map_err(|_| ConnectionError::frame_size("SETTINGS with an invalid length"))?;
+
         let mut initial_window = None;
         for (identifier, value) in settings {
             match identifier {
@@ -52,10 +54,12 @@ impl Http2ServerConnection {
                 _ => {}
             }
         }
+
         // Update the streams only once: a single frame can repeat the setting thousands of times.
         if let Some(window) = initial_window {
             self.set_initial_window(window)?;
         }
+
         self.acknowledge_settings();
         self.pump();
         Ok(())
@@ -111,19 +115,12 @@ impl Http2ServerConnection {
         let increment = frame::number(payload)
             .map_err(|_| ConnectionError::frame_size("WINDOW_UPDATE with an invalid length"))?;
         let increment = i64::from(increment & MAX_31_BIT);
+
         let id = header.stream;
         if id == 0 {
-            self.send_window += increment;
-            if increment == 0 {
-                return Err(ConnectionError::protocol("WINDOW_UPDATE with a zero increment"));
-            }
-            if self.send_window > i64::from(MAX_31_BIT) {
-                let reason = "connection window overflow";
-                return Err(ConnectionError::new(Http2ErrorCode::FlowControl, reason));
-            }
-            self.pump();
-            return Ok(None);
+            return self.grow_connection_window(increment).map(|()| None);
         }
+
         let Some(stream) = self.streams.get(id) else {
             return match self.streams.inactive_state(id) {
                 InactiveState::Idle => {
@@ -132,6 +129,7 @@ impl Http2ServerConnection {
                 InactiveState::Closed | InactiveState::Reset | InactiveState::Forgotten => Ok(None),
             };
         };
+
         if increment == 0 {
             return self.stream_error(id, Http2ErrorCode::Protocol, now_ms);
         }
@@ -139,9 +137,25 @@ impl Http2ServerConnection {
         if stream.send_window > i64::from(MAX_31_BIT) {
             return self.stream_error(id, Http2ErrorCode::FlowControl, now_ms);
         }
+
         self.schedule(id);
         self.pump();
         Ok(None)
+    }
+
+    /// Applies a `WINDOW_UPDATE` for the whole connection.
+    fn grow_connection_window(&mut self, increment: i64) -> Result<(), ConnectionError> {
+        self.send_window += increment;
+        if increment == 0 {
+            return Err(ConnectionError::protocol("WINDOW_UPDATE with a zero increment"));
+        }
+        if self.send_window > i64::from(MAX_31_BIT) {
+            let reason = "connection window overflow";
+            return Err(ConnectionError::new(Http2ErrorCode::FlowControl, reason));
+        }
+
+        self.pump();
+        Ok(())
     }
 }
 

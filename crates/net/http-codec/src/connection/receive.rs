@@ -101,11 +101,13 @@ impl Http2ServerConnection {
             }
             self.handshake = HandshakeState::Done;
         }
+
         if let Some(open) = &self.partial_block
             && (header.kind != FrameType::Continuation || header.stream != open.stream)
         {
             return Err(ConnectionError::protocol("expected a CONTINUATION frame"));
         }
+
         match header.kind {
             FrameType::Data => self.on_data(header, payload, now_ms),
             FrameType::Headers => self.on_headers(header, payload, now_ms),
@@ -146,6 +148,7 @@ impl Http2ServerConnection {
         }
         let content = frame::content(&header, payload)
             .map_err(|_| ConnectionError::protocol("padding longer than its frame"))?;
+
         // Padding counts against the flow control windows.
         let length = header.length;
         if length > self.receive_window {
@@ -153,10 +156,12 @@ impl Http2ServerConnection {
             return Err(ConnectionError::new(Http2ErrorCode::FlowControl, reason));
         }
         self.receive_window -= length;
+
         let is_end = header.has(END_STREAM);
         if content.is_empty() && !is_end {
             self.count_noop_frame(now_ms)?;
         }
+
         let Some(stream) = self.streams.get(header.stream) else {
             // The data is discarded, so return it to the window.
             self.return_connection_window(length);
@@ -170,6 +175,7 @@ impl Http2ServerConnection {
                 }
             };
         };
+
         let size = content.len() as u64;
         let is_too_long = stream.remaining_length.is_some_and(|missing| missing < size);
         let is_too_short = is_end && stream.remaining_length.is_some_and(|missing| missing > size);
@@ -186,15 +192,18 @@ impl Http2ServerConnection {
             self.return_connection_window(length);
             return self.stream_error(header.stream, code, now_ms);
         }
+
         stream.receive_window -= length;
         stream.remaining_length = stream.remaining_length.map(|missing| missing - size);
         stream.is_request_complete = is_end;
         stream.held += length;
+
         // Release the padding immediately, because the application never sees it.
         let padding = length - u32::try_from(content.len()).expect("a frame length fits in u32");
         if padding > 0 {
             self.release(header.stream, padding);
         }
+
         if content.is_empty() && !is_end {
             return Ok(None);
         }
@@ -211,12 +220,14 @@ impl Http2ServerConnection {
         if id.is_multiple_of(2) {
             return Err(ConnectionError::protocol("HEADERS with an even stream ID"));
         }
+
         let block = frame::content(&header, payload)
             .map_err(|_| ConnectionError::protocol("padding longer than its frame"))?;
         let depends_on_itself = header.has(PRIORITY) && {
             let priority = if header.has(PADDED) { &payload[1..] } else { payload };
             depends_on(priority) == Some(id)
         };
+
         let ends_stream = header.has(END_STREAM);
         let mut open = PartialHeaderBlock {
             stream: id,
@@ -228,6 +239,7 @@ impl Http2ServerConnection {
         if header.has(END_HEADERS) {
             return self.on_block(&open, block, now_ms);
         }
+
         open.block.extend_from_slice(block);
         self.partial_block = Some(open);
         Ok(None)
@@ -266,6 +278,7 @@ impl Http2ServerConnection {
         if id > self.streams.highest() {
             return self.on_request(open, block, now_ms);
         }
+
         // Decode even blocks that are discarded, to keep the HPACK table in sync.
         let fields = self.decode(block)?;
         let Some(stream) = self.streams.get(id) else {
@@ -280,6 +293,7 @@ impl Http2ServerConnection {
                 }
             };
         };
+
         if stream.is_request_complete {
             return self.stream_error(id, Http2ErrorCode::StreamClosed, now_ms);
         }
@@ -289,6 +303,7 @@ impl Http2ServerConnection {
         if !is_well_formed {
             return self.stream_error(id, Http2ErrorCode::Protocol, now_ms);
         }
+
         stream.is_request_complete = true;
         Ok(Some(Http2Event::Data { stream: id, bytes: &[], is_end: true }))
     }
@@ -299,17 +314,20 @@ impl Http2ServerConnection {
         block: &[u8],
         now_ms: u64,
     ) -> ReceiveResult<'a> {
-        let (id, is_end) = (open.stream, open.ends_stream);
+        let id = open.stream;
+        let is_end = open.ends_stream;
         let cached = self.head_cache.iter().find(|(cached, _)| cached == block);
         let head = match cached {
             Some((_, head)) => Ok(Arc::clone(head)),
             None => self.read_head(block)?,
         };
+
         if self.last_stream.is_some() {
             // The GOAWAY already excluded this stream, so the client retries it elsewhere.
             self.streams.refuse(id);
             return Ok(None);
         }
+
         let misses_body =
             |head: &Http2Head| is_end && head.content_length.is_some_and(|length| length > 0);
         let refusal = match &head {
@@ -329,6 +347,7 @@ impl Http2ServerConnection {
                 return self.stream_error(id, code.unwrap_or(Http2ErrorCode::Protocol), now_ms);
             }
         };
+
         let send_window = i64::from(self.peer.initial_window);
         let stream = StreamState::new(send_window, self.limits.stream_window, head.content_length);
         let is_head_only = head.method == Method::HEAD;

@@ -165,6 +165,7 @@ impl Http2ServerConnection {
                 self.write_tail(id);
                 continue;
             };
+
             let window = stream.send_window.min(self.send_window).max(0);
             let window = usize::try_from(window).unwrap_or(usize::MAX);
             let count = first.len().min(window).min(self.peer.max_frame as usize);
@@ -178,6 +179,7 @@ impl Http2ServerConnection {
                 }
                 continue;
             }
+
             let part = first.split_to(count);
             if first.is_empty() {
                 stream.waiting.pop_front();
@@ -185,12 +187,14 @@ impl Http2ServerConnection {
                     self.drained.push_back(id);
                 }
             }
+
             let length = u32::try_from(count).expect("a frame length fits in u32");
             stream.send_window -= i64::from(length);
             self.send_window -= i64::from(length);
             if !stream.is_shared {
                 self.waiting_bytes -= count;
             }
+
             let is_last =
                 stream.waiting.is_empty() && matches!(stream.tail, Some(ResponseEnd::Empty));
             let flags = if is_last { END_STREAM } else { 0 };
@@ -198,6 +202,7 @@ impl Http2ServerConnection {
                 .write(self.output.buffer());
             self.output.push_payload(part);
             self.keep_alive.on_response();
+
             if is_last {
                 self.finish(id);
             } else {
@@ -233,6 +238,7 @@ impl Http2ServerConnection {
     /// CONTINUATION frames.
     fn write_block(&mut self, id: u32, status: Option<u16>, fields: &HeaderMap, is_end: bool) {
         self.keep_alive.on_response();
+
         let generation = self.encoder.generation();
         let cached = self.block_cache.iter().find(|cached| {
             cached.generation == generation && cached.status == status && cached.fields == *fields
@@ -242,12 +248,14 @@ impl Http2ServerConnection {
             write_block_frames(self.output.buffer(), id, flags, &cached.block);
             return;
         }
+
         let mut block = Vec::new();
         let digits = status.map(|status| status.to_string());
         let status_field = digits.iter().map(|digits| (&b":status"[..], digits.as_bytes()));
         let others = fields.iter().map(|(name, value)| (name.as_ref(), value.as_bytes()));
         self.encoder.encode(&mut block, status_field.chain(others));
         write_block_frames(self.output.buffer(), id, flags, &block);
+
         // A block that modified the HPACK table cannot be replayed, so do not cache it.
         if self.encoder.generation() == generation {
             if self.block_cache.len() == CACHED_BLOCKS_MAX {

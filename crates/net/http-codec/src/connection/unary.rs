@@ -50,9 +50,11 @@ impl Http2ServerConnection {
             self.send_end(id, Some(&envelope.tail));
             return;
         }
+
         let Some(EncodedEnvelope { head, tail, .. }) = &self.envelope else { return };
         self.keep_alive.on_response();
         write_block_frames(self.output.buffer(), id, 0, head);
+
         let announced =
             u32::try_from(length).expect("the length was checked against the frame size");
         let header = FrameHeader { length: announced, kind: FrameType::Data, flags: 0, stream: id };
@@ -62,6 +64,7 @@ impl Http2ServerConnection {
         // A wrong length would corrupt the framing of all later output.
         assert_eq!(self.output.len() - begin, length, "the body must have the announced length");
         write_block_frames(self.output.buffer(), id, END_STREAM, tail);
+
         // The stream closes here, so only the connection window needs updating.
         self.send_window -= i64::from(announced);
         self.finish(id);

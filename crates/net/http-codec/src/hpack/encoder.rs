@@ -101,24 +101,34 @@ impl Encoder {
                 }
             }
         }
+
         let is_same = |entry: &DynamicEntry| *entry.name == *name && *entry.value == *value;
         if let Some(index) = self.dynamic.iter().position(is_same) {
             return write_integer(out, 0x80, 7, FIRST_DYNAMIC + index);
         }
+
         let size = name.len() + value.len() + ENTRY_OVERHEAD;
         // Only the empty message of a successful RPC repeats.
         let is_repeated = REPEATED.contains(&name) || (name == b"grpc-message" && value.is_empty());
         let is_indexed =
             is_repeated && value.len() <= INDEXED_VALUE_BYTES_MAX && size <= self.max_bytes;
         write_literal_bytes(out, is_indexed, name_index, name, value);
+
         if is_indexed {
-            self.bytes += size;
-            self.dynamic.push_front(DynamicEntry { name: name.into(), value: value.into() });
-            self.generation += 1;
-            while self.bytes > self.max_bytes {
-                let oldest = self.dynamic.pop_back().expect("an empty table has no bytes");
-                self.bytes -= oldest.name.len() + oldest.value.len() + ENTRY_OVERHEAD;
-            }
+            self.insert(name, value, size);
+        }
+    }
+
+    /// Adds a field of `size` bytes to the dynamic table, and evicts the oldest entries to fit it.
+    fn insert(&mut self, name: &[u8], value: &[u8], size: usize) {
+        debug_assert!(size <= self.max_bytes, "an indexed field fits in the table");
+        self.bytes += size;
+        self.dynamic.push_front(DynamicEntry { name: name.into(), value: value.into() });
+        self.generation += 1;
+
+        while self.bytes > self.max_bytes {
+            let oldest = self.dynamic.pop_back().expect("an empty table has no bytes");
+            self.bytes -= oldest.name.len() + oldest.value.len() + ENTRY_OVERHEAD;
         }
     }
 }

@@ -44,6 +44,7 @@ const fn build() -> HuffmanTable {
         start: [0; MAX_LENGTH + 2],
         symbols: [0; SYMBOLS],
     };
+
     let mut next = 0u32;
     let mut filled = 0;
     let mut length = 0;
@@ -51,6 +52,7 @@ const fn build() -> HuffmanTable {
         next <<= 1;
         code.first[length] = next;
         code.start[length] = filled;
+
         let mut symbol = 0u16;
         while (symbol as usize) < SYMBOLS {
             if LENGTHS[symbol as usize] as usize == length {
@@ -62,6 +64,7 @@ const fn build() -> HuffmanTable {
         }
         length += 1;
     }
+
     code.start[MAX_LENGTH + 1] = filled;
     code
 }
@@ -71,20 +74,24 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Vec<u8>, ProtocolError> {
     let mut text = Vec::with_capacity(bytes.len() * 2);
     let mut bits = 0u32;
     let mut length = 0;
+
     for byte in bytes {
         for shift in (0..8).rev() {
             bits = bits << 1 | u32::from(byte >> shift & 1);
             length += 1;
+
             if let Some(symbol) = symbol(bits, length) {
                 // Only the end-of-string symbol does not fit into a byte.
                 let symbol = u8::try_from(symbol);
                 text.push(symbol.map_err(|_| ProtocolError("EOS symbol in a Huffman string"))?);
-                (bits, length) = (0, 0);
+                bits = 0;
+                length = 0;
             } else if length == MAX_LENGTH {
                 return Err(ProtocolError("invalid Huffman code"));
             }
         }
     }
+
     let padding_is_ones = bits.count_ones() as usize == length;
     if length > 7 || !padding_is_ones {
         return Err(ProtocolError("invalid Huffman padding"));

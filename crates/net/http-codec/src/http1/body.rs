@@ -83,11 +83,13 @@ impl BodyDecoder {
         if rest.is_empty() {
             return Ok(None);
         }
+
         let mut take = |left: u64| {
             let length = usize::try_from(left).unwrap_or(usize::MAX).min(rest.len());
             body.extend_from_slice(&rest[..length]);
             (length, left - length as u64)
         };
+
         Ok(match self.0 {
             BodyState::End => None,
             BodyState::FixedLength(left) => Some(match take(left) {

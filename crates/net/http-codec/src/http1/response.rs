@@ -46,12 +46,14 @@ impl ResponseHead<'_> {
         out.push(b' ');
         out.extend_from_slice(self.status.canonical_reason().unwrap_or_default().as_bytes());
         out.extend_from_slice(b"\r\n");
+
         for (name, value) in self.headers.iter().filter(|(name, _)| **name != CONNECTION) {
             push_title_case(out, name);
             out.extend_from_slice(b": ");
             out.extend_from_slice(value.as_bytes());
             out.extend_from_slice(b"\r\n");
         }
+
         out.extend_from_slice(b"Date: ");
         out.extend_from_slice(self.date.as_bytes());
         match self.body {
@@ -62,6 +64,7 @@ impl ResponseHead<'_> {
             BodyFraming::Chunked => out.extend_from_slice(b"\r\nTransfer-Encoding: chunked"),
             BodyFraming::None | BodyFraming::UntilClose => {}
         }
+
         // Send `Connection` only if it differs from the version's default.
         match (is_10, self.keeps_alive) {
             (true, true) => out.extend_from_slice(b"\r\nConnection: keep-alive"),
