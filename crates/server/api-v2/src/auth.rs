@@ -105,6 +105,7 @@ impl V2Service {
         if !self.is_auth_enabled() {
             return true;
         }
+
         let writes = !matches!(parts.method, Method::GET | Method::HEAD);
         let key_text = || String::from_utf8_lossy(key).into_owned();
         if authorization(parts).is_empty() {
@@ -119,6 +120,7 @@ impl V2Service {
             }
             return is_allowed;
         }
+
         let Some(user) = self.user_of(parts).await else { return false };
         for name in user.roles.iter().flatten() {
             let Ok(role) = self.role(name.as_bytes(), ReadMode::Local).await else { continue };
@@ -130,6 +132,7 @@ impl V2Service {
                 return true;
             }
         }
+
         log::warn!("invalid access for user on key", "user-name" => user.name, "key" => key_text());
         false
     }
@@ -427,11 +430,13 @@ impl V2Service {
         if self.has_auth_directories.load(Ordering::Relaxed) {
             return Ok(());
         }
+
         let mut requests: Vec<Request> = ["/2", "/2/users/", "/2/roles/"]
             .into_iter()
             .map(|path| Request { dir: true, ..put_request(path.into(), Vec::new(), false) })
             .collect();
         requests.push(put_request(b"/2/enabled".to_vec(), b"false".to_vec(), false));
+
         for request in requests {
             match self.propose(request).await {
                 Err(error) if !error.is(V2ErrorCode::NodeExists) => {
@@ -442,6 +447,7 @@ impl V2Service {
                 Ok(_) | Err(_) => {}
             }
         }
+
         self.has_auth_directories.store(true, Ordering::Relaxed);
         Ok(())
     }

@@ -40,10 +40,12 @@ impl Resource {
             b"/enable" => return Some(Self::Enabled),
             _ => {}
         }
+
         let is_user = below.starts_with(b"/users/");
         if !is_user && !below.starts_with(b"/roles/") {
             return None;
         }
+
         let clean = quoin_gocompat::clean_path(below);
         let parts: Vec<&[u8]> = clean.split(|byte| *byte == b'/').collect();
         Some(match parts[..] {
@@ -89,6 +91,7 @@ where
     if !allowed.split(',').any(|method| parts.method == method) {
         return respond::method_not_allowed(allowed);
     }
+
     let is_allowed = match (&resource, &parts.method) {
         (Resource::Enabled, &Method::GET) => v2.may_inspect(guards, parts).await,
         _ => v2.may_manage_users(guards, parts).await,
@@ -96,6 +99,7 @@ where
     if !is_allowed {
         return no_access();
     }
+
     let body = match parts.method {
         Method::PUT => match v2.body(body).await {
             Ok(body) => body,
@@ -103,6 +107,7 @@ where
         },
         _ => Bytes::new(),
     };
+
     let effect = match (&resource, &parts.method) {
         (Resource::User(_) | Resource::Role(_), &Method::PUT) => V2Effect::Store(body.len()),
         (Resource::User(_) | Resource::Role(_), &Method::DELETE) => V2Effect::Delete,
@@ -113,6 +118,7 @@ where
         Ok(charge) => charge,
         Err(error) => return respond::message(REJECTED, error.message().as_bytes()),
     };
+
     let result = match resource {
         Resource::Users => users(v2).await,
         Resource::User(name) => user(v2, &parts.method, &name, &body).await,
@@ -190,26 +196,21 @@ async fn roles(v2: &V2Service) -> AuthHandlerResult {
 
 async fn user(v2: &V2Service, method: &Method, name: &[u8], body: &[u8]) -> AuthHandlerResult {
     if *method == Method::GET {
-        let user = v2.local_user(name).await?;
-        let mut roles = Vec::new();
-        for role in user.roles.iter().flatten() {
-            roles.push(v2.local_role(role.as_bytes()).await?);
-        }
-        let mut body = Vec::new();
-        push_user(&mut body, &user.name, &roles);
-        body.push(b'\n');
-        return Ok((StatusCode::OK, body));
+        return get_user(v2, name).await;
     }
+
     if *method == Method::DELETE {
         v2.delete_user(name).await?;
         return Ok((StatusCode::OK, Vec::new()));
     }
+
     let given = read(body, V2User::read)?;
     if given.name.as_bytes() != name {
         return Err(AuthHandlerError::BadRequest(
             "User JSON name does not match the name in the URL",
         ));
     }
+
     let is_change = !is_empty(&given.grant) || !is_empty(&given.revoke);
     let (mut user, is_new) = match (is_change, is_empty(&given.roles)) {
         (true, true) => (v2.update_user(given).await?, false),
@@ -222,11 +223,26 @@ async fn user(v2: &V2Service, method: &Method, name: &[u8], body: &[u8]) -> Auth
         // etcd returns 200, not 201, for a new user with roles.
         (false, false) => (v2.create_user(given).await?, false),
     };
+
     user.password.clear();
     let mut body = Vec::new();
     user.push(&mut body);
     body.push(b'\n');
     Ok((if is_new { StatusCode::CREATED } else { StatusCode::OK }, body))
+}
+
+/// Responds with a user and the permissions of its roles.
+async fn get_user(v2: &V2Service, name: &[u8]) -> AuthHandlerResult {
+    let user = v2.local_user(name).await?;
+    let mut roles = Vec::new();
+    for role in user.roles.iter().flatten() {
+        roles.push(v2.local_role(role.as_bytes()).await?);
+    }
+
+    let mut body = Vec::new();
+    push_user(&mut body, &user.name, &roles);
+    body.push(b'\n');
+    Ok((StatusCode::OK, body))
 }
 
 async fn role(v2: &V2Service, method: &Method, name: &[u8], body: &[u8]) -> AuthHandlerResult {
@@ -242,6 +258,7 @@ async fn role(v2: &V2Service, method: &Method, name: &[u8], body: &[u8]) -> Auth
                 let text = "Role JSON name does not match the name in the URL";
                 return Err(AuthHandlerError::BadRequest(text));
             }
+
             if given.is_new() {
                 v2.create_role(&given).await?;
                 (StatusCode::CREATED, given)
@@ -253,6 +270,7 @@ async fn role(v2: &V2Service, method: &Method, name: &[u8], body: &[u8]) -> Auth
             }
         }
     };
+
     let mut body = Vec::new();
     role.push(&mut body);
     body.push(b'\n');

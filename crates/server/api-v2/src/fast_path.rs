@@ -68,6 +68,7 @@ impl V2Service {
         if !is_open || self.requires_v3_login() || !self.config.enable_v2 {
             return None;
         }
+
         let begin_record = || audit::begin(method, target.path().as_bytes(), remote);
         let (reply, record) = match *method {
             Method::GET => (FastPathResponse::Key(self.read_value(key)?), begin_record()),
@@ -80,6 +81,7 @@ impl V2Service {
             }
             _ => return None,
         };
+
         match (record, &reply) {
             (Some(record), FastPathResponse::Key(key)) => {
                 audit::end(record, key.status, key.etcd_index)
@@ -89,6 +91,7 @@ impl V2Service {
             }
             (None, _) => {}
         }
+
         // Count the read of the auth setting only now, because the general path counts its own.
         self.count_read(setting.is_some());
         Some(reply)

@@ -148,13 +148,16 @@ pub(super) fn parse(
         let cause = "\"wait\" can only be used with GET requests";
         return Err(KeyError::request(KeyErrorCode::InvalidField, cause));
     }
+
     let prev_value = form.first("prevValue");
     if prev_value.is_some_and(<[u8]>::is_empty) {
         let cause = "\"prevValue\" cannot be empty";
         return Err(KeyError::request(KeyErrorCode::PrevValueRequired, cause));
     }
+
     let no_value_on_success = flag(form, "noValueOnSuccess")?;
     let ttl_s = time_to_live(form)?;
+
     // These two fields distinguish false from absent, and etcd's errors name them without quotes.
     let nullable = |name: &str| {
         let invalid =
@@ -163,6 +166,7 @@ pub(super) fn parse(
     };
     let prev_exist = nullable("prevExist")?;
     let refresh = nullable("refresh")?;
+
     let value = form.first("value").unwrap_or_default();
     if refresh == Some(true) {
         if !value.is_empty() {
@@ -173,10 +177,12 @@ pub(super) fn parse(
             return Err(KeyError::request(KeyErrorCode::RefreshTtlRequired, "No TTL value set"));
         }
     }
+
     // A quorum read is proposed with the method `QGET`.
     let method = if *method == Method::GET && quorum { "QGET" } else { method.as_str() };
     // Reads bypass the quota and need no login, so they must not carry a payload into the log.
     let (value, prev_value) = if method == "QGET" { (&[][..], None) } else { (value, prev_value) };
+
     let request = Request {
         method: method.to_owned(),
         path: Bytes::from(path::join(KEYS_PREFIX, key)),

@@ -110,6 +110,7 @@ impl V2Service {
             }
             _ => return not_found(),
         };
+
         if self.may_inspect(guards, parts).await {
             page(self, parts)
         } else {

@@ -81,11 +81,13 @@ impl V2Service {
         let Some(permit) = permit else {
             return Ok(respond::plain(StatusCode::OK, render::listing(&listing, now_ns)));
         };
+
         let bytes = render::listing_bytes(&listing);
         let reservation = match ResponseBudget::is_large(bytes) {
             true => Some(self.response_budget.acquire(bytes).await.map_err(KeyError::raft)?),
             false => None,
         };
+
         let rendered = tokio::task::spawn_blocking(move || {
             let body = render::listing(&listing, now_ns);
             // Free the nodes before releasing the permit to the next listing.
@@ -93,6 +95,7 @@ impl V2Service {
             body
         });
         let body = rendered.await.map_err(stopped)?;
+
         let Some(reservation) = reservation else {
             return Ok(respond::plain(StatusCode::OK, body));
         };

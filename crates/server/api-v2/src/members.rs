@@ -115,6 +115,7 @@ fn list(v2: &V2Service, name: &[u8]) -> Response<Body> {
         }
         _ => return respond::message(StatusCode::NOT_FOUND, b"Not found"),
     }
+
     body.push(b'\n');
     respond::json(StatusCode::OK, body)
 }
@@ -243,6 +244,7 @@ fn read_peer_urls(text: &[u8]) -> Result<Vec<String>, String> {
     let wrong = |value: &Json, target: &str| {
         Err(format!("json: cannot unmarshal {} into Go {target}", value.kind()))
     };
+
     let listed = match &json {
         Json::Null => None,
         Json::Object(_) => json.field("peerURLs"),
@@ -253,6 +255,7 @@ fn read_peer_urls(text: &[u8]) -> Result<Vec<String>, String> {
             );
         }
     };
+
     let mut urls = Vec::new();
     match listed {
         None => {}
@@ -267,6 +270,7 @@ fn read_peer_urls(text: &[u8]) -> Result<Vec<String>, String> {
         }
         Some(other) => return wrong(other, "struct field .peerURLs of type []string"),
     }
+
     if urls.is_empty() {
         return Err("no valid URLs given".to_owned());
     }
@@ -276,6 +280,7 @@ fn read_peer_urls(text: &[u8]) -> Result<Vec<String>, String> {
     if let Some(url) = urls.iter().find(|url| url.is_unix() && url.port_text().is_empty()) {
         return Err(format!("URL address does not have the form \"host:port\": {url}"));
     }
+
     urls.sort();
     Ok(urls.iter().map(Url::to_string).collect())
 }

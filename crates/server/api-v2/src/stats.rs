@@ -16,6 +16,7 @@ pub(super) fn store(v2: &V2Service, parts: &Parts) -> Response<Body> {
     if parts.method != Method::GET {
         return respond::method_not_allowed("GET");
     }
+
     let V2Stats {
         get_success,
         get_fail,
@@ -34,6 +35,7 @@ pub(super) fn store(v2: &V2Service, parts: &Parts) -> Response<Body> {
         expire_count,
     } = v2.member.view().v2().stats();
     let (local_success, local_fail) = v2.local_reads();
+
     let rows = [
         ("getsSuccess", get_success + local_success),
         ("getsFail", get_fail + local_fail),
@@ -52,6 +54,7 @@ pub(super) fn store(v2: &V2Service, parts: &Parts) -> Response<Body> {
         ("expireCount", expire_count),
         ("watchers", v2.watchers.watcher_count() as u64),
     ];
+
     let rows = rows.map(|(name, count)| format!("\"{name}\":{count}"));
     respond::json(StatusCode::OK, format!("{{{}}}", rows.join(",")).into_bytes())
 }
@@ -61,11 +64,13 @@ pub(super) fn own(v2: &V2Service, parts: &Parts) -> Response<Body> {
     if parts.method != Method::GET {
         return respond::method_not_allowed("GET");
     }
+
     let report = v2.member.metrics.appends.report();
     let state = match report.state {
         AppendState::Follower => "StateFollower",
         AppendState::Leader => "StateLeader",
     };
+
     let mut body = b"{\"name\":".to_vec();
     push_json_string(&mut body, v2.config.name.as_bytes());
     let leader = report.leader.map(|id| format!("{id:x}")).unwrap_or_default();
@@ -83,6 +88,7 @@ pub(super) fn own(v2: &V2Service, parts: &Parts) -> Response<Body> {
         rates("send", report.sent.per_s),
     );
     body.extend_from_slice(text.as_bytes());
+
     respond::json(StatusCode::OK, body)
 }
 

@@ -103,6 +103,7 @@ impl V2User {
             "" => &self.password,
             hash => hash,
         };
+
         let mut roles: BTreeSet<&str> = entries(&self.roles).iter().map(String::as_str).collect();
         for role in entries(&change.grant) {
             if !roles.insert(role) {
@@ -114,6 +115,7 @@ impl V2User {
                 return Err(format!("Revoking ungranted role {role} for user {}", change.name));
             }
         }
+
         Ok(Self {
             name: self.name.clone(),
             password: password.to_owned(),

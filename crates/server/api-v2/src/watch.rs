@@ -212,6 +212,7 @@ impl V2Watchers {
         if registry.is_closed {
             return Err(KeyError::raft(Error::Stopped));
         }
+
         let start_index = registry.index;
         let found = registry.hub.watch(options, start_index)?;
         let (events, id) = match found {
@@ -224,6 +225,7 @@ impl V2Watchers {
             }
             V2Watch::Found(event) => (VecDeque::from([registry.timed(event)]), None),
         };
+
         let queue = Arc::new(Mutex::new(WatcherQueue {
             events,
             stream,
@@ -233,6 +235,7 @@ impl V2Watchers {
         if let Some(id) = id {
             registry.queues.insert(id, Arc::clone(&queue));
         }
+
         let registered = id.map(|id| (Arc::clone(self), id));
         Ok(V2WatchBody { start_index, queue, anonymous_on: None, registered })
     }

@@ -48,21 +48,23 @@ impl<W: AuditSink> AuditWriter<W> {
     pub(crate) fn drain(&mut self, queue: &AuditQueue) {
         let mut batch = std::mem::take(&mut self.batch);
         let dropped = queue.take(&mut batch);
+
         let mut rest = &batch[..];
         let opened = if rest.is_empty() { Ok(()) } else { self.reopen_if_needed() };
         // Write the gap notice first, so that no record follows an unreported gap.
-        if let Err(error) =
-            opened.and_then(|()| self.report_gap()).and_then(|()| self.write(&mut rest))
-        {
+        let written = opened.and_then(|()| self.report_gap()).and_then(|()| self.write(&mut rest));
+        if let Err(error) = written {
             let unwritten = rest.iter().filter(|byte| **byte == b'\n').count() as u64;
             queue.count_lost(unwritten);
             self.record_loss(unwritten, &error.to_string());
         }
+
         if dropped > 0 {
             self.record_loss(dropped, "requests arrive faster than the audit log can be written");
             // On failure, the next batch retries.
             self.report_gap().ok();
         }
+
         batch.clear();
         batch.shrink_to(4 * BATCH_BYTES);
         self.batch = batch;

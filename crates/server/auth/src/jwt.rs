@@ -66,6 +66,7 @@ impl JwtTokens {
             log::error!("problem loading JWT options", "error" => reason);
             INVALID_OPTIONS.to_owned()
         };
+
         let ttl = option("ttl").map(GoDuration::parse).transpose().map_err(invalid)?;
         let read = |name: &str| {
             let read = |path| {
@@ -74,17 +75,21 @@ impl JwtTokens {
             };
             option(name).map(read).transpose().map_err(invalid)
         };
-        let (public, private) = (read("pub-key")?, read("priv-key")?);
+        let public = read("pub-key")?;
+        let private = read("priv-key")?;
+
         let unknown: Vec<_> = options.keys().filter(|name| !OPTIONS.contains(name)).collect();
         if !unknown.is_empty() {
             let names: Vec<String> = unknown.iter().map(|name| (**name).to_owned()).collect();
             log::warn!("unknown JWT options", "keys" => names);
         }
+
         let method = option("sign-method").unwrap_or_default().to_owned();
         let key = match JwtKey::new(&method, private.as_deref(), public.as_deref()) {
             Some(key) => key?,
             None => return Err(invalid("auth: invalid auth signature method".to_owned())),
         };
+
         let ttl = ttl.map_or(TTL_DEFAULT, |ttl| ttl.std());
         Ok(Self { method, key, ttl, cache: Mutex::default() })
     }
@@ -155,10 +160,12 @@ impl JwtTokens {
         if object(header)?.get("alg")?.as_str()? != self.method {
             return None;
         }
+
         let signature = URL_SAFE_NO_PAD.decode(signature).ok()?;
         if !self.key.verify(content.as_bytes(), &signature) {
             return None;
         }
+
         let claims = object(claims)?;
         let revision = claims.get("revision")?.as_f64().filter(|it| *it >= 0.0)?;
         let name = claims.get("username")?.as_str()?.to_owned();
@@ -168,6 +175,7 @@ impl JwtTokens {
         } else {
             None
         };
+
         Some(Claims {
             user: RequestUser { name, auth_revision: revision as u64 },
             credential: credential.map(str::to_owned),

@@ -47,11 +47,13 @@ impl JwtKey {
         public: Option<&[u8]>,
     ) -> Option<Result<Self, String>> {
         use SigningAlgorithm::{Ecdsa, Ed25519, Rsa};
+
         let secret = |algorithm| {
             let secret = private.filter(|secret| !secret.is_empty()).ok_or(MISSING)?;
             Ok(Self::Hmac(Box::new(hmac::Key::new(algorithm, secret))))
         };
         let pair = |signing, verification| Self::pair(signing, verification, private, public);
+
         Some(match method {
             "HS256" => secret(hmac::HMAC_SHA256),
             "HS384" => secret(hmac::HMAC_SHA384),

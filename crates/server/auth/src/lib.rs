@@ -218,6 +218,7 @@ impl Authenticator {
         if let Some(line) = change_log::record_for(&change) {
             log::write(&line);
         }
+
         let simple = match &self.tokens {
             TokenProvider::Simple(tokens) => Some(tokens),
             TokenProvider::Jwt(_) | TokenProvider::None => None,

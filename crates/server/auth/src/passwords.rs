@@ -85,24 +85,29 @@ impl Passwords {
             Some(Password::Hash(hash)) => hash.to_vec(),
             None => self.dummy_hash().into_bytes(),
         };
+
         let is_cached =
             || self.cache.as_ref().is_some_and(|cache| cache.has(name, &hash, password));
         if is_cached() {
             return Ok(());
         }
+
         let permit = self.permit().await?;
         // Check the cache again: after a restart, all clients of a user queue up while the first
         // one's password is being verified.
         if is_cached() {
             return Ok(());
         }
-        let (given, text) = (password.to_owned(), String::from_utf8(hash.clone()));
+
+        let given = password.to_owned();
+        let text = String::from_utf8(hash.clone());
         // A malformed hash matches no password.
         let verify = move || text.is_ok_and(|text| bcrypt::verify(given, &text).unwrap_or(false));
         if !run_blocking(&permit, verify).await? {
             log::info!("invalid password", "user-name" => name.to_owned());
             return Err(Error::AuthFailed);
         }
+
         if let Some(cache) = &self.cache {
             cache.insert(name, hash, password);
         }

@@ -112,6 +112,7 @@ impl EncryptionKeys {
             }
             Some(_) | None => None,
         };
+
         payload.ok_or_else(|| corrupt(name))
     }
 

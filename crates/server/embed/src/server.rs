@@ -107,9 +107,11 @@ impl Server {
         storage: Storage,
         temporary: Option<TempDir>,
     ) -> Result<Self, Error> {
-        let (scope, status) = (Scope::new(logger), Arc::<Status>::default());
+        let scope = Scope::new(logger);
+        let status = Arc::<Status>::default();
         let mut completion =
             Completion { scope: scope.clone(), status: Arc::clone(&status), stopped: None };
+
         let is_on_disk = !matches!(storage, Storage::Memory(_));
         let mut server = Self {
             scope,
@@ -120,6 +122,7 @@ impl Server {
             is_persistent: matches!(storage, Storage::Persistent),
             temporary,
         };
+
         let run = move || {
             let completion = &mut completion;
             let _fail = AbortOnPanic;
@@ -127,10 +130,14 @@ impl Server {
             completion.stopped = Some(stopped);
         };
         server.scope.spawn("quoin", run).map_err(|error| Error::Start(error.to_string()))?;
+
         let mut state = server.status.wait(Duration::MAX, |state| state.urls.is_some());
         state.result.clone().transpose()?;
-        (server.client_urls, server.peer_urls) = state.urls.take().unwrap_or_default();
+        let (client_urls, peer_urls) = state.urls.take().unwrap_or_default();
         drop(state);
+
+        server.client_urls = client_urls;
+        server.peer_urls = peer_urls;
         Ok(server)
     }
 

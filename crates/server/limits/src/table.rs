@@ -211,6 +211,7 @@ impl DemandCollector<'_> {
         let one = |bytes: usize| {
             move || Demand { operations: 1, written_bytes: bytes as u64, ..Demand::default() }
         };
+
         match request {
             Request::RequestRange(range) => {
                 self.add_key(demands, &range.key, one(range.key.len() + range.range_end.len()))
@@ -227,6 +228,7 @@ impl DemandCollector<'_> {
                     let bytes = compare.key.len() + compare.range_end.len() + target;
                     self.add_key(&mut largest, &compare.key, one(bytes));
                 }
+
                 for branch in [&txn.success, &txn.failure] {
                     merge(&mut largest, self.branch(branch), u64::max);
                 }

@@ -301,6 +301,7 @@ impl Metrics {
         let requests = || Histogram::seconds(Duration::from_millis(1), 14);
         let applies = || Histogram::seconds(Duration::from_micros(100), 20);
         let hashes = || Histogram::seconds(Duration::from_millis(10), 15);
+
         Self {
             rpcs: Rpcs::new(measures_handlers),
             clients: ClientVersionMetrics::default(),

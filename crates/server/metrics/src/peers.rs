@@ -113,12 +113,14 @@ impl PeerMetrics {
             peers.entry(*id).or_default();
         }
         let of = |id: &u64| peers.get(id).expect("every peer has an entry by now");
+
         let help = "Smoothed round-trip time to the peer, in seconds.";
         let name = "etcd_network_peer_round_trip_time_seconds";
         let mut family = page.family(MetricKind::Histogram, name, help);
         for (id, text) in wanted {
             family.histogram(&[("To", text)], &of(id).round_trip);
         }
+
         let sent = (SENT, "To", Direction::Sent);
         let received = (RECEIVED, "From", Direction::Received);
         for (names, label, direction) in [sent, received] {
@@ -126,12 +128,14 @@ impl PeerMetrics {
                 Direction::Sent => &of(id).sent,
                 Direction::Received => &of(id).received,
             };
+
             for ((kind, count), (name, help)) in COUNTS.into_iter().zip(names) {
                 let mut family = page.family(kind, name, help);
                 for (id, text) in wanted {
                     family.sample(&[(label, text)], count(transfers(id)));
                 }
             }
+
             let (name, help) = names[3];
             let mut family = page.family(MetricKind::Histogram, name, help);
             for (id, text) in wanted {

@@ -8,6 +8,12 @@ use super::text::{MetricKind, MetricsPage};
 pub fn write(page: &mut MetricsPage) {
     write_usage(page);
     write_runtime(page, &fs::read_to_string("/proc/self/status").unwrap_or_default());
+    write_limits(page);
+    write_descriptors(page);
+    write_traffic(page);
+}
+
+fn write_limits(page: &mut MetricsPage) {
     let limits = fs::read_to_string("/proc/self/limits").unwrap_or_default();
     if let Some(limit) = limit(&limits, "Max address space") {
         let help = "Maximum virtual memory size of the process, in bytes.";
@@ -17,17 +23,24 @@ pub fn write(page: &mut MetricsPage) {
         page.gauge("process_max_fds", limit, "Maximum number of open file descriptors.");
         page.gauge("os_fd_limit", limit, "Maximum number of open file descriptors.");
     }
+}
+
+fn write_descriptors(page: &mut MetricsPage) {
     if let Ok(open) = fs::read_dir("/proc/self/fd") {
         // Exclude the descriptor used to read this directory.
         let open = open.count().saturating_sub(1) as f64;
         page.gauge("process_open_fds", open, "Number of open file descriptors.");
         page.gauge("os_fd_used", open, "Number of open file descriptors.");
     }
+}
+
+fn write_traffic(page: &mut MetricsPage) {
     let traffic = fs::read_to_string("/proc/self/net/netstat").unwrap_or_default();
     if let Some((received, sent)) = octets(&traffic) {
         let help = "Total bytes received over IP in the network namespace of the process.";
         page.family(MetricKind::Counter, "process_network_receive_bytes_total", help)
             .sample(&[], received);
+
         let help = "Total bytes sent over IP in the network namespace of the process.";
         page.family(MetricKind::Counter, "process_network_transmit_bytes_total", help)
             .sample(&[], sent);
@@ -48,6 +61,7 @@ fn write_runtime(page: &mut MetricsPage, status: &str) {
         let value = status.lines().find_map(|line| line.strip_prefix(name))?;
         value.split_whitespace().next()?.parse().ok()
     };
+
     // `RssAnon` is in KiB. Like Go's heap statistics, it excludes memory-mapped files.
     if let Some(anonymous) = field("RssAnon:") {
         for name in [
@@ -60,16 +74,19 @@ fn write_runtime(page: &mut MetricsPage, status: &str) {
             page.gauge(name, anonymous * 1024.0, "Anonymous resident memory, in bytes.");
         }
     }
+
     if let Some(threads) = field("Threads:") {
         page.gauge("go_threads", threads, "Number of OS threads.");
         page.gauge("go_goroutines", threads, "Number of OS threads (quoin has no goroutines).");
     }
+
     let processors = quoin_gocompat::max_processors() as f64;
     page.gauge(
         "go_sched_gomaxprocs_threads",
         processors,
         "Number of CPUs available to the process.",
     );
+
     let help = "Go version, which is always none because quoin is written in Rust.";
     page.family(MetricKind::Gauge, "go_info", help).sample(&[("version", "none")], 1.0);
 }

@@ -76,9 +76,31 @@ impl Rpcs {
         self.write_counter(page, "grpc_server_msg_received_total", help, |rpc| &rpc.received);
         let help = "Total number of gRPC messages sent to clients.";
         self.write_counter(page, "grpc_server_msg_sent_total", help, |rpc| &rpc.sent);
+
+        self.write_handled(page);
+
+        if self.measures_handlers {
+            let help = "Latency of RPCs from start to completion, in seconds.";
+            let mut family =
+                page.family(MetricKind::Histogram, "grpc_server_handling_seconds", help);
+            for (method, rpc) in self.exported() {
+                family.histogram(&labels(method), &rpc.handling);
+            }
+        }
+
+        let help = "Total bytes of gRPC messages received from clients.";
+        let name = "etcd_network_client_grpc_received_bytes_total";
+        page.counter(name, self.received_bytes.load(), help);
+        let help = "Total bytes of gRPC messages sent to clients.";
+        page.counter("etcd_network_client_grpc_sent_bytes_total", self.sent_bytes.load(), help);
+    }
+
+    /// Writes the number of completed RPCs by method and status code.
+    fn write_handled(&self, page: &mut MetricsPage) {
         let is_excerpt = page.is_excerpt();
         let help = "Total number of completed RPCs, by status code.";
         let mut family = page.family(MetricKind::Counter, "grpc_server_handled_total", help);
+
         for (method, rpc) in self.exported() {
             let [name, service, grpc_type] = labels(method);
             for (code, count) in STATUS_NAMES.iter().zip(&rpc.handled) {
@@ -91,19 +113,6 @@ impl Rpcs {
                 family.sample(&labels, count.load() as f64);
             }
         }
-        if self.measures_handlers {
-            let help = "Latency of RPCs from start to completion, in seconds.";
-            let mut family =
-                page.family(MetricKind::Histogram, "grpc_server_handling_seconds", help);
-            for (method, rpc) in self.exported() {
-                family.histogram(&labels(method), &rpc.handling);
-            }
-        }
-        let help = "Total bytes of gRPC messages received from clients.";
-        let name = "etcd_network_client_grpc_received_bytes_total";
-        page.counter(name, self.received_bytes.load(), help);
-        let help = "Total bytes of gRPC messages sent to clients.";
-        page.counter("etcd_network_client_grpc_sent_bytes_total", self.sent_bytes.load(), help);
     }
 
     fn write_counter(

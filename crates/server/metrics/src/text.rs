@@ -185,22 +185,21 @@ fn number(value: f64) -> String {
     if value == 0.0 {
         return "0".to_owned();
     }
-    if !value.is_finite() {
-        return if value.is_nan() {
-            "NaN"
-        } else if value > 0.0 {
-            "+Inf"
-        } else {
-            "-Inf"
-        }
-        .to_owned();
+
+    if value.is_nan() {
+        return "NaN".to_owned();
     }
+    if value.is_infinite() {
+        return if value > 0.0 { "+Inf" } else { "-Inf" }.to_owned();
+    }
+
     let text = format!("{value:e}");
     let (digits, exponent) = text.split_once('e').expect("this form has an exponent");
     let exponent: i32 = exponent.parse().expect("an exponent is a number");
     if (-4..6).contains(&exponent) {
         return value.to_string();
     }
+
     let sign = if exponent < 0 { '-' } else { '+' };
     format!("{digits}e{sign}{:02}", exponent.abs())
 }

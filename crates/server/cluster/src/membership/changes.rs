@@ -103,6 +103,7 @@ impl MemberChanges {
         let election_timeout = Duration::from_millis(config.election_timeout as u64);
         let is_strict = config.strict_reconfig_check;
         let max_learners = usize::try_from(config.max_learners).unwrap_or(0);
+
         let witness = Arc::new(witness);
         let sources = EvidenceSources {
             member: Arc::clone(&member),
@@ -112,6 +113,7 @@ impl MemberChanges {
             request_timeout,
         };
         let peers = Arc::new(PeerView::new(Arc::clone(&member), transport.dialer().clone()));
+
         Self {
             health: Arc::new(HealthMonitor::new(sources, peers)),
             member,

@@ -98,6 +98,7 @@ impl Peers {
         let store_writer = Arc::clone(&member.store_writer);
         let snapshots = Arc::new(SnapshotReceiver::new(Arc::clone(&budget), store_writer));
         let unknown_senders = UnknownSenders::new(seed_urls, dialer, runtime.clone());
+
         Self {
             member,
             fs: budget.fs(Writer::Store),

@@ -230,6 +230,7 @@ impl Exporter {
     fn write_watch_bounds(&self, page: &mut MetricsPage, sample: &ScrapeSample) {
         let shards = self.client_port_sources.shards().len();
         let max = WatchShard::limits(&self.member, &self.config);
+
         for (name, value, help) in [
             (
                 "quoin_watch_queued_bytes",

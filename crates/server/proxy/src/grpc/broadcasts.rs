@@ -172,19 +172,21 @@ impl Broadcasts {
         table.last_header = header;
         let group = table.groups.entry(watched.clone()).or_default();
         receiver.next_revision = start.unwrap_or_else(|| header.revision.saturating_add(1));
+
         // A broadcast that is further ahead, including one that starts at a future revision, has
         // skipped events that this watch needs.
         let joinable = group.values_mut().filter(|broadcast| {
             broadcast.is_open && broadcast.next_revision <= receiver.next_revision
         });
         let joined = joinable.max_by_key(|broadcast| broadcast.next_revision);
-        let (header, watch_id) = (Some(header), id.1);
+
         receiver.outbox.push_control(encode(&pb::WatchResponse {
-            header,
-            watch_id,
+            header: Some(header),
+            watch_id: id.1,
             created: true,
             ..pb::WatchResponse::default()
         }));
+
         match joined {
             Some(broadcast) => {
                 broadcast.receivers.insert(id, receiver);
@@ -276,11 +278,13 @@ impl Broadcasts {
                 first.map(|(id, receiver)| (*id, receiver.clone(), start, is_only))
             });
             let Some(Some((first_id, first, start, is_only))) = first else { return };
+
             // Only a sole receiver applies backpressure. A slow receiver of a shared broadcast is
             // split off instead.
             if is_only {
                 first.outbox.wait_for_capacity().await;
             }
+
             let next = match self.watch_upstream(&watched, id, start, first.token).await {
                 Ok(next) => next,
                 Err(status) => self.handle_failure(&watched, id, first_id, status),
@@ -319,10 +323,12 @@ impl Broadcasts {
         };
         let create = Some(RequestUnion::CreateRequest(create));
         let create = encode(&pb::WatchRequest { request_union: create });
+
         let (request_tx, mut requests) = mpsc::channel(REQUESTS_MAX);
         let requests = stream::poll_fn(move |context| requests.poll_recv(context));
         request_tx.try_send(create).ok();
         self.with(watched, id, |broadcast| broadcast.requests = Some(request_tx));
+
         let call = ForwardedCall {
             path: PathAndQuery::from_static(WATCH),
             token,
@@ -331,6 +337,7 @@ impl Broadcasts {
             is_read: true,
         };
         let mut responses = self.upstream.client().forward_stream(&call, requests).await?;
+
         while let Some(response) = responses.next().await {
             let response: pb::WatchResponse = decode(&response?)?;
             if response.canceled {
@@ -472,6 +479,7 @@ impl Broadcasts {
             cancel_reason: text.to_owned(),
             ..pb::WatchResponse::default()
         };
+
         if error == Error::Server(EtcdError::NoLeader) {
             self.cancel_receivers(watched, id, |_, receiver| {
                 receiver.requires_leader.then(|| {
@@ -481,6 +489,7 @@ impl Broadcasts {
             });
             return BroadcastStep::Continue;
         }
+
         // A member checks a token only when it creates a watch, so the client must be able to log
         // in again and resume, as it does when it loses its connection to a member.
         if matches!(error, Error::Server(EtcdError::InvalidAuthToken | EtcdError::AuthOldRevision))
@@ -493,6 +502,7 @@ impl Broadcasts {
             });
             return BroadcastStep::Continue;
         }
+
         let text = error.wire_text();
         match status.code() {
             Code::Unavailable | Code::Internal | Code::Cancelled | Code::Unknown => {}
@@ -548,18 +558,22 @@ impl ClientWatch {
             let revision = event.kv.as_ref().map_or(0, |pair| pair.mod_revision);
             revision >= self.next_revision && !self.filters.contains(&filter)
         };
+
         if response.events.is_empty() {
             let revision = response.header.map_or(0, |header| header.revision);
             let is_due = self.wants_progress && revision.saturating_add(1) >= self.next_revision;
             return !is_due || self.outbox.push(&[for_watch(shared, id)]);
         }
+
         let bytes_max = if self.wants_fragments { FRAGMENT_BYTES } else { usize::MAX };
         if shared.len() <= bytes_max && response.events.iter().all(is_wanted) {
             return self.outbox.push(&[for_watch(shared, id)]);
         }
+
         let header = response.header;
         let mut part = pb::WatchResponse { header, watch_id: id, ..Default::default() };
-        let (mut messages, mut bytes) = (Vec::new(), 0);
+        let mut messages = Vec::new();
+        let mut bytes = 0;
         for event in response.events.iter().filter(|event| is_wanted(event)) {
             let size = event.encoded_len() + EVENT_OVERHEAD_BYTES;
             if bytes > 0 && bytes + size > bytes_max {
@@ -571,6 +585,7 @@ impl ClientWatch {
             part.events.push(event.clone());
             bytes += size;
         }
+
         if part.events.is_empty() {
             return true;
         }

@@ -160,6 +160,7 @@ async fn dispatch(
         let has_service = |service: &str| service.starts_with("etcdserverpb.");
         return Err(Status::unimplemented(unknown_path_message(path, has_service)));
     };
+
     match rpc {
         Rpc::Watch => return Ok(proxy.watch(call, requests)),
         // The cluster must authorize each token, so authenticated keep-alives are not coalesced.
@@ -176,6 +177,7 @@ async fn dispatch(
         }
         _ => {}
     }
+
     let message = match requests.message().await {
         Ok(Some(message)) => message,
         Ok(None) => return Err(Status::internal("the request has no message")),
@@ -186,8 +188,10 @@ async fn dispatch(
         let message = stream::once(std::future::ready(message));
         return proxy.upstream.client().forward_stream(&call, message).await;
     }
+
     let response = proxy.unary(rpc, call, message).await?;
     drop(request_permit);
+
     // "Too many requests" implies that the request had no effect, but a write is already applied.
     // Report a timeout for anything but a range read.
     let permit = proxy.budget.reserve(response.len());

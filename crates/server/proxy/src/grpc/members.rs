@@ -133,7 +133,8 @@ impl ProxyMembers {
     }
 
     async fn follow_once(&self, client: &Client, key: &Bytes, end: &Bytes) -> Result<(), Error> {
-        let (key, range_end) = (key.clone(), end.clone());
+        let key = key.clone();
+        let range_end = end.clone();
         let request = pb::RangeRequest {
             key: key.clone(),
             range_end: range_end.clone(),
@@ -141,14 +142,17 @@ impl ProxyMembers {
         };
         let found = client.range(request).await?;
         *self.registered.lock() = found.kvs.into_iter().filter_map(read).collect();
+
         let start_revision = found.header.unwrap_or_default().revision + 1;
         let request =
             pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
         let mut watch = client.watcher().watch(request).await;
+
         while let Some(update) = watch.next().await {
             if let Some(error) = update.error {
                 return Err(error);
             }
+
             let mut registered = self.registered.lock();
             for event in update.response.events {
                 let is_deleted = event.r#type() == EventType::Delete;

@@ -70,6 +70,7 @@ impl GrpcProxy {
         let mut page = MetricsPage::default();
         let counts = &self.counts;
         let keys = self.with_cache(|cache| cache.len());
+
         let mut gauge = |name, value: f64, help| page.gauge(name, value, help);
         gauge(
             "etcd_grpc_proxy_cache_hits_total",
@@ -92,6 +93,7 @@ impl GrpcProxy {
             self.broadcasts.events_coalescing.load(),
             "Number of events saved by coalescing watches.",
         );
+
         self.metrics.rpcs.write(&mut page);
         process::write(&mut page);
         page.finish()

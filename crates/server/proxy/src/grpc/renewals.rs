@@ -102,12 +102,14 @@ impl RenewalTask {
         for id in self.in_flight.keys() {
             requests.send(request(*id)).ok();
         }
+
         let opened = tokio::time::timeout(RENEWAL_TIMEOUT, self.open(waiting)).await;
         let mut responses = match opened {
             Ok(Ok(responses)) => responses,
             Ok(Err(status)) => return status,
             Err(_) => return EtcdError::Timeout.into(),
         };
+
         loop {
             let oldest = self.in_flight.values().map(|waiters| waiters.since).min();
             let deadline = oldest.map(|since| since + RENEWAL_TIMEOUT);

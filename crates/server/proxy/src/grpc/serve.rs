@@ -66,18 +66,8 @@ pub(crate) async fn accept_all(
     limits: ProxyHttp2Settings,
 ) {
     let permits = Arc::new(Semaphore::new(connections_max()));
-    let mut protocols = Builder::new(TokioExecutor::new());
-    protocols.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
-    protocols
-        .http2()
-        .timer(TokioTimer::new())
-        .max_concurrent_streams(limits.streams_max)
-        .max_header_list_size(HEAD_BYTES_MAX)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .keep_alive_interval(limits.keep_alive_interval)
-        .keep_alive_timeout(limits.keep_alive_timeout);
-    let protocols = Arc::new(protocols);
+    let protocols = Arc::new(protocols(&limits));
+
     loop {
         let permit = Arc::clone(&permits).acquire_owned().await;
         let permit = permit.expect("the semaphore is never closed");
@@ -89,13 +79,32 @@ pub(crate) async fn accept_all(
                 continue;
             }
         };
-        let (tls, pages) = (listener.tls.clone(), Arc::clone(&pages));
-        let (protocols, serves_grpc) = (Arc::clone(&protocols), listener.serves_grpc);
+
+        let tls = listener.tls.clone();
+        let pages = Arc::clone(&pages);
+        let protocols = Arc::clone(&protocols);
+        let serves_grpc = listener.serves_grpc;
         tokio::spawn(async move {
             serve(socket, tls, pages, &protocols, serves_grpc).await;
             drop(permit);
         });
     }
+}
+
+/// Returns the settings for serving HTTP/1 and HTTP/2.
+fn protocols(limits: &ProxyHttp2Settings) -> Builder<TokioExecutor> {
+    let mut protocols = Builder::new(TokioExecutor::new());
+    protocols.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
+    protocols
+        .http2()
+        .timer(TokioTimer::new())
+        .max_concurrent_streams(limits.streams_max)
+        .max_header_list_size(HEAD_BYTES_MAX)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .keep_alive_interval(limits.keep_alive_interval)
+        .keep_alive_timeout(limits.keep_alive_timeout);
+    protocols
 }
 
 /// Returns the connection limit that the file descriptor limit allows.
@@ -116,6 +125,7 @@ async fn serve(
         // The client has already disconnected.
         return;
     }
+
     let is_secure = tls.is_some();
     let stream = match tls {
         None => MaybeTlsStream::Plain(socket),
@@ -127,6 +137,7 @@ async fn serve(
             }
         },
     };
+
     let service = service_fn(move |request: Request<Incoming>| {
         let pages = Arc::clone(&pages);
         async move {

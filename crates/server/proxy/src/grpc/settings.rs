@@ -54,7 +54,9 @@ fn versions(flags: &FlagValues) -> Result<EnabledTlsVersions, Exit> {
             ))),
         }
     };
-    let (min, max) = (version("tls-min-version")?, version("tls-max-version")?);
+    let min = version("tls-min-version")?;
+    let max = version("tls-max-version")?;
+
     if let (Some(min), Some(max)) = (min, max)
         && min > max
     {
@@ -66,6 +68,7 @@ fn versions(flags: &FlagValues) -> Result<EnabledTlsVersions, Exit> {
         let text = "cipher suites cannot be configured when only TLS1.3 is enabled";
         return Err(flag_error(text.to_owned()));
     }
+
     Ok(match (min, max) {
         (Some(3), _) => EnabledTlsVersions::Tls13,
         (_, Some(2)) => EnabledTlsVersions::Tls12,
@@ -90,6 +93,7 @@ pub(crate) fn listener_tls(flags: &FlagValues) -> Result<Option<ListenerTls>, Ex
             .map_err(flag_error)?,
         ..Listener::default()
     };
+
     let has_files = [&listener.cert_file, &listener.key_file, &listener.trusted_ca_file]
         .into_iter()
         .any(|file| !file.is_empty());
@@ -100,14 +104,17 @@ pub(crate) fn listener_tls(flags: &FlagValues) -> Result<Option<ListenerTls>, Ex
         let dir = Path::new(&flags.text("data-dir")).join(SELF_SIGNED);
         let years = usize::try_from(flags.int("self-signed-cert-validity")).unwrap_or(1);
         let pair = self_signed(&dir, &[host], years).map_err(flag_error)?;
-        (listener.cert_file, listener.key_file) = (pair.cert_file, pair.key_file);
+        listener.cert_file = pair.cert_file;
+        listener.key_file = pair.key_file;
     } else if !has_files {
         return Ok(None);
     }
+
     // Without a trusted CA, clients present no certificates, so a CRL has no effect.
     if !listener.trusted_ca_file.is_empty() {
         listener.crl_file = flags.text("client-crl-file");
     }
+
     log::info!("gRPC proxy server TLS", "tls-info" => format!(
         "cert = {}, key = {}, client-cert=, client-key=, trusted-ca = {}, client-cert-auth = \
          false, crl-file = {}",
@@ -127,6 +134,7 @@ pub(crate) fn cluster_tls(flags: &FlagValues) -> Result<Option<Tls>, Exit> {
     if tls == Tls::default() {
         return Ok(None);
     }
+
     // Reject a common name: the cluster would authenticate every client as that user.
     if !tls.cert_file.is_empty() {
         let name = common_name_of_file(&tls.cert_file).map_err(flag_error)?;
@@ -135,6 +143,7 @@ pub(crate) fn cluster_tls(flags: &FlagValues) -> Result<Option<Tls>, Exit> {
             return Err(flag_error(format!("cert has non empty Common Name ({name}): {file}")));
         }
     }
+
     if tls.trusts_all {
         log::warn!(
             "--insecure-skip-tls-verify was given: certificates of etcd servers are not \

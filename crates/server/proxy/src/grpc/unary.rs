@@ -37,6 +37,7 @@ impl GrpcProxy {
         message: Bytes,
     ) -> Result<Bytes, Status> {
         call.is_read = rpc.is_read() || rpc == Rpc::Authenticate;
+
         match rpc {
             Rpc::Range => self.range(call, message).await,
             Rpc::Put => self.put(&call, message).await,
@@ -95,6 +96,7 @@ impl GrpcProxy {
         call.is_read = true;
         self.check_key(&request.key)?;
         self.namespace.add_prefix(&mut request.key, &mut request.range_end);
+
         // Authenticated reads bypass the cache because the cluster must authorize each one.
         let is_cacheable = call.token.is_none();
         let cached = encode(&pb::RangeRequest { serializable: true, ..request.clone() });
@@ -120,6 +122,7 @@ impl GrpcProxy {
         if request.serializable {
             self.counts.cache_misses.add(1);
         }
+
         let message = if self.namespace.is_none() { message } else { encode(&request) };
         let mut response = self.ordered_range(&call, message, request.serializable).await?;
         if !self.namespace.is_none() {
@@ -127,6 +130,7 @@ impl GrpcProxy {
             self.namespace.strip_prefix_from_pairs(&mut decoded.kvs);
             response = encode(&decoded);
         }
+
         if let Some(started_at) = started_at {
             let range = ProxyKeyRange { key: request.key, end: request.range_end };
             let range = (request.revision <= 0).then_some(range);

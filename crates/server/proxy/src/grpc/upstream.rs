@@ -44,6 +44,7 @@ impl UpstreamClient {
             if found.is_empty() || found == endpoints {
                 continue;
             }
+
             let urls: Vec<String> = found.iter().cloned().collect();
             let options = Options { endpoints: urls.clone(), ..self.options.clone() };
             match Client::connect(options) {

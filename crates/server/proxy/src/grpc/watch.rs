@@ -126,7 +126,9 @@ impl ProxyWatchStream {
         if self.progress.as_ref().is_some_and(|outcome| !outcome.is_finished()) {
             return;
         }
-        let (number, outbox) = (self.number, Arc::clone(&self.outbox));
+
+        let number = self.number;
+        let outbox = Arc::clone(&self.outbox);
         let broadcasts = Arc::clone(&self.proxy.broadcasts);
         let watches = self.watches.clone();
         let ask = |(&id, of)| Some((id, broadcasts.progress(of, (number, id))?));
@@ -134,6 +136,7 @@ impl ProxyWatchStream {
         if requested.is_empty() {
             return;
         }
+
         self.progress = Some(tokio::spawn(async move {
             let mut revision = i64::MAX;
             for (id, mut progress) in requested {
@@ -146,10 +149,12 @@ impl ProxyWatchStream {
                 // A watch that was canceled in the meantime does not limit the revision.
                 revision = revision.min(outcome.unwrap_or(i64::MAX));
             }
+
             // A watch whose outbox was full may be behind its broadcast.
             let next =
                 watches.iter().filter_map(|(id, of)| broadcasts.next_revision(of, (number, *id)));
             revision = revision.min(next.min().unwrap_or(i64::MAX).saturating_sub(1));
+
             if revision < i64::MAX - 1 {
                 let header = Some(pb::ResponseHeader { revision, ..broadcasts.last_header() });
                 let response =
@@ -180,6 +185,7 @@ impl ProxyWatchStream {
         if create.start_revision < 0 {
             return Ok(Err(EtcdError::Compacted.message().to_owned()));
         }
+
         if self.watches.len() >= WATCHES_MAX {
             return Err(EtcdError::TooManyRequests.into());
         }
@@ -191,6 +197,7 @@ impl ProxyWatchStream {
             }
             id => id,
         };
+
         self.proxy.namespace.add_prefix(&mut create.key, &mut create.range_end);
         let range = ProxyKeyRange { key: create.key, end: create.range_end };
         let now = match self.read_current_revision(&range).await {
@@ -202,6 +209,7 @@ impl ProxyWatchStream {
             }
             now => now,
         };
+
         let header = match now {
             Ok(header) => header,
             Err(status) => {
@@ -212,6 +220,7 @@ impl ProxyWatchStream {
                 return Ok(Err(error.wire_text()));
             }
         };
+
         let filters = create.filters.into_iter();
         let watched = WatchKey { range, prev_kv: create.prev_kv };
         let receiver = ClientWatch {
@@ -223,6 +232,7 @@ impl ProxyWatchStream {
             token: self.call.token.clone(),
             outbox: Arc::clone(&self.outbox),
         };
+
         let start = Some(create.start_revision).filter(|start| *start > 0);
         let broadcasts = &self.proxy.broadcasts;
         broadcasts.add(&watched, (self.number, id), receiver, start, header);
@@ -251,11 +261,13 @@ impl ProxyWatchStream {
             count_only: true,
             ..pb::RangeRequest::default()
         };
+
         let call = ForwardedCall {
             path: PathAndQuery::from_static(RANGE),
             deadline: Some(Instant::now() + CURRENT_REVISION_TIMEOUT),
             ..self.call.clone()
         };
+
         let requested = self.proxy.forward(&call, encode(&request)).await;
         let outcome = match requested {
             // Watches work without a leader, so fall back to a serializable read.

@@ -39,6 +39,7 @@ pub(crate) async fn accept_all(listener: TcpListener, servers: Arc<BackendPool>)
     let connections_max = connections_max();
     let permits = Arc::new(Semaphore::new(connections_max));
     let mut last_warning: Option<Instant> = None;
+
     loop {
         let is_due = last_warning.is_none_or(|last| last.elapsed() > LOG_PERIOD);
         if permits.available_permits() == 0 && is_due {
@@ -46,6 +47,7 @@ pub(crate) async fn accept_all(listener: TcpListener, servers: Arc<BackendPool>)
             log::warn!("connection limit reached; new connections are waiting",
                 "max-connections" => connections_max);
         }
+
         let permit = Arc::clone(&permits).acquire_owned().await;
         let permit = permit.expect("the semaphore is never closed");
         match listener.accept().await {

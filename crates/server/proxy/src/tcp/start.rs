@@ -57,6 +57,7 @@ async fn listen(text: &str, servers: &[HostPort]) -> Result<TcpListener, Exit> {
     let Some(own_addresses) = resolve(&own).await else {
         return Err(startup_error(format!("failed to resolve listen host: {}", own.host)));
     };
+
     for server in servers {
         let Some(addresses) = resolve(server).await else {
             return Err(startup_error(format!("failed to resolve endpoint host: {}", server.host)));
@@ -69,9 +70,11 @@ async fn listen(text: &str, servers: &[HostPort]) -> Result<TcpListener, Exit> {
             )));
         }
     }
+
     if servers.is_empty() {
         return Err(startup_error("no endpoints found".to_owned()));
     }
+
     let listener = BoundSocket::tcp(&own.to_string()).and_then(BoundSocket::attach_tcp);
     listener.map_err(|error| {
         let reason = system_error(&error);
@@ -127,7 +130,9 @@ pub async fn endpoints(flags: &FlagValues) -> Result<Vec<Discovered>, Exit> {
 async fn validated(domain: &str, found: Vec<Discovered>) -> Vec<Discovered> {
     log::info!("validating discovered SRV endpoints",
         "srv-server" => domain.to_owned(), "endpoints" => urls(&found));
-    let (mut valid, mut reasons) = (Vec::new(), Vec::new());
+
+    let mut valid = Vec::new();
+    let mut reasons = Vec::new();
     for endpoint in found {
         let quoted = quote(&endpoint.url);
         let Some(address) = endpoint.url.strip_prefix("https://") else {
@@ -139,6 +144,7 @@ async fn validated(domain: &str, found: Vec<Discovered>) -> Vec<Discovered> {
             Err(reason) => reasons.push(format!("{quoted} failed to dial ({reason})")),
         }
     }
+
     if reasons.is_empty() {
         log::info!("using validated discovered SRV endpoints",
             "srv-server" => domain.to_owned(), "endpoints" => urls(&valid));

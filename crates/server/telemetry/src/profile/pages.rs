@@ -52,6 +52,7 @@ pub fn page(name: &str, query: &str) -> ProfileResponse {
         "trace" => return text(404, "execution traces are not supported\n".to_owned()),
         _ => return text(404, "Unknown profile\n".to_owned()),
     };
+
     let debug = parameter(query, "debug").and_then(|text| text.parse::<i64>().ok());
     if debug.unwrap_or(0) > 0 && name != "profile" {
         return text(200, profile.text(name));

@@ -95,6 +95,7 @@ fn of_range(request: &RangeRequest) -> Vec<KeyValue> {
 fn of_txn(txn: &TxnRequest) -> Vec<KeyValue> {
     let mut compared = txn.compare.iter().map(|compare| &compare.key);
     let compared = compared.find(|key| !key.is_empty()).cloned().unwrap_or_default();
+
     let operations = || txn.success.iter().filter_map(|operation| operation.request.as_ref());
     let key = operations().find_map(|operation| {
         let key = match operation {
@@ -105,16 +106,19 @@ fn of_txn(txn: &TxnRequest) -> Vec<KeyValue> {
         };
         (!key.is_empty()).then_some(key)
     });
+
     let kind = operations().next().map_or("", |operation| match operation {
         Request::RequestRange(_) => "range",
         Request::RequestPut(_) => "put",
         Request::RequestDeleteRange(_) => "delete_range",
         Request::RequestTxn(_) => "txn",
     });
+
     let lease = operations().find_map(|operation| match operation {
         Request::RequestPut(put) => Some(put.lease),
         Request::RequestRange(_) | Request::RequestDeleteRange(_) | Request::RequestTxn(_) => None,
     });
+
     let count = |operations: &[RequestOp]| i64::try_from(operations.len()).unwrap_or(i64::MAX);
     let compare_count = i64::try_from(txn.compare.len()).unwrap_or(i64::MAX);
     vec![

@@ -77,9 +77,11 @@ impl RecordFiles {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             opened => opened?,
         };
+
         // The extra byte makes an oversized file fail its checksum.
         let mut content = vec![0; file.len()?.min(FILE_BYTES_MAX as u64 + 1) as usize];
         file.read_exact_at(&mut content, 0)?;
+
         match format::decode(name, &content) {
             Ok(record) => Ok(Some(record)),
             Err(RecordFormatError::Unsupported(found)) => Err(RecordFilesError::Unsupported(found)),

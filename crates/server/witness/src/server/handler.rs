@@ -26,6 +26,7 @@ pub(super) async fn respond(
     let Some(name) = head.uri.path().strip_prefix(RECORDS_PATH) else {
         return plain(StatusCode::NOT_FOUND, "unknown path\n");
     };
+
     let mut response = match Limited::new(body, VALUE_BYTES_MAX).collect().await {
         Err(error) if error.is::<LengthLimitError>() => {
             plain(StatusCode::PAYLOAD_TOO_LARGE, "the record is too large\n")
@@ -38,6 +39,7 @@ pub(super) async fn respond(
             result.unwrap_or_else(|error| failed(name, &error))
         }
     };
+
     response.headers_mut().insert(WITNESS_HEADER, HeaderValue::from_static("1"));
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
@@ -57,6 +59,7 @@ fn execute(
             return Ok(plain(StatusCode::PRECONDITION_FAILED, "the condition does not hold\n"));
         }
     }
+
     Ok(match *method {
         Method::GET => match files.read(name)? {
             Some(record) => tagged(plain(StatusCode::OK, record.value), &record.etag),

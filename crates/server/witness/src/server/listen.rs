@@ -45,6 +45,7 @@ pub(crate) async fn serve(
 ) -> RecordFilesError {
     let server = Arc::new(WitnessServer { files: Mutex::new(files), tls, halted: Notify::new() });
     let mut connections = JoinSet::new();
+
     loop {
         tokio::select! {
             () = server.halted.notified() => if let Err(error) = server.check() {

@@ -128,6 +128,7 @@ impl StateMonitor {
         let view = self.member.view();
         let points = self.member.state_points.recent(view.state_point());
         let advertised = url_strings(&self.config.initial_advertise_peer_urls);
+
         NodeReport {
             fetched_at: String::new(),
             cluster: self.member.cluster_id,
