@@ -59,9 +59,8 @@ mod witness;
 #[cfg(test)]
 mod tests;
 
-use std::future::Future;
-
 use crate::key_spaces::{self, KeyUse};
+use crate::runtime::{self, Work};
 use crate::v2;
 use quoin_api::etcdserverpb::downgrade_request::DowngradeAction;
 use quoin_cli::exit::Exit;
@@ -173,100 +172,102 @@ pub(crate) fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
 }
 
 fn warn_of_v2(keys: key::KeySelection, usage: KeyUse) -> Result<(), Exit> {
-    block_on(async {
+    block_on(Box::pin(async {
         key_spaces::warn_of_v2(keys, usage).await;
         Ok(())
-    })
+    }))
 }
 
 #[expect(clippy::too_many_lines, reason = "one table of all commands")]
 fn dispatch(invocation: &CtlInvocation) -> Result<(), Exit> {
-    match invocation.action() {
-        CtlAction::Group => output::print(&usage::help(&invocation.path)),
-        CtlAction::Get => block_on(get::run(invocation)),
-        CtlAction::Put => block_on(put::run(invocation)),
-        CtlAction::Del => block_on(del::run(invocation)),
-        CtlAction::Txn => block_on(transaction::run(invocation)),
-        CtlAction::Compaction => block_on(compaction::run(invocation)),
-        CtlAction::Ls => ls(invocation),
-        CtlAction::Tree => block_on(list::tree(invocation)),
-        CtlAction::Find => block_on(find::run(invocation)),
-        CtlAction::Du => block_on(du::run(invocation)),
-        CtlAction::History => block_on(history::run(invocation)),
-        CtlAction::Diff => block_on(diff::run(invocation)),
-        CtlAction::Undo => block_on(undo::run(invocation)),
-        CtlAction::Complete => block_on(complete::run(invocation)),
-        CtlAction::Context => block_on(context::run(invocation)),
-        CtlAction::Export => block_on(export::run(invocation)),
-        CtlAction::Import => block_on(import::run(invocation)),
-        CtlAction::Restore => block_on(restore::run(invocation)),
-        CtlAction::Status => block_on(status::run(invocation)),
-        CtlAction::Edit => block_on(edit::run(invocation)),
-        CtlAction::Top => block_on(top::run(invocation)),
-        CtlAction::Diagnose => block_on(diagnose::run(invocation)),
-        CtlAction::Console => block_on(console::run(invocation)),
-        CtlAction::MemberAdd => block_on(member::add(invocation)),
-        CtlAction::MemberRemove => block_on(member::remove(invocation)),
-        CtlAction::MemberUpdate => block_on(member::update(invocation)),
-        CtlAction::MemberList => block_on(member::list(invocation)),
-        CtlAction::MemberPromote => block_on(member::promote(invocation)),
-        CtlAction::MemberReplace => block_on(member::replace(invocation)),
-        CtlAction::WitnessSet => block_on(witness::set(invocation)),
-        CtlAction::WitnessRemove => block_on(witness::remove(invocation)),
-        CtlAction::WitnessStatus => block_on(witness::status(invocation)),
-        CtlAction::EndpointHealth => block_on(endpoint::health(invocation)),
-        CtlAction::EndpointStatus => block_on(endpoint::status(invocation)),
-        CtlAction::EndpointHashKv => block_on(endpoint::hash_kv(invocation)),
-        CtlAction::Watch => block_on(watch::run(invocation)),
-        CtlAction::LeaseGrant => block_on(lease::grant(invocation)),
-        CtlAction::LeaseRevoke => block_on(lease::revoke(invocation)),
-        CtlAction::LeaseTimeToLive => block_on(lease::time_to_live(invocation)),
-        CtlAction::LeaseList => block_on(lease::list(invocation)),
-        CtlAction::LeaseKeepAlive => block_on(lease::keep_alive(invocation)),
-        CtlAction::AlarmList => block_on(alarm::list(invocation)),
-        CtlAction::AlarmDisarm => block_on(alarm::disarm(invocation)),
-        CtlAction::Offline => offline::run(invocation),
-        CtlAction::LimitSet => block_on(limit::set(invocation)),
-        CtlAction::LimitList => block_on(limit::list(invocation)),
-        CtlAction::LimitRemove => block_on(limit::remove(invocation)),
+    let work: Work<'_, Result<(), Exit>> = match invocation.action() {
+        CtlAction::Group => return output::print(&usage::help(&invocation.path)),
+        CtlAction::Get => Box::pin(get::run(invocation)),
+        CtlAction::Put => Box::pin(put::run(invocation)),
+        CtlAction::Del => Box::pin(del::run(invocation)),
+        CtlAction::Txn => Box::pin(transaction::run(invocation)),
+        CtlAction::Compaction => Box::pin(compaction::run(invocation)),
+        CtlAction::Ls => return ls(invocation),
+        CtlAction::Tree => Box::pin(list::tree(invocation)),
+        CtlAction::Find => Box::pin(find::run(invocation)),
+        CtlAction::Du => Box::pin(du::run(invocation)),
+        CtlAction::History => Box::pin(history::run(invocation)),
+        CtlAction::Diff => Box::pin(diff::run(invocation)),
+        CtlAction::Undo => Box::pin(undo::run(invocation)),
+        CtlAction::Complete => Box::pin(complete::run(invocation)),
+        CtlAction::Context => Box::pin(context::run(invocation)),
+        CtlAction::Export => Box::pin(export::run(invocation)),
+        CtlAction::Import => Box::pin(import::run(invocation)),
+        CtlAction::Restore => Box::pin(restore::run(invocation)),
+        CtlAction::Status => Box::pin(status::run(invocation)),
+        CtlAction::Edit => Box::pin(edit::run(invocation)),
+        CtlAction::Top => Box::pin(top::run(invocation)),
+        CtlAction::Diagnose => Box::pin(diagnose::run(invocation)),
+        CtlAction::Console => Box::pin(console::run(invocation)),
+        CtlAction::MemberAdd => Box::pin(member::add(invocation)),
+        CtlAction::MemberRemove => Box::pin(member::remove(invocation)),
+        CtlAction::MemberUpdate => Box::pin(member::update(invocation)),
+        CtlAction::MemberList => Box::pin(member::list(invocation)),
+        CtlAction::MemberPromote => Box::pin(member::promote(invocation)),
+        CtlAction::MemberReplace => Box::pin(member::replace(invocation)),
+        CtlAction::WitnessSet => Box::pin(witness::set(invocation)),
+        CtlAction::WitnessRemove => Box::pin(witness::remove(invocation)),
+        CtlAction::WitnessStatus => Box::pin(witness::status(invocation)),
+        CtlAction::EndpointHealth => Box::pin(endpoint::health(invocation)),
+        CtlAction::EndpointStatus => Box::pin(endpoint::status(invocation)),
+        CtlAction::EndpointHashKv => Box::pin(endpoint::hash_kv(invocation)),
+        CtlAction::Watch => Box::pin(watch::run(invocation)),
+        CtlAction::LeaseGrant => Box::pin(lease::grant(invocation)),
+        CtlAction::LeaseRevoke => Box::pin(lease::revoke(invocation)),
+        CtlAction::LeaseTimeToLive => Box::pin(lease::time_to_live(invocation)),
+        CtlAction::LeaseList => Box::pin(lease::list(invocation)),
+        CtlAction::LeaseKeepAlive => Box::pin(lease::keep_alive(invocation)),
+        CtlAction::AlarmList => Box::pin(alarm::list(invocation)),
+        CtlAction::AlarmDisarm => Box::pin(alarm::disarm(invocation)),
+        CtlAction::Offline => return offline::run(invocation),
+        CtlAction::LimitSet => Box::pin(limit::set(invocation)),
+        CtlAction::LimitList => Box::pin(limit::list(invocation)),
+        CtlAction::LimitRemove => Box::pin(limit::remove(invocation)),
         CtlAction::Defrag if !invocation.flags.text("data-dir").is_empty() => {
-            offline::run(invocation)
+            return offline::run(invocation);
         }
-        CtlAction::Defrag => block_on(defrag::run(invocation)),
-        CtlAction::SnapshotSave => block_on(snapshot::save(invocation)),
-        CtlAction::CheckPerf => block_on(check::perf(invocation)),
-        CtlAction::CheckDatascale => block_on(check::datascale(invocation)),
-        CtlAction::MoveLeader => block_on(move_leader::run(invocation)),
+        CtlAction::Defrag => Box::pin(defrag::run(invocation)),
+        CtlAction::SnapshotSave => Box::pin(snapshot::save(invocation)),
+        CtlAction::CheckPerf => Box::pin(check::perf(invocation)),
+        CtlAction::CheckDatascale => Box::pin(check::datascale(invocation)),
+        CtlAction::MoveLeader => Box::pin(move_leader::run(invocation)),
         CtlAction::DowngradeValidate => {
-            block_on(downgrade::run(invocation, DowngradeAction::Validate))
+            Box::pin(downgrade::run(invocation, DowngradeAction::Validate))
         }
-        CtlAction::DowngradeEnable => block_on(downgrade::run(invocation, DowngradeAction::Enable)),
-        CtlAction::DowngradeCancel => block_on(downgrade::run(invocation, DowngradeAction::Cancel)),
-        CtlAction::MakeMirror => block_on(make_mirror::run(invocation)),
-        CtlAction::Lock => block_on(lock::lock(invocation)),
-        CtlAction::Elect => block_on(lock::elect(invocation)),
-        CtlAction::AuthEnable => block_on(auth::enable(invocation)),
-        CtlAction::AuthDisable => block_on(auth::disable(invocation)),
-        CtlAction::AuthStatus => block_on(auth::status(invocation)),
-        CtlAction::UserAdd => block_on(user::add(invocation)),
-        CtlAction::UserDelete => block_on(user::delete(invocation)),
-        CtlAction::UserGet => block_on(user::get(invocation)),
-        CtlAction::UserList => block_on(user::list(invocation)),
-        CtlAction::UserPasswd => block_on(user::passwd(invocation)),
-        CtlAction::UserGrantRole => block_on(user::grant_role(invocation)),
-        CtlAction::UserRevokeRole => block_on(user::revoke_role(invocation)),
-        CtlAction::RoleAdd => block_on(role::add(invocation)),
-        CtlAction::RoleDelete => block_on(role::delete(invocation)),
-        CtlAction::RoleGet => block_on(role::get(invocation)),
-        CtlAction::RoleList => block_on(role::list(invocation)),
-        CtlAction::RoleGrantPermission => block_on(role::grant_permission(invocation)),
-        CtlAction::RoleRevokePermission => block_on(role::revoke_permission(invocation)),
-        CtlAction::Completion => completion::run(&invocation.path, &invocation.arguments),
-        CtlAction::Version => version::run(),
-        CtlAction::Options => options::run(),
-        CtlAction::Help => program::help(&ROOT, &invocation.arguments),
-        CtlAction::Manual => manual(),
-    }
+        CtlAction::DowngradeEnable => Box::pin(downgrade::run(invocation, DowngradeAction::Enable)),
+        CtlAction::DowngradeCancel => Box::pin(downgrade::run(invocation, DowngradeAction::Cancel)),
+        CtlAction::MakeMirror => Box::pin(make_mirror::run(invocation)),
+        CtlAction::Lock => Box::pin(lock::lock(invocation)),
+        CtlAction::Elect => Box::pin(lock::elect(invocation)),
+        CtlAction::AuthEnable => Box::pin(auth::enable(invocation)),
+        CtlAction::AuthDisable => Box::pin(auth::disable(invocation)),
+        CtlAction::AuthStatus => Box::pin(auth::status(invocation)),
+        CtlAction::UserAdd => Box::pin(user::add(invocation)),
+        CtlAction::UserDelete => Box::pin(user::delete(invocation)),
+        CtlAction::UserGet => Box::pin(user::get(invocation)),
+        CtlAction::UserList => Box::pin(user::list(invocation)),
+        CtlAction::UserPasswd => Box::pin(user::passwd(invocation)),
+        CtlAction::UserGrantRole => Box::pin(user::grant_role(invocation)),
+        CtlAction::UserRevokeRole => Box::pin(user::revoke_role(invocation)),
+        CtlAction::RoleAdd => Box::pin(role::add(invocation)),
+        CtlAction::RoleDelete => Box::pin(role::delete(invocation)),
+        CtlAction::RoleGet => Box::pin(role::get(invocation)),
+        CtlAction::RoleList => Box::pin(role::list(invocation)),
+        CtlAction::RoleGrantPermission => Box::pin(role::grant_permission(invocation)),
+        CtlAction::RoleRevokePermission => Box::pin(role::revoke_permission(invocation)),
+        CtlAction::Completion => return completion::run(&invocation.path, &invocation.arguments),
+        CtlAction::Version => return version::run(),
+        CtlAction::Options => return options::run(),
+        CtlAction::Help => return program::help(&ROOT, &invocation.arguments),
+        CtlAction::Manual => return manual(),
+    };
+
+    block_on(work)
 }
 
 fn manual() -> Result<(), Exit> {
@@ -290,7 +291,8 @@ fn manual() -> Result<(), Exit> {
 
 /// Runs `ls`. If v3 has no such directory and `ETCDCTL_API` is unset, falls back to the v2 store.
 fn ls(invocation: &CtlInvocation) -> Result<(), Exit> {
-    let found = block_on(list::ls(invocation))?;
+    let found = block_on(Box::pin(list::ls(invocation)))?;
+
     // v2 has no equivalent of these flags.
     let is_v2_compatible = !["separator", "depth", "name", "limit", "rev", "write-out"]
         .iter()
@@ -298,7 +300,7 @@ fn ls(invocation: &CtlInvocation) -> Result<(), Exit> {
     if found.is_empty
         && get::fallback::is_api_unset()
         && is_v2_compatible
-        && block_on(async { Ok(found.servers.has_entries(&found.directory).await) })?
+        && block_on(Box::pin(async { Ok(found.servers.has_entries(&found.directory).await) }))?
     {
         return v2::ls(&found.servers, found.directory, invocation.flags.bool("recursive"));
     }
@@ -312,10 +314,9 @@ pub(crate) fn parses_as_v3(arguments: &[Argument]) -> bool {
 }
 
 /// Runs an async command to completion on a new runtime.
-fn block_on<T>(work: impl Future<Output = Result<T, Exit>>) -> Result<T, Exit> {
-    // Commands mostly wait for the network, so one thread is enough.
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let done = runtime.block_on(work);
+fn block_on<T>(work: Work<'_, Result<T, Exit>>) -> Result<T, Exit> {
+    let runtime = runtime::new()?;
+    let done = runtime::block_on(&runtime, work);
     // Do not wait for a pending DNS lookup, which would delay the exit.
     runtime.shutdown_background();
     done

@@ -20,6 +20,7 @@ mod input_line;
 mod key_spaces;
 mod log;
 mod printer;
+mod runtime;
 mod spelling;
 mod target;
 mod txn;

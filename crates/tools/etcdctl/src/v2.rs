@@ -29,7 +29,7 @@ mod watch;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Argument, Flag};
 
-use crate::{context, hint, key_spaces};
+use crate::{context, hint, key_spaces, runtime};
 use command_line::V2Invocation;
 use table::{ROOT, Verb};
 
@@ -70,15 +70,16 @@ pub(crate) fn run(arguments: Vec<Argument>) -> Result<(), Exit> {
             context::apply(&mut invocation.globals, ROOT.shared_flags, &context::variable);
         applied.map_err(|exit| hint::add(exit, false))?.0.remember();
     }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let done = runtime.block_on(dispatch(&invocation));
+
+    let runtime = runtime::new()?;
+    let done = runtime::block_on(&runtime, Box::pin(dispatch(&invocation)));
     if let (Verb::Mk | Verb::Set | Verb::Update | Verb::Rm, [key, ..]) =
         (invocation.verb, &invocation.arguments[..])
         && !done.as_ref().is_err_and(cause::is_generic)
     {
         let is_delete = invocation.verb == Verb::Rm;
         let is_recursive = is_delete && invocation.flags.bool("recursive");
-        runtime.block_on(key_spaces::warn_of_v3(key, is_delete, is_recursive));
+        runtime::block_on(&runtime, Box::pin(key_spaces::warn_of_v3(key, is_delete, is_recursive)));
     }
     // An interrupted password prompt leaves a thread blocked on stdin, so do not wait for it.
     runtime.shutdown_background();

@@ -22,6 +22,7 @@ use quoin_gocompat::UrlParts;
 use quoin_tls::TlsRejection;
 
 use crate::errors::{RequestFailure, reasons};
+use crate::runtime;
 use crate::target::without_user;
 use crate::v2::Servers;
 
@@ -95,9 +96,9 @@ pub(crate) fn explain(exit: &Exit) {
         && !std::io::stderr().is_terminal();
     if !is_v2_script
         && is_generic(exit)
-        && let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build()
+        && let Ok(runtime) = runtime::new()
     {
-        runtime.block_on(report());
+        runtime::block_on(&runtime, Box::pin(report()));
         runtime.shutdown_background();
     }
 }
