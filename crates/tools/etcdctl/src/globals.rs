@@ -149,16 +149,19 @@ impl Globals {
                 return Err(Exit::bad_arguments(message));
             }
         }
+
         let Some(format) = CtlFormat::parse(&flags.text("write-out")) else {
             return Err(Exit::bad_feature("unsupported output format"));
         };
         let style = Style { hex: flags.bool("hex"), value_only: false };
         let printer = Printer { format, style };
+
         let credentials = credentials(&flags, &target, prompt).await?;
         let options = Options { credentials, tls: tls(&flags), ..options(&flags) };
         if format == CtlFormat::Protobuf {
             output::disable_escaping();
         }
+
         let globals = Self {
             endpoints,
             printer,
@@ -394,6 +397,7 @@ fn fill_from_env(
         if !name.starts_with(PREFIX) || name == API {
             continue;
         }
+
         let Some(flag) = inherited.iter().find(|flag| variable_of(flag) == name) else {
             // The value may be a password under a misspelled name.
             warn!("unrecognized environment variable", "environment-variable" => name.into_owned());
@@ -408,6 +412,7 @@ fn fill_from_env(
             );
             return Err(Exit::silent());
         }
+
         // As in etcd, an empty variable counts as unset.
         if value.is_empty() {
             continue;

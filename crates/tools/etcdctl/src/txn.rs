@@ -71,6 +71,7 @@ pub(crate) fn parse_compare(line: &[u8]) -> Result<Compare, Exit> {
     let Some(parenthesis) = line.iter().position(|&c| c == b'(') else {
         return malformed("");
     };
+
     let target = String::from_utf8_lossy(&line[..parenthesis]);
     let ComparisonParts { key, operator, value, complete } = parts(&line[parenthesis + 1..]);
     if !complete {
@@ -78,6 +79,7 @@ pub(crate) fn parse_compare(line: &[u8]) -> Result<Compare, Exit> {
         let operator = String::from_utf8_lossy(&operator);
         return malformed(&format!("; got {target}({key}) {operator} {value}"));
     }
+
     let number = |base| {
         parse_int(&String::from_utf8_lossy(&value), base)
             .map_err(|_| Exit::invalid_input(format!("invalid txn compare request: {text}")))
@@ -91,6 +93,7 @@ pub(crate) fn parse_compare(line: &[u8]) -> Result<Compare, Exit> {
         "lease" => (CompareTarget::Lease, TargetUnion::Lease(number(Base::Sixteen)?)),
         other => return malformed(&format!(" (unknown target {other})")),
     };
+
     let result = match operator.as_slice() {
         b"=" => CompareResult::Equal,
         b"!=" => CompareResult::NotEqual,
@@ -101,6 +104,7 @@ pub(crate) fn parse_compare(line: &[u8]) -> Result<Compare, Exit> {
             return malformed(&format!(" (unknown operator {other})"));
         }
     };
+
     Ok(Compare {
         result: result.into(),
         target: target.into(),
@@ -144,10 +148,12 @@ pub(crate) fn parse_operation(line: &[u8]) -> Result<RequestOp, Exit> {
         let line = String::from_utf8_lossy(line);
         Exit::invalid_input(format!("invalid {what}: {line}"))
     };
+
     let words = words(line).ok_or_else(|| Exit::invalid_input("invalid syntax"))?;
     if words.len() < 2 {
         return Err(invalid("txn compare request"));
     }
+
     let invalid = || invalid("txn request");
     let CommandMatch { path, rest } = tree::find(&OPERATIONS, words).map_err(|_| invalid())?;
     let ParsedArgs { flags, arguments, .. } =
@@ -155,6 +161,7 @@ pub(crate) fn parse_operation(line: &[u8]) -> Result<RequestOp, Exit> {
     if flags.bool("help") {
         return Err(invalid());
     }
+
     let action = path.last().map(|command| command.action);
     let request = if action == Some(CtlAction::Put) {
         // Stdin holds the transaction, so `put` must not read its value from there.
@@ -182,6 +189,7 @@ pub(crate) fn words(line: &[u8]) -> Option<Vec<Argument>> {
         if words.len() == WORDS_MAX {
             return None;
         }
+
         let length = match c {
             b'"' => escaped_length(after),
             b'\'' => after.iter().position(|&c| c == b'\''),
@@ -192,6 +200,7 @@ pub(crate) fn words(line: &[u8]) -> Option<Vec<Argument>> {
                 continue;
             }
         };
+
         let Some(length) = length else {
             rest = after;
             continue;

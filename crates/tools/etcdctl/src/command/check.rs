@@ -176,21 +176,27 @@ pub(super) async fn datascale(invocation: &CtlInvocation) -> Result<(), Exit> {
     let size = Size::read(&invocation.flags)?;
     let check = Check::new(invocation, size).await?;
     check.ensure_prefix_is_empty("").await?;
+
     let endpoint = check.globals.endpoints.first().cloned().unwrap_or_default();
     let before = check.memory(&endpoint, "before").await?;
-    let (keys, workers) = (size.keys(), size.workers());
+
+    let keys = size.keys();
+    let workers = size.workers();
     output::print(&format!(
         "Start data scale check for work load [{keys} key-value pairs, 1024 bytes per key-value, \
          {workers} concurrent clients].\n"
     ))?;
+
     let report = check.run(Pace::Count(keys), 512, 512).await?;
     let after = check.memory(&endpoint, "after").await;
     check.clean_up().await?;
     let after = after?;
+
     if let Some(errors) = report.errors() {
         output::print(&errors)?;
         return Err(Exit::silent());
     }
+
     let megabytes = (after - before) / (1024.0 * 1024.0);
     output::print(&format!("PASS: Approximate system memory used : {megabytes:.2} MB.\n"))
 }
@@ -268,6 +274,7 @@ impl Check {
         let client = self.globals.client_without_timeout().await.map_err(connect_error)?;
         let (key, range_end) = self.keys();
         let request = DeleteRangeRequest { key, range_end, prev_kv: false };
+
         // The load may have exhausted a rate limit.
         let delete = throttle::retry(|| client.delete_range(request.clone()));
         let deleted = match tokio::time::timeout(CLEANUP_TIMEOUT, delete).await {
@@ -282,6 +289,7 @@ impl Check {
                 return output::print(&format!("{what}: ERROR({error})\n"));
             }
         };
+
         if self.globals.flags.bool("auto-compact") {
             output::print(&format!("Compacting with revision {revision}\n"))?;
             client
@@ -290,6 +298,7 @@ impl Check {
                 .map_err(rpc_error)?;
             output::print(&format!("Compacted with revision {revision}\n"))?;
         }
+
         if self.globals.flags.bool("auto-defrag") {
             for endpoint in &self.globals.endpoints {
                 let quoted = quote(endpoint.as_bytes());

@@ -71,6 +71,7 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let line = argument(0).and_then(|line| TypedLine::parse(line, context::variable));
     let line = line.ok_or_else(Exit::silent)?;
     let target = target(invocation.path[0], &line).ok_or_else(Exit::silent)?;
+
     let typed = &line.last[target.flag.len()..];
     let mut found = Candidates::default();
     // After an error or a timeout, offer what has been found.
@@ -79,6 +80,20 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         // The shell inserts the common prefix of all candidates, which unread keys may not share.
         found.names.insert(0, (typed.into(), false));
     }
+
+    output::print(&render(found, &target, &line, argument(1)))
+}
+
+/// Formats the candidates that are safe to offer, one per line.
+///
+/// With `start`, each line is `start` followed by the rest of the candidate in the shell's quoting.
+fn render(
+    found: Candidates,
+    target: &CompletionTarget,
+    line: &TypedLine,
+    start: Option<&str>,
+) -> String {
+    let typed = &line.last[target.flag.len()..];
     let mut text = String::new();
     for (name, is_final) in found.names {
         let shown = one_line(&name);
@@ -86,14 +101,15 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         if shown.as_bytes() != name || !shown.starts_with(typed) || is_flag {
             continue;
         }
+
         let word = format!("{}{shown}", target.flag);
-        let candidate = match argument(1) {
+        let candidate = match start {
             Some(start) => line.continuation(&word, is_final).map(|rest| format!("{start}{rest}")),
             None => Some(word),
         };
         text.extend(candidate.map(|candidate| candidate + "\n"));
     }
-    output::print(&text)
+    text
 }
 
 /// Returns what the last word of `line` names, or `None` if the shell should complete it.
@@ -101,26 +117,33 @@ fn target(root: &'static CtlCommand, line: &TypedLine) -> Option<CompletionTarge
     let words = line.words.iter().skip(1).map(|word| word.as_bytes().to_vec());
     let mut words: Vec<Argument> = words.collect();
     let is_after_dashes = words.iter().any(|word| word == b"--");
-    let (mut flag_name, mut flag) = (None, String::new());
+
+    let mut flag_name = None;
+    let mut flag = String::new();
     if line.last.starts_with('-') && !is_after_dashes {
         let (name, _) = line.last.split_once('=')?;
-        (flag_name, flag) = (Some(name.as_bytes().to_vec()), format!("{name}="));
+        flag_name = Some(name.as_bytes().to_vec());
+        flag = format!("{name}=");
     }
+
     let found = tree::find(root, words.clone()).ok()?;
     let known = tree::flags_of(&found.path);
     if flag_name.is_none() && !is_after_dashes {
         flag_name = words.pop_if(|word| flags::takes_next(&known, word));
     }
+
     let tree::CommandMatch { path, rest } = tree::find(root, words).ok()?;
     let ParsedArgs { flags, arguments, dash } = flags::parse(known, rest).ok()?;
     let has_prefix_value = flags::takes_next(&tree::flags_of(&path), b"--prefix");
     let invocation = CtlInvocation { path, flags, arguments, dash };
+
     let kind = match flag_name.as_deref() {
         Some(b"--context" | b"--dest-context") => NameKind::ContextOrNone,
         Some(b"--prefix") if has_prefix_value => NameKind::Key,
         Some(_) => return None,
         None => argument_kind(&invocation)?,
     };
+
     let may_be_flag = flag_name.is_none() && !is_after_dashes;
     Some(CompletionTarget { kind, flag, may_be_flag, invocation })
 }
@@ -187,6 +210,7 @@ async fn collect(
             names.chain(none).collect()
         }
     };
+
     found.names = names.into_iter().map(|name| (name.into_bytes(), true)).collect();
     Ok(())
 }

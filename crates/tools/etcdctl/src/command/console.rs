@@ -30,10 +30,12 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     if !invocation.arguments.is_empty() {
         return Err(Exit::bad_arguments("console command accepts no arguments"));
     }
+
     let globals = Globals::read(invocation).await?;
     // Connect first, so that a wrong password or certificate file fails as in any other command.
     // The console must also start without a quorum, which is when it is needed most.
     globals.any_status_client().await?;
+
     let endpoint = |address: &String| ConsoleEndpoint {
         address: address.clone(),
         label: without_user(address),
@@ -50,10 +52,12 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         ..ConsoleSettings::default()
     };
     let remote = RemoteConsole::new(&endpoints, &globals.options, settings)?;
+
     let listen = globals.flags.text("listen");
     let listener = BoundSocket::tcp(&listen).and_then(BoundSocket::attach_tcp);
     let listener =
         listener.map_err(|error| Exit::failure(format!("--listen={listen}: {error}")))?;
+
     let address = listener.local_addr()?;
     if !address.ip().is_loopback() {
         output::eprint("Warning: the console has no TLS; prefer loopback and an SSH tunnel.\n");

@@ -124,6 +124,7 @@ fn list(is_json: bool) -> Result<(), Exit> {
     if let Err(exit) = file.current() {
         output::eprint(&exit.text().replacen("Error", "Warning", 1));
     }
+
     let list = &file.list;
     if is_json {
         let items: Vec<String> = list.contexts.iter().map(|context| json(list, context)).collect();
@@ -133,18 +134,22 @@ fn list(is_json: bool) -> Result<(), Exit> {
         output::eprint("No contexts. Add one with `etcdctl context add NAME --endpoints=URLS`.\n");
         return Ok(());
     }
+
     let mut rows = vec![[" ", "NAME", "USER", "ENDPOINTS"]];
     rows.extend(list.contexts.iter().map(|context| {
         let mark = if list.is_current(&context.name) { "*" } else { " " };
         let servers = context.value("discovery-srv").or(context.value("endpoints"));
         [mark, &context.name, context.value("user").unwrap_or("-"), servers.unwrap_or("-")]
     }));
+
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max();
-    let (names, users) = (width(1).unwrap_or(0), width(2).unwrap_or(0));
+    let names = width(1).unwrap_or(0);
+    let users = width(2).unwrap_or(0);
     let mut text = String::new();
     for [mark, name, user, servers] in rows {
         text += &format!("{mark} {name:names$}  {user:users$}  {servers}\n");
     }
+
     warn_if_overridden();
     output::print(&text)
 }
@@ -277,11 +282,13 @@ fn merge(flags: &FlagValues, contexts: Vec<Context>, preferred: &str) -> Result<
             };
             report += &format!("Context {name} {result} {}\n", path.display());
         }
+
         if flags.bool("use") {
             list.current = Some(preferred.to_owned());
         }
         Ok((report, list.is_current(preferred)))
     })?;
+
     report += &match is_current {
         true => current_line(Some(preferred)),
         false => format!("To make it the current context: etcdctl context use {preferred}\n"),

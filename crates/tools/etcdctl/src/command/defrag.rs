@@ -25,16 +25,19 @@ pub(crate) const COMMAND: CtlCommand = CtlCommand {
 
 pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let globals = Globals::read(invocation).await?;
+
     let mut failed = false;
     for endpoint in endpoints(&globals).await? {
         let client = globals
             .client_of(vec![endpoint.clone()], "etcd-client")
             .await
             .map_err(connect_error)?;
+
         let _progress = ProgressGuard::start("defragmenting", Measure::Time);
         let start = Instant::now();
         let result = client.defragment(&endpoint).await;
         let took = GoDuration::from(start.elapsed());
+
         match result {
             Ok(_) => {
                 let what = "Finished defragmenting etcd member";
@@ -47,6 +50,7 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
             }
         }
     }
+
     if failed {
         crate::v2::cause::report().await;
         return Err(Exit::silent());

@@ -64,39 +64,19 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let should_confirm = should_confirm(flags)? && confirm::is_possible();
     let (request, is_implicit_range) = read(flags, &invocation.arguments)?;
     if flags.bool("dry-run") {
-        let globals = Globals::read(invocation).await?;
-        let client = globals.client().await?;
-        let limits = limit::count_in(&client, &request.key, &request.range_end, 0).await;
-        let mut response = would_delete(&client, request).await?;
-        if limits > 0 {
-            output::eprint(&format!("Warning: this includes {}.\n", counted(limits, "limit")));
-        }
-        // Escape newlines, so that a key or value cannot forge an entry in the preview.
-        if globals.printer.format == CtlFormat::Simple && !globals.printer.style.hex {
-            for pair in &mut response.prev_kvs {
-                pair.key = output::display_key(&pair.key).into();
-                pair.value = output::display_key(&pair.value).into();
-            }
-        }
-        return output::with(|output| globals.printer.print(output, &response));
+        return preview(invocation, request).await;
     }
+
     if is_implicit_range && !should_confirm {
         warn_and_delay(&invocation.arguments);
     }
+
     let globals = Globals::read(invocation).await?;
     let client = globals.client().await?;
     if should_confirm && !request.range_end.is_empty() {
-        let counting = DeleteRangeRequest { prev_kv: false, ..request.clone() };
-        let count = would_delete(&client, counting).await?.deleted;
-        let mut what = counted(count, "key");
-        let limits = limit::count_in(&client, &request.key, &request.range_end, 0).await;
-        if limits > 0 {
-            what = format!("{what}, including {}", counted(limits, "limit"));
-        }
-        if count > 0 && !confirm::confirm(&format!("Delete {what}?")).await? {
-            return Err(Exit::failure("nothing was deleted"));
-        }
+        confirm_range(&client, &request).await?;
     }
+
     let may_delete_limits = limit::may_contain_limits(&request.key, &request.range_end);
     let response = client.delete_range(request).await.map_err(rpc_error)?;
     if may_delete_limits && response.deleted > 0 {
@@ -104,6 +84,44 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         limit::warn_if_deleted(&client, revision - 1, revision).await;
     }
     output::with(|output| globals.printer.print(output, &response))
+}
+
+/// Prints the response that `request` would get, without deleting anything.
+async fn preview(invocation: &CtlInvocation, request: DeleteRangeRequest) -> Result<(), Exit> {
+    let globals = Globals::read(invocation).await?;
+    let client = globals.client().await?;
+
+    let limits = limit::count_in(&client, &request.key, &request.range_end, 0).await;
+    let mut response = would_delete(&client, request).await?;
+    if limits > 0 {
+        output::eprint(&format!("Warning: this includes {}.\n", counted(limits, "limit")));
+    }
+
+    // Escape newlines, so that a key or value cannot forge an entry in the preview.
+    if globals.printer.format == CtlFormat::Simple && !globals.printer.style.hex {
+        for pair in &mut response.prev_kvs {
+            pair.key = output::display_key(&pair.key).into();
+            pair.value = output::display_key(&pair.value).into();
+        }
+    }
+    output::with(|output| globals.printer.print(output, &response))
+}
+
+/// Asks the user to confirm the deletion of a range that has keys. Fails if the user declines.
+async fn confirm_range(client: &Client, request: &DeleteRangeRequest) -> Result<(), Exit> {
+    let counting = DeleteRangeRequest { prev_kv: false, ..request.clone() };
+    let count = would_delete(client, counting).await?.deleted;
+
+    let mut what = counted(count, "key");
+    let limits = limit::count_in(client, &request.key, &request.range_end, 0).await;
+    if limits > 0 {
+        what = format!("{what}, including {}", counted(limits, "limit"));
+    }
+
+    if count > 0 && !confirm::confirm(&format!("Delete {what}?")).await? {
+        return Err(Exit::failure("nothing was deleted"));
+    }
+    Ok(())
 }
 
 /// Returns whether the flags or the environment request a confirmation prompt.

@@ -63,22 +63,26 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     if !invocation.arguments.is_empty() {
         return Err(Exit::bad_arguments("diagnose command accepts no arguments"));
     }
+
     let globals = Globals::read(invocation).await?;
     let form = Rows::new("findings", globals.printer)?;
     if !form.is_json {
         globals.target.announce();
     }
+
     let diagnosis = Diagnosis::new(observe(&globals).await?);
     match form.is_json {
         true => output::print(&format!("{}\n", diagnosis.json()))?,
         false => output::print(&diagnosis.to_string())?,
     }
+
     let bundle = invocation.flags.text("bundle");
     if !bundle.is_empty() {
         let text = diagnosis.bundle(env!("CARGO_PKG_VERSION"));
         let written = std::fs::write(&bundle, text + "\n");
         written.map_err(|error| Exit::failure(format!("{bundle}: {error}")))?;
     }
+
     if diagnosis.is_healthy() { Ok(()) } else { Err(Exit::silent()) }
 }
 

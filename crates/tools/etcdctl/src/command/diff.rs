@@ -70,6 +70,7 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         [prefix] => prefix,
         [..] => return Err(Exit::bad_arguments("diff command takes one argument as prefix")),
     };
+
     let flags = &invocation.flags;
     let from = PastState::read(flags, "at", "rev")?;
     let to = PastState::read(flags, "until", "to")?;
@@ -81,6 +82,7 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
              (another cluster)",
         ));
     }
+
     let globals = Globals::read(invocation).await?;
     let mut rows = Rows::new("changes", globals.printer)?;
     let client = globals.client().await?;
@@ -90,22 +92,27 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     } else {
         (client.clone(), globals.endpoints.clone())
     };
+
     let (key, _) = prefix_range(prefix);
     let from = MemberClocks::new(&client, &globals.endpoints)
         .revision_of(from, &key, ["at", "rev"])
         .await?;
     let to =
         MemberClocks::new(&other, &other_endpoints).revision_of(to, &key, ["until", "to"]).await?;
-    let (old, new) = (Scan::of_prefix(&client, prefix, from), Scan::of_prefix(&other, prefix, to));
+
+    let old = Scan::of_prefix(&client, prefix, from);
+    let new = Scan::of_prefix(&other, prefix, to);
     let mut differences =
         if has_destination { Differences::of_values(old, new) } else { Differences::new(old, new) };
     let _progress = rows.progress("comparing", Measure::Time);
+
     let mut next = differences.next().await?;
     output::with(|output| rows.begin(output, differences.revision()))?;
     while let Some(difference) = next {
         output::with(|output| rows.write(output, &[difference]))?;
         next = differences.next().await?;
     }
+
     let from = differences.old.scan.revision();
     output::with(|output| rows.end(output, JsonObjectBuilder::new().number("since_revision", from)))
 }

@@ -136,15 +136,18 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let flags = &invocation.flags;
     let depth = parse_depth(flags)?.max(1);
     let is_human = flags.bool("human-readable");
+
     let globals = Globals::read(invocation).await?;
     let mut rows = Rows::new("entries", globals.printer)?;
     let is_table = is_pretty(flags) && !rows.is_json;
     let mut ranking = Ranking::of(flags, is_table)?;
+
     // etcd does not implement the `DirectoryUsage` RPC, so do not log that failure as a warning.
     let client = globals.silent_client().await?;
     let prefix = directory(&given, &separator);
     let paths = PathSplitter { prefix_len: prefix.len(), separator, depth };
     let mut count = UsageCounter::new(&client, &prefix, paths, flags.int("rev"), is_human);
+
     let progress = rows.progress("counting", Measure::Keys);
     let mut has_started = false;
     while let Some(usages) = count.next().await? {
@@ -161,21 +164,35 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         has_started = true;
     }
     drop(progress);
-    let mut rest = JsonObjectBuilder::new().with("total", &count.total.json());
+
+    print_end(rows, ranking, count.total, is_table, globals.printer.style.hex)
+}
+
+/// Prints what must wait for the last entry: the ranking, if there is one, and the total.
+fn print_end(
+    mut rows: Rows,
+    mut ranking: Option<Ranking>,
+    total: DirectoryUsage,
+    is_table: bool,
+    hex: bool,
+) -> Result<(), Exit> {
+    let mut rest = JsonObjectBuilder::new().with("total", &total.json());
     if let Some(ranking) = &mut ranking {
         ranking.trim();
         if is_table {
-            return output::print(&ranking.table(&count.total, globals.printer.style.hex));
+            return output::print(&ranking.table(&total, hex));
         }
+
         if ranking.omitted > 0 && ranking.kept.len() == ENTRIES_MAX {
             output::eprint(&format!("Warning: only the first {ENTRIES_MAX} entries are shown\n"));
         }
         output::with(|output| rows.write(output, &ranking.kept))?;
         rest = rest.number("omitted", ranking.omitted);
     }
+
     output::with(|output| {
         if !rows.is_json {
-            return rows.write(output, &[count.total]);
+            return rows.write(output, &[total]);
         }
         rows.end(output, rest)
     })
@@ -199,6 +216,7 @@ impl UsageCounter<'_, Client> {
     /// Returns the next batch of entries, or `None` after the last one.
     async fn next(&mut self) -> Result<Option<Vec<DirectoryUsage>>, Exit> {
         let Some(start) = self.server_start.take() else { return self.scan_page().await };
+
         let request = UsageRequest {
             prefix: self.total.path.clone(),
             separator: self.paths.separator.clone().into(),
@@ -215,6 +233,7 @@ impl UsageCounter<'_, Client> {
             }
             Err(error) => return Err(rpc_error(error)),
         };
+
         self.is_done = page.next.is_empty();
         if !self.is_done && page.next <= start {
             return Err(Exit::failure("the server sent keys outside of the range"));
@@ -222,8 +241,10 @@ impl UsageCounter<'_, Client> {
         self.server_start = (!self.is_done).then_some(page.next);
         self.revision = page.header.map_or(0, |header| header.revision);
         self.total.history_bytes.get_or_insert(0);
+
         let usages = page.entries.iter().map(|entry| {
-            let (path, is_human) = (entry.path.clone(), self.total.is_human);
+            let path = entry.path.clone();
+            let is_human = self.total.is_human;
             let mut usage = DirectoryUsage { path, is_human, ..DirectoryUsage::default() };
             usage.add_entry(entry);
             progress::advance(entry.keys);
@@ -256,9 +277,11 @@ impl<'a, S: ClusterStore> UsageCounter<'a, S> {
         if self.is_done {
             return Ok(None);
         }
+
         let pairs = self.scan.page(false).await?;
         self.revision = self.scan.revision();
         progress::advance(pairs.len() as u64);
+
         let mut completed = Vec::new();
         let mut bytes = 0;
         for pair in &pairs {
@@ -271,11 +294,14 @@ impl<'a, S: ClusterStore> UsageCounter<'a, S> {
                 current.add(pair);
                 continue;
             }
-            let (path, is_human) = (entry.path, self.total.is_human);
+
+            let path = entry.path;
+            let is_human = self.total.is_human;
             let mut usage = DirectoryUsage { path, is_human, ..DirectoryUsage::default() };
             usage.add(pair);
             completed.extend(self.current.replace(usage));
         }
+
         if pairs.is_empty() {
             self.is_done = true;
             completed.extend(self.current.take());

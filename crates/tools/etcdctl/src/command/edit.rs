@@ -59,14 +59,18 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let [key] = invocation.arguments.as_slice() else {
         return Err(Exit::bad_arguments("edit command needs one argument as key"));
     };
-    let (key, name) = (Bytes::copy_from_slice(key), one_line(key));
+    let name = one_line(key);
+    let key = Bytes::copy_from_slice(key);
+
     let globals = Globals::read(invocation).await?;
     let client = globals.client().await?;
     let pair = read_one(&client, key.clone(), 0, false).await.map_err(rpc_error)?;
     let pair = pair.ok_or_else(|| Exit::failure(format!("{name}: key not found")))?;
+
     let shown = Editable::new(&name, &pair.value);
     let shown = shown.map_err(|refusal| Exit::failure(format!("{name}: {refusal}")))?;
     let draft = Draft::new(&shown)?;
+
     // Ctrl+C and Ctrl+\ in the editor also signal this process. Ignore them: the process must
     // outlive the editor to store the text.
     let _held = [SignalKind::interrupt(), SignalKind::quit()].map(signal);
@@ -75,6 +79,7 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let path = draft.path.clone();
     let edited =
         tokio::task::spawn_blocking(move || edit(&path)).await.map_err(Exit::failure)??;
+
     let value = match shown.value(&pair.value, edited) {
         Ok(Some(value)) => value,
         Ok(None) => {
@@ -83,17 +88,8 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         }
         Err(reason) => return Err(draft.kept(&reason)),
     };
-    let put = PutRequest {
-        key: key.clone(),
-        value: value.into(),
-        ignore_lease: true,
-        ..PutRequest::default()
-    };
-    let txn = TxnRequest {
-        compare: vec![mod_revision_equals(&key, pair.mod_revision)],
-        success: vec![RequestOp { request: Some(Request::RequestPut(put)) }],
-        failure: Vec::new(),
-    };
+
+    let txn = guarded_put(&key, value.into(), pair.mod_revision);
     match client.txn(txn).await {
         Ok(response) if response.succeeded => {
             draft.remove();
@@ -109,6 +105,16 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
             draft.path.display()
         ))
         .caused_by(error)),
+    }
+}
+
+/// Returns a transaction that writes `value` if `key` is still at `mod_revision`.
+fn guarded_put(key: &Bytes, value: Bytes, mod_revision: i64) -> TxnRequest {
+    let put = PutRequest { key: key.clone(), value, ignore_lease: true, ..PutRequest::default() };
+    TxnRequest {
+        compare: vec![mod_revision_equals(key, mod_revision)],
+        success: vec![RequestOp { request: Some(Request::RequestPut(put)) }],
+        failure: Vec::new(),
     }
 }
 

@@ -81,6 +81,7 @@ async fn check_health(globals: &Globals, endpoint: String) -> HealthOutput {
             return HealthOutput { endpoint, healthy: false, took: String::new(), error };
         }
     };
+
     let start = Instant::now();
     let request = quoin_api::etcdserverpb::RangeRequest {
         key: "health".into(),
@@ -88,6 +89,7 @@ async fn check_health(globals: &Globals, endpoint: String) -> HealthOutput {
     };
     let result = client.range(request).await;
     let took = GoDuration::from(start.elapsed()).to_string();
+
     let error = match result {
         // A permission error still shows that the request reached a working cluster.
         Ok(_) | Err(Error::Server(EtcdError::PermissionDenied)) => alarms(&client).await,
@@ -118,7 +120,9 @@ async fn alarms(client: &Client) -> String {
 
 pub(super) async fn status(invocation: &CtlInvocation) -> Result<(), Exit> {
     let globals = Globals::read(invocation).await?;
-    let (mut list, mut failed) = (Vec::new(), false);
+
+    let mut list = Vec::new();
+    let mut failed = false;
     for endpoint in endpoints(&globals).await? {
         let client =
             globals.status_client(&endpoint, globals.command_timeout(), Some("etcd-client"));
@@ -132,6 +136,7 @@ pub(super) async fn status(invocation: &CtlInvocation) -> Result<(), Exit> {
             }
         }
     }
+
     output::with(|output| globals.printer.print(output, &list))?;
     if failed {
         crate::v2::cause::report().await;

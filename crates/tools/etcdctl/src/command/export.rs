@@ -43,13 +43,16 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         let message = "export command takes no arguments: select keys with `--prefix=<prefix>`";
         return Err(Exit::bad_arguments(message));
     }
+
     let flags = &invocation.flags;
     let prefix = prefix_flag(flags, "prefix")?;
     let client = Throttled(Globals::read(invocation).await?.client().await?);
     let mut scan = Scan::of_prefix(&client, &prefix, flags.int("rev"));
     scan.page_keys = FIRST_KEYS;
+
     let mut page = scan.page(false).await?;
     output::print(&format::header(scan.revision()))?;
+
     let mut keys = 0;
     while !page.is_empty() {
         let lines: String = page.iter().map(format::pair).collect();
@@ -58,5 +61,6 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         scan.page_keys = next_page_keys(page.len() as u64, lines.len() as u64);
         page = scan.page(false).await?;
     }
+
     output::print(&format::end(keys))
 }

@@ -96,6 +96,7 @@ impl FakeStore {
 impl ClusterStore for FakeStore {
     async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
         self.requests.set(self.requests.get() + 1);
+
         let newest = self.revision();
         let revision = if request.revision == 0 { newest } else { request.revision };
         if revision < self.compacted.get() {
@@ -104,6 +105,7 @@ impl ClusterStore for FakeStore {
         if revision > newest {
             return Err(Error::Server(EtcdError::FutureRevision));
         }
+
         let in_range = |key: &Bytes| match &request.range_end[..] {
             b"" => *key == request.key,
             b"\0" => *key >= request.key,
@@ -115,12 +117,14 @@ impl ClusterStore for FakeStore {
         if revision < newest {
             self.counted_in_past.set(self.counted_in_past.get() + count);
         }
+
         if request.limit > 0 {
             kvs.truncate(usize::try_from(request.limit).unwrap());
         }
         if request.keys_only {
             kvs.iter_mut().for_each(|pair| pair.value.clear());
         }
+
         self.keys_sent.set(self.keys_sent.get() + kvs.len());
         let header = Some(ResponseHeader { revision: newest, ..ResponseHeader::default() });
         Ok(RangeResponse { header, more: kvs.len() < count, count: count as i64, kvs })
@@ -144,6 +148,7 @@ impl ClusterStore for FakeStore {
                 self.put(&key, &value);
             }
         }
+
         let now = self.at(self.revision());
         let succeeded = request.compare.iter().all(|compare| {
             let Some(TargetUnion::ModRevision(expected)) = compare.target_union else {
@@ -151,6 +156,7 @@ impl ClusterStore for FakeStore {
             };
             now.get(&compare.key).map_or(0, |pair| pair.mod_revision) == expected
         });
+
         let revision = self.revision() + 1;
         let mut responses = Vec::new();
         for op in if succeeded { &request.success } else { &request.failure } {

@@ -44,13 +44,16 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let flags = &invocation.flags;
     let name = if flags.is_set("name") { flags.text("name") } else { "*".to_owned() };
     let limit = usize::try_from(flags.int("limit")).ok().filter(|&limit| limit > 0);
+
     let globals = Globals::read(invocation).await?;
     let mut rows = Rows::new("entries", globals.printer)?;
     let client = globals.client().await?;
     let mut search = Search::new(&client, &pattern, &separator, flags.int("rev"));
     let _progress = rows.progress("searching", Measure::Keys);
+
     let mut page = search.next().await?;
     output::with(|output| rows.begin(output, search.scan.revision()))?;
+
     let mut left = limit.unwrap_or(usize::MAX);
     while let Some(mut keys) = page {
         keys.retain(|key| {
@@ -62,6 +65,7 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         left -= entries.len();
         page = if left == 0 { None } else { search.next().await? };
     }
+
     output::with(|output| rows.end(output, JsonObjectBuilder::new()))
 }
 
@@ -105,7 +109,8 @@ impl<'a, S: ClusterStore> Search<'a, S> {
     }
 
     fn compare(&self, key: &[u8]) -> KeyMatch {
-        let (mut names, mut start) = (segments(key, self.separator), 0);
+        let mut names = segments(key, self.separator);
+        let mut start = 0;
         for pattern in &self.pattern {
             let Some(name) = names.next() else { return KeyMatch::Mismatch };
             let end = start + name.len() + self.separator.len();
@@ -113,7 +118,9 @@ impl<'a, S: ClusterStore> Search<'a, S> {
                 start = end;
                 continue;
             }
-            let (head, rest) = (literal_prefix(pattern), &key[start..]);
+
+            let head = literal_prefix(pattern);
+            let rest = &key[start..];
             return if rest < head {
                 KeyMatch::Seek([&key[..start], head].concat())
             } else if !rest.starts_with(head) {

@@ -121,6 +121,7 @@ pub(crate) fn request(flags: &FlagValues, arguments: &[Argument]) -> Result<Rang
             "`--keys-only` and `--count-only` cannot be set at the same time, choose one",
         ));
     }
+
     let serializable = is_serializable(flags)?;
     let KeySelection { key, range_end } = KeySelection::read(key, more, flags)?;
     let (sort_target, sort_order) = sorting(flags)?;
@@ -128,6 +129,7 @@ pub(crate) fn request(flags: &FlagValues, arguments: &[Argument]) -> Result<Rang
         bounds(flags, "min-create-rev", "max-create-rev", "CreateRev")?;
     let (min_mod_revision, max_mod_revision) =
         bounds(flags, "min-mod-rev", "max-mod-rev", "ModRev")?;
+
     Ok(RangeRequest {
         key,
         range_end,
@@ -165,6 +167,7 @@ fn sorting(flags: &FlagValues) -> Result<(SortTarget, SortOrder), Exit> {
         "DESCEND" => SortOrder::Descend,
         _ => return Err(Exit::bad_feature(format!("bad sort order {order}"))),
     };
+
     let target = flags.text("sort-by");
     let sort_target = match target.to_uppercase().as_str() {
         "" | "KEY" => SortTarget::Key,
@@ -174,6 +177,7 @@ fn sorting(flags: &FlagValues) -> Result<(SortTarget, SortOrder), Exit> {
         "VALUE" => SortTarget::Value,
         _ => return Err(Exit::bad_feature(format!("bad sort target {target}"))),
     };
+
     // Keys are already in ascending order, so spare the server the sort.
     if (sort_target, sort_order) == (SortTarget::Key, SortOrder::Ascend) {
         return Ok((sort_target, SortOrder::None));

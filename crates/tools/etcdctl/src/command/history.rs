@@ -70,16 +70,19 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let flags = &invocation.flags;
     let limit = u64::try_from(flags.int("limit")).ok().filter(|&limit| limit > 0);
     let at = PastState::read(flags, "at", "rev")?;
+
     let globals = Globals::read(invocation).await?;
     let rows = Rows::new("changes", globals.printer)?;
     // Do not log failed attempts: the walk normally stops at a compaction error.
     let client = globals.silent_client().await?;
+
     let is_prefix = flags.bool("prefix");
     let first = if is_prefix { prefix_range(key).0 } else { Bytes::copy_from_slice(key) };
     let clocks = MemberClocks::new(&client, &globals.endpoints);
     let revision = clocks.revision_of(at, &first, ["at", "rev"]).await?;
     let mut history = HistoryPager::new(&client, first, revision).await?;
     let mut prefix = is_prefix.then(|| PrefixPager::new(&client, key, history.next));
+
     output::with(|output| rows.begin(output, history.next))?;
     let mut printer = ChangePrinter::new(rows, clocks, flags);
     for shown in 0..limit.unwrap_or(u64::MAX) {
@@ -96,12 +99,14 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
             }
             break;
         };
+
         change.shows_key = is_prefix;
         if flags.bool("diff") {
             change.previous = Some(change.read_previous(&client).await?);
         }
         printer.push(change).await?;
     }
+
     printer.flush().await?;
     output::with(|output| printer.rows.end(output, JsonObjectBuilder::new()))
 }
@@ -213,12 +218,14 @@ impl StreamedRow for KeyVersion {
             true => "deleted".to_owned(),
             false => format!("version {version}, {} bytes", value.len()),
         };
+
         if let Some(previous) = &self.previous {
             let is_compacted = *previous == PreviousValue::Compacted;
             line += if is_compacted { " (the previous value is compacted)\n" } else { "\n" };
             let new = (!self.is_deletion).then_some(&value[..]);
             return (line + &quoin_kubernetes::difference(self.previous_value(), new)).into_bytes();
         }
+
         if !self.is_deletion {
             let cut = &value[..value.len().min(SHOWN_BYTES)];
             let text = if hex { hex_escape(cut) } else { quote(cut) };

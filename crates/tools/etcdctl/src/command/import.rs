@@ -68,11 +68,13 @@ pub(crate) const COMMAND: CtlCommand = CtlCommand {
 pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let name = single_argument(&invocation.arguments, "import command needs one argument as file")?;
     let flags = &invocation.flags;
-    let (overwrites, skips) = (flags.bool("overwrite"), flags.bool("skip-existing"));
+    let overwrites = flags.bool("overwrite");
+    let skips = flags.bool("skip-existing");
     if overwrites && skips {
         let message = "`--overwrite` and `--skip-existing` cannot be set at the same time";
         return Err(Exit::bad_arguments(message));
     }
+
     let file = open(&name).map_err(|error| Exit::failure(format!("{name}: {error}")))?;
     let client = Throttled(Globals::read(invocation).await?.client().await?);
     let new_prefix = if flags.is_set("dest-prefix") { "dest-prefix" } else { "prefix" };
@@ -87,6 +89,7 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         ops_max: usize::try_from(flags.int("max-txn-ops")).unwrap_or(0).max(1),
         seen: 0,
     };
+
     let comparing = ProgressGuard::start("comparing", Measure::Time);
     let counts = import.pass(Pass::Compare).await?;
     drop(comparing);
@@ -99,6 +102,7 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         )));
     }
     counts.warn();
+
     let (replaced, kept) = if overwrites { (counts.different, 0) } else { (0, counts.different) };
     let is_dry_run = flags.bool("dry-run");
     if !is_dry_run && counts.created + replaced > 0 {
@@ -106,6 +110,7 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
             ProgressGuard::start("importing", Measure::KeysOf(counts.created + replaced));
         import.pass(Pass::Write).await?;
     }
+
     output::print(&format!(
         "{}{} created, {replaced} overwritten, {} unchanged\n",
         if is_dry_run { "Dry run: " } else { "" },
@@ -215,6 +220,7 @@ impl<S: ClusterStore> Import<'_, S> {
     ) -> Result<(), Exit> {
         let Some(first) = batch.first() else { return Ok(()) };
         let place = format!("{}:{}", self.name, first.line);
+
         if self.seen == 0 {
             self.seen = newest(self.store, first.key.clone(), 0).await.map_err(rpc_error)?;
         }
@@ -223,6 +229,7 @@ impl<S: ClusterStore> Import<'_, S> {
         if current.len() != batch.len() {
             return Err(Exit::failure("the server did not respond to every read"));
         }
+
         let mut txn = TxnRequest::default();
         for (ImportedKey { line, key, value, .. }, current) in batch.into_iter().zip(current) {
             let is_due = match &current {
@@ -240,6 +247,7 @@ impl<S: ClusterStore> Import<'_, S> {
                     self.overwrites
                 }
             };
+
             if is_due && pass == Pass::Write {
                 // The owner of a leased key relies on the key expiring with its lease.
                 let current = current.unwrap_or_default();
@@ -248,10 +256,18 @@ impl<S: ClusterStore> Import<'_, S> {
                 txn.success.push(RequestOp { request: Some(Request::RequestPut(put)) });
             }
         }
+
+        self.write(txn, &place).await
+    }
+
+    /// Sends the writes of one batch. `place` is the file and line of its first key.
+    async fn write(&self, txn: TxnRequest, place: &str) -> Result<(), Exit> {
+        assert_eq!(txn.compare.len(), txn.success.len(), "every write has a guard");
         let count = txn.success.len() as u64;
         if count == 0 {
             return Ok(());
         }
+
         let stopped = |reason: &str| {
             Exit::failure(format!(
                 "{place}: {reason}; the keys before this line are imported, and running the \

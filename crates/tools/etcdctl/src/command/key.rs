@@ -26,7 +26,9 @@ impl KeySelection {
         more: &[Argument],
         flags: &FlagValues,
     ) -> Result<Self, Exit> {
-        let (prefix, from_key) = (flags.bool("prefix"), flags.bool("from-key"));
+        let prefix = flags.bool("prefix");
+        let from_key = flags.bool("from-key");
+
         let key = Bytes::copy_from_slice(key);
         let range_end = match more.first() {
             Some(_) if prefix || from_key => {
@@ -38,6 +40,7 @@ impl KeySelection {
             Some(end) => Bytes::copy_from_slice(end),
             None => Bytes::new(),
         };
+
         if key.is_empty() && (prefix || from_key) {
             // The server rejects an empty key, so express "all keys" as the range from `\0` to
             // `\0`.

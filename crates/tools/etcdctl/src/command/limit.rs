@@ -57,6 +57,7 @@ pub(crate) const COMMAND: CtlCommand = CtlCommand {
 
 pub(super) async fn set(invocation: &CtlInvocation) -> Result<(), Exit> {
     let subject = subject(invocation)?;
+
     let amount = |flag: &str, parse: fn(&str) -> Option<u64>, example: &str| {
         let wrong = format!("--{flag} needs an amount of at least 1, such as {example}");
         let amount = parse(&invocation.flags.text(flag)).and_then(NonZeroU64::new);
@@ -71,8 +72,10 @@ pub(super) async fn set(invocation: &CtlInvocation) -> Result<(), Exit> {
     if limit == Limit::default() {
         return Err(Exit::bad_arguments("limit set needs --bytes, --keys, --rate or --bandwidth"));
     }
+
     let globals = Globals::read(invocation).await?;
-    let (key, value) = (subject.key(), limit.to_json().into());
+    let key = subject.key();
+    let value = limit.to_json().into();
     let request = PutRequest { key, value, ..PutRequest::default() };
     let response = globals.client().await?.put(request).await.map_err(rpc_error)?;
     output::with(|output| globals.printer.print(output, &response))
@@ -96,18 +99,22 @@ pub(super) async fn list(invocation: &CtlInvocation) -> Result<(), Exit> {
     if !invocation.arguments.is_empty() {
         return Err(Exit::bad_arguments("limit list command accepts no arguments"));
     }
+
     let globals = Globals::read(invocation).await?;
     let mut rows = Rows::new("limits", globals.printer)?;
     let (key, range_end) = (RULES_PREFIX.into(), RULES_END.into());
     let request = RangeRequest { key, range_end, ..RangeRequest::default() };
     let response = globals.client().await?.range(request).await.map_err(rpc_error)?;
-    let (mut rules, mut faults) = (Vec::new(), Vec::new());
+
+    let mut rules = Vec::new();
+    let mut faults = Vec::new();
     for pair in &response.kvs {
         match Rule::parse(&pair.key, &pair.value) {
             Ok(rule) => rules.push(rule),
             Err(fault) => faults.push(format!("{} is ignored: {fault}", quote(&pair.key))),
         }
     }
+
     output::with(|output| {
         rows.begin(output, response.header.map_or(0, |header| header.revision))?;
         rows.write(output, &rules)?;

@@ -145,15 +145,19 @@ pub(super) async fn tree(invocation: &CtlInvocation) -> Result<(), Exit> {
         Ok(0) => (usize::MAX, usize::MAX),
         Ok(fold) => (fold, fold),
     };
+
     let globals = Globals::read(invocation).await?;
     let is_wanted = is_pretty(flags) || (flags.is_set("fold") && !flags.is_set("pretty"));
     if !is_wanted || Rows::new("entries", globals.printer)?.is_json {
         return run(&globals, given, separator, depth, ListLayout::Tree).await.map(drop);
     }
-    let (revision, hex) = (flags.int("rev"), globals.printer.style.hex);
+
+    let revision = flags.int("rev");
+    let hex = globals.printer.style.hex;
     let options = BranchOptions { separator, depth, top_fold, fold, revision, hex };
     let client = globals.client().await?;
     let (mut walk, top) = BranchWalk::start(&client, &given, options).await?;
+
     output::print(&top)?;
     for _ in 0..parse_limit(flags) {
         let Some(line) = walk.next().await? else { break };
@@ -204,14 +208,18 @@ async fn run(
         ListLayout::Paths if flags.is_set("name") => Some(flags.text("name").into_bytes()),
         ListLayout::Paths | ListLayout::Tree => None,
     };
+
     let mut rows = Rows::new("entries", globals.printer)?;
     let client = globals.client().await?;
     let mut listing = Listing::new(&client, &given, separator, depth, flags.int("rev"));
-    let (mut left, mut more) = (parse_limit(flags), false);
-    let mut before = Bytes::new();
+
     let mut page = listing.next().await?;
     let is_empty = page.is_empty();
     output::with(|output| rows.begin(output, listing.revision()))?;
+
+    let mut left = parse_limit(flags);
+    let mut more = false;
+    let mut before = Bytes::new();
     while !page.is_empty() {
         page.retain(|entry| {
             pattern.as_ref().is_none_or(|name| glob_matches(listing.paths.name(entry), name))
@@ -219,6 +227,7 @@ async fn run(
         more = page.len() > left;
         page.truncate(left);
         left -= page.len();
+
         output::with(|output| match form {
             ListLayout::Paths => rows.write(output, &page),
             ListLayout::Tree => page.drain(..).try_for_each(|entry| {
@@ -228,12 +237,14 @@ async fn run(
                 Ok(())
             }),
         })?;
+
         // Only JSON output reports `more`, so only JSON needs to read past the limit.
         if more || (left == 0 && !rows.is_json) {
             break;
         }
         page = listing.next().await?;
     }
+
     output::with(|output| rows.end(output, JsonObjectBuilder::new().bool("more", more)))?;
     Ok(LsOutcome { servers: globals.servers(), directory: given, is_empty })
 }
@@ -336,13 +347,16 @@ impl<'a, S: ClusterStore> Listing<'a, S> {
             }
             entries.push(self.paths.entry(&pair.key));
         }
+
         if let Some(Entry { path, is_directory: true }) = entries.last() {
             self.scan.skip(path);
         }
+
         // Size the next page by the useful entries in this one: pages stay small among large
         // directories and grow quickly among plain keys.
         let useful = i64::try_from(entries.len()).unwrap_or(PAGE_KEYS_MAX);
         self.scan.page_keys = useful.saturating_mul(4).clamp(FIRST_PAGE_KEYS, PAGE_KEYS_MAX);
+
         match self.exact_key.take() {
             Some(key) if entries.is_empty() => self.read_exact_key(key).await,
             Some(_) | None => Ok(entries),

@@ -134,12 +134,14 @@ pub(super) async fn elect(invocation: &CtlInvocation) -> Result<(), Exit> {
             return Err(Exit::bad_arguments(what));
         }
     };
+
     let globals = Globals::read(invocation).await?;
     let client = globals.without_default_timeout().client().await?;
     let mut signals = Signals::new()?;
     let Some(proposal) = proposal else {
         return listen(&client, name, &globals.printer, &mut signals).await;
     };
+
     let mut session = signals.or_cancel(Session::begin(&client, TTL_S)).await?;
     let done = match signals.or_cancel(session.own(name, proposal)).await {
         Err(exit) => Err(exit),

@@ -24,7 +24,7 @@ use quoin_api::history::HistoryId;
 use quoin_api::keys::prefix_range;
 use quoin_api::mvccpb::event::EventType;
 use quoin_cli::exit::Exit;
-use quoin_cli::flags::Flag;
+use quoin_cli::flags::{Flag, FlagValues};
 use quoin_cli::output;
 use quoin_cli::plural::counted;
 use quoin_cli::progress::{self, Measure, ProgressGuard};
@@ -104,26 +104,14 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
             Some(single_argument(arguments, "make-mirror takes one destination argument")?)
         }
     };
-    let (prefix, given) = (prefix_flag(flags, "prefix")?, prefix_flag(flags, "dest-prefix")?);
-    if flags.bool("once") && flags.is_set("rev") {
-        let message = "`--rev` skips the initial copy, so it cannot be set with `--once`; \
-                       `export --rev` reads an earlier state";
-        return Err(Exit::bad_arguments(message));
-    }
-    let new_prefix = match (given.is_empty(), flags.bool("no-dest-prefix")) {
-        (false, true) => {
-            let message = "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, \
-                           choose one";
-            return Err(Exit::bad_arguments(message));
-        }
-        (true, false) => prefix.clone(),
-        (_, _) => given,
-    };
+    let (prefix, new_prefix) = read_prefixes(flags)?;
+
     let globals = Globals::read(invocation).await?;
     let mut destination = globals.destination(endpoint).await?;
     destination.options.command_timeout = None;
     let target = Throttled(destination.client_without_timeout().await.map_err(connect_error)?);
     let source = Throttled(globals.client_without_timeout().await.map_err(connect_error)?);
+
     let ops_max = usize::try_from(flags.int("max-txn-ops")).unwrap_or(0).max(1);
     let written = Arc::default();
     let report = report(Arc::clone(&written));
@@ -131,6 +119,7 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     key_spaces::warn_of_v2(key_spaces::with_prefix(&prefix), KeyUse::Read).await;
     let mut mirror =
         Mirror { source, history, target, prefix, new_prefix, ops_max, written, resume: None };
+
     let saved = match Bytes::from(flags.text("resume-key")) {
         key if key.is_empty() => None,
         key => mirror.load_position(key).await?,
@@ -140,10 +129,33 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         revision @ 2.. => Position::Watch { revision },
         _ => Position::Copy { revision: 0, key: Bytes::new() },
     });
+
     tokio::select! {
         finished = mirror.run(&globals, position, flags.bool("once")) => finished,
         failed = report => failed,
     }
+}
+
+/// Returns the prefixes in the source and in the destination. Fails if the flags conflict.
+fn read_prefixes(flags: &FlagValues) -> Result<(Bytes, Bytes), Exit> {
+    let prefix = prefix_flag(flags, "prefix")?;
+    let given = prefix_flag(flags, "dest-prefix")?;
+    if flags.bool("once") && flags.is_set("rev") {
+        let message = "`--rev` skips the initial copy, so it cannot be set with `--once`; \
+                       `export --rev` reads an earlier state";
+        return Err(Exit::bad_arguments(message));
+    }
+
+    let new_prefix = match (given.is_empty(), flags.bool("no-dest-prefix")) {
+        (false, true) => {
+            let message = "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, \
+                           choose one";
+            return Err(Exit::bad_arguments(message));
+        }
+        (true, false) => prefix.clone(),
+        (_, _) => given,
+    };
+    Ok((prefix, new_prefix))
 }
 
 /// Prints the number of keys written, every `REPORT_PERIOD`.
@@ -186,14 +198,17 @@ impl Mirror {
             return Err(Exit::bad_arguments("`--resume-key` needs `--max-txn-ops` of 2 or more"));
         }
         self.ops_max -= 1;
+
         let (first, _) = prefix_range(&self.prefix);
         let probe = RangeRequest { key: first, count_only: true, ..RangeRequest::default() };
         let source = self.source.range(probe).await.map_err(rpc_error)?.header.unwrap_or_default();
         let identity = position::identity(source.cluster_id, &self.prefix, &self.new_prefix);
+
         let saved = read_one(&self.target, key.clone(), 0, false).await.map_err(rpc_error)?;
         let mod_revision = saved.as_ref().map_or(0, |pair| pair.mod_revision);
         let position = saved.map(|pair| Position::decode(&pair.value, &identity));
         self.resume = Some(ResumeKey { key, identity, mod_revision });
+
         match position {
             None => Ok(None),
             Some(None) => Err(Exit::failure(
@@ -296,6 +311,7 @@ impl Mirror {
             ..WatchCreateRequest::default()
         };
         let mut watch = self.source.0.watcher_in(self.history).watch(request).await;
+
         let mut next = start_revision;
         while until.is_none_or(|until| next <= until) {
             let Ok(update) = timeout(IDLE_PERIOD, watch.next()).await else {
@@ -307,11 +323,13 @@ impl Mirror {
                 }
                 continue;
             };
+
             let update =
                 update.ok_or_else(|| Exit::failure("the watch on the source was closed"))?;
             if let Some(error) = update.error {
                 return Err(self.source_error(error));
             }
+
             let response = update.response;
             let mut revision = response.header.map_or(0, |header| header.revision);
             let is_progress = response.events.is_empty() && !response.created && !response.canceled;
@@ -322,12 +340,14 @@ impl Mirror {
                 if self.is_skipped(&pair.key) {
                     continue;
                 }
+
                 let is_due = batch.len() == self.ops_max || pair.mod_revision != revision;
                 revision = pair.mod_revision;
                 if is_due && !batch.is_empty() {
                     // If this splits a revision, a restart replays that whole revision.
                     self.write(std::mem::take(&mut batch), Position::Watch { revision }).await?;
                 }
+
                 batch.push(if is_deletion {
                     let key = self.renamed(&pair.key);
                     Request::RequestDeleteRange(DeleteRangeRequest { key, ..Default::default() })
@@ -335,6 +355,7 @@ impl Mirror {
                     self.put(&pair.key, pair.value)
                 });
             }
+
             if !batch.is_empty() || (is_progress && revision >= next) {
                 next = revision.saturating_add(1);
                 self.write(batch, Position::Watch { revision: next }).await?;
@@ -362,13 +383,14 @@ impl Mirror {
         let mut compare = Vec::new();
         if let Some(resume) = &self.resume {
             compare.push(mod_revision_equals(&resume.key, resume.mod_revision));
-            let (key, value) =
-                (resume.key.clone(), next.encode(&resume.identity, self.history).into());
+            let key = resume.key.clone();
+            let value = next.encode(&resume.identity, self.history).into();
             batch.push(Request::RequestPut(PutRequest { key, value, ..PutRequest::default() }));
         }
         if batch.is_empty() {
             return Ok(());
         }
+
         let success = batch.into_iter().map(|request| RequestOp { request: Some(request) });
         let txn = TxnRequest { compare, success: success.collect(), failure: Vec::new() };
         let response = self.target.txn(txn).await.map_err(rpc_error)?;
@@ -378,6 +400,7 @@ impl Mirror {
                  uses it, then run the command again",
             ));
         }
+
         if let Some(resume) = &mut self.resume {
             resume.mod_revision = response.header.map_or(0, |header| header.revision);
         }

@@ -59,11 +59,13 @@ pub(crate) fn request(
     let [key, more @ ..] = arguments else {
         return Err(Exit::bad_arguments(MISSING));
     };
-    let (ignore_value, ignore_lease) = (flags.bool("ignore-value"), flags.bool("ignore-lease"));
+    let ignore_value = flags.bool("ignore-value");
+    let ignore_lease = flags.bool("ignore-lease");
     if ignore_value && !more.is_empty() {
         let message = "put command needs only 1 argument when 'ignore-value' is set";
         return Err(Exit::bad_arguments(message));
     }
+
     let value = match more.first() {
         _ if ignore_value => Bytes::new(),
         Some(value) => Bytes::copy_from_slice(value),
@@ -77,9 +79,11 @@ pub(crate) fn request(
             }
         }
     };
+
     let lease = parse_int(&flags.text("lease"), Base::Sixteen).map_err(|error| {
         Exit::bad_arguments(format!("bad lease ID ({error}), expecting ID in Hex"))
     })?;
-    let (key, prev_kv) = (Bytes::copy_from_slice(key), flags.bool("prev-kv"));
+    let key = Bytes::copy_from_slice(key);
+    let prev_kv = flags.bool("prev-kv");
     Ok(PutRequest { key, value, lease, prev_kv, ignore_value, ignore_lease })
 }

@@ -120,6 +120,7 @@ impl<'a, S: ClusterStore> Scan<'a, S> {
             if self.revision == 0 {
                 self.revision = revision;
             }
+
             let is_wanted = revision == self.revision && without_values == keys_only;
             let (response, end) = if is_wanted {
                 (newest, self.end.clone())
@@ -128,10 +129,12 @@ impl<'a, S: ClusterStore> Scan<'a, S> {
                 let end = next_key(&newest).unwrap_or_else(|| self.end.clone());
                 (self.read(&key, &end, limit, keys_only, self.revision).await?, end)
             };
+
             self.next = next_key(&response).or_else(|| (end != self.end).then_some(end));
             if !response.kvs.is_empty() {
                 return Ok(response.kvs);
             }
+
             // All of these keys were created after the scan's revision. More may follow, so grow
             // the page.
             limit = limit.saturating_mul(2).min(PAGE_KEYS_MAX);

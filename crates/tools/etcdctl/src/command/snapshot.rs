@@ -59,15 +59,18 @@ pub(super) async fn save(invocation: &CtlInvocation) -> Result<(), Exit> {
     let [path] = invocation.arguments.as_slice() else {
         return Err(Exit::bad_arguments("snapshot save expects one argument <filename>"));
     };
+
     let mut globals = Globals::read(invocation).await?;
     let endpoint = &choose_endpoint(&globals).await?;
     globals.endpoints = vec![endpoint.clone()];
     globals.reads_locally = true;
     let client = globals.client_without_timeout().await.map_err(interrupted)?;
+
     let path = Path::new(OsStr::from_bytes(path));
     let mut part = path.as_os_str().to_owned();
     part.push(".part");
     let part = PathBuf::from(part);
+
     let saved = fetch(&client, endpoint, &part).await.and_then(|version| {
         publish(&part, path).map_err(Exit::interrupted)?;
         Ok(version)
@@ -76,6 +79,7 @@ pub(super) async fn save(invocation: &CtlInvocation) -> Result<(), Exit> {
         // Best-effort cleanup; the original error is the one to report.
         fs::remove_file(&part).ok();
     })?;
+
     info!("saved", "path" => shown(path));
     let mut text = format!("Snapshot saved at {}\n", path.display());
     if !version.is_empty() {
@@ -129,6 +133,7 @@ async fn fetch(client: &Client, endpoint: &str, part: &Path) -> Result<String, E
     })?;
     // These log lines match etcd's client library, because backup scripts search for them.
     info!("created temporary db file", "path" => shown(part));
+
     let start = Instant::now();
     let opened = client.snapshot().await;
     let mut snapshot = opened.map_err(|error| {
@@ -137,13 +142,16 @@ async fn fetch(client: &Client, endpoint: &str, part: &Path) -> Result<String, E
     })?;
     info!("opened snapshot stream; downloading");
     info!("fetching snapshot", "endpoint" => endpoint.to_owned());
+
     let size = write(&mut snapshot, &mut file).await?;
     info!("completed snapshot read; closing");
+
     // Sync before the rename, so that a power loss cannot leave a partial file under the final
     // name.
     file.sync_all().map_err(|error| {
         Exit::interrupted(format!("could not fsync snapshot: {}", failed("sync", part, &error)))
     })?;
+
     let version = snapshot.version().to_owned();
     info!(
         "fetched snapshot",
@@ -161,10 +169,12 @@ async fn write(snapshot: &mut Snapshot, file: &mut File) -> Result<u64, Exit> {
     let not_written = |error: io::Error| {
         Exit::interrupted(format!("could not write snapshot: {}", system_error(&error)))
     };
+
     let (requests, requested) = mpsc::sync_channel(0);
     let synced_file = file.try_clone().map_err(not_written)?;
     let syncer = thread::Builder::new().spawn(move || sync_and_evict(&synced_file, &requested));
     let syncer = syncer.map_err(not_written)?;
+
     let mut size: u64 = 0;
     loop {
         let bytes = match snapshot.next().await {
@@ -178,6 +188,7 @@ async fn write(snapshot: &mut Snapshot, file: &mut File) -> Result<u64, Exit> {
                     .caused_by(error));
             }
         };
+
         let before = size;
         size = size.saturating_add(bytes.len() as u64);
         progress::advance(bytes.len() as u64);
@@ -186,6 +197,7 @@ async fn write(snapshot: &mut Snapshot, file: &mut File) -> Result<u64, Exit> {
             break;
         }
     }
+
     drop(requests);
     // The kernel reports a failed sync only once, so the caller's final sync would succeed.
     syncer.join().expect("the thread does not panic").map_err(not_written)?;

@@ -109,36 +109,30 @@ async fn refresh(globals: &Globals, options: TopOptions) -> Result<(), Exit> {
     if has_keyboard && globals.printer.format == CtlFormat::Simple {
         output::print(&format!("sampling writes{keys}\n"))?;
     }
+
     let client = globals.client().await?;
     let mut listing = Listing::new(&client, &given, paths.separator.clone(), paths.depth, 0);
-    let mut known = BTreeMap::new();
-    loop {
-        let page = listing.next().await?;
-        if page.is_empty() || known.len() >= DIRECTORIES_MAX {
-            break;
-        }
-        let directories = page.into_iter().filter(|entry| entry.is_directory);
-        for entry in directories.take(DIRECTORIES_MAX) {
-            let usage = DirectorySize::measure(&client, &entry).await?;
-            known.insert(entry.path, usage);
-        }
-    }
+    let mut known = measure_directories(&client, &mut listing).await?;
+
     let (key, range_end) = prefix_range(&directory(&given, &paths.separator));
     let request = WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() };
     let mut watch = client.watcher().watch(request).await;
     let mut revision = listing.revision();
+
     loop {
         let started = Instant::now();
         let mut sample = WriteSample::new(&paths, revision);
         sample.take(&mut watch, started + interval).await?;
         let seconds = started.elapsed().as_secs_f64();
         revision = sample.revision;
+
         let mut lines = sample.lines(&known, seconds);
         lines.truncate(limit);
         for line in &mut lines {
             line.usage = DirectorySize::measure(&client, &line.entry).await?;
             known.insert(line.entry.path.clone(), line.usage);
         }
+
         let watchers = watchers(globals).await;
         let mut rows = Rows::new("directories", globals.printer)?;
         output::with(|output| {
@@ -152,13 +146,35 @@ async fn refresh(globals: &Globals, options: TopOptions) -> Result<(), Exit> {
                 writeln!(output, "{total}{watchers}{keys}")?;
                 writeln!(output, "WRITES/S   BYTES/S       KEYS       SIZE  DIRECTORY")?;
             }
+
             rows.begin(output, sample.revision)?;
             rows.write(output, &lines)?;
             let watchers = JsonObjectBuilder::new().number("watchers", watchers.unwrap_or(0));
             rows.end(output, watchers.with("seconds", &format!("{seconds:.3}")))
         })?;
+
         if is_once {
             return Ok(());
+        }
+    }
+}
+
+/// Estimates the sizes of the directories in `listing`, until it has [`DIRECTORIES_MAX`] of them.
+async fn measure_directories(
+    client: &Client,
+    listing: &mut Listing<'_, Client>,
+) -> Result<BTreeMap<Bytes, DirectorySize>, Exit> {
+    let mut known = BTreeMap::new();
+    loop {
+        let page = listing.next().await?;
+        if page.is_empty() || known.len() >= DIRECTORIES_MAX {
+            return Ok(known);
+        }
+
+        let directories = page.into_iter().filter(|entry| entry.is_directory);
+        for entry in directories.take(DIRECTORIES_MAX) {
+            let usage = DirectorySize::measure(client, &entry).await?;
+            known.insert(entry.path, usage);
         }
     }
 }

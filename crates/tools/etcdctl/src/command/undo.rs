@@ -19,7 +19,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use quoin_cli::exit::Exit;
-use quoin_cli::flags::Flag;
+use quoin_cli::flags::{Flag, FlagValues};
 use quoin_cli::moment::PastState;
 use quoin_cli::output;
 use quoin_gocompat::quote;
@@ -86,22 +86,13 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         return Err(Exit::bad_arguments("undo command needs one argument as key"));
     };
     let flags = &invocation.flags;
-    let at = PastState::read(flags, "at", "rev")?;
-    if at == PastState::Latest {
-        return Err(Exit::bad_arguments(
-            "undo command needs `--rev`, the revision to restore, or `--at`, a time",
-        ));
-    }
-    // A forgotten unit must not roll the keys back to the start of their history.
-    if flags.is_set("at") && matches!(at, PastState::Revision(_)) {
-        return Err(Exit::bad_arguments(
-            "--at needs a unit here, as in 10m; `--rev` takes a revision",
-        ));
-    }
+    let at = read_past_state(flags)?;
     Rollback::check_flags(flags)?;
+
     let globals = Globals::read(invocation).await?;
     let rows = Rows::new("changes", globals.printer)?;
     let client = &Throttled(globals.client().await?);
+
     let range = RestoredRange { key: Bytes::copy_from_slice(key), is_prefix: flags.bool("prefix") };
     let (first, _) = range.bounds();
     let clocks = MemberClocks::new(&client.0, &globals.endpoints);
@@ -110,14 +101,36 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         PastState::Time(_) => format!(" with --rev={revision} instead of --at"),
         PastState::Latest | PastState::Revision(_) => String::new(),
     };
+
     let seen = newest(client, first, revision).await.map_err(|it| read_error(it, revision))?;
     check_selection(client, &range, [revision, seen]).await?;
     let leases = &LeaseChooser::new(flags.bool("restore-expired"), false);
     let undo =
         Undo { store: client, leases, range, revision, seen, ops_max: Rollback::ops_max(flags) };
-    let (flags, range, target) = (&globals.flags, &undo.range, format!("revision {revision}"));
+
+    let flags = &globals.flags;
+    let range = &undo.range;
+    let target = format!("revision {revision}");
     let rollback = Rollback { client, flags, range, seen, target, rerun, announces_resume: false };
     rollback.run(rows, || undo.steps()).await
+}
+
+/// Reads the state to restore from `--at` or `--rev`, one of which is required.
+fn read_past_state(flags: &FlagValues) -> Result<PastState, Exit> {
+    let at = PastState::read(flags, "at", "rev")?;
+    if at == PastState::Latest {
+        return Err(Exit::bad_arguments(
+            "undo command needs `--rev`, the revision to restore, or `--at`, a time",
+        ));
+    }
+
+    // A forgotten unit must not roll the keys back to the start of their history.
+    if flags.is_set("at") && matches!(at, PastState::Revision(_)) {
+        return Err(Exit::bad_arguments(
+            "--at needs a unit here, as in 10m; `--rev` takes a revision",
+        ));
+    }
+    Ok(at)
 }
 
 /// Reports a key or prefix that selects nothing at either of `revisions`. That is an error if the

@@ -82,7 +82,9 @@ pub(super) async fn add(invocation: &CtlInvocation) -> Result<(), Exit> {
         &invocation.arguments,
         "user add command requires user name as its argument",
     )?;
-    let (flags, given) = (&invocation.flags, invocation.flags.text("new-user-password"));
+
+    let flags = &invocation.flags;
+    let given = flags.text("new-user-password");
     let no_password = flags.bool("no-password");
     let (name, password) = match name.split_once(':') {
         _ if no_password => (name, String::new()),
@@ -94,6 +96,7 @@ pub(super) async fn add(invocation: &CtlInvocation) -> Result<(), Exit> {
             (name, password)
         }
     };
+
     let options = Some(UserAddOptions { no_password });
     let request =
         AuthUserAddRequest { name: name.clone(), password, options, ..Default::default() };
@@ -112,14 +115,17 @@ pub(super) async fn get(invocation: &CtlInvocation) -> Result<(), Exit> {
         &invocation.arguments,
         "user get command requires user name as its argument",
     )?;
+
     let globals = Globals::read(invocation).await?;
     let client = globals.client().await?;
     let request = AuthUserGetRequest { name: name.clone() };
     let response = client.auth(request).await.map_err(rpc_error)?;
+
     if !invocation.flags.bool("detail") {
         let user = UserOutput { name, response };
         return output::with(|output| globals.printer.print(output, &user));
     }
+
     output::print(&format!("User: {name}\n"))?;
     for name in response.roles {
         output::print("\n")?;

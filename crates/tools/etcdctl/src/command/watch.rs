@@ -69,14 +69,17 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     if invocation.flags.bool("interactive") {
         return interactive::run(&Globals::read(invocation).await?, &variables).await;
     }
-    let (arguments, dash) = (invocation.arguments.clone(), invocation.dash);
+
     let WatchArgs { keys, program } =
-        line::read(arguments, dash, &variables).map_err(Exit::bad_arguments)?;
+        line::read(invocation.arguments.clone(), invocation.dash, &variables)
+            .map_err(Exit::bad_arguments)?;
+
     let globals = Globals::read(invocation).await?;
     let client = globals.client().await?;
     let mut request = line::request(&keys, &invocation.flags).map_err(Exit::bad_arguments)?;
     let watched = KeySelection { key: request.key.clone(), range_end: request.range_end.clone() };
     tokio::spawn(key_spaces::warn_of_v2(watched, KeyUse::Watch));
+
     if invocation.flags.bool(changes::FLAG.name) {
         if !program.is_empty() || globals.printer.format != CtlFormat::Simple {
             let message = "`--diff` cannot be combined with `--write-out` or a command to run";
@@ -86,6 +89,7 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         changes::follow(&mut client.watcher().watch(request).await).await?;
         return Err(Exit::interrupted("watch is canceled by the server"));
     }
+
     let mut watch = client.watcher().watch(request).await;
     follow(&mut watch, globals.printer, &program).await?;
     // A watch never completes normally: it runs until the user interrupts the process.

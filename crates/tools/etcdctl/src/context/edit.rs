@@ -30,6 +30,7 @@ fn replace_lines(
         let line = &mut lines[line.min(end)];
         *line = edit(line);
     };
+
     for (context, span) in old.contexts.iter().zip(&layout.spans) {
         let kept = wanted.position(&context.name).map(|index| &wanted.contexts[index]);
         if kept != Some(context) {
@@ -37,6 +38,7 @@ fn replace_lines(
             change(*span.start(), &|_| kept.map(|it| it.to_yaml(&indent)).unwrap_or_default());
         }
     }
+
     if old.current != wanted.current {
         let name = scalar(wanted.current.as_deref().unwrap_or(NO_CONTEXT));
         match (layout.current, layout.contexts) {
@@ -48,6 +50,7 @@ fn replace_lines(
             (None, None) => change(end, &|old| format!("{old}{CURRENT_KEY}: {name}\n")),
         }
     }
+
     let added = wanted.contexts.iter().filter(|context| old.position(&context.name).is_none());
     let added: String = added.map(|context| context.to_yaml(&indent)).collect();
     match layout.spans.last().map(|span| *span.end()).or(layout.contexts) {

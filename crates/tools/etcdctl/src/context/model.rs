@@ -103,6 +103,7 @@ impl Context {
         if text.contains(char::is_control) {
             return Err(format!("`{field}` must be one line without control characters"));
         }
+
         let value = match kind {
             FieldKind::Endpoints => endpoints(text).ok_or("a list of URLs or host:port pairs"),
             FieldKind::Path | FieldKind::Text | FieldKind::Secret => Ok(text.to_owned()),
@@ -119,6 +120,7 @@ impl Context {
                 text.parse::<u32>().map(|count| count.to_string()).map_err(|_| "a number of bytes")
             }
         };
+
         self.values.insert(field, value.map_err(|wanted| format!("`{field}` must be {wanted}"))?);
         Ok(())
     }
@@ -141,6 +143,7 @@ impl Context {
         if let Some(problem) = problem {
             return Err(format!("context {} {problem}", quote(&self.name)));
         }
+
         let user = self.value("user").unwrap_or_default().to_owned();
         match user.split_once(':') {
             Some(_) if self.values.contains_key("password-file") => {
@@ -203,8 +206,10 @@ impl ContextList {
     }
 
     pub(super) fn parse(text: &str) -> Result<(Self, FileLayout), LineError> {
-        let (mut list, mut layout) = (Self::default(), FileLayout::default());
+        let mut list = Self::default();
+        let mut layout = FileLayout::default();
         let Some(root) = syntax::parse(text)? else { return Ok((list, layout)) };
+
         for (key, entry) in known_entries(&root, &[CURRENT_KEY, CONTEXTS_KEY])? {
             if key == 0 {
                 let name = single(entry)?;
@@ -217,6 +222,7 @@ impl ContextList {
                 layout.current = Some(entry.line);
                 continue;
             }
+
             layout.contexts = Some(entry.line);
             let mut lines = BTreeMap::new();
             for entry in mapping(&entry.value)? {
@@ -285,22 +291,29 @@ fn known_entries<'a>(
     for entry in mapping(value)? {
         let key = entry.key.to_ascii_lowercase().replace('_', "-");
         let Some(index) = known.iter().position(|name| *name == key) else {
-            // In `{password:secret}`, the key includes the value.
-            let word = entry.key.split([':', '=', ' ']).next().unwrap_or_default();
-            let word: String = word.chars().take(NAME_BYTES_MAX).collect();
-            let next = match closest(&word, known.iter().copied()) {
-                Some(similar) => format!("did you mean `{similar}`?"),
-                None => format!("expected one of: {}", known.join(", ")),
-            };
-            let message = format!("unknown key {}; {next}", quote(word));
-            return Err(LineError::new(entry.line, message));
+            return Err(unknown_key(entry, known));
         };
+
         if let Some((_, first)) = found.iter().find(|(other, _)| *other == index) {
             return Err(duplicate(&key, entry.line, first.line));
         }
         found.push((index, entry));
     }
     Ok(found)
+}
+
+/// Returns the error for an entry whose key is not one of `known`.
+fn unknown_key(entry: &MapEntry, known: &[&str]) -> LineError {
+    // In `{password:secret}`, the key includes the value.
+    let word = entry.key.split([':', '=', ' ']).next().unwrap_or_default();
+    let word: String = word.chars().take(NAME_BYTES_MAX).collect();
+
+    let next = match closest(&word, known.iter().copied()) {
+        Some(similar) => format!("did you mean `{similar}`?"),
+        None => format!("expected one of: {}", known.join(", ")),
+    };
+    let message = format!("unknown key {}; {next}", quote(word));
+    LineError::new(entry.line, message)
 }
 
 fn duplicate(key: &str, line: usize, first: usize) -> LineError {

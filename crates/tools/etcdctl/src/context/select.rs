@@ -124,6 +124,7 @@ pub(super) fn choose(
         let own = current.ok().flatten().filter(is_own);
         return Ok(own.filter(|context| is_needed_for_tls(context, flags, variables)));
     };
+
     if name.text.is_empty() {
         return Err(Exit::bad_arguments("empty string is passed to --context option"));
     }
@@ -133,6 +134,7 @@ pub(super) fn choose(
     if endpoints.iter().any(|given| given.text.is_empty()) {
         return Err(Exit::bad_arguments("empty string is passed to --endpoints option"));
     }
+
     let context = load()?.named(&name.text)?;
     let others: Vec<_> = endpoints.iter().filter(|given| !given.is_within(&context)).collect();
     if let Some(variable) = others.iter().find_map(|given| given.variable) {

@@ -144,22 +144,26 @@ pub(crate) fn update<T>(
     if fs::metadata(&real).is_ok_and(|found| !found.is_file()) {
         return Err(write_error(io::Error::other("not a regular file")));
     }
+
     let parent = real.parent().unwrap_or(Path::new("/"));
     DirBuilder::new().recursive(true).mode(0o700).create(parent).map_err(write_error)?;
     let directory = File::open(parent).map_err(write_error)?;
     flock(&directory, FlockOperation::LockExclusive).map_err(|error| write_error(error.into()))?;
+
     let file = ContextFile::read_if_present(path.to_owned())?;
     let mut list = file.list.clone();
     let result = change(&file, &mut list)?;
     if list == file.list {
         return Ok(result);
     }
+
     let text = edit::rewrite(&file.text, &list)
         .ok_or_else(|| write_error(io::Error::other("a value cannot be written as YAML")))?;
     if text.len() as u64 > FILE_BYTES_MAX {
         let reason = format!("it would exceed {FILE_BYTES_MAX} bytes; remove some contexts");
         return Err(write_error(io::Error::other(reason)));
     }
+
     let replace = || {
         let mut copy = tempfile::NamedTempFile::new_in(parent)?;
         copy.write_all(text.as_bytes())?;

@@ -104,6 +104,7 @@ fn values(events: &mut YamlEvents<'_>, text: &str) -> Result<Vec<Located>, LineE
             let line = error.line.unwrap_or(1).min(text.lines().count().max(1));
             LineError::new(line, format!("invalid YAML: {}", error.problem))
         })?;
+
         let shape = match kind {
             YamlEventKind::DocumentStart(_) | YamlEventKind::DocumentEnd => continue,
             YamlEventKind::End => break,

@@ -69,12 +69,14 @@ pub(super) fn members_json(
             .bool("isLearner", member.is_learner)
             .end()
     };
+
     let new = new.map(member);
     let members: Vec<String> = members.iter().map(member).collect();
     if !style.hex {
         let object = JsonObjectBuilder::new().header(header).with_some("member", new);
         return object.list("members", members).end();
     }
+
     let header = header.map_or("null".to_owned(), |header| {
         JsonObjectBuilder::new()
             .with("cluster_id", &hex_id(header.cluster_id))

@@ -158,6 +158,7 @@ fn status_rows(list: &[Status]) -> Vec<Vec<String>> {
         let downgrade = r.downgrade_info.clone().unwrap_or_default();
         let size = |bytes: i64| size(u64::try_from(bytes).unwrap_or(0));
         let used = r.db_size_in_use.saturating_mul(100).checked_div(r.db_size).unwrap_or(100);
+
         vec![
             endpoint.clone(),
             format!("{member:x}"),
@@ -187,6 +188,7 @@ fn status_json(r: &StatusResponse) -> String {
             .text("targetVersion", &info.target_version)
             .end()
     });
+
     JsonObjectBuilder::new()
         .header(r.header.as_ref())
         .text("version", &r.version)

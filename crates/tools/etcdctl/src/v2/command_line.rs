@@ -47,6 +47,7 @@ pub(super) fn read(
     if globals.bool(VERSION.name) {
         return show(&format!("etcdctl version: {}\nAPI version: 2\n", usage::ETCD_VERSION));
     }
+
     let mut rest = parsed.arguments;
     loop {
         let command = *path.last().expect("a command path starts with the root command");
@@ -58,6 +59,7 @@ pub(super) fn read(
         if found.subcommands.is_empty() {
             return leaf(&path, rest, globals);
         }
+
         let parsed = classic::parse(usage::flags(&path), rest)
             .map_err(|error| usage_error(&error, ".", &usage::group(&path)))?;
         if parsed.flags.bool(HELP.name) {
@@ -80,15 +82,18 @@ fn leaf(
     let is_mixed = std::env::var_os("ETCDCTL_API").is_none_or(|version| version.is_empty());
     let late: Vec<&Flag> = v3_flags().filter(|_| is_mixed).collect();
     flags.extend(&late);
+
     let ParsedArgs { flags, arguments, dash } = classic::parse_gathered(flags, arguments)
         .map_err(|error| usage_error(&error, ":", &usage::command(path)))?;
     if flags.bool(HELP.name) {
         return show(&usage::command(path));
     }
+
     for flag in late.into_iter().filter(|flag| flags.is_set(flag.name)) {
         globals.set(flag, &flags.value(flag.name).to_string()).map_err(Exit::bad_arguments)?;
     }
     read_env_vars(&mut globals)?;
+
     match (command.action, arguments.first()) {
         (Verb::Help, None) => show(&usage::program(above)),
         (Verb::Help, word) => help(above, word),

@@ -144,6 +144,7 @@ impl<'a> V2Globals<'a> {
             found if found.is_empty() => self.endpoints()?,
             found => (found, true),
         };
+
         let user = self.text_or_v3("username", "ETCDCTL_USERNAME", "user");
         let password = self.flags.text("password");
         let credentials = match user.as_str() {
@@ -153,6 +154,7 @@ impl<'a> V2Globals<'a> {
                 password::credentials(target::current(), "Password: ", user, no_password).await?,
             ),
         };
+
         cause::remember(Servers::new(&endpoints, Some(self.tls()), credentials.clone()));
         let header_timeout = Some(self.time("timeout")).filter(|timeout| !timeout.is_zero());
         Client::new(Options {
@@ -192,6 +194,7 @@ impl<'a> V2Globals<'a> {
             let list = list(client);
             output::eprint(&format!("start to sync cluster using endpoints({list})\n"));
         }
+
         match client.sync(self.deadline()).await {
             Ok(()) => {}
             Err(error @ Error::NoEndpoints) => {
@@ -207,6 +210,7 @@ impl<'a> V2Globals<'a> {
             }
             Err(_) => {}
         }
+
         if self.debug {
             output::eprint(&format!("got endpoints({}) after sync\n", list(client)));
         }

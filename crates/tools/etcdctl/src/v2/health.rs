@@ -26,6 +26,7 @@ pub(super) async fn run(invocation: &V2Invocation) -> Result<(), Exit> {
             return Err(fail::prefixed(V2ExitCode::Server, &error));
         }
     };
+
     let round = async || {
         let mut healthy = 0;
         for member in &members {
@@ -38,6 +39,7 @@ pub(super) async fn run(invocation: &V2Invocation) -> Result<(), Exit> {
         })?;
         Ok::<bool, Exit>(healthy == members.len())
     };
+
     if !invocation.flags.bool("forever") {
         return if round().await? { Ok(()) } else { Err(fail::silent(V2ExitCode::Unhealthy)) };
     }
@@ -60,6 +62,7 @@ async fn check(member: &Member, tls: &Tls, dial_timeout: Duration) -> Result<boo
         output::print(&format!("member {id} is unreachable: {reason}\n"))?;
         return Ok(false);
     }
+
     for url in urls {
         match health(url, tls, dial_timeout).await {
             Ok(is_healthy) => {
@@ -73,6 +76,7 @@ async fn check(member: &Member, tls: &Tls, dial_timeout: Duration) -> Result<boo
             }
         }
     }
+
     let urls = urls.join(" ");
     output::print(&format!("member {id} is unreachable: [{urls}] are all unreachable\n"))?;
     Ok(false)

@@ -74,6 +74,7 @@ pub(super) async fn remove(invocation: &V2Invocation) -> Result<(), Exit> {
     let [id] = arguments.as_slice() else {
         return Err(fail::plain("Provide a single member ID"));
     };
+
     let globals = V2Globals::of(invocation);
     let mut client = globals.client().await?;
     let deadline = globals.deadline();
@@ -81,6 +82,7 @@ pub(super) async fn remove(invocation: &V2Invocation) -> Result<(), Exit> {
         fail::plain(format!("Error while verifying ID against known members: {error}"))
             .caused_by(error)
     })?;
+
     for member in members.iter().filter(|member| member.name == *id) {
         // Names are not unique, so suggest the ID instead of removing by name.
         output::eprint(&format!(
@@ -94,6 +96,7 @@ pub(super) async fn remove(invocation: &V2Invocation) -> Result<(), Exit> {
             "Couldn't find a member in the cluster with an ID of {id}."
         )));
     }
+
     client.remove_member(id, deadline).await.map_err(|error| {
         fail::without_newline(format!("Received an error trying to remove member {id}: {error}"))
             .caused_by(error)

@@ -47,6 +47,7 @@ pub(crate) async fn read_password(
         target.announce();
     }
     output::print(prompt)?;
+
     let _intercepted = quoin_cli::process::Signal::Interrupt.intercept();
     let echo_guard = EchoGuard::disable_echo();
     let line = tokio::task::spawn_blocking(read_line);
@@ -57,6 +58,7 @@ pub(crate) async fn read_password(
             return Err(Exit::with_code(INTERRUPTED, String::new()));
         }
     };
+
     drop(echo_guard);
     output::print("\n")?;
     let line = line.map_err(|error| on_error(format!("failed during password entry: {error}")))?;

@@ -92,10 +92,12 @@ fn json_node(node: Option<&Node>, text: &mut String) {
         text.push_str("null");
         return;
     };
+
     text.push_str(&format!("{{\"key\":{},", json_string(node.key.as_bytes())));
     if node.dir {
         text.push_str("\"dir\":true,");
     }
+
     text.push_str(&format!("\"value\":{},\"nodes\":", json_string(node.value.as_bytes())));
     match &node.nodes {
         None => text.push_str("null"),
@@ -110,6 +112,7 @@ fn json_node(node: Option<&Node>, text: &mut String) {
             text.push(']');
         }
     }
+
     let (created, modified) = (node.created_index, node.modified_index);
     text.push_str(&format!(",\"createdIndex\":{created},\"modifiedIndex\":{modified}"));
     if let Some(expiration) = &node.expiration {

@@ -40,6 +40,7 @@ pub(super) async fn watch(invocation: &V2Invocation) -> Result<(), Exit> {
     let mut client = globals.client().await?;
     let key = invocation.arguments.first().ok_or_else(|| fail::missing("key"))?;
     let mut waiting = waiting(invocation);
+
     until_interrupted(async {
         loop {
             let event = client.next_event(key, &mut waiting).await;
@@ -47,6 +48,7 @@ pub(super) async fn watch(invocation: &V2Invocation) -> Result<(), Exit> {
             let Some(node) = event.node.as_ref().filter(|node| !node.dir) else {
                 continue;
             };
+
             if waiting.recursive {
                 output::print(&format!("[{}] {}\n", event.action, node.key))?;
             }
@@ -113,6 +115,7 @@ fn start(program: &[Argument], event: &Event, node: &Node) -> Result<(), Exit> {
         .env("ETCD_WATCH_KEY", &node.key)
         .env("ETCD_WATCH_VALUE", &node.value)
         .stdin(Stdio::null());
+
     match command.spawn() {
         Ok(mut child) => {
             // Reap the child so that it does not become a zombie.

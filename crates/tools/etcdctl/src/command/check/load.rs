@@ -87,6 +87,7 @@ impl Load {
     async fn work(self, client: Client, start: Instant) -> Report {
         let mut report = Report::default();
         let end = self.pace.end();
+
         loop {
             let number = self.next.fetch_add(1, Ordering::Relaxed);
             let Some(due) = self.pace.due(number) else {
@@ -98,6 +99,7 @@ impl Load {
             if end.is_some_and(|end| start.elapsed() >= end) {
                 break;
             }
+
             let put = (self.put)(fastrand::u64(..));
             progress::advance(1);
             let started = Instant::now();

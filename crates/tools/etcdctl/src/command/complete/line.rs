@@ -28,9 +28,11 @@ pub(super) struct TypedLine {
 
 impl TypedLine {
     pub(super) fn parse(line: &str, variable: impl Fn(&str) -> Option<String>) -> Option<Self> {
-        let (mut words, mut word) = (Vec::new(), None::<String>);
+        let mut words = Vec::new();
+        let mut word = None::<String>;
         let mut quoting = Quoting::Plain;
         let mut rest = line.chars().peekable();
+
         while let Some(c) = rest.next() {
             if quoting == Quoting::Plain && c.is_ascii_whitespace() {
                 words.extend(word.take());
@@ -39,6 +41,7 @@ impl TypedLine {
             if quoting == Quoting::Plain && c == '\\' && rest.next_if_eq(&'\n').is_some() {
                 continue;
             }
+
             let is_start = word.is_none();
             let word = word.get_or_insert_default();
             match (quoting, c) {
@@ -70,6 +73,7 @@ impl TypedLine {
                 (Quoting::Plain | Quoting::Single | Quoting::Double, _) => word.push(c),
             }
         }
+
         Some(Self { words, last: word.unwrap_or_default(), quoting })
     }
 

@@ -46,6 +46,7 @@ async fn inspect_data(globals: &Globals, endpoints: Vec<String>, observed: &mut 
             return;
         }
     };
+
     let (key, range_end) = (Bytes::from_static(ZERO), Bytes::from_static(ZERO));
     let count = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
     let mut values = ValueStats::default();
@@ -55,6 +56,7 @@ async fn inspect_data(globals: &Globals, endpoints: Vec<String>, observed: &mut 
         writes(&client),
         timeout(SEARCH_TIMEOUT, search(&client, &mut values)),
     );
+
     let gaps = &mut observed.gaps;
     match leases {
         Ok(response) => observed.leases = Some(response.leases.len() as u64),
@@ -89,14 +91,17 @@ async fn writes(client: &Client) -> Result<WriteStats, Exit> {
     let (key, range_end) = (Bytes::from_static(ZERO), Bytes::from_static(ZERO));
     let request = WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() };
     let mut watch = client.watcher().watch(request).await;
+
     // Count each key separately; `WriteStats::new` finds the common prefixes.
     let paths = PathSplitter { prefix_len: 0, separator: b"/".to_vec(), depth: usize::MAX };
     let mut sample = WriteSample::new(&paths, 0);
     let started = Instant::now();
     sample.take(&mut watch, started + SAMPLE_WINDOW).await?;
+
     let activities = sample.activities.iter();
     let keys = activities.map(|(key, (_, activity))| (key.to_vec(), activity.writes)).collect();
     let mut writes = WriteStats::new(&keys, started.elapsed().as_secs_f64());
+
     if let Some(hot) = writes.hot.as_mut() {
         let mut writers: BTreeMap<&String, u64> = BTreeMap::new();
         let inside = sample.activities.iter().filter(|(key, _)| key.starts_with(&hot.prefix));

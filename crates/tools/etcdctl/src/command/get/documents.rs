@@ -53,29 +53,31 @@ impl DocumentFormat {
         let mut all_decoded = true;
         for pair in pairs {
             let key = one_line(&pair.key);
-            match open(&pair.value) {
-                Ok(content) => {
-                    let heading =
-                        if pairs.len() > 1 { format!("---\n# {key}\n") } else { String::new() };
-                    if matches!(content, DecodedValue::Object { has_unknown_fields: true, .. }) {
-                        let what = "has fields newer than this etcdctl, which are not shown";
-                        output::eprint(&format!("{key} {what}\n"));
-                    }
-                    let node = match content {
-                        DecodedValue::Object { node, .. } => node,
-                        DecodedValue::Text(text) => YamlNode::Text(text),
-                    };
-                    output::print(&match self {
-                        Self::Yaml => format!("{heading}{}", node.to_yaml()),
-                        Self::Json => format!("{}\n", node.to_json()),
-                    })?;
-                }
+            let content = match open(&pair.value) {
+                Ok(content) => content,
                 Err(refusal) => {
                     all_decoded = false;
                     output::eprint(&format!("{key}: {refusal}\n"));
+                    continue;
                 }
+            };
+
+            if matches!(content, DecodedValue::Object { has_unknown_fields: true, .. }) {
+                let what = "has fields newer than this etcdctl, which are not shown";
+                output::eprint(&format!("{key} {what}\n"));
             }
+            let node = match content {
+                DecodedValue::Object { node, .. } => node,
+                DecodedValue::Text(text) => YamlNode::Text(text),
+            };
+
+            let heading = if pairs.len() > 1 { format!("---\n# {key}\n") } else { String::new() };
+            output::print(&match self {
+                Self::Yaml => format!("{heading}{}", node.to_yaml()),
+                Self::Json => format!("{}\n", node.to_json()),
+            })?;
         }
+
         if all_decoded { Ok(()) } else { Err(Exit::silent()) }
     }
 }

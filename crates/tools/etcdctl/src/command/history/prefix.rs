@@ -52,6 +52,7 @@ impl<'a> PrefixPager<'a> {
                 self.first = first;
                 continue;
             }
+
             self.last = window.dropped.unwrap_or(start - 1).min(self.last - 1);
             self.span = match window.dropped {
                 Some(_) => (self.span / 2).max(1),

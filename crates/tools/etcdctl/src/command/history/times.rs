@@ -77,22 +77,8 @@ impl MemberClocks {
         flags: [&str; 2],
     ) -> Result<i64, Exit> {
         let [time_flag, revision_flag] = flags;
-        let mut asked = JoinSet::new();
-        for endpoint in &self.endpoints {
-            asked.spawn(ask_revision(self.client.clone(), endpoint.clone(), moment));
-        }
-        let (mut responses, mut errors) = (Vec::new(), Vec::new());
-        let mut wait = Duration::MAX;
-        while let Ok(Some(joined)) = timeout(wait, asked.join_next()).await {
-            match joined.map_err(Exit::failure)? {
-                Ok(response) => responses.push(response),
-                Err(error) => errors.push(error),
-            }
-            if responses.last().and_then(gap_ms).is_some_and(|gap| gap <= GAP_MAX_MS) {
-                wait = GRACE;
-            }
-        }
-        drop(asked);
+        let (responses, errors) = self.ask_all(moment).await?;
+
         let next_step = format!(
             "use `--{revision_flag}`; `{}` shows revisions",
             target::command_on_either("history KEY")
@@ -100,13 +86,17 @@ impl MemberClocks {
         if responses.is_empty() {
             return Err(explain(errors, &next_step));
         }
+
         let clusters = responses.iter().map(|it| it.header.unwrap_or_default().cluster_id);
         if clusters.collect::<BTreeSet<u64>>().len() > 1 {
             return Err(Exit::failure("the endpoints belong to different clusters"));
         }
+
         let chosen = choose(responses, moment.age_ms())
             .map_err(|reason| Exit::failure(format!("{reason}, or {next_step}")))?;
-        let (revision, time) = (chosen.revision, format_ms(chosen.unix_ms));
+        let revision = chosen.revision;
+        let time = format_ms(chosen.unix_ms);
+
         match retry(|| newest(&self.client, key.clone(), revision)).await {
             Ok(_) => {}
             Err(error) if is_compacted(&error) => {
@@ -120,6 +110,7 @@ impl MemberClocks {
             }
             Err(error) => return Err(rpc_error(error)),
         }
+
         output::eprint(&format!(
             "--{time_flag} is --{revision_flag}={revision}, the state at {time}{}\n",
             gap_warning(&chosen).unwrap_or_default()
@@ -127,17 +118,43 @@ impl MemberClocks {
         Ok(revision)
     }
 
+    /// Asks every endpoint for the revision at `moment`. Once a response is exact enough, each
+    /// further one has [`GRACE`] to arrive.
+    async fn ask_all(&self, moment: Moment) -> Result<(Vec<RevisionAtResponse>, Vec<Error>), Exit> {
+        let mut asked = JoinSet::new();
+        for endpoint in &self.endpoints {
+            asked.spawn(ask_revision(self.client.clone(), endpoint.clone(), moment));
+        }
+
+        let mut responses = Vec::new();
+        let mut errors = Vec::new();
+        let mut wait = Duration::MAX;
+        while let Ok(Some(joined)) = timeout(wait, asked.join_next()).await {
+            match joined.map_err(Exit::failure)? {
+                Ok(response) => responses.push(response),
+                Err(error) => errors.push(error),
+            }
+            if responses.last().and_then(gap_ms).is_some_and(|gap| gap <= GAP_MAX_MS) {
+                wait = GRACE;
+            }
+        }
+        Ok((responses, errors))
+    }
+
     /// Returns the most exact time of each revision. Endpoints that fail are not asked again.
     pub(super) async fn times_of(&mut self, revisions: &[i64]) -> Result<Vec<RevisionTime>, Exit> {
         let mut asked = JoinSet::new();
         for endpoint in self.endpoints.clone() {
-            let (client, revisions) = (self.client.clone(), revisions.to_vec());
+            let client = self.client.clone();
+            let revisions = revisions.to_vec();
             asked.spawn(async move {
                 let response = client.revision_times(&endpoint, revisions).await;
                 (endpoint, response)
             });
         }
-        let (mut best, mut errors) = (vec![RevisionTime::default(); revisions.len()], Vec::new());
+
+        let mut best = vec![RevisionTime::default(); revisions.len()];
+        let mut errors = Vec::new();
         while let Some(joined) = asked.join_next().await {
             match joined.map_err(Exit::failure)? {
                 (_, Ok(response)) => {
@@ -150,10 +167,12 @@ impl MemberClocks {
                     errors.push(error);
                 }
             }
+
             if best.iter().all(|time| width_ms(time) <= WIDTH_EXACT_MS) {
                 break;
             }
         }
+
         if self.endpoints.is_empty() {
             return Err(explain(errors, "omit `--times`"));
         }

@@ -85,6 +85,7 @@ impl<'a, R: BufRead> ImportReader<'a, R> {
                 }
             }
         }
+
         match (self.has_header, self.has_end) {
             (true, false) => Err("the last line is missing: the export did not finish".into()),
             // This is the output of an export that failed at once.

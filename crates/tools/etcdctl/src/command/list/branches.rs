@@ -85,25 +85,31 @@ impl<'a, S: ClusterStore> BranchWalk<'a, S> {
                 let more = counted(parent.keys_left.max(1), "more key");
                 return Ok(Some(format!("{}{LAST_BRANCH}... {more}\n", parent.indent)));
             }
+
             parent.entries_left -= 1;
             if parent.entries.is_empty() {
                 parent.entries = parent.listing.next().await?.into();
             }
+
             let (branch, trunk) =
                 if parent.entries.is_empty() { (LAST_BRANCH, NO_TRUNK) } else { (BRANCH, TRUNK) };
             let name = self.name(entry.path.get(parent.listing.paths.prefix_len..).unwrap_or(b""));
             let mut line = format!("{}{branch}{name}", parent.indent);
+
             let keys = if entry.is_directory { self.count(&entry.path).await? } else { 1 };
             parent.keys_left = parent.keys_left.saturating_sub(keys);
-            let (indent, revision) = (parent.indent.clone() + trunk, parent.listing.revision());
+            let indent = parent.indent.clone() + trunk;
+            let revision = parent.listing.revision();
             self.open.push(parent);
             if entry.is_directory {
                 line += &format!("  ({})", counted(keys, "key"));
             }
+
             if entry.is_directory && self.open.len() < self.options.depth {
                 let separator = self.options.separator.clone();
                 let mut listing = Listing::new(self.store, &entry.path, separator, 1, revision);
-                let (entries, entries_left) = (listing.next().await?.into(), self.options.fold);
+                let entries = listing.next().await?.into();
+                let entries_left = self.options.fold;
                 let keys_left = keys;
                 self.open.push(OpenDirectory { listing, entries, indent, entries_left, keys_left });
             }

@@ -22,6 +22,7 @@ pub(crate) async fn resolve(
 ) -> Result<u64, Exit> {
     let id = parse_uint(argument, Base::Sixteen);
     let client = client.without_observer();
+
     // An ID needs neither a quorum nor the permission to list the members.
     let mut members = match client.member_list(id.is_err()).await {
         Ok(list) => list.members,
@@ -34,6 +35,7 @@ pub(crate) async fn resolve(
     if id.is_ok() && members.iter().any(|member| member.name == argument) {
         members = client.member_list(true).await.map_err(rpc_error)?.members;
     }
+
     if let Some(member) = find(&members, argument)? {
         return Ok(member.id);
     }

@@ -75,43 +75,22 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     if globals.printer.format != CtlFormat::Simple {
         return Err(Exit::bad_feature("member replace supports only the simple output format"));
     }
+
     let survey = survey_listed(&globals).await?.observed;
     check_cluster(&request, survey.cluster_id)?;
     globals.endpoints = remaining_endpoints(&survey, &request.argument)?;
     let client = globals.silent_client_of(globals.endpoints.clone(), globals.command_timeout());
     let client = client.await.map_err(connect_error)?;
+
     let roster = roster(&client, &survey).await?;
     let step = next_step(&request, &roster)?;
     let has_changed = !matches!(step, ReplaceStep::Finish(_));
-    let new = match step {
-        ReplaceStep::Remove(old) => {
-            request.argument.clone_from(&old.name);
-            request.force_id = Some(old.id);
-            request.cluster_id = Some(survey.cluster_id);
-            if request.peer_urls.is_empty() {
-                request.peer_urls.clone_from(&old.peer_ur_ls);
-            }
-            let again = command_line(&request);
-            report(&format!("If this is interrupted, continue with:\n  {again}"));
-            remove(&client, old.id).await?;
-            report(&format!("Removed {} ({:x})", title(old), old.id));
-            add(&client, &request).await?
-        }
-        ReplaceStep::Add => add(&client, &request).await?,
-        ReplaceStep::Finish(new) => {
-            let urls = new.peer_ur_ls.join(",");
-            report(&format!("Removed nothing: {:x} at {urls} is the replacement", new.id));
-            new.clone()
-        }
-    };
+    let new = change_members(&client, step, &mut request, survey.cluster_id).await?;
+
     if new.name.is_empty() {
-        let members = list(&client).await?;
-        report(&format!("Start {} with an empty data directory and:", request.argument));
-        let urls = new.peer_ur_ls.join(",");
-        let variables = settings(&request.argument, &urls, new.id, &members);
-        output::print(variables.trim_start())?;
-        report(&config_keys(&variables));
+        print_settings(&client, &request.argument, &new).await?;
     }
+
     let again = command_line(&request);
     if invocation.flags.bool("no-wait") {
         if FinalRole::of(&new) != request.role {
@@ -119,17 +98,64 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         }
         return Ok(());
     }
+
     let limit = Duration::from_nanos(invocation.flags.int("wait-timeout").max(0).unsigned_abs());
     let finished = timeout(limit, finish(&globals, &client, new.id, request.role)).await;
     finished.map_err(|_| {
         Exit::failure(format!("the replacement is not ready yet; continue with:\n  {again}"))
     })??;
+
     let role = if request.role == FinalRole::Voter { "a voter" } else { "running" };
     let name = if new.name.is_empty() { request.argument } else { title(&new) };
     report(&match has_changed || FinalRole::of(&new) != request.role {
         true => format!("{name} is replaced and is {role}"),
         false => format!("Nothing changed: {name} ({:x}) is {role}; keep its data", new.id),
     });
+    Ok(())
+}
+
+/// Makes the membership changes from `step` on, and returns the replacement.
+///
+/// A removal completes `request`, so that its command line continues an interrupted run.
+async fn change_members(
+    client: &Client,
+    step: ReplaceStep<'_>,
+    request: &mut ReplaceRequest,
+    cluster_id: u64,
+) -> Result<Member, Exit> {
+    match step {
+        ReplaceStep::Remove(old) => {
+            request.argument.clone_from(&old.name);
+            request.force_id = Some(old.id);
+            request.cluster_id = Some(cluster_id);
+            if request.peer_urls.is_empty() {
+                request.peer_urls.clone_from(&old.peer_ur_ls);
+            }
+            let again = command_line(request);
+            report(&format!("If this is interrupted, continue with:\n  {again}"));
+
+            remove(client, old.id).await?;
+            report(&format!("Removed {} ({:x})", title(old), old.id));
+            add(client, request).await
+        }
+        ReplaceStep::Add => add(client, request).await,
+        ReplaceStep::Finish(new) => {
+            let urls = new.peer_ur_ls.join(",");
+            report(&format!("Removed nothing: {:x} at {urls} is the replacement", new.id));
+            Ok(new.clone())
+        }
+    }
+}
+
+/// Prints the settings with which to start the replacement `new`.
+async fn print_settings(client: &Client, name: &str, new: &Member) -> Result<(), Exit> {
+    let members = list(client).await?;
+    report(&format!("Start {name} with an empty data directory and:"));
+
+    let urls = new.peer_ur_ls.join(",");
+    let variables = settings(name, &urls, new.id, &members);
+    output::print(variables.trim_start())?;
+    report(&config_keys(&variables));
     Ok(())
 }
 
@@ -195,12 +221,14 @@ async fn roster(client: &Client, survey: &Observed) -> Result<Roster, Exit> {
         }
         false => rpc_error(error),
     })?;
+
     let surveyed = |id| survey.members.iter().any(|it| it.id == id);
     if list.header.is_some_and(|it| it.cluster_id != survey.cluster_id)
         || !list.members.iter().all(|it| surveyed(it.id))
     {
         return Err(Exit::failure("the member list changed during the check; try again"));
     }
+
     let ids = list.members.iter().map(|member| member.id);
     let has_autopilot = |it: &ObservedMember| it.metrics.value("quoin_autopilot_size") > Some(0.0);
     Ok(Roster {
@@ -240,6 +268,7 @@ async fn add(client: &Client, request: &ReplaceRequest) -> Result<Member, Exit> 
                 client.member_add(MemberAddRequest { peer_ur_ls, is_learner: true }).await
             }
         };
+
         match added {
             Ok(response) => Ok(response.member.unwrap_or_default()),
             // An attempt that timed out may have succeeded.
@@ -250,6 +279,7 @@ async fn add(client: &Client, request: &ReplaceRequest) -> Result<Member, Exit> 
             }
         }
     };
+
     let new = retry(attempt).await?;
     report(&format!("Added the replacement as learner {:x}", new.id));
     Ok(new)
@@ -265,6 +295,7 @@ async fn finish(globals: &Globals, client: &Client, id: u64, role: FinalRole) ->
         let Some(new) = list(client).await?.into_iter().find(|it| it.id == id) else {
             return Err(Exit::failure(format!("the replacement {id:x} has been removed")));
         };
+
         // The leader would also promote a learner that caught up and then stopped.
         if !new.name.is_empty()
             && let Ok(Survey { observed, links }) = survey_listed(globals).await
@@ -276,6 +307,7 @@ async fn finish(globals: &Globals, client: &Client, id: u64, role: FinalRole) ->
                 let leader = observed.leader().and_then(|leader| links.get(&leader));
                 obstacle = promote(leader.map_or(client, |link| &link.client), id).await?;
             }
+
             let Some(error) = &obstacle else { return Ok(()) };
             if obstacle != reported {
                 report(&format!("Not promoted yet: {error}"));

@@ -62,18 +62,18 @@ impl KeySpool {
     }
 
     fn open(file: File, prefix: Bytes) -> Result<Self, Exit> {
-        let (file_bytes, header) = (file.metadata()?.len(), ResponseHeader::default());
-        let timeline = String::new();
+        let file_bytes = file.metadata()?.len();
         let mut spool = Self {
             file,
             file_bytes,
             prefix,
             start: 0,
-            timeline,
+            timeline: String::new(),
             history: HistoryId::UNKNOWN,
-            header,
+            header: ResponseHeader::default(),
             is_empty: true,
         };
+
         let head = spool.read(0, file_bytes.min(LINE_BYTES_MAX))?;
         let head = String::from_utf8_lossy(&head);
         let line = head.strip_prefix(MAGIC).and_then(|rest| rest.split_once('\n'));
@@ -82,8 +82,10 @@ impl KeySpool {
         let (timeline, history) = line.split_once(' ').unwrap_or((line, ""));
         spool.history = history.parse().unwrap_or_default();
         spool.timeline = timeline.to_owned();
+
         let (first, _) = spool.page(spool.start)?;
-        (spool.header, spool.is_empty) = (first.header.unwrap_or_default(), first.kvs.is_empty());
+        spool.header = first.header.unwrap_or_default();
+        spool.is_empty = first.kvs.is_empty();
         Ok(spool)
     }
 

@@ -56,7 +56,8 @@ impl EventReplay {
         client: &Client,
         mut visit: impl FnMut(EventType, KeyValue),
     ) -> Result<ReplayEnd, Error> {
-        let (start_revision, until) = (*self.revisions.start(), *self.revisions.end());
+        let start_revision = *self.revisions.start();
+        let until = *self.revisions.end();
         let is_filtered = self.deletions_only && !reports_progress_early(client).await;
         let request = WatchCreateRequest {
             key: self.key.clone(),
@@ -67,6 +68,7 @@ impl EventReplay {
         };
         let watcher = client.watcher();
         let mut watch = watcher.watch(request).await;
+
         let mut progress = 0;
         while progress < PROGRESS_COUNT {
             let Ok(update) = timeout(PROGRESS_PERIOD, watch.next()).await else {
@@ -83,9 +85,11 @@ impl EventReplay {
             if let Some(error) = error {
                 return Err(error);
             }
+
             let is_progress = response.events.is_empty() && !response.created;
             let is_current = response.header.is_some_and(|header| header.revision >= until);
             progress = if is_progress && is_current { progress + 1 } else { 0 };
+
             let mut last = 0;
             for event in response.events {
                 let (kind, pair) = (event.r#type(), event.kv.unwrap_or_default());

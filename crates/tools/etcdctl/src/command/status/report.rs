@@ -170,6 +170,7 @@ fn row(observed: &Observed, member: &ObservedMember, now_ms: u64) -> [String; 6]
         0 => "none yet".to_owned(),
         time => age(now_ms.saturating_sub(time) / 1000),
     });
+
     [
         Some(title(member)),
         Some(role(observed, member).to_owned()),
@@ -267,6 +268,7 @@ pub(super) fn json(diagnosis: &Diagnosis, now_ms: u64) -> String {
         QuorumState::Unconfirmed => ("unconfirmed", 0),
         QuorumState::Lost => ("lost", 0),
     };
+
     let members = observed.members.iter().map(|it| member_json(observed, it, now_ms));
     let alarms = observed.alarms.iter().map(|Alarm { member_id, name }| {
         JsonObjectBuilder::new()
@@ -283,6 +285,7 @@ pub(super) fn json(diagnosis: &Diagnosis, now_ms: u64) -> String {
             .texts("excluded", &excluded)
             .end()
     });
+
     let object = JsonObjectBuilder::new()
         .with("healthy", &diagnosis.is_cluster_healthy().to_string())
         .text("cluster_id", &format!("{:x}", observed.cluster_id))
@@ -313,6 +316,7 @@ fn member_json(observed: &Observed, member: &ObservedMember, now_ms: u64) -> Str
     let status: ObservedStatus = member.status.clone().unwrap_or_default();
     let backup_age_s =
         (status.backup_unix_ms > 0).then(|| now_ms.saturating_sub(status.backup_unix_ms) / 1000);
+
     JsonObjectBuilder::new()
         .text("id", &format!("{:x}", member.id))
         .with("name", &json_string(member.name.as_bytes()))

@@ -33,9 +33,11 @@ pub(super) async fn until_quit(work: impl Future<Output = Result<(), Exit>>) -> 
     let mut terminate = signal(SignalKind::terminate())?;
     let mut hangup = signal(SignalKind::hangup())?;
     let mut quit = signal(SignalKind::quit())?;
+
     let mut mode = SingleKeyMode::enter();
     let mut keys = read_keys()?;
     let mut work = std::pin::pin!(work);
+
     let kind = loop {
         tokio::select! {
             done = &mut work => return done,
@@ -56,6 +58,7 @@ pub(super) async fn until_quit(work: impl Future<Output = Result<(), Exit>>) -> 
             },
         }
     };
+
     let code = u8::try_from(SIGNALED + kind.as_raw_value()).unwrap_or(u8::MAX);
     Err(Exit::with_code(code, String::new()))
 }

@@ -19,8 +19,10 @@ use crate::printer::rows::{Rows, StreamedRow};
 pub(super) async fn run(globals: &Globals, prefix: Bytes, limit: usize) -> Result<(), Exit> {
     let mut rows = Rows::new("ranges", globals.printer)?;
     let client = globals.silent_client().await?;
+
     let mut counts: BTreeMap<(Bytes, Bytes), u64> = BTreeMap::new();
-    let (mut members, mut revision) = (BTreeSet::new(), 0);
+    let mut members = BTreeSet::new();
+    let mut revision = 0;
     for endpoint in &globals.endpoints {
         let response = client.watched(endpoint, prefix.clone()).await.map_err(|error| {
             if error.code() != Some(Code::Unimplemented) {
@@ -30,11 +32,13 @@ pub(super) async fn run(globals: &Globals, prefix: Bytes, limit: usize) -> Resul
                 "{endpoint} does not report watched ranges: use only quoin members in --endpoints"
             ))
         })?;
+
         let header = response.header.unwrap_or_default();
         // Two endpoints may refer to the same member; count it once.
         if !members.insert(header.member_id) {
             continue;
         }
+
         revision = header.revision.max(revision);
         if response.partial {
             output::eprint(&format!("{endpoint} has too many watchers to count all of them\n"));
@@ -44,10 +48,12 @@ pub(super) async fn run(globals: &Globals, prefix: Bytes, limit: usize) -> Resul
             *count = count.saturating_add(range.watchers);
         }
     }
+
     let range = |((key, range_end), watchers)| WatchedRange { key, range_end, watchers };
     let mut ranges: Vec<WatchedRange> = counts.into_iter().map(range).collect();
     ranges.sort_by_key(|range| Reverse(range.watchers));
     ranges.truncate(limit);
+
     output::with(|output| {
         rows.begin(output, revision)?;
         rows.write(output, &ranges)?;

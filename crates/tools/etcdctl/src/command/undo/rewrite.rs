@@ -72,10 +72,12 @@ impl NewerChanges {
         if since > seen {
             return Err(unusable(&format!("the cluster is only at revision {seen}")));
         }
+
         let mut newer = Self { since, ..Self::default() };
         let revisions = since + 1..=seen;
         let replay = EventReplay { key, range_end, revisions, deletions_only: true };
         let end = replay.run(client, |_, pair| newer.add_deletion(&pair.key)).await;
+
         match end.map_err(rpc_error)? {
             ReplayEnd::Compacted(_) => Err(unusable("the changes since then are compacted")),
             ReplayEnd::Complete if newer.deleted.len() == DELETIONS_MAX => {
@@ -177,12 +179,15 @@ impl<S: ClusterStore> Rewrite<'_, S> {
                 success: batch.iter().map(Step::request).collect(),
                 failure: reads.collect(),
             };
+
             let response = self.store.txn(txn).await.map_err(rpc_error)?;
             if response.succeeded {
                 counts.restored += count;
                 progress::advance(count);
                 break;
             }
+
+            // Drop the steps whose keys have changed since the preview.
             let mut reads = response.responses.into_iter();
             batch.retain(|step| match reads.next().and_then(|op| op.response) {
                 Some(Response::ResponseRange(now)) => {
@@ -194,6 +199,7 @@ impl<S: ClusterStore> Rewrite<'_, S> {
             if changed == 0 {
                 return Ok(false);
             }
+
             counts.newer += changed;
             progress::advance(changed);
         }

@@ -72,15 +72,18 @@ impl PreviewSummary {
         if total <= FULL_KEYS_MAX as u64 {
             return self.first.iter().flat_map(|it| it.line(hex)).collect();
         }
+
         let mut text: Vec<u8> =
             self.first[..SHOWN_KEYS].iter().flat_map(|it| it.line(hex)).collect();
         let more = counted(total - SHOWN_KEYS as u64, "key");
         text.extend(format!("... and {more} more; --dry-run lists all of them\n\n").bytes());
+
         text.extend(b"  RECREATE    REVERT    DELETE  DIRECTORY\n");
         let mut row = |counts: KindCounts, name: &[u8]| {
             text.extend(counts.iter().flat_map(|count| format!("{count:>10}").into_bytes()));
             text.extend([b"  ", name, b"\n"].concat());
         };
+
         self.keep_largest();
         let mut other: KindCounts =
             std::array::from_fn(|kind| self.total[kind] - self.direct[kind]);

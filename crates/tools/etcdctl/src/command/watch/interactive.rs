@@ -21,6 +21,7 @@ pub(super) async fn run(globals: &Globals, variables: &Variables) -> Result<(), 
     let watcher = globals.client().await?.watcher();
     let mut lines = lines();
     let mut watches: JoinSet<Result<(), Exit>> = JoinSet::new();
+
     loop {
         let line = tokio::select! {
             // As in etcdctl, EOF is an error even after a complete line.
@@ -34,6 +35,7 @@ pub(super) async fn run(globals: &Globals, variables: &Variables) -> Result<(), 
             Exit::invalid_input(format!("error reading watch request line: {error}"))
         })?;
         let words = txn::words(&line).ok_or_else(|| Exit::invalid_input("invalid syntax"))?;
+
         let report_invalid = |colon: &str, reason: &str| {
             let line = String::from_utf8_lossy(&line);
             output::eprint(&format!("Invalid command{colon} {line} ({reason})\n"));
@@ -49,7 +51,8 @@ pub(super) async fn run(globals: &Globals, variables: &Variables) -> Result<(), 
                 let (line, flags) = read(rest.to_vec(), variables)?;
                 match line::request(&line.keys, &flags) {
                     Ok(request) => {
-                        let (mut watch, printer) = (watcher.watch(request).await, globals.printer);
+                        let mut watch = watcher.watch(request).await;
+                        let printer = globals.printer;
                         watches
                             .spawn(async move { follow(&mut watch, printer, &line.program).await });
                     }

@@ -88,6 +88,7 @@ pub(super) fn request(keys: &[Argument], flags: &FlagValues) -> Result<WatchCrea
         // As in etcdctl, with more than two arguments only the first is used.
         _ => (key.clone().into(), Bytes::new()),
     };
+
     Ok(WatchCreateRequest {
         key,
         range_end,

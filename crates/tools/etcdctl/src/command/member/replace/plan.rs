@@ -101,7 +101,8 @@ fn step_for<'a>(
     request: &ReplaceRequest,
     roster: &Roster,
 ) -> Result<ReplaceStep<'a>, String> {
-    let (name, role) = (title(member), FinalRole::of(member));
+    let name = title(member);
+    let role = FinalRole::of(member);
     if member.name.is_empty()
         || roster.members.iter().filter(|it| it.name == member.name).count() > 1
     {
@@ -114,6 +115,7 @@ fn step_for<'a>(
             FinalRole::Replica => format!("{name} is a read replica; add --read-replica"),
         });
     }
+
     let is_up = roster.up.contains(&member.id);
     let force = format!("--force-id={:x}", member.id);
     if request.force_id != Some(member.id) {
@@ -133,8 +135,15 @@ fn step_for<'a>(
         }
         check_unforced(member, roster).map_err(|why| format!("{why}, or pass {force}"))?;
     }
+
     check_urls_are_free(request, roster, member.id)?;
     check_voters(roster, member)?;
+
+    let may_remove = match request.force_id {
+        Some(id) => id == member.id,
+        None => !is_up && role != FinalRole::Learner,
+    };
+    assert!(may_remove, "only --force-id with its ID removes a running member or a learner");
     Ok(ReplaceStep::Remove(member))
 }
 
