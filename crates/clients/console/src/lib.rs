@@ -70,10 +70,12 @@ where
         response.headers_mut().insert(LOCATION, HeaderValue::from_static("console/"));
         return response;
     };
+
     let result = |content_type, result: Result<Bytes, Status>| match result {
         Ok(text) => respond(content_type, text),
         Err(status) => error_response(&status),
     };
+
     match (name, head.method) {
         ("decode", Method::POST) => result(TEXT, decode::DECODER.run(body).await),
         ("diagnose", Method::POST) => result(JSON, diagnose::DIAGNOSER.run(body).await),

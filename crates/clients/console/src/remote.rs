@@ -81,12 +81,14 @@ impl RemoteConsole {
     pub async fn serve(self, listener: TcpListener) -> Infallible {
         let remote = Arc::new(self);
         let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+
         loop {
             let permit = Arc::clone(&connections).acquire_owned().await;
             let Ok((stream, _)) = listener.accept().await else {
                 tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             };
+
             let remote = Arc::clone(&remote);
             tokio::spawn(async move {
                 let _permit = permit;
@@ -94,6 +96,7 @@ impl RemoteConsole {
                     let response = remote.handle(request).await;
                     Ok::<_, Infallible>(response.unwrap_or_else(|status| error_response(&status)))
                 });
+
                 let mut server = http1::Builder::new();
                 server.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT);
                 // Ignore errors: browsers drop connections routinely, and the page reports failed
@@ -104,20 +107,25 @@ impl RemoteConsole {
     }
 
     async fn handle(&self, request: Request<Incoming>) -> Result<Response<Body>, Status> {
-        let (path, headers) = (request.uri().path(), request.headers());
+        let path = request.uri().path();
+        let headers = request.headers();
+
         guard::check_site(headers)?;
         // Static files need no secret: the browser loads them before the page can read it from the
         // URL.
         if path.strip_prefix("/console/").and_then(files::find).is_none() {
             self.secret.check(headers)?;
         }
+
         if crate::owns(path.as_bytes()) {
             return Ok(crate::handle(&self.settings, request).await);
         }
+
         let position: Option<usize> =
             headers.get(ENDPOINT).map_or(Some(0), |value| value.to_str().ok()?.parse().ok());
         let upstream = position.and_then(|position| self.upstreams.get(position));
         let upstream = upstream.ok_or_else(|| Status::not_found("there is no such endpoint"))?;
+
         match (request.method(), path) {
             (&Method::GET, "/metrics") => upstream.metrics().await,
             (&Method::GET, "/metrics/recent") => upstream.json_page(path, None).await,

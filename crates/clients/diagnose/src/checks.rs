@@ -65,12 +65,14 @@ pub(crate) fn all(observed: &Observed) -> Vec<Finding> {
         autopilot::waiting,
         autopilot::decisions,
     ];
+
     let mut findings: Vec<Finding> = CHECKS.iter().flat_map(|check| check(observed)).collect();
     if findings.iter().any(|finding| finding.kind == FindingKind::QuorumLost) {
         for finding in &mut findings {
             finding.fix.retain(|step| !step.needs_quorum());
         }
     }
+
     for step in findings.iter_mut().flat_map(|finding| &mut finding.fix) {
         step.aim(&observed.target);
     }

@@ -33,24 +33,8 @@ impl WriteStats {
     /// Finds the hot prefix, given the number of writes to each key.
     pub fn new(keys: &BTreeMap<Vec<u8>, u64>, seconds: f64) -> Self {
         let count = keys.values().sum();
-        let (mut prefix, mut inside) = (Vec::new(), count);
-        // Extend the prefix one byte at a time while it still covers at least half of all writes.
-        loop {
-            let mut next: BTreeMap<u8, u64> = BTreeMap::new();
-            for (key, writes) in keys.range(prefix.clone()..) {
-                let Some(rest) = key.strip_prefix(prefix.as_slice()) else { break };
-                if let Some(byte) = rest.first() {
-                    *next.entry(*byte).or_default() += writes;
-                }
-            }
-            match next.into_iter().max_by_key(|(_, writes)| *writes) {
-                Some((byte, writes)) if writes * 2 >= count && writes > 0 => {
-                    prefix.push(byte);
-                    inside = writes;
-                }
-                Some(_) | None => break,
-            }
-        }
+        let (mut prefix, mut inside) = majority_prefix(keys, count);
+
         // Cut the prefix back to a separator. Keys in a directory may share leading letters by
         // chance, and the directory is more informative.
         let is_key = keys.get(&prefix).is_some_and(|writes| writes * 2 >= count);
@@ -61,6 +45,7 @@ impl WriteStats {
             let below = below.take_while(|(key, _)| key.starts_with(&prefix));
             inside = below.map(|(_, writes)| writes).sum();
         }
+
         // A prefix made only of separators, such as `/`, identifies nothing.
         let is_meaningful = prefix.iter().any(u8::is_ascii_alphanumeric);
         let hot = HotPrefix { prefix, count: inside, writer: String::new() };
@@ -70,6 +55,31 @@ impl WriteStats {
 
 fn shown<S: Serializer>(key: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_str(&shell_quote(key))
+}
+
+/// Returns the longest prefix that covers at least half of all `count` writes, and its writes.
+fn majority_prefix(keys: &BTreeMap<Vec<u8>, u64>, count: u64) -> (Vec<u8>, u64) {
+    let mut prefix = Vec::new();
+    let mut inside = count;
+
+    // Extend the prefix one byte at a time.
+    loop {
+        let mut next: BTreeMap<u8, u64> = BTreeMap::new();
+        for (key, writes) in keys.range(prefix.clone()..) {
+            let Some(rest) = key.strip_prefix(prefix.as_slice()) else { break };
+            if let Some(byte) = rest.first() {
+                *next.entry(*byte).or_default() += writes;
+            }
+        }
+
+        match next.into_iter().max_by_key(|(_, writes)| *writes) {
+            Some((byte, writes)) if writes * 2 >= count && writes > 0 => {
+                prefix.push(byte);
+                inside = writes;
+            }
+            Some(_) | None => return (prefix, inside),
+        }
+    }
 }
 
 #[cfg(test)]

@@ -122,15 +122,18 @@ impl fmt::Display for Diagnosis {
         if self.findings.is_empty() {
             writeln!(f, "no problems found")?;
         }
+
         for (index, finding) in self.findings.iter().enumerate() {
             let severity = match finding.severity {
                 Severity::Critical => "critical",
                 Severity::Warning => "warning",
                 Severity::Advice => "advice",
             };
-            let (number, what, follows) =
-                (index + 1, escape_control(&finding.what), self.causes(finding));
+            let number = index + 1;
+            let what = escape_control(&finding.what);
+            let follows = self.causes(finding);
             writeln!(f, "\n{number}. {what} ({severity}{follows})")?;
+
             let heads = |first| std::iter::once(first).chain(std::iter::repeat("    "));
             for (why, head) in finding.why.iter().zip(heads("why ")) {
                 writeln!(f, "   {head}  {}", escape_control(why))?;
@@ -139,6 +142,7 @@ impl fmt::Display for Diagnosis {
                 writeln!(f, "   {head}  {}", escape_control(&line(step)))?;
             }
         }
+
         if !self.findings.is_empty() && self.observed.gaps.len() + self.notes.len() > 0 {
             writeln!(f)?;
         }

@@ -31,9 +31,11 @@ fn main() -> ExitCode {
     if let Some(main) = Path::new(&called).file_name().and_then(program) {
         return main();
     }
+
     let arguments: Vec<OsString> = arguments.collect();
     // Without /proc, fall back to `argv[0]`.
     let executable = std::env::current_exe().unwrap_or_else(|_| called.into());
+
     let done = match arguments.as_slice() {
         // Re-execute with a new `argv[0]` instead of calling `main`: the programs read their
         // arguments in several places, and a corrupt member re-executes itself with them.
@@ -48,6 +50,7 @@ fn main() -> ExitCode {
         [word] if word == "--help" || word == "-h" => write!(io::stdout(), "{USAGE}"),
         _ => Err(io::Error::other(format!("specify a program\n{}", USAGE.trim_end()))),
     };
+
     let Err(error) = done else { return ExitCode::SUCCESS };
     writeln!(io::stderr(), "Error: {error}").ok();
     ExitCode::FAILURE

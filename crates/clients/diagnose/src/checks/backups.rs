@@ -23,6 +23,7 @@ pub(super) fn stale(observed: &Observed) -> Vec<Finding> {
         let values = observed.responding().filter_map(|(member, _)| member.metrics.value(name));
         values.reduce(f64::max)
     };
+
     // A member whose metrics are unknown may be the one that ships the backup. Only its status
     // shows how recent that is.
     let unscraped = observed.responding().filter(|(it, _)| it.metrics.is_empty());
@@ -32,11 +33,13 @@ pub(super) fn stale(observed: &Observed) -> Vec<Finding> {
     let Some(failures) = is_partial.then_some(0.0).or_else(|| highest(FAILURES)) else {
         return Vec::new();
     };
+
     let newest = |name| {
         let time = if name == SHIPPED { shipped } else { highest(name).filter(|_| !is_partial) };
         // A timestamp of zero means "never".
         time.filter(|time| *time > 0.0)
     };
+
     let too_old = AGES_MAX.into_iter().filter_map(|(name, minutes_max, what)| {
         let minutes = (observed.time - newest(name)?) as u64 / 60;
         (minutes >= minutes_max)
@@ -48,9 +51,11 @@ pub(super) fn stale(observed: &Observed) -> Vec<Finding> {
     } else if failures > 0.0 && highest(VERIFIED).is_some() && newest(VERIFIED).is_none() {
         why.push("no test restore has succeeded".to_owned());
     }
+
     if why.is_empty() {
         return Vec::new();
     }
+
     why.extend((failures > 0.0).then(|| format!("failed attempts: {failures}")));
     vec![
         Finding::new(FindingKind::BackupStale, "the backup is stale or missing", why)

@@ -106,6 +106,7 @@ fn slow_disk(member: &ObservedMember) -> Option<String> {
 pub(super) fn networks(observed: &Observed) -> Vec<Finding> {
     let mut why = Vec::new();
     let members: Vec<&ObservedMember> = observed.responding().map(|(member, _)| member).collect();
+
     for member in &members {
         for peer in &members {
             let wanted = format!("To=\"{:x}\"", peer.id);
@@ -115,19 +116,23 @@ pub(super) fn networks(observed: &Observed) -> Vec<Finding> {
                 why.push(format!("{from} to {to}: {long} of {all} round trips took over 100 ms"));
             }
         }
+
         // Compare members with each other: latency common to all of them comes from this client's
         // own network.
         let others = members.iter().filter(|other| other.id != member.id);
         if let Some(seen) = others.filter_map(|other| slower_than(member, other)).next() {
             why.push(seen);
         }
+
         if !has_conflict(observed) {
             why.extend(partitioned(member, &members).or_else(|| stalled_reads(member, &members)));
         }
     }
+
     if why.is_empty() {
         return Vec::new();
     }
+
     vec![
         Finding::new(
             FindingKind::SlowNetwork,
@@ -150,6 +155,7 @@ fn stalled_reads(member: &ObservedMember, members: &[&ObservedMember]) -> Option
         times.iter().map(|time| time - fastest).filter(|extra| *extra >= RETRANSMIT_MS).sum()
     };
     let reads_ms = stalled_ms(&member.reads_ms);
+
     // A paused process or a slow sync on any member also delays reads.
     let was_held_up = |member: &&ObservedMember| {
         let long_syncs = |metrics: &ScrapedMetrics| metrics.slow(SYNCS, "", SYNC_S).long;
@@ -158,12 +164,14 @@ fn stalled_reads(member: &ObservedMember, members: &[&ObservedMember]) -> Option
         let held_ms = stalled_ms(&member.round_trips_ms) + sync_s.unwrap_or(0.0) * 1000.0;
         held_ms >= reads_ms / 2.0 || slow_disk(member).is_some()
     };
+
     // An election or an expensive entry also delays reads, and affects all members.
     let was_busy = |member: &&ObservedMember| {
         let own = member.reads_ms.iter().filter(|time| **time >= SLOW_APPLY_MS).count() as f64;
         let slow_applies = member.growth("etcd_server_slow_apply_total").unwrap_or(0.0);
         slow_applies > own || has_lost_leader(member)
     };
+
     let is_explained = members.iter().any(was_held_up) || members.iter().all(was_busy);
     (members.len() > 1 && reads_ms > STALLED_MS_MAX && !is_explained).then(|| {
         let title = member.title();
@@ -198,6 +206,7 @@ fn slower_than(member: &ObservedMember, other: &ObservedMember) -> Option<String
         let long = member.round_trips_ms.iter().filter(|time| **time >= RETRANSMIT_MS).count();
         LatencyCounts { long: long as f64, all: member.round_trips_ms.len() as f64 }
     };
+
     let (own, others) = (fastest(member)?, fastest(other)?);
     let title = member.title();
     if own >= HIGH_LATENCY_MS && own >= others * HIGH_LATENCY_FACTOR {
@@ -207,6 +216,7 @@ fn slower_than(member: &ObservedMember, other: &ObservedMember) -> Option<String
              {others:.1} ms to {other}"
         ));
     }
+
     let LatencyCounts { long, all } = retransmits(member);
     let is_lossy = own < RETRANSMIT_MS / 2.0 && long >= RETRANSMITS_MIN;
     (is_lossy && retransmits(other).long == 0.0).then(|| {
@@ -296,6 +306,7 @@ pub(super) fn hot_prefix(observed: &Observed) -> Vec<Finding> {
 pub(super) fn watchers(observed: &Observed) -> Vec<Finding> {
     const SLOW: &str = "etcd_debugging_mvcc_slow_watcher_total";
     const WAITING: &str = "etcd_debugging_mvcc_pending_events_total";
+
     let behind = observed.responding().filter_map(|(member, _)| {
         // Use the lower of both samples, because every new watcher lags briefly.
         let slow = member.metrics.value(SLOW)?.min(member.before.value(SLOW)?);
@@ -307,6 +318,7 @@ pub(super) fn watchers(observed: &Observed) -> Vec<Finding> {
     if why.is_empty() {
         return Vec::new();
     }
+
     vec![
         Finding::new(FindingKind::WatchersBehind, "watchers are not keeping up with writes", why)
             .fix(
@@ -319,29 +331,16 @@ pub(super) fn watchers(observed: &Observed) -> Vec<Finding> {
 
 /// Reports slow and failing requests.
 pub(super) fn requests(observed: &Observed) -> Vec<Finding> {
-    let (mut slow, mut failing) = (Vec::new(), Vec::new());
+    let mut slow = Vec::new();
+    let mut failing = Vec::new();
     for (member, _) in observed.responding() {
-        let title = member.title();
-        let fastest = member.reads_ms.iter().copied().reduce(f64::min);
-        if let Some(fastest) = fastest.filter(|fastest| *fastest >= READ_MS) {
-            slow.push(format!("{title}: every read took at least {fastest:.0} ms"));
-        }
-        for (counter, what) in [
-            ("etcd_server_slow_apply_total", "requests took over 100 ms to apply"),
-            (
-                "etcd_server_slow_read_indexes_total",
-                "reads were slow to get a read index from the leader",
-            ),
-        ] {
-            if let Some(more) = member.growth(counter).filter(|more| *more >= SLOW_REQUESTS) {
-                slow.push(format!("{title}: {more} {what} during the check"));
-            }
-        }
+        slow.extend(slow_requests(member));
         if !member.read_failure.is_empty() {
-            failing.push(format!("{title}: a read failed: {}", member.read_failure));
+            failing.push(format!("{}: a read failed: {}", member.title(), member.read_failure));
         }
         failing.extend(failed_calls(member));
     }
+
     let mut findings = Vec::new();
     if !slow.is_empty() {
         let finding = Finding::new(FindingKind::SlowRequests, "requests are slow", slow);
@@ -356,11 +355,36 @@ pub(super) fn requests(observed: &Observed) -> Vec<Finding> {
     findings
 }
 
+/// Describes each sign that `member` serves requests slowly.
+fn slow_requests(member: &ObservedMember) -> Vec<String> {
+    let title = member.title();
+    let mut slow = Vec::new();
+
+    let fastest = member.reads_ms.iter().copied().reduce(f64::min);
+    if let Some(fastest) = fastest.filter(|fastest| *fastest >= READ_MS) {
+        slow.push(format!("{title}: every read took at least {fastest:.0} ms"));
+    }
+
+    for (counter, what) in [
+        ("etcd_server_slow_apply_total", "requests took over 100 ms to apply"),
+        (
+            "etcd_server_slow_read_indexes_total",
+            "reads were slow to get a read index from the leader",
+        ),
+    ] {
+        if let Some(more) = member.growth(counter).filter(|more| *more >= SLOW_REQUESTS) {
+            slow.push(format!("{title}: {more} {what} during the check"));
+        }
+    }
+    slow
+}
+
 /// Returns evidence if a significant share of a member's unary RPCs failed during the observation.
 fn failed_calls(member: &ObservedMember) -> Option<String> {
     const CALLS: &str = "grpc_server_handled_total";
     const FAULTS: [&str; 5] =
         ["Unavailable", "ResourceExhausted", "DeadlineExceeded", "Internal", "DataLoss"];
+
     let count = |is_meant: &dyn Fn(&str) -> bool| {
         let sum = |metrics: &ScrapedMetrics| -> f64 {
             let calls = metrics.labeled(CALLS).filter(|(labels, _)| is_meant(labels));
@@ -368,17 +392,21 @@ fn failed_calls(member: &ObservedMember) -> Option<String> {
         };
         sum(&member.metrics) - sum(&member.before)
     };
+
     // Without the first sample, the failures cannot be attributed to the observation period.
     if member.before.is_empty() {
         return None;
     }
+
     let is_unary = |labels: &str| label(labels, "grpc_type") == Some("unary");
     let is_fault =
         |labels: &str| label(labels, "grpc_code").is_some_and(|code| FAULTS.contains(&code));
     let failed = count(&|labels| is_unary(labels) && is_fault(labels));
+
     // Exclude the diagnosis's own requests, which would lower the failure rate.
     let own = member.round_trips_ms.len() + member.reads_ms.len();
     let all = (count(&is_unary) - own as f64).max(failed);
+
     let is_much = failed >= FAILED_REQUESTS && failed >= all * FAILED_SHARE;
     is_much
         .then(|| format!("{}: {failed} of {all} requests failed during the check", member.title()))

@@ -124,12 +124,14 @@ pub(super) fn leader(observed: &Observed) -> Vec<Finding> {
 /// Reports frequent leader changes.
 pub(super) fn leader_changes(observed: &Observed) -> Vec<Finding> {
     const CHANGES: &str = "etcd_server_leader_changes_seen_total";
+
     let mut why = Vec::new();
     for (member, _) in observed.responding() {
         if let Some(changes) = member.growth(CHANGES).filter(|changes| *changes > 0.0) {
             why.push(format!("{} saw {changes} leader changes during the check", member.title()));
             continue;
         }
+
         let started = member.metrics.value("process_start_time_seconds");
         let (Some(changes), Some(started)) = (member.metrics.value(CHANGES), started) else {
             continue;
@@ -140,9 +142,11 @@ pub(super) fn leader_changes(observed: &Observed) -> Vec<Finding> {
             why.push(format!("{} saw {changes} leader changes in {hours:.1} h", member.title()));
         }
     }
+
     if why.is_empty() {
         return Vec::new();
     }
+
     let note = "for distant members, raise --heartbeat-interval and --election-timeout";
     vec![
         Finding::new(FindingKind::LeaderChanges, "the leader changes frequently", why)

@@ -24,31 +24,34 @@ const LEASES_MIN: u64 = 1_000;
 /// Reports active CORRUPT alarms.
 pub(super) fn corrupt(observed: &Observed) -> Vec<Finding> {
     let raised = observed.alarms.iter().filter(|alarm| alarm.name == "CORRUPT");
-    let raised = raised.map(|alarm| {
-        let id = alarm.member_id;
-        let member = observed.members.iter().find(|member| member.id == id);
-        let title = match member {
-            Some(member) => member.title(),
-            None if id == Alarm::WHOLE_CLUSTER => "the whole cluster".to_owned(),
-            None => format!("member {id:x}"),
-        };
-        let why = vec![format!("{title} has an active CORRUPT alarm")];
-        let finding = Finding::new(FindingKind::Corrupt, "the members' data is inconsistent", why);
-        // Only a member that knows its history is rebuilt.
-        if observed.history.is_some() && member.is_some_and(ObservedMember::is_quoin) {
-            return finding
-                .fix("", "wait a few minutes: the member is rebuilt from its peers automatically")
-                .fix("journalctl -u etcd -n 50", "on its host, if the alarm persists: shows why");
-        }
-        let mut finding = finding.ctl("endpoint hashkv --cluster", "shows which member differs");
-        let note = "replace the member that differs";
-        finding = match member {
-            Some(member) => finding.ctl(replace_command(observed, member), note),
-            None => finding.fix("", note),
-        };
-        finding.ctl("alarm disarm", "once all members have the same data")
-    });
-    raised.collect()
+    raised.map(|alarm| corrupt_member(observed, alarm.member_id)).collect()
+}
+
+/// Returns the finding for a `CORRUPT` alarm on the member `id`.
+fn corrupt_member(observed: &Observed, id: u64) -> Finding {
+    let member = observed.members.iter().find(|member| member.id == id);
+    let title = match member {
+        Some(member) => member.title(),
+        None if id == Alarm::WHOLE_CLUSTER => "the whole cluster".to_owned(),
+        None => format!("member {id:x}"),
+    };
+    let why = vec![format!("{title} has an active CORRUPT alarm")];
+    let finding = Finding::new(FindingKind::Corrupt, "the members' data is inconsistent", why);
+
+    // Only a member that knows its history is rebuilt.
+    if observed.history.is_some() && member.is_some_and(ObservedMember::is_quoin) {
+        return finding
+            .fix("", "wait a few minutes: the member is rebuilt from its peers automatically")
+            .fix("journalctl -u etcd -n 50", "on its host, if the alarm persists: shows why");
+    }
+
+    let mut finding = finding.ctl("endpoint hashkv --cluster", "shows which member differs");
+    let note = "replace the member that differs";
+    finding = match member {
+        Some(member) => finding.ctl(replace_command(observed, member), note),
+        None => finding.fix("", note),
+    };
+    finding.ctl("alarm disarm", "once all members have the same data")
 }
 
 /// Reports NOSPACE alarms by their cause, and a database that is close to its quota.

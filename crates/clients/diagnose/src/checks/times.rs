@@ -21,6 +21,7 @@ pub(super) fn clocks(observed: &Observed) -> Vec<Finding> {
     if clocks.len() == 1 {
         clocks.push(("this host".to_owned(), ClockOffset { low_s: 0.0, high_s: 0.0 }));
     }
+
     let last = clocks.iter().max_by(|a, b| a.1.low_s.total_cmp(&b.1.low_s));
     let first = clocks.iter().min_by(|a, b| a.1.high_s.total_cmp(&b.1.high_s));
     let (Some((ahead, last)), Some((behind, first))) = (last, first) else { return Vec::new() };
@@ -28,6 +29,7 @@ pub(super) fn clocks(observed: &Observed) -> Vec<Finding> {
     if difference < CLOCK_DIFFERENCE_S {
         return Vec::new();
     }
+
     let why = vec![format!("the clock of {ahead} is at least {difference:.0} s ahead of {behind}")];
     vec![
         Finding::new(FindingKind::ClockSkew, "the hosts' clocks are not synchronized", why)
