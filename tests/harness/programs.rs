@@ -44,7 +44,8 @@ pub fn reference_etcdutl() -> PathBuf {
     upstream("QUOIN_REFERENCE_ETCDUTL", "etcdutl")
 }
 
-/// Returns the path of upstream `etcd`, by default the version pinned in `tests/programs/etcd-3.7/go.mod`.
+/// Returns the path of upstream `etcd`, by default the version pinned in
+/// `tests/programs/etcd-3.7/go.mod`.
 pub fn reference_etcd() -> PathBuf {
     upstream("QUOIN_REFERENCE_ETCD", "etcd")
 }

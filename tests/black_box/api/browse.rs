@@ -8,7 +8,7 @@ use quoin_tests::cluster::Cluster;
 use quoin_tests::ctl::{COMMAND_TIMEOUT, Etcdctl};
 use quoin_tests::load::runtime;
 use quoin_tests::programs::{subject_etcd, subject_etcdctl};
-use quoin_tests::rpc;
+use quoin_tests::{rpc, wait};
 use tonic::transport::Channel;
 
 fn inspect(cluster: &Cluster) -> InspectClient<Channel> {
@@ -91,12 +91,10 @@ fn times_of_revisions_survive_a_restart() {
     let after_ms = now_ms();
 
     let file = cluster.members[0].data_dir.join("member/store/times");
-    let has_saved = || {
-        std::thread::sleep(Duration::from_millis(50));
+    wait::until("the time of revision 3 is saved", || {
         let bytes = std::fs::read(&file).unwrap_or_default();
         bytes.chunks(28).any(|record| record.starts_with(&3_u64.to_le_bytes()))
-    };
-    assert!((0..600).any(|_| has_saved()));
+    });
     cluster.kill(0);
     cluster.start_all().expect("the member restarts");
     let found = at(&cluster, between_ms);

@@ -21,7 +21,8 @@ use quoin_tests::wait;
 use serde_json::{Value, json};
 
 const NODES: usize = 3;
-/// The version in `tests/programs/kubernetes/packages.txt`. Without it, kubeadm looks up the latest release.
+/// The version in `tests/programs/kubernetes/packages.txt`. Without it, kubeadm looks up the latest
+/// release.
 const VERSION: &str = "v1.34.3";
 /// The image that `docs/guides/kubeadm.md` configures. kubeadm appends `/etcd` to the repository.
 const IMAGE_REPOSITORY: &str = "registry.example.com/quoin";
@@ -38,7 +39,8 @@ const SHARED_FILES: [&str; 8] = [
     "sa.pub",
 ];
 
-/// The directories of the programs pinned in `tests/programs/kubernetes` and `tests/programs/kubeadm`.
+/// The directories of the programs pinned in `tests/programs/kubernetes` and
+/// `tests/programs/kubeadm`.
 struct Programs {
     kubernetes: PathBuf,
     kubeadm: PathBuf,

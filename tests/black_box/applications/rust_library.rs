@@ -270,7 +270,12 @@ async fn watches_and_locks_continue_when_members_are_killed() -> Result<(), Erro
             // Without a quorum, the last member loses its leader and rejects new streams.
             let other = (leader + 1) % 3;
             cluster.kill(other);
-            sleep(Duration::from_millis(2500)).await;
+            let last = cluster.members[(leader + 2) % 3].client_url.clone();
+            wait::until_ok_async("the last member has no leader", async || {
+                let status = client.status(&last).await.map_err(|error| error.to_string())?;
+                if status.leader == 0 { Ok(()) } else { Err(format!("{:x} leads", status.leader)) }
+            })
+            .await;
             cluster.spawn(leader);
             cluster.spawn(other);
         }

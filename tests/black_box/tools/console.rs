@@ -1,7 +1,7 @@
 //! Tests the web console in headless Chromium, served both by a member and by `etcdctl console`.
 //!
-//! The browser flows are the scripts in `tests/scenarios/console`. `QUOIN_SCREENSHOTS=DIR` keeps their
-//! screenshots.
+//! The browser flows are the scripts in `tests/scenarios/console`. `QUOIN_SCREENSHOTS=DIR` keeps
+//! their screenshots.
 
 use std::ffi::OsString;
 use std::io::{BufRead as _, BufReader};

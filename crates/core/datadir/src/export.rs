@@ -9,7 +9,8 @@
 //!
 //! The export applies all committed entries itself, because etcd accepts some requests that quoin
 //! has rejected. One such entry would shift all later revisions, and undo the acknowledged writes
-//! that compare them. If an entry crashes quoin, the export can leave it and the later ones to etcd.
+//! that compare them. If an entry crashes quoin, the export can leave it and the later ones to
+//! etcd.
 //!
 //! Invariants:
 //! - The member keeps its vote and every entry that it acknowledged, including entries not known to

@@ -1,4 +1,5 @@
-//! Starts the applications of a group, and collects their tallies from `tests/clients/go/rehearsal`.
+//! Starts the applications of a group, and collects their tallies from
+//! `tests/clients/go/rehearsal`.
 
 use std::collections::BTreeMap;
 use std::net::TcpStream;

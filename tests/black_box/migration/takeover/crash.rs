@@ -1,7 +1,8 @@
 //! Tests the way back to etcd after a crash of all members, as `docs/guides/moving.md` has it.
 //!
 //! The planted bug is real: quoin cannot decode a transaction that is nested more deeply than etcd
-//! allows by default. No member accepts such a request, so the test writes the entry into their logs.
+//! allows by default. No member accepts such a request, so the test writes the entry into their
+//! logs.
 
 use std::path::Path;
 use std::sync::Arc;

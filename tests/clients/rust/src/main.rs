@@ -1,8 +1,8 @@
 //! Exercises the `etcd-client` crate over TLS: first without authentication, because the crate
 //! sends no token with lease requests, and then with it.
 //!
-//! `tests/black_box/applications/clients.rs` passes the arguments. Every operation is asserted, and the last
-//! output line confirms that all of them ran.
+//! `tests/black_box/applications/clients.rs` passes the arguments. Every operation is asserted, and
+//! the last output line confirms that all of them ran.
 
 use std::time::Duration;
 

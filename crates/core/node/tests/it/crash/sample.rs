@@ -1,5 +1,5 @@
-//! Writes a small data directory with every kind of store file, for `tests/data/compat`. A server would
-//! need 64 MB for a value file and 65,536 records for a key file.
+//! Writes a small data directory with every kind of store file, for `tests/data/compat`. A server
+//! would need 64 MB for a value file and 65,536 records for a key file.
 //!
 //! `SAMPLE_DIR=<path>` keeps the directory.
 
