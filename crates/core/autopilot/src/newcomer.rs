@@ -117,17 +117,21 @@ impl Newcomer {
     fn join(&mut self, related: &[&Report]) -> NewcomerStep {
         let states = related.iter().filter_map(|report| report.member());
         let mut own_seats = states.clone().filter_map(|state| state.seat(self.profile.id));
+
         // A started member has had a log, so this disk is an old copy of the one that joined.
         if own_seats.any(|it| it.is_started) || states.clone().any(|it| it.is_caller_removed) {
             return NewcomerStep::RenewId;
         }
+
         if let Some(state) = states.clone().find(|state| state.seat(self.profile.id).is_some()) {
             return NewcomerStep::Join { cluster: state.cluster, planned: self.planned.clone() };
         }
+
         let leaders =
             related.iter().filter_map(|it| Some((it.leader()?.cluster, &it.profile.name)));
         let leaders: BTreeSet<(u64, &String)> = leaders.collect();
-        NewcomerStep::Wait(match leaders.into_iter().collect::<Vec<_>>()[..] {
+
+        let reason = match leaders.into_iter().collect::<Vec<_>>()[..] {
             [] => {
                 let blank = related.iter().filter(|report| report.member().is_none());
                 let blank = blank.map(|report| &report.profile).chain([&self.profile]);
@@ -141,7 +145,8 @@ impl Newcomer {
                 "{first} and {second} lead separate clusters with the same \
                  --initial-cluster-token; stop the members of the obsolete one"
             ),
-        })
+        };
+        NewcomerStep::Wait(reason)
     }
 
     /// Returns the other nodes by ID if all of them could found a cluster with this one, or else
@@ -149,9 +154,11 @@ impl Newcomer {
     fn nodes<'a>(&self, probes: &'a [Probe]) -> Result<BTreeMap<u64, &'a Report>, String> {
         const RESTORE: &str = "if no member is left, recover one from member/*.kept-N if that \
                                exists, or restore a backup with etcdutl";
+
         if !self.may_found {
             return Err(format!("no member of the existing cluster responds; {RESTORE}"));
         }
+
         let mut nodes = BTreeMap::new();
         for Probe { url, result } in probes {
             let report =
@@ -161,6 +168,7 @@ impl Newcomer {
             if *id == self.profile.id {
                 continue;
             }
+
             if *token != self.profile.token || *size != self.profile.size {
                 return Err(format!("{name} has another --initial-cluster-token or size"));
             }
@@ -171,8 +179,10 @@ impl Newcomer {
             if !is_reached || peer_urls.iter().any(|url| self.profile.peer_urls.contains(url)) {
                 return Err(format!("{name} has not responded at {}", peer_urls.join(",")));
             }
+
             nodes.insert(*id, report);
         }
+
         // Include the nodes that were heard of during this round.
         let is_probed = |url: &String| probes.iter().any(|probe| probe.url == *url);
         match self.probes().1.into_iter().find(|url| !is_probed(url)) {
@@ -189,20 +199,20 @@ impl Newcomer {
     ) -> NewcomerStep {
         let profiles = nodes.values().map(|report| &report.profile).chain([&self.profile]);
         let mut founders: Vec<&Profile> = profiles.clone().filter(|it| !it.is_replica).collect();
-        let (count, size) = (founders.len(), self.profile.size);
+        let count = founders.len();
+        let size = self.profile.size;
         if count < size {
             return NewcomerStep::Wait(format!("found {count} of {size} nodes for a new cluster"));
         }
+
         let names: BTreeSet<&String> = profiles.clone().map(|profile| &profile.name).collect();
         if names.len() <= nodes.len() {
             return NewcomerStep::Wait("two nodes have the same --name".to_owned());
         }
+
         self.plan = profiles.cloned().collect();
         self.plan.sort_unstable_by_key(|profile| profile.id);
-        let agrees = |report: &&Report| match &report.state {
-            NodeState::Blank { plan, .. } => *plan == self.plan,
-            _ => false,
-        };
+
         founders.sort_by_key(|profile| (name_order(&profile.name), profile.id));
         founders.truncate(size);
         let seat = |profile: &Profile| Seat {
@@ -213,6 +223,11 @@ impl Newcomer {
             is_started: false,
         };
         self.planned = founders.into_iter().map(seat).collect();
+
+        let agrees = |report: &&Report| match &report.state {
+            NodeState::Blank { plan, .. } => *plan == self.plan,
+            _ => false,
+        };
         let is_founder = self.planned.iter().any(|seat| seat.id == self.profile.id);
         if !is_founder || !has_waited || self.plan != published || !nodes.values().all(agrees) {
             return NewcomerStep::Wait("the nodes are agreeing on a new cluster".to_owned());

@@ -97,12 +97,14 @@ impl Pilot {
         let own = &self.profile;
         let is_leader = state.leader == own.id;
         let others = state.seats.iter().filter(|seat| seat.id != own.id);
+
         // A replica that a follower feeds would not notice that its leader has dropped it.
         let is_settled = state.leader != 0
             && now_ms.saturating_sub(self.probed_ms) < self.settings.stable_ms()
             && state.seat(own.id).is_some_and(|seat| seat.peer_urls == own.peer_urls)
             && others.clone().all(|seat| connected.contains(&seat.id));
         let searches = own.size > 0 && (is_leader || !is_settled);
+
         let is_recent = |at_ms| now_ms.saturating_sub(at_ms) < self.settings.memory_ms();
         let probes_all = searches || (is_leader && self.outranked_ms.is_some_and(is_recent));
         let seats = others.filter(|it| probes_all || (own.priority > 0 && it.id == state.leader));
@@ -113,6 +115,7 @@ impl Pilot {
             let moved = state.seat(own.id).filter(|seat| seat.peer_urls != own.peer_urls);
             urls.extend(moved.iter().flat_map(|it| [&it.peer_urls[..], &own.peer_urls].concat()));
         }
+
         let members = state.seats.iter().map(|seat| seat.id).collect();
         (Hello { profile: own.clone(), cluster: Some(state.cluster), members }, urls)
     }
@@ -128,6 +131,7 @@ impl Pilot {
         let cluster = |report: &Report| report.member().map(|it| it.cluster);
         let related = reports(probes).filter(|it| self.is_related(&it.profile, cluster(it), state));
         let mut related: Vec<&Report> = related.collect();
+
         let mut step = PilotStep::default();
         if self.profile.size > 0 {
             self.contacts.update(related.iter().copied(), &self.settings, now_ms);
@@ -136,16 +140,19 @@ impl Pilot {
             step.is_removed = self.is_removed(state, &related, now_ms);
             step.routes = routes(state, probes);
         }
+
         if state.leader == self.profile.id {
             self.lead(state, connected, probes, now_ms, &mut step);
         } else if self.profile.size > 0 && !connected.contains(&state.leader) {
-            let (profile, state) = (self.profile.clone(), NodeState::Member(state.clone()));
+            let profile = self.profile.clone();
+            let state = NodeState::Member(state.clone());
             let own = Report { profile, contacts: Vec::new(), state };
             let blank = related.iter().filter(|it| it.member().is_none()).map(|it| &it.profile);
             let blank: Vec<&Profile> = blank.collect();
             related.push(&own);
             step.waiting = Some(leaderless_advice(&related, &blank));
         }
+
         // A member that was removed in the normal way rejoins by itself.
         if self.profile.size > 0 && self.disowned_ms.is_none() {
             step.waiting = self.rival(state, probes).or(step.waiting);
@@ -223,16 +230,19 @@ impl Pilot {
             routes: &step.routes,
             sizes: &self.sizes,
         };
+
         match situation.membership_change() {
             Ok(decision) => step.decision = decision,
             Err(reason) => step.waiting = Some(reason),
         }
+
         let pause_ms = |count: u32| settings.stable_ms() << count.min(BACKOFF_DOUBLINGS_MAX);
         let since = |at_ms: u64| now_ms.saturating_sub(at_ms);
         self.transfers.take_if(|(_, at_ms)| since(*at_ms) > 2 * pause_ms(u32::MAX));
         if self.transfers.is_none_or(|(count, at_ms)| since(at_ms) >= pause_ms(count)) {
             step.decision = step.decision.take().or_else(|| situation.preferred_leader());
         }
+
         if step.decision.as_ref().is_some_and(|it| it.action == Action::TransferLeadership) {
             let count = self.transfers.map_or(0, |(count, _)| count);
             self.transfers = Some((count.saturating_add(1), now_ms));
@@ -266,6 +276,7 @@ pub(crate) fn leaderless_advice(reports: &[&Report], blank: &[&Profile]) -> Stri
     let newest =
         members.clone().max_by_key(|(it, state)| (state.is_intact, state.last_entry, it.id));
     let Some((best, state)) = newest else { return "no member responds".to_owned() };
+
     let voters = state.voters().count();
     let missing = state.voters().filter(|seat| members.clone().all(|(it, _)| it.id != seat.id));
     let is_wiped =
@@ -274,6 +285,7 @@ pub(crate) fn leaderless_advice(reports: &[&Report], blank: &[&Profile]) -> Stri
     if voters == 0 || voters - wiped.len() - silent.len() >= majority(voters) {
         return "no leader responds; check the connections between the voters".to_owned();
     }
+
     let remedy = format!(
         "restart only {}, which has the newest data of those that respond, with \
          --force-new-cluster, or restore a backup with etcdutl and empty the other members",

@@ -90,6 +90,7 @@ impl<'a> Situation<'a> {
         if self.own.size == 0 {
             return Ok(None);
         }
+
         // etcd and older releases cannot apply the addition of several learners.
         let is_manual = |member: &&ObservedSeat| match member.profile {
             _ if member.seat.role == SeatRole::Replica => false,
@@ -104,9 +105,11 @@ impl<'a> Situation<'a> {
         if self.healthy_voters() < majority(self.voters().count()) {
             return Err("too few voters are healthy to change the membership".to_owned());
         }
+
         if let Some(decision) = self.moved().or_else(|| self.wiped()) {
             return Ok(Some(decision));
         }
+
         let mut outcome = Ok(None);
         for rule in [Self::admission, Self::resize, Self::dead_learner] {
             match rule(self) {
@@ -196,6 +199,7 @@ impl<'a> Situation<'a> {
                 && member.seat.is_started
                 && !self.sizes.contains_key(&member.seat.id)
         };
+
         if self.members.len() >= MEMBERS_MAX {
             Some(format!("the cluster has {MEMBERS_MAX} members"))
         } else if node.is_retiring {

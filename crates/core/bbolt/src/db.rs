@@ -180,6 +180,7 @@ impl Db {
         if number < META_PAGES || number >= self.meta.pages {
             return Err(self.corrupt(number, "the page number is out of range"));
         }
+
         // `open` verified that all pages fit in the file, so the multiplications cannot overflow.
         let start = number * page_bytes;
         let mut bytes = vec![0; self.meta.page_bytes as usize];
@@ -189,6 +190,7 @@ impl Db {
         if header.page != number {
             return Err(self.corrupt(number, "the header has a different page number"));
         }
+
         // The overflow count is untrusted, so validate it before allocating memory.
         if header.overflow > 0 {
             let pages = u64::from(header.overflow) + 1;
@@ -199,11 +201,12 @@ impl Db {
             if length > PAGE_SPAN_BYTES_MAX {
                 return Err(self.corrupt(number, "the page exceeds the maximum size"));
             }
-            let length = usize::try_from(length).expect("RUN_BYTES_MAX fits in usize");
+            let length = usize::try_from(length).expect("PAGE_SPAN_BYTES_MAX fits in usize");
             let first = bytes.len();
             bytes.resize(length, 0);
             self.read(&mut bytes[first..], start + page_bytes)?;
         }
+
         TreePage::new(Bytes::from(bytes), start).map_err(|reason| self.corrupt(number, reason))
     }
 
@@ -276,6 +279,7 @@ fn newest_meta(file: &dyn File, bytes: u64) -> std::io::Result<Result<Meta, &'st
         Ok(meta) => meta.page_bytes as usize..=meta.page_bytes as usize,
         Err(_) => PAGE_BYTES_MIN..=PAGE_BYTES_MAX,
     };
+
     let mut newest = first;
     let mut size = *sizes.start();
     // If the first meta is corrupt, probe every power-of-two page size, as bbolt does.

@@ -93,6 +93,7 @@ impl Meta {
         let bytes: &[u8; META_BYTES] = bytes.first_chunk().ok_or("the file is too short")?;
         let word = |offset| u32_at(bytes, offset).ok_or("the file is too short");
         let long = |offset| u64_at(bytes, offset).ok_or("the file is too short");
+
         if word(0)? != MAGIC {
             return Err("the magic number is wrong");
         }
@@ -104,11 +105,13 @@ impl Meta {
         if long(CHECKED_BYTES)? != fnv1a(&bytes[..CHECKED_BYTES]) {
             return Err("the checksum is wrong");
         }
+
         let page_bytes = word(8)?;
         let in_range = (PAGE_BYTES_MIN..=PAGE_BYTES_MAX).contains(&(page_bytes as usize));
         if !in_range || !page_bytes.is_power_of_two() {
             return Err("the page size is invalid");
         }
+
         Ok(Self { page_bytes, root: long(16)?, pages: long(40)?, transaction: long(48)? })
     }
 

@@ -78,6 +78,7 @@ impl Layout {
     {
         let mut rows = rows.into_iter().fuse();
         let mut writer = Some(self.writer());
+
         std::iter::from_fn(move || {
             loop {
                 let current = writer.as_mut()?;
@@ -85,6 +86,7 @@ impl Layout {
                 if let Some(chunk) = current.take_chunk() {
                     return Some(Ok(chunk));
                 }
+
                 let step = match rows.next() {
                     Some(Ok(BucketRow { bucket, key, value })) => {
                         current.pair(bucket.as_ref(), key, value).map_err(E::from)

@@ -80,14 +80,18 @@ impl<'a> Pairs<'a> {
         if let Some(root) = self.pending_root.take() {
             self.enter(root)?;
         }
+
         loop {
             let Some(frame) = self.stack.last_mut() else { return Ok(None) };
             if frame.next >= frame.page.count {
                 self.stack.pop();
                 continue;
             }
-            let (index, number) = (frame.next, frame.number);
+
+            let index = frame.next;
+            let number = frame.number;
             frame.next += 1;
+
             match frame.page.kind {
                 PageKind::Branch => {
                     let element = frame.page.branch(index);

@@ -133,6 +133,7 @@ impl<T: Extent> TreeBuilder<T> {
             if let Some(root) = level.only_child() {
                 return Some(root);
             }
+
             // One leftover element would form a branch with a single child, so move a second
             // element to the last page.
             let min_elements = level.min_elements();
@@ -146,6 +147,7 @@ impl<T: Extent> TreeBuilder<T> {
                     level.fitting = level.pending.len();
                 }
             }
+
             let parent = self.levels[depth].emit(sink);
             self.push_at(depth + 1, parent, sink);
             depth += 1;
@@ -212,7 +214,8 @@ impl<T: Extent> TreeLevel<T> {
             {
                 return;
             }
-            (self.fitting, self.fitting_bytes) = (self.fitting + 1, bytes);
+            self.fitting += 1;
+            self.fitting_bytes = bytes;
         }
     }
 
@@ -227,13 +230,18 @@ impl<T: Extent> TreeLevel<T> {
 
     /// Emits the next page and returns the branch element that references it.
     fn emit(&mut self, sink: &mut impl PageSink<T>) -> Element<T> {
+        debug_assert!(self.fitting >= self.min_elements(), "a branch has at least two children");
+
         let elements: Vec<Element<T>> = self.pending.drain(..self.fitting).collect();
         let first = elements.first().expect("a page has elements");
         let bytes = content_bytes(&elements);
         let key = first.key.clone();
         let child = sink.page(self.id, &elements, bytes);
+        self.has_pages = true;
+
         // Assign the remaining elements to the next page.
-        (self.fitting, self.fitting_bytes, self.has_pages) = (0, HEADER_BYTES, true);
+        self.fitting = 0;
+        self.fitting_bytes = HEADER_BYTES;
         self.fit(sink);
         Element { key, payload: ElementPayload::Child(child) }
     }

@@ -123,6 +123,7 @@ pub(crate) fn put_page(
     };
     let count = u16::try_from(elements.len()).expect("a page has fewer than 65536 elements");
     let overflow = u32::try_from(pages_for(bytes) - 1).expect("the overflow count fits in u32");
+
     let start = out.len();
     out.reserve((overflow as usize + 1) * PAGE_BYTES);
     PageHeader { page: number, flags, count, overflow }.write(out);
@@ -137,6 +138,7 @@ pub(crate) fn put_page(
         }
     }
     debug_assert_eq!(out.len() - start, bytes);
+
     // Pad to a page boundary.
     out.resize(start + (overflow as usize + 1) * PAGE_BYTES, 0);
 }
@@ -150,6 +152,7 @@ fn put_table(out: &mut Vec<u8>, elements: &[Element<Bytes>]) {
         let position = word(content - index * ELEMENT_BYTES).to_le_bytes();
         let key_len = word(key.len()).to_le_bytes();
         content += key.len();
+
         let (flags, value) = match below {
             ElementPayload::Value(value) => (0, value),
             ElementPayload::Bucket(value) => (ELEMENT_IS_BUCKET, value),
@@ -159,6 +162,7 @@ fn put_table(out: &mut Vec<u8>, elements: &[Element<Bytes>]) {
                 continue;
             }
         };
+
         content += value.len();
         let value_len = word(value.len()).to_le_bytes();
         let fields = [flags.to_le_bytes(), position, key_len, value_len];

@@ -449,6 +449,7 @@ impl Store {
             | EntryRequest::V2(_)
             | EntryRequest::Nothing => return Ok(ApplyOutput::Nothing),
         };
+
         Ok(ApplyOutput::SimpleResult(self.kv.revision, done))
     }
 

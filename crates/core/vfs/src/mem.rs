@@ -319,6 +319,7 @@ impl MemFsState {
         let (old_parent, old_name) = self.find_parent(anchors, from)?;
         let (new_parent, new_name) = self.find_parent(anchors, to)?;
         let node = old_parent.lock().get(old_name).cloned().ok_or(io::ErrorKind::NotFound)?;
+
         if components_of(to)?.starts_with(&components_of(from)?) {
             // Renaming a path to itself is a no-op. Moving a directory into itself is an error.
             return if components_of(to)?.len() == components_of(from)?.len() {
@@ -327,6 +328,7 @@ impl MemFsState {
                 Err(io::ErrorKind::InvalidInput.into())
             };
         }
+
         let replaced = new_parent.lock().get(new_name).cloned();
         if let Some(replaced) = replaced {
             match (&node, &replaced) {
@@ -340,6 +342,7 @@ impl MemFsState {
                 }
             }
         }
+
         // Both halves of a move share a number, so a crash that loses the new name can keep the old
         // one.
         let change = self.next_change();

@@ -97,7 +97,7 @@ impl PendingOp {
         stored: &RecordSource,
         budget: &mut ReadBudget,
     ) -> Result<Option<ResponsePlan>, BudgetedReadError> {
-        Ok(Some(match self {
+        let plan = match self {
             Self::Nothing => return Ok(None),
             Self::Range(range) => {
                 let reader = stored.reader(&range.index, range.revision);
@@ -126,7 +126,8 @@ impl PendingOp {
                 let plans = operations.iter().map(|operation| operation.plan(stored, budget));
                 ResponsePlan::of_txn(outline, plans.collect::<Result<_, _>>()?)
             }
-        }))
+        };
+        Ok(Some(plan))
     }
 
     /// Estimates the memory, in bytes, needed to plan the response: to select its keys and locate

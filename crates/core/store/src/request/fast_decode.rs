@@ -263,6 +263,7 @@ fn find_read(entry: &Bytes, range: Range<usize>, part: MessageKind) -> Option<bo
         let tag = fields.number()?;
         let wire_type = tag & 7;
         let field = tag >> 3;
+
         let reads = match (wire_type, part, field) {
             // `target`.
             (NUMBER, MessageKind::Compare, 2) => {
@@ -295,6 +296,7 @@ fn find_read(entry: &Bytes, range: Range<usize>, part: MessageKind) -> Option<bo
             }
             _ => return None,
         };
+
         if reads {
             return Some(true);
         }

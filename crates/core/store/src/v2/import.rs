@@ -109,6 +109,7 @@ impl TreeReader {
     fn read_field(&mut self, reader: &mut JsonReader<'_>) -> ImportResult<()> {
         let Some(open) = self.open.last_mut() else { return Ok(()) };
         let Some(name) = reader.field() else { return self.close(reader) };
+
         match name.as_str() {
             "Path" => {
                 let path = reader.string()?.into_bytes();

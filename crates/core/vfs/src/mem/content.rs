@@ -76,6 +76,7 @@ impl FileContent {
         if data.is_empty() {
             return Ok(());
         }
+
         let start = end - data.len();
         self.hole = self.hole.min(self.current.len().saturating_sub(end));
         if end > self.current.len() {
@@ -85,10 +86,12 @@ impl FileContent {
             self.lengths.push(end);
         }
         self.current[start..end].copy_from_slice(data);
+
         if self.is_volatile {
             self.lengths.clear();
             return Ok(());
         }
+
         // A disk writes whole sectors, so record the whole block even for a partial write.
         for block in start / BLOCK..=(end - 1) / BLOCK {
             let version = BlockVersion { lengths: self.lengths.len(), bytes: self.block(block) };
@@ -148,10 +151,12 @@ impl FileContent {
             0 => self.synced.len(),
             kept => self.lengths[kept - 1],
         };
+
         let mut bytes = self.synced.clone();
         // Truncate before extending, so that truncated bytes come back as zeros.
         bytes.truncate(self.min_length(0, kept_lengths));
         bytes.resize(len, 0);
+
         // Bias some crashes to lose almost all blocks, and others to lose almost none.
         let bias = random.usize(..=3);
         for (block, versions) in &self.versions {
@@ -163,6 +168,7 @@ impl FileContent {
             if kept == 0 {
                 continue;
             }
+
             let version = &versions[kept - 1];
             let start = block * BLOCK;
             // A later truncation also discards the bytes that this version wrote.

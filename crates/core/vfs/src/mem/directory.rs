@@ -144,12 +144,14 @@ impl Survivors {
         while next < found.directories.len() {
             let current = Arc::clone(&found.directories[next]);
             let directory = current.lock();
+
             let kept = match mode {
                 CrashMode::KeepSynced => 0,
                 CrashMode::KeepAll => directory.changes.len(),
                 CrashMode::Subset { .. } => random.usize(..=directory.changes.len()),
             };
             found.kept.insert(Arc::as_ptr(&current).addr(), kept);
+
             let inserted = directory.changes.iter().filter_map(|change| change.insert.as_ref());
             let inserted = inserted.map(|(_, node)| node);
             // Also visit removed directories, because the crash may undo their removal.
@@ -178,6 +180,7 @@ impl Survivors {
                 // lost.
                 lost.extend(dropped.map(|change| change.number));
             }
+
             let mut changed = false;
             for directory in &self.directories {
                 let kept = self.kept_of(directory);

@@ -40,6 +40,7 @@ impl OsLock {
             }
             Err(error) => return Err(error),
         };
+
         // The previous holder may have replaced the file between our open and our lock, in which
         // case it holds the lock on the new file.
         if lock.name_status(path) != NameStatus::Kept {
