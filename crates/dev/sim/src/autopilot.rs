@@ -110,7 +110,8 @@ struct World {
 /// Returns the invariant that was violated.
 pub fn run(seed: u64, bug: Option<AutopilotBug>) -> Result<AutopilotCounts, crate::Violation> {
     let mut rng = Rng::new(seed);
-    let (size, loss) = (*rng.pick(&[1, 2, 3, 3, 3, 5]), *rng.pick(&[0, 0, 10, 50]));
+    let size = *rng.pick(&[1, 2, 3, 3, 3, 5]);
+    let loss = *rng.pick(&[0, 0, 10, 50]);
     let mut world = World {
         rng,
         bug,
@@ -129,17 +130,20 @@ pub fn run(seed: u64, bug: Option<AutopilotBug>) -> Result<AutopilotCounts, crat
         stable_ms: BTreeMap::new(),
         counts: AutopilotCounts::default(),
     };
+
     world.start_machines();
     for _ in 0..FAULT_TICKS {
         world.inject();
         world.tick()?;
     }
+
     world.heal();
     world.settle()?;
     world.stay_calm()?;
     world.impair_voter()?;
     world.wipe_spares()?;
     world.lose_majority()?;
+
     Ok(AutopilotCounts { entries: world.committed.len() as u64, ..world.counts })
 }
 

@@ -110,6 +110,7 @@ impl HistoryChecker {
             self.model.skip();
             return Ok(true);
         }
+
         let call = LoggedRequest::read(data)?;
         let id = call.id();
         if let LoggedRequest::V3(request) = &call
@@ -120,6 +121,7 @@ impl HistoryChecker {
             self.model.execute(request).ok();
             return Ok(true);
         }
+
         let Some(write) = self.writes.get_mut(&id) else {
             return Err(format!("no client sent the committed request {id:x}: {call:?}"));
         };
@@ -129,6 +131,7 @@ impl HistoryChecker {
         if let Some(first) = &write.committed {
             return Err(format!("request {id:x} was committed again after entry {}", first.index));
         }
+
         let before = self.model.now().revision;
         let reply = match &call {
             LoggedRequest::V3(request) => self.model.execute(request),
@@ -142,6 +145,7 @@ impl HistoryChecker {
                 write.floor
             ));
         }
+
         let took_effect = reply.is_ok();
         write.committed = Some(CommittedWrite { index, reply });
         Ok(took_effect)

@@ -51,6 +51,7 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
+
     // Silence the panic hook: a member's panic is reported as a violation of its run.
     std::panic::set_hook(Box::new(|_| ()));
     let ok = match (arguments.seed, arguments.seeds, arguments.planted, arguments.autopilot) {
@@ -152,6 +153,7 @@ fn run_one(seed: u64, arguments: &Arguments) -> bool {
             return false;
         }
     };
+
     let outcome = run_plan(seed, plan);
     println!("{:#?}", outcome.plan);
     println!("{}", outcome.coverage);
@@ -159,6 +161,7 @@ fn run_one(seed: u64, arguments: &Arguments) -> bool {
     if outcome.violation.is_none() {
         return true;
     }
+
     if !arguments.trace {
         outcome.tail.iter().for_each(|line| println!("{line}"));
     }
@@ -177,9 +180,10 @@ fn run_many(seeds: std::ops::Range<u64>, arguments: &Arguments) -> bool {
             println!("up to seed {seed}: {}", progress_line(&report, started));
         }
     }
+
     println!("{}", report.coverage);
     println!("{}", progress_line(&report, started));
-    let (failed, differing) = (&report.failed, &report.differing);
+    let SuiteReport { failed, differing, .. } = &report;
     for outcome in failed {
         let violation = outcome.violation.as_ref().map(ToString::to_string).unwrap_or_default();
         println!("seed {} with {} members: {violation}", outcome.seed, outcome.plan.members);
@@ -187,6 +191,7 @@ fn run_many(seeds: std::ops::Range<u64>, arguments: &Arguments) -> bool {
     for (seed, members) in differing {
         println!("seed {seed} with {members} members: two runs differ");
     }
+
     let is_clean = failed.is_empty() && differing.is_empty();
     for outcome in report.failed.into_iter().take(MINIMIZED_MAX) {
         println!("\n{}", script(&minimize(outcome)));

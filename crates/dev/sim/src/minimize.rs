@@ -64,6 +64,7 @@ impl Minimizer {
         let mut kept = self.best.plan.kept_faults.clone().unwrap_or_else(all);
         // Faults scheduled after the failure were never injected.
         kept.retain(|fault_number| *fault_number <= self.best.fault_count);
+
         let before = kept.len();
         let mut part = before;
         while part > 0 {
@@ -118,6 +119,7 @@ pub fn script(outcome: &RunOutcome) -> String {
         let strikes: Vec<String> = strikes.iter().map(u64::to_string).collect();
         write!(text, " --strikes {}", strikes.join(",")).ok();
     }
+
     for line in &outcome.script {
         write!(text, "\n{line}").ok();
     }

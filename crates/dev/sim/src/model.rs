@@ -134,6 +134,7 @@ impl KvModel {
             self.skip();
             return Err(Error::NoSpace);
         }
+
         let mut next = self.now();
         let reply = if let Some(put) = &request.put {
             self.check_put(put).map(|()| {
@@ -169,6 +170,7 @@ impl KvModel {
         } else {
             unreachable!("the workload makes no such request: {request:?}")
         };
+
         next.leases = self.leases.len();
         self.summaries.push(next);
         reply
@@ -299,7 +301,9 @@ impl KvModel {
                 self.check_put(put)?;
             }
         }
-        let (before, compacted) = (*revision, self.now().compacted);
+
+        let before = *revision;
+        let compacted = self.now().compacted;
         let mut responses = Vec::new();
         for operation in operations {
             let response = match &operation.request {
@@ -347,6 +351,7 @@ impl KvModel {
                 unreachable!("the workload compares no leases")
             }
         };
+
         match CompareResult::try_from(compare.result) {
             Ok(CompareResult::Equal) => ordering == Ordering::Equal,
             Ok(CompareResult::NotEqual) => ordering != Ordering::Equal,

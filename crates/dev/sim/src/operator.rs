@@ -131,6 +131,7 @@ pub(crate) fn run(seed: u64, plan: Plan) -> RunOutcome {
         rng,
         plan,
     };
+
     let violation = catch_violation(|| run.run_to_end());
     RunOutcome {
         seed,

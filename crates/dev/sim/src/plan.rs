@@ -420,6 +420,7 @@ impl FaultPlan {
         let new_leader_fault = sometimes(rng, 300, 200, 800);
         let crash_at_snapshot = sometimes(rng, 500, 100, 500);
         let corrupt_disk = sometimes(rng, 500, 100, 600);
+
         let mut every =
             |chance, low, high| rng.chance(chance).then(|| rng.between(low, high) * SECOND);
         Self {

@@ -263,10 +263,12 @@ impl Simulation {
         let machines_max = plan.members + membership::NEW_MACHINES_MAX;
         let network = Network::new(rng.fork(), plan.network, machines_max + 1);
         let workload = Workload::new(rng.fork(), &plan.load);
+
         let bootstrap = configured(plan.members);
         let founder =
             |member: &quoin_store::Member| machine(NodeId(member.id), &plan.limits, &mut faults);
         let members = bootstrap.iter().map(founder).collect();
+
         Self {
             seed,
             now: 0,
@@ -311,6 +313,7 @@ impl Simulation {
             (first, second) => first.or(second),
         };
         self.count_outcomes();
+
         let (tail, script) = match &violation {
             Some(_) => {
                 (self.trace.tail(), self.script.iter().map(|(at, it)| line(*at, it)).collect())
@@ -374,6 +377,7 @@ impl Simulation {
             held.push(event);
             return Ok(());
         }
+
         match event {
             SimEvent::ProcessEvent { member, incarnation, event: what } => {
                 let alive = self.members[member].process.is_some();

@@ -115,6 +115,7 @@ impl Workload {
         if self.rng.chance(if self.has_alarms { 120 } else { 30 }) {
             return self.cluster_request();
         }
+
         match self.rng.between(0, 99) {
             0..40 => self.put().into(),
             40..48 => self.delete().into(),
@@ -184,12 +185,14 @@ impl Workload {
         let padding_max = if self.rng.chance(self.long_values) { long } else { 40 };
         let padding = self.rng.below(padding_max);
         let mut value = format!("{}{}", self.written, ".".repeat(padding)).into_bytes();
+
         // Such values can fill a WAL segment, which a checkpoint then links as a value file.
         if self.large_values > 0 && self.rng.chance(self.large_values) {
             value.push(b'.');
             let words = self.rng.between(500, 2000);
             value.extend((0..words).flat_map(|_| self.rng.seed().to_le_bytes()));
         }
+
         let attach = !self.leases.is_empty() && self.rng.chance(200);
         PutRequest {
             key: self.key(),
@@ -227,6 +230,7 @@ impl Workload {
             Some(pair) => self.compare_with(&pair),
             None => compare(key.clone(), CompareTarget::Version, TargetUnion::Version(0)),
         };
+
         let key = compare.key.clone();
         let put = PutRequest { key: key.clone(), ..self.put() };
         let mut success = vec![Operation::RequestPut(put)];
@@ -235,11 +239,13 @@ impl Workload {
             let ranges = if self.rng.chance(100) { RANGES_MAX } else { 1 };
             success.extend(vec![Operation::RequestRange(range.clone()); ranges]);
         }
+
         let failure = if self.rng.chance(300) {
             Operation::RequestDeleteRange(DeleteRangeRequest { key, ..Default::default() })
         } else {
             Operation::RequestRange(range)
         };
+
         let operations = |list: Vec<Operation>| {
             list.into_iter().map(|request| RequestOp { request: Some(request) }).collect()
         };

@@ -23,7 +23,8 @@ impl World {
 
     /// Adds a blank machine. Its DNS cache lacks all later machines until it is refreshed.
     fn add_machine(&mut self, is_replica: bool) {
-        let (host, id) = (self.next_serial(), self.rng.seed() | 1);
+        let host = self.next_serial();
+        let id = self.rng.seed() | 1;
         let is_planted = self.bug == Some(AutopilotBug::EarlyRemoval);
         let mut machine = Machine {
             name: format!("m{host}"),
@@ -41,6 +42,7 @@ impl World {
             due_ms: self.now_ms + self.rng.between(0, 2000),
             round: None,
         };
+
         machine.start(self.rng.seed());
         self.machines.push(machine);
     }
@@ -53,6 +55,7 @@ impl World {
         if !self.machines[at].is_running() && self.rng.chance(80) {
             self.restart(at);
         }
+
         if !self.rng.chance(25) {
             return;
         }

@@ -129,6 +129,7 @@ impl Machine {
         };
         let peers = vec![DNS_URL.to_owned()];
         let settings = PilotSettings { peers, grace_ms: self.grace_ms, election_ms: ELECTION_MS };
+
         self.round = None;
         self.is_hung = false;
         let Some(Disk { hard_state, entries, .. }) = self.disk.clone() else {
@@ -136,6 +137,7 @@ impl Machine {
                 Some(Process::Blank(Box::new(Newcomer::new(profile, settings, self.may_found))));
             return;
         };
+
         let config = Config {
             id: NodeId(self.id),
             election_ticks: u32::try_from(ELECTION_MS / TICK_MS).expect("the value is small"),
@@ -151,6 +153,7 @@ impl Machine {
         let raft = Raft::new(config, Restored { hard_state, entries, ..Restored::default() });
         let mut raft = raft.expect("the disk is consistent");
         raft.set_unsynced_bytes_max(1 << 20);
+
         self.process = Some(Process::Member(Box::new(Member {
             raft,
             pilot: Pilot::new(profile, settings),
@@ -235,11 +238,13 @@ impl Machine {
         else {
             return output;
         };
+
         member.raft.set_replica(is_replica_id(self.id));
         member.raft.tick();
         if let Some(write) = write {
             member.raft.propose(vec![Bytes::copy_from_slice(&write.to_le_bytes()[..4])]).ok();
         }
+
         while let Some(mut ready) = member.raft.ready() {
             if self.is_hung {
                 ready.messages_after_sync.clear();
@@ -251,6 +256,7 @@ impl Machine {
                 disk.hard_state = ready.hard_state.unwrap_or(disk.hard_state);
                 member.raft.persisted(ready.number);
             }
+
             for message in ready.messages.into_iter().chain(ready.messages_after_sync) {
                 let host = member.routes.get(&message.to.0).and_then(|url| url.parse().ok());
                 output.messages.extend(host.map(|host| (host, message)));
@@ -260,6 +266,7 @@ impl Machine {
                 output.applied.push(entry);
             }
         }
+
         member.raft.take_notices();
         output.is_removed = member.removed.contains(&self.id);
         output
@@ -289,11 +296,13 @@ impl Member {
             }
             Change::Publish(id, name) => {
                 let seat = self.seats.iter_mut().find(|seat| seat.id == *id)?;
-                (seat.name, seat.is_started) = (name.clone(), true);
+                seat.name.clone_from(name);
+                seat.is_started = true;
                 return None;
             }
             Change::Decided(id, action) => (*id, action),
         };
+
         let at = self.seats.iter().position(|seat| seat.id == id);
         let is_free = |urls: &Vec<String>| self.seats.iter().all(|seat| seat.peer_urls != *urls);
         let kind = match action {

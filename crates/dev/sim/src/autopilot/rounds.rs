@@ -20,16 +20,19 @@ impl World {
         if self.now_ms < self.machines[at].due_ms {
             return Ok(());
         }
+
         let Some(Round { mut state, connected, probes }) = self.machines[at].round.take() else {
             self.machines[at].due_ms = self.now_ms + self.rng.between(0, ELECTION_MS / 3);
             self.machines[at].round = self.probe_all(at);
             return Ok(());
         };
         self.machines[at].due_ms = self.now_ms + ELECTION_MS / 2;
+
         if self.bug == Some(AutopilotBug::ReplicaPromoted) {
             let replicas = state.seats.iter_mut().filter(|seat| seat.role == SeatRole::Replica);
             replicas.for_each(|seat| seat.role = SeatRole::Learner);
         }
+
         match &mut self.machines[at].process {
             None => Ok(()),
             Some(Process::Blank(newcomer)) => {
@@ -45,6 +48,7 @@ impl World {
                 self.note_responses(at, &probes);
                 self.note_stability(at, &state, &probes);
                 self.publish(at);
+
                 if step.is_removed {
                     self.rejoin(at);
                 }
@@ -83,7 +87,10 @@ impl World {
 
     fn probe_all(&mut self, at: usize) -> Option<Round> {
         let machine = &self.machines[at];
-        let (state, host, dns) = (machine.state(), machine.host, machine.dns.clone());
+        let state = machine.state();
+        let host = machine.host;
+        let dns = machine.dns.clone();
+
         let routes = machine.member().into_iter().flat_map(|member| &member.routes);
         let is_connected = |id: u64, url: &str| {
             let other = url.parse().ok().and_then(|to| self.reach(host, to));
@@ -91,10 +98,12 @@ impl World {
         };
         let connected = routes.filter(|(id, url)| is_connected(**id, url)).map(|(id, _)| *id);
         let connected: BTreeSet<u64> = connected.collect();
+
         let (hello, urls) = match machine.process.as_ref()? {
             Process::Blank(newcomer) => newcomer.probes(),
             Process::Member(member) => member.pilot.probes(&state, &connected, self.now_ms),
         };
+
         let mut probes = Vec::new();
         for url in urls {
             let hosts = if url == DNS_URL { dns.clone() } else { vec![url.parse().unwrap_or(0)] };
@@ -176,22 +185,27 @@ impl World {
         ensure(action != Action::Promote || !is_replica_id(id), || {
             "a replica is promoted".to_owned()
         })?;
-        let (state, own) = (self.machines[at].state(), self.machines[at].id);
+        let state = self.machines[at].state();
+        let own = self.machines[at].id;
         if action == Action::Remove {
             self.check_removal(own, id, basis)?;
         }
+
         let ids = |state: &MemberState| state.seats.iter().map(|it| it.id).collect::<Vec<_>>();
         let is_current =
             state.leader == own && state.term == basis.term && ids(&state) == ids(basis);
         let Some(raft) = self.machines[at].raft_mut().filter(|_| is_current) else { return Ok(()) };
+
         let counts = &mut self.counts;
-        *match action {
+        let count = match action {
             Action::Add(_) => &mut counts.added,
             Action::Move(_) => &mut counts.moved,
             Action::Promote => &mut counts.promoted,
             Action::Remove => &mut counts.removed,
             Action::TransferLeadership => &mut counts.transferred,
-        } += 1;
+        };
+        *count += 1;
+
         if action == Action::TransferLeadership {
             raft.transfer_leader(NodeId(id));
         } else if raft.propose_conf_change(encode(self.changes.len())).is_ok() {

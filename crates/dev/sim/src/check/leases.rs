@@ -106,6 +106,7 @@ impl LeaseChecker {
         let (LeaseCall::Renew(id) | LeaseCall::Time(id)) = call;
         let ttl_s = self.lifetimes.get(&id).map_or(1, |lifetime| lifetime.ttl_s);
         let promised = requested_at + self.min_elapsed(ttl_s);
+
         let Some(lifetime) = self.lifetimes.get_mut(&id) else {
             return ensure(response.is_none(), || format!("lease {id} was never granted"));
         };
@@ -115,6 +116,7 @@ impl LeaseChecker {
                 format!("lease {id} is reported missing but is alive: {lifetime:?}")
             });
         };
+
         let revoked = lifetime.revoked;
         ensure(revoked.is_none_or(|end| end.at >= requested_at), || {
             format!("lease {id} is reported alive at {requested_at} but is gone: {lifetime:?}")
@@ -122,6 +124,7 @@ impl LeaseChecker {
         ensure(time.remaining_s <= time.granted_s.max(lifetime.ttl_s), || {
             format!("lease {id} is reported with {time:?}, but was granted for {ttl_s} s")
         })?;
+
         // Allow for the reported TTL being rounded down, and for a slow clock.
         let reported_until =
             (time.remaining_s + 2).unsigned_abs() * SECOND * (1000 + self.drift) / 1000;
@@ -130,6 +133,7 @@ impl LeaseChecker {
                 "lease {id} is reported with {time:?} at {now}, less than promised: {lifetime:?}"
             )
         })?;
+
         if matches!(call, LeaseCall::Renew(_)) {
             ensure(revoked.is_none_or(|end| !end.expired || end.at >= promised), || {
                 format!("lease {id} was renewed at {requested_at} but expired early: {lifetime:?}")

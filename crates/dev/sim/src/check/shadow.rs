@@ -78,7 +78,8 @@ impl LogModel {
                 let installed =
                     self.installing.take_if(|(base, _)| hard_state.commit >= base.index);
                 if let Some((base, terms)) = installed {
-                    (self.base, self.terms) = (base, terms);
+                    self.base = base;
+                    self.terms = terms;
                 }
             }
         }
@@ -168,6 +169,7 @@ impl ShadowLog {
         if members > 0 && candidate.last().index == Index::ZERO {
             candidate = LogModel::first(members);
         }
+
         let mut found = None;
         let records = self.unsynced.iter().map(Some);
         for record in [None].into_iter().chain(records) {
@@ -178,6 +180,7 @@ impl ShadowLog {
                 found = Some(candidate.clone());
             }
         }
+
         ensure(found.is_some(), || {
             let (last, status) = (raft.last_entry(), raft.status());
             format!(
@@ -188,9 +191,11 @@ impl ShadowLog {
                 self.unsynced
             )
         })?;
+
         let mut found = found.expect("checked above");
         found.installing = None;
-        (self.durable, self.unsynced) = (found, Vec::new());
+        self.durable = found;
+        self.unsynced = Vec::new();
         if !raft.is_refilling() {
             self.finish_rebuild();
         }

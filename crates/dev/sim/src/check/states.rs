@@ -51,9 +51,11 @@ impl StateChecker {
                 format!("{member} regresses from (entry, revision) {old:?} to {new:?}")
             })?;
         }
+
         let summary = ViewSummary::of(view);
         let observed = before.map_or(1, View::revision);
         check_events(member, view, observed, model)?;
+
         let position = usize::try_from(index).expect("a log fits in memory");
         let moment = model.summary_at(position);
         let members = summary.members.len();
@@ -67,12 +69,14 @@ impl StateChecker {
             )
         })?;
         check_v2(member, view, position, model)?;
+
         let known = self.by_index.entry(index).or_insert_with(|| summary.clone());
         ensure(*known == summary, || {
             format!(
                 "{member} has {summary:?} after entry {index}, but another process had {known:?}"
             )
         })?;
+
         let due = view.revision() / HASH_EVERY * HASH_EVERY;
         let passed = before.is_none_or(|before| before.revision() < due);
         if passed && due > 0 { self.hashed(member, view, due) } else { Ok(()) }

@@ -116,8 +116,10 @@ impl WatchChecker {
                 self.connect(number, incarnation, view, context);
             }
         }
+
         self.hub(incarnation).publish(view.clone());
         while self.hub(incarnation).dispatch() {}
+
         for number in 0..CLIENTS {
             while self.read(number, incarnation, context)? {}
             let client = &self.clients[number];
@@ -191,10 +193,12 @@ impl WatchChecker {
             seed: u64::from(number),
             limits,
         };
+
         let (present, hub) =
             self.hubs.entry(member).or_insert_with(|| (number, WatchHub::new(options)));
         if *present != number {
-            (*present, *hub) = (number, WatchHub::new(options));
+            *present = number;
+            *hub = WatchHub::new(options);
         }
         hub
     }
@@ -248,6 +252,7 @@ impl WatchChecker {
         if at != incarnation {
             return Ok(false);
         }
+
         let hub = self.hub(incarnation);
         if !hub.has_capacity(stream) {
             context.coverage.hit(Mark::WatchBehind);
@@ -255,28 +260,18 @@ impl WatchChecker {
                 while hub.take(stream).is_some() {}
             }
         }
+
         let waiting = hub.take(stream);
         let more = waiting.is_none() && hub.catch_up(stream);
-        let Some(mut bytes) = waiting.or_else(|| hub.take(stream)) else { return Ok(more) };
-        let mut responses = Vec::new();
-        while bytes.has_remaining() {
-            // A response with large values spans several chunks.
-            while !starts_with_response(&bytes) {
-                let rest = hub.take(stream).ok_or_else(|| "a partial watch response".to_owned())?;
-                bytes = [bytes, rest].concat().into();
-            }
-            bytes.advance(1);
-            let length = bytes.get_u32() as usize;
-            let response = WatchResponse::decode(bytes.split_to(length));
-            let response =
-                response.map_err(|error| format!("malformed watch response: {error}"))?;
-            responses.push(response);
-        }
+        let Some(bytes) = waiting.or_else(|| hub.take(stream)) else { return Ok(more) };
+        let mut responses = decode_responses(bytes, || hub.take(stream))?;
+
         if let Some(sabotage) = context.sabotage {
             plant_bug(&mut responses, sabotage, &mut self.rng, context.model);
         }
         let client = &mut self.clients[number];
         responses.iter().try_for_each(|response| client.take(response, context))?;
+
         if client.next.contains(&CANCELED) {
             // Like a real client, relist at the compacted revision and resume from there.
             client.at = None;
@@ -304,25 +299,17 @@ impl SimWatchClient {
         if response.created {
             return ensure(!response.canceled, || format!("refused: {response:?}"));
         }
+
         if response.watch_id == -1 {
-            context.coverage.hit(Mark::WatchProgress);
-            let revision = response.header.as_ref().map_or(0, |header| header.revision);
-            for watcher in 0..2 {
-                let due = self.due(watcher, model, revision);
-                ensure(due.is_none() || self.next[watcher] == CANCELED, || {
-                    format!("{self:?} received progress {revision} before {due:?}")
-                })?;
-                if self.next[watcher] != CANCELED {
-                    self.next[watcher] = self.next[watcher].max(revision + 1);
-                }
-            }
-            return Ok(());
+            return self.take_progress(response, context);
         }
+
         let watcher = usize::try_from(response.watch_id).map_err(|error| error.to_string())?;
         // The caller decides whether the disk was allowed to fail.
         ensure(response.cancel_reason != Error::Corrupt.message(), || {
             format!("{}: watcher {watcher} could not read its events", response.cancel_reason)
         })?;
+
         if response.canceled {
             let (compacted, next) = (response.compact_revision, self.next[watcher]);
             context.coverage.hit(Mark::WatchCompacted);
@@ -331,16 +318,40 @@ impl SimWatchClient {
                 format!("a watcher at {next} was canceled: {response:?}")
             });
         }
+
         context.coverage.hit(Mark::WatchEvent);
         let observed: Vec<ObservedEvent> = response.events.iter().map(observed).collect();
         let Some(last) = observed.last().map(|(revision, ..)| *revision) else {
             return Err(format!("a response without events: {response:?}").into());
         };
+
         // A client may resume after the header's revision.
         let claimed = response.header.as_ref().map_or(0, |header| header.revision).max(last);
         let due: Vec<ObservedEvent> = self.expected_events(watcher, model, claimed).collect();
         ensure(observed == due, || format!("{self:?} received {observed:?}, expected {due:?}"))?;
+
         self.next[watcher] = last + 1;
+        Ok(())
+    }
+
+    /// Checks that no event is due before a progress notification, and advances the watchers.
+    fn take_progress(
+        &mut self,
+        response: &WatchResponse,
+        context: &mut WatchCheckContext<'_>,
+    ) -> CheckResult {
+        context.coverage.hit(Mark::WatchProgress);
+        let revision = response.header.as_ref().map_or(0, |header| header.revision);
+
+        for watcher in 0..2 {
+            let due = self.due(watcher, context.model, revision);
+            ensure(due.is_none() || self.next[watcher] == CANCELED, || {
+                format!("{self:?} received progress {revision} before {due:?}")
+            })?;
+            if self.next[watcher] != CANCELED {
+                self.next[watcher] = self.next[watcher].max(revision + 1);
+            }
+        }
         Ok(())
     }
 
@@ -378,6 +389,7 @@ fn plant_bug(
     if sabotage == Sabotage::RepeatedEvents && rng.chance(100) {
         responses.extend_from_within(..);
     }
+
     if sabotage == Sabotage::LostTombstone {
         let compacted = model.now().compacted;
         for response in responses.iter_mut().filter(|response| !response.events.is_empty()) {
@@ -389,12 +401,14 @@ fn plant_bug(
             response.created |= response.events.is_empty();
         }
     }
+
     if sabotage == Sabotage::ProgressBeforeEvents {
         let notices = responses.iter_mut().filter(|response| response.watch_id == -1);
         for header in notices.filter_map(|notice| notice.header.as_mut()) {
             header.revision = model.now().revision;
         }
     }
+
     if sabotage == Sabotage::SplitRevision {
         for mut response in std::mem::take(responses) {
             let rest = response.events.split_off(response.events.len().min(1));
@@ -403,6 +417,28 @@ fn plant_bug(
             responses.extend((!second.events.is_empty()).then_some(second));
         }
     }
+}
+
+/// Decodes the responses that start in `bytes`. Calls `next_chunk` to complete a partial one.
+fn decode_responses(
+    mut bytes: Bytes,
+    mut next_chunk: impl FnMut() -> Option<Bytes>,
+) -> Result<Vec<WatchResponse>, Violation> {
+    let mut responses = Vec::new();
+    while bytes.has_remaining() {
+        // A response with large values spans several chunks.
+        while !starts_with_response(&bytes) {
+            let rest = next_chunk().ok_or_else(|| "a partial watch response".to_owned())?;
+            bytes = [bytes, rest].concat().into();
+        }
+
+        bytes.advance(1);
+        let length = bytes.get_u32() as usize;
+        let response = WatchResponse::decode(bytes.split_to(length));
+        let response = response.map_err(|error| format!("malformed watch response: {error}"))?;
+        responses.push(response);
+    }
+    Ok(responses)
 }
 
 /// An event: revision, key, and the new key-value pair (`None` for a delete).

@@ -111,16 +111,19 @@ impl MembershipModel {
         let context = String::from_utf8_lossy(&change.context);
         let is_promotion = context.contains("\"isPromote\":true");
         let is_learner = change.r#type() == ConfChangeType::ConfChangeAddLearnerNode;
+
         // A change of the witness is an update of member 0.
         if id == 0 || self.removed.contains(&id) {
             return MembershipOutcome::Rejected;
         }
+
         if change.r#type() == ConfChangeType::ConfChangeRemoveNode {
             let Some(member) = members.remove(&id) else { return MembershipOutcome::Rejected };
             self.removed.insert(id);
             self.counts.removed += 1;
             return MembershipOutcome::Removed(member);
         }
+
         if is_promotion {
             let learner = members.get_mut(&id).filter(|member| member.is_learner);
             let Some(member) = learner else { return MembershipOutcome::Rejected };
@@ -128,6 +131,7 @@ impl MembershipModel {
             self.counts.promoted += 1;
             return MembershipOutcome::Promoted;
         }
+
         if members.contains_key(&id) {
             return MembershipOutcome::Rejected;
         }
@@ -136,6 +140,7 @@ impl MembershipModel {
             self.counts.learners_rejected += 1;
             return MembershipOutcome::Rejected;
         }
+
         let files = if context.contains("\"name\"") { 2 } else { 1 };
         let member = MemberSlot { is_learner, files };
         members.insert(id, member);

@@ -77,11 +77,13 @@ impl V2Model {
             self.record_state(entry);
             return Ok(V2Outcome::None);
         }
+
         // Until the first client write, members derive the v2 index from the replicated membership.
         if self.has_version && !self.is_used {
             // The cluster version has a key too.
             self.index = self.member_files + 1;
         }
+
         let changed = match request.method.as_str() {
             "POST" => {
                 let name = format!("{}/{:020}", text(&request.path), self.index + 1);
@@ -91,6 +93,7 @@ impl V2Model {
             "DELETE" => self.delete(request),
             method => unreachable!("the workload makes no {method}"),
         };
+
         self.is_used |= changed.is_ok();
         self.record_state(entry);
         changed.map(|event| V2Outcome::Event(Arc::new(event)))
@@ -141,6 +144,7 @@ impl V2Model {
     fn insert(&mut self, request: &Request, action: V2Action) -> Changed {
         let path = &request.path;
         let index = self.index + 1;
+
         let mut missing = Vec::new();
         for above in above(path) {
             match self.tree.get(&above) {
@@ -156,6 +160,7 @@ impl V2Model {
             Some(node) if node.dir => return Err(self.error(V2ErrorCode::NotFile, path.clone())),
             Some(_) | None => {}
         }
+
         let new = |key: Bytes| V2Node {
             key,
             modified_index: index,
@@ -165,6 +170,7 @@ impl V2Model {
         for key in missing {
             self.tree.insert(key.clone(), V2Node { dir: true, ..new(key) });
         }
+
         let node = V2Node {
             value: (!request.dir).then(|| request.val.clone()),
             dir: request.dir,
@@ -185,6 +191,7 @@ impl V2Model {
         if action == V2Action::CompareAndSwap {
             self.compare(request, &before)?;
         }
+
         let refresh = request.refresh == Some(true);
         self.index += 1;
         let mut node = before.clone();
@@ -196,6 +203,7 @@ impl V2Model {
             }
         }
         self.tree.insert(node.key.clone(), node.clone());
+
         // A directory keeps its modified index, but the event carries the new one.
         node.modified_index = self.index;
         Ok(V2Event { action, node, prev_node: Some(before), refresh })

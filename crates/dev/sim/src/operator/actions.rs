@@ -132,11 +132,13 @@ impl OperatorRun {
         let number = self.rng.below(count).max(self.rng.below(count));
         let backup = self.backups[number].clone();
         self.note(&format!("roll back to backup {number}"));
+
         self.ids().into_iter().for_each(|id| self.stop(id));
         self.histories.fork(backup.history, Index(backup.view.applied().index))?;
         let machines =
             backup.members.iter().map(|(id, it)| (*id, OperatorMachine::new(it.clone())));
         let previous = std::mem::replace(&mut self.machines, machines.collect());
+
         if backup.is_exported {
             // etcd ignores quoin's files, so it runs even if the old directory was not removed
             // first.
@@ -154,6 +156,7 @@ impl OperatorRun {
                 self.machine(id).stopped = stopped;
             }
         }
+
         self.start_all()
     }
 
@@ -202,6 +205,7 @@ impl OperatorRun {
         let process = self.machines[&leader].process.as_ref();
         let allowed = process.map_or(0, |process| process.max_learners);
         let cluster = self.machines[&leader].stopped.promises.metadata.cluster;
+
         let mut learners = Vec::new();
         for _ in 0..allowed.min(MEMBERS_MAX.saturating_sub(self.machines.len())) {
             self.last_id += 1;
@@ -212,12 +216,14 @@ impl OperatorRun {
             if !self.histories.latest().conf().learners.contains(&id.0) {
                 break;
             }
+
             self.coverage.hit(Mark::Grown);
             let stopped = StoppedMember::new(WalMetadata { node: id, cluster }, Vec::new());
             self.machines.insert(id, OperatorMachine::new(stopped));
             self.start(id)?;
             learners.push(id);
         }
+
         for id in learners {
             self.settle()?;
             let Some(leader) = self.leader() else { break };

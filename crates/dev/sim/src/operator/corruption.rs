@@ -28,17 +28,20 @@ impl OperatorRun {
     /// scrub finds that, and waits until the member is ready to stop.
     pub(super) fn corrupt_index(&mut self, id: NodeId) -> CheckResult {
         let Some(process) = &self.machines[&id].process else { return Ok(()) };
-        let (disk, dir) = (process.disk.clone(), data_dir().store());
+        let disk = process.disk.clone();
+        let dir = data_dir().store();
         let mut names = disk.list(&dir).map_err(unexpected)?;
         let prefixes = ["checkpoint-", "lineage-", KEY_FILE];
         names.retain(|name| prefixes.iter().any(|prefix| name.starts_with(prefix)));
         let Some(name) = names.get(self.rng.below(names.len().max(1))) else { return Ok(()) };
+
         self.note(&format!("{id}: {name} becomes corrupt"));
         let file = disk.open(&dir.join(name), OpenMode::ReadWrite).map_err(unexpected)?;
         file.write_at(b"corrupt", 0).map_err(unexpected)?;
         if name.starts_with(KEY_FILE) {
             self.coverage.hit(Mark::KeyFileRepaired);
         }
+
         if store_files::scrub(&disk).is_some() && !self.has_bug(Sabotage::IndexNotRepaired) {
             self.submit(id, SimInput::RepairCheckpoint)?;
         }
@@ -61,11 +64,13 @@ impl OperatorRun {
         if corrupt.is_empty() {
             return Ok(());
         }
+
         self.await_leader()?;
         let lone = self.leader().filter(|_| self.machines.len() == 1);
         let held: Vec<_> = corrupt.iter().map(|&id| self.report(id)).collect::<Result<_, _>>()?;
         self.compare_all_values()?;
         self.serve()?;
+
         for (&id, held) in corrupt.iter().zip(held) {
             let Some(left) = self.log_segments(id)? else { continue };
             let released = held.iter().flatten().find(|name| !left.contains(name));
@@ -77,6 +82,7 @@ impl OperatorRun {
             return Err(format!("one corrupt value stops the only member: {reason}").into());
         }
         self.check_states()?;
+
         for id in corrupt {
             // Mirror what the server does when a scrub or a read detects corruption.
             self.stop(id);
@@ -133,12 +139,14 @@ impl OperatorRun {
         let is_known = promises.tail.is_empty() && !machine.is_rebuilding;
         let expected = self.histories.current().state_at(promises.commit.0).filter(|_| is_known);
         let Some(expected) = expected else { return Ok(()) };
+
         let salvaged = match salvage(&files.mount(), &data_dir()) {
             Ok(salvaged) => salvaged,
             Err(error) => {
                 return ensure(!machine.is_corrupt, || format!("salvage of {id} fails: {error}"));
             }
         };
+
         let report = &salvaged.report;
         let unreported = |view: &View| {
             let pairs = pairs(view)?.into_iter().filter(|it| !report.keys.contains_key(&*it.key));
@@ -148,6 +156,7 @@ impl OperatorRun {
         ensure(found == wanted || !report.losses.is_empty(), || {
             format!("salvage of {id} reports {report:?} and has {found:?}, expected {wanted:?}")
         })?;
+
         self.coverage.hit(Mark::Salvaged);
         Ok(())
     }

@@ -220,6 +220,7 @@ impl Environment for OperatorEnvironment<'_> {
                     &mut |_| (),
                 );
                 let written = written.map_err(unexpected)?;
+
                 let metadata = self.run.machine(self.id).stopped.promises.metadata;
                 let members = checkpoint.view().membership().members();
                 rebuild::save_member_list(&disk, &data_dir(), metadata, members)
@@ -261,6 +262,7 @@ impl Environment for OperatorEnvironment<'_> {
             | NodeEvent::StateHashed(_)
             | NodeEvent::Auth(_) => return Ok(()),
         };
+
         self.process().inbox.push_back(input);
         Ok(())
     }

@@ -26,8 +26,30 @@ impl OperatorRun {
         let last = self.histories.last_index();
         let logs = self.machines.values().map(|machine| open_log(&machine.stopped.files, last));
         let Some(logs) = logs.collect::<Option<Vec<_>>>() else { return Ok(false) };
+
         let terms = self.machines.values().map(|machine| machine.stopped.promises.term.0);
         let term = Term(terms.max().unwrap_or(0) + 1);
+        let entries = self.commit_etcd_entries(last, term)?;
+
+        let commit = self.histories.last_index();
+        self.coverage.hit(Mark::EtcdServed);
+        self.note(&format!("etcd serves up to {commit} in term {term}"));
+
+        let database = database_of(self.histories.latest())?;
+        let state = HardState { term, vote: NodeId::NONE, commit };
+        for (machine, (disk, mut wal)) in self.machines.values_mut().zip(logs) {
+            wal.append(Some(&state), &entries).and_then(|()| wal.sync()).map_err(unexpected)?;
+            let stopped = &mut machine.stopped;
+            stopped.files.unpack(DirectoryImage::read(&disk, DATA_ROOT).filter(is_wal_segment));
+            stopped.files.write(data_dir().snap().join("db"), database.clone());
+            let metadata = stopped.promises.metadata;
+            stopped.promises = Promises { metadata, term, commit, ..Promises::default() };
+        }
+        Ok(true)
+    }
+
+    /// Draws the entries that etcd appends after `last`, and commits them to the current history.
+    fn commit_etcd_entries(&mut self, last: Index, term: Term) -> Result<Vec<Entry>, Violation> {
         let mut entries = Vec::new();
         for offset in 1..=self.rng.between(1, 80) {
             let mut data = if offset == 1 { Bytes::new() } else { self.next_write() };
@@ -42,24 +64,12 @@ impl OperatorRun {
             if affects_cluster && !self.histories.latest().v2().is_used() {
                 data = Bytes::new();
             }
+
             let entry = Entry { kind: EntryKind::Normal, term, index: last + offset, data };
             self.histories.commit(&entry)?;
             entries.push(entry);
         }
-        let commit = self.histories.last_index();
-        self.coverage.hit(Mark::EtcdServed);
-        self.note(&format!("etcd serves up to {commit} in term {term}"));
-        let database = database_of(self.histories.latest())?;
-        let state = HardState { term, vote: NodeId::NONE, commit };
-        for (machine, (disk, mut wal)) in self.machines.values_mut().zip(logs) {
-            wal.append(Some(&state), &entries).and_then(|()| wal.sync()).map_err(unexpected)?;
-            let stopped = &mut machine.stopped;
-            stopped.files.unpack(DirectoryImage::read(&disk, DATA_ROOT).filter(is_wal_segment));
-            stopped.files.write(data_dir().snap().join("db"), database.clone());
-            let metadata = stopped.promises.metadata;
-            stopped.promises = Promises { metadata, term, commit, ..Promises::default() };
-        }
-        Ok(true)
+        Ok(entries)
     }
 
     /// Starts members on directories that hold etcd's files alongside quoin's from an earlier

@@ -154,6 +154,7 @@ impl DirectoryImage {
                 other.0.iter().filter(|it| it.1.is_none()).map(|it| it.0).collect()
             }
         };
+
         // Few directories have these files, so prefer them.
         for prefix in [VALUE_FILE, KEY_FILE] {
             if paths.iter().any(|path| has_prefix(path, prefix)) && rng.chance(200) {
@@ -162,6 +163,7 @@ impl DirectoryImage {
         }
         let position = rng.below(paths.len().max(1));
         let path = paths.into_iter().nth(position)?.clone();
+
         let mut location = path.display().to_string();
         match edit {
             EditKind::Delete => self.0.retain(|it, _| !it.starts_with(&path)),

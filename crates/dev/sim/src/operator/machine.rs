@@ -164,8 +164,10 @@ pub(super) fn draw_options(
         seed: rng.seed(),
         start_ms: now_ms,
     };
+
     let segment_bytes = *rng.pick(&[4 << 10, 16 << 10, 1 << 20, 1 << 20]);
-    (options, quoin_wal::WalOptions { segment_bytes, fill_bytes: rng.between(1, 8) << 10 })
+    let fill_bytes = rng.between(1, 8) << 10;
+    (options, quoin_wal::WalOptions { segment_bytes, fill_bytes })
 }
 
 pub(super) fn learner(id: u64) -> Member {

@@ -68,6 +68,7 @@ impl OperatorRun {
         if !self.has_bug(Sabotage::MissingMeansNew) || !is_missing {
             return Err(error);
         }
+
         let (wal, replay) = Wal::open(Arc::clone(fs), &data_dir().wal(), None, wal_options)?;
         let config = Config {
             id: options.id,
@@ -81,6 +82,7 @@ impl OperatorRun {
             check_quorum: true,
             seed: options.seed,
         };
+
         let start = SnapshotMeta::default();
         let restored = Restored {
             hard_state: replay.hard_state,
@@ -90,7 +92,9 @@ impl OperatorRun {
             entries: replay.entries.load(fs.as_ref())?,
             lost_log: None,
         };
-        Ok((Node::new(options, Raft::new(config, restored)?, Store::new()), wal, replay.metadata))
+
+        let raft = Raft::new(config, restored)?;
+        Ok((Node::new(options, raft, Store::new()), wal, replay.metadata))
     }
 
     /// Returns whether the `CorruptValueIsFatal` bug turns this failed write into a process exit.

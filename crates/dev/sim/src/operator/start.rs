@@ -91,6 +91,7 @@ impl OperatorRun {
             options =
                 NodeOptions { catchup_entries: 2, pre_vote: true, election_ticks: 6, ..options };
         }
+
         let stopped = &self.machines[&id].stopped;
         let disk = self.visible_files(&stopped.files).mount();
         let fs: Arc<dyn FileSystem> = Arc::new(disk.clone());
@@ -98,7 +99,9 @@ impl OperatorRun {
         let is_new = stopped.promises.last_index() == Index::ZERO || self.rng.chance(700);
         let members = if is_new { stopped.initial_members.clone() } else { Vec::new() };
         let bootstrap = Bootstrap { metadata: stopped.promises.metadata, members };
-        let (dir, mut is_imported) = (data_dir(), false);
+
+        let dir = data_dir();
+        let mut is_imported = false;
         let mut database = EtcdDb::lock(&fs, &dir).expect(DISK_WORKS);
         let recovered = recover_with(&fs, &dir, &wal_options, options.clone(), &bootstrap, others)
             .inspect(|recovered| is_imported = recovered.imported.is_some())
@@ -116,6 +119,7 @@ impl OperatorRun {
             }
         };
         database.recovered().expect(DISK_WORKS);
+
         if self.has_forks() {
             node.set_standing(Standing::Pending);
         }
@@ -123,9 +127,12 @@ impl OperatorRun {
         if self.plan.load.large_values > 0 {
             wal.keep_segments(5);
         }
+
         let started_at = node.raft().last_entry();
-        let (applied, last) = (node.status().applied, started_at.index);
+        let applied = node.status().applied;
+        let last = started_at.index;
         self.note(&format!("{id} starts at {applied} with a log up to {last}"));
+
         let corruption = store_files::scrub(&disk);
         let process = OperatorProcess {
             node,
@@ -170,16 +177,19 @@ impl OperatorRun {
         let machine = &self.machines[&id];
         let Promises { metadata, term, vote, commit, tail } = &machine.stopped.promises;
         ensure(started.metadata == *metadata, || format!("it is now {:?}", started.metadata))?;
+
         let raft = started.process.node.raft();
         if raft.is_refilling() {
             ensure(machine.is_rebuilding, || "it discarded its log without a rebuild".to_owned())?;
             return self.check_current(started, Index::ZERO);
         }
+
         let status = raft.status();
         let has_vote = status.term == *term && (vote.is_none() || status.vote == *vote);
         ensure(status.term > *term || has_vote, || {
             format!("it forgot its vote for {vote} in term {term}")
         })?;
+
         let promised = machine.stopped.promises.last_index();
         // A rebuilt member got its log from a leader, which may have overwritten the uncommitted
         // tail.
@@ -188,11 +198,13 @@ impl OperatorRun {
         ensure(status.last_index >= needed, || {
             format!("its log ends at {} instead of {needed}", status.last_index)
         })?;
+
         let log = raft.entries_from(commit.next(), u64::MAX);
         let mut kept = tail.iter().filter(|entry| entry.index > status.compacted);
         ensure(kept.all(|entry| log.contains(entry)), || {
             format!("its entries after {commit} are not those that it acknowledged")
         })?;
+
         self.check_current(started, *commit)
     }
 

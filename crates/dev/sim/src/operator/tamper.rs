@@ -63,7 +63,8 @@ impl OperatorRun {
     fn edit_and_start(&mut self, id: NodeId) -> Result<Option<RefusedStart>, Violation> {
         let original = self.machine(id).stopped.files.clone();
         let mut edited = original.clone();
-        let (mut has_copies, mut foreign) = (false, Vec::new());
+        let mut has_copies = false;
+        let mut foreign = Vec::new();
         for _ in 0..*self.rng.pick(&[1, 1, 1, 2]) {
             let edit = *self.rng.pick(&EDITS);
             // Prefer recent backups, whose files are the hardest to distinguish from the current
@@ -74,6 +75,7 @@ impl OperatorRun {
             let ids: Vec<NodeId> = members.keys().copied().collect();
             let is_own = members.contains_key(&id) && self.rng.chance(700);
             let source = if is_own { id } else { *self.rng.pick(&ids) };
+
             let Some(mut text) = edited.edit(edit, &members[&source].files, &mut self.rng) else {
                 continue;
             };
@@ -86,6 +88,7 @@ impl OperatorRun {
             }
             self.note(&format!("{id}: {text}"));
         }
+
         let change = DirectoryEdit { original, edited, has_copies, foreign };
         self.count_edited_files(&change);
         if !has_copies && !change.is_log_replaced() {
@@ -115,10 +118,12 @@ impl OperatorRun {
         if change.leaves_no_data() {
             return self.restore_original(id, change.original).map(|()| None);
         }
+
         let stopped = &mut self.machine(id).stopped;
         stopped.files = edited.clone();
         // Deleting this file with the flag set is the documented way to force a cluster again.
         stopped.has_force_flag &= edited.has(Marker::Forced);
+
         let mut started = match self.recover(id) {
             Ok(started) => started,
             Err(error) => {
@@ -127,11 +132,13 @@ impl OperatorRun {
                 return Ok(Some(RefusedStart { id, error, change }));
             }
         };
+
         let is_trusted_blindly = change.has_checkpoint_without_lineage()
             || (started.is_imported && change.affects_import());
         if is_trusted_blindly {
             return self.restore_original(id, change.original).map(|()| None);
         }
+
         // A sibling history uses the same terms, so Raft takes its extra entries for the leader's.
         let has_foreign_entries = change.has_sibling_log() && self.has_longer_log(id, &started);
         if change.may_be_another_member()
@@ -140,6 +147,7 @@ impl OperatorRun {
             self.check_not_mixed(id, &started)?;
             return self.restore_original(id, change.original).map(|()| None);
         }
+
         if change.has_copies {
             // Recover twice: the first recovery rewrites some files, which can expose foreign ones
             // to the next.
@@ -150,6 +158,7 @@ impl OperatorRun {
                 return self.start(id).map(|()| None);
             }
         }
+
         if change.affects_import() {
             started.mark_database();
         }

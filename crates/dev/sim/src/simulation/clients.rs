@@ -91,6 +91,7 @@ impl Simulation {
             self.reject_for_space(member, number);
             return Ok(());
         }
+
         let incarnation = Incarnation { member, number: self.members[member].incarnation };
         let Some(request) = self.requests.get_mut(&number) else { return Ok(()) };
         let Some(process) = &mut self.members[member].process else {
@@ -102,9 +103,11 @@ impl Simulation {
             self.schedule_next_request(client, number);
             return Ok(());
         };
+
         request.arrival_tick = process.ticks;
         request.arrived_at = self.now;
         self.linearizability.record_call(number, &request.operation);
+
         let waiter = request.waiter.clone();
         let propose =
             |id, data, waiter| SimInput::Propose { id, data, urgency: Urgency::Normal, waiter };
@@ -152,6 +155,7 @@ impl Simulation {
             }
             ClientRequest::Lease(call) => ("lease", SimInput::Lease(*call, number)),
         };
+
         self.note(TraceEvent::Requested { member, request: number, what });
         self.input(member, input);
         Ok(())
@@ -231,12 +235,14 @@ impl Simulation {
         if result == Err(Error::Corrupt) && self.members[member].disk.stopped() {
             return Ok(());
         }
+
         let Some(request) = self.requests.remove(&number) else {
             return Err(format!("request {number} received a second response").into());
         };
         ensure(applied.request_id == request.id, || {
             format!("request {:x} received the response to {:x}", request.id, applied.request_id)
         })?;
+
         if let ClientRequest::Change(_) = &request.operation {
             self.note(TraceEvent::Responded { member, request: number, what: "members changed" });
             return match &result {
@@ -245,6 +251,7 @@ impl Simulation {
                 Ok(_) | Err(_) => Ok(()),
             };
         }
+
         match &result {
             Ok(reply) => self.linearizability.completed(number, reply.clone()),
             Err(_) => self.linearizability.record_rejection(number),
@@ -252,6 +259,7 @@ impl Simulation {
         self.history.write_completed(request.id, &result)?;
         self.note(TraceEvent::Responded { member, request: number, what: "applied" });
         self.coverage.hit(Mark::WriteCompleted);
+
         match &result {
             Ok(reply) => {
                 self.count_reply(reply);
@@ -262,6 +270,7 @@ impl Simulation {
             Err(Error::NoSpace) => self.coverage.hit(Mark::AlarmRejected),
             Err(_) => self.coverage.hit(Mark::WriteFailed),
         }
+
         // An alarm of the workload stays until an operator disarms it.
         let is_blocked = result == Err(Error::NoSpace) && !self.plan.load.alarms;
         self.request_ended(request.member, number, !is_blocked);
@@ -298,6 +307,7 @@ impl Simulation {
         let Some(request) = self.requests.remove(&number) else {
             return Err(format!("read {number} received a second response").into());
         };
+
         let view = self.process(member).view.clone();
         let index = usize::try_from(view.applied().index).expect("a log fits in memory");
         let response = match &request.operation {
@@ -324,6 +334,7 @@ impl Simulation {
                 return Err(format!("request {number} is not a read").into());
             }
         };
+
         let waited = self.process(member).ticks - request.arrival_tick;
         if waited > self.plan.limits.read_retry_ticks {
             self.coverage.hit(Mark::ReadRetried);
@@ -354,6 +365,7 @@ impl Simulation {
         let Some(request) = self.requests.remove(&number) else {
             return Err(format!("request {number} failed after its response").into());
         };
+
         let what = match failure {
             RequestFailure::NeverProposed => "never proposed",
             RequestFailure::Timeout => "timeout",
@@ -367,6 +379,7 @@ impl Simulation {
             RequestFailure::Stopped => "stopped",
         };
         self.note(TraceEvent::Responded { member, request: number, what });
+
         match (&request.operation, failure) {
             (
                 ClientRequest::Write(_) | ClientRequest::V2(_),
@@ -401,6 +414,7 @@ impl Simulation {
                 _,
             ) => {}
         }
+
         if let Some(client) = request.client {
             self.clients[client].member = self.rng.below(self.members.len());
         }

@@ -10,7 +10,7 @@ use quoin_node::{
     Completion, Environment, LeaderLink, LogWork, Node, NodeEvent, NodeFatal, NodeStatus,
     TurnCounts,
 };
-use quoin_raft::{EntryId, Index, Message, NodeId, Notice, StepError};
+use quoin_raft::{Entry, EntryId, Index, Message, NodeId, Notice, StepError};
 use quoin_store::{V2Action, V2Changes, V2Notice, View};
 
 use super::{ProcessEvent, Simulation, TraceEvent, data_dir};
@@ -73,11 +73,13 @@ impl Simulation {
             }
             driver::handle_input(&mut SimEnvironment::of(self, member), input)?;
         }
+
         let turns = self.rng.between(1, TURNS_AT_ONCE);
         for _ in 0..turns {
             let mut environment = SimEnvironment::of(self, member);
             let idle = driver::turn(&mut environment)?;
             let SimEnvironment { applied, reads, .. } = environment;
+
             self.compare(member)?;
             self.note_term_of_attempts(member);
             self.check_reads(member, applied, reads)?;
@@ -85,6 +87,7 @@ impl Simulation {
                 return Ok(());
             }
         }
+
         self.wake(member);
         Ok(())
     }
@@ -281,6 +284,7 @@ impl Simulation {
             Vec::new()
         };
         process.compared = process.compared.max(status.commit);
+
         if status.is_leader && self.agreement.record_leader(id, status.term)? {
             let must_hold = self.agreement.last_before(status.term);
             let holds = must_hold.is_none_or(|must| {
@@ -294,19 +298,27 @@ impl Simulation {
             self.schedule_new_leader_fault(member);
             self.note(TraceEvent::Elected { member, term: status.term.0 });
         }
+
         for entry in new {
             if self.agreement.committed(id, status.term, &entry)? {
-                self.check_quorum(entry.id())?;
-                if self.history.committed(entry.kind, &entry.data)? {
-                    let (now, coverage) = (self.now, &mut self.coverage);
-                    self.leases.committed(entry.kind, &entry.data, now, coverage)?;
-                }
-                if !self.has_old_members() {
-                    self.attempts.committed(&entry)?;
-                }
-                self.start_new_machines();
+                self.check_first_commit(&entry)?;
             }
         }
+        Ok(())
+    }
+
+    /// Passes an entry to the checkers when the first member commits it.
+    fn check_first_commit(&mut self, entry: &Entry) -> CheckResult {
+        self.check_quorum(entry.id())?;
+
+        if self.history.committed(entry.kind, &entry.data)? {
+            self.leases.committed(entry.kind, &entry.data, self.now, &mut self.coverage)?;
+        }
+        if !self.has_old_members() {
+            self.attempts.committed(entry)?;
+        }
+
+        self.start_new_machines();
         Ok(())
     }
 
@@ -317,6 +329,7 @@ impl Simulation {
         if is_first || self.plan.only_consequences {
             return Ok(());
         }
+
         let holds = |id| {
             let position = self.position(NodeId(id));
             position.is_some_and(|member| self.members[member].shadow.counts_toward_quorum(entry))
@@ -326,6 +339,7 @@ impl Simulation {
         if members.may_commit(index, false, holds) {
             return Ok(());
         }
+
         let is_on_half = self.plan.has_witness() && members.may_commit(index, true, holds);
         self.coverage.hit(Mark::HalfCommitted);
         ensure(is_on_half, || {

@@ -84,6 +84,7 @@ impl Simulation {
         if self.healing.is_some() {
             return Ok(());
         }
+
         self.schedule(fault);
         self.fault_count += 1;
         // Reseed for each fault, so that omitting other faults does not change this one.
@@ -91,6 +92,7 @@ impl Simulation {
         if self.plan.kept_faults.as_ref().is_some_and(|kept| !kept.contains(&self.fault_count)) {
             return Ok(());
         }
+
         self.note(TraceEvent::FaultInjected { number: self.fault_count, fault });
         let victim = self.victim();
         match fault {
@@ -229,6 +231,7 @@ impl Simulation {
                 pairs(members).filter(|&(from, to)| side(from) != side(to)).collect()
             }
         };
+
         let length = self.faults.around(2 * SECOND);
         self.cut(&cut);
         self.queue.push(self.now + length, SimEvent::Reconnect(cut));

@@ -36,6 +36,7 @@ impl Simulation {
         if self.members.len() == 1 || last == Index::ZERO || !is_past_first_term {
             return Ok(());
         }
+
         let mut store = self.agreement.replay(last.0, 0)?;
         let index = last.0 + self.faults.between(1, AHEAD_MAX);
         for index in last.0 + 1..=index {
@@ -43,6 +44,7 @@ impl Simulation {
             let applied = store.apply(index, 1, EntryData::Normal(&data));
             applied.map_err(|fatal| fatal.to_string())?;
         }
+
         let ids = |learners: bool| {
             let members = store.membership().members();
             members.filter(|member| member.is_learner == learners).map(|member| member.id).collect()
@@ -51,6 +53,7 @@ impl Simulation {
         let nodes = |ids: &[u64]| ids.iter().copied().map(NodeId).collect();
         let conf = ConfState { voters: nodes(&known.voters), learners: nodes(&known.learners) };
         let checkpoint = store.checkpoint(known);
+
         let origin = quoin_store::TransferOrigin { process: self.now, term: 1 };
         let (form, chunks) = self.encode_snapshot(victim, origin, &checkpoint)?;
         let from = (victim + self.faults.between(1, self.members.len() as u64 - 1) as usize)
@@ -69,6 +72,7 @@ impl Simulation {
             chunks,
             truncated: false,
         };
+
         self.note(TraceEvent::StaleSnapshot { member: victim, index });
         self.queue.push(self.now + MS, SimEvent::SnapshotArrival { to: victim, snapshot });
         Ok(())
@@ -80,11 +84,14 @@ impl Simulation {
     pub(super) fn send_as_non_member(&mut self, victim: usize) {
         let machine = &self.members[victim];
         let Some(process) = &machine.process else { return };
-        let (raft, to) = (process.node.raft(), machine.id);
-        let (last, commit) = (raft.last_entry(), raft.commit());
+        let to = machine.id;
+        let raft = process.node.raft();
+        let last = raft.last_entry();
+        let commit = raft.commit();
         let ahead = self.faults.between(0, 3);
         let term = Term(raft.term().0 + ahead);
         let next = last.index.next();
+
         let (kind, body) = match self.faults.between(0, 4) {
             0 => {
                 // Extend the log with a forged entry and claim that it is committed.
@@ -107,6 +114,7 @@ impl Simulation {
                 Body::Heartbeat { commit, context: Bytes::new(), full_voter: NodeId::NONE },
             ),
         };
+
         let message = Message { to, from: NON_MEMBER, term, body };
         self.note(TraceEvent::NonMemberMessage { member: victim, kind });
         self.arrive(victim, message);
@@ -140,6 +148,7 @@ impl Simulation {
         if members == 1 {
             return;
         }
+
         let from = (victim + 1 + self.faults.below(members - 1)) % members;
         let id = LEARNERS + self.faults.between(1, LEARNERS - 1);
         let peer_urls = vec![format!("http://learner-{id}.example.com:2380")];
@@ -150,6 +159,7 @@ impl Simulation {
             context: learner.to_json(Some(false)).into(),
             id: 0,
         };
+
         let body = Body::Propose {
             entries: vec![Proposal {
                 kind: EntryKind::ConfChange,

@@ -48,6 +48,7 @@ impl Simulation {
             self.queue.push(self.now + PROBE_EVERY, SimEvent::Probe);
             return self.continue_drill();
         }
+
         let Some(healing) = &self.healing else { return Ok(()) };
         let late = self.now - healing.since > HEALING_MAX;
         if late && self.waits_for_removed_leader() {
@@ -55,6 +56,7 @@ impl Simulation {
             return Ok(());
         }
         ensure(!late, || format!("the cluster does not recover: {}", self.diagnosis()))?;
+
         for member in 0..self.members.len() {
             if self.is_member(member) {
                 self.probe_member(member);
@@ -62,12 +64,14 @@ impl Simulation {
                 self.retire(member);
             }
         }
+
         if self.check_healthy()? && !self.start_drill()? {
             self.finish_watches()?;
             self.is_healthy = true;
             self.note(TraceEvent::Healthy);
             return Ok(());
         }
+
         self.queue.push(self.now + PROBE_EVERY, SimEvent::Probe);
         Ok(())
     }
@@ -126,6 +130,7 @@ impl Simulation {
         let members = (0..self.members.len()).filter(|&member| self.is_member(member));
         let mut probes = members.clone().map(|member| healing.probes.get(&member));
         let probed = probes.all(|probe| probe.is_some_and(|probe| probe.succeeded == STEPS));
+
         let last = self.agreement.last();
         let is_caught_up = |member: usize| {
             self.members[member].process.as_ref().is_some_and(|process| {
@@ -141,6 +146,7 @@ impl Simulation {
         {
             return Ok(false);
         }
+
         let mut states = Vec::new();
         for process in self.members.iter().filter_map(|member| member.process.as_ref()) {
             let view = process.node.store().view();

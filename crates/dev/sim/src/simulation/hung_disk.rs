@@ -58,7 +58,8 @@ impl Simulation {
     /// majority of other members has a longer durable log.
     fn must_step_down(&mut self, member: usize) -> bool {
         let Some(process) = &self.members[member].process else { return false };
-        let (members, election_ticks) = (self.members.len(), self.plan.limits.election_ticks);
+        let members = self.members.len();
+        let election_ticks = self.plan.limits.election_ticks;
         let timeout = self.members[member].tick * u64::from(election_ticks);
         let hangs = process.syncing.is_some() && self.now > process.syncing_since + timeout;
         let network = self.plan.network;
@@ -67,6 +68,7 @@ impl Simulation {
         if !hangs || !is_fault_free || self.healing.is_some() {
             return false;
         }
+
         let last = self.members[member].shadow.durable().last().index;
         let mut healthy_ahead = 0;
         for other in (0..members).filter(|&other| other != member) {
@@ -78,6 +80,7 @@ impl Simulation {
             }
             healthy_ahead += usize::from(is_ahead);
         }
+
         let mut links = (0..members).flat_map(|from| (0..members).map(move |to| (from, to)));
         let is_connected = !links.any(|(from, to)| from != to && self.network.is_cut(from, to));
         is_connected && healthy_ahead > members / 2

@@ -47,11 +47,13 @@ impl Simulation {
             machines.filter(|id| seat(id) == Some(learners)).collect()
         };
         let (learners, voters) = (of_kind(true), of_kind(false));
+
         if let Some(learner) = learners.first()
             && self.faults.chance(if is_replica_id(learner.0) { 100 } else { 700 })
         {
             return Some(MemberChange::Promote(learner.0));
         }
+
         let is_full = self.members.len() == self.plan.members + NEW_MACHINES_MAX;
         if is_full || self.faults.chance(500) {
             // Two concurrent removals could leave no member.
@@ -63,11 +65,13 @@ impl Simulation {
             if self.is_rebuilding() {
                 return None;
             }
+
             let removed = *self.faults.pick(&voters);
             self.replace_leader(removed, &voters);
             self.removals += 1;
             return Some(MemberChange::Remove(removed.0));
         }
+
         let is_learner = self.faults.chance(500);
         Some(MemberChange::Add(self.add_machine(is_learner)))
     }

@@ -33,10 +33,12 @@ impl Simulation {
         if !rng.chance(self.plan.faults.corrupt_disk) || self.plan.only_consequences {
             return Ok(());
         }
+
         let copy = self.members[member].disk.crash(CrashMode::KeepAll);
         let Some(location) = misdirect(&copy, &mut rng) else { return Ok(()) };
         let disk: Arc<dyn FileSystem> = Arc::new(copy);
         let bootstrap = self.bootstrap(member);
+
         let found = |simulation: &mut Self| {
             simulation.coverage.hit(Mark::MisdirectedFound);
             Ok(())
@@ -48,10 +50,12 @@ impl Simulation {
                 return Err(format!("{location} is not reported as corruption: {error}").into());
             }
         };
+
         // Recovery does not read values, but the scrub that follows it does.
         if store_files::scrub(disk.as_ref()).is_some() {
             return found(self);
         }
+
         self.coverage.hit(Mark::MisdirectedHarmless);
         let has_log = self.members[member].shadow.recovered(node.raft(), 0);
         let has_all = has_log.and_then(|()| self.check_content(&node.store().view()));

@@ -14,7 +14,7 @@ use quoin_api::etcdserverpb::{
 use quoin_node::LogWork;
 use quoin_node::wire;
 use quoin_raft::{
-    Body, Entry, EntryId, EntryKind, Index, Message, NodeId, Proposal, Role, SnapshotMeta, Term,
+    Body, Entry, EntryKind, Index, Message, NodeId, Proposal, Role, SnapshotMeta, Term,
 };
 use quoin_store::{AppliedEntry, Checkpoint, StoredConfState};
 use quoin_vfs::{CrashMode, FileSystem, MemFs, OpenMode};
@@ -42,12 +42,16 @@ impl Simulation {
         let Some(process) = &mut self.members[to].process else { return message };
         let raft = process.node.raft();
         let last = raft.last_entry();
+
         let Message { from, term, body, to: _ } = &mut message;
         match (sabotage, body) {
             (
                 Sabotage::VoteForStaleLog,
                 Body::Vote { last_index, last_term, .. } | Body::PreVote { last_index, last_term },
-            ) => (*last_index, *last_term) = ((*last_index).max(last.index), last.term),
+            ) => {
+                *last_index = (*last_index).max(last.index);
+                *last_term = last.term;
+            }
             (Sabotage::StaleVoteCounted, Body::VoteResponse { reject: false, .. }) => {
                 *term = raft.term();
             }
@@ -130,12 +134,14 @@ impl Simulation {
         if sabotage == Sabotage::CheckpointUnrecorded {
             work.snapshot.take_if(|meta| Some(meta.index) == self.process(member).unrecorded);
         }
+
         let bug_state = &mut self.process(member).bug_state;
         if sabotage == Sabotage::ForgetVote
             && let Some(state) = &mut work.hard_state
         {
             state.vote = NodeId::NONE;
         }
+
         if sabotage == Sabotage::GhostTail
             && let (Some(first), Some(last)) = (work.entries.first(), work.entries.last())
         {
@@ -144,10 +150,12 @@ impl Simulation {
             bug_state.false_tail = ghosts.collect();
             bug_state.written.extend(work.entries.iter().map(|entry| (entry.index, entry.clone())));
         }
+
         if sabotage == Sabotage::TruncatedTail && !work.entries.is_empty() {
             // A later append would have repaired the truncated log.
             bug_state.false_tail.clear();
         }
+
         if sabotage != Sabotage::VoteBeforeSync {
             return Vec::new();
         }
@@ -202,27 +210,29 @@ impl Simulation {
     ) -> Result<(SnapshotMeta, Checkpoint), Violation> {
         let disk = &self.members[member].disk;
         let is_first = Checkpoint::list(disk, &data_dir().store()).is_ok_and(|ids| ids.is_empty());
+        let has_data = |entry: &Entry| entry.kind == EntryKind::Normal && !entry.data.is_empty();
+        if !is_first || !self.agreement.entry(meta.index).is_some_and(has_data) {
+            return Ok((meta, checkpoint));
+        }
+
         let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
         let conf = || StoredConfState {
             voters: ids(&meta.conf.voters),
             learners: ids(&meta.conf.learners),
         };
-        let has_data = |entry: &Entry| entry.kind == EntryKind::Normal && !entry.data.is_empty();
-        if !is_first || !self.agreement.entry(meta.index).is_some_and(has_data) {
-            return Ok((meta, checkpoint));
-        }
         if self.has_bug(Sabotage::IndexWithoutData) {
             let mut store = self.agreement.replay(meta.index.0, meta.index.0)?;
             let checkpoint = store.checkpoint(conf());
             return Ok((meta, checkpoint));
         }
+
         if self.has_bug(Sabotage::DataWithoutIndex)
             && let Some(mut store) = self.agreement.replay_ahead(meta.index.0)?
         {
             let AppliedEntry { index, term } = store.applied();
             let checkpoint = store.checkpoint(conf());
-            let EntryId { index, term } = EntryId { index: Index(index), term: Term(term) };
-            return Ok((SnapshotMeta { index, term, ..meta }, checkpoint));
+            let meta = SnapshotMeta { index: Index(index), term: Term(term), ..meta };
+            return Ok((meta, checkpoint));
         }
         Ok((meta, checkpoint))
     }

@@ -41,17 +41,20 @@ impl Simulation {
         let Body::Snapshot(snapshot) = &message.body else {
             return Err("a snapshot is sent with a non-snapshot message".to_owned().into());
         };
-        let (peer, index) = (message.to, snapshot.meta.index.0);
+        let peer = message.to;
+        let index = snapshot.meta.index.0;
         let Some(to) = self.position(peer) else {
             self.schedule_in_process(from, SECOND, SimInput::SnapshotSent(peer, false).into());
             return ensure(is_learner(peer), || {
                 format!("a snapshot for {peer}, which is not a member")
             });
         };
+
         let from_incarnation = self.members[from].incarnation;
         let process = (from as u64) << 32 | u64::from(from_incarnation);
         let origin = TransferOrigin { process, term: message.term.0 };
         let (form, mut chunks) = self.encode_snapshot(to, origin, checkpoint)?;
+
         let (at, truncated) = self.network.transfer(self.now);
         let bytes = chunks.iter().map(Bytes::len).sum();
         self.coverage.hit(Mark::SnapshotSent);
@@ -59,6 +62,7 @@ impl Simulation {
         if truncated {
             truncate_stream(&mut chunks, self.rng.between(0, 999));
         }
+
         let header = Bytes::from(wire::encode(message).encode_to_vec());
         let snapshot =
             SnapshotInTransit { from, from_incarnation, header, form, chunks, truncated };
@@ -107,16 +111,19 @@ impl Simulation {
             self.report_snapshot(to, from, from_incarnation, false);
             return Ok(());
         }
+
         let disk = self.failing_disk(to);
         let message = read(transfer.header.clone())?;
         let Body::Snapshot(snapshot) = &message.body else {
             return Err("a snapshot arrived with a non-snapshot message".to_owned().into());
         };
+
         let receiver = &mut self.process(to).transfer;
         // A restart or another transfer has replaced the records that this stream continues.
         let is_outdated = form.resumes().is_some_and(|offer| offer != receiver.offer());
         let announced = wire::announced(snapshot);
         let stored = store(Arc::new(disk.clone()), receiver, form, &transfer.chunks, &announced);
+
         // The files of an interrupted transfer stay open, and must not fail the next attempt.
         let is_full = stored.as_ref().is_err_and(ReceiveError::is_full);
         let failed = disk.failed() > 0;
@@ -125,6 +132,7 @@ impl Simulation {
             self.coverage.hit(Mark::SnapshotDoesNotFit);
             self.process(to).transfer.discard(&disk);
         }
+
         let failed = failed || is_full;
         let is_stopped = self.members[to].disk.stopped();
         let is_expected = failed || is_outdated || (truncated && form == SentForm::Database);
@@ -162,6 +170,7 @@ impl Simulation {
         self.note(TraceEvent::SnapshotStored { member: to, index: loaded.index });
         let store = self.sabotaged(loaded.store)?;
         self.report_snapshot(to, transfer.from, transfer.from_incarnation, true);
+
         let crashes = self.faults.chance(self.plan.faults.crash_at_snapshot);
         if crashes && self.healing.is_none() {
             self.coverage.hit(Mark::CrashAtSnapshot);
@@ -169,6 +178,7 @@ impl Simulation {
             self.crash(to, mode);
             return Ok(());
         }
+
         self.process(to).receiving = true;
         let is_forged = transfer.from_incarnation == u32::MAX;
         let message = self.plant_in_snapshot_message(to, is_forged, message);

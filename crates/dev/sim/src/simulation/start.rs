@@ -195,6 +195,7 @@ impl Simulation {
         if !self.faults.chance(self.plan.faults.lost_log) {
             return Ok(());
         }
+
         let disk = self.members[member].disk.crash(CrashMode::KeepAll);
         let wal = data_dir().wal();
         let names = disk.list(&wal).unwrap_or_default();
@@ -202,11 +203,13 @@ impl Simulation {
         if names.is_empty() || !has_begun {
             return Ok(());
         }
+
         for name in names {
             disk.remove(&wal.join(name)).map_err(|error| error.to_string())?;
         }
         disk.set_capacity(u64::MAX);
         let disk: Arc<dyn FileSystem> = Arc::new(disk);
+
         let (options, wal_options) = self.options(member);
         let bootstrap = self.bootstrap(member);
         match recover::<Requests>(&disk, &data_dir(), &wal_options, options, &bootstrap) {
@@ -332,6 +335,7 @@ impl Simulation {
         } = self.plan.limits;
         let LocalSettings { lease_checkpoints, snapshot_count, memory_budget, .. } =
             self.settings(member);
+
         let is_scaled = self.plan.has_finite_disk() && !self.has_bug(Sabotage::LogBytesUncounted);
         let options = NodeOptions {
             id: self.members[member].id,

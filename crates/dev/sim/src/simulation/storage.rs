@@ -44,24 +44,10 @@ impl Simulation {
         if process.syncing.is_some() || process.work.is_empty() {
             return Ok(());
         }
-        let all = process.work.len().min(WORK_PER_SYNC_MAX);
-        self.check_log_space(member);
-        let count = if self.rng.chance(700) { all } else { self.rng.below(all) + 1 };
-        let mut batch: Vec<LogWork> = self.process(member).work.drain(..count).collect();
-        for work in &mut batch {
-            for early in self.plant_in_log_work(member, work) {
-                self.send(member, early)?;
-            }
-        }
-        self.check_checkpoint_recorded(member, &batch)?;
-        if batch.len() > 1 {
-            self.coverage.hit(Mark::SharedSync);
-        }
-        for work in batch.iter().filter(|_| !self.plan.only_consequences) {
-            if self.members[member].shadow.append(work) {
-                self.coverage.hit(Mark::EntriesReplaced);
-            }
-        }
+
+        let mut batch = self.take_batch(member)?;
+        self.record_batch(member, &batch);
+
         let early = self.rng.chance(written_early) || self.members[member].crash_on_next_write;
         self.aim_crash_at_pages(member, (entry_bytes(&batch) / SECTOR_BYTES) as u64);
         let wal = &mut self.process(member).wal;
@@ -74,9 +60,11 @@ impl Simulation {
             Err(error) => return self.disk_failed(member, &error),
         }
         self.report_seal(member, sealed);
+
         if self.plan.sabotage == Some(Sabotage::AckBeforeSync) {
             self.complete_batch(member, &mut batch)?;
         }
+
         let sync = self.rng.around(if slow { sync * SLOWNESS } else { sync });
         let sync = sync.max(self.members[member].hung_until.saturating_sub(self.now));
         let since = self.now;
@@ -84,6 +72,34 @@ impl Simulation {
         self.process(member).syncing_since = since;
         self.schedule_in_process(member, sync, ProcessEvent::Sync);
         Ok(())
+    }
+
+    /// Removes a random prefix of the queued log work, for one sync.
+    fn take_batch(&mut self, member: usize) -> Result<Vec<LogWork>, Violation> {
+        let all = self.process(member).work.len().min(WORK_PER_SYNC_MAX);
+        self.check_log_space(member);
+        let count = if self.rng.chance(700) { all } else { self.rng.below(all) + 1 };
+        let mut batch: Vec<LogWork> = self.process(member).work.drain(..count).collect();
+
+        for work in &mut batch {
+            for early in self.plant_in_log_work(member, work) {
+                self.send(member, early)?;
+            }
+        }
+        self.check_checkpoint_recorded(member, &batch)?;
+        Ok(batch)
+    }
+
+    /// Records a batch in the coverage and in the shadow log.
+    fn record_batch(&mut self, member: usize, batch: &[LogWork]) {
+        if batch.len() > 1 {
+            self.coverage.hit(Mark::SharedSync);
+        }
+        for work in batch.iter().filter(|_| !self.plan.only_consequences) {
+            if self.members[member].shadow.append(work) {
+                self.coverage.hit(Mark::EntriesReplaced);
+            }
+        }
     }
 
     /// Checks that a process's first batch records the loaded checkpoint, if the WAL does not. etcd
@@ -103,6 +119,7 @@ impl Simulation {
             self.crash(member, CrashMode::Subset { seed });
             return Ok(());
         }
+
         let flushed = self.process(member).wal.flush();
         let is_waiting = matches!(flushed, Err(WalError::Full { .. }));
         self.process(member).budget.gauge().set_log_waiting(is_waiting);
@@ -114,6 +131,7 @@ impl Simulation {
             }
             Err(error) => return self.disk_failed(member, &error),
         }
+
         let process = self.process(member);
         let mut batch = process.syncing.take().expect("a sync is in progress");
         let must_sync = batch.iter().any(|work| work.must_sync);
@@ -128,6 +146,7 @@ impl Simulation {
         if let Some(tail) = deleted_tail {
             self.plant_in_deleted_tail(member, &tail);
         }
+
         self.report_seal(member, sealed);
         if must_sync {
             self.members[member].shadow.synced();
@@ -135,6 +154,7 @@ impl Simulation {
         if self.settle(member, &batch)? == SettleOutcome::Crashed {
             return Ok(());
         }
+
         let mut release = batch.iter().filter_map(|work| work.release).max();
         if self.has_bug(Sabotage::LogReleasedEarly) {
             release = release.map(|_| self.process(member).wal.last_index());
@@ -142,17 +162,25 @@ impl Simulation {
         if let Some(Err(error)) = release.map(|index| self.release_log(member, index)) {
             return self.disk_failed(member, &error);
         }
+
         self.complete_batch(member, &mut batch)?;
         let last = self.members[member].shadow.durable().last().index.0;
-        let (batches, durable) = (batch.len(), self.process(member).durable);
+        let batches = batch.len();
+        let durable = self.process(member).durable;
         self.note(TraceEvent::Synced { member, batches, durable, last });
+
+        self.schedule_spare_segment(member);
+        self.start_sync(member)
+    }
+
+    /// Schedules the preparation of a spare segment, if the WAL needs one, by the plan's chance.
+    fn schedule_spare_segment(&mut self, member: usize) {
         if let Some(job) = self.process(member).wal.spare_job()
             && self.rng.chance(self.plan.disk.spare)
         {
             let after = self.rng.between(0, 100 * MS);
             self.schedule_in_process(member, after, ProcessEvent::Spare(job));
         }
-        self.start_sync(member)
     }
 
     /// Notifies the node if the WAL has sealed a segment after entry `before`.
@@ -175,6 +203,7 @@ impl Simulation {
             self.crash(member, mode);
             return Ok(SettleOutcome::Crashed);
         }
+
         let disk = self.process(member).budget.fs(Writer::Store);
         for work in batch {
             match work.resolve_snapshots(disk.as_ref(), &data_dir().store()) {
@@ -345,12 +374,14 @@ impl Simulation {
         };
         self.coverage.hit(mark);
         self.note(TraceEvent::Crashed { member, mode: name });
+
         if self.members[member].process.as_ref().is_some_and(|it| it.node.is_ahead_of_log()) {
             self.coverage.hit(Mark::CrashAheadOfLog);
         }
         if self.members[member].disk.has_cut_write() {
             self.coverage.hit(Mark::CrashBetweenPages);
         }
+
         self.plant_in_log_tail(member);
         self.plant_in_key_files(member);
         let machine = &mut self.members[member];
@@ -362,6 +393,7 @@ impl Simulation {
                 self.queue.push(self.now, event);
             }
         }
+
         machine.crash_on_next_write = false;
         machine.disk = match mode {
             CrashMode::KeepAll => machine.disk.kill(),
@@ -371,10 +403,12 @@ impl Simulation {
         machine.incarnation += 1;
         // A panic counts as a violation.
         self.put_directory_back(member).unwrap_or_else(|violation| panic!("{violation}"));
+
         // A host that lost power refuses no connections.
         if self.rng.chance(700) {
             (0..self.members.len()).for_each(|observer| self.report_down(observer, member));
         }
+
         let down = self.faults.around(SECOND);
         self.queue.push(self.now + down, SimEvent::Start { member });
     }

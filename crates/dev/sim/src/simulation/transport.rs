@@ -66,6 +66,7 @@ impl Simulation {
         let Message { to, term, body, .. } = message;
         // A message from an earlier term may be sent late, because its recipient will ignore it.
         let is_exempt = hard_state.term > *term || self.plan.only_consequences;
+
         match body {
             Body::VoteResponse { reject: false, .. } => {
                 self.agreement.votes(id, *term, *to)?;

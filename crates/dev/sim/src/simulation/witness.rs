@@ -69,8 +69,10 @@ impl Simulation {
         if self.plan.sabotage == Some(Sabotage::WitnessRecordRecreated) {
             self.witness.records.entry(request.name).or_insert(vec![WitnessRecord::default()]);
         }
+
         let Some(history) = self.witness.records.get(&request.name) else { return };
-        let (versions, mut record) = (history.len(), history[history.len() - 1].clone());
+        let versions = history.len();
+        let mut record = history[versions - 1].clone();
         match (self.plan.sabotage, &request.call) {
             (Some(Sabotage::WitnessIgnoresGrant), _) => record.grant = None,
             (Some(Sabotage::WitnessIgnoresSerial), WitnessCall::Release) => {
@@ -78,10 +80,12 @@ impl Simulation {
             }
             _ => {}
         }
+
         let response = record.respond(request);
         if response.record == record {
             return self.send_response(sender, &response);
         }
+
         for at in self.witness_arrivals(sender.member, self.network.witness()) {
             let event = WitnessEvent::Swap { sender, response: response.clone(), versions };
             self.queue.push(at, SimEvent::Witness(Box::new(event)));

@@ -45,6 +45,7 @@ impl V2Workload {
             92..96 => self.directory(),
             _ => Request { method: "QGET".to_owned(), path: self.path(), ..Request::default() },
         };
+
         let is_write = matches!(request.method.as_str(), "PUT" | "POST");
         if is_write && self.rng.chance(250) {
             let ttl_s = *self.rng.pick(&TTL_S);

@@ -210,6 +210,7 @@ impl OperatorRun {
                 == Some(quoin_health::Obstacle::Diverged),
             points: vec![view.state_point()],
         };
+
         if self.has_bug(Sabotage::ForkIsCompared) {
             report.history = HistoryId::FOUNDING;
             report.members = LISTED.map(|id| id.0).into();
