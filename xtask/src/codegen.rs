@@ -42,6 +42,7 @@ pub(crate) fn run(check: bool) -> Result<(), String> {
     let target = api.join("src/generated");
     let scratch = Scratch::create()?;
     generate(&api.join("proto"), &scratch.0)?;
+
     let fresh = read_all(&scratch.0)?;
     let committed = read_all(&target)?;
     let stale = differing(&fresh, &committed);
@@ -51,6 +52,7 @@ pub(crate) fn run(check: bool) -> Result<(), String> {
     if check {
         return Err(format!("run `cargo xtask codegen`, out of date: {}", stale.join(", ")));
     }
+
     fs::create_dir_all(&target).map_err(|error| describe(&target, &error))?;
     for name in stale {
         let path = target.join(&name);
@@ -77,6 +79,7 @@ fn generate(protos: &Path, out: &Path) -> Result<(), String> {
         .out_dir(out)
         .compile_fds(descriptors)
         .map_err(|error| format!("generate: {error}"))?;
+
     // The build script of `quoin-api` generates the servers, for the `grpc` feature only.
     for (name, mut code) in read_all(out)? {
         if String::from_utf8_lossy(&code).contains("/// Generated client implementations.") {
@@ -86,6 +89,7 @@ fn generate(protos: &Path, out: &Path) -> Result<(), String> {
             fs::write(&path, code).map_err(|error| describe(&path, &error))?;
         }
     }
+
     let path = out.join(DESCRIPTORS);
     fs::write(&path, describe_services(protos)?).map_err(|error| describe(&path, &error))
 }

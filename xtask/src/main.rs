@@ -55,6 +55,7 @@ fn main() -> ExitCode {
         ["kubernetes"] => kubernetes(),
         _ => Err(USAGE.to_owned()),
     };
+
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(reason) => {

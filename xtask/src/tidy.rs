@@ -44,9 +44,11 @@ pub(crate) fn run() -> Result<(), String> {
             texts.insert(path.clone(), content);
         }
     }
+
     let table = architecture::read_table(texts.get(ARCHITECTURE).map_or("", String::as_str));
     findings.extend(architecture::check(&table, &architecture::crates_of(&paths)));
     findings.extend(layers::check(&table, &paths));
+
     let metadata = capture(&mut cargo(&["metadata", "--format-version", "1", "--no-deps"]))?;
     let metadata: Value = serde_json::from_str(&metadata).map_err(|error| error.to_string())?;
     findings.extend(check_edges(&metadata, &table)?);
@@ -54,10 +56,12 @@ pub(crate) fn run() -> Result<(), String> {
     findings.extend(publish::check(&metadata));
     let manifest = texts.get(install::MANIFEST).map_or("", String::as_str);
     findings.extend(install::check_profiles(manifest));
+
     findings.extend(check_logs(&texts));
     findings.extend(links::check(&paths, &texts));
     let (counted, remarks) = ratchet::check(check_code(&texts)?);
     findings.extend(counted);
+
     for line in remarks {
         println!("{line}");
     }
@@ -110,6 +114,7 @@ fn check_code(texts: &BTreeMap<String, String>) -> Result<Vec<CountedFinding>, S
         let crate_name = crate_of(&finding.path).to_owned();
         counted.push(CountedFinding { rule, crate_name, count: figure, finding });
     };
+
     let mut sources = Sources::new();
     for (path, text) in texts {
         if !path.ends_with(".rs") || text::is_generated(path) {
@@ -123,6 +128,7 @@ fn check_code(texts: &BTreeMap<String, String>) -> Result<Vec<CountedFinding>, S
         signatures::check(path, &source).into_iter().for_each(|one| count(Rule::Tuples, 1, one));
         sources.insert(path.clone(), source);
     }
+
     for root in sources.keys().filter(|path| is_crate_root(path)) {
         for (size, finding) in cycles::check(&modules::uses(root, &sources)) {
             count(Rule::Cycles, size, finding);

@@ -61,6 +61,7 @@ impl Tree<'_> {
         if link.contains(':') {
             return true;
         }
+
         let (file, fragment) = link.split_once('#').unwrap_or((link, ""));
         let mut parts: Vec<&str> = page.split('/').collect();
         if !file.is_empty() {
@@ -73,6 +74,7 @@ impl Tree<'_> {
                 return false;
             }
         }
+
         let target = parts.join("/");
         if fragment.is_empty() {
             return self.has_path(&target);
@@ -89,15 +91,19 @@ impl Tree<'_> {
         if DIRECTORIES.iter().any(|directory| span.starts_with(directory)) {
             return self.has_path(span);
         }
+
         let Some((name, rest)) = span.split_once("::") else { return true };
         let name = name.strip_prefix("quoin_").unwrap_or(name).replace('_', "-");
         let root = format!("/{name}/src/lib.rs");
         let Some(root) = self.paths.iter().find(|path| path.ends_with(&root)) else { return true };
-        let (mut file, mut module) = (root.clone(), root.trim_end_matches("/lib.rs").to_owned());
+
+        let mut file = root.clone();
+        let mut module = root.trim_end_matches("/lib.rs").to_owned();
         rest.split("::").all(|segment| {
             let child = format!("{module}/{segment}");
             if self.has_path(&format!("{child}.rs")) {
-                (file, module) = (format!("{child}.rs"), child);
+                file = format!("{child}.rs");
+                module = child;
                 return true;
             }
             let lines = self.texts.get(&file).into_iter().flat_map(|text| text.lines());

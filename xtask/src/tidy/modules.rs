@@ -220,6 +220,7 @@ impl Module {
                 (tree.rename.to_string(), below(&tree.ident), tree.ident.span().start().line)
             }
         };
+
         if is_private {
             self.name(path.clone(), line);
         }
@@ -256,6 +257,7 @@ impl Module {
             }
             colons = 0;
         }
+
         if !path.is_empty() {
             self.name(path, line);
         }

@@ -43,10 +43,7 @@ fn check_against(
     for one in &counted {
         *counts.entry((one.rule, &one.crate_name)).or_default() += one.count;
     }
-    let limit = |rule: Rule, name: &str| {
-        let entry = accepted.iter().find(|entry| (entry.0, entry.1) == (rule, name));
-        entry.map_or(0, |entry| entry.2)
-    };
+
     let mut notes = Vec::new();
     for &(rule, name, limit) in accepted {
         let count = counts.get(&(rule, name)).copied().unwrap_or(0);
@@ -54,7 +51,12 @@ fn check_against(
             notes.push(format!("{rule:?} in {name}: {count} left, lower the limit of {limit}"));
         }
     }
+
     // Report all of the crate's findings, because the new one cannot be identified.
+    let limit = |rule: Rule, name: &str| {
+        let entry = accepted.iter().find(|entry| (entry.0, entry.1) == (rule, name));
+        entry.map_or(0, |entry| entry.2)
+    };
     let is_over = |one: &&CountedFinding| {
         counts[&(one.rule, one.crate_name.as_str())] > limit(one.rule, &one.crate_name)
     };

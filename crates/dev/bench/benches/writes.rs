@@ -74,6 +74,7 @@ fn measure(kind: WriteKind, count: u64, dir: &Path) {
     let log_bytes = (count + BATCH) * LOG_BYTES;
     let options = wal::WalOptions { segment_bytes: log_bytes, fill_bytes: log_bytes };
     let (node, wal) = start(&fs, dir, &options);
+
     let (to_consensus, inputs) = channel();
     let (to_log, work) = channel();
     let (to_clients, completions) = channel();
@@ -84,10 +85,12 @@ fn measure(kind: WriteKind, count: u64, dir: &Path) {
     let clients = spawn("clients", move || propose(kind, count, &to_consensus, &completions));
     let dir = DataDir::new(dir).store();
     let mut consensus = Consensus { node, durable: 0, view: None, to_log, to_clients, fs, dir };
+
     // A member cannot campaign until it has applied the entries that add it to the cluster.
     consensus.turns();
     consensus.node.campaign();
     consensus.turns();
+
     let start_ns = cpu_ns();
     let mut applied = 0;
     while applied < count {
@@ -102,9 +105,11 @@ fn measure(kind: WriteKind, count: u64, dir: &Path) {
         applied += consensus.turns();
     }
     let consensus_ns = cpu_ns() - start_ns;
+
     drop(consensus);
     clients.join().expect("the client thread does not panic");
     let log_ns = log.join().expect("the log thread does not panic");
+
     let per_write = |ns: u64| ns as f64 / count as f64 / 1000.0;
     println!(
         "{kind:?} x {count}: consensus {:.2} us, log {:.2} us per write",
@@ -161,6 +166,7 @@ fn start(fs: &Arc<dyn FileSystem>, dir: &Path, log: &wal::WalOptions) -> (Node<C
         seed: 1,
         start_ms: 1,
     };
+
     let bootstrap = Bootstrap { metadata, members: vec![member] };
     let recovered = recover(fs, &DataDir::new(dir), log, options, &bootstrap);
     let Recovered { node, wal, .. } = recovered.expect("the member starts");
@@ -186,6 +192,7 @@ fn propose(
             .send(ConsensusInput::Proposals(proposals.collect()))
             .expect("the consensus thread is running");
         sent += batch;
+
         let mut waiting = batch;
         while waiting > 0 {
             for answer in completions.recv().expect("the consensus thread responds") {
@@ -206,6 +213,7 @@ fn request(kind: WriteKind, id: u64, number: u64) -> Bytes {
     let value = vec![b'v'; VALUE_BYTES].into();
     let put = PutRequest { key: key.clone(), value, ..Default::default() };
     let header = Some(RequestHeader { id, ..Default::default() });
+
     let request = match kind {
         WriteKind::Put => InternalRaftRequest { header, put: Some(put), ..Default::default() },
         WriteKind::Txn => {

@@ -48,15 +48,14 @@ fn exchange(
         let left = deadline.saturating_duration_since(Instant::now());
         if left.is_zero() { Err(std::io::ErrorKind::TimedOut) } else { Ok(left) }
     };
+
     let socket = TcpStream::connect_timeout(&endpoint, left()?)?;
     socket.set_nodelay(true)?;
     socket.set_read_timeout(Some(left()?))?;
     let mut socket = access.open(socket)?;
     let mut connection = Http2ClientConnection::new(&endpoint.to_string(), path, true);
-    let mut message = vec![0; MESSAGE_PREFIX];
-    request.encode(&mut message).map_err(std::io::Error::other)?;
-    let length = u32::try_from(message.len() - MESSAGE_PREFIX).map_err(std::io::Error::other)?;
-    message[1..MESSAGE_PREFIX].copy_from_slice(&length.to_be_bytes());
+    let message = frame_message(request)?;
+
     let mut buffer = vec![0; 1 << 16];
     let mut completions = Vec::new();
     let mut is_started = false;
@@ -64,6 +63,7 @@ fn exchange(
         socket.get_mut().set_write_timeout(Some(left()?))?;
         socket.write_all(connection.output())?;
         connection.advance_output(connection.output().len());
+
         socket.get_mut().set_read_timeout(Some(left()?))?;
         let count = socket.read(&mut buffer)?;
         if count == 0 {
@@ -71,6 +71,7 @@ fn exchange(
         }
         let received = connection.receive(&buffer[..count], 0, &mut completions);
         received.map_err(std::io::Error::other)?;
+
         if let Some(completion) = completions.pop() {
             return Ok(completion);
         }
@@ -79,4 +80,13 @@ fn exchange(
             is_started = true;
         }
     }
+}
+
+/// Encodes `request` after its gRPC length prefix.
+fn frame_message(request: &impl Message) -> std::io::Result<Vec<u8>> {
+    let mut message = vec![0; MESSAGE_PREFIX];
+    request.encode(&mut message).map_err(std::io::Error::other)?;
+    let length = u32::try_from(message.len() - MESSAGE_PREFIX).map_err(std::io::Error::other)?;
+    message[1..MESSAGE_PREFIX].copy_from_slice(&length.to_be_bytes());
+    Ok(message)
 }

@@ -59,14 +59,18 @@ fn sample(
         server_pids: cluster.pids(),
         access: cluster.access().clone(),
     };
+
     let history = load::run(&puts(FILL, StopAfter::Requests(options.history)))?;
     let timed = puts(options.writers, StopAfter::Time(options.sample_time));
     let alone = load::run(&timed)?;
+
     let Concurrency { connections: streams, streams: watchers } = options.watchers;
     let drain = Duration::ZERO;
     let watching = WatchLoadOptions { streams, watchers, from_revision: FIRST_REVISION, drain };
     let outcome = watch::run(&watching, &timed)?;
-    let (during, events) = (&outcome.writes, outcome.during as f64);
+
+    let during = &outcome.writes;
+    let events = outcome.during as f64;
     figures.add("puts/s alone", alone.throughput());
     figures.add("puts/s during catch-up", during.throughput());
     figures.add("throughput kept, %", 100.0 * during.throughput() / alone.throughput());
@@ -74,6 +78,7 @@ fn sample(
     figures.add("put p99 during catch-up, ms", during.quantile_ms(990));
     figures.add("failed puts", (history.failed() + alone.failed() + during.failed()) as f64);
     figures.add("events/s", events / outcome.elapsed.as_secs_f64());
+
     // From 100% on, the watchers were current for part of the sample, and the history is too short.
     let backlog = (history.succeeded() + alone.succeeded()) * (streams * watchers) as u64;
     figures.add("backlog delivered, %", 100.0 * events / backlog as f64);

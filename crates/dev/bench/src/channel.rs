@@ -61,8 +61,11 @@ impl ChannelSet {
             let connection = Http2ClientConnection::new(&endpoint.to_string(), path, keep_bodies);
             channels.push(GrpcChannel { socket, connection });
         }
-        let (events, buffer) = (Events::with_capacity(64), vec![0; READ_BYTES]);
+
+        let events = Events::with_capacity(64);
+        let buffer = vec![0; READ_BYTES];
         let mut set = Self { path, channels, poll, events, buffer, has_unread: false };
+
         let deadline = Instant::now() + OPEN_TIMEOUT;
         for index in 0..count {
             while !set.can_start(index) {

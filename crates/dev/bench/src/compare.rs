@@ -190,8 +190,10 @@ fn sample(
         server_pids: cluster.pids(),
         access: ClientSecurity::default(),
     };
+
     let Some(watchers) = &options.watchers else { return Ok((load::run(&load)?, None)) };
     let outcome = watch::run(watchers, &load)?;
+
     let is_write = matches!(mode, RequestMode::Put | RequestMode::Txn);
     let each = if is_write { outcome.writes.succeeded() } else { 0 };
     let events = RunSample {

@@ -84,11 +84,13 @@ fn measure(
 ) -> Result<ExpiryReport, Error> {
     let mut cluster = BenchCluster::start(program, options.members, &options.directory, &[])?;
     let endpoint = cluster.leader()?;
+
     let started = Instant::now();
     fill(options, endpoint, RequestMode::LeaseGrant { ttl_s: options.ttl_s })?;
     let last_deadline = Instant::now() + Duration::from_secs(options.ttl_s.into());
     fill(options, endpoint, RequestMode::LeasedPut)?;
     let granting = started.elapsed();
+
     let total = count(endpoint)?;
     let mut before: (f64, f64) = (0.0, f64::INFINITY);
     let mut during = before;
@@ -97,9 +99,11 @@ fn measure(
         cluster.check_running()?;
         let left = count(endpoint)?;
         progress(&format!("{}: {left} leases left, {report}", program.display()));
+
         let slice = (report.quantile_ms(990), report.throughput());
         let worst = if left == total { &mut before } else { &mut during };
         *worst = (worst.0.max(slice.0), worst.1.min(slice.1));
+
         let lateness = Instant::now().saturating_duration_since(last_deadline);
         if left == 0 {
             let program = program.to_owned();

@@ -172,6 +172,7 @@ impl Http1ClientConnection {
             let Some(call) = &mut self.call else {
                 return Err(ProtocolError("response without a request"));
             };
+
             // `length` is the number of bytes consumed. `next` is `None` once the response is
             // complete.
             let (length, next) = match self.expected {
@@ -199,9 +200,11 @@ impl Http1ClientConnection {
                     (end + LINE_END.len(), (end > 0).then_some(ResponseParseState::Trailer))
                 }
             };
+
             on_body(&rest[..self.expected.body_bytes().min(length as u64) as usize]);
             used += length;
             call.bytes += length as u64;
+
             match next {
                 Some(next) => self.expected = next,
                 None => {
@@ -210,7 +213,8 @@ impl Http1ClientConnection {
                         status => CallStatus::Http(status),
                     };
                     completions.push(completion(*call, outcome, now_ns));
-                    (self.call, self.expected) = (None, ResponseParseState::Head);
+                    self.call = None;
+                    self.expected = ResponseParseState::Head;
                 }
             }
         }
@@ -264,6 +268,7 @@ impl Head {
         let status = lines.next().and_then(|line| line.strip_prefix("HTTP/1.1 "));
         let status = status.and_then(|line| line.get(..3)?.parse().ok());
         let status = status.ok_or(ProtocolError("invalid HTTP/1.1 status line"))?;
+
         let mut body = None;
         let mut has_framing = status == 204 || status == 304;
         let mut closes = false;
@@ -281,6 +286,7 @@ impl Head {
                 closes = value.eq_ignore_ascii_case("close");
             }
         }
+
         if !has_framing {
             return Err(ProtocolError("response body has no length"));
         }

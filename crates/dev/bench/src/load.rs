@@ -157,6 +157,7 @@ impl LoadDriver {
                 LoadConnection::new(options.mode, &endpoint.to_string(), &options.access.token);
             clients.push(LoadClient { socket, connection, is_lost: false });
         }
+
         let report = LoadReport {
             name: options.mode.name().to_owned(),
             connections: options.connections,
@@ -179,6 +180,7 @@ impl LoadDriver {
             completions: Vec::new(),
             buffer: vec![0; READ_BYTES],
         };
+
         driver.wait_until_ready()?;
         Ok(driver)
     }
@@ -202,6 +204,7 @@ impl LoadDriver {
         let started_ns = self.now_ns();
         self.started_ns = Some(started_ns);
         self.last_response_ns = started_ns;
+
         for index in 0..self.clients.len() {
             self.top_up(index, started_ns);
             if self.clients[index].connection.open_streams() < self.streams
@@ -211,6 +214,7 @@ impl LoadDriver {
             }
             self.flush(index);
         }
+
         let mut events = Events::with_capacity(1024);
         while self.is_running() {
             self.poll_once(&mut events)?;
@@ -222,6 +226,7 @@ impl LoadDriver {
                 });
             }
         }
+
         self.report.elapsed_ns = self.last_response_ns.saturating_sub(started_ns);
         self.report.is_complete = !self.wants_more(self.now_ns());
         Ok(())
@@ -277,6 +282,7 @@ impl LoadDriver {
                     if let Err(error) = received {
                         return self.fail_connection(index, error.to_string());
                     }
+
                     self.top_up(index, now_ns);
                     // A short read has drained the socket. More data, or an EOF that has not been
                     // signaled yet, triggers a new event.

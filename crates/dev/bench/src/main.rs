@@ -58,6 +58,7 @@ fn main() -> ExitCode {
         Some((name, arguments)) => run_load(name, arguments),
         None => Err(Error::Usage("no command".to_owned())),
     };
+
     match outcome {
         Ok(code) => code,
         Err(error) => {
@@ -236,12 +237,14 @@ fn run_load(name: &str, arguments: &ArgMatches) -> Result<ExitCode, Error> {
             return Err(Error::Server(format!("not all keys were written: {report}")));
         }
     }
+
     let report = load::run(&options)?;
     if arguments.get_flag("json") {
         println!("{}", report.to_json());
     } else {
         println!("{report}");
     }
+
     let succeeded = report.is_complete && report.failed() == 0;
     Ok(if succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -279,9 +282,11 @@ fn load_options(name: &str, arguments: &ArgMatches) -> Result<load::LoadOptions,
         _ if serializable => RequestMode::RangeSerializable,
         _ => RequestMode::RangeLinearizable,
     };
+
     let endpoints = arguments.get_many::<String>("endpoints").expect("has a default");
     let endpoints: Result<Vec<_>, Error> = endpoints.map(|text| load::resolve(text)).collect();
     let endpoints = endpoints?;
+
     let mut access = ClientSecurity::default();
     if let Some(trusted) = arguments.get_one::<PathBuf>("cacert") {
         access = access.with_tls(trusted)?;
@@ -289,6 +294,7 @@ fn load_options(name: &str, arguments: &ArgMatches) -> Result<load::LoadOptions,
     if let Some(user) = arguments.get_one::<String>("user") {
         access = access.with_user(endpoints[0], user)?;
     }
+
     let stop_after = match value(arguments, "total") {
         0 => StopAfter::Time(Duration::from_secs(value(arguments, "seconds"))),
         total => StopAfter::Requests(total),
@@ -340,6 +346,7 @@ fn run_comparison(arguments: &ArgMatches) -> Result<ExitCode, Error> {
         seed: value(arguments, "seed"),
         directory: path("dir").unwrap_or_else(std::env::temp_dir),
     };
+
     let table = compare::run(&options, &mut |line| eprintln!("{line}"))?;
     if arguments.get_flag("json") {
         println!("{}", table.to_json());
@@ -380,6 +387,7 @@ fn run_expiry(arguments: &ArgMatches) -> Result<ExitCode, Error> {
         value_size: count(arguments, "value-size"),
         directory: directory.unwrap_or_else(std::env::temp_dir),
     };
+
     let outcomes = expire::run(&options, &mut |line| eprintln!("{line}"))?;
     for outcome in outcomes {
         if arguments.get_flag("json") {

@@ -152,6 +152,7 @@ impl fmt::Display for LoadReport {
             self.succeeded(),
             self.failed(),
         )?;
+
         if let Some(cpu) = self.server_us_per_call() {
             write!(f, ", server {cpu:.1} us/op")?;
         }
@@ -160,6 +161,7 @@ impl fmt::Display for LoadReport {
         if let Some(share) = self.other_load {
             write!(f, ", other load {:.0} %", share * 100.0)?;
         }
+
         for (outcome, count) in &self.errors {
             write!(f, "; {count} x {}", describe(*outcome))?;
         }

@@ -126,9 +126,12 @@ fn measure(
     spread: KeyDistribution,
 ) -> Result<V2WatcherCost, Error> {
     let mut cluster = BenchCluster::start(program, 1, &options.directory, &ENABLE_V2)?;
-    let (endpoint, pids) = (cluster.endpoints()[0], cluster.pids());
+    let endpoint = cluster.endpoints()[0];
+    let pids = cluster.pids();
+
     // Warm up, so that memory allocated by the first request is not attributed to watchers.
     set(endpoint, 1)?;
+
     let memory = || {
         std::thread::sleep(SETTLE);
         process::anonymous_bytes(pids[0])
@@ -140,10 +143,12 @@ fn measure(
     cluster.check_running()?;
     outcome?;
     let waiting = memory()?;
+
     let begin = Instant::now();
     set(endpoint, spread.keys(options.watchers))?;
     watchers.finish()?;
     let notify_ms = begin.elapsed().as_secs_f64() * 1e3;
+
     let each = |after: u64| (after as f64 - before as f64) / options.watchers as f64;
     Ok(V2WatcherCost { connection_bytes: each(connected), watcher_bytes: each(waiting), notify_ms })
 }
@@ -230,13 +235,15 @@ impl LongPolls {
         let deadline = Instant::now() + TIMEOUT;
         let mut events = Events::with_capacity(1024);
         loop {
-            let (found, total) = (count(&self.watchers, &self.completions), self.watchers.len());
+            let found = count(&self.watchers, &self.completions);
+            let total = self.watchers.len();
             if found == total {
                 return Ok(());
             }
             if Instant::now() > deadline {
                 return Err(Error::Server(format!("{found} of {total} watchers were {what}")));
             }
+
             match self.poll.poll(&mut events, Some(POLL_TIMEOUT)) {
                 Err(cause) if cause.kind() != io::ErrorKind::Interrupted => {
                     return Err(Error::io("epoll", cause));

@@ -55,10 +55,12 @@ pub struct WatchLoadReport {
 /// events are counted too.
 pub fn run(options: &WatchLoadOptions, load: &load::LoadOptions) -> Result<WatchLoadReport, Error> {
     let endpoint = *load.endpoints.first().ok_or(Error::Usage("no endpoint".into()))?;
-    let (events, stop) = (AtomicU64::new(0), AtomicBool::new(false));
     let opened = (0..options.streams).map(|_| WatchConnection::open(endpoint, options));
     let opened: Result<Vec<WatchConnection>, Error> = opened.collect();
     let opened = opened?;
+
+    let events = AtomicU64::new(0);
+    let stop = AtomicBool::new(false);
     thread::scope(|scope| {
         let start = Instant::now();
         let (events, stop) = (&events, &stop);
@@ -66,16 +68,23 @@ pub fn run(options: &WatchLoadOptions, load: &load::LoadOptions) -> Result<Watch
             .into_iter()
             .map(|mut watching| scope.spawn(move || watching.count(events, stop)))
             .collect();
+
         let writes = load::run(load);
         let during = events.load(Ordering::Relaxed);
-        let (mut seen, mut last, mut last_event_at) = (during, start.elapsed(), Instant::now());
+
+        let mut seen = during;
+        let mut last = start.elapsed();
+        let mut last_event_at = Instant::now();
         while writes.is_ok() && last_event_at.elapsed() < options.drain {
             thread::sleep(READ_TIMEOUT / 10);
             let now = events.load(Ordering::Relaxed);
             if now > seen {
-                (seen, last, last_event_at) = (now, start.elapsed(), Instant::now());
+                seen = now;
+                last = start.elapsed();
+                last_event_at = Instant::now();
             }
         }
+
         stop.store(true, Ordering::Relaxed);
         for thread in threads {
             thread.join().map_err(|_| Error::Server("a reader panicked".to_owned()))??;
@@ -266,6 +275,7 @@ impl EventCounter {
                 EventParseState::Tag
             }
         };
+
         if self.left == 0 {
             self.next = EventParseState::Prefix;
         }

@@ -109,6 +109,7 @@ impl RequestMode {
         let range = |serializable| RangeRequest { key: key(), serializable, ..Default::default() };
         let put =
             |value: Vec<u8>| PutRequest { key: key(), value: value.into(), ..Default::default() };
+
         match self {
             Self::Put => put(value).encode_to_vec(),
             Self::RangeLinearizable => range(false).encode_to_vec(),
@@ -180,6 +181,7 @@ impl Template {
         Rng::with_seed(seed).fill(&mut value);
         // Keep digits out of the value, so that the search below matches only the key.
         value.iter_mut().for_each(|byte| *byte |= 0x80);
+
         let digits = "0".repeat(DIGITS);
         let body = mode.encode(&format!("{}{digits}", mode.prefix()), value);
         let length = u32::try_from(body.len()).expect("the size of a value is bounded");
@@ -190,6 +192,7 @@ impl Template {
         }
         let prefix = bytes.len();
         bytes.extend_from_slice(&body);
+
         let is_key = |window: &[u8]| window == digits.as_bytes();
         let starts = bytes.windows(DIGITS).enumerate().skip(prefix);
         let offsets = starts.filter(|(_, window)| is_key(window)).map(|(start, _)| start).collect();

@@ -60,12 +60,14 @@ pub enum LinearizabilityError {
 /// Fails if no linearization exists, or if the search exceeds its state limit.
 pub fn check(operations: &[KeyOperation]) -> Result<(), LinearizabilityError> {
     let mut search = LinearizationSearch::new(operations);
+
     // Calls sort before returns with the same time, so such operations count as concurrent.
     let calls = search.operations.iter().enumerate().map(|(at, it)| (it.called_at, false, at));
     let returns = search.operations.iter().enumerate();
     let returns = returns.filter_map(|(at, it)| Some((it.returned_at?, true, at)));
     let mut events: Vec<(u64, bool, usize)> = calls.chain(returns).collect();
     events.sort_unstable();
+
     let start = SearchState { content: RegisterState::Absent, linearized: BTreeSet::new() };
     let mut states = SearchStates::from([(start, 0)]);
     for (now, is_return, at) in events {
@@ -111,6 +113,7 @@ impl LinearizationSearch {
         for (content, at) in given.iter().filter_map(|it| it.observed.zip(it.returned_at)) {
             first_seen.entry(content).and_modify(|first| *first = at.min(*first)).or_insert(at);
         }
+
         let normalize = |operation: &KeyOperation| {
             let returned_at = match (operation.returned_at, operation.writes) {
                 (Some(_), _) => return Some(*operation),
@@ -124,12 +127,14 @@ impl LinearizationSearch {
             Some(KeyOperation { returned_at, observed: None, ..*operation })
         };
         let operations: Vec<KeyOperation> = given.iter().filter_map(normalize).collect();
+
         let mut observers: BTreeMap<RegisterState, Vec<usize>> = BTreeMap::new();
         for (at, operation) in operations.iter().enumerate() {
             if let Some(value @ RegisterState::Value(_)) = operation.observed {
                 observers.entry(value).or_default().push(at);
             }
         }
+
         Self { operations, observers, now: 0, in_flight: BTreeSet::new(), indeterminate_deletes: 0 }
     }
 
@@ -139,13 +144,15 @@ impl LinearizationSearch {
         before: SearchStates,
         at: usize,
     ) -> Result<SearchStates, LinearizabilityError> {
-        let (mut seen, mut after) = (SearchStates::new(), SearchStates::new());
+        let mut seen = SearchStates::new();
+        let mut after = SearchStates::new();
         let mut stack: Vec<(SearchState, usize)> = before.into_iter().collect();
         while let Some((mut state, used)) = stack.pop() {
             // A read changes nothing, so linearizing it as soon as it matches loses no solution.
             let reads = self.pending(&state).filter(|it| self.reads(*it, state.content));
             let reads: Vec<usize> = reads.collect();
             state.linearized.extend(reads);
+
             if state.linearized.remove(&at) {
                 keep_fewest(&mut after, state, used);
             } else if keep_fewest(&mut seen, state.clone(), used) {
@@ -155,6 +162,7 @@ impl LinearizationSearch {
                 return Err(LinearizabilityError::TooManyOrders(self.operations[at]));
             }
         }
+
         if after.is_empty() {
             Err(LinearizabilityError::Impossible(self.operations[at]))
         } else {
@@ -170,6 +178,7 @@ impl LinearizationSearch {
             operation.observed.is_none() && operation.writes == Some(RegisterState::Absent)
         });
         let deletion = deletions.into_iter().min_by_key(|at| self.operations[*at].returned_at);
+
         for at in others.into_iter().chain(deletion) {
             let KeyOperation { observed, writes, .. } = self.operations[at];
             if let Some(content) = writes
@@ -184,6 +193,7 @@ impl LinearizationSearch {
                 steps.push((SearchState { content, linearized }, used));
             }
         }
+
         let is_wanted = |at: usize| self.operations[at].observed == Some(RegisterState::Absent);
         if used < self.indeterminate_deletes
             && self.pending(state).any(is_wanted)

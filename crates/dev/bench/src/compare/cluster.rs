@@ -77,6 +77,7 @@ impl BenchCluster {
         let directory = BenchDir::create(parent)?;
         let certificates = tls.then(|| BenchCertificates::generate(&directory.path)).transpose()?;
         let access = certificates.as_ref().map(BenchCertificates::client).transpose()?;
+
         let scheme = if tls { "https" } else { "http" };
         let url = |port: u16| format!("{scheme}://{}:{port}", Ipv4Addr::LOCALHOST);
         let ports = free_ports(count * 2)?;
@@ -92,6 +93,7 @@ impl BenchCluster {
             certificates,
             directory,
         };
+
         for (index, peer) in peers.iter().enumerate() {
             let client = url(client_ports[index]);
             let log = cluster.directory.path.join(format!("m{index}.log"));
@@ -107,6 +109,7 @@ impl BenchCluster {
                 .arg(cluster.data_directory(index));
             cluster.members.push(ServerProcess::start(adapt(index, command), log)?);
         }
+
         cluster.wait_until_ready(START_TIMEOUT)?;
         Ok(cluster)
     }
@@ -226,17 +229,22 @@ impl BenchCluster {
         etcdctl: &Path,
         route: impl FnOnce(SocketAddr) -> std::io::Result<SocketAddr>,
     ) -> Result<(), Error> {
-        let (index, ports) = (self.members.len(), free_ports(2)?);
+        let index = self.members.len();
+        let ports = free_ports(2)?;
         let [client, peer] = [0, 1].map(|at| SocketAddr::from((Ipv4Addr::LOCALHOST, ports[at])));
         let advertised = route(peer).map_err(|cause| Error::io("peer proxy", cause))?;
-        let (name, url) = (format!("m{index}"), format!("http://{advertised}"));
+        let name = format!("m{index}");
+        let url = format!("http://{advertised}");
+
         let mut add = Command::new(etcdctl);
         add.args(["member", "add", &name, "--read-replica", "--peer-urls", &url]);
         run_until_success(add.arg(format!("--endpoints={}", self.leader()?)))?;
         self.wait_until_ready(START_TIMEOUT)?;
+
         self.endpoints.push(client);
         self.peer_urls.push(url.clone());
         let initial = initial_cluster(&self.peer_urls);
+
         // Later flags override those of the first member.
         let first = &self.members[0].command;
         let mut command = Command::new(first.get_program());
@@ -248,6 +256,7 @@ impl BenchCluster {
             .args(["--initial-advertise-peer-urls", &url, "--initial-cluster", &initial])
             .arg("--data-dir")
             .arg(self.data_directory(index));
+
         let log = self.directory.path.join(format!("{name}.log"));
         self.members.push(ServerProcess::start(command, log)?);
         self.wait_until_ready(START_TIMEOUT)

@@ -183,6 +183,7 @@ impl ComparisonTable {
                 "other_load": row.other_load(),
             })
         };
+
         let memory = self.memory.iter().map(|Memory { reference, candidate }| {
             json!({ "workload": "memory", "reference_mib": reference, "ours_mib": candidate })
         });
@@ -198,6 +199,7 @@ impl fmt::Display for ComparisonTable {
         f.write_str("| p99 ms, reference | p99 ms, ours ")?;
         f.write_str("| CPU us/op, reference | CPU us/op, ours | ratio | failed | other load |\n")?;
         f.write_str("|---|---|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|\n")?;
+
         let spread =
             |ratio: Option<Spread>| ratio.map_or("too busy".to_owned(), |it| it.to_string());
         let time = |ms: Option<f64>| ms.map(|ms| format!("{ms:.2}")).unwrap_or_default();
@@ -216,6 +218,7 @@ impl fmt::Display for ComparisonTable {
             write!(f, "| {} | {reference} / {candidate} ", spread(row.ratio(cpu_ratio)))?;
             writeln!(f, "| {:.0} % |", row.other_load() * 100.0)?;
         }
+
         if let Some(Memory { reference, candidate }) = self.memory.clone() {
             let memory_ratio =
                 Spread::of(reference.iter().zip(&candidate).map(|(a, b)| ratio(*a, *b)).collect());

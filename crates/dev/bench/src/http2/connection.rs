@@ -133,6 +133,7 @@ impl Http2ClientConnection {
             &[(ENABLE_PUSH, 0), (INITIAL_WINDOW_SIZE, STREAM_WINDOW)],
         );
         frame::write_window_update(&mut output, 0, CONNECTION_WINDOW - DEFAULT_WINDOW);
+
         Self {
             authority: authority.to_owned(),
             path: path.to_owned(),
@@ -216,6 +217,7 @@ impl Http2ClientConnection {
             frame::write_frame(out, FrameType::Headers, END_HEADERS, stream, block);
         });
         self.streams.push(now_ns);
+
         let length = message.len();
         let window = self.send_window.min(i64::from(self.peer.initial_window));
         let fits = length <= self.peer.max_frame as usize
@@ -314,6 +316,7 @@ impl Http2ClientConnection {
         if self.open_block.is_some() && header.kind != FrameType::Continuation {
             return Err(ProtocolError("header block interrupted by another frame"));
         }
+
         match header.kind {
             FrameType::Data => self.on_data(header, payload, now_ns, completions)?,
             FrameType::Headers => {
@@ -327,18 +330,7 @@ impl Http2ClientConnection {
                 }
             }
             FrameType::Continuation => {
-                let open = self.open_block.take().filter(|open| open.stream == header.stream);
-                let mut open =
-                    open.ok_or(ProtocolError("CONTINUATION without an open header block"))?;
-                open.block.extend_from_slice(payload);
-                if open.block.len() > MAX_HEADER_BLOCK {
-                    return Err(ProtocolError("header block is too long"));
-                }
-                if header.has(END_HEADERS) {
-                    self.on_block(open.stream, open.ends_stream, &open.block, now_ns, completions)?;
-                } else {
-                    self.open_block = Some(open);
-                }
+                self.on_continuation(header, payload, now_ns, completions)?
             }
             FrameType::ResetStream => {
                 let code = frame::number(payload)?;
@@ -367,6 +359,29 @@ impl Http2ClientConnection {
         Ok(())
     }
 
+    fn on_continuation(
+        &mut self,
+        header: FrameHeader,
+        payload: &[u8],
+        now_ns: u64,
+        completions: &mut Vec<CompletedCall>,
+    ) -> Result<(), ProtocolError> {
+        let open = self.open_block.take().filter(|open| open.stream == header.stream);
+        let mut open = open.ok_or(ProtocolError("CONTINUATION without an open header block"))?;
+
+        open.block.extend_from_slice(payload);
+        if open.block.len() > MAX_HEADER_BLOCK {
+            return Err(ProtocolError("header block is too long"));
+        }
+
+        if header.has(END_HEADERS) {
+            self.on_block(open.stream, open.ends_stream, &open.block, now_ns, completions)?;
+        } else {
+            self.open_block = Some(open);
+        }
+        Ok(())
+    }
+
     fn on_data(
         &mut self,
         header: FrameHeader,
@@ -375,12 +390,14 @@ impl Http2ClientConnection {
         completions: &mut Vec<CompletedCall>,
     ) -> Result<(), ProtocolError> {
         let content = frame::content(&header, payload)?;
+
         // Padding also counts against the flow control windows.
         self.uncredited_bytes += header.length;
         if self.uncredited_bytes >= CONNECTION_WINDOW / 2 {
             let increment = mem::take(&mut self.uncredited_bytes);
             frame::write_window_update(&mut self.output, 0, increment);
         }
+
         let Some(stream) = self.streams.find(header.stream) else { return Ok(()) };
         stream.received += content.len() as u64;
         if self.keep_bodies {
@@ -390,6 +407,7 @@ impl Http2ClientConnection {
             self.finish(header.stream, None, now_ns, completions);
             return Ok(());
         }
+
         stream.uncredited_bytes += header.length;
         if stream.uncredited_bytes >= STREAM_WINDOW / 2 {
             let increment = mem::take(&mut stream.uncredited_bytes);
@@ -420,6 +438,7 @@ impl Http2ClientConnection {
         if header.has(ACK) {
             return Ok(());
         }
+
         for (identifier, value) in frame::settings(payload)? {
             match identifier {
                 HEADER_TABLE_SIZE => self.peer.header_table = value,
@@ -439,6 +458,7 @@ impl Http2ClientConnection {
                 _ => {}
             }
         }
+
         frame::write_frame(&mut self.output, FrameType::Settings, ACK, 0, &[]);
         if self.request.is_none() {
             let table = self.peer.header_table;

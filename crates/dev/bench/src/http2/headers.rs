@@ -35,10 +35,12 @@ impl RequestHeaders {
         let values = [path, authority, "application/grpc", "trailers", "quoin-bench", token];
         let count = if token.is_empty() { FIELDS.len() - 1 } else { FIELDS.len() };
         let fields = || FIELDS.iter().zip(values).take(count);
+
         // `:method: POST`, `:scheme: http`, both from the static table.
         let start = [0x83, 0x86];
         let mut first = Vec::from(start);
         let mut later = Vec::from(start);
+
         let needed: usize = fields().map(|((_, name), value)| name.len() + value.len() + 32).sum();
         if (table_bytes as usize) < needed.max(TABLE_BYTES) {
             // A table smaller than the default requires a size update in the first block. A size of
@@ -50,6 +52,7 @@ impl RequestHeaders {
             first.extend_from_slice(&later);
             return Self { first: Some(first), later };
         }
+
         for (number, ((index, name), value)) in fields().enumerate() {
             hpack::write_literal(&mut first, true, *index, name, value);
             // The newest entry has the lowest index.

@@ -133,6 +133,7 @@ impl<'a> Population<'a> {
     pub(super) fn next_pod_write(&mut self, elapsed_us: u64) -> Option<ObjectWrite> {
         let now_s = START_S + (elapsed_us / 1_000_000) as u32;
         let choice = self.random.u8(..20);
+
         // Creates and starts get more turns than they need, which keeps their queues short.
         if choice < 2
             && let Some(index) = self.vacant.pop_front()
@@ -141,6 +142,7 @@ impl<'a> Population<'a> {
             self.next_serial = (self.next_serial + 1) % POD_NAMES as u32;
             return Some(self.pod_write(index, now_s.into()));
         }
+
         let starting = if choice < 6 { self.starting.pop_front() } else { None };
         let index = starting.or_else(|| self.idle_pod())?;
         let pod = &mut self.pods[index as usize];
@@ -148,6 +150,7 @@ impl<'a> Population<'a> {
         if choice == 19 {
             return Some(ObjectWrite { value: None, ..self.pod_write(index, now_s.into()) });
         }
+
         // One in four readiness failures restarts the containers.
         let restarts = pod.stage == PodStage::Ready && self.random.u8(..4) == 0;
         pod.restarts = pod.restarts.saturating_add(restarts.into());

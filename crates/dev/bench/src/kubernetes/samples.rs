@@ -26,10 +26,12 @@ pub struct SampleOptions {
 pub fn write_samples(options: &SampleOptions, directory: &Path) -> Result<(), Error> {
     let failed = |cause| Error::io(directory.display().to_string(), cause);
     std::fs::create_dir_all(directory).map_err(failed)?;
+
     let catalog = ObjectCatalog::new(options.applications, options.seed)?;
     let counts = ObjectCounts { pods: options.pods, nodes: options.pods / 10, events: 0 };
     let mut population = Population::new(&catalog, counts, options.seed);
     let mut preloaded = population.objects().skip(counts.nodes as usize);
+
     let mut written = 0;
     // Deletes produce no file, and fewer than half of all writes are deletes.
     for step in 0..2 * options.count as u64 {
@@ -37,6 +39,7 @@ pub fn write_samples(options: &SampleOptions, directory: &Path) -> Result<(), Er
         let write = initial.or_else(|| population.next_pod_write(step * WRITE_INTERVAL_US));
         let Some(write) = write else { continue };
         population.complete(write.object, write.value.is_some().into());
+
         let Some(value) = write.value else { continue };
         let key = String::from_utf8_lossy(&write.key).replace('/', "_");
         std::fs::write(directory.join(format!("{written:07}{key}")), value).map_err(failed)?;

@@ -59,6 +59,7 @@ impl TrafficResults {
     pub(super) fn report(&self, phase: &str, figures: &mut Figures) {
         let Self { writes, watches, lists } = self;
         let mut add = |name: &str, value| figures.add(&format!("{phase}{name}"), value);
+
         let seconds = writes.elapsed.as_secs_f64();
         add("pod writes/s", writes.pods.count() as f64 / seconds);
         add("lease updates/s", writes.leases.count() as f64 / seconds);
@@ -69,6 +70,7 @@ impl TrafficResults {
         add("lease update p99, ms", writes.leases.quantile_ms(990));
         add("failed writes", writes.failed as f64);
         add("writes due but not sent", writes.unsent as f64);
+
         let mut delays = Latencies::default();
         for (revision, arrival) in &watches.arrivals {
             if let Some(scheduled) = writes.scheduled.get(revision) {
@@ -79,6 +81,7 @@ impl TrafficResults {
         add("watch delay p50, ms", delays.quantile_ms(500));
         add("watch delay p99, ms", delays.quantile_ms(990));
         add("canceled watchers", watches.canceled as f64);
+
         add("list p50, ms", lists.times.quantile_ms(500));
         add("list max, ms", lists.times.quantile_ms(1000));
         add("failed lists", lists.failed as f64);

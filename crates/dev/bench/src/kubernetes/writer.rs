@@ -92,7 +92,8 @@ impl<'a, 'b> OpenLoopWriter<'a, 'b> {
 
     /// Writes until `stop` is set, then waits for the writes in flight.
     pub(super) fn run(mut self, stop: &AtomicBool) -> Result<WriteResults, Error> {
-        let (start, mut turn) = (Instant::now(), 0);
+        let start = Instant::now();
+        let mut turn = 0;
         loop {
             turn = (turn + 1) % self.options.connections;
             let is_last = stop.load(Ordering::Relaxed);
@@ -102,11 +103,13 @@ impl<'a, 'b> OpenLoopWriter<'a, 'b> {
             }
             self.exchange()?;
         }
+
         let deadline = Instant::now() + DRAIN_TIMEOUT;
         while !self.in_flight.is_empty() && Instant::now() < deadline {
             self.exchange()?;
         }
         self.results.elapsed = start.elapsed();
+
         for (_, write) in self.in_flight.drain() {
             self.results.failed += 1;
             self.population.complete(write.object, write.old_revision);
@@ -119,6 +122,7 @@ impl<'a, 'b> OpenLoopWriter<'a, 'b> {
         let now_us = start.elapsed().as_micros() as u64;
         let WriteOptions { pod_rate, lease_rate, .. } = self.options;
         let due_us = |sent: u64, rate| ((sent + 1) * 1_000_000).checked_div(rate);
+
         while self.in_flight.len() < MAX_IN_FLIGHT && self.channels.can_start(channel) {
             let pod_us = due_us(self.sent_pods, pod_rate).unwrap_or(u64::MAX);
             let lease_us = due_us(self.sent_leases, lease_rate).unwrap_or(u64::MAX);
@@ -126,6 +130,7 @@ impl<'a, 'b> OpenLoopWriter<'a, 'b> {
             if at_us > now_us {
                 return 0;
             }
+
             let (write, sent) = if at_us == pod_us {
                 (self.population.next_pod_write(at_us), &mut self.sent_pods)
             } else {
@@ -133,6 +138,7 @@ impl<'a, 'b> OpenLoopWriter<'a, 'b> {
             };
             let Some(write) = write else { break };
             *sent += 1;
+
             let pending = PendingWrite {
                 object: write.object,
                 scheduled: start + Duration::from_micros(at_us),
@@ -143,6 +149,7 @@ impl<'a, 'b> OpenLoopWriter<'a, 'b> {
             let stream = self.channels.start(channel, &transaction(write));
             self.in_flight.insert((channel, stream), pending);
         }
+
         let due = now_us * (pod_rate + lease_rate) / 1_000_000;
         due.saturating_sub(self.sent_pods + self.sent_leases)
     }

@@ -117,18 +117,21 @@ fn admit(spec: &mut Value) {
     ]);
     let volume = json!({ "name": name, "projected": { "sources": sources, "defaultMode": 420 } });
     push(&mut spec["volumes"], volume);
+
     for [list, _] in CONTAINER_LISTS {
         for container in spec.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten() {
             let mount = json!({ "name": name, "readOnly": true, "mountPath": TOKEN_PATH });
             push(&mut container["volumeMounts"], mount);
         }
     }
+
     let toleration = |taint| {
         let key = format!("node.kubernetes.io/{taint}");
         json!({ "key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 300 })
     };
     spec["tolerations"] = json!([toleration("not-ready"), toleration("unreachable")]);
-    (spec["priority"], spec["preemptionPolicy"]) = (0.into(), "PreemptLowerPriority".into());
+    spec["priority"] = 0.into();
+    spec["preemptionPolicy"] = "PreemptLowerPriority".into();
 }
 
 fn status(application: &Application, spec: &Value, stage: PodStage) -> Value {
@@ -136,6 +139,7 @@ fn status(application: &Application, spec: &Value, stage: PodStage) -> Value {
         let time = time.placeholder();
         json!({ "type": kind, "status": "True", "lastProbeTime": null, "lastTransitionTime": time })
     };
+
     let readiness = |kind| {
         let mut condition = condition(kind, TemplateSlot::Changed);
         if stage != PodStage::Ready {
@@ -146,7 +150,9 @@ fn status(application: &Application, spec: &Value, stage: PodStage) -> Value {
         }
         condition
     };
-    let (host, address) = (TemplateSlot::HostIp.placeholder(), TemplateSlot::PodIp.placeholder());
+
+    let host = TemplateSlot::HostIp.placeholder();
+    let address = TemplateSlot::PodIp.placeholder();
     let mut status = json!({
         "phase": "Pending",
         "conditions": [
@@ -163,8 +169,10 @@ fn status(application: &Application, spec: &Value, stage: PodStage) -> Value {
     });
     if stage != PodStage::Creating {
         status["phase"] = "Running".into();
-        (status["podIPs"], status["podIP"]) = (json!([{ "ip": address }]), address.into());
+        status["podIPs"] = json!([{ "ip": address }]);
+        status["podIP"] = address.into();
     }
+
     let mut digests = application.seed..;
     for [list, statuses] in CONTAINER_LISTS {
         let Some(containers) = spec[list].as_array() else { continue };
@@ -184,6 +192,7 @@ fn container_status(container: &Value, digest: u64, stage: PodStage) -> Value {
         "restartCount": PLACEHOLDER_RESTARTS,
         "volumeMounts": container["volumeMounts"],
     });
+
     if stage != PodStage::Creating {
         let image = container["image"].as_str().unwrap_or_default();
         let repository = image.split(':').next().unwrap_or_default();

@@ -40,6 +40,7 @@ impl Application {
         let letter = |_| char::from(NAME_ALPHABET[random.usize(..NAME_ALPHABET.len())]);
         let hash: String = (0..10).map(letter).collect();
         let replica_set = format!("{name}-{hash}");
+
         let mut metadata = json!({
             "generateName": format!("{replica_set}-"),
             "labels": {
@@ -54,6 +55,7 @@ impl Application {
                 "uid": uid(random), "controller": true, "blockOwnerDeletion": true,
             }],
         });
+
         for _ in 0..random.usize(0..4) {
             let label = format!("{team}.example.com/{}", word(random, ROLES));
             metadata["labels"][label] = word(random, DOMAINS).into();
@@ -61,6 +63,7 @@ impl Application {
             metadata["annotations"][format!("example.com/{}", name.replace('_', "-"))] =
                 value.into();
         }
+
         let namespace = format!("{team}-{}", word(random, "prod prod staging"));
         Self { namespace, replica_set, metadata, spec: spec(random, &name), seed: random.u64(..) }
     }
@@ -79,9 +82,11 @@ fn spec(random: &mut Rng, name: &str) -> Value {
     let mut containers = vec![container(random, name, variables, &volumes)];
     add_probes(random, &mut containers[0]);
     if random.bool() {
-        let (sidecar, variables) = (word(random, SIDECARS), random.usize(1..6));
+        let sidecar = word(random, SIDECARS);
+        let variables = random.usize(1..6);
         containers.push(container(random, sidecar, variables, &volumes[..1]));
     }
+
     let mut spec = json!({
         "containers": containers,
         "volumes": volumes,
@@ -94,6 +99,7 @@ fn spec(random: &mut Rng, name: &str) -> Value {
         "enableServiceLinks": random.bool(),
         "securityContext": { "runAsNonRoot": true, "runAsUser": random.u32(1000..65_535) },
     });
+
     if random.u8(..10) < 2 {
         spec["initContainers"] = json!([container(random, "migrate", 2, &volumes[..1])]);
     }
@@ -116,12 +122,14 @@ fn container(random: &mut Rng, name: &str, variables: usize, volumes: &[Value]) 
     };
     let arguments: Vec<String> = (0..=variables / 4).map(argument).collect();
     let environment: Vec<Value> = (0..variables).map(|_| variable(random, name)).collect();
+
     let mount = |volume: &Value| {
         let name = volume["name"].as_str().unwrap_or_default();
         let path = format!("{}/{name}", word(random, "/etc /var/lib /mnt /opt/app"));
         json!({ "name": name, "mountPath": path, "readOnly": random.bool() })
     };
     let mounts: Vec<Value> = volumes.iter().map(mount).collect();
+
     let memory = format!("{}Mi", 64 * random.u32(1..16));
     let requests = json!({ "cpu": format!("{}m", 50 * random.u32(1..20)), "memory": memory });
     json!({
