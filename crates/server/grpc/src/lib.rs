@@ -13,7 +13,7 @@
 //! - Protocol handling common to all RPCs: `call`.
 //! - Reading requests: `messages`, `requests`, `partial_requests`.
 //! - Compression and response encoding: `compression`, `encoded`.
-//! - Metrics and logs: `rpc_metrics`, `stats`, `slow_reads`, `audit`.
+//! - Metrics and logs: `observed`, `rpc_metrics`, `stats`, `slow_reads`, `audit`.
 //! - The storage quota and per-user or per-prefix limits: `quota`, `limits`.
 //! - The wall-clock times of revisions: `revision_times`.
 //! - Yielding to other connections: `yielding`.
@@ -39,6 +39,7 @@ mod lock;
 mod maintenance;
 mod messages;
 mod methods;
+pub mod observed;
 mod ownership;
 pub mod partial_requests;
 pub mod preflight;

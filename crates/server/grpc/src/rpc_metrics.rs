@@ -4,17 +4,12 @@
 //! body is inspected as it is sent: messages are counted by their length prefixes, and the status
 //! is read from the trailers. A body dropped before its trailers counts as canceled by the client.
 
-use std::pin::Pin;
-use std::task::{Context, Poll, ready};
-
-use bytes::Bytes;
-use http::Response;
-use hyper::body::{Body as HttpBody, Frame, SizeHint};
+use http::{HeaderMap, Response};
 use quoin_metrics::CallMetrics;
-use tonic::Status;
 use tonic::body::Body;
 
 use super::framing::PREFIX_BYTES;
+use super::observed::{BodyObserver, ObservedBody};
 
 /// The header or trailer that carries an RPC's status code.
 const STATUS: &str = "grpc-status";
@@ -27,55 +22,34 @@ pub fn count(call: Option<CallMetrics>, response: Response<Body>) -> Response<Bo
         return response;
     }
 
-    response.map(|body| {
-        Body::new(MeteredBody { body, call: Some(call), messages: MessageCounter::default() })
-    })
+    let meter = ResponseMeter { call: Some(call), messages: MessageCounter::default() };
+    response.map(|body| Body::new(ObservedBody::new(body, meter)))
 }
 
-struct MeteredBody {
-    body: Body,
+struct ResponseMeter {
     /// `None` once the RPC's status has been recorded.
     call: Option<CallMetrics>,
     messages: MessageCounter,
 }
 
-impl HttpBody for MeteredBody {
-    type Data = Bytes;
-    type Error = Status;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let this = &mut *self;
-        let next = ready!(Pin::new(&mut this.body).poll_frame(context));
-        match &next {
-            Some(Ok(frame)) => {
-                if let (Some(data), Some(call)) = (frame.data_ref(), &this.call) {
-                    let (messages, bytes) = this.messages.feed(data);
-                    call.sent(messages, bytes);
-                }
-                if let Some(trailers) = frame.trailers_ref()
-                    && let Some(call) = this.call.take()
-                {
-                    call.end(trailers.get(STATUS).map(|code| code.as_bytes()));
-                }
-            }
-            Some(Err(_)) | None => {
-                if let Some(call) = this.call.take() {
-                    call.end(None);
-                }
-            }
+impl BodyObserver for ResponseMeter {
+    fn on_data(&mut self, data: &[u8]) {
+        if let Some(call) = &self.call {
+            let (messages, bytes) = self.messages.feed(data);
+            call.sent(messages, bytes);
         }
-        Poll::Ready(next)
     }
 
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
+    fn on_trailers(&mut self, trailers: &HeaderMap) {
+        if let Some(call) = self.call.take() {
+            call.end(trailers.get(STATUS).map(|code| code.as_bytes()));
+        }
     }
 
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
+    fn on_end(&mut self) {
+        if let Some(call) = self.call.take() {
+            call.end(None);
+        }
     }
 }
 
@@ -132,7 +106,9 @@ impl MessageCounter {
 mod tests {
     use std::sync::Arc;
 
+    use bytes::Bytes;
     use http_body_util::BodyExt as _;
+    use tonic::Status;
 
     use quoin_api::rpc::Rpc;
 
@@ -169,7 +145,7 @@ mod tests {
         let rejected = || Status::resource_exhausted("full").into_http();
         assert_eq!(handled(rejected(), true).await, "ResourceExhausted=1");
         assert_eq!(handled(rejected(), false).await, "ResourceExhausted=1");
-        let mut trailers = http::HeaderMap::new();
+        let mut trailers = HeaderMap::new();
         trailers.insert(STATUS, http::HeaderValue::from_static("0"));
         let body = || {
             let body = http_body_util::Full::new(Bytes::from_static(&[0; PREFIX_BYTES]));

@@ -5,17 +5,14 @@
 //!
 //! See `quoin_telemetry::trace` for span attributes and export.
 
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
 
-use bytes::{Buf as _, Bytes, BytesMut};
+use bytes::{Buf as _, BytesMut};
 use http::{HeaderMap, Request, Response};
-use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use parking_lot::Mutex;
 use quoin_grpc::framing::{PREFIX_BYTES, message_bytes};
+use quoin_grpc::observed::{BodyObserver, ObservedBody};
 use quoin_telemetry::trace::{CallSpan, RequestSpan, Tracing};
-use tonic::Status;
 use tonic::body::Body;
 
 /// The headers or trailers that carry an RPC's status code and message.
@@ -62,10 +59,11 @@ fn end(spans: &SharedSpans, headers: &HeaderMap) {
 pub(super) fn wrap_request<B>(
     request: Request<B>,
     spans: &SharedSpans,
-) -> Request<TracedRequestBody<B>> {
+) -> Request<ObservedBody<B, RequestTracer>> {
     let path = request.uri().path().to_owned();
     let spans = Arc::clone(spans);
-    request.map(|body| TracedRequestBody { body, path, spans, pending: BytesMut::new() })
+    let tracer = RequestTracer { path, spans, pending: BytesMut::new() };
+    request.map(|body| ObservedBody::new(body, tracer))
 }
 
 /// Wraps a response so that its status finishes the spans.
@@ -74,22 +72,21 @@ pub(super) fn wrap_response(response: Response<Body>, spans: SharedSpans) -> Res
         end(&spans, response.headers());
         return response;
     }
-    response.map(|body| Body::new(TracedResponseBody { body, spans }))
+    response.map(|body| Body::new(ObservedBody::new(body, ResponseTracer(spans))))
 }
 
-/// A request body adapter that starts a span for each message.
-pub(super) struct TracedRequestBody<B> {
-    body: B,
+/// Starts a span for each message of a request body.
+pub(super) struct RequestTracer {
     path: String,
     spans: SharedSpans,
     /// The buffered start of an incomplete message.
     pending: BytesMut,
 }
 
-impl<B> TracedRequestBody<B> {
+impl BodyObserver for RequestTracer {
     /// Buffers request bytes, and starts a span for each complete gRPC message. Up to
     /// `REQUESTS_MAX` spans stay open until the RPC ends, and any further one ends at once.
-    fn feed(&mut self, data: &[u8]) {
+    fn on_data(&mut self, data: &[u8]) {
         self.pending.extend_from_slice(data);
         while let Some(end) = message_bytes(&self.pending).filter(|end| *end <= self.pending.len())
         {
@@ -107,57 +104,11 @@ impl<B> TracedRequestBody<B> {
     }
 }
 
-impl<B: HttpBody<Data = Bytes> + Unpin> HttpBody for TracedRequestBody<B> {
-    type Data = Bytes;
-    type Error = B::Error;
+/// Finishes the spans when the trailers of a response are sent.
+struct ResponseTracer(SharedSpans);
 
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
-        let next = ready!(Pin::new(&mut self.body).poll_frame(context));
-        if let Some(data) = next.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()) {
-            self.feed(data);
-        }
-        Poll::Ready(next)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
-    }
-}
-
-/// A response body adapter that finishes the spans when the trailers are sent.
-struct TracedResponseBody {
-    body: Body,
-    spans: SharedSpans,
-}
-
-impl HttpBody for TracedResponseBody {
-    type Data = Bytes;
-    type Error = Status;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let next = ready!(Pin::new(&mut self.body).poll_frame(context));
-        if let Some(trailers) = next.as_ref().and_then(|frame| frame.as_ref().ok()?.trailers_ref())
-        {
-            end(&self.spans, trailers);
-        }
-        Poll::Ready(next)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
+impl BodyObserver for ResponseTracer {
+    fn on_trailers(&mut self, trailers: &HeaderMap) {
+        end(&self.0, trailers);
     }
 }
