@@ -157,6 +157,7 @@ impl Decoder {
             let oldest = self.dynamic.pop_back().expect("an empty table has no bytes");
             self.bytes -= entry_bytes(&oldest);
         }
+        debug_assert!(self.bytes <= TABLE_BYTES, "the table never exceeds its default size");
     }
 }
 

@@ -56,6 +56,7 @@ impl SimpleTokens {
         if prefix.is_empty() {
             return;
         }
+
         let now = Instant::now();
         let mut table = self.tokens.lock();
         // Sweep on a timer only. Sweeping whenever the table is full would make every login scan
@@ -64,12 +65,14 @@ impl SimpleTokens {
             table.by_prefix.retain(|_, token| token.expires_at > now);
             table.swept_at = now;
         }
+
         if table.by_prefix.len() >= TOKENS_MAX {
             // Evict an arbitrary token; the iteration order is random.
             let first = table.by_prefix.keys().next().cloned();
             first.and_then(|prefix| table.by_prefix.remove(&prefix));
         }
         table.by_prefix.insert(prefix, SimpleToken { user, expires_at: now + self.ttl });
+        debug_assert!(table.by_prefix.len() <= TOKENS_MAX, "eviction makes room for the token");
     }
 
     pub(crate) fn can_validate(&self, token: &str) -> bool {

@@ -131,13 +131,16 @@ impl RangeCache {
         {
             return;
         }
+
         self.remove(&request);
         while self.entries.len() >= ENTRIES_MAX || self.bytes + bytes > BYTES_MAX {
             let Some((_, oldest)) = self.by_use.pop_first() else { break };
             self.remove(&oldest);
         }
+
         self.clock += 1;
         self.bytes += bytes;
+        debug_assert!(self.bytes <= BYTES_MAX, "eviction makes room for the entry");
         self.by_use.insert(self.clock, request.clone());
         let entry = CacheEntry { response, range, created_at: now, used: self.clock };
         self.entries.insert(request, entry);
