@@ -13,6 +13,7 @@ use quoin_gocompat::connect_error_text;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::task::JoinSet;
 
+use crate::BoxFuture;
 use crate::listener::keep_alive;
 use crate::proxy::{self, ProxyMode};
 use crate::resolver::{LookupError, look_up_host, split_host_port};
@@ -49,19 +50,23 @@ impl std::error::Error for DialError {}
 ///
 /// # Errors
 /// Fails if no address accepts the connection. Only the OS's connect timeout applies.
-pub async fn dial(
+pub fn dial(
     address: &str,
     route: ProxyMode,
     local: Option<IpAddr>,
-) -> Result<TcpStream, DialError> {
-    let Some(proxy) = proxy::select(route, address) else { return direct(address, local).await };
-    let proxy = proxy.as_ref().map_err(|reason| DialError::Proxy(reason.clone()))?;
-    let connected = direct(&proxy.address, local).await;
-    let mut stream = connected.map_err(|error| DialError::Proxy(error.to_string()))?;
-    if route == ProxyMode::Tunnel {
-        proxy.open_tunnel(&mut stream, address).await.map_err(DialError::Proxy)?;
-    }
-    Ok(stream)
+) -> BoxFuture<'_, Result<TcpStream, DialError>> {
+    Box::pin(async move {
+        let Some(proxy) = proxy::select(route, address) else {
+            return direct(address, local).await;
+        };
+        let proxy = proxy.as_ref().map_err(|reason| DialError::Proxy(reason.clone()))?;
+        let connected = direct(&proxy.address, local).await;
+        let mut stream = connected.map_err(|error| DialError::Proxy(error.to_string()))?;
+        if route == ProxyMode::Tunnel {
+            proxy.open_tunnel(&mut stream, address).await.map_err(DialError::Proxy)?;
+        }
+        Ok(stream)
+    })
 }
 
 async fn direct(address: &str, local: Option<IpAddr>) -> Result<TcpStream, DialError> {

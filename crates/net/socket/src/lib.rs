@@ -13,10 +13,16 @@ mod proxy;
 pub mod resolver;
 mod socket;
 
+use std::pin::Pin;
+
 pub use dial::{DialError, dial};
 pub use listener::{BoundSocket, ListenAddress, SocketFile, SocketListener};
 pub use proxy::{ProxyMode, is_forwarded, prepare_request};
 pub use socket::{DetachedSocket, Socket};
+
+/// The future of a large function on a cold path. An `async fn` is compiled in every crate that
+/// polls it, whereas a boxed future is compiled once, in its own crate.
+pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// Returns the message that Go has for the error of a connection.
 pub fn reason(error: &std::io::Error) -> String {

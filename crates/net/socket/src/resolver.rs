@@ -31,6 +31,7 @@ pub use self::dns::ServiceRecord;
 pub use self::error::LookupError;
 use self::hosts::HostsFile;
 use self::sources::NameSource;
+use crate::BoxFuture;
 
 const HOSTS: &str = "/etc/hosts";
 const NSSWITCH_CONF: &str = "/etc/nsswitch.conf";
@@ -40,26 +41,28 @@ const RESOLV_CONF: &str = "/etc/resolv.conf";
 ///
 /// # Errors
 /// Fails if no source knows the name.
-pub async fn look_up_host(host: &str, port: u16) -> Result<Vec<SocketAddr>, LookupError> {
-    if let Ok(address) = host.parse::<IpAddr>() {
-        return Ok(vec![SocketAddr::new(address, port)]);
-    }
-
-    let mut error = LookupError::unknown(host);
-    for source in sources::of_host(host, &read(NSSWITCH_CONF)) {
-        let found = match source {
-            NameSource::Files => HostsFile(&read(HOSTS)).addresses(host),
-            NameSource::System => system::addresses(host).await,
-            NameSource::Dns => {
-                let found = shared::addresses(resolv_conf(), host).await;
-                found.map_err(|failure| error = failure).unwrap_or_default()
-            }
-        };
-        if !found.is_empty() {
-            return Ok(by_preference(found, port));
+pub fn look_up_host(host: &str, port: u16) -> BoxFuture<'_, Result<Vec<SocketAddr>, LookupError>> {
+    Box::pin(async move {
+        if let Ok(address) = host.parse::<IpAddr>() {
+            return Ok(vec![SocketAddr::new(address, port)]);
         }
-    }
-    Err(error)
+
+        let mut error = LookupError::unknown(host);
+        for source in sources::of_host(host, &read(NSSWITCH_CONF)) {
+            let found = match source {
+                NameSource::Files => HostsFile(&read(HOSTS)).addresses(host),
+                NameSource::System => system::addresses(host).await,
+                NameSource::Dns => {
+                    let found = shared::addresses(resolv_conf(), host).await;
+                    found.map_err(|failure| error = failure).unwrap_or_default()
+                }
+            };
+            if !found.is_empty() {
+                return Ok(by_preference(found, port));
+            }
+        }
+        Err(error)
+    })
 }
 
 /// Like [`look_up_host`], for an address of the form `host:port`.
@@ -97,35 +100,37 @@ pub fn look_up_one(host: &str, port: u16) -> Result<SocketAddr, LookupError> {
 }
 
 /// Returns all names of `address`.
-pub async fn look_up_names(address: IpAddr) -> Result<Vec<String>, LookupError> {
-    let mut error = LookupError::unknown(&address.to_string());
-    let mut names = Vec::new();
-    for source in sources::listed(&read(NSSWITCH_CONF)) {
-        let found = match source {
-            NameSource::Files => HostsFile(&read(HOSTS)).names(address),
-            NameSource::System => system::names(address).await,
-            NameSource::Dns => {
-                let found = dns::names(&resolv_conf(), address).await;
-                found.map_err(|failure| error = failure).unwrap_or_default()
-            }
-        };
+pub fn look_up_names(address: IpAddr) -> BoxFuture<'static, Result<Vec<String>, LookupError>> {
+    Box::pin(async move {
+        let mut error = LookupError::unknown(&address.to_string());
+        let mut names = Vec::new();
+        for source in sources::listed(&read(NSSWITCH_CONF)) {
+            let found = match source {
+                NameSource::Files => HostsFile(&read(HOSTS)).names(address),
+                NameSource::System => system::names(address).await,
+                NameSource::Dns => {
+                    let found = dns::names(&resolv_conf(), address).await;
+                    found.map_err(|failure| error = failure).unwrap_or_default()
+                }
+            };
 
-        // The C library returns only one of the names, so the other sources are asked too.
-        let is_complete = !found.is_empty() && source != NameSource::System;
-        names.extend(found);
-        if is_complete {
-            break;
+            // The C library returns only one of the names, so the other sources are asked too.
+            let is_complete = !found.is_empty() && source != NameSource::System;
+            names.extend(found);
+            if is_complete {
+                break;
+            }
         }
-    }
-    if names.is_empty() { Err(error) } else { Ok(names) }
+        if names.is_empty() { Err(error) } else { Ok(names) }
+    })
 }
 
 /// Returns the SRV records of `name`, in the order of the response. There is at least one.
 ///
 /// # Errors
 /// Fails if there are no records, or no name server responds.
-pub async fn look_up_services(name: &str) -> Result<Vec<ServiceRecord>, LookupError> {
-    dns::services(&resolv_conf(), name).await
+pub fn look_up_services(name: &str) -> BoxFuture<'_, Result<Vec<ServiceRecord>, LookupError>> {
+    Box::pin(async move { dns::services(&resolv_conf(), name).await })
 }
 
 fn resolv_conf() -> ResolvConf {

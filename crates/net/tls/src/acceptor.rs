@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quoin_log::{Level, LogRecord};
+use quoin_socket::{BoxFuture, Socket};
 use rustls::server::{Accepted, Acceptor as HelloAcceptor};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::Semaphore;
@@ -29,7 +30,6 @@ use crate::reload::Reloadable;
 use crate::settings::TlsOptions;
 use crate::stream::MaybeTlsStream;
 use crate::{config, lenient_sni};
-use quoin_socket::Socket;
 
 /// Timeout of a TLS handshake, as in etcd.
 pub(crate) const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(10);
@@ -84,22 +84,28 @@ impl Acceptor {
     /// # Errors
     /// Returns the details to log if the handshake fails. For a TLS error, the client has already
     /// been sent an alert.
-    pub async fn accept(&self, socket: Socket) -> Result<MaybeTlsStream, RejectedConnection> {
-        let remote = socket.peer_addr().ok();
-        let mut server_name = String::new();
-        let accepted = async {
-            let stream = self.handshake(socket, &mut server_name).await?;
-            self.check_address(&stream, remote).await?;
-            Ok::<_, HandshakeFailure>(stream)
-        };
-        let accepted = tokio::time::timeout(HANDSHAKE_TIME_MAX, accepted).await;
-        let failure = match accepted {
-            Ok(Ok(stream)) => return Ok(MaybeTlsStream::Tls(Box::new(stream.into()))),
-            Ok(Err(failure)) => failure,
-            Err(_) => io::Error::from(io::ErrorKind::TimedOut).into(),
-        };
-        let HandshakeFailure { names, reason, is_eof } = failure;
-        Err(RejectedConnection { remote, server_name, names, reason, is_eof })
+    pub fn accept(
+        &self,
+        socket: Socket,
+    ) -> BoxFuture<'_, Result<MaybeTlsStream, RejectedConnection>> {
+        Box::pin(async move {
+            let remote = socket.peer_addr().ok();
+            let mut server_name = String::new();
+            let accepted = async {
+                let stream = self.handshake(socket, &mut server_name).await?;
+                self.check_address(&stream, remote).await?;
+                Ok::<_, HandshakeFailure>(stream)
+            };
+            let accepted = tokio::time::timeout(HANDSHAKE_TIME_MAX, accepted).await;
+
+            let failure = match accepted {
+                Ok(Ok(stream)) => return Ok(MaybeTlsStream::Tls(Box::new(stream.into()))),
+                Ok(Err(failure)) => failure,
+                Err(_) => io::Error::from(io::ErrorKind::TimedOut).into(),
+            };
+            let HandshakeFailure { names, reason, is_eof } = failure;
+            Err(RejectedConnection { remote, server_name, names, reason, is_eof })
+        })
     }
 
     async fn handshake(

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use quoin_gocompat::quote;
+use quoin_socket::{BoxFuture, Socket};
 use rustls::ClientConfig;
 use rustls::client::Resumption;
 use tokio::time::timeout;
@@ -17,7 +18,6 @@ use crate::reload::Reloadable;
 use crate::settings::{AlpnProtocols, TlsOptions};
 use crate::stream::MaybeTlsStream;
 use crate::verifier;
-use quoin_socket::Socket;
 
 /// Establishes outgoing TLS connections.
 #[derive(Debug)]
@@ -45,13 +45,21 @@ impl Connector {
     /// # Errors
     /// Fails if the handshake fails or times out. [`crate::reason()`] converts the error to etcd's
     /// wording.
-    pub async fn connect(&self, socket: Socket, host: &str) -> io::Result<MaybeTlsStream> {
-        let mut config = self.config.current();
-        let name = lenient_sni::server_name(host, &mut config);
-        let invalid = || io::Error::other(format!("tls: invalid server name {}", quote(host)));
-        let (name, connector) = (name.ok_or_else(invalid)?, TlsConnector::from(config));
-        let stream = timeout(HANDSHAKE_TIME_MAX, connector.connect(name, socket)).await??;
-        Ok(MaybeTlsStream::Tls(Box::new(stream.into())))
+    pub fn connect<'a>(
+        &'a self,
+        socket: Socket,
+        host: &'a str,
+    ) -> BoxFuture<'a, io::Result<MaybeTlsStream>> {
+        Box::pin(async move {
+            let mut config = self.config.current();
+            let name = lenient_sni::server_name(host, &mut config);
+            let invalid = || io::Error::other(format!("tls: invalid server name {}", quote(host)));
+            let name = name.ok_or_else(invalid)?;
+
+            let connector = TlsConnector::from(config);
+            let stream = timeout(HANDSHAKE_TIME_MAX, connector.connect(name, socket)).await??;
+            Ok(MaybeTlsStream::Tls(Box::new(stream.into())))
+        })
     }
 }
 

@@ -14,8 +14,10 @@
 //! - `integrity`: etcd's [`CorruptionChecker`], quoin's [`StateMonitor`], and [`rebuild`].
 //! - [`standing`]: which side serves when two have one cluster ID.
 //! - [`autopilot`] and [`witness`]: the optional features of those names.
+//! - [`ClusterTasks`]: the background tasks of all these modules.
 
 pub mod autopilot;
+mod background;
 mod health;
 mod integrity;
 mod lease;
@@ -29,6 +31,7 @@ pub mod waiting;
 pub mod wall_clock;
 pub mod witness;
 
+pub use background::ClusterTasks;
 pub use health::assessment::{HealthMonitor, assess_reports};
 pub use health::evidence::EvidenceSources;
 pub use health::member_report::MemberReport;
@@ -43,7 +46,6 @@ pub use membership::join;
 pub use membership::member_list::read_members;
 pub use quoin_autopilot::SeatRole;
 pub use snapshot::send_rate::SendRate;
-pub use transport::introductions;
 pub use transport::peers::Peers;
 pub use version::downgrade;
 pub use version::peer_versions::{V2Rejection, storage_version, versions};

@@ -1,6 +1,6 @@
 //! Connects this member to the peer transport, and sends requests to other peer ports.
 
-pub mod introductions;
+pub(crate) mod introductions;
 pub(crate) mod peer_http;
 pub(crate) mod peers;
 pub(crate) mod strangers;

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::request_op::Request as Operation;
 use quoin_api::etcdserverpb::{AlarmType, PutRequest, RequestOp, TxnRequest};
@@ -312,16 +313,22 @@ fn has_reached(size: i64, limit: i64, percent: i64) -> bool {
 
 /// Periodically checks the store size, logs warnings and, if `auto_disarm` is set, disarms NOSPACE.
 /// Never returns.
-pub async fn monitor(member: Arc<NodeHandle>, quota: Arc<Quota>, auto_disarm: bool) {
-    loop {
-        let size = quota.counted_bytes(&member.view());
-        quota.check_thresholds(size);
-        // A withdrawn member would never see its alarm disarmed.
-        if auto_disarm && quota.can_disarm(size) && !member.is_withdrawn() {
-            disarm(&member).await;
+pub fn monitor(
+    member: Arc<NodeHandle>,
+    quota: Arc<Quota>,
+    auto_disarm: bool,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        loop {
+            let size = quota.counted_bytes(&member.view());
+            quota.check_thresholds(size);
+            // A withdrawn member would never see its alarm disarmed.
+            if auto_disarm && quota.can_disarm(size) && !member.is_withdrawn() {
+                disarm(&member).await;
+            }
+            next_period(POLL_INTERVAL).await;
         }
-        next_period(POLL_INTERVAL).await;
-    }
+    })
 }
 
 /// Clears the NOSPACE alarms of this member and of former members, which a restored snapshot can

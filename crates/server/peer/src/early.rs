@@ -31,12 +31,14 @@ pub type StartupHandler =
 
 /// Responds with 503 to every request that `handler` does not serve. Never returns; dropping the
 /// future closes its connections.
-pub async fn serve_starting(
+pub fn serve_starting(
     listeners: Vec<PeerListener>,
     handler: Option<StartupHandler>,
-) -> Infallible {
-    join_all(listeners.iter().map(|listener| accept_loop(listener, handler.as_ref()))).await;
-    pending().await
+) -> BoxFuture<Infallible> {
+    Box::pin(async move {
+        join_all(listeners.iter().map(|listener| accept_loop(listener, handler.as_ref()))).await;
+        pending().await
+    })
 }
 
 async fn accept_loop(listener: &PeerListener, handler: Option<&StartupHandler>) {

@@ -4,8 +4,6 @@
 //! reading a response hits the write timeout.
 
 use std::convert::Infallible;
-use std::future::Future;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +16,7 @@ use quoin_tls::{Acceptor, MaybeTlsStream};
 use tokio::task::JoinSet;
 
 use super::Transport;
+use super::inbound::BoxFuture;
 use super::io::TimeoutIo;
 use super::{id_text, limits};
 
@@ -35,40 +34,41 @@ pub struct PeerListener {
 
 /// Serves the peers that connect to `listener` until `shutdown` resolves, then closes their
 /// connections.
-pub async fn serve(
+pub fn serve(
     listener: PeerListener,
     transport: Arc<Transport>,
-    shutdown: impl Future<Output = ()>,
-) {
-    let mut shutdown = pin!(shutdown);
-    let mut connections = JoinSet::new();
-    loop {
-        let accepted = tokio::select! {
-            // Dropping the `JoinSet` aborts the tasks and closes their connections.
-            () = &mut shutdown => return,
-            // Reap finished tasks, so that the set's length is the number of open connections.
-            Some(_) = connections.join_next() => continue,
-            accepted = listener.socket.accept() => accepted,
-        };
+    mut shutdown: BoxFuture<()>,
+) -> BoxFuture<()> {
+    Box::pin(async move {
+        let mut connections = JoinSet::new();
+        loop {
+            let accepted = tokio::select! {
+                // Dropping the `JoinSet` aborts the tasks and closes their connections.
+                () = &mut shutdown => return,
+                // Reap finished tasks, so that the set's length is the number of open connections.
+                Some(_) = connections.join_next() => continue,
+                accepted = listener.socket.accept() => accepted,
+            };
 
-        match accepted {
-            Ok(stream) if connections.len() < limits::CONNECTIONS => {
-                // A failure here affects only latency.
-                stream.set_nodelay().ok();
+            match accepted {
+                Ok(stream) if connections.len() < limits::CONNECTIONS => {
+                    // A failure here affects only latency.
+                    stream.set_nodelay().ok();
 
-                // Run the handshake in the connection's task, so that it does not block accepting.
-                let tls = listener.tls.clone();
-                connections.spawn(serve_connection(stream, tls, Arc::clone(&transport)));
-            }
-            // Drop the connection. Members need only a few each, so other clients must be filling
-            // the port.
-            Ok(_) => log(&transport, "too many connections on the peer listener".to_owned()),
-            Err(error) => {
-                log(&transport, error.to_string());
-                tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await;
+                    // The connection's task runs the handshake, which would block this loop.
+                    let tls = listener.tls.clone();
+                    connections.spawn(serve_connection(stream, tls, Arc::clone(&transport)));
+                }
+                // Drop the connection. Members need only a few each, so other clients must be
+                // filling the port.
+                Ok(_) => log(&transport, "too many connections on the peer listener".to_owned()),
+                Err(error) => {
+                    log(&transport, error.to_string());
+                    tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await;
+                }
             }
         }
-    }
+    })
 }
 
 /// Performs the TLS handshake if `tls` is set. Logs a failure and returns `None`.

@@ -40,7 +40,7 @@ pub use command::ROOT;
 /// terminates the process, and calls `on_ready` once it is listening.
 ///
 /// Must be called before any thread is spawned; log timestamps depend on that.
-pub fn run(arguments: Vec<Argument>, on_ready: impl FnOnce()) -> ExitCode {
+pub fn run(arguments: Vec<Argument>, on_ready: fn()) -> ExitCode {
     program::run_server(&ROOT, arguments, |flags| {
         let level = if flags.bool("debug") { Level::Debug } else { Level::Info };
         let logger = Logger::open(&LogSettings { level, ..LogSettings::default() });

@@ -32,7 +32,7 @@ pub use start::endpoints;
 /// terminates the process, and calls `on_ready` once it is listening.
 ///
 /// Must be called before any thread is spawned; log timestamps depend on that.
-pub fn run(arguments: Vec<Argument>, on_ready: impl FnOnce()) -> ExitCode {
+pub fn run(arguments: Vec<Argument>, on_ready: fn()) -> ExitCode {
     program::run_server(&ROOT, arguments, |flags| {
         let words = std::env::args_os().map(|word| word.to_string_lossy().into_owned());
         log::info!("Running: ", "args" => words.collect::<Vec<String>>());

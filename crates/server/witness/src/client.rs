@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quoin_peer::Dialer;
 use quoin_s3::S3Clients;
+use quoin_socket::BoxFuture;
 
 use crate::error::Error;
 use crate::protocol::{VALUE_BYTES_MAX, is_name};
@@ -73,12 +74,17 @@ impl Store {
     /// # Errors
     /// Fails if the name is invalid or the request fails, including if the bucket is missing or
     /// the server is not a witness.
-    pub async fn read(&self, name: &str) -> Result<Option<(Bytes, Version)>, Error> {
-        check_name(name)?;
-        match &*self.backend {
-            StoreBackend::Bucket(bucket) => self.run(bucket.read(name)).await,
-            StoreBackend::Remote(remote) => self.run(remote.read(name)).await,
-        }
+    pub fn read<'a>(
+        &'a self,
+        name: &'a str,
+    ) -> BoxFuture<'a, Result<Option<(Bytes, Version)>, Error>> {
+        Box::pin(async move {
+            check_name(name)?;
+            match &*self.backend {
+                StoreBackend::Bucket(bucket) => self.run(bucket.read(name)).await,
+                StoreBackend::Remote(remote) => self.run(remote.read(name)).await,
+            }
+        })
     }
 
     /// Writes a record if its version is `expected`, or creates it if `expected` is `None` and it
@@ -87,32 +93,36 @@ impl Store {
     /// # Errors
     /// Fails if the name or size is invalid, or if the request fails. A failed or canceled request
     /// may take effect, even later.
-    pub async fn write(
-        &self,
-        name: &str,
+    pub fn write<'a>(
+        &'a self,
+        name: &'a str,
         value: Bytes,
-        expected: Option<&Version>,
-    ) -> Result<bool, Error> {
-        check_name(name)?;
-        if value.len() > VALUE_BYTES_MAX {
-            return Err(Error::TooLarge(value.len()));
-        }
-        match &*self.backend {
-            StoreBackend::Bucket(bucket) => self.run(bucket.write(name, value, expected)).await,
-            StoreBackend::Remote(remote) => self.run(remote.write(name, value, expected)).await,
-        }
+        expected: Option<&'a Version>,
+    ) -> BoxFuture<'a, Result<bool, Error>> {
+        Box::pin(async move {
+            check_name(name)?;
+            if value.len() > VALUE_BYTES_MAX {
+                return Err(Error::TooLarge(value.len()));
+            }
+            match &*self.backend {
+                StoreBackend::Bucket(bucket) => self.run(bucket.write(name, value, expected)).await,
+                StoreBackend::Remote(remote) => self.run(remote.write(name, value, expected)).await,
+            }
+        })
     }
 
     /// Deletes a record. A missing record is not an error.
     ///
     /// # Errors
     /// Fails if the name is invalid or the request fails.
-    pub async fn delete(&self, name: &str) -> Result<(), Error> {
-        check_name(name)?;
-        match &*self.backend {
-            StoreBackend::Bucket(bucket) => self.run(bucket.delete(name)).await,
-            StoreBackend::Remote(remote) => self.run(remote.delete(name)).await,
-        }
+    pub fn delete<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            check_name(name)?;
+            match &*self.backend {
+                StoreBackend::Bucket(bucket) => self.run(bucket.delete(name)).await,
+                StoreBackend::Remote(remote) => self.run(remote.delete(name)).await,
+            }
+        })
     }
 
     async fn run<T>(&self, request: impl Future<Output = Result<T, String>>) -> Result<T, Error> {

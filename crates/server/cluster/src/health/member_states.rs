@@ -8,7 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use http::{Method, Response};
 use quoin_api::quoinpb::MemberState;
 use quoin_config::version;
@@ -101,28 +101,30 @@ impl MemberStates {
     ///
     /// A round asks all members. Concurrent callers share one, and rounds are spaced out, which
     /// bounds the load that clients can put on the peer port.
-    pub async fn all(&self) -> Vec<(Member, MemberReport)> {
-        let called_at = Instant::now();
-        let mut last_round = self.last_round.lock().await;
-        if let Some(round) = &*last_round {
-            let members = round.states.iter().map(|(member, _)| member);
-            if round.completed_at >= called_at
-                && members.eq(self.member.view().membership().members())
-            {
-                return round.states.clone();
+    pub fn all(&self) -> BoxFuture<'_, Vec<(Member, MemberReport)>> {
+        Box::pin(async move {
+            let called_at = Instant::now();
+            let mut last_round = self.last_round.lock().await;
+            if let Some(round) = &*last_round {
+                let members = round.states.iter().map(|(member, _)| member);
+                if round.completed_at >= called_at
+                    && members.eq(self.member.view().membership().members())
+                {
+                    return round.states.clone();
+                }
+                sleep_until(round.started_at + ROUND_INTERVAL_MIN).await;
             }
-            sleep_until(round.started_at + ROUND_INTERVAL_MIN).await;
-        }
 
-        let started_at = Instant::now();
-        let members: Vec<Member> = self.member.view().membership().members().cloned().collect();
-        // Sample the local state within the round, so that all indexes are comparable.
-        let states = join_all(members.iter().map(|member| self.state_of(member))).await;
-        let states: Vec<_> = members.into_iter().zip(states).collect();
+            let started_at = Instant::now();
+            let members: Vec<Member> = self.member.view().membership().members().cloned().collect();
+            // Sample the local state within the round, so that all indexes are comparable.
+            let states = join_all(members.iter().map(|member| self.state_of(member))).await;
+            let states: Vec<_> = members.into_iter().zip(states).collect();
 
-        let completed_at = Instant::now();
-        *last_round = Some(StatesRound { started_at, completed_at, states: states.clone() });
-        states
+            let completed_at = Instant::now();
+            *last_round = Some(StatesRound { started_at, completed_at, states: states.clone() });
+            states
+        })
     }
 
     /// Returns the report of `member`. If the request fails, the report has only `error` set.

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::alarm_request::AlarmAction;
 use quoin_api::etcdserverpb::{AlarmRequest, AlarmType, InternalRaftRequest};
@@ -103,15 +103,21 @@ impl CorruptionChecker {
 
     /// Compares all members' hashes at the latest revision every `period`, while this member is the
     /// leader. Never returns.
-    pub async fn monitor_kv_hash(self, member: Arc<NodeHandle>, period: Duration) {
-        loop {
-            tokio::time::sleep(period).await;
-            if member.is_leader()
-                && let Err(error) = self.periodic_check(&member).await
-            {
-                log::warn!("failed to check hash KV", "error" => error.to_string());
+    pub fn monitor_kv_hash(
+        self,
+        member: Arc<NodeHandle>,
+        period: Duration,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            loop {
+                tokio::time::sleep(period).await;
+                if member.is_leader()
+                    && let Err(error) = self.periodic_check(&member).await
+                {
+                    log::warn!("failed to check hash KV", "error" => error.to_string());
+                }
             }
-        }
+        })
     }
 
     /// Compares the peers' KV hashes with this leader's at its latest revision, and raises the
@@ -143,14 +149,20 @@ impl CorruptionChecker {
 
     /// Compares all members' compaction hashes every `period`, while this member is the leader.
     /// Never returns.
-    pub async fn monitor_compact_hash(self, member: Arc<NodeHandle>, period: Duration) {
-        let mut last_checked = 0;
-        loop {
-            tokio::time::sleep(period).await;
-            if member.is_leader() {
-                last_checked = self.check_compactions(&member, last_checked).await;
+    pub fn monitor_compact_hash(
+        self,
+        member: Arc<NodeHandle>,
+        period: Duration,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let mut last_checked = 0;
+            loop {
+                tokio::time::sleep(period).await;
+                if member.is_leader() {
+                    last_checked = self.check_compactions(&member, last_checked).await;
+                }
             }
-        }
+        })
     }
 
     /// Checks the compaction hashes after `last_checked`, newest first, until one gives a

@@ -16,7 +16,7 @@ const LOOKUP_PAUSE: Duration = Duration::from_secs(1);
 
 /// Dials the members that the configured peers list, until this member has applied its own
 /// addition.
-pub async fn dial_members(peers: Arc<Peers>, dialer: Dialer) {
+pub(crate) async fn dial_members(peers: Arc<Peers>, dialer: Dialer) {
     let member = &peers.member;
     while member.view().membership().member(member.id).is_none() {
         let mut lists = member_lists(&dialer, &peers.unknown_senders.seed_urls, member.cluster_id);

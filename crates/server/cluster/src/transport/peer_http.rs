@@ -13,6 +13,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http::header::{HOST, HeaderName, HeaderValue};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full, Limited};
@@ -102,26 +103,31 @@ impl<'a> PeerPort<'a> {
     }
 
     /// Sends `request` on a new connection, and returns the response with any status.
-    pub(crate) async fn send(
+    pub(crate) fn send(
         self,
         request: Request<Full<Bytes>>,
         within: Duration,
-    ) -> Result<PeerResponse, PeerError> {
-        with_timeout(within, async { self.connect().await?.exchange(request).await }).await
+    ) -> BoxFuture<'a, Result<PeerResponse, PeerError>> {
+        Box::pin(async move {
+            with_timeout(within, async { self.connect().await?.exchange(request).await }).await
+        })
     }
 
     /// Opens a connection for several requests.
-    pub(crate) async fn connect(self) -> Result<RequestConnection, PeerError> {
-        let stream = match self.address {
-            Some(address) => self.dialer.connect_at(self.url, address).await?,
-            None => self.dialer.connect(self.url).await?,
-        };
+    pub(crate) fn connect(self) -> BoxFuture<'a, Result<RequestConnection, PeerError>> {
+        Box::pin(async move {
+            let stream = match self.address {
+                Some(address) => self.dialer.connect_at(self.url, address).await?,
+                None => self.dialer.connect(self.url).await?,
+            };
 
-        let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
-        // The connection's errors reach the pending request.
-        let driver = tokio::spawn(connection).abort_handle();
-        let dialer = self.dialer.clone();
-        Ok(RequestConnection { sender, dialer, url: self.url.to_owned(), driver })
+            let (sender, connection) =
+                http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
+            // The connection's errors reach the pending request.
+            let driver = tokio::spawn(connection).abort_handle();
+            let dialer = self.dialer.clone();
+            Ok(RequestConnection { sender, dialer, url: self.url.to_owned(), driver })
+        })
     }
 }
 

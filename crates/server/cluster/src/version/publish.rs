@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::{InternalRaftRequest, Request as V2Request};
 use quoin_api::membershippb::{Attributes, ClusterMemberAttrSetRequest, ClusterVersionSetRequest};
@@ -33,42 +34,49 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Publishes this member's name and client URLs, retrying until it succeeds. `timeout` is the limit
 /// of one attempt and is used only in log messages.
-pub async fn attributes(peers: &PeerView, name: &str, client_urls: &[String], timeout: Duration) {
-    let member = &peers.member;
-    let with_member_fields = |record: LogRecord| {
-        record
-            .with("local-member-id", format!("{:x}", member.id))
-            .with("local-member-attributes", attributes_text(name, client_urls))
-    };
+pub fn attributes<'a>(
+    peers: &'a PeerView,
+    name: &'a str,
+    client_urls: &'a [String],
+    timeout: Duration,
+) -> BoxFuture<'a, ()> {
+    Box::pin(async move {
+        let member = &peers.member;
+        let with_member_fields = |record: LogRecord| {
+            record
+                .with("local-member-id", format!("{:x}", member.id))
+                .with("local-member-attributes", attributes_text(name, client_urls))
+        };
 
-    wait_until_added(member).await;
-    loop {
-        let form = if member.is_withdrawn() { None } else { form(peers).await };
-        if let Some(form) = form {
-            // An entry that a snapshot includes is never applied here. This one is idempotent.
-            let applied = member.peek().applied().index;
-            let proposed = tokio::select! {
-                biased;
-                proposed = propose_attributes(member, form, name, client_urls) => proposed,
-                () = wait_for_snapshot(member, applied) => continue,
-            };
-            match proposed {
-                Ok(_) => break,
-                Err(error) => {
-                    let text = "failed to publish local member to cluster through raft";
-                    let failed =
-                        with_member_fields(record!(Warn, text)).with("publish-timeout", timeout);
-                    log::write(&failed.with("error", error.to_string()));
+        wait_until_added(member).await;
+        loop {
+            let form = if member.is_withdrawn() { None } else { form(peers).await };
+            if let Some(form) = form {
+                // An entry that a snapshot includes is never applied here. This one is idempotent.
+                let applied = member.peek().applied().index;
+                let proposed = tokio::select! {
+                    biased;
+                    proposed = propose_attributes(member, form, name, client_urls) => proposed,
+                    () = wait_for_snapshot(member, applied) => continue,
+                };
+                match proposed {
+                    Ok(_) => break,
+                    Err(error) => {
+                        let text = "failed to publish local member to cluster through raft";
+                        let failed = with_member_fields(record!(Warn, text))
+                            .with("publish-timeout", timeout);
+                        log::write(&failed.with("error", error.to_string()));
+                    }
                 }
             }
+            tokio::time::sleep(RETRY_DELAY).await;
         }
-        tokio::time::sleep(RETRY_DELAY).await;
-    }
 
-    let published =
-        with_member_fields(record!(Info, "published local member to cluster through raft"));
-    let published = published.with("cluster-id", format!("{:x}", member.cluster_id));
-    log::write(&published.with("publish-timeout", timeout));
+        let published =
+            with_member_fields(record!(Info, "published local member to cluster through raft"));
+        let published = published.with("cluster-id", format!("{:x}", member.cluster_id));
+        log::write(&published.with("publish-timeout", timeout));
+    })
 }
 
 /// Waits until this member has applied its own addition, which happens soon after it joins. Until

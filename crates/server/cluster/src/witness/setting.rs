@@ -8,6 +8,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use quoin_api::etcdserverpb::{AlarmRequest, InternalRaftRequest};
 use quoin_log as log;
 use quoin_raft::WitnessRecord;
@@ -32,8 +33,12 @@ impl WitnessClient {
     /// # Errors
     /// Fails if the store is unusable, a member does not support a witness, a voter has not caught
     /// up, or the proposal fails.
-    pub async fn set(&self, changes: &MemberChanges, url: &str) -> Result<(), WitnessError> {
-        self.install(changes, url, None).await
+    pub fn set<'a>(
+        &'a self,
+        changes: &'a MemberChanges,
+        url: &'a str,
+    ) -> BoxFuture<'a, Result<(), WitnessError>> {
+        Box::pin(self.install(changes, url, None))
     }
 
     /// Removes the cluster's witness.

@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use quoin_cluster::wall_clock::now_ms;
 use quoin_metrics::{MetricsPage, process};
@@ -66,14 +67,16 @@ struct RecentBody<'a> {
 
 impl Exporter {
     /// Periodically samples the metrics that the web console charts. Never returns.
-    pub async fn record_recent(self) {
-        let exporter = Arc::new(self);
-        loop {
-            let exporter = Arc::clone(&exporter);
-            // A failed sample only leaves a gap in the history.
-            tokio::task::spawn_blocking(move || exporter.record_sample()).await.ok();
-            sleep(SAMPLE_INTERVAL).await;
-        }
+    pub fn record_recent(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let exporter = Arc::new(self);
+            loop {
+                let exporter = Arc::clone(&exporter);
+                // A failed sample only leaves a gap in the history.
+                tokio::task::spawn_blocking(move || exporter.record_sample()).await.ok();
+                sleep(SAMPLE_INTERVAL).await;
+            }
+        })
     }
 
     /// Adds the current values of the charted metrics to the history behind `/metrics/recent`.

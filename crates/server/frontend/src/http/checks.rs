@@ -7,6 +7,7 @@
 //! See the parent module for the older `/health` endpoint.
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http::header::{HeaderValue, X_CONTENT_TYPE_OPTIONS};
 use http::{Method, Response, StatusCode, Uri};
 use http_body_util::Full;
@@ -125,36 +126,38 @@ pub(super) fn serializable_read(member: &NodeHandle) -> Result<(), String> {
 }
 
 /// Serves a probe or one of its checks. Returns `None` for any other path.
-pub(super) async fn handle(
-    exporter: &Exporter,
-    method: &Method,
-    target: &Uri,
-) -> Option<Response<Full<Bytes>>> {
-    let path = target.path();
-    let (name, check) = match path.strip_prefix('/')?.split_once('/') {
-        Some((name, check)) => (name, Some(check)),
-        None => (path.strip_prefix('/')?, None),
-    };
-    let probe = HealthProbe::ALL.into_iter().find(|probe| probe.name() == name)?;
+pub(super) fn handle<'a>(
+    exporter: &'a Exporter,
+    method: &'a Method,
+    target: &'a Uri,
+) -> BoxFuture<'a, Option<Response<Full<Bytes>>>> {
+    Box::pin(async move {
+        let path = target.path();
+        let (name, check) = match path.strip_prefix('/')?.split_once('/') {
+            Some((name, check)) => (name, Some(check)),
+            None => (path.strip_prefix('/')?, None),
+        };
+        let probe = HealthProbe::ALL.into_iter().find(|probe| probe.name() == name)?;
 
-    let mut checks = probe.checks().to_vec();
-    if let Some(wanted) = check {
-        checks.retain(|check| check.name() == wanted);
-        if checks.is_empty() {
-            return None;
+        let mut checks = probe.checks().to_vec();
+        if let Some(wanted) = check {
+            checks.retain(|check| check.name() == wanted);
+            if checks.is_empty() {
+                return None;
+            }
         }
-    }
 
-    if method != Method::GET {
-        log::warn!("Health request error", "path" => path.to_owned(), "status-code" => 405);
-        return Some(method_not_allowed());
-    }
+        if method != Method::GET {
+            log::warn!("Health request error", "path" => path.to_owned(), "status-code" => 405);
+            return Some(method_not_allowed());
+        }
 
-    let query = target.query().unwrap_or_default();
-    if check.is_none() {
-        exclude_checks(&mut checks, parameters(query, "exclude"));
-    }
-    Some(run_probe(exporter, probe, &checks, path, query).await)
+        let query = target.query().unwrap_or_default();
+        if check.is_none() {
+            exclude_checks(&mut checks, parameters(query, "exclude"));
+        }
+        Some(run_probe(exporter, probe, &checks, path, query).await)
+    })
 }
 
 /// Removes the checks named in `excluded`. An unknown name only logs a warning, because it may

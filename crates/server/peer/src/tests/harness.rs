@@ -181,7 +181,7 @@ impl TestPeer {
         let recorder = Arc::new(Recorder { events: sender, removed, unknown_senders, full });
         let inbound: Arc<dyn Inbound> = Arc::clone(&recorder) as Arc<dyn Inbound>;
         let transport = Transport::new(options, inbound).expect("the options are valid");
-        let shutdown = std::future::pending();
+        let shutdown = Box::pin(std::future::pending());
         let listener = PeerListener { socket: SocketListener::Tcp(listener), tls: None };
         let server = tokio::spawn(serve(listener, Arc::clone(&transport), shutdown));
         Self { id, address, transport, recorder, events, server }

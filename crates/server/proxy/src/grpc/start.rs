@@ -35,7 +35,7 @@ fn failed(error: impl std::fmt::Display) -> Exit {
 ///
 /// # Errors
 /// Fails if the proxy cannot start.
-pub(crate) async fn start(flags: &FlagValues, on_ready: impl FnOnce()) -> Result<(), Exit> {
+pub(crate) async fn start(flags: &FlagValues, on_ready: fn()) -> Result<(), Exit> {
     settings::check(flags)?;
     let listener_tls = settings::listener_tls(flags)?;
     let address = flags.text("listen-addr");

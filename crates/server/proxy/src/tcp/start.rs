@@ -24,7 +24,7 @@ use crate::tcp::servers::{BackendEndpoint, BackendPool, connect};
 ///
 /// # Errors
 /// Fails if the gateway cannot start.
-pub(crate) async fn start(flags: &FlagValues, on_ready: impl FnOnce()) -> Result<(), Exit> {
+pub(crate) async fn start(flags: &FlagValues, on_ready: fn()) -> Result<(), Exit> {
     let found = endpoints(flags).await?;
     let parse = |endpoint: &Discovered| {
         let text = host_port(&endpoint.url);

@@ -150,7 +150,7 @@ impl RunningMember {
         for (listener, address) in listeners.open()?.into_iter().zip(&addresses) {
             log::info!("serving peer traffic", "address" => address);
             let mut stopped = stopped.clone();
-            let stop = async move { drop(stopped.wait_for(|stopped| *stopped).await) };
+            let stop = Box::pin(async move { drop(stopped.wait_for(|stopped| *stopped).await) });
             quoin_critical_task::spawn(peer::serve(listener, Arc::clone(&self.transport), stop));
         }
         Ok(addresses)

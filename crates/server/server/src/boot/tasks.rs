@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use quoin_api_v2 as v2;
-use quoin_cluster::{CorruptionChecker, downgrade, introductions, publish, rebuild, standing};
+use quoin_cluster::{ClusterTasks, CorruptionChecker};
 use quoin_config::Feature;
 use quoin_critical_task::spawn;
 use quoin_frontend::clock::request_timeout;
@@ -63,31 +63,17 @@ impl RunningMember {
     /// Spawns the tasks that maintain the cluster: its version, its members, its witness, and
     /// rebuilds.
     fn spawn_cluster_monitors(&self) -> Vec<JoinHandle<()>> {
-        let Self { config, peers, changes, .. } = self;
-        let dialer = self.transport.dialer();
-        let peer_view = self.peer_view();
-        let witness = changes.witness();
-
-        let mut tasks = vec![
-            spawn(standing::monitor(Arc::clone(peers), dialer.clone(), self.standing)),
-            spawn(introductions::dial_members(Arc::clone(peers), dialer.clone())),
-            spawn(Arc::clone(peer_view).run()),
-            spawn(publish::cluster_version(Arc::clone(peer_view))),
-            spawn(changes.clone().admit_deferred_learners()),
-            spawn(Arc::clone(peers).run_autopilot()),
-            spawn(Arc::clone(witness).maintain(changes.clone(), config.witness.clone())),
-            spawn(Arc::clone(witness).check_writes()),
-            spawn(Arc::clone(witness).fence(Arc::clone(&self.fs), self.dir.clone())),
-            spawn(Arc::clone(&peers.monitor).run()),
-            spawn(downgrade::monitor(Arc::clone(peer_view), config.downgrade_check_time.std())),
-            spawn(rebuild::monitor(Arc::clone(peers), dialer.clone(), self.can_rebuild)),
-        ];
-
-        // Autopilot keeps learners as spares.
-        if config.auto_promote && config.autopilot_size == 0 {
-            tasks.push(spawn(changes.clone().auto_promote()));
-        }
-        tasks
+        let tasks = ClusterTasks {
+            config: &self.config,
+            peers: &self.peers,
+            changes: &self.changes,
+            dialer: self.transport.dialer(),
+            fs: &self.fs,
+            dir: &self.dir,
+            standing: self.standing,
+            can_rebuild: self.can_rebuild,
+        };
+        tasks.into_futures().into_iter().map(spawn).collect()
     }
 
     /// Spawns those of etcd's periodic corruption checks that are enabled.

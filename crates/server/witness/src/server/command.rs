@@ -38,7 +38,7 @@ const WITNESS: Command<ServerAction> = Command {
 /// is listening, and runs until it receives SIGTERM or SIGINT.
 ///
 /// Must be called before any thread is spawned; log timestamps depend on that.
-pub fn run(arguments: Vec<Argument>, on_ready: impl FnOnce()) -> ExitCode {
+pub fn run(arguments: Vec<Argument>, on_ready: fn()) -> ExitCode {
     program::run_server(&ROOT, arguments, |flags| {
         quoin_cli::process::raise_file_limit();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -46,7 +46,7 @@ pub fn run(arguments: Vec<Argument>, on_ready: impl FnOnce()) -> ExitCode {
     })
 }
 
-async fn start(flags: &FlagValues, on_ready: impl FnOnce()) -> Result<(), Exit> {
+async fn start(flags: &FlagValues, on_ready: fn()) -> Result<(), Exit> {
     let address = WitnessAddress::parse(&flags.text("listen-url"));
     let address = address.ok_or_else(|| {
         Exit::bad_arguments("--listen-url must be http://host:port or https://host:port")
