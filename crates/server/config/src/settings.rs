@@ -6,8 +6,8 @@
 //! The file key is the flag name unless the row has an `at` clause; `at ""` means that the setting
 //! has no file key. A row with an empty flag name is available only in the file.
 //!
-//! Each help text must make sense on its own. The help of a quoin-specific setting must end with
-//! "quoin only.", which also enables unit suffixes (see `SettingRow::with_unit`).
+//! Each help text must make sense on its own. A setting that etcd lacks has the clause
+//! `origin Quoin`, which enables unit suffixes and appends "quoin only." to its help.
 //!
 //! See `flags` for flags that are not settings (`--version`, `--config-file`) and `legacy` for
 //! removed flags.
@@ -20,6 +20,15 @@ use quoin_gocompat::{GoDuration, Url, parse_size};
 use super::gates::FeatureGates;
 use super::value::{ClusterState, Hosts, LoadValueError, Origins, Setting};
 
+/// The project that defines a setting.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SettingOrigin {
+    /// etcd has the setting too, so its values keep etcd's syntax.
+    Etcd,
+    /// Only quoin has the setting.
+    Quoin,
+}
+
 /// One setting in the table, with type-erased accessors.
 pub(super) struct SettingRow {
     pub(super) flag: &'static str,
@@ -27,6 +36,7 @@ pub(super) struct SettingRow {
     pub(super) key: &'static str,
     pub(super) group: &'static str,
     pub(super) help: &'static str,
+    origin: SettingOrigin,
     pub(super) is_bool: bool,
     pub(super) is_indirect: bool,
     pub(super) go_type: &'static str,
@@ -40,7 +50,7 @@ impl SettingRow {
     /// a quoin-only setting: etcd's own settings take no units in the file, so that the file stays
     /// valid for etcd.
     pub(super) fn with_unit(&self, text: &str) -> Option<String> {
-        if !self.help.ends_with("quoin only.") && !self.flag.starts_with("backup-") {
+        if self.origin == SettingOrigin::Etcd {
             return None;
         }
         if self.flag.ends_with("-bytes") {
@@ -71,14 +81,25 @@ fn millis(millis: i64) -> GoDuration {
     GoDuration::from_millis(millis)
 }
 
+/// Expands to a row's complete help text.
+macro_rules! help_text {
+    ($help:literal) => {
+        $help
+    };
+    ($help:literal, Quoin) => {
+        concat!($help, " quoin only.")
+    };
+}
+
 macro_rules! settings {
     ($( $group:literal { $(
-        $flag:literal $field:ident: $type:ty = $default:expr, $(at $key:literal,)? $help:literal;
+        $flag:literal $field:ident: $type:ty = $default:expr,
+        $(at $key:literal,)? $(origin $origin:ident,)? $help:literal;
     )* } )*) => {
         /// The server configuration, from flags, the environment or a configuration file.
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub struct Config {
-            $( $( #[doc = $help] pub $field: $type, )* )*
+            $( $( #[doc = help_text!($help $(, $origin)?)] pub $field: $type, )* )*
             /// Whether `enable-v2` was set to true explicitly, rather than by default.
             pub v2_is_explicit: bool,
             /// The stage set by `v2-deprecation`, or empty if unset.
@@ -100,7 +121,8 @@ macro_rules! settings {
             flag: $flag,
             key: [$( $key, )? $flag][0],
             group: $group,
-            help: $help,
+            help: help_text!($help $(, $origin)?),
+            origin: [$( SettingOrigin::$origin, )? SettingOrigin::Etcd][0],
             is_bool: <$type as Setting>::IS_BOOL,
             is_indirect: <$type as Setting>::IS_INDIRECT,
             go_type: <$type as Setting>::GO_TYPE,
@@ -127,8 +149,9 @@ settings! {
             "Number of Raft entries retained after a checkpoint, so that a slow follower \
              can catch up without a snapshot.";
         "snapshot-send-rate-bytes" snapshot_send_rate_bytes: u64 = 0,
+            origin Quoin,
             "Maximum rate, in bytes per second, for sending a snapshot to a follower. 0 \
-             means unlimited; other values are raised to at least 65536. quoin only.";
+             means unlimited; other values are raised to at least 65536.";
         "heartbeat-interval" heartbeat_interval: usize = 100,
             "Interval, in milliseconds, between the leader's heartbeats.";
         "election-timeout" election_timeout: usize = 1_000,
@@ -160,21 +183,26 @@ settings! {
             "Size of the stored data, in bytes, at which the NOSPACE alarm is raised and \
              writes are rejected. 0 means 2 GiB; a negative value disables the quota.";
         "auto-disarm" auto_disarm: bool = false,
+            origin Quoin,
             "Automatically disarm this member's NOSPACE alarm once the stored data is \
-             below 90% of --quota-backend-bytes. quoin only.";
+             below 90% of --quota-backend-bytes.";
         "memory-budget-bytes" memory_budget_bytes: usize = 32 << 20,
+            origin Quoin,
             "Size, in bytes, of the in-memory cache of records that are already on disk. \
-             The newest records stay cached. quoin only.";
+             The newest records stay cached.";
         "scrub-interval" scrub_interval: GoDuration = secs(24 * 60 * 60),
+            origin Quoin,
             "Interval between background scans of all stored data for corruption. 0 \
-             disables the scans. quoin only.";
+             disables the scans.";
         "snap-db-max-age" snap_db_max_age: GoDuration = secs(10 * 60),
+            origin Quoin,
             "Maximum delay before a change is written to member/snap/db, the copy of the \
              data in etcd's format. 0 replaces that file with a marker that etcd refuses \
-             to open. quoin only.";
+             to open.";
         "state-check-interval" state_check_interval: GoDuration = secs(5),
+            origin Quoin,
             "Interval between comparisons of this member's state hash with those of its \
-             peers. 0 disables the check. quoin only.";
+             peers. 0 disables the check.";
         "backend-bbolt-freelist-type" backend_bbolt_freelist_type: String = text("map"),
             "No effect; accepted for etcd compatibility. quoin has no bbolt freelist \
              (array or map).";
@@ -191,16 +219,20 @@ settings! {
         "max-concurrent-streams" max_concurrent_streams: u32 = u32::MAX,
             "Maximum number of concurrent HTTP/2 streams on one client connection.";
         "max-client-connections" max_client_connections: u32 = 1 << 16,
+            origin Quoin,
             "Maximum number of client connections, if the open file limit allows that \
-             many. quoin only.";
+             many.";
         "max-client-rpcs" max_client_rpcs: u32 = 1 << 17,
-            "Maximum number of RPCs and open streams of all clients. quoin only.";
+            origin Quoin,
+            "Maximum number of RPCs and open streams of all clients.";
         "max-watchers-per-stream" max_watchers_per_stream: u32 = 1 << 17,
+            origin Quoin,
             "Maximum number of watchers on one watch stream. A network thread holds eight \
-             times as many, and at least 1048576. quoin only.";
+             times as many, and at least 1048576.";
         "network-threads" network_threads: u32 = 0,
+            origin Quoin,
             "Number of threads that serve clients, at most 64. 0 uses up to 16: \
-             GOMAXPROCS if it is set, or else the number of CPUs. quoin only.";
+             GOMAXPROCS if it is set, or else the number of CPUs.";
         "grpc-keepalive-min-time" grpc_keepalive_min_time: GoDuration = secs(5),
             "Minimum interval between keepalive pings from a client. Clients that ping \
              more often are disconnected.";
@@ -376,8 +408,9 @@ settings! {
             "Validity, in years, of the self-signed certificates generated by --auto-tls \
              and --peer-auto-tls.";
         "peer-verify-sender" peer_verify_sender: bool = false,
+            origin Quoin,
             "Require a connecting peer's certificate to be valid for a host in that \
-             member's peer URLs. Requires --peer-trusted-ca-file. quoin only.";
+             member's peer URLs. Requires --peer-trusted-ca-file.";
         "peer-crl-file" peer_crl_file: String = String::new(), at "",
             "Path to the certificate revocation list (CRL) for peer certificates.";
         "peer-skip-client-san-verification" peer_skip_client_san_verification: bool = false,
@@ -408,20 +441,23 @@ settings! {
             "Time, in seconds, after its last use at which a 'simple' authentication \
              token expires.";
         "initial-root-password-file" initial_root_password_file: String = String::new(),
+            origin Quoin,
             "Path to a file with the password of user root. A member that bootstraps a new \
              cluster creates that user and enables authentication before it serves clients. \
-             Used only on the first start. quoin only.";
+             Used only on the first start.";
     }
     "Profiling and Monitoring" {
         "enable-pprof" enable_pprof: bool = false,
             "Serve runtime profiles at /debug/pprof/ on the client URLs.";
         "enable-console" enable_console: bool = false,
+            origin Quoin,
             "Serve the web console at /console/ on the client URLs. Requires \
-             --enable-grpc-gateway. quoin only.";
+             --enable-grpc-gateway.";
         "console-writable" console_writable: bool = false,
+            origin Quoin,
             "Show the web console's controls for changing keys, leases, users, roles and limits. \
              Permissions are always determined by the user's roles. Requires \
-             --enable-console. quoin only.";
+             --enable-console.";
         "metrics" metrics: String = text("basic"),
             "Level of detail of the exported metrics: 'basic', or 'extensive' to add a \
              latency histogram for each gRPC method.";
@@ -450,14 +486,16 @@ settings! {
              files to keep), localtime (use local time in file names) and compress (gzip \
              rotated files). 0 for maxage or maxbackups means no limit.";
         "audit-log" audit_log: String = String::new(),
+            origin Quoin,
             "Path to the audit log, which records the user, source address, keys and \
              result of each client request, but never values or passwords. Empty disables \
-             audit logging. quoin only.";
+             audit logging.";
         "audit-log-rotation-config-json" audit_log_rotation_config_json: String =
             text(r#"{"maxsize": 100, "maxbackups": 10}"#),
+            origin Quoin,
             "Rotation settings for --audit-log, as a JSON object with the same fields as \
              --log-rotation-config-json: maxsize (MiB), maxage (days), maxbackups, \
-             localtime and compress. quoin only.";
+             localtime and compress.";
         "warning-unary-request-duration" warning_unary_request_duration: GoDuration = millis(300),
             "Log a warning when a unary gRPC request takes longer than this.";
         "warning-apply-duration" warning_apply_duration: GoDuration = millis(100),
@@ -465,26 +503,33 @@ settings! {
     }
     "Backups" {
         "backup-to" backup_to: String = String::new(),
+            origin Quoin,
             "URL to which this member continuously backs up its data: file:///path or \
-             s3://bucket/prefix. Empty disables continuous backups. quoin only.";
+             s3://bucket/prefix. Empty disables continuous backups.";
         "backup-key-file" backup_key_file: String = String::new(),
+            origin Quoin,
             "Path to the encryption keys for --backup-to, one key of 64 hexadecimal \
              digits per line. The first key encrypts, and all keys decrypt. Empty \
-             disables encryption. quoin only.";
+             disables encryption.";
         "backup-log-interval" backup_log_interval: GoDuration = secs(5),
+            origin Quoin,
             "Maximum delay before a committed write is uploaded to the --backup-to \
-             location. quoin only.";
+             location.";
         "backup-snapshot-interval" backup_snapshot_interval: GoDuration = secs(6 * 60 * 60),
-            "Interval between full snapshots uploaded to the --backup-to location. quoin only.";
+            origin Quoin,
+            "Interval between full snapshots uploaded to the --backup-to location.";
         "backup-retention" backup_retention: GoDuration = secs(7 * 24 * 60 * 60),
+            origin Quoin,
             "How far back the --backup-to location must be restorable. Older backup data \
-             is deleted; 0 keeps everything. quoin only.";
+             is deleted; 0 keeps everything.";
         "backup-verify" backup_verify: bool = true,
+            origin Quoin,
             "Run a test restore after each snapshot uploaded to the --backup-to \
-             location. quoin only.";
+             location.";
         "backup-scratch-dir" backup_scratch_dir: String = String::new(),
+            origin Quoin,
             "Directory for the temporary files of --backup-to. Empty means a location \
-             inside the data directory. quoin only.";
+             inside the data directory.";
     }
     "Distributed tracing" {
         "enable-distributed-tracing" enable_distributed_tracing: bool = false,
@@ -520,37 +565,45 @@ settings! {
         "max-learners" max_learners: isize = 1,
             "Maximum number of learner members in the cluster.";
         "auto-promote" auto_promote: bool = false,
+            origin Quoin,
             "While this member is the leader, automatically promote each learner that \
-             has caught up to a voting member. quoin only.";
+             has caught up to a voting member.";
         "autopilot-size" autopilot_size: usize = 0,
+            origin Quoin,
             "Number of voting members that the cluster maintains by itself: it bootstraps \
              itself, adds new members and replaces lost ones. 0 disables autopilot. \
              Requires --autopilot-peers, a unique --name and a unique \
-             --initial-cluster-token. quoin only.";
+             --initial-cluster-token.";
         "autopilot-peers" autopilot_peers: Vec<Url> = Vec::new(),
+            origin Quoin,
             "Comma-separated peer URLs at which autopilot looks for other members. \
-             A host name stands for all of its addresses. quoin only.";
+             A host name stands for all of its addresses.";
         "autopilot-grace" autopilot_grace: GoDuration = secs(10 * 60),
+            origin Quoin,
             "Time for which a member must be down, or a voting member unstable, before \
              autopilot removes it. A voting member is removed only if a spare can replace it, \
-             and a read replica stays. quoin only.";
+             and a read replica stays.";
         "autopilot-retire" autopilot_retire: bool = false,
+            origin Quoin,
             "Ask autopilot to promote a spare in place of this member, and then to remove it. \
-             The member exits once it is removed. quoin only.";
+             The member exits once it is removed.";
         "found-once" found_once: bool = false,
+            origin Quoin,
             "Bootstrap a cluster only if 'etcdutl cluster found' has allowed it in the data \
-             directory. Otherwise a member without data waits to join. quoin only.";
+             directory. Otherwise a member without data waits to join.";
         "leader-priority" leader_priority: u32 = 0,
-            "Leadership moves to the healthy voting member with the highest priority. \
-             quoin only.";
+            origin Quoin,
+            "Leadership moves to the healthy voting member with the highest priority.";
         "witness" witness: String = String::new(),
+            origin Quoin,
             "URL of a witness that lets half of an even number of voting members continue: \
              s3://bucket/path, or the URL of an 'etcd witness' server. Applies if the cluster has \
-             no witness. quoin only.";
+             no witness.";
         "read-replica" read_replica: bool = false,
+            origin Quoin,
             "Join as a read replica, which serves clients but never votes. Requires \
              autopilot or a prior 'etcdctl member add --read-replica'. Used only on the \
-             first start. quoin only.";
+             first start.";
         "downgrade-check-time" downgrade_check_time: GoDuration = secs(5),
             "Interval between checks of whether a cluster downgrade has completed.";
     }
