@@ -5,7 +5,7 @@
 //!
 //! See `usage` for help output.
 
-use quoin_gocompat::quote;
+use quoin_gocompat::{SwapCost, edit_distance, quote};
 
 use crate::flags::{Argument, Flag, takes_next};
 
@@ -109,12 +109,14 @@ pub fn find<A>(
         let Some(index) = word else {
             return Ok(CommandMatch { path, rest: arguments });
         };
+
         if let Some(subcommand) = subcommand(command, &arguments[index]) {
             arguments.remove(index);
             path.push(subcommand);
             command = subcommand;
             continue;
         }
+
         // As in cobra, an unknown command is an error only at the root. A command group prints its
         // help instead.
         if path.len() == 1 {
@@ -192,18 +194,9 @@ fn distance(from: &str, to: &str) -> usize {
         return usize::MAX;
     }
 
+    let from: Vec<char> = from.chars().collect();
     let to: Vec<char> = to.chars().collect();
-    let mut row: Vec<usize> = (0..=to.len()).collect();
-    for (line, a) in from.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = line + 1;
-        for (column, b) in to.iter().enumerate() {
-            let replaced = diagonal + usize::from(a != *b);
-            diagonal = row[column + 1];
-            row[column + 1] = replaced.min(row[column] + 1).min(diagonal + 1);
-        }
-    }
-    row[to.len()]
+    edit_distance(&from, &to, SwapCost::TwoEdits)
 }
 
 #[cfg(test)]

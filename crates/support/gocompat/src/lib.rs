@@ -8,6 +8,7 @@
 //! - Formatting accepts arbitrary bytes and never panics.
 
 mod duration;
+mod edit_distance;
 mod flag;
 mod json;
 mod json_reader;
@@ -24,6 +25,7 @@ mod url;
 pub mod yaml;
 
 pub use duration::GoDuration;
+pub use edit_distance::{SwapCost, edit_distance};
 pub use flag::split_flag;
 pub use json::{json_string, push_json_string, read_json_escape};
 pub use json_reader::JsonReader;

@@ -1,5 +1,7 @@
 //! Finds the setting that an unknown key, flag or variable was probably meant to be.
 
+use quoin_gocompat::{SwapCost, edit_distance};
+
 use crate::file::BLOCKS;
 use crate::flags;
 use crate::settings::ROWS;
@@ -60,20 +62,7 @@ fn letters(name: &str) -> Vec<char> {
     }
 }
 
-/// Returns the number of insertions, deletions, substitutions and swaps of adjacent letters that
-/// turn one name into the other (the optimal string alignment distance).
+/// Returns the number of typing mistakes that turn one name into the other.
 fn distance(from: &[char], to: &[char]) -> usize {
-    let mut rows = vec![(0..=to.len()).collect::<Vec<usize>>()];
-    for (i, a) in from.iter().enumerate() {
-        let mut row = vec![i + 1];
-        for (j, b) in to.iter().enumerate() {
-            let mut best = (rows[i][j] + usize::from(a != b)).min(rows[i][j + 1].min(row[j]) + 1);
-            if i > 0 && j > 0 && *a == to[j - 1] && from[i - 1] == *b {
-                best = best.min(rows[i - 1][j - 1] + 1);
-            }
-            row.push(best);
-        }
-        rows.push(row);
-    }
-    rows[from.len()][to.len()]
+    edit_distance(from, to, SwapCost::OneEdit)
 }
