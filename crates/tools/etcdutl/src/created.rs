@@ -1,4 +1,4 @@
-//! Tracks what a restore has created, so that a failed restore removes exactly that.
+//! Tracks what a command has created, so that a failed command removes exactly that.
 
 use std::path::{Path, PathBuf};
 
@@ -11,11 +11,12 @@ pub(crate) const LOST_AND_FOUND: &str = "lost+found";
 /// The maximum directory depth below `member`.
 const DEPTH_MAX: usize = 2;
 
+/// The undo list of a restore, or of a set of new files.
 #[derive(Default)]
 pub(crate) struct Created {
-    /// Directories that the restore created, parents first. They are removed only if empty.
-    pub(crate) directories: Vec<PathBuf>,
-    /// Directories whose entire contents were written by this restore.
+    /// The new files and directories, parents first. A directory is removed only if it is empty.
+    pub(crate) paths: Vec<PathBuf>,
+    /// Directories whose entire contents were written by this command.
     pub(crate) filled: Vec<PathBuf>,
     /// Keeps other processes out until the cleanup is complete.
     pub(crate) lock: Option<Box<dyn Lock>>,
@@ -30,19 +31,19 @@ impl Created {
             dir.push(component);
             if !fs.exists(&dir).map_err(|error| failed("stat", &dir, &error))? {
                 fs.create_dir_all(&dir).map_err(|error| failed("mkdir", &dir, &error))?;
-                self.directories.push(dir.clone());
+                self.paths.push(dir.clone());
                 sync_name(fs, &dir)?;
             }
         }
         Ok(())
     }
 
-    /// Removes everything that the restore created, newest first, so that the WAL goes first and
-    /// the remainder is not a valid member. Errors are ignored, because the caller reports the
-    /// original failure.
+    /// Removes everything that the command created, newest first, so that a restore's WAL goes
+    /// first and the remainder is not a valid member. Errors are ignored, because the caller
+    /// reports the original failure.
     pub(crate) fn remove(&self, fs: &dyn FileSystem) {
         self.filled.iter().rev().for_each(|dir| remove_contents(fs, dir, DEPTH_MAX));
-        self.directories.iter().rev().for_each(|dir| drop(fs.remove(dir)));
+        self.paths.iter().rev().for_each(|path| drop(fs.remove(path)));
     }
 }
 

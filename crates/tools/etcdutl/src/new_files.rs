@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use quoin_cli::process::Signal;
 use quoin_vfs::OsFs;
 
-use crate::created::LOST_AND_FOUND;
+use crate::created::{Created, LOST_AND_FOUND};
 use crate::files::{failed, parent_of, sync_name};
 
 /// A file to create.
@@ -53,22 +53,25 @@ pub(crate) fn create_all(dir: &Path, files: &[NewFile]) -> Result<(), String> {
     // The write takes milliseconds, and a signal would skip the cleanup.
     let _signals = [Signal::Interrupt.intercept(), Signal::Terminate.intercept()];
     let dir: PathBuf = dir.components().collect();
-    let mut undo = UndoList::default();
-    let written = write(&dir, files, &mut undo);
+
+    let mut created = Created::default();
+    let written = write(&dir, files, &mut created);
     if written.is_err() {
-        undo.remove_all();
+        created.remove(&OsFs);
     }
     written
 }
 
-fn write(dir: &Path, files: &[NewFile], undo: &mut UndoList) -> Result<(), String> {
+fn write(dir: &Path, files: &[NewFile], created: &mut Created) -> Result<(), String> {
     if dir.symlink_metadata().is_ok() {
-        return files.iter().try_for_each(|file| undo.file(&dir.join(&file.path), &file.text));
+        return create_files(dir, files, created);
     }
+
     let draft = draft_path(dir);
-    undo.directories(&parent_of(dir))?;
-    undo.directory(&draft)?;
-    files.iter().try_for_each(|file| undo.file(&draft.join(&file.path), &file.text))?;
+    create_dirs(&parent_of(dir), created)?;
+    create_dir(&draft, created)?;
+    create_files(&draft, files, created)?;
+
     // The rename fails if another process has put anything at `dir` in the meantime.
     fs::rename(&draft, dir).map_err(|error| failed("create", dir, &error))?;
     sync_name(&OsFs, dir)
@@ -81,51 +84,44 @@ pub(crate) fn draft_path(path: &Path) -> PathBuf {
     draft.into()
 }
 
-/// The files and directories created so far, parents first.
-#[derive(Default)]
-struct UndoList(Vec<PathBuf>);
+fn create_files(dir: &Path, files: &[NewFile], created: &mut Created) -> Result<(), String> {
+    files.iter().try_for_each(|file| create_file(&dir.join(&file.path), &file.text, created))
+}
 
-impl UndoList {
-    fn file(&mut self, path: &Path, text: &str) -> Result<(), String> {
-        self.directories(&parent_of(path))?;
-        let opened = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
-        let mut file = opened.map_err(|error| match error.kind() {
-            io::ErrorKind::AlreadyExists => {
-                format!("{} already exists; choose another directory", path.display())
-            }
-            _ => failed("create", path, &error),
-        })?;
-        self.0.push(path.to_owned());
-        let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
-        written.map_err(|error| failed("write", path, &error))?;
-        sync_name(&OsFs, path)
-    }
+fn create_file(path: &Path, text: &str, created: &mut Created) -> Result<(), String> {
+    create_dirs(&parent_of(path), created)?;
 
-    /// Creates `path` and its ancestors, where they are missing.
-    fn directories(&mut self, path: &Path) -> Result<(), String> {
-        let mut dir = PathBuf::new();
-        for component in path.components() {
-            dir.push(component);
-            if !dir.exists() {
-                self.directory(&dir)?;
-            }
+    let opened = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
+    let mut file = opened.map_err(|error| match error.kind() {
+        io::ErrorKind::AlreadyExists => {
+            format!("{} already exists; choose another directory", path.display())
         }
-        Ok(())
-    }
+        _ => failed("create", path, &error),
+    })?;
+    created.paths.push(path.to_owned());
 
-    fn directory(&mut self, path: &Path) -> Result<(), String> {
-        let created = DirBuilder::new().mode(0o700).create(path);
-        created.map_err(|error| failed("mkdir", path, &error))?;
-        self.0.push(path.to_owned());
-        sync_name(&OsFs, path)
-    }
+    let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
+    written.map_err(|error| failed("write", path, &error))?;
+    sync_name(&OsFs, path)
+}
 
-    /// Ignores errors, because the caller reports the original failure.
-    fn remove_all(&self) {
-        for path in self.0.iter().rev() {
-            fs::remove_file(path).or_else(|_| fs::remove_dir(path)).ok();
+/// Creates `path` and its ancestors, where they are missing.
+fn create_dirs(path: &Path, created: &mut Created) -> Result<(), String> {
+    let mut dir = PathBuf::new();
+    for component in path.components() {
+        dir.push(component);
+        if !dir.exists() {
+            create_dir(&dir, created)?;
         }
     }
+    Ok(())
+}
+
+fn create_dir(path: &Path, created: &mut Created) -> Result<(), String> {
+    let made = DirBuilder::new().mode(0o700).create(path);
+    made.map_err(|error| failed("mkdir", path, &error))?;
+    created.paths.push(path.to_owned());
+    sync_name(&OsFs, path)
 }
 
 #[cfg(test)]

@@ -76,24 +76,30 @@ impl NewMember {
         store: &mut Store,
         created: &mut Created,
     ) -> Result<(), String> {
-        let (fs, dir, member) = (shared.as_ref(), self.dir(), self.data_dir.join("member"));
+        let fs = shared.as_ref();
+        let dir = self.dir();
+        let member = self.data_dir.join("member");
+
         created.directory(fs, &member)?;
         // A path with `..` can resolve to an existing member once its parents have been created.
-        if !created.directories.contains(&member) {
+        if !created.paths.contains(&member) {
             return Err(format!("{} exists", member.display()));
         }
+
         created.directory(fs, &dir.snap())?;
         let lock = etcd_db::lock_new(fs, &dir);
         if !matches!(lock, Err(EtcdDbError::InUse { .. })) {
             created.filled.push(member);
         }
         created.lock = Some(lock.map_err(|error| error.to_string())?);
+
         // Create the directory first, so that the WAL is written in place and leaves no temporary
         // sibling directory.
         created.directory(fs, &dir.wal())?;
         if !Wal::is_vacant(fs, &dir.wal()).map_err(|error| error.to_string())? {
             return Err(format!("wal-dir {:?} exists", dir.wal()));
         }
+
         self.write_store(fs, store)?;
         let written = self.write_log(shared);
         if !matches!(
