@@ -9,7 +9,9 @@
 
 use quoin_gocompat::{quote, split_flag};
 
-use crate::flags::{Argument, Flag, FlagError, FlagKind, FlagValue, FlagValues, ParsedArgs};
+use crate::flags::{
+    Argument, Flag, FlagError, FlagKind, FlagValue, FlagValueError, FlagValues, ParsedArgs,
+};
 
 /// Parses flags up to the first positional argument.
 ///
@@ -20,11 +22,13 @@ pub fn parse(flags: Vec<&'static Flag>, arguments: Vec<Argument>) -> Result<Pars
     let mut used = Vec::new();
     let mut dash = None;
     let mut arguments = arguments.into_iter().peekable();
+
     while let Some(argument) = arguments.next_if(is_flag) {
         if argument == b"--" {
             dash = Some(0);
             break;
         }
+
         let text = String::from_utf8_lossy(&argument).into_owned();
         let (name, value) = split_flag(&text).map_err(FlagError::new)?;
         let Some(flag) = values.flags().iter().copied().find(|flag| flag.has_name(name)) else {
@@ -38,9 +42,11 @@ pub fn parse(flags: Vec<&'static Flag>, arguments: Vec<Argument>) -> Result<Pars
                 None => return Err(FlagError::new(format!("flag needs an argument: -{name}"))),
             },
         };
+
         assign(&mut values, flag, name, &value)?;
         used.push((flag.name, name.to_owned()));
     }
+
     reject_duplicate_forms(&values, &used)?;
     Ok(ParsedArgs { flags: values, arguments: arguments.collect(), dash })
 }
@@ -82,6 +88,7 @@ fn gather(flags: &[&'static Flag], arguments: Vec<Argument>) -> (Vec<Argument>, 
     let mut dash = None;
     let mut may_be_value = false;
     let mut arguments = arguments.into_iter();
+
     while let Some(argument) = arguments.next() {
         let is_known = is_known_flag(flags, &argument);
         if may_be_value && !is_known {
@@ -99,6 +106,7 @@ fn gather(flags: &[&'static Flag], arguments: Vec<Argument>) -> (Vec<Argument>, 
             positional.push(argument);
         }
     }
+
     gathered.append(&mut positional);
     (gathered, dash)
 }
@@ -129,12 +137,15 @@ fn assign(
             Ok(())
         }
         FlagKind::Bool | FlagKind::Int | FlagKind::Duration | FlagKind::Text => {
-            values.set(flag, text)
+            values.try_set(flag, text)
         }
     };
+
     done.map_err(|reason| {
-        let reason =
-            if reason.ends_with("out of range") { "value out of range" } else { "parse error" };
+        let reason = match reason {
+            FlagValueError::Number(error) => error.flag_text(),
+            FlagValueError::Other(_) => "parse error",
+        };
         let text = quote(text.as_bytes());
         FlagError::new(match flag.kind {
             FlagKind::Bool => format!("invalid boolean value {text} for -{name}: {reason}"),

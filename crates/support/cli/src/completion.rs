@@ -138,6 +138,7 @@ end
 ",
         commands(rows, " ")
     );
+
     // In a single-quoted fish string, quotes and backslashes need a backslash escape.
     let help = |help: &str| help.replace('\\', "\\\\").replace('\'', "\\'");
     for CompletionEntry { called, subcommands, flags } in rows {

@@ -12,7 +12,7 @@ mod list;
 use std::collections::BTreeMap;
 use std::fmt;
 
-use quoin_gocompat::{Base, GoDuration, parse_bool, parse_int, quote};
+use quoin_gocompat::{Base, GoDuration, NumberError, parse_bool, parse_int, quote};
 
 /// One command-line argument, as raw bytes that need not be UTF-8.
 pub type Argument = Vec<u8>;
@@ -101,22 +101,33 @@ impl Flag {
         self
     }
 
-    fn read(&self, text: &str) -> Result<FlagValue, String> {
-        let number = match self.kind {
-            FlagKind::Bool => parse_bool(text).map(FlagValue::Bool),
-            FlagKind::Int => parse_int(text, Base::Prefixed).map(FlagValue::Int),
-            FlagKind::Duration => {
-                return GoDuration::parse(text).map(|span| FlagValue::Duration(span.nanos()));
+    fn read(&self, text: &str) -> Result<FlagValue, FlagValueError> {
+        match self.kind {
+            FlagKind::Bool => parse_bool(text).map(FlagValue::Bool).map_err(FlagValueError::Number),
+            FlagKind::Int => {
+                parse_int(text, Base::Prefixed).map(FlagValue::Int).map_err(FlagValueError::Number)
             }
-            FlagKind::Text => return Ok(FlagValue::Text(text.to_owned())),
-            FlagKind::List => return list::read(text).map(FlagValue::List),
-        };
-        number.map_err(|error| error.to_string())
+            FlagKind::Duration => {
+                let span = GoDuration::parse(text).map_err(FlagValueError::Other)?;
+                Ok(FlagValue::Duration(span.nanos()))
+            }
+            FlagKind::Text => Ok(FlagValue::Text(text.to_owned())),
+            FlagKind::List => list::read(text).map(FlagValue::List).map_err(FlagValueError::Other),
+        }
     }
 
     fn default_value(&self) -> FlagValue {
         self.read(self.default).expect("flag defaults are valid values")
     }
+}
+
+/// The reason that a text is not a valid value for a flag.
+#[derive(Debug)]
+pub(crate) enum FlagValueError {
+    /// An invalid integer or boolean.
+    Number(NumberError),
+    /// An invalid duration or list, with the parser's message.
+    Other(String),
 }
 
 /// The value of a flag.
@@ -203,6 +214,18 @@ impl FlagValues {
 
     /// Parses `text` and stores it as the flag's value. For a list flag, appends to earlier values.
     pub fn set(&mut self, flag: &'static Flag, text: &str) -> Result<(), String> {
+        self.try_set(flag, text).map_err(|error| match error {
+            FlagValueError::Number(error) => error.to_string(),
+            FlagValueError::Other(message) => message,
+        })
+    }
+
+    /// Like [`Self::set`], for a caller that words the error itself.
+    pub(crate) fn try_set(
+        &mut self,
+        flag: &'static Flag,
+        text: &str,
+    ) -> Result<(), FlagValueError> {
         let mut value = flag.read(text)?;
         if let (FlagValue::List(new), Some(FlagValue::List(old))) =
             (&mut value, self.set.get(flag.name))
@@ -297,12 +320,14 @@ pub fn parse(flags: Vec<&'static Flag>, arguments: Vec<Argument>) -> Result<Pars
     let mut positional = Vec::new();
     let mut dash = None;
     let mut arguments = arguments.into_iter();
+
     while let Some(argument) = arguments.next() {
         if argument == b"--" {
             dash = Some(positional.len());
             positional.extend(arguments);
             break;
         }
+
         // Consume the next argument lazily: `--name value` and `--bool argument` look alike until
         // the flag's type is known.
         let mut next =
@@ -315,6 +340,7 @@ pub fn parse(flags: Vec<&'static Flag>, arguments: Vec<Argument>) -> Result<Pars
             positional.push(argument);
         }
     }
+
     Ok(ParsedArgs { flags: values, arguments: positional, dash })
 }
 
@@ -350,6 +376,7 @@ fn parse_short(values: &mut FlagValues, letters: &[u8], next: Next<'_>) -> Resul
             let message = format!("unknown shorthand flag: {letter:?} in -{text}");
             return Err(FlagError(message));
         };
+
         let value = match after {
             // The value of `-n=` is `=`, as in pflag.
             [b'=', value @ ..] if !value.is_empty() => lossy(value),

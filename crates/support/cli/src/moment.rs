@@ -90,6 +90,7 @@ impl Moment {
             }
             return Ok(Self::Ago { age, parsed: Instant::now() });
         }
+
         let rfc_3339 = text.to_ascii_uppercase().replacen(' ', "T", 1);
         let parse = |suffix| parse_rfc3339(&format!("{rfc_3339}{suffix}"));
         let Ok(time) = parse("") else {
@@ -105,6 +106,7 @@ impl Moment {
                 ),
             });
         };
+
         match u64::try_from(time.unix_timestamp_nanos() / NANOS_PER_MS) {
             Ok(0) | Err(_) => Err(format!("{} is too far in the past", quote(text))),
             Ok(unix_ms) if unix_ms > now_unix_ms() => Err(format!(

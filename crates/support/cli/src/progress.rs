@@ -60,6 +60,7 @@ impl ProgressGuard {
         if !is_interactive() {
             return progress;
         }
+
         let (total, template) = match measure {
             Measure::Time => (None, "{msg} {elapsed}"),
             Measure::Keys => (None, "{msg} {human_pos} keys {elapsed}"),
@@ -74,6 +75,7 @@ impl ProgressGuard {
         let bar = ProgressBar::with_draw_target(total, ProgressDrawTarget::hidden());
         let bar = bar.with_style(style.progress_chars("=> ")).with_message(label);
         *CURRENT.lock() = Some(bar.clone());
+
         let draw = move || {
             let still_running_after =
                 |time| stopped.recv_timeout(time) == Err(RecvTimeoutError::Timeout);

@@ -17,16 +17,19 @@ pub fn draw(output: &mut dyn Write, columns: &[&str], rows: &[Vec<String>]) -> i
         cells.map(|cell| length(cell)).fold(length(heading), usize::max)
     };
     let widths: Vec<usize> = columns.iter().enumerate().map(widest).collect();
+
     let border = |[left, crossing, right]: [&str; 3]| {
         let lines: Vec<String> = widths.iter().map(|width| HORIZONTAL.repeat(width + 2)).collect();
         format!("{left}{}{right}", lines.join(crossing))
     };
+
     writeln!(output, "{}", border(TOP))?;
     write!(output, "{VERTICAL}")?;
     for (heading, width) in columns.iter().zip(&widths) {
         write!(output, " {heading:^width$} {VERTICAL}")?;
     }
     writeln!(output)?;
+
     if !rows.is_empty() {
         writeln!(output, "{}", border(MIDDLE))?;
     }
@@ -37,5 +40,6 @@ pub fn draw(output: &mut dyn Write, columns: &[&str], rows: &[Vec<String>]) -> i
         }
         writeln!(output)?;
     }
+
     writeln!(output, "{}", border(BOTTOM))
 }

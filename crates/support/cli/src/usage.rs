@@ -23,6 +23,7 @@ pub fn usage<A>(path: &[&'static Command<A>]) -> String {
     let Some((command, above)) = path.split_last() else {
         return text;
     };
+
     if command.subcommands.is_empty() {
         let words = [name.as_str(), command.arguments, "[flags]"];
         let words: Vec<&str> = words.into_iter().filter(|word| !word.is_empty()).collect();
@@ -31,6 +32,7 @@ pub fn usage<A>(path: &[&'static Command<A>]) -> String {
         add(&mut text, &format!("\n  {name} [command]"));
         add_commands(&mut text, command);
     }
+
     // If the root command has a footer, the global flags are omitted here: the footer points to the
     // command that lists them.
     let own = command.flags.iter().chain(command.shared_flags).chain([&HELP]);
@@ -48,6 +50,7 @@ pub fn usage<A>(path: &[&'static Command<A>]) -> String {
             add(&mut text, &format!("\n\nGlobal Flags:\n{}", flag_lines(&shared).trim_end()));
         }
     }
+
     if !command.subcommands.is_empty() {
         let hint = "for more information about a command.";
         add(&mut text, &format!("\n\nUse \"{name} [command] --help\" {hint}"));
@@ -67,6 +70,7 @@ fn add_commands<A>(text: &mut String, command: &Command<A>) {
     let external = command.external.map_or(&[][..], |external| external.commands);
     let names = listed.iter().map(|sub| sub.name).chain(external.iter().map(|&(name, _)| name));
     let width = names.map(str::len).max().unwrap_or(0).max(MIN_NAME_WIDTH);
+
     let mut list = |heading: &str, group: &str| {
         let mut members = listed.iter().filter(|sub| sub.group == group).peekable();
         if members.peek().is_some() {
@@ -80,6 +84,7 @@ fn add_commands<A>(text: &mut String, command: &Command<A>) {
     for group in command.headings {
         list(group, group);
     }
+
     if let Some(external) = command.external {
         add(text, &format!("\n\n{}", external.heading));
     }

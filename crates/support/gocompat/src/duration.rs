@@ -52,6 +52,7 @@ impl GoDuration {
         if unsigned.is_empty() {
             return Err(invalid());
         }
+
         let mut total: i128 = 0;
         let mut rest = unsigned;
         while !rest.is_empty() {
@@ -63,6 +64,7 @@ impl GoDuration {
             if whole.is_empty() && fraction.is_empty() {
                 return Err(invalid());
             }
+
             let end = after.find(|c: char| c == '.' || c.is_ascii_digit()).unwrap_or(after.len());
             let (unit, after) = after.split_at(end);
             if unit.is_empty() {
@@ -72,10 +74,12 @@ impl GoDuration {
                 let (unit, text) = (quote(unit), quote(text));
                 return Err(format!("time: unknown unit {unit} in duration {text}"));
             };
+
             let part = span_nanos(whole, fraction, unit_nanos).ok_or_else(invalid)?;
             total = total.checked_add(part).ok_or_else(invalid)?;
             rest = after;
         }
+
         let total = if negative { -total } else { total };
         i64::try_from(total).map(Self).map_err(|_| invalid())
     }

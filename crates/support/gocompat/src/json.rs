@@ -33,6 +33,7 @@ pub(crate) fn read_json_string(text: &[u8], at: &mut usize) -> Result<String, &'
             string.extend(chunk.invalid().iter().map(|_| char::REPLACEMENT_CHARACTER));
         }
         *at += length;
+
         match rest.get(length) {
             Some(b'"') => {
                 *at += 1;

@@ -123,15 +123,18 @@ impl JsonScanner {
                     None => return Ok(None),
                 }
             }
+
             if self.ends_before(byte) {
                 return Ok(Some(at));
             }
+
             self.step(byte)?;
             at += 1;
             if self.open.is_empty() && self.state == ScanState::AfterValue {
                 return Ok(Some(at));
             }
         }
+
         Ok(None)
     }
 

@@ -38,6 +38,7 @@ pub fn canonical_path(path: &[u8]) -> Vec<u8> {
 pub fn unescape(raw: &[u8], plus_is_space: bool) -> Result<Vec<u8>, &[u8]> {
     let mut text = Vec::with_capacity(raw.len());
     let mut rest = raw;
+
     // Long values have few escapes, so copy the text between them in bulk.
     while let Some(at) = memchr::memchr2(b'%', if plus_is_space { b'+' } else { b'%' }, rest) {
         text.extend_from_slice(&rest[..at]);
@@ -57,6 +58,7 @@ pub fn unescape(raw: &[u8], plus_is_space: bool) -> Result<Vec<u8>, &[u8]> {
             }
         };
     }
+
     text.extend_from_slice(rest);
     Ok(text)
 }

@@ -24,10 +24,11 @@ pub struct PemBlock {
 
 /// Returns the valid blocks of a file, in order.
 pub fn pem_blocks(text: &[u8]) -> Vec<PemBlock> {
-    let mut blocks = Vec::new();
-    let mut open: Option<PemBlock> = None;
     // Windows editors write a byte order mark.
     let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
+
+    let mut blocks = Vec::new();
+    let mut open: Option<PemBlock> = None;
     for line in text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii_end) {
         let label_after = |prefix: &[u8]| line.strip_prefix(prefix)?.strip_suffix(b"-----");
         if let Some(label) = label_after(b"-----BEGIN ") {
@@ -47,6 +48,7 @@ pub fn pem_blocks(text: &[u8]) -> Vec<PemBlock> {
             }
         }
     }
+
     blocks
 }
 

@@ -43,6 +43,7 @@ impl Url {
             let text = quote(text);
             format!("parse {text}: {reason}")
         })?;
+
         let scheme = match parts.scheme.as_str() {
             "http" => Scheme::Http,
             "https" => Scheme::Https,
@@ -60,6 +61,7 @@ impl Url {
                 return Err(format!("URL must not contain a path: {text}"));
             }
         }
+
         let text = format!("{}{}", parts.scheme, &text[parts.scheme.len()..]);
         Ok(Self { text, scheme, authority: parts.authority.into(), path: parts.path.into() })
     }
@@ -334,9 +336,11 @@ fn check_authority(authority: &str) -> Result<(), String> {
             }
         };
     }
+
     if let Some(colon) = authority.find(':') {
         check_port(&authority[colon..])?;
     }
+
     // Go allows percent-encoding in a host only for non-ASCII bytes. This parser allows none.
     if let Some(escape) = authority.find('%') {
         let escape: String = authority[escape..].chars().take(3).collect();

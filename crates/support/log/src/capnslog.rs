@@ -27,6 +27,7 @@ pub(super) fn encode(line: &mut String, record: &LogRecord, now: OffsetDateTime)
         head(line, letter(record.level), record.logger, now);
         return push_escaped(line, &record.message);
     }
+
     let mut is_first = true;
     for template in lines_of(&record.message) {
         let Some(text) = fill(template, record) else { continue };
@@ -37,6 +38,7 @@ pub(super) fn encode(line: &mut String, record: &LogRecord, now: OffsetDateTime)
         head(line, template.letter.unwrap_or(letter(record.level)), template.package, now);
         push_escaped(line, &text);
     }
+
     if is_first {
         head(line, letter(record.level), package_of(record.caller.file), now);
         push_escaped(line, &record.message);
@@ -127,6 +129,7 @@ fn fill(template: &CapnslogTemplate, record: &LogRecord) -> Option<String> {
         let field = record.fields.iter().find(|(name, _)| *name == key);
         field.map(|(_, value)| value)
     };
+
     let applies = match template.when {
         When::Always => true,
         When::Has(key) => value_of(key).is_some(),
@@ -139,6 +142,7 @@ fn fill(template: &CapnslogTemplate, record: &LogRecord) -> Option<String> {
     if !applies {
         return None;
     }
+
     let mut text = String::new();
     let mut rest = template.text;
     while let Some((before, after)) = rest.split_once('{') {

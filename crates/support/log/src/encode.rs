@@ -83,6 +83,7 @@ fn field(line: &mut String, key: &str, value: &LogValue, space: &str) {
     string(line, key);
     line.push(':');
     line.push_str(space);
+
     match value {
         LogValue::Text(text) => string(line, text),
         LogValue::Texts(texts) => {

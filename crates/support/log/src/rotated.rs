@@ -113,6 +113,7 @@ impl RotatedFile {
         // first file.
         let now = self.renamed_at.map_or(now, |last| now.max(last + Duration::MILLISECOND));
         self.renamed_at = Some(now);
+
         let names = RotatedNames::of(&self.path);
         let mode = self.file.metadata().map_or(MODE, |found| found.permissions().mode());
         match fs::rename(&self.path, self.path.with_file_name(names.backup(now))) {
@@ -122,15 +123,23 @@ impl RotatedFile {
         }
         self.file = OpenOptions::new().append(true).create(true).mode(mode).open(&self.path)?;
         self.bytes = 0;
-        let (path, rotation) = (self.path.clone(), self.rotation.clone());
+
+        self.start_cleanup(now);
+        Ok(())
+    }
+
+    /// Deletes and compresses rotated files on a background thread.
+    fn start_cleanup(&self, now: OffsetDateTime) {
+        let path = self.path.clone();
+        let rotation = self.rotation.clone();
         let cleanup_lock = Arc::clone(&self.cleanup_lock);
+
         // If the thread cannot be spawned, the next rotation retries the cleanup.
         drop(std::thread::Builder::new().name("log-files".to_owned()).spawn(move || {
             let _turn = cleanup_lock.lock();
             // Ignore errors: the logger has nowhere to report its own failures.
             drop(clean(&path, &rotation, now));
         }));
-        Ok(())
     }
 }
 
@@ -194,17 +203,22 @@ fn clean(path: &Path, rotation: &Rotation, now: OffsetDateTime) -> io::Result<()
             found.push((time, entry.path()));
         }
     }
+
     // Sort newest first. A file and its partial compressed copy have the same timestamp and count
     // as one.
     found.sort_by(|one, other| other.cmp(one));
+
     let now = PrimitiveDateTime::new(now.date(), now.time());
     let days = i64::from(rotation.max_age_days);
-    let (mut last, mut count, mut kept) = (None, 0, Vec::new());
+    let mut last = None;
+    let mut count = 0;
+    let mut kept = Vec::new();
     let mut done = Ok(());
     for (time, file) in found {
         if last.replace(time) != Some(time) {
             count += 1;
         }
+
         let is_beyond = rotation.max_backups > 0 && count > rotation.max_backups;
         if is_beyond || days > 0 && now - time > Duration::days(days) {
             done = done.and(fs::remove_file(&file));
@@ -212,6 +226,7 @@ fn clean(path: &Path, rotation: &Rotation, now: OffsetDateTime) -> io::Result<()
             kept.push(file);
         }
     }
+
     // Compress after deleting, because on a full disk compression needs the freed space.
     kept.iter().fold(done, |done, file| done.and(compress(file)))
 }

@@ -1,54 +1,59 @@
 //! Parses and formats list flag values as one CSV record. Double quotes escape commas.
 
+const MISPLACED_QUOTE: &str = "extraneous or missing \" in quoted-field";
+
 /// Parses a CSV record. Errors include the column number, as in Go's `encoding/csv`.
 pub(crate) fn read(text: &str) -> Result<Vec<String>, String> {
     if text.is_empty() {
         return Ok(Vec::new());
     }
-    let error =
-        |column: usize, what: &str| Err(format!("parse error on line 1, column {column}: {what}"));
+
     let mut values = Vec::new();
-    let mut start = 0;
+    let mut rest = text;
     loop {
-        let rest = &text[start..];
-        let Some(quoted) = rest.strip_prefix('"') else {
-            let end = rest.find(',').unwrap_or(rest.len());
-            if let Some(mark) = rest[..end].find('"') {
-                return error(start + mark + 1, "bare \" in non-quoted field");
-            }
-            values.push(rest[..end].to_owned());
-            start += end + 1;
-            if end == rest.len() {
-                return Ok(values);
-            }
-            continue;
+        let (value, after) = match rest.strip_prefix('"') {
+            Some(inside) => read_quoted(text, inside)?,
+            None => read_bare(text, rest)?,
         };
-        let mut value = String::new();
-        let mut inside = quoted;
-        loop {
-            let Some((part, after)) = inside.split_once('"') else {
-                return error(text.len() + 1, "extraneous or missing \" in quoted-field");
-            };
-            value.push_str(part);
-            inside = after;
-            match after.strip_prefix('"') {
-                Some(after) => {
-                    value.push('"');
-                    inside = after;
-                }
-                None => break,
-            }
-        }
         values.push(value);
-        let Some(after) = inside.strip_prefix(',') else {
-            if inside.is_empty() {
-                return Ok(values);
-            }
-            let column = text.len() - inside.len();
-            return error(column, "extraneous or missing \" in quoted-field");
-        };
-        start = text.len() - after.len();
+
+        match after.strip_prefix(',') {
+            Some(next) => rest = next,
+            None if after.is_empty() => return Ok(values),
+            None => return Err(parse_error(text.len() - after.len(), MISPLACED_QUOTE)),
+        }
     }
+}
+
+/// Reads an unquoted field from `rest`, a suffix of `record`. Also returns the text after it.
+fn read_bare<'a>(record: &str, rest: &'a str) -> Result<(String, &'a str), String> {
+    let (field, after) = rest.split_at(rest.find(',').unwrap_or(rest.len()));
+    if let Some(mark) = field.find('"') {
+        let start = record.len() - rest.len();
+        return Err(parse_error(start + mark + 1, "bare \" in non-quoted field"));
+    }
+    Ok((field.to_owned(), after))
+}
+
+/// Reads a quoted field from `inside`, the suffix of `record` after the opening quote. Also returns
+/// the text after the closing quote.
+fn read_quoted<'a>(record: &str, mut inside: &'a str) -> Result<(String, &'a str), String> {
+    let mut value = String::new();
+    loop {
+        let Some((part, after)) = inside.split_once('"') else {
+            return Err(parse_error(record.len() + 1, MISPLACED_QUOTE));
+        };
+        value.push_str(part);
+
+        // Two quotes stand for one.
+        let Some(after_pair) = after.strip_prefix('"') else { return Ok((value, after)) };
+        value.push('"');
+        inside = after_pair;
+    }
+}
+
+fn parse_error(column: usize, what: &str) -> String {
+    format!("parse error on line 1, column {column}: {what}")
 }
 
 /// Formats `values` as a CSV record that [`read`] can parse.

@@ -38,6 +38,7 @@ pub fn unquote(text: &[u8]) -> Option<Vec<u8>> {
             value.push(c);
             continue;
         }
+
         let (&escape, after) = rest.split_first()?;
         rest = match escape {
             b'x' => byte(after, 2, 16, &mut value)?,
@@ -50,6 +51,7 @@ pub fn unquote(text: &[u8]) -> Option<Vec<u8>> {
             }
         };
     }
+
     Some(value)
 }
 

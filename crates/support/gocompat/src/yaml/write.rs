@@ -110,6 +110,7 @@ fn block(text: &str, indent: usize) -> Option<String> {
     {
         return None;
     }
+
     let mut block = if body.len() == text.len() { "|-" } else { "|" }.to_owned();
     for line in body.split('\n') {
         block.push('\n');

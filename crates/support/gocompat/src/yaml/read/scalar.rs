@@ -61,6 +61,7 @@ pub(super) fn resolve(raw: &RawScalar) -> Result<YamlScalar, String> {
         let is_text = !raw.is_plain;
         return Ok(if is_text { YamlScalar::Text(text.to_owned()) } else { plain(text) });
     };
+
     let found = match tag.strip_prefix(PREFIX) {
         Some("binary") => return binary(text),
         Some("bool" | "int" | "float" | "null") => plain(text),
@@ -70,6 +71,7 @@ pub(super) fn resolve(raw: &RawScalar) -> Result<YamlScalar, String> {
         // `!!str` and unknown tags yield a string.
         _ => return Ok(YamlScalar::Text(text.to_owned())),
     };
+
     let wanted = format!("!!{}", &tag[PREFIX.len()..]);
     match found {
         YamlScalar::Int(value) if wanted == "!!float" => Ok(YamlScalar::Float(value as f64)),
@@ -152,6 +154,7 @@ fn int(text: &str) -> Option<YamlScalar> {
         b'+' => (1, &text[1..]),
         _ => (1, text),
     };
+
     let lower = unsigned.to_ascii_lowercase();
     let (base, digits) = match lower.as_bytes() {
         [b'0', b'x', ..] => (16, &lower[2..]),
@@ -160,11 +163,13 @@ fn int(text: &str) -> Option<YamlScalar> {
         [b'0', _, ..] => (8, &lower[1..]),
         _ => (10, lower.as_str()),
     };
+
     // `from_str_radix` would accept a second sign.
     if !digits.starts_with(|c: char| c.is_ascii_hexdigit()) {
         return None;
     }
     let value = sign * i128::from_str_radix(digits, base).ok()?;
+
     if let Ok(value) = i64::try_from(value) {
         return Some(YamlScalar::Int(value));
     }
