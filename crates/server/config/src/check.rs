@@ -69,6 +69,7 @@ impl ConfigCheck {
         if !draft.check_config || draft.version || wants_help {
             return None;
         }
+
         let path = draft.config_path(env);
         let source = Place::named(if path.is_empty() { "command line" } else { &path });
         let mut ignored = IgnoredClusterSettings::default();
@@ -86,6 +87,7 @@ impl ConfigCheck {
                 }
             }
         };
+
         let Findings { places, rejected, problems } = found;
         let mut check = Self { config: None, ignored, source, places, rejected, problems };
         check.config = config.map(|config| check.validate(config));
@@ -134,6 +136,7 @@ impl ConfigCheck {
         for (flag, place) in &mut self.places {
             place.value = row(flag).map(|row| (row.show)(&config)).unwrap_or_default();
         }
+
         if let Err(reason) = config.log_settings() {
             self.report(ProblemSeverity::Error, &LOG_FLAGS, reason);
         }
@@ -143,10 +146,12 @@ impl ConfigCheck {
                 self.report(ProblemSeverity::Error, rule.flags, reason);
             }
         }
+
         config.v2_is_explicit = config.enable_v2 && self.places.contains_key("enable-v2");
         if let Err(reason) = config.apply_v2_deprecation() {
             self.report(ProblemSeverity::Error, &["enable-v2"], reason);
         }
+
         for setting in config.without_effect() {
             let message = format!("{setting} is accepted but has no effect");
             self.report(ProblemSeverity::Warning, &[], message);

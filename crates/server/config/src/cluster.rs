@@ -155,6 +155,7 @@ impl Config {
         let mut advertised = self.initial_advertise_peer_urls.clone();
         advertised.sort();
         let Err(reason) = check_same_endpoints(&advertised, own, resolve) else { return Ok(()) };
+
         let listed = url_strings(&advertised).join(",");
         let missing = own.iter().filter(|url| !advertised.contains(url));
         let missing: Vec<String> = missing.map(|url| format!("{}={url}", self.name)).collect();
@@ -165,6 +166,7 @@ impl Config {
                  --initial-advertise-peer-urls={listed} ({reason})"
             ));
         }
+
         let pairs: Vec<String> =
             advertised.iter().map(|url| format!("{}={url}", self.name)).collect();
         let pairs = pairs.join(",");
@@ -177,6 +179,7 @@ impl Config {
                  --initial-cluster={pairs}"
             ));
         }
+
         Err(format!("failed to resolve {listed} to match --initial-cluster={pairs} ({reason})"))
     }
 
@@ -245,6 +248,7 @@ impl Config {
         let default = Self::default();
         let is_single_member =
             self.name != default.name && self.initial_cluster == default.initial_cluster;
+
         let host = default_host.as_deref().ok().filter(|host| !host.is_empty());
         let mut used = false;
         if let Some(host) = host
@@ -256,6 +260,7 @@ impl Config {
                 host,
             );
         }
+
         if is_single_member || self.uses_v3_discovery() {
             self.initial_cluster = self.single_member_cluster(&self.name);
         }
@@ -263,6 +268,7 @@ impl Config {
             // Member IDs are derived from the cluster token, so all members must use the same one.
             self.initial_cluster_token.clone_from(&self.discovery_token);
         }
+
         if let Some(host) = host
             && self.advertise_client_urls == default.advertise_client_urls
         {
@@ -272,6 +278,7 @@ impl Config {
                 host,
             );
         }
+
         if let Some(host) = host.filter(|_| used) {
             let host = host.to_owned();
             notes.push(record!(Info, "detected default host for advertise", "host" => host));
@@ -279,6 +286,7 @@ impl Config {
         if let Err(reason) = default_host {
             notes.push(record!(Info, "failed to detect default host", "error" => reason));
         }
+
         if self.data_dir.is_empty() {
             self.data_dir = format!("{}.etcd", self.name);
             let message = "'data-dir' was empty; using default";
@@ -369,29 +377,31 @@ fn check_same_endpoints(
         };
         return Err(format!("len([{}]) != len([{}])", quoted(left), quoted(right)));
     }
+
     let differs = |(a, b): &(&Url, &Url)| endpoint_key(a) != endpoint_key(b);
     if !left.iter().zip(right).any(|pair| differs(&pair)) {
         return Ok(());
     }
+
     let mut resolved = |urls: &[Url]| -> Result<Vec<Url>, String> {
-        let resolved: Result<Vec<Url>, String> = urls
-            .iter()
-            .map(|url| {
-                if url.is_unix() || url.host() == "localhost" {
-                    return Ok(url.clone());
-                }
-                let address = resolve(url).map_err(|reason| {
-                    let url = quote(url.as_str());
-                    format!("failed to resolve {url} ({reason})")
-                })?;
-                Ok(url.with_authority(address))
-            })
-            .collect();
-        let mut resolved = resolved?;
+        let mut resolved = Vec::new();
+        for url in urls {
+            if url.is_unix() || url.host() == "localhost" {
+                resolved.push(url.clone());
+                continue;
+            }
+            let address = resolve(url).map_err(|reason| {
+                let url = quote(url.as_str());
+                format!("failed to resolve {url} ({reason})")
+            })?;
+            resolved.push(url.with_authority(address));
+        }
         resolved.sort();
         Ok(resolved)
     };
-    let (left, right) = (resolved(left)?, resolved(right)?);
+
+    let left = resolved(left)?;
+    let right = resolved(right)?;
     match left.iter().zip(&right).find(differs) {
         Some((a, b)) => {
             let (a, b) = (quote(a.as_str()), quote(b.as_str()));

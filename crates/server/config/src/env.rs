@@ -53,10 +53,12 @@ pub(super) fn apply(
     let version = variable("version");
     let special = lookup(env, &version);
     if let Some(value) = special {
-        let (key, value) = (version.clone(), value.to_owned());
+        let key = version.clone();
+        let value = value.to_owned();
         let message = "cannot set special environment variable";
         notes.push(record!(Warn, message, "key" => key, "value" => value));
     }
+
     let given: BTreeSet<String> = draft.given.iter().map(|name| variable(name)).collect();
     let mut used = BTreeSet::new();
     let mut wrong = None;
@@ -66,6 +68,7 @@ pub(super) fn apply(
         if given.contains(&key) || key == version {
             continue;
         }
+
         let shown = if name.ends_with("password") { HIDDEN } else { value };
         match draft.assign(name, value) {
             Ok(()) => notes.push(record!(
@@ -80,6 +83,7 @@ pub(super) fn apply(
         }
         used.insert(key);
     }
+
     for (key, _) in env {
         if used.contains(key) || (special.is_some() && *key == version) {
             continue;
@@ -96,5 +100,6 @@ pub(super) fn apply(
             notes.push(record!(Warn, message, "environment-variable" => key));
         }
     }
+
     wrong.map_or(Ok(()), |reason| Err(EnvError::Value(reason)))
 }

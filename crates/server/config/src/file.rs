@@ -52,48 +52,65 @@ pub(super) fn load(
             return Err(mismatch(&text));
         }
     };
+
     let mut keys: Vec<String> = entries.keys().map(|key| fold(key)).collect();
     keys.sort();
     if entries.get("peer-transport-security") == Some(&YamlNode::Null) {
         return Err(FileError::Logged("invalid peer-transport-security".to_owned()));
     }
+
     let mut leaves = Vec::new();
     flatten("", entries, &mut leaves)?;
     let mut notes = Vec::new();
     if file.has_more_documents {
         notes.push(record!(Warn, "only the first document of the configuration file is read"));
     }
+
     // Apply legacy names first, so that current names override them.
     for (path, node) in &leaves {
         if let Some(old) = legacy::find(path) {
             notes.push(old.load(config, node).map_err(|error| legacy_load_error(path, error))?);
         }
     }
+
     for (path, node) in leaves {
-        let invalid = |reason| FileError::Logged(format!("invalid value for {path}: {reason}"));
-        if let Some(row) = ROWS.iter().find(|row| row.key == path && !path.is_empty()) {
-            if let YamlNode::Text(text) = &node
-                && let Some(text) = row.with_unit(text)
-            {
-                (row.set)(config, &text).map_err(invalid)?;
-            } else if let (RETENTION_KEY, YamlNode::Number(digits)) = (row.key, &node) {
-                (row.set)(config, digits).map_err(invalid)?;
-            } else {
-                (row.load)(config, &node).map_err(|error| load_error(row, error))?;
-            }
-        } else if path == "v2-deprecation" {
-            let YamlNode::Text(stage) = &node else {
-                return Err(invalid("not a string".to_owned()));
-            };
-            if !stage.is_empty() {
-                config.set_v2_deprecation(stage).map_err(invalid)?;
-            }
-        } else if legacy::find(&path).is_none() {
-            let message = "unrecognized key in the configuration file";
-            notes.push(record!(Warn, message, "key" => path));
-        }
+        load_leaf(config, path, &node, &mut notes)?;
     }
+
     Ok((notes, keys))
+}
+
+/// Applies the value at the dotted `path`, unless it has a legacy name. Warns about an unknown key.
+fn load_leaf(
+    config: &mut Config,
+    path: String,
+    node: &YamlNode,
+    notes: &mut Vec<LogRecord>,
+) -> Result<(), FileError> {
+    let invalid = |reason| FileError::Logged(format!("invalid value for {path}: {reason}"));
+
+    if let Some(row) = ROWS.iter().find(|row| row.key == path && !path.is_empty()) {
+        if let YamlNode::Text(text) = node
+            && let Some(text) = row.with_unit(text)
+        {
+            (row.set)(config, &text).map_err(invalid)?;
+        } else if let (RETENTION_KEY, YamlNode::Number(digits)) = (row.key, node) {
+            (row.set)(config, digits).map_err(invalid)?;
+        } else {
+            (row.load)(config, node).map_err(|error| load_error(row, error))?;
+        }
+    } else if path == "v2-deprecation" {
+        let YamlNode::Text(stage) = node else {
+            return Err(invalid("not a string".to_owned()));
+        };
+        if !stage.is_empty() {
+            config.set_v2_deprecation(stage).map_err(invalid)?;
+        }
+    } else if legacy::find(&path).is_none() {
+        let message = "unrecognized key in the configuration file";
+        notes.push(record!(Warn, message, "key" => path));
+    }
+    Ok(())
 }
 
 /// The nested mappings that contain settings, with their Go type names for error messages.

@@ -146,6 +146,7 @@ impl PartialConfig {
             let text = format!("flag provided but not defined: -{name}");
             return Err(ScanError::Malformed(text));
         };
+
         let value = match value {
             Some(value) => value,
             None if found.is_bool() => "true",
@@ -153,6 +154,7 @@ impl PartialConfig {
                 .next()
                 .ok_or_else(|| ScanError::Malformed(format!("flag needs an argument: -{name}")))?,
         };
+
         self.assign(name, value).map_err(|reason| {
             let value = quote(value);
             ScanError::Malformed(if found.is_bool() {
@@ -216,6 +218,7 @@ impl PartialConfig {
             }
             FlagCategory::Ignored => {}
         }
+
         if let Some(name) = names().get(name) {
             self.given.insert(name);
         }

@@ -81,6 +81,7 @@ pub(super) fn flags() -> String {
             group = row.group;
             put(&mut text, format_args!("\n{group}:\n"));
         }
+
         put(&mut text, format_args!("  --{} '{}'\n", row.flag, row.default));
         wrap(&mut text, row.help);
         if row.flag == "feature-gates" {
@@ -89,6 +90,7 @@ pub(super) fn flags() -> String {
             }
         }
     }
+
     text.push_str(
         "\nOthers:\n  \
            --check-config 'false'\n    \

@@ -88,8 +88,12 @@ const TABLE: &[LegacyFlag] = &[
     old("proxy-write-timeout", Ignored { is_bool: false }),
 ];
 
-/// The words between a legacy flag and its replacement in [`advice`].
-pub(super) const USE_INSTEAD: &str = "is obsolete; use";
+/// What `--check-config` reports about a legacy flag.
+pub(super) struct LegacyAdvice {
+    pub(super) message: String,
+    /// Whether the flag still works, and `message` names its replacement.
+    pub(super) has_replacement: bool,
+}
 
 const fn old(name: &'static str, action: LegacyAction) -> LegacyFlag {
     LegacyFlag { name, action }
@@ -101,16 +105,18 @@ pub(super) fn find(name: &str) -> Option<&'static LegacyFlag> {
 }
 
 /// Returns what to use instead of `name`, or `None` if it is not a legacy flag.
-pub(super) fn advice(name: &str) -> Option<String> {
+pub(super) fn advice(name: &str) -> Option<LegacyAdvice> {
     let instead = match find(name)?.action {
         Renamed(target) => target.to_owned(),
         Gate(feature) => format!("the feature gate {}", feature.name()),
         Debug => "log-level".to_owned(),
         Ignored { .. } | IgnoredIf(_) => {
-            return Some(format!("{name} is obsolete and has no effect"));
+            let message = format!("{name} is obsolete and has no effect");
+            return Some(LegacyAdvice { message, has_replacement: false });
         }
     };
-    Some(format!("{name} {USE_INSTEAD} {instead}"))
+    let message = format!("{name} is obsolete; use {instead}");
+    Some(LegacyAdvice { message, has_replacement: true })
 }
 
 /// Returns the names of all legacy flags.

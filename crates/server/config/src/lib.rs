@@ -121,6 +121,7 @@ impl Config {
             ScanError::Help => EarlyExit::new(0, &help::flags(), USAGE),
             ScanError::Malformed(reason) => EarlyExit::new(2, "", &format!("{reason}\n{USAGE}")),
         })?;
+
         let mut notes = ConfigLogRecords::default();
         if let Some(stray) = stray {
             let reason = format!("{} is not a valid flag", quote(&stray));
@@ -129,10 +130,12 @@ impl Config {
         if draft.version {
             return Err(EarlyExit::new(0, &version::text(), ""));
         }
+
         let path = draft.config_path(env);
         if path.is_empty() {
             return from_flags(draft, args, env, notes);
         }
+
         let read = read_file(Path::new(&path)).map_err(|error| {
             let failed = if error.kind() == io::ErrorKind::IsADirectory { "read" } else { "open" };
             FileError::Logged(format!("{failed} {path}: {}", system_error(&error)))
@@ -153,6 +156,7 @@ impl Config {
             }
         };
         config.apply_file_defaults();
+
         let is_given = |name: &str| keys.iter().any(|key| key == name);
         let source = ConfigSource { is_given: &is_given, path: Some(path), data_typos };
         let ignored = IgnoredClusterSettings::find(&draft, env);
@@ -211,6 +215,7 @@ fn finish(
         Ok(log) => log,
         Err(reason) => return Err(invalid_config(args, notes, None, &reason)),
     };
+
     let checked = config.validate(&mut notes.configured).and(config.apply_v2_deprecation());
     if let (Some(path), Ok(())) = (&source.path, &checked) {
         notes.configured.push(record!(
@@ -221,11 +226,13 @@ fn finish(
         ));
     }
     notes.configured.extend(flags::deprecations(source.is_given));
+
     if let Err(reason) = checked {
         // Like etcd, discard an invalid file entirely, including its logging settings.
         let log = source.path.is_none().then_some(log);
         return Err(invalid_config(args, notes, log, &reason));
     }
+
     notes.configured.push(running(args));
     let ignored = IgnoredClusterSettings::default();
     Ok(ParsedConfig { config, log, notes, data_typos: source.data_typos, ignored })

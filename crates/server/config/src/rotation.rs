@@ -44,6 +44,7 @@ pub(crate) fn parse(text: &str) -> Result<Rotation, String> {
             return Err(invalid(format!("{kind} into Go value of type embed.logRotationConfig")));
         }
     };
+
     let mut values = BTreeMap::new();
     while let Some(name) = reader.field() {
         let found = reader.type_name();
@@ -54,25 +55,28 @@ pub(crate) fn parse(text: &str) -> Result<Rotation, String> {
         if value == "null" {
             continue;
         }
+
         let read = match kind {
             Kind::Int => value.parse::<i64>().ok(),
             Kind::Bool => value.parse::<bool>().ok().map(i64::from),
             Kind::Text => value.starts_with('"').then_some(0),
         };
         let read = read.ok_or_else(|| {
-            let (is_number, kind, wanted) = match kind {
-                Kind::Int => (found == "number", found, "int"),
-                Kind::Bool => (false, found, "bool"),
-                Kind::Text => (false, found, "string"),
+            let wanted = match kind {
+                Kind::Int => "int",
+                Kind::Bool => "bool",
+                Kind::Text => "string",
             };
+            let is_number = matches!(kind, Kind::Int) && found == "number";
             let number = if is_number { format!(" {value}") } else { String::new() };
             invalid(format!(
-                "{kind}{number} into Go struct field logRotationConfig.Logger.{field} of type \
+                "{found}{number} into Go struct field logRotationConfig.Logger.{field} of type \
                  {wanted}"
             ))
         })?;
         values.insert(*field, read);
     }
+
     let value = |field: &str| values.get(field).copied().unwrap_or(0);
     let megabytes = match u64::try_from(value("maxsize")) {
         Ok(megabytes @ 1..) => megabytes,

@@ -76,12 +76,14 @@ impl Config {
             "max-cpu-available" => processors(),
             "member-initialized" => member_initialized,
         );
+
         self.add_member_fields(&mut record.fields);
         self.add_cluster_fields(&mut record.fields, member_initialized);
         self.add_feature_fields(&mut record.fields);
         for flag in DISCOVERY_FIELDS {
             self.add_setting(&mut record.fields, flag);
         }
+
         // Strip the password from a `name:password` value.
         let user = self.discovery_user.split(':').next().unwrap_or_default();
         record
@@ -96,6 +98,7 @@ impl Config {
         let local_address = self.local_address().filter(|_| has_address);
         let local_address = local_address.map(|it| it.to_string()).unwrap_or_default();
         let election = self.heartbeat() * u32::try_from(self.election_ticks()).unwrap_or(u32::MAX);
+
         fields.extend([
             ("name", LogValue::from(&self.name)),
             ("data-dir", LogValue::from(&self.data_dir)),

@@ -96,6 +96,7 @@ impl Config {
             OLD_LOGGER => true,
             other => return Err(format!("unknown logger option {}", quote(other))),
         };
+
         self.check_log_outputs()?;
         let level = Level::parse(&self.log_level)
             .ok_or_else(|| format!("unrecognized level: {}", quote(&self.log_level)))?;
@@ -107,6 +108,7 @@ impl Config {
                 return Err(format!("unknown log format: {other}, supported values json, console"));
             }
         };
+
         // Like etcd, parse the rotation settings only if rotation is enabled.
         let rotation =
             self.enable_log_rotation.then(|| rotation::parse(&self.log_rotation_config_json));
@@ -128,6 +130,7 @@ impl Config {
         if outputs.len() > 1 && outputs.contains("default") {
             return Err("multi logoutput for \"default\" is not supported yet".to_owned());
         }
+
         let is_file =
             |output: &&String| !matches!(output.as_str(), "default" | "stderr" | "stdout");
         let files = outputs.iter().filter(is_file).count();
@@ -137,6 +140,7 @@ impl Config {
                 "--log-outputs requires a single file path when {flag} is defined"
             ));
         }
+
         if outputs.len() > 1 && outputs.contains(JOURNAL) {
             let quoted: Vec<String> = outputs.iter().map(quote).collect();
             let quoted = quoted.join(" ");
@@ -276,6 +280,7 @@ impl Config {
     fn validate_autopilot(&self) -> Result<(), String> {
         let is_enabled = self.autopilot_size > 0;
         let grace_ms_min = GRACE_ELECTIONS_MIN * self.election_timeout as u128;
+
         let reason = if is_enabled == self.autopilot_peers.is_empty() {
             "both --autopilot-size and --autopilot-peers must be set"
         } else if !is_enabled && self.autopilot_retire {
@@ -301,13 +306,16 @@ impl Config {
     }
 
     fn validate_timing(&self) -> Result<(), String> {
-        let (heartbeat, election) = (self.heartbeat_interval, self.election_timeout);
+        let heartbeat = self.heartbeat_interval;
+        let election = self.election_timeout;
+
         if heartbeat == 0 {
             return Err(format!("--heartbeat-interval must be >0 (set to {heartbeat}ms)"));
         }
         if election == 0 {
             return Err(format!("--election-timeout must be >0 (set to {election}ms)"));
         }
+
         if heartbeat.saturating_mul(5) > election {
             return Err(format!(
                 "--election-timeout[{election}ms] should be at least as 5 times as \
@@ -335,6 +343,7 @@ impl Config {
         if let Some(reason) = wrong_rate.filter(|_| self.enable_distributed_tracing) {
             return Err(format!("distributed tracing configurition is not valid: ({reason})"));
         }
+
         let checkpoint = self.feature_gates.enabled(Feature::LeaseCheckpoint);
         let persist = self.feature_gates.enabled(Feature::LeaseCheckpointPersist);
         if checkpoint && !persist {
@@ -349,6 +358,7 @@ impl Config {
                         gate LeaseCheckpoint"
                 .to_owned());
         }
+
         let age = self.snap_db_max_age;
         if age.nanos() < 0 {
             return Err(format!("--snap-db-max-age must be >=0 (set to {age})"));

@@ -20,6 +20,7 @@ pub(super) fn scan(draft: &mut PartialConfig, args: &[String], found: &mut Findi
         if argument == "--" && rest.peek().is_none() {
             break;
         }
+
         let flag = argument.starts_with('-') && argument != "-" && argument != "--";
         let Some((name, value)) = flag.then(|| split_flag(argument).ok()).flatten() else {
             let position = args.len() - rest.len();
@@ -29,17 +30,20 @@ pub(super) fn scan(draft: &mut PartialConfig, args: &[String], found: &mut Findi
             found.problems.push(Place::named("command line").error(message));
             continue;
         };
+
         let reason = match draft.scan_flag(argument, &mut rest) {
             Ok(()) => continue,
             Err(ScanError::Help) => return true,
             Err(ScanError::Malformed(reason)) => reason,
         };
+
         let place = Place::named(&format!("--{name}"));
         if let Some(known) = names().get(name) {
             found.problems.push(place.error(reason));
             found.rejected.push(*known);
             continue;
         }
+
         let meant = closest_flag(name).map(|flag| format!("; did you mean --{flag}?"));
         found.problems.push(place.error(format!("unknown flag{}", meant.unwrap_or_default())));
         // Skip what is probably the flag's value.
@@ -64,21 +68,28 @@ pub(super) fn complete(
             place = Place::named(&format!("--{flag}"));
         } else if let Some(value) = lookup(env, &name).filter(|_| flag != "version") {
             if let Err(reason) = draft.assign(flag, value) {
-                found
-                    .problems
-                    .push(place.error(format!("invalid value {}: {reason}", quote(value))));
+                let message = format!("invalid value {}: {reason}", quote(value));
+                found.problems.push(place.error(message));
                 found.rejected.push(flag);
             }
         } else {
             continue;
         }
-        found.problems.extend(legacy::advice(flag).map(|message| place.warning(message)));
+        found.problems.extend(legacy::advice(flag).map(|advice| place.obsolete(advice)));
         found.places.insert(flag, place);
     }
+
     if let Err(reason) = draft.apply_flag_defaults() {
         found.problems.push(Place::named("--discovery-fallback").error(reason));
     }
-    let data_typos = typos::in_environment(&draft.config, env);
+
+    report_unknown_variables(&draft.config, env, found);
+    draft.config
+}
+
+/// Reports the variables that have etcd's prefix but belong to no flag.
+fn report_unknown_variables(config: &Config, env: &[(String, String)], found: &mut Findings) {
+    let data_typos = typos::in_environment(config, env);
     let known: Vec<String> = names().into_iter().map(variable).collect();
     for (name, _) in env.iter().filter(|(name, _)| name.starts_with(PREFIX)) {
         // Only a warning: Kubernetes and start scripts set other variables with this prefix.
@@ -88,8 +99,8 @@ pub(super) fn complete(
             found.problems.push(Place::named(name).warning(format!("unknown variable{meant}")));
         }
     }
+
     found.problems.extend(data_typos);
-    draft.config
 }
 
 /// Warns about the flags and variables that a configuration file makes ineffective.

@@ -32,6 +32,7 @@ impl Assignment {
         let mut all = Vec::new();
         let mut open = Vec::new();
         let mut is_in_first_document = true;
+
         for YamlEvent { kind, line, .. } in YamlEvents::new(&decode(bytes)).map_while(Result::ok) {
             let (text, opens) = match kind {
                 YamlEventKind::DocumentStart(_) => continue,
@@ -48,6 +49,7 @@ impl Assignment {
                 YamlEventKind::MapStart => (String::new(), Some(NextNode::Key)),
                 YamlEventKind::ListStart => (String::new(), Some(NextNode::Item)),
             };
+
             let is_nested = open.len() > 1;
             let next = open.pop().map(|node| match node {
                 NextNode::Item => NextNode::Item,
@@ -61,6 +63,7 @@ impl Assignment {
             });
             open.extend(next.into_iter().chain(opens));
         }
+
         all
     }
 }

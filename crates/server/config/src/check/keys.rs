@@ -25,11 +25,13 @@ pub(super) fn load(path: &str, bytes: &[u8], found: &mut Findings) -> Option<Con
             return None;
         }
     };
+
     if !matches!(root, YamlNode::Map(_) | YamlNode::Null) {
         let message = "expected lines of the form \"key: value\", with a space after the colon";
         found.problems.push(at(outline.first_line).error(message));
         return None;
     }
+
     if outline.ignored_line.is_some() {
         let message = "only the first YAML document is read; remove the separator above this line";
         found.problems.push(at(outline.ignored_line).error(message));
@@ -40,6 +42,7 @@ pub(super) fn load(path: &str, bytes: &[u8], found: &mut Findings) -> Option<Con
             found.problems.push(at(Some(last)).error(message));
         }
     }
+
     let (known, unknown): (Vec<_>, Vec<_>) =
         FileEntry::all(&root).into_iter().partition(FileEntry::is_known);
     for entry in unknown.iter().take(UNKNOWN_KEYS_MAX) {
@@ -49,6 +52,7 @@ pub(super) fn load(path: &str, bytes: &[u8], found: &mut Findings) -> Option<Con
         let more = unknown.len() - UNKNOWN_KEYS_MAX;
         found.problems.push(at(None).error(format!("{more} more keys are unknown")));
     }
+
     let mut config = Config::default();
     for entry in &known {
         load_entry(&mut config, entry, at(outline.line(&entry.written)), found);
@@ -85,7 +89,7 @@ fn load_entry(config: &mut Config, entry: &FileEntry<'_>, place: Place, found: &
         return;
     }
     found.problems.extend(entry.missing_unit().map(|message| place.error(message)));
-    found.problems.extend(legacy::advice(path).map(|message| place.warning(message)));
+    found.problems.extend(legacy::advice(path).map(|advice| place.obsolete(advice)));
     found.places.extend(flag.map(|flag| (flag, place)));
 }
 

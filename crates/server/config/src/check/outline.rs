@@ -74,8 +74,11 @@ impl Outline {
     }
 
     fn read(text: &str) -> Self {
-        let (mut outline, mut open, mut anchors) = (Self::default(), Vec::new(), BTreeSet::new());
+        let mut outline = Self::default();
+        let mut open = Vec::new();
+        let mut anchors = BTreeSet::new();
         let mut is_first_document = true;
+
         for event in YamlEvents::new(text) {
             let YamlEvent { kind, anchor, line, .. } = match event {
                 Ok(event) => event,
@@ -86,6 +89,7 @@ impl Outline {
                     break;
                 }
             };
+
             let (text, opens) = match kind {
                 YamlEventKind::DocumentStart(_) => continue,
                 YamlEventKind::DocumentEnd => {
@@ -110,15 +114,18 @@ impl Outline {
                 YamlEventKind::ListStart => (String::new(), Some(false)),
             };
             anchors.extend(anchor);
+
             if !is_first_document {
                 outline.ignored_line = Some(line);
                 break;
             }
+
             let prefix = outline.add_node(&mut open, &text, line);
             if let Some(is_mapping) = opens {
                 open.push(OpenNode { prefix: prefix.filter(|_| is_mapping), key: None });
             }
         }
+
         outline
     }
 

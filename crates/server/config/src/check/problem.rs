@@ -5,7 +5,7 @@ use std::fmt;
 
 use quoin_gocompat::escape_controls;
 
-use crate::legacy;
+use crate::legacy::LegacyAdvice;
 
 /// How serious a problem is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,13 +27,14 @@ pub struct ConfigProblem {
     pub severity: ProblemSeverity,
     /// The description, which contains no password or private key.
     pub message: String,
+    suggests_newer_name: bool,
 }
 
 impl ConfigProblem {
     /// Returns whether this only recommends the newer name of a setting that still works.
     #[must_use]
     pub fn suggests_newer_name(&self) -> bool {
-        self.severity == ProblemSeverity::Warning && self.message.contains(legacy::USE_INSTEAD)
+        self.suggests_newer_name
     }
 }
 
@@ -75,8 +76,22 @@ impl Place {
         self.problem(ProblemSeverity::Warning, message.into())
     }
 
+    /// Returns the warning about a legacy setting.
+    pub(super) fn obsolete(&self, advice: LegacyAdvice) -> ConfigProblem {
+        ConfigProblem {
+            suggests_newer_name: advice.has_replacement,
+            ..self.warning(advice.message)
+        }
+    }
+
     pub(super) fn problem(&self, severity: ProblemSeverity, message: String) -> ConfigProblem {
-        ConfigProblem { source: self.name.clone(), line: self.line, severity, message }
+        ConfigProblem {
+            source: self.name.clone(),
+            line: self.line,
+            severity,
+            message,
+            suggests_newer_name: false,
+        }
     }
 }
 

@@ -39,6 +39,7 @@ pub(crate) fn in_file(
         Some(Place::in_file(path, line).error(message))
     };
     let mut typos: Vec<_> = FileEntry::all(root).into_iter().filter_map(typo).collect();
+
     let reported: BTreeSet<_> = typos.iter().filter_map(|typo| typo.line).collect();
     let is_named = FileEntry::all(root).iter().any(|entry| {
         entry.path == "name" && matches!(entry.value, YamlNode::Text(name) if !name.is_empty())
@@ -48,6 +49,7 @@ pub(crate) fn in_file(
         let message = why_lost(config, &assignment, is_named)?;
         Some(Place::in_file(path, Some(assignment.line)).error(message))
     }));
+
     typos
 }
 

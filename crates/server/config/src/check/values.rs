@@ -90,15 +90,18 @@ impl<'a> FileEntry<'a> {
 
     /// Replaces Go's message about a wrong type with one that names the expected form.
     fn explain(&self, reason: &str) -> String {
-        let (path, found) = (&self.path, describe(self.value));
+        let path = &self.path;
+        let found = describe(self.value);
         if block(path).is_some() {
             return format!("{path} must have indented keys below it, but is {found}");
         }
+
         let row = self.row().filter(|row| row.key == *path);
         let error = row.and_then(|row| (row.load)(&mut Config::default(), self.value).err());
         let (Some(row), Some(error)) = (row, error) else {
             return format!("{path}: {}", reason.trim_end());
         };
+
         match error {
             LoadValueError::Value(_) if row.flag == "initial-cluster-state" => {
                 format!("{path} must be \"new\" or \"existing\", in lower case")
@@ -131,6 +134,7 @@ fn expected(row: &SettingRow, value: &YamlNode) -> String {
         _ => None,
     };
     let is_in_ms = ["heartbeat-interval", "election-timeout"].contains(&row.flag);
+
     let text = match (row.go_type, value, duration) {
         ("string", YamlNode::List(_), _) => "one string; separate several values with commas",
         ("string", YamlNode::Bool(_) | YamlNode::Number(_), _) => "a string; put it in quotes",
