@@ -152,8 +152,10 @@ impl Client {
             if method.requires_leader && failure.error == Error::Server(EtcdError::NoLeader) {
                 return Err(failure.error);
             }
+
             self.observe(pool, method, *attempt, &failure);
             *attempt += 1;
+
             let left = deadline.saturating_duration_since(Instant::now());
             let may_retry = method.retry.allows(&failure.error, pool.len(), left);
             if *attempt >= MAX_ATTEMPTS || !may_retry {
@@ -167,6 +169,7 @@ impl Client {
                 let over = Error::Deadline { unreachable: None };
                 return Err(if timed_out { over } else { failure.error });
             }
+
             // Back off after trying a quorum of the endpoints: if that many fail, the cluster is
             // likely unavailable, and trying the rest at once would not help.
             let round = u32::try_from(pool.len() / 2 + 1).unwrap_or(u32::MAX);
@@ -219,18 +222,12 @@ impl Client {
             let Ok(connection) = timeout_at(deadline, pool.next()).await else {
                 return Err(AttemptFailure { error: unreachable(pool), addresses: None });
             };
+
             let addresses = connection.addresses;
             let failed = |error| AttemptFailure { error, addresses };
             let mut request = self.request(request.clone(), deadline).map_err(failed)?;
-            for key in method.requires_leader.then_some("hasleader").into_iter().chain(method.flag)
-            {
-                request.metadata_mut().insert(key, MetadataValue::from_static("true"));
-            }
-            // etcd 3.4 rejects even a login if it carries the invalid token that it is to replace.
-            if method.path == Rpc::Authenticate.path() {
-                request.metadata_mut().remove(TOKEN);
-            }
-            self.add_status_password(method.path, &mut request);
+            self.set_method_metadata(method, &mut request);
+
             let path = PathAndQuery::from_static(method.path);
             let mut grpc = self.grpc(connection);
             match timeout_at(deadline, grpc.unary(request, path, BytesCodec)).await {
@@ -242,6 +239,20 @@ impl Client {
                 Err(_) => return Err(failed(Error::Deadline { unreachable: None })),
             }
         }
+    }
+
+    /// Adds the metadata that `method` needs, and removes the metadata that it must not carry.
+    fn set_method_metadata(&self, method: Method, request: &mut Request<Bytes>) {
+        let leader_flag = method.requires_leader.then_some("hasleader");
+        for key in leader_flag.into_iter().chain(method.flag) {
+            request.metadata_mut().insert(key, MetadataValue::from_static("true"));
+        }
+
+        // etcd 3.4 rejects even a login if it carries the invalid token that it is to replace.
+        if method.path == Rpc::Authenticate.path() {
+            request.metadata_mut().remove(TOKEN);
+        }
+        self.add_status_password(method.path, request);
     }
 
     /// Returns the deadline for an RPC that starts now.

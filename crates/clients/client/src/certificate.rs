@@ -53,12 +53,14 @@ pub async fn certificate_of(
         Address::Unix(_) => return Ok(None),
         Address::Invalid(reason) => return Err(reason.clone()),
     };
+
     let tls = match endpoint.security {
         Security::Plain => None,
         Security::Tls => Some(tls.cloned().unwrap_or_default()),
         Security::Unspecified => tls.cloned(),
     };
     let Some(tls) = tls else { return Ok(None) };
+
     // Skip verification so that expired certificates can be inspected. No data is sent on this
     // connection.
     let trusting = Tls { trusts_all: true, trusted_ca_file: String::new(), ..tls };

@@ -247,6 +247,7 @@ impl Leaders {
             false => self.client.range(oldest(&self.prefix)).await?,
         };
         self.has_read = true;
+
         let start_revision = revision(found.header).saturating_add(1);
         let Some(pair) = found.kvs.first() else {
             let request = pb::WatchCreateRequest {
@@ -258,6 +259,7 @@ impl Leaders {
             };
             return first_event(&self.client, request).await;
         };
+
         let key = pair.key.clone();
         let request = pb::WatchCreateRequest { key, start_revision, ..Default::default() };
         self.watch = Some(self.client.watcher().watch(request).await);

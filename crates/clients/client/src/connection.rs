@@ -162,6 +162,7 @@ async fn http2_handshake(
     let failed = |error: &dyn fmt::Display| ConnectFailure::new(ConnectStage::Preface, error);
     let (preface_sender, preface) = oneshot::channel();
     let stream = PrefaceSniffer { stream, head: Vec::new(), preface_sender: Some(preface_sender) };
+
     let mut builder = http2::Builder::new(TokioExecutor::new());
     builder
         .timer(TokioTimer::new())
@@ -169,9 +170,11 @@ async fn http2_handshake(
         .keep_alive_timeout(options.keepalive_timeout)
         .max_send_buf_size(1 << 20)
         .adaptive_window(true);
+
     let (sender, connection) =
         builder.handshake(TokioIo::new(stream)).await.map_err(|error| failed(&error))?;
     let mut driver: Driver = Box::pin(connection);
+
     tokio::select! {
         biased;
         // Check the preface first: the driver also fails on an invalid preface, but with a less

@@ -59,6 +59,7 @@ impl Client {
         let deadline = call.deadline.unwrap_or_else(|| Instant::now() + NO_TIMEOUT);
         let retry =
             if call.is_read { RetryPolicy::IfUnavailable } else { RetryPolicy::IfUnprocessed };
+
         let mut attempt = 0;
         loop {
             let sent = async {
@@ -72,16 +73,19 @@ impl Client {
                 Ok(Err(status)) => status,
                 Err(_) => return Err(deadline_exceeded()),
             };
+
             if is_unprocessed(&status) {
                 tokio::task::yield_now().await;
                 continue;
             }
+
             attempt += 1;
             let left = deadline.saturating_duration_since(Instant::now());
             let error = Error::from(status.clone());
             if attempt >= MAX_ATTEMPTS || !retry.allows(&error, self.pool.len(), left) {
                 return Err(to_etcd_status(status));
             }
+
             if timeout_at(deadline, backoff()).await.is_err() {
                 return Err(deadline_exceeded());
             }

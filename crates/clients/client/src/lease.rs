@@ -169,6 +169,7 @@ impl KeepAlive {
     /// or if the server has no leader. This method is not cancel safe.
     pub async fn next(&mut self) -> Option<pb::LeaseKeepAliveResponse> {
         sleep_until(self.next).await;
+
         loop {
             let sent = Instant::now();
             let renewal = self.client.renew(&mut self.stream, self.id, true);
@@ -188,6 +189,7 @@ impl KeepAlive {
                     self.stream = None
                 }
             }
+
             if Instant::now() + RECONNECT_DELAY >= self.deadline {
                 sleep_until(self.deadline).await;
                 return None;

@@ -90,39 +90,51 @@ impl Pool {
         readiness: Readiness,
     ) -> Result<Self, Error> {
         let parsed: Vec<Endpoint> = endpoints.iter().map(|text| Endpoint::parse(text)).collect();
-        let handshake =
-            |tls: &Tls| Handshake::with_pem(tls, pem, AlpnProtocols::Http2).map_err(Error::Tls);
-        // As in etcd, invalid TLS files are an error even if no endpoint uses TLS.
-        let given = options.tls.as_ref().map(handshake).transpose()?;
-        // As in etcd, the scheme of the first endpoint decides whether all endpoints use TLS.
-        let handshake = match parsed.first().map(|first| first.security) {
-            Some(Security::Tls) if given.is_none() => Some(handshake(&Tls::default())?),
-            Some(Security::Tls | Security::Unspecified) => given,
-            Some(Security::Plain) | None => None,
-        };
+        let handshake = Self::tls_handshake(&parsed, options, pem)?;
+
         let first = parsed.first().map(|endpoint| endpoint.authority.clone());
         let slots = Arc::new(EndpointSlots {
             states: Mutex::new(vec![EndpointState::Down(None); parsed.len()]),
             changed: watch::Sender::new(0),
         });
+
         let keep = |(index, endpoint)| {
-            let (slots, handshake) = (slots.clone(), handshake.clone());
             let reconnector = Reconnector {
                 index,
                 endpoint,
-                handshake,
-                slots,
+                handshake: handshake.clone(),
+                slots: slots.clone(),
                 options: options.clone(),
                 readiness,
             };
             tokio::spawn(reconnector.keep())
         };
+
         // The first request goes to the first connection that is ready.
         let mut order: Vec<(usize, Endpoint)> = parsed.into_iter().enumerate().collect();
         fastrand::shuffle(&mut order);
         let cursor = AtomicUsize::new(order.first().map_or(0, |(index, _)| *index));
         let tasks = order.into_iter().map(keep).collect();
         Ok(Self { slots, cursor, tasks, first: first.unwrap_or_default() })
+    }
+
+    /// Returns the TLS handshake for all `endpoints`, or `None` if they use no TLS.
+    fn tls_handshake(
+        endpoints: &[Endpoint],
+        options: &Options,
+        pem: &TlsPem,
+    ) -> Result<Option<Handshake>, Error> {
+        let handshake =
+            |tls: &Tls| Handshake::with_pem(tls, pem, AlpnProtocols::Http2).map_err(Error::Tls);
+        // As in etcd, invalid TLS files are an error even if no endpoint uses TLS.
+        let given = options.tls.as_ref().map(handshake).transpose()?;
+
+        // As in etcd, the scheme of the first endpoint decides whether all endpoints use TLS.
+        Ok(match endpoints.first().map(|first| first.security) {
+            Some(Security::Tls) if given.is_none() => Some(handshake(&Tls::default())?),
+            Some(Security::Tls | Security::Unspecified) => given,
+            Some(Security::Plain) | None => None,
+        })
     }
 
     /// Returns the first endpoint, which identifies the pool in logs.
@@ -254,6 +266,7 @@ impl Reconnector {
                         closed = driver => closed,
                         never = self.offer(connection) => match never {},
                     };
+
                     let reason = match closed {
                         Ok(()) => "connection closed by the server".to_owned(),
                         Err(error) => format!("connection lost: {error}"),
@@ -269,6 +282,8 @@ impl Reconnector {
                 }
                 Err(reason) => self.slots.set(self.index, EndpointState::Down(Some(reason))),
             }
+
+            debug_assert!((MIN_BACKOFF..=MAX_BACKOFF).contains(&backoff), "the backoff is bounded");
             sleep(backoff).await;
             backoff = (backoff * 2).min(MAX_BACKOFF);
         }

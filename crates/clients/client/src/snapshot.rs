@@ -49,6 +49,7 @@ impl Client {
             let path = PathAndQuery::from_static(Rpc::Snapshot.path());
             let stream = self.grpc(connection).server_streaming(request, path, BytesCodec).await?;
             let mut stream = stream.into_inner();
+
             let first = stream.message().await?.map(decode::<SnapshotResponse>).transpose()?;
             let version = first.as_ref().map_or_else(String::new, |first| first.version.clone());
             let announced_bytes = first
@@ -63,6 +64,7 @@ impl Client {
                 deadline,
             })
         };
+
         match timeout_at(deadline, open).await {
             Ok(opened) => opened,
             Err(_) => Err(self.deadline_error()),

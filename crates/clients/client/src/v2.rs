@@ -186,6 +186,7 @@ impl Client {
         if count == 0 {
             return Err(Error::NoEndpoints);
         }
+
         let mut errors = Vec::new();
         for step in 0..count {
             let index = (self.pinned + step) % count;
@@ -210,6 +211,7 @@ impl Client {
                 Err(Error::Deadline) => return Err(Error::Deadline),
                 Err(error) => error,
             };
+
             if failover == Failover::One {
                 self.pinned = (index + 1) % count;
                 return Err(error);
@@ -218,15 +220,15 @@ impl Client {
             if call.method != "GET" && sent.into_inner() {
                 // The write may still commit, so it is not sent again. The error still names the
                 // remaining endpoints that are down, as etcd's client does.
-                for url in
-                    (step + 1..count).map(|step| &self.endpoints[(self.pinned + step) % count])
-                {
+                for later in step + 1..count {
+                    let url = &self.endpoints[(self.pinned + later) % count];
                     errors.extend(dial_error(url, self.dial_timeout, deadline).await);
                 }
                 self.pinned = (index + 1) % count;
                 break;
             }
         }
+
         Err(Error::Cluster(errors))
     }
 
@@ -246,6 +248,7 @@ impl Client {
         };
         let name = endpoint.to_string();
         let mut url = call.url(endpoint);
+
         for _ in 0..=MAX_REDIRECTS {
             let request = V2HttpRequest {
                 method: call.method,
@@ -260,6 +263,7 @@ impl Client {
             if response.status / 100 != 3 {
                 return Ok(response);
             }
+
             // A server that redirects has not processed the request.
             sent.store(false, Ordering::Relaxed);
             let location = response.header("location");

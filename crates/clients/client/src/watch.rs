@@ -181,6 +181,7 @@ impl Task {
                     None => return,
                 }
             }
+
             let Some(connection) = self.connection().await else {
                 return;
             };
@@ -232,12 +233,14 @@ impl Task {
         let mut inbound: InboundResponses<pb::WatchResponse> =
             self.client.open(connection, WATCH, waiting, true, check);
         self.table.reset_for_new_stream();
+
         while !self.table.is_empty() {
             while let Some(request) = self.table.next_request() {
                 if requests.send(request).await.is_err() {
                     return Some(WatchStreamExit::Broken(StreamFailure::Transient));
                 }
             }
+
             tokio::select! {
                 message = inbound.next() => match message {
                     Some(Ok(response)) => {
@@ -252,6 +255,7 @@ impl Task {
                 command = self.commands.recv() => self.handle_command(command?),
             }
         }
+
         Some(WatchStreamExit::Idle)
     }
 

@@ -85,6 +85,7 @@ pub(crate) fn node(
             return Ok(Some(YamlNode::Map(entries.collect::<Result<_, _>>()?)));
         }
     };
+
     // Go's `omitempty` never omits a struct; only `omitzero` does.
     let is_empty = match (field.shape, field.kind) {
         (Cardinality::Value, FieldType::Text | FieldType::Bytes) => {
@@ -97,6 +98,7 @@ pub(crate) fn node(
         (Cardinality::Value, _) => false,
         (Cardinality::Pointer | Cardinality::List | Cardinality::Map, _) => true,
     };
+
     let is_omitted = field.omits_empty && is_empty || field.omits_zero && node == zero(field.kind)?;
     Ok(Some(node).filter(|_| !is_omitted))
 }

@@ -33,6 +33,7 @@ impl Editable {
             }
             Err(error) => return Err(error),
         };
+
         let newer = match has_unknown_fields {
             true => "# Fields newer than this etcdctl are not shown and stay as they are.\n",
             false => "",

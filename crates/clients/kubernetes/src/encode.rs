@@ -69,6 +69,7 @@ fn part(
         }
         return Ok(bytes);
     }
+
     let node = fields.get(field.name);
     let values: Vec<wire::WireValue<'_>> = old.iter().map(|old| old.value).collect();
     if !old.is_empty()
@@ -76,6 +77,7 @@ fn part(
     {
         return Ok(old.iter().flat_map(|old| old.bytes.to_vec()).collect());
     }
+
     let node = node.unwrap_or(&YamlNode::Null);
     let written = match (field.shape, node) {
         (Cardinality::Value, node) => value(field, node, payload(old.last().copied())?, &mut bytes),
@@ -116,6 +118,7 @@ fn list(
     let decoded =
         old.iter().map(|old| decode::node(&one, &[old.value], &mut DecodeState::default()));
     let decoded: Vec<Option<YamlNode>> = decoded.collect::<Result<_, _>>()?;
+
     for (index, item) in items.iter().enumerate() {
         let is_same = |old: &Option<YamlNode>| old.as_ref() == Some(item);
         let has_name = |old: &Option<YamlNode>| {
@@ -130,6 +133,7 @@ fn list(
             bytes.extend(old[same].bytes);
             continue;
         }
+
         let before = find(&has_name).or((items.len() == decoded.len()).then_some(index));
         let before = payload(before.and_then(|before| old.get(before).copied()))?;
         value(field, item, before, bytes).map_err(|error| format!("[{index}]{error}"))?;

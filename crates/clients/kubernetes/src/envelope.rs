@@ -26,24 +26,12 @@ impl ObjectEnvelope {
         let Some(message) = value.strip_prefix(MAGIC) else {
             return Ok(None);
         };
+
         let mut envelope =
             Self { api_version: String::new(), kind: String::new(), raw: Vec::new() };
         for field in fields(message)? {
             match (field.number, field.value) {
-                (1, WireValue::Bytes(types)) => {
-                    for field in fields(types)? {
-                        let text = String::from_utf8_lossy(field.value.bytes()?).into_owned();
-                        match field.number {
-                            1 => envelope.api_version = text,
-                            2 => envelope.kind = text,
-                            number => {
-                                return Err(format!(
-                                    "unexpected field {number} in the type metadata"
-                                ));
-                            }
-                        }
-                    }
-                }
+                (1, WireValue::Bytes(types)) => envelope.read_type_metadata(types)?,
                 (2, WireValue::Bytes(raw)) => envelope.raw = raw.to_vec(),
                 (3 | 4, WireValue::Bytes(b"")) => {}
                 (3 | 4, WireValue::Bytes(other)) => {
@@ -54,6 +42,19 @@ impl ObjectEnvelope {
             }
         }
         Ok(Some(envelope))
+    }
+
+    /// Reads the API version and the kind from a `TypeMeta` message.
+    fn read_type_metadata(&mut self, message: &[u8]) -> Result<(), String> {
+        for field in fields(message)? {
+            let text = String::from_utf8_lossy(field.value.bytes()?).into_owned();
+            match field.number {
+                1 => self.api_version = text,
+                2 => self.kind = text,
+                number => return Err(format!("unexpected field {number} in the type metadata")),
+            }
+        }
+        Ok(())
     }
 
     /// Encodes the envelope as a stored value.

@@ -84,32 +84,42 @@ pub fn open(value: &[u8]) -> Result<DecodedValue, UnreadableValue> {
             String::from_utf8_lossy(&parts.join(&b':')).into_owned(),
         ));
     }
+
     if let Some(envelope) = ObjectEnvelope::parse(value).map_err(UnreadableValue::Malformed)? {
-        let Some(message) = schema::of_kind(&envelope.api_version, &envelope.kind) else {
-            let ObjectEnvelope { api_version, kind, .. } = envelope;
-            return Err(UnreadableValue::UnknownKind(format!("{api_version} {kind}")));
-        };
-        let mut state = DecodeState::default();
-        let mut fields = decode::message(&envelope.raw, message, &mut state)
-            .map_err(UnreadableValue::Malformed)?;
-        fields.insert("apiVersion".to_owned(), YamlNode::Text(envelope.api_version));
-        fields.insert("kind".to_owned(), YamlNode::Text(envelope.kind));
-        let has_unknown_fields = state.has_unknown;
-        return Ok(DecodedValue::Object { node: YamlNode::Map(fields), has_unknown_fields });
+        return open_protobuf(envelope);
     }
+
     if let Some(rest) = value.strip_prefix(cbor::PREFIX) {
         let node = cbor::decode(rest).map_err(UnreadableValue::Malformed)?;
         return Ok(DecodedValue::Object { node, has_unknown_fields: false });
     }
+
     if value.trim_ascii_start().starts_with(b"{")
         && let Ok(node) = YamlNode::from_json(value)
     {
         return Ok(DecodedValue::Object { node, has_unknown_fields: false });
     }
+
     match String::from_utf8(value.to_vec()) {
         Ok(text) => Ok(DecodedValue::Text(text)),
         Err(_) => Err(UnreadableValue::Binary),
     }
+}
+
+fn open_protobuf(envelope: ObjectEnvelope) -> Result<DecodedValue, UnreadableValue> {
+    let Some(message) = schema::of_kind(&envelope.api_version, &envelope.kind) else {
+        let ObjectEnvelope { api_version, kind, .. } = envelope;
+        return Err(UnreadableValue::UnknownKind(format!("{api_version} {kind}")));
+    };
+
+    let mut state = DecodeState::default();
+    let mut fields =
+        decode::message(&envelope.raw, message, &mut state).map_err(UnreadableValue::Malformed)?;
+    fields.insert("apiVersion".to_owned(), YamlNode::Text(envelope.api_version));
+    fields.insert("kind".to_owned(), YamlNode::Text(envelope.kind));
+
+    let has_unknown_fields = state.has_unknown;
+    Ok(DecodedValue::Object { node: YamlNode::Map(fields), has_unknown_fields })
 }
 
 /// Encodes an edited `object` in the same format as `stored`, the value that it was decoded from.
@@ -124,6 +134,7 @@ pub fn replace(stored: &[u8], object: &YamlNode) -> Result<Vec<u8>, String> {
             return Ok(stored.to_vec());
         }
     }
+
     let YamlNode::Map(fields) = &object else {
         return Err(format!("expected an object, found {}", object.type_name()));
     };
@@ -135,12 +146,14 @@ pub fn replace(stored: &[u8], object: &YamlNode) -> Result<Vec<u8>, String> {
         let end = &stored[stored.trim_ascii_end().len()..];
         return Ok([object.to_json().as_bytes(), end].concat());
     };
+
     let mut fields = fields.clone();
     for (name, expected) in [("apiVersion", &envelope.api_version), ("kind", &envelope.kind)] {
         if fields.remove(name) != Some(YamlNode::Text(expected.clone())) {
             return Err(format!("{name} must stay {expected}"));
         }
     }
+
     let message = schema::of_kind(&envelope.api_version, &envelope.kind);
     let message = message.ok_or_else(|| format!("unknown kind {}", envelope.kind))?;
     envelope.raw = encode::message(&fields, message, &envelope.raw)?;

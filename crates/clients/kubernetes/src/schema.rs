@@ -109,9 +109,11 @@ fn split_name(text: &'static str, group: &'static str) -> Option<(&'static str, 
 fn field(text: &'static str, group: &'static str) -> Option<FieldSchema> {
     let (name, rest) = text.split_once(':')?;
     let (number, kind) = rest.split_once(':')?;
+
     let shapes = [("*", Cardinality::Pointer), ("[]", Cardinality::List), ("{}", Cardinality::Map)];
     let shaped = shapes.iter().find_map(|(mark, shape)| Some((kind.strip_prefix(mark)?, *shape)));
     let (kind, shape) = shaped.unwrap_or((kind, Cardinality::Value));
+
     Some(FieldSchema {
         name: name.trim_end_matches(['?', '~']),
         number: number.parse().ok()?,

@@ -30,6 +30,7 @@ pub(crate) fn node(kind: FieldType, message: &[u8]) -> Result<YamlNode, String> 
         let texts: Vec<YamlNode> = texts.collect::<Result<_, String>>()?;
         return Ok(if texts.is_empty() { YamlNode::Null } else { YamlNode::List(texts) });
     }
+
     let mut parts = SpecialFields::default();
     for field in fields(message)? {
         match (field.number, field.value.int()) {
@@ -37,6 +38,7 @@ pub(crate) fn node(kind: FieldType, message: &[u8]) -> Result<YamlNode, String> 
             _ => parts.text = Some(field.value.bytes()?),
         }
     }
+
     let text = || String::from_utf8_lossy(parts.text.unwrap_or_default()).into_owned();
     Ok(match kind {
         FieldType::Time | FieldType::MicroTime

@@ -42,6 +42,7 @@ pub(crate) fn fields(message: &[u8]) -> Result<Vec<WireField<'_>>, String> {
     while !rest.is_empty() {
         let begin = rest;
         let (number, wire_type) = decode_key(&mut rest).map_err(|error| error.to_string())?;
+
         let value = match wire_type {
             WireType::Varint => WireValue::Int(varint(&mut rest)?),
             WireType::LengthDelimited => {
@@ -54,6 +55,7 @@ pub(crate) fn fields(message: &[u8]) -> Result<Vec<WireField<'_>>, String> {
                 return Err("protobuf groups are not supported".to_owned());
             }
         };
+
         fields.push(WireField { number, value, bytes: &begin[..begin.len() - rest.len()] });
     }
     Ok(fields)

@@ -86,6 +86,7 @@ pub(super) async fn round_trip(
         let is_over = limits.deadline.is_some_and(|deadline| deadline <= Instant::now());
         if is_over { Error::Deadline } else { Error::HeaderTimeout(endpoint.to_owned()) }
     };
+
     let head = exchange(request, limits.dial, sent);
     let response = match header_end.into_iter().chain(limits.deadline).min() {
         None => head.await,
@@ -94,6 +95,7 @@ pub(super) async fn round_trip(
         Some(end) if end <= Instant::now() => Err(timeout_error()),
         Some(end) => timeout_at(end, head).await.unwrap_or_else(|_| Err(timeout_error())),
     }?;
+
     let (parts, body) = response.into_parts();
     let body = read_body(body, limits.body_bytes);
     let body = match limits.deadline {
@@ -124,12 +126,14 @@ async fn exchange(
     if url.host.is_empty() {
         return Err(Error::Text("http: no Host in request URL".to_owned()));
     }
+
     let (stream, address) = connect(url, dial).await?;
     let local = stream.local_addr().map_err(|error| Error::Text(error.to_string()))?;
     let Some(handshake) = handshake else {
         sent.store(true, Ordering::Relaxed);
         return send(&request, stream, local, address).await;
     };
+
     let (host, _) = url.host_and_port();
     let secure = handshake.make(Socket::Tcp(stream), host.trim_matches(['[', ']'])).await;
     sent.store(secure.is_ok(), Ordering::Relaxed);

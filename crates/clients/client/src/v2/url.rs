@@ -74,6 +74,7 @@ impl fmt::Display for Url {
         if !self.scheme.is_empty() {
             write!(f, "{}:", self.scheme)?;
         }
+
         if !self.opaque.is_empty() {
             f.write_str(&self.opaque)?;
         } else {
@@ -90,6 +91,7 @@ impl fmt::Display for Url {
             }
             f.write_str(&escape_path(&self.path))?;
         }
+
         if !self.query.is_empty() {
             write!(f, "?{}", self.query)?;
         }

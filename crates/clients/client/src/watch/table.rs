@@ -222,6 +222,7 @@ impl WatchTable {
                 fragments
             }
         };
+
         if is_fragment {
             let size = response.encoded_len();
             if size > self.limit {
@@ -230,12 +231,14 @@ impl WatchTable {
             entry.fragments = Some(response);
             return None;
         }
+
         let last = response.events.last().and_then(|event| event.kv.as_ref());
         // A progress notification advances the watch like an event at the header's revision.
         let seen = last.map_or_else(|| revision(&response), |pair| pair.mod_revision);
         // Never move the start revision backward: the watch may start at a future revision.
         let next = seen.saturating_add(1).max(entry.request.start_revision);
         entry.request.start_revision = next;
+
         let updates = entry.updates.clone();
         Some(PendingUpdate { key, updates, update: WatchUpdate { response, error: None } })
     }
