@@ -30,6 +30,7 @@ impl RestoredCluster {
     ) -> Result<Self, String> {
         let mut advertised = urls(peer_urls.split(','))?;
         advertised.sort();
+
         let map = url_map(text)?;
         let Some(own) = map.get(name) else {
             let name = quote(name.as_bytes());
@@ -39,6 +40,7 @@ impl RestoredCluster {
         };
         check_advertised(name, own, &advertised)?;
         check_duplicates(&map)?;
+
         let member = |(name, urls): (&String, &Vec<String>)| Member {
             id: member_id(urls, token, None),
             peer_urls: urls.clone(),
@@ -48,6 +50,7 @@ impl RestoredCluster {
         let mut members: Vec<Member> = map.iter().map(member).collect();
         // The cluster ID is a hash of the member IDs in ascending order.
         members.sort_by_key(|member| member.id);
+
         let ids: Vec<u64> = members.iter().map(|member| member.id).collect();
         let local = member_id(own, token, None);
         Ok(Self { id: cluster_id(&ids), local, members })

@@ -34,6 +34,7 @@ pub(crate) fn rewrite(
 ) -> Result<(), String> {
     let lock = wait_for_lock(fs, path, timeout)?;
     let db = Db::open(fs, path).map_err(|error| error.to_string())?;
+
     let mut meta = MetaBucket::new();
     for row in bucket_rows(&db, META) {
         let BucketRow { key, value, .. } = row.map_err(|DatabaseError(text)| text)?;
@@ -42,16 +43,19 @@ pub(crate) fn rewrite(
     if !change(&mut meta)? {
         return Ok(());
     }
+
     let names = buckets(&db)?;
     let refs: Vec<&str> = names.iter().map(String::as_str).collect();
     let rows = || names.iter().flat_map(|name| changed_rows(&db, name, &meta));
     let layout = Layout::of(&refs, rows()).map_err(|DatabaseError(text)| text)?;
+    let chunks = layout.write(rows()).map(|chunk| chunk.map_err(|DatabaseError(text)| text));
+
     let mut temp_path = path.as_os_str().to_owned();
     temp_path.push(".tmp");
     let temp_path = PathBuf::from(temp_path);
-    let chunks = layout.write(rows()).map(|chunk| chunk.map_err(|DatabaseError(text)| text));
     let locked = create_locked(fs, &temp_path);
     let (draft, _draft_lock) = locked.map_err(|error| failed("lock", &temp_path, &error))?;
+
     let written = write_file(fs, &temp_path, chunks).and_then(|()| {
         let renamed = rename_open(fs, draft.as_ref(), &temp_path, path);
         renamed.map_err(|error| failed("rename", &temp_path, &error))
@@ -62,6 +66,7 @@ pub(crate) fn rewrite(
     }
     written?;
     sync_name(fs, path)?;
+
     // An etcd that is waiting for the lock has the old file open. Invalidate that file, so that
     // etcd cannot serve stale data from it.
     let invalidated = lock.invalidate_if_unlinked(&Origin::placeholder("Replaced."));

@@ -69,9 +69,11 @@ fn write_status(
 ) -> Result<(), Exit> {
     let SnapshotFileStatus { hash, revision, total_keys, total_bytes, version } = status;
     let row = || {
-        let (hash, bytes) = (format!("{hash:x}"), size(*total_bytes));
+        let hash = format!("{hash:x}");
+        let bytes = size(*total_bytes);
         vec![hash, revision.to_string(), total_keys.to_string(), bytes, version.clone()]
     };
+
     let written = match format {
         UtlFormat::Simple => writeln!(output, "{}", row().join(", ")),
         UtlFormat::Fields => writeln!(

@@ -161,10 +161,13 @@ impl KeySource {
         target: RestoreTarget,
         path: &Path,
     ) -> Result<Self, String> {
-        let (fs, flags, name) = (invocation.fs.as_ref(), &invocation.flags, path.display());
+        let fs = invocation.fs.as_ref();
+        let flags = &invocation.flags;
+        let name = path.display();
         if flags.is_set("timeline") || flags.is_set("key-file") {
             return Err("--timeline and --key-file need a backup URL, not a snapshot file".into());
         }
+
         let revision = match target {
             RestoreTarget::Latest => None,
             RestoreTarget::Revision(revision) => Some(revision),
@@ -172,6 +175,7 @@ impl KeySource {
                 return Err("for a snapshot file, --at must be a revision or `latest`".into());
             }
         };
+
         check_exists(fs, path)?;
         match verify_checksum(fs, path)? {
             Checksum::Valid => {}
@@ -179,12 +183,15 @@ impl KeySource {
                 return Err(format!("{name} is truncated, or is not from `etcdctl snapshot save`"));
             }
         }
+
         let import = DbImport::read(fs, path).map_err(|error| error.to_string())?;
         let membership = import.membership().clone();
         let mut store = import.into_loaded_with_members(0, membership).store;
         // Each value is read once.
         store.set_memory_budget(0);
-        let (first, last) = (store.view().compact_revision().max(1), store.revision());
+
+        let first = store.view().compact_revision().max(1);
+        let last = store.revision();
         let revision = revision.unwrap_or(last);
         if !(first..=last).contains(&revision) {
             return Err(format!("{name} has revisions {first} to {last}, but not {revision}"));
@@ -194,11 +201,13 @@ impl KeySource {
 
     /// Writes the keys with `prefix` and returns their number.
     fn write(&self, prefix: &[u8], output: &mut dyn Write, scratch: &Scratch) -> Result<i64, Exit> {
-        let (view, revision) = (self.store.view(), self.revision);
+        let view = self.store.view();
+        let revision = self.revision;
         let cluster_id = self.timeline.map_or(0, TimelineId::cluster);
         let (key, range_end) = prefix_range(prefix);
         let mut request =
             RangeRequest { key, range_end, revision, limit: PAGE_KEYS, ..RangeRequest::default() };
+
         let mut count = 0;
         // Each page starts after the last key of the previous one.
         loop {
@@ -209,6 +218,7 @@ impl KeySource {
             count += page.kvs.len() as i64;
             page.count = count;
             page.header = Some(ResponseHeader { cluster_id, revision, ..Default::default() });
+
             let message = page.encode_to_vec();
             // `etcdctl` keeps the output in the same directory, which a member may depend on.
             scratch.check_space(message.len() as u64).map_err(Exit::failure)?;
@@ -216,6 +226,7 @@ impl KeySource {
             output.write_all(&length.to_be_bytes())?;
             output.write_all(&crc32c::crc32c(&message).to_be_bytes())?;
             output.write_all(&message)?;
+
             let Some(last) = page.kvs.last().filter(|_| page.more) else {
                 output.flush()?;
                 return Ok(count);

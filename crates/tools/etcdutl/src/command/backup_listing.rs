@@ -79,12 +79,14 @@ impl BackupListing {
             if let Some(TimelineRange { from, to }) = self.uncovered_before(timeline) {
                 lines.push(format!("GAP: no timeline covers the range from {from} to {to}"));
             }
+
             lines.push(format!("timeline {}", timeline.id));
             let Some(TimelineRange { from, to }) = timeline.span() else {
                 lines.push("  no snapshot: nothing can be restored from it".to_owned());
                 continue;
             };
             lines.extend([format!("  from {from}"), format!("  to   {to}")]);
+
             let verified = timeline.verified.values().max();
             let verified = verified.map_or("never".to_owned(), ToString::to_string);
             let snapshots = timeline.snapshots.len();
@@ -93,6 +95,7 @@ impl BackupListing {
                 lines.push(format!("  GAP: the log is missing from {from} to {to}"));
             }
         }
+
         lines.join("\n")
     }
 

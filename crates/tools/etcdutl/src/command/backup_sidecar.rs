@@ -64,10 +64,13 @@ async fn ship(
     let server = Box::new(connect(flags)?);
     let shipper =
         Shipper::start(repository, server, settings, Arc::new(OsFs)).map_err(Exit::failure)?;
+
     let mut terminate = signal(SignalKind::terminate()).map_err(Exit::failure)?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(Exit::failure)?;
     let _intercepted = [Signal::Terminate, Signal::Interrupt].map(Signal::intercept);
-    let (metrics_file, mut has_warned) = (flags.text("metrics-file"), false);
+
+    let metrics_file = flags.text("metrics-file");
+    let mut has_warned = false;
     loop {
         if !metrics_file.is_empty()
             && let Err(error) = replace_file(&metrics_file, &shipper.metrics().page())
@@ -81,6 +84,7 @@ async fn ship(
             () = tokio::time::sleep(METRICS_INTERVAL) => {}
         }
     }
+
     tokio::task::spawn_blocking(|| shipper.stop()).await.map_err(Exit::failure)
 }
 

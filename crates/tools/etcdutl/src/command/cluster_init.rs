@@ -85,17 +85,20 @@ pub(super) const COMMAND: UtlCommand = UtlCommand {
 
 pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     invocation.require(&["member"])?;
-    let (dir, flags) = (directory_argument(invocation)?, &invocation.flags);
+    let dir = directory_argument(invocation)?;
+    let flags = &invocation.flags;
     let members = member::parse_all(&flags.list("member"), &flags.list("alt-name"));
     let members = members.map_err(Exit::bad_arguments)?;
     let context = context_name(&flags.text("context"), &dir).map_err(Exit::bad_arguments)?;
+
     let now = OffsetDateTime::now_utc();
-    let (of_ca, of_certificates) =
-        (lifetime(invocation, "ca-days", now)?, lifetime(invocation, "days", now)?);
+    let of_ca = lifetime(invocation, "ca-days", now)?;
+    let of_certificates = lifetime(invocation, "days", now)?;
     if of_certificates.end() > of_ca.end() {
         let days = flags.int("days");
         return Err(Exit::bad_arguments(format!("--ca-days must be at least --days ({days})")));
     }
+
     let settings = ClusterSettings {
         token: format!("{context}-{}", random_hex::<16>().map_err(Exit::failure)?),
         layout: if flags.bool("systemd") { Layout::Service } else { Layout::InPlace },
@@ -103,10 +106,12 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
         backup_url: flags.text("backup-to"),
     };
     settings.check(&members).map_err(Exit::bad_arguments)?;
+
     check_empty(&dir).map_err(Exit::failure)?;
     let files =
         generate(&members, &settings, &context, of_ca, of_certificates).map_err(Exit::failure)?;
     create_all(&dir, &files).map_err(Exit::failure)?;
+
     let expiry = of_certificates.end().date();
     output::print(&templates::next_steps(&dir, &context, &members, settings.layout, expiry))
 }
@@ -130,13 +135,16 @@ fn generate(
     let peer_ca = Authority::create(AuthorityKind::Peer, of_ca)?;
     let permission = NewFile::new(Marker::Founding.path(&DataDir::new(Path::new(DATA_DIR))), "");
     let password = NewFile::new(PASSWORD_FILE, random_hex::<16>()? + "\n");
+
     let mut files = Vec::new();
     let mut add = |dir: &str, added: &[NewFile]| {
         files.extend(added.iter().cloned().map(|file| file.inside(dir)));
     };
     add(CA_DIR, &[ca.files(), peer_ca.files()].concat());
+
     for member in members {
-        let (name, hosts) = (member.name.as_str(), &member.hosts());
+        let name = member.name.as_str();
+        let hosts = &member.hosts();
         let config = NewFile::new(CONFIG_FILE, templates::config(member, members, settings));
         add(name, &[config, password.clone()]);
         if settings.layout == Layout::InPlace {
@@ -145,6 +153,7 @@ fn generate(
         add(name, &ca.issue(Profile::Server { name, hosts }, lifetime)?);
         add(name, &peer_ca.issue(Profile::Peer { name, hosts }, lifetime)?);
     }
+
     // The certificate names no user. It would otherwise grant root without the password, and the
     // JSON gateway would reject it.
     add(CLIENT_DIR, &ca.issue(Profile::Client { name: "admin", user: None }, lifetime)?);

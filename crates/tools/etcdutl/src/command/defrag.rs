@@ -39,26 +39,31 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
 }
 
 fn defragment(fs: &dyn FileSystem, data_dir: &str, timeout: Duration) -> Result<(), String> {
-    let (data_dir, begin) = (path_of(data_dir.as_bytes()), Instant::now());
-    let dir = DataDir::new(&data_dir);
     // Scripts wait for this message, so log it even if there is nothing to do.
     const DONE: &str = "finished defragmenting directory";
+
+    let data_dir = path_of(data_dir.as_bytes());
+    let begin = Instant::now();
+    let dir = DataDir::new(&data_dir);
     if is_quoin_member(fs, &dir).map_err(|error| error.to_string())? {
         info!(DONE, "path" => dir.store().to_string_lossy().into_owned(),
             "current-db-size-bytes-diff" => 0_i64, "took" => begin.elapsed());
         return Ok(());
     }
+
     let path = path_in(&data_dir);
     check_exists(fs, &path)?;
     let size = || {
         let length = fs.open(&path, OpenMode::Read).and_then(|file| file.len());
         length.map_err(|error| failed("stat", &path, &error))
     };
+
     let before = size()?;
     let shown = path.to_string_lossy().into_owned();
     info!("defragmenting", "path" => &shown, "current-db-size-bytes" => before,
         "current-db-size" => quoin_gocompat::size(before));
     rewrite(fs, &path, timeout, |_| Ok(true))?;
+
     let after = size()?;
     info!(DONE, "path" => shown,
         "current-db-size-bytes-diff" => after.cast_signed() - before.cast_signed(),

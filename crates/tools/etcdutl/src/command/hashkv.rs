@@ -24,16 +24,20 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
         return Err(Exit::usage(&message, &usage::usage(&invocation.path)));
     };
     let format = UtlFormat::read(&invocation.flags)?;
-    let (fs, path) = (invocation.fs.as_ref(), path_of(path));
+
+    let fs = invocation.fs.as_ref();
+    let path = path_of(path);
     check_exists(fs, &path).map_err(Exit::failure)?;
     let import = DbImport::read(fs, &path).map_err(Exit::failure)?;
     let membership = import.membership().clone();
     let view = import.into_loaded_with_members(0, membership).store.view();
+
     let hash = view.hash_kv(invocation.flags.int("rev")).map_err(|error| {
         // Like etcdutl, print the server's error message without its `etcdserver:` prefix.
         let message = error.message();
         Exit::failure(message.strip_prefix("etcdserver: ").unwrap_or(message))
     })?;
+
     let hash = HashKvOutput {
         hash: hash.hash,
         revision: hash.hash_revision,

@@ -83,6 +83,7 @@ fn migrate(meta: &mut MetaBucket, target: TargetVersion, force: bool) -> Result<
         info!("storage version up-to-date", "storage-version" => current.to_string());
         return Ok(false);
     }
+
     match check_migration_path(current, target) {
         Ok(()) => {
             let is_upgrade = current < target;
@@ -98,6 +99,7 @@ fn migrate(meta: &mut MetaBucket, target: TargetVersion, force: bool) -> Result<
         }
         Err(reason) => return Err(format!("cannot create migration plan: {reason}")),
     }
+
     if target < FIRST_WITH_STORAGE_VERSION {
         meta.remove(STORAGE_VERSION);
     } else {

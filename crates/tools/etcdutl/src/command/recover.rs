@@ -85,10 +85,12 @@ const REPLY_BYTES_MAX: u64 = 1024;
 pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     let invocation = &config_file::complete(invocation)?;
     invocation.require(&["data-dir"])?;
-    let (fs, flags) = (&invocation.fs, &invocation.flags);
+    let fs = &invocation.fs;
+    let flags = &invocation.flags;
     if !invocation.arguments.is_empty() || flags.text("data-dir").is_empty() {
         return Err(Exit::bad_arguments("expected a path in --data-dir, and no arguments"));
     }
+
     let dir = locate(invocation).map_err(Exit::failure)?;
     // `force` locks the WAL itself, so the database lock covers the time in between.
     let _database = EtcdDb::lock(fs, &dir).map_err(|error| match error {
@@ -98,19 +100,23 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
         other => Exit::failure(other),
     })?;
     let log = Wal::lock(fs.as_ref(), &dir.wal()).map_err(Exit::failure)?;
+
     let preview = RecoveryPreview::read(fs, &dir).map_err(Exit::failure)?;
     output::print(&preview.to_string())?;
     if !preview.is_needed() {
         return output::print("\nNothing to do: this member is already a one-member cluster.\n");
     }
+
     output::print(WARNING)?;
     if flags.bool("dry-run") {
         return output::print("\nDry run: nothing was changed.\n");
     }
+
     check_owner(&dir).map_err(Exit::failure)?;
     if !flags.bool("yes") {
         confirm()?;
     }
+
     drop(log);
     force(fs, &dir, preview.metadata).map_err(Exit::failure)?;
     output::print(DONE)
@@ -119,15 +125,18 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
 /// Returns the member's directories. Fails unless they exist, because recovery would otherwise
 /// create a member.
 fn locate(invocation: &UtlInvocation) -> Result<DataDir, String> {
-    let (fs, flags) = (invocation.fs.as_ref(), &invocation.flags);
+    let fs = invocation.fs.as_ref();
+    let flags = &invocation.flags;
     let root = path_of(flags.text("data-dir").as_bytes());
     check_exists(fs, &root)?;
     let mut dir = DataDir::new(&root);
     if !flags.text("wal-dir").is_empty() {
         dir = dir.with_wal(&path_of(flags.text("wal-dir").as_bytes()));
     }
+
     let exists = |path: &_| fs.exists(path).map_err(|error| failed("stat", path, &error));
-    let (has_store, has_database) = (exists(&dir.store())?, exists(&dir.snap().join("db"))?);
+    let has_store = exists(&dir.store())?;
+    let has_database = exists(&dir.snap().join("db"))?;
     let root = root.display();
     if !has_store && has_database {
         return Err(format!(
@@ -137,6 +146,7 @@ fn locate(invocation: &UtlInvocation) -> Result<DataDir, String> {
     if !has_store {
         return Err(format!("{root} is not a data directory: it has no member/store"));
     }
+
     if !Wal::exists(fs, &dir.wal()).map_err(|error| error.to_string())? {
         let wal = dir.wal();
         return Err(format!("no WAL in {}; pass the member's --wal-dir", wal.display()));

@@ -99,6 +99,7 @@ impl Restore {
             let message = "--mark-compacted required if --revision-bump > 0";
             return Err(Exit::bad_arguments(message));
         }
+
         let name = flags.text("name");
         let data_dir = match flags.text("data-dir") {
             none if none.is_empty() => PathBuf::from(format!("{name}.etcd")),
@@ -108,21 +109,20 @@ impl Restore {
             none if none.is_empty() => data_dir.join("member").join("wal"),
             wal_dir => PathBuf::from(wal_dir),
         };
+
         let cluster = RestoredCluster::read(
             &flags.text("initial-cluster"),
             &flags.text("initial-cluster-token"),
             &name,
             &flags.text("initial-advertise-peer-urls"),
         );
-        let (cluster, skip_hash_check) =
-            (cluster.map_err(Exit::failure)?, flags.bool("skip-hash-check"));
-        let member = NewMember { data_dir, wal_dir, cluster };
-        let has_config_file = flags.is_set(CONFIG_FILE.name);
+        let cluster = cluster.map_err(Exit::failure)?;
+
         Ok(Self {
             snapshot,
-            member,
-            skip_hash_check,
-            has_config_file,
+            member: NewMember { data_dir, wal_dir, cluster },
+            skip_hash_check: flags.bool("skip-hash-check"),
+            has_config_file: flags.is_set(CONFIG_FILE.name),
             has_members_from_file: false,
             bump,
         })

@@ -235,8 +235,11 @@ struct Destination {
 impl Destination {
     /// Returns the members selected by `--name` or `--all-members`. The result is never empty.
     fn all(flags: &FlagValues) -> Result<Vec<Self>, String> {
-        let (initial_cluster, chosen) = (flags.text("initial-cluster"), flags.text("name"));
-        let (root, wants_all) = (PathBuf::from(flags.text("data-dir")), flags.bool("all-members"));
+        let initial_cluster = flags.text("initial-cluster");
+        let chosen = flags.text("name");
+        let root = PathBuf::from(flags.text("data-dir"));
+        let wants_all = flags.bool("all-members");
+
         let mut urls = url_map(&initial_cluster)?;
         let is_clear = if chosen.is_empty() { wants_all || urls.len() < 2 } else { !wants_all };
         if !is_clear {
@@ -246,6 +249,7 @@ impl Destination {
         if urls.is_empty() {
             return Err(format!("--initial-cluster has no member {chosen:?}"));
         }
+
         let wal_dir = flags.typed("wal-dir").filter(|dir| !dir.is_empty()).map(PathBuf::from);
         let member = |(name, urls): (String, Vec<String>)| {
             if wants_all && name.contains('/') {
@@ -253,10 +257,15 @@ impl Destination {
                     "{name:?} is not a valid directory name; restore it with --name"
                 ));
             }
+
             let data_dir = if wants_all { root.join(format!("{name}.etcd")) } else { root.clone() };
-            let (peer_urls, initial_cluster) = (urls.join(","), initial_cluster.clone());
-            let member =
-                Self { name, peer_urls, initial_cluster, data_dir, wal_dir: wal_dir.clone() };
+            let member = Self {
+                name,
+                peer_urls: urls.join(","),
+                initial_cluster: initial_cluster.clone(),
+                data_dir,
+                wal_dir: wal_dir.clone(),
+            };
             // Validate now, to fail before a long download.
             member.cluster("").map(|_| member)
         };

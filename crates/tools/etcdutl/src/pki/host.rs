@@ -28,6 +28,7 @@ impl Host {
             }
             return Ok(Self::Address(address));
         }
+
         let name = text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase();
         let is_label = |label: &str| {
             (1..=LABEL_BYTES_MAX).contains(&label.len())

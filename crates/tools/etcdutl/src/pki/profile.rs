@@ -33,14 +33,17 @@ impl Profile<'_> {
     pub(super) fn params(self) -> Result<CertificateParams, rcgen::Error> {
         let (Self::Server { name, .. } | Self::Peer { name, .. } | Self::Client { name, .. }) =
             self;
+
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
         let organization = format!("etcd {}", self.file_stem());
         params.distinguished_name.push(DnType::OrganizationName, organization);
         params.distinguished_name.push(DnType::OrganizationalUnitName, name);
+
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+
         let (hosts, adds_loopback) = match self {
             // Loopback names let a client connect through a tunnel or a forwarded port.
             Self::Server { hosts, .. } => (hosts, true),
@@ -54,21 +57,30 @@ impl Profile<'_> {
                 return Ok(params);
             }
         };
+
         params.extended_key_usages.insert(0, ExtendedKeyUsagePurpose::ServerAuth);
-        let loopback = [
-            Host::Name("localhost".to_owned()),
-            Host::Address(Ipv4Addr::LOCALHOST.into()),
-            Host::Address(Ipv6Addr::LOCALHOST.into()),
-        ];
-        for host in hosts.iter().chain(loopback.iter().filter(|_| adds_loopback)) {
-            let name = match host {
-                Host::Address(address) => SanType::IpAddress(*address),
-                Host::Name(name) => SanType::DnsName(name.as_str().try_into()?),
-            };
-            if !params.subject_alt_names.contains(&name) {
-                params.subject_alt_names.push(name);
-            }
-        }
+        params.subject_alt_names = alt_names(hosts, adds_loopback)?;
         Ok(params)
     }
+}
+
+/// Returns the subject alternative names for `hosts`, without duplicates.
+fn alt_names(hosts: &[Host], adds_loopback: bool) -> Result<Vec<SanType>, rcgen::Error> {
+    let loopback = [
+        Host::Name("localhost".to_owned()),
+        Host::Address(Ipv4Addr::LOCALHOST.into()),
+        Host::Address(Ipv6Addr::LOCALHOST.into()),
+    ];
+
+    let mut names = Vec::new();
+    for host in hosts.iter().chain(loopback.iter().filter(|_| adds_loopback)) {
+        let name = match host {
+            Host::Address(address) => SanType::IpAddress(*address),
+            Host::Name(name) => SanType::DnsName(name.as_str().try_into()?),
+        };
+        if !names.contains(&name) {
+            names.push(name);
+        }
+    }
+    Ok(names)
 }

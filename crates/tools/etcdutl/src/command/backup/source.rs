@@ -82,16 +82,19 @@ impl CopyContents {
         if !Wal::exists(fs, &wal).map_err(|error| error.to_string())? {
             return Err("wal: file not found".to_owned());
         }
+
         let (snap, newest) = newest_snap(fs, source)?;
         let database = match backup.with_v3 {
             true => Some(find_database(fs, source, newest, backup.timeout)?),
             false => None,
         };
+
         let from = snap.as_ref().map(snap::meta);
         let replay = quoin_wal::read(fs, &wal, from.as_ref()).map_err(|error| error.to_string())?;
         let start = from.unwrap_or_default();
         let commit = committed(fs, &replay, &start, database.as_ref())?;
         let Replay { hard_state, mut entries, .. } = replay;
+
         let cluster = &backup.cluster;
         for translated in entries::translate(fs, &entries, snap.is_some(), backup.with_v3, cluster)
         {
@@ -99,6 +102,7 @@ impl CopyContents {
                 eprint(&capnslog_line(&message));
             }
         }
+
         entries.split_off(commit);
         Ok(Self {
             snap: snap.map(|snap| snap::with_new_cluster(snap, cluster)).transpose()?,

@@ -32,12 +32,24 @@ impl PlannedMember {
         if [CA_DIR, CLIENT_DIR].iter().any(|dir| name.eq_ignore_ascii_case(dir)) {
             return Err(format!("the name {name} is reserved for another directory"));
         }
+
         // Without brackets, `fd00::1:2379:2380` would be a valid address with the default ports.
         if address.parse::<Ipv6Addr>().is_ok() || address.contains('/') {
             return Err(SYNTAX.to_owned());
         }
         let host_end = address.find(']').map(|at| at + 1).or_else(|| address.find(':'));
         let (host, ports) = address.split_at(host_end.unwrap_or(address.len()));
+        let (client_port, peer_port) = Self::parse_ports(ports)?;
+
+        if host.starts_with('*') {
+            return Err("a wildcard is valid only in --alt-name".to_owned());
+        }
+        let host = Host::parse(host)?;
+        Ok(Self { name: name.to_owned(), host, client_port, peer_port, alt_names: Vec::new() })
+    }
+
+    /// Parses the text after the host, which is empty or `:CLIENT_PORT:PEER_PORT`.
+    fn parse_ports(ports: &str) -> Result<(u16, u16), String> {
         let port = |text: &str| {
             let port = text.parse().ok().filter(|port| *port != 0);
             port.ok_or_else(|| format!("{text:?} is not a port from 1 to 65535"))
@@ -47,14 +59,11 @@ impl PlannedMember {
             ["", client, peer] => (port(client)?, port(peer)?),
             _ => return Err(SYNTAX.to_owned()),
         };
+
         if client_port == peer_port {
             return Err("the client port and the peer port must differ".to_owned());
         }
-        if host.starts_with('*') {
-            return Err("a wildcard is valid only in --alt-name".to_owned());
-        }
-        let (name, host) = (name.to_owned(), Host::parse(host)?);
-        Ok(Self { name, host, client_port, peer_port, alt_names: Vec::new() })
+        Ok((client_port, peer_port))
     }
 
     /// Returns the hosts for the member's certificates.

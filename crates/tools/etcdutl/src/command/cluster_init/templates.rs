@@ -59,6 +59,7 @@ impl ClusterSettings {
                 "--autopilot takes at most {AUTOPILOT_SIZE_MAX} members, and none named default"
             ));
         }
+
         let shares_host = |(position, member): &(usize, &PlannedMember)| {
             members[..*position].iter().any(|other| other.host == member.host)
         };
@@ -70,6 +71,7 @@ impl ClusterSettings {
                 member.host
             ));
         }
+
         let url = &self.backup_url;
         if !(url.is_empty() || url.starts_with("file:///") || url.starts_with("s3://")) {
             return Err(format!("--backup-to {url}: expected file:///PATH or s3://BUCKET/PATH"));
@@ -197,6 +199,7 @@ pub(super) fn next_steps(
 ) -> String {
     let inside = |name: &str| shell_word(&dir.join(name));
     let mut text = format!("Created {}\n\n", dir.display());
+
     if layout == Layout::InPlace && members.iter().all(|member| member.host.is_loopback()) {
         text.push_str("Start each member in its directory:\n");
         for member in members {
@@ -211,9 +214,11 @@ pub(super) fn next_steps(
         }
         text.push_str(&steps_on_host(layout));
     }
+
     let contexts = dir.join(CLIENT_DIR).join(CONTEXT_FILE);
     let contexts = shell_word(&std::path::absolute(&contexts).unwrap_or(contexts));
-    let (ca, all) = (inside(CA_DIR), shell_word(dir));
+    let ca = inside(CA_DIR);
+    let all = shell_word(dir);
     text.push_str(&format!(
         "\nConnect as root:\n  export ETCDCTL_CONTEXT_FILE={contexts}\n  \
          etcdctl --context={context} status\n\n\
@@ -221,6 +226,7 @@ pub(super) fn next_steps(
          etcdutl tls renew --ca {ca} {all}\n\n\
          Keep {ca} private: its keys can sign a certificate for any member or user.\n"
     ));
+
     if members.len().is_multiple_of(2) {
         text.push_str("An even number of members tolerates no more failures than one fewer.\n");
     }

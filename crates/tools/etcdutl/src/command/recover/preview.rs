@@ -50,10 +50,12 @@ impl RecoveryPreview {
         let from = loaded.as_ref().map(|(_, meta)| meta);
         let mut log = quoin_wal::read(fs.as_ref(), &dir.wal(), from)?;
         let mut store = loaded.map_or_else(Store::new, |(store, _)| store);
+
         let uncommitted = log.entries.split_off(log.hard_state.commit);
         apply(fs.as_ref(), &mut store, &log.entries)?;
         let is_alone_when_committed = is_alone(store.membership(), log.metadata);
         apply(fs.as_ref(), &mut store, &uncommitted)?;
+
         let last = store.applied();
         Ok(Self {
             metadata: log.metadata,
@@ -109,18 +111,21 @@ impl fmt::Display for RecoveryPreview {
         let mut row = |label: &str, text: &str| {
             writeln!(f, "{:12} {}", format!("{label}:"), one_line(text.as_bytes()))
         };
+
         let id = self.metadata.node.0;
         let own = self.membership.member(id);
         row("Member", &own.map_or_else(|| format!("{id:x}"), |member| self.describe(member)))?;
         row("Cluster", &format!("{:x}", self.metadata.cluster))?;
         row("Revision", &self.revision.to_string())?;
         row("Last entry", &format!("term {}, index {}", self.last_term, self.last_index))?;
+
         let kept = self.uncommitted;
         row("Log", &format!("all entries are kept, {kept} of them not known to be committed"))?;
         if self.torn_bytes > 0 {
             let bytes = self.torn_bytes;
             row("Discard", &format!("{bytes} bytes of an incomplete write, never acknowledged"))?;
         }
+
         if own.is_some_and(|member| member.is_learner) {
             row("Promote", "this member becomes the only voter")?;
         }
@@ -137,6 +142,7 @@ impl fmt::Display for RecoveryPreview {
                 )?;
             }
         }
+
         if own.is_none() {
             row(
                 "Warning",

@@ -87,7 +87,8 @@ fn profiles<'a>(
     hosts: &'a [Host],
     user: Option<&'a str>,
 ) -> Result<Vec<Profile<'a>>, String> {
-    let (server, peer) = (Profile::Server { name, hosts }, Profile::Peer { name, hosts });
+    let server = Profile::Server { name, hosts };
+    let peer = Profile::Peer { name, hosts };
     let profiles = match kind {
         b"member" => vec![server, peer],
         b"server" => vec![server],
@@ -100,6 +101,7 @@ fn profiles<'a>(
             return Err(format!("unknown kind {other:?}: use member, server, peer or client"));
         }
     };
+
     if user.is_some() {
         return Err("--user applies only to a client certificate".to_owned());
     }

@@ -48,6 +48,7 @@ fn describe(file: &CertificateFile, now: OffsetDateTime) -> String {
         0 => "in less than a day".to_owned(),
         days => format!("in {}", counted(days, "day")),
     };
+
     let rows = [
         ("subject", certificate.fields().subject_text()),
         ("issuer", certificate.fields().issuer_text()),
@@ -56,6 +57,7 @@ fn describe(file: &CertificateFile, now: OffsetDateTime) -> String {
         ("user", user(certificate).unwrap_or_default()),
         ("expires", format!("{} ({state})", timestamp(certificate.not_after))),
     ];
+
     let rows = rows.iter().filter(|(_, value)| !value.is_empty());
     let rows: String = rows.map(|(label, value)| format!("  {label:8} {value}\n")).collect();
     format!("{}\n{rows}", file.path.display())
