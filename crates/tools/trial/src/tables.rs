@@ -18,10 +18,8 @@ use quoin_store::{Auth, ClusterVersion, StatePart, View};
 
 use crate::record::DIFFERENCES_MAX;
 use crate::setup::Trial;
-use crate::verdict::Difference;
+use crate::verdict::{DETAILS_PER_ROUND, Difference};
 
-/// The users, and the roles, that one round reads in detail. Each read is an entry in etcd's log.
-pub(crate) const DETAILS_PER_ROUND: usize = 10;
 /// The row of a subject that only exists.
 const PRESENT: &str = "present";
 /// An etcd before this version crashes on the entry of an `AuthStatus` request.

@@ -6,7 +6,9 @@ use quoin_store::View;
 use serde::Serialize;
 
 use crate::preflight::Preflight;
-use crate::tables::DETAILS_PER_ROUND;
+
+/// The users, and the roles, that one round reads in detail. Each read is an entry in etcd's log.
+pub(crate) const DETAILS_PER_ROUND: usize = 10;
 
 /// Later gaps are only counted, so that a trial of weeks needs bounded memory.
 const GAPS_LISTED_MAX: usize = 100;
