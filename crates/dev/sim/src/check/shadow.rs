@@ -166,7 +166,9 @@ impl ShadowLog {
     /// later.
     pub(crate) fn recovered(&mut self, raft: &Raft, members: usize) -> Result<(), Violation> {
         let mut candidate = self.durable.clone();
-        if members > 0 && candidate.last().index == Index::ZERO {
+        // A member with only a term was being rebuilt, even if this recovery has completed that.
+        let is_new = candidate.last().index == Index::ZERO && candidate.hard_state.term.0 == 0;
+        if members > 0 && is_new {
             candidate = LogModel::first(members);
         }
 
