@@ -4,6 +4,12 @@
 //! names, services, field names and field numbers match etcd's, so quoin interoperates with etcd
 //! clients, peers and files. The `client` feature adds the gRPC clients, and `grpc` also adds the
 //! server traits.
+//!
+//! Where to look:
+//! - `rpc`: the facts about each RPC. `error` and `status`: error messages, codes and their
+//!   headers.
+//! - `encodings`: quoin's data in etcd's messages. `history` and `replica`: its kinds of IDs.
+//! - `peer_extensions` and `resend`: retrying a forwarded write, and resending a peer message.
 
 #[cfg(feature = "client")]
 mod bytes_codec;

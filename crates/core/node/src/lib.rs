@@ -31,6 +31,9 @@
 //! - [`recover`]: building a node from a data directory.
 //! - `replay`, `older_entries`: applying a long log at startup.
 //! - [`request_id`], [`wire`]: request IDs, and the raftpb encoding of messages.
+//!
+//! Where to look:
+//! - `memory`: the sizes that follow from a memory limit.
 
 #![warn(clippy::wildcard_enum_match_arm)]
 

@@ -80,6 +80,10 @@
 //!
 //! `quorum` decides which voters are enough to elect, commit or confirm, with or without a witness.
 //! `space` keeps entries away from a member whose disk is full.
+//!
+//! Where to look:
+//! - `pace` and `progress`: the followers that lag, as one with a slow disk does.
+//! - `witness`: the requests to a witness, and its record.
 
 mod ballot;
 mod config;

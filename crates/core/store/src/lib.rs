@@ -30,6 +30,13 @@
 //! - `salvage`: recovers keys from corrupt files.
 //!
 //! Raft, the WAL, lease expiry and client authentication are in other crates.
+//!
+//! Where to look:
+//! - `history::segment::compress` compresses values, and `checkpoint::links` leaves large ones in
+//!   the WAL.
+//! - `kv::readable` keeps a write that needs a corrupt value out of the log.
+//! - `membership::version` and `membership::witness` hold the cluster version and the witness.
+//! - `view::usage` measures the key space.
 
 // Revisions, versions, TTLs and lease IDs are signed, and `clippy.toml` exempts unsigned types.
 #![cfg_attr(not(test), warn(clippy::arithmetic_side_effects))]

@@ -47,6 +47,11 @@
 //!
 //! This crate starts no threads. The caller runs [`SpareJob`] and [`ReleasedSegments`] in the
 //! background.
+//!
+//! Where to look:
+//! - `wal` appends and rotates, `logged` replays a long log in bounded memory, and [`Tailer`]
+//!   follows a live one.
+//! - `position` ties a checkpoint to its log, and `salvage` reads a corrupt one.
 
 use quoin_raft::NodeId;
 

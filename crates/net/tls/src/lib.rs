@@ -12,6 +12,10 @@
 //! - A client whose certificate cannot be verified is rejected.
 //! - After the initial load, a missing or corrupt certificate, key or CA file causes no outage: the
 //!   previously loaded ones stay in use.
+//!
+//! Where to look:
+//! - `trust` and `verifier` apply Go's rules to a chain, `certificate` parses one, and `provider`
+//!   selects the cryptography.
 
 mod acceptor;
 mod certificate;

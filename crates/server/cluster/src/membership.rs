@@ -1,4 +1,7 @@
 //! Changes of the membership, and joining a cluster.
+//!
+//! `changes` proposes a change after the checks of `quorum`, and `promotion` forwards one to the
+//! leader.
 
 pub(crate) mod changes;
 pub mod join;

@@ -11,6 +11,9 @@
 //!
 //! The caller provides arguments, file contents and DNS resolution, and performs any checks that
 //! need the data directory.
+//!
+//! Where to look:
+//! - `settings` is the table of all flags, and `check` implements `--check-config`.
 
 mod check;
 mod cluster;

@@ -5,6 +5,10 @@
 //!   the other plain endpoints.
 //! - [`exporter`] renders `/metrics`.
 //! - [`tls`] builds the listeners' TLS settings from the configuration.
+//!
+//! Where to look:
+//! - `serve::gate` delays requests until the member is ready, and `serve::traced`
+//!   records spans.
 
 pub mod clock;
 pub mod db_status;

@@ -29,6 +29,9 @@
 //! - `disk_jobs`, `reclaim` and `volume_flush` (work on files)
 //! - `scrub` and `corruption` (corruption found at run time)
 //! - `member_log_lines`, `raft_log_lines` and [`audit`] (logging)
+//!
+//! Where to look:
+//! - `disk_watch`: the evidence of a slow or stalled disk.
 
 mod admission;
 pub mod audit;

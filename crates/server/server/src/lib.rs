@@ -9,6 +9,13 @@
 //!
 //! See `quoin-frontend` for the client port, `quoin-grpc` for the RPC handlers, and `quoin-embed`
 //! to run a member inside an application.
+//!
+//! Where to look:
+//! - `boot::blank`, `boot::bootstrap`, `boot::discovery`, `boot::srv` and `boot::autopilot`: a
+//!   start without data.
+//! - `boot::client_port` and `boot::shutdown`: readiness, and the order of a stop.
+//! - `boot::etcd_db` and `boot::revision_times`: the tasks that write those files.
+//! - `boot::host`: what an embedding application provides. `memory`: the memory limit.
 
 mod about;
 mod backup;

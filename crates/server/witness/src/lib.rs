@@ -8,6 +8,9 @@
 //! - A record is reported as missing only if the store confirms that it does not exist.
 //! - A write is sent at most once. After an error or a cancellation, it may still take effect.
 //! - Different contents of a record have different versions. Equal contents may share a version.
+//!
+//! Where to look:
+//! - `client` and `server` are the two sides of `protocol`.
 
 mod client;
 mod error;

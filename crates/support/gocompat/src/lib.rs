@@ -6,6 +6,9 @@
 //! Invariants:
 //! - Formatted values parse back to the same value.
 //! - Formatting accepts arbitrary bytes and never panics.
+//!
+//! Where to look:
+//! - `yaml::events`, `json_reader` and `url` parse input within limits, and `quote` escapes output.
 
 mod duration;
 mod edit_distance;

@@ -18,6 +18,9 @@
 //! - A log output receives only log lines, without color, even if it is a terminal.
 //!
 //! This crate does no sampling.
+//!
+//! Where to look:
+//! - `capnslog_table` has etcd 3.4's wording of the log lines.
 
 mod capnslog;
 mod capnslog_table;

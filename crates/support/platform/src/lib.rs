@@ -10,6 +10,9 @@
 //! it. [`File::sync_all`] and [`File::sync_data`] both make that call, for files and directories,
 //! so this crate has no sync function. Never call `fsync` or `fdatasync` through another library.
 //! On a file system without `F_FULLFSYNC`, a sync fails instead of giving a weaker guarantee.
+//!
+//! Where to look:
+//! - `cgroup` reads a container's memory limit.
 
 mod cgroup;
 #[cfg(target_os = "linux")]

@@ -8,6 +8,15 @@
 //! `globals` builds a client from the global flags and the `context`, `command` sends the requests,
 //! and `printer` formats the responses. See `quoin-cli` for command-line parsing, and
 //! `quoin-client` for connections and retries.
+//!
+//! Where to look:
+//! - `context::select` and `target`: the cluster of a command. `key_spaces`: warnings about the
+//!   other API's keys.
+//! - `command::survey` collects what `status` and `diagnose` evaluate, and `command::diagnose` adds
+//!   samples.
+//! - `command::member::replace::plan`, `command::undo::rollback` and `command::restore::spool`: the
+//!   procedures with several steps.
+//! - `command::complete`: the completion of keys and names.
 
 mod action;
 mod api;

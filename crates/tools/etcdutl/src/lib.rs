@@ -5,6 +5,13 @@
 //! repaired.
 //!
 //! See `quoin-cli` for command-line parsing and `quoin-store` for the database contents.
+//!
+//! Where to look:
+//! - `pki` and `command::cluster_init`: generated CAs, certificates and configuration files.
+//! - `config_file` reads a member's settings for a restore, and `handover` gives it root's files.
+//! - `command::backup_choice` chooses among a backup's histories, and `command::backup_keys` reads
+//!   its keys.
+//! - `command::recover`: a cluster from one survivor. The trial is in `quoin-trial`.
 
 mod action;
 mod cluster;

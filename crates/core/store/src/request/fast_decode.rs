@@ -3,8 +3,8 @@
 //! prost initializes every field of an `InternalRaftRequest`, which costs more than applying a put,
 //! so these entries are decoded by hand. Anything else falls back to prost.
 //!
-//! Invariant: any entry that [`read`] accepts decodes identically with prost, within prost's limit of
-//! about 50 nested transactions. Otherwise members would diverge.
+//! Invariant: any entry that [`read`] accepts decodes identically with prost, within prost's limit
+//! of about 50 nested transactions. Otherwise members would diverge.
 
 use std::ops::Range;
 

@@ -2,8 +2,8 @@
 //!
 //! A member that differs from a majority of the voters withdraws, and the others keep serving. If
 //! it shares their history, it is rebuilt from them, at most once
-//! ([`rebuild`](crate::integrity::rebuild)), and keeps its old files. If no majority can agree, the leader
-//! raises the alarm for the whole cluster.
+//! ([`rebuild`](crate::integrity::rebuild)), and keeps its old files. If no majority can agree, the
+//! leader raises the alarm for the whole cluster.
 
 use quoin_api::history::HistoryId;
 use quoin_datadir::kept_directories;
