@@ -75,6 +75,8 @@ pub struct AutopilotCounts {
     pub transferred: u64,
     /// Removed members that restarted as blank nodes.
     pub rejoined: u64,
+    /// Those of them that were learners, and learned of their removal only from probes.
+    pub dropped_learners: u64,
 }
 
 #[derive(Debug)]

@@ -42,6 +42,14 @@ marks! {
     ForkLostUnsynced,
     /// A member crashed during recovery.
     CrashInRecovery,
+    /// A member crashed while it read values for a snapshot or a checker.
+    CrashInRead,
+    /// A member crashed while a snapshot waited for its paused process.
+    CrashBeforeSnapshot,
+    /// A member whose rebuild was interrupted started with a term and no entry.
+    RebuildHasOnlyTerm,
+    /// A periodic task woke a member that needed no ticks.
+    IdleMemberWoken,
     /// A crash preserved only synced data.
     KeptSynced,
     /// A kill preserved all written data, without making it durable.
@@ -280,6 +288,8 @@ marks! {
     Salvaged,
     /// A member started on a short log, because a quorum needed it.
     ShortLogNeeded,
+    /// The same, while another voter responded with a hung disk.
+    ShortLogBesideHungDisk,
     /// A member started on a short log after the others had elected a leader without it.
     ShortLogSpared,
     /// A running member replaced a corrupt key file.
@@ -306,6 +316,8 @@ marks! {
     ProbeRejectedAtMatch,
     /// An entry was committed by half of the voters.
     HalfCommitted,
+    /// A first witness was rejected, because a voter lacked entries.
+    WitnessAwaitsVoter,
     /// The witness voted for a candidate.
     WitnessVoted,
     /// A write to the witness lost a race.

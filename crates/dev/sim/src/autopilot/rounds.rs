@@ -50,6 +50,9 @@ impl World {
                 self.publish(at);
 
                 if step.is_removed {
+                    let seat = state.seats.iter().find(|seat| seat.id == self.machines[at].id);
+                    let is_learner = seat.is_some_and(|seat| seat.role != SeatRole::Voter);
+                    self.counts.dropped_learners += u64::from(is_learner);
                     self.rejoin(at);
                 }
                 step.decision.map_or(Ok(()), |decision| self.carry_out(at, decision, &state))

@@ -149,6 +149,9 @@ impl OperatorRun {
             let is_due = matches!(startup.step(&survey, waited), StartStep::Open(_));
             if is_due || self.has_bug(Sabotage::ShortLogVotesAtOnce) {
                 self.coverage.hit(Mark::ShortLogNeeded);
+                if stuck.is_some() {
+                    self.coverage.hit(Mark::ShortLogBesideHungDisk);
+                }
                 self.start_on_short_log(*id)?;
             }
         }

@@ -59,6 +59,7 @@ impl Simulation {
             Ok(()) | Err(SimStop::Crashed) => Ok(()),
             // A checker or a snapshot read values from a disk that the simulator may have stopped.
             Err(SimStop::Violated(it)) if it.message.starts_with(Error::Corrupt.message()) => {
+                self.coverage.hit(Mark::CrashInRead);
                 self.disk_failed(member, &it.message)
             }
             Err(SimStop::Violated(violation)) => Err(violation),
@@ -113,8 +114,10 @@ impl Simulation {
     /// timers.
     pub(super) fn skip_tick(&mut self, member: usize) -> CheckResult {
         self.before_tick(member)?;
+
         let process = self.members[member].process.as_ref();
         if process.is_some_and(|process| !process.inbox.is_empty()) {
+            self.coverage.hit(Mark::IdleMemberWoken);
             self.wake(member);
         }
         Ok(())

@@ -74,16 +74,7 @@ impl Simulation {
             data_dir().anchor(disk.as_ref()).map_err(unexpected)?;
         }
         self.count_recovery(&recovered);
-        // A rebuilding member does not bootstrap the cluster.
-        let founders = if recovered.rebuild.is_some() { 0 } else { bootstrap.members.len() };
-        // A member whose earlier rebuild was interrupted may have a term but no entries.
-        let raft = recovered.node.raft();
-        let is_empty = raft.last_entry().index == Index::ZERO && raft.term().0 == 0;
-        let unchecked = self.plan.only_consequences;
-        let shadow = self.shadow_at_start(member, is_empty && recovered.rebuild.is_some());
-        if !unchecked {
-            shadow.recovered(recovered.node.raft(), founders)?;
-        }
+        self.check_recovered_log(member, &recovered, bootstrap.members.len())?;
         self.try_misdirected_write(member, options, &wal_options)?;
         let view = recovered.node.store().view();
         let process = SimProcess {
@@ -110,6 +101,30 @@ impl Simulation {
             bug_state: PlantedBugState::default(),
         };
         self.started(member, process)
+    }
+
+    /// Compares a recovered log with what the member has written. `members` is the size of the
+    /// cluster that it would bootstrap.
+    fn check_recovered_log(
+        &mut self,
+        member: usize,
+        recovered: &Recovered<Requests>,
+        members: usize,
+    ) -> CheckResult {
+        let raft = recovered.node.raft();
+        let is_rebuilding = recovered.rebuild.is_some();
+        let founders = if is_rebuilding { 0 } else { members };
+
+        // A member whose earlier rebuild was interrupted may have a term but no entries.
+        let has_entry = raft.last_entry().index > Index::ZERO;
+        let is_empty = !has_entry && raft.term().0 == 0;
+        if is_rebuilding && !has_entry && !is_empty {
+            self.coverage.hit(Mark::RebuildHasOnlyTerm);
+        }
+
+        let is_checked = !self.plan.only_consequences;
+        let shadow = self.shadow_at_start(member, is_empty && is_rebuilding);
+        if is_checked { shadow.recovered(raft, founders) } else { Ok(()) }
     }
 
     /// Checks that a crash has left no record that etcd would report as corrupt. Without its synced

@@ -390,6 +390,7 @@ impl Simulation {
         // them fail.
         for event in machine.paused_events.take().into_iter().flatten() {
             if matches!(event, SimEvent::SnapshotArrival { .. }) {
+                self.coverage.hit(Mark::CrashBeforeSnapshot);
                 self.queue.push(self.now, event);
             }
         }

@@ -181,6 +181,7 @@ impl Simulation {
 
     fn change_witness(&mut self, member: usize, change: WitnessChange) {
         if change.to.is_some() && !self.admits_witness(member) {
+            self.coverage.hit(Mark::WitnessAwaitsVoter);
             return;
         }
         let request = ClientRequest::Change(Box::new(MemberChange::Witness(change)));

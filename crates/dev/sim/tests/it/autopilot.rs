@@ -3,20 +3,20 @@
 use quoin_sim::autopilot::{AutopilotBug, AutopilotCounts, run};
 
 const SEEDS: u64 = 200;
-/// In these seeds, a learner misses its own removal while the leader stays.
-const DROPPED_LEARNER: [u64; 3] = [2534, 2584, 3923];
 
 #[test]
 fn cluster_founds_and_repairs_itself() {
     let run = |seed| run(seed, None).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
-    let runs: Vec<AutopilotCounts> = (0..SEEDS).chain(DROPPED_LEARNER).map(run).collect();
+    let runs: Vec<AutopilotCounts> = (0..SEEDS).map(run).collect();
     assert_eq!(run(0), runs[0], "a seed determines its run");
     let reaches_all = |counts: &AutopilotCounts| {
-        let AutopilotCounts { entries, added, promoted, removed, moved, transferred, rejoined } =
-            *counts;
+        let AutopilotCounts {
+            entries, added, promoted, removed, moved, transferred, rejoined, ..
+        } = *counts;
         [entries, added, promoted, removed, moved, transferred, rejoined].iter().all(|it| *it > 0)
     };
     assert!(runs.iter().any(reaches_all), "{runs:?}");
+    assert!(runs.iter().any(|counts| counts.dropped_learners > 0), "no learner missed its removal");
 }
 
 #[test]
