@@ -83,8 +83,9 @@ pub(crate) struct SpaceWatch {
     pub(crate) wrong_ticks: u64,
     /// Ticks for which it has lacked space while a quorum has space.
     pub(crate) spared_ticks: u64,
-    /// The end of its log at the last tick.
+    /// The end of its log and its term at the last tick.
     pub(crate) last_index: Index,
+    pub(crate) term: Term,
 }
 
 /// A running member: the state that the server's threads would own.

@@ -104,7 +104,11 @@ impl Simulation {
         let last_index = node.raft().last_entry().index;
         let has_grown = space.last_index != last_index;
         space.last_index = last_index;
-        space.spared_ticks = if must_sit_out { space.spared_ticks + 1 } else { 0 };
+
+        // A new leader sends entries until it gets the member's report.
+        let term = node.raft().term();
+        let is_same_term = std::mem::replace(&mut space.term, term) == term;
+        space.spared_ticks = if must_sit_out && is_same_term { space.spared_ticks + 1 } else { 0 };
         if space.spared_ticks <= ticks_max {
             return Ok(());
         }
