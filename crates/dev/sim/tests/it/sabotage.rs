@@ -18,7 +18,7 @@ const FOUND_BY: &[(Sabotage, u64)] = &[
     (Sabotage::ReadBeforeFirstCommit, 47),
     (Sabotage::LogReleasedEarly, 3),
     (Sabotage::ExLeaderRevokes, 97),
-    (Sabotage::ResumeAfterCompaction, 233),
+    (Sabotage::ResumeAfterCompaction, 225),
     (Sabotage::WitnessIgnoresSerial, 4),
     (Sabotage::WitnessBlindWrite, 114),
 ];
@@ -49,7 +49,7 @@ fn operator_bugs_are_found_by_their_symptoms() {
         (Sabotage::IndexIsIdentity, 49, "starts, but it has"),
         (Sabotage::MissingMeansNew, 18, "starts, but the history has no state at its index 0"),
         (Sabotage::CorruptValueIsFatal, 208, "one corrupt value stops the only member"),
-        (Sabotage::IndexNotRepaired, 0, "/keys-"),
+        (Sabotage::IndexNotRepaired, 9, "/keys-"),
         (Sabotage::LogNotPinned, 23, "although its values are corrupt"),
         (Sabotage::ShortLogVotesAtOnce, 23, "is not the committed one"),
         (Sabotage::ShortLogWaitsForever, 0, "commit nothing"),
