@@ -29,7 +29,7 @@ pub struct ClusterTasks<'a> {
     pub fs: &'a Arc<dyn FileSystem>,
     /// The member's data directory.
     pub dir: &'a DataDir,
-    /// The facts from startup that the standing monitor begins with.
+    /// The facts from startup that the standing monitor starts with.
     pub standing: StandingStart,
     /// Whether the member can be rebuilt from the others.
     pub can_rebuild: bool,

@@ -1,4 +1,4 @@
-//! What the members report about themselves, and the health model that follows from it.
+//! The members' reports about themselves, and the health model that follows from them.
 //!
 //! `peer_view` polls each `member_report`. `member_states` serves them to clients, and `assessment`
 //! applies the model to them and to the local `evidence`.
