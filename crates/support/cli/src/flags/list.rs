@@ -45,7 +45,7 @@ fn read_quoted<'a>(record: &str, mut inside: &'a str) -> Result<(String, &'a str
         };
         value.push_str(part);
 
-        // Two quotes stand for one.
+        // A doubled quote is a literal quote.
         let Some(after_pair) = after.strip_prefix('"') else { return Ok((value, after)) };
         value.push('"');
         inside = after_pair;
