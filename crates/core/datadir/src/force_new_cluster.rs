@@ -15,7 +15,6 @@ use std::collections::BTreeMap;
 
 use prost::Message as _;
 use quoin_api::raftpb::{ConfChange, ConfChangeType};
-use quoin_api::replica::is_replica_id;
 use quoin_raft::{Entry, EntryKind, HardState, Index, NodeId, SnapshotMeta, Term};
 use quoin_store::{HistoryChange, Member, MemberChange, Store};
 use quoin_vfs::FileSystem;
@@ -83,11 +82,8 @@ pub(crate) fn remove_others(
     let entries: Vec<Entry> = indexes.zip(changes).map(entry).collect();
 
     let commit = entries.last().map_or(last.index, |entry| entry.index);
-    // A missing vote shows until the first election that the member has not served, and so must
-    // yield to a working cluster. A read replica is a standby, which serves next to it.
-    let is_standby = members.get(&own) == Some(&MemberRole::Learner) && is_replica_id(own.0);
-    let vote = if is_standby { own } else { NodeId::NONE };
-    let hard_state = HardState { term: term.next(), vote, commit };
+    // The missing vote shows that the member has not led since, however often it restarts.
+    let hard_state = HardState { term: term.next(), vote: NodeId::NONE, commit };
     // Use one sync: with only some of the removals, the next startup would still lack a quorum.
     wal.append(Some(&hard_state), &entries)?;
     wal.sync()

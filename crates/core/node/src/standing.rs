@@ -73,6 +73,19 @@ pub struct OwnSide<'a> {
     pub is_current: bool,
 }
 
+/// This member, at the start of its process.
+#[derive(Clone, Copy, Debug)]
+pub struct OwnStart {
+    /// The last entry of the log.
+    pub last_entry: EntryId,
+    /// Whether it has voted in its current term. A forced start begins a term without a vote.
+    pub has_voted: bool,
+    /// Whether members on other hosts can dial it.
+    pub is_remote: bool,
+    /// The configured election timeout.
+    pub election_timeout: Duration,
+}
+
 /// A member with the same cluster ID, which may belong to another side.
 #[derive(Clone, Debug)]
 pub struct OtherSide {
@@ -137,6 +150,24 @@ impl Arbiter {
 }
 
 impl OwnSide<'_> {
+    /// Returns how long this member waits before its first round, and so before it leads alone.
+    ///
+    /// The members that a forced start has removed may be serving. They must reach this one, and
+    /// concede, before it acknowledges a write. etcd takes as long on average, for its election.
+    #[must_use]
+    pub fn first_wait(&self, start: &OwnStart) -> Duration {
+        let has_removed = self.membership.removed().next().is_some();
+        if !self.is_sole_voter() {
+            Duration::ZERO
+        } else if has_removed && !start.has_voted {
+            DIAL_WAIT.max(start.election_timeout.mul_f64(1.5))
+        } else if start.is_remote {
+            DIAL_WAIT
+        } else {
+            Duration::ZERO
+        }
+    }
+
     /// Returns whether this member replaces member `id` of another history, unless it concedes.
     ///
     /// A stale member has removed IDs too, and a restore uses those again. Unless it may have been

@@ -10,10 +10,9 @@ use std::time::Duration;
 use futures_util::future::{join, join_all};
 use quoin_health::{VoterReport, assess};
 use quoin_log as log;
-use quoin_node::standing::{Arbiter, DIAL_WAIT, OtherSide, OwnSide, Standing};
+use quoin_node::standing::{Arbiter, OtherSide, OwnSide, OwnStart, Standing};
 use quoin_node::startup::ExistingCluster;
 use quoin_peer::Dialer;
-use quoin_raft::EntryId;
 use quoin_runtime::Input;
 use quoin_store::Member;
 use tokio::time::{Instant, sleep};
@@ -31,10 +30,8 @@ const CONCEDING_PAUSE: Duration = Duration::from_secs(1);
 /// The facts about a start that the rounds need.
 #[derive(Clone, Copy, Debug)]
 pub struct StandingStart {
-    /// The last entry of the log.
-    pub last_entry: EntryId,
-    /// Whether members on other hosts can dial this one. A local server starts at once.
-    pub is_remote: bool,
+    /// The member as it has started.
+    pub own: OwnStart,
     /// Whether the member can set its files aside and restart.
     pub can_rebuild: bool,
 }
@@ -48,9 +45,9 @@ pub async fn monitor(peers: Arc<Peers>, dialer: Dialer, start: StandingStart) {
     let mut arbiter = Arbiter::default();
     let mut published = arbiter.standing();
 
-    let is_sole_voter = own_side(member, &member.view(), false).is_sole_voter();
-    if start.is_remote && is_sole_voter {
-        sleep(DIAL_WAIT).await;
+    let first_wait = own_side(member, &member.view(), false).first_wait(&start.own);
+    if !first_wait.is_zero() {
+        sleep(first_wait).await;
     }
 
     loop {
@@ -63,7 +60,8 @@ pub async fn monitor(peers: Arc<Peers>, dialer: Dialer, start: StandingStart) {
         let is_current = is_current(&peers, &sides).await;
         let view = member.view();
         let own = own_side(member, &view, is_current);
-        if start.can_rebuild && sides.iter().any(|side| own.must_rejoin(start.last_entry, side)) {
+        let must_rejoin = sides.iter().any(|side| own.must_rejoin(start.own.last_entry, side));
+        if start.can_rebuild && must_rejoin {
             log::warn!("this member has lost its data, and has bootstrapped again; rejoining");
             peers.monitor.discarded.notify_one();
             return;
@@ -118,25 +116,35 @@ fn act(
 /// Asks the node at `port` about its side. Returns `None` unless it has this member's cluster ID.
 async fn other_side(peers: &Peers, port: PeerPort<'_>, has_dialed: bool) -> Option<OtherSide> {
     let member = &peers.member;
-    let cluster = port.cluster(member.cluster_id).await.ok()?;
+
+    // Ask both at once, because this member acknowledges writes until it has the responses.
+    let (cluster, superseding) =
+        join(port.cluster(member.cluster_id), superseding(peers, port)).await;
+    let cluster = cluster.ok()?;
 
     let view = member.view();
-    let has_other_history = cluster.history.conflicts_with(view.history_id());
-    let mut others = view.membership().members().filter(|other| other.id != member.id);
-    let is_at_peer_url = others.any(|other| other.peer_urls.iter().any(|url| url == port.url));
-    let mut side = OtherSide { cluster, has_dialed, can_commit: false, superseding: None };
-
-    // A forced clone at another address supersedes no member.
-    if has_other_history && is_at_peer_url {
-        let report = NodeReport::of_superseding(port, member.cluster_id, member.id).await;
-        side.superseding = report.map(|report| report.member);
-    }
+    let superseding = superseding.filter(|_| cluster.history.conflicts_with(view.history_id()));
+    let mut side = OtherSide { cluster, has_dialed, can_commit: false, superseding };
     if side.needs_check(&own_side(member, &view, false)) {
         let disks = has_working_disks(port.dialer, &side.cluster, member.id);
         let (serves_reads, has_disks) = join(port.serves_reads(member.cluster_id), disks).await;
         side.can_commit = serves_reads && has_disks;
     }
     Some(side)
+}
+
+/// Returns the ID of the node at `port`, if it reports that it has replaced this member.
+async fn superseding(peers: &Peers, port: PeerPort<'_>) -> Option<u64> {
+    let member = &peers.member;
+    let is_peer_at_url =
+        |it: &Member| it.id != member.id && it.peer_urls.iter().any(|url| url == port.url);
+
+    // A forced clone at another address supersedes no member.
+    if !member.view().membership().members().any(is_peer_at_url) {
+        return None;
+    }
+    let report = NodeReport::of_superseding(port, member.cluster_id, member.id).await?;
+    Some(report.member)
 }
 
 /// Returns whether enough voters of `cluster` other than `own` can store entries, which a read does

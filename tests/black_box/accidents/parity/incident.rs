@@ -280,6 +280,12 @@ fn force_next_to_others(site: &mut Site, at: usize, variant: usize) -> Goal {
     site.start(at);
     let forced = site.wait_for_writes(at);
 
+    // Others that work acknowledge writes until they reach the forced member, in etcd too, and the
+    // flag discards those. `histories::sides` checks that they stop before it serves.
+    if variant % 3 == 2 {
+        site.user.run("rollback");
+    }
+
     site.cluster.members[at].unset("force-new-cluster");
     others.into_iter().for_each(|other| site.start(other));
     forced

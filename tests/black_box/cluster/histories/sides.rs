@@ -160,6 +160,27 @@ fn majority_serves_again_once_the_forced_member_is_stopped() {
 }
 
 #[test]
+fn former_members_stop_before_the_forced_member_serves() {
+    let (mut cluster, _) = start(3, "forced-order");
+    cluster.kill(0);
+    cluster.ctl(1).until_ok(&["put", "original", "1"]);
+
+    // The member's wait grows with this timeout, so a busy machine cannot change the order.
+    cluster.members[0].set_all(&[(FORCE, "true"), ("election-timeout", "4000")]);
+    cluster.spawn(0);
+    cluster.wait_log(0, "forcing restart member");
+    cluster.members[0].unset(FORCE);
+    cluster.restart(0);
+    for position in 1..3 {
+        let log = cluster.log(position);
+        assert!(log.contains(SUPERSEDED), "{log}");
+    }
+
+    cluster.ctl(0).ok(&["put", "new", "1"]);
+    (1..3).for_each(|position| wait_until_withdrawn(&mut cluster, position, SUPERSEDED));
+}
+
+#[test]
 fn forced_member_serves_next_to_a_cluster_whose_disks_hang() {
     let (mut cluster, _) = start(3, "forced-hung");
     let _hung = [1, 2].map(|position| HungDisk::hang(cluster.server(position).pid()));

@@ -185,3 +185,20 @@ fn forced_replica_stops_only_members_that_have_had_no_leader() {
     let running = OwnSide { has_had_leader: true, ..own(ORIGINAL, &promoted) };
     assert_eq!(first_round(&running, forced(replica)), Superseded);
 }
+
+#[test]
+fn forced_member_waits_for_its_former_peers_until_it_has_led() {
+    let wait_ms = |members: &[u64], removed: &[u64], has_voted, is_remote| {
+        let election_timeout = Duration::from_secs(1);
+        let last_entry = EntryId::default();
+        let start = OwnStart { last_entry, has_voted, is_remote, election_timeout };
+        own(FORCED, &state(members, removed)).first_wait(&start).as_millis()
+    };
+
+    for (is_remote, ordinary_ms) in [(false, 0), (true, 250)] {
+        assert_eq!(wait_ms(&[1], &[2, 3], false, is_remote), 1500);
+        assert_eq!(wait_ms(&[1], &[2, 3], true, is_remote), ordinary_ms);
+        assert_eq!(wait_ms(&[1], &[], false, is_remote), ordinary_ms);
+        assert_eq!(wait_ms(&[1, 4], &[2, 3], false, is_remote), 0);
+    }
+}

@@ -23,7 +23,7 @@ use quoin_log::{self as log, record};
 use quoin_metrics::Metrics;
 use quoin_node::RequestIds;
 use quoin_node::recover::Recovered;
-use quoin_node::standing::Standing;
+use quoin_node::standing::{OwnStart, Standing};
 use quoin_peer::{self as peer, Dialer, Transport};
 use quoin_runtime::{
     CompactionHashes, Dependencies, DiskSettings, InputSender, NodeHandle, NodeThreads,
@@ -98,11 +98,13 @@ impl RunningMember {
         let recovered_commit = node.raft().commit().0;
 
         let can_rebuild = storage.is_on_disk() && rebuild::is_possible(db.dir());
-        let standing = StandingStart {
+        let own = OwnStart {
             last_entry: node.raft().last_entry(),
+            has_voted: !node.raft().status().vote.is_none(),
             is_remote: has_remote_peer_url(config),
-            can_rebuild,
+            election_timeout: Duration::from_millis(config.election_timeout as u64),
         };
+        let standing = StandingStart { own, can_rebuild };
         node.set_standing(Standing::Pending);
 
         let fs = budget.fs(Writer::Store);
