@@ -48,7 +48,7 @@ pub enum ListenAddress {
     Unix {
         /// The path of its file.
         path: String,
-        /// The file's mode and group, which the operator may have changed. `None` if it is gone.
+        /// The file's mode, owner and group, which the operator may have changed. `None` if it is gone.
         metadata: Option<fs::Metadata>,
     },
 }
@@ -64,7 +64,8 @@ impl ListenAddress {
             Self::Unix { path, metadata } => {
                 let socket = BoundSocket::unix(path)?;
                 if let Some(metadata) = metadata {
-                    // Only root may give the file to a group that it is not in.
+                    // Only root may give the file to another user, or to a group that it is not in.
+                    std::os::unix::fs::chown(path, Some(metadata.uid()), None).ok();
                     std::os::unix::fs::chown(path, None, Some(metadata.gid())).ok();
                     fs::set_permissions(path, metadata.permissions())?;
                 }
@@ -264,10 +265,13 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn unix_socket_returns_with_its_mode() {
+    async fn unix_socket_returns_with_its_mode_and_owner() {
         let path = std::env::temp_dir().join(format!("quoin-listener-{}", std::process::id()));
         let listener = BoundSocket::unix(path.to_str().unwrap()).unwrap().attach().unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o770)).unwrap();
+        // This fails unless the test runs as root.
+        std::os::unix::fs::chown(&path, Some(1), None).ok();
+        let owner = fs::metadata(&path).unwrap().uid();
 
         let address = listener.close().unwrap();
         assert!(unix::UnixStream::connect(&path).is_err());
@@ -275,5 +279,6 @@ mod tests {
         let _socket = address.listen().unwrap();
         assert!(unix::UnixStream::connect(&path).is_ok());
         assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o770);
+        assert_eq!(fs::metadata(&path).unwrap().uid(), owner);
     }
 }
