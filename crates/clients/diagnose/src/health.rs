@@ -94,8 +94,12 @@ impl Observed {
         let mut reported = self.members.iter().filter_map(|it| it.reported_withdrawal(member.id));
         let is_at_its_address = |node: &ObservedHistory| member.peer_urls.contains(&node.peer_url);
         let is_other_side = member.status.is_none() && self.conflicts.iter().any(is_at_its_address);
+        let lacks_metrics = self.members.iter().all(|it| it.metrics.is_empty());
+        let has_disk_fault = member.evidence.as_ref().is_some_and(|it| it.is_disk_stalled);
+        let has_failed = !member.failure.is_empty() && member.rejected_step.is_none();
         reported
             .next()
+            .or((lacks_metrics && has_disk_fault && has_failed).then_some(Obstacle::DiskStalled))
             .or(member.has_unreported_impairment.then_some(Obstacle::Diverged))
             .or(is_other_side.then_some(Obstacle::Outsider))
     }

@@ -122,3 +122,18 @@ fn later_state_wins_unless_it_says_less() {
         assert_eq!(member.status.as_ref().map(|it| it.term), Some(expected));
     }
 }
+
+/// Without the metrics of its peers, only the evidence that they relay shows why it refuses.
+#[test]
+fn member_that_refuses_for_its_disk_is_not_called_unreachable() {
+    let refuses = |observed: &mut Observed| {
+        for member in &mut observed.members {
+            member.metrics = ScrapedMetrics::default();
+        }
+        let member = &mut observed.members[2];
+        member.takes_connections = false;
+        member.failure = "connection refused".to_owned();
+        member.evidence = Some(HealthEvidence { is_disk_stalled: true, ..Default::default() });
+    };
+    check(refuses, &[FindingKind::VoterImpaired, FindingKind::NoRedundancy]);
+}

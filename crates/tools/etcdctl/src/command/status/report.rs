@@ -7,7 +7,7 @@ use quoin_diagnose::{
     ObservedStatus, QuorumState,
 };
 use quoin_gocompat::{json_string, one_line, size};
-use quoin_health::Impairment;
+use quoin_health::{Impairment, Obstacle};
 
 use crate::command::member::name;
 use crate::printer::json::JsonObjectBuilder;
@@ -85,7 +85,7 @@ fn hold_text(version: HeldVersion) -> String {
 /// Adds a line for each member that does not serve, or that the cluster cannot count on.
 fn member_lines(observed: &Observed, line: &mut impl FnMut(&str, &str)) {
     for member in observed.members.iter().filter(|it| !it.serves()) {
-        if observed.withdrawal(member).is_some() {
+        if let Some(Obstacle::Outsider | Obstacle::Superseded) = observed.withdrawal(member) {
             line("Refuses:", &format!("{} leaves the service to the other side", title(member)));
             continue;
         }
