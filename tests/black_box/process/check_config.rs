@@ -89,6 +89,10 @@ fn certificates_are_checked_as_a_handshake_would() {
             "c:14: error: cannot read gone.key",
         ],
     );
+    let allowlist = |peer: &str| config("ca/server", peer) + "  allowed-cn: [nobody]\n";
+    check(&allowlist("ca/good"), &["c:13: warning: peers reject ca/good.pem"]);
+    let unfit = check(&allowlist("ca/server"), &["c:13: error: peers reject ca/server.pem"]);
+    assert!(unfit.contains("failed to verify certificate"), "{unfit}");
     check(TLS_MEMBER, &["c:3: error: TLS key/cert", "c:5: error: cannot listen on TLS"]);
     let auto = "client-transport-security:\n  auto-tls: true\npeer-transport-security:\n  \
                 auto-tls: true\n";

@@ -79,6 +79,11 @@ impl Acceptor {
         })
     }
 
+    /// Returns the settings with which the acceptor was created.
+    pub fn settings(&self) -> &TlsOptions {
+        self.config.settings()
+    }
+
     /// Performs the TLS handshake with a client.
     ///
     /// # Errors

@@ -196,9 +196,10 @@ impl<B> MessageFramer<B> {
         })
     }
 
-    /// Returns an error if the finished body was empty or stopped in the middle of a message.
+    /// Returns an error if the finished body lacks its single request, or stops in the middle of a
+    /// message. A client may half-close a stream without any request, as in etcd.
     fn at_end(&self) -> Result<(), Status> {
-        if self.is_empty {
+        if self.is_unary && self.is_empty {
             return Err(Status::unknown("EOF"));
         }
         let is_complete = self.remaining == 0 && self.prefix_bytes == 0;

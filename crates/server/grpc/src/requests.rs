@@ -61,7 +61,7 @@ where
                         self.buffered.extend_from_slice(&bytes);
                     }
                 }
-                Some(Err(error)) => return Poll::Ready(end(error)),
+                Some(Err(error)) => return Poll::Ready(Some(Err(final_status(error)))),
                 None => return Poll::Ready(None),
             }
         }
@@ -85,12 +85,10 @@ where
 }
 
 /// Converts a body error into the request stream's final item.
-fn end<T>(error: Box<dyn std::error::Error + Send + Sync>) -> Option<Result<T, Status>> {
+fn final_status(error: Box<dyn std::error::Error + Send + Sync>) -> Status {
     match error.downcast::<Status>() {
-        // A client may half-close without sending a request. The stream stays open, as in etcd.
-        Ok(status) if status.message() == "EOF" => None,
-        Ok(status) => Some(Err(*status)),
+        Ok(status) => *status,
         // Any other error means that the client has disconnected.
-        Err(_) => Some(Err(Error::WatchCanceled.into())),
+        Err(_) => Error::WatchCanceled.into(),
     }
 }

@@ -67,7 +67,6 @@ fn syntax_error(reason: &str, hint: Option<&str>) -> String {
     let reason = reason.strip_prefix("yaml: ").unwrap_or(reason);
     let after_line = reason.strip_prefix("line ").and_then(|rest| rest.split_once(": "));
     let reason = after_line.map_or(reason, |(_, rest)| rest);
-    let hint = if reason.contains("UTF-") { Some("save the file as UTF-8") } else { hint };
     let hint = hint.map(|hint| format!("; {hint}")).unwrap_or_default();
     format!("invalid YAML: {reason}{hint}")
 }

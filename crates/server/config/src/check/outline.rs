@@ -26,7 +26,7 @@ pub(super) struct Outline {
     pub(super) ignored_line: Option<usize>,
     /// The line of the first encoding or syntax error.
     pub(super) error_line: Option<usize>,
-    /// Advice about an invisible character that probably caused that error.
+    /// Advice about the encoding, or the invisible character, that probably caused that error.
     pub(super) error_hint: Option<String>,
 }
 
@@ -51,7 +51,11 @@ impl Outline {
         if let Some(index) = text.lines().position(is_misencoded) {
             outline.error_line = Some(index + 1);
         }
-        outline.error_hint = outline.error_line.and_then(|line| invisible_cause(&text, line));
+
+        outline.error_hint = match YamlText::decode(bytes).problem {
+            Some(_) => Some("save the file as UTF-8".to_owned()),
+            None => outline.error_line.and_then(|line| invisible_cause(&text, line)),
+        };
         outline
     }
 

@@ -111,6 +111,8 @@ fn invisible_causes_of_syntax_errors_are_named() {
     assert!(spaced.ends_with("replace the no-break space on line 1 with a space"), "{spaced}");
     let tabbed = check_file("socket-options:\n\treuse-port: true\n").concat();
     assert!(tabbed.ends_with("indent line 2 with spaces, not tabs"), "{tabbed}");
+    let latin = check_file(b"name: caf\xe9\n").concat();
+    assert!(latin.ends_with("save the file as UTF-8"), "{latin}");
 }
 
 #[test]

@@ -116,8 +116,17 @@ async fn errors_match_etcd_codes_and_messages() {
     assert_eq!(refused(&message(LIMIT + 1)).await, (Code::ResourceExhausted, larger));
     let format = "grpc: received unexpected payload format 7".to_owned();
     assert_eq!(refused(&[7, 0, 0, 0, 1, 1]).await, (Code::Internal, format));
-    assert_eq!(refused(&[]).await, (Code::Unknown, "EOF".to_owned()));
     let cut = (Code::Unknown, "unexpected EOF".to_owned());
     assert_eq!(refused(&message(9)[..13]).await, cut);
     assert_eq!(refused(&message(9)[..3]).await, cut);
+}
+
+#[tokio::test]
+async fn only_a_stream_may_end_without_a_request() {
+    assert_eq!(pass(&[], 4).await.unwrap(), Vec::<Bytes>::new());
+
+    let body = http_body_util::Empty::<Bytes>::new();
+    let error = MessageFramer::new(body, LIMIT).unary().frame().await.unwrap().unwrap_err();
+    let status = error.downcast::<Status>().unwrap();
+    assert_eq!((status.code(), status.message()), (Code::Unknown, "EOF"));
 }

@@ -218,13 +218,18 @@ fn check_dialer(
         ..TlsOptions::default()
     };
     let Ok(dialer) = Connector::new(options) else { return };
-    let Some(reason) = handshake(&dialer, listener, "localhost").server_error else { return };
+    let rejection = |listener: &Acceptor| handshake(&dialer, listener, "localhost").server_error;
 
     // A member's allowlist need not include the member itself.
-    let has_allowlist =
-        !config.peer_cert_allowed_cn.is_empty() || !config.peer_cert_allowed_hostname.is_empty();
-    let is_certain = !has_allowlist || reason.contains("failed to verify certificate");
-    let severity = if is_certain { rejected } else { Warning };
+    let for_any_name = Acceptor::new(TlsOptions {
+        allowed_common_names: Vec::new(),
+        allowed_host_names: Vec::new(),
+        ..listener.settings().clone()
+    });
+    let certain = for_any_name.ok().and_then(|it| rejection(&it));
+    let severity = if certain.is_some() { rejected } else { Warning };
+
+    let Some(reason) = certain.or_else(|| rejection(listener)) else { return };
     report.add(severity, &[flag], format!("peers reject {file} as a client certificate: {reason}"));
 }
 
