@@ -30,7 +30,7 @@ fn read_bare<'a>(record: &str, rest: &'a str) -> Result<(String, &'a str), Strin
     let (field, after) = rest.split_at(rest.find(',').unwrap_or(rest.len()));
     if let Some(mark) = field.find('"') {
         let start = record.len() - rest.len();
-        return Err(parse_error(start + mark + 1, "bare \" in non-quoted field"));
+        return Err(parse_error(start + mark + 1, "bare \" in non-quoted-field"));
     }
     Ok((field.to_owned(), after))
 }
@@ -100,6 +100,6 @@ mod tests {
             format!("parse error on line 1, column 17: {quoted}")
         );
         assert_eq!(error("\"a\"b"), format!("parse error on line 1, column 3: {quoted}"));
-        assert_eq!(error("a\"b"), "parse error on line 1, column 2: bare \" in non-quoted field");
+        assert_eq!(error("a\"b"), "parse error on line 1, column 2: bare \" in non-quoted-field");
     }
 }
