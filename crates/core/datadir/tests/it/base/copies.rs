@@ -1,6 +1,7 @@
 //! Tests starts from file backups, and starts that are interrupted.
 
 use quoin_datadir::plan::{Outcome, Purpose, Remedy, StartFlags, plan};
+use quoin_datadir::rebuild::save_member_list;
 use quoin_datadir::short_log::{ShortLog, VoterSurvey};
 use quoin_datadir::{etcd_db, scan};
 use quoin_store::{AppliedEntry, View};
@@ -104,10 +105,27 @@ fn with_short_log(lost: u64, has_database: bool) -> (MemFs, View) {
         expected = checkpoint.view();
     }
 
-    remove(&older, &dir().wal(), "synced");
-    remove(&fs, &dir().wal(), "0");
-    unpack(&older, &fs, &dir().wal());
+    lose_log_end(&fs, &older);
     (fs, expected)
+}
+
+/// Replaces the WAL segments with those of `older`, and keeps the synced mark.
+fn lose_log_end(fs: &MemFs, older: &MemFs) {
+    remove(older, &dir().wal(), "synced");
+    remove(fs, &dir().wal(), "0");
+    unpack(older, fs, &dir().wal());
+}
+
+/// Starts the member, and applies a membership change.
+fn change_members(fs: &MemFs, change: &MemberChange) {
+    let mut recovered = start(fs).unwrap();
+    recovered.node.campaign();
+    settle(fs, &mut recovered);
+
+    let count = recovered.node.store().membership().members().count();
+    recovered.node.change_members(1, change.encode(1), None, ());
+    settle(fs, &mut recovered);
+    assert_ne!(recovered.node.store().membership().members().count(), count, "{change:?}");
 }
 
 /// The log, the checkpoint and the database each reach furthest once.
@@ -137,6 +155,31 @@ fn sole_voter_starts_on_a_short_log_with_all_that_its_files_hold() {
         assert_eq!(replay.entries.last().unwrap_or(base.id()), log.last, "peers compare this ID");
         assert_eq!(torn.map(|torn| torn.kept), Some(log.last.index));
         assert!(replay.hard_state.term.0 >= log.last.term.0 + 100, "{:?}", replay.hard_state);
+    }
+}
+
+/// The saved member list has the removed member 2, and member 3, which no other file knows. If 2
+/// counted as a silent voter, a quorum would seem to need the short log too early.
+#[test]
+fn short_log_does_not_count_a_removed_member_as_a_voter() {
+    for (source, lost) in [("log", 1), ("checkpoint", 2 * CHECKPOINT_ENTRIES), ("database", 1)] {
+        // A learner lets member 1 commit alone. The member list does not record roles.
+        let fs = MemFs::new();
+        change_members(&fs, &MemberChange::Add(Member { is_learner: true, ..member(2) }));
+        let before_removal = fs.crash(CrashMode::KeepAll);
+        change_members(&fs, &MemberChange::Remove(2));
+        let older = if source == "log" { fs.crash(CrashMode::KeepAll) } else { before_removal };
+
+        let latest = serve(&fs, "lost", lost);
+        if source == "database" {
+            etcd_db::write_new(&fs, &dir(), &latest, 0).unwrap();
+        }
+        lose_log_end(&fs, &older);
+        save_member_list(&fs, &dir(), METADATA, [1, 2, 3].map(member).iter()).unwrap();
+
+        let log = ShortLog::read(&fs, &dir()).expect(source);
+        let voters: Vec<NodeId> = log.other_voters.into_keys().collect();
+        assert_eq!(voters, [NodeId(3)], "the {source} has the removal");
     }
 }
 
