@@ -151,6 +151,11 @@ impl Retention {
             self.bytes -= bytes;
         }
         debug_assert!(!self.sizes.is_empty() || self.bytes == 0, "only retained entries count");
+        debug_assert!(
+            self.bytes <= self.bytes_max
+                || applied.0 - self.sizes.len() as u64 >= raft.durable_index().0,
+            "only entries that are not durable yet exceed the memory budget"
+        );
         Index(applied.0 - self.sizes.len() as u64)
     }
 }

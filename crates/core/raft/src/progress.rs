@@ -183,6 +183,7 @@ impl Progress {
         self.become_replicate();
         self.next_index = last_index.next();
         self.recent_active = true;
+        debug_assert!(self.match_index < self.next_index, "the match index precedes the next one");
     }
 
     /// Returns the replication mode.

@@ -8,8 +8,9 @@
 //! A follower that sits out still gets the few entries with which it can free space: the one after
 //! its report, which lets it release its last WAL segment, and those up to a nearby compaction.
 //!
-//! Nothing of this is stored, and safety does not depend on it. etcd and earlier releases ignore
-//! both fields: they count as having space, and as leaders they send entries to every follower.
+//! Nothing of this is stored, and safety does not depend on it. A new leader learns it from the
+//! first responses. etcd and earlier releases ignore both fields: they count as having space, and
+//! as leaders they send entries to every follower.
 
 use crate::types::NodeId;
 

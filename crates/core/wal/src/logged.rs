@@ -161,6 +161,11 @@ impl LoggedEntries {
             Index::ZERO => self.clear(),
             index => drop(self.split_off(index.prev())),
         }
+        debug_assert!(
+            self.batches.back().is_none_or(|batch| batch.last < entry.index),
+            "the batches are sorted by index and do not overlap"
+        );
+
         let path = match self.batches.back() {
             Some(batch) if *batch.path == *location.path => Arc::clone(&batch.path),
             Some(_) | None => Arc::from(location.path),

@@ -317,6 +317,12 @@ impl<'a, 'b> KeySelector<'a, 'b> {
         };
         let pair = if self.order.is_by_value() { pair } else { None };
         self.kept.push(RangeCandidate { found, position, number, pair });
+        debug_assert!(
+            self.limit.is_none_or(
+                |limit| self.kept.len().saturating_sub(PRUNE_SLACK) <= limit.saturating_mul(2)
+            ),
+            "at most twice the limit plus `PRUNE_SLACK` keys are held"
+        );
 
         // Pruning periodically keeps the amortized sort cost low and memory proportional to the
         // limit, regardless of the range size.

@@ -126,6 +126,10 @@ impl<'a, V: TreeValue> Cursor<'a, V> {
                 continue;
             };
 
+            debug_assert!(
+                inner.children[child].modified() <= inner.modified,
+                "no value below a node was modified after the node's `modified` revision"
+            );
             self.ancestors.push((inner, child + 1));
             match &*inner.children[child] {
                 TreeNode::Inner(below) => self.ancestors.push((below, 0)),

@@ -364,6 +364,7 @@ impl<V: TreeValue> Leaf<V> {
 
         let keys = Arc::new(Arc::make_mut(&mut self.keys).split_off(at));
         let values = self.values.split_off(at);
+        debug_assert!(self.values.len() > 0 && values.len() > 0, "a split leaves no empty leaf");
 
         let live = values.live_before(values.len());
         self.live -= live;
@@ -414,6 +415,12 @@ impl<V: TreeValue> Inner<V> {
         self.modified = self.modified.max(child.modified());
 
         let Some(split) = split else { return (result, None) };
+        debug_assert!(
+            matches!(*self.children[at], TreeNode::Leaf(_))
+                == matches!(*split.right, TreeNode::Leaf(_)),
+            "all leaves are at the same depth"
+        );
+
         let right_count = split.right.count();
         self.total = self.total.plus(right_count);
         self.modified = self.modified.max(split.right.modified());

@@ -43,6 +43,7 @@ impl V2History {
         if self.tail.len() == CHUNK {
             self.chunks.push_back(Arc::from(std::mem::take(&mut self.tail)));
         }
+        debug_assert!(self.len() <= MAX_EVENTS, "the history has at most `MAX_EVENTS` events");
     }
 
     fn drop_oldest(&mut self) {
@@ -77,6 +78,11 @@ impl V2History {
     /// `skipped` evicted events.
     fn at(&self, position: usize) -> Option<&Arc<V2Event>> {
         let position = position + self.skipped;
+        debug_assert!(
+            self.chunks.get(position / CHUNK).is_none_or(|chunk| chunk.len() == CHUNK),
+            "every chunk is full"
+        );
+
         match self.chunks.get(position / CHUNK) {
             Some(chunk) => chunk.get(position % CHUNK),
             None => self.tail.get(position - self.chunks.len() * CHUNK),

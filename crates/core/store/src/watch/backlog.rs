@@ -108,6 +108,7 @@ impl Backlog {
             return;
         }
 
+        let end_before = self.end;
         let steps_max = self.steps + steps;
         while self.steps < steps_max
             && let Some((slot, visited)) = self.unsearched.pop_first()
@@ -120,6 +121,7 @@ impl Backlog {
 
         self.keep_oldest();
         self.found.shrink_to_fit();
+        debug_assert!(self.end <= end_before, "`end` never grows");
     }
 
     /// Adds the events of the watcher's keys after `visited`. Returns the last key that it visited
@@ -184,6 +186,7 @@ impl Backlog {
         }
         let kept = self.found.partition_point(|revision| *revision < self.end);
         self.found.truncate(kept);
+        debug_assert!(kept <= self.found_max, "a backlog keeps a bounded number of events");
     }
 }
 

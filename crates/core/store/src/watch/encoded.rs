@@ -142,6 +142,7 @@ impl AsRef<[u8]> for SharedChunk {
 impl Drop for SharedChunk {
     /// Returns the chunk's bytes to the hub's memory budget, once no stream references it.
     fn drop(&mut self) {
-        self.shared.0.fetch_sub(self.bytes.len(), Ordering::Relaxed);
+        let counted = self.shared.0.fetch_sub(self.bytes.len(), Ordering::Relaxed);
+        debug_assert!(counted >= self.bytes.len(), "a chunk is counted until it is dropped");
     }
 }

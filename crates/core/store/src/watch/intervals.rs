@@ -221,6 +221,11 @@ fn visit<'a>(
     found: &mut impl FnMut(&'a BTreeSet<WatcherSlot>),
 ) {
     let Some(node) = link.as_deref() else { return };
+    debug_assert!(
+        [&node.left, &node.right].into_iter().flatten().all(|child| child.max_end <= node.max_end),
+        "no range in a subtree ends after its `max_end`"
+    );
+
     // Every range in this subtree lies before the key.
     if !node.max_end.is_after(key) {
         return;
