@@ -46,7 +46,7 @@ fn random_requests_match_etcd() {
 /// A regression in etcd makes the two releases differ, so one of these tests needs an entry in
 /// `KNOWN`. quoin keeps the older behavior.
 #[test]
-fn random_requests_match_the_etcd_3_6() {
+fn random_requests_match_etcd_3_6() {
     compare_with(&programs::etcd_3_6());
 }
 

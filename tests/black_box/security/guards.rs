@@ -1,7 +1,7 @@
 //! The guard matrix: every method, through every entry point, against every guard.
 //!
 //! `guards/table.txt` has the expected results. The methods come from the protocol files, so a
-//! new one fails here until it has a row. `rights.rs` covers permissions on keys in depth.
+//! new one fails here until it has a row. `permissions` covers permissions on keys in depth.
 
 mod entry;
 mod stack;

@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- The version of jetcd, which names those of all that it uses. tests/harness/clients.rs installs them. -->
+<!-- The version of jetcd, which names those of all that it uses. The tests in applications::clients install them. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>quoin</groupId>

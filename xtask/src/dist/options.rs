@@ -15,7 +15,8 @@ Replaces target/dist-release with a new release. The first three options can be 
   --profile NAME              the Cargo profile (default: dist)
   --pgo train|none|FILE       the execution profile that optimizes this machine's architecture:
                               a new one (default), none, or that of an earlier release
-  --debian-mirror URL         the source of the images' CA certificates and shell
+  --debian-mirror URL         the source of the images' CA certificates and shell, with
+                              updates at URL-security
                               (default: http://deb.debian.org/debian)";
 
 #[derive(Debug)]

@@ -11,7 +11,7 @@ use quoin_sim::{Plan, RunKind, Sabotage};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-const USAGE: &str = "usage: quoin-sim [KIND] --seed N [--members M] [--trace] [--minimise]
+const USAGE: &str = "usage: quoin-sim [KIND] --seed N [--members M] [--trace] [--minimize]
                  [--sabotage NAME [--only-consequences]]
                  [--variant V] [--simpler A,B] [--strikes 1,2]
        quoin-sim [KIND] [--seeds] A..B [--members M] [--twice]
@@ -96,7 +96,7 @@ impl Arguments {
                     let numbers = value.split(',').filter(|number| !number.is_empty());
                     arguments.strikes = Some(numbers.map(number).collect::<Result<_, _>>()?);
                 }
-                "--minimise" => arguments.minimize = true,
+                "--minimize" | "--minimise" => arguments.minimize = true,
                 "--trace" => arguments.trace = true,
                 "--twice" => arguments.twice = true,
                 flag if flag.starts_with('-') => arguments.kind = kind(flag)?,
