@@ -106,7 +106,7 @@ pub fn go_program(module: &str, package: &str) -> PathBuf {
     let mut sources = vec![dir.join("go.mod"), dir.join("go.sum")];
     if package.starts_with('.') {
         let files = std::fs::read_dir(dir.join(package)).expect("the package exists");
-        sources.extend(files.flatten().map(|file| file.path()));
+        sources.extend(files.flatten().map(|file| file.path()).filter(|path| path.is_file()));
         sources.sort();
     }
     let sources: Vec<&Path> = sources.iter().map(PathBuf::as_path).collect();
