@@ -78,7 +78,7 @@ pub struct OwnSide<'a> {
 pub struct OwnStart {
     /// The last entry of the log.
     pub last_entry: EntryId,
-    /// Whether it has voted in its current term. A forced start begins a term without a vote.
+    /// Whether it has voted in its current term. A forced start enters a term without a vote.
     pub has_voted: bool,
     /// Whether members on other hosts can dial it.
     pub is_remote: bool,

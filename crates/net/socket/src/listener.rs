@@ -48,7 +48,7 @@ pub enum ListenAddress {
     Unix {
         /// The path of its file.
         path: String,
-        /// The file's mode, owner and group, which the operator may have changed. `None` if it is gone.
+        /// The file's mode and owners, which the operator may have changed. `None` if it is gone.
         metadata: Option<fs::Metadata>,
     },
 }
