@@ -1,11 +1,11 @@
 //! The status of one peer: its URLs, reachability and traffic counters.
 //!
 //! All tasks of a peer share one link. The link is active if the most recent operation on any of
-//! its connections succeeded.
+//! its connections succeeded. A failed POST counts only while there is no message stream.
 
 use std::fmt::Display;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use hyper::HeaderMap;
@@ -14,6 +14,7 @@ use quoin_api::raftpb::Message;
 use quoin_log::{LogRecord, LogValue, record};
 use tokio::sync::Notify;
 
+use super::codec::StreamKind;
 use super::inbound::MessageRejected;
 use super::shared::TransportContext;
 use super::traffic::{FollowerStats, PeerReport, PeerTraffic};
@@ -32,6 +33,8 @@ pub(super) struct PeerLink {
     appends: Mutex<FollowerStats>,
     picker: Mutex<UrlPicker>,
     active_since: Mutex<Option<Instant>>,
+    /// The number of open outgoing message streams. One that was replaced may close late.
+    message_streams: AtomicUsize,
     probe_times: Mutex<ProbeTimes>,
     drops: Mutex<Drops>,
     /// Whether the process that last opened or accepted a stream announced the extensions.
@@ -66,6 +69,7 @@ impl PeerLink {
             appends: Mutex::default(),
             picker: Mutex::new(UrlPicker::new(urls)?),
             active_since: Mutex::new(None),
+            message_streams: AtomicUsize::new(0),
             probe_times: Mutex::default(),
             drops: Mutex::default(),
             has_extensions: AtomicBool::new(false),
@@ -142,9 +146,44 @@ impl PeerLink {
         self.shared.log(&record!(Info, "peer became active", "peer-id" => id_text(self.id)));
     }
 
-    /// Marks the peer as inactive because `action` failed on the connection named `source`.
+    /// Records that the peer has attached a stream. That shows that it is alive, even if this
+    /// member cannot dial it.
+    pub(super) fn stream_attached(&self, kind: StreamKind) {
+        if kind == StreamKind::Message {
+            self.message_streams.fetch_add(1, Ordering::Relaxed);
+        }
+        self.activate();
+    }
+
+    /// Records that an attached stream has closed.
+    pub(super) fn stream_detached(&self, kind: StreamKind) {
+        if kind == StreamKind::Message {
+            let before = self.message_streams.fetch_sub(1, Ordering::Relaxed);
+            assert!(before > 0, "only an attached stream closes");
+        }
+    }
+
+    /// Marks the peer as inactive because a POST failed, unless it has a message stream attached.
+    /// Messages then use that stream, so no later POST would mark it as active again.
+    pub(super) fn post_failed(&self, source: &str, action: &str, reason: &dyn Display) {
+        // The lock makes a stream that attaches after the check activate the link afterward.
+        let mut since = self.active_since.lock();
+        if self.message_streams.load(Ordering::Relaxed) > 0 {
+            return;
+        }
+        let was_active = since.take().is_some();
+        drop(since);
+
+        self.report_inactive(was_active, source, action, reason);
+    }
+
+    /// Marks the peer as inactive because `action` failed on the stream named `source`.
     pub(super) fn deactivate(&self, source: &str, action: &str, reason: &dyn Display) {
         let was_active = self.active_since.lock().take().is_some();
+        self.report_inactive(was_active, source, action, reason);
+    }
+
+    fn report_inactive(&self, was_active: bool, source: &str, action: &str, reason: &dyn Display) {
         let error = format!("failed to {action} {:x} on {source} ({reason})", self.id);
         let id = id_text(self.id);
 

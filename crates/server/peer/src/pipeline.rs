@@ -122,7 +122,7 @@ async fn send(link: &PeerLink, kept: &mut Option<IdleConnection>, message: &Mess
             // After any error, use a new connection for the next message.
             *kept = None;
             link.url_failed(&url);
-            link.deactivate(SOURCE, "write", &error);
+            link.post_failed(SOURCE, "write", &error);
             if was_append {
                 link.append_sent(None);
             }

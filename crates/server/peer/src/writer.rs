@@ -82,8 +82,7 @@ impl StreamSlot {
         let replaced = attached.sender.replace(sender).is_some();
         drop(attached);
 
-        // The peer reached this member, so it is alive even if this member cannot dial it.
-        self.link.activate();
+        self.link.stream_attached(self.kind);
         if replaced {
             self.log(record!(Warn, "closed TCP streaming connection with remote peer"));
         }
@@ -112,6 +111,7 @@ impl StreamSlot {
         let died = newest && attached.sender.take().is_some();
         drop(attached);
 
+        self.link.stream_detached(self.kind);
         if died {
             self.link.deactivate(self.kind.name(), "write", &"the connection was lost");
             self.log(record!(Warn, "lost TCP streaming connection with remote peer"));

@@ -55,7 +55,7 @@ pub(crate) async fn send(
                 "error" => error.to_string(),
             ));
             link.url_failed(&url);
-            link.deactivate("sendMsgSnap", "post", &error);
+            link.post_failed("sendMsgSnap", "post", &error);
             link.report_send_failure(true);
         }
     }

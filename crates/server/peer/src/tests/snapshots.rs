@@ -114,3 +114,23 @@ async fn busy_or_unknown_peer_is_not_mistaken_for_an_etcd() {
     assert_eq!(one.transport.snapshot_offer(2).await, SnapshotOffer::Unavailable);
     assert_eq!(one.transport.snapshot_offer(9).await, SnapshotOffer::Unavailable);
 }
+
+/// No POST follows while the streams work, so the peer would stay inactive.
+#[tokio::test]
+async fn failed_post_leaves_a_peer_with_streams_active() {
+    let (mut one, mut two) = pair().await;
+    two.add_peer(&one);
+    one.wait_attached().await;
+    two.wait_attached().await;
+    let since = one.transport.active_since(2).expect("the streams are attached");
+
+    two.recorder.full.store(true, Ordering::Relaxed);
+    one.transport.send_snapshot(2, snapshot(1, 2, 79), Database, database());
+    one.wait_for(|event| *event == TransportEvent::SnapshotStatus(2, false)).await;
+    assert_eq!(one.transport.active_since(2), Some(since));
+
+    // A snapshot message without a database always takes the pipeline.
+    one.transport.send(vec![snapshot(1, 2, 80)]);
+    one.wait_for(|event| *event == TransportEvent::SnapshotStatus(2, false)).await;
+    assert_eq!(one.transport.active_since(2), Some(since));
+}
