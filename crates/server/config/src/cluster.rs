@@ -300,6 +300,11 @@ impl Config {
         Duration::from_millis(self.heartbeat_interval as u64)
     }
 
+    /// Returns the election timeout.
+    pub fn election(&self) -> Duration {
+        Duration::from_millis(self.election_timeout as u64)
+    }
+
     /// Returns the election timeout in ticks.
     pub fn election_ticks(&self) -> usize {
         self.election_timeout / self.heartbeat_interval.max(1)

@@ -117,7 +117,7 @@ impl Services {
                 tokio::time::sleep(LEADER_POLL).await;
             }
         };
-        let election_timeout = Duration::from_millis(self.config.election_timeout as u64);
+        let election_timeout = self.config.election();
         let error = tokio::select! {
             confirmed = member.linearize() => match confirmed {
                 Ok(()) => return Ok(TokenScope::Full),

@@ -39,7 +39,7 @@ pub(super) struct Prober {
 
 impl Prober {
     pub(super) fn new(config: &Config, dialer: &Dialer) -> Self {
-        let timeout = Duration::from_millis(config.election_timeout as u64);
+        let timeout = config.election();
         let connections = ProbeConnections::new(dialer.clone(), timeout + LATE_RESPONSE_WAIT);
         Self {
             dialer: dialer.clone(),

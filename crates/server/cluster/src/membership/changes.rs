@@ -100,7 +100,7 @@ impl MemberChanges {
         config: &Config,
         request_timeout: Duration,
     ) -> Self {
-        let election_timeout = Duration::from_millis(config.election_timeout as u64);
+        let election_timeout = config.election();
         let is_strict = config.strict_reconfig_check;
         let max_learners = usize::try_from(config.max_learners).unwrap_or(0);
 

@@ -73,7 +73,7 @@ where
         needs_leader: bool,
         caller: Caller,
     ) -> Self {
-        let election = Duration::from_millis(services.config.election_timeout as u64);
+        let election = services.config.election();
         let member = Arc::clone(&services.member);
         let leader_lost =
             if needs_leader { Some(leader_lost(member, election).fuse().boxed()) } else { None };

@@ -115,7 +115,7 @@ impl WatchShard {
             member: Arc::clone(member),
             notifier: member.view_notifiers.add(),
             progress_period,
-            election_timeout: Duration::from_millis(config.election_timeout as u64),
+            election_timeout: config.election(),
             catch_up_wanted: Notify::new(),
             siblings: Arc::default(),
             streams: Mutex::new(ShardState {

@@ -4,7 +4,6 @@
 //! messages. [`Disconnect`] stops it again if a later step fails.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use quoin_api_v2::V2Watchers;
 use quoin_auth::Authenticator;
@@ -102,7 +101,7 @@ impl RunningMember {
             last_entry: node.raft().last_entry(),
             has_voted: !node.raft().status().vote.is_none(),
             is_remote: has_remote_peer_url(config),
-            election_timeout: Duration::from_millis(config.election_timeout as u64),
+            election_timeout: config.election(),
         };
         let standing = StandingStart { own, can_rebuild };
         node.set_standing(Standing::Pending);
@@ -264,7 +263,7 @@ fn transport(
     options.dialer = dialer.clone();
     options.stream_bytes = crate::memory::stream_bytes(member.memory());
     options.verifies_sender = config.peer_verify_sender;
-    options.election_timeout = Duration::from_millis(config.election_timeout as u64);
+    options.election_timeout = config.election();
 
     // The transport spawns its tasks on the runtime that is current when it is created.
     let _guard = runtime.enter();

@@ -114,7 +114,7 @@ impl RunningMember {
                 tokio::time::sleep(TRANSFER_POLL).await;
             }
         };
-        let election = Duration::from_millis(self.config.election_timeout as u64);
+        let election = self.config.election();
         if tokio::time::timeout(election, moved).await.is_err() {
             log::warn!("leadership transfer failed", "local-member-id" => &id,
                 "error" => Error::TimeoutLeaderTransfer.to_string());
