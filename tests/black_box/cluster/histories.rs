@@ -13,13 +13,13 @@ use std::path::PathBuf;
 
 use quoin_api::history::HistoryId;
 use quoin_api::quoinpb::history_client::HistoryClient;
-use quoin_api::quoinpb::{HistoriesRequest, HistoriesResponse};
+use quoin_api::quoinpb::{HistoriesRequest, HistoriesResponse, NodeHistory};
 use quoin_tests::cluster::{Cluster, Member, SAME_IDS};
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::load::runtime;
 use quoin_tests::programs::{subject_etcd, subject_etcdctl, subject_etcdutl};
 use quoin_tests::server::{START_TIMEOUT, Server};
-use quoin_tests::{member_files, metrics, rpc, wait};
+use quoin_tests::{http, member_files, metrics, rpc, wait};
 
 const OTHER_HISTORY: &str = "another node has another history";
 const FORCE: &str = "force-new-cluster";
@@ -41,11 +41,20 @@ fn try_histories(member: &Member) -> Result<HistoriesResponse, tonic::Status> {
     })
 }
 
-/// Returns the history of a member that may be withdrawn, as it reports that to its peers.
-fn history_at_peer_port(member: &Member) -> HistoryId {
-    let (_, report) = rpc::http_get(&member.peer_url, "/quoin/history");
-    let report: serde_json::Value = serde_json::from_str(&report).expect("a report");
-    report["history"].as_str().and_then(|id| id.parse().ok()).expect("a history")
+/// Returns what a member that may be withdrawn reports to its peers.
+fn report_at_peer_port(member: &Member) -> Result<NodeHistory, String> {
+    let request = http::Request::new("GET", "/quoin/history").header("Connection", "close");
+    let text = http::Connection::new(&member.peer_url).send(&request)?.text();
+    let report: serde_json::Value = serde_json::from_str(&text).map_err(|_| text)?;
+
+    let number = |name: &str| report[name].as_u64().expect("a number");
+    Ok(NodeHistory {
+        history: report["history"].as_str().expect("a history").to_owned(),
+        member_id: number("member"),
+        process: number("process"),
+        keys: number("keys"),
+        ..NodeHistory::default()
+    })
 }
 
 fn history(member: &Member) -> HistoryId {

@@ -5,7 +5,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quoin_api::quoinpb::NodeHistory;
 use quoin_tests::programs::repetitions;
 use quoin_tests::rng::Rng;
 
@@ -89,7 +88,7 @@ impl ForkSequence {
         }
         for (member, served) in self.cluster.members.iter().zip(&self.served) {
             if served.is_some() {
-                wait::until_ok("the survivor responds", || try_histories(member));
+                wait::until_ok("the survivor responds", || report_at_peer_port(member));
             }
         }
         copy.map(|copy| Server::spawn(&copy.launch(&subject_etcd(), self.cluster.dir())))
@@ -99,10 +98,7 @@ impl ForkSequence {
         let members = self.cluster.members.clone();
         for (member, before) in members.iter().zip(&self.served) {
             let Some(before) = before else { continue };
-            let now = try_histories(member)
-                .expect("no other history stops a member")
-                .local
-                .unwrap_or_default();
+            let now = report_at_peer_port(member).expect("no other history stops a member");
             assert!(now.history == before.history && now.keys >= before.keys, "{before:?} {now:?}");
             assert!(!has_kept_files(member), "{} was rebuilt", member.name);
         }
@@ -114,9 +110,16 @@ impl ForkSequence {
         }
 
         let nodes: Vec<NodeHistory> =
-            members.iter().filter_map(|it| try_histories(it).ok()?.local).collect();
+            members.iter().filter_map(|it| report_at_peer_port(it).ok()).collect();
         let has_conflict =
             nodes.iter().any(|one| nodes.iter().any(|other| one.conflicts_with(other)));
+        for (member, served) in members.iter().zip(&self.served) {
+            // Only another side is a reason to withdraw.
+            if served.is_some() && !has_conflict {
+                wait::until_ok("the survivor accepts clients", || try_histories(member));
+            }
+        }
+
         let status = self.cluster.ctl_all().run(&["status"]);
         assert!(!has_conflict || status.code != 0, "{nodes:?} {status:?}");
         assert!(!status.stdout.contains("CORRUPT"), "{status:?}");
@@ -135,6 +138,9 @@ impl ForkSequence {
         let mut reads = Vec::new();
         for (position, member) in serving {
             reads.push((history(member), keys(member).split(' ').map(str::to_owned).collect()));
+            if self.served[position].is_none() {
+                delete_kept_files(member);
+            }
             self.served[position] = try_histories(member).expect("the member serves").local;
             let snapshot = self.cluster.dir().join(format!("{}.db", self.snapshots.len()));
             let snapshot = snapshot.display().to_string();
@@ -142,5 +148,16 @@ impl ForkSequence {
             self.snapshots.push(snapshot);
         }
         reads
+    }
+}
+
+/// Deletes what a rebuild has left before the member first served, as when an emptied member joins
+/// restored ones. Any later rebuild then shows.
+fn delete_kept_files(member: &Member) {
+    for entry in fs::read_dir(member.data_dir.join("member")).unwrap() {
+        let path = entry.unwrap().path();
+        if path.extension().is_some_and(|it| it.to_string_lossy().starts_with("kept-")) {
+            fs::remove_dir_all(path).unwrap();
+        }
     }
 }

@@ -50,7 +50,7 @@ fn first_member_without_the_clusters_data_withdraws() {
     let diagnosis = wait::until_value("the cause", diagnosis, |it| it.contains("m1 leaves the"));
     assert!(!diagnosis.contains("is down"), "{diagnosis}");
 
-    keep(&cluster.members[1], &[history_at_peer_port(&cluster.members[0])]);
+    keep(&cluster.members[1], &[report_at_peer_port(&cluster.members[0]).unwrap().id()]);
     assert_eq!(keys(&cluster.members[0]), "new old");
 }
 
