@@ -30,7 +30,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{Mode, OFlags};
+use rustix::fs::{AtFlags, Dev, Mode, OFlags};
 use rustix::io::Errno;
 use rustix::net::AddressFamily;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -82,6 +82,28 @@ pub fn flush_volume(dir: &Path) {
 pub fn directory_handle(base: BorrowedFd<'_>, dir: &Path) -> io::Result<OwnedFd> {
     let flags = system::HANDLE_ACCESS | OFlags::DIRECTORY | OFlags::CLOEXEC;
     Ok(rustix::fs::openat(base, dir, flags, Mode::empty())?)
+}
+
+/// Returns the device and the inode number of the file `path` below `base`, or of `base` itself if
+/// `path` is empty.
+///
+/// This avoids reading the file's times. After such a read, Linux 6.13 and later update them with
+/// the next write, which can cost the following sync another write to the device.
+///
+/// # Errors
+/// Fails as `stat` does.
+pub fn file_identity(base: BorrowedFd<'_>, path: &Path) -> Result<(Dev, u64), Errno> {
+    match system::file_identity(base, path) {
+        Err(Errno::NOSYS) => {}
+        found => return found,
+    }
+
+    let status = if path.as_os_str().is_empty() {
+        rustix::fs::fstat(base)?
+    } else {
+        rustix::fs::statat(base, path, AtFlags::empty())?
+    };
+    Ok((status.st_dev, status.st_ino))
 }
 
 /// Creates a file without a name on the volume of `dir` below `base`. Closing it frees its space.

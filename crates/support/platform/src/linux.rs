@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use nix::fcntl::{FcntlArg, PosixFadviseAdvice, fcntl, posix_fadvise};
 use nix::libc;
-use rustix::fs::{AtFlags, CWD, Mode, OFlags, StatxAttributes, StatxFlags, statx};
+use rustix::fs::{AtFlags, CWD, Dev, Mode, OFlags, StatxAttributes, StatxFlags, makedev, statx};
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketFlags, SocketType};
 use rustix::process::Rlimit;
@@ -79,6 +79,14 @@ pub(crate) fn flush_volume(dir: &Path) {
 pub(crate) fn unnamed_file(base: BorrowedFd<'_>, dir: &Path) -> io::Result<File> {
     let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
     Ok(rustix::fs::openat(base, dir, flags, Mode::RUSR | Mode::WUSR)?.into())
+}
+
+/// Fails with `NOSYS` if the kernel or a seccomp filter does not offer `statx`.
+pub(crate) fn file_identity(base: BorrowedFd<'_>, path: &Path) -> Result<(Dev, u64), Errno> {
+    // Asking for the link count makes NFS revalidate the file, as `stat` does.
+    let fields = StatxFlags::INO | StatxFlags::NLINK;
+    let found = statx(base, path, AtFlags::EMPTY_PATH | AtFlags::NO_AUTOMOUNT, fields)?;
+    Ok((makedev(found.stx_dev_major, found.stx_dev_minor), found.stx_ino))
 }
 
 /// Detects a bind mount too, which may be on the same device as its parent.

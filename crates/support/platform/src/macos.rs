@@ -6,7 +6,7 @@ use std::os::fd::{BorrowedFd, OwnedFd};
 use std::os::unix::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::OFlags;
+use rustix::fs::{Dev, OFlags};
 use rustix::io::{Errno, FdFlags, fcntl_setfd, ioctl_fionbio};
 use rustix::net::{AddressFamily, SocketType, sockopt};
 use rustix::process::Rlimit;
@@ -34,6 +34,11 @@ pub(crate) fn flush_volume(_: &Path) {}
 
 pub(crate) fn unnamed_file(_: BorrowedFd<'_>, _: &Path) -> io::Result<File> {
     Err(io::ErrorKind::Unsupported.into())
+}
+
+/// macOS has no `statx`, so the caller uses `stat`.
+pub(crate) fn file_identity(_: BorrowedFd<'_>, _: &Path) -> Result<(Dev, u64), Errno> {
+    Err(Errno::NOSYS)
 }
 
 /// macOS has no bind mounts, so the caller's comparison of devices finds every mount point.

@@ -1,7 +1,9 @@
 //! The behavior that both systems share. No test forks, because a child process would briefly
 //! share the locked files of other tests; `tests/processes.rs` has those tests.
 
-use rustix::fs::{OFlags, fcntl_getfl};
+use std::os::fd::AsFd as _;
+
+use rustix::fs::{CWD, OFlags, fcntl_getfl, fstat};
 use rustix::io::{FdFlags, fcntl_getfd};
 use rustix::process::getpriority_process;
 
@@ -58,4 +60,16 @@ fn nice_value_does_not_affect_other_threads() {
     let before = getpriority_process(None).unwrap();
     std::thread::spawn(|| set_thread_nice(19)).join().unwrap();
     assert_eq!(getpriority_process(None).unwrap(), before);
+}
+
+#[test]
+fn file_identity_matches_stat_by_name_and_by_handle() {
+    let (file, path) = tempfile::NamedTempFile::new().unwrap().into_parts();
+    let status = fstat(&file).unwrap();
+    let expected = Ok((status.st_dev, status.st_ino));
+    assert_eq!(file_identity(CWD, &path), expected);
+
+    fs::remove_file(&path).unwrap();
+    assert_eq!(file_identity(CWD, &path), Err(Errno::NOENT));
+    assert_eq!(file_identity(file.as_fd(), Path::new("")), expected);
 }

@@ -7,6 +7,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::Path;
 use std::sync::Arc;
 
+use quoin_platform::file_identity;
 use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, Stat};
 use rustix::io::{Errno, retry_on_intr};
 
@@ -128,9 +129,10 @@ impl<'a> Location<'a> {
 /// Compares `file` with the file at `path`. Both are looked up each time, because some file systems
 /// change an inode number with a rename.
 pub(super) fn name_status(file: impl AsFd, anchors: &OsAnchors, path: &Path) -> NameStatus {
-    let Ok(open) = rustix::fs::fstat(&file) else { return NameStatus::Kept };
-    let is_kept = match Location::of(anchors, path).and_then(|at| at.stat()) {
-        Ok(named) => is_same(&named, &open),
+    let Ok(open) = file_identity(file.as_fd(), Path::new("")) else { return NameStatus::Kept };
+    let named = Location::of(anchors, path).and_then(|at| file_identity(at.base(), at.path));
+    let is_kept = match named {
+        Ok(named) => named == open,
         Err(errno) => !matches!(errno, Errno::NOENT | Errno::NOTDIR),
     };
 
