@@ -394,7 +394,12 @@ async function withoutInspect(ui) {
   await page.route(/quoin\/(browse|search)/, (route) => route.fulfill({ status: 404 }));
   await page.goto(page.url().replace(/#.*/, "#/overview"));
   await page.reload();
+
+  // A scan ends its page at a deadline, so a busy machine would show fewer entries.
+  await page.evaluate(() => void (performance.now = () => 0));
   await treeByKeyboard(ui);
+  await page.evaluate(() => delete performance.now);
+
   await click("Deleted");
   await see("cannot list deleted keys");
   await click("Live");
