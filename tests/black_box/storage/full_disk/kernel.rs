@@ -2,6 +2,8 @@
 //!
 //! The tests whose names start with `volume_` need root or take long, and are not part of the gate.
 
+use std::fs::File;
+use std::io::{ErrorKind, Write as _};
 use std::path::Path;
 
 use quoin_tests::blocking::{BlockingClient, NO_SPACE};
@@ -107,12 +109,39 @@ fn volume_that_reserves_nothing_is_freed_by_compaction() {
     SoleMember::start(disk.path(), &strace.split(' ').collect::<Vec<_>>()).fill_and_free();
 }
 
-#[test]
-fn volume_with_a_hidden_quota_is_freed_by_compaction() {
+/// Returns a btrfs volume whose subvolume `v` has a quota.
+fn disk_with_a_hidden_quota() -> SmallDisk {
     let subvolume = "btrfs quota enable . && btrfs subvolume create v";
     let setup = format!("{subvolume} && btrfs qgroup limit {LIMIT_BYTES} v");
-    let disk = SmallDisk::formatted("mkfs.btrfs -q -K", 4000 * MIB, &setup);
+    SmallDisk::formatted("mkfs.btrfs -q -K", 4000 * MIB, &setup)
+}
+
+#[test]
+fn volume_with_a_hidden_quota_is_freed_by_compaction() {
+    let disk = disk_with_a_hidden_quota();
     SoleMember::start(&disk.path().join("v"), &[]).fill_and_free();
+}
+
+/// Once small writes have taken the last bytes of a quota, btrfs refuses to truncate the reserve.
+#[test]
+fn volume_whose_quota_a_neighbor_exhausts_takes_deletes() {
+    let disk = disk_with_a_hidden_quota();
+    let member = SoleMember::start(&disk.path().join("v"), &[]);
+    member.client.put("/key/", b"value").expect("a put");
+
+    let mut neighbor = File::create(disk.path().join("v/neighbor")).expect("a new file");
+    for bytes in [1 << 20, 4096, 4096, 4096] {
+        let block = vec![1; bytes];
+        let mut append = || neighbor.write_all(&block).and_then(|()| neighbor.sync_all());
+        let refused = (0..LIMIT_BYTES / 4096).find_map(|_| append().err());
+        assert_eq!(refused.expect("the quota is finite").kind(), ErrorKind::QuotaExceeded);
+    }
+
+    // The member rejects this put only if it has already found the limit.
+    if let Err(error) = member.client.put("more", &Rng::new(1).bytes(VALUE_BYTES)) {
+        assert_eq!(error.message(), NO_SPACE);
+    }
+    assert_eq!(member.client.delete_prefix("/key/").expect("a delete"), 1);
 }
 
 /// btrfs needs new blocks even to overwrite, and the neighbor takes all that a write leaves.

@@ -140,9 +140,7 @@ impl Volume {
         let mut released = bytes.max(needs.step_bytes().div_ceil(RELEASE_DIVISOR));
         while result.as_ref().is_err_and(is_full) && reserve.bytes > floor {
             let kept = reserve.bytes.saturating_sub(released).max(floor);
-            if self.resize(&mut reserve, kept).is_err() {
-                break;
-            }
+            reserve.shrink(kept);
             result = write();
             released = released.saturating_mul(2);
         }
@@ -248,9 +246,14 @@ impl Volume {
         self.fs.available_bytes(&self.path).saturating_add(reserve.bytes)
     }
 
-    /// Sets the allocated size of the reserve to `bytes`. A failure leaves it as it was.
+    /// Sets the allocated size of the reserve to `bytes`. Only growth can fail, and is then undone.
+    /// See [`Reserve::shrink`] for when less remains.
     fn resize(&self, reserve: &mut Reserve, bytes: u64) -> io::Result<()> {
         if bytes == reserve.bytes {
+            return Ok(());
+        }
+        if bytes < reserve.bytes {
+            reserve.shrink(bytes);
             return Ok(());
         }
         if reserve.is_unsupported {
@@ -266,16 +269,25 @@ impl Volume {
         };
         match &resized {
             Ok(()) => reserve.bytes = bytes,
-            Err(error) if error.kind() == io::ErrorKind::Unsupported && reserve.bytes == 0 => {
-                reserve.is_unsupported = true;
+            Err(error) => {
+                reserve.is_unsupported =
+                    error.kind() == io::ErrorKind::Unsupported && reserve.bytes == 0;
+                reserve.shrink(reserve.bytes);
             }
-            Err(_) => {}
         }
         resized
     }
 }
 
 impl Reserve {
+    /// Frees all but `bytes` bytes, or the whole reserve if the file system refuses that. At the
+    /// quota of a subvolume, btrfs truncates no file, but still frees one that is closed.
+    fn shrink(&mut self, bytes: u64) {
+        assert!(bytes <= self.bytes, "the reserve does not grow");
+        self.allocation.take_if(|allocation| allocation.resize(bytes).is_err());
+        self.bytes = if self.allocation.is_some() { bytes } else { 0 };
+    }
+
     /// Records that the kernel grants nothing beyond the reserve.
     fn note_refusal(&mut self) {
         let granted_bytes = self.bytes;

@@ -76,6 +76,20 @@ fn reserve_that_cannot_grow_means_a_full_disk() {
 }
 
 #[test]
+fn reserve_that_cannot_shrink_still_covers_a_write() {
+    let (disk, budget) = under_quota(true);
+    disk.shrink_nothing_when_full();
+    leave(&disk, 0);
+
+    write(&budget, Writer::Log, BLOCK).expect("the whole reserve is freed");
+    assert_eq!(budget.sample(), Pressure::Full);
+
+    let used_bytes = disk.used_bytes();
+    assert_stays(&budget, Pressure::Full);
+    assert!(disk.used_bytes() > used_bytes, "the reserve is allocated again");
+}
+
+#[test]
 fn optional_files_respect_a_limit_once_it_is_known() {
     let (disk, budget) = under_quota(true);
     leave(&disk, 0);

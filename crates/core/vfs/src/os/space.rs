@@ -93,9 +93,8 @@ impl ReservedSpace for OsReservedSpace {
     fn resize(&mut self, bytes: u64) -> io::Result<()> {
         if bytes <= self.bytes {
             self.file.set_len(bytes)?;
-        } else if let Err(error) = self.allocate(bytes) {
-            self.file.set_len(self.bytes)?;
-            return Err(error);
+        } else {
+            self.allocate(bytes)?;
         }
         self.bytes = bytes;
         Ok(())
