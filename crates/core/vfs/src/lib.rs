@@ -268,8 +268,8 @@ pub trait ReservedSpace: Send + Sync + fmt::Debug {
     /// Allocates or frees space, so that `bytes` bytes are reserved.
     ///
     /// # Errors
-    /// Fails if the volume is full, on btrfs even to free space. More than before may then be
-    /// allocated, until this is resized to at most its earlier size, or dropped.
+    /// Fails if the volume is full. The amount reserved is then unchanged, except on btrfs, which
+    /// can also refuse to free space, including the part that a failed call has allocated.
     fn resize(&mut self, bytes: u64) -> io::Result<()>;
 }
 

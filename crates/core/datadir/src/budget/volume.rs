@@ -140,7 +140,11 @@ impl Volume {
         let mut released = bytes.max(needs.step_bytes().div_ceil(RELEASE_DIVISOR));
         while result.as_ref().is_err_and(is_full) && reserve.bytes > floor {
             let kept = reserve.bytes.saturating_sub(released).max(floor);
-            reserve.shrink(kept);
+            match self.resize(&mut reserve, kept) {
+                Ok(()) => {}
+                Err(error) if is_full(&error) => self.reallocate(&mut reserve, needs, kept),
+                Err(_) => break,
+            }
             result = write();
             released = released.saturating_mul(2);
         }
@@ -149,6 +153,14 @@ impl Volume {
             reserve.note_refusal();
         }
         result
+    }
+
+    /// Closes the reserve, and allocates as much of `bytes` as the volume then grants. At the quota
+    /// of a subvolume, btrfs truncates no file, but still frees one that is closed.
+    fn reallocate(&self, reserve: &mut Reserve, needs: Space, bytes: u64) {
+        reserve.allocation = None;
+        reserve.bytes = 0;
+        search(0, bytes, needs.step_bytes(), |bytes| self.resize(reserve, bytes).is_ok());
     }
 
     /// Returns how many bytes `writer` may try to add.
@@ -246,14 +258,9 @@ impl Volume {
         self.fs.available_bytes(&self.path).saturating_add(reserve.bytes)
     }
 
-    /// Sets the allocated size of the reserve to `bytes`. Only growth can fail, and is then undone.
-    /// See [`Reserve::shrink`] for when less remains.
+    /// Sets the allocated size of the reserve to `bytes`. A failure leaves it as it was.
     fn resize(&self, reserve: &mut Reserve, bytes: u64) -> io::Result<()> {
         if bytes == reserve.bytes {
-            return Ok(());
-        }
-        if bytes < reserve.bytes {
-            reserve.shrink(bytes);
             return Ok(());
         }
         if reserve.is_unsupported {
@@ -269,25 +276,18 @@ impl Volume {
         };
         match &resized {
             Ok(()) => reserve.bytes = bytes,
-            Err(error) => {
-                reserve.is_unsupported =
-                    error.kind() == io::ErrorKind::Unsupported && reserve.bytes == 0;
-                reserve.shrink(reserve.bytes);
+            Err(error) if error.kind() == io::ErrorKind::Unsupported && reserve.bytes == 0 => {
+                reserve.is_unsupported = true;
             }
+            // No write would free what the attempt may have left in an empty reserve.
+            Err(_) if reserve.bytes == 0 => reserve.allocation = None,
+            Err(_) => {}
         }
         resized
     }
 }
 
 impl Reserve {
-    /// Frees all but `bytes` bytes, or the whole reserve if the file system refuses that. At the
-    /// quota of a subvolume, btrfs truncates no file, but still frees one that is closed.
-    fn shrink(&mut self, bytes: u64) {
-        assert!(bytes <= self.bytes, "the reserve does not grow");
-        self.allocation.take_if(|allocation| allocation.resize(bytes).is_err());
-        self.bytes = if self.allocation.is_some() { bytes } else { 0 };
-    }
-
     /// Records that the kernel grants nothing beyond the reserve.
     fn note_refusal(&mut self) {
         let granted_bytes = self.bytes;

@@ -77,16 +77,21 @@ fn reserve_that_cannot_grow_means_a_full_disk() {
 
 #[test]
 fn reserve_that_cannot_shrink_still_covers_a_write() {
-    let (disk, budget) = under_quota(true);
-    disk.shrink_nothing_when_full();
-    leave(&disk, 0);
+    for writer in [Writer::Log, Writer::Store] {
+        let (disk, budget) = under_quota(true);
+        disk.shrink_nothing_when_full();
+        leave(&disk, 0);
+        let reserved_bytes = disk.used_bytes();
 
-    write(&budget, Writer::Log, BLOCK).expect("the whole reserve is freed");
-    assert_eq!(budget.sample(), Pressure::Full);
+        write(&budget, writer, BLOCK).expect("the reserve is replaced by a smaller one");
+        assert_eq!(budget.sample(), Pressure::Full);
+        assert!(disk.used_bytes() > reserved_bytes * 3 / 4, "a neighbor cannot take the rest");
 
-    let used_bytes = disk.used_bytes();
-    assert_stays(&budget, Pressure::Full);
-    assert!(disk.used_bytes() > used_bytes, "the reserve is allocated again");
+        leave(&disk, 0);
+        let used_bytes = disk.used_bytes();
+        assert_stays(&budget, Pressure::Full);
+        assert_eq!(disk.used_bytes(), used_bytes, "a probe does not close the reserve");
+    }
 }
 
 #[test]

@@ -93,8 +93,9 @@ impl ReservedSpace for OsReservedSpace {
     fn resize(&mut self, bytes: u64) -> io::Result<()> {
         if bytes <= self.bytes {
             self.file.set_len(bytes)?;
-        } else {
-            self.allocate(bytes)?;
+        } else if let Err(error) = self.allocate(bytes) {
+            self.file.set_len(self.bytes)?;
+            return Err(error);
         }
         self.bytes = bytes;
         Ok(())
