@@ -17,6 +17,7 @@ use quoin_tests::rng::Rng;
 use quoin_tests::server::{Launch, READY, Server};
 use quoin_tests::small_disk::{MIB, SmallDisk};
 use quoin_tests::{programs, wait};
+use tonic::Status;
 
 use super::{fill_until_alarm, fill_until_withdrawn};
 
@@ -90,6 +91,7 @@ fn cluster_leaves_a_full_disk_repeatedly_and_loses_no_write() {
             _ => site.fill_with_secrets(round),
         }
         site.wait_for_no_alarm();
+        site.wait_for_all_members();
         site.check_running();
         println!("round {round}: {:.1?}", started.elapsed());
     }
@@ -191,24 +193,39 @@ impl TightCluster {
 
     /// Writes secrets until the members reject one, and then deletes them.
     fn fill_with_secrets(&self, round: usize) {
-        let client = &self.clients[round % MEMBERS];
         let mut rng = Rng::new(round as u64);
-        let mut put = |number| client.put(&format!("{SECRETS}{number}"), &rng.bytes(SECRET_BYTES));
-        let is_rejected = |number: &u64| put(*number).is_err_and(|it| it.message() == NO_SPACE);
+        let is_rejected = |number: &u64| {
+            let key = format!("{SECRETS}{number}");
+            let secret = rng.bytes(SECRET_BYTES);
+            self.on_any_member("a put gets a response", |client| match client.put(&key, &secret) {
+                Err(error) if error.message() == NO_SPACE => Ok(true),
+                result => result.map(|_| false),
+            })
+        };
         let stored = (0..SECRETS_MAX).find(is_rejected).expect("the disks fill up");
         println!("round {round}: the disks are full after {stored} secrets");
         assert!(stored * SECRET_BYTES as u64 > DISK_BYTES / 8, "earlier rounds leaked space");
 
-        wait::until_ok("a delete succeeds", || client.delete_prefix(SECRETS));
-        self.compact();
+        // Another member may not have applied the delete, and would compact only up to there.
+        self.on_any_member("a delete and a compaction succeed", |client| {
+            client.delete_prefix(SECRETS)?;
+            compact(client)
+        });
+    }
+
+    /// Sends `request` to the members in turn until it succeeds. The first one whose disk is full
+    /// withdraws.
+    fn on_any_member<T>(
+        &self,
+        what: &str,
+        request: impl Fn(&BlockingClient) -> Result<T, Status>,
+    ) -> T {
+        let mut clients = self.clients.iter().cycle();
+        wait::until_ok(what, || request(clients.next().expect("the cycle is endless")))
     }
 
     fn compact(&self) {
-        wait::until_ok("a compaction succeeds", || match self.clients[0].compact() {
-            // An earlier attempt has timed out, and was applied later.
-            Err(error) if error.message().ends_with("has been compacted") => Ok(()),
-            result => result,
-        });
+        wait::until_ok("a compaction succeeds", || compact(&self.clients[0]));
     }
 
     fn wait_for_no_alarm(&self) {
@@ -218,6 +235,13 @@ impl TightCluster {
                 other => Err(format!("{other:x?}")),
             }
         });
+    }
+
+    /// The alarm ends once a quorum has space. The third member may withdraw until it has too.
+    fn wait_for_all_members(&self) {
+        for client in &self.clients {
+            wait::until_ok("each member takes a write", || client.put("/last", b""));
+        }
     }
 
     fn check_running(&mut self) {
@@ -242,6 +266,14 @@ impl TightCluster {
         self.clients.iter().for_each(|client| acknowledged.check(client));
         let hashes: Vec<u32> = self.clients.iter().map(|client| client.hash(revision)).collect();
         assert_eq!(hashes, [hashes[0]; MEMBERS]);
+    }
+}
+
+fn compact(client: &BlockingClient) -> Result<(), Status> {
+    match client.compact() {
+        // An earlier attempt has timed out, and was applied later.
+        Err(error) if error.message().ends_with("has been compacted") => Ok(()),
+        result => result,
     }
 }
 
