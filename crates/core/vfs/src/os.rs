@@ -148,8 +148,7 @@ impl FileSystem for AnchoredFs {
     }
 
     fn reserve_space(&self, dir: &Path) -> io::Result<Box<dyn ReservedSpace>> {
-        let at = self.locate(dir)?;
-        Ok(space::reserve(quoin_platform::unnamed_file(at.base(), at.path)?))
+        space::reserve(&self.locate(dir)?)
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>> {

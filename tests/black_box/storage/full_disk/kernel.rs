@@ -125,23 +125,33 @@ fn volume_with_a_hidden_quota_is_freed_by_compaction() {
 /// Once small writes have taken the last bytes of a quota, btrfs refuses to truncate the reserve.
 #[test]
 fn volume_whose_quota_a_neighbor_exhausts_takes_deletes() {
+    const KEYS: usize = 10;
     let disk = disk_with_a_hidden_quota();
     let member = SoleMember::start(&disk.path().join("v"), &[]);
-    member.client.put("/key/", b"value").expect("a put");
-
-    let mut neighbor = File::create(disk.path().join("v/neighbor")).expect("a new file");
-    for bytes in [1 << 20, 4096, 4096, 4096] {
-        let block = vec![1; bytes];
-        let mut append = || neighbor.write_all(&block).and_then(|()| neighbor.sync_all());
-        let refused = (0..LIMIT_BYTES / 4096).find_map(|_| append().err());
-        assert_eq!(refused.expect("the quota is finite").kind(), ErrorKind::QuotaExceeded);
+    for number in 0..KEYS {
+        member.client.put(&format!("/{number}/"), b"value").expect("a put");
     }
 
+    let mut neighbor = File::create(disk.path().join("v/neighbor")).expect("a new file");
+    exhaust_quota(&mut neighbor);
     // The member rejects this put only if it has already found the limit.
     if let Err(error) = member.client.put("more", &Rng::new(1).bytes(VALUE_BYTES)) {
         assert_eq!(error.message(), NO_SPACE);
     }
-    assert_eq!(member.client.delete_prefix("/key/").expect("a delete"), 1);
+
+    for number in 0..KEYS {
+        assert_eq!(member.client.delete_prefix(&format!("/{number}/")).expect("a delete"), 1);
+        exhaust_quota(&mut neighbor);
+    }
+}
+
+fn exhaust_quota(file: &mut File) {
+    for bytes in [1 << 20, 4096, 4096, 4096] {
+        let block = vec![1; bytes];
+        let mut append = || file.write_all(&block).and_then(|()| file.sync_all());
+        let refused = (0..LIMIT_BYTES / 4096).find_map(|_| append().err());
+        assert_eq!(refused.expect("the quota is finite").kind(), ErrorKind::QuotaExceeded);
+    }
 }
 
 /// btrfs needs new blocks even to overwrite, and the neighbor takes all that a write leaves.

@@ -140,10 +140,8 @@ impl Volume {
         let mut released = bytes.max(needs.step_bytes().div_ceil(RELEASE_DIVISOR));
         while result.as_ref().is_err_and(is_full) && reserve.bytes > floor {
             let kept = reserve.bytes.saturating_sub(released).max(floor);
-            match self.resize(&mut reserve, kept) {
-                Ok(()) => {}
-                Err(error) if is_full(&error) => self.reallocate(&mut reserve, needs, kept),
-                Err(_) => break,
+            if self.resize(&mut reserve, kept).is_err() {
+                break;
             }
             result = write();
             released = released.saturating_mul(2);
@@ -153,14 +151,6 @@ impl Volume {
             reserve.note_refusal();
         }
         result
-    }
-
-    /// Closes the reserve, and allocates as much of `bytes` as the volume then grants. At the quota
-    /// of a subvolume, btrfs truncates no file, but still frees one that is closed.
-    fn reallocate(&self, reserve: &mut Reserve, needs: Space, bytes: u64) {
-        reserve.allocation = None;
-        reserve.bytes = 0;
-        search(0, bytes, needs.step_bytes(), |bytes| self.resize(reserve, bytes).is_ok());
     }
 
     /// Returns how many bytes `writer` may try to add.
@@ -279,8 +269,6 @@ impl Volume {
             Err(error) if error.kind() == io::ErrorKind::Unsupported && reserve.bytes == 0 => {
                 reserve.is_unsupported = true;
             }
-            // No write would free what the attempt may have left in an empty reserve.
-            Err(_) if reserve.bytes == 0 => reserve.allocation = None,
             Err(_) => {}
         }
         resized

@@ -76,25 +76,6 @@ fn reserve_that_cannot_grow_means_a_full_disk() {
 }
 
 #[test]
-fn reserve_that_cannot_shrink_still_covers_a_write() {
-    for writer in [Writer::Log, Writer::Store] {
-        let (disk, budget) = under_quota(true);
-        disk.shrink_nothing_when_full();
-        leave(&disk, 0);
-        let reserved_bytes = disk.used_bytes();
-
-        write(&budget, writer, BLOCK).expect("the reserve is replaced by a smaller one");
-        assert_eq!(budget.sample(), Pressure::Full);
-        assert!(disk.used_bytes() > reserved_bytes * 3 / 4, "a neighbor cannot take the rest");
-
-        leave(&disk, 0);
-        let used_bytes = disk.used_bytes();
-        assert_stays(&budget, Pressure::Full);
-        assert_eq!(disk.used_bytes(), used_bytes, "a probe does not close the reserve");
-    }
-}
-
-#[test]
 fn optional_files_respect_a_limit_once_it_is_known() {
     let (disk, budget) = under_quota(true);
     leave(&disk, 0);

@@ -26,7 +26,6 @@ pub(super) struct MemSpace {
     /// The free space that the volume reports beyond its capacity.
     hidden: u64,
     reserves_nothing: bool,
-    shrinks_nothing_when_full: bool,
 }
 
 impl MemSpace {
@@ -54,12 +53,6 @@ impl MemFs {
     /// Makes a [`ReservedSpace`] unable to grow, as on ZFS. A crash undoes this.
     pub fn reserve_nothing(&self) {
         self.state.lock().space.reserves_nothing = true;
-    }
-
-    /// Makes a [`ReservedSpace`] unable to shrink while the volume is full, as at the quota of a
-    /// btrfs subvolume. A crash undoes this.
-    pub fn shrink_nothing_when_full(&self) {
-        self.state.lock().space.shrinks_nothing_when_full = true;
     }
 
     /// Returns the space that files and [`ReservedSpace`] take.
@@ -115,8 +108,7 @@ impl ReservedSpace for MemReservedSpace {
         if state.space.reserves_nothing && bytes > self.bytes {
             return Err(io::ErrorKind::Unsupported.into());
         }
-        let is_stuck = state.space.shrinks_nothing_when_full && state.free_bytes() == 0;
-        if is_stuck || bytes.saturating_sub(self.bytes) > state.free_bytes() {
+        if bytes.saturating_sub(self.bytes) > state.free_bytes() {
             return Err(Fault::NoSpace.error());
         }
         state.space.reserved = state.space.reserved - self.bytes + bytes;

@@ -2,14 +2,18 @@
 
 use std::fs;
 use std::io;
+use std::ops::Range;
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::sync::LazyLock;
 
+use quoin_platform::unnamed_file;
 use rustix::fs::{FallocateFlags, StatVfs, fallocate, fstatfs, fstatvfs, statfs, statvfs};
 use rustix::process::geteuid;
 
 use super::location::Location;
-use crate::ReservedSpace;
+use crate::{ReservedSpace, is_full};
 
 /// The unit of `st_blocks`.
 const STAT_BLOCK_BYTES: u64 = 512;
@@ -17,11 +21,15 @@ const STAT_BLOCK_BYTES: u64 = 512;
 /// piece.
 const PIECE_DIVISOR: u64 = 64;
 const PIECE_BYTES_MIN: u64 = 64 << 10;
+/// The size of a [`Leeway`].
+const LEEWAY_BYTES: u64 = 1 << 20;
 
 /// The values of `f_type` for ext2, ext3 and ext4, and for an overlay, which reports the space of
 /// its upper file system.
 const EXT_TYPE: i128 = 0xef53;
 const OVERLAY_TYPE: i128 = 0x794c_7630;
+/// The low bits of btrfs's `f_type`, which is negative where it has 32 bits.
+const BTRFS_TYPE: u32 = 0x9123_683e;
 /// ext4 keeps this fraction of its blocks even from root, up to a maximum.
 const EXT_INTERNAL_DIVISOR: u64 = 50;
 const EXT_INTERNAL_BLOCKS_MAX: u64 = 4096;
@@ -59,45 +67,106 @@ fn is_root() -> bool {
     *IS_ROOT
 }
 
-/// Returns a reservation that allocates its space in `file`, which is empty and has no name.
-pub(super) fn reserve(file: fs::File) -> Box<dyn ReservedSpace> {
-    Box::new(OsReservedSpace { file, bytes: 0 })
+/// Returns an empty reservation on the volume of the directory `at`. Its files have no names.
+pub(super) fn reserve(at: &Location<'_>) -> io::Result<Box<dyn ReservedSpace>> {
+    let file = unnamed_file(at.base(), at.path)?;
+
+    let is_btrfs = fstatfs(&file).is_ok_and(|found| i128::from(found.f_type) as u32 == BTRFS_TYPE);
+    let leeway =
+        if is_btrfs { Some(Leeway { dir: at.directory_handle()?, file: None }) } else { None };
+    Ok(Box::new(OsReservedSpace { file, bytes: 0, leeway }))
 }
 
 #[derive(Debug)]
 struct OsReservedSpace {
     file: fs::File,
     bytes: u64,
+    leeway: Option<Leeway>,
 }
 
-impl OsReservedSpace {
-    /// Extends the file to `bytes`. A failure can leave a part of the range allocated.
-    fn allocate(&self, bytes: u64) -> io::Result<()> {
-        // btrfs frees only whole extents, and makes one for each call. So the file is allocated in
-        // pieces, which are small near its start, where the last bytes count.
-        let mut offset = self.bytes;
-        while offset < bytes {
-            let piece = (offset / PIECE_DIVISOR).max(1);
-            let end = (offset + piece).next_multiple_of(PIECE_BYTES_MIN).min(bytes);
-            fallocate(&self.file, FallocateFlags::empty(), offset, end - offset)?;
-            offset = end;
-        }
-
-        // ZFS only checks the free space, and extends the file with a hole.
-        let allocated = self.file.metadata()?.blocks().saturating_mul(STAT_BLOCK_BYTES);
-        if allocated < bytes { Err(io::ErrorKind::Unsupported.into()) } else { Ok(()) }
-    }
+/// The space that truncating the reserve takes.
+///
+/// At the quota of a subvolume, btrfs truncates no file, but still frees one that is closed.
+/// Closing the reserve itself would expose all of it to other processes.
+#[derive(Debug)]
+struct Leeway {
+    dir: OwnedFd,
+    file: Option<fs::File>,
 }
 
 impl ReservedSpace for OsReservedSpace {
     fn resize(&mut self, bytes: u64) -> io::Result<()> {
         if bytes <= self.bytes {
-            self.file.set_len(bytes)?;
-        } else if let Err(error) = self.allocate(bytes) {
-            self.file.set_len(self.bytes)?;
+            self.truncate(bytes)?;
+        } else if let Err(error) = self.extend(bytes) {
+            self.truncate(self.bytes)?;
             return Err(error);
         }
         self.bytes = bytes;
         Ok(())
     }
+}
+
+impl OsReservedSpace {
+    /// Extends the file to `bytes`. A failure can leave a part of the range allocated.
+    fn extend(&mut self, bytes: u64) -> io::Result<()> {
+        self.keep_leeway(bytes);
+        allocate(&self.file, self.bytes..bytes)
+    }
+
+    fn truncate(&mut self, bytes: u64) -> io::Result<()> {
+        // btrfs would also refuse a call that changes nothing.
+        let mut result =
+            if has_size(&self.file, bytes)? { Ok(()) } else { self.file.set_len(bytes) };
+        if let Some(leeway) = &mut self.leeway
+            && result.as_ref().is_err_and(is_full)
+        {
+            leeway.file = None;
+            result = self.file.set_len(bytes);
+        }
+
+        self.keep_leeway(bytes);
+        result
+    }
+
+    /// Allocates as much leeway as the volume grants, unless a reserve of `bytes` is empty.
+    fn keep_leeway(&mut self, bytes: u64) {
+        let Some(Leeway { dir, file }) = &mut self.leeway else { return };
+        if bytes == 0 {
+            *file = None;
+            return;
+        }
+
+        *file = file.take().or_else(|| unnamed_file(dir.as_fd(), Path::new(".")).ok());
+        if let Some(file) = file
+            && let Ok(found) = file.metadata()
+        {
+            allocate(file, found.len()..LEEWAY_BYTES).ok();
+        }
+    }
+}
+
+/// Allocates `range` at the end of `file`. A failure can leave a part of it allocated.
+fn allocate(file: &fs::File, range: Range<u64>) -> io::Result<()> {
+    // btrfs frees only whole extents, and makes one for each call. So the file is allocated in
+    // pieces, which are small near its start, where the last bytes count.
+    let mut offset = range.start;
+    while offset < range.end {
+        let piece = (offset / PIECE_DIVISOR).max(1);
+        let end = (offset + piece).next_multiple_of(PIECE_BYTES_MIN).min(range.end);
+        fallocate(file, FallocateFlags::empty(), offset, end - offset)?;
+        offset = end;
+    }
+
+    // ZFS only checks the free space, and extends the file with a hole.
+    let allocated = file.metadata()?.blocks().saturating_mul(STAT_BLOCK_BYTES);
+    if allocated < range.end { Err(io::ErrorKind::Unsupported.into()) } else { Ok(()) }
+}
+
+/// Returns whether `file` has the length `bytes`, and no blocks beyond. A refused truncation can
+/// shorten a file on btrfs without freeing them.
+fn has_size(file: &fs::File, bytes: u64) -> io::Result<bool> {
+    let found = file.metadata()?;
+    let allocated = found.blocks().saturating_mul(STAT_BLOCK_BYTES);
+    Ok(found.len() == bytes && allocated <= bytes.next_multiple_of(found.blksize().max(1)))
 }
