@@ -237,7 +237,7 @@ impl TightCluster {
         });
     }
 
-    /// The alarm ends once a quorum has space. The third member may withdraw until it has too.
+    /// The alarm clears once a quorum has space. The third member may withdraw until it has too.
     fn wait_for_all_members(&self) {
         for client in &self.clients {
             wait::until_ok("each member takes a write", || client.put("/last", b""));
