@@ -248,7 +248,7 @@ impl Volume {
         self.fs.available_bytes(&self.path).saturating_add(reserve.bytes)
     }
 
-    /// Sets the allocated size of the reserve to `bytes`. A failure leaves it as it was.
+    /// Sets the allocated size of the reserve to `bytes`. A failure keeps the recorded size.
     fn resize(&self, reserve: &mut Reserve, bytes: u64) -> io::Result<()> {
         if bytes == reserve.bytes {
             return Ok(());

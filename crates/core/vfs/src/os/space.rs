@@ -129,11 +129,17 @@ impl OsReservedSpace {
         result
     }
 
-    /// Allocates as much leeway as the volume grants, unless a reserve of `bytes` is empty.
+    /// Allocates as much leeway for a reserve of `bytes` as the volume grants.
     fn keep_leeway(&mut self, bytes: u64) {
         let Some(Leeway { dir, file }) = &mut self.leeway else { return };
         if bytes == 0 {
             *file = None;
+            return;
+        }
+
+        // A volume that is full without a quota needs none, and its last bytes are the reserve's.
+        let shown = fstatvfs(&self.file).map_or(0, |it| it.f_bavail.saturating_mul(it.f_frsize));
+        if shown < bytes.saturating_add(2 * LEEWAY_BYTES) {
             return;
         }
 
