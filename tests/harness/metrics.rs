@@ -88,6 +88,7 @@ pub fn parse(text: &str) -> Result<Page, String> {
     let mut page = Page::default();
     let mut current = String::new();
     let mut helped = BTreeSet::new();
+    let mut sampled = BTreeSet::new();
     for line in text.lines() {
         let wrong = |why: &str| format!("{why}: {line:?}");
         if let Some(help) = line.strip_prefix("# HELP ") {
@@ -117,11 +118,8 @@ pub fn parse(text: &str) -> Result<Page, String> {
                 ("histogram", _) => false,
                 (_, suffix) => suffix == Some(""),
             };
-            let is_known = family
-                .samples
-                .iter()
-                .any(|(name, labels, _)| (name.as_str(), labels) == (sample.0.as_str(), &sample.1));
-            if !fits || is_known {
+            let is_new = sampled.insert((sample.0.clone(), sample.1.clone()));
+            if !fits || !is_new {
                 return Err(wrong("duplicate or misplaced sample"));
             }
             family.samples.push(sample);
