@@ -1,7 +1,5 @@
 //! The black-box tests, in one binary. `tests/run` builds the programs and runs them.
 
-#![expect(clippy::unwrap_used, reason = "a failure in a helper is a failure of its test")]
-
 mod accidents;
 mod api;
 mod applications;

@@ -306,9 +306,8 @@ impl Windows {
                 self.refused += usize::from(self.streams.remove(&frame.stream).is_some());
             }
             SETTINGS => {
-                for setting in frame.payload.chunks_exact(6) {
-                    let [high, low, value @ ..] = setting else { continue };
-                    let value = value.first_chunk::<4>().map_or(0, |it| u32::from_be_bytes(*it));
+                for [high, low, value @ ..] in frame.payload.as_chunks::<6>().0 {
+                    let value = u32::from_be_bytes(*value);
                     if u16::from_be_bytes([*high, *low]) == INITIAL_WINDOW {
                         let more = i64::from(value) - self.initial;
                         self.initial += more;

@@ -157,12 +157,12 @@ fn ready_member_accepts_v2_writes() {
     for attempt in 0..3 {
         let program = programs::subject_etcd();
         let cluster = Cluster::start_with(&program, SIZE, "founding-v2", &settings);
-        for member in 0..SIZE {
-            let path = format!("/v2/keys/{attempt}/{member}");
+        for (position, member) in cluster.members.iter().enumerate() {
+            let path = format!("/v2/keys/{attempt}/{position}");
             let put = Request::new("PUT", &path).form("value=x");
-            let answer = Connection::new(&cluster.members[member].client_url).send(&put);
+            let answer = Connection::new(&member.client_url).send(&put);
             let answer = answer.expect("the ready member responds");
-            assert_eq!(answer.head.status, 201, "{attempt} {member}: {}", answer.text());
+            assert_eq!(answer.head.status, 201, "{attempt} {position}: {}", answer.text());
         }
     }
 }

@@ -277,9 +277,9 @@ fn downgrade_is_validated_enabled_and_canceled() {
     assert_eq!(downgrade(1, Enable, "3.6.0"), Ok("3.7".to_owned()));
     // The cluster version may already be lowered, which makes the target invalid.
     assert!(downgrade(2, Enable, "3.6").is_err_and(|text| text == AGAIN || text == INVALID));
-    for position in 0..3 {
+    for (position, member) in cluster.members.iter().enumerate() {
         reaches(position, "3.6.0", "3.6.0");
-        let peer = &cluster.members[position].peer_url;
+        let peer = &member.peer_url;
         assert_eq!(rpc::http_get(peer, "/downgrade/enabled"), (200, "true".to_owned()));
     }
     assert_eq!(downgrade(2, Cancel, ""), Ok("3.6".to_owned()));

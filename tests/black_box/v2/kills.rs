@@ -110,7 +110,7 @@ impl Client {
     fn run(mut self, left: &AtomicU64) -> Vec<Change> {
         let mut changes = Vec::new();
         let take = |left: u64| left.checked_sub(1);
-        while left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
+        while left.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
             let (key, value, request) = self.request();
             let answer = self.members[self.member].send_within(&request, ANSWER_TIMEOUT);
             let change = self.outcome(key, value, answer);

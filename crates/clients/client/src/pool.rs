@@ -8,7 +8,6 @@
 //!
 //! See `call` for RPC retries.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -264,7 +263,7 @@ impl Reconnector {
                     let since = Instant::now();
                     let closed = tokio::select! {
                         closed = driver => closed,
-                        never = self.offer(connection) => match never {},
+                        never = self.offer(connection) => never,
                     };
 
                     let reason = match closed {
@@ -290,7 +289,7 @@ impl Reconnector {
     }
 
     /// Adds a connection to the pool, as a standby while its member has no leader.
-    async fn offer(&self, connection: EndpointConnection) -> Infallible {
+    async fn offer(&self, connection: EndpointConnection) -> ! {
         if self.readiness == Readiness::Leader {
             let usable_at = Instant::now() + LEADER_WAIT;
             let standby = |has_responded| EndpointState::Standby {

@@ -78,7 +78,7 @@ impl RemoteConsole {
     }
 
     /// Serves connections until the process exits.
-    pub async fn serve(self, listener: TcpListener) -> Infallible {
+    pub async fn serve(self, listener: TcpListener) -> ! {
         let remote = Arc::new(self);
         let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
 

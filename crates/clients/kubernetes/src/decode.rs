@@ -100,7 +100,7 @@ pub(crate) fn node(
     };
 
     let is_omitted = field.omits_empty && is_empty || field.omits_zero && node == zero(field.kind)?;
-    Ok(Some(node).filter(|_| !is_omitted))
+    Ok((!is_omitted).then_some(node))
 }
 
 fn is_text(node: &YamlNode, text: &str) -> bool {

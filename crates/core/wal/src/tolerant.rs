@@ -96,7 +96,8 @@ impl<'a> TolerantReader<'a> {
                 if follows_record {
                     running = checksums_after(frame, running.first().copied());
                 }
-                let zero_words = frame.chunks_exact(WORD).take_while(|word| *word == [0; WORD]);
+                let (words, _) = frame.as_chunks::<WORD>();
+                let zero_words = words.iter().take_while(|word| **word == [0; WORD]);
                 offset += (zero_words.count().max(1) * WORD) as u64;
                 follows_record = false;
                 continue;

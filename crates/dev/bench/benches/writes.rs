@@ -336,7 +336,7 @@ impl Environment for Consensus {
         unreachable!("a single member receives no messages: {error}");
     }
 
-    fn fail(&mut self, fatal: NodeFatal) -> Infallible {
+    fn fail(&mut self, fatal: NodeFatal) -> ! {
         panic!("{fatal:?}");
     }
 }

@@ -21,7 +21,7 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use quoin_api::error::Error;
 use quoin_runtime::NodeHandle;
 use quoin_store::{
@@ -193,7 +193,10 @@ impl V2Watchers {
     /// Matches up to `limit` events. Returns whether more are queued.
     fn deliver(&self, limit: usize) -> bool {
         let mut registry = self.registry.lock();
-        registry.drain_inbox(&self.inbox, limit)
+        let has_more = registry.drain_inbox(&self.inbox, limit);
+        // The next batch follows at once, and would starve a network thread that waits.
+        MutexGuard::unlock_fair(registry);
+        has_more
     }
 
     /// Registers a watcher.

@@ -11,7 +11,7 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use aws_lc_rs::rand::{SecureRandom as _, SystemRandom};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 /// The alphabet and length of a token prefix, as in etcd.
 const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
@@ -92,7 +92,10 @@ impl SimpleTokens {
     }
 
     pub(crate) fn remove_user(&self, user: &str) {
-        self.tokens.lock().by_prefix.retain(|_, token| token.user != user);
+        let mut table = self.tokens.lock();
+        table.by_prefix.retain(|_, token| token.user != user);
+        // A batch of removals would otherwise starve the requests that check a token.
+        MutexGuard::unlock_fair(table);
     }
 
     pub(crate) fn clear(&self) {

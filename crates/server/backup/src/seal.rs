@@ -219,7 +219,7 @@ pub(crate) fn decompress(version: u8, body: &[u8]) -> Option<Bytes> {
     }
 
     let payload = match is_lz4 {
-        true => lz4_flex::decompress(block, length).ok()?,
+        true => lz4_flex::block::decompress(block, length).ok()?,
         false => zstd::bulk::decompress(block, length).ok()?,
     };
     (payload.len() == length).then(|| payload.into())

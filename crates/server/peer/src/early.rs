@@ -34,7 +34,7 @@ pub type StartupHandler =
 pub fn serve_starting(
     listeners: Vec<PeerListener>,
     handler: Option<StartupHandler>,
-) -> BoxFuture<Infallible> {
+) -> BoxFuture<!> {
     Box::pin(async move {
         join_all(listeners.iter().map(|listener| accept_loop(listener, handler.as_ref()))).await;
         pending().await

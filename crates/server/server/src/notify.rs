@@ -13,7 +13,6 @@
 //!
 //! See `contrib/systemd` for the unit file.
 
-use std::convert::Infallible;
 use std::ffi::{OsStr, OsString};
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
@@ -54,8 +53,8 @@ pub(crate) struct Watchdog {
 impl Watchdog {
     /// Makes the pings depend on the progress of `member`, and of the caller's event loop, until
     /// [`Self::release`] is called.
-    pub(crate) async fn watch(&self, member: &NodeHandle) -> Infallible {
-        let Some(timeout) = self.timeout else { return std::future::pending().await };
+    pub(crate) async fn watch(&self, member: &NodeHandle) -> ! {
+        let Some(timeout) = self.timeout else { std::future::pending().await };
 
         let mut last_ticks = None;
         loop {

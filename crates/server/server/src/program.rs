@@ -36,7 +36,10 @@ fn run() -> ExitCode {
     let data_dir = config.data_dir.clone();
     quoin_runtime::before_restart(exit_if_signaled);
     match boot::run(config) {
-        Ok(Some(signal)) => exit_with_signal(signal),
+        Ok(Some(signal)) => {
+            exit_with_signal(signal);
+            ExitCode::SUCCESS
+        }
         Ok(None) => ExitCode::SUCCESS,
         Err(error) => {
             log_failure(&error, data_dir);
@@ -71,11 +74,10 @@ fn exit_if_signaled() {
 }
 
 /// Terminates the process with the signal that triggered the shutdown, as etcd does. PID 1 in a
-/// container cannot be killed that way, so it exits normally.
-fn exit_with_signal(signal: i32) -> ExitCode {
+/// container cannot be killed that way, so there this returns.
+fn exit_with_signal(signal: i32) {
     log::flush();
     if std::process::id() != 1 {
         drop(signal_hook::low_level::emulate_default_handler(signal));
     }
-    ExitCode::SUCCESS
 }

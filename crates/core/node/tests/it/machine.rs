@@ -189,7 +189,7 @@ impl<O: Observer> Environment for TestEnvironment<'_, O> {
         panic!("{error}");
     }
 
-    fn fail(&mut self, fatal: NodeFatal) -> Infallible {
+    fn fail(&mut self, fatal: NodeFatal) -> ! {
         panic!("{fatal:?}");
     }
 }

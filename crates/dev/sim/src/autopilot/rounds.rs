@@ -113,7 +113,7 @@ impl World {
             for to in hosts {
                 let other = self.reach(host, to).filter(|_| !self.rng.chance(self.loss));
                 let is_planted = self.bug == Some(AutopilotBug::FoundsWithoutAll);
-                let other = other.or(Some(at).filter(|_| is_planted && state.cluster == 0));
+                let other = other.or((is_planted && state.cluster == 0).then_some(at));
                 let result = other.and_then(|other| self.respond(other, &hello));
                 let result = result.ok_or(ProbeFailure::Failed("timeout".to_owned()));
                 probes.push(Probe { url: url.clone(), result });

@@ -243,7 +243,8 @@ async fn exchange(
     query.set_flags(PacketFlag::RECURSION_DESIRED);
     let name = Name::new_unchecked(name);
     query.questions.push(Question::new(name, QTYPE::TYPE(kind), QCLASS::CLASS(CLASS::IN), false));
-    let edns = OPT { opt_codes: Vec::new(), udp_packet_size: ADVERTISED_BYTES, version: 0 };
+    let edns =
+        OPT { opt_codes: Vec::new(), udp_packet_size: ADVERTISED_BYTES, version: 0, flags: 0 };
     *query.opt_mut() = has_edns.then_some(edns);
     let query = query.build_bytes_vec().map_err(io::Error::other)?;
 
@@ -300,8 +301,8 @@ fn is_response_to(query: &[u8], response: &[u8]) -> bool {
     }
     // A server may omit the question from an error that does not concern the name.
     if !has_question {
-        let code = header[FLAGS_OFFSET + 1] & CODE_MASK;
-        return code != RCODE::NoError as u8 && code != RCODE::NameError as u8;
+        let code = RCODE::from(u16::from(header[FLAGS_OFFSET + 1] & CODE_MASK));
+        return !matches!(code, RCODE::NoError | RCODE::NameError);
     }
 
     // The first name of a message is never compressed, and a zero byte terminates it.

@@ -49,7 +49,8 @@ proptest! {
         let mut payload = batch.encode();
         prop_assert_eq!(&LogBatch::decode("", payload.clone().into()).unwrap(), &batch);
         prop_assert_eq!(batch.entries("").collect::<Result<Vec<_>, _>>().unwrap(), entries);
-        let (mut lz4, mut zstd) = (lz4_flex::compress_prepend_size(&payload), compress(&payload)?);
+        let mut lz4 = lz4_flex::block::compress_prepend_size(&payload);
+        let mut zstd = compress(&payload)?;
         for (at, byte) in changes {
             *at.get_mut(&mut payload) = byte;
             *at.get_mut(&mut lz4) = byte;

@@ -311,7 +311,7 @@ mod tests {
             check_rejection(None, is_used, &[Some("3.6.14")], Some("1 (etcd 3.6)"));
             // Peers of unknown version.
             check_rejection(Some("3.5.0"), is_used, &[QUOIN, None], None);
-            let unknown = Some("2 (of unknown version)").filter(|_| !is_used);
+            let unknown = (!is_used).then_some("2 (of unknown version)");
             check_rejection(v37, is_used, &[QUOIN, None], unknown);
             check_rejection(None, is_used, &[QUOIN, None], unknown);
         }

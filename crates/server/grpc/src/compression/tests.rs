@@ -1,5 +1,3 @@
-use std::io::Write as _;
-
 use http_body_util::{BodyExt as _, StreamBody};
 use tonic::Code;
 

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, Guard};
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{FairMutex, Mutex};
 use quoin_api::etcdserverpb::RangeRequest;
 use quoin_api::keys::prefix_end;
 use quoin_limits::{
@@ -41,8 +41,9 @@ const LOGGED_KEYS_MAX: usize = 16;
 pub struct Limiter {
     member: Arc<NodeHandle>,
     table: ArcSwap<LimitTable>,
-    /// The rule keys that `table` was built from, each with its mod revision.
-    loaded: Mutex<Vec<(Bytes, i64)>>,
+    /// The rule keys that `table` was built from, each with its mod revision. The lock is fair,
+    /// because a thread reloads once for each write in a batch of rules.
+    loaded: FairMutex<Vec<(Bytes, i64)>>,
     /// The start time of the last completed size measurement.
     measured: watch::Sender<Instant>,
     waiting: Semaphore,
@@ -56,7 +57,7 @@ impl Limiter {
         Self {
             member,
             table: ArcSwap::default(),
-            loaded: Mutex::default(),
+            loaded: FairMutex::default(),
             measured: watch::Sender::new(Instant::now()),
             waiting: Semaphore::new(WAITING_BYTES_MAX),
             revoking: Mutex::default(),

@@ -9,7 +9,6 @@
 
 use std::collections::hash_map::RandomState;
 use std::collections::{BTreeMap, VecDeque};
-use std::convert::Infallible;
 use std::hash::{BuildHasher as _, Hasher as _};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Weak};
@@ -17,7 +16,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{FairMutex, Mutex};
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::WatchRequest;
 use quoin_config::Config;
@@ -49,7 +48,8 @@ pub struct WatchShard {
     election_timeout: Duration,
     /// Notified when a stream is added to the catch-up queue.
     catch_up_wanted: Notify,
-    streams: Mutex<ShardState>,
+    /// Fair, because the owning thread takes it for one slice after another.
+    streams: FairMutex<ShardState>,
     /// The shards of all network threads of the member.
     siblings: Arc<Mutex<Vec<Weak<Self>>>>,
 }
@@ -118,7 +118,7 @@ impl WatchShard {
             election_timeout: config.election(),
             catch_up_wanted: Notify::new(),
             siblings: Arc::default(),
-            streams: Mutex::new(ShardState {
+            streams: FairMutex::new(ShardState {
                 options,
                 hub,
                 generation: 0,
@@ -176,10 +176,10 @@ impl WatchShard {
     /// streams.
     pub async fn run(self: Arc<Self>, mut stopped: watch::Receiver<bool>) {
         tokio::select! {
-            never = self.dispatch_views() => match never {},
-            never = self.grant_catch_up_turns() => match never {},
-            never = self.end_streams_without_leader() => match never {},
-            never = self.end_streams_on_withdrawal() => match never {},
+            never = self.dispatch_views() => never,
+            never = self.grant_catch_up_turns() => never,
+            never = self.end_streams_without_leader() => never,
+            never = self.end_streams_on_withdrawal() => never,
             _ = stopped.changed() => {}
         }
 
@@ -189,7 +189,7 @@ impl WatchShard {
     }
 
     /// Terminates the streams that require a leader whenever there is none for too long.
-    async fn end_streams_without_leader(&self) -> Infallible {
+    async fn end_streams_without_leader(&self) -> ! {
         let period = self.election_timeout.max(PROGRESS_PERIOD_MIN);
         let mut poller = self.member.leader_changes.poller(period);
         let mut leaderless = 0;
@@ -204,7 +204,7 @@ impl WatchShard {
 
     /// Terminates all streams whenever the member withdraws from service, so that their clients
     /// resume them at a member that gets new events.
-    async fn end_streams_on_withdrawal(&self) -> Infallible {
+    async fn end_streams_on_withdrawal(&self) -> ! {
         loop {
             self.member.next_withdrawal().await;
             self.streams.lock().end(&withdrawn(), |_| true);
@@ -212,7 +212,7 @@ impl WatchShard {
     }
 
     /// Dispatches each new view.
-    async fn dispatch_views(&self) -> Infallible {
+    async fn dispatch_views(&self) -> ! {
         loop {
             self.notifier.notified().await;
             self.dispatch().await;
@@ -239,7 +239,7 @@ impl WatchShard {
     ///
     /// Every slice waits for its turn. Otherwise thousands of streams that resume together would
     /// each run one before the runtime polls for I/O.
-    async fn grant_catch_up_turns(&self) -> Infallible {
+    async fn grant_catch_up_turns(&self) -> ! {
         loop {
             self.catch_up_wanted.notified().await;
             while self.streams.lock().grant_turns() {

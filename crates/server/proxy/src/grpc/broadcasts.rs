@@ -17,7 +17,7 @@ use std::time::Duration;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use futures_util::{StreamExt as _, stream};
 use http::uri::PathAndQuery;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message as _;
 use quoin_api::error::Error as EtcdError;
 use quoin_api::etcdserverpb as pb;
@@ -409,6 +409,9 @@ impl Broadcasts {
             let start = receiver.next_revision;
             self.start_broadcast(&mut table, watched, BTreeMap::from([(id, receiver)]), start);
         }
+
+        // In a burst the next response follows at once, and would starve the other broadcasts.
+        MutexGuard::unlock_fair(table);
         next
     }
 

@@ -60,11 +60,10 @@ impl WatchOutbox {
         let size: usize = messages.iter().map(|message| message.len() + MESSAGE_BYTES).sum();
         // An outbox that is at most half full accepts any size, as `wait_for_capacity` promises. Do
         // not add and then roll back: the reader could see the transient total and skip its wakeup.
-        let added =
-            self.backlog.bytes.fetch_update(Ordering::AcqRel, Ordering::Acquire, |before| {
-                let fits = before <= BYTES_MAX / 2 || before + size <= BYTES_MAX;
-                fits.then_some(before + size)
-            });
+        let added = self.backlog.bytes.try_update(Ordering::AcqRel, Ordering::Acquire, |before| {
+            let fits = before <= BYTES_MAX / 2 || before + size <= BYTES_MAX;
+            fits.then_some(before + size)
+        });
         if added.is_err() {
             return false;
         }

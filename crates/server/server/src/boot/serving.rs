@@ -131,7 +131,7 @@ impl RunningMember {
                     started?;
                     is_ready = true;
                 }
-                never = &mut watching => match never {},
+                never = &mut watching => never,
                 reason = stop_source.wait() => return Ok(reason),
                 () = self.peers.removed.notified() => return Ok(StopReason::Removed),
                 () = self.peers.monitor.discarded.notified() => return Ok(StopReason::Discarded),

@@ -3,7 +3,6 @@
 //! Its client ports are silent at first, as etcd's are, so that a normal start loses no connection.
 //! After a second they respond to HTTP/1 with the reason, or the member would look hung.
 
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,15 +65,15 @@ pub(super) fn wait<T>(
         let peers = serve_starting(listeners.open()?, handler);
         tokio::select! {
             result = unless_stopped(work) => result,
-            never = peers => match never {},
-            failed = serve_clients(listeners, reason) => failed.map(|never| match never {}),
+            never = peers => never,
+            Err(error) = serve_clients(listeners, reason) => Err(error),
         }
     })
 }
 
-async fn serve_clients(listeners: &PeerListeners, reason: WaitReason) -> io::Result<Infallible> {
+async fn serve_clients(listeners: &PeerListeners, reason: WaitReason) -> io::Result<!> {
     tokio::time::sleep(SILENCE).await;
 
     let clients = listeners.open_clients()?;
-    Ok(serve_starting(clients, Some(client_handler(reason))).await)
+    serve_starting(clients, Some(client_handler(reason))).await
 }

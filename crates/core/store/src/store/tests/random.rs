@@ -5,7 +5,6 @@
 use std::path::Path;
 
 use proptest::collection::vec;
-use proptest::prelude::*;
 use quoin_api::etcdserverpb::compare::TargetUnion;
 use quoin_vfs::{FileSystem, MemFs};
 

@@ -46,7 +46,7 @@ fn format_event(event: &Event, seconds: i64) -> String {
     };
     let (date, key) = (time.date(), one_line(&pair.key));
     let old = event.prev_kv.as_ref().map(|pair| &pair.value[..]);
-    let new = Some(&pair.value[..]).filter(|_| what != "deleted");
+    let new = (what != "deleted").then_some(&pair.value[..]);
     format!(
         "{date}T{hour:02}:{minute:02}:{second:02}Z revision {}: {what} {key}\n{}",
         pair.mod_revision,
