@@ -1,5 +1,5 @@
 // Pins Kubernetes' server of custom resources, whose integration tests run on quoin; go.sum has the
-// hashes. The versions match tests/clients/kubernetes-storage, so that both share Go's build cache.
+// hashes. The versions match tests/programs/controller-runtime, so that both share Go's build cache.
 module quoin/tests/programs/apiextensions
 
 go 1.26.0

@@ -1,5 +1,5 @@
 //! Moves 1 GiB of Secrets from etcd to quoin. A released API server fills its cache with pages of
-//! 10,000 keys, so it reads them in one response. The storage layer of 1.37 uses `RangeStream`.
+//! 10,000 keys, so it reads them in one response. The storage layer of 1.38 uses `RangeStream`.
 
 use std::path::Path;
 use std::process::Command;
