@@ -21,7 +21,7 @@ defaults:
 
 env:
   QUOIN_CACHE: /var/cache/quoin
-  RUSTUP_TOOLCHAIN: 1.95.0
+  RUSTUP_TOOLCHAIN: 1.100.1
 
 jobs:
   gate:
@@ -37,8 +37,21 @@ jobs:
 
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           cache: false
+
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
+
+      - uses: actions/setup-node@v6
+        with:
+          node-version: "26"
+
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: "25"
 
       - uses: mamba-org/setup-micromamba@v3
         with:

@@ -14,9 +14,9 @@ defaults:
     shell: bash
 
 env:
-  RUSTUP_TOOLCHAIN: 1.95.0
-  ZIG_VERSION: 0.15.2
-  ZIGBUILD_VERSION: 0.24.1
+  RUSTUP_TOOLCHAIN: 1.100.1
+  ZIG_VERSION: 0.17.1
+  ZIGBUILD_VERSION: 0.25.1
 
 jobs:
   advisories:

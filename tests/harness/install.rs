@@ -145,10 +145,12 @@ pub fn go_tests(module: &str, package: &str) -> PathBuf {
 pub fn from_pypi(name: &str) -> PathBuf {
     let requirements = path_of(name).join("requirements.txt");
     let root = once(&format!("{name}-venv"), &[&requirements], |root| {
-        // The first Python on `PATH` could be any version, or unreadable for other users.
-        let system = Path::new("/usr/bin/python3");
-        let python = if system.is_file() { system } else { Path::new("python3") };
-        succeed(Command::new(python).args(["-m", "venv", "--clear"]).arg(root.join("venv")));
+        // A version manager's link may be in a home directory, which other users cannot read.
+        let script = "import os, sys; print(os.path.realpath(sys.executable))";
+        let python = printed(Command::new("python3").args(["-c", script]));
+        succeed(
+            Command::new(python.trim_end()).args(["-m", "venv", "--clear"]).arg(root.join("venv")),
+        );
 
         let mut pip = online(root.join("venv/bin/pip"));
         succeed(pip.args(["install", "--quiet", "--requirement"]).arg(&requirements));

@@ -142,7 +142,7 @@ fn java_jetcd() {
     let root = once("clients/java", &[&versions], |root| {
         let mut maven = online("mvn");
         maven.args(["--quiet", "--batch-mode", "--file"]).arg(&versions);
-        maven.arg("org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies");
+        maven.arg("org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies");
         succeed(maven.arg(format!("-DoutputDirectory={}", text(&root.join("lib")))));
     });
     let args = ["-cp".to_owned(), text(&root.join("lib/*")), text(&file("java/JetcdClient.java"))];

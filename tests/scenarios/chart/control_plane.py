@@ -12,10 +12,9 @@ import urllib.error
 import urllib.request
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 Object = dict[str, Any]
-T = TypeVar("T")
 
 CHECKOUT = Path(__file__).resolve().parents[3]
 CHART = CHECKOUT / "contrib/helm/quoin"
@@ -27,7 +26,7 @@ PATIENCE_S = 300
 CONTROLLERS = "statefulset,job,pvc-protection,garbagecollector"
 
 
-def wait(what: str, attempt: Callable[[], T]) -> T:
+def wait[T](what: str, attempt: Callable[[], T]) -> T:
     """Returns the first true result of `attempt`."""
     deadline = time.monotonic() + PATIENCE_S
     while time.monotonic() < deadline:

@@ -20,7 +20,7 @@ pub(super) fn require(options: &Options) -> Result<(), String> {
         need(program, "--version", "install the package of that name");
     }
     // Prebuilt programs need zig too, for the licenses of its libraries.
-    need("zig", "version", "install Zig 0.15 and add it to PATH");
+    need("zig", "version", "install Zig 0.17 and add it to PATH");
     if options.wants(Format::Debian) || options.wants(Format::Image) {
         need("dpkg-deb", "--version", "use Debian or Ubuntu, or --format tarball");
     }

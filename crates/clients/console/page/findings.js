@@ -6,7 +6,7 @@ import { badge, card, empty, h, words } from "./dom.js";
 
 /**
  * @typedef {{ command: string, note: string }} Step
- * @typedef {{ kind: string, severity: keyof SEVERITIES, what: string, why: string[],
+ * @typedef {{ kind: string, severity: keyof typeof SEVERITIES, what: string, why: string[],
  *   fix: Step[], affects_health: boolean }} Finding
  */
 

@@ -4,7 +4,7 @@ import * as api from "../api.js";
 import { fromText, label, prefixRange, visible } from "../bytes.js";
 import { badge, dialog, field, h } from "../dom.js";
 
-/** @typedef {{ permType?: keyof ACCESS, key?: string, range_end?: string }} Permission */
+/** @typedef {{ permType?: keyof typeof ACCESS, key?: string, range_end?: string }} Permission */
 
 const ACCESS = { READ: "Read", WRITE: "Write", READWRITE: "Read and write" };
 const SCOPES = { prefix: "A prefix", key: "One key", range: "A range", all: "All keys" };
