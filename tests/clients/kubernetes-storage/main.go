@@ -54,7 +54,7 @@ func open(endpoint string) storage.Interface {
 	store, err := etcd3.New(client, etcd3.NewCompactor(client.Client, 0, clock.RealClock{}, nil), codec,
 		func() runtime.Object { return &core.Secret{} },
 		func() runtime.Object { return &core.SecretList{} },
-		"/registry", "/secrets", core.Resource("secrets"), identity.NewEncryptCheckTransformer(),
+		nil, "/registry", "/secrets", core.Resource("secrets"), identity.NewEncryptCheckTransformer(),
 		etcd3.NewDefaultLeaseManagerConfig(), etcd3.NewDefaultDecoder(codec, versioner), versioner)
 	check(err)
 	return store
