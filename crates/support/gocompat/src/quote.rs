@@ -4,6 +4,8 @@
 
 mod unquote;
 
+use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory as _};
+
 pub use unquote::{Quoted, split_quoted, unquote};
 
 /// Quotes bytes like Go's `%q`, escaping unprintable characters and invalid UTF-8.
@@ -73,8 +75,8 @@ fn quote_char(c: char, text: &mut String) {
 
 /// Returns whether a non-ASCII character is a letter, mark, number, punctuation or symbol.
 fn is_printable(c: char) -> bool {
-    // `escape_debug` escapes a combining mark only at the start of a string, hence the leading `a`.
-    format!("a{c}").escape_debug().count() == 2
+    let group = c.general_category_group();
+    !matches!(group, GeneralCategoryGroup::Separator | GeneralCategoryGroup::Other)
 }
 
 /// Formats every byte as `\x` and two hex digits.
@@ -100,6 +102,8 @@ mod tests {
         assert_eq!(quote(b"v<>&\x01\xff"), r#""v<>&\x01\xff""#);
         assert_eq!(quote("\u{e9}\u{301}".as_bytes()), "\"\u{e9}\u{301}\"");
         assert_eq!(quote("\u{ad}\u{200b}\u{e0001}".as_bytes()), r#""\u00ad\u200b\U000e0001""#);
+        assert_eq!(quote("\u{a0}\u{2028}\u{e000}\u{378}"), r#""\u00a0\u2028\ue000\u0378""#);
+        assert_eq!(quote("\u{3164}\u{fe0f}"), "\"\u{3164}\u{fe0f}\"");
         assert_eq!(quote("\u{fffd}".as_bytes()), "\"\u{fffd}\"");
         assert_eq!(quote(b"\"\\\x07\x08\x0c\n\r\t\x0b\x7f"), r#""\"\\\a\b\f\n\r\t\v\x7f""#);
         assert_eq!(quote(b"\xe2\x28"), r#""\xe2(""#);
