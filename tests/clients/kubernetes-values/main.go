@@ -307,7 +307,7 @@ func (f *filler) fill(v reflect.Value, depth int) {
 		v.Set(reflect.ValueOf(metav1.Duration{Duration: time.Duration(f.count) * time.Second}))
 		return
 	case *metav1.FieldsV1:
-		v.Set(reflect.ValueOf(*metav1.NewFieldsV1(`{"f:a":{".":{},"f:b":{}}}`)))
+		v.Set(reflect.ValueOf(metav1.FieldsV1{Raw: []byte(`{"f:a":{".":{},"f:b":{}}}`)}))
 		return
 	case *runtime.RawExtension:
 		v.Set(reflect.ValueOf(runtime.RawExtension{Raw: []byte(`{"a":[1,null,"b"]}`)}))
