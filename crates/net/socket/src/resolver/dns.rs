@@ -34,6 +34,7 @@ const RESPONSE_FLAG: u8 = 0x80;
 const TRUNCATED_FLAG: u8 = 0x02;
 const CODE_MASK: u8 = 0x0f;
 const QUESTION_COUNT: std::ops::Range<usize> = 4..6;
+const AUTHORITY_AND_ADDITIONAL_COUNTS: std::ops::Range<usize> = 8..12;
 /// The size of the fields that follow the name of a question.
 const TYPE_AND_CLASS_BYTES: usize = 4;
 
@@ -251,9 +252,19 @@ async fn exchange(
     if !conf.uses_tcp
         && let Some(response) = exchange_udp(server, &query).await?
     {
-        return Ok(response);
+        return Ok(without_malformed_extras(response));
     }
-    exchange_tcp(server, &query).await
+    exchange_tcp(server, &query).await.map(without_malformed_extras)
+}
+
+/// Hides the records after the answers, if the response cannot be parsed with them. Go accepts
+/// faults in those, such as a repeated OPT record.
+fn without_malformed_extras(mut response: Vec<u8>) -> Vec<u8> {
+    assert!(response.len() >= HEADER_BYTES, "the header was compared with the query's");
+    if Packet::parse(&response).is_err() {
+        response[AUTHORITY_AND_ADDITIONAL_COUNTS].fill(0);
+    }
+    response
 }
 
 /// Returns `None` if the response is truncated. The caller's timeout bounds the loop.

@@ -11,12 +11,15 @@ use super::addresses::rank;
 use super::*;
 
 const ADDRESS: [u8; 4] = [10, 0, 0, 1];
+/// The offset of the count's low byte in the header.
+const ADDITIONAL_COUNT_OFFSET: usize = 11;
+const OPT_RECORD: [u8; 11] = [0, 0, 41, 4, 0, 0, 0, 0, 0, 0, 0];
 
 /// Returns the response code and the records for a query.
 fn zone(name: &str, kind: QTYPE) -> (RCODE, Vec<RData<'static>>) {
     let target = Name::new_unchecked;
     let records = match (name, kind) {
-        ("m1.dc1.good" | "m_1.good" | "filtered" | "old", QTYPE::TYPE(TYPE::A)) => {
+        ("m1.dc1.good" | "m_1.good" | "filtered" | "old" | "sloppy", QTYPE::TYPE(TYPE::A)) => {
             vec![RData::A(A { address: u32::from_be_bytes(ADDRESS) })]
         }
         ("1.0.0.10.in-addr.arpa", _) => {
@@ -33,7 +36,8 @@ fn zone(name: &str, kind: QTYPE) -> (RCODE, Vec<RData<'static>>) {
 }
 
 /// Serves [`zone`]. Each response follows one with a wrong ID, and one to another question. The
-/// name `filtered` gets no response for IPv6, and `old` gets an error for EDNS.
+/// name `filtered` gets no response for IPv6, `old` gets an error for EDNS, and `sloppy` gets two
+/// OPT records.
 async fn serve(socket: tokio::net::UdpSocket) -> Option<()> {
     let mut query = [0; 512];
     loop {
@@ -65,7 +69,12 @@ async fn serve(socket: tokio::net::UdpSocket) -> Option<()> {
         reply.questions[0].qname = Name::new_unchecked(&shouted);
         *reply.rcode_mut() = code;
         reply.answers = records.into_iter().map(answer).collect();
-        socket.send_to(&reply.build_bytes_vec().ok()?, client).await.ok()?;
+        let mut bytes = reply.build_bytes_vec().ok()?;
+        if name == "sloppy" {
+            bytes[ADDITIONAL_COUNT_OFFSET] = 2;
+            bytes.extend(OPT_RECORD.repeat(2));
+        }
+        socket.send_to(&bytes, client).await.ok()?;
     }
 }
 
@@ -89,6 +98,12 @@ async fn search_continues_after_any_error_and_despite_dots() {
 
     let record = ServiceRecord { host: "a.good.".to_owned(), port: 3, priority: 1, weight: 2 };
     assert_eq!(dns::services(&conf, "_etcd._tcp.dc1").await, Ok(vec![record]));
+}
+
+#[tokio::test]
+async fn malformed_records_after_the_answers_are_ignored() {
+    let found = dns::addresses(&served_conf().await, "sloppy.").await;
+    assert_eq!(found, Ok(vec![(ADDRESS, 0).into()]));
 }
 
 #[tokio::test]
