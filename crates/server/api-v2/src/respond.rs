@@ -129,7 +129,7 @@ pub fn redirect(status: StatusCode, method: &Method, location: &str) -> Response
         response.headers_mut().insert(CONTENT_TYPE, html);
     }
     // The path is percent-encoded, so it is a valid header value.
-    if let Ok(location) = HeaderValue::from_str(location) {
+    if let Ok(location) = HeaderValue::from_bytes(location.as_bytes()) {
         response.headers_mut().insert(LOCATION, location);
     }
     response

@@ -411,7 +411,7 @@ impl Transport {
             return;
         }
 
-        let urls = urls.to_str().unwrap_or_default();
+        let urls = str::from_utf8(urls.as_bytes()).unwrap_or_default();
         let urls: Vec<String> = urls.split(',').map(str::to_owned).collect();
         if let Err(error) = self.add_remote(from, &urls) {
             self.log_failed("ignored the addresses of an unknown peer", error.to_string());

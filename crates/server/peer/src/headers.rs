@@ -107,7 +107,7 @@ impl LocalIdentity {
             version: HeaderValue::try_from(&options.version)?,
             min_cluster_version: HeaderValue::try_from(&options.min_cluster_version)?,
             cluster_id: HeaderValue::try_from(id_text(options.cluster_id))?,
-            peer_urls: HeaderValue::try_from(options.local_peer_urls.join(","))?,
+            peer_urls: HeaderValue::from_bytes(options.local_peer_urls.join(",").as_bytes())?,
             server: parse(&options.version)?,
             min_cluster: parse(&options.min_cluster_version)?,
         })

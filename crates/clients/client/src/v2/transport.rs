@@ -166,7 +166,7 @@ fn message(request: &V2HttpRequest) -> Result<http::Request<Full<Bytes>>, Error>
     let mut builder = http::Request::builder()
         .method(request.method)
         .uri(request.url.request_target())
-        .header(http::header::HOST, request.url.host.as_str());
+        .header(http::header::HOST, request.url.host.as_bytes());
     if let Some(authorization) = &request.authorization {
         builder = builder.header(http::header::AUTHORIZATION, authorization.as_str());
     }

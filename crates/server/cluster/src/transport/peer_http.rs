@@ -226,7 +226,7 @@ impl Drop for RequestConnection {
 fn host_header(url: &str) -> Result<HeaderValue, PeerError> {
     match UrlParts::parse(url) {
         Ok(url) if matches!(url.scheme.as_str(), "http" | "https") => {
-            HeaderValue::from_str(url.authority).map_err(broken)
+            HeaderValue::from_bytes(url.authority.as_bytes()).map_err(broken)
         }
         // A Unix socket path may not be a valid `Host` value.
         Ok(_) | Err(_) => Ok(HeaderValue::from_static("localhost")),

@@ -199,7 +199,7 @@ impl HttpBody for JsonResponseBody {
 pub(crate) fn error_response(status: &Status) -> Response<Body> {
     let mut response = json(status.code(), status_json(status.code().into(), status.message()));
     if status.code() == Code::Unauthenticated
-        && let Ok(message) = HeaderValue::from_str(status.message())
+        && let Ok(message) = HeaderValue::from_bytes(status.message().as_bytes())
     {
         response.headers_mut().insert(WWW_AUTHENTICATE, message);
     }
