@@ -288,7 +288,8 @@ fn files() -> Vec<Start> {
         file!("Listen-Client-URLs: x\n", URLS),
         file!("listen-client-urls: x\n---\nname: [\n", URLS),
         file!("election-timeout: 010\nheartbeat-interval: 0x3\n", "--election-timeout[8ms]", "3ms"),
-        file!("name: no\n", "cannot unmarshal bool into", "configYAML.Config.name of type string"),
+        // Go 1.26 prints the names of the structs before the field's, and Go 1.27 does not.
+        file!("name: no\n", "cannot unmarshal bool into", ".name of type string"),
         file!("name: 0x10\n", "cannot unmarshal number into"),
         file!("pre-vote: \"yes\"\n", "cannot unmarshal string into", "of type bool"),
         file!("snapshot-count: -0.0\n", "cannot unmarshal number -0 into"),
