@@ -112,6 +112,27 @@ fn unfinished_requests_hold_a_bounded_amount_of_memory() {
     wait::until("the memory is freed", || subject.metric("quoin_unfinished_requests_bytes") == 0.0);
 }
 
+/// No request follows the burst, because allocations would make the allocator purge by itself.
+#[test]
+fn idle_member_returns_the_memory_of_a_burst() {
+    const CALLS: u64 = 40;
+    const MESSAGE_BYTES: u32 = 1_400_000;
+    let burst_bytes = CALLS * u64::from(MESSAGE_BYTES);
+    let part = vec![7; MESSAGE_BYTES as usize];
+    let mut subject = start(&programs::subject_etcd(), &[]);
+    subject.put();
+    let before = subject.resident_bytes();
+
+    let mut calls = UnfinishedCalls::open(&subject.url);
+    for _ in 0..CALLS {
+        calls.send_partial("/etcdserverpb.KV/Put", MESSAGE_BYTES + 1, &part);
+    }
+    wait::until("the burst is held", || subject.resident_bytes() > before + burst_bytes * 3 / 4);
+
+    drop(calls);
+    wait::until("the memory is returned", || subject.resident_bytes() < before + burst_bytes / 3);
+}
+
 /// A client keeps its flow-control windows closed and requests the same large value repeatedly.
 /// Without a limit, 100 kB of requests could pin 900 MB on each connection.
 #[test]

@@ -59,13 +59,12 @@ pub fn restart_member(purpose: &str) -> Halted {
         hook();
     }
 
-    let error = exec_self(&[]);
+    let error = exec_self();
     halt("failed to restart the process", &error.to_string())
 }
 
-/// Executes this program again with the same arguments, and with further environment `variables`.
-/// Returns only if that fails.
-pub fn exec_self(variables: &[(&str, &str)]) -> std::io::Error {
+/// Executes this program again with the same arguments. Returns only if that fails.
+fn exec_self() -> std::io::Error {
     let mut program = match quoin_platform::own_executable() {
         Ok(path) => Command::new(path),
         Err(error) => return error,
@@ -75,5 +74,5 @@ pub fn exec_self(variables: &[(&str, &str)]) -> std::io::Error {
     if let Some(name) = arguments.next() {
         program.arg0(name);
     }
-    program.args(arguments).envs(variables.iter().copied()).exec()
+    program.args(arguments).exec()
 }

@@ -69,7 +69,7 @@ pub use consensus_thread::{Dependencies, NodeThreads, start};
 pub use corruption::{CorruptionState, FindingKind, restart_for_rebuild};
 pub use disk_jobs::DiskSettings;
 pub use disk_watch::DiskWatch;
-pub use halt::{Halted, before_restart, exec_self, restart_member};
+pub use halt::{Halted, before_restart, restart_member};
 pub use hashes::{CompactionHashes, store_bytes};
 pub use inputs::{Input, InputReceiver, InputSender, PeerQueuePermit, QueuedInput, input_channel};
 pub use log_barrier::LogBarrier;

@@ -16,8 +16,10 @@
 //! - `boot::client_port` and `boot::shutdown`: readiness, and the order of a stop.
 //! - `boot::etcd_db` and `boot::revision_times`: the tasks that write those files.
 //! - `boot::host`: what an embedding application provides. `memory`: the memory limit.
+//! - `allocator`: how freed memory returns to the operating system.
 
 mod about;
+mod allocator;
 mod backup;
 mod bitnami;
 pub mod boot;
@@ -32,4 +34,5 @@ mod program;
 pub mod signals;
 pub mod subcommand;
 
+pub use allocator::Allocator;
 pub use program::main;

@@ -6,16 +6,16 @@ use quoin_cli::process;
 use quoin_log as log;
 
 use crate::boot::{self, BootError};
-use crate::{configure, memory, signals, subcommand};
+use crate::{Allocator, configure, signals, subcommand};
 
 /// Runs `etcd` with this process's arguments and environment.
-pub fn main() -> ExitCode {
-    let code = run();
+pub fn main(allocator: Allocator) -> ExitCode {
+    let code = run(allocator);
     log::flush();
     code
 }
 
-fn run() -> ExitCode {
+fn run(allocator: Allocator) -> ExitCode {
     process::exit_on_signals();
     process::raise_file_limit();
     quoin_platform::restore_process_name();
@@ -27,7 +27,7 @@ fn run() -> ExitCode {
         return code;
     }
 
-    memory::fit_allocator();
+    allocator.install();
     let config = match configure::load() {
         Ok(config) => config,
         Err(code) => return code,

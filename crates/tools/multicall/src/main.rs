@@ -15,8 +15,11 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 type Main = fn() -> ExitCode;
 
-const PROGRAMS: [(&str, Main); 3] =
-    [("etcd", quoin_server::main), ("etcdctl", quoin_ctl::main), ("etcdutl", quoin_utl::main)];
+const PROGRAMS: [(&str, Main); 3] = [
+    ("etcd", || quoin_server::main(quoin_server::Allocator::MIMALLOC)),
+    ("etcdctl", quoin_ctl::main),
+    ("etcdutl", quoin_utl::main),
+];
 
 const USAGE: &str = "\
 Usage:

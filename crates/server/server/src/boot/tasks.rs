@@ -17,7 +17,7 @@ use tokio::task::JoinHandle;
 
 use super::error::BootError;
 use super::running::RunningMember;
-use crate::{compactor, disk_space, memory};
+use crate::{Allocator, compactor, disk_space, memory};
 
 impl RunningMember {
     /// Spawns the background tasks, which run until they are aborted.
@@ -37,9 +37,8 @@ impl RunningMember {
             spawn(quota::monitor(Arc::clone(member), Arc::clone(quota), config.auto_disarm)),
         ]);
 
-        // An application that embeds the member chooses its own allocator.
-        if !quoin_critical_task::is_embedded() {
-            tasks.push(spawn(memory::purge_periodically()));
+        if let Some(allocator) = Allocator::installed() {
+            tasks.push(spawn(allocator.purge_periodically()));
         }
         Ok(tasks)
     }

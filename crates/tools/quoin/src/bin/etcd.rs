@@ -4,5 +4,5 @@
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> std::process::ExitCode {
-    quoin_server::main()
+    quoin_server::main(quoin_server::Allocator::MIMALLOC)
 }
