@@ -158,9 +158,9 @@ pub(super) fn has_streams(response_headers: &HeaderMap) -> bool {
     header_version(response_headers, &SERVER_VERSION).is_some_and(|remote| remote >= OLDEST_STREAMS)
 }
 
-/// Returns a header's value, or an empty string if it is missing or not ASCII.
+/// Returns a header's value, or an empty string if it is missing or not UTF-8.
 pub(super) fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> &'a str {
-    headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
+    headers.get(name).and_then(|value| str::from_utf8(value.as_bytes()).ok()).unwrap_or_default()
 }
 
 /// Returns the first peer URL of the member that sent a request.
@@ -223,6 +223,14 @@ mod tests {
         assert_eq!(check("3.7.1", "3.0.0", ""), Err(IdentityMismatch::ClusterId));
         // A missing minimum cluster version defaults to 2.0.0, which every release satisfies.
         assert_eq!(check("3.7.1", "", "c1"), Ok(()));
+    }
+
+    /// A member that has lost its data learns of its cluster from this URL.
+    #[test]
+    fn sender_url_may_be_outside_ascii() {
+        let urls = HeaderValue::from_bytes("unix:///run/\u{e9},http://b:2380".as_bytes()).unwrap();
+        let headers = HeaderMap::from_iter([(PEER_URLS, urls)]);
+        assert_eq!(sender_url(&headers), Some("unix:///run/\u{e9}"));
     }
 
     #[test]
