@@ -9,7 +9,8 @@ const { Etcd3 } = require('etcd3');
 
 const [tlsPort, , authority] = process.argv.slice(2);
 const options = {
-  hosts: `https://127.0.0.1:${tlsPort}`,
+  // grpc-js sends the host as the TLS server name, and Node.js rejects an IP address there.
+  hosts: `https://localhost:${tlsPort}`,
   credentials: { rootCertificate: fs.readFileSync(authority) },
 };
 const connect = (username, password) => new Etcd3({ ...options, auth: { username, password } });
