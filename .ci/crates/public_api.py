@@ -60,6 +60,10 @@ def export(commit):
     tree = WORK / "released" / commit
     tree.mkdir(parents=True, exist_ok=True)
     subprocess.run(["tar", "-x", "-C", tree], input=archive.stdout, check=True)
+
+    # A newer compiler finds more, and a denied lint would fail the build of the old code.
+    manifest = tree / "Cargo.toml"
+    manifest.write_text(manifest.read_text().replace('= "deny"', '= "warn"'))
     return tree
 
 
