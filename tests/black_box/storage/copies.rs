@@ -16,6 +16,7 @@ use quoin_tests::member_files::{
 use quoin_tests::rng::Rng;
 use quoin_tests::small_disk::MIB;
 use quoin_tests::{programs, wait};
+use quoin_vfs::OsFs;
 
 const CHECKPOINT_ENTRIES: usize = 10;
 /// Enough keys for a checkpoint and a log after it.
@@ -73,6 +74,15 @@ impl CopiedMember {
         }
         wait_for_checkpoint(&self.data_dir, index);
         self.cluster.stop(0);
+    }
+
+    /// Returns whether the commit index in the log covers its last entry.
+    fn is_log_committed(&self) -> bool {
+        let dir = self.data_dir.join("member/wal");
+        let from = quoin_wal::snapshots(&OsFs, &dir).ok().and_then(|mut all| all.pop());
+        quoin_wal::read(&OsFs, &dir, from.as_ref()).is_ok_and(|log| {
+            log.entries.last().is_none_or(|last| last.index <= log.hard_state.commit)
+        })
     }
 
     fn v2(&self, args: &[&str]) -> String {
@@ -204,6 +214,10 @@ fn v2_backup_starts_with_a_stale_database_and_entries_after_its_snapshot() {
     let database = source.data_dir.join(DATABASE);
     let stale = source.cluster.dir().join("stale.db");
     source.start().put("last", b"value").expect("a put");
+
+    // etcd's `etcdctl` lowers the commit index for each entry that it drops, even an uncommitted
+    // one. Neither etcd nor quoin starts from a backup whose snapshot is then beyond that index.
+    wait::until("the log records the commit", || source.is_log_committed());
     source.cluster.kill(0);
     copy(&stale, &database);
     check_v2_backups(&source, [KEYS, 0], &["early", "late"]);
