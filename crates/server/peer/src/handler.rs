@@ -405,13 +405,15 @@ impl Transport {
     /// Records the peer URLs in the request headers of an unknown sender, so that Raft can respond
     /// to it.
     fn record_remote(&self, from: u64, fields: &HeaderMap) {
-        let Some(urls) = fields.get(headers::PEER_URLS) else { return };
+        if !fields.contains_key(headers::PEER_URLS) {
+            return;
+        }
         // Removed members get no responses, and the URLs of known peers are never overridden.
         if self.shared.inbound.is_removed(from) || self.link(from).is_some() {
             return;
         }
 
-        let urls = str::from_utf8(urls.as_bytes()).unwrap_or_default();
+        let urls = headers::text(fields, &headers::PEER_URLS);
         let urls: Vec<String> = urls.split(',').map(str::to_owned).collect();
         if let Err(error) = self.add_remote(from, &urls) {
             self.log_failed("ignored the addresses of an unknown peer", error.to_string());

@@ -257,8 +257,8 @@ async fn exchange(
     exchange_tcp(server, &query).await.map(without_malformed_extras)
 }
 
-/// Hides the records after the answers, if the response cannot be parsed with them. Go accepts
-/// faults in those, such as a repeated OPT record.
+/// Hides the authority and additional sections, if the response cannot be parsed with them. Go
+/// accepts malformed records there, such as a repeated OPT record.
 fn without_malformed_extras(mut response: Vec<u8>) -> Vec<u8> {
     assert!(response.len() >= HEADER_BYTES, "the header was compared with the query's");
     if Packet::parse(&response).is_err() {
