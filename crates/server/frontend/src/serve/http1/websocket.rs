@@ -91,10 +91,15 @@ fn accept(method: &HttpMethod, headers: &HeaderMap) -> Result<String, StatusCode
 /// Builds an `Authorization` value from the client's token, which a browser can send only as a
 /// subprotocol or a cookie.
 fn authorization(headers: &HeaderMap) -> Option<HeaderValue> {
-    let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
-    let mut cookies = text(COOKIE).into_iter().flat_map(|cookies| cookies.split(';'));
+    // A browser also sends the cookies of other applications on this host, in any encoding.
+    let lines = headers.get_all(COOKIE).iter();
+    let cookies = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+    let mut cookies = cookies.filter_map(|cookie| str::from_utf8(cookie).ok());
     let cookie = cookies.find_map(|cookie| cookie.trim().strip_prefix("token="));
-    let offered = || text(SEC_WEBSOCKET_PROTOCOL)?.split_once("Bearer,").map(|(_, token)| token);
+
+    let protocols = headers.get(SEC_WEBSOCKET_PROTOCOL).and_then(|value| value.to_str().ok());
+    let offered = || protocols?.split_once("Bearer,").map(|(_, token)| token);
+
     let token = cookie.or_else(offered)?.trim();
     HeaderValue::from_str(&format!("{BEARER} {token}")).ok()
 }
@@ -342,5 +347,24 @@ impl AsyncWrite for UpgradedStream<'_> {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut *self.socket).poll_shutdown(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn token_is_found_among_cookies_in_any_encoding() {
+        let cases: [&[&[u8]]; 4] = [
+            &[b"token=T"],
+            &["name=Jos\u{e9}; token=T".as_bytes()],
+            &[b"token=T; name=Jos\xe9"],
+            &[b"name=Jose", b"token=T"],
+        ];
+        for lines in cases {
+            let fields = lines.iter().map(|line| (COOKIE, HeaderValue::from_bytes(line).unwrap()));
+            assert_eq!(authorization(&fields.collect()).unwrap(), "Bearer T", "{lines:?}");
+        }
     }
 }
