@@ -74,19 +74,25 @@ fn cluster_on_unix_sockets_serves_and_removes_them_on_exit() {
     }
 }
 
-/// A member sends its peer URLs in a header.
+/// A member sends its peer URLs in a header, from which an emptied member learns of its cluster.
 #[test]
 fn peer_sockets_may_have_names_outside_ascii() {
-    let mut cluster = Cluster::prepare(&programs::subject_etcd(), 2, "sockets");
+    let mut cluster = Cluster::prepare(&programs::subject_etcd(), 3, "sockets");
     let dir = cluster.dir().to_owned();
     let url = |name: &str| format!("unix://{}/{name}-\u{e9}.peer", dir.display());
     for member in &mut cluster.members {
         member.peer_url = url(&member.name);
         member.advertised_peer_url = member.peer_url.clone();
-        member.initial_cluster = format!("m1={},m2={}", url("m1"), url("m2"));
+        member.initial_cluster = format!("m1={},m2={},m3={}", url("m1"), url("m2"), url("m3"));
     }
     cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
 
     let ctl = Etcdctl::new(&programs::subject_etcdctl(), &[cluster.members[0].client_url.clone()]);
     assert_eq!(ctl.ok(&["put", "key", "value"]), "OK\n");
+
+    cluster.wipe(0);
+    cluster.members[0].set("found-once", "true");
+    cluster.members[0].initial_cluster = format!("m1={}", url("m1"));
+    cluster.restart(0);
+    assert_eq!(ctl.ok(&["get", "key"]), "key\nvalue\n");
 }
