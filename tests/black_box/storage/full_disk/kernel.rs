@@ -109,24 +109,33 @@ fn volume_that_reserves_nothing_is_freed_by_compaction() {
     SoleMember::start(disk.path(), &strace.split(' ').collect::<Vec<_>>()).fill_and_free();
 }
 
-/// Returns a btrfs volume whose subvolume `v` has a quota.
-fn disk_with_a_hidden_quota() -> SmallDisk {
+/// Returns a btrfs volume of `bytes` whose subvolume `v` has a quota.
+fn disk_with_a_hidden_quota(bytes: u64) -> SmallDisk {
     let subvolume = "btrfs quota enable . && btrfs subvolume create v";
     let setup = format!("{subvolume} && btrfs qgroup limit {LIMIT_BYTES} v");
-    SmallDisk::formatted("mkfs.btrfs -q -K", 4000 * MIB, &setup)
+    SmallDisk::formatted("mkfs.btrfs -q -K", bytes, &setup)
 }
 
 #[test]
 fn volume_with_a_hidden_quota_is_freed_by_compaction() {
-    let disk = disk_with_a_hidden_quota();
+    let disk = disk_with_a_hidden_quota(4000 * MIB);
     SoleMember::start(&disk.path().join("v"), &[]).fill_and_free();
 }
 
-/// Once small writes have taken the last bytes of a quota, btrfs refuses to truncate the reserve.
 #[test]
 fn volume_whose_quota_a_neighbor_exhausts_takes_deletes() {
+    delete_at_an_exhausted_quota(&disk_with_a_hidden_quota(4000 * MIB));
+}
+
+/// At the quota, `statvfs` shows less free space than the reserve holds.
+#[test]
+fn volume_that_barely_exceeds_an_exhausted_quota_takes_deletes() {
+    delete_at_an_exhausted_quota(&disk_with_a_hidden_quota(290 * MIB));
+}
+
+/// Once small writes have taken the last bytes of a quota, btrfs refuses to truncate the reserve.
+fn delete_at_an_exhausted_quota(disk: &SmallDisk) {
     const KEYS: usize = 10;
-    let disk = disk_with_a_hidden_quota();
     let member = SoleMember::start(&disk.path().join("v"), &[]);
     for number in 0..KEYS {
         member.client.put(&format!("/{number}/"), b"value").expect("a put");

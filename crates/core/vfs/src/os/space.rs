@@ -139,7 +139,8 @@ impl OsReservedSpace {
 
         // A volume that is full without a quota needs none, and its last bytes are the reserve's.
         let shown = fstatvfs(&self.file).map_or(0, |it| it.f_bavail.saturating_mul(it.f_frsize));
-        if shown < bytes.saturating_add(2 * LEEWAY_BYTES) {
+        let growth = bytes.saturating_sub(self.bytes);
+        if shown < growth.saturating_add(2 * LEEWAY_BYTES) {
             return;
         }
 
