@@ -209,10 +209,10 @@ fn restore_unevenly(site: &mut Site, odd: usize, variant: usize) -> Goal {
 
 /// Stops a member for as long as it takes to copy its data directory to the host's file `name`.
 pub(super) fn copy_volume(site: &mut Site, at: usize, name: &str) -> Goal {
-    site.stop(at)?;
+    let stopped = site.stop(at);
     site.hosts[at].shell(&format!("cp -a data ../{name}"));
     site.start(at);
-    site.wait_for_writes(at)
+    stopped.and(site.wait_for_writes(at))
 }
 
 /// Reboots a machine with the data directory that the command line `create` leaves.
@@ -232,10 +232,10 @@ fn boot_emptied_first(site: &mut Site, at: usize) {
 }
 
 fn restore_one(site: &mut Site, at: usize) -> Goal {
-    site.stop(at)?;
+    let stopped = site.stop(at);
     let restored = site.restore(at, BACKUP, &site.cluster.members[at].initial_cluster);
     site.start(at);
-    restored
+    stopped.and(restored)
 }
 
 fn restore_into_place(site: &mut Site) -> Goal {
@@ -313,12 +313,16 @@ fn swap_images(site: &mut Site) -> Goal {
 }
 
 /// Restarts the enabled members, each once the previous one accepts writes.
+///
+/// A member that had to be killed misses the goal, but the others still restart. Otherwise the two
+/// implementations would be compared after different events.
 fn restart_in_turn(site: &mut Site) -> Goal {
+    let mut stopped = Ok(());
     for at in site.everyone() {
         if site.is_enabled[at] {
-            site.restart(at)?;
+            stopped = stopped.and(site.restart(at));
             site.wait_for_writes(at)?;
         }
     }
-    Ok(())
+    stopped
 }
