@@ -31,7 +31,10 @@ impl CertificateAuthority {
             std::fs::write(dir.join(name), text).expect("the directory was just created");
         }
         let files = ["-keyout", "ca.key", "-out", "ca.pem", "-subj", "/CN=authority"];
-        authority.openssl(&[&["req", "-x509", "-days", "30"], &NEW_KEY[..], &files].concat());
+        // RFC 5280 requires a CA to have a key usage, and Python enforces that.
+        let usage = "keyUsage=critical,keyCertSign,cRLSign";
+        let request = ["req", "-x509", "-days", "30", "-addext", usage];
+        authority.openssl(&[&request[..], &NEW_KEY, &files].concat());
         authority
     }
 
