@@ -66,9 +66,16 @@ impl Tally {
         *self.counts.entry(count).or_default() += amount;
     }
 
-    pub(super) fn add_losses(&mut self, other: &Self) {
-        let losses = Count::ALL.into_iter().filter(|it| it.is_loss());
-        losses.for_each(|count| self.add(count, other.count(count)));
+    /// Adds the losses of a step's preparation. An error names each, because the event's own errors
+    /// and gaps do not explain it.
+    pub(super) fn add_losses(&mut self, preparation: &Self) {
+        for count in Count::ALL {
+            let amount = preparation.count(count);
+            if count.is_loss() && amount > 0 {
+                self.add(count, amount);
+                self.errors.insert(format!("{count:?} before the event"), amount);
+            }
+        }
     }
 
     /// Adds the counts of `other`, and keeps the longer of each gap.
@@ -156,4 +163,19 @@ pub(super) fn print(step: Step, tallies: &BTreeMap<String, Tally>) {
 
 fn entries(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
     object.as_object().expect("an object").iter()
+}
+
+#[test]
+fn losses_of_the_preparation_are_counted_and_named() {
+    let mut preparation = Tally::default();
+    preparation.add(Count::FailedRequests, 7);
+    preparation.add(Count::LostSessions, 2);
+
+    let mut event = Tally::default();
+    event.add(Count::LostSessions, 1);
+    event.add_losses(&preparation);
+
+    assert_eq!(event.count(Count::FailedRequests), 0);
+    assert_eq!(event.count(Count::LostSessions), 3);
+    assert_eq!(event.errors, BTreeMap::from([("LostSessions before the event".to_owned(), 2)]));
 }
