@@ -16,11 +16,17 @@ const KEPT: &str = ".kept-";
 /// Maximum number of kept directories with the same base name.
 const KEPT_MAX: u32 = 1000;
 
-/// Returns the `*.kept-<n>` directories. Recovery keeps a replaced directory when it may hold the
-/// only copy of another history, and only the operator deletes it.
+/// Returns the `*.kept-<n>` directories that are not empty. Recovery keeps a replaced directory
+/// when it may hold the only copy of another history, and only the operator deletes it.
 #[must_use]
 pub fn kept_directories(fs: &dyn FileSystem, dir: &DataDir) -> Vec<PathBuf> {
-    [dir.wal(), dir.store(), dir.snap()].iter().flat_map(|path| kept_versions(fs, path)).collect()
+    let paths = [dir.wal(), dir.store(), dir.snap()];
+    let kept = paths.iter().flat_map(|path| kept_versions(fs, path));
+    kept.filter(|path| !is_empty_directory(fs, path)).collect()
+}
+
+pub(crate) fn is_empty_directory(fs: &dyn FileSystem, path: &Path) -> bool {
+    fs.list(path).is_ok_and(|names| names.is_empty())
 }
 
 /// Returns the directories `<path>.kept-<n>`.

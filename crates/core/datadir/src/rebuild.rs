@@ -42,8 +42,8 @@ use thiserror::Error;
 
 use crate::convert::meta_of;
 use crate::files::{
-    checked, keep, kept_versions, read_text, remove_file, sync_parent, with_checksum, with_suffix,
-    write_text,
+    checked, is_empty_directory, keep, kept_versions, read_text, remove_file, sync_parent,
+    with_checksum, with_suffix, write_text,
 };
 use crate::force_new_cluster::{MemberRole, members};
 use crate::inventory::Phase;
@@ -358,7 +358,8 @@ fn has_old_outcome(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<bool> {
     Ok(Marker::RebuildDone.is_set(fs, dir)? || Marker::RebuildKeep.is_set(fs, dir)?)
 }
 
-/// Marks the rebuild as complete, and renames the quarantined directories to `*.kept-<n>`.
+/// Marks the rebuild as complete, and renames the quarantined directories to `*.kept-<n>`, unless
+/// all of them are empty.
 ///
 /// # Errors
 /// Fails on an I/O error. The next startup retries.
@@ -367,7 +368,17 @@ pub fn finish(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
     // once the old ones are gone.
     let marker = Marker::Rebuild;
     marker.clear(fs, dir).map_err(|source| failed(&marker.path(dir), source))?;
-    keep_quarantined(fs, dir)
+
+    // A member that had lost its volume has only the placeholders of `quarantine`.
+    let quarantined = directories(dir).map(|path| quarantine_path(&path));
+    if !quarantined.iter().all(|path| is_empty_directory(fs, path)) {
+        return keep_quarantined(fs, dir);
+    }
+    for path in quarantined {
+        let removed = fs.remove(&path).and_then(|()| sync_parent(fs, &path));
+        removed.map_err(|source| failed(&path, source))?;
+    }
+    Ok(())
 }
 
 /// Records that no CORRUPT alarm from before a rebuild is active any more.

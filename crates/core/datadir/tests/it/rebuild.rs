@@ -267,6 +267,14 @@ fn refilled() -> MemFs {
     fs.crash(CrashMode::KeepAll)
 }
 
+/// Returns the names of the kept directories, including the empty ones.
+fn kept_names(fs: &MemFs) -> Vec<String> {
+    let mut names = fs.list(Path::new("/d/member")).unwrap();
+    names.retain(|name| name.contains(".kept-"));
+    names.sort();
+    names
+}
+
 /// Starts the member, and checks that it has its new log and has kept all its old directories.
 fn assert_finished(fs: &MemFs) {
     let recovered = start(fs).unwrap();
@@ -278,8 +286,8 @@ fn assert_finished(fs: &MemFs) {
     let names = fs.list(Path::new("/d/member")).unwrap();
     let is_left = |name: &String| name.ends_with(".damaged") || name.starts_with("rebuild");
     assert!(!names.iter().any(is_left), "{names:?}");
+    assert_eq!(kept_names(fs), ["snap.kept-1", "store.kept-1", "wal.kept-1"]);
     let kept = kept_directories(fs, &dir());
-    assert_eq!(kept.len(), 3, "{kept:?}");
     assert_eq!(quoin_wal::summarize_corrupt_log(fs, &kept[0]).last, Index(ENTRIES));
 }
 
@@ -329,7 +337,7 @@ fn deletion_that_an_earlier_release_has_begun_keeps_the_rest() {
 
     assert!(start(&fs).unwrap().rebuild.is_none());
     assert!(!Marker::RebuildDone.is_set(&fs, &dir()).unwrap());
-    assert_eq!(kept_directories(&fs, &dir()).len(), 2);
+    assert_eq!(kept_names(&fs), ["snap.kept-1", "store.kept-1"]);
 }
 
 #[test]
