@@ -11,7 +11,8 @@ use crate::cgroup::MemoryCgroup;
 use crate::install::succeed;
 use crate::temp_dir::TempDir;
 
-const NOBODY: &str = "65534";
+/// The system account that runs a member.
+const SERVICE_USER: &str = "998";
 const MEMORY_LIMIT_BYTES: u64 = 128 << 20;
 
 /// A machine, whose files are removed on drop.
@@ -71,7 +72,7 @@ impl Host {
     pub fn hand_over(&self) {
         if !self.runs_as_root {
             // A running member may delete a file before `chown` reaches it.
-            self.shell(&format!("chown -fR {NOBODY}:{NOBODY} . || true"));
+            self.shell(&format!("chown -fR {SERVICE_USER}:{SERVICE_USER} . || true"));
         }
     }
 
@@ -108,7 +109,8 @@ impl Host {
             script += &format!("setpriv --regid={group} --clear-groups ");
         }
         if !self.runs_as_root {
-            script += &format!("setpriv --reuid={NOBODY} --regid={NOBODY} --clear-groups ");
+            script +=
+                &format!("setpriv --reuid={SERVICE_USER} --regid={SERVICE_USER} --clear-groups ");
         }
         script += &format!("'{}' \"$@\"\n", program.display());
 

@@ -244,7 +244,10 @@ fn autopilot_adds_the_members_after_a_recovery() {
 fn a_witness_lets_one_of_two_members_continue() {
     let mut shell = Workstation::new();
     shell.follow(&["witness.md#Start two members"]);
-    shell.run("deploy m1 m2", "");
+    shell.run(
+        "deploy m1 m2",
+        "\u{2026}\n\u{2026}gave the new files to the owner of their directory\u{2026}",
+    );
     shell.follow(&["witness.md#A witness process", "witness.md#Add, replace or remove it"]);
     shell.run("lose_disk m2; retry etcdctl put key value; etcdctl get key", "key\nvalue");
 }

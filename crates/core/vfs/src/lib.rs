@@ -34,7 +34,7 @@ pub use mem::{CrashMode, MemFs};
 pub use names::{
     NameStatus, create_locked, publish, publish_copy, rename_open, sync_name, write_durably,
 };
-pub use os::{AnchoredFs, OsFs, Reclaimer};
+pub use os::{AnchoredFs, Heir, OsFs, Reclaimer};
 pub use threshold::{Threshold, ThresholdCounts, with_small_thresholds};
 
 /// How [`FileSystem::open`] opens a file.

@@ -23,6 +23,7 @@ mod space;
 pub use by_path::OsFs;
 use location::{Location, OsAnchors, kind, name_status};
 use owner::ForeignName;
+pub use owner::Heir;
 use reclaim::InUse;
 pub use reclaim::Reclaimer;
 
@@ -31,13 +32,29 @@ pub use reclaim::Reclaimer;
 #[derive(Clone, Debug)]
 pub struct AnchoredFs {
     anchors: OsAnchors,
+    /// The owner of the data directory, if root works on another user's.
+    member: Option<Heir>,
 }
 
 impl AnchoredFs {
-    const UNANCHORED: Self = Self { anchors: OsAnchors::DISABLED };
+    const UNANCHORED: Self = Self { anchors: OsAnchors::DISABLED, member: None };
+
+    /// Returns the file system for one run of the member in `data_dir`, which need not exist.
+    #[must_use]
+    pub fn for_member(data_dir: &Path) -> Self {
+        Self { anchors: OsAnchors::new(), member: Heir::of_existing(data_dir) }
+    }
+
+    /// Like [`Self::for_member`], but never anchors a directory, like [`OsFs`].
+    #[must_use]
+    pub fn for_tool(data_dir: &Path) -> Self {
+        Self { member: Heir::of_existing(data_dir), ..Self::UNANCHORED }
+    }
 
     fn locate<'a>(&self, path: &'a Path) -> Result<Location<'a>, Errno> {
-        Location::of(&self.anchors, path)
+        let mut at = Location::of(&self.anchors, path)?;
+        at.member = self.member;
+        Ok(at)
     }
 
     fn open_file(&self, path: &Path, flags: OFlags) -> io::Result<Box<dyn File>> {
@@ -49,7 +66,7 @@ impl AnchoredFs {
 
 impl Default for AnchoredFs {
     fn default() -> Self {
-        Self { anchors: OsAnchors::new() }
+        Self { anchors: OsAnchors::new(), member: None }
     }
 }
 
@@ -133,7 +150,7 @@ impl FileSystem for AnchoredFs {
         let owner = Uid::from_raw(entry.st_uid);
 
         let is_own = owner == rustix::process::geteuid();
-        let is_given = ForeignName::of(&at).is_some_and(|name| name.user == owner);
+        let is_given = ForeignName::of(&at).is_some_and(|name| name.user() == owner);
         Ok(kind(&entry) != FileType::Symlink && (is_own || is_given))
     }
 

@@ -14,7 +14,7 @@ use object_store::local::LocalFileSystem;
 use object_store::prefix::PrefixStore;
 use object_store::{ObjectStore, ObjectStoreExt, PutPayload};
 use quoin_s3::{S3Url, may_reject_checksum};
-use quoin_vfs::{FileSystem, OsFs};
+use quoin_vfs::{AnchoredFs, FileSystem};
 use tokio::runtime::Runtime;
 
 use crate::error::Error;
@@ -44,6 +44,8 @@ pub struct Repository {
     rejects_checksum: AtomicBool,
     /// The directory of a `file://` URL.
     directory: Option<PathBuf>,
+    /// Creates the folders in that directory.
+    fs: AnchoredFs,
     keys: EncryptionKeys,
     /// Always `Some`, except during `drop`.
     runtime: Option<Runtime>,
@@ -60,12 +62,14 @@ impl Repository {
     }
 
     /// Like [`Self::open`], but with a shorter retry timeout, so that a [`Shipper`](crate::Shipper)
-    /// reports failures sooner.
+    /// reports failures sooner. If root runs it, the owner of `data_dir` can get its new folders.
     ///
     /// # Errors
     /// Fails if the URL or the key file is invalid.
-    pub fn open_for_shipping(url: &str, key_file: &str) -> Result<Self, Error> {
-        Self::open_with(url, key_file, SHIPPER_RETRY_TIMEOUT)
+    pub fn open_for_shipping(url: &str, key_file: &str, data_dir: &Path) -> Result<Self, Error> {
+        let mut repository = Self::open_with(url, key_file, SHIPPER_RETRY_TIMEOUT)?;
+        repository.fs = AnchoredFs::for_tool(data_dir);
+        Ok(repository)
     }
 
     fn open_with(url: &str, key_file: &str, retry_timeout: Duration) -> Result<Self, Error> {
@@ -111,6 +115,7 @@ impl Repository {
             without_checksum: None,
             rejects_checksum: AtomicBool::new(false),
             directory: None,
+            fs: AnchoredFs::default(),
             keys: EncryptionKeys::default(),
             runtime: Some(runtime),
         })
@@ -119,11 +124,11 @@ impl Repository {
     /// Seals an object, stores it durably and returns its stored size.
     pub(crate) fn put(&self, name: &str, payload: &[u8]) -> Result<u64, Error> {
         if let Some(directory) = &self.directory
-            && let Some((timeline, _)) = name.split_once('/')
+            && let Some((folder, _)) = name.rsplit_once('/')
         {
             // Backups contain secrets, and `object_store` would create world-readable directories.
-            let path = directory.join(timeline);
-            create_private(&path)
+            let path = directory.join(folder);
+            create_private(&self.fs, &path)
                 .map_err(|error| Error::Local(format!("cannot create {path:?}: {error}")))?;
         }
 
@@ -303,12 +308,12 @@ fn invalid_url() -> Error {
 }
 
 /// Durably creates a directory and its missing parents, accessible only to the owner.
-fn create_private(path: &Path) -> std::io::Result<()> {
+fn create_private(fs: &dyn FileSystem, path: &Path) -> std::io::Result<()> {
     let missing = path.ancestors().take_while(|dir| !dir.exists()).count();
-    OsFs.create_dir_all(path)?;
+    fs.create_dir_all(path)?;
 
     for created in path.ancestors().take(missing) {
-        quoin_vfs::sync_name(&OsFs, created)?;
+        quoin_vfs::sync_name(fs, created)?;
     }
     Ok(())
 }

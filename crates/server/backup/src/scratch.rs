@@ -40,7 +40,10 @@ impl Scratch {
     }
 
     /// Like [`Self::create`], in `fs`.
-    pub(crate) fn create_in(fs: Arc<dyn FileSystem>, path: &Path) -> Result<Self, Error> {
+    ///
+    /// # Errors
+    /// See [`Self::create`].
+    pub fn create_in(fs: Arc<dyn FileSystem>, path: &Path) -> Result<Self, Error> {
         let lock = lock_empty_dir(fs.as_ref(), path).map_err(|error| failed(path, &error))?;
         Ok(Self { fs, path: path.to_owned(), reserved_bytes: RESERVED_BYTES, _lock: lock })
     }

@@ -47,7 +47,11 @@ impl PreparedBackup {
             verifies: config.backup_verify,
         };
 
-        let repository = Repository::open_for_shipping(&config.backup_to, &config.backup_key_file)?;
+        let repository = Repository::open_for_shipping(
+            &config.backup_to,
+            &config.backup_key_file,
+            config.data_dir.as_ref(),
+        )?;
         Ok(Some(Self { repository, settings: settings.checked()? }))
     }
 

@@ -91,7 +91,7 @@ pub fn run_with(
         data_dir::check_contents(&config.data_dir)
             .map_err(|data_dir::InvalidDataDir| BootError::Logged)?;
     }
-    let fs = storage.new_fs();
+    let fs = storage.new_fs(Path::new(&config.data_dir));
     let dir = data_dir::of(&config);
     check_root_password(&config, fs.as_ref(), &dir)?;
     let backup = backup::PreparedBackup::new(&config)?;

@@ -45,6 +45,9 @@ use macos as system;
 /// Parts of the names of the system libraries that may hold a lock that the stack unwinder needs.
 pub const UNWIND_UNSAFE_LIBRARIES: &[&str] = system::UNWIND_UNSAFE_LIBRARIES;
 
+/// The lowest ID of a login user. The IDs below it are system accounts.
+pub const FIRST_LOGIN_UID: u32 = system::FIRST_LOGIN_UID;
+
 /// Takes every kind of exclusive lock that etcd uses on this system, until `file` is closed. The
 /// file must be open for writing.
 ///

@@ -17,6 +17,8 @@ use rustix::process::Rlimit;
 
 pub(crate) const UNWIND_UNSAFE_LIBRARIES: &[&str] = &["libc", "libgcc", "pthread", "vdso"];
 
+pub(crate) const FIRST_LOGIN_UID: u32 = 1000;
+
 pub(crate) const HANDLE_ACCESS: OFlags = OFlags::PATH;
 
 /// The real-time signals that Go ignores. Signal 34 terminates Go programs, and the lower ones

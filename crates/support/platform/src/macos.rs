@@ -13,6 +13,8 @@ use rustix::process::Rlimit;
 
 pub(crate) const UNWIND_UNSAFE_LIBRARIES: &[&str] = &["libsystem_", "libdyld", "libunwind"];
 
+pub(crate) const FIRST_LOGIN_UID: u32 = 501;
+
 /// macOS has no `O_PATH`.
 pub(crate) const HANDLE_ACCESS: OFlags = OFlags::RDONLY;
 

@@ -2,13 +2,14 @@
 //!
 //! See `command` for the command tree.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Argument, FlagValues};
 use quoin_cli::{tree, usage};
-use quoin_vfs::FileSystem;
+use quoin_vfs::{AnchoredFs, FileSystem};
 
 /// The operation that a command runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,6 +59,17 @@ pub(crate) struct UtlInvocation {
 }
 
 impl UtlInvocation {
+    /// Creates an invocation whose new files belong to the owner of its `--data-dir`.
+    pub(crate) fn new(
+        path: Vec<&'static UtlCommand>,
+        flags: FlagValues,
+        arguments: Vec<Argument>,
+    ) -> Self {
+        let data_dir = flags.defines("data-dir").then(|| flags.text("data-dir"));
+        let fs = Arc::new(AnchoredFs::for_tool(Path::new(&data_dir.unwrap_or_default())));
+        Self { path, flags, arguments, fs }
+    }
+
     /// Returns how long the command may wait for a file lock.
     pub(crate) fn timeout(&self) -> Duration {
         Duration::from_nanos(u64::try_from(self.flags.int("timeout")).unwrap_or(0))

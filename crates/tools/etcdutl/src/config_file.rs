@@ -9,7 +9,6 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::Arc;
 
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Flag, FlagValues};
@@ -44,12 +43,7 @@ pub(crate) fn complete(invocation: &UtlInvocation) -> Result<UtlInvocation, Exit
             }
         }
     }
-    Ok(UtlInvocation {
-        path: invocation.path.clone(),
-        flags,
-        arguments: invocation.arguments.clone(),
-        fs: Arc::clone(&invocation.fs),
-    })
+    Ok(UtlInvocation::new(invocation.path.clone(), flags, invocation.arguments.clone()))
 }
 
 /// Returns whether the members of a restore come from the file. Call this before [`complete`].

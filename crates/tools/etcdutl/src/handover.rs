@@ -1,11 +1,13 @@
 //! Gives the directories that root creates for a member to the member's user.
 //!
-//! That user is the owner of the data directory. If the directory is absent or belongs to root, it
-//! is the owner of the nearest existing parent: `/var/lib/etcd` under the systemd unit.
+//! [`Heir`] decides who that is. This module also covers a data directory that was root's, and a
+//! WAL directory on a volume of root's.
 
-use std::os::unix::fs::{MetadataExt as _, lchown};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
+
+use quoin_vfs::Heir;
 
 use crate::created::LOST_AND_FOUND;
 use crate::files::failed;
@@ -15,8 +17,7 @@ const DEPTH_MAX: usize = 32;
 
 /// A change of owner, planned before the directories are written.
 pub(crate) struct Handover {
-    user: u32,
-    group: u32,
+    heir: Heir,
     /// The data directory and the WAL directory, or the highest parent that each of them lacks.
     roots: Vec<PathBuf>,
     /// The roots that did not exist.
@@ -27,19 +28,15 @@ impl Handover {
     /// Returns `None` unless root is about to write among another user's directories. These must
     /// hold nothing else, because all their contents change hands.
     pub(crate) fn plan(data_dir: &Path, wal_dir: Option<&Path>) -> Option<Self> {
-        if !rustix::process::geteuid().is_root() {
-            return None;
-        }
+        let heir = Heir::of_data_dir(data_dir)?;
         let data_dir = std::path::absolute(data_dir).ok()?;
-        let parent = data_dir.ancestors().skip(1).find_map(|dir| dir.metadata().ok());
-        let owner = data_dir.metadata().into_iter().chain(parent).find(|it| it.uid() != 0)?;
 
         let mut roots = vec![highest_new(&data_dir)?];
         if let Some(wal_dir) = wal_dir {
             roots.push(highest_new(&std::path::absolute(wal_dir).ok()?)?);
         }
         let new_roots = roots.iter().filter(|root| !root.exists()).cloned().collect();
-        Some(Self { user: owner.uid(), group: owner.gid(), roots, new_roots })
+        Some(Self { heir, roots, new_roots })
     }
 
     /// Changes the owner of everything in the directories that belongs to root.
@@ -71,7 +68,7 @@ impl Handover {
         }
 
         if metadata.uid() == 0 {
-            lchown(path, Some(self.user), Some(self.group))?;
+            self.heir.give(path)?;
         }
         Ok(())
     }

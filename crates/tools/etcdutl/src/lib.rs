@@ -31,13 +31,12 @@ mod version;
 use std::io::Write;
 use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
-use std::sync::Arc;
 
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Argument;
 use quoin_cli::{process, program, progress};
 use quoin_log::{Level, LineFormat, LogClock, Logger};
-use quoin_vfs::OsFs;
+use quoin_vfs::Heir;
 
 use action::UtlInvocation;
 
@@ -64,5 +63,10 @@ fn run(arguments: Vec<Argument>) -> Result<(), Exit> {
         return Ok(());
     };
     let program::Invocation { path, flags, arguments, dash: _ } = called;
-    command::run(&UtlInvocation { path, flags, arguments, fs: Arc::new(OsFs) })
+    command::run(&UtlInvocation::new(path, flags, arguments))?;
+
+    if let Some(user) = Heir::first() {
+        quoin_log::info!("gave the new files to the owner of their directory", "uid" => user);
+    }
+    Ok(())
 }

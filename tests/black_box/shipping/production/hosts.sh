@@ -10,7 +10,7 @@ export PATH=$PROGRAMS:$PATH:/usr/sbin
 export ETCDCTL_DIAL_TIMEOUT=30s ETCDCTL_COMMAND_TIMEOUT=30s
 namespaces=(--mount --map-root-user)
 if ((EUID == 0)); then
-    USER_ID=4242
+    USER_ID=942
     namespaces=(--mount)
 fi
 

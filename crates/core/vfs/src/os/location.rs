@@ -11,7 +11,7 @@ use quoin_platform::file_identity;
 use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, Stat};
 use rustix::io::{Errno, retry_on_intr};
 
-use super::owner::ForeignName;
+use super::owner::{ForeignName, Heir};
 use crate::NameStatus;
 use crate::anchors::Anchors;
 
@@ -25,6 +25,8 @@ pub(super) type OsAnchors = Anchors<Arc<OwnedFd>>;
 pub(super) struct Location<'a> {
     anchor: Option<Arc<OwnedFd>>,
     pub(super) path: &'a Path,
+    /// The owner of the member's data directory, if root works on another user's.
+    pub(super) member: Option<Heir>,
 }
 
 impl<'a> Location<'a> {
@@ -32,10 +34,10 @@ impl<'a> Location<'a> {
     /// would still open as an empty one.
     pub(super) fn of(anchors: &OsAnchors, path: &'a Path) -> Result<Self, Errno> {
         let Some((anchor, rest)) = anchors.resolve(path) else {
-            return Ok(Self { anchor: None, path });
+            return Ok(Self { anchor: None, path, member: None });
         };
         if !rest.as_os_str().is_empty() {
-            return Ok(Self { anchor: Some(anchor), path: rest });
+            return Ok(Self { anchor: Some(anchor), path: rest, member: None });
         }
 
         // Some network file systems report no links for any directory, so check the name too.
@@ -43,12 +45,12 @@ impl<'a> Location<'a> {
         if is_unlinked && name_status(&anchor, &Anchors::DISABLED, path) == NameStatus::Deleted {
             return Err(Errno::NOENT);
         }
-        Ok(Self { anchor: Some(anchor), path: Path::new(".") })
+        Ok(Self { anchor: Some(anchor), path: Path::new("."), member: None })
     }
 
     /// Returns the location of another `path` from the same directory.
     pub(super) fn with_path<'b>(&self, path: &'b Path) -> Location<'b> {
-        Location { anchor: self.anchor.clone(), path }
+        Location { anchor: self.anchor.clone(), path, member: self.member }
     }
 
     pub(super) fn base(&self) -> BorrowedFd<'_> {

@@ -143,18 +143,20 @@ fn list(dir: &Path) -> io::Result<Vec<String>> {
 ///
 /// # Errors
 /// Returns a Go-style error message if a directory is not writable.
-pub(super) fn prepare(data_dir: &Path) -> Result<(), String> {
-    touch(data_dir).map_err(|reason| format!("cannot access data directory: {reason}"))?;
+pub(super) fn prepare(file_system: &dyn FileSystem, data_dir: &Path) -> Result<(), String> {
+    touch(file_system, data_dir)
+        .map_err(|reason| format!("cannot access data directory: {reason}"))?;
     let member_dir = data_dir.join(MEMBER);
-    touch(&member_dir).map_err(|reason| format!("cannot access member directory: {reason}"))
+    touch(file_system, &member_dir)
+        .map_err(|reason| format!("cannot access member directory: {reason}"))
 }
 
 /// Creates `dir` if it is missing, and checks that it is writable.
-fn touch(dir: &Path) -> Result<(), String> {
+fn touch(file_system: &dyn FileSystem, dir: &Path) -> Result<(), String> {
     if let Ok(metadata) = fs::metadata(dir) {
         warn_unless_private(dir, &metadata);
     } else {
-        OsFs.create_dir_all(dir).map_err(|error| path_error("mkdir", dir, &error))?;
+        file_system.create_dir_all(dir).map_err(|error| path_error("mkdir", dir, &error))?;
     }
 
     let probe = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned()).join(".touch");

@@ -1,6 +1,7 @@
 //! The interface to the program that runs a member: where the data is kept, and how startup reports
 //! its progress. The `etcd` process and `quoin-embed` choose differently.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use quoin_vfs::{AnchoredFs, FileSystem, MemFs};
@@ -24,9 +25,9 @@ pub enum Storage {
 impl Storage {
     /// Returns the file system for one run of a member. All its threads must share the result,
     /// which holds its directories open.
-    pub(super) fn new_fs(&self) -> Arc<dyn FileSystem> {
+    pub(super) fn new_fs(&self, data_dir: &Path) -> Arc<dyn FileSystem> {
         match self {
-            Self::Persistent | Self::Temporary => Arc::new(AnchoredFs::default()),
+            Self::Persistent | Self::Temporary => Arc::new(AnchoredFs::for_member(data_dir)),
             Self::Memory(fs) => Arc::new(fs.clone()),
         }
     }

@@ -86,6 +86,9 @@ pub(super) fn recover_member(
     }
     dir.anchor(fs.as_ref())?;
 
+    if let Some(user) = quoin_vfs::Heir::first() {
+        log::info!("gave the new files to the owner of their directory", "uid" => user);
+    }
     log_recovery(&recovered);
     rebuild::log_kept(fs.as_ref(), dir);
     log_member(&recovered, has_run);
@@ -96,7 +99,8 @@ pub(super) fn recover_member(
 fn prepare_directories(context: &BootContext<'_>) -> Result<(), BootError> {
     let BootContext { config, storage, fs, dir, .. } = *context;
     if storage.is_on_disk() {
-        data_dir::prepare(Path::new(&config.data_dir)).map_err(BootError::Bootstrap)?;
+        data_dir::prepare(fs.as_ref(), Path::new(&config.data_dir))
+            .map_err(BootError::Bootstrap)?;
     } else {
         fs.create_dir_all(&config.member_dir())?;
     }

@@ -33,7 +33,11 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     }
     let settings = settings(flags).map_err(Exit::bad_arguments)?;
     check_exists(invocation.fs.as_ref(), &settings.wal_dir).map_err(Exit::failure)?;
-    let repository = Repository::open_for_shipping(&flags.text("to"), &flags.text("key-file"));
+    let repository = Repository::open_for_shipping(
+        &flags.text("to"),
+        &flags.text("key-file"),
+        Path::new(&flags.text("data-dir")),
+    );
     let repository = repository.map_err(Exit::bad_arguments)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(Exit::failure)?.block_on(ship(flags, repository, settings))

@@ -30,7 +30,8 @@ Restore every member of the new cluster from the same file, with the same --init
 --initial-cluster-token and its own --name. The members of the old cluster are discarded.
 
 --config-file takes these settings and the directories from the member's configuration file. If
-root runs the command, the result then belongs to the owner of the data directory or of its parent.
+root runs the command, the result belongs to the owner of an existing data directory, or else to
+the system account that owns its parent.
 
 The file must match its trailing checksum. A database file copied from a data directory has no
 checksum and requires --skip-hash-check.
@@ -72,10 +73,10 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     let [snapshot] = invocation.arguments.as_slice() else {
         return Err(Exit::bad_arguments("snapshot restore requires exactly one argument"));
     };
-    let flags = config_file::complete(invocation)?.flags;
+    let UtlInvocation { flags, fs, .. } = config_file::complete(invocation)?;
     let mut restore = Restore::read(&flags, path_of(snapshot))?;
     restore.has_members_from_file = config_file::supplies_members(&invocation.flags);
-    restore.run(&invocation.fs).map_err(Exit::failure)
+    restore.run(&fs).map_err(Exit::failure)
 }
 
 /// The source, destination and options of a snapshot restore.

@@ -42,8 +42,8 @@ By default, the member --name is restored to --data-dir. With --all-members, eve
 --initial-cluster is restored to a directory <name>.etcd inside --data-dir.
 
 --config-file takes the backup, its keys, the directories and the members from the member's
-configuration file. If root runs the command, the result then belongs to the owner of the data
-directory or of its parent.
+configuration file. If root runs the command, the result belongs to the owner of an existing data
+directory, or else to the system account that owns its parent.
 
 The new cluster starts one billion revisions after the highest revision in the backup, and all
 earlier revisions count as compacted, so that watchers and caches detect the restore and resync.
@@ -129,8 +129,8 @@ fn restore(
     let has_config_file = flags.is_set(CONFIG_FILE.name);
     let backup = BackupListing::open(invocation)?;
 
-    let plan = members[0].plan(fs.as_ref(), &backup, target)?;
-    let scratches = members.iter().map(|member| member.claim(fs.as_ref()));
+    let plan = members[0].plan(fs, &backup, target)?;
+    let scratches = members.iter().map(|member| member.claim(fs));
     let scratches: Vec<Scratch> = scratches.collect::<Result<_, _>>().map_err(Exit::failure)?;
     for member in members {
         remove_permission(fs.as_ref(), &member.data_dir).map_err(Exit::failure)?;
@@ -280,7 +280,7 @@ impl Destination {
     /// a restored state fits on that disk.
     fn plan<'a>(
         &self,
-        fs: &dyn FileSystem,
+        fs: &Arc<dyn FileSystem>,
         backup: &'a BackupListing,
         target: RestoreTarget,
     ) -> Result<RestorePlan<'a>, Exit> {
@@ -295,8 +295,8 @@ impl Destination {
 
     /// Creates the data directory, checks that it is empty, and creates the scratch directory
     /// inside it.
-    fn claim(&self, fs: &dyn FileSystem) -> Result<Scratch, String> {
-        let dir = &self.data_dir;
+    fn claim(&self, shared_fs: &Arc<dyn FileSystem>) -> Result<Scratch, String> {
+        let (fs, dir) = (shared_fs.as_ref(), &self.data_dir);
         create_dir_durably(fs, dir)?;
         let names = fs.list(dir).map_err(|error| failed("open", dir, &error))?;
         if names.iter().any(|name| name != RESTORE_SCRATCH && !is_unused(fs, dir, name)) {
@@ -306,7 +306,7 @@ impl Destination {
         }
         self.wal_dir.iter().try_for_each(|wal_dir| check_no_wal(fs, wal_dir))?;
 
-        let scratch = Scratch::create(&dir.join(RESTORE_SCRATCH));
+        let scratch = Scratch::create_in(Arc::clone(shared_fs), &dir.join(RESTORE_SCRATCH));
         scratch.map(Scratch::without_reserve).map_err(|error| error.to_string())
     }
 
