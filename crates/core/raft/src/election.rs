@@ -22,6 +22,10 @@ use crate::status::Role;
 use crate::types::{EntryId, NodeId, Term};
 use crate::validate;
 
+/// A node that declines to lead campaigns after this many election timeouts without a leader.
+/// The others start an election within two.
+const LAST_RESORT_TIMEOUTS: u32 = 3;
+
 /// The kind of campaign to start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Campaign {
@@ -38,6 +42,8 @@ impl Raft {
     pub fn tick(&mut self) {
         self.writes.tick();
         self.tick_witness();
+        self.leaderless_ticks =
+            if self.leader().is_none() { self.leaderless_ticks.saturating_add(1) } else { 0 };
         if let Some(mut leader) = self.as_leader() {
             let outcome = leader.tick();
             self.step_down_if_due(outcome);
@@ -94,6 +100,14 @@ impl Raft {
         if abstains && self.role() != Role::Follower {
             self.become_follower(self.ballot.term(), NodeId::NONE);
         }
+    }
+
+    /// Sets whether this node leaves the leadership to the other voters. It still votes.
+    ///
+    /// It campaigns only if they elect no leader, because its log may have committed entries that
+    /// theirs lack. The caller must then transfer the leadership.
+    pub fn set_declines_to_lead(&mut self, declines: bool) {
+        self.declines_to_lead = declines;
     }
 
     /// Transfers leadership to the voter `to`. A follower forwards the request to the leader.
@@ -296,7 +310,14 @@ impl Raft {
     /// Returns true if this node is a voter that is fit to become the leader.
     fn is_promotable(&self) -> bool {
         let is_voter = self.conf().is_voter(self.config.id);
-        is_voter && self.can_vote() && !self.log.is_installing() && !self.writes.is_stalled()
+        let is_fit = self.can_vote() && !self.log.is_installing() && !self.writes.is_stalled();
+        is_voter && is_fit && !self.waits_for_other_candidates()
+    }
+
+    /// Returns true if this node declines to lead, and the other voters may still elect a leader.
+    fn waits_for_other_candidates(&self) -> bool {
+        let patience = self.config.election_ticks.saturating_mul(LAST_RESORT_TIMEOUTS);
+        self.declines_to_lead && self.conf().voters.len() > 1 && self.leaderless_ticks < patience
     }
 
     /// Returns true unless this node abstains, or is recovering from a lost log.

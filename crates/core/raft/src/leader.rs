@@ -55,6 +55,8 @@ pub(crate) struct LeaderState {
     checked_commits: [Index; 2],
     /// The leadership transfer in progress, if any.
     transfer: Option<Transfer>,
+    /// The voters to which a transfer has timed out, oldest first.
+    failed_transferees: Vec<NodeId>,
     /// Set after the leader applies its own removal, while it waits for the voters to learn of it.
     removal: Option<LeaderRemoval>,
     /// The highest index that may hold an unapplied membership change.
@@ -83,6 +85,7 @@ impl LeaderState {
             heartbeat_elapsed: 0,
             checked_commits: [Index::ZERO; 2],
             transfer: None,
+            failed_transferees: Vec::new(),
             removal: None,
             pending_conf_index: Index::ZERO,
             uncommitted_bytes: 0,
@@ -176,9 +179,7 @@ impl Leader<'_> {
         if self.state.check_elapsed >= self.config.election_ticks {
             self.state.check_elapsed = 0;
             self.state.checked_commits = [self.state.checked_commits[1], self.log.commit()];
-            // Abort a transfer that did not finish within an election timeout, so that this leader
-            // accepts proposals again.
-            self.state.transfer = None;
+            self.abort_overdue_transfer();
 
             // The voters had an election timeout to learn of the removal. The rest are down or
             // partitioned, and a removed leader must not lead indefinitely.

@@ -55,6 +55,10 @@ pub struct Raft {
     pub(crate) lost_log: LostLog,
     /// See [`Raft::set_abstains`].
     pub(crate) abstains: bool,
+    /// See [`Raft::set_declines_to_lead`].
+    pub(crate) declines_to_lead: bool,
+    /// The ticks since this node last knew a leader.
+    pub(crate) leaderless_ticks: u32,
     /// The election in progress because the leader is down, if any.
     pub(crate) failover: Option<Failover>,
     /// The voters that were reported down or timed out since this node last heard from a leader,
@@ -108,6 +112,8 @@ impl Raft {
             membership: ActiveConf::new(conf),
             lost_log: LostLog::restored(lost_log, hard_state.term),
             abstains: false,
+            declines_to_lead: false,
+            leaderless_ticks: 0,
             failover: None,
             suspects: BTreeSet::new(),
             relay: RelayState::default(),

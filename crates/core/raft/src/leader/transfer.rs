@@ -8,6 +8,9 @@
 //! - A transfer only triggers an election. The new leader still needs a majority of votes.
 //! - A stalled leader transfers only while a quorum, excluding itself, has durable entries beyond
 //!   its own. If all disks are slow or the other voters are down, it remains the leader.
+//! - A voter that ignores a transfer is asked again only after all other fit ones.
+
+use std::cmp::Reverse;
 
 use super::{Leader, Transfer, TransferReason};
 use crate::message::Body;
@@ -83,9 +86,18 @@ impl Leader<'_> {
         let is_fit =
             |voter: &NodeId| self.has_space(*voter) && self.match_index(*voter) > Index::ZERO;
         let fit = self.conf.voters.iter().copied().filter(is_fit);
-        if let Some(to) = fit.max_by_key(|&voter| self.match_index(voter)) {
+        if let Some(to) = self.best_transferee(fit) {
             self.start_transfer(to, TransferReason::Space);
         }
+    }
+
+    /// Aborts a transfer that did not finish within an election timeout, so that this leader
+    /// accepts proposals again.
+    pub(super) fn abort_overdue_transfer(&mut self) {
+        let Some(Transfer { to, .. }) = self.state.transfer.take() else { return };
+        let failed = &mut self.state.failed_transferees;
+        failed.retain(|voter| *voter != to && self.conf.is_voter(*voter));
+        failed.push(to);
     }
 
     /// Aborts a transfer caused by a disk stall if the disk has recovered.
@@ -96,24 +108,31 @@ impl Leader<'_> {
         }
     }
 
-    /// Returns the voter with the highest match index, if a quorum excluding this node is ahead
-    /// of this node's durable log. Ties go to the lowest ID.
+    /// Returns the voter to transfer to, if a quorum excluding this node is ahead of this node's
+    /// durable log.
     fn successor(&self) -> Option<NodeId> {
         let persisted = self.log.persisted();
-        let match_if_ahead = |node: NodeId| -> Option<Index> {
-            let progress = self.state.progress.get(&node)?;
-            let is_ahead = progress.is_recently_active() && progress.match_index() > persisted;
-            if is_ahead && node != self.config.id { Some(progress.match_index()) } else { None }
+        let is_ahead = |node: NodeId| {
+            let progress = self.state.progress.get(&node).filter(|_| node != self.config.id);
+            progress.is_some_and(|it| it.is_recently_active() && it.match_index() > persisted)
         };
 
         // If only a minority is ahead, the other disks are stalled too, and a new leader would not
         // help.
-        if !self.quorum().could_elect(|voter| match_if_ahead(voter).is_some()) {
+        if !self.quorum().could_elect(is_ahead) {
             return None;
         }
 
-        // The most up-to-date voter catches up soonest.
-        let most = self.conf.voters.iter().filter_map(|&voter| match_if_ahead(voter)).max()?;
-        self.conf.voters.iter().copied().find(|&voter| match_if_ahead(voter) == Some(most))
+        let voters = self.conf.voters.iter().copied();
+        self.best_transferee(voters.filter(|&voter| is_ahead(voter)))
+    }
+
+    /// Returns the voter among `fit` that has ignored no transfer, or else the oldest one. Of
+    /// several, the most up-to-date one catches up soonest. Ties go to the lowest ID.
+    fn best_transferee(&self, fit: impl Iterator<Item = NodeId>) -> Option<NodeId> {
+        fit.min_by_key(|&voter| {
+            let failure = self.state.failed_transferees.iter().position(|it| *it == voter);
+            (failure, Reverse(self.match_index(voter)), voter)
+        })
     }
 }

@@ -1,6 +1,8 @@
 //! Black-box tests of the Raft core: golden scripts, malformed input and a randomized network.
 
 #[cfg(test)]
+mod declining;
+#[cfg(test)]
 mod group;
 #[cfg(test)]
 mod harness;
