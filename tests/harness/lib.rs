@@ -44,6 +44,7 @@ pub mod load;
 pub mod lockers;
 pub mod loop_disk;
 pub mod managed;
+pub mod manager_socket;
 pub mod member_files;
 pub mod metrics;
 pub mod pages;

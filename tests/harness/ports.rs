@@ -38,9 +38,10 @@ pub fn free_port() -> u16 {
     panic!("no free port in the block from {}", BLOCK.0);
 }
 
-/// Returns whether nothing listens at the address of `url`, which starts with `http://`.
+/// Returns whether nothing listens at the address of `url`.
 pub fn is_refused(url: &str) -> bool {
-    let connected = std::net::TcpStream::connect(url.trim_start_matches("http://"));
+    let address = url.split_once("://").map_or(url, |(_, address)| address);
+    let connected = std::net::TcpStream::connect(address);
     connected.is_err_and(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)
 }
 

@@ -142,6 +142,11 @@ fn survivor_of_a_second_founding_is_reported_until_the_operator_chooses() {
         }
     }
 
+    // The revisions are equal here, so one more write decides.
+    founder.ctl().ok(&["put", "new", "2"]);
+    let status = || survivor.ctl().run(&["status"]).stdout;
+    wait::until_value("status names the side", status, |it| it.contains("m1 and m2 have the most"));
+
     keep(founder, &[first]);
     assert_eq!(keys(survivor), "new");
     assert!(has_kept_files(survivor));

@@ -247,12 +247,13 @@ fn corrupted_member_needed_for_quorum_keeps_its_files() {
     let log = file(&cluster, 0, "wal", "0");
     corrupt(&log);
     let damaged = std::fs::read(&log).expect("the log can be read");
+    cluster.members[0].add_metrics_url();
     cluster.spawn(0);
     let text = "waiting to rebuild: the other members have no quorum without this member";
     cluster.wait_log(0, text);
     assert!(std::fs::read(&log).expect("the log still exists") == damaged, "the log was modified");
     // A failed liveness probe would restart the member in vain.
-    let url = &cluster.members[0].client_url;
+    let url = cluster.members[0].metrics_url();
     assert_eq!(http_get(url, "/livez").0, 200);
     assert!(http_get(url, "/readyz").1.contains("its files are corrupt"));
     // Once the other member is back, the rebuild proceeds.

@@ -136,6 +136,23 @@ fn member_that_is_no_longer_fed_withdraws() {
     cluster.wait_log(1, "this member's disk has stalled; it rejects client requests");
 }
 
+/// A recovery needs the survivor's status and its local reads.
+#[test]
+fn member_whose_disk_returns_serves_local_reads_without_a_quorum() {
+    let programs = [programs::reference_etcd(), programs::subject_etcd(), programs::subject_etcd()];
+    let mut cluster = Cluster::start_mixed(&programs, "hung-alone");
+    runtime().block_on(make_leader(&cluster.endpoints(), 0));
+    cluster.ctl(1).ok(&["put", "old", "value"]);
+
+    let hung = HungDisk::under_log(cluster.server(1).pid(), 10 * wait::DEADLINE);
+    cluster.members[0].client().advance(WRITES_BEYOND_WINDOW);
+    wait::until("the member refuses clients", || cluster.members[1].refuses_connections());
+    [0, 2].into_iter().for_each(|position| cluster.kill(position));
+
+    drop(hung);
+    assert_eq!(cluster.ctl(1).until_ok(&["get", "old", "--consistency=s"]), "old\nvalue\n");
+}
+
 /// The hung member has applied as much as the other survivor, but has not stored it.
 #[test]
 fn diagnose_does_not_recover_from_a_hung_disk() {

@@ -235,9 +235,10 @@ fn one_member_recovers_from_a_lost_quorum() {
     assert_eq!(ctl("member list").lines().count(), 1);
     assert_eq!(ctl("put other value"), "OK\n");
 
-    // An old member that reaches the recovered one reports the conflict.
+    // An old member that reaches the recovered one exits, as in etcd.
     let mut old = site.spawn(1);
-    old.expect_log("another node has another history");
+    assert_eq!(old.wait_exit(START_TIMEOUT).and_then(|status| status.code()), Some(0));
+    assert!(old.log_text().contains("another history has removed this member"));
     assert_eq!(ctl("member list").lines().count(), 1);
     assert_eq!(ctl("get key"), "key\nvalue\n");
 }

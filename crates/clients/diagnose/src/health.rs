@@ -6,7 +6,7 @@
 use quoin_api::quoinpb::WitnessStatusResponse;
 use quoin_api::quoinpb::witness_status_response::State;
 use quoin_health::{
-    Assessment, HealthEvidence, Impairment, Obstacle, Service, VoterReport, assess, quorum_size,
+    Assessment, HealthEvidence, Impairment, Obstacle, VoterReport, assess, quorum_size,
 };
 
 use crate::metrics::label;
@@ -83,34 +83,27 @@ impl Observed {
         Some(committed.saturating_sub(status.applied_index))
     }
 
-    /// Returns why `member` refuses clients, if it does. A member that takes this client's
+    /// Returns why `member` refuses clients, if it reports that. A member that takes this client's
     /// connection has returned since its peers have asked it.
     pub fn withdrawal(&self, member: &ObservedMember) -> Option<Obstacle> {
         if member.takes_connections {
             return member.reported_withdrawal(member.id);
         }
 
-        // The peers' metrics may be at another URL, and they get no report from another history.
-        let mut reported = self.members.iter().filter_map(|it| it.reported_withdrawal(member.id));
-        let is_at_its_address = |node: &ObservedHistory| member.peer_urls.contains(&node.peer_url);
-        let is_other_side = member.status.is_none() && self.conflicts.iter().any(is_at_its_address);
-        let lacks_metrics = self.members.iter().all(|it| it.metrics.is_empty());
-        let has_disk_fault = member.evidence.as_ref().is_some_and(|it| it.is_disk_stalled);
-        let has_failed = !member.failure.is_empty() && member.rejected_step.is_none();
-        reported
-            .next()
-            .or((lacks_metrics && has_disk_fault && has_failed).then_some(Obstacle::DiskStalled))
-            .or(member.has_unreported_impairment.then_some(Obstacle::Diverged))
-            .or(is_other_side.then_some(Obstacle::Outsider))
+        // A member of another history gives its peers no evidence, but is part of their conflict.
+        let is_at_its_address = |node: &&ObservedHistory| member.peer_urls.contains(&node.peer_url);
+        let in_conflict = self.conflicts.iter().find(is_at_its_address);
+        let relayed = member.evidence.as_ref().and_then(|it| it.service.to_serving);
+        let in_metrics = self.members.iter().find_map(|it| it.reported_withdrawal(member.id));
+        relayed.or(in_conflict.and_then(|node| node.withdrawal)).or(in_metrics)
     }
 
-    /// Returns the evidence of `member`, with the service that the client API lacks.
+    /// Returns the evidence of `member`. A peer of release 1.0.0 reports a withdrawal only in its
+    /// metrics.
     fn evidence(&self, member: &ObservedMember) -> Option<HealthEvidence> {
-        let to_serving = self.withdrawal(member);
-        let to_voting =
-            to_serving.filter(|it| matches!(it, Obstacle::Outsider | Obstacle::Superseded));
-        let service = Service { to_serving, to_voting, to_leading: to_serving };
-        Some(HealthEvidence { service, ..member.evidence.clone()? })
+        let mut evidence = member.evidence.clone()?;
+        evidence.service.to_serving = evidence.service.to_serving.or(self.withdrawal(member));
+        Some(evidence)
     }
 
     /// Applies the health model.

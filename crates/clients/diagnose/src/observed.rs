@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use quoin_api::quoinpb::WitnessStatusResponse;
-use quoin_health::HealthEvidence;
+use quoin_health::{HealthEvidence, Obstacle};
 use serde::{Serialize, Serializer};
 
 use crate::{CtlTarget, ScrapedMetrics, ValueStats, WriteStats};
@@ -77,6 +77,8 @@ pub struct ObservedHistory {
     pub revision: i64,
     /// Its number of keys.
     pub keys: u64,
+    /// Why it refuses clients, if it does.
+    pub withdrawal: Option<Obstacle>,
 }
 
 /// The data collected about one member.
@@ -118,10 +120,6 @@ pub struct ObservedMember {
     pub has_stale_v2: bool,
     /// The member's evidence of its health. etcd and older releases report none.
     pub evidence: Option<HealthEvidence>,
-    /// Whether a peer counts the member as impaired although its evidence shows no reason. The
-    /// client API has no field for a state that differs.
-    #[serde(skip)]
-    pub has_unreported_impairment: bool,
     /// The member's metrics at the start of the observation.
     #[serde(skip)]
     pub before: ScrapedMetrics,

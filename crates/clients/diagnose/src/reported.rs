@@ -6,7 +6,6 @@
 use quoin_api::etcdserverpb::{AlarmMember, Member};
 use quoin_api::quoinpb::{AssessResponse, MemberHealth, MemberState};
 use quoin_api::replica::is_replica_id;
-use quoin_health::{Assessment, VoterReport, assess};
 
 use crate::{Alarm, Observed, ObservedMember, ObservedStatus};
 
@@ -16,13 +15,10 @@ impl Observed {
         let Some(states) = &response.states else { return };
         self.alarms.extend(states.alarms.iter().map(Alarm::from));
 
-        let explained = assess_evidence(&states.members, &response.evidence);
         for state in &states.members {
             let id = state.member.as_ref().map(|listed| listed.id);
             if let Some(member) = self.members.iter_mut().find(|it| Some(it.id) == id) {
                 member.add_state(state, &response.evidence);
-                member.has_unreported_impairment = response.impaired.contains(&member.id)
-                    && explained.impairment(member.id).is_none();
             }
         }
     }
@@ -44,16 +40,6 @@ impl ObservedMember {
             self.evidence = evidence.cloned().map(Into::into);
         }
     }
-}
-
-/// Assesses the voters among `states` as the relaying member has, but from `evidence` alone.
-fn assess_evidence(states: &[MemberState], evidence: &[MemberHealth]) -> Assessment {
-    let report = |state: &MemberState| {
-        let id = state.member.as_ref().filter(|listed| !listed.is_learner)?.id;
-        let evidence = evidence.iter().find(|it| it.member_id == id).cloned();
-        Some(VoterReport::new(id, state, evidence.map(Into::into).unwrap_or_default()))
-    };
-    assess(&states.iter().filter_map(report).collect::<Vec<_>>())
 }
 
 fn status_of(member_id: u64, state: &MemberState) -> ObservedStatus {

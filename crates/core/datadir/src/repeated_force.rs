@@ -1,11 +1,12 @@
-//! Decides whether `--force-new-cluster` takes effect, above all if the last start had it too.
+//! Decides whether `--force-new-cluster` takes effect if the last start had it too.
 //!
 //! The flag may then be the next order of a failover manager, or may have been left in the
-//! configuration. Both look the same, so the state of the cluster decides.
+//! configuration. Both look the same, so the state of the cluster decides. The first start with the
+//! flag is the operator's order, and always takes effect.
 //!
 //! Invariants:
 //! - A member is never forced again while a quorum responds, unless it runs on a copy.
-//! - No start forces a member that a forced peer has replaced, not even the first with the flag.
+//! - A member that a peer has removed is not forced again.
 //! - Unless it has every write, it first gives the other voters time to boot.
 
 use std::collections::BTreeMap;
@@ -15,7 +16,6 @@ use quoin_raft::majority;
 use quoin_vfs::FileSystem;
 use quoin_wal::WalMetadata;
 
-use crate::Marker;
 use crate::inventory::Overview;
 use crate::rebuild::SurvivingState;
 
@@ -33,15 +33,13 @@ pub enum ForceEffect {
     Forces,
 }
 
-/// A member that starts with the flag, as its files and settings describe it.
+/// A member that starts with the flag again, as its files and settings describe it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RepeatedForce {
     /// The member and cluster IDs.
     pub metadata: WalMetadata,
     /// Whether the member is a voter.
     pub is_voter: bool,
-    /// Whether the last start had the flag too. Otherwise only a forced peer can stop it.
-    pub is_repeated: bool,
     /// The peer URLs of each other voter, by its ID.
     pub other_voters: BTreeMap<u64, Vec<String>>,
     /// Its own peer URLs in the membership. Empty if a copy would need no forced start.
@@ -59,7 +57,7 @@ pub struct ForceSurvey {
     pub ready: usize,
     /// The number of other voters that are starting.
     pub starting: usize,
-    /// Whether one of them serves as a forced member that has removed it.
+    /// Whether one of them has removed it.
     pub is_superseded: bool,
     /// The process at its listed URLs.
     pub address: OwnAddress,
@@ -86,10 +84,9 @@ impl RepeatedForce {
         advertised_urls: &[String],
         has_witness: bool,
     ) -> Self {
-        let is_repeated = overview.has(Marker::Forced);
         // The files of a rebuild are incomplete, and the plan never forces them.
         if overview.rebuild().is_some() {
-            return Self { is_repeated, ..Self::default() };
+            return Self::default();
         }
 
         let SurvivingState { metadata, mut members, learners, .. } =
@@ -103,7 +100,6 @@ impl RepeatedForce {
         Self {
             metadata,
             is_voter: !learners.contains(&metadata.node.0),
-            is_repeated,
             other_voters: members,
             has_moved: !listed_urls.is_empty() && !is_advertised,
             listed_urls,
@@ -129,8 +125,6 @@ impl RepeatedForce {
             Some(ForceEffect::Forces)
         } else if survey.is_superseded {
             Some(ForceEffect::Ignored)
-        } else if !self.is_repeated {
-            Some(ForceEffect::Forces)
         } else if self.is_voter && voters == 1 {
             Some(ForceEffect::IfCorrupt)
         } else if !self.is_voter || self.has_witness || responding >= majority(voters) {
@@ -155,12 +149,7 @@ mod tests {
 
     fn voter_of(voters: usize) -> RepeatedForce {
         let other_voters = (2..=voters as u64).map(|id| (id, Vec::new())).collect();
-        RepeatedForce {
-            is_voter: true,
-            is_repeated: true,
-            other_voters,
-            ..RepeatedForce::default()
-        }
+        RepeatedForce { is_voter: true, other_voters, ..RepeatedForce::default() }
     }
 
     /// Returns the effects at once and after the wait.
@@ -190,18 +179,14 @@ mod tests {
     fn learner_and_member_with_a_witness_keep_their_cluster() {
         let learner = RepeatedForce { is_voter: false, ..voter_of(2) };
         let witnessed = RepeatedForce { has_witness: true, ..voter_of(2) };
-        for force in
-            [learner, witnessed, RepeatedForce { is_repeated: true, ..RepeatedForce::default() }]
-        {
+        for force in [learner, witnessed, RepeatedForce::default()] {
             assert_eq!(effects(&force, NONE_READY), [Some(Ignored); 2]);
         }
     }
 
     #[test]
-    fn only_a_forced_peer_stops_the_first_forced_start() {
-        let first = RepeatedForce { is_repeated: false, ..voter_of(2) };
-        assert_eq!(effects(&first, ForceSurvey { ready: 1, ..NONE_READY }), [Some(Forces); 2]);
-        for force in [first, voter_of(2), voter_of(3)] {
+    fn member_that_a_peer_has_removed_is_not_forced_again() {
+        for force in [voter_of(2), voter_of(3)] {
             let survey = ForceSurvey { is_superseded: true, ..NONE_READY };
             assert_eq!(effects(&force, survey), [Some(Ignored); 2]);
         }

@@ -23,7 +23,7 @@ pub struct HealthEvidence {
     pub lagging: Vec<u64>,
     /// The voters that the witness may refuse to vote for.
     pub excluded: Vec<u64>,
-    /// Whether it serves, votes and leads. Clients get this from the metrics.
+    /// Whether it serves, votes and leads.
     pub service: Service,
 }
 
@@ -36,7 +36,11 @@ impl From<MemberHealth> for HealthEvidence {
             unreachable: reported.unreachable,
             lagging: reported.lagging,
             excluded: reported.excluded,
-            service: Service::default(),
+            service: Service {
+                to_serving: Obstacle::from_name(&reported.obstacle_to_serving),
+                to_voting: Obstacle::from_name(&reported.obstacle_to_voting),
+                to_leading: Obstacle::from_name(&reported.obstacle_to_leading),
+            },
         }
     }
 }
@@ -49,7 +53,7 @@ impl HealthEvidence {
             Some(Impairment::DiskStalled)
         } else if self.is_rebuilding {
             Some(Impairment::Rebuilding)
-        } else if self.service.concession().is_some() {
+        } else if self.service.has_conceded() {
             Some(Impairment::Conceded)
         } else if self.service.to_serving == Some(Obstacle::Diverged) {
             Some(Impairment::Diverged)
@@ -69,6 +73,9 @@ impl HealthEvidence {
             unreachable: self.unreachable,
             lagging: self.lagging,
             excluded: self.excluded,
+            obstacle_to_serving: Obstacle::name_of(self.service.to_serving),
+            obstacle_to_voting: Obstacle::name_of(self.service.to_voting),
+            obstacle_to_leading: Obstacle::name_of(self.service.to_leading),
         }
     }
 }

@@ -35,10 +35,10 @@ pub enum Obstacle {
     DiskStalled,
     /// A working cluster lists it, but its files are restored or reverted.
     Outsider,
-    /// A forced member has removed it.
-    Superseded,
     /// Its state differs from that of a majority.
     Diverged,
+    /// It has lost data to corruption.
+    Corrupt,
 }
 
 impl Service {
@@ -54,10 +54,10 @@ impl Service {
         self.to_voting == Some(Obstacle::Rebuilding)
     }
 
-    /// Returns why the member leaves the cluster to another side, if it does.
+    /// Returns whether the member leaves the cluster to another side.
     #[must_use]
-    pub fn concession(self) -> Option<Obstacle> {
-        self.to_voting.filter(|it| matches!(it, Obstacle::Outsider | Obstacle::Superseded))
+    pub fn has_conceded(self) -> bool {
+        self.to_voting == Some(Obstacle::Outsider)
     }
 }
 
@@ -69,8 +69,8 @@ impl Obstacle {
         Self::DiskFull,
         Self::DiskStalled,
         Self::Outsider,
-        Self::Superseded,
         Self::Diverged,
+        Self::Corrupt,
     ];
 
     /// Returns the name in metrics and reports.
@@ -82,9 +82,15 @@ impl Obstacle {
             Self::DiskFull => "disk-full",
             Self::DiskStalled => "disk-stalled",
             Self::Outsider => "outsider",
-            Self::Superseded => "superseded",
             Self::Diverged => "diverged",
+            Self::Corrupt => "corrupt",
         }
+    }
+
+    /// Returns the [name](Self::name) of `obstacle` in a message, which is empty for none.
+    #[must_use]
+    pub fn name_of(obstacle: Option<Self>) -> String {
+        obstacle.map_or("", Self::name).to_owned()
     }
 
     /// Returns the obstacle with this [name](Self::name).
@@ -107,12 +113,10 @@ impl Obstacle {
             }
             Self::Outsider => {
                 "etcdserver: this member's data is not that of the working cluster that lists it; \
-                 stop it and run `etcdctl member replace` on that cluster, or stop that cluster"
+                 stop it and run `etcdctl member replace` on that cluster, or stop that cluster \
+                 and restart this member"
             }
-            Self::Superseded => {
-                "etcdserver: another history has removed this member, as after a forced start; \
-                 run `etcdutl cluster keep` on the side to keep, or stop that history's members"
-            }
+            Self::Corrupt => "etcdserver: this member has lost data to corruption",
             Self::Diverged => {
                 "etcdserver: this member's data differs from that of the majority; unless it is \
                  rebuilt within a minute, stop it and run `etcdctl member replace`"

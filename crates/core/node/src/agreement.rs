@@ -14,11 +14,13 @@
 //!
 //! Invariants:
 //! - A member of another history is never compared.
+//! - A state without a history counts toward a majority only on the member that has computed it.
 //! - A history is adopted only if every member that has ever started has the same state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quoin_api::history::HistoryId;
+use quoin_health::Obstacle;
 use quoin_raft::majority;
 use quoin_store::{HistoryChange, Membership, StatePoint};
 
@@ -32,14 +34,30 @@ pub struct StateReport {
     pub member: u64,
     /// A random number per process, which distinguishes a member from a copy of it.
     pub process: u64,
+    /// The member's name.
+    pub name: String,
+    /// The first peer URL that the node advertises.
+    pub peer_url: String,
     /// The history of the state.
     pub history: HistoryId,
+    /// The revision of the state.
+    pub revision: i64,
+    /// The number of v3 keys.
+    pub keys: u64,
     /// The IDs in the node's membership.
     pub members: Vec<u64>,
-    /// Whether an earlier round has shown the node that it differs from a majority.
-    pub has_diverged: bool,
+    /// Whether the node leads as the only voter.
+    pub leads_alone: bool,
+    /// Why the node refuses clients, if it does.
+    pub withdrawal: Option<Obstacle>,
+    /// Whether the node has received its state in a snapshot since its start.
+    pub is_received: bool,
     /// Recent state hashes.
     pub points: Vec<StatePoint>,
+    /// The histories that the operator has discarded in favor of this one.
+    pub discards: Vec<HistoryId>,
+    /// Whether the node [supersedes](crate::standing::supersedes) the member that has asked.
+    pub supersedes_asker: bool,
 }
 
 /// How another node with the same cluster ID relates to this one.
@@ -55,6 +73,8 @@ pub enum Relation {
     OtherHistory,
     /// It runs on a copy of this member's files.
     Twin,
+    /// One of the two leads alone, on files from before the other was added.
+    Reverted,
 }
 
 /// The result of comparing the members' states at one log index.
@@ -134,7 +154,7 @@ impl StateReport {
         match self.relation(other) {
             conflict @ (Relation::OtherHistory | Relation::Twin) => Some(conflict),
             Relation::Peer if has_twin => Some(Relation::Twin),
-            Relation::Itself | Relation::Peer | Relation::Stranger => None,
+            Relation::Itself | Relation::Peer | Relation::Stranger | Relation::Reverted => None,
         }
     }
 
@@ -281,8 +301,10 @@ fn v2_verdict(groups: HashGroups<'_>, voters: &BTreeSet<u64>) -> StateVerdict {
 /// Such a member counts as corrupt only if it provably shares the majority's history. Otherwise it
 /// may be the last copy of another cluster's data.
 fn by_majority(mut groups: Vec<Vec<&StateReport>>, voters: &BTreeSet<u64>) -> StateVerdict {
+    // Such a state was never compared, so a copy of it may only repeat its sender's fault.
+    let is_copy = |report: &StateReport| report.is_received && report.history.name.is_none();
     let votes = |group: &Vec<&StateReport>| {
-        group.iter().filter(|report| voters.contains(&report.member)).count()
+        group.iter().filter(|report| voters.contains(&report.member) && !is_copy(report)).count()
     };
     let missing = voters.len() - groups.iter().map(votes).sum::<usize>();
     groups.sort_by_key(votes);
@@ -290,7 +312,9 @@ fn by_majority(mut groups: Vec<Vec<&StateReport>>, voters: &BTreeSet<u64>) -> St
 
     // A member that is known to differ may have passed its state on, or the majority that showed it
     // may have been removed. Either way, its state neither outvotes nor stops the others.
-    let is_suspect = |group: &Vec<&StateReport>| group.iter().any(|report| report.has_diverged);
+    let is_suspect = |group: &Vec<&StateReport>| {
+        group.iter().any(|report| report.withdrawal == Some(Obstacle::Diverged))
+    };
     let majority = majority(voters.len());
     if is_suspect(&largest) || (votes(&largest) < majority && groups.iter().any(is_suspect)) {
         return StateVerdict::Undecided;

@@ -7,9 +7,9 @@
 //! Raft repeats it on every heartbeat. Afterward, Raft either finds the entries in memory or
 //! requests the snapshot again, and this time the node sends it.
 //!
-//! A snapshot needs a connection to the follower, whereas entries also travel on the streams that
-//! the follower opens. One that cannot be dialed therefore gets entries whenever etcd would still
-//! have them in memory.
+//! A follower gets entries whenever etcd would still have them in memory, even if a snapshot is
+//! cheaper. A snapshot replaces the follower's state, which may be the better one. It also needs a
+//! connection to the follower, whereas entries travel on the streams that the follower opens.
 //!
 //! Invariants:
 //! - At most one span of entries is being read at a time.
@@ -61,8 +61,8 @@ impl<C: ClientWaiters> Node<C> {
     /// snapshot was deferred.
     pub(crate) fn try_backfill(&mut self, to: NodeId, turn: &mut Turn<C>) -> bool {
         let is_undialable = self.backfill.undialable.remove(&to);
-        let span = if is_undialable { self.short_span(to) } else { None };
-        let Some(span) = span.or_else(|| self.missing_span(to)) else { return false };
+        let span = self.short_span(to, is_undialable).or_else(|| self.missing_span(to));
+        let Some(span) = span else { return false };
         if !self.backfill.is_reading {
             // These entries were already read for this follower, and that did not help.
             if self.backfill.tried.get(&to).is_some_and(|tried| span.first < *tried) {
@@ -81,17 +81,25 @@ impl<C: ClientWaiters> Node<C> {
         true
     }
 
-    /// Like `missing_span`, whatever it costs, if the follower lacks few entries.
-    fn short_span(&self, follower: NodeId) -> Option<EntrySpan> {
+    /// Like `missing_span`, whatever it costs, if etcd would bridge the gap with entries, or if
+    /// this member must not send its state.
+    fn short_span(&self, follower: NodeId, is_undialable: bool) -> Option<EntrySpan> {
         let first = self.raft.stalled_at(follower)?;
         let last = self.raft.last_compacted();
-        let is_within_window = last.index.0.saturating_sub(first.0) <= self.options.catchup_entries;
-        // Only the state and the history of a founded cluster follow from its entries.
-        let is_founded = self.store.history_id().origin == HistoryId::FOUNDING.origin;
-        let is_enough = first > Index::ZERO || is_founded;
+        let history = self.store.history_id();
+
+        // A state without a history may come from an etcd before 3.6, which also keeps the entries
+        // since its last snapshot.
+        let older = if history == HistoryId::UNKNOWN { self.options.snapshot_count } else { 0 };
+        let window = self.options.catchup_entries.saturating_add(older);
+        let is_within_window = last.index.0.saturating_sub(first.0) <= window;
+        let is_wanted = is_within_window || self.facts.has_diverged;
+        // An empty follower has no state to lose. Only that of a founded cluster follows from its
+        // entries.
+        let is_enough = first > Index::ZERO || (is_undialable && history.is_founded());
 
         let span = EntrySpan { first, last, max_bytes: self.retention.backfill_bytes() };
-        (is_within_window && is_enough).then_some(span)
+        (is_wanted && is_enough).then_some(span)
     }
 
     /// Returns the span from the follower's last entry to the start of the in-memory log, or `None`

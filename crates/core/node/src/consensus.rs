@@ -92,11 +92,12 @@ impl<C: ClientWaiters> Node<C> {
         }
         self.discard_rejected(turn);
 
-        let Ready { hard_state, entries, must_sync, committed, .. } = ready;
+        let Ready { hard_state, entries, must_sync, is_probe, committed, .. } = ready;
         debug_assert!(entries.is_empty() || must_sync, "appended entries are synced");
         turn.log.hard_state = hard_state;
         turn.log.entries = entries;
         turn.log.must_sync |= must_sync;
+        turn.log.is_probe = is_probe;
 
         // Votes and acknowledgments assert that data is on disk, so they wait for the sync.
         turn.log.messages = ready.messages_after_sync;
@@ -170,6 +171,10 @@ impl<C: ClientWaiters> Node<C> {
         }
         if self.try_backfill(message.to, turn) {
             return;
+        }
+        // The follower would take over the fault. The next leader sends its own state.
+        if self.facts.has_diverged {
+            return self.raft.defer_snapshot(message.to);
         }
 
         let meta = self.snapshot_meta();

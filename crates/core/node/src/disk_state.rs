@@ -21,7 +21,8 @@ pub(crate) enum DiskService {
     Serving,
     /// The member rejects new requests. Its writes in flight have until this tick.
     Withdrawn { cause: Obstacle, drain_until: u64 },
-    /// The member still rejects requests, until a read shows that it has caught up.
+    /// The member still rejects requests, until a read shows that it has caught up, or has no
+    /// leader.
     CatchingUp { cause: Obstacle, is_reading: bool },
 }
 
@@ -36,10 +37,10 @@ impl DiskState {
         }
     }
 
-    /// Records the outcome of the read that shows whether the member has caught up.
-    pub(crate) fn read_ended(&mut self, has_caught_up: bool) {
+    /// Records the end of the read that shows whether the member has caught up.
+    pub(crate) fn read_ended(&mut self, may_serve: bool) {
         match self.service {
-            DiskService::CatchingUp { .. } if has_caught_up => self.service = DiskService::Serving,
+            DiskService::CatchingUp { .. } if may_serve => self.service = DiskService::Serving,
             DiskService::CatchingUp { cause, .. } => {
                 self.service = DiskService::CatchingUp { cause, is_reading: false }
             }

@@ -16,7 +16,7 @@ use quoin_datadir::budget::Pressure;
 use quoin_raft::{Entry, Index, Message, NodeId, Notice, SnapshotMeta, StepError, WitnessResponse};
 use quoin_store::{Store, V2Changes, View, WrittenCheckpoint};
 
-use crate::standing::Standing;
+use crate::life::SurveyFacts;
 use crate::{
     ClientWaiters, Completion, LeaderLink, LeaseCall, LogWork, Node, NodeEvent, NodeFatal,
     NodeStatus, Turn, TurnCounts, Urgency,
@@ -91,10 +91,8 @@ pub enum NodeInput<C: ClientWaiters> {
         /// The bytes that fit before the disk is full.
         headroom: u64,
     },
-    /// The member's claim to serve has changed.
-    Standing(Standing),
-    /// Whether the member's state differs from that of a majority.
-    Diverged(bool),
+    /// A survey of the peers has shown these facts.
+    Facts(SurveyFacts),
     /// Transfer leadership to this member.
     TransferLeader(NodeId),
     /// Advance the election timer by this many ticks, so that the first election starts sooner.
@@ -247,8 +245,7 @@ fn dispatch<C: ClientWaiters>(node: &mut Node<C>, input: NodeInput<C>) -> Result
         NodeInput::PinLog(pins) => node.pin_log(pins),
         NodeInput::RepairCheckpoint => node.repair_checkpoint(),
         NodeInput::Space { pressure, headroom } => node.set_space(pressure, headroom),
-        NodeInput::Standing(standing) => node.set_standing(standing),
-        NodeInput::Diverged(has_diverged) => node.set_diverged(has_diverged),
+        NodeInput::Facts(facts) => node.set_facts(facts),
         NodeInput::TransferLeader(to) => node.transfer_leader(to),
         NodeInput::AdvanceElectionTimer(ticks) => node.advance_election_timer(ticks),
         NodeInput::Campaign => node.campaign(),

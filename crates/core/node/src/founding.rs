@@ -17,7 +17,8 @@ use quoin_raft::{NodeId, majority};
 use quoin_store::Member;
 use quoin_wal::WalMetadata;
 
-use crate::startup::{ExistingCluster, Opening, PeerAnswer, PeerSurvey, StartStep};
+use crate::startup::{Opening, StartStep};
+use crate::survey::{ExistingCluster, PeerAnswer, PeerSurvey};
 
 #[cfg(test)]
 mod tests;
@@ -76,7 +77,10 @@ impl BlankNode {
     }
 
     /// Returns the other voters of the reported clusters that list this node.
-    pub fn listed_voters<'a>(&self, survey: &'a PeerSurvey) -> impl Iterator<Item = &'a Member> {
+    pub(crate) fn listed_voters<'a>(
+        &self,
+        survey: &'a PeerSurvey,
+    ) -> impl Iterator<Item = &'a Member> {
         let is_planned = |id| self.planned.is_none_or(|own| own.cluster == id);
         let clusters = survey.clusters().filter(move |it| is_planned(it.id));
         let seated = clusters.filter_map(|it| Some((it, self.seat(it)?.id)));
@@ -85,7 +89,7 @@ impl BlankNode {
 
     /// Decides the step if no peer reports a cluster.
     fn step_without_cluster(&self, survey: &PeerSurvey) -> StartStep {
-        let all_agree = survey.answers.values().all(|answer| matches!(answer, PeerAnswer::Founder));
+        let all_agree = survey.nodes().all(|(_, answer)| matches!(answer, PeerAnswer::Founder));
         let has_cluster = survey.clusters().next().is_some();
         match self.rule {
             BlankRule::New => StartStep::Open(Opening::Found),
@@ -184,7 +188,7 @@ impl BlankNode {
 
 /// Decides the step of a node that may return only through a rebuild, as member `own`.
 fn rebuild_step(own: WalMetadata, survey: &PeerSurvey) -> StartStep {
-    if survey.own_address == OwnAddress::AnotherProcess {
+    if survey.own_address() == OwnAddress::AnotherProcess {
         StartStep::Wait("another process responds at this node's peer URL")
     } else if survey.can_spare(own) {
         StartStep::Rebuild(own)
@@ -229,7 +233,10 @@ impl ExistingCluster {
             match survey.answer(&voter.peer_urls) {
                 answer if answer.cluster().is_some() => count.intact += 1,
                 PeerAnswer::Blank | PeerAnswer::Founder | PeerAnswer::Member(_) => {}
-                PeerAnswer::Unavailable | PeerAnswer::Starting | PeerAnswer::Forcing => {
+                PeerAnswer::Unavailable
+                | PeerAnswer::Stopped
+                | PeerAnswer::Starting
+                | PeerAnswer::Forcing => {
                     count.silent += 1;
                 }
             }

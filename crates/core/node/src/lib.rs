@@ -14,6 +14,8 @@
 //! - `attempts`: proposing a write again after its leader failed.
 //! - `lessor`: lease expiry.
 //! - `leadership`, `senders`: the current leader, and which peers' messages are accepted.
+//! - [`life`], [`survey`]: what a member asks the other nodes, and what it does about the
+//!   responses.
 //! - [`agreement`]: whether the members have the same history and state, and who is right if not.
 //! - [`standing`]: which side serves when two have one cluster ID.
 //! - `received_snapshots`: snapshots from the leader.
@@ -22,6 +24,7 @@
 //! - `retention`: log entries kept in memory for followers.
 //! - [`service`]: whether a member serves, votes and leads.
 //! - `withdrawal`: when its disk keeps it from serving.
+//! - `disk_pace`: whether its disk has stalled.
 //! - `write_stall`: when it completes no write.
 //! - `disk_state`, `unwritten`: a disk that is full, or nearly so.
 //! - `unsynced`, `apply_lag`: the applied state, while it is ahead of a slow disk.
@@ -46,6 +49,7 @@ mod backlog;
 mod by_id;
 mod checkpoints;
 mod consensus;
+mod disk_pace;
 mod disk_state;
 pub mod driver;
 mod forwarded;
@@ -54,6 +58,7 @@ mod housekeeping;
 mod leadership;
 mod leases;
 mod lessor;
+pub mod life;
 pub mod log_work;
 mod members;
 mod memory;
@@ -71,6 +76,7 @@ pub mod service;
 mod snapshot_to_send;
 pub mod standing;
 pub mod startup;
+pub mod survey;
 mod turn;
 mod unsynced;
 mod unwritten;
@@ -94,8 +100,8 @@ pub use replay::RESTORED_BYTES_MAX;
 pub use request_id::RequestIds;
 pub use snapshot_to_send::SnapshotToSend;
 pub use turn::{
-    ClientWaiters, Completion, NodeEvent, NodeFatal, NodeStatus, RequestFailure, RetiredRecord,
-    Turn, TurnCounts,
+    ClientWaiters, Completion, DiskPace, NodeEvent, NodeFatal, NodeStatus, RequestFailure,
+    RetiredRecord, Turn, TurnCounts,
 };
 pub use writes::{PROPOSALS_BYTES_MAX, Urgency};
 

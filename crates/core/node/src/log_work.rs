@@ -52,6 +52,8 @@ pub struct LogWork {
     /// Whether the batch needs a sync. False if only the commit index changed, which is safe to
     /// lose in a crash.
     pub must_sync: bool,
+    /// Whether the disk must be tested, even if the log has nothing to sync.
+    pub is_probe: bool,
     /// The messages to send after the sync.
     pub messages: Vec<Message>,
 }

@@ -31,6 +31,7 @@ use crate::forwarded::{Forwarded, ForwardedBatch};
 use crate::housekeeping::Housekeeping;
 use crate::leadership::{LeaderLink, Leadership};
 use crate::lessor::LeaseClock;
+use crate::life::SurveyFacts;
 use crate::log_work::PinRequest;
 use crate::memory::MemoryBudget;
 use crate::older_entries::OlderEntries;
@@ -38,7 +39,6 @@ use crate::reads::PendingReads;
 use crate::received_snapshots::ReceivedSnapshots;
 use crate::retention::Retention;
 use crate::senders::ConfirmedSenders;
-use crate::standing::Standing;
 use crate::unwritten::UnwrittenEntries;
 use crate::write_stall::WriteStall;
 use crate::writes::{ExpiredWrite, PendingWrites, Urgency};
@@ -95,9 +95,8 @@ pub struct Node<C: ClientWaiters> {
     /// Whether the member lost its log and is still recovering it from the leader.
     is_refilling: bool,
     write_stall: WriteStall,
-    pub(crate) standing: Standing,
-    /// Whether the state differs from that of a majority.
-    pub(crate) has_diverged: bool,
+    /// The latest facts from the survey of the peers.
+    pub(crate) facts: SurveyFacts,
     pub(crate) disk_state: DiskState,
     pub(crate) unwritten: UnwrittenEntries,
     pub(crate) apply_lag: ApplyLag,
@@ -138,8 +137,7 @@ impl<C: ClientWaiters> Node<C> {
             persisted: 0,
             is_refilling: raft.is_refilling(),
             write_stall: WriteStall::default(),
-            standing: Standing::default(),
-            has_diverged: false,
+            facts: SurveyFacts::default(),
             disk_state: DiskState::default(),
             unwritten: UnwrittenEntries::default(),
             apply_lag: ApplyLag::default(),
@@ -228,7 +226,8 @@ impl<C: ClientWaiters> Node<C> {
                 self.completions.push(Completion::Lease(waiter, Err(failure)))
             }
             ReadIndexWaiter::Lessor(term) => self.lessor_unconfirmed(term),
-            ReadIndexWaiter::CatchUp => self.disk_state.read_ended(false),
+            // Without a leader it cannot catch up, and serves local reads like any other member.
+            ReadIndexWaiter::CatchUp => self.disk_state.read_ended(self.raft.leader().is_none()),
         }
     }
 
@@ -327,6 +326,7 @@ impl<C: ClientWaiters> Node<C> {
     pub fn tick(&mut self) {
         self.now += 1;
         self.raft.tick();
+        self.probe_disk();
         self.write_stall.tick(self.applied(), self.raft.last_entry().index);
         self.apply_lag.tick(self.applied(), self.raft.commit());
         self.offer_compaction();
@@ -513,6 +513,7 @@ impl<C: ClientWaiters> Node<C> {
             is_write_stalled: self
                 .write_stall
                 .has_lasted(self.applied(), self.options.request_timeout_ticks),
+            disk: self.disk_pace(),
             full_voter: self.raft.full_voter(),
             is_sole_and_current: self.is_sole_and_current(),
         }

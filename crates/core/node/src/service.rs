@@ -4,12 +4,13 @@
 //! |---|---|---|---|---|
 //! | a sole voter waits to be dialed | locally | no | no | the first round is over |
 //! | it is being rebuilt | yes | no | no | the leader has refilled its log |
-//! | its disk is full or stalled | no | yes | no | the disk works, and it has caught up |
+//! | its disk is full or stalled | no | yes | no | that is over, and it is current or leaderless |
 //! | its state differs from a majority's | no | yes | no | it agrees, or is rebuilt |
-//! | it concedes to another side | with a leader | no | no | that side is gone |
+//! | it has lost data to corruption | yes | yes | no | it is rebuilt, or the data is compacted |
+//! | it concedes to another side | with a leader | no | no | it catches up, or exits |
 //!
-//! The causes come from `withdrawal`, [`agreement`](crate::agreement) and
-//! [`standing`](crate::standing). None is stored, so none outlasts its evidence.
+//! The causes come from `withdrawal` and [`life`](crate::life). None is stored, so a restart
+//! clears them all.
 //!
 //! Invariants:
 //! - A member that does not vote does not lead.
@@ -17,17 +18,16 @@
 
 pub use quoin_health::{Obstacle, Service};
 
+use crate::life::SurveyFacts;
 use crate::standing::Standing;
 
 /// Everything that decides a member's [`Service`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ServiceFacts {
-    /// Its claim to the cluster.
-    pub standing: Standing,
+    /// The facts from the survey of its peers.
+    pub survey: SurveyFacts,
     /// The fault of its disk for which it has withdrawn, if any.
     pub disk: Option<Obstacle>,
-    /// Whether its state differs from that of a majority.
-    pub has_diverged: bool,
     /// Whether the leader has yet to refill its lost log.
     pub is_refilling: bool,
     /// Whether it is the only voter.
@@ -40,9 +40,10 @@ impl ServiceFacts {
     /// Returns the service of a member with these facts.
     #[must_use]
     pub fn service(self) -> Service {
-        let concession = self.standing.concession();
-        let is_pending = self.standing == Standing::Pending && self.is_sole_voter;
-        let fault = self.has_diverged.then_some(Obstacle::Diverged).or(self.disk);
+        let SurveyFacts { standing, has_diverged, is_corrupt } = self.survey;
+        let concession = (standing == Standing::Outsider).then_some(Obstacle::Outsider);
+        let is_pending = standing == Standing::Pending && self.is_sole_voter;
+        let fault = has_diverged.then_some(Obstacle::Diverged).or(self.disk);
 
         let to_voting = if self.is_refilling {
             Some(Obstacle::Rebuilding)
@@ -51,13 +52,14 @@ impl ServiceFacts {
         };
         // A leader that the others have elected, such as an etcd, keeps this member current.
         let to_serving = concession.filter(|_| !self.has_leader).or(fault);
-        Service { to_serving, to_voting, to_leading: to_voting.or(fault) }
+        let to_leading = to_voting.or(fault).or(is_corrupt.then_some(Obstacle::Corrupt));
+        Service { to_serving, to_voting, to_leading }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Obstacle::{DiskFull, Diverged, Outsider, Rebuilding, Starting};
+    use super::Obstacle::{Corrupt, DiskFull, Diverged, Outsider, Rebuilding, Starting};
     use super::*;
 
     fn obstacles(facts: ServiceFacts) -> [Option<Obstacle>; 3] {
@@ -68,8 +70,10 @@ mod tests {
     #[test]
     fn each_cause_costs_only_its_duties() {
         let healthy = ServiceFacts::default();
-        let pending = ServiceFacts { standing: Standing::Pending, ..healthy };
-        let outsider = ServiceFacts { standing: Standing::Outsider, ..healthy };
+        let with = |survey| ServiceFacts { survey, ..healthy };
+        let none = SurveyFacts::default();
+        let pending = with(SurveyFacts::PENDING);
+        let outsider = with(SurveyFacts { standing: Standing::Outsider, ..none });
         let without_vote = |obstacle| [None, Some(obstacle), Some(obstacle)];
         let with_vote = |obstacle| [Some(obstacle), None, Some(obstacle)];
 
@@ -79,7 +83,8 @@ mod tests {
             (ServiceFacts { is_sole_voter: true, ..pending }, without_vote(Starting)),
             (ServiceFacts { is_refilling: true, ..healthy }, without_vote(Rebuilding)),
             (ServiceFacts { disk: Some(DiskFull), ..healthy }, with_vote(DiskFull)),
-            (ServiceFacts { has_diverged: true, ..healthy }, with_vote(Diverged)),
+            (with(SurveyFacts { has_diverged: true, ..none }), with_vote(Diverged)),
+            (with(SurveyFacts { is_corrupt: true, ..none }), [None, None, Some(Corrupt)]),
             (outsider, [Some(Outsider); 3]),
             (ServiceFacts { has_leader: true, ..outsider }, without_vote(Outsider)),
         ] {

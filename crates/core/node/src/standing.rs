@@ -1,35 +1,36 @@
 //! Decides which side serves when two sides have one cluster ID.
 //!
-//! A member of the side without a claim *concedes*: it keeps its data, stays out of elections, and
-//! is withdrawn while it has no leader.
-//!
 //! | this member | the other side | result |
 //! |---|---|---|
+//! | was removed by it | was forced, and runs | exits, as in etcd |
+//! | has founded its history after it lost its data | lists it, and has more data | rejoins |
 //! | does not know all its members | is larger, lists it, and can commit | [`Standing::Outsider`] |
-//! | was removed by it | was forced, and runs | [`Standing::Superseded`] |
-//! | has founded its history after it lost its data | lists it | [rejoins](OwnSide::must_rejoin) |
 //!
-//! The first rule compares member lists, so it also applies to etcd members. The second needs no
-//! quorum on the other side, because etcd's removed members exit without one too.
+//! An outsider *concedes*: it keeps its data, stays out of elections, and is withdrawn while it has
+//! no leader. The rule compares member lists, so it also applies to etcd members. The concession
+//! is over once the member catches up. If every voter of the other side has stopped, the member
+//! exits, as etcd's has by then, and its supervisor decides whether it serves.
 //!
 //! Invariants:
-//! - A concession lapses without its evidence, and nothing about it is stored.
+//! - Silence lifts no concession, and nothing about one is stored.
 //! - A member that merely lags never concedes, and of two sides only the smaller has outsiders.
 //! - A forced member never concedes to its former peers, so a forced start never stops both sides.
-//! - A member rejoins only if it had no data when its process started.
+//! - A member rejoins only if it had no data when its process started, and still has less.
 //!
-//! A forced read replica is a standby at another site. It supersedes only the members that have had
-//! no leader since their start.
+//! A forced read replica is a standby at another site. It stops only the members that start without
+//! a leader.
 
 use std::time::Duration;
 
 use quoin_api::history::HistoryId;
 use quoin_api::replica::is_replica_id;
-use quoin_raft::{EntryId, Term};
+use quoin_health::{VoterReport, assess, majority};
+use quoin_raft::Term;
 use quoin_store::{Member, Membership};
 
-use crate::service::Obstacle;
-use crate::startup::ExistingCluster;
+use crate::agreement::StateReport;
+use crate::life::{Departure, OwnSide};
+use crate::survey::{ExistingCluster, PeerAnswer, PeerSurvey, Question};
 
 #[cfg(test)]
 mod tests;
@@ -37,8 +38,8 @@ mod tests;
 /// How long a node that could serve alone first waits to be dialed. Members redial every 100 ms.
 pub const DIAL_WAIT: Duration = Duration::from_millis(250);
 
-/// How long a concession lasts without new evidence. That covers an election on the other side.
-pub const LAPSE_MS: u64 = 10_000;
+/// The revision of a store to which no key has been written.
+const FIRST_REVISION: i64 = 1;
 
 /// A member's claim to serve.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -48,226 +49,296 @@ pub enum Standing {
     Uncontested,
     /// The first round is not over. As the only voter, the member does not lead yet.
     Pending,
-    /// A working cluster dials the member, whose files are restored or reverted.
+    /// A working cluster has dialed the member, whose files are restored or reverted.
     Outsider,
-    /// A forced member has removed this one.
-    Superseded,
 }
 
-/// This member, at the end of a round.
-#[derive(Clone, Copy, Debug)]
-pub struct OwnSide<'a> {
-    /// The member ID.
-    pub id: u64,
-    /// The history of the applied state.
-    pub history: HistoryId,
-    /// The applied membership.
-    pub membership: &'a Membership,
-    /// Whether the member is being rebuilt, so that its membership may be an early one.
-    pub is_refilling: bool,
-    /// Whether the member knows a leader.
-    pub has_leader: bool,
-    /// Whether it has known one since its start.
-    pub has_had_leader: bool,
-    /// Whether a linearizable read that started after the round's responses has completed.
-    pub is_current: bool,
+/// A member's [`Standing`], with its evidence.
+#[derive(Debug, Default)]
+pub(crate) enum Claim {
+    #[default]
+    Pending,
+    Uncontested,
+    /// The member has conceded to this cluster.
+    Conceded(ExistingCluster),
 }
 
-/// This member, at the start of its process.
-#[derive(Clone, Copy, Debug)]
-pub struct OwnStart {
-    /// The last entry of the log.
-    pub last_entry: EntryId,
-    /// Whether it has voted in its current term. A forced start enters a term without a vote.
-    pub has_voted: bool,
-    /// Whether members on other hosts can dial it.
-    pub is_remote: bool,
-    /// The configured election timeout.
-    pub election_timeout: Duration,
+/// A node that has dialed this member, and was rejected. A clone at another address is never
+/// dialed.
+#[derive(Clone, Copy)]
+struct RejectedCaller<'a> {
+    url: &'a String,
+    cluster: &'a ExistingCluster,
+    own: &'a OwnSide<'a>,
+    survey: &'a PeerSurvey,
 }
 
-/// A member with the same cluster ID, which may belong to another side.
-#[derive(Clone, Debug)]
-pub struct OtherSide {
-    /// Its history and members.
-    pub cluster: ExistingCluster,
-    /// Whether it has dialed this member's address. A clone at another address is never dialed.
-    pub has_dialed: bool,
-    /// Whether it serves linearizable reads, and the disks of a quorum work.
-    pub can_commit: bool,
-    /// Its ID, if this member lists it, and it [supersedes](OwnSide::supersedes) this member.
-    pub superseding: Option<u64>,
+/// Returns whether a member with this state replaces member `id` of another history.
+///
+/// A stale member has removed IDs too, and a restore uses those again. Unless it may have been
+/// forced, it counts only while it has a leader.
+#[must_use]
+pub fn supersedes(history: HistoryId, membership: &Membership, has_leader: bool, id: u64) -> bool {
+    (history.is_declared() || has_leader) && membership.is_removed(id)
 }
 
-/// Derives a member's standing from rounds of responses.
-#[derive(Debug)]
-pub struct Arbiter {
-    standing: Standing,
-    /// The time of the last evidence for the concession.
-    evidence_at_ms: u64,
-}
-
-impl Standing {
-    /// Returns why the member concedes, if it does.
-    #[must_use]
-    pub fn concession(self) -> Option<Obstacle> {
+impl Claim {
+    pub(crate) fn standing(&self) -> Standing {
         match self {
-            Self::Uncontested | Self::Pending => None,
-            Self::Outsider => Some(Obstacle::Outsider),
-            Self::Superseded => Some(Obstacle::Superseded),
+            Self::Pending => Standing::Pending,
+            Self::Uncontested => Standing::Uncontested,
+            Self::Conceded(_) => Standing::Outsider,
         }
     }
-}
 
-impl Default for Arbiter {
-    fn default() -> Self {
-        Self { standing: Standing::Pending, evidence_at_ms: 0 }
-    }
-}
-
-impl Arbiter {
-    /// Returns the standing after the last round.
-    #[must_use]
-    pub fn standing(&self) -> Standing {
-        self.standing
-    }
-
-    /// Updates the standing from the `sides` that have responded in one round. While the member
-    /// concedes, each round must ask the nodes of the previous one.
-    pub fn round(&mut self, own: &OwnSide<'_>, sides: &[OtherSide], now_ms: u64) {
-        // An outsider has no leader, and so cannot show again that it is current.
-        let own =
-            OwnSide { is_current: own.is_current || self.standing == Standing::Outsider, ..*own };
-        let has_lapsed = now_ms.saturating_sub(self.evidence_at_ms) >= LAPSE_MS;
-
-        if let Some(standing) = sides.iter().find_map(|side| side.claim_against(&own)) {
-            self.standing = standing;
-            self.evidence_at_ms = now_ms;
-        } else if has_lapsed || self.standing == Standing::Pending {
-            self.standing = Standing::Uncontested;
+    /// Returns the questions about the other sides, and about members that this one has missed.
+    pub(crate) fn questions(&self, own: &OwnSide<'_>, survey: &PeerSurvey) -> Vec<Question> {
+        let mut questions = rejection_questions(own, survey);
+        if let Self::Conceded(side) = self {
+            let voters = side.voters_except(own.id());
+            questions.extend(voters.map(|voter| Question::Node(voter.peer_urls.clone())));
         }
+
+        // The configured URLs are trusted only until this member has applied its own addition.
+        if !own.is_listed() {
+            questions.extend(own.start.seed_urls.iter().cloned().map(Question::Members));
+        }
+        if !survey.rejected.senders.is_empty() {
+            questions.extend(own.peer_urls().cloned().map(Question::Members));
+        }
+        questions
+    }
+
+    /// Updates the claim from the responses so far. Returns why the member must stop, if it must.
+    pub(crate) fn step(
+        &mut self,
+        own: &OwnSide<'_>,
+        survey: &PeerSurvey,
+        now: Duration,
+    ) -> Option<Departure> {
+        if own.is_superseded(survey) {
+            return Some(Departure::Superseded);
+        }
+        let mut checked = callers(own, survey).filter(RejectedCaller::is_checked);
+        if own.start.can_rebuild && checked.clone().any(|caller| caller.is_original()) {
+            return Some(Departure::Refounded);
+        }
+
+        if let Some(caller) = checked.find(RejectedCaller::excludes_own) {
+            *self = Self::Conceded(caller.cluster.clone());
+            return None;
+        }
+        let is_over = match self {
+            Self::Uncontested => true,
+            Self::Pending => {
+                let is_answered = survey.unanswered(rejection_questions(own, survey)).is_empty();
+                is_answered && now >= own.first_wait()
+            }
+            Self::Conceded(side) => side.unknown_to(own.membership).is_empty(),
+        };
+        if is_over {
+            *self = Self::Uncontested;
+        }
+
+        let Self::Conceded(side) = self else { return None };
+        own.has_outlasted(side, survey).then_some(Departure::Outlasted)
+    }
+
+    /// Returns the members that this one must accept in order to catch up.
+    ///
+    /// A member that was down may have missed the addition of its leader, which a peer then lists.
+    /// If all its peers have been replaced, only the caller does. A joining member knows no peer.
+    pub(crate) fn missed_members(&self, own: &OwnSide<'_>, survey: &PeerSurvey) -> Vec<Member> {
+        let lists = survey.member_lists().filter(|it| !it.history.conflicts_with(own.history()));
+        let mut missed: Vec<&Member> = lists.flat_map(|it| it.unknown_to(own.membership)).collect();
+        missed.retain(|member| !own.is_listed() || survey.rejected.senders.contains(&member.id));
+
+        let is_stranded = !own.has_leader() && !own.is_sole_voter();
+        if is_stranded && self.standing() != Standing::Outsider {
+            let own_side = callers(own, survey).filter(RejectedCaller::is_on_own_side);
+            missed.extend(own_side.flat_map(|caller| caller.cluster.unknown_to(own.membership)));
+        }
+        missed.into_iter().filter(|member| member.id != own.id()).cloned().collect()
     }
 }
 
 impl OwnSide<'_> {
-    /// Returns how long this member waits before its first round, and so before it leads alone.
+    /// Returns how long this member waits to be dialed, before it leads alone.
     ///
     /// The members that a forced start has removed may be serving. They must reach this one, and
-    /// concede, before it acknowledges a write. etcd takes as long on average, for its election.
-    #[must_use]
-    pub fn first_wait(&self, start: &OwnStart) -> Duration {
+    /// exit, before it acknowledges a write. etcd takes as long on average, for its election.
+    pub(crate) fn first_wait(&self) -> Duration {
         let has_removed = self.membership.removed().next().is_some();
         if !self.is_sole_voter() {
             Duration::ZERO
-        } else if has_removed && !start.has_voted {
-            DIAL_WAIT.max(start.election_timeout.mul_f64(1.5))
-        } else if start.is_remote {
+        } else if has_removed && !self.start.has_voted {
+            DIAL_WAIT.max(self.start.election_timeout.mul_f64(1.5))
+        } else if self.start.is_remote {
             DIAL_WAIT
         } else {
             Duration::ZERO
         }
     }
 
-    /// Returns whether this member replaces member `id` of another history, unless it concedes.
-    ///
-    /// A stale member has removed IDs too, and a restore uses those again. Unless it may have been
-    /// forced, it counts only while it has a leader.
-    #[must_use]
-    pub fn supersedes(&self, id: u64) -> bool {
-        (self.history.is_declared() || self.has_leader) && self.membership.is_removed(id)
+    /// Returns whether a node of another history, at the address of a peer, has removed this
+    /// member.
+    fn is_superseded(&self, survey: &PeerSurvey) -> bool {
+        let is_standby = |state: &StateReport| {
+            // A standby that has become a voter keeps its ID.
+            let listed = self.membership.member(state.member);
+            listed.is_some_and(|it| it.is_learner && is_replica_id(it.id))
+        };
+
+        let states = self.peer_urls().flat_map(|url| survey.states_at(url));
+        let mut removers =
+            states.filter(|it| it.supersedes_asker && it.history.conflicts_with(self.history()));
+        removers.any(|state| !is_standby(state) || self.is_side_leaderless(survey))
     }
 
-    /// Returns whether this member must set its files aside and join `side`, because it has lost
-    /// its data and has then founded a cluster again. `started_at` was its last entry at its start.
-    ///
-    /// Nothing in the files shows which of two histories is the older one. So a member that has led
-    /// rejoins only in the process that has founded its cluster, and only a working one.
-    #[must_use]
-    pub fn must_rejoin(&self, started_at: EntryId, side: &OtherSide) -> bool {
-        // The first entries of a cluster have term 1, and those of its first leader a later one.
-        let was_empty = started_at.term == Term(1) && self.history.is_founded();
-        if !was_empty || self.is_refilling || !side.has_dialed || !side.cluster.lists(self.id) {
-            return false;
-        }
+    /// Returns whether this member has had no leader, no peer reports one, and the voters that have
+    /// yet to respond are too few to have one.
+    fn is_side_leaderless(&self, survey: &PeerSurvey) -> bool {
+        let cluster = self.cluster();
+        let mut reports = self.peers().filter_map(|peer| survey.health(&cluster, peer));
+        // etcd does not report its leader, so it may have one.
+        let may_have_leader = self.has_had_leader || reports.any(|it| it.leader != Some(0));
 
-        let is_sole_outsider = self.is_sole_voter() && side.excludes(self);
-        is_sole_outsider || (!self.has_had_leader && side.has_other_history(self))
+        let questions = cluster.voters_except(self.id()).map(|it| cluster.health_question(it));
+        !may_have_leader && survey.unanswered(questions).len() < majority(cluster.voters().count())
     }
 
-    /// Returns whether this member is the only voter, and so could serve without any other.
-    #[must_use]
-    pub fn is_sole_voter(&self) -> bool {
-        let voters = self.membership.members().filter(|member| !member.is_learner);
-        !self.is_refilling && voters.map(|voter| voter.id).eq([self.id])
-    }
-
-    /// Returns the members of a working cluster that this one has lost touch with, because all the
-    /// peers that it knows have been replaced. It must accept them in order to catch up.
-    #[must_use]
-    pub fn missed_members<'a>(&self, side: &'a OtherSide) -> &'a [Member] {
-        let members = side.cluster.members.as_slice();
-        let is_listed = members.iter().any(|member| member.id == self.id);
-        let is_stranded = !self.has_leader && !self.is_sole_voter();
-        let is_own_side = side.has_dialed && side.can_commit && !side.has_other_history(self);
-        if is_stranded && is_own_side && is_listed { members } else { &[] }
+    /// Returns whether each other voter of `side` has provably stopped, or has lost that side's
+    /// data.
+    fn has_outlasted(&self, side: &ExistingCluster, survey: &PeerSurvey) -> bool {
+        side.voters_except(self.id()).all(|voter| match survey.answer(&voter.peer_urls) {
+            PeerAnswer::Stopped => true,
+            PeerAnswer::Member(now) => {
+                now.id != side.id
+                    || (!now.members.is_empty() && now.unknown_to(self.membership).is_empty())
+            }
+            PeerAnswer::Unavailable
+            | PeerAnswer::Starting
+            | PeerAnswer::Forcing
+            | PeerAnswer::Blank
+            | PeerAnswer::Founder => false,
+        })
     }
 }
 
-impl OtherSide {
-    /// Returns whether it matters to `own` if this side can commit. Finding out can take seconds.
-    #[must_use]
-    pub fn needs_check(&self, own: &OwnSide<'_>) -> bool {
-        self.has_dialed && self.superseding.is_none() && !self.is_forced_away_from(own)
-    }
+/// Returns the questions about the nodes that the transport has rejected, or that have rejected it.
+fn rejection_questions(own: &OwnSide<'_>, survey: &PeerSurvey) -> Vec<Question> {
+    let states = survey.rejected.nodes.keys().cloned().map(Question::States);
+    let nodes = survey.rejected.callers().map(|url| Question::Node(vec![url.clone()]));
+    let checks = callers(own, survey).flat_map(|caller| caller.questions());
+    states.chain(nodes).chain(checks).collect()
+}
 
-    /// Returns whether this side has a member that `membership` neither lists nor has removed.
-    #[must_use]
-    pub fn has_unknown_members(&self, membership: &Membership) -> bool {
-        self.member_ids().any(|id| membership.member(id).is_none() && !membership.is_removed(id))
-    }
+/// Returns the callers that have this member's cluster ID, and list it.
+fn callers<'a>(
+    own: &'a OwnSide<'a>,
+    survey: &'a PeerSurvey,
+) -> impl Iterator<Item = RejectedCaller<'a>> + Clone {
+    survey.rejected.nodes.iter().filter_map(move |(url, has_dialed)| {
+        let cluster = survey.answer(std::slice::from_ref(url)).member_of(own.start.cluster)?;
+        let is_relevant = *has_dialed && cluster.lists(own.id());
+        is_relevant.then_some(RejectedCaller { url, cluster, own, survey })
+    })
+}
 
-    /// Returns the standing in which this side leaves `own`, if it has the better claim.
-    fn claim_against(&self, own: &OwnSide<'_>) -> Option<Standing> {
-        if self.superseding.is_some() && !self.is_outlasted_standby(own) {
-            Some(Standing::Superseded)
-        } else {
-            (self.has_dialed && self.excludes(own)).then_some(Standing::Outsider)
+impl RejectedCaller<'_> {
+    /// Returns the questions that show whether its side can commit, if that matters, and whether
+    /// this member merely lags.
+    fn questions(&self) -> Vec<Question> {
+        if !self.has_unknown_members() || self.is_forced_away() {
+            return Vec::new();
         }
+
+        let voters = self.cluster.voters_except(self.own.id());
+        let mut questions: Vec<Question> =
+            voters.map(|it| self.cluster.health_question(it)).collect();
+        questions.push(self.read_question());
+        if self.own.has_leader() && !self.has_other_history() {
+            questions.push(Question::OwnRead(self.url.clone()));
+        }
+        questions
     }
 
-    /// Returns whether this side's member list proves that `own` is not part of it.
-    fn excludes(&self, own: &OwnSide<'_>) -> bool {
+    /// Returns whether the round has all responses about it.
+    fn is_checked(&self) -> bool {
+        let questions = self.questions().into_iter().chain([Question::States(self.url.clone())]);
+        self.survey.unanswered(questions).is_empty()
+    }
+
+    /// Returns whether its member list proves that this member is not part of its side.
+    fn excludes_own(&self) -> bool {
         // A current member of the same side would know every member of the earlier list.
-        let is_current = own.is_current || (own.is_sole_voter() && !own.has_leader);
-        let is_apart = is_current || self.has_other_history(own);
+        let own = self.own;
+        let is_current = self.survey.has_read(&Question::OwnRead(self.url.clone()))
+            || (own.is_sole_voter() && !own.has_leader());
+        let is_apart = is_current || self.has_other_history();
+        let is_larger = self.cluster.voters().count() > own.cluster().voters().count();
 
-        let voters = self.cluster.voters().count();
-        let own_voters = own.membership.members().filter(|member| !member.is_learner).count();
-        let includes_own = voters > own_voters && self.cluster.lists(own.id);
+        is_apart && is_larger && self.has_unknown_members() && self.can_commit()
+    }
 
-        is_apart
-            && self.can_commit
-            && includes_own
-            && self.has_unknown_members(own.membership)
-            && !self.is_forced_away_from(own)
+    /// Returns whether this member must set its files aside and join the caller's side, because it
+    /// has lost its data and has then founded a cluster again.
+    ///
+    /// Nothing in the files shows which of two histories is the older one. So a member that has led
+    /// rejoins only in the process that has founded its cluster, and only a working cluster that
+    /// has more data.
+    fn is_original(&self) -> bool {
+        // The first entries of a cluster have term 1, and those of its first leader a later one.
+        let own = self.own;
+        let was_empty = own.start.last_entry.term == Term(1) && own.history().is_founded();
+        if !was_empty || own.is_refilling {
+            return false;
+        }
+
+        // etcd reports no revision, and v2 keys have none.
+        let mut revisions = self.survey.states_at(self.url).iter().map(|state| state.revision);
+        let is_behind = own.state.revision == FIRST_REVISION
+            || revisions.any(|revision| own.state.revision < revision);
+        let is_sole_outsider = own.is_sole_voter() && self.excludes_own();
+
+        (is_sole_outsider && is_behind && !own.uses_v2)
+            || (!own.has_had_leader && self.has_other_history())
+    }
+
+    /// Returns whether it belongs to a working cluster with this member's history.
+    fn is_on_own_side(&self) -> bool {
+        !self.has_other_history() && self.can_commit()
+    }
+
+    /// Returns whether it serves linearizable reads, and enough voters of its side can store
+    /// entries. A voter that is out of this member's reach may still take part, so it counts.
+    fn can_commit(&self) -> bool {
+        let report = |voter: &Member| {
+            let is_up = voter.id != self.own.id();
+            let unreached = VoterReport { id: voter.id, is_up, ..VoterReport::default() };
+            self.survey.health(self.cluster, voter).filter(|_| is_up).cloned().unwrap_or(unreached)
+        };
+        let reports: Vec<VoterReport> = self.cluster.voters().map(report).collect();
+
+        !self.is_forced_away()
+            && self.survey.has_read(&self.read_question())
+            && assess(&reports).tolerance().is_some()
+    }
+
+    fn read_question(&self) -> Question {
+        self.cluster.read_question(std::slice::from_ref(self.url))
     }
 
     /// Only a forced start removes a member that another side still works with.
-    fn is_forced_away_from(&self, own: &OwnSide<'_>) -> bool {
-        self.member_ids().any(|id| own.membership.is_removed(id))
+    fn is_forced_away(&self) -> bool {
+        self.cluster.members.iter().any(|member| self.own.membership.is_removed(member.id))
     }
 
-    fn is_outlasted_standby(&self, own: &OwnSide<'_>) -> bool {
-        // A standby that has become a voter keeps its ID.
-        let listed = self.superseding.and_then(|id| own.membership.member(id));
-        own.has_had_leader && listed.is_some_and(|it| it.is_learner && is_replica_id(it.id))
+    fn has_unknown_members(&self) -> bool {
+        !self.cluster.unknown_to(self.own.membership).is_empty()
     }
 
-    fn has_other_history(&self, own: &OwnSide<'_>) -> bool {
-        self.cluster.history.conflicts_with(own.history)
-    }
-
-    fn member_ids(&self) -> impl Iterator<Item = u64> {
-        self.cluster.members.iter().map(|member| member.id)
+    fn has_other_history(&self) -> bool {
+        self.cluster.history.conflicts_with(self.own.history())
     }
 }

@@ -1,7 +1,7 @@
 //! Decides each step of a start that depends on the other members.
 //!
 //! Most starts need no peer. The others have a [`StartCase`], which comes from the files and the
-//! flags. The server surveys the peers in rounds, and after each one [`Startup::step`] decides
+//! flags. The server surveys the peers in rounds, and after each one [`life`](crate::life) asks
 //! whether to wait, to open the files, to be rebuilt, or to refuse.
 //!
 //! | case | rule |
@@ -15,6 +15,7 @@
 //! Invariant: a member is rebuilt only if the other voters are a healthy quorum. It does not vote
 //! meanwhile, so a cluster that needed it could never elect a leader again.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quoin_api::history::HistoryId;
@@ -24,16 +25,18 @@ use quoin_datadir::short_log::{ShortLog, VoterSurvey};
 use quoin_health::{VoterReport, assess};
 use quoin_wal::WalMetadata;
 
-pub use self::survey::{ExistingCluster, PeerAnswer, PeerSurvey};
 use crate::founding::BlankNode;
+use crate::survey::{ExistingCluster, PeerAnswer, PeerSurvey, Question};
 
-mod survey;
 #[cfg(test)]
 pub(crate) mod tests;
 
 /// The longest wait for the other voters to become a healthy quorum. Members that lost power
 /// together restart together, and one of them may have to be rebuilt first.
 pub const QUORUM_WAIT_MAX: Duration = Duration::from_secs(300);
+
+/// The maximum number of voters to ask because a peer lists them.
+const LISTED_MAX: usize = 32;
 
 const NO_QUORUM: &str = "the other members have no quorum without this member";
 
@@ -48,7 +51,7 @@ const CANNOT_REJOIN: &str = "this member was forced while its cluster worked, an
 pub enum StartCase {
     /// The node has no data.
     Blank(BlankNode),
-    /// The member has `--force-new-cluster`.
+    /// The member has `--force-new-cluster`, and its last start had the flag too.
     Forced(RepeatedForce),
     /// Its log has lost its end.
     ShortLog(ShortLog),
@@ -90,14 +93,6 @@ pub enum Opening {
     Unchanged,
 }
 
-/// A start that depends on the other members.
-#[derive(Clone, Debug)]
-pub struct Startup {
-    case: StartCase,
-    /// With a short log, the time since which enough voters for a quorum have responded.
-    quorum_since: Option<Duration>,
-}
-
 impl StartCase {
     /// Returns the peer URLs of each other member that the files or the flags name.
     #[must_use]
@@ -132,23 +127,60 @@ impl StartCase {
             Self::Conceded { .. } => "it was forced while its cluster worked",
         }
     }
-}
 
-impl Startup {
-    /// Creates a start that has not asked any peer yet.
-    #[must_use]
-    pub fn new(case: StartCase) -> Self {
-        Self { case, quorum_since: None }
+    /// Returns the first questions of a round.
+    ///
+    /// A node whose files name no member also asks the members that dial it or that a peer lists,
+    /// because its cluster may have grown or moved since `--initial-cluster` was written.
+    pub(crate) fn questions(&self, survey: &PeerSurvey) -> Vec<Question> {
+        let mut questions: Vec<Question> =
+            self.contacts().into_iter().map(Question::Node).collect();
+        match self {
+            Self::Blank(node) | Self::Conceded { node, .. } => {
+                let callers = survey.rejected.callers().map(|url| vec![url.clone()]);
+                let listed = node.listed_voters(survey).map(|voter| voter.peer_urls.clone());
+                let listed = BTreeSet::from_iter(listed).into_iter().take(LISTED_MAX);
+                questions.extend(callers.chain(listed).map(Question::Node));
+            }
+            Self::Forced(force) => {
+                let urls = force.other_voters.values().flatten();
+                questions.extend(urls.cloned().map(Question::States));
+                questions.push(Question::OwnAddress(force.listed_urls.clone()));
+            }
+            Self::ShortLog(_) | Self::Corrupt(_) => {}
+        }
+        questions
     }
 
-    /// Returns the next step. `waited` is the time since the first survey.
-    pub fn step(&mut self, survey: &PeerSurvey, waited: Duration) -> StartStep {
-        let step = match &self.case {
-            StartCase::Blank(node) => node.step(survey),
-            StartCase::Forced(force) => forced_step(force, survey, waited),
-            StartCase::ShortLog(log) => short_log_step(log, &mut self.quorum_since, survey, waited),
-            StartCase::Corrupt(rebuild) => repair_step(rebuild.metadata, survey, waited),
-            StartCase::Conceded { node, rival } => conceded_step(node, *rival, survey, waited),
+    /// Returns the questions that only a rebuild needs.
+    pub(crate) fn health_questions(&self, survey: &PeerSurvey) -> BTreeSet<Question> {
+        let own = self.metadata().unwrap_or_default().node.0;
+        let mut questions: BTreeSet<Question> =
+            survey.clusters().flat_map(|cluster| cluster.fitness_questions(own)).collect();
+        match self {
+            Self::Forced(_) => questions.clear(),
+            Self::Blank(node) | Self::Conceded { node, .. } if !questions.is_empty() => {
+                questions.insert(Question::OwnAddress(node.peer_urls.clone()));
+            }
+            Self::Blank(_) | Self::Conceded { .. } | Self::ShortLog(_) | Self::Corrupt(_) => {}
+        }
+        questions
+    }
+
+    /// Returns the next step. `waited` is the time since the first round. With a short log,
+    /// `quorum_since` keeps the time since which enough voters for a quorum have responded.
+    pub(crate) fn step(
+        &self,
+        survey: &PeerSurvey,
+        quorum_since: &mut Option<Duration>,
+        waited: Duration,
+    ) -> StartStep {
+        let step = match self {
+            Self::Blank(node) => node.step(survey),
+            Self::Forced(force) => forced_step(force, survey, waited),
+            Self::ShortLog(log) => short_log_step(log, quorum_since, survey, waited),
+            Self::Corrupt(rebuild) => repair_step(rebuild.metadata, survey, waited),
+            Self::Conceded { node, rival } => conceded_step(node, *rival, survey, waited),
         };
 
         if let StartStep::Rebuild(own) = step {
@@ -163,8 +195,8 @@ fn forced_step(force: &RepeatedForce, survey: &PeerSurvey, waited: Duration) -> 
     let mut voters = ForceSurvey {
         ready: 0,
         starting: 0,
-        is_superseded: survey.is_superseded,
-        address: survey.own_address,
+        is_superseded: survey.states().any(|(_, state)| state.supersedes_asker),
+        address: survey.own_address(),
     };
 
     for (id, urls) in &force.other_voters {
@@ -175,7 +207,7 @@ fn forced_step(force: &RepeatedForce, survey: &PeerSurvey, waited: Duration) -> 
                 voters.ready += usize::from(cluster.has(own) && cluster.lists(*id));
             }
             PeerAnswer::Starting | PeerAnswer::Blank | PeerAnswer::Founder => voters.starting += 1,
-            PeerAnswer::Unavailable => {}
+            PeerAnswer::Unavailable | PeerAnswer::Stopped => {}
         }
     }
 

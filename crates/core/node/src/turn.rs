@@ -132,6 +132,8 @@ pub struct NodeStatus {
     pub service: Service,
     /// True if entries have waited for a whole request timeout, and none was applied.
     pub is_write_stalled: bool,
+    /// How fast the local disk completes writes.
+    pub disk: DiskPace,
     /// A voter that lacks disk space, if those with space are no quorum. No write may then
     /// add data.
     pub full_voter: NodeId,
@@ -139,6 +141,18 @@ pub struct NodeStatus {
     /// status is published. This holds for the only member of a cluster: no client can observe a
     /// write before this member publishes it.
     pub is_sole_and_current: bool,
+}
+
+/// The duration of a member's write in progress or of its last sync, whichever is longer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum DiskPace {
+    /// Less than an election timeout.
+    #[default]
+    Timely,
+    /// At least an election timeout. Raft then starts no election, and hands over the leadership.
+    Stalled,
+    /// At least a request timeout, so that a client's write would fail if it needed this disk.
+    Hung,
 }
 
 /// An obsolete record. Members that have missed the change must not use it.

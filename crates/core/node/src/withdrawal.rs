@@ -3,7 +3,7 @@
 //!
 //! A member that lacks space gets no entries unless the cluster needs it (see `quoin_raft`),
 //! so its clients would wait in vain. A *withdrawn* member fails their requests at once. It serves
-//! again when it has space, or is needed, and has caught up.
+//! again when it has space, or is needed, and has caught up or has no leader to catch up with.
 //!
 //! A member whose log is stalled while it lacks space is withdrawn too, even if it is needed. So is
 //! one that can apply no more [`unsynced`](crate::unsynced) entries, once its disk is a whole
@@ -13,9 +13,9 @@ use quoin_datadir::budget::Pressure;
 
 use crate::disk_state::DiskService;
 use crate::leases::ReadIndexWaiter;
+use crate::life::SurveyFacts;
 use crate::node::Node;
 use crate::service::{Obstacle, Service, ServiceFacts};
-use crate::standing::Standing;
 use crate::{ClientWaiters, RequestFailure};
 
 /// The writes in flight get this fraction of an election timeout to complete.
@@ -40,26 +40,20 @@ impl<C: ClientWaiters> Node<C> {
         }
     }
 
-    /// Records the member's claim to serve. A sole voter that gains it campaigns at once.
-    pub fn set_standing(&mut self, standing: Standing) {
-        self.standing = standing;
-        self.update_abstention();
+    /// Records the facts of a survey. A sole voter that gains its claim campaigns at once.
+    pub fn set_facts(&mut self, facts: SurveyFacts) {
+        self.facts = facts;
+        self.update_duties();
         if self.is_sole_voter() && self.raft.leader().is_none() {
             self.raft.campaign();
         }
     }
 
-    /// Records whether the member's state differs from that of a majority.
-    pub fn set_diverged(&mut self, has_diverged: bool) {
-        self.has_diverged = has_diverged;
-    }
-
     /// Returns whether the member serves, votes and leads.
     pub(crate) fn service(&self) -> Service {
         let facts = ServiceFacts {
-            standing: self.standing,
+            survey: self.facts,
             disk: self.disk_state.obstacle(),
-            has_diverged: self.has_diverged,
             is_refilling: self.raft.is_refilling(),
             is_sole_voter: self.is_sole_voter(),
             has_leader: !self.raft.leader().is_none(),
@@ -67,11 +61,11 @@ impl<C: ClientWaiters> Node<C> {
         facts.service()
     }
 
-    /// Keeps the member out of elections if its service demands that. Raft itself withholds the
-    /// vote of a log that it refills.
-    fn update_abstention(&mut self) {
+    /// Passes the service on to Raft, which itself withholds the vote of a log that it refills.
+    fn update_duties(&mut self) {
         let service = self.service();
         self.raft.set_abstains(service.to_voting.is_some() && !service.is_rebuilding());
+        self.raft.set_declines_to_lead(service.to_leading.is_some() && service.to_voting.is_none());
     }
 
     fn is_sole_voter(&self) -> bool {
@@ -80,7 +74,7 @@ impl<C: ClientWaiters> Node<C> {
 
     /// Withdraws the member or brings it back. Runs at the start of each turn.
     pub(crate) fn update_service(&mut self) {
-        self.update_abstention();
+        self.update_duties();
 
         let lacks_space = self.disk_state.lacks_space;
         let sits_out = lacks_space && self.raft.can_spare_own_disk();

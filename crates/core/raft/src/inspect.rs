@@ -78,6 +78,12 @@ impl Raft {
         self.log.unsynced_bytes()
     }
 
+    /// Returns the duration of the write in progress or of the last sync, whichever is longer.
+    #[must_use]
+    pub fn disk_latency_ticks(&self) -> u64 {
+        self.writes.latency_ticks()
+    }
+
     /// Returns true if a write has been in flight for at least `ticks`.
     #[must_use]
     pub fn is_disk_behind(&self, ticks: u64) -> bool {

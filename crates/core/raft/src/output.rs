@@ -38,9 +38,9 @@ impl Raft {
         }
         self.outbox.empty_into(&mut ready);
 
-        if ready.hard_state.is_some() || self.log.has_unwritten() {
+        ready.is_probe = self.writes.take_probe();
+        if ready.needs_write() || self.log.has_unwritten() {
             (ready.snapshot, ready.entries) = self.log.next_unwritten(number);
-            self.writes.push(hard_state);
         }
         if ready.is_empty() {
             return None;
@@ -50,9 +50,13 @@ impl Raft {
         // `Ready::must_sync` for the one exception.
         ready.must_sync = !ready.entries.is_empty()
             || ready.snapshot.is_some()
+            || ready.is_probe
             || term != previous.term
             || vote != previous.vote
             || self.log.has_conf_change(previous.commit, hard_state.commit);
+        if ready.needs_write() {
+            self.writes.push(hard_state, ready.must_sync);
+        }
 
         if let Some(mut leader) = self.as_leader() {
             leader.release_uncommitted(&ready.committed);
@@ -60,6 +64,12 @@ impl Raft {
         self.writes.issue(hard_state);
         self.last_soft_state = soft_state;
         Some(ready)
+    }
+
+    /// Makes the next `Ready` test the disk, if it has completed no sync for `idle_ticks`. A stall
+    /// then shows without any proposal.
+    pub fn probe_disk_if_idle(&mut self, idle_ticks: u64) {
+        self.writes.probe_if_idle(idle_ticks);
     }
 
     /// Reports that the writes of all `Ready` values up to `number` are durable, or just written if

@@ -56,6 +56,8 @@ pub struct Ready {
     /// membership change needs a sync, because a node that forgot the commit could wait for the
     /// vote of a removed node.
     pub must_sync: bool,
+    /// Whether the driver must write and sync something, even if the batch has nothing to store.
+    pub is_probe: bool,
     /// Messages that may be sent immediately: a leader's appends and heartbeats, heartbeat
     /// responses and forwarded requests. The driver should preserve their order per receiver.
     ///
@@ -88,7 +90,9 @@ impl Ready {
     /// Returns true if the batch contains a write, which the driver must acknowledge.
     #[must_use]
     pub fn needs_write(&self) -> bool {
-        self.hard_state.is_some() || !self.entries.is_empty() || self.snapshot.is_some()
+        let has_data =
+            self.hard_state.is_some() || !self.entries.is_empty() || self.snapshot.is_some();
+        has_data || self.is_probe
     }
 
     /// Returns true if there is nothing to do.

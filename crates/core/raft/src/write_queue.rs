@@ -2,6 +2,8 @@
 //!
 //! Each write has the number of its `Ready`. Several may be in flight, and they become durable in
 //! order. See `log` for which entries a write makes durable.
+//!
+//! The queue is also the one measurement of the local disk.
 
 use std::collections::VecDeque;
 
@@ -16,6 +18,7 @@ struct WriteInFlight {
     hard_state: HardState,
     /// The tick at which the write was issued.
     started_at: u64,
+    must_sync: bool,
 }
 
 /// The in-flight storage writes and their hard states.
@@ -32,6 +35,14 @@ pub(crate) struct WriteQueue {
     ticks: u64,
     /// Ticks after which an unfinished write counts as stalled.
     stall_ticks: u32,
+    /// The tick at which storage has completed its last write.
+    written_at: u64,
+    /// The tick at which it has completed its last sync.
+    synced_at: u64,
+    /// The ticks that this sync has taken.
+    sync_ticks: u64,
+    /// Whether the next `Ready` must test the idle disk.
+    is_probe_due: bool,
 }
 
 impl WriteQueue {
@@ -46,6 +57,10 @@ impl WriteQueue {
             in_flight: VecDeque::new(),
             ticks: 0,
             stall_ticks,
+            written_at: 0,
+            synced_at: 0,
+            sync_ticks: 0,
+            is_probe_due: false,
         }
     }
 
@@ -70,10 +85,23 @@ impl WriteQueue {
     }
 
     /// Records that the next `Ready` contains a write.
-    pub(crate) fn push(&mut self, hard_state: HardState) {
+    pub(crate) fn push(&mut self, hard_state: HardState, must_sync: bool) {
         let number = self.next_number();
         let started_at = self.ticks;
-        self.in_flight.push_back(WriteInFlight { number, hard_state, started_at });
+        self.in_flight.push_back(WriteInFlight { number, hard_state, started_at, must_sync });
+    }
+
+    /// Requests a probe if no sync has completed for `idle_ticks`. After a sync that counts as a
+    /// stall, requests one at once, so that a single slow sync does not count for long.
+    pub(crate) fn probe_if_idle(&mut self, idle_ticks: u64) {
+        let was_stalled = self.sync_ticks >= u64::from(self.stall_ticks);
+        let is_idle = was_stalled || self.ticks - self.synced_at >= idle_ticks;
+        self.is_probe_due = is_idle && self.in_flight.iter().all(|write| !write.must_sync);
+    }
+
+    /// Returns whether the next `Ready` must test the disk, and forgets that.
+    pub(crate) fn take_probe(&mut self) -> bool {
+        std::mem::take(&mut self.is_probe_due)
     }
 
     /// Records that the next `Ready` was issued, with or without a write.
@@ -93,10 +121,16 @@ impl WriteQueue {
         assert!(number <= self.last_number, "ready {number} was never issued");
 
         // Storage completes writes in order, so one acknowledgment covers all earlier writes.
+        let took = self.current_ticks();
         while let Some(oldest) = self.in_flight.front()
             && oldest.number <= number
         {
             self.durable = oldest.hard_state;
+            self.written_at = self.ticks;
+            if oldest.must_sync {
+                self.synced_at = self.ticks;
+                self.sync_ticks = took;
+            }
             self.in_flight.pop_front();
         }
     }
@@ -110,6 +144,18 @@ impl WriteQueue {
     /// election timeout.
     pub(crate) fn is_stalled(&self) -> bool {
         self.has_waited(u64::from(self.stall_ticks))
+    }
+
+    /// Returns the duration of the write in progress or of the last sync, whichever is longer.
+    pub(crate) fn latency_ticks(&self) -> u64 {
+        self.current_ticks().max(self.sync_ticks)
+    }
+
+    /// Returns the ticks for which storage has worked on the oldest write, without its wait in the
+    /// queue.
+    fn current_ticks(&self) -> u64 {
+        let oldest = self.in_flight.front();
+        oldest.map_or(0, |oldest| self.ticks - oldest.started_at.max(self.written_at))
     }
 
     /// Returns true if a write has been in flight for at least `ticks`.

@@ -218,13 +218,18 @@ impl Wal {
         })
     }
 
-    /// Tests the disk without adding to the log, by rewriting and syncing the small file that
-    /// records how far the log is durable.
+    /// Tests the disk with one sync, without adding to the log. If the log has nothing to sync,
+    /// rewrites and syncs the small file that records how far it is durable.
     ///
     /// # Errors
     /// See [`Wal::sync`].
     pub fn exercise_disk(&mut self) -> Result<(), WalError> {
+        let has_records = self.unsynced > 0 || !self.encoder.buffer.is_empty();
         self.sync()?;
+        if has_records {
+            return Ok(());
+        }
+
         self.poison_on_error(|wal| {
             wal.write_mark()?;
             match &wal.mark {

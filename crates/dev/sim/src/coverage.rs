@@ -302,10 +302,12 @@ marks! {
     TwinIsolated,
     /// An emptied, restored or reverted member conceded to a working cluster.
     OutsiderConceded,
-    /// A member conceded to a forced one that had removed it.
-    SupersededConceded,
-    /// A concession lapsed without its evidence.
-    ConcessionLapsed,
+    /// A member exited because a forced one had removed it.
+    SupersededExited,
+    /// A member exited because the side that it had conceded to had stopped.
+    OutsiderExited,
+    /// A leader with a differing state transferred the leadership.
+    FaultyLeaderReplaced,
     /// An emptied member discarded the history that it had founded.
     EmptiedMemberRejoined,
     /// A member was rebuilt because it was blank or had a stale v2 store.

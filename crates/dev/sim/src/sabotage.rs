@@ -150,8 +150,14 @@ sabotages! {
     MembersAreNotCompared,
     /// Members that a forced member has removed elect a leader.
     FormerMembersServe,
-    /// A member keeps conceding to a side that is gone.
-    ConcessionNeverLapses,
+    /// A member keeps conceding to a side that has stopped.
+    OutsiderNeverExits,
+    /// A node that does not respond counts as stopped.
+    SilenceIsStop,
+    /// A member discards the history that it has founded, however much data that has.
+    MemberInUseRejoins,
+    /// A leader whose state differs from that of a majority keeps the leadership.
+    DivergedMemberLeads,
     /// An emptied member keeps the history that it has founded.
     EmptiedMemberStaysOut,
     /// A member discards its history although it had data at its start.
@@ -209,7 +215,10 @@ macro_rules! bug_of_forks {
             | Sabotage::OutsiderServes
             | Sabotage::MembersAreNotCompared
             | Sabotage::FormerMembersServe
-            | Sabotage::ConcessionNeverLapses
+            | Sabotage::OutsiderNeverExits
+            | Sabotage::SilenceIsStop
+            | Sabotage::MemberInUseRejoins
+            | Sabotage::DivergedMemberLeads
             | Sabotage::EmptiedMemberStaysOut
             | Sabotage::MemberWithDataRejoins
             | Sabotage::DivergedMemberServes

@@ -1,5 +1,5 @@
-//! The background tasks that maintain a cluster: its version, its members, its witness, and
-//! rebuilds.
+//! The background tasks that maintain a cluster: the survey, its version, its members and its
+//! witness.
 //!
 //! The tasks are boxed, so that they are compiled in this crate and not in the one that polls them.
 
@@ -8,12 +8,12 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use quoin_config::Config;
 use quoin_datadir::DataDir;
+use quoin_node::life::OwnStart;
 use quoin_peer::Dialer;
 use quoin_vfs::FileSystem;
 
-use crate::standing::{self, StandingStart};
-use crate::transport::introductions;
-use crate::{MemberChanges, Peers, downgrade, publish, rebuild};
+use crate::survey::running;
+use crate::{MemberChanges, Peers, downgrade, publish};
 
 /// The parts of a running member that its cluster tasks use.
 pub struct ClusterTasks<'a> {
@@ -29,10 +29,8 @@ pub struct ClusterTasks<'a> {
     pub fs: &'a Arc<dyn FileSystem>,
     /// The member's data directory.
     pub dir: &'a DataDir,
-    /// The facts from startup that the standing monitor starts with.
-    pub standing: StandingStart,
-    /// Whether the member can be rebuilt from the others.
-    pub can_rebuild: bool,
+    /// The member as it has started.
+    pub start: OwnStart,
 }
 
 impl ClusterTasks<'_> {
@@ -43,18 +41,19 @@ impl ClusterTasks<'_> {
         let witness = changes.witness();
 
         let mut tasks: Vec<BoxFuture<'static, ()>> = vec![
-            Box::pin(standing::monitor(Arc::clone(peers), dialer.clone(), self.standing)),
-            Box::pin(introductions::dial_members(Arc::clone(peers), dialer.clone())),
-            Box::pin(Arc::clone(peer_view).run()),
+            Box::pin(running::run(
+                Arc::clone(peers),
+                Arc::clone(peer_view),
+                dialer.clone(),
+                self.start,
+            )),
             Box::pin(publish::cluster_version(Arc::clone(peer_view))),
             Box::pin(changes.clone().admit_deferred_learners()),
             Box::pin(Arc::clone(peers).run_autopilot()),
             Box::pin(Arc::clone(witness).maintain(changes.clone(), config.witness.clone())),
             Box::pin(Arc::clone(witness).check_writes()),
             Box::pin(Arc::clone(witness).fence(Arc::clone(self.fs), self.dir.clone())),
-            Box::pin(Arc::clone(&peers.monitor).run()),
             Box::pin(downgrade::monitor(Arc::clone(peer_view), config.downgrade_check_time.std())),
-            Box::pin(rebuild::monitor(Arc::clone(peers), dialer.clone(), self.can_rebuild)),
         ];
 
         // Autopilot keeps learners as spares.

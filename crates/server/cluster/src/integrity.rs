@@ -4,5 +4,5 @@
 
 pub(crate) mod corruption;
 pub(crate) mod hash_kv;
-pub mod rebuild;
+pub(crate) mod rebuild;
 pub(crate) mod state_check;

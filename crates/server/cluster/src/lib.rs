@@ -4,15 +4,15 @@
 //! [`Peers`] connects the consensus thread (`quoin-runtime`) to the peer transport (`quoin-peer`).
 //! In reading order:
 //!
-//! - `transport`: Raft messages, requests to other peer ports, and nodes outside the membership.
+//! - `transport`: Raft messages, and requests to other peer ports.
+//! - `survey`: the one loop that asks the other nodes, and follows the verdict on their responses.
 //! - `snapshot`: sending and receiving a snapshot.
 //! - `health`: the members' reports ([`PeerView`], [`MemberStates`]) and the [`HealthMonitor`].
 //! - `version`: the entries that the members' versions allow, [`publish`] and [`downgrade`].
 //! - [`LeaseRouter`]: forwarding lease requests to the leader.
 //! - `membership`: [`MemberChanges`], their quorum checks, and [`join`].
 //! - [`startup`] and [`waiting`]: a start that depends on the other members.
-//! - `integrity`: etcd's [`CorruptionChecker`], quoin's [`StateMonitor`], and [`rebuild`].
-//! - [`standing`]: which side serves when two have one cluster ID.
+//! - `integrity`: etcd's [`CorruptionChecker`], quoin's [`StateMonitor`], and rebuilds.
 //! - [`autopilot`] and [`witness`]: the optional features of those names.
 //! - [`ClusterTasks`]: the background tasks of all these modules.
 
@@ -23,8 +23,8 @@ mod integrity;
 mod lease;
 mod membership;
 mod snapshot;
-pub mod standing;
 pub mod startup;
+mod survey;
 mod transport;
 mod version;
 pub mod waiting;
@@ -38,7 +38,6 @@ pub use health::member_report::MemberReport;
 pub use health::member_states::{BackupProgress, MemberStates};
 pub use health::peer_view::PeerView;
 pub use integrity::corruption::CorruptionChecker;
-pub use integrity::rebuild;
 pub use integrity::state_check::StateMonitor;
 pub use lease::LeaseRouter;
 pub use membership::changes::MemberChanges;

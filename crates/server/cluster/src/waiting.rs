@@ -1,4 +1,4 @@
-//! Reports to clients what a member waits for before it can open its data.
+//! Reports on the metrics URLs what a member waits for before it can open its data.
 
 use std::sync::Arc;
 
@@ -10,9 +10,9 @@ use tokio::sync::watch;
 /// The current reason for a wait, as a phrase for the operator.
 pub type WaitReason = watch::Receiver<String>;
 
-/// Returns the handler of the client ports. It serves the probes and one metric.
+/// Returns the handler of the metrics ports. It serves the probes and one metric.
 #[must_use]
-pub fn client_handler(reason: WaitReason) -> StartupHandler {
+pub fn metrics_handler(reason: WaitReason) -> StartupHandler {
     Arc::new(move |request| {
         let response = respond(request.uri().path(), &reason.borrow());
         Box::pin(async move { Some(response) })

@@ -85,7 +85,10 @@ impl Drop for Completion {
         let mut state = self.status.state.lock();
         state.result = Some(match (self.scope.failure(), self.stopped.take()) {
             (Some(reason), _) => Err(Error::Failed(reason)),
-            (None, Some(Ok(StopReason::Removed | StopReason::Discarded))) => Err(Error::Removed),
+            (
+                None,
+                Some(Ok(StopReason::Removed | StopReason::Superseded | StopReason::Discarded)),
+            ) => Err(Error::Removed),
             (None, Some(Err(BootError::System(error))))
                 if state.is_stop_requested && error.kind() == std::io::ErrorKind::Interrupted =>
             {

@@ -51,7 +51,6 @@ impl Transport {
         }
 
         if let Some(url) = headers::sender_url(fields) {
-            self.shared.inbound.other_history(url);
             self.shared.inbound.dialed_by_stranger(url);
         }
         Err(HttpRejection::new(StatusCode::PRECONDITION_FAILED, HISTORY_MISMATCH))

@@ -63,11 +63,8 @@ pub trait Inbound: Send + Sync + 'static {
     /// Reports that `peer` considers this member removed from the cluster.
     fn removed_by(&self, peer: u64);
 
-    /// Reports that a request of another history was rejected. `url` is its sender's peer URL.
-    fn other_history(&self, _url: &str) {}
-
-    /// Reports that a stream was requested by an unknown sender, or one of another history. `url`
-    /// is its peer URL.
+    /// Reports that a request of an unknown sender, or of another history, was rejected. `url` is
+    /// its sender's peer URL.
     fn dialed_by_stranger(&self, _url: &str) {}
 
     /// Reports that `peer` has responded to a dial with another history.

@@ -136,8 +136,7 @@ pub fn start(
             election_timeout: deps.tick.saturating_mul(node.options().election_ticks),
             warned_at: None,
         },
-        watch: Arc::clone(&deps.member.disk),
-        synced_at: Instant::now(),
+        member: Arc::clone(&deps.member),
         keeps_all: disk.keeps_log,
     };
     let log = spawn("log", move || log.run())?;
@@ -451,7 +450,6 @@ impl ConsensusThread {
     fn measure(&mut self, now: Instant) {
         let metrics = &self.deps.member.metrics;
         let members = self.node.store().membership().members().count() as u64;
-        self.deps.member.disk.set_has_peers(members > 1);
         self.deps.member.space.set_demand(self.node.disk_demand());
         record_storage(metrics, self.node.store().segments(), self.node.backlog());
         metrics.disk.unsynced_bytes.store(self.node.raft().unsynced_bytes(), Ordering::Relaxed);

@@ -5,8 +5,7 @@
 //! rebuilt from its peers. Otherwise it keeps running: it never serves corrupt data, and all other
 //! data stays available.
 //!
-//! See `quoin_cluster::rebuild` for that decision and `quoin_datadir::rebuild` for the
-//! rebuild.
+//! See `quoin_node::life` for that decision, and `quoin_datadir::rebuild` for the rebuild.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,6 +16,7 @@ use quoin_log as log;
 use quoin_store::CheckpointId;
 use quoin_vfs::FileSystem;
 
+use crate::Changes;
 use crate::halt::{Halted, halt, restart_member};
 
 /// The member's shared corruption state: the corruption found, and the progress of a rebuild.
@@ -31,6 +31,7 @@ struct CorruptionStateInner {
     checkpoint: Mutex<Option<CheckpointId>>,
     is_leaving: AtomicBool,
     was_rebuilt: AtomicBool,
+    changes: Changes,
 }
 
 #[derive(Debug)]
@@ -46,8 +47,6 @@ pub enum FindingKind {
     Repairable,
     /// A read needed corrupt data, or a new checkpoint did not help.
     DataLost,
-    /// The state differs from that of the other members, which no scrub can see.
-    Diverged,
 }
 
 impl CorruptionState {
@@ -72,6 +71,12 @@ impl CorruptionState {
     /// Records that this member's data was rebuilt from its peers.
     pub(crate) fn set_rebuilt(&self) {
         self.0.was_rebuilt.store(true, Ordering::Release);
+        self.0.changes.record();
+    }
+
+    /// Returns the count of the changes of the finding, and of completed rebuilds.
+    pub fn changes(&self) -> &Changes {
+        &self.0.changes
     }
 
     /// Returns whether this member was rebuilt during this run, or earlier with its alarm possibly
@@ -107,17 +112,17 @@ impl CorruptionState {
         self.0.reports.fetch_add(1, Ordering::Release);
         if finding.as_ref().is_none_or(|found| found.kind < kind) {
             *finding = Some(Finding { kind, reason });
+            self.0.changes.record();
         }
     }
 
     /// Forgets corrupt files after a clean scrub that started when there were `reports` reports.
     ///
-    /// A later report keeps the finding. So does divergence from other members, which no scrub
-    /// sees.
+    /// A later report keeps the finding.
     pub(crate) fn clear_repaired(&self, reports: u64) {
         let mut finding = self.0.found.lock();
-        if self.reports() == reports {
-            finding.take_if(|found| found.kind != FindingKind::Diverged);
+        if self.reports() == reports && finding.take().is_some() {
+            self.0.changes.record();
         }
     }
 }
@@ -142,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clean_scrub_clears_everything_but_a_divergence() {
+    fn clean_scrub_clears_only_the_findings_before_its_start() {
         let state = CorruptionState::default();
         state.report(FindingKind::Repairable, "index".to_owned());
         assert_eq!((state.found(), state.unrepairable()), (Some("index".to_owned()), None));
@@ -153,9 +158,5 @@ mod tests {
         assert_eq!(state.unrepairable().as_deref(), Some("record"));
         state.clear_repaired(state.reports());
         assert_eq!(state.found(), None);
-
-        state.report(FindingKind::Diverged, "hash".to_owned());
-        state.clear_repaired(state.reports());
-        assert_eq!(state.unrepairable().as_deref(), Some("hash"));
     }
 }

@@ -20,7 +20,7 @@ pub struct Halted;
 
 /// Logs a fatal error and stops the member. A member whose log or state may contradict what it has
 /// acknowledged must not send anything more.
-pub(crate) fn halt(message: &str, reason: &str) -> Halted {
+pub fn halt(message: &str, reason: &str) -> Halted {
     let scope = Scope::current();
     // Close the scope first, because the log output may block.
     if let Some(scope) = &scope {

@@ -31,7 +31,6 @@
 //! - `member_log_lines`, `raft_log_lines` and [`audit`] (logging)
 //!
 //! Where to look:
-//! - `disk_watch`: the evidence of a slow or stalled disk.
 
 mod admission;
 pub mod audit;
@@ -39,7 +38,6 @@ mod channel;
 mod consensus_thread;
 mod corruption;
 mod disk_jobs;
-mod disk_watch;
 mod halt;
 mod hash_requests;
 mod hashes;
@@ -68,8 +66,7 @@ mod volume_flush;
 pub use consensus_thread::{Dependencies, NodeThreads, start};
 pub use corruption::{CorruptionState, FindingKind, restart_for_rebuild};
 pub use disk_jobs::DiskSettings;
-pub use disk_watch::DiskWatch;
-pub use halt::{Halted, before_restart, restart_member};
+pub use halt::{Halted, before_restart, halt, restart_member};
 pub use hashes::{CompactionHashes, store_bytes};
 pub use inputs::{Input, InputReceiver, InputSender, PeerQueuePermit, QueuedInput, input_channel};
 pub use log_barrier::LogBarrier;

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender};
+use std::sync::mpsc::{Receiver, SyncSender};
 use std::time::{Duration, Instant};
 
 use quoin_critical_task::spawn_thread;
@@ -18,19 +18,17 @@ use quoin_wal::{LogSpace, ReleasedSegments, Spare, Wal, WalError};
 
 use crate::channel;
 use crate::disk_jobs::write_snap_file;
-use crate::disk_watch::DiskWatch;
 use crate::halt::{Halted, halt};
 use crate::inputs::{Input, InputSender};
 use crate::lending::{Errand, Lender};
 use crate::log_barrier::LogBarrier;
+use crate::member::NodeHandle;
 use crate::peer_network::PeerNetwork;
 
 /// Minimum interval between slow-sync warnings, so that a slow disk does not log on every sync.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// The free space is measured again after this many bytes.
 const SAMPLE_BYTES: u64 = 256 << 10;
-/// The time without a sync after which the disk is tested.
-const IDLE_TEST_PERIOD: Duration = Duration::from_secs(5);
 /// The pause before a write to a full disk is repeated.
 const FULL_RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -51,8 +49,7 @@ pub(super) struct LogThread {
     pub(super) inputs: InputSender,
     pub(super) lender: Arc<Lender>,
     pub(super) metrics: Arc<Metrics>,
-    pub(super) watch: Arc<DiskWatch>,
-    pub(super) synced_at: Instant,
+    pub(super) member: Arc<NodeHandle>,
     pub(super) slow_syncs: SlowSyncs,
     /// Whether to keep WAL segments that are no longer needed.
     pub(super) keeps_all: bool,
@@ -62,7 +59,7 @@ pub(super) struct LogThread {
 
 impl LogThread {
     pub(super) fn run(mut self) {
-        while let Some(first) = self.next_work() {
+        while let Ok(first) = self.work.recv_until(None) {
             // Group commit: take the work that queued up during the previous sync.
             let mut batch = vec![first];
             while batch.len() < WORK_PER_SYNC_MAX {
@@ -70,13 +67,12 @@ impl LogThread {
                 batch.push(next);
             }
 
-            self.watch.start();
             self.check_space();
             let sealed = self.wal.sealed_index();
             match self.write(&batch) {
                 Ok(true) => {}
                 Ok(false) => return,
-                Err(error) if !self.watch.has_peers() && self.wal.is_tail_deleted() => {
+                Err(error) if self.is_only_member() && self.wal.is_tail_deleted() => {
                     return self.keep_last_copy(error);
                 }
                 Err(error) => {
@@ -90,7 +86,6 @@ impl LogThread {
                 drop(self.inputs.try_send(Input::LogSealed(self.wal.sealed_index()).into()));
             }
             let is_awaited = self.report_durable(batch);
-            self.watch.finish();
 
             // With nothing more to write, this thread can run the node itself and save a wakeup.
             if is_awaited && self.work.is_empty() {
@@ -102,39 +97,8 @@ impl LogThread {
         }
     }
 
-    /// Waits for work, and meanwhile tests the disk. Returns `None` if the thread must exit.
-    fn next_work(&mut self) -> Option<LogWork> {
-        loop {
-            // One slow sync must not count for long.
-            let is_slow = self.watch.waited() > self.slow_syncs.election_timeout;
-            let pause = if is_slow { self.slow_syncs.expected } else { IDLE_TEST_PERIOD };
-            match self.work.recv_until(Some(self.synced_at + pause)) {
-                Ok(work) => return Some(work),
-                Err(RecvTimeoutError::Disconnected) => return None,
-                Err(RecvTimeoutError::Timeout) => {}
-            }
-
-            self.watch.start();
-            if self.watch.has_peers()
-                && let Err(error) = self.test_disk()
-            {
-                let Halted = halt("failed to save the Raft log", &error.to_string());
-                return None;
-            }
-            self.watch.synced();
-            self.watch.finish();
-            self.synced_at = Instant::now();
-        }
-    }
-
-    /// Probes an idle disk with a write and a sync, so that a stall shows without client writes.
-    ///
-    /// Unsynced records are synced first and timed separately, so that two syncs do not count as
-    /// one slow sync.
-    fn test_disk(&mut self) -> Result<(), WalError> {
-        self.wal.sync()?;
-        self.watch.restart();
-        self.wal.exercise_disk()
+    fn is_only_member(&self) -> bool {
+        self.member.peek().membership().members().count() <= 1
     }
 
     /// Appends a batch to the WAL and syncs if required. Then settles received snapshots and
@@ -161,11 +125,11 @@ impl LogThread {
         let written = Instant::now();
         disk.log_write.observe(written - started_at);
 
-        if batch.iter().any(|work| work.must_sync) {
+        if batch.iter().any(|work| work.is_probe) {
+            self.wal.exercise_disk().map_err(|error| error.to_string())?;
+        } else if batch.iter().any(|work| work.must_sync) {
             self.wal.sync().map_err(|error| error.to_string())?;
             let synced = Instant::now();
-            self.synced_at = synced;
-            self.watch.synced();
             disk.log_sync.observe(synced - written);
             // Include the write time: a write also syncs when the segment has to grow.
             self.slow_syncs.observe(synced - started_at, synced);

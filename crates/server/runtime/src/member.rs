@@ -25,7 +25,8 @@ use quoin_datadir::budget::{Pressure, SpaceGauge};
 use quoin_metrics::Metrics;
 use quoin_node::service::Service;
 use quoin_node::{
-    LeaseCall, LeaseTime, MemoryBudget, NodeStatus, PROPOSALS_BYTES_MAX, RequestFailure, RequestIds,
+    DiskPace, LeaseCall, LeaseTime, MemoryBudget, NodeStatus, PROPOSALS_BYTES_MAX, RequestFailure,
+    RequestIds,
 };
 use quoin_raft::{FollowerLag, NodeId};
 use quoin_store::{Applied, MemberChange, RequestUser, View};
@@ -34,7 +35,6 @@ use tokio::sync::oneshot;
 use crate::admission::WriteDemand;
 use crate::audit::{self, SharedRecord};
 use crate::corruption::CorruptionState;
-use crate::disk_watch::DiskWatch;
 use crate::hashes::CompactionHashes;
 use crate::inputs::{InputSender, PeerQueuePermit, QueuedInput};
 use crate::lending::{Errand, Lender};
@@ -96,8 +96,6 @@ pub struct NodeHandle {
     /// Held to write a checkpoint or to stage a received snapshot. Both number and remove files in
     /// the store directory, so they take turns.
     pub store_writer: Arc<Mutex<()>>,
-    /// Shows whether the log's disk is stalled.
-    pub disk: Arc<DiskWatch>,
     /// Shows whether the log has caught up with a view.
     pub log_barrier: Arc<LogBarrier>,
     follower_lag: ArcSwap<FollowerLag>,
@@ -153,6 +151,8 @@ struct LeadershipStatus {
     has_had_leader: AtomicBool,
     service: ServiceCell,
     is_write_stalled: AtomicBool,
+    is_disk_stalled: AtomicBool,
+    is_disk_hung: AtomicBool,
     full_voter: AtomicU64,
     /// Unlike the other fields, it is ordered after the view of its turn.
     is_sole_and_current: AtomicBool,
@@ -215,7 +215,6 @@ impl NodeHandle {
             state_points: StatePoints::default(),
             corruption: CorruptionState::default(),
             space: Arc::default(),
-            disk: Arc::default(),
             log_barrier: Arc::default(),
             follower_lag: ArcSwap::default(),
             service_changes: Changes::default(),
@@ -304,6 +303,10 @@ impl NodeHandle {
         if self.is_write_stalled() != status.is_write_stalled {
             leadership.is_write_stalled.store(status.is_write_stalled, Ordering::Relaxed);
         }
+        if self.disk_pace() != status.disk {
+            leadership.is_disk_stalled.store(status.disk != DiskPace::Timely, Ordering::Relaxed);
+            leadership.is_disk_hung.store(status.disk == DiskPace::Hung, Ordering::Relaxed);
+        }
         if self.full_voter() != status.full_voter.0 {
             let before = leadership.full_voter.swap(status.full_voter.0, Ordering::Relaxed);
             log_quorum_space(NodeId(before), status.full_voter);
@@ -390,6 +393,18 @@ impl NodeHandle {
     /// Returns true if entries have waited for a whole request timeout, and none was applied.
     pub fn is_write_stalled(&self) -> bool {
         self.progress.leadership.is_write_stalled.load(Ordering::Relaxed)
+    }
+
+    /// Returns how fast the local disk completes writes.
+    pub fn disk_pace(&self) -> DiskPace {
+        let LeadershipStatus { is_disk_stalled, is_disk_hung, .. } = &self.progress.leadership;
+        if is_disk_hung.load(Ordering::Relaxed) {
+            DiskPace::Hung
+        } else if is_disk_stalled.load(Ordering::Relaxed) {
+            DiskPace::Stalled
+        } else {
+            DiskPace::Timely
+        }
     }
 
     /// Returns true if this member has known a leader since its start.

@@ -151,12 +151,17 @@ pub(crate) fn log_service(service: crate::Service) {
         Some(Obstacle::DiskStalled) => {
             quoin_log::error!("this member's disk has stalled; it rejects client requests");
         }
-        Some(obstacle @ (Obstacle::Outsider | Obstacle::Superseded)) => {
+        Some(obstacle @ Obstacle::Outsider) => {
             quoin_log::error!(
                 "another side serves this cluster; this member rejects client requests",
                 "reason" => obstacle.message());
         }
-        Some(obstacle @ (Obstacle::Diverged | Obstacle::Starting | Obstacle::Rebuilding)) => {
+        Some(
+            obstacle @ (Obstacle::Diverged
+            | Obstacle::Starting
+            | Obstacle::Rebuilding
+            | Obstacle::Corrupt),
+        ) => {
             quoin_log::error!("this member rejects client requests",
                 "reason" => obstacle.message());
         }

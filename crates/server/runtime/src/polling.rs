@@ -50,7 +50,8 @@ impl Changes {
         Poller { changes: self, period, seen: None }
     }
 
-    pub(crate) fn record(&self) {
+    /// Counts a change, and wakes the tasks that wait for one.
+    pub fn record(&self) {
         self.count.fetch_add(1, Ordering::SeqCst);
         self.changed.notify_waiters();
     }

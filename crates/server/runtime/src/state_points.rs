@@ -32,6 +32,11 @@ impl StatePoints {
         older.chain([current]).filter(|point| point.index > recorded.startup_last_index).collect()
     }
 
+    /// Returns `point`, unless its entry was in the log at startup.
+    pub fn comparable(&self, point: StatePoint) -> Option<StatePoint> {
+        (point.index > self.0.lock().startup_last_index).then_some(point)
+    }
+
     /// Returns how many snapshots have replaced the state since startup.
     pub fn snapshots(&self) -> u64 {
         self.0.lock().snapshots

@@ -9,13 +9,14 @@
 //!
 //! Invariants:
 //! - The sockets are bound before the data directory is opened, so a member that waits for others
-//!   can respond to them and report its reason.
+//!   can respond to them and report its reason. Its client ports are closed meanwhile.
 //! - A removed or discarded member restarts only after its shutdown has completed.
 
 pub(crate) mod autopilot;
 pub(crate) mod blank;
 pub(crate) mod bootstrap;
 mod client_port;
+mod client_sockets;
 mod conceded;
 mod context;
 pub(crate) mod data_dir;
@@ -43,6 +44,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quoin_api::history::HistoryId;
 use quoin_audit::AuditLog;
 use quoin_auth::Authenticator;
 use quoin_config::{Config, url_strings};
@@ -66,7 +68,10 @@ use crate::notify::ServiceManager;
 pub fn run(config: Config) -> Result<Option<i32>, BootError> {
     match run_with(config, &Storage::Persistent, &drop)? {
         StopReason::Signal(signal) => Ok(Some(signal)),
-        StopReason::Requested | StopReason::Removed | StopReason::Discarded => Ok(None),
+        StopReason::Requested
+        | StopReason::Removed
+        | StopReason::Superseded
+        | StopReason::Discarded => Ok(None),
     }
 }
 
@@ -122,7 +127,7 @@ pub fn run_with(
         storage,
         fs: &fs,
         dir: &dir,
-        listeners: &listeners.peer,
+        listeners: &listeners,
         runtime: &runtime,
     };
     let is_set_aside = conceded::resolve(&context)?;
@@ -131,6 +136,9 @@ pub fn run_with(
         // WAL segments buffer entries while the backup repository is unavailable. With only one
         // retained segment, any rotation could leave a gap in the backup.
         recovered.wal.keep_segments(config.max_wals.max(2));
+    } else if recovered.node.store().history_id() == HistoryId::UNKNOWN {
+        // The state has not been compared yet, so a lagging follower must get entries instead.
+        recovered.wal.keep_segments(2);
     }
 
     let dialer = context.dialer();
@@ -146,7 +154,7 @@ pub fn run_with(
     match reason {
         StopReason::Removed => autopilot::rejoin(&config, fs.as_ref(), &dir)?,
         StopReason::Discarded => blank::discard(fs.as_ref(), &dir)?,
-        StopReason::Signal(_) | StopReason::Requested => {}
+        StopReason::Signal(_) | StopReason::Requested | StopReason::Superseded => {}
     }
     Ok(reason)
 }

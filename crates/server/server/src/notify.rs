@@ -1,4 +1,4 @@
-//! Sends systemd's readiness, stopping and watchdog notifications (`sd_notify`).
+//! Sends systemd's readiness, status, stopping and watchdog notifications (`sd_notify`).
 //!
 //! `NOTIFY_SOCKET` names a datagram socket, either by path or, with a leading `@`, in the abstract
 //! namespace. `WATCHDOG_USEC` is the watchdog timeout, and `WATCHDOG_PID` is the process to which
@@ -21,7 +21,7 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant};
 
 use quoin_critical_task::spawn_thread;
-use quoin_gocompat::system_error;
+use quoin_gocompat::{one_line, system_error};
 use quoin_log as log;
 use quoin_runtime::NodeHandle;
 
@@ -48,6 +48,34 @@ pub(crate) struct Watchdog {
     /// When the member last made progress, or `None` while it does not serve.
     progress: Sender<Option<Instant>>,
     timeout: Option<Duration>,
+}
+
+/// The line of `systemctl status` that reports why a member is not ready. Dropping it clears the
+/// line.
+#[derive(Debug)]
+pub(crate) struct StatusLine {
+    manager: ServiceManager,
+    shown: String,
+}
+
+impl StatusLine {
+    pub(crate) fn from_env() -> Self {
+        Self { manager: ServiceManager::from_env(), shown: String::new() }
+    }
+
+    /// Shows `text`. The log has the same facts, so a failure is ignored.
+    pub(crate) fn show(&mut self, text: &str) {
+        if text != self.shown {
+            self.manager.send(&format!("STATUS={}", one_line(text.as_bytes()))).ok();
+            text.clone_into(&mut self.shown);
+        }
+    }
+}
+
+impl Drop for StatusLine {
+    fn drop(&mut self) {
+        self.show("");
+    }
 }
 
 impl Watchdog {

@@ -143,6 +143,43 @@ fn member_whose_state_differs_withdraws_alone() {
     assert!(cluster.members[0].refuses_connections());
 }
 
+/// The faulty member has the longest log, so it leads when the first one has missed a write.
+#[test]
+fn member_that_has_lost_a_key_does_not_pass_its_state_on() {
+    let mut cluster = Cluster::start(&reference_etcd(), 3, "lost-key");
+    let [lacking, whole] =
+        ["lacking.db", "whole.db"].map(|name| cluster.dir().join(name).display().to_string());
+    cluster.ctl(0).until_ok(&["snapshot", "save", &lacking]);
+    cluster.ctl(0).ok(&["put", "precious", "1"]);
+    cluster.ctl(0).ok(&["snapshot", "save", &whole]);
+
+    (0..3).for_each(|position| cluster.wipe(position));
+    for (member, snapshot) in cluster.members.iter().zip([&whole, &whole, &lacking]) {
+        member.restore(&reference_etcdutl(), snapshot, &[]).success();
+    }
+    cluster.members[2].add_metrics_url();
+    cluster.start_all().unwrap();
+    cluster.stop(0);
+    cluster.ctl(2).until_ok(&["put", "missed", "1"]);
+    (1..3).for_each(|position| cluster.stop(position));
+
+    (0..3).for_each(|position| cluster.set_program(position, &subject_etcd()));
+    [0, 2].into_iter().for_each(|position| cluster.spawn(position));
+    assert_eq!(keys(&cluster.members[0]), "missed precious");
+    cluster.spawn(1);
+    sides::wait_until_withdrawn(&mut cluster, 2, "differs from that of the majority");
+    cluster.members[..2].iter().for_each(|member| assert_eq!(keys(member), "missed precious"));
+
+    // It does not take the leadership back, even on request.
+    wait::until("it hands over", || cluster.members[2].metric("etcd_server_is_leader") == 0.0);
+    let id = cluster.ctl(0).member_id("m3");
+    for position in 0..2 {
+        let moved = cluster.ctl(position).run(&["--command-timeout=2s", "move-leader", &id]);
+        assert_ne!(moved.code, 0, "{moved:?}");
+    }
+    assert_eq!(cluster.members[2].metric("etcd_server_is_leader"), 0.0);
+}
+
 #[test]
 fn both_restore_tools_start_the_same_history_with_a_bumped_revision() {
     let (mut cluster, snapshot) = start(2, "both-tools");

@@ -5,6 +5,8 @@ use quoin_tests::server::Launch;
 use quoin_tests::temp_dir::TempDir;
 use rustix::process::Signal;
 
+use quoin_tests::manager_socket::ManagerSocket;
+
 use super::*;
 
 #[test]
@@ -67,17 +69,31 @@ fn member_that_waits_for_a_founder_says_so() {
     let mut cluster = Cluster::prepare(&subject_etcd(), 2, "waiting");
     cluster.set_all(&[("found-once", "true")]);
     utl().ok(&["cluster", "found", &data_dir_flag(&cluster.members[0])]);
-    cluster.spawn(0);
+    cluster.members[0].add_metrics_url();
+    let manager = ManagerSocket::new(cluster.dir());
+    cluster.spawn_as(0, &manager.attach(cluster.launch(0)));
     cluster.wait_log(0, "waiting for its cluster");
 
+    // A load balancer must not take it for a member that serves.
     let [waiting, missing] = &cluster.members[..] else { panic!("two members") };
-    assert_eq!(rpc::http_get(&waiting.client_url, "/livez").0, 200);
-    let (status, body) = rpc::http_get(&waiting.client_url, "/health");
+    wait::until("the client port closes", || waiting.refuses_connections());
+    manager.wait_for(&missing.peer_url);
+    assert_eq!(rpc::http_get(waiting.metrics_url(), "/livez").0, 200);
+    let (status, body) = rpc::http_get(waiting.metrics_url(), "/health");
     assert!(status == 503 && body.contains(&missing.peer_url), "{status} {body}");
 
-    let diagnosis = waiting.ctl().run(&["diagnose"]);
-    assert!(diagnosis.stdout.contains("waits for other members"), "{diagnosis:?}");
-    assert!(diagnosis.code == 1 && !diagnosis.stdout.contains("restart"), "{diagnosis:?}");
+    let at_metrics = Etcdctl::new(&subject_etcdctl(), &[waiting.metrics_url().to_owned()]);
+    for (ctl, text) in [(waiting.ctl(), "waits to start"), (at_metrics, "waits for other members")]
+    {
+        let diagnosis = ctl.run(&["diagnose"]);
+        assert!(diagnosis.stdout.contains(text), "{diagnosis:?}");
+        assert!(diagnosis.code == 1 && !diagnosis.stdout.contains("restart"), "{diagnosis:?}");
+    }
+
+    utl().ok(&["cluster", "found", &data_dir_flag(missing)]);
+    cluster.spawn(1);
+    manager.wait_for("READY=1");
+    cluster.ctl(0).ok(&["put", "k", "v"]);
 }
 
 #[test]

@@ -86,9 +86,9 @@ impl ForkSequence {
             }
             std::thread::sleep(ELECTION_WAIT / 2);
         }
-        for (member, served) in self.cluster.members.iter().zip(&self.served) {
-            if served.is_some() {
-                wait::until_ok("the survivor responds", || report_at_peer_port(member));
+        for position in 0..MEMBERS {
+            if self.served[position].is_some() {
+                self.survivor(position);
             }
         }
         copy.map(|copy| Server::spawn(&copy.launch(&subject_etcd(), self.cluster.dir())))
@@ -96,9 +96,9 @@ impl ForkSequence {
 
     fn check(&mut self) {
         let members = self.cluster.members.clone();
-        for (member, before) in members.iter().zip(&self.served) {
-            let Some(before) = before else { continue };
-            let now = report_at_peer_port(member).expect("no other history stops a member");
+        for (position, member) in members.iter().enumerate() {
+            let Some(before) = self.served[position].clone() else { continue };
+            let Some(now) = self.survivor(position) else { continue };
             assert!(now.history == before.history && now.keys >= before.keys, "{before:?} {now:?}");
             assert!(!has_kept_files(member), "{} was rebuilt", member.name);
         }
@@ -113,9 +113,9 @@ impl ForkSequence {
             members.iter().filter_map(|it| report_at_peer_port(it).ok()).collect();
         let has_conflict =
             nodes.iter().any(|one| nodes.iter().any(|other| one.conflicts_with(other)));
-        for (member, served) in members.iter().zip(&self.served) {
+        for (position, member) in members.iter().enumerate() {
             // Only another side is a reason to withdraw.
-            if served.is_some() && !has_conflict {
+            if self.served[position].is_some() && !has_conflict && self.cluster.is_up(position) {
                 wait::until_ok("the survivor accepts clients", || try_histories(member));
             }
         }
@@ -123,6 +123,22 @@ impl ForkSequence {
         let status = self.cluster.ctl_all().run(&["status"]);
         assert!(!has_conflict || status.code != 0, "{nodes:?} {status:?}");
         assert!(!status.stdout.contains("CORRUPT"), "{status:?}");
+    }
+
+    /// Returns the report of a member that has served, unless a forced member has removed it. No
+    /// other history stops a member. The next action starts it again, on the same files.
+    fn survivor(&mut self, position: usize) -> Option<NodeHistory> {
+        let cluster = &mut self.cluster;
+        wait::until_ok("the survivor responds", || {
+            if cluster.is_running(position) {
+                return report_at_peer_port(&cluster.members[position]).map(Some);
+            }
+            if cluster.is_up(position) {
+                sides::wait_until_superseded(cluster, position);
+                cluster.kill(position);
+            }
+            Ok(None)
+        })
     }
 
     /// Writes a key through each member that serves. Returns the history and the keys of those.

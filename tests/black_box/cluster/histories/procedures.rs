@@ -45,6 +45,7 @@ fn second_restore_of_a_snapshot_is_not_undone_by_a_rebuild() {
     assert!(!has_kept_files(&cluster.members[follower]));
 }
 
+/// The restored members exit while the forced one runs, as etcd's do.
 #[test]
 fn restore_one_at_a_time_replaces_a_forced_member() {
     let (mut cluster, snapshot) = start(3, "restore-forced");
@@ -55,10 +56,10 @@ fn restore_one_at_a_time_replaces_a_forced_member() {
     for position in 0..2 {
         cluster.restore(position, &snapshot, &[SAME_IDS]);
         cluster.spawn(position);
-        cluster.wait_log(position, "stays out of elections");
+        sides::wait_until_superseded(&mut cluster, position);
     }
     cluster.restore(2, &snapshot, &[SAME_IDS]);
-    cluster.spawn(2);
+    (0..3).for_each(|position| cluster.spawn(position));
     cluster.members.iter().for_each(|member| assert_eq!(keys(member), "old"));
 }
 

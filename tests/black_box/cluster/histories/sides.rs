@@ -1,15 +1,22 @@
 //! After an accident, only the side with a claim to the cluster serves.
 
+use std::time::Duration;
+
+use quoin_tests::ctl::Outcome;
 use quoin_tests::hung_disk::HungDisk;
 use quoin_tests::links;
 use quoin_tests::ports::free_port;
 use quoin_tests::programs::reference_etcd;
+use rustix::process::Signal;
 
 use super::*;
 
 const OUTSIDER: &str = "is not that of the working cluster that lists it";
 const SUPERSEDED: &str = "another history has removed this member";
 const REBUILDING: &str = "this member has lost its data; rebuilding from the leader";
+
+/// Longer than any timeout of a member.
+const LONG_SILENCE: Duration = Duration::from_secs(12);
 
 /// Waits until a member refuses clients, and gives `reason` in its log and its probes.
 #[track_caller]
@@ -23,6 +30,15 @@ pub(super) fn wait_until_withdrawn(cluster: &mut Cluster, position: usize, reaso
     let statuses =
         ["/livez", "/readyz", "/health"].map(|it| rpc::http_get(member.metrics_url(), it).0);
     assert_eq!(statuses, [200, 503, 503]);
+}
+
+/// Waits until a member has exited with code 0, because a forced one has removed it.
+#[track_caller]
+pub(super) fn wait_until_superseded(cluster: &mut Cluster, position: usize) {
+    let status = cluster.server(position).wait_exit(START_TIMEOUT);
+    let log = cluster.log(position);
+    assert!(status.is_some_and(|it| it.success()) && log.contains(SUPERSEDED), "{status:?} {log}");
+    assert!(!has_kept_files(&cluster.members[position]));
 }
 
 fn revert_first_member(cluster: &mut Cluster) {
@@ -86,6 +102,11 @@ fn emptied_first_member_on_a_network_is_rebuilt() {
         cluster.spawn(0);
         cluster.wait_log(0, REBUILDING);
         assert_eq!(keys(&cluster.members[0]), "old");
+
+        let marker = cluster.members[0].data_dir.join("member/rebuild");
+        wait::until("the rebuild is over", || !marker.exists());
+        cluster.stop(0);
+        assert!(!has_kept_files(&cluster.members[0]));
     });
 }
 
@@ -123,7 +144,7 @@ fn emptied_member_of_two_rejoins_the_survivor() {
 
 /// The former members boot while the forced one is down, so they have a leader when it returns.
 #[test]
-fn former_members_withdraw_until_the_operator_chooses() {
+fn former_members_exit_once_they_reach_the_forced_member() {
     let (mut cluster, _) = start(3, "former");
     (0..3).for_each(|position| cluster.kill(position));
     utl().ok(&["recover", "--yes", &data_dir_flag(&cluster.members[0])]);
@@ -134,28 +155,24 @@ fn former_members_withdraw_until_the_operator_chooses() {
     assert_eq!(keys(&cluster.members[1]), "old");
 
     cluster.restart(0);
-    (1..3).for_each(|position| wait_until_withdrawn(&mut cluster, position, SUPERSEDED));
-    cluster.kill(2);
+    (1..3).for_each(|position| wait_until_superseded(&mut cluster, position));
     cluster.spawn(2);
-    wait_until_withdrawn(&mut cluster, 2, SUPERSEDED);
+    wait_until_superseded(&mut cluster, 2);
     assert_eq!(keys(&cluster.members[0]), "new old");
-
-    keep(&cluster.members[1], &[history(&cluster.members[0])]);
-    cluster.members.iter().for_each(|member| assert_eq!(keys(member), "old"));
-    assert!(has_kept_files(&cluster.members[0]));
 }
 
 #[test]
-fn majority_serves_again_once_the_forced_member_is_stopped() {
+fn majority_serves_again_if_it_starts_without_the_forced_member() {
     let (mut cluster, _) = start(3, "forced");
     cluster.stop(2);
     cluster.ctl(0).until_ok(&["put", "original", "1"]);
     cluster.members[2].set(FORCE, "true");
     cluster.restart(2);
     assert_eq!(keys(&cluster.members[2]), "old");
-    (0..2).for_each(|position| wait_until_withdrawn(&mut cluster, position, SUPERSEDED));
+    (0..2).for_each(|position| wait_until_superseded(&mut cluster, position));
 
     cluster.stop(2);
+    (0..2).for_each(|position| cluster.spawn(position));
     cluster.members[..2].iter().for_each(|it| assert_eq!(keys(it), "old original"));
 }
 
@@ -177,32 +194,97 @@ fn former_members_stop_before_the_forced_member_serves() {
     }
 
     cluster.ctl(0).ok(&["put", "new", "1"]);
-    (1..3).for_each(|position| wait_until_withdrawn(&mut cluster, position, SUPERSEDED));
+    (1..3).for_each(|position| wait_until_superseded(&mut cluster, position));
 }
 
 #[test]
 fn forced_member_serves_next_to_a_cluster_whose_disks_hang() {
     let (mut cluster, _) = start(3, "forced-hung");
-    let _hung = [1, 2].map(|position| HungDisk::hang(cluster.server(position).pid()));
+    let hung = [1, 2].map(|position| HungDisk::hang(cluster.server(position).pid()));
     cluster.kill(0);
     cluster.members[0].set(FORCE, "true");
     cluster.restart(0);
 
     cluster.ctl(0).ok(&["put", "new", "1"]);
-    (1..3).for_each(|position| wait_until_withdrawn(&mut cluster, position, SUPERSEDED));
+    for member in &cluster.members[1..] {
+        wait::until("the member refuses clients", || member.refuses_connections());
+    }
+    drop(hung);
+    (1..3).for_each(|position| wait_until_superseded(&mut cluster, position));
 }
 
 #[test]
-fn restored_member_serves_once_the_disks_of_its_cluster_hang() {
+fn restored_member_serves_if_it_starts_while_the_disks_of_its_cluster_hang() {
     let mut cluster = start_grown(&vec![subject_etcd(); 3], "restored-hung");
     let snapshot = cluster.dir().join("saved.db");
     cluster.ctl(1).ok(&["snapshot", "save", &snapshot.display().to_string()]);
     cluster.restore(0, &snapshot, &[SAME_IDS]);
-    cluster.spawn(0);
-    wait_until_withdrawn(&mut cluster, 0, OUTSIDER);
 
     let _hung = [1, 2].map(|position| HungDisk::hang(cluster.server(position).pid()));
+    for member in &cluster.members[1..] {
+        wait::until("its disk has stalled", || member.metric("quoin_disk_stalled") == 1.0);
+    }
+    cluster.spawn(0);
     assert_eq!(keys(&cluster.members[0]), "old");
+}
+
+/// The other members are frozen, as if cut off, and then restart in turn. Neither proves them gone.
+#[test]
+fn outsider_exits_only_once_its_cluster_has_stopped() {
+    let mut cluster = start_grown(&vec![subject_etcd(); 3], "outlasted");
+    revert_first_member(&mut cluster);
+    wait_until_withdrawn(&mut cluster, 0, OUTSIDER);
+
+    (1..3).for_each(|position| cluster.server(position).signal(Signal::STOP));
+    std::thread::sleep(LONG_SILENCE);
+    assert!(cluster.members[0].refuses_connections());
+    (1..3).for_each(|position| cluster.server(position).signal(Signal::CONT));
+    for position in 1..3 {
+        cluster.kill(position);
+        cluster.restart(position);
+    }
+    assert!(cluster.is_running(0) && cluster.members[0].refuses_connections());
+
+    (1..3).for_each(|position| cluster.kill(position));
+    cluster.server(0).expect_failure(&["has conceded to has stopped"]);
+    cluster.restart(0);
+    assert_eq!(keys(&cluster.members[0]), "");
+}
+
+/// The first host of an abandoned cluster is reinstalled and used, and then the other hosts boot.
+#[test]
+fn member_in_use_keeps_its_data_next_to_an_abandoned_cluster() {
+    let mut cluster = start_grown(&vec![subject_etcd(); 3], "in-use");
+    boot_emptied_first(&mut cluster);
+    for key in ["a", "b", "c"] {
+        cluster.ctl(0).until_ok(&["put", key, "1"]);
+    }
+
+    (1..3).for_each(|position| cluster.spawn(position));
+    wait_until_withdrawn(&mut cluster, 0, OUTSIDER);
+    let status = || cluster.ctl_all().run(&["status"]);
+    wait::until_value("status names it", status, |it| it.stdout.contains("m1 has the most data"));
+
+    (1..3).for_each(|position| cluster.kill(position));
+    cluster.server(0).wait_exit(START_TIMEOUT).unwrap();
+    cluster.restart(0);
+    assert_eq!(keys(&cluster.members[0]), "a b c");
+    assert!(!has_kept_files(&cluster.members[0]));
+}
+
+/// The member does not concede, because the others have no quorum.
+#[test]
+fn status_fails_for_a_reverted_member_that_serves_beside_its_cluster() {
+    let mut cluster = start_grown(&vec![subject_etcd(); 3], "reverted-serves");
+    cluster.kill(2);
+    revert_first_member(&mut cluster);
+    assert_eq!(keys(&cluster.members[0]), "");
+
+    for ctl in [cluster.ctl(0), cluster.ctl(1), cluster.ctl_all()] {
+        let status = || ctl.run(&["status"]);
+        let names_it = |it: &Outcome| it.stdout.contains("m2 has the most data");
+        assert_eq!(wait::until_value("status names the member", status, names_it).code, 1);
+    }
 }
 
 /// An earlier release has left the marker on a member that was forced next to its cluster.
@@ -233,6 +315,7 @@ fn boot_emptied_first(cluster: &mut Cluster) {
 #[test]
 fn emptied_first_member_sets_aside_what_it_wrote_and_rejoins() {
     let mut cluster = start_grown(&vec![subject_etcd(); 3], "emptied-first");
+    cluster.ctl(0).ok(&["put", "old", "2"]);
     boot_emptied_first(&mut cluster);
     cluster.ctl(0).until_ok(&["put", "meanwhile", "1"]);
 
@@ -281,20 +364,35 @@ fn member_with_the_data_is_not_rebuilt_from_a_majority_that_started_empty() {
 }
 
 #[test]
-fn flag_does_not_force_a_member_that_a_forced_peer_has_removed() {
-    let (mut cluster, _) = start(2, "both-forced");
+fn leftover_flag_does_not_force_a_member_that_a_forced_peer_has_removed() {
+    let mut cluster = Cluster::start_with(&subject_etcd(), 2, "both-forced", &[(FORCE, "true")]);
     (0..2).for_each(|position| cluster.kill(position));
-    cluster.set_all(&[(FORCE, "true")]);
     cluster.restart(0);
     cluster.ctl(0).ok(&["put", "new", "1"]);
 
-    // The second start has the flag for the second time.
-    for _ in 0..2 {
-        cluster.kill(1);
-        cluster.spawn(1);
-        wait_until_withdrawn(&mut cluster, 1, SUPERSEDED);
-    }
-    assert_eq!(keys(&cluster.members[0]), "new old");
+    cluster.spawn(1);
+    wait_until_superseded(&mut cluster, 1);
+    assert_eq!(keys(&cluster.members[0]), "new");
+}
+
+/// The peers of a migrated cluster have a declared history, as a forced member has.
+#[test]
+fn first_forced_start_of_a_removed_member_takes_effect() {
+    let mut cluster = Cluster::start_with(&reference_etcd(), 3, "removed", &[NO_HEALTH_CHECK]);
+    cluster.ctl(0).ok(&["put", "old", "1"]);
+    (0..3).for_each(|position| cluster.switch(position, &subject_etcd()));
+    wait::until("all know the history", || {
+        cluster.members.iter().all(|it| history(it).is_declared())
+    });
+
+    let id = cluster.ctl(0).member_id("m3");
+    cluster.stop(2);
+    cluster.ctl(0).until_ok(&["member", "remove", &id]);
+    cluster.members[2].set(FORCE, "true");
+    cluster.restart(2);
+
+    cluster.ctl(2).ok(&["put", "alone", "1"]);
+    assert_eq!([keys(&cluster.members[2]), keys(&cluster.members[0])], ["alone old", "old"]);
 }
 
 /// The member listens on another port than it advertises, as if behind a firewall.

@@ -75,9 +75,12 @@ fn waiting_member_passes_a_probe_over_tls() {
     let member = &mut cluster.members[0];
     member.secure_clients(&authority, "member");
     member.set("found-once", "true");
+    let metrics_url = format!("https://127.0.0.1:{}", free_port());
+    member.set("listen-metrics-urls", &metrics_url);
 
     let launch = cluster.members[0].launch_by_flags(&subject_etcd(), cluster.dir());
     cluster.spawn_as(0, &launch);
-    let probe = format!("curl -sk --noproxy '*' {}/livez || true", cluster.members[0].client_url);
+    let probe = format!("curl -sk --noproxy '*' {metrics_url}/livez || true");
     wait::until("the probe passes", || bash(cluster.dir(), &probe).starts_with("ok"));
+    wait::until("the client port is closed", || cluster.members[0].refuses_connections());
 }

@@ -1,7 +1,7 @@
 //! A full disk costs only its own member, as long as the other voters are a quorum.
 
 use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
+use std::net::{TcpListener, TcpStream};
 use std::path::PathBuf;
 use std::time::Instant;
 
@@ -11,6 +11,7 @@ use quoin_tests::cluster::{Cluster, Member, make_leader};
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::http::{self, Connection, Request};
 use quoin_tests::load::runtime;
+use quoin_tests::manager_socket::ManagerSocket;
 use quoin_tests::programs::{reference_etcd, reference_etcdctl, subject_etcd};
 use quoin_tests::rng::Rng;
 use quoin_tests::small_disk::{MIB, SmallDisk};
@@ -227,4 +228,35 @@ fn full_member_of_a_mixed_cluster_stops_no_write() {
     fill_until_withdrawn(&disk, &cluster.members[0].client_url, &writer);
     assert!(writer.members_without_space().expect("the alarms").is_empty());
     check_catches_up(&mut cluster, &disk, revision);
+}
+
+/// A playbook stops the next member as soon as systemd reports this one as started.
+#[test]
+fn withdrawn_member_that_restarts_is_not_ready_until_it_serves() {
+    let disk = SmallDisk::new(2 * DISK_BYTES);
+    let mut cluster = start(&quoins(), &[&disk], 1);
+    fill_until_withdrawn(&disk, &cluster.members[0].client_url, &cluster.members[1].client());
+    cluster.stop(0);
+    disk.fill();
+
+    let manager = ManagerSocket::new(cluster.dir());
+    cluster.spawn_as(0, &manager.attach(cluster.launch(0)));
+    let notices = manager.wait_for("short of disk space");
+    assert!(!notices.contains(&"READY=1".to_owned()), "{notices:?}");
+
+    disk.free_all();
+    manager.wait_for("READY=1");
+    cluster.members[0].client().put("k", b"v").expect("a ready member serves");
+}
+
+#[test]
+fn member_exits_if_its_port_was_taken_while_it_was_withdrawn() {
+    let disk = SmallDisk::new(2 * DISK_BYTES);
+    let mut cluster = start(&quoins(), &[&disk], 1);
+    let url = cluster.members[0].client_url.clone();
+    fill_until_withdrawn(&disk, &url, &cluster.members[1].client());
+
+    let _other = TcpListener::bind(url.trim_start_matches("http://")).expect("the port is free");
+    disk.free_all();
+    cluster.server(0).expect_failure(&["failed to listen for clients", "address already in use"]);
 }

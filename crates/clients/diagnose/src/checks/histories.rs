@@ -29,11 +29,18 @@ pub(super) fn conflict(observed: &Observed) -> Vec<Finding> {
     let why = nodes.iter().map(|([history, name, url], (revision, keys))| {
         format!("{name} at {url}: history {history}, revision {revision}, keys: {keys}")
     });
+    let why = why.chain(observed.most_data());
     let why = why.chain(observed.members.iter().filter_map(|it| concession_text(observed, it)));
 
     let kind = FindingKind::HistoryConflict;
     match histories.len() {
         0 => observed.members.iter().filter_map(|it| without_conflict(observed, it)).collect(),
+        1 if !observed.conflicts.is_empty() && !has_twins(observed) => {
+            vec![Finding::new(kind, "a member serves alone beside its cluster", why.collect()).fix(
+                "",
+                "its disk may have been reverted; stop it, and replace it on the other side",
+            )]
+        }
         1 => vec![
             Finding::new(kind, "two nodes run on copies of one member's files", why.collect())
                 .ctl("member list", "shows the member's address; stop the other node"),
@@ -52,35 +59,37 @@ pub(super) fn conflict(observed: &Observed) -> Vec<Finding> {
     }
 }
 
+impl Observed {
+    /// Names the nodes in conflict that have the highest revision, unless all have the same.
+    pub fn most_data(&self) -> Option<String> {
+        let highest = self.conflicts.iter().map(|node| node.revision).max()?;
+        let ahead = self.conflicts.iter().filter(|node| node.revision == highest);
+        let names: Vec<String> = ahead.map(|node| node.name.clone()).collect();
+
+        let verb = if names.len() == 1 { "has" } else { "have" };
+        let text = format!("{} {verb} the most data, at revision {highest}", list(&names));
+        (names.len() < self.conflicts.len()).then_some(text)
+    }
+}
+
+fn has_twins(observed: &Observed) -> bool {
+    let ids: BTreeSet<u64> = observed.conflicts.iter().map(|node| node.member_id).collect();
+    ids.len() < observed.conflicts.len()
+}
+
 /// Reports a member that concedes, although no node with another history responds.
 fn without_conflict(observed: &Observed, member: &ObservedMember) -> Option<Finding> {
     let why = vec![concession_text(observed, member)?];
-    let finding = |what: &str| {
-        Finding::new(
-            FindingKind::HistoryConflict,
-            format!("{} {what}", member.title()),
-            why.clone(),
-        )
-    };
-
-    Some(match concession(observed, member)? {
-        "outsider" => finding("does not have the data of its cluster, as after a reverted disk")
-            .ctl(replace_command(observed, member), "then stop it, and move its data away"),
-        // Only earlier releases report this.
-        "premature" => finding("was forced while its cluster worked").fix(
-            "etcdutl cluster keep --data-dir DIR",
-            "on its host, if that cluster is gone for good; its later writes are lost",
-        ),
-        _ => finding("was removed by another history, which does not respond")
-            .fix("systemctl restart etcd", "on its host, if it does not serve again within 10 s"),
-    })
+    let what = "does not have the data of its cluster, as after a reverted disk";
+    let finding =
+        Finding::new(FindingKind::HistoryConflict, format!("{} {what}", member.title()), why);
+    Some(finding.ctl(replace_command(observed, member), "then stop it, and move its data away"))
 }
 
 /// Returns whether a conflict, rather than the network, keeps members apart.
 pub(super) fn has_conflict(observed: &Observed) -> bool {
-    let reports_one = |it: &ObservedMember| {
-        concession(observed, it).is_some() || it.is_set("quoin_history_conflicts")
-    };
+    let reports_one =
+        |it: &ObservedMember| has_conceded(observed, it) || it.is_set("quoin_history_conflicts");
     !observed.conflicts.is_empty() || observed.members.iter().any(reports_one)
 }
 
@@ -92,19 +101,15 @@ pub(super) fn link_advice(observed: &Observed) -> &'static str {
     }
 }
 
-/// Returns the reason for which `member` leaves the service to another side, if it does.
-fn concession<'a>(observed: &Observed, member: &'a ObservedMember) -> Option<&'a str> {
-    if let Some(reason @ (Obstacle::Outsider | Obstacle::Superseded)) = observed.withdrawal(member)
-    {
-        return Some(reason.name());
-    }
-    let mut reasons = member.metrics.labeled("quoin_history_conceded");
-    label(reasons.find(|(_, value)| *value > 0.0)?.0, "reason")
+/// Returns whether `member` leaves the service to another side. It may still follow a leader.
+fn has_conceded(observed: &Observed, member: &ObservedMember) -> bool {
+    observed.withdrawal(member) == Some(Obstacle::Outsider)
+        || member.evidence.as_ref().is_some_and(|it| it.service.has_conceded())
 }
 
 fn concession_text(observed: &Observed, member: &ObservedMember) -> Option<String> {
-    concession(observed, member)
-        .map(|_| format!("{} leaves the service to the other side", member.title()))
+    has_conceded(observed, member)
+        .then(|| format!("{} leaves the service to the other side", member.title()))
 }
 
 /// Reports members that lack v2 keys because their state has passed through etcd.

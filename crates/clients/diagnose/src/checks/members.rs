@@ -75,7 +75,7 @@ fn diagnose_unresponsive(observed: &Observed, member: &ObservedMember) -> Findin
     let finding = Finding::new(FindingKind::MemberDown, what, why)
         .fix(
             "journalctl -u etcd -n 50; df -h",
-            "on its host: why did it stop or withdraw? Is the disk full?",
+            "on its host: shows why it has stopped, has withdrawn or waits to start",
         )
         .fix(remedy, "on its host");
     if member.id == 0 {

@@ -2,7 +2,7 @@
 
 use quoin_api::etcdserverpb::Member;
 use quoin_api::quoinpb::{AssessResponse, MemberHealth, MemberState, MemberStatesResponse};
-use quoin_health::HealthEvidence;
+use quoin_health::{HealthEvidence, Obstacle, Service};
 
 use super::*;
 
@@ -39,15 +39,21 @@ fn diverged_member_is_found_with_or_without_the_metrics_of_its_peers() {
             "quoin_member_withdrawn{{member_id=\"{id:x}\",reason=\"diverged\"}} 1"
         ));
     };
-    let by_verdict: fn(&mut Observed) = |it| {
+    let by_evidence: fn(&mut Observed) = |it| {
         let member = Some(Member { id: it.members[2].id, ..Member::default() });
-        let members = vec![MemberState { member, ..MemberState::default() }];
+        let state =
+            MemberState { member, leader: 1, applied_index: 50_000, ..MemberState::default() };
+        let members = vec![state];
         let states = Some(MemberStatesResponse { members, ..MemberStatesResponse::default() });
-        let impaired = vec![it.members[2].id];
-        it.add_relayed(&AssessResponse { states, impaired, ..AssessResponse::default() });
+        let evidence = vec![MemberHealth {
+            member_id: it.members[2].id,
+            obstacle_to_serving: "diverged".to_owned(),
+            ..MemberHealth::default()
+        }];
+        it.add_relayed(&AssessResponse { states, evidence, ..AssessResponse::default() });
     };
 
-    for report in [by_metrics, by_verdict] {
+    for report in [by_metrics, by_evidence] {
         let fault = |it: &mut Observed| {
             it.members[2].takes_connections = false;
             it.members[2].failure = "connection refused".to_owned();
@@ -133,7 +139,9 @@ fn member_that_refuses_for_its_disk_is_not_called_unreachable() {
         let member = &mut observed.members[2];
         member.takes_connections = false;
         member.failure = "connection refused".to_owned();
-        member.evidence = Some(HealthEvidence { is_disk_stalled: true, ..Default::default() });
+        let service = Service { to_serving: Some(Obstacle::DiskStalled), ..Service::default() };
+        member.evidence =
+            Some(HealthEvidence { is_disk_stalled: true, service, ..Default::default() });
     };
     check(refuses, &[FindingKind::VoterImpaired, FindingKind::NoRedundancy]);
 }

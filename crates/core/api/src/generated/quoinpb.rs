@@ -385,6 +385,9 @@ pub struct NodeHistory {
     /// The number of v3 keys.
     #[prost(uint64, tag = "7")]
     pub keys: u64,
+    /// Why the node refuses clients, as in `MemberHealth.obstacle_to_serving`.
+    #[prost(string, tag = "8")]
+    pub withdrawal: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AssessResponse {
@@ -422,6 +425,16 @@ pub struct MemberHealth {
     /// The voters that the witness may refuse to vote for.
     #[prost(uint64, repeated, tag = "7")]
     pub excluded: ::prost::alloc::vec::Vec<u64>,
+    /// Why the member refuses clients, or empty if it serves them. The reasons are `starting`,
+    /// `rebuilding`, `disk-full`, `disk-stalled`, `outsider`, `diverged` and `corrupt`.
+    #[prost(string, tag = "8")]
+    pub obstacle_to_serving: ::prost::alloc::string::String,
+    /// Why the member stays out of elections, or empty if it votes.
+    #[prost(string, tag = "9")]
+    pub obstacle_to_voting: ::prost::alloc::string::String,
+    /// Why the member leaves the leadership to another voter, or empty if it may lead.
+    #[prost(string, tag = "10")]
+    pub obstacle_to_leading: ::prost::alloc::string::String,
 }
 /// Generated client implementations.
 #[cfg(feature = "client")]

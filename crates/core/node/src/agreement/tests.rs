@@ -17,8 +17,8 @@ fn reports(states: &[Reported]) -> Vec<StateReport> {
         process: member,
         history: history.parse().unwrap(),
         members: vec![1, 2, 3, 4],
-        has_diverged: false,
         points: vec![point(9, state, v2)],
+        ..StateReport::default()
     };
     (1..).zip(states).map(report).collect()
 }
@@ -62,11 +62,23 @@ fn only_a_majority_starts_or_ends_a_divergence() {
     assert_eq!([of(&[1, 1]), of(&[1, 1, 2]), of(&[1, 2, 3])], [Some(false); 3]);
 }
 
+/// A faulty leader has sent its state to the second member, which would outvote the last good one.
+#[test]
+fn received_state_without_a_history_completes_no_majority() {
+    let of = |history| {
+        let mut reports = reports(&[1, 1, 2].map(|hash| (history, hash, 0)));
+        reports[1].is_received = true;
+        agreement(&reports).verdict
+    };
+    assert_eq!(of("x-x"), StateVerdict::Undecided);
+    assert_eq!(of("0-a"), minority(&[3], &[]));
+}
+
 #[test]
 fn member_that_is_known_to_differ_neither_outvotes_nor_stops_the_others() {
     let of = |hashes: [u64; 3]| {
         let mut reports = reports(&hashes.map(|hash| ("0-a", hash, 0)));
-        reports[0].has_diverged = true;
+        reports[0].withdrawal = Some(Obstacle::Diverged);
         agreement(&reports).verdict
     };
     assert_eq!(of([2, 1, 1]), minority(&[1], &[]));

@@ -13,6 +13,7 @@ use quoin_vfs::{FileSystem, MemFs};
 use quoin_wal::{EntrySpan, Wal, WalMetadata};
 
 use super::*;
+use crate::life::SurveyFacts;
 use crate::recover::recover;
 use crate::{Node, NodeEvent, NodeOptions, Urgency};
 
@@ -148,7 +149,11 @@ impl LeaderFixture {
 
     /// Writes past the catch-up window, then reconnects member 3.
     fn reconnect_third(&mut self) {
-        self.write(5 * CATCHUP);
+        self.reconnect_third_after(5 * CATCHUP);
+    }
+
+    fn reconnect_third_after(&mut self, writes: u64) {
+        self.write(writes);
         self.snapshots.clear();
         let term = self.node.raft().term();
         let hint_index = Index(3);
@@ -298,6 +303,32 @@ fn snapshot_is_sent_if_backfill_fails() {
     world.node.backfilled(None);
     world.heartbeat_from_third();
     assert_eq!((world.spans.len(), world.snapshots.len()), (1, 1));
+}
+
+/// The follower's state may be the only good one, and a snapshot would replace it.
+#[test]
+fn small_store_is_not_sent_for_a_gap_that_etcd_bridges_with_entries() {
+    let memory = crate::MemoryBudget::new(8 * 3 * 7);
+    let options = NodeOptions { memory, memory_budget: 1 << 20, ..crate::tests::options() };
+    let mut world = LeaderFixture::with_options(3, options);
+    world.reconnect_third_after(CATCHUP / 2);
+    assert_eq!((world.spans.len(), world.snapshots.len()), (1, 0));
+}
+
+#[test]
+fn leader_whose_state_differs_sends_entries_or_nothing() {
+    let mut world = LeaderFixture::new(3);
+    world.write(5 * CATCHUP);
+    world.node.set_facts(SurveyFacts { has_diverged: true, ..SurveyFacts::default() });
+    world.reconnect_third_after(0);
+    assert_eq!((world.spans.len(), world.snapshots.len()), (1, 0));
+    world.node.backfilled(None);
+    world.heartbeat_from_third();
+    assert_eq!(world.snapshots, []);
+
+    world.node.set_facts(SurveyFacts::default());
+    world.heartbeat_from_third();
+    assert_eq!(world.snapshots.len(), 1);
 }
 
 #[test]

@@ -3,6 +3,7 @@ use quoin_store::Member;
 
 use super::PeerAnswer::{Forcing, Starting, Unavailable};
 use super::*;
+use crate::survey::Answer;
 
 const OWN: WalMetadata = WalMetadata { node: NodeId(1), cluster: 7 };
 const SECOND: Duration = Duration::from_secs(1);
@@ -27,21 +28,24 @@ fn never_seen() -> PeerAnswer {
 
 /// Returns the survey with these responses of members 2 and up, of which `healthy` serve reads.
 pub(crate) fn survey(answers: &[PeerAnswer], healthy: &[u64]) -> PeerSurvey {
-    let assessed = |cluster: &ExistingCluster| {
-        let report = |id| VoterReport { id, is_up: healthy.contains(&id), ..Default::default() };
-        let reports: Vec<VoterReport> = cluster.voters().map(|it| report(it.id)).collect();
-        (cluster.clone(), assess(&reports))
-    };
-    PeerSurvey {
-        answers: (2..).map(urls).zip(answers.iter().cloned()).collect(),
-        assessments: answers.iter().filter_map(PeerAnswer::cluster).map(assessed).collect(),
-        ..PeerSurvey::default()
+    let mut survey = PeerSurvey::default();
+    for (id, answer) in (2..).zip(answers) {
+        survey.answers.insert(Question::Node(urls(id)), Answer::Node(answer.clone()));
     }
+
+    for cluster in answers.iter().filter_map(PeerAnswer::cluster) {
+        for voter in cluster.voters().filter(|voter| healthy.contains(&voter.id)) {
+            let report = VoterReport { id: voter.id, is_up: true, ..VoterReport::default() };
+            survey.answers.insert(cluster.health_question(voter), Answer::Health(Some(report)));
+            survey.answers.insert(cluster.read_question(&voter.peer_urls), Answer::Read(true));
+        }
+    }
+    survey
 }
 
 fn corrupt_step(answers: &[PeerAnswer], healthy: &[u64], waited: Duration) -> StartStep {
     let rebuild = Rebuild { metadata: OWN, term: Term::ZERO, contacts: Vec::new() };
-    Startup::new(StartCase::Corrupt(rebuild)).step(&survey(answers, healthy), waited)
+    StartCase::Corrupt(rebuild).step(&survey(answers, healthy), &mut None, waited)
 }
 
 fn refusal(reason: &str) -> StartStep {
@@ -79,29 +83,29 @@ fn short_log_waits_again_after_the_responding_voters_were_no_quorum() {
     let last = EntryId { index: Index(9), term: Term(2) };
     let other_voters = [2, 3].map(|id| (NodeId(id), urls(id))).into();
     let log = ShortLog { metadata: OWN, last, is_voter: true, other_voters };
-    let mut startup = Startup::new(StartCase::ShortLog(log));
+    let case = StartCase::ShortLog(log);
+    let quorum_since = &mut None;
 
     let none = survey(&[], &[]);
     let one = survey(&[member_of(7, &[1, 2, 3])], &[]);
     for (survey, at) in [(&one, 0), (&none, 20), (&one, 100), (&one, 129)] {
-        assert_eq!(startup.step(survey, SECOND * at), StartStep::Wait(NO_QUORUM), "{at}");
+        assert_eq!(
+            case.step(survey, quorum_since, SECOND * at),
+            StartStep::Wait(NO_QUORUM),
+            "{at}"
+        );
     }
-    assert_eq!(startup.step(&one, SECOND * 130), StartStep::Open(Opening::Unchanged));
+    assert_eq!(case.step(&one, quorum_since, SECOND * 130), StartStep::Open(Opening::Unchanged));
 }
 
 #[test]
 fn forced_member_counts_only_the_voters_of_its_own_cluster() {
     let other_voters = [2, 3].map(|id| (id, urls(id))).into();
-    let force = RepeatedForce {
-        metadata: OWN,
-        is_voter: true,
-        is_repeated: true,
-        other_voters,
-        ..RepeatedForce::default()
-    };
+    let force =
+        RepeatedForce { metadata: OWN, is_voter: true, other_voters, ..RepeatedForce::default() };
     let is_ignored = |answer| {
-        let mut startup = Startup::new(StartCase::Forced(force.clone()));
-        let step = startup.step(&survey(&[answer], &[]), SECOND);
+        let step =
+            StartCase::Forced(force.clone()).step(&survey(&[answer], &[]), &mut None, SECOND);
         step == StartStep::Open(Opening::Force(ForceEffect::Ignored))
     };
 
@@ -117,7 +121,7 @@ fn conceded_member_is_rebuilt_from_its_former_cluster_or_refuses() {
         BlankNode { rule, needs_quorum: true, peer_urls: urls(1), planned: None, peers: vec![] };
     let case = StartCase::Conceded { node, rival: "0-a".parse().unwrap() };
     let step = |answer: PeerAnswer, healthy: &[u64], waited| {
-        Startup::new(case.clone()).step(&survey(&[answer], healthy), waited)
+        case.step(&survey(&[answer], healthy), &mut None, waited)
     };
 
     let former = member_of(7, &[1, 2, 3]);

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::group::Group;
 use crate::harness::{conf, config};
 
-/// The health model counts a voter whose syncs take less than 1.5 election timeouts.
+/// The health model counts a voter whose syncs take less than an election timeout.
 #[test]
 fn voters_that_count_as_healthy_elect_a_leader() {
     let timeout = u64::from(config(1).election_ticks);
@@ -31,4 +31,19 @@ fn hung_follower_queues_one_acknowledgment_for_repeated_appends() {
 
     let queued = group.members[1].writes.iter().flat_map(|ready| &ready.messages_after_sync);
     assert_eq!(queued.count(), 1);
+}
+
+#[test]
+fn probe_shows_a_slow_disk_without_a_proposal() {
+    const IDLE_TICKS: u64 = 50;
+    let mut group = Group::start(&conf(&[1, 2, 3], &[]), 0);
+    let mut latency_after = |sync_ticks| {
+        group.sync_ticks = sync_ticks;
+        for _ in 0..2 * IDLE_TICKS {
+            group.members[1].raft.probe_disk_if_idle(IDLE_TICKS);
+            group.run(1);
+        }
+        group.members[1].raft.disk_latency_ticks()
+    };
+    assert_eq!([0, 15, 0].map(&mut latency_after), [0, 15, 0]);
 }

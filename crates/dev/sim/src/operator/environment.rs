@@ -275,7 +275,7 @@ impl Environment for OperatorEnvironment<'_> {
     }
 
     fn verify_sender(&mut self, sender: NodeId) {
-        if self.run.is_listed_by_peer(self.id, sender) {
+        if self.run.accepts_sender(self.id, sender) {
             self.process().inbox.push_back(SimInput::SenderConfirmed(sender));
         }
     }

@@ -5,17 +5,19 @@
 //! other instead of the tree of histories.
 //!
 //! This file has the operator's random actions, and `accidents` those with a known right outcome.
-//! `tasks` and `standing` have the server's work outside the node, and `checks` has the invariants:
+//! `tasks` and `rounds` have the server's work outside the node, and `checks` has the invariants:
 //! - Of two sides, at most one acknowledges writes if a member of one dials a member of the other.
 //! - A member and its leader have the same state at the same index.
 //! - No member loses a key, is stopped or is called corrupt, except by the operator's command. One
-//!   that has lost its data may set aside what it has written since.
+//!   that has lost its data may set aside what it has written since, if the other side has more.
+//! - A member that has stopped serving for another side does not resume because that side is
+//!   silent.
 //! - Two members that accept writes and have different keys state conflicting histories.
 //! - Files with `--found-once` found one cluster.
 
 mod accidents;
 mod checks;
-mod standing;
+mod rounds;
 mod tasks;
 
 use bytes::Bytes;
@@ -45,13 +47,17 @@ const SPARE: NodeId = NodeId(4);
 #[derive(Debug, Default)]
 pub(super) struct ForkState {
     /// Whether the members have `--found-once`.
-    has_found_once: bool,
+    pub(super) has_found_once: bool,
     has_founded: bool,
     /// Whether the first member's flags list only itself, and those of the others have
     /// `--initial-cluster-state=existing`.
     is_grown: bool,
     /// The first member of a grown cluster, from when it was alone.
     alone: Option<StoppedMember>,
+    /// The member that reports another state hash than it has.
+    diverged: Option<NodeId>,
+    /// Whether the members cannot set their files aside.
+    bars_rebuilds: bool,
     /// A snapshot of each cluster from before each action.
     snapshots: Vec<Bytes>,
 }
@@ -128,7 +134,7 @@ impl OperatorRun {
     }
 
     fn settle_and_check(&mut self) -> CheckResult {
-        // A concession can lapse during the write, and each side needs a key of its own.
+        // A side can start to serve during the write, and each side needs a key of its own.
         for _ in 0..LISTED.len() {
             self.settle_forks()?;
             let leaders = self.leaders();
@@ -138,7 +144,7 @@ impl OperatorRun {
             }
         }
         self.check_one_side_serves()?;
-        self.survey()?;
+        self.compare_all()?;
         self.check_forks()
     }
 
@@ -228,7 +234,7 @@ impl OperatorRun {
         }
         self.machines.insert(to, copy);
 
-        self.start_copy(to, from)?;
+        self.start_copy(to)?;
         self.machine(to).stopped.has_force_flag = false;
         Ok(())
     }
@@ -268,7 +274,7 @@ impl OperatorRun {
         self.settle_forks()?;
         self.catch_up = CatchUp::Transfer;
         self.check_no_key_is_lost()?;
-        self.survey()
+        self.compare_all()
     }
 
     /// Starts the server on a stopped machine. Without a log, it first looks for its cluster.
@@ -284,7 +290,7 @@ impl OperatorRun {
         self.ids().into_iter().filter(serves).collect()
     }
 
-    fn leaders(&self) -> Vec<NodeId> {
+    pub(super) fn leaders(&self) -> Vec<NodeId> {
         let is_leader = |id: &NodeId| self.node(*id).is_some_and(|node| node.status().is_leader);
         self.ids().into_iter().filter(is_leader).collect()
     }

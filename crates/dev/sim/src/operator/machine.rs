@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quoin_datadir::Marker;
 use quoin_datadir::etcd_db::{self, EtcdDb};
 use quoin_datadir::restored::{write_log, write_store};
-use quoin_node::standing::Arbiter;
+use quoin_node::life::{Life, SurveyFacts};
 use quoin_node::{Node, NodeOptions};
 use quoin_raft::{Entry, Index, NodeId, Raft, Term};
 use quoin_store::Member;
@@ -18,6 +18,7 @@ use super::files::DirectoryImage;
 use super::histories::restored;
 use crate::check::{Violation, unexpected};
 use crate::member::{Requests, SimInput};
+use crate::queue::Time;
 use crate::rng::Rng;
 use crate::simulation::{DATA_ROOT, data_dir};
 
@@ -81,8 +82,14 @@ pub(super) struct OperatorProcess {
     pub(super) compared: Index,
     /// Whether the process has proposed its client URLs.
     pub(super) is_published: bool,
-    /// In a run of forks, the source of the node's standing.
-    pub(super) arbiter: Arbiter,
+    /// In a run of forks, the memory of its survey.
+    pub(super) life: Life,
+    /// The number of rounds of that survey.
+    pub(super) rounds: u64,
+    /// The facts of the last round.
+    pub(super) facts: SurveyFacts,
+    /// The time of the start.
+    pub(super) started: Time,
     /// The last entry of the log at the start.
     pub(super) started_at: quoin_raft::EntryId,
 }

@@ -48,6 +48,12 @@ pub(super) enum CatchUp {
     Etcd37,
 }
 
+impl CatchUp {
+    pub(super) fn is_etcd(self) -> bool {
+        matches!(self, Self::Etcd34 | Self::Etcd37)
+    }
+}
+
 impl OperatorRun {
     /// Passes an input to a member and delivers all resulting messages.
     pub(super) fn submit(&mut self, id: NodeId, input: SimInput) -> CheckResult {
@@ -125,15 +131,5 @@ impl OperatorRun {
         let loaded = store(Arc::new(process.disk.clone()), &mut receiver, form, chunks, &announced);
         let loaded = loaded.map_err(unexpected)?;
         Ok(loaded.ok_or_else(|| unexpected("a whole snapshot is incomplete"))?.store)
-    }
-
-    /// Returns whether a peer that member `id` trusts lists `sender`, as `cluster::unknown_senders`
-    /// asks. A member trusts its configured peers only until it has applied its own addition.
-    pub(super) fn is_listed_by_peer(&self, id: NodeId, sender: NodeId) -> bool {
-        let view = self.view(id);
-        let own = view.membership();
-        let is_trusted = |peer: &NodeId| own.member(peer.0).is_some() || own.member(id.0).is_none();
-        let lists_sender = |peer| self.view(peer).membership().member(sender.0).is_some();
-        !own.is_removed(sender.0) && self.running().into_iter().filter(is_trusted).any(lists_sender)
     }
 }

@@ -13,13 +13,13 @@ use std::time::Duration;
 use quoin_api::history::HistoryId;
 use quoin_datadir::OtherMembers;
 use quoin_datadir::short_log::ShortLog;
-use quoin_node::startup::{ExistingCluster, PeerAnswer, StartCase, StartStep, Startup};
+use quoin_node::life::Life;
+use quoin_node::startup::{StartCase, StartStep};
+use quoin_node::survey::{ExistingCluster, PeerAnswer, PeerSurvey};
 use quoin_raft::{Index, NodeId};
 
 use super::OperatorRun;
 use super::files::{DirectoryImage, is_wal_segment};
-use super::machine::member;
-use super::survey::survey_of;
 use crate::check::{CheckResult, Violation};
 use crate::coverage::Mark;
 use crate::sabotage::Sabotage;
@@ -62,8 +62,7 @@ impl OperatorRun {
         self.drop_lost_entries(lost)?;
 
         intact.iter().filter(|id| Some(**id) != silent).try_for_each(|id| self.start(*id))?;
-        let startup = |log: &ShortLog| Startup::new(StartCase::ShortLog(log.clone()));
-        let mut waiting = short.iter().map(|(id, log)| (*id, startup(log))).collect();
+        let mut waiting = short.keys().map(|id| (*id, Life::default())).collect();
         self.start_needed(&short, &mut waiting, stuck, Duration::ZERO)?;
         self.await_leader()?;
         silent.filter(|_| lost.is_none()).map_or(Ok(()), |id| self.start(id))?;
@@ -125,7 +124,7 @@ impl OperatorRun {
     fn start_needed(
         &mut self,
         short: &ShortLogs,
-        waiting: &mut BTreeMap<NodeId, Startup>,
+        waiting: &mut BTreeMap<NodeId, Life>,
         stuck: Option<NodeId>,
         waited: Duration,
     ) -> CheckResult {
@@ -135,18 +134,21 @@ impl OperatorRun {
             let history = HistoryId::UNKNOWN;
             PeerAnswer::Member(ExistingCluster { id: cluster, history, members: Vec::new() })
         };
-        let answer = |id: NodeId| {
-            let answer = if Some(id) == stuck { Some(hung(id)) } else { self.running_answer(id) };
-            Some((member(id.0).peer_urls, answer?))
-        };
-        let mut survey = survey_of(self.ids().into_iter().filter_map(answer), |_| false);
-        survey.short_logs = short.iter().map(|(id, log)| (*id, log.last)).collect();
-
+        let answer = |id| if Some(id) == stuck { hung(id) } else { self.answer(id) };
         let has_no_clock = self.has_bug(Sabotage::ShortLogWaitsForever);
-        let waited = if has_no_clock { Duration::ZERO } else { waited };
-        let running = self.running();
-        for (id, startup) in waiting.iter_mut().filter(|(id, _)| !running.contains(id)) {
-            let is_due = matches!(startup.step(&survey, waited), StartStep::Open(_));
+        let survey = PeerSurvey {
+            started_at: if has_no_clock { Duration::ZERO } else { waited },
+            short_logs: short.iter().map(|(id, log)| (*id, log.last)).collect(),
+            ..PeerSurvey::default()
+        };
+
+        let mut steps = Vec::new();
+        for (id, life) in waiting.iter_mut().filter(|(id, _)| self.node(**id).is_none()) {
+            let case = StartCase::ShortLog(short[id].clone());
+            steps.push((id, self.start_step(life, &case, survey.clone(), answer, |_| None)));
+        }
+        for (id, step) in steps {
+            let is_due = matches!(step, StartStep::Open(_));
             if is_due || self.has_bug(Sabotage::ShortLogVotesAtOnce) {
                 self.coverage.hit(Mark::ShortLogNeeded);
                 if stuck.is_some() {

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use quoin_datadir::etcd_db::{EtcdDb, EtcdDbError, PlaceholderReason};
 use quoin_datadir::{Bootstrap, Marker, OtherMembers, RecoverError};
+use quoin_node::life::{Life, SurveyFacts};
 use quoin_node::recover::recover_with;
-use quoin_node::standing::{Arbiter, Standing};
 use quoin_node::{Node, NodeOptions};
 use quoin_raft::{Index, NodeId};
 use quoin_store::View;
@@ -121,7 +121,7 @@ impl OperatorRun {
         database.recovered().expect(DISK_WORKS);
 
         if self.has_forks() {
-            node.set_standing(Standing::Pending);
+            node.set_facts(SurveyFacts::PENDING);
         }
         // With etcd's default for `--max-wals`, the newest value files are also WAL segments.
         if self.plan.load.large_values > 0 {
@@ -146,7 +146,10 @@ impl OperatorRun {
             is_disk_hung: false,
             compared: applied,
             is_published: false,
-            arbiter: Arbiter::default(),
+            life: Life::default(),
+            rounds: 0,
+            facts: SurveyFacts::PENDING,
+            started: self.now,
             started_at,
         };
         Ok(RecoveredProcess { process, metadata, is_imported, corruption })

@@ -4,12 +4,13 @@
 //! cluster with such a member, so the operator restores its files before it contacts its peers.
 
 use std::path::Path;
-use std::time::Duration;
 
 use quoin_datadir::rebuild::{Rebuild, SurvivingState};
 use quoin_datadir::{Marker, RecoverError};
-use quoin_health::{HealthEvidence, VoterReport, assess};
-use quoin_node::startup::{PeerAnswer, PeerSurvey, StartCase, StartStep, Startup};
+use quoin_health::{HealthEvidence, VoterReport};
+use quoin_node::life::Life;
+use quoin_node::startup::{StartCase, StartStep};
+use quoin_node::survey::{PeerAnswer, PeerSurvey};
 use quoin_raft::{NodeId, Term};
 use quoin_vfs::FileSystem as _;
 
@@ -261,11 +262,7 @@ impl OperatorRun {
             let is_up = machine.process.is_some();
             VoterReport { id: voter, is_up, evidence, ..VoterReport::default() }
         };
-        let voters = self.histories.latest().conf().voters.into_iter();
-        let assessment = assess(&Vec::from_iter(voters.map(report)));
-        let Some(PeerAnswer::Member(mut cluster)) =
-            self.leader().and_then(|it| self.running_answer(it))
-        else {
+        let Some(mut cluster) = self.leader().and_then(|it| self.cluster_at(it)) else {
             return false;
         };
 
@@ -273,9 +270,13 @@ impl OperatorRun {
         cluster.members.iter_mut().for_each(|it| it.client_urls.clone_from(&it.peer_urls));
 
         let metadata = self.machines[&id].stopped.promises.metadata;
-        let case = StartCase::Corrupt(Rebuild { metadata, term: Term::ZERO, contacts: Vec::new() });
-        let survey = PeerSurvey { assessments: vec![(cluster, assessment)], ..Default::default() };
-        Startup::new(case).step(&survey, Duration::ZERO) == StartStep::Rebuild(metadata)
+        let contacts = cluster.members.iter().flat_map(|it| it.peer_urls.clone()).collect();
+        let case = StartCase::Corrupt(Rebuild { metadata, term: Term::ZERO, contacts });
+        let node = |_| PeerAnswer::Member(cluster.clone());
+        let health = |voter: NodeId| Some(report(voter.0)).filter(|it| it.is_up);
+        let step =
+            self.start_step(&mut Life::default(), &case, PeerSurvey::default(), node, health);
+        step == StartStep::Rebuild(metadata)
     }
 }
 

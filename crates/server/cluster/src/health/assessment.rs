@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quoin_api::error::Error;
 use quoin_health::{Assessment, HealthEvidence, Impairment, Obstacle, VoterReport, assess};
+use quoin_node::DiskPace;
 use quoin_store::Member;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
@@ -96,7 +97,7 @@ impl HealthMonitor {
         let reports = if has_witness { self.ask_leader().await } else { PeerReports::new() };
 
         // All disks may be slow at once, and a member must stay ready while it completes writes.
-        let evidence = self.sources.gather_with(self.sources.request_timeout);
+        let evidence = self.sources.gather_with(member.disk_pace() == DiskPace::Hung);
         let Some(impairment) = self.assess_with(reports, evidence).impairment(member.id) else {
             return Ok(());
         };

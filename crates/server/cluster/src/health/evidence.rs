@@ -4,14 +4,12 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use quoin_health::{HealthEvidence, Obstacle};
+use quoin_node::DiskPace;
 use quoin_peer::Transport;
 use quoin_runtime::NodeHandle;
 
 use crate::witness::{WitnessClient, WitnessState};
 
-/// A write to the log is overdue after this many election timeouts. A vote needs such a write, and
-/// half of the candidates give up sooner.
-const STALL_TIMEOUTS: f64 = 1.5;
 /// The longest usable round trip, in election timeouts. A new leader's first tick can be short.
 const ROUND_TRIP_TIMEOUTS: f64 = 0.8;
 
@@ -30,11 +28,11 @@ pub struct EvidenceSources {
 impl EvidenceSources {
     /// Returns this member's current observations for the health model, without contacting a peer.
     pub(crate) fn gather(&self) -> HealthEvidence {
-        self.gather_with(self.election_timeout.mul_f64(STALL_TIMEOUTS))
+        self.gather_with(self.member.disk_pace() != DiskPace::Timely)
     }
 
-    /// Like [`Self::gather`], where a write to the log is overdue after `stall_time`.
-    pub(crate) fn gather_with(&self, stall_time: Duration) -> HealthEvidence {
+    /// Like [`Self::gather`], where the caller decides whether the log's disk is too slow.
+    pub(crate) fn gather_with(&self, is_disk_slow: bool) -> HealthEvidence {
         let view = self.member.view();
         let voters = view.membership().members().filter(|it| !it.is_learner).map(|it| it.id);
         let lag = self.member.follower_lag();
@@ -50,7 +48,7 @@ impl EvidenceSources {
         let has_disk_fault =
             matches!(service.to_serving, Some(Obstacle::DiskFull | Obstacle::DiskStalled));
         HealthEvidence {
-            is_disk_stalled: has_disk_fault || self.member.disk.waited() > stall_time,
+            is_disk_stalled: has_disk_fault || is_disk_slow,
             is_rebuilding: !self.member.is_intact(),
             writes_witness: witness.is_some_and(|it| it.state == WitnessState::Ready),
             unreachable: voters.filter(|id| !self.reaches(*id)).collect(),

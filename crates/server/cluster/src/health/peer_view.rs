@@ -1,8 +1,8 @@
-//! This member's view of the others, and the one task that polls them.
+//! This member's view of the others, which each round of the [survey](crate::survey) updates.
 //!
 //! The cluster version, downgrades, the v2 API, the health model and membership changes read it.
-//! A decision that needs the present state asks through it, which also updates it. The polling task
-//! also records whether a peer may need this member's compaction hashes.
+//! A decision that needs the present state asks through it, which also updates it. Each round also
+//! records whether a peer may need this member's compaction hashes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,11 +10,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use quoin_health::VoterReport;
 use quoin_peer::Dialer;
-use quoin_runtime::{NodeHandle, next_period};
+use quoin_runtime::NodeHandle;
 use quoin_store::Member;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::timeout;
 
 use crate::health::member_report::{self, MemberReport, ReportFailure};
 use crate::transport::peer_http::PeerError;
@@ -22,13 +23,7 @@ use crate::version::peer_versions::{
     PeerVersion, V2Rejection, VersionsByPeer, may_run_etcd_3_4, v2_rejection,
 };
 
-/// The interval between rounds, which is that of an etcd leader's requests for versions.
-const PERIOD: Duration = Duration::from_secs(4);
-/// The interval while a peer has never responded, or the cluster version is undecided.
-const EARLY_PERIOD: Duration = Duration::from_millis(500);
-/// The interval while a v2 request waits for a peer's version.
-const HURRIED_PERIOD: Duration = Duration::from_millis(100);
-/// Maximum time that a v2 request waits for that.
+/// Maximum time that a v2 request waits for a peer's version.
 const VERSION_WAIT_MAX: Duration = Duration::from_secs(2);
 /// The time that a peer has to respond while a client waits.
 pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -40,6 +35,10 @@ pub struct PeerView {
     pub member: Arc<NodeHandle>,
     dialer: Dialer,
     round: watch::Sender<PeerRound>,
+    /// The round in progress, until every peer has responded.
+    next_round: Mutex<Option<PeerRound>>,
+    /// The peers that may run `CompactHashCheck`.
+    checkers: Mutex<BTreeSet<u64>>,
     /// The last reported version of each peer, which stays while the peer is unreachable.
     versions: Mutex<BTreeMap<u64, PeerVersion>>,
     hurry: Notify,
@@ -73,38 +72,59 @@ impl PeerRound {
 impl PeerView {
     /// Creates a view that knows no peer yet.
     pub fn new(member: Arc<NodeHandle>, dialer: Dialer) -> Self {
-        let round = watch::Sender::default();
-        Self { member, dialer, round, versions: Mutex::default(), hurry: Notify::new() }
-    }
-
-    /// Polls the peers. Never returns.
-    pub async fn run(self: Arc<Self>) {
-        let mut checkers = BTreeSet::new();
-        loop {
-            let elections = self.member.leader_changes.count();
-            let started = Instant::now();
-            let round = self.ask_all().await;
-            checkers = round.compaction_checkers(&checkers);
-            self.member.hashes.set_peer_may_check(!checkers.is_empty());
-            self.round.send_replace(round);
-
-            let is_decided = self.member.peek().membership().version().is_some();
-            let is_complete = self.last_versions().values().all(Option::is_some);
-            let period = if is_decided && is_complete { PERIOD } else { EARLY_PERIOD };
-            let hurried = async {
-                self.hurry.notified().await;
-                sleep_until(started + HURRIED_PERIOD).await;
-            };
-            // A new leader polls immediately, because a new cluster has no version until it does.
-            tokio::select! {
-                () = next_period(period) => {}
-                () = self.member.leader_changes.after(elections) => {}
-                () = hurried => {}
-            }
+        Self {
+            member,
+            dialer,
+            round: watch::Sender::default(),
+            next_round: Mutex::default(),
+            checkers: Mutex::default(),
+            versions: Mutex::default(),
+            hurry: Notify::new(),
         }
     }
 
-    /// Returns a receiver that holds the latest round of [`Self::run`], and signals the next ones.
+    /// Starts to collect the reports of a round.
+    pub(crate) fn begin_round(&self) {
+        let round = PeerRound { as_leader: self.member.is_leader(), reports: BTreeMap::new() };
+        *self.next_round.lock() = Some(round);
+    }
+
+    /// Asks `peer` for the round in progress.
+    pub(crate) async fn poll(&self, peer: &Member) -> Option<VoterReport> {
+        let report = self.fetch(peer).await;
+        let health = report.as_ref().ok().map(|report| report.of_voter(peer.id));
+        if let Some(round) = &mut *self.next_round.lock() {
+            round.reports.insert(peer.id, report);
+        }
+        health
+    }
+
+    /// Publishes the round in progress if every peer has responded.
+    pub(crate) fn publish_if_complete(&self) {
+        let peers: BTreeSet<u64> = self.last_versions().into_keys().collect();
+        let is_complete = |it: &mut PeerRound| peers.iter().all(|id| it.reports.contains_key(id));
+        let Some(mut round) = self.next_round.lock().take_if(is_complete) else { return };
+        round.reports.retain(|id, _| peers.contains(id));
+        self.versions.lock().retain(|id, _| peers.contains(id));
+
+        let mut checkers = self.checkers.lock();
+        *checkers = round.compaction_checkers(&checkers);
+        self.member.hashes.set_peer_may_check(!checkers.is_empty());
+        self.round.send_replace(round);
+    }
+
+    /// Returns whether the cluster version is undecided, or a peer has never responded.
+    pub(crate) fn lacks_versions(&self) -> bool {
+        let is_decided = self.member.peek().membership().version().is_some();
+        !is_decided || self.last_versions().values().any(Option::is_none)
+    }
+
+    /// Waits until a v2 request needs the next round.
+    pub(crate) async fn hurried(&self) {
+        self.hurry.notified().await;
+    }
+
+    /// Returns a receiver that holds the latest round, and signals the next ones.
     pub(crate) fn rounds(&self) -> watch::Receiver<PeerRound> {
         self.round.subscribe()
     }
@@ -120,7 +140,6 @@ impl PeerView {
         let as_leader = self.member.is_leader();
         let mut peers: Vec<Member> = self.member.peek().membership().members().cloned().collect();
         peers.retain(|peer| peer.id != self.member.id);
-        self.versions.lock().retain(|id, _| peers.iter().any(|peer| peer.id == *id));
 
         let reports = join_all(peers.iter().map(|peer| self.fetch(peer))).await;
         PeerRound { as_leader, reports: peers.iter().map(|peer| peer.id).zip(reports).collect() }

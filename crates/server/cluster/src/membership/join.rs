@@ -4,14 +4,14 @@
 //! The member starts with an empty log and receives everything from the leader. Until it has
 //! applied its own addition, it knows its peers only from `--initial-cluster`.
 //!
-//! See `introductions` for how it dials them in the meantime, and `unknown_senders` for how it
-//! accepts their messages.
+//! Its [survey](crate::survey) lets it dial and accept the members that those list. They may be
+//! unable to dial it, as behind a firewall, or while its name waits for its readiness.
 
 use quoin_api::error::Error;
 use quoin_api::replica::is_replica_id;
 use quoin_config::{Config, InitialCluster, Url, url_strings, version};
 use quoin_log::{self as log, record};
-use quoin_node::startup::ExistingCluster;
+use quoin_node::survey::ExistingCluster;
 use quoin_peer::Dialer;
 use quoin_raft::NodeId;
 use quoin_store::{ClusterVersion, Member};

@@ -14,11 +14,12 @@ use std::sync::Arc;
 
 use http::{HeaderMap, Response, Uri};
 use quoin_datadir::short_log::ShortLog;
-use quoin_node::startup::{PeerAnswer, StartCase};
+use quoin_node::startup::StartCase;
+use quoin_node::survey::PeerAnswer;
 use quoin_peer::{StartupHandler, sender_url};
 use quoin_raft::{EntryId, Index, NodeId, Term};
 
-use super::{DISCOVERED_MAX, WaitingMember};
+use super::WaitingMember;
 use crate::transport::peer_http::{PeerPort, identify};
 
 pub(crate) const FOUNDING_PATH: &str = "/quoin/founding";
@@ -94,11 +95,8 @@ impl WaitingMember {
     fn record_caller(&self, headers: &HeaderMap) {
         let is_founder =
             matches!(&self.case, StartCase::Blank(it) if it.permitted_cluster().is_some());
-        let Some(url) = sender_url(headers).filter(|_| !is_founder) else { return };
-
-        let mut callers = self.callers.lock();
-        if callers.len() < DISCOVERED_MAX {
-            callers.insert(url.to_owned());
+        if let Some(url) = sender_url(headers).filter(|_| !is_founder) {
+            self.callers.lock().add_node(url, true);
         }
     }
 

@@ -2,6 +2,7 @@
 //!
 //! See `peer` for the wire protocol and `node` for message handling.
 
+use std::collections::BTreeSet;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -15,32 +16,32 @@ use quoin_api::raftpb;
 use quoin_datadir::DataDir;
 use quoin_datadir::budget::{Budget, Writer};
 use quoin_log as log;
+use quoin_node::life::Departure;
 use quoin_node::{LeaderLink, RetiredRecord, SnapshotToSend};
 use quoin_peer::{
-    BoxFuture, Dialer, HISTORY_PATH, Inbound, LeaseRejection, LeaseRequest, MessageRejected,
-    SnapshotBody, SnapshotOffer, Transport, entry_bytes,
+    BoxFuture, HISTORY_PATH, Inbound, LeaseRejection, LeaseRequest, MessageRejected, SnapshotBody,
+    SnapshotOffer, Transport, entry_bytes,
 };
 use quoin_raft::{Message, NodeId, WitnessRequest};
 use quoin_runtime::{Input, NodeHandle, PeerNetwork, ReceiveError};
 use quoin_store::Member;
 use quoin_vfs::FileSystem;
 use tokio::runtime::Handle;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, SetOnce};
 
 use crate::autopilot::{self, Autopilot, PilotEffects};
 use crate::health::member_report;
 use crate::health::member_states::MemberStates;
 use crate::integrity::hash_kv;
-use crate::integrity::state_check::{HASHES_PATH, StateMonitor};
+use crate::integrity::state_check::StateMonitor;
 use crate::lease;
 use crate::membership::changes::MemberChanges;
 use crate::membership::{member_list, promotion};
 use crate::snapshot::receiver::SnapshotReceiver;
 use crate::snapshot::send_rate::SendRate;
 use crate::snapshot::sender::{SnapshotSender, report_snapshot};
+use crate::survey::rejected::RejectionQueue;
 use crate::transport::peer_http::DOWNGRADE_PATH;
-use crate::transport::strangers::Strangers;
-use crate::transport::unknown_senders::UnknownSenders;
 use crate::version::downgrade;
 use crate::version::peer_versions::versions;
 
@@ -48,7 +49,8 @@ use crate::version::peer_versions::versions;
 /// time.
 const REMOVAL_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
-/// The maximum number of members to dial ahead of the local log.
+/// The maximum number of members to dial, and to accept, ahead of the local log. The consensus
+/// thread has the same limit.
 const INTRODUCED_MAX: usize = 32;
 
 /// Adapter between the consensus thread and the peer transport, in both directions.
@@ -72,32 +74,30 @@ pub struct Peers {
     run_id: u64,
     runtime: Handle,
     snapshots: Arc<SnapshotReceiver>,
-    pub(crate) unknown_senders: UnknownSenders,
-    pub(crate) strangers: Strangers,
+    pub(crate) rejections: RejectionQueue,
+    /// The senders that are accepted although the local membership lacks them.
+    confirmed: Mutex<BTreeSet<u64>>,
     /// Members that a peer lists, and whose addition this member has yet to apply.
     introduced: Mutex<Vec<Member>>,
     /// Notified when this member has been removed from the cluster and must stop.
     pub removed: Arc<Notify>,
+    /// Set when the survey has shown that this member must stop.
+    pub departure: SetOnce<Departure>,
 }
 
 impl Peers {
     /// Creates the adapter for a member whose files `budget` covers. Messages are dropped until
     /// [`Self::connect`] is called.
-    ///
-    /// `seed_urls` are the peer URLs that the operator configured, and `dialer` connects to them.
     pub fn new(
         member: Arc<NodeHandle>,
         budget: Arc<Budget>,
         monitor: Arc<StateMonitor>,
-        seed_urls: Vec<String>,
-        dialer: Dialer,
         snapshot_rate: SendRate,
         runtime: Handle,
     ) -> Self {
         let removed = Arc::new(Notify::new());
         let store_writer = Arc::clone(&member.store_writer);
         let snapshots = Arc::new(SnapshotReceiver::new(Arc::clone(&budget), store_writer));
-        let unknown_senders = UnknownSenders::new(seed_urls, dialer, runtime.clone());
 
         Self {
             member,
@@ -113,10 +113,11 @@ impl Peers {
             run_id: RandomState::new().build_hasher().finish(),
             runtime,
             snapshots,
-            unknown_senders,
-            strangers: Strangers::default(),
+            rejections: RejectionQueue::default(),
+            confirmed: Mutex::default(),
             introduced: Mutex::default(),
             removed,
+            departure: SetOnce::new(),
         }
     }
 
@@ -153,24 +154,35 @@ impl Peers {
 
     /// Dials the `members` that a peer lists, and accepts their messages, ahead of the local log.
     pub(crate) fn introduce(&self, members: &[Member]) {
-        let view = self.member.view();
-        let mut introduced = self.introduced.lock();
         for other in members {
-            let is_known = other.id == self.member.id
-                || view.membership().member(other.id).is_some()
-                || view.membership().is_removed(other.id)
-                || introduced.iter().any(|known| known.id == other.id);
-            if !is_known && introduced.len() < INTRODUCED_MAX {
-                self.unknown_senders.confirm(&self.member, other.id);
+            self.confirm(other.id);
+
+            let mut introduced = self.introduced.lock();
+            let is_new = introduced.iter().all(|known| known.id != other.id);
+            if is_new && introduced.len() < INTRODUCED_MAX {
                 log::info!("accepted a sender that a peer lists as a member",
                     "sender-id" => format!("{:x}", other.id));
                 introduced.push(other.clone());
+                drop(introduced);
+                self.members_changed();
             }
         }
+    }
 
-        drop(introduced);
-        if !members.is_empty() {
-            self.members_changed();
+    /// Returns whether `peer` is in the local membership, or was confirmed as a member elsewhere.
+    pub(crate) fn knows(&self, peer: u64) -> bool {
+        self.member.peek().membership().member(peer).is_some()
+            || self.confirmed.lock().contains(&peer)
+    }
+
+    /// Makes Raft and the transport accept messages from `sender`, which the local membership
+    /// lacks.
+    fn confirm(&self, sender: u64) {
+        // If the input queue is full, the sender's next message causes another lookup.
+        let is_accepted = self.member.input(Input::SenderConfirmed(NodeId(sender))).is_ok();
+        let mut confirmed = self.confirmed.lock();
+        if is_accepted && confirmed.len() < INTRODUCED_MAX {
+            confirmed.insert(sender);
         }
     }
 
@@ -194,7 +206,7 @@ impl PilotEffects for Peers {
         let view = self.member.view();
         if view.membership().member(id).is_none() && !view.membership().is_removed(id) {
             // This member lags, and may know none of the members that could confirm the sender.
-            self.unknown_senders.confirm(&self.member, id);
+            self.confirm(id);
             transport.add_remote(id, urls).ok();
         }
 
@@ -308,7 +320,7 @@ impl PeerNetwork for Peers {
 
     /// Asks the peers in the background whether `sender`, which Raft does not know, is a member.
     fn unknown_sender(&self, sender: NodeId) {
-        self.unknown_senders.verify(&self.member, sender.0);
+        self.rejections.add_sender(sender.0);
     }
 
     /// Allows the next snapshot transfer, after `count` received ones were installed or rejected.
@@ -365,15 +377,13 @@ impl Inbound for Peers {
         self.member.is_removed(peer)
     }
 
-    /// Returns whether `peer` is in the local membership, or was confirmed as a member elsewhere.
     fn is_known(&self, peer: u64) -> bool {
-        self.member.view().membership().member(peer).is_some()
-            || self.unknown_senders.is_confirmed(peer)
+        self.knows(peer)
     }
 
     /// Asks the known members in the background whether `peer` was added while this member lagged.
     fn unknown_sender(&self, peer: u64) {
-        self.unknown_senders.verify(&self.member, peer);
+        self.rejections.add_sender(peer);
     }
 
     fn round_trip(&self, peer: u64, time: Duration) {
@@ -394,20 +404,14 @@ impl Inbound for Peers {
         self.removed.notify_one();
     }
 
-    /// Has the monitor examine the node at `url`, which the transport rejected because its data
-    /// stems from another founding, restore or forced start.
-    fn other_history(&self, url: &str) {
-        self.monitor.suspect(url);
-    }
-
     fn dialed_by_stranger(&self, url: &str) {
-        self.strangers.add(url, true);
+        self.rejections.add_node(url, true);
     }
 
     fn peer_has_other_history(&self, peer: u64) {
         let view = self.member.view();
         for url in view.membership().member(peer).iter().flat_map(|peer| &peer.peer_urls) {
-            self.strangers.add(url, false);
+            self.rejections.add_node(url, false);
         }
     }
 
@@ -430,7 +434,7 @@ impl Inbound for Peers {
                 DOWNGRADE_PATH => Some(downgrade::reply(&member, request.method()).await),
                 hash_kv::PATH => Some(hash_kv::reply(&member, request).await),
                 member_report::PATH => Some(states?.reply(request.method())),
-                HISTORY_PATH | HASHES_PATH => Some(monitor.reply(request.uri(), request.method())),
+                HISTORY_PATH => Some(monitor.reply(request.uri(), request.method())),
                 _ => promotion::reply(changes, member.cluster_id, request).await,
             }
         })

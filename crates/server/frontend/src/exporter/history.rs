@@ -11,10 +11,7 @@ pub(super) fn write(page: &mut MetricsPage, histories: &HistoriesResponse, servi
     page.gauge("quoin_history_conflicts", histories.conflicts.len() as f64, help);
     let help = "Whether this member leaves the cluster to another side, by the reason.";
     let mut family = page.family(MetricKind::Gauge, "quoin_history_conceded", help);
-    for reason in [Obstacle::Outsider, Obstacle::Superseded] {
-        family
-            .sample(&[("reason", reason.name())], f64::from(service.concession() == Some(reason)));
-    }
+    family.sample(&[("reason", Obstacle::Outsider.name())], f64::from(service.has_conceded()));
 
     let help = "Whether this member rejects v2 requests because etcd has dropped its v2 keys.";
     page.gauge("quoin_v2_store_is_stale", f64::from(histories.has_stale_v2), help);

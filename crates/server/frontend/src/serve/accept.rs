@@ -2,6 +2,8 @@
 //!
 //! Many clients, and load balancers with a TCP check, leave a member only if their connection
 //! fails. So a withdrawn member closes its listeners, like an etcd that has exited.
+//!
+//! Invariant: a member that loses a listener stops, because all its probes would still pass.
 
 use std::io;
 use std::os::fd::{AsFd as _, AsRawFd as _};
@@ -9,9 +11,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quoin_critical_task::AbortOnPanic;
+use quoin_gocompat::system_error;
 use quoin_log as log;
-use quoin_runtime::NodeHandle;
-use quoin_socket::{BoundSocket, DetachedSocket, ListenAddress, SocketListener};
+use quoin_runtime::{Halted, NodeHandle, halt};
+use quoin_socket::{DetachedSocket, SocketListener};
 use quoin_tls::Acceptor;
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
@@ -19,7 +22,7 @@ use tokio::time::sleep;
 use super::limits::{ConnectionLimiter, ConnectionPermit};
 use crate::tls::{ClientListener, ListenerTraffic};
 
-/// The initial and maximum backoff after a failure to accept or to listen.
+/// The initial and maximum backoff after a failure to accept.
 const BACKOFF_MIN: Duration = Duration::from_millis(5);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
@@ -64,8 +67,8 @@ pub(super) async fn accept_all(
             let address = listener.socket.address();
             tokio::select! {
                 Err(error) = dispatcher.serve(listener) => {
-                    log::error!("stopped accepting client connections",
-                        "address" => address, "error" => error.to_string());
+                    let reason = format!("{address}: {}", system_error(&error));
+                    let Halted = halt("failed to listen for clients", &reason);
                 }
                 _ = stopped.changed() => {}
             }
@@ -80,7 +83,6 @@ impl Dispatcher {
     async fn serve(&self, listener: ClientListener) -> io::Result<()> {
         let ClientListener { mut socket, tls, accepts_plaintext, traffic } = listener;
         let protocols = Protocols { tls, accepts_plaintext, traffic };
-        let name = socket.address();
 
         loop {
             let listener = socket.attach()?;
@@ -89,23 +91,10 @@ impl Dispatcher {
                 () = self.member.until_withdrawn(true) => {}
                 failed = self.accept(&listener, &protocols) => return failed,
             }
-            socket = self.listen_again(&listener.close()?, &name).await;
-        }
-    }
 
-    /// Listens at `address` once the member serves again, and the address is free.
-    async fn listen_again(&self, address: &ListenAddress, name: &str) -> BoundSocket {
-        let mut backoff = BACKOFF_MIN;
-        loop {
+            let address = listener.close()?;
             self.member.until_withdrawn(false).await;
-            match address.listen() {
-                Ok(socket) => return socket,
-                Err(error) => log::error!("failed to listen for clients again",
-                    "address" => name.to_owned(), "error" => error.to_string()),
-            }
-
-            sleep(backoff).await;
-            backoff = BACKOFF_MAX.min(backoff * 2);
+            socket = address.listen()?;
         }
     }
 

@@ -3,8 +3,10 @@
 //! A member is ready once it has published itself through Raft, which needs a quorum. If there is
 //! no leader, the port opens earlier, restricted by `serve::gate`, so that an operator can see why
 //! the member is not ready. If the member is withdrawn, that makes the port refuse connections.
+//!
+//! Invariant: a withdrawn member does not become ready, or a rolling restart would stop the next
+//! one.
 
-use std::io;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -15,18 +17,25 @@ use quoin_frontend::serve::{NetworkThreads, Router};
 use quoin_frontend::tls::ClientListener;
 use quoin_grpc::Services;
 use quoin_log::{self as log, LogRecord, record};
+use quoin_runtime::Obstacle;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use super::client_sockets::ClientSockets;
 use super::error::BootError;
 use super::initial_root;
 use super::running::RunningMember;
+use crate::notify::StatusLine;
 
 /// How long a starting member waits for a leader before it opens the client port anyway. A normal
 /// restart finds the leader sooner, so clients keep using other endpoints until it is ready.
 const EARLY_OPEN: Duration = Duration::from_millis(500);
 /// How often startup checks whether the log replay has finished.
 const REPLAY_POLL: Duration = Duration::from_millis(2);
+/// How often startup checks whether a withdrawn member serves again.
+const WITHDRAWN_POLL: Duration = Duration::from_millis(100);
+/// The status of a member that has yet to publish itself.
+const JOINING: &str = "waiting for a quorum";
 /// The maximum number of network threads, unless `--network-threads` is set.
 const NETWORK_THREADS_MAX: usize = 16;
 
@@ -43,20 +52,19 @@ pub(super) struct ClientPort {
 
 /// The parts of a [`ClientPort`] that move to the network threads.
 struct UnopenedPort {
-    listeners: Vec<ClientListener>,
+    sockets: ClientSockets,
     stop: watch::Sender<bool>,
 }
 
 impl ClientPort {
     pub(super) fn new(
-        listeners: Vec<ClientListener>,
+        sockets: ClientSockets,
         router: Router,
         threads: u32,
         stop: watch::Sender<bool>,
     ) -> Self {
-        let serving_records = listeners.iter().flat_map(serving_records).collect();
-        let unopened = Some(UnopenedPort { listeners, stop });
-        Self { unopened, router, serving_records, threads, network: None }
+        let unopened = Some(UnopenedPort { sockets, stop });
+        Self { unopened, router, serving_records: Vec::new(), threads, network: None }
     }
 
     /// Returns the network threads, if they were started.
@@ -65,8 +73,10 @@ impl ClientPort {
     }
 
     /// Starts accepting connections. Does nothing if the port is already open.
-    fn open(&mut self) -> io::Result<()> {
-        let Some(UnopenedPort { listeners, stop }) = self.unopened.take() else { return Ok(()) };
+    fn open(&mut self) -> Result<(), BootError> {
+        let Some(UnopenedPort { sockets, stop }) = self.unopened.take() else { return Ok(()) };
+        let listeners = sockets.into_listeners()?;
+        self.serving_records = listeners.iter().flat_map(serving_records).collect();
 
         // One thread per processor: most of an RPC's cost is socket I/O, and fewer threads leave
         // processors idle.
@@ -108,30 +118,50 @@ impl RunningMember {
         }
         initial_root::enable_auth(self.fs.as_ref(), member, config).await?;
         services.limiter.load_rules();
+        self.wait_until_serving(port).await?;
 
         log::info!("ready to serve client requests");
         log::info!("grpc service status changed", "service" => "", "status" => "SERVING");
-        port.serving_records.iter().for_each(log::write);
         port.router.gate().open();
         port.open()?;
+        port.serving_records.iter().for_each(log::write);
         log::write(&config.serving_record(member.id));
         Ok(())
     }
 
     /// Publishes this member's name and client URLs through Raft. Opens `port` early if the member
     /// is stuck meanwhile.
-    async fn publish_attributes(&self, port: &mut ClientPort) -> io::Result<()> {
+    async fn publish_attributes(&self, port: &mut ClientPort) -> Result<(), BootError> {
         let Self { member, config, .. } = self;
         let urls = url_strings(&config.advertise_client_urls);
         let published =
             publish::attributes(self.peer_view(), &config.name, &urls, request_timeout(config));
 
         let mut published = pin!(published);
+        let mut status = StatusLine::from_env();
         while timeout(EARLY_OPEN, &mut published).await.is_err() {
             let is_listed = member.view().membership().member(member.id).is_some();
             if member.is_withdrawn() || (member.leader() == 0 && is_listed) {
                 port.open()?;
             }
+            status.show(member.service().to_serving.map_or(JOINING, Obstacle::message));
+        }
+        Ok(())
+    }
+
+    /// Waits until the member is not withdrawn. It has forgotten at its restart whether it differs
+    /// from the others, so it first compares itself with them.
+    async fn wait_until_serving(&self, port: &mut ClientPort) -> Result<(), BootError> {
+        let monitor = &self.peers.monitor;
+        monitor.compare().await;
+
+        let mut status = StatusLine::from_env();
+        while self.member.is_withdrawn() || monitor.has_diverged() {
+            if let Some(obstacle) = self.member.service().to_serving {
+                port.open()?;
+                status.show(obstacle.message());
+            }
+            sleep(WITHDRAWN_POLL).await;
         }
         Ok(())
     }

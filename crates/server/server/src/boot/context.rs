@@ -9,7 +9,7 @@ use quoin_vfs::FileSystem;
 use tokio::runtime::Runtime;
 
 use super::host::Storage;
-use super::listeners::PeerListeners;
+use super::listeners::Listeners;
 
 /// The settings, files and sockets of a member that is starting.
 #[derive(Clone, Copy)]
@@ -18,7 +18,7 @@ pub(super) struct BootContext<'a> {
     pub(super) storage: &'a Storage,
     pub(super) fs: &'a Arc<dyn FileSystem>,
     pub(super) dir: &'a DataDir,
-    pub(super) listeners: &'a PeerListeners,
+    pub(super) listeners: &'a Listeners,
     /// Runs the steps that wait for other members.
     pub(super) runtime: &'a Runtime,
 }
@@ -26,6 +26,6 @@ pub(super) struct BootContext<'a> {
 impl BootContext<'_> {
     /// Returns the dialer for connections to other members.
     pub(super) fn dialer(&self) -> &Dialer {
-        &self.listeners.tls.dialer
+        &self.listeners.peer.tls.dialer
     }
 }

@@ -25,7 +25,7 @@ pub(super) fn decide(context: &BootContext<'_>) -> Result<ForceEffect, BootError
     }
 
     let overview = Overview::read(fs, dir)?;
-    if !overview.has_run() && !overview.has(Marker::Forced) {
+    if !overview.has(Marker::Forced) {
         return Ok(ForceEffect::Forces);
     }
 

@@ -2,6 +2,7 @@
 //!
 //! See `sockets` for binding a single socket.
 
+use std::cell::RefCell;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use quoin_peer as peer;
 use quoin_socket::BoundSocket;
 use quoin_tls::{Acceptor, AlpnProtocols, TlsOptions};
 
+use super::client_sockets::ClientSockets;
 use super::error::BootError;
 use super::sockets;
 
@@ -22,7 +24,7 @@ const METRICS_WITHOUT_TLS: &str =
 
 /// All listeners of a member. They are bound before the data directory is opened.
 pub(super) struct Listeners {
-    pub(super) client: Vec<ClientListener>,
+    pub(super) client: RefCell<ClientSockets>,
     pub(super) peer: PeerListeners,
     /// The metrics listeners, each with its configured URL.
     pub(super) metrics: Vec<(String, ClientListener)>,
@@ -32,8 +34,6 @@ pub(super) struct Listeners {
 pub(super) struct PeerListeners {
     sockets: Vec<StartupSocket>,
     pub(super) tls: PeerTls,
-    /// Clones of the client and metrics sockets, on which a waiting member reports its reason.
-    clients: Vec<StartupSocket>,
 }
 
 /// A bound socket that startup can serve several times, through clones.
@@ -51,7 +51,7 @@ struct AssignedPort {
 /// Binds all listeners, in etcd's order: peers, clients, metrics.
 pub(super) fn bind(config: &Config) -> Result<Listeners, BootError> {
     log::write(&config.peer_listeners_record());
-    let mut peer = PeerListeners::bind(config)?;
+    let peer = PeerListeners::bind(config)?;
 
     log::write(&config.client_listeners_record());
     let settings = tls::settings(config).map_err(BootError::Tls)?;
@@ -64,20 +64,19 @@ pub(super) fn bind(config: &Config) -> Result<Listeners, BootError> {
     check_metrics_tls(config, settings).map_err(BootError::Tls)?;
     let metrics = bind_metrics(config, settings)?;
 
-    // A member that waits to start responds only to HTTP/1.
-    let protocols = AlpnProtocols::Http1AndHttp2;
-    let waiting_tls = tls::acceptor(settings, &client_and_metrics_urls(config), protocols)
-        .map_err(BootError::Tls)?;
-    let metrics_listeners = metrics.iter().map(|(_, listener)| listener);
-    for listener in client.iter().chain(metrics_listeners) {
-        let tls = if listener.tls.is_some() { waiting_tls.clone() } else { None };
-        peer.clients.push(StartupSocket { socket: listener.socket.try_clone()?, tls });
-    }
-
-    Ok(Listeners { client, peer, metrics })
+    Ok(Listeners { client: RefCell::new(ClientSockets::new(client)), peer, metrics })
 }
 
 impl Listeners {
+    /// Clones the metrics sockets, on which a waiting member reports its reason, and registers the
+    /// clones with the current tokio runtime.
+    pub(super) fn open_metrics(&self) -> io::Result<Vec<peer::PeerListener>> {
+        let open = |(_, it): &(String, ClientListener)| {
+            Ok(peer::PeerListener { socket: it.socket.try_clone()?.attach()?, tls: it.tls.clone() })
+        };
+        self.metrics.iter().map(open).collect()
+    }
+
     /// Replaces port 0 with the bound port, in the listen URLs and wherever they are advertised.
     pub(super) fn resolve_ports(&self, config: &mut Config) {
         let sockets = self.peer.sockets.iter().map(|peer| &peer.socket);
@@ -86,7 +85,8 @@ impl Listeners {
         resolve_urls(&mut config.listen_peer_urls, &ports);
         resolve_urls(&mut config.initial_advertise_peer_urls, &ports);
 
-        let sockets = self.client.iter().map(|listener| &listener.socket);
+        let client = self.client.borrow();
+        let sockets = client.listening().iter().map(|listener| &listener.socket);
         let ports = assigned_ports(&distinct(&config.listen_client_urls), sockets);
         resolve_urls(&mut config.listen_client_urls, &ports);
         resolve_urls(&mut config.advertise_client_urls, &ports);
@@ -103,7 +103,7 @@ impl PeerListeners {
             let tls = if url.is_tls() { tls.acceptor.clone() } else { None };
             bound.push(StartupSocket { socket, tls });
         }
-        Ok(Self { sockets: bound, tls, clients: Vec::new() })
+        Ok(Self { sockets: bound, tls })
     }
 
     /// Returns the bound addresses, in the order of [`Self::open`].
@@ -114,11 +114,6 @@ impl PeerListeners {
     /// Clones the sockets and registers the clones with the current tokio runtime.
     pub(super) fn open(&self) -> io::Result<Vec<peer::PeerListener>> {
         self.sockets.iter().map(StartupSocket::open).collect()
-    }
-
-    /// Like [`Self::open`], for the client and metrics sockets.
-    pub(super) fn open_clients(&self) -> io::Result<Vec<peer::PeerListener>> {
-        self.clients.iter().map(StartupSocket::open).collect()
     }
 }
 

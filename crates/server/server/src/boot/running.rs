@@ -9,7 +9,6 @@ use quoin_api_v2::V2Watchers;
 use quoin_auth::Authenticator;
 use quoin_backup::Shipper;
 use quoin_cluster::autopilot::Autopilot;
-use quoin_cluster::standing::StandingStart;
 use quoin_cluster::wall_clock::now_ms;
 use quoin_cluster::witness::WitnessClient;
 use quoin_cluster::{MemberChanges, PeerView, Peers, SendRate, StateMonitor, join};
@@ -21,8 +20,8 @@ use quoin_frontend::clock::request_timeout;
 use quoin_log::{self as log, record};
 use quoin_metrics::Metrics;
 use quoin_node::RequestIds;
+use quoin_node::life::{OwnStart, SurveyFacts};
 use quoin_node::recover::Recovered;
-use quoin_node::standing::{OwnStart, Standing};
 use quoin_peer::{self as peer, Dialer, Transport};
 use quoin_runtime::{
     CompactionHashes, Dependencies, DiskSettings, InputSender, NodeHandle, NodeThreads,
@@ -56,8 +55,7 @@ pub(super) struct RunningMember {
     pub(super) db: DbRefresher,
     /// The commit index recovered from the WAL.
     pub(super) recovered_commit: u64,
-    pub(super) standing: StandingStart,
-    pub(super) can_rebuild: bool,
+    pub(super) own_start: OwnStart,
     /// Whether this startup imported an etcd database.
     pub(super) has_imported: bool,
     pub(super) budget: Arc<Budget>,
@@ -96,22 +94,25 @@ impl RunningMember {
         let Recovered { mut node, wal, budget, rebuild, imported, .. } = recovered;
         let recovered_commit = node.raft().commit().0;
 
-        let can_rebuild = storage.is_on_disk() && rebuild::is_possible(db.dir());
-        let own = OwnStart {
+        let own_start = OwnStart {
+            cluster: member.cluster_id,
             last_entry: node.raft().last_entry(),
             has_voted: !node.raft().status().vote.is_none(),
             is_remote: has_remote_peer_url(config),
+            can_rebuild: storage.is_on_disk() && rebuild::is_possible(db.dir()),
             election_timeout: config.election(),
+            check_interval: config.state_check_interval.std(),
+            seed_urls: contacts(config, rebuild),
+            autopilot_urls: url_strings(&config.autopilot_peers),
         };
-        let standing = StandingStart { own, can_rebuild };
-        node.set_standing(Standing::Pending);
+        node.set_facts(SurveyFacts::PENDING);
 
         let fs = budget.fs(Writer::Store);
         let dir = db.dir().clone();
         db.set_quota(config.quota_bytes());
         let view = node.store().view();
 
-        let peers = new_peers(config, &member, &budget, rebuild, dialer, runtime);
+        let peers = new_peers(config, &member, &budget, runtime);
         let transport = transport(config, &member, &peers, dialer, runtime)?;
         let changes = connect(config, &member, &peers, &transport, runtime);
         let _disconnect = Disconnect { peers: Arc::clone(&peers), inputs: inputs.clone() };
@@ -131,7 +132,7 @@ impl RunningMember {
             slow_apply: config.warning_apply_duration.std(),
         };
         let threads = quoin_runtime::start(node, wal, receiver, parts, &disk(config, &budget))?;
-        peers.monitor.isolate_if_moved();
+        dialer.history().set_isolated(has_moved(config, &member));
 
         let max_age = config.snap_db_max_age.std();
         let db = DbRefresher::start(db, Arc::clone(&budget), max_age, view, Arc::clone(&member))?;
@@ -149,8 +150,7 @@ impl RunningMember {
             backup: None,
             db,
             recovered_commit,
-            standing,
-            can_rebuild,
+            own_start,
             has_imported: imported.is_some(),
             budget,
             fs,
@@ -169,20 +169,27 @@ fn new_peers(
     config: &Arc<Config>,
     member: &Arc<NodeHandle>,
     budget: &Arc<Budget>,
-    rebuild: Option<Rebuild>,
-    dialer: &Dialer,
     runtime: &Handle,
 ) -> Arc<Peers> {
-    let monitor = StateMonitor::new(Arc::clone(member), Arc::clone(config), dialer.clone(), budget);
+    let monitor = StateMonitor::new(Arc::clone(member), Arc::clone(config), budget);
     Arc::new(Peers::new(
         Arc::clone(member),
         Arc::clone(budget),
         Arc::new(monitor),
-        contacts(config, rebuild),
-        dialer.clone(),
         SendRate::new(config.snapshot_send_rate_bytes),
         runtime.clone(),
     ))
+}
+
+/// Returns whether a member with peers is listed at a URL that it does not advertise.
+///
+/// The process may then run on a copy of the files of a member that is still up. It exchanges no
+/// Raft message until the survey has found no such member.
+fn has_moved(config: &Config, member: &NodeHandle) -> bool {
+    let view = member.view();
+    let advertised = url_strings(&config.initial_advertise_peer_urls);
+    let mut listed = view.membership().member(member.id).into_iter().flat_map(|it| &it.peer_urls);
+    view.membership().members().count() > 1 && listed.any(|url| !advertised.contains(url))
 }
 
 /// Attaches the transport, the membership changes and the autopilot to `peers`.

@@ -20,6 +20,7 @@ use quoin_grpc::quota::Quota;
 use quoin_grpc::watch::WatchShard;
 use quoin_grpc::{RevisionSampler, Services};
 use quoin_log as log;
+use quoin_node::life::Departure;
 use quoin_peer as peer;
 use quoin_response_budget::ResponseBudget;
 #[cfg(feature = "telemetry")]
@@ -80,7 +81,12 @@ impl RunningMember {
         let tracing = tracing(&self.config)?;
         #[cfg(feature = "telemetry")]
         let router = router.with_tracing(tracing.clone());
-        let mut port = ClientPort::new(listeners.client, router, self.config.network_threads, stop);
+        let mut port = ClientPort::new(
+            listeners.client.into_inner(),
+            router,
+            self.config.network_threads,
+            stop,
+        );
 
         let manager = ServiceManager::from_env();
         let start = async {
@@ -103,7 +109,7 @@ impl RunningMember {
 
         watchdog.release();
         tasks.iter().for_each(JoinHandle::abort);
-        self.stop(port.into_network(), metrics, &stop_peers, &peer_addresses).await;
+        self.stop(stopped_by, port.into_network(), metrics, &stop_peers, &peer_addresses).await;
 
         #[cfg(feature = "telemetry")]
         if let Some(tracing) = tracing {
@@ -134,7 +140,7 @@ impl RunningMember {
                 never = &mut watching => never,
                 reason = stop_source.wait() => return Ok(reason),
                 () = self.peers.removed.notified() => return Ok(StopReason::Removed),
-                () = self.peers.monitor.discarded.notified() => return Ok(StopReason::Discarded),
+                departure = self.peers.departure.wait() => return depart(*departure),
             }
         }
     }
@@ -228,9 +234,37 @@ impl RunningMember {
     }
 }
 
+/// Logs why the survey stops the member, and returns the reason for the stop.
+fn depart(departure: Departure) -> Result<StopReason, BootError> {
+    match departure {
+        Departure::Superseded => {
+            log::warn!(
+                "another history has removed this member, as after a forced start; move its data \
+                 away and add it again, or stop that history's members to keep this one"
+            );
+            Ok(StopReason::Superseded)
+        }
+        Departure::Outlasted => {
+            log::fatal!(
+                "the cluster that this member has conceded to has stopped; the next start serves \
+                 this member's own data, unless that cluster is back"
+            );
+            Err(BootError::Logged)
+        }
+        Departure::Refounded => {
+            log::warn!("this member has lost its data, and has bootstrapped again; rejoining");
+            Ok(StopReason::Discarded)
+        }
+        Departure::Discarded => {
+            log::warn!("the operator has discarded this member's history");
+            Ok(StopReason::Discarded)
+        }
+    }
+}
+
 /// Logs etcd's explanation if the member stops because it was removed.
 fn log_removal(reason: StopReason) {
-    if reason == StopReason::Removed {
+    if matches!(reason, StopReason::Removed | StopReason::Superseded) {
         log::warn!("server error",
             "error" => "the member has been permanently removed from the cluster");
         log::warn!("data-dir used by this member must be removed");
@@ -242,7 +276,7 @@ fn restarts(reason: StopReason, config: &Config) -> bool {
     match reason {
         StopReason::Discarded => true,
         StopReason::Removed => autopilot::rejoins(config),
-        StopReason::Signal(_) | StopReason::Requested => false,
+        StopReason::Signal(_) | StopReason::Requested | StopReason::Superseded => false,
     }
 }
 

@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
 use super::running::RunningMember;
+use super::stop_source::StopReason;
 
 /// How often a stopping leader checks whether a new leader has been elected.
 const TRANSFER_POLL: Duration = Duration::from_millis(10);
@@ -28,6 +29,7 @@ impl RunningMember {
     /// the threads and the peer transport, and writes the final database file.
     pub(super) async fn stop(
         self,
+        reason: StopReason,
         network: Option<NetworkThreads>,
         metrics: Option<MetricsServer>,
         stop_peers: &watch::Sender<bool>,
@@ -41,7 +43,10 @@ impl RunningMember {
         if let Some(network) = network {
             spawn_blocking(move || network.stop()).await.ok();
         }
-        self.transfer_leadership().await;
+        // A successor would keep the discarded side serving.
+        if reason != StopReason::Superseded {
+            self.transfer_leadership().await;
+        }
 
         let Self { inputs, threads, backup, .. } = self;
         let stopped = spawn_blocking(move || {

@@ -15,7 +15,9 @@ pub enum StopReason {
     Requested,
     /// The member was removed from the cluster.
     Removed,
-    /// The operator has discarded the member's history in favor of another.
+    /// A forced member has removed it. Its files may have the only copy of some writes.
+    Superseded,
+    /// The member's history is discarded in favor of another.
     Discarded,
 }
 

@@ -59,8 +59,8 @@ impl RunningMember {
         CorruptionChecker { id, cluster_id, dialer, timeout }
     }
 
-    /// Spawns the tasks that maintain the cluster: its version, its members, its witness, and
-    /// rebuilds.
+    /// Spawns the tasks that maintain the cluster: the survey, its version, its members and its
+    /// witness.
     fn spawn_cluster_monitors(&self) -> Vec<JoinHandle<()>> {
         let tasks = ClusterTasks {
             config: &self.config,
@@ -69,8 +69,7 @@ impl RunningMember {
             dialer: self.transport.dialer(),
             fs: &self.fs,
             dir: &self.dir,
-            standing: self.standing,
-            can_rebuild: self.can_rebuild,
+            start: self.own_start.clone(),
         };
         tasks.into_futures().into_iter().map(spawn).collect()
     }

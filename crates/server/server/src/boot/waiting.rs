@@ -1,14 +1,14 @@
 //! Serves the ports of a member that waits for others before it can open its data.
 //!
 //! Its client ports are silent at first, as etcd's are, so that a normal start loses no connection.
-//! After a second they respond to HTTP/1 with the reason, or the member would look hung.
+//! After a second they close. The log, the service manager and the metrics URLs have the reason.
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quoin_cluster::startup::WaitingMember;
-use quoin_cluster::waiting::{WaitReason, client_handler};
+use quoin_cluster::waiting::{WaitReason, metrics_handler};
 use quoin_datadir::plan::BlankRule;
 use quoin_node::standing::DIAL_WAIT;
 use quoin_node::startup::{StartCase, StartStep};
@@ -16,9 +16,10 @@ use quoin_peer::{StartupHandler, serve_starting};
 use tokio::sync::watch;
 
 use super::context::BootContext;
-use super::listeners::PeerListeners;
+use super::listeners::Listeners;
 use super::stop_source::unless_stopped;
 use crate::network::has_remote_peer_url;
+use crate::notify::StatusLine;
 
 /// How long the client ports leave connections unaccepted.
 const SILENCE: Duration = Duration::from_secs(1);
@@ -45,12 +46,15 @@ pub(super) fn for_step(
         if awaits_callers {
             tokio::time::sleep(DIAL_WAIT).await;
         }
-        member.wait(context.dialer(), |reason| drop(reasons.send_replace(reason))).await
+        let report = |reason: String| {
+            reasons.send_if_modified(|last| std::mem::replace(last, reason.clone()) != reason);
+        };
+        member.wait(context.dialer(), report).await
     };
     wait(context, Some(member.handler()), reason, survey)
 }
 
-/// Awaits `work`, while the client ports report `reason`.
+/// Awaits `work`, and meanwhile reports `reason`.
 ///
 /// The peer ports reject at once whatever `handler` does not serve. Otherwise members that start at
 /// the same time would wait for each other.
@@ -62,18 +66,33 @@ pub(super) fn wait<T>(
 ) -> io::Result<T> {
     let BootContext { listeners, runtime, .. } = *context;
     runtime.block_on(async {
-        let peers = serve_starting(listeners.open()?, handler);
+        let peers = serve_starting(listeners.peer.open()?, handler);
         tokio::select! {
             result = unless_stopped(work) => result,
             never = peers => never,
-            Err(error) = serve_clients(listeners, reason) => Err(error),
+            Err(error) = show_wait(listeners, reason) => Err(error),
         }
     })
 }
 
-async fn serve_clients(listeners: &PeerListeners, reason: WaitReason) -> io::Result<!> {
+async fn show_wait(listeners: &Listeners, reason: WaitReason) -> io::Result<!> {
     tokio::time::sleep(SILENCE).await;
+    listeners.client.borrow_mut().close()?;
 
-    let clients = listeners.open_clients()?;
-    serve_starting(clients, Some(client_handler(reason))).await
+    let metrics = serve_starting(listeners.open_metrics()?, Some(metrics_handler(reason.clone())));
+    tokio::select! {
+        never = metrics => never,
+        never = notify_manager(reason) => never,
+    }
+}
+
+/// Shows each reason in the service manager's status.
+async fn notify_manager(mut reason: WaitReason) -> ! {
+    let mut status = StatusLine::from_env();
+    loop {
+        status.show(&format!("waiting to start: {}", *reason.borrow_and_update()));
+        if reason.changed().await.is_err() {
+            std::future::pending().await
+        }
+    }
 }

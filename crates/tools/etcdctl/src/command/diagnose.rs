@@ -88,7 +88,7 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
 
 async fn observe(globals: &Globals) -> Result<Observed, Exit> {
     let deadline = Instant::now() + TIME_MAX;
-    let Survey { mut observed, links } = survey(globals, REQUEST_TIMEOUT).await?;
+    let Survey { mut observed, links, .. } = survey(globals, REQUEST_TIMEOUT).await?;
 
     let own = globals.flags.text("cert");
     let validity = certificate_of_file(&own).ok();

@@ -39,6 +39,8 @@ pub(super) struct Survey {
     pub(super) observed: Observed,
     /// The connections to the members that responded to this host, by ID.
     pub(super) links: BTreeMap<u64, MemberLink>,
+    /// Whether a member lists only itself, although another one lists it too.
+    is_split: bool,
 }
 
 /// Surveys the cluster, with `--command-timeout` for each request if the user has set it. Fails if
@@ -64,7 +66,7 @@ pub(super) async fn survey(globals: &Globals, limit: Duration) -> Result<Survey,
 
     let (survey, histories) = tokio::join!(survey_members(&globals), histories::fetch(&globals));
     let mut survey = survey?;
-    histories::add(&mut survey.observed, histories);
+    histories::add(&mut survey.observed, histories, survey.is_split);
     Ok(survey)
 }
 
@@ -83,7 +85,7 @@ async fn survey_members(globals: &Globals) -> Result<Survey, Exit> {
             return Err(no_status(&observed.members));
         }
         join_all(observed.members.iter_mut().map(|it| probe::explain(globals, it))).await;
-        return Ok(Survey { observed, links: BTreeMap::new() });
+        return Ok(Survey { observed, links: BTreeMap::new(), is_split: false });
     };
 
     observed.cluster_id = cluster_id;
@@ -103,7 +105,18 @@ async fn survey_members(globals: &Globals) -> Result<Survey, Exit> {
     }
     // The relayed states come last, because they are from one moment and so show the lag best.
     observed.add_relayed(&relayed.unwrap_or_default());
-    Ok(Survey { observed, links })
+
+    let is_split = own.iter().any(|one| own.iter().any(|other| serves_beside(one, other)));
+    Ok(Survey { observed, links, is_split })
+}
+
+/// Returns whether `alone` lists only itself, and `other` is another member that lists it.
+fn serves_beside(alone: &Contact, other: &Contact) -> bool {
+    let lists = |contact: &Contact, id| contact.members.iter().any(|member| member.id == id);
+    let id = alone.header.member_id;
+    let other_id = other.header.member_id;
+    let is_alone = alone.members.len() == 1 && lists(alone, id);
+    is_alone && other_id != id && lists(other, id) && lists(other, other_id)
 }
 
 fn no_status(endpoints: &[ObservedMember]) -> Exit {

@@ -1,20 +1,23 @@
 //! Accidents of a whole cluster, each of which has one right outcome.
 
+use bytes::Bytes;
+use quoin_api::etcdserverpb::PutRequest;
 use quoin_datadir::choice::force_again;
 use quoin_datadir::inventory::Overview;
 use quoin_datadir::repeated_force::{BOOT_WAIT, ForceEffect, RepeatedForce};
-use quoin_node::agreement::{Agreement, StateReport};
-use quoin_node::standing::LAPSE_MS;
-use quoin_node::startup::{Opening, StartCase, StartStep, Startup};
+use quoin_node::life::Life;
+use quoin_node::startup::{Opening, StartCase, StartStep};
+use quoin_node::survey::PeerSurvey;
 use quoin_raft::NodeId;
 
 use super::{LISTED, OperatorMachine, OperatorRun, member};
 use crate::check::{CheckResult, ensure, unexpected};
 use crate::member::SimInput;
-use crate::operator::survey::survey_of;
-use crate::queue::MS;
 use crate::sabotage::Sabotage;
 use crate::simulation::data_dir;
+
+/// The ticks for which a side stays silent, which outlast any timeout.
+const SILENT_TICKS: usize = 120;
 
 impl OperatorRun {
     pub(super) fn meet_accident(&mut self) -> CheckResult {
@@ -55,12 +58,42 @@ impl OperatorRun {
         self.boot(first)?;
         self.run_for(10)?;
         if starts_alone {
+            let writes = *self.rng.pick(&[0, 1, keys + 1]);
+            self.put_keys(first, writes)?;
             others.into_iter().try_for_each(|id| self.boot(id))?;
         }
 
         self.settle_forks()?;
         let serves = |id: &NodeId| self.serving().contains(id) && self.view(*id).keys() >= keys;
-        ensure(others.iter().all(serves), || "one member stops the running cluster".to_owned())
+        ensure(others.iter().all(serves), || "one member stops the running cluster".to_owned())?;
+
+        let has_conceded = self.node(first).is_some_and(|it| it.status().service.is_withdrawn());
+        if has_conceded && self.rng.chance(500) {
+            self.lose_other_side(first, others)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Cuts an outsider off from the `others`, and then stops them.
+    fn lose_other_side(&mut self, outsider: NodeId, others: [NodeId; 2]) -> CheckResult {
+        self.isolated = Some(outsider);
+        self.run_for(SILENT_TICKS)?;
+        ensure(!self.leaders().contains(&outsider), || "silence ends a concession".to_owned())?;
+
+        self.isolated = None;
+        others.into_iter().for_each(|id| self.stop(id));
+        self.settle_forks()?;
+        ensure(self.leaders() == [outsider], || "the last member stays withdrawn".to_owned())
+    }
+
+    /// Writes `count` v3 keys through the member at address `id`.
+    fn put_keys(&mut self, id: NodeId, count: usize) -> CheckResult {
+        for _ in 0..count {
+            let key = Bytes::from(format!("k{}", self.last_request));
+            self.request(id, &PutRequest { key, ..PutRequest::default() }.into())?;
+        }
+        Ok(())
     }
 
     /// Two members acknowledge a write. One reboots and the other loses its disk, while the third
@@ -88,7 +121,8 @@ impl OperatorRun {
         ensure(self.is_whole(), || "the emptied member does not return".to_owned())
     }
 
-    /// Forces a survivor. The other machines boot while it runs, or while it is down.
+    /// Forces a survivor. The other machines boot while it runs, or while it is down. Then it is
+    /// cut off for long.
     fn return_after_force(&mut self, [survivor, former @ ..]: [NodeId; 3]) -> CheckResult {
         self.force_alone(survivor)?;
         let is_down = self.rng.chance(500);
@@ -102,10 +136,16 @@ impl OperatorRun {
             self.boot(survivor)?;
             self.settle_forks()?;
         }
-        ensure(self.leaders().contains(&survivor), || "the forced member stops".to_owned())
+        ensure(self.leaders().contains(&survivor), || "the forced member stops".to_owned())?;
+        self.check_one_side_serves()?;
+
+        self.isolated = Some(survivor);
+        self.run_for(SILENT_TICKS)?;
+        self.isolated = None;
+        ensure(self.leaders() == [survivor], || "the former members serve again".to_owned())
     }
 
-    /// Forces a member while the others work, and then stops it.
+    /// Forces a member while the others work. Then stops it, and starts them again.
     fn force_next_to_cluster(&mut self, id: NodeId) -> CheckResult {
         self.stop(id);
         self.settle_forks()?;
@@ -116,7 +156,7 @@ impl OperatorRun {
         ensure(self.serving() == [id], || "the forced member does not serve alone".to_owned())?;
 
         self.stop(id);
-        self.now += LAPSE_MS * MS;
+        LISTED.into_iter().filter(|other| *other != id).try_for_each(|other| self.boot(other))?;
         self.settle_forks()?;
         ensure(self.serving().len() == 2, || "a majority stays withdrawn".to_owned())
     }
@@ -136,36 +176,38 @@ impl OperatorRun {
         ensure(has_returned, || "an emptied member stays out of its cluster".to_owned())
     }
 
-    /// Lets one member report another state hash for one comparison.
+    /// Lets one member, which may lead, report another state hash. It is then rebuilt, or agrees
+    /// again.
     fn diverge(&mut self, id: NodeId) -> CheckResult {
-        for odd in [Some(id), None] {
-            let mut reports = LISTED.map(|any| self.state_report(any));
-            for report in reports.iter_mut().filter(|it| Some(NodeId(it.member)) == odd) {
-                report.points[0].state ^= 1;
-                report.points[0].without_leases ^= 1;
-            }
-            LISTED
-                .into_iter()
-                .zip(&reports)
-                .try_for_each(|(any, own)| self.compare(any, own, &reports))?;
+        self.forks.diverged = Some(id);
+        self.forks.bars_rebuilds = true;
+        self.compare_all()?;
+        self.check_withdrawn(Some(id))?;
 
-            self.run_for(1)?;
-            let is_withdrawn =
-                |any: &NodeId| self.node(*any).is_some_and(|it| it.status().service.is_withdrawn());
-            let withdrawn: Vec<NodeId> = LISTED.into_iter().filter(is_withdrawn).collect();
-            ensure(withdrawn == odd.as_slice(), || {
-                format!("{odd:?} differs, but {withdrawn:?} withdraw")
-            })?;
+        for leader in self.leaders() {
+            self.submit(leader, SimInput::TransferLeader(id))?;
         }
-        Ok(())
+        self.settle_forks()?;
+        ensure(!self.leaders().contains(&id), || format!("{id} differs, but leads"))?;
+
+        self.forks.bars_rebuilds = false;
+        if self.rng.chance(500) {
+            self.forks.diverged = None;
+            self.survey(id, true)?;
+        }
+        self.compare_all()?;
+        self.forks.diverged = None;
+        self.compare_all()?;
+        self.check_withdrawn(None)
     }
 
-    /// Notifies member `id`, whose report is `own`, whether it differs from most of `reports`.
-    fn compare(&mut self, id: NodeId, own: &StateReport, reports: &[StateReport]) -> CheckResult {
-        let agreement = Agreement::of(own, reports, self.view(id).membership());
-        let Some(has_diverged) = agreement.has_diverged(id.0) else { return Ok(()) };
-        let withdraws = has_diverged && !self.has_bug(Sabotage::DivergedMemberServes);
-        self.submit(id, SimInput::Diverged(withdraws))
+    fn check_withdrawn(&self, expected: Option<NodeId>) -> CheckResult {
+        let is_withdrawn =
+            |any: &NodeId| self.node(*any).is_some_and(|it| it.status().service.is_withdrawn());
+        let withdrawn: Vec<NodeId> = LISTED.into_iter().filter(is_withdrawn).collect();
+        ensure(withdrawn == expected.as_slice(), || {
+            format!("{expected:?} differs, but {withdrawn:?} withdraw")
+        })
     }
 
     /// Forces a survivor and grows its cluster. It restarts with the flag, first while the new
@@ -201,9 +243,10 @@ impl OperatorRun {
         let disk = self.machines[&id].stopped.files.mount();
         let overview = Overview::read(&disk, &data_dir()).map_err(unexpected)?;
         let force = RepeatedForce::read(&disk, &overview, &member(id.0).peer_urls, false);
-        let answer = |other: NodeId| Some((member(other.0).peer_urls, self.running_answer(other)?));
-        let survey = survey_of(self.running().into_iter().filter_map(answer), |_| true);
-        let step = Startup::new(StartCase::Forced(force)).step(&survey, BOOT_WAIT);
+        let case = StartCase::Forced(force);
+        let survey = PeerSurvey { started_at: BOOT_WAIT, ..PeerSurvey::default() };
+        let step =
+            self.start_step(&mut Life::default(), &case, survey, |at| self.answer(at), |_| None);
 
         let forces = (step == StartStep::Open(Opening::Force(ForceEffect::Forces))
             && !self.has_bug(Sabotage::ForceActsOnce))

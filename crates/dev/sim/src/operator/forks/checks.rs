@@ -46,7 +46,7 @@ impl OperatorRun {
     }
 
     /// Returns whether the member at address `id` has applied the last write of `leader`.
-    pub(super) fn is_on_side_of(&self, id: NodeId, leader: NodeId) -> bool {
+    pub(in crate::operator) fn is_on_side_of(&self, id: NodeId, leader: NodeId) -> bool {
         self.view(id).state_point() == self.view(leader).state_point()
     }
 

@@ -1,23 +1,18 @@
-//! The server's work outside the node: the start of a blank node or a copy, the publication of a
-//! member's attributes, and the comparison of states. The decisions are those of `quoin_node`.
+//! The server's work outside the node and its survey: the start of a blank node or a copy, and the
+//! publication of a member's attributes.
 
-use std::time::Duration;
-
-use quoin_api::history::HistoryId;
 use quoin_api::membershippb::{Attributes, ClusterMemberAttrSetRequest};
-use quoin_datadir::Marker;
 use quoin_datadir::inventory::Overview;
 use quoin_datadir::plan::{BlankRule, FoundingFlags, StartKind};
-use quoin_node::agreement::{Agreement, Relation, StateReport, StateVerdict};
 use quoin_node::founding::{BlankNode, NO_QUORUM};
-use quoin_node::startup::{Opening, PeerAnswer, StartCase, StartStep, Startup};
+use quoin_node::life::Life;
+use quoin_node::startup::{Opening, StartCase, StartStep};
+use quoin_node::survey::PeerSurvey;
 use quoin_raft::NodeId;
-use quoin_store::MemberChange;
 
 use super::{LISTED, OperatorRun, founders, member, metadata};
 use crate::check::{CheckResult, Violation, ensure, unexpected};
 use crate::coverage::Mark;
-use crate::operator::survey::survey_of;
 use crate::sabotage::Sabotage;
 use crate::simulation::data_dir;
 
@@ -49,7 +44,7 @@ impl OperatorRun {
                 if self.machines[&id].is_waiting {
                     self.start_blank(id)?;
                 }
-                self.arbitrate(id)?;
+                self.survey(id, false)?;
                 self.publish_once(id)?;
             }
             self.tick()?;
@@ -60,17 +55,19 @@ impl OperatorRun {
     /// Takes the next step of a node without data, as `server::boot` does.
     fn start_blank(&mut self, id: NodeId) -> CheckResult {
         let node = self.blank_node(id)?;
-        let others = || LISTED.into_iter().filter(|other| *other != id);
         // A sole founder knows no peer until one dials it.
         let is_alone = node.peers.is_empty();
-        let knows_peers = !is_alone || others().any(|other| self.dials(other, id));
-        let answer = |other: NodeId| (member(other.0).peer_urls, self.answer(other));
-        let answers = others().filter(|_| knows_peers).map(answer);
-        let survey = survey_of(answers, |it| LISTED.contains(&it) && self.is_in_full_cluster(it));
+        let mut survey = PeerSurvey::default();
+        for caller in LISTED.into_iter().filter(|other| is_alone && self.dials(*other, id)) {
+            survey.rejected.add_node(&member(caller.0).peer_urls[0], true);
+        }
 
         let votes_at_once =
             node.rule == BlankRule::Existing && self.has_bug(Sabotage::EmptiedMemberVotes);
-        let mut step = Startup::new(StartCase::Blank(node)).step(&survey, Duration::ZERO);
+        let case = StartCase::Blank(node);
+        let health = |at| self.health_at(at).filter(|_| self.is_in_full_cluster(at));
+        let mut step =
+            self.start_step(&mut Life::default(), &case, survey, |at| self.answer(at), health);
         if votes_at_once && step == StartStep::Wait(NO_QUORUM) {
             step = StartStep::Open(Opening::Join(metadata(id)));
         }
@@ -123,28 +120,15 @@ impl OperatorRun {
         statuses.filter_map(|it| Some(it.progress.get(&id)?.match_index)).any(|it| it.0 > 0)
     }
 
-    pub(super) fn answer(&self, id: NodeId) -> PeerAnswer {
-        if let Some(answer) = self.running_answer(id) {
-            return answer;
-        }
-        let machine = &self.machines[&id];
-        let is_founder = self.forks.has_found_once && machine.stopped.files.has(Marker::Founding);
-        match (machine.is_waiting, is_founder) {
-            (true, true) => PeerAnswer::Founder,
-            (true, false) => PeerAnswer::Blank,
-            (false, _) => PeerAnswer::Unavailable,
-        }
-    }
-
-    /// Starts `copy` isolated. It stays so if `original` responds at its address with its ID.
-    pub(super) fn start_copy(&mut self, copy: NodeId, original: NodeId) -> CheckResult {
+    /// Starts `copy` isolated. It stays so if its survey finds the original.
+    pub(super) fn start_copy(&mut self, copy: NodeId) -> CheckResult {
         self.isolated = Some(copy);
         self.start(copy)?;
 
-        if self.state_report(copy).relation(&self.state_report(original)) == Relation::Twin {
+        self.isolated = None;
+        if self.round(copy, true).is_copy == Some(true) {
             self.coverage.hit(Mark::TwinIsolated);
-        } else {
-            self.isolated = None;
+            self.isolated = Some(copy);
         }
         Ok(())
     }
@@ -163,61 +147,15 @@ impl OperatorRun {
         self.request(id, &ClusterMemberAttrSetRequest { member_id, member_attributes }.into())
     }
 
-    /// Runs one round of every member's comparison, as `cluster::state_check` does.
-    pub(super) fn survey(&mut self) -> CheckResult {
-        for id in self.running() {
-            let own = self.state_report(id);
-            let listed = self.running().into_iter().filter(|other| LISTED.contains(other));
-            let others: Vec<StateReport> = listed.map(|other| self.state_report(other)).collect();
-            let agreement = Agreement::of(&own, &others, self.view(id).membership());
-
-            if self.leaders().contains(&id)
-                && let Some(change) = agreement.adoption(&own, &others, own.process)
-            {
-                self.coverage.hit(Mark::HistoryAdopted);
-                self.change_members(id, MemberChange::History(change))?;
-            }
-
-            match agreement.verdict {
-                StateVerdict::StaleV2 { stale, .. } if stale.contains(&own.member) => {
-                    self.stop(id);
-                    self.quarantine(id)?;
-                    self.start(id)?;
-                    self.settle_forks()?;
-                }
-                StateVerdict::Same | StateVerdict::StaleV2 { .. } => {}
-                StateVerdict::Undecided
-                | StateVerdict::Split
-                | StateVerdict::Minority { .. }
-                | StateVerdict::UnevenLeases { .. } => {
-                    return Err(format!("member {id} finds corruption in intact members").into());
-                }
+    /// Lets every member compare its state, and waits for the repairs.
+    pub(super) fn compare_all(&mut self) -> CheckResult {
+        for _ in LISTED {
+            self.running().into_iter().try_for_each(|id| self.survey(id, true))?;
+            self.run_for(2)?;
+            if self.machines.values().any(|it| it.is_rebuilding) {
+                self.settle_forks()?;
             }
         }
         Ok(())
-    }
-
-    pub(super) fn state_report(&self, id: NodeId) -> StateReport {
-        let view = self.view(id);
-        let node = self.node(id).expect("only a running member reports");
-        let options = node.options();
-        let mut report = StateReport {
-            member: options.id.0,
-            process: options.seed,
-            history: view.history_id(),
-            members: view.membership().members().map(|member| member.id).collect(),
-            has_diverged: node.status().service.to_serving
-                == Some(quoin_health::Obstacle::Diverged),
-            points: vec![view.state_point()],
-        };
-
-        if self.has_bug(Sabotage::ForkIsCompared) {
-            report.history = HistoryId::FOUNDING;
-            report.members = LISTED.map(|id| id.0).into();
-        }
-        if self.has_bug(Sabotage::V2IsNotCompared) {
-            report.points[0].v2 = 0;
-        }
-        report
     }
 }

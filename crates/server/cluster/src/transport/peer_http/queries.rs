@@ -3,7 +3,7 @@
 use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{Stream, StreamExt as _};
 use http::StatusCode;
-use quoin_node::startup::ExistingCluster;
+use quoin_node::survey::ExistingCluster;
 use quoin_peer::{CLUSTER_ID, Dialer, QUOIN_VERSION, claimed_history};
 use serde::{Deserialize, Serialize};
 

@@ -298,7 +298,7 @@ async fn finish(globals: &Globals, client: &Client, id: u64, role: FinalRole) ->
 
         // The leader would also promote a learner that caught up and then stopped.
         if !new.name.is_empty()
-            && let Ok(Survey { observed, links }) = survey_listed(globals).await
+            && let Ok(Survey { observed, links, .. }) = survey_listed(globals).await
             && may_run(&observed, id)
         {
             let mut obstacle = None;

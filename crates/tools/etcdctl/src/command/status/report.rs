@@ -53,6 +53,9 @@ pub(super) fn text(diagnosis: &Diagnosis, now_ms: u64) -> String {
         let node = format!("history {history}, revision {revision}, keys: {keys}");
         line("Conflict:", &format!("{name} at {peer_url}: {node}"));
     }
+    if let Some(text) = observed.most_data() {
+        line("Data:", &text);
+    }
     if observed.conflicts.is_empty() {
         let found =
             diagnosis.findings().iter().filter(|it| it.kind == FindingKind::HistoryConflict);
@@ -85,7 +88,7 @@ fn hold_text(version: HeldVersion) -> String {
 /// Adds a line for each member that does not serve, or that the cluster cannot count on.
 fn member_lines(observed: &Observed, line: &mut impl FnMut(&str, &str)) {
     for member in observed.members.iter().filter(|it| !it.serves()) {
-        if let Some(Obstacle::Outsider | Obstacle::Superseded) = observed.withdrawal(member) {
+        if observed.withdrawal(member) == Some(Obstacle::Outsider) {
             line("Refuses:", &format!("{} leaves the service to the other side", title(member)));
             continue;
         }

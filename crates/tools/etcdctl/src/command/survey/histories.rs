@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 use quoin_api::quoinpb::{HistoriesResponse, NodeHistory};
 use quoin_client::Options;
 use quoin_diagnose::{Observed, ObservedHistory};
+use quoin_health::Obstacle;
 
 use super::contact::connect;
 use crate::globals::Globals;
@@ -19,8 +20,9 @@ pub(super) async fn fetch(globals: &Globals) -> Vec<HistoriesResponse> {
     join_all(globals.endpoints.iter().map(ask)).await.into_iter().flatten().collect()
 }
 
-/// Adds the responses that come from the observed cluster.
-pub(super) fn add(observed: &mut Observed, mut responses: Vec<HistoriesResponse>) {
+/// Adds the responses that come from the observed cluster. `is_split` is true if the member lists
+/// show two sides.
+pub(super) fn add(observed: &mut Observed, mut responses: Vec<HistoriesResponse>, is_split: bool) {
     responses.retain(|it| it.header.is_some_and(|header| header.cluster_id == observed.cluster_id));
     for node in responses.iter().filter(|it| it.has_stale_v2).flat_map(|it| &it.local) {
         let members = observed.members.iter_mut().filter(|it| it.id == node.member_id);
@@ -34,7 +36,11 @@ pub(super) fn add(observed: &mut Observed, mut responses: Vec<HistoriesResponse>
     let mut nodes: Vec<&NodeHistory> = nodes.into_values().collect();
     nodes.sort_by_key(|node| (node.id(), &node.name));
 
-    let conflicts = nodes.iter().filter(|node| nodes.iter().any(|it| node.conflicts_with(it)));
+    // A reverted member keeps its history and its ID, so only its peers see the conflict.
+    let has_rival = |node: &NodeHistory| nodes.iter().any(|it| node.conflicts_with(it));
+    let is_split =
+        is_split || responses.iter().flat_map(|it| &it.conflicts).any(|it| !has_rival(it));
+    let conflicts = nodes.iter().filter(|node| is_split || has_rival(node));
     observed.conflicts = conflicts.map(|node| observed_history(node)).collect();
     if observed.conflicts.is_empty() {
         let named = nodes.iter().find(|node| node.id().name.is_some());
@@ -44,5 +50,6 @@ pub(super) fn add(observed: &mut Observed, mut responses: Vec<HistoriesResponse>
 
 fn observed_history(node: &NodeHistory) -> ObservedHistory {
     let NodeHistory { history, member_id, name, peer_url, revision, keys, .. } = node.clone();
-    ObservedHistory { history, member_id, name, peer_url, revision, keys }
+    let withdrawal = Obstacle::from_name(&node.withdrawal);
+    ObservedHistory { history, member_id, name, peer_url, revision, keys, withdrawal }
 }
