@@ -68,6 +68,8 @@ pub struct ManagedCluster {
     pub adds_learners: bool,
     /// Whether the service manager of each host starts its member.
     pub is_enabled: Vec<bool>,
+    /// Whether they restart a member that has exited with code 0, as with `Restart=always`.
+    pub restarts_always: bool,
     /// How often a member was found to have exited by itself.
     pub exits: u64,
     /// The fault of each member's disk.
@@ -92,6 +94,7 @@ impl ManagedCluster {
             patience: PATIENCE,
             adds_learners: true,
             is_enabled: vec![false; hosts.len()],
+            restarts_always: true,
             exits: 0,
             hung_disks: hosts.iter().map(|_| None).collect(),
             cluster,
@@ -137,17 +140,30 @@ impl ManagedCluster {
     /// Enables a member's service, and starts it.
     pub fn start(&mut self, at: usize) {
         self.is_enabled[at] = true;
+        self.revive(at);
         self.supervise();
     }
 
     /// Starts the enabled members that have exited, as their service managers do.
     pub fn supervise(&mut self) {
         for at in self.everyone() {
-            if self.is_enabled[at] && !self.cluster.is_running(at) {
-                self.exits += u64::from(self.cluster.is_up(at));
-                self.cluster.spawn(at);
+            let has_exited = self.is_enabled[at] && !self.cluster.is_running(at);
+            if has_exited && (self.restarts_always || !self.has_succeeded(at)) {
+                self.revive(at);
             }
         }
+    }
+
+    fn revive(&mut self, at: usize) {
+        if !self.cluster.is_running(at) {
+            self.exits += u64::from(self.cluster.is_up(at));
+            self.cluster.spawn(at);
+        }
+    }
+
+    /// Returns whether a member has exited by itself with code 0.
+    fn has_succeeded(&mut self, at: usize) -> bool {
+        self.cluster.is_up(at) && self.cluster.server(at).try_exit().is_some_and(|it| it.success())
     }
 
     /// Kills a member, and disables its service.

@@ -60,8 +60,8 @@ pub(super) enum Accident {
     /// A cluster that has run etcd gets the image under test, with a memory limit. A sole member
     /// has a long log.
     ImageSwap,
-    /// Likewise, but one member was once restored from a snapshot that lacked an unused lease
-    /// or a role.
+    /// Likewise, but one member was once restored from a snapshot that lacked an unused lease,
+    /// a key or a role.
     ImageSwapAfterUnevenRestore,
     /// One machine is off.
     MemberDown,

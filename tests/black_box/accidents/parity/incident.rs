@@ -18,9 +18,6 @@ const LINGER: Duration = Duration::from_secs(3);
 /// etcd lists its directories every 30 s, and exits if one is gone. It has not settled before.
 const UNTIL_PURGE: Duration = Duration::from_secs(31);
 
-/// quoin concedes for this long after the other side is gone.
-const UNTIL_LAPSE: Duration = Duration::from_secs(10);
-
 const DELETED: [&str; 3] = ["data/member/wal/*", "data/member/snap/db", "data"];
 
 impl Incident {
@@ -74,7 +71,11 @@ impl Incident {
             ImageSwap => return swap_images(site),
             ImageSwapAfterUnevenRestore => {
                 restore_unevenly(site, victim, variant)?;
-                return swap_images(site);
+                return if variant == 2 {
+                    swap_images_at_once(site, victim)
+                } else {
+                    swap_images(site)
+                };
             }
             MemberDown => site.power_off(victim),
             RollingRestart => return restart_in_turn(site),
@@ -101,7 +102,7 @@ impl Incident {
                 site.power_off(victim);
                 site.hung_disks.fill_with(|| None);
                 site.user.run("rollback");
-                std::thread::sleep(UNTIL_LAPSE);
+                site.everyone().filter(|at| *at != victim).for_each(|at| site.start(at));
                 return Some(Ok(()));
             }
             FormerMembersReturn | ForcedTwice => return Some(grow_again(site, victim)),
@@ -200,7 +201,12 @@ fn restore_from_database(site: &mut Site, at: usize) -> Goal {
 
 fn restore_unevenly(site: &mut Site, odd: usize, variant: usize) -> Goal {
     site.save("earlier.db")?;
-    site.insist(0, if variant < 3 { &["lease", "grant", "3600"] } else { &["role", "add", "r"] })?;
+    let difference: &[&str] = match variant {
+        0 | 1 => &["lease", "grant", "3600"],
+        2 | 3 => &["put", "precious", "value"],
+        _ => &["role", "add", "r"],
+    };
+    site.insist(0, difference)?;
     site.save("later.db")?;
 
     site.restore_cluster(|at| if at == odd { "earlier.db" } else { "later.db" })?;
@@ -310,6 +316,26 @@ fn swap_images(site: &mut Site) -> Goal {
 
     site.deploy_own_programs();
     restart_in_turn(site)
+}
+
+/// Stops the members in turn, so that the first misses a write. It starts next to the `odd` one,
+/// which has the longer log and so wins the election.
+fn swap_images_at_once(site: &mut Site, odd: usize) -> Goal {
+    let lagging = site.next(odd);
+    let last = site.next(lagging);
+    site.stop(lagging)?;
+    site.wait_for_writes(odd)?;
+    site.power_off(last);
+    site.power_off(odd);
+
+    site.deploy_own_programs();
+    site.start(lagging);
+    site.start(odd);
+    site.wait_for_writes(lagging)?;
+    site.start(last);
+    site.insist(lagging, &["get", "precious"])?
+        .contains("value")
+        .ok_or("a good member has lost a key".to_owned())
 }
 
 /// Restarts the enabled members, each once the previous one accepts writes.

@@ -46,6 +46,7 @@ impl Step {
 
 struct Run {
     site: Site,
+    partitions_sides: bool,
     /// The other accident, in the steps that two overlapping ones affect.
     overlapping: Option<Accident>,
     /// The failures of the last step, as `tests/clients/go/observe` has reported them.
@@ -57,8 +58,9 @@ struct Run {
 pub(super) fn run(scenario: &Scenario, programs: Programs) {
     // The test harness has left a line unfinished.
     println!();
-    let mut run = Run { site: build(scenario, programs), overlapping: None, last: String::new() };
-    let Scenario { first, second, .. } = *scenario;
+    let Scenario { first, second, partitions_sides, .. } = *scenario;
+    let site = build(scenario, programs);
+    let mut run = Run { site, partitions_sides, overlapping: None, last: String::new() };
 
     if first.accident.lasts() {
         run.episode(first, second);
@@ -105,6 +107,9 @@ impl Run {
         let prepared = self.site.back_up().and_then(|()| self.site.move_leader(incident.leader));
         let goal = incident.strike(&mut self.site);
         self.observe(&format!("{:?}", incident.accident), prepared.and(goal));
+        if incident.accident == Accident::FormerMembersReturn {
+            self.lose_each_side(incident);
+        }
 
         if let Some(inner) = meanwhile {
             self.overlapping = Some(incident.accident);
@@ -122,6 +127,33 @@ impl Run {
         }
         let goal = self.recover(&seen);
         self.observe(&name, goal);
+    }
+
+    /// Reboots or cuts off the recovered member, and then the former ones, while clients contend
+    /// for locks.
+    fn lose_each_side(&mut self, Incident { accident, victim, .. }: Incident) {
+        let former: Vec<usize> = self.site.everyone().filter(|at| *at != victim).collect();
+        self.site.user.run("contend");
+        let mut goal = self.site.wait_for_writes(victim);
+        // The recovered side grants the first lock before it goes away.
+        std::thread::sleep(RESTART_PAUSE);
+
+        for (name, side) in [("the recovered side", vec![victim]), ("the former side", former)] {
+            if self.partitions_sides {
+                Site::cut_off(&side);
+            } else {
+                side.iter().for_each(|at| self.site.power_off(*at));
+            }
+            self.observe(&format!("loss of {name} with {accident:?}"), goal);
+
+            if self.partitions_sides {
+                Site::cut_off(&[]);
+            } else {
+                side.iter().for_each(|at| self.site.start(*at));
+            }
+            goal = self.site.wait_for_writes(victim);
+        }
+        self.observe(&format!("return of both sides with {accident:?}"), goal);
     }
 
     fn strike(&mut self, incident: Incident) {
@@ -169,7 +201,10 @@ impl Run {
     fn settled_failures(&mut self) -> String {
         let mut failures = self.site.user.run("check");
         let mut repeats = 1;
+        let mut second_holder = None;
         for _ in 1..CHECKS_MAX {
+            let lock = failures.trim().split('\t').find(|it| it.starts_with("Lock@"));
+            second_holder = second_holder.or(lock.map(str::to_owned));
             let seen = Observation::parse(&failures);
             if seen.is_clean() || repeats == SETTLED_CHECKS {
                 break;
@@ -178,7 +213,9 @@ impl Run {
             failures = self.site.user.run("check");
             repeats = if Observation::parse(&failures) == seen { repeats + 1 } else { 1 };
         }
-        failures
+
+        // A second holder counts even if the cluster has settled since.
+        format!("{}\t{}", failures.trim(), second_holder.unwrap_or_default())
     }
 
     /// Prints the last error of each member that has exited, to explain a difference.

@@ -42,6 +42,10 @@ pub(super) struct Scenario {
     pub(super) layout: Layout,
     /// Whether a client writes all the time.
     pub(super) is_busy: bool,
+    /// Whether the members run under `Restart=always` instead of `Restart=on-failure`.
+    pub(super) restarts_always: bool,
+    /// Whether each side is cut off after a recovery, instead of rebooting.
+    pub(super) partitions_sides: bool,
     pub(super) first: Incident,
     /// Happens before the repair of `first` if that [lasts](Accident::lasts), and otherwise after.
     pub(super) second: Option<Incident>,
@@ -71,7 +75,16 @@ impl Scenario {
         }
         // A writer would make the snapshots of an uneven restore differ in their keys too.
         let is_busy = rng.chance(60) && first.accident != Accident::ImageSwapAfterUnevenRestore;
-        Self { layout, is_busy, first, second: for_both.map(|_| second) }
+        let restarts_always = rng.chance(50);
+        let partitions_sides = rng.chance(50);
+        Self {
+            layout,
+            is_busy,
+            restarts_always,
+            partitions_sides,
+            first,
+            second: for_both.map(|_| second),
+        }
     }
 
     pub(super) fn incidents(&self) -> impl Iterator<Item = Incident> {

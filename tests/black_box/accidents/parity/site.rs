@@ -44,6 +44,7 @@ impl Site {
 
         let mut managed = ManagedCluster::prepare(hosts, programs.clone(), "parity");
         managed.adds_learners = layout.installer != Installer::Joined;
+        managed.restarts_always = scenario.restarts_always;
         let cluster = &managed.cluster;
         let mut site = Self {
             user: GoClient::start("observe", &cluster.endpoints()),
@@ -134,6 +135,15 @@ impl Site {
         enabled.iter().for_each(|at| self.power_off(*at));
         meanwhile(self);
         enabled.iter().for_each(|at| self.start(*at));
+    }
+
+    /// Drops all packets to the peer ports of `members`. An empty list lets them pass again.
+    pub(super) fn cut_off(members: &[usize]) {
+        let rule = |at: &usize| format!("ip daddr {} tcp dport 2380 drop;", address(*at));
+        let rules: String = members.iter().map(rule).collect();
+        let chain = format!("chain input {{ type filter hook input priority 0; {rules} }}");
+        succeed(Command::new("nft").arg("table ip sides; delete table ip sides"));
+        succeed(Command::new("nft").arg(format!("table ip sides {{ {chain}; }}")));
     }
 
     /// Marks the acknowledged writes, and saves a snapshot that has them.

@@ -5,6 +5,7 @@
 //
 //	check     runs every check once
 //	busy      starts a writer that runs until the program exits
+//	contend   takes locks through every member all the time, until the next mark or rollback
 //	mark      calls the writes so far old, and forgets those that a check has reported as lost
 //	rollback  forgets the writes since the mark, because the operator has discarded them
 //	log N     appends N MiB to the log but not to the store, and then makes small writes
@@ -37,9 +38,10 @@ import (
 )
 
 const (
-	callTimeout = 3 * time.Second
-	writerPause = 200 * time.Millisecond
-	leaseTTL    = 10
+	callTimeout  = 3 * time.Second
+	writerPause  = 200 * time.Millisecond
+	contendPause = 500 * time.Millisecond
+	leaseTTL     = 10
 	// The size of one request of a bulk load, and the number of failures that end the load.
 	chunkBytes      = 1 << 18
 	chunksPerMiB    = 4
@@ -64,6 +66,7 @@ type observer struct {
 	acknowledged map[string]string
 	lost         map[string]bool
 	rollbacks    int
+	marks        int
 	failures     []string
 }
 
@@ -135,6 +138,37 @@ func (o *observer) check() {
 	if holders.Load() > 1 {
 		o.report("Lock", "all", fmt.Errorf("%d holders", holders.Load()))
 	}
+}
+
+// contend reports a lock with two holders: a new one, which two sides grant at the same time, or
+// one that a side has granted before it went away.
+func (o *observer) contend() {
+	epoch := func() [2]int {
+		o.mutex.Lock()
+		defer o.mutex.Unlock()
+		return [2]int{o.marks, o.rollbacks}
+	}
+	started := epoch()
+	var lasting atomic.Int64
+	lastingLock := o.newKey("lock")
+
+	go func() {
+		for range time.Tick(contendPause) {
+			if epoch() != started {
+				return
+			}
+			var fresh atomic.Int64
+			for lock, holders := range map[string]*atomic.Int64{lastingLock: &lasting, o.newKey("lock"): &fresh} {
+				for _, member := range o.members {
+					go func() {
+						if call(member, acquire(lock)) == nil && holders.Add(1) > 1 && epoch() == started {
+							o.report("Lock", "all", errors.New("a second holder between checks"))
+						}
+					}()
+				}
+			}
+		}
+	}()
 }
 
 func (o *observer) write(ctx context.Context, client *clientv3.Client) error {
@@ -242,6 +276,7 @@ func (o *observer) findLostWrites(member *clientv3.Client, name string) {
 func (o *observer) mark() {
 	o.mutex.Lock()
 	defer o.mutex.Unlock()
+	o.marks++
 	maps.DeleteFunc(o.acknowledged, func(key, _ string) bool { return o.lost[key] })
 	for key := range o.acknowledged {
 		o.acknowledged[key] = "OldWrites"
@@ -340,6 +375,8 @@ func (o *observer) run(command string, number int) {
 				call(writer, o.write)
 			}
 		}()
+	case "contend":
+		o.contend()
 	case "mark":
 		o.mark()
 	case "rollback":
@@ -376,7 +413,10 @@ func main() {
 		var number int
 		fmt.Sscan(input.Text(), &command, &number)
 		o.run(command, number)
+
+		o.mutex.Lock()
 		fmt.Println(strings.Join(o.failures, "\t"))
 		o.failures = nil
+		o.mutex.Unlock()
 	}
 }
