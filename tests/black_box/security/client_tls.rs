@@ -10,6 +10,7 @@ use quoin_tests::ports::free_port;
 use quoin_tests::programs::{reference_etcdctl, subject_etcd};
 use quoin_tests::server::{Launch, Server};
 use quoin_tests::temp_dir::TempDir;
+use quoin_tests::wait;
 
 const HOSTS: &str = "DNS:localhost,IP:127.0.0.1";
 const REJECTED: &str = "rejected connection on client endpoint";
@@ -135,6 +136,44 @@ fn grpc_http1_and_http2_clients_are_served() {
     let port = address.rsplit(':').next().expect("a port");
     let (other, to) = (format!("https://other.test:{port}/health"), format!("::{address}"));
     assert!(fixture.curl(&other, None, &["--connect-to", &to]).ends_with(" 000 0"));
+}
+
+#[test]
+fn every_revocation_list_of_a_file_applies_to_open_connections() {
+    let mut fixture = Fixture::with_certificate("open-revoked");
+    fixture.set("client-cert-auth", "true").set("trusted-ca-file", "ca.pem");
+    fixture.set("client-crl-file", "lists.pem");
+    let authority = &fixture.authority;
+    for client in ["alice", "bob", "other"] {
+        authority.sign(client, "DNS:client.test");
+    }
+    let list = || std::fs::read_to_string(authority.path("crl.pem")).unwrap();
+    let replace_lists = |text: &str| {
+        std::fs::write(authority.path("draft.pem"), text).unwrap();
+        std::fs::rename(authority.path("draft.pem"), authority.path("lists.pem")).unwrap();
+    };
+    authority.revoke("other");
+    let first = list();
+    replace_lists(&first);
+
+    let mut server = fixture.start();
+    let ctl = fixture.member.reference_ctl().presenting(authority, "bob");
+    fixture.ctl(Some("alice"), &["put", "key", "first"]).success();
+    let mut watch =
+        Server::spawn(&ctl.launch(fixture.dir.path(), "watch").args(&["key", "--rev=1"]));
+    watch.expect_log("first");
+
+    authority.revoke("bob");
+    replace_lists(&(first + &list()));
+    assert!(!fixture.is_served(Some("bob")));
+    // The open connection is checked while it is in use, and its client then dials again.
+    wait::until("the watch loses its connection", || {
+        fixture.ctl(Some("alice"), &["put", "key", "next"]).success();
+        server.log_text().matches(REJECTED).count() > 1
+    });
+    fixture.ctl(Some("alice"), &["put", "key", "rotated"]).success();
+    server.stop();
+    assert!(!watch.log_text().contains("rotated"));
 }
 
 #[test]

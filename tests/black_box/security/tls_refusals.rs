@@ -178,15 +178,17 @@ impl Fixture {
         }
     }
 
-    /// Checks that new connections are rejected as soon as their certificate is revoked. As in etcd
-    /// (`checkCRL`), only the handshake checks the CRL, so open connections are still served.
+    /// Checks that new connections are rejected as soon as their certificate is revoked, and
+    /// that open ones are closed.
     fn check_revocation(&self) {
         let mut open: Vec<Connection> =
             self.requests.iter().map(|request| self.connect(request, "revoked-later")).collect();
         self.authority.revoke("revoked-later");
         self.check_all("revoked-later", &[], false);
         for (connection, request) in open.iter_mut().zip(&self.requests) {
-            assert!(connection.is_answered(request.path), "{request:?}");
+            wait::until(&format!("{request:?} is closed"), || {
+                !connection.is_answered(request.path)
+            });
         }
         self.check_all("good", &[], true);
     }

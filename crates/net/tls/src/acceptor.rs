@@ -27,6 +27,7 @@ use crate::handshake_limit::HandshakeLimiter;
 use crate::names::{SubjectAltNames, texts};
 use crate::reason::{reason, rejected_names};
 use crate::reload::Reloadable;
+use crate::revocations::Revocations;
 use crate::settings::TlsOptions;
 use crate::stream::MaybeTlsStream;
 use crate::{config, lenient_sni};
@@ -50,6 +51,7 @@ thread_local! {
 pub struct Acceptor {
     config: Reloadable<config::ServerConfigs>,
     permits: HandshakeLimiter,
+    revocations: Option<Arc<Revocations>>,
 }
 
 /// Details of a connection whose handshake failed, for logging.
@@ -74,6 +76,7 @@ impl Acceptor {
     /// Returns etcd's error message if a file is unusable or the settings are inconsistent.
     pub fn new(settings: TlsOptions) -> Result<Self, String> {
         Ok(Self {
+            revocations: Revocations::of(&settings),
             config: config::listener(settings)?,
             permits: HandshakeLimiter::new(HANDSHAKES_MAX),
         })
@@ -104,7 +107,9 @@ impl Acceptor {
             let accepted = tokio::time::timeout(HANDSHAKE_TIME_MAX, accepted).await;
 
             let failure = match accepted {
-                Ok(Ok(stream)) => return Ok(MaybeTlsStream::Tls(Box::new(stream.into()))),
+                Ok(Ok(stream)) => {
+                    return Ok(MaybeTlsStream::secure(stream.into(), self.revocations.as_ref()));
+                }
                 Ok(Err(failure)) => failure,
                 Err(_) => io::Error::from(io::ErrorKind::TimedOut).into(),
             };

@@ -1,5 +1,7 @@
 //! The rules for a trusted certificate: it must have an allowed name, and not be revoked.
 
+use std::sync::Arc;
+
 use quoin_gocompat::quote;
 use rustls::CertificateError;
 use rustls::pki_types::CertificateDer;
@@ -15,7 +17,7 @@ use crate::subject::common_name;
 #[derive(Debug)]
 pub(crate) struct CertificateRules {
     allowed: AllowedNames,
-    revocations: Option<Revocations>,
+    revocations: Option<Arc<Revocations>>,
 }
 
 /// The allowlist of certificate names.
@@ -28,8 +30,7 @@ pub(crate) enum AllowedNames {
 
 impl CertificateRules {
     pub(crate) fn new(settings: &TlsOptions) -> Result<Self, String> {
-        let revocations = Some(&settings.crl_file).filter(|path| !path.is_empty());
-        let revocations = revocations.map(|path| Revocations::new(path));
+        let revocations = Revocations::of(settings);
         Ok(Self { allowed: AllowedNames::parse(settings)?, revocations })
     }
 

@@ -15,6 +15,7 @@ use crate::config::{incomplete_pair, local_cert};
 use crate::files::{InMemoryPem, PemSource};
 use crate::lenient_sni;
 use crate::reload::Reloadable;
+use crate::revocations::Revocations;
 use crate::settings::{AlpnProtocols, TlsOptions};
 use crate::stream::MaybeTlsStream;
 use crate::verifier;
@@ -23,6 +24,7 @@ use crate::verifier;
 #[derive(Debug)]
 pub struct Connector {
     config: Reloadable<ClientConfig>,
+    revocations: Option<Arc<Revocations>>,
 }
 
 impl Connector {
@@ -36,7 +38,8 @@ impl Connector {
 
     /// Like [`Self::new`], with `pem` in place of some or all files.
     pub fn with_pem(settings: TlsOptions, pem: InMemoryPem) -> Result<Self, String> {
-        Ok(Self { config: Reloadable::new(settings, pem, load)? })
+        let revocations = Revocations::of(&settings);
+        Ok(Self { config: Reloadable::new(settings, pem, load)?, revocations })
     }
 
     /// Performs the TLS handshake with `host`, a DNS name or IP address. A trailing dot is ignored,
@@ -58,7 +61,7 @@ impl Connector {
 
             let connector = TlsConnector::from(config);
             let stream = timeout(HANDSHAKE_TIME_MAX, connector.connect(name, socket)).await??;
-            Ok(MaybeTlsStream::Tls(Box::new(stream.into())))
+            Ok(MaybeTlsStream::secure(stream.into(), self.revocations.as_ref()))
         })
     }
 }

@@ -6,6 +6,7 @@ use std::fmt;
 use std::os::unix::fs::MetadataExt as _;
 
 use quoin_gocompat::{pem_blocks, read_file, system_error};
+use quoin_log as log;
 use rustls::pki_types::CertificateDer;
 
 use crate::certificate::Certificate;
@@ -136,14 +137,33 @@ fn is_key(label: &str) -> bool {
 pub(crate) fn trusted_certificates(
     source: PemSource<'_>,
 ) -> Result<Vec<CertificateDer<'static>>, String> {
-    let blocks = pem_blocks(&source.read()?).into_iter();
-    let trusted = blocks.filter(|block| Certificate::read(&block.der).is_some());
-    let trusted: Vec<CertificateDer<'static>> = trusted.map(|block| block.der.into()).collect();
+    const LABEL: &str = "CERTIFICATE";
+    let text = source.read()?;
+    let blocks = pem_blocks(&text);
+    // Go skips a block that is not valid PEM, so etcd starts with such a file.
+    if blocks.iter().filter(|block| block.label == LABEL).count() < count_begun(&text, LABEL) {
+        log::warn!("ignored a CA certificate that is not valid PEM",
+            "path" => source.name().to_owned());
+    }
+
+    let mut trusted = Vec::new();
+    for block in blocks {
+        if Certificate::read(&block.der).is_some() {
+            trusted.push(CertificateDer::from(block.der));
+        } else if block.label == LABEL {
+            return Err(in_file(&malformed(), source.name()));
+        }
+    }
     // With no CA, every handshake would fail.
     if trusted.is_empty() {
         return Err(format!("no certificate in {}", source.name()));
     }
     Ok(trusted)
+}
+
+/// Returns how many PEM blocks with `label` begin in `text`, including the invalid ones.
+pub(crate) fn count_begun(text: &[u8], label: &str) -> usize {
+    String::from_utf8_lossy(text).matches(&format!("-----BEGIN {label}-----")).count()
 }
 
 /// Appends the file's path to a Go error message, which does not include it.

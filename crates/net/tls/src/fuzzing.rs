@@ -43,6 +43,7 @@ pub fn accepted<'a>(chain: [&'a [u8]; 3], revoked: &[u8]) -> Option<&'a [u8]> {
     let checked = trusted.check(&leaf, &[intermediate], now, Purpose::Client);
     checked.map_err(|error| certificate_reason(&error)).ok()?;
 
-    let is_revoked = list.is_ok_and(|it| !matches!(it.find_serial(certificate.serial), Ok(None)));
+    let mut lists = list.iter().flatten();
+    let is_revoked = lists.any(|it| !matches!(it.find_serial(certificate.serial), Ok(None)));
     (!is_revoked).then_some(certificate.signed)
 }

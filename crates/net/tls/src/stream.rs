@@ -3,6 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use rustls::pki_types::CertificateDer;
@@ -11,6 +12,7 @@ use tokio_rustls::TlsStream;
 
 use crate::certificate::{Certificate, ValidityPeriod};
 use crate::certificate_rules::is_valid_for;
+use crate::revocations::{RevocationWatch, Revocations};
 use crate::subject::common_name;
 use quoin_socket::Socket;
 
@@ -21,7 +23,24 @@ pub enum MaybeTlsStream {
     /// A plaintext connection.
     Plain(Socket),
     /// A TLS connection whose handshake has completed.
-    Tls(Box<TlsStream<Socket>>),
+    Tls(Box<SecureStream>),
+}
+
+/// A TLS connection, which fails once the remote side's certificate is revoked.
+#[derive(Debug)]
+pub struct SecureStream {
+    tls: TlsStream<Socket>,
+    watch: Option<RevocationWatch>,
+}
+
+impl SecureStream {
+    /// Returns the stream to read from or write to.
+    fn checked(&mut self) -> io::Result<Pin<&mut TlsStream<Socket>>> {
+        if let Some(watch) = &mut self.watch {
+            watch.check(self.tls.get_ref().1.peer_certificates().unwrap_or_default())?;
+        }
+        Ok(Pin::new(&mut self.tls))
+    }
 }
 
 /// The certificate that the remote side presented, if any.
@@ -36,10 +55,16 @@ impl PeerCertificate {
 }
 
 impl MaybeTlsStream {
+    pub(crate) fn secure(tls: TlsStream<Socket>, revocations: Option<&Arc<Revocations>>) -> Self {
+        Self::Tls(Box::new(SecureStream { tls, watch: revocations.map(RevocationWatch::new) }))
+    }
+
     /// Returns the certificate that the remote side presented in the handshake.
     pub fn peer_certificate(&self) -> PeerCertificate {
         let Self::Tls(stream) = self else { return PeerCertificate(None) };
-        PeerCertificate(stream.get_ref().1.peer_certificates().and_then(|it| it.first().cloned()))
+        PeerCertificate(
+            stream.tls.get_ref().1.peer_certificates().and_then(|it| it.first().cloned()),
+        )
     }
 
     /// Returns the remote address.
@@ -49,7 +74,7 @@ impl MaybeTlsStream {
     pub fn peer_addr(&self) -> io::Result<SocketAddr> {
         match self {
             Self::Plain(stream) => stream.peer_addr(),
-            Self::Tls(stream) => stream.get_ref().0.peer_addr(),
+            Self::Tls(stream) => stream.tls.get_ref().0.peer_addr(),
         }
     }
 
@@ -57,7 +82,7 @@ impl MaybeTlsStream {
     /// The name is empty if the certificate has no common name.
     pub fn client_name(&self) -> Option<String> {
         let Self::Tls(stream) = self else { return None };
-        let certificate = stream.get_ref().1.peer_certificates()?.first()?;
+        let certificate = stream.tls.get_ref().1.peer_certificates()?.first()?;
         let certificate = Certificate::read(certificate)?;
         Some(common_name(certificate.subject).unwrap_or_default().to_owned())
     }
@@ -65,7 +90,7 @@ impl MaybeTlsStream {
     /// Returns the validity period of the remote side's certificate, if it presented one.
     pub fn peer_validity(&self) -> Option<ValidityPeriod> {
         let Self::Tls(stream) = self else { return None };
-        let certificate = stream.get_ref().1.peer_certificates()?.first()?;
+        let certificate = stream.tls.get_ref().1.peer_certificates()?.first()?;
         Certificate::read(certificate)?.validity()
     }
 
@@ -74,7 +99,9 @@ impl MaybeTlsStream {
     pub fn alpn_protocol(&self) -> Option<&[u8]> {
         match self {
             Self::Plain(_) => None,
-            Self::Tls(stream) => Some(stream.get_ref().1.alpn_protocol().unwrap_or(b"http/1.1")),
+            Self::Tls(stream) => {
+                Some(stream.tls.get_ref().1.alpn_protocol().unwrap_or(b"http/1.1"))
+            }
         }
     }
 }
@@ -91,13 +118,13 @@ impl AsyncRead for MaybeTlsStream {
                 // A TLS write completes once its data is encrypted, even if the socket is full.
                 // Flush the remainder here, so that callers need not flush before they wait for a
                 // response. A client reads even if that fails, to get the server's alert.
-                if stream.get_ref().1.wants_write()
-                    && let Poll::Ready(flushed) = Pin::new(&mut **stream).poll_flush(context)
-                    && matches!(**stream, TlsStream::Server(_))
+                if stream.tls.get_ref().1.wants_write()
+                    && let Poll::Ready(flushed) = Pin::new(&mut stream.tls).poll_flush(context)
+                    && matches!(stream.tls, TlsStream::Server(_))
                 {
                     flushed?;
                 }
-                Pin::new(&mut **stream).poll_read(context, buffer)
+                stream.checked()?.poll_read(context, buffer)
             }
         }
     }
@@ -111,7 +138,7 @@ impl AsyncWrite for MaybeTlsStream {
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
-            Self::Tls(stream) => Pin::new(&mut **stream).poll_write(context, bytes),
+            Self::Tls(stream) => stream.checked()?.poll_write(context, bytes),
         }
     }
 
@@ -122,7 +149,7 @@ impl AsyncWrite for MaybeTlsStream {
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_write_vectored(context, buffers),
-            Self::Tls(stream) => Pin::new(&mut **stream).poll_write_vectored(context, buffers),
+            Self::Tls(stream) => stream.checked()?.poll_write_vectored(context, buffers),
         }
     }
 
@@ -133,14 +160,14 @@ impl AsyncWrite for MaybeTlsStream {
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_flush(context),
-            Self::Tls(stream) => Pin::new(&mut **stream).poll_flush(context),
+            Self::Tls(stream) => Pin::new(&mut stream.tls).poll_flush(context),
         }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_shutdown(context),
-            Self::Tls(stream) => Pin::new(&mut **stream).poll_shutdown(context),
+            Self::Tls(stream) => Pin::new(&mut stream.tls).poll_shutdown(context),
         }
     }
 }
