@@ -17,6 +17,7 @@ pub fn main(allocator: Allocator) -> ExitCode {
 
 fn run(allocator: Allocator) -> ExitCode {
     process::exit_on_signals();
+    process::forbid_core_files();
     process::raise_file_limit();
     quoin_platform::restore_process_name();
     if let Err(error) = signals::install_handlers() {

@@ -81,6 +81,14 @@ pub fn exit_on_signals() {
     }
 }
 
+/// Keeps a crash from writing keys and passwords to a core file. As for a Go program,
+/// `GOTRACEBACK=crash` allows one.
+pub fn forbid_core_files() {
+    if std::env::var_os("GOTRACEBACK").is_none_or(|level| level != "crash") {
+        quoin_platform::forbid_core_files();
+    }
+}
+
 /// Raises the soft limit of open files as far as the system allows.
 ///
 /// Child processes inherit the limit, and those that use `select` break above 1,024. Commands that

@@ -157,6 +157,12 @@ pub fn raise_file_limit() {
     setrlimit(Resource::Nofile, raised).ok();
 }
 
+/// Sets the soft limit of core files to 0. Best effort.
+pub fn forbid_core_files() {
+    let limit = getrlimit(Resource::Core);
+    setrlimit(Resource::Core, Rlimit { current: Some(0), ..limit }).ok();
+}
+
 /// Sets the nice value of the calling thread only. Best effort.
 ///
 /// Does nothing on macOS, where a nice value applies to the whole process.

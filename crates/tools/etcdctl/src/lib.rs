@@ -46,6 +46,7 @@ use action::CtlInvocation;
 /// Runs the program with the arguments and the environment of this process.
 pub fn main() -> ExitCode {
     quoin_cli::process::exit_on_signals();
+    quoin_cli::process::forbid_core_files();
     let arguments = std::env::args_os().skip(1).map(OsStringExt::into_vec).collect();
     match run(arguments) {
         Ok(()) => ExitCode::SUCCESS,

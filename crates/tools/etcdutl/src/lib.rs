@@ -43,6 +43,7 @@ use action::UtlInvocation;
 /// Runs `etcdutl` with this process's arguments and environment.
 pub fn main() -> ExitCode {
     process::exit_on_signals();
+    process::forbid_core_files();
     process::raise_file_limit();
     let outputs: Vec<Box<dyn Write + Send>> = vec![Box::new(progress::Stderr)];
     quoin_log::install(Logger::new(
