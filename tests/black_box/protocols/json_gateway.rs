@@ -407,6 +407,15 @@ fn client_disconnect_frees_a_blocked_connection() {
     wait::until_value("the connections are closed", open, |open| *open <= before);
 }
 
+#[test]
+fn large_request_is_read_before_it_is_rejected() {
+    let mut member = SingleMember::start(&subject_etcd(), &[]);
+    let json = format!("{{\"key\":\"YQ==\",\"value\":\"{}\"}}", "A".repeat(30_000_000));
+    let response = member.post("kv/put", &json);
+    assert_eq!(response.head.status, 429);
+    assert!(response.text().contains(&format!("({} vs. ", json.len())), "{}", response.text());
+}
+
 /// The gateway streams responses, so their size is not limited.
 #[test]
 fn large_responses_are_complete() {

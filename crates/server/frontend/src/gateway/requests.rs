@@ -15,6 +15,9 @@ use tonic::{Code, Status};
 /// How many times larger than the message size limit a JSON request may be, to allow for base64 and
 /// whitespace.
 const JSON_EXPANSION_MAX: usize = 2;
+/// A body that is too large is read up to this size, because many clients read no response until
+/// they have sent all of their request.
+const REJECTED_BYTES_MAX: usize = 1 << 30;
 
 /// Reads the single request of a unary or server-streaming call. As in etcd, trailing data is
 /// ignored and an empty body is an empty message.
@@ -36,7 +39,13 @@ where
         {
             reader.push(text);
             request = reader.next_request().map_err(invalid)?;
-            check_length(&reader, message_bytes_max)?;
+        }
+
+        let buffered = reader.buffered_bytes();
+        if check_length(buffered, message_bytes_max).is_err() {
+            drop(reader);
+            let bytes = discard(body, buffered).await;
+            return Err(too_large(bytes, message_bytes_max));
         }
     }
 
@@ -45,6 +54,16 @@ where
     }
     // The prefix of an empty message is all zeros.
     Ok(request.map_or_else(|| Bytes::from_static(&[0; 5]), Bytes::from))
+}
+
+/// Reads the rest of a body after its first `bytes`, and returns its size.
+async fn discard<B: HttpBody<Data = Bytes> + Unpin>(mut body: B, mut bytes: usize) -> usize {
+    while bytes < REJECTED_BYTES_MAX
+        && let Some(Ok(frame)) = body.frame().await
+    {
+        bytes += frame.data_ref().map_or(0, Bytes::len);
+    }
+    bytes
 }
 
 /// A body adapter that converts a stream of JSON requests to gRPC messages.
@@ -124,7 +143,7 @@ impl<B> JsonRequestStream<B> {
             charge.clear();
             charge.add(buffered)?;
         }
-        check_length(&self.reader, self.message_bytes_max)
+        check_length(buffered, self.message_bytes_max)
     }
 }
 
@@ -148,16 +167,20 @@ where
     }
 }
 
-/// Fails if the buffered JSON exceeds the gRPC message limit, with an allowance for base64 and
-/// whitespace. The error has grpc-go's wording.
-fn check_length(reader: &RequestReader, message_bytes_max: usize) -> Result<(), Status> {
-    let buffered = reader.buffered_bytes();
-    if buffered <= message_bytes_max.saturating_mul(JSON_EXPANSION_MAX) {
+/// Fails if `json_bytes` exceed the gRPC message limit, with an allowance for base64 and
+/// whitespace.
+fn check_length(json_bytes: usize, message_bytes_max: usize) -> Result<(), Status> {
+    if json_bytes <= message_bytes_max.saturating_mul(JSON_EXPANSION_MAX) {
         return Ok(());
     }
-    let text =
-        format!("grpc: received message larger than max ({buffered} vs. {message_bytes_max})");
-    Err(Status::resource_exhausted(text))
+    Err(too_large(json_bytes, message_bytes_max))
+}
+
+/// Returns grpc-go's error, with the size and the limit of the JSON text.
+fn too_large(json_bytes: usize, message_bytes_max: usize) -> Status {
+    let limit = message_bytes_max.saturating_mul(JSON_EXPANSION_MAX);
+    let text = format!("grpc: received message larger than max ({json_bytes} vs. {limit})");
+    Status::resource_exhausted(text)
 }
 
 /// Converts the error of a request body. As in etcd, a malformed or truncated body is invalid.

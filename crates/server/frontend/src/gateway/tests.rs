@@ -188,7 +188,7 @@ async fn invalid_and_oversized_requests_are_rejected() {
             "/v3/kv/range",
             format!("{{{}", " ".repeat(2 * LIMIT)),
             429,
-            "{\"code\":8,\"message\":\"grpc: received message larger than max (201 vs. 100)\"}",
+            "{\"code\":8,\"message\":\"grpc: received message larger than max (201 vs. 200)\"}",
         ),
     ] {
         let backend = MockBackend::new(Vec::new());
@@ -198,7 +198,7 @@ async fn invalid_and_oversized_requests_are_rejected() {
     // A stream's requests are read only after its call has started.
     for (json, reason) in [
         ("{\"ID\":5}{\"ID\":[]}".to_owned(), "invalid value for int64 field ID: ["),
-        (format!("[{}", " ".repeat(2 * LIMIT)), "larger than max (201 vs. 100)"),
+        (format!("[{}", " ".repeat(2 * LIMIT)), "larger than max (201 vs. 200)"),
     ] {
         let backend = MockBackend::new(Vec::new());
         send(&backend, post("/v3/lease/keepalive", &json)).await;

@@ -8,7 +8,7 @@
 mod reader;
 
 use std::fs::File;
-use std::io::{self, BufReader, Seek as _};
+use std::io::{self, BufReader, BufWriter, Seek as _, Write as _};
 
 use bytes::Bytes;
 use quoin_api::etcdserverpb::request_op::Request;
@@ -30,6 +30,7 @@ use super::user::single_argument;
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::errors::rpc_error;
 use crate::globals::Globals;
+use crate::input_line::read_line;
 
 static FLAGS: &[Flag] = &[
     Flag::text("prefix", "import only the keys with this prefix"),
@@ -121,16 +122,23 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
 
 /// Opens the input for two passes. A pipe is copied to an anonymous temporary file.
 fn open(name: &str) -> io::Result<File> {
-    let mut source: Box<dyn io::Read> = match name {
+    let source: Box<dyn io::Read> = match name {
         "-" => Box::new(io::stdin()),
         path => match File::open(path)? {
             file if file.metadata()?.is_file() => return Ok(file),
             pipe => Box::new(pipe),
         },
     };
-    let mut copy = tempfile::tempfile()?;
-    io::copy(&mut source, &mut copy)?;
-    Ok(copy)
+
+    let mut source = BufReader::new(source);
+    let mut copy = BufWriter::new(tempfile::tempfile()?);
+    loop {
+        let line = read_line(&mut source).map_err(io::Error::other)?;
+        if line.is_empty() {
+            return Ok(copy.into_inner()?);
+        }
+        copy.write_all(&line)?;
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -287,11 +295,14 @@ impl<S: ClusterStore> Import<'_, S> {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write as _;
-
     use super::*;
     use crate::command::fake::FakeStore;
     use crate::command::scan::read_one;
+
+    #[test]
+    fn endless_line_is_not_copied() {
+        assert!(open("/dev/zero").unwrap_err().to_string().contains("the line is longer"));
+    }
 
     #[tokio::test]
     async fn key_that_changes_after_the_comparison_is_not_overwritten() {
