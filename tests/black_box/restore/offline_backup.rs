@@ -80,7 +80,7 @@ fn content(member: &Member) -> Content {
 fn backup(source: &Path, target: &Path, with_v3: bool) -> String {
     let mut command = Command::new(programs::subject_etcdutl());
     command.arg("backup").arg("--data-dir").arg(source).arg("--backup-dir").arg(target);
-    command.args(with_v3.then_some("--with-v3"));
+    command.args((!with_v3).then_some("--with-v3=false"));
     let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
     assert!(output.status.success(), "{command:?}: {output:?}");
     assert!(output.stdout.is_empty(), "{output:?}");

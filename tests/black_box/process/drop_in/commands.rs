@@ -160,7 +160,8 @@ fn v2_data_is_backed_up_live_and_detected_before_v2_deprecation() {
         ctl.ok(&["set", "/k", "v"]);
         assert_fails(&utl.run(&["check", "v2store", &source]), &["detected custom"]);
         member.data_dir = dir.join(format!("{name}-copy"));
-        ctl.ok(&["backup", &source, &format!("--backup-dir={}", member.data_dir.display())]);
+        let target = format!("--backup-dir={}", member.data_dir.display());
+        ctl.env("ETCDCTL_API", "2").ok(&["backup", &source, &target]);
         drop(server);
 
         let start = |stage: &str| {

@@ -10,6 +10,7 @@ use quoin_cli::flags::FlagValues;
 
 use super::command_line::V2Invocation;
 use super::fail;
+use crate::command::get::fallback::is_api_unset;
 
 /// The executable name of the offline tool.
 const PROGRAM: &str = "etcdutl";
@@ -17,11 +18,13 @@ const PROGRAM: &str = "etcdutl";
 const SIGNALED: i32 = 128;
 
 pub(super) fn run(invocation: &V2Invocation) -> Result<(), Exit> {
-    run_etcdutl(&options(&invocation.flags))
+    // Only etcd's v2 tool omits the v3 keys, and a user selects that one explicitly.
+    let with_v3 = invocation.flags.bool("with-v3") || is_api_unset();
+    run_etcdutl(&options(&invocation.flags, with_v3))
 }
 
 /// Converts the flags to arguments for `etcdutl backup`.
-fn options(flags: &FlagValues) -> Vec<OsString> {
+fn options(flags: &FlagValues, with_v3: bool) -> Vec<OsString> {
     let mut options = vec![OsString::from("backup")];
     for name in ["data-dir", "wal-dir", "backup-dir", "backup-wal-dir"] {
         let value = flags.text(name);
@@ -29,9 +32,7 @@ fn options(flags: &FlagValues) -> Vec<OsString> {
             options.push(format!("--{name}={value}").into());
         }
     }
-    if flags.bool("with-v3") {
-        options.push("--with-v3".into());
-    }
+    options.push(format!("--with-v3={with_v3}").into());
     options
 }
 
@@ -68,7 +69,7 @@ mod tests {
         let line = "backup --with-v3 --data-dir a --backup-wal-dir=b";
         let words = line.split(' ').map(|word| word.as_bytes().to_vec()).collect();
         let invocation = command_line::read(&ROOT, words).unwrap().unwrap();
-        let expected = ["backup", "--data-dir=a", "--backup-wal-dir=b", "--with-v3"];
-        assert_eq!(options(&invocation.flags), expected.map(OsString::from));
+        let expected = ["backup", "--data-dir=a", "--backup-wal-dir=b", "--with-v3=true"];
+        assert_eq!(options(&invocation.flags, true), expected.map(OsString::from));
     }
 }

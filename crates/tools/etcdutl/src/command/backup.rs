@@ -55,8 +55,8 @@ Use `etcdutl restore` to restore such a backup.
 
 With --backup-dir, copies a member's data directory as the seed of a new single-member cluster.
 
-The source can be an etcd or a quoin data directory. v2 keys are always copied, and v3 keys only
-with --with-v3. Without --with-v3, the member may be running.
+The source can be an etcd or a quoin data directory. The copy has all keys, and needs a stopped
+member. With --with-v3=false, it has only the v2 keys, and the member may be running.
 
 The copy omits the members of the old cluster. Start etcd on it with --force-new-cluster, and set
 the member's peer URL with `member update` before you add other members.
@@ -67,7 +67,7 @@ static FLAGS: &[Flag] = &[
     Flag::text("wal-dir", "path to the member's WAL directory (default: inside --data-dir)"),
     Flag::text("backup-dir", "path of the data directory copy to create (required without --to)"),
     Flag::text("backup-wal-dir", "path of the copy's WAL directory (default: inside --backup-dir)"),
-    Flag::bool("with-v3", "with --backup-dir: also copy the v3 keys"),
+    Flag::bool("with-v3", "with --backup-dir: also copy the v3 keys").with_default("true"),
     Flag::text("to", "back up continuously to file:///path or s3://bucket/prefix"),
     Flag::text("key-file", "with --to: file of encryption keys; the first key encrypts"),
     Flag::duration("log-interval", "5s", "with --to: maximum delay before a write is uploaded"),

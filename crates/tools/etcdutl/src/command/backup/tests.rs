@@ -190,7 +190,7 @@ fn check_new_member_only(fs: &MemFs) {
 fn log_without_snapshot_starts_by_adding_the_new_member() {
     for with_v3 in [false, true] {
         let fs = etcd(false);
-        let flag = if with_v3 { "--with-v3" } else { "" };
+        let flag = if with_v3 { "" } else { "--with-v3=false" };
         backup(&fs, &format!("--data-dir d --backup-dir b {flag}")).unwrap();
         let replay = log_of(&fs, None);
         assert_eq!(replay.metadata, NEW.metadata());
@@ -205,7 +205,7 @@ fn log_without_snapshot_starts_by_adding_the_new_member() {
 #[test]
 fn snapshot_keeps_everything_but_the_members() {
     let fs = etcd(true);
-    backup(&fs, "--data-dir d --backup-dir b").unwrap();
+    backup(&fs, "--data-dir d --backup-dir b --with-v3=false").unwrap();
     let name = SnapFile::name(SNAPSHOT_INDEX, TERM.0);
     let snap = snap::read(&fs, &Path::new("b/member/snap").join(name)).unwrap().unwrap();
     assert_eq!((snap.index, snap.term, &snap.conf), (SNAPSHOT_INDEX, TERM.0, &NEW.conf()));
@@ -222,16 +222,16 @@ fn snapshot_keeps_everything_but_the_members() {
 }
 
 #[test]
-fn database_is_copied_only_with_v3() {
+fn database_is_copied_unless_v3_is_excluded() {
     let fs = etcd(true);
-    backup(&fs, "--data-dir d --backup-dir b --with-v3").unwrap();
+    backup(&fs, "--data-dir d --backup-dir b").unwrap();
     check_new_member_only(&fs);
     assert_eq!(rows_of(&fs, "key"), [("k".to_owned(), Bytes::from("v"))]);
     assert_eq!(rows_of(&fs, "unknown")[0].1.len(), 10_000);
     let index = rows_of(&fs, "meta").remove(1).1;
     assert_eq!(index.as_ref(), DATABASE_INDEX.to_be_bytes());
     let fs = etcd(true);
-    backup(&fs, "--data-dir d --backup-dir b").unwrap();
+    backup(&fs, "--data-dir d --backup-dir b --with-v3=false").unwrap();
     assert!(rows_of(&fs, "key").is_empty() && rows_of(&fs, "unknown").is_empty());
     let index = rows_of(&fs, "meta").remove(1).1;
     assert_eq!(index.as_ref(), 8_u64.to_be_bytes(), "at the end of the log");
@@ -246,7 +246,7 @@ fn corrupt_snap_file_is_skipped() {
     let mut bytes = snap_file(SNAPSHOT_INDEX);
     bytes[100] ^= 1;
     write(&fs, &path, &bytes);
-    backup(&fs, "--data-dir d --backup-dir b").unwrap();
+    backup(&fs, "--data-dir d --backup-dir b --with-v3=false").unwrap();
     assert_eq!(kinds(&fs, &log_of(&fs, None)), translated(false));
 }
 
@@ -279,7 +279,7 @@ fn quoin() -> MemFs {
 fn quoin_directory_is_copied_in_etcd_format() {
     for with_v3 in [false, true] {
         let fs = quoin();
-        let flag = if with_v3 { "--with-v3" } else { "" };
+        let flag = if with_v3 { "" } else { "--with-v3=false" };
         backup(&fs, &format!("--data-dir d --backup-dir b {flag}")).unwrap();
         let name = SnapFile::name(4, TERM.0);
         let snap = snap::read(&fs, &Path::new("b/member/snap").join(name)).unwrap().unwrap();
@@ -340,9 +340,9 @@ fn locked_database_blocks_only_a_v3_copy() {
     let fs = etcd(true);
     let lock = fs.lock(Path::new("d/member/snap/db")).unwrap();
     let line = "--data-dir d --backup-dir b --timeout 0s";
-    let text = backup(&fs, &format!("{line} --with-v3")).unwrap_err();
+    let text = backup(&fs, line).unwrap_err();
     assert!(text.contains("is in use by another process"), "{text}");
-    backup(&fs, line).unwrap();
+    backup(&fs, &format!("{line} --with-v3=false")).unwrap();
     drop(lock);
     backup(&fs, "--data-dir d --backup-dir c --with-v3").unwrap();
 }
