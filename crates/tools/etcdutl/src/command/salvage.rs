@@ -3,6 +3,7 @@
 //!
 //! Invariants:
 //! - The source is never modified.
+//! - A loss never disables authentication.
 //! - The snapshot is renamed to its final name only once it is complete and durable. The command
 //!   fails if that name already exists.
 
@@ -11,7 +12,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use aws_lc_rs::digest::{self, SHA256};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use prost::Message as _;
+use quoin_api::etcdserverpb::{
+    AuthEnableRequest, AuthRoleAddRequest, AuthUserAddRequest, AuthUserDeleteRequest,
+    AuthUserGrantRoleRequest, InternalRaftRequest,
+};
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
@@ -19,12 +27,13 @@ use quoin_datadir::export::ExportDirError;
 use quoin_datadir::salvage::{KeyLoss, SalvageReport, Salvaged, salvage};
 use quoin_datadir::{DataDir, MismatchError, RecoverError};
 use quoin_gocompat::quote;
-use quoin_store::{DbExport, Store};
+use quoin_store::{AppliedEntry, DbExport, EntryData, Store};
 use quoin_vfs::{FileSystem, Lock, write_durably};
 use quoin_wal::{Wal, WalError};
 
 use crate::action::{UtlAction, UtlCommand, UtlInvocation, group};
 use crate::files::{check_exists, failed, path_of, write_chunks};
+use crate::pki::random_hex;
 
 const HELP: &str = "\
 Recovers the intact keys of a stopped member whose files are corrupt or missing.
@@ -36,6 +45,9 @@ written as a snapshot, for `etcdutl snapshot restore`. The report has these line
   uncertain key  a write or a deletion of the key may be missing, or no checksum covers its value
   loss           a loss that may affect more than the listed keys
   note           what was corrupt, and how it was worked around
+
+If a loss may have disabled authentication, the snapshot has it enabled, and the command prints a
+new password for root.
 
 The exit code is 0 if every key was recovered, and 3 if not; the snapshot is written in both cases.
 ";
@@ -57,9 +69,9 @@ pub(super) const COMMAND: UtlCommand = UtlCommand {
 /// The exit code if some data could not be recovered.
 const INCOMPLETE: u8 = 3;
 
-const NO_AUTH: &str = "Warning: authentication is disabled in the recovered data. If the cluster \
-    used it, check the users and roles and run `etcdctl --endpoints=URL auth enable` before \
-    clients connect.\n";
+const ROOT: &str = "root";
+/// The default of `--bcrypt-cost`.
+const BCRYPT_COST: u32 = 10;
 
 pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     invocation.require(&["data-dir"])?;
@@ -77,9 +89,18 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
         return Err(Exit::failure(ExportDirError::Exists { path }));
     }
     let _lock = lock(fs, &source.wal()).map_err(Exit::failure)?;
-    let Salvaged { store, report } = salvage(fs, &source).map_err(Exit::failure)?;
+    let Salvaged { mut store, report } = salvage(fs, &source).map_err(Exit::failure)?;
     output::print(&describe(&report, &store))?;
     if let Some(path) = &target {
+        if may_have_lost_auth(&report, &store) {
+            let password = random_hex::<16>().map_err(Exit::failure)?;
+            enable_auth(&mut store, &password).map_err(Exit::failure)?;
+            output::print(&format!(
+                "The loss may have disabled authentication, so the snapshot has it enabled. The \
+                 password of root is {password}\nIf the cluster used none, run `etcdctl \
+                 --user root auth disable` after the restore.\n"
+            ))?;
+        }
         write_snapshot(fs, path, &store).map_err(Exit::failure)?;
         output::print(&format!("Snapshot saved at {}\n", path.display()))?;
     }
@@ -87,9 +108,6 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
         return Ok(());
     }
 
-    if may_have_lost_auth(&report, &store) {
-        output::eprint(NO_AUTH);
-    }
     let advice = "Not everything was recovered. Restore with --bump-revision and --mark-compacted, \
                   so that clients drop what they have cached.\n";
     Err(Exit::with_code(INCOMPLETE, advice.to_owned()))
@@ -127,6 +145,30 @@ fn lock(fs: &dyn FileSystem, wal: &Path) -> Result<Option<Arc<dyn Lock>>, Export
 /// Returns whether a loss may have disabled authentication. The loss of listed keys cannot.
 fn may_have_lost_auth(report: &SalvageReport, store: &Store) -> bool {
     !report.losses.is_empty() && !store.auth().is_enabled()
+}
+
+/// Enables authentication, and gives the user root its role and `password`.
+fn enable_auth(store: &mut Store, password: &str) -> Result<(), String> {
+    let hash =
+        bcrypt::hash_with_result(password, BCRYPT_COST).map_err(|error| error.to_string())?;
+    let hashed_password = STANDARD.encode(hash.format_for_version(bcrypt::Version::TwoA));
+    let root = || ROOT.to_owned();
+
+    let mut steps: [InternalRaftRequest; 5] = Default::default();
+    steps[0].auth_user_delete = Some(AuthUserDeleteRequest { name: root() });
+    steps[1].auth_user_add =
+        Some(AuthUserAddRequest { name: root(), hashed_password, ..Default::default() });
+    steps[2].auth_role_add = Some(AuthRoleAddRequest { name: root() });
+    steps[3].auth_user_grant_role = Some(AuthUserGrantRoleRequest { user: root(), role: root() });
+    steps[4].auth_enable = Some(AuthEnableRequest {});
+
+    // A step is rejected if the user is missing or the role exists, which is harmless.
+    for step in steps {
+        let AppliedEntry { index, term } = store.applied();
+        let entry = Bytes::from(step.encode_to_vec());
+        store.apply(index + 1, term, EntryData::Normal(&entry)).map_err(|it| it.to_string())?;
+    }
+    store.auth().is_enabled().ok_or_else(|| "cannot enable authentication".to_owned())
 }
 
 fn describe(report: &SalvageReport, store: &Store) -> String {
@@ -181,5 +223,14 @@ mod tests {
 
         report.losses.push("log entry 7 is lost".to_owned());
         assert!(may_have_lost_auth(&report, &store));
+    }
+
+    #[test]
+    fn root_gets_the_new_password() {
+        let mut store = Store::new();
+        enable_auth(&mut store, "secret").unwrap();
+
+        let Some(quoin_store::Password::Hash(hash)) = store.auth().password(ROOT) else { panic!() };
+        assert!(bcrypt::verify("secret", str::from_utf8(&hash).unwrap()).unwrap());
     }
 }
