@@ -4,6 +4,7 @@
 //! - [`MemFs`] is in memory and tracks which bytes and directory entries have been synced.
 //!   [`MemFs::crash`] returns the state that a power loss would leave.
 //! - [`FaultFs`] wraps another file system and fails selected operations.
+//! - [`UnnamedFs`] wraps one for files that must disappear with the process.
 //! - A [`Threshold`] is a buffer or batch size that the simulator scales down.
 //!
 //! The traits promise only what all file systems guarantee: data is durable after
@@ -28,6 +29,7 @@ mod os;
 #[cfg(test)]
 mod tests;
 mod threshold;
+mod unnamed;
 
 pub use fault::{Fault, FaultFs, OpKind};
 pub use mem::{CrashMode, MemFs};
@@ -36,6 +38,7 @@ pub use names::{
 };
 pub use os::{AnchoredFs, Heir, OsFs, Reclaimer};
 pub use threshold::{Threshold, ThresholdCounts, with_small_thresholds};
+pub use unnamed::UnnamedFs;
 
 /// How [`FileSystem::open`] opens a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quoin_gocompat::size;
-use quoin_vfs::{FileSystem, Lock, OsFs};
+use quoin_vfs::{FileSystem, Lock, OsFs, UnnamedFs};
 
 use crate::error::Error;
 
@@ -31,15 +31,16 @@ pub struct Scratch {
 }
 
 impl Scratch {
-    /// Creates and locks the directory. Empties it if a killed process left files behind.
+    /// Creates and locks the directory. Its files exist only in [`Self::fs`], so that a killed
+    /// process leaves no data behind.
     ///
     /// # Errors
     /// Fails on I/O errors, or if another process holds the lock.
     pub fn create(path: &Path) -> Result<Self, Error> {
-        Self::create_in(Arc::new(OsFs), path)
+        Self::create_in(Arc::new(UnnamedFs::new(Arc::new(OsFs))), path)
     }
 
-    /// Like [`Self::create`], in `fs`.
+    /// Creates and locks the directory in `fs`. Empties it if a killed process left files behind.
     ///
     /// # Errors
     /// See [`Self::create`].
@@ -68,7 +69,8 @@ impl Scratch {
         &self.path
     }
 
-    pub(crate) fn fs(&self) -> &Arc<dyn FileSystem> {
+    /// Returns the file system that has the files of the directory.
+    pub fn fs(&self) -> &Arc<dyn FileSystem> {
         &self.fs
     }
 

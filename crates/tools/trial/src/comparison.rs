@@ -158,7 +158,7 @@ impl<'a> Comparison<'a> {
         verdict.preflight.check_cluster(config, &surveyed, &view);
         // Later rounds would resolve names and run handshakes again.
         if verdict.compared.rounds == 0 {
-            verdict.preflight.check_as_peer(&self.trial.launch, own_id, &members);
+            verdict.preflight.check_as_peer(&self.trial.launch, config, own_id, &members);
         }
 
         self.round_revision = revision;
@@ -229,7 +229,7 @@ impl<'a> Comparison<'a> {
             let Some(entry) = self.shadow.next_entry(observed.committed)? else { break };
 
             if let Some(denied) = denied_request(&self.shadow.view(), &entry) {
-                preflight.check_caller(&denied);
+                preflight.check_caller(&denied, &self.trial.config);
             }
             if let Some(events) = self.shadow.apply(&entry)? {
                 self.events.push(events);

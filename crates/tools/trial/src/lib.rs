@@ -88,7 +88,9 @@ impl Trial {
 
         verdict.seconds = started.elapsed().as_secs();
         // The trial's own files are gone, so they no longer count against the free space.
-        verdict.preflight.check_disk(&self.dir, verdict.needs);
+        if let Some(needs) = verdict.needs {
+            verdict.preflight.check_free_space(preflight::free_bytes(&self.dir.snap()), needs);
+        }
     }
 
     /// Runs one comparison after another, each from a new snapshot.

@@ -1,15 +1,16 @@
 //! The checks that precede a migration: whether quoin starts on this member, and what changes for
 //! its clients.
 //!
-//! A warning or an error stays for the whole trial, so that a later round does not hide a peak.
+//! Invariants:
+//! - A finding that predicts a loss or an outage is an error, and no warning.
+//! - A warning or an error stays for the whole trial, so that a later round does not hide a peak.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
 use quoin_api::etcdserverpb::Member;
-use quoin_api::rpc::Rpc;
-use quoin_config::{Config, ConfigProblem, ProblemSeverity};
-use quoin_datadir::DataDir;
+use quoin_api::rpc::{Privilege, Rpc};
+use quoin_config::{AutoCompaction, Config, ConfigProblem, ProblemSeverity};
 use quoin_diagnose::{Diagnosis, FindingKind, Observed, ObservedMember, ScrapedMetrics};
 use quoin_gocompat::{quote, size};
 use quoin_server::check::as_replacement;
@@ -22,12 +23,11 @@ use crate::verdict::Needs;
 
 /// The etcd 3 minor versions from which quoin takes over.
 const MINORS: std::ops::RangeInclusive<u64> = 4..=7;
-/// The first releases that check the permissions of all operations in a nested transaction
-/// (CVE-2026-33343 and CVE-2026-44283), as minor and patch versions.
-const CHECKS_NESTED_SINCE: [(u64, u64); 3] = [(4, 44), (5, 30), (6, 11)];
+/// The first releases that check the permissions of lease renewals, and of all operations in a
+/// nested transaction (CVE-2026-33343 and CVE-2026-44283), as minor and patch versions.
+const CHECKS_PERMISSIONS_SINCE: [(u64, u64); 3] = [(4, 44), (5, 30), (6, 11)];
 
-/// Installers that need care, each with a directory that it uses. A path is only a guess, so a
-/// match is a warning.
+/// Installers under which a migration is unsafe, each with a directory that it uses.
 const INSTALLERS: [(&str, &str, &str); 4] = [
     ("/var/lib/rancher/rke2/", "RKE2", "starts its own etcd on quoin's files"),
     ("/var/etcd/data/new.etcd/", "Gardener", "may delete quoin's files"),
@@ -37,7 +37,13 @@ const INSTALLERS: [(&str, &str, &str); 4] = [
 
 /// The findings, by check and subject.
 #[derive(Debug, Default)]
-pub struct Preflight(BTreeMap<(Check, String), (Status, String)>);
+pub struct Preflight {
+    findings: BTreeMap<(Check, String), (Status, String)>,
+    /// Whether authentication is on, and a member may accept requests that quoin denies.
+    has_older_permissions: bool,
+    /// Whether every member that has responded checks the callers of compactions and renewals.
+    checks_callers: bool,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Check {
@@ -47,7 +53,6 @@ enum Check {
     Agreement,
     Limits,
     Authentication,
-    V2,
     Disk,
 }
 
@@ -91,35 +96,53 @@ impl Preflight {
         }
     }
 
-    /// Checks the peer certificates against the URLs at which the other `members` dial this one.
-    pub(crate) fn check_as_peer(&mut self, launch: &Launch, own_id: u64, members: &[Member]) {
+    /// Checks the settings that matter only with other `members`, such as the peer certificates
+    /// against the URLs at which they dial this one.
+    pub(crate) fn check_as_peer(
+        &mut self,
+        launch: &Launch,
+        config: &Config,
+        own_id: u64,
+        members: &[Member],
+    ) {
         let own = members.iter().find(|member| member.id == own_id);
         let Some(own) = own.filter(|_| members.len() > 1) else { return };
+
+        if config.force_new_cluster {
+            let message = "force-new-cluster is set, so the next start removes all other members \
+                           and loses their newer writes; remove it, and restart etcd";
+            self.add(Check::Configuration, "forced", Status::Error, message);
+        }
 
         let mut problems = as_replacement(&launch.args, &launch.env, &own.peer_ur_ls).problems;
         problems.retain(|problem| problem.severity == ProblemSeverity::Error);
         problems.iter().for_each(|problem| self.add_problem(problem));
     }
 
-    /// Warns about each installer whose directory occurs in the member's paths.
+    /// Reports each installer whose directory occurs in the member's paths.
     pub fn check_installer(&mut self, config: &Config) {
         self.add(Check::Installer, "", Status::Ok, "no path is an unsafe installer's");
         for path in [&config.data_dir, &config.cert_file] {
             let is_below = |dir: &str| Path::new(path).starts_with(dir);
             if let Some((_, name, risk)) = INSTALLERS.iter().find(|(dir, ..)| is_below(dir)) {
                 let message = format!("the path {path} suggests {name}, which {risk}");
-                self.add(Check::Installer, "", Status::Warning, message);
+                self.add(Check::Installer, "", Status::Error, message);
             }
         }
     }
 
     /// Reports a request that would fail after the migration. Names the last caller of each RPC.
-    pub(crate) fn check_caller(&mut self, denied: &DeniedRequest) {
+    pub(crate) fn check_caller(&mut self, denied: &DeniedRequest, config: &Config) {
         // etcd's own periodic compactions have no user either.
+        let compacts_itself = config.auto_compaction() != Ok(AutoCompaction::Off);
         if denied.rpc == Rpc::Compact && denied.user.is_empty() {
-            let message = "the log has a compaction without a user; unless a member's \
-                --auto-compaction-retention caused it, its client must log in with the root role";
-            return self.add(Check::Authentication, "anonymous", Status::Warning, message);
+            if !compacts_itself && !self.checks_callers {
+                let message = "the log has a compaction without a user; let its client log in \
+                               with the root role, or give this member the others' \
+                               auto-compaction-retention";
+                self.add(Check::Authentication, "anonymous", Status::Error, message);
+            }
+            return;
         }
 
         let rpc = denied.rpc.name();
@@ -141,16 +164,15 @@ impl Preflight {
         for member in members {
             self.check_version(member);
         }
-        self.check_limits(members);
+        self.check_limits(config, members);
         self.check_authentication(members, view);
-        self.check_v2(config, view);
     }
 
     /// Reports members that have never started, or never all at once. Replaces the findings of the
     /// previous round.
     pub(crate) fn check_started(&mut self, members: &[Member], view: &View) {
         const SUBJECT: &str = "never started";
-        self.0.remove(&(Check::Version, SUBJECT.to_owned()));
+        self.findings.remove(&(Check::Version, SUBJECT.to_owned()));
 
         if view.membership().version() == Some(ClusterVersion::UNDECIDED) {
             let message = "the cluster version is 3.0, which quoin does not hold; run all members \
@@ -180,30 +202,40 @@ impl Preflight {
         };
         // The first difference is the closest to the cause.
         let key = (Check::Agreement, name.to_owned());
-        if self.0.get(&key).is_none_or(|(known, _)| *known < status) {
-            self.0.insert(key, (status, format!("{name} {message}")));
+        if self.findings.get(&key).is_none_or(|(known, _)| *known < status) {
+            self.findings.insert(key, (status, format!("{name} {message}")));
         }
     }
 
     /// Returns the names of the other members that have never been compared completely.
     pub(crate) fn uncompared_members(&self) -> Vec<&str> {
-        let unknown = self.0.iter().filter(|(_, (status, _))| *status == Status::Unknown);
+        let unknown = self.findings.iter().filter(|(_, (status, _))| *status == Status::Unknown);
         let members = unknown.filter(|((check, _), _)| *check == Check::Agreement);
         members.map(|((_, name), _)| name.as_str()).collect()
     }
 
-    pub(crate) fn check_disk(&mut self, dir: &DataDir, needs: Option<Needs>) {
-        let Some(needs) = needs else { return };
-        let free = free_bytes(&dir.snap());
-        let status = if free >= needs.import_bytes { Status::Ok } else { Status::Error };
-        let needed = size(needs.import_bytes);
-        let message = format!("the first start needs {needed}, and {} is free", size(free));
+    pub(crate) fn check_free_space(&mut self, free: u64, needs: Needs) {
+        let status = if free >= needs.disk_bytes { Status::Ok } else { Status::Error };
+        let needed = size(needs.disk_bytes);
+        let message = format!("quoin needs {needed}, and {} is free", size(free));
         self.add(Check::Disk, "", status, message);
+    }
+
+    /// Returns the requests that an older etcd may accept from anonymous clients, unlike quoin.
+    pub(crate) fn unchecked_logins(&self) -> Option<String> {
+        let needs_login = |rpc: &Rpc| {
+            rpc.service().starts_with("etcdserverpb.") && rpc.privilege() == Privilege::User
+        };
+        let names: Vec<&str> = Rpc::ALL.into_iter().filter(needs_login).map(Rpc::name).collect();
+        let names = names.join(", ");
+        self.has_older_permissions.then(|| {
+            format!("the logins of clients were not checked; quoin requires one for {names}")
+        })
     }
 
     /// Returns whether a finding rules out the migration.
     pub fn has_error(&self) -> bool {
-        self.0.values().any(|(status, _)| *status == Status::Error)
+        self.findings.values().any(|(status, _)| *status == Status::Error)
     }
 
     /// Returns one line for each finding.
@@ -220,7 +252,7 @@ impl Preflight {
         let line = problem.line.map(|line| format!(":{line}")).unwrap_or_default();
         let message = format!("{}{line}: {}", problem.source, problem.message);
 
-        self.0.remove(&(Check::Configuration, String::new()));
+        self.findings.remove(&(Check::Configuration, String::new()));
         self.add(Check::Configuration, &message, status, &message);
     }
 
@@ -239,7 +271,7 @@ impl Preflight {
         }
     }
 
-    fn check_limits(&mut self, members: &[SurveyedMember]) {
+    fn check_limits(&mut self, config: &Config, members: &[SurveyedMember]) {
         let observed = |(id, member): (u64, &SurveyedMember)| ObservedMember {
             id,
             metrics: member.metrics.clone(),
@@ -249,15 +281,16 @@ impl Preflight {
         let diagnosis = Diagnosis::new(Observed { members: observed, ..Observed::default() });
         let findings = diagnosis.findings().iter();
         let near = findings.filter(|finding| finding.kind == FindingKind::MigrationLimit);
+        let near = near.filter(|it| !it.fix.iter().any(|step| has_raised(config, &step.note)));
         let near = near.flat_map(|it| it.why.iter().chain(it.fix.iter().map(|step| &step.note)));
         let near: Vec<&str> = near.map(String::as_str).collect();
 
         let (status, message) = if !near.is_empty() {
-            (Status::Warning, near.join("; "))
+            (Status::Error, near.join("; "))
         } else if members.iter().any(|member| member.metrics.is_empty()) {
             (Status::Unknown, "not all metrics are readable; run etcdctl diagnose".to_owned())
         } else {
-            (Status::Ok, "connections, RPCs and watchers are within quoin's defaults".to_owned())
+            (Status::Ok, "connections, RPCs and watchers are within quoin's limits".to_owned())
         };
         self.add(Check::Limits, "", status, message);
     }
@@ -269,54 +302,44 @@ impl Preflight {
         }
 
         let releases = || members.iter().filter_map(|member| release(member.version.as_ref()?));
-        if releases().any(|(minor, _)| minor < *MINORS.end()) {
-            let message = "member list and endpoint status need a login in quoin, and a compaction \
-                           needs the root role; check your clients";
-            self.add(CHECK, "", Status::Warning, message);
-        } else {
-            self.add(CHECK, "", Status::Ok, "it is on, with the rules of etcd 3.7");
-        }
+        self.has_older_permissions |= releases().any(|(minor, _)| minor < *MINORS.end());
+        self.add(CHECK, "", Status::Ok, "it is on");
+
+        let fix = |(minor, patch)| {
+            CHECKS_PERMISSIONS_SINCE.into_iter().find(|fixed| fixed.0 == minor && patch < fixed.1)
+        };
+        let missing_fix = releases().find_map(fix);
+        self.checks_callers = missing_fix.is_none();
+        let Some((minor, patch)) = missing_fix else { return };
+        let upgrade = format!("upgrade etcd to 3.{minor}.{patch} first");
 
         let is_root = |roles: &[String]| roles.iter().any(|role| role == "root");
-        let has_limited_user = view.auth().users().any(|user| !is_root(&user.roles));
-        let fix = |(minor, patch)| {
-            CHECKS_NESTED_SINCE.into_iter().find(|fixed| fixed.0 == minor && patch < fixed.1)
-        };
-        if has_limited_user && let Some((minor, patch)) = releases().find_map(fix) {
+        if view.auth().users().any(|user| !is_root(&user.roles)) {
             let message = format!(
                 "a user can make members diverge with a nested transaction that only quoin \
-                 rejects; upgrade etcd to 3.{minor}.{patch} first, unless you trust all users"
+                 rejects; {upgrade}"
             );
-            self.add(CHECK, "nested", Status::Warning, message);
+            self.add(CHECK, "nested", Status::Error, message);
         }
-    }
-
-    fn check_v2(&mut self, config: &Config, view: &View) {
-        let (status, message) = match (view.v2().has_content(), config.enable_v2) {
-            (true, _) => (
-                Status::Warning,
-                "there is v2 data; quoin imports it, but does not serve it next to etcd 3.6+",
-            ),
-            (false, true) if !config.v2_is_explicit => (
-                Status::Warning,
-                // etcd 3.6 and later exit on the flag, but ignore the variable and the key.
-                "there is no v2 data, but quoin serves that API unless you set \
-                 ETCD_ENABLE_V2=false, or enable-v2: false in a configuration file",
-            ),
-            (false, _) => (Status::Ok, "there is no v2 data"),
-        };
-        self.add(Check::V2, "", status, message);
+        // Renewals are not in the log, so the trial cannot see their callers.
+        if view.leases().any(|lease| lease.keys().next().is_some()) {
+            let message = format!(
+                "quoin renews a lease only for a user who may write its keys, and this etcd's \
+                 grpc-proxy sends no login; {upgrade}, also its proxies"
+            );
+            self.add(CHECK, "renewals", Status::Error, message);
+        }
     }
 
     fn add(&mut self, check: Check, subject: &str, status: Status, message: impl Into<String>) {
         let key = (check, subject.to_owned());
-        if self.0.get(&key).is_none_or(|(known, _)| *known <= status) {
-            self.0.insert(key, (status, message.into()));
+        if self.findings.get(&key).is_none_or(|(known, _)| *known <= status) {
+            self.findings.insert(key, (status, message.into()));
         }
     }
 
     fn rows(&self) -> impl Iterator<Item = Row<'_>> {
-        self.0.iter().map(|((check, _), (status, message))| Row {
+        self.findings.iter().map(|((check, _), (status, message))| Row {
             check: format!("{check:?}").to_lowercase(),
             status: format!("{status:?}").to_lowercase(),
             message,
@@ -343,6 +366,21 @@ impl Serialize for Preflight {
 pub(crate) fn free_bytes(dir: &Path) -> u64 {
     let volume = rustix::fs::statvfs(dir).ok().filter(|volume| volume.f_blocks > 0);
     volume.map_or(u64::MAX, |volume| volume.f_bavail.saturating_mul(volume.f_frsize))
+}
+
+/// Returns whether the member's settings have raised the limit that `advice` names.
+fn has_raised(config: &Config, advice: &str) -> bool {
+    let default = Config::default();
+    let limits = [
+        ("max-client-connections", config.max_client_connections, default.max_client_connections),
+        ("max-client-rpcs", config.max_client_rpcs, default.max_client_rpcs),
+        (
+            "max-watchers-per-stream",
+            config.max_watchers_per_stream,
+            default.max_watchers_per_stream,
+        ),
+    ];
+    limits.iter().any(|(flag, value, default)| advice.contains(flag) && value > default)
 }
 
 /// Returns the minor and the patch number of an etcd 3 version.
@@ -373,17 +411,37 @@ mod tests {
         let mut preflight = Preflight::default();
         let peak = [member("a", Some("3.5.21"), 60_000), member("b", None, 60_000)];
         preflight.check_cluster(&Config::default(), &peak, &view);
-        assert!(has(&preflight, "unknown", "b does not respond") && !preflight.has_error());
+        assert!(has(&preflight, "unknown", "b does not respond"));
 
         let calm = [member("a", None, 1), member("b", Some("3.8.0-alpha.0"), 1)];
         preflight.check_cluster(&Config::default(), &calm, &view);
-        assert!(has(&preflight, "warning", "--max-watchers-per-stream=240000"));
+        assert!(has(&preflight, "error", "--max-watchers-per-stream=240000"));
         assert!(has(&preflight, "ok", "a runs 3.5.21"));
         assert!(has(&preflight, "error", "b runs 3.8.0"));
     }
 
     #[test]
-    fn an_installer_is_a_warning_that_names_its_path() {
+    fn a_limit_that_is_raised_is_no_error() {
+        let config = Config { max_watchers_per_stream: 240_000, ..Config::default() };
+        let mut preflight = Preflight::default();
+        let busy = [member("a", Some("3.5.21"), 120_000)];
+        preflight.check_cluster(&config, &busy, &Store::new().view());
+        assert!(!preflight.has_error(), "{:?}", preflight.lines());
+    }
+
+    #[test]
+    fn the_disk_must_have_room_for_the_estimate() {
+        let has_error = |disk_bytes| {
+            let mut preflight = Preflight::default();
+            preflight.check_free_space(130 << 20, Needs { disk_bytes, ..Needs::default() });
+            preflight.has_error()
+        };
+        assert!(has_error(748 << 20));
+        assert!(!has_error(100 << 20));
+    }
+
+    #[test]
+    fn an_installer_is_an_error_that_names_its_path() {
         for (data_dir, installer) in [
             ("/var/lib/rancher/rke2/server/db/etcd", Some("RKE2")),
             ("/var/etcd/data/new.etcd", Some("Gardener")),
@@ -394,10 +452,10 @@ mod tests {
             preflight.check_installer(&config);
 
             let is_reported = match installer {
-                Some(name) => has(&preflight, "warning", &format!("{data_dir} suggests {name}")),
+                Some(name) => has(&preflight, "error", &format!("{data_dir} suggests {name}")),
                 None => has(&preflight, "ok", "no path"),
             };
-            assert!(is_reported && !preflight.has_error(), "{:?}", preflight.lines());
+            assert!(is_reported, "{:?}", preflight.lines());
         }
     }
 }

@@ -8,7 +8,7 @@ use quoin_backup::{Error, Scratch};
 use quoin_datadir::{DataDir, data_of, match_running_log};
 use quoin_raft::{Entry, EntryId, Index};
 use quoin_store::{DbImport, ImportError, SnapFile, Store, View, WriteOptions};
-use quoin_vfs::{FileSystem, OsFs};
+use quoin_vfs::{FileSystem, OpenMode, OsFs};
 use quoin_wal::{Tailer, WalMetadata};
 
 use crate::interruption::Interruption;
@@ -56,14 +56,14 @@ impl Shadow {
         let chunks = chunks.map(|chunk| if trial.is_stopped() { Err(stopped()) } else { chunk });
         let snapshot = scratch.write("snapshot.db", chunks)?;
 
-        let mut store = import(&dir, &snapshot, applied)?;
+        let mut store = import(scratch.fs().as_ref(), &dir, &snapshot, applied)?;
         // The store serves only one small read at a time, so it needs no cache.
         store.set_memory_budget(0);
         let tailer = open_log(trial, Index(store.applied().index), identity)?;
 
         let mut shadow = Self { store, tailer, identity, scratch };
         shadow.flush()?;
-        remove_in_steps(&snapshot).map_err(failed)?;
+        remove_in_steps(shadow.scratch.fs().as_ref(), &snapshot).map_err(failed)?;
         Ok(shadow)
     }
 
@@ -127,13 +127,11 @@ impl Shadow {
         let store_bytes = flushed_bytes + store.unflushed_bytes() as u64;
         let memory_bytes = quoin_platform::memory_used().map(|used| (used + cache_bytes) as u64);
 
-        // `member/snap/db` takes up to 1.5 snapshots, and one more while it is replaced. At the
-        // first start, etcd's database is the one that is replaced.
+        // `member/snap/db` takes up to 1.5 snapshots, and one more while it is replaced.
         Needs {
             keys: self.view().keys(),
             store_bytes,
             disk_bytes: store_bytes + etcd_used_bytes * 5 / 2 + FIXED_DISK_BYTES,
-            import_bytes: store_bytes + etcd_used_bytes,
             memory_bytes,
         }
     }
@@ -142,13 +140,14 @@ impl Shadow {
         // The first checkpoint copies the whole snapshot, and a later one may rewrite as much.
         self.scratch.check_space(self.view().size() as u64).map_err(failed)?;
         let dir = self.scratch.path().join("store");
-        std::fs::create_dir_all(&dir).map_err(failed)?;
+        let fs = self.scratch.fs().as_ref();
+        fs.create_dir_all(&dir).map_err(failed)?;
 
         let mut pace = |bytes: usize| {
             std::thread::sleep(Duration::from_secs_f64(bytes as f64 / FLUSH_BYTES_PER_S));
         };
         let checkpoint = self.store.checkpoint(self.view().conf());
-        let written = checkpoint.write_paced(&OsFs, &dir, &WriteOptions::default(), &mut pace);
+        let written = checkpoint.write_paced(fs, &dir, &WriteOptions::default(), &mut pace);
         drop(checkpoint);
 
         self.store.install_checkpoint(written.map_err(failed)?);
@@ -215,22 +214,28 @@ fn keep_snap_files(trial: &Trial, scratch: &Scratch) -> Result<DataDir, Interrup
             Err(error) => return Err(unreadable(&path, &error)),
         };
         if SnapFile::read(&bytes).is_ok() {
-            std::fs::write(kept.snap().join(name), bytes).map_err(failed)?;
+            let copy = scratch.fs().create(&kept.snap().join(name));
+            copy.and_then(|copy| copy.write_at(&bytes, 0)).map_err(failed)?;
         }
     }
     Ok(kept)
 }
 
 /// Loads `snapshot`, which includes the entry at `applied`, as a takeover of `dir` would.
-fn import(dir: &DataDir, snapshot: &Path, applied: u64) -> Result<Store, Interruption> {
+fn import(
+    fs: &dyn FileSystem,
+    dir: &DataDir,
+    snapshot: &Path,
+    applied: u64,
+) -> Result<Store, Interruption> {
     let mut reason = String::new();
     for _ in 0..MATCH_ATTEMPTS {
-        let import = match DbImport::read(&OsFs, snapshot) {
+        let import = match DbImport::read(fs, snapshot) {
             Ok(import) => import,
             Err(ImportError::File(error)) => return Err(failed(error)),
             Err(error) => return Err(rejected("snapshot", Index(applied), 0, error)),
         };
-        match match_running_log(&OsFs, dir, snapshot, import.with_min_index(applied)) {
+        match match_running_log(fs, dir, snapshot, import.with_min_index(applied)) {
             Ok(loaded) => return Ok(loaded.store),
             Err(error) => reason = error.to_string(),
         }
@@ -240,14 +245,14 @@ fn import(dir: &DataDir, snapshot: &Path, applied: u64) -> Result<Store, Interru
 }
 
 /// Removes a large file. Freeing all its blocks at once would stall etcd's syncs on the same disk.
-fn remove_in_steps(path: &Path) -> std::io::Result<()> {
-    let file = std::fs::File::options().write(true).open(path)?;
-    let steps = file.metadata()?.len() / FREED_BYTES_PER_STEP;
+fn remove_in_steps(fs: &dyn FileSystem, path: &Path) -> std::io::Result<()> {
+    let file = fs.open(path, OpenMode::ReadWrite)?;
+    let steps = file.len()? / FREED_BYTES_PER_STEP;
     for step in (1..=steps).rev() {
         file.set_len(step * FREED_BYTES_PER_STEP)?;
         std::thread::sleep(FREE_PAUSE);
     }
-    std::fs::remove_file(path)
+    fs.remove(path)
 }
 
 /// Returns the difference that quoin rejects an entry or a snapshot.

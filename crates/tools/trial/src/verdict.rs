@@ -117,8 +117,6 @@ pub(crate) struct Needs {
     pub(crate) store_bytes: u64,
     /// The space for those files, `member/snap/db` and the WAL.
     pub(crate) disk_bytes: u64,
-    /// The free space that a member's first start needs in addition to etcd's files.
-    pub(crate) import_bytes: u64,
     /// The trial's own memory plus a member's cache, if the system reports it.
     pub(crate) memory_bytes: Option<u64>,
 }
@@ -161,6 +159,7 @@ impl Verdict {
             ));
         }
 
+        lines.extend(self.preflight.unchecked_logins());
         lines.extend(NOT_PROVEN.map(str::to_owned));
         lines
     }

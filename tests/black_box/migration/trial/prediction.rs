@@ -81,12 +81,14 @@ impl Plan {
         let size = if rng.chance(70) || is(&differences) { 3 } else { 1 };
         let has_client_tls = rng.chance(30) || is(&[WeakServerKey, WeakClientCa]);
         let has_peer_tls = rng.chance(30);
+        let minor = if is(&[LimitedCompactor]) { 4 } else { 4 + rng.below(4) };
         Self {
-            minor: if is(&[LimitedCompactor]) { 4 } else { 4 + rng.below(4) },
+            minor,
             size,
             has_client_tls,
             has_peer_tls,
-            has_auth: rng.chance(40) || is(&[LimitedCompactor]),
+            // With limited users, a trial rejects this release of etcd 3.4.
+            has_auth: (rng.chance(40) && minor > 4) || is(&[LimitedCompactor]),
             uses_flags: rng.chance(30) || has_client_tls || has_peer_tls || is(&[RejectedVariable]),
             obstacle,
             odd: rng.below(size as u64) as usize,

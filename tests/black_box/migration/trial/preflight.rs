@@ -12,7 +12,7 @@ use serde_json::json;
 use super::{RunningTrial, command, pid_flag};
 
 #[test]
-fn reports_a_variable_v2_data_old_permissions_and_a_diverged_member() {
+fn reports_a_variable_old_permissions_and_a_diverged_member() {
     let mut cluster = Cluster::prepare(&programs::reference_v2_etcd(), 2, "trial-preflight");
     cluster.uses_flags = true;
     cluster.set_all(&[("enable-v2", "true"), ("bcrypt-cost", "4")]);
@@ -28,6 +28,8 @@ fn reports_a_variable_v2_data_old_permissions_and_a_diverged_member() {
     cluster.members[0].client().txn(txn).unwrap_err();
     let ctl = cluster.members[0].ctl();
     ctl.ok_lines(&["put b 1", "user add alice:secret"]);
+    let lease = ctl.ok(&["lease", "grant", "900"]);
+    ctl.ok(&["put", "registered", "1", "--lease", lease.split(' ').nth(1).unwrap()]);
     ctl.enable_auth("secret");
     std::fs::write(cluster.dir().join("password"), "secret").unwrap();
 
@@ -39,9 +41,10 @@ fn reports_a_variable_v2_data_old_permissions_and_a_diverged_member() {
     let log = Server::spawn(&command(cluster.dir(), &flags)).expect_failure(&[
         "error    configuration   ETCD_BACKUP_RETENTION",
         "has diverged from this member: key \"a\"",
-        "warning  authentication  member list and endpoint status need a login",
+        "error    authentication  a user can make members diverge",
+        "error    authentication  quoin renews a lease only for a user who may write its keys",
         "upgrade etcd to 3.4.44 first",
-        "warning  v2              there is v2 data",
+        "requires one for LeaseGrant, LeaseRevoke, LeaseTimeToLive, LeaseLeases, MemberList",
         "ok       limits",
         "ok       disk",
         "Differences\n  none",
@@ -60,8 +63,23 @@ fn suggests_no_setting_that_stops_the_running_etcd() {
     let (code, verdict) = RunningTrial::beside(&mut cluster).stop();
     let preflight = verdict["preflight"].to_string();
     assert_eq!(code, 0, "{verdict}");
-    assert!(preflight.contains("ETCD_ENABLE_V2=false"), "{preflight}");
     assert!(!preflight.contains("obsolete"), "{preflight}");
+}
+
+#[test]
+fn a_leftover_forced_start_fails_only_with_other_members() {
+    let etcd = programs::reference_etcd();
+    let mut cluster = Cluster::start(&etcd, 1, "trial-forced");
+    cluster.stop(0);
+    cluster.members[0].set("force-new-cluster", "true");
+    cluster.restart(0);
+    let (code, verdict) = RunningTrial::beside(&mut cluster).stop();
+    assert_eq!(code, 0, "{verdict}");
+
+    cluster.grow(&etcd, "m2", &[], &[]);
+    let (code, verdict) = RunningTrial::beside(&mut cluster).stop();
+    assert_eq!(code, 1, "{verdict}");
+    assert!(verdict["preflight"].to_string().contains("force-new-cluster is set"), "{verdict}");
 }
 
 /// quoin defers a second learner until it starts, which is no difference.

@@ -123,3 +123,13 @@ fn is_read(line: &str) -> bool {
         _ => READS.contains(&name),
     }
 }
+
+#[test]
+fn a_killed_trial_leaves_no_file() {
+    let mut cluster = Cluster::start(&programs::reference_etcd(), 1, "trial-killed");
+    cluster.ctl(0).ok(&["put", "key", "secret"]);
+    RunningTrial::beside(&mut cluster).0.kill();
+
+    let left = quoin_tests::member_files::files_under(&cluster.dir().join("scratch"));
+    assert!(left.is_empty(), "{left:?}");
+}

@@ -1,6 +1,6 @@
 //! A trial finds no difference under random requests, and accounts for every revision.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use quoin_tests::cluster::Cluster;
@@ -53,8 +53,12 @@ fn starts_although_etcd_purges_its_snap_files_during_the_snapshot() {
     let scratch = cluster.dir().join("scratch");
     std::fs::create_dir(&scratch).unwrap();
     let mut trial = Server::spawn(&command(cluster.dir(), &[&pid, "--duration=0", "-w", "json"]));
-    let is_snapshot = |path: &PathBuf| path.ends_with("snapshot.db");
-    wait::until("the snapshot has started", || files_under(&scratch).iter().any(is_snapshot));
+    let descriptors = format!("/proc/{}/fd", trial.pid().as_raw_nonzero());
+    wait::until("the snapshot has started", || {
+        let open = std::fs::read_dir(&descriptors).unwrap().flatten();
+        let mut targets = open.filter_map(|entry| entry.path().read_link().ok());
+        targets.any(|target| target.to_string_lossy().contains("snapshot.db"))
+    });
     trial.signal(Signal::STOP);
     for path in files_under(&data_dir.join("member/snap")) {
         if path.extension().is_some_and(|it| it == "snap") {

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use quoin_log as log;
 use quoin_raft::{EntryId, Index};
+use quoin_vfs::UnnamedFs;
 
 use super::shared::{CLOCK_SKEW_MAX, ShipperContext, ShipperState, TimelineProgress};
 use crate::ancestry::find_fork;
@@ -241,7 +242,8 @@ impl Snapshots {
     /// get removed.
     fn scratch(&self, id: TimelineId) -> Result<Scratch, Error> {
         let path = self.shared.settings.scratch_dir.join(format!("backup-{:x}.tmp", id.member));
-        let scratch = Scratch::create_in(Arc::clone(&self.shared.fs), &path)?;
+        let scratch =
+            Scratch::create_in(Arc::new(UnnamedFs::new(Arc::clone(&self.shared.fs))), &path)?;
         Ok(scratch.with_reserve(self.shared.source.reserved_bytes(&path)))
     }
 }
