@@ -415,10 +415,9 @@ fn differences<'a>(whose: &str, rows: impl Iterator<Item = (&'a str, &'a String)
     different.map(|(expected, seen)| format!("  table: {expected}\n{whose:>7}: {seen}")).collect()
 }
 
-/// As in etcd, permissions are checked only when a watch is created, so an existing watch keeps
-/// receiving events after its role is revoked.
+/// etcd checks the permission only when a watch is created. The other responses are the same.
 #[test]
-fn watch_continues_after_its_role_is_revoked() {
+fn watch_is_canceled_when_its_role_is_revoked() {
     let dir = TempDir::new("rights-watch");
     let seen = [programs::reference_etcd(), programs::subject_etcd()].map(|program| {
         let original = programs::is_upstream(&program);
@@ -451,6 +450,7 @@ fn watch_continues_after_its_role_is_revoked() {
         drop(server);
         seen
     });
-    assert_eq!(seen[0], seen[1]);
-    assert!(seen[1][3].contains("(1, false)"), "{seen:?}");
+    let [mut etcd, mut quoin] = seen;
+    assert_eq!([etcd.remove(3), quoin.remove(3)], ["Some((1, false))", "Some((0, true))"]);
+    assert_eq!(etcd, quoin);
 }

@@ -29,11 +29,12 @@
 //! - `backlog`: finding the past events of lagging watchers in the index.
 //! - `large_revision`: revisions that need more than one slice.
 //! - `stream`: progress notifications and cancellation.
+//! - `permission`: canceling the watchers of a user who has lost a permission.
 //! - `recipients`, `matcher`, `intervals`: finding the watchers of an event.
 //! - `batch`, `encoded`: event encoding.
 //! - `response`, `queue`: response encoding and per-stream queues.
 //!
-//! The caller handles gRPC, authorization and the timer for progress notifications.
+//! The caller handles gRPC, authentication and the timer for progress notifications.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -49,6 +50,7 @@ mod encoded;
 mod intervals;
 mod large_revision;
 mod matcher;
+mod permission;
 mod queue;
 mod recipients;
 mod request;
@@ -189,6 +191,15 @@ pub struct WatchHub {
     ready: Vec<WatchStreamId>,
     /// Streams with an outstanding progress request.
     progress_waiting: BTreeSet<WatchStreamId>,
+    checked_auth: CheckedAuth,
+}
+
+/// The users and roles against which a hub has checked its watchers.
+#[derive(Clone, Copy, Debug, Default)]
+struct CheckedAuth {
+    applied_index: u64,
+    /// The auth revision, if authentication is enabled.
+    revision: Option<u64>,
 }
 
 impl WatchHub {
@@ -208,6 +219,7 @@ impl WatchHub {
             taken_events: 0,
             ready: Vec::new(),
             progress_waiting: BTreeSet::new(),
+            checked_auth: CheckedAuth::default(),
         }
     }
 
@@ -228,6 +240,7 @@ impl WatchHub {
         if self.streams.len() == 0 {
             return;
         }
+        self.check_permissions(&view);
 
         let Some(last) = self.views.back_mut() else {
             // First view: new watchers either start after it, or read earlier events as lagging

@@ -15,7 +15,7 @@ use tonic::Status;
 
 use super::audit::RpcAudit;
 use super::kv::pipeline;
-use super::watch::{InternalWatch, WatchTarget};
+use super::watch::{InternalWatch, WatchTarget, watcher_name};
 use super::{Caller, Reply, Services, lease};
 
 /// Issues requests to this member on behalf of a caller.
@@ -90,14 +90,17 @@ impl LocalClient {
         revoked.map(drop).map_err(as_unknown)
     }
 
-    /// Watches keys without a permission check. The caller must already have read them
-    /// successfully.
+    /// Watches keys that the caller has just read. A watcher that reports values is canceled once
+    /// the caller may no longer read them.
     pub(super) fn watch(
         &self,
         targets: &[WatchTarget<'_>],
         requires_leader: bool,
     ) -> Reply<InternalWatch> {
-        InternalWatch::open(&self.services.watch, targets, requires_leader)
+        let Self { services, caller } = self;
+        let has_values = targets.iter().any(|target| !target.deletions_only);
+        let user = has_values.then(|| watcher_name(services, caller, &services.member.view()));
+        InternalWatch::open(&services.watch, user.transpose()?.as_deref(), targets, requires_leader)
     }
 
     fn caller(&self) -> Caller {

@@ -10,7 +10,7 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,7 +23,7 @@ use quoin_api::etcdserverpb::watch_request::RequestUnion;
 use quoin_api::metadata::{COMPACT_REVISION, HISTORY};
 use quoin_api::status::{status_response, status_trailers};
 use quoin_metrics::ReceivedCounter;
-use quoin_store::PermissionChecker;
+use quoin_store::{PermissionChecker, View};
 use tokio::time::Sleep;
 use tonic::Status;
 use tonic::body::Body;
@@ -44,6 +44,7 @@ pub use shard::{PROGRESS_PERIOD_MIN, WatchShard};
 
 /// The maximum number of requests read from a stream before it is polled for responses.
 const REQUESTS_PER_TURN: usize = 64;
+const AUTH_ENABLED: &str = "etcdserver: authentication has been enabled; watch again";
 
 /// Opens a watch stream whose requests have at most `limit` bytes.
 pub(super) fn open<B>(
@@ -87,6 +88,7 @@ where
         deadline: deadline.map(|deadline| Box::pin(tokio::time::sleep(deadline))),
         period,
         progress_due: Box::pin(tokio::time::sleep(period)),
+        predates_auth: false,
         is_done: false,
         shard: Arc::clone(shard),
     };
@@ -118,6 +120,8 @@ struct WatchBody<B> {
     deadline: Option<Pin<Box<Sleep>>>,
     period: Duration,
     progress_due: Pin<Box<Sleep>>,
+    /// Whether a watcher was created while authentication was off.
+    predates_auth: bool,
     is_done: bool,
 }
 
@@ -140,7 +144,13 @@ where
             let next = self.progress_due.deadline() + self.period;
             self.progress_due.as_mut().reset(next);
         }
-        self.shard.poll_responses(self.id, context)
+
+        let responses = ready!(self.shard.poll_responses(self.id, context));
+        // A client that has a password gets its first token when it resumes the stream.
+        if self.predates_auth && self.services.member.peek().auth().is_enabled() {
+            return Poll::Ready(Err(Status::unavailable(AUTH_ENABLED)));
+        }
+        Poll::Ready(responses)
     }
 
     /// Passes received requests to the hub, as long as the stream's queue can hold their responses.
@@ -161,12 +171,15 @@ where
             match requests.poll(context) {
                 Poll::Ready(Some(Ok(request))) => {
                     let mut audit = RpcAudit::for_watch(&self.services, &self.caller, &request);
-                    match permission_error(&self.services, &self.caller, &request) {
-                        Some(error) => {
+                    match authorize(&self.services, &self.caller, &request) {
+                        Err(error) => {
                             audit.end_with(Some(error));
                             self.shard.reject(self.id, &go_status_text(error));
                         }
-                        None => audit.end_watch(self.shard.request(self.id, request)),
+                        Ok(user) => {
+                            self.predates_auth |= !self.services.member.peek().auth().is_enabled();
+                            audit.end_watch(self.shard.request(self.id, user.as_deref(), request));
+                        }
                     }
                 }
                 Poll::Ready(Some(Err(status))) => {
@@ -188,19 +201,38 @@ where
     }
 }
 
-/// Returns the error if the caller may not watch the range of a create request. The check uses
-/// `range_end` exactly as sent, because any other end would select different keys.
-fn permission_error(services: &Services, caller: &Caller, request: &WatchRequest) -> Option<Error> {
-    let Some(RequestUnion::CreateRequest(create)) = &request.request_union else { return None };
+/// Checks that the caller may watch the range of a create request, and returns its name. The check
+/// uses `range_end` exactly as sent, because any other end would select different keys.
+fn authorize(
+    services: &Services,
+    caller: &Caller,
+    request: &WatchRequest,
+) -> Result<Option<String>, Error> {
+    let Some(RequestUnion::CreateRequest(create)) = &request.request_union else { return Ok(None) };
     // Let the hub reject a negative start revision first, as etcd does.
     if create.start_revision < 0 {
-        return None;
+        return Ok(None);
     }
 
     // An empty key means the smallest possible key.
     let key = if create.key.is_empty() { &[0][..] } else { &create.key };
     let check = |access: PermissionChecker<'_>| access.check_read(key, &create.range_end);
-    services.check_read(caller, &services.member.view(), check).err()
+    let view = services.member.view();
+    services.check_read(caller, &view, check)?;
+    watcher_name(services, caller, &view).map(Some)
+}
+
+/// Returns the user whose permissions a new watcher needs from now on. While authentication is off,
+/// that is the one that the client's certificate names.
+pub(super) fn watcher_name(
+    services: &Services,
+    caller: &Caller,
+    view: &View,
+) -> Result<String, Error> {
+    if view.auth().is_enabled() {
+        return Ok(services.user_of(caller, view.auth())?.name);
+    }
+    Ok(caller.common_name.as_deref().unwrap_or_default().to_owned())
 }
 
 /// Formats an error as grpc-go prints a status, which is the cancel reason that etcd sends.

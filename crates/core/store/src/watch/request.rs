@@ -88,6 +88,10 @@ impl WatchHub {
                     self.cancel_watcher(slot, CancelReason::Compacted(compacted));
                     return Some(WatchRejection::Compacted);
                 }
+                // The caller may have checked the permission on an older view.
+                if !self.may_read(slot, self.newest()) {
+                    self.deny(slot);
+                }
                 None
             }
             Err(rejection) => {

@@ -32,6 +32,8 @@ pub(super) struct WatchStreamState {
     /// current batch has for this stream.
     pub(super) due_responses: usize,
     pub(super) is_ready: bool,
+    /// See [`WatchHub::set_user`].
+    pub(super) user: Option<String>,
 }
 
 /// The state of a watch ID on a stream.
@@ -117,6 +119,7 @@ impl WatchHub {
             progress_since: None,
             due_responses: 0,
             is_ready: false,
+            user: None,
         };
 
         let id = WatchStreamId(self.streams.insert(stream));

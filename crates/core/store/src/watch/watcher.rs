@@ -51,6 +51,6 @@ impl WatcherOptions {
 pub(super) enum CancelReason {
     /// A compaction at this revision removed events that the watcher had not received.
     Compacted(i64),
-    /// The watcher's events are unreadable or too large to send.
+    /// The watcher's events are unreadable, too large to send, or not its user's to read.
     Failed(&'static str),
 }

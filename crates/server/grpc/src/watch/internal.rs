@@ -1,7 +1,6 @@
 //! An internal watch stream, for handlers that wait for keys to change.
 //!
-//! No permissions are checked here. A handler must read the keys as its caller before it watches
-//! them.
+//! A handler must read the keys as its caller before it watches them.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -39,9 +38,11 @@ pub(crate) struct WatchTarget<'a> {
 
 impl InternalWatch {
     /// Opens a stream with one watcher per element of `targets`. If `requires_leader` is set, the
-    /// stream fails soon after the member loses its leader.
+    /// stream fails soon after the member loses its leader. A watcher is canceled once `user` may
+    /// not read its keys.
     pub(crate) fn open(
         shard: &Arc<WatchShard>,
+        user: Option<&str>,
         targets: &[WatchTarget<'_>],
         requires_leader: bool,
     ) -> Reply<Self> {
@@ -58,7 +59,7 @@ impl InternalWatch {
                 ..WatchCreateRequest::default()
             };
             let request_union = Some(RequestUnion::CreateRequest(create));
-            changes.shard.request(id, WatchRequest { request_union });
+            changes.shard.request(id, user, WatchRequest { request_union });
         }
         Ok(changes)
     }

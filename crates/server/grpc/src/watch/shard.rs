@@ -303,8 +303,16 @@ impl WatchShard {
 
     /// Passes a create, cancel or progress request to the hub. Returns the reason if it rejects a
     /// new watcher; the hub queues the client's response itself.
-    pub(super) fn request(&self, id: StreamId, request: WatchRequest) -> Option<WatchRejection> {
+    ///
+    /// `user` is the one whose permissions the stream's watchers need, if the request shows that.
+    pub(super) fn request(
+        &self,
+        id: StreamId,
+        user: Option<&str>,
+        request: WatchRequest,
+    ) -> Option<WatchRejection> {
         self.on_stream(id, |streams, stream| {
+            user.inspect(|name| streams.hub.set_user(stream, name));
             // The hub must know every write that the client may have seen.
             self.publish_view(streams);
             streams.hub.request(stream, request)

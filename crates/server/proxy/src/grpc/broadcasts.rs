@@ -7,8 +7,8 @@
 //! Invariants:
 //! - A receiver gets every event from its `next_revision` on, exactly once and in order. A
 //!   broadcast has never advanced past an event that one of its receivers still needs.
-//! - Only receivers that may read the whole range are added (`watch` checks with the cluster). The
-//!   upstream watch uses the token of one receiver.
+//! - Only receivers that may read the whole range are added (`watch` checks with the cluster). All
+//!   receivers of a broadcast have the same token.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -64,6 +64,9 @@ pub(crate) struct WatchKey {
     pub(crate) range: ProxyKeyRange,
     /// Whether events include the previous key-value pair.
     pub(crate) prev_kv: bool,
+    /// The clients' token. A member cancels a watch whose user loses the permission, and knows only
+    /// one user per watch.
+    pub(crate) token: Option<MetadataValue<Ascii>>,
 }
 
 /// Identifies a client watch: its stream ID and its watch ID on that stream.
@@ -77,7 +80,6 @@ pub(crate) struct ClientWatch {
     pub(crate) wants_fragments: bool,
     pub(crate) filters: Vec<FilterType>,
     pub(crate) requires_leader: bool,
-    pub(crate) token: Option<MetadataValue<Ascii>>,
     pub(crate) outbox: Arc<WatchOutbox>,
 }
 
@@ -285,7 +287,7 @@ impl Broadcasts {
                 first.outbox.wait_for_capacity().await;
             }
 
-            let next = match self.watch_upstream(&watched, id, start, first.token).await {
+            let next = match self.watch_upstream(&watched, id, start).await {
                 Ok(next) => next,
                 Err(status) => self.handle_failure(&watched, id, first_id, status),
             };
@@ -311,7 +313,6 @@ impl Broadcasts {
         watched: &WatchKey,
         id: u64,
         start_revision: i64,
-        token: Option<MetadataValue<Ascii>>,
     ) -> Result<BroadcastStep, Status> {
         let create = pb::WatchCreateRequest {
             key: watched.range.key.clone(),
@@ -331,7 +332,7 @@ impl Broadcasts {
 
         let call = ForwardedCall {
             path: PathAndQuery::from_static(WATCH),
-            token,
+            token: watched.token.clone(),
             deadline: None,
             requires_leader: true,
             is_read: true,

@@ -222,14 +222,13 @@ impl ProxyWatchStream {
         };
 
         let filters = create.filters.into_iter();
-        let watched = WatchKey { range, prev_kv: create.prev_kv };
+        let watched = WatchKey { range, prev_kv: create.prev_kv, token: self.call.token.clone() };
         let receiver = ClientWatch {
             next_revision: 0,
             wants_progress: create.progress_notify,
             wants_fragments: create.fragment,
             filters: filters.filter_map(|filter| FilterType::try_from(filter).ok()).collect(),
             requires_leader: self.call.requires_leader,
-            token: self.call.token.clone(),
             outbox: Arc::clone(&self.outbox),
         };
 

@@ -50,8 +50,11 @@ fn resumed_streams_wait_for_their_turn() {
         let id = shard.open(false).expect("the member is running");
         let create =
             WatchCreateRequest { key: "a".into(), start_revision: 1, ..Default::default() };
-        shard
-            .request(id, WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
+        shard.request(
+            id,
+            None,
+            WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) },
+        );
         assert!(poll(&shard, id).is_ready(), "the created response does not wait");
         id
     };
@@ -74,7 +77,7 @@ fn hub_panic_fails_its_streams_and_allows_new_ones() {
     let shard = shard();
     let old: Vec<StreamId> =
         (0..3).map(|_| shard.open(false).expect("the member is running")).collect();
-    shard.request(old[0], create());
+    shard.request(old[0], None, create());
     assert!(matches!(poll(&shard, old[0]), Poll::Ready(Ok(_))));
     for id in &old {
         assert!(poll(&shard, *id).is_pending());
@@ -82,10 +85,10 @@ fn hub_panic_fails_its_streams_and_allows_new_ones() {
     assert_eq!(shard.with_hub(|_| -> usize { panic!("an invariant broke") }), None);
 
     let new = shard.open(false).expect("the hub was replaced");
-    shard.request(new, create());
+    shard.request(new, None, create());
     assert!(matches!(poll(&shard, new), Poll::Ready(Ok(_))));
     // Old streams must not affect the new hub, even if their IDs collide with new ones.
-    shard.request(old[0], create());
+    shard.request(old[0], None, create());
     assert!(!shard.has_capacity(old[0]));
     for id in old {
         let Poll::Ready(Err(status)) = poll(&shard, id) else { panic!("{id:?} did not fail") };
