@@ -20,6 +20,7 @@ use quoin_api::authpb;
 mod access;
 mod change;
 mod ranges;
+mod redact;
 mod request;
 #[cfg(test)]
 mod tests;
@@ -27,6 +28,7 @@ mod tests;
 pub use access::{PermissionChecker, RequestUser};
 pub use change::{AuthChange, AuthReply};
 use ranges::PermissionRanges;
+pub use redact::without_secrets;
 pub(crate) use request::AuthOperation;
 
 /// Name of both the administrator user and the role that has all permissions.

@@ -72,7 +72,9 @@ mod v2;
 mod view;
 mod watch;
 
-pub use auth::{Auth, AuthChange, AuthReply, Password, PermissionChecker, RequestUser};
+pub use auth::{
+    Auth, AuthChange, AuthReply, Password, PermissionChecker, RequestUser, without_secrets,
+};
 pub use bbolt::{
     AnnouncedSnapshot, ClusterReplay, DbExport, DbImport, DbUpdate, ExportError, ImportError,
     ReceiveError, ReceivedDatabase, SnapFile,

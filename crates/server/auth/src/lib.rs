@@ -264,3 +264,11 @@ fn token_options(setting: &str) -> Option<(&str, BTreeMap<&str, &str>)> {
 
 #[cfg(test)]
 mod tests;
+
+/// Generates a password that no client learns.
+///
+/// # Errors
+/// Fails if the system's random number generator fails.
+pub fn random_password() -> Result<String, Error> {
+    simple::new_prefix().ok_or(Error::AuthFailed)
+}

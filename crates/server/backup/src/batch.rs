@@ -21,6 +21,7 @@
 
 use bytes::{Buf, BufMut, Bytes, TryGetError};
 use quoin_raft::Entry;
+use quoin_raft::EntryKind;
 use quoin_store::STATE_HASH_VERSION;
 use quoin_wal::{TailedEntry, decode_entry, encode_entry};
 
@@ -111,12 +112,18 @@ impl LogBatch {
         Self { anchor, links, ..Self::default() }
     }
 
+    /// Appends an entry. A reader of the backup must not learn a login token or a password.
     pub(crate) fn push(&mut self, tailed: &TailedEntry) {
+        let mut entry = tailed.entry.clone();
+        if entry.kind == EntryKind::Normal {
+            entry.data = quoin_store::without_secrets(entry.index.0, &entry.data);
+        }
+
         // Reserve the length prefix and fill it in after encoding.
         let length_at = self.entries.len();
         self.entries.put_u32(0);
         let entry_at = self.entries.len();
-        encode_entry(&mut self.entries, &tailed.entry);
+        encode_entry(&mut self.entries, &entry);
         let length = (self.entries.len() - entry_at) as u32;
         self.entries[length_at..entry_at].copy_from_slice(&length.to_be_bytes());
 

@@ -121,10 +121,10 @@ pub(super) async fn add_user(
 ) -> Reply<AuthUserAddResponse> {
     let has_password = request.options.is_none_or(|options| !options.no_password);
     // Keep the plaintext out of the log, unless an etcd 3.4 member needs it.
-    if allows_etcd_3_4(services).await {
+    if has_etcd_3_4(services).await {
         request.hashed_password.clear();
     } else if has_password {
-        let password = std::mem::take(&mut request.password);
+        let password = take_password(services, &mut request.password)?;
         request.hashed_password = hash(services, &caller, &password).await?;
     }
 
@@ -139,17 +139,19 @@ pub(super) async fn change_password(
     caller: Caller,
 ) -> Reply<AuthUserChangePasswordResponse> {
     // Keep the plaintext out of the log, unless an etcd 3.4 member needs it.
-    if allows_etcd_3_4(services).await {
+    if has_etcd_3_4(services).await {
         if request.password.is_empty() && !request.hashed_password.is_empty() {
             return Err(Status::failed_precondition(
-                "etcdserver: cluster version 3.4 has no hashed passwords; send the password, or \
-                 run `etcdctl downgrade cancel` once no member runs etcd 3.4",
+                "etcdserver: a member may run etcd 3.4, which has no hashed passwords; send the \
+                 password",
             ));
         }
         request.hashed_password.clear();
-    } else if !request.password.is_empty() {
-        let password = std::mem::take(&mut request.password);
-        request.hashed_password = hash(services, &caller, &password).await?;
+    } else if !request.password.is_empty() || !request.hashed_password.is_empty() {
+        let password = take_password(services, &mut request.password)?;
+        if !password.is_empty() {
+            request.hashed_password = hash(services, &caller, &password).await?;
+        }
     }
 
     let auth_user_change_password = Some(request);
@@ -204,14 +206,34 @@ pub(super) async fn roles(
 
 /// Returns whether etcd 3.4 may apply the log, now or after a rollback.
 ///
-/// It crashes on `AuthStatus`. It also ignores a hashed password, and would let the user log in
-/// without one, so entries carry the plaintext password, as its own entries do.
+/// It crashes on `AuthStatus`.
 async fn allows_etcd_3_4(services: &Services) -> bool {
     let version = services.member.peek().membership().version();
     match version {
         Some(version) if version > ClusterVersion::UNDECIDED => version.allows_etcd_3_4(),
         Some(_) | None => services.changes.health().peers.may_run_etcd_3_4().await,
     }
+}
+
+/// Returns whether a member may run etcd 3.4 now. It ignores a hashed password, so entries carry
+/// the plaintext password, as its own do.
+async fn has_etcd_3_4(services: &Services) -> bool {
+    may_return_to_etcd_3_4(services) && services.changes.health().peers.may_run_etcd_3_4().await
+}
+
+fn may_return_to_etcd_3_4(services: &Services) -> bool {
+    let version = services.member.peek().membership().version();
+    version.is_none_or(|it| it <= ClusterVersion::UNDECIDED || it.allows_etcd_3_4())
+}
+
+/// Takes the password out of a request that will carry its hash.
+///
+/// An etcd 3.4 that applied the entry later would let the user log in without a password. It gets a
+/// random one instead, which later releases ignore.
+fn take_password(services: &Services, password: &mut String) -> Result<String, Error> {
+    let needs_decoy = may_return_to_etcd_3_4(services);
+    let decoy = if needs_decoy { quoin_auth::random_password()? } else { String::new() };
+    Ok(std::mem::replace(password, decoy))
 }
 
 /// Hashes a new password. Hashing is expensive, so the caller's permission is checked first.

@@ -77,7 +77,9 @@ fn etcd_3_4_applies_the_log_of_a_held_cluster() {
     cluster.wait_log(0, HOLDING);
     let status = ctl.ok(&["status"]);
     assert!(status.contains("held at 3.4") && status.contains("downgrade cancel"), "{status}");
-    assert!(ctl.run(&["diagnose"]).stdout.contains("still off: hashing new passwords"));
+    ctl.ok(&["user", "add", "early:no-clear-text"]);
+    let files = contents(&cluster.members[0].data_dir);
+    assert!(!files.values().any(|bytes| memchr::memmem::find(bytes, b"no-clear-text").is_some()));
 
     // An etcd that starts on quoin's database skips the older entries, so one has to follow live.
     cluster.grow(&etcd, "m2", &[], &["--learner"]);

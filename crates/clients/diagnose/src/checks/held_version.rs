@@ -14,15 +14,6 @@ pub struct HeldVersion {
 impl HeldVersion {
     /// The arguments of the `etcdctl` command that cancels the hold.
     pub const COMMAND: &str = "downgrade cancel";
-
-    /// Returns the features that this version lacks.
-    pub fn disabled(self) -> &'static str {
-        if self.minor < 5 {
-            "hashing new passwords before they enter the log, and the newer snapshot format"
-        } else {
-            "the newer snapshot format"
-        }
-    }
 }
 
 impl fmt::Display for HeldVersion {
@@ -51,7 +42,7 @@ pub(super) fn held(observed: &Observed) -> Vec<Finding> {
 
     let why = vec![
         format!("any member can return to etcd {version} by swapping its binary"),
-        format!("still off: {}", version.disabled()),
+        "still off: the newer snapshot format".to_owned(),
     ];
     let what = format!("the cluster version is held at {version}");
     let note = format!("cancels the hold; etcd {version} then needs an export of all members");

@@ -415,7 +415,12 @@ fn root_permission() -> Permission {
 
 /// Returns the password hash for an entry: `hashed`, decoded from base64, or else a bcrypt hash of
 /// the plaintext `password`.
-fn password_hash(index: u64, name: &str, password: &str, hashed: &str) -> Result<Bytes, Error> {
+pub(super) fn password_hash(
+    index: u64,
+    name: &str,
+    password: &str,
+    hashed: &str,
+) -> Result<Bytes, Error> {
     if password.is_empty() || !hashed.is_empty() {
         return STANDARD.decode(hashed).map(Bytes::from).map_err(|_| Error::NoPasswordUser);
     }

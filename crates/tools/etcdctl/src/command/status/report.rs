@@ -79,8 +79,9 @@ pub(super) fn text(diagnosis: &Diagnosis, now_ms: u64) -> String {
 /// Formats the lines about a held cluster version. The last is not wrapped, so that its command can
 /// be pasted.
 fn hold_text(version: HeldVersion) -> String {
-    let disabled = version.disabled();
-    let state = format!("held at {version}, so etcd {version} can return; still off: {disabled}");
+    let state = format!(
+        "held at {version}, so etcd {version} can return; still off: the newer snapshot format"
+    );
     let end = target::aim(&format!("`etcdctl {}` cancels the hold", HeldVersion::COMMAND));
     format!("{}{:LABEL_WIDTH$}{end}\n", labeled("Version:", &state), "")
 }
