@@ -291,3 +291,28 @@ fn users_migrate_with_the_data() {
         check(&member);
     }
 }
+
+/// etcd stores no checksum, so it serves a value that the disk has changed.
+#[test]
+fn member_with_a_changed_value_serves_no_client_after_a_migration() {
+    let mut cluster = Cluster::start(&programs::reference_etcd(), 3, "changed-value");
+    cluster.ctl(2).ok(&["put", "limit", "balance=1000"]);
+    (0..2).for_each(|position| cluster.switch(position, &programs::subject_etcd()));
+    cluster.stop(2);
+
+    let path = cluster.members[2].data_dir.join("member/snap/db");
+    let mut bytes = std::fs::read(&path).unwrap();
+    let starts: Vec<usize> = memchr::memmem::find_iter(&bytes, b"balance=1").collect();
+    starts.iter().for_each(|start| bytes[start + "balance=".len()] = b'9');
+    std::fs::write(&path, bytes).unwrap();
+
+    cluster.set_program(2, &programs::subject_etcd());
+    cluster.spawn(2);
+    wait::until("the member withdraws", || {
+        let value = cluster.members[2].client().get("limit");
+        assert!(value.is_err(), "{value:?}");
+        cluster.log(2).contains("data differs from that of the majority")
+    });
+    assert_eq!(cluster.ctl(0).run(&["status"]).code, 1);
+    assert_eq!(cluster.members[0].client().get("limit").unwrap().unwrap(), b"balance=1000");
+}

@@ -16,13 +16,14 @@
 //! - A member of another history is never compared.
 //! - A state without a history counts toward a majority only on the member that has computed it.
 //! - A history is adopted only if every member that has ever started has the same state.
+//! - Until then, two states count as equal only if their keys and values have the same hash too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quoin_api::history::HistoryId;
 use quoin_health::Obstacle;
 use quoin_raft::majority;
-use quoin_store::{HistoryChange, Membership, StatePoint};
+use quoin_store::{ContentHash, HistoryChange, Membership, StatePoint};
 
 #[cfg(test)]
 mod tests;
@@ -54,6 +55,8 @@ pub struct StateReport {
     pub is_received: bool,
     /// Recent state hashes.
     pub points: Vec<StatePoint>,
+    /// The hash of its keys and values, while a member has no history.
+    pub content: Option<ContentHash>,
     /// The histories that the operator has discarded in favor of this one.
     pub discards: Vec<HistoryId>,
     /// Whether the node [supersedes](crate::standing::supersedes) the member that has asked.
@@ -178,6 +181,12 @@ impl StateReport {
     }
 }
 
+impl StateVerdict {
+    fn has_equal_keys(&self) -> bool {
+        matches!(self, Self::Same | Self::UnevenLeases { .. } | Self::StaleV2 { .. })
+    }
+}
+
 impl Agreement {
     /// Compares the state hashes of `own` and its peers, at the log index for which the most
     /// members have one. The latest such index wins.
@@ -196,17 +205,27 @@ impl Agreement {
             }
         }
 
-        // A founder has a name and a log before it first starts. An added member has neither.
-        let mut started = membership.members().filter(|member| !member.name.is_empty());
-        let compared = ids(hashed.iter().map(|(_, report)| *report));
-        let is_complete = index > 0 && started.all(|member| compared.contains(&member.id));
-
         let voters = membership.members().filter(|member| !member.is_learner);
         let voters: BTreeSet<u64> = voters.map(|voter| voter.id).collect();
+        let mut verdict = verdict(&hashed, &voters);
+        let mut compared: Vec<&StateReport> = hashed.iter().map(|(_, report)| *report).collect();
+        if verdict.has_equal_keys() && needs_content(&compared) {
+            let by_content = group_by_content(&compared);
+            compared = by_content.iter().flatten().copied().collect();
+            if by_content.len() > 1 {
+                verdict = by_majority(by_content, &voters);
+            }
+        }
+
+        // A founder has a name and a log before it first starts. An added member has neither.
+        let mut started = membership.members().filter(|member| !member.name.is_empty());
+        let compared = ids(compared);
+        let is_complete = index > 0 && started.all(|member| compared.contains(&member.id));
+
         let compared_voters = compared.iter().filter(|id| voters.contains(id)).count();
         let is_conclusive =
             compared.contains(&own.member) && compared_voters >= majority(voters.len());
-        Self { index, is_complete, is_conclusive, verdict: verdict(&hashed, &voters) }
+        Self { index, is_complete, is_conclusive, verdict }
     }
 
     /// Returns whether the comparing member, `own`, differs from a majority. Returns `None` if this
@@ -253,6 +272,42 @@ impl Agreement {
             None => HistoryChange::Adopt { origin: HistoryId::DECLARED_ORIGIN, name: new_name },
         })
     }
+}
+
+/// Returns the revision at which `own` must hash its content, unless it has the hash that a
+/// comparison needs. `compacted` is its compacted revision.
+///
+/// The members converge on the highest revision that one of them has hashed.
+#[must_use]
+pub fn content_to_hash(own: &StateReport, others: &[StateReport], compacted: i64) -> Option<i64> {
+    let reports = own.with_peers(others);
+    if !needs_content(&reports) {
+        return None;
+    }
+
+    let newest = reports.iter().filter_map(|report| Some(report.content?.revision)).max();
+    if newest.is_some() && newest == own.content.map(|content| content.revision) {
+        return None;
+    }
+    let revision = newest.filter(|revision| *revision >= compacted).unwrap_or(own.revision);
+    (revision <= own.revision).then_some(revision)
+}
+
+/// etcd stores no checksums, so a state without a history may have a changed key or value.
+fn needs_content(reports: &[&StateReport]) -> bool {
+    reports.len() > 1 && reports.iter().any(|report| report.history == HistoryId::UNKNOWN)
+}
+
+/// Groups the members by their content, at the revision that the most of them have hashed.
+fn group_by_content<'a>(reports: &[&'a StateReport]) -> Vec<Vec<&'a StateReport>> {
+    let mut by_revision: BTreeMap<i64, HashGroups<'a>> = BTreeMap::new();
+    for report in reports {
+        if let Some(ContentHash { revision, hash }) = report.content {
+            by_revision.entry(revision).or_default().entry(hash.into()).or_default().push(report);
+        }
+    }
+    let largest = by_revision.into_values().max_by_key(|groups| groups.values().flatten().count());
+    largest.unwrap_or_default().into_values().collect()
 }
 
 /// Decides which members are right, from their hashes at one log index.

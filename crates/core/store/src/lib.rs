@@ -98,7 +98,9 @@ pub use membership::{
 };
 pub use pending::{Effect, EntryReply, PendingReply};
 pub use revision::Revision;
-pub use state_hash::{STATE_HASH_VERSION, STATE_POINT_INTERVAL, StatePart, StatePoint};
+pub use state_hash::{
+    ContentHash, STATE_HASH_VERSION, STATE_POINT_INTERVAL, StatePart, StatePoint,
+};
 pub use store::{Applied, AppliedEntry, EntryData, Fatal, SegmentUsage, Store};
 pub use tally::{RequestKind, Tally};
 pub use transfer::{

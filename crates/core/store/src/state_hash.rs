@@ -11,7 +11,7 @@
 //! | other state | store revision, alarms, voters, auth revision and whether auth is enabled |
 //!
 //! A key's revisions identify the change that wrote it, and so represent its value. Values that
-//! differ at the same revision are detected by record checksums, not by this hash.
+//! differ at the same revision are detected by record checksums, and once by a [`ContentHash`].
 //!
 //! The hash excludes state that may legitimately differ on a member that got its state from etcd:
 //! remaining lease TTLs and compaction progress. The v2 store has a separate hash, because etcd can
@@ -81,6 +81,16 @@ pub struct StatePoint {
     pub without_leases: u64,
     /// The hash of the v2 store, or 0 if no client has used it.
     pub v2: u64,
+}
+
+/// A hash of all key names and values. It covers what a [`StatePoint`] does not, for states that
+/// were written without checksums.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ContentHash {
+    /// The revision at which the keys are read.
+    pub revision: i64,
+    /// The hash.
+    pub hash: u32,
 }
 
 /// The wrapping sum of the hashes of all live keys.

@@ -164,6 +164,8 @@ sabotages! {
     MemberWithDataRejoins,
     /// A member serves although its state differs from that of a majority.
     DivergedMemberServes,
+    /// The states from etcd are compared without their key names and values.
+    ValuesAreNotCompared,
     /// An emptied member with `--initial-cluster-state=existing` votes at once.
     EmptiedMemberVotes,
     /// `--force-new-cluster` is ignored whenever the last start had it too.
@@ -222,6 +224,7 @@ macro_rules! bug_of_forks {
             | Sabotage::EmptiedMemberStaysOut
             | Sabotage::MemberWithDataRejoins
             | Sabotage::DivergedMemberServes
+            | Sabotage::ValuesAreNotCompared
             | Sabotage::EmptiedMemberVotes
             | Sabotage::ForceActsOnce
             | Sabotage::ForceActsAlways

@@ -18,6 +18,7 @@ fn reports(states: &[Reported]) -> Vec<StateReport> {
         history: history.parse().unwrap(),
         members: vec![1, 2, 3, 4],
         points: vec![point(9, state, v2)],
+        content: Some(ContentHash { revision: 5, hash: 1 }),
         ..StateReport::default()
     };
     (1..).zip(states).map(report).collect()
@@ -170,4 +171,39 @@ fn history_is_adopted_only_if_all_members_agree() {
     assert_eq!(adoption(&[named, named, ("x-x", 2, 0)]), None);
     assert_eq!(adoption(&[named, named, ("x-x", 11, 0)]), None);
     assert_eq!(adoption(&[named, named, ("x-x", 1, 5)]), None);
+}
+
+#[test]
+fn states_from_etcd_agree_only_with_equal_values() {
+    let mut all = reports(&[("x-x", 1, 0); 3]);
+    assert!(agreement(&all).adoption(&all[0], &all[1..], 7).is_some());
+
+    all[0].content = Some(ContentHash { revision: 5, hash: 2 });
+    let minority = StateVerdict::Minority { corrupt: vec![], unproved: vec![1] };
+    assert_eq!(agreement(&all).verdict, minority);
+    assert_eq!(agreement(&all).has_diverged(1), Some(true));
+
+    // A hash at another revision neither clears the finding nor allows a history.
+    all[0].content = Some(ContentHash { revision: 4, hash: 1 });
+    assert_eq!(agreement(&all).has_diverged(1), None);
+    assert_eq!(agreement(&all).adoption(&all[0], &all[1..], 7), None);
+}
+
+#[test]
+fn members_converge_on_one_revision_to_hash() {
+    let to_hash = |history, [own, peer]: [Option<i64>; 2], compacted| {
+        let mut all = reports(&[(history, 1, 0); 2]);
+        for (report, revision) in all.iter_mut().zip([own, peer]) {
+            report.revision = 20;
+            report.content = revision.map(|revision| ContentHash { revision, hash: 1 });
+        }
+        content_to_hash(&all[0], &all[1..], compacted)
+    };
+
+    assert_eq!(to_hash("x-x", [None, None], 0), Some(20));
+    assert_eq!(to_hash("x-x", [Some(8), Some(10)], 0), Some(10));
+    assert_eq!(to_hash("x-x", [None, Some(10)], 15), Some(20), "the peer's is compacted");
+    assert_eq!(to_hash("x-x", [Some(10), Some(8)], 15), None, "the peer follows");
+    assert_eq!(to_hash("x-x", [None, Some(30)], 0), None, "it has yet to get there");
+    assert_eq!(to_hash("0-a", [None, None], 0), None, "checksums cover the values");
 }

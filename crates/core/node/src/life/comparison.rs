@@ -14,7 +14,7 @@ use quoin_api::history::HistoryId;
 
 use super::repair::RepairNeed;
 use super::{Departure, LifeAction, OwnSide, RebuildCause};
-use crate::agreement::{Agreement, Relation, StateReport, StateVerdict};
+use crate::agreement::{Agreement, Relation, StateReport, StateVerdict, content_to_hash};
 use crate::survey::{PeerSurvey, Question, REJECTED_MAX};
 
 /// How long an agreement lasts if no entry is applied.
@@ -31,6 +31,8 @@ pub struct StateComparison {
     pub conflicts: Vec<(Relation, StateReport)>,
     /// Whether this member lacks v2 keys that a peer has, if the round shows that.
     pub has_stale_v2: Option<bool>,
+    /// The revision at which this member must hash its keys and values.
+    pub content_to_hash: Option<i64>,
     pub(super) action: Option<LifeAction>,
 }
 
@@ -152,7 +154,8 @@ impl ComparisonState {
             agreement.adoption(own.state, &others, own.state.process).map(LifeAction::Adopt)
         };
         let has_stale_v2 = has_stale_v2(own, &agreement);
-        StateComparison { agreement, is_enforced, conflicts, has_stale_v2, action }
+        let content_to_hash = content_to_hash(own.state, &others, own.compacted);
+        StateComparison { agreement, is_enforced, conflicts, has_stale_v2, content_to_hash, action }
     }
 
     /// Records whether the member differs, and the repair that it needs.

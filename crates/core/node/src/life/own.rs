@@ -23,6 +23,8 @@ pub struct OwnSide<'a> {
     pub membership: &'a Membership,
     /// The index of the last applied entry.
     pub applied: u64,
+    /// The compacted revision.
+    pub compacted: i64,
     /// Whether a client has written to its v2 store.
     pub uses_v2: bool,
     /// Its leader, or 0 if it knows none.

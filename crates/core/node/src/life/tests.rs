@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use quoin_api::history::HistoryId;
 use quoin_health::{Obstacle, VoterReport};
 use quoin_raft::{EntryId, Term};
-use quoin_store::{EntryData, HistoryChange, MemberChange, StatePoint, Store};
+use quoin_store::{ContentHash, EntryData, HistoryChange, MemberChange, StatePoint, Store};
 
 use super::*;
 use crate::agreement::StateReport;
@@ -58,6 +58,7 @@ fn state(id: u64, history: &str, members: &[u64]) -> StateReport {
         revision: 1,
         members: members.to_vec(),
         points: vec![StatePoint { index: 9, state: 1, without_leases: 1, v2: 0 }],
+        content: Some(ContentHash { revision: 1, hash: 1 }),
         ..StateReport::default()
     }
 }
@@ -164,6 +165,7 @@ impl TestSite {
             state: &self.state,
             membership: self.store.membership(),
             applied: self.state.points[0].index,
+            compacted: 0,
             uses_v2: self.uses_v2,
             leader: self.leader,
             has_had_leader: self.has_had_leader,

@@ -15,6 +15,7 @@ use quoin_api::error::Error;
 
 use super::View;
 use crate::record::{self, Record};
+use crate::state_hash::ContentHash;
 
 /// The name of the bbolt bucket that etcd hashes.
 const BUCKET: &[u8] = b"key";
@@ -75,6 +76,37 @@ impl View {
 
         let at = if revision == 0 { self.revision } else { revision };
         self.hash_up_to(at, self.is_empty_at(at))
+    }
+
+    /// Hashes the names and values of the keys that are visible at `revision`. It reads them all.
+    /// Unlike the KV hash, the result depends on no compaction.
+    ///
+    /// # Errors
+    /// Fails if the revision is compacted or in the future, or if a record is unreadable.
+    pub fn content_hash(&self, revision: i64) -> Result<ContentHash, Error> {
+        if revision < self.compacted {
+            return Err(Error::Compacted);
+        }
+        if revision > self.revision {
+            return Err(Error::FutureRevision);
+        }
+
+        let mut hash = 0;
+        for record in self.records_from(crate::Revision::first_of(0)) {
+            let record = record.map_err(|_| Error::Corrupt)?;
+            if record.revision.main > revision {
+                break;
+            }
+            if self.is_visible(&record, revision) {
+                hash = crc32c::crc32c_append(hash, &record.bytes);
+            }
+        }
+        Ok(ContentHash { revision, hash })
+    }
+
+    fn is_visible(&self, record: &Record, at: i64) -> bool {
+        let key = record::key(&record.bytes).expect("stored records are canonical");
+        self.index.find(&key).and_then(|slot| slot.visible_at(at)) == Some(record.revision)
     }
 
     /// Hashes the changes up to main revision `at`. `empty` specifies that no key is visible at
@@ -142,12 +174,7 @@ impl View {
             return false;
         }
 
-        if empty {
-            return self.is_kept(record);
-        }
-        let key = record::key(&record.bytes).expect("stored records are canonical");
-        let slot = self.index.find(&key);
-        slot.and_then(|slot| slot.visible_at(at)) == Some(record.revision)
+        if empty { self.is_kept(record) } else { self.is_visible(record, at) }
     }
 
     /// Returns whether `record` has survived all compactions. The history can also contain

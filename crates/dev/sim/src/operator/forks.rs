@@ -56,6 +56,8 @@ pub(super) struct ForkState {
     alone: Option<StoppedMember>,
     /// The member that reports another state hash than it has.
     diverged: Option<NodeId>,
+    /// The member to which etcd sends a snapshot with a changed value.
+    has_changed_value: Option<NodeId>,
     /// Whether the members cannot set their files aside.
     bars_rebuilds: bool,
     /// A snapshot of each cluster from before each action.
@@ -270,9 +272,15 @@ impl OperatorRun {
         (0..4).try_for_each(|_| self.write())?;
 
         self.catch_up = *self.rng.pick(&[CatchUp::Etcd34, CatchUp::Etcd37]);
+        self.forks.has_changed_value = Some(id).filter(|id| *id == LISTED[1]);
         self.boot(id)?;
         self.settle_forks()?;
         self.catch_up = CatchUp::Transfer;
+        if self.forks.has_changed_value.is_some() {
+            self.compare_all()?;
+            self.forks.has_changed_value = None;
+            self.compare_all()?;
+        }
         self.check_no_key_is_lost()?;
         self.compare_all()
     }

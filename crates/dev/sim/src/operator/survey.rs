@@ -101,6 +101,7 @@ impl OperatorRun {
             state: &state,
             membership: view.membership(),
             applied: status.applied.0,
+            compacted: view.compact_revision(),
             uses_v2: view.v2().is_used(),
             leader: status.leader.0,
             has_had_leader: status.has_had_leader,

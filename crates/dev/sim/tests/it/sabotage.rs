@@ -71,6 +71,7 @@ fn operator_bugs_are_found_by_their_symptoms() {
         (Sabotage::EmptiedMemberStaysOut, 36, "stays out of its cluster"),
         (Sabotage::MemberWithDataRejoins, 0, "discards its data"),
         (Sabotage::DivergedMemberServes, 1, "differs, but [] withdraw"),
+        (Sabotage::ValuesAreNotCompared, 19, "a changed value is adopted"),
         (Sabotage::EmptiedMemberVotes, 31, "lacks an acknowledged write"),
         (Sabotage::ForceActsOnce, 3, "stays without a quorum"),
         (Sabotage::ForceActsAlways, 3, "removes members that respond"),

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quoin_api::error::Error;
 use quoin_api::history::HistoryId;
 use quoin_api::quoinpb::{HistoriesResponse, NodeHistory};
 use quoin_config::{Config, url_strings};
@@ -20,7 +21,7 @@ use quoin_datadir::budget::{Budget, Writer};
 use quoin_node::agreement::{StateReport, StateVerdict};
 use quoin_node::life::StateComparison;
 use quoin_runtime::{Changes, NodeHandle, Obstacle};
-use quoin_store::View;
+use quoin_store::{ContentHash, View};
 use quoin_vfs::FileSystem;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -45,6 +46,8 @@ pub struct StateMonitor {
     pub(crate) requests: Changes,
     /// The number of requests that a comparison has served.
     served: watch::Sender<u64>,
+    /// Whether the member is hashing its keys and values.
+    is_hashing: watch::Sender<bool>,
 }
 
 #[derive(Default)]
@@ -58,6 +61,8 @@ struct StateFindings {
     has_stale_v2: bool,
     /// The number of installed snapshots when the v2 store was last compared.
     v2_compared_at: Option<u64>,
+    /// The last hash of the keys and values, with the number of installed snapshots before it.
+    content: Option<(u64, Result<ContentHash, Error>)>,
 }
 
 impl StateMonitor {
@@ -73,6 +78,7 @@ impl StateMonitor {
             v2_check: tokio::sync::Mutex::default(),
             requests: Changes::default(),
             served: watch::Sender::default(),
+            is_hashing: watch::Sender::default(),
         }
     }
 
@@ -94,6 +100,30 @@ impl StateMonitor {
         if self.member.peek().membership().members().count() > 1 {
             self.compare_within(PEER_TIMEOUT).await;
         }
+
+        if *self.is_hashing.borrow() {
+            let mut is_hashing = self.is_hashing.subscribe();
+            timeout(PEER_TIMEOUT, is_hashing.wait_for(|is_hashing| !is_hashing)).await.ok();
+            self.compare_within(PEER_TIMEOUT).await;
+        }
+    }
+
+    /// Starts to hash the keys and values at `revision`, unless that runs or has failed.
+    pub(crate) fn hash_content(self: &Arc<Self>, view: &Arc<View>, revision: i64) {
+        let snapshots = self.member.state_points.snapshots();
+        let has_failed =
+            matches!(self.findings.lock().content, Some((at, Err(_))) if at == snapshots);
+        if has_failed || self.is_hashing.send_replace(true) {
+            return;
+        }
+
+        let (monitor, view) = (Arc::clone(self), Arc::clone(view));
+        tokio::task::spawn_blocking(move || {
+            let content = view.content_hash(revision);
+            monitor.findings.lock().content = Some((snapshots, content));
+            monitor.is_hashing.send_replace(false);
+            monitor.requests.record();
+        });
     }
 
     /// Returns whether this member differs from a majority. Its service shows that a turn later.
@@ -156,6 +186,8 @@ impl StateMonitor {
     pub(crate) fn state(&self, view: &View) -> StateReport {
         let member = &self.member;
         let advertised = url_strings(&self.config.initial_advertise_peer_urls);
+        let snapshots = member.state_points.snapshots();
+        let content = self.findings.lock().content.filter(|(at, _)| *at == snapshots);
         StateReport {
             member: member.id,
             process: self.process,
@@ -167,7 +199,8 @@ impl StateMonitor {
             members: view.membership().members().map(|member| member.id).collect(),
             leads_alone: member.is_leader() && view.conf().voters == [member.id],
             withdrawal: member.service().to_serving,
-            is_received: member.state_points.snapshots() > 0,
+            is_received: snapshots > 0,
+            content: content.and_then(|(_, content)| content.ok()),
             points: member.state_points.recent(view.state_point()),
             discards: self.findings.lock().discards.clone(),
             supersedes_asker: false,

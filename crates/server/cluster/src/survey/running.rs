@@ -104,6 +104,7 @@ impl Surveyor for RunningSurveyor {
             state: &state,
             membership: view.membership(),
             applied: view.applied().index,
+            compacted: view.compact_revision(),
             uses_v2: view.v2().is_used(),
             leader: member.leader(),
             has_had_leader: member.has_had_leader(),
@@ -119,6 +120,7 @@ impl Surveyor for RunningSurveyor {
         self.follow(&mut verdict);
         if let Some(comparison) = &verdict.comparison {
             monitor.record(comparison, verdict.facts.has_diverged, round.requests);
+            comparison.content_to_hash.inspect(|at| monitor.hash_content(&view, *at));
         }
         if verdict.questions.is_empty() {
             self.log_ignored_senders(survey);

@@ -74,9 +74,13 @@ impl OperatorRun {
             members: view.membership().members().map(|member| member.id).collect(),
             withdrawal: node.status().service.to_serving,
             points: vec![view.state_point()],
+            content: view.content_hash(view.revision()).ok(),
             ..StateReport::default()
         };
 
+        if self.holds_changed_value(id) && !self.has_bug(Sabotage::ValuesAreNotCompared) {
+            report.content.iter_mut().for_each(|content| content.hash ^= 1);
+        }
         if self.forks.diverged == Some(id) {
             report.points[0].state ^= 1;
             report.points[0].without_leases ^= 1;
@@ -89,6 +93,13 @@ impl OperatorRun {
             report.points[0].v2 = 0;
         }
         report
+    }
+
+    /// Returns whether the member at address `id` runs on etcd's snapshot with a changed value.
+    fn holds_changed_value(&self, id: NodeId) -> bool {
+        let is_from_etcd =
+            self.node(id).is_some_and(|it| it.store().history_id() == HistoryId::UNKNOWN);
+        self.forks.has_changed_value == Some(id) && is_from_etcd
     }
 
     fn own_start(&self, id: NodeId) -> OwnStart {
@@ -131,11 +142,15 @@ impl OperatorRun {
 
     fn check_comparison(&self, id: NodeId, verdict: &LifeVerdict) -> CheckResult {
         let Some(comparison) = &verdict.comparison else { return Ok(()) };
+        let has_changed_value = LISTED.into_iter().any(|any| self.holds_changed_value(any));
+        let adopts = matches!(verdict.action, Some(LifeAction::Adopt(_)));
+        ensure(!(adopts && has_changed_value), || "a changed value is adopted".to_owned())?;
+
         let is_intact = matches!(
             comparison.agreement.verdict,
             StateVerdict::Same | StateVerdict::StaleV2 { .. }
         );
-        ensure(is_intact || self.forks.diverged.is_some(), || {
+        ensure(is_intact || has_changed_value || self.forks.diverged.is_some(), || {
             format!("member {id} finds corruption in intact members")
         })
     }

@@ -7,7 +7,7 @@ use quoin_node::agreement::StateReport;
 use quoin_node::standing::supersedes;
 use quoin_peer::{HISTORY_PATH, wrong_method};
 use quoin_runtime::Obstacle;
-use quoin_store::{STATE_HASH_VERSION, StatePoint};
+use quoin_store::{ContentHash, STATE_HASH_VERSION, StatePoint};
 use serde::{Deserialize, Serialize};
 
 use super::StateMonitor;
@@ -38,6 +38,9 @@ struct StateBody {
     is_received: bool,
     #[serde(default)]
     leads_alone: bool,
+    /// The revision and the hash of the keys and values.
+    #[serde(default)]
+    content: Option<(i64, u32)>,
 }
 
 /// Returns the state of the node at `port`, as it reports it to member `asker`, if that node
@@ -95,6 +98,7 @@ impl StateBody {
             withdrawal: Obstacle::name_of(state.withdrawal),
             is_received: state.is_received,
             leads_alone: state.leads_alone,
+            content: state.content.map(|content| (content.revision, content.hash)),
         }
     }
 
@@ -122,6 +126,7 @@ impl StateBody {
             withdrawal: Obstacle::from_name(&self.withdrawal).or(diverged),
             is_received: self.is_received,
             leads_alone: self.leads_alone,
+            content: self.content.map(|(revision, hash)| ContentHash { revision, hash }),
             points: points.map(point).collect(),
             discards: self.discards.iter().filter_map(|history| history.parse().ok()).collect(),
             supersedes_asker: self.supersedes,
@@ -162,7 +167,7 @@ mod tests {
     #[test]
     fn report_of_release_1_0_is_read() {
         let mut json = serde_json::to_value(StateBody::of(state(), 7)).unwrap();
-        for added in ["withdrawal", "is_received", "leads_alone"] {
+        for added in ["withdrawal", "is_received", "leads_alone", "content"] {
             json.as_object_mut().unwrap().remove(added).unwrap();
         }
         assert_eq!(serde_json::from_value::<StateBody>(json).unwrap().into_state(), state());
