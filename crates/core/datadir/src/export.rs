@@ -259,17 +259,17 @@ fn lock(fs: &dyn FileSystem, wal: &Path) -> Result<Arc<dyn Lock>, ExportDirError
 }
 
 /// A member's state at a committed entry, and the rest of its log.
-struct MemberState {
+pub(crate) struct MemberState {
     metadata: WalMetadata,
     hard_state: HardState,
-    store: Store,
+    pub(crate) store: Store,
     /// The entries that follow the state of `store`.
-    entries: LoggedEntries,
+    pub(crate) entries: LoggedEntries,
 }
 
 impl MemberState {
     /// Loads the member's newest checkpoint or database, and applies no entry.
-    fn load(fs: &Arc<dyn FileSystem>, source: &DataDir) -> Result<Self, ExportDirError> {
+    pub(crate) fn load(fs: &Arc<dyn FileSystem>, source: &DataDir) -> Result<Self, ExportDirError> {
         let loaded = newest_state(fs, source)?;
         let from = loaded.as_ref().map(|(_, meta)| meta);
         let replay = quoin_wal::read(fs.as_ref(), &source.wal(), from)?;
@@ -285,7 +285,7 @@ impl MemberState {
     }
 
     /// Applies the entries that are known to be committed, in memory.
-    fn apply_committed(
+    pub(crate) fn apply_committed(
         &mut self,
         fs: &dyn FileSystem,
         stop_before: Option<Index>,
@@ -334,7 +334,7 @@ impl MemberState {
     }
 
     /// Returns the WAL's snapshot record for the state.
-    fn snapshot_meta(&self) -> SnapshotMeta {
+    pub(crate) fn snapshot_meta(&self) -> SnapshotMeta {
         let AppliedEntry { index, term } = self.store.applied();
         let conf = self.store.view().conf();
         let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect();

@@ -21,6 +21,7 @@
 //! - [`short_log`], for a log that has lost its end.
 //! - [`budget`], for disk space.
 //! - [`etcd_db`], for `member/snap/db`.
+//! - [`defragment()`], for the compacted values of a stopped member.
 //! - [`export`], [`restored`], [`salvage`]: directories for etcd, from a snapshot, and from corrupt
 //!   files.
 
@@ -31,6 +32,7 @@ pub mod budget;
 pub mod choice;
 mod convert;
 mod data_dir;
+mod defragment;
 mod error;
 pub mod etcd_db;
 mod execute;
@@ -54,6 +56,7 @@ mod sync;
 pub use budget::Budget;
 pub use convert::data_of;
 pub use data_dir::DataDir;
+pub use defragment::{DefragmentError, defragment};
 pub use error::{MismatchError, RecoverError};
 pub use files::kept_directories;
 pub use force_new_cluster::{FORCED_REQUEST_ID, OtherMembers};

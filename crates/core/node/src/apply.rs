@@ -230,6 +230,9 @@ impl<C: ClientWaiters> Node<C> {
         }
         let is_started = if self.is_reading_log() {
             self.checkpoints.start_if_backlogged(&self.store)
+        } else if self.step_erasure() {
+            self.checkpoints.start(&self.store);
+            true
         } else {
             self.checkpoints.start_if_due(&self.store)
         };
@@ -241,6 +244,9 @@ impl<C: ClientWaiters> Node<C> {
         let mut checkpoint = self.checkpoint_at(&meta);
         if self.checkpoints.is_repairing() {
             checkpoint.discard_key_files();
+        }
+        if let Some(erasure) = self.erasure.as_mut().and_then(|it| it.store.as_mut()) {
+            erasure.apply_to(&mut checkpoint);
         }
         let previous = self.unsynced_checkpoint.replace((meta, checkpoint));
         assert!(previous.is_none(), "one checkpoint is in progress at a time");

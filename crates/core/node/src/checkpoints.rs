@@ -347,6 +347,21 @@ impl CheckpointScheduler {
         self.to_log.is_some()
     }
 
+    /// Returns true until the last checkpoint is written, installed and passed to the WAL.
+    pub(crate) fn is_busy(&self, store: &Store) -> bool {
+        self.in_progress || store.is_installing_checkpoint() || self.has_unlogged()
+    }
+
+    /// Returns true if the last checkpoint has failed.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.has_failed
+    }
+
+    /// Returns the index of the newest checkpoint that was passed to the WAL, or waits for that.
+    pub(crate) fn logged(&self) -> Index {
+        self.logged
+    }
+
     /// Takes the checkpoint that is waiting to be recorded in the WAL.
     pub(crate) fn take_for_log(&mut self) -> Option<SnapshotMeta> {
         self.to_log.take()
@@ -426,7 +441,7 @@ impl CheckpointScheduler {
     }
 
     /// Marks a checkpoint of the applied state as in progress, and resets the triggers.
-    fn start(&mut self, store: &Store) {
+    pub(crate) fn start(&mut self, store: &Store) {
         self.in_progress = true;
         self.removes_unused_files = std::mem::take(&mut self.has_unused_files);
         self.is_repairing = std::mem::take(&mut self.needs_repair);

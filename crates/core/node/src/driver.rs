@@ -84,6 +84,10 @@ pub enum NodeInput<C: ClientWaiters> {
     /// A file is corrupt. A new checkpoint replaces the index files with the index in memory.
     /// Startup then skips the WAL segments before the one with the checkpoint's last entry.
     RepairCheckpoint,
+    /// See [`Node::seal_log`].
+    SealLog,
+    /// See [`Node::erase`].
+    Erase(Index),
     /// The disk budget has taken a new sample.
     Space {
         /// How scarce space is.
@@ -244,6 +248,8 @@ fn dispatch<C: ClientWaiters>(node: &mut Node<C>, input: NodeInput<C>) -> Result
         NodeInput::LogSealed(index) => node.checkpoints.log_sealed(index),
         NodeInput::PinLog(pins) => node.pin_log(pins),
         NodeInput::RepairCheckpoint => node.repair_checkpoint(),
+        NodeInput::SealLog => node.seal_log(),
+        NodeInput::Erase(log_limit) => node.erase(log_limit),
         NodeInput::Space { pressure, headroom } => node.set_space(pressure, headroom),
         NodeInput::Facts(facts) => node.set_facts(facts),
         NodeInput::TransferLeader(to) => node.transfer_leader(to),

@@ -24,6 +24,7 @@
 //! - `retention`: log entries kept in memory for followers.
 //! - [`service`]: whether a member serves, votes and leads.
 //! - `withdrawal`: when its disk keeps it from serving.
+//! - `erasure`: the checkpoints of a defragmentation.
 //! - `disk_pace`: whether its disk has stalled.
 //! - `write_stall`: when it completes no write.
 //! - `disk_state`, `unwritten`: a disk that is full, or nearly so.
@@ -52,6 +53,7 @@ mod consensus;
 mod disk_pace;
 mod disk_state;
 pub mod driver;
+mod erasure;
 mod forwarded;
 pub mod founding;
 mod housekeeping;
@@ -91,7 +93,7 @@ pub use driver::{Environment, NodeInput};
 pub use leadership::LeaderLink;
 pub use leases::LeaseCall;
 pub use lessor::LeaseTime;
-pub use log_work::{LogWork, PINNED_SEGMENTS, WORK_PER_SYNC_MAX};
+pub use log_work::{FinishedErasure, LogWork, PINNED_SEGMENTS, WORK_PER_SYNC_MAX};
 pub use memory::MemoryBudget;
 pub use node::Node;
 pub use options::NodeOptions;

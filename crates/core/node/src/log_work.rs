@@ -10,7 +10,7 @@ use std::sync::OnceLock;
 
 use quoin_datadir::lineage;
 use quoin_raft::{Body, Entry, HardState, Index, Message, SnapshotMeta};
-use quoin_store::{CheckpointError, ReceivedId, View};
+use quoin_store::{CheckpointError, Erasure, ReceivedId, View};
 use quoin_vfs::FileSystem;
 use quoin_wal::{Wal, WalError, WalPosition};
 
@@ -49,6 +49,10 @@ pub struct LogWork {
     pub release: Option<Index>,
     /// A change to the WAL's pin, which applies to this batch and all later ones.
     pub pin_request: Option<PinRequest>,
+    /// Whether the next entry must start a new segment.
+    pub seals: bool,
+    /// The end of an [erasure](crate::Node::erase), whose last step is the log's.
+    pub erased: Option<FinishedErasure>,
     /// Whether the batch needs a sync. False if only the commit index changed, which is safe to
     /// lose in a crash.
     pub must_sync: bool,
@@ -56,6 +60,24 @@ pub struct LogWork {
     pub is_probe: bool,
     /// The messages to send after the sync.
     pub messages: Vec<Message>,
+}
+
+/// An erasure that a node has been asked for.
+#[derive(Debug)]
+pub(crate) struct RequestedErasure {
+    /// The WAL must keep the entries after this one.
+    pub(crate) log_limit: Index,
+    /// The progress, once the store has collected its garbage.
+    pub(crate) store: Option<Erasure>,
+}
+
+/// An erasure that has written its last checkpoint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FinishedErasure {
+    /// Whether the store has replaced all its segments.
+    pub is_complete: bool,
+    /// The index to pass to [`Wal::erase_to`], after the sync.
+    pub release: Index,
 }
 
 /// A change to the pin that exempts the newest segments from release. Only the WAL knows whether
@@ -76,7 +98,7 @@ impl LogWork {
     pub fn is_empty(&self) -> bool {
         let has_writes = self.ready.is_some() || self.snapshot.is_some() || self.release.is_some();
         let has_snapshots = self.adopt.is_some() || !self.discard.is_empty();
-        !has_writes && !has_snapshots && self.messages.is_empty()
+        !has_writes && !has_snapshots && self.erased.is_none() && self.messages.is_empty()
     }
 
     /// Takes the messages of the work that shared one sync, in order.
@@ -101,6 +123,10 @@ impl LogWork {
             Some(PinRequest::Start) => wal.pin_segments(PINNED_SEGMENTS),
             Some(PinRequest::Cancel) => wal.pin_segments(0),
             None => {}
+        }
+
+        if self.seals {
+            wal.seal_before_next_entry();
         }
 
         // Write the snapshot record before the hard state, whose commit index may refer to it.

@@ -32,7 +32,9 @@ use crate::housekeeping::Housekeeping;
 use crate::leadership::{LeaderLink, Leadership};
 use crate::lessor::LeaseClock;
 use crate::life::SurveyFacts;
+use crate::log_work::FinishedErasure;
 use crate::log_work::PinRequest;
+use crate::log_work::RequestedErasure;
 use crate::memory::MemoryBudget;
 use crate::older_entries::OlderEntries;
 use crate::reads::PendingReads;
@@ -108,6 +110,11 @@ pub struct Node<C: ClientWaiters> {
     pub(crate) unsynced_checkpoint: Option<(SnapshotMeta, Checkpoint)>,
     /// A request that waits for the next batch of log work.
     pin_request: Option<PinRequest>,
+    /// Another such request.
+    pub(crate) seals_log: bool,
+    pub(crate) erasure: Option<RequestedErasure>,
+    /// The end of the last erasure, until this turn passes it on.
+    pub(crate) erased: Option<FinishedErasure>,
     pub(crate) housekeeping: Housekeeping,
 
     pub(crate) counts: TurnCounts,
@@ -157,6 +164,9 @@ impl<C: ClientWaiters> Node<C> {
             checkpoints: CheckpointScheduler::new(Index(store.applied().index), &options),
             unsynced_checkpoint: None,
             pin_request: None,
+            seals_log: false,
+            erasure: None,
+            erased: None,
             housekeeping: Housekeeping::default(),
             counts: TurnCounts::default(),
             store,
@@ -377,6 +387,7 @@ impl<C: ClientWaiters> Node<C> {
             || self.store.has_leases()
             || self.housekeeping.is_pending()
             || self.checkpoints.has_timers()
+            || self.erasure.is_some()
     }
 
     /// Classifies a write that timed out. The distinction matters to clients: a write that was
@@ -629,9 +640,11 @@ impl<C: ClientWaiters> Node<C> {
             self.apply_turn(committed, &mut turn);
         }
 
+        turn.log.erased = self.erased.take();
         // An empty batch never reaches the WAL, and releases nothing.
         if !turn.log.is_empty() {
             turn.log.pin_request = self.pin_request.take();
+            turn.log.seals = std::mem::take(&mut self.seals_log);
         }
 
         turn.completions.append(&mut self.completions);

@@ -107,6 +107,7 @@ mod decode_index;
 mod decode_rows;
 mod encode;
 mod encode_index;
+mod erasure;
 mod files;
 mod flush;
 mod format;
@@ -122,6 +123,7 @@ mod v2;
 pub use decode::LoadedStore;
 pub(crate) use decode::{load_head, load_unchecked};
 pub use encode::CheckpointStream;
+pub use erasure::{Erasure, ErasureStep};
 pub use files::CheckpointId;
 pub use job::{WriteOptions, WrittenCheckpoint};
 pub use links::SealedLog;
@@ -142,6 +144,7 @@ impl Store {
             segments,
             cache_budget: self.kv.history.cache_budget(),
             has_garbage: self.kv.has_garbage(),
+            first_clean: None,
             instance: Arc::clone(&self.instance),
         }
     }

@@ -109,6 +109,7 @@ impl Wal {
             space: crate::LogSpace::Ample,
             is_previous_small: false,
             segments_pinned: 0,
+            is_seal_requested: false,
             failed: false,
             written: 0,
             spare: SpareState::default(),

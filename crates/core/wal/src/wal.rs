@@ -46,6 +46,8 @@ pub struct Wal {
     pub(crate) is_previous_small: bool,
     /// See [`Wal::pin_segments`].
     pub(crate) segments_pinned: usize,
+    /// See [`Wal::seal_before_next_entry`].
+    pub(crate) is_seal_requested: bool,
     pub(crate) tail: Tail,
     pub(crate) encoder: WalRecordEncoder,
     pub(crate) mark: Option<MarkFile>,
@@ -148,7 +150,7 @@ impl Wal {
         }
 
         if !entries.is_empty() {
-            self.seal_if_disk_full()?;
+            self.seal_if_due()?;
         }
         for (position, entry) in entries.iter().enumerate() {
             // The first entry may overlap the log: this is how a follower overwrites a failed
@@ -206,11 +208,7 @@ impl Wal {
     pub fn sync(&mut self) -> Result<(), WalError> {
         self.check_usable()?;
         self.poison_on_error(|wal| {
-            wal.write_buffer()?;
-            // Skip redundant syncs: they flush the disk cache even if the file is clean.
-            if wal.unsynced > 0 {
-                wal.sync_tail()?;
-            }
+            wal.write_and_sync()?;
 
             // Rotate only after the sync. Recovery treats any invalid record in a non-final segment
             // as corruption, so this segment must be durable before the next one gets its name.
@@ -262,11 +260,50 @@ impl Wal {
     /// # Errors
     /// Fails if a file cannot be removed, or if an earlier write or sync failed.
     pub fn release_to(&mut self, index: Index) -> Result<ReleasedSegments, WalError> {
+        self.release(index, self.kept_segments())
+    }
+
+    /// Like [`Wal::release_to`], but keeps no segment for a tailer. A pin still applies.
+    ///
+    /// # Errors
+    /// See [`Wal::release_to`].
+    pub fn erase_to(&mut self, index: Index) -> Result<ReleasedSegments, WalError> {
+        self.release(index, self.segments_pinned)
+    }
+
+    /// Makes the next entry start a new segment, so that all earlier ones can be released.
+    pub fn seal_before_next_entry(&mut self) {
+        self.is_seal_requested = true;
+    }
+
+    /// Starts a segment from which the log can be read after `snapshot`, so that all earlier ones
+    /// can be released without a new entry. `later` are all entries after the snapshot.
+    ///
+    /// A tailer cannot follow this, so it is for a member that does not run.
+    ///
+    /// # Errors
+    /// Fails if this or an earlier write fails, or if the disk is full.
+    pub fn restart_at(&mut self, snapshot: &SnapshotMeta, later: &[Entry]) -> Result<(), WalError> {
+        self.check_usable()?;
+        assert_eq!(snapshot.index.0 + later.len() as u64, self.last.0, "no entry is dropped");
+
+        self.poison_on_error(|wal| {
+            wal.write_and_sync()?;
+            wal.hard_state.commit = wal.hard_state.commit.max(snapshot.index);
+
+            let mut header = wal.encode_header();
+            header.put_snapshot(snapshot);
+            later.iter().for_each(|entry| header.put_entry(entry));
+            wal.start_segment(snapshot.index, header)
+        })
+    }
+
+    fn release(&mut self, index: Index, kept: usize) -> Result<ReleasedSegments, WalError> {
         self.check_usable()?;
 
         let mut released = ReleasedSegments::default();
         let first_needed = segment::position_of(&self.segments, index).unwrap_or(0);
-        let first_kept = self.segments.len().saturating_sub(self.kept_segments());
+        let first_kept = self.segments.len().saturating_sub(kept);
         let count = first_needed.min(first_kept);
         assert!(count < self.segments.len(), "the tail is never released");
         if count == 0 {
@@ -410,21 +447,31 @@ impl Wal {
         }
     }
 
-    /// Seals a small segment while the disk is full. This precedes new entries, because a segment
-    /// is released only once a checkpoint covers an entry of the next one.
-    fn seal_if_disk_full(&mut self) -> Result<(), WalError> {
-        let is_due = self.space == LogSpace::Full
-            && self.tail.end >= self.growth.segment_bytes / SMALL_SEGMENT_DIVISOR;
-        if !is_due || !self.encoder.buffer.is_empty() {
+    /// Seals the tail early, on request or while the disk is full. This precedes new entries,
+    /// because a segment is released only once a checkpoint covers an entry of the next one.
+    fn seal_if_due(&mut self) -> Result<(), WalError> {
+        let is_for_space = self.space == LogSpace::Full
+            && self.tail.end >= self.growth.segment_bytes / SMALL_SEGMENT_DIVISOR
+            && self.encoder.buffer.is_empty();
+        if !std::mem::take(&mut self.is_seal_requested) && !is_for_space {
             return Ok(());
         }
 
-        self.poison_on_error(|wal| {
-            if wal.unsynced > 0 {
-                wal.sync_tail()?;
-            }
+        let sealed = self.poison_on_error(|wal| {
+            wal.write_and_sync()?;
             wal.cut()
-        })
+        });
+        match sealed {
+            // The next flush reports this, when the whole batch is in the buffer.
+            Err(WalError::Full { .. }) => Ok(()),
+            other => other,
+        }
+    }
+
+    fn write_and_sync(&mut self) -> Result<(), WalError> {
+        self.write_buffer()?;
+        // Skip redundant syncs: they flush the disk cache even if the file is clean.
+        if self.unsynced > 0 { self.sync_tail() } else { Ok(()) }
     }
 
     fn check_usable(&self) -> Result<(), WalError> {
@@ -525,24 +572,31 @@ impl Wal {
         *self.segments.last().expect("a log has a tail")
     }
 
-    /// Rotates to a new segment. The file gets its final name only after its header is durable, so
-    /// a crash leaves either no new segment or a valid one.
+    /// Rotates to a new segment.
     fn cut(&mut self) -> Result<(), WalError> {
+        match self.start_segment(self.last.next(), self.encode_header()) {
+            // The current segment grows beyond its size instead, and the next sync tries again.
+            Err(WalError::Full { .. }) => Ok(()),
+            other => other,
+        }
+    }
+
+    /// Makes a file that starts with `header` the tail. It gets its final name only after the
+    /// header is durable, so a crash leaves either no new segment or a valid one.
+    fn start_segment(
+        &mut self,
+        first: Index,
+        mut header: WalRecordEncoder,
+    ) -> Result<(), WalError> {
         assert_eq!(self.unsynced, 0, "a segment is durable before the next one gets its name");
 
         let sequence = self.tail_name().sequence.checked_add(1).expect("sequences are exhausted");
-        let name = SegmentName { sequence, first: self.last.next() };
+        let name = SegmentName { sequence, first };
 
         // Until the rename below, a crash only leaves a temporary file, which readers ignore.
-        let mut header = self.encode_header();
-        let mut tail = match self.next_tail(&header.buffer) {
-            // The current segment grows beyond its size instead, and the next sync tries again.
-            Err(WalError::Full { .. }) => {
-                self.fs.remove(&self.dir.join(NEXT_FILE_NAME)).ok();
-                return Ok(());
-            }
-            other => other?,
-        };
+        let mut tail = self.next_tail(&header.buffer).inspect_err(|_| {
+            self.fs.remove(&self.dir.join(NEXT_FILE_NAME)).ok();
+        })?;
         tail.file.sync_data().context("sync", &tail.path)?;
 
         let path = name.path(&self.dir);

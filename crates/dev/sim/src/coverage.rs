@@ -116,6 +116,8 @@ marks! {
     IncrementalKeyFile,
     /// A member was notified that its WAL sealed a segment.
     LogSealed,
+    /// A defragmentation replaced all segments, and released the WAL.
+    Erased,
     /// Writing a checkpoint or a received snapshot failed, and the member kept running.
     FileFailed,
     /// The network was partitioned into two groups.

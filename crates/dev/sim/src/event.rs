@@ -123,6 +123,7 @@ pub(crate) enum FaultKind {
     LongIsolation,
     Flapping,
     Pause,
+    /// In a quarter of the runs, a defragmentation causes it.
     SlowDisk,
     Transfer,
     /// A member receives a snapshot of a different history, from a past term.

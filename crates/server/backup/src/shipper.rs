@@ -29,10 +29,12 @@ use crate::repository::Repository;
 use crate::source::BackupSource;
 use log_shipping::LogShipping;
 pub use shared::BackupSettings;
-use shared::ShipperContext;
+use shared::{ShipperContext, ShipperState};
 
 /// How long `stop` waits for the remaining entries to be shipped.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same for a defragmentation, whose client waits for 5 s by default.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a snapshot upload waits for the preceding log entries to be shipped.
 const LOG_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// Maximum retry backoff of each thread.
@@ -74,6 +76,19 @@ impl Shipper {
     /// Returns the backup's metrics.
     pub fn metrics(&self) -> Arc<BackupMetrics> {
         Arc::clone(&self.shared.metrics)
+    }
+
+    /// Returns a function that uploads the log through an index without delay, and waits for a few
+    /// seconds at most. It returns the last entry that the backup no longer needs from the WAL.
+    pub fn log_flusher(&self) -> impl Fn(u64) -> u64 + Clone + Send + use<> {
+        let shared = Arc::clone(&self.shared);
+        move |index| {
+            shared.update(|state| {
+                state.current.iter_mut().for_each(|it| it.wanted = it.wanted.max(index));
+            });
+            let shipped = |state: &ShipperState| state.current.map_or(0, |it| it.shipped.index);
+            shipped(&shared.wait(FLUSH_TIMEOUT, |state| shipped(state) >= index))
+        }
     }
 
     /// Stops the backup, waiting a few seconds at most for the remaining entries to be shipped.

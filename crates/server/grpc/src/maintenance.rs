@@ -1,8 +1,7 @@
 //! The Maintenance service: status, alarms, hashes, leadership.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::alarm_request::AlarmAction;
@@ -137,20 +136,13 @@ pub(super) async fn move_leader(
     Ok(MoveLeaderResponse { header: None })
 }
 
-/// Requests a background rewrite of `member/snap/db`, the copy of the state in etcd's format, and
-/// returns at once.
+/// Returns once the member's files hold no compacted value. No other request waits for that.
 pub(super) async fn defragment(
     services: &Arc<Services>,
     _: DefragmentRequest,
     _: Caller,
 ) -> Reply<DefragmentResponse> {
-    // The store reclaims its own space continuously.
-    services.member.wants_defragment.store(true, Ordering::Relaxed);
-    // There is no work to time, but etcd's metrics still count the call.
-    let disk = &services.member.metrics.disk;
-    let started = Instant::now();
-    let _in_flight = disk.defragmenting.enter();
-    disk.defragment.observe(started.elapsed());
+    services.member.defragmentations.request().await.map_err(Status::unknown)?;
     Ok(DefragmentResponse { header: None })
 }
 

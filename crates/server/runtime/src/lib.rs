@@ -37,6 +37,7 @@ pub mod audit;
 mod channel;
 mod consensus_thread;
 mod corruption;
+mod defragmentation;
 mod disk_jobs;
 mod halt;
 mod hash_requests;
@@ -65,6 +66,7 @@ mod volume_flush;
 
 pub use consensus_thread::{Dependencies, NodeThreads, start};
 pub use corruption::{CorruptionState, FindingKind, restart_for_rebuild};
+pub use defragmentation::{Defragmentations, Defragmented};
 pub use disk_jobs::DiskSettings;
 pub use halt::{Halted, before_restart, halt, restart_member};
 pub use hashes::{CompactionHashes, store_bytes};

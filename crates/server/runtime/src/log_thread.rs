@@ -142,16 +142,31 @@ impl LogThread {
             self.network.snapshots_settled(settled);
         }
 
-        if !self.keeps_all
-            && let Some(index) = batch.iter().filter_map(|work| work.release).max()
-        {
-            match self.wal.release_to(index) {
-                Ok(released) => free_in_background(released),
-                Err(error) if self.wal.has_failed() => return Err(error.to_string()),
-                // The next checkpoint tries again.
-                Err(error) => {
-                    log::warn!("failed to remove an old log segment", "error" => error.to_string());
-                }
+        if let Some(index) = batch.iter().filter_map(|work| work.release).max() {
+            self.release(|wal| wal.release_to(index))?;
+        }
+        for erased in batch.iter().filter_map(|work| work.erased) {
+            let is_released = self.release(|wal| wal.erase_to(erased.release))?;
+            self.member.defragmentations.erased.send_replace(erased.is_complete && is_released);
+        }
+        Ok(true)
+    }
+
+    /// Removes old segments, unless the member keeps all. Returns false if a removal fails.
+    fn release(
+        &mut self,
+        remove: impl FnOnce(&mut Wal) -> Result<ReleasedSegments, WalError>,
+    ) -> Result<bool, String> {
+        if self.keeps_all {
+            return Ok(true);
+        }
+        match remove(&mut self.wal) {
+            Ok(released) => free_in_background(released),
+            Err(error) if self.wal.has_failed() => return Err(error.to_string()),
+            // The next checkpoint tries again.
+            Err(error) => {
+                log::warn!("failed to remove an old log segment", "error" => error.to_string());
+                return Ok(false);
             }
         }
         Ok(true)

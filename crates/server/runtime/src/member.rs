@@ -91,8 +91,11 @@ pub struct NodeHandle {
     pub space: Arc<SpaceGauge>,
     /// Counts the times that the member has withdrawn from service or returned to it.
     pub service_changes: Changes,
-    /// Set by a `Defragment` request, until the writer of `member/snap/db` has seen it.
-    pub wants_defragment: AtomicBool,
+    is_from_etcd: AtomicBool,
+    /// Whether the member has started with an empty log, so that its peers supply its data.
+    pub is_newcomer: AtomicBool,
+    /// The `Defragment` requests.
+    pub defragmentations: crate::Defragmentations,
     /// Held to write a checkpoint or to stage a received snapshot. Both number and remove files in
     /// the store directory, so they take turns.
     pub store_writer: Arc<Mutex<()>>,
@@ -218,7 +221,9 @@ impl NodeHandle {
             log_barrier: Arc::default(),
             follower_lag: ArcSwap::default(),
             service_changes: Changes::default(),
-            wants_defragment: AtomicBool::new(false),
+            is_from_etcd: AtomicBool::new(false),
+            is_newcomer: AtomicBool::new(false),
+            defragmentations: crate::Defragmentations::default(),
             store_writer: Arc::default(),
             view_notifiers: ViewNotifiers::default(),
             view_changes: Changes::default(),
@@ -393,6 +398,16 @@ impl NodeHandle {
     /// Returns true if entries have waited for a whole request timeout, and none was applied.
     pub fn is_write_stalled(&self) -> bool {
         self.progress.leadership.is_write_stalled.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the cluster's data has come from etcd.
+    pub fn is_from_etcd(&self) -> bool {
+        self.is_from_etcd.load(Ordering::Relaxed)
+    }
+
+    /// Records that, until the member stops.
+    pub fn set_from_etcd(&self) {
+        self.is_from_etcd.store(true, Ordering::Relaxed);
     }
 
     /// Returns how fast the local disk completes writes.

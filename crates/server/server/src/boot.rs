@@ -20,6 +20,7 @@ mod client_sockets;
 mod conceded;
 mod context;
 pub(crate) mod data_dir;
+mod defragment;
 mod discovery;
 mod election;
 mod error;

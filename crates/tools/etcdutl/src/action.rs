@@ -9,7 +9,10 @@ use std::time::Duration;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Argument, FlagValues};
 use quoin_cli::{tree, usage};
+use quoin_datadir::DataDir;
 use quoin_vfs::{AnchoredFs, FileSystem};
+
+use crate::files::path_of;
 
 /// The operation that a command runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,6 +71,15 @@ impl UtlInvocation {
         let data_dir = flags.defines("data-dir").then(|| flags.text("data-dir"));
         let fs = Arc::new(AnchoredFs::for_tool(Path::new(&data_dir.unwrap_or_default())));
         Self { path, flags, arguments, fs }
+    }
+
+    /// Returns the member in `--data-dir` and `--wal-dir`.
+    pub(crate) fn data_dir(&self) -> DataDir {
+        let dir = DataDir::new(&path_of(self.flags.text("data-dir").as_bytes()));
+        match self.flags.text("wal-dir").as_str() {
+            "" => dir,
+            wal => dir.with_wal(&path_of(wal.as_bytes())),
+        }
     }
 
     /// Returns how long the command may wait for a file lock.

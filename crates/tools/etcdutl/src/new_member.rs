@@ -17,6 +17,12 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use quoin_datadir::choice::withdraw_founding;
 use quoin_datadir::etcd_db::EtcdDbError;
+/// Returns the Unix time, for the stamp of `member/snap/db`.
+pub(crate) fn now_ms() -> u64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
+}
+
 #[cfg(test)]
 pub(crate) use quoin_datadir::restored::addition;
 use quoin_datadir::{DataDir, Marker, RecoverError, etcd_db, restored};
@@ -114,9 +120,7 @@ impl NewMember {
     fn write_store(&self, fs: &dyn FileSystem, store: &mut Store) -> Result<(), String> {
         let dir = self.dir();
         restored::write_store(fs, &dir, store).map_err(|error| error.to_string())?;
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let now_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
-        etcd_db::write_new(fs, &dir, &store.view(), now_ms).map_err(|error| error.to_string())
+        etcd_db::write_new(fs, &dir, &store.view(), now_ms()).map_err(|error| error.to_string())
     }
 
     fn write_log(&self, fs: &Arc<dyn FileSystem>) -> Result<(), RecoverError> {

@@ -106,7 +106,7 @@ fn hard_linked_database_does_not_change() {
 }
 
 #[test]
-fn defragmentation_drops_dead_pages_even_before_a_shutdown() {
+fn defragmentation_drops_dead_pages_before_it_returns() {
     let dir = TempDir::new("dead-pages");
     let member = Member::single_member(dir.path(), "m1");
     let mut quoin = start_filled(&member, dir.path());
@@ -125,12 +125,12 @@ fn defragmentation_drops_dead_pages_even_before_a_shutdown() {
 
     overwrite_secret(KEYS + 3);
     member.ctl().ok(&["defrag"]);
-    wait::until("the file is replaced", || !has_secret());
+    assert!(!has_secret());
 
     overwrite_secret(KEYS + 5);
     member.ctl().ok(&["defrag"]);
-    quoin.stop();
     assert!(!has_secret());
+    quoin.stop();
 }
 
 #[test]

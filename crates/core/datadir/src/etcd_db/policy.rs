@@ -66,7 +66,7 @@ pub struct RefreshPolicy {
     version: Option<ClusterVersion>,
     /// The duration of the last refresh that wrote the whole file, or of a longer one since.
     rewrite_ms: u64,
-    /// Whether the file has pages from an earlier refresh, or from before a defragmentation.
+    /// Whether the file has pages from an earlier refresh.
     has_old_pages: bool,
     /// Whether the last refresh has left too many dead pages.
     has_many_dead_pages: bool,
@@ -295,10 +295,11 @@ impl RefreshPolicy {
         }
     }
 
-    /// Makes a rewrite due, which drops corrupt pages and the compacted values in dead ones.
-    pub fn defragment(&mut self) {
-        self.has_old_pages = true;
-        self.reuse_until_ms = 0;
+    /// Returns the action for a defragmentation, which drops corrupt pages and the compacted values
+    /// in dead ones.
+    #[must_use]
+    pub fn decide_on_request(&self, facts: &RefreshInputs) -> RefreshAction {
+        self.unless_marked(facts, RefreshAction::Rewrite)
     }
 
     /// Returns `write`, unless `member/snap/db` must be a [placeholder](crate::etcd_db). That is so

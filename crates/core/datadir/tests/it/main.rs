@@ -4,6 +4,7 @@
 
 mod base;
 mod budget;
+mod defragment;
 mod etcd_db;
 mod export;
 mod fixtures;

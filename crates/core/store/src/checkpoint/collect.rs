@@ -34,8 +34,11 @@ struct CopyLimits {
 
 /// Selects the segments whose live records a checkpoint copies, so that it can delete their files:
 /// mostly dead ones, and small ones if there are many. The copies must fit in `room_bytes` of disk.
+///
+/// An erasure takes the segments before `first_clean` instead of the mostly dead ones.
 pub(super) fn select<'a>(
     listed: impl Iterator<Item = &'a ListedSegment>,
+    first_clean: Option<u64>,
     full_segment_bytes: u64,
     room_bytes: u64,
 ) -> Collection {
@@ -43,12 +46,15 @@ pub(super) fn select<'a>(
     let mut limits = CopyLimits { work_bytes, disk_bytes: room_bytes };
 
     let mut small: Vec<_> = listed.collect();
-    let mostly_dead: Vec<_> =
-        small.iter().copied().filter(|listed| listed.is_mostly_dead()).collect();
+    let is_garbage = |listed: &&ListedSegment| match first_clean {
+        Some(first_clean) => listed.segment.number() < first_clean && !listed.is_stranded(),
+        None => listed.is_mostly_dead(),
+    };
+    let garbage: Vec<_> = small.iter().copied().filter(is_garbage).collect();
 
     // Ignore the work limit for one, or a segment above it would never be reclaimed.
-    let has_garbage = !mostly_dead.is_empty();
-    let mut segments = limits.take(mostly_dead, 1);
+    let has_garbage = !garbage.is_empty();
+    let mut segments = limits.take(garbage, 1);
     let is_blocked = has_garbage && segments.is_empty();
 
     // With few writes, every checkpoint adds a small segment. Each costs a file descriptor and a

@@ -200,7 +200,8 @@ impl<'a> Flush<'a> {
         rewritten.extend(listed.keys().filter(|number| !self.present.contains(number)));
 
         let others = listed.values().filter(|other| !rewritten.contains(&other.segment.number()));
-        let collection = collect::select(others, self.full_segment_bytes, room_bytes);
+        let first_clean = self.checkpoint.first_clean;
+        let collection = collect::select(others, first_clean, self.full_segment_bytes, room_bytes);
         rewritten.extend(collection.segments);
         (rewritten, collection.is_blocked)
     }

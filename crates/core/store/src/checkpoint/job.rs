@@ -198,7 +198,10 @@ impl CheckpointJob<'_> {
         }
         flush.segments.compacted = checkpoint.view.compacted;
 
-        if let WriteTarget::Checkpoint(Some(log)) = self.target {
+        // A WAL segment also holds other requests, which an erasure must not keep.
+        if let WriteTarget::Checkpoint(Some(log)) = self.target
+            && checkpoint.first_clean.is_none()
+        {
             flush.link_values(log)?;
         }
         let (view, moved) = flush.move_records(collection_bytes)?;

@@ -19,6 +19,8 @@ pub struct Checkpoint {
     pub(super) cache_budget: usize,
     /// Whether the view may still contain compacted records.
     pub(super) has_garbage: bool,
+    /// During an [erasure](super::Erasure), the lowest number of a segment that may stay.
+    pub(super) first_clean: Option<u64>,
     /// Identifies, by pointer, the store instance that this state came from.
     pub(super) instance: Arc<()>,
 }

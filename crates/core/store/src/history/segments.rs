@@ -77,10 +77,12 @@ impl ListedSegment {
     /// Returns whether the live fraction is low enough that the next checkpoint should copy the
     /// live records and delete the file.
     pub(crate) fn is_mostly_dead(&self) -> bool {
-        // If only unreadable records remain, every checkpoint would retry the rewrite and free
-        // nothing.
-        let is_stranded = self.live_bytes > 0 && self.live_bytes == self.segment.stranded_bytes();
-        !is_stranded && self.dead_bytes() > self.disk_bytes() / DEAD_DIVISOR
+        !self.is_stranded() && self.dead_bytes() > self.disk_bytes() / DEAD_DIVISOR
+    }
+
+    /// Returns whether only unreadable records remain, so that a rewrite would free nothing.
+    pub(crate) fn is_stranded(&self) -> bool {
+        self.live_bytes > 0 && self.live_bytes == self.segment.stranded_bytes()
     }
 }
 

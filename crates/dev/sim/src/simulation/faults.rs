@@ -1,5 +1,6 @@
 //! Schedules and injects faults.
 
+use quoin_raft::Index;
 use quoin_vfs::CrashMode;
 
 use super::{SimEvent, Simulation, TraceEvent};
@@ -114,6 +115,10 @@ impl Simulation {
                 self.note(TraceEvent::SlowDisk { member: victim });
                 let until = self.now + self.faults.around(3 * SECOND);
                 self.members[victim].slow_until = until;
+                if self.seed % 4 == 2 {
+                    self.input(victim, SimInput::SealLog);
+                    self.input(victim, SimInput::Erase(Index(u64::MAX)));
+                }
             }
             FaultKind::Transfer => self.force_leader_change(victim),
             FaultKind::StaleSnapshot => self.send_stale_snapshot(victim)?,

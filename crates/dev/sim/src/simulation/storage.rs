@@ -163,6 +163,15 @@ impl Simulation {
             return self.disk_failed(member, &error);
         }
 
+        for erased in batch.iter().filter_map(|work| work.erased) {
+            if let Err(error) = self.process(member).wal.erase_to(erased.release) {
+                return self.disk_failed(member, &error);
+            }
+            if erased.is_complete {
+                self.coverage.hit(Mark::Erased);
+            }
+        }
+
         self.complete_batch(member, &mut batch)?;
         let last = self.members[member].shadow.durable().last().index.0;
         let batches = batch.len();

@@ -29,7 +29,7 @@ impl Exporter {
             (
                 "etcd_disk_backend_defrag_duration_seconds",
                 &disk.defragment,
-                "The latency of defragment requests, which are no-ops in quoin.",
+                "The latency of defragmentations.",
             ),
             (
                 "etcd_snap_db_save_total_duration_seconds",

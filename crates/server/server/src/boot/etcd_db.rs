@@ -11,9 +11,9 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
+use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -30,6 +30,7 @@ use quoin_log as log;
 use quoin_runtime::NodeHandle;
 use quoin_store::View;
 use quoin_vfs::FileSystem;
+use tokio::sync::oneshot;
 
 /// How often the thread checks whether the file needs a refresh.
 const POLL: Duration = Duration::from_secs(1);
@@ -48,8 +49,46 @@ const LOGGED_BYTES_MIN: u64 = 1 << 20;
 pub(super) struct DbRefresher {
     pub(super) status: Arc<DbStatus>,
     /// Dropping this sender stops the thread.
-    running: Sender<()>,
+    running: Arc<Sender<RewriteRequest>>,
     thread: JoinHandle<RefreshWorker>,
+}
+
+/// Asks that thread to replace the file, one request at a time.
+pub(super) struct DbRewriter(Weak<Sender<RewriteRequest>>);
+
+/// Receives whether the file has no old pages left.
+type RewriteRequest = oneshot::Sender<bool>;
+
+/// The thread's end of the channel.
+struct RefreshInbox {
+    receiver: Receiver<RewriteRequest>,
+    request: Option<RewriteRequest>,
+}
+
+impl DbRewriter {
+    /// Writes a new file at full speed. Returns false if the old one stays.
+    pub(super) async fn rewrite(&self) -> bool {
+        let (request, is_rewritten) = oneshot::channel();
+        if let Some(running) = self.0.upgrade() {
+            running.send(request).ok();
+        } else {
+            return false;
+        }
+        is_rewritten.await.unwrap_or(false)
+    }
+}
+
+impl RefreshInbox {
+    /// Sleeps for `time`, unless a client waits for a rewrite. Returns false at the shutdown.
+    fn wait(&mut self, time: Duration) -> bool {
+        let time = if self.request.is_some() { Duration::ZERO } else { time };
+        match self.receiver.recv_timeout(time) {
+            Ok(request) => self.request = Some(request),
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => return false,
+        }
+        true
+    }
 }
 
 impl DbRefresher {
@@ -96,9 +135,14 @@ impl DbRefresher {
             worker.write_placeholder(reason);
         }
 
-        let (running, stopped) = mpsc::channel();
-        let thread = spawn_thread("snap-db", move || worker.run(checkpoint, &stopped))?;
-        Ok(Self { status, running, thread })
+        let (running, receiver) = mpsc::channel();
+        let inbox = RefreshInbox { receiver, request: None };
+        let thread = spawn_thread("snap-db", move || worker.run(checkpoint, inbox))?;
+        Ok(Self { status, running: Arc::new(running), thread })
+    }
+
+    pub(super) fn rewriter(&self) -> DbRewriter {
+        DbRewriter(Arc::downgrade(&self.running))
     }
 
     /// Writes the final state to the file, within a time limit. Call this after the log thread has
@@ -156,8 +200,8 @@ struct RefreshWorker {
 }
 
 impl RefreshWorker {
-    /// Polls until the sender of `stopped` is dropped.
-    fn run(mut self, checkpoint: View, stopped: &Receiver<()>) -> Self {
+    /// Polls until the sender of `inbox` is dropped.
+    fn run(mut self, checkpoint: View, mut inbox: RefreshInbox) -> Self {
         let _abort = AbortOnPanic;
 
         // The checkpoint has no snapshot file if an older release wrote it, or if writing the file
@@ -166,7 +210,6 @@ impl RefreshWorker {
         self.report(written);
         drop(checkpoint);
 
-        let mut wait = |time| stopped.recv_timeout(time) == Err(RecvTimeoutError::Timeout);
         let mut poll = FIRST_POLL;
         let mut moved = None;
         loop {
@@ -179,27 +222,32 @@ impl RefreshWorker {
             if facts.recent_entries > 0 {
                 self.changed_at = Instant::now();
             }
+            let is_requested = inbox.request.is_some();
+            let mut is_done = false;
             if self.member.wait_for_log() {
-                let action = self.policy.decide(self.elapsed_ms(), &facts);
-                self.perform(action, &view, &facts, &mut wait);
+                let action = if is_requested {
+                    self.policy.decide_on_request(&facts)
+                } else {
+                    self.policy.decide(self.elapsed_ms(), &facts)
+                };
+                is_done = self.perform(action, &view, &facts, &mut |time| inbox.wait(time));
                 self.guard(&view);
+            }
+            if let Some(request) = inbox.request.take_if(|_| is_requested) {
+                request.send(is_done || self.db.origin() == Some(Origin::Placeholder)).ok();
             }
 
             // Drop the view before sleeping, because it keeps the store's obsolete files on disk.
             drop(view);
-            if !wait(poll) {
+            if !inbox.wait(poll) {
                 return self;
             }
             poll = POLL.min(poll * 2);
         }
     }
 
-    /// Takes note of a defragmentation, and of whether the member has a leader.
+    /// Takes note of whether the member has a leader.
     fn poll_member(&mut self) {
-        if self.member.wants_defragment.swap(false, Relaxed) {
-            self.policy.defragment();
-        }
-
         if self.member.leader() == 0 {
             self.leaderless_since.get_or_insert_with(Instant::now);
         } else {
@@ -252,21 +300,22 @@ impl RefreshWorker {
     }
 
     /// Carries out `action`. `wait` may sleep for the given time, and returns false to cancel a
-    /// refresh.
+    /// refresh. Returns whether the file is now a copy of `view`.
     fn perform(
         &mut self,
         action: RefreshAction,
         view: &View,
         facts: &RefreshInputs,
         wait: &mut dyn FnMut(Duration) -> bool,
-    ) {
+    ) -> bool {
         match action {
             RefreshAction::Keep => {}
             RefreshAction::WritePlaceholder(reason) => self.write_placeholder(reason),
             RefreshAction::Refresh | RefreshAction::Rewrite | RefreshAction::Finish => {
-                self.refresh(action, view, facts, wait)
+                return self.refresh(action, view, facts, wait);
             }
         }
+        false
     }
 
     fn refresh(
@@ -275,7 +324,7 @@ impl RefreshWorker {
         view: &View,
         facts: &RefreshInputs,
         wait: &mut dyn FnMut(Duration) -> bool,
-    ) {
+    ) -> bool {
         let started = Instant::now();
         let started_ms = self.elapsed_ms();
         let at_ms = now_ms();
@@ -300,6 +349,7 @@ impl RefreshWorker {
         };
 
         let busy_ms = millis(started.elapsed().saturating_sub(throttle.slept));
+        let is_refreshed = refreshed.is_ok();
         match refreshed {
             Ok(outcome) => {
                 self.policy.refreshed(facts, started_ms, self.elapsed_ms(), busy_ms, outcome);
@@ -320,6 +370,7 @@ impl RefreshWorker {
                 }
             }
         }
+        is_refreshed
     }
 
     /// Logs a move of one of the member's directories, unless it is `known`. This thread is the one

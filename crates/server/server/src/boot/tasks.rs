@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use quoin_api_v2 as v2;
+use quoin_backup::Shipper;
 use quoin_cluster::{ClusterTasks, CorruptionChecker};
 use quoin_config::Feature;
 use quoin_critical_task::spawn;
@@ -15,6 +16,7 @@ use quoin_response_budget::ResponseBudget;
 use quoin_runtime::NodeHandle;
 use tokio::task::JoinHandle;
 
+use super::defragment;
 use super::error::BootError;
 use super::running::RunningMember;
 use crate::{Allocator, compactor, disk_space, memory};
@@ -24,6 +26,8 @@ impl RunningMember {
     pub(super) fn start_tasks(&self, quota: &Arc<Quota>) -> Result<Vec<JoinHandle<()>>, BootError> {
         let Self { member, config, watchers, budget, .. } = self;
         let retention = config.auto_compaction().map_err(BootError::Bootstrap)?;
+
+        let ship_log = self.backup.as_ref().map(Shipper::log_flusher);
 
         let mut tasks = self.spawn_cluster_monitors();
         tasks.extend(self.spawn_hash_checks());
@@ -35,6 +39,7 @@ impl RunningMember {
             spawn(disk_space::poll(Arc::clone(member), Arc::clone(budget))),
             spawn(disk_space::retire_stored_alarm(Arc::clone(member), Arc::clone(budget))),
             spawn(quota::monitor(Arc::clone(member), Arc::clone(quota), config.auto_disarm)),
+            spawn(defragment::run(Arc::clone(member), self.db.rewriter(), ship_log)),
         ]);
 
         if let Some(allocator) = Allocator::installed() {

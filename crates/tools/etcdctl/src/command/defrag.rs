@@ -16,7 +16,7 @@ use crate::errors::connect_error;
 use crate::globals::Globals;
 
 pub(crate) const COMMAND: CtlCommand = CtlCommand {
-    short: "Defragments the storage of the given endpoints to release unused space",
+    short: "Erases compacted values from the files of the given endpoints",
     group: group::CLUSTER,
     flags: &[Flag::text("data-dir", "run `etcdutl defrag` on this directory instead")],
     shared_flags: &[Flag::bool("cluster", "use the endpoints of all cluster members")],

@@ -5,7 +5,6 @@
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
-use quoin_datadir::DataDir;
 use quoin_datadir::export::{ExportDirError, Exported, export};
 use quoin_raft::Index;
 use quoin_store::{ClusterVersion, Fatal};
@@ -76,11 +75,7 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
 
     let data_dir = path_of(flags.text("data-dir").as_bytes());
     check_exists(invocation.fs.as_ref(), &data_dir).map_err(Exit::failure)?;
-    let mut source = DataDir::new(&data_dir);
-    let wal_dir = flags.text("wal-dir");
-    if !wal_dir.is_empty() {
-        source = source.with_wal(&path_of(wal_dir.as_bytes()));
-    }
+    let source = invocation.data_dir();
 
     let target = path_of(flags.text("output-dir").as_bytes());
     create_dir_durably(invocation.fs.as_ref(), &target).map_err(Exit::failure)?;

@@ -49,10 +49,7 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     let fs = invocation.fs.as_ref();
     let root = path_of(invocation.flags.text("data-dir").as_bytes());
     check_exists(fs, &root).map_err(Exit::failure)?;
-    let dir = match invocation.flags.text("wal-dir").as_str() {
-        "" => DataDir::new(&root),
-        wal => DataDir::new(&root).with_wal(&path_of(wal.as_bytes())),
-    };
+    let dir = invocation.data_dir();
 
     let _lock = Wal::lock(fs, &dir.wal()).map_err(Exit::failure)?;
     let scan = scan(fs, &dir).map_err(Exit::failure)?;

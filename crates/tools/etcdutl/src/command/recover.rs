@@ -129,10 +129,7 @@ fn locate(invocation: &UtlInvocation) -> Result<DataDir, String> {
     let flags = &invocation.flags;
     let root = path_of(flags.text("data-dir").as_bytes());
     check_exists(fs, &root)?;
-    let mut dir = DataDir::new(&root);
-    if !flags.text("wal-dir").is_empty() {
-        dir = dir.with_wal(&path_of(flags.text("wal-dir").as_bytes()));
-    }
+    let dir = invocation.data_dir();
 
     let exists = |path: &_| fs.exists(path).map_err(|error| failed("stat", path, &error));
     let has_store = exists(&dir.store())?;

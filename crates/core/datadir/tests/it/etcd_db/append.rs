@@ -192,8 +192,7 @@ fn old_pages_are_dropped_daily_and_on_request() {
         assert_eq!(policy.decide(143 * TEN_MINUTES, &current), RefreshAction::Keep);
         assert_eq!(policy.decide(144 * TEN_MINUTES, &current), RefreshAction::Rewrite);
 
-        policy.defragment();
-        assert_eq!(policy.decide(TEN_MINUTES, &current), RefreshAction::Rewrite);
+        assert_eq!(policy.decide_on_request(&current), RefreshAction::Rewrite);
     }
 }
 
@@ -204,11 +203,11 @@ fn stop_rewrites_only_if_that_is_due_and_quick() {
     policy.refreshed(&current, 0, 0, 0, Refreshed { written_bytes: 4096, ..REWRITTEN });
     assert_eq!(policy.decide_at_stop(TEN_MINUTES, &current), RefreshAction::Keep);
 
-    policy.defragment();
+    let next_day = 144 * TEN_MINUTES;
     let large = RefreshInputs { store_bytes: 1 << 30, ..current };
-    assert_eq!(policy.decide_at_stop(TEN_MINUTES, &behind()), RefreshAction::Finish);
-    assert_eq!(policy.decide_at_stop(TEN_MINUTES, &current), RefreshAction::Rewrite);
-    assert_eq!(policy.decide_at_stop(TEN_MINUTES, &large), RefreshAction::Keep);
+    assert_eq!(policy.decide_at_stop(next_day, &behind()), RefreshAction::Finish);
+    assert_eq!(policy.decide_at_stop(next_day, &current), RefreshAction::Rewrite);
+    assert_eq!(policy.decide_at_stop(next_day, &large), RefreshAction::Keep);
 }
 
 /// Otherwise etcd would inherit a large file that is nearly empty.
@@ -221,14 +220,9 @@ fn stop_rewrites_after_an_append_that_left_many_dead_pages() {
 }
 
 #[test]
-fn defragmentation_replaces_a_file_without_appends_once() {
-    let current = RefreshInputs { applied: AppliedEntry { index: 5, term: 1 }, ..behind() };
-    let mut policy = RefreshPolicy::new(TEN_MINUTES, None);
-    policy.defragment();
-    assert_eq!(policy.decide(0, &current), RefreshAction::Rewrite);
-
-    policy.refreshed(&current, 0, 0, 0, REWRITTEN);
-    assert_eq!(policy.decide(TEN_MINUTES, &current), RefreshAction::Keep);
+fn defragmentation_keeps_a_database_that_is_turned_off() {
+    let placeholder = RefreshInputs { origin: Some(Origin::Placeholder), ..behind() };
+    assert_eq!(RefreshPolicy::new(0, None).decide_on_request(&placeholder), RefreshAction::Keep);
 }
 
 #[test]
@@ -245,7 +239,7 @@ fn only_a_failed_refresh_marks_the_database_for_lack_of_space() {
 #[test]
 fn refreshes_continue_while_rewrites_fail() {
     let mut policy = RefreshPolicy::new(5_000, None);
-    policy.defragment();
+    policy.inherit(0, 0, 144 * TEN_MINUTES);
     policy.failed(RefreshAction::Rewrite, 5_000, 0);
 
     assert_eq!(policy.decide(6_000, &behind()), RefreshAction::Refresh);
