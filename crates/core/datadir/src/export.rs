@@ -102,6 +102,14 @@ pub enum ExportDirError {
         /// The file or directory.
         path: PathBuf,
     },
+    /// The member's files no longer have a state before the entry at which to stop.
+    #[error("the member's checkpoint includes entry {stop}; --stop-before must be above {applied}")]
+    AlreadyApplied {
+        /// The entry at which to stop.
+        stop: Index,
+        /// The last entry in the checkpoint.
+        applied: Index,
+    },
     /// The target etcd version does not understand an entry that the export has not applied.
     #[error(
         "entry {index} at the end of the log is not supported by that etcd version; restart the \
@@ -139,6 +147,9 @@ pub fn export(
     }
 
     let mut state = MemberState::load(fs, source)?;
+    if let Some(stop) = stop_before.filter(|stop| *stop <= state.applied()) {
+        return Err(ExportDirError::AlreadyApplied { stop, applied: state.applied() });
+    }
     state.apply_committed(fs.as_ref(), stop_before)?;
     if let Some(version) = version {
         state.check_supported_by(fs.as_ref(), version)?;

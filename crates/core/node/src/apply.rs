@@ -20,13 +20,12 @@ impl<C: ClientWaiters> Node<C> {
         for entry in committed {
             self.applying = Some(entry.index);
             let applied = self.apply(&entry, turn);
-            self.applying = None;
-
             if let Err(reason) = applied {
                 // Apply nothing further. The member stops.
                 turn.fatal = Some(NodeFatal::Apply(reason));
                 return;
             }
+            self.applying = None;
             self.retention.applied(entry.data.len());
             self.counts.applied += 1;
         }
@@ -78,7 +77,7 @@ impl<C: ClientWaiters> Node<C> {
         }
     }
 
-    /// Returns the entry whose application has panicked, for a caller that has caught a panic.
+    /// Returns the entry whose application has failed or panicked.
     #[must_use]
     pub fn interrupted_entry(&self) -> Option<Index> {
         self.applying

@@ -485,7 +485,7 @@ impl ConsensusThread {
     fn turn(&mut self) -> Result<bool, Halted> {
         catch_unwind(AssertUnwindSafe(|| driver::turn(self))).unwrap_or_else(|panic| {
             let Some(index) = self.node.interrupted_entry() else { resume_unwind(panic) };
-            Err(halt_at_entry(&format!("entry {index} causes a panic")))
+            Err(halt_at_entry(&format!("entry {index} causes a panic"), index.0, self.node.store()))
         })
     }
 
@@ -747,7 +747,11 @@ impl Environment for ConsensusThread {
             (NodeFatal::Apply(_), Some(corruption)) if has_others => {
                 self.jobs.restart_for_rebuild(&corruption)
             }
-            (NodeFatal::Apply(reason), _) => halt_at_entry(&reason),
+            (NodeFatal::Apply(reason), _) => {
+                let index =
+                    self.node.interrupted_entry().unwrap_or(self.node.status().applied.next());
+                halt_at_entry(&reason, index.0, self.node.store())
+            }
             // Only a log known to have lost entries is rebuilt. On any other conflict, the other
             // log may be the corrupt one, and this member may hold the last copy of a committed
             // entry.

@@ -9,9 +9,10 @@ use std::sync::OnceLock;
 
 use quoin_critical_task::Scope;
 use quoin_log as log;
+use quoin_store::{ClusterVersion, Store};
 
-const WAY_OUT: &str = "If all members stop at this entry, run `etcdutl export --stop-before=INDEX` \
-    on each and start etcd on the results; see \"After a crash\" in docs/guides/moving.md";
+/// The newest export that both etcd 3.6 and 3.7 start on.
+const EXPORT_VERSION_MAX: ClusterVersion = ClusterVersion { major: 3, minor: 6, patch: 0 };
 
 /// The scope of an embedded member is closed. The caller must return without sending anything.
 #[derive(Debug)]
@@ -34,9 +35,17 @@ pub fn halt(message: &str, reason: &str) -> Halted {
     Halted
 }
 
-/// Stops a member that cannot apply an entry, which `reason` names.
-pub(crate) fn halt_at_entry(reason: &str) -> Halted {
-    halt("failed to apply an entry", &format!("{reason}. {WAY_OUT}"))
+/// Stops a member that cannot apply the entry at `index` to `store`, and names the way back to
+/// etcd.
+pub(crate) fn halt_at_entry(reason: &str, index: u64, store: &Store) -> Halted {
+    let version = store.membership().version().filter(|it| *it > ClusterVersion::UNDECIDED);
+    let minor = version.unwrap_or(EXPORT_VERSION_MAX).min(EXPORT_VERSION_MAX).minor;
+    let reason = format!(
+        "{reason}. If all members stop at this entry, run `etcdutl export --stop-before={index} \
+         --target-version=3.{minor}` on each, and start etcd 3.{minor} or its successor on the \
+         results; see \"After a crash\" in docs/guides/moving.md"
+    );
+    halt("failed to apply an entry", &reason)
 }
 
 static BEFORE_RESTART: OnceLock<fn()> = OnceLock::new();

@@ -15,8 +15,9 @@ use quoin_api::etcdserverpb::{Compare, InternalRaftRequest, RangeRequest, Reques
 use quoin_raft::{Entry, EntryKind, HardState};
 use quoin_tests::blocking::{BlockingClient, put_request, txn_of};
 use quoin_tests::cluster::Cluster;
+use quoin_tests::ctl::Etcdctl;
 use quoin_tests::ledger::Ledger;
-use quoin_tests::programs::{etcd_3_5, reference_etcd, subject_etcd};
+use quoin_tests::programs::{etcd_3_5, etcd_3_6, reference_etcd, subject_etcd, subject_etcdutl};
 use quoin_tests::wait;
 use quoin_vfs::OsFs;
 use quoin_wal::{Wal, WalOptions};
@@ -29,7 +30,29 @@ const NESTING: usize = 150;
 #[test]
 fn etcd_3_7_applies_the_entry_that_stops_every_member() {
     let cluster = Cluster::start(&subject_etcd(), 3, "crash-3-7");
-    crash_and_return(cluster, &reference_etcd(), "--target-version=3.7");
+    crash_and_return(cluster, &reference_etcd(), "--target-version=3.6");
+}
+
+#[test]
+fn etcd_3_6_applies_the_entry_that_stops_every_member_after_a_migration() {
+    let etcd = etcd_3_6();
+    let mut cluster = Cluster::start(&etcd, 3, "crash-3-6");
+    (0..3).for_each(|position| cluster.switch(position, &subject_etcd()));
+    super::held_version::wait_for_version(&cluster, "3.7.0");
+    crash_and_return(cluster, &etcd, "--target-version=3.6");
+}
+
+#[test]
+fn export_rejects_an_entry_that_the_checkpoint_includes() {
+    let mut cluster = Cluster::start(&subject_etcd(), 1, "stop-too-early");
+    cluster.ctl(0).ok_lines(&["put a 1", "put b 2", "defrag"]);
+    cluster.stop(0);
+
+    let source = format!("--data-dir={}", cluster.members[0].data_dir.display());
+    let target = format!("--output-dir={}", cluster.dir().join("exported").display());
+    let outcome =
+        Etcdctl::bare(&subject_etcdutl()).run(&["export", &source, &target, "--stop-before=3"]);
+    outcome.assert_fails("--stop-before must be above");
 }
 
 #[test]
@@ -57,7 +80,8 @@ fn crash_and_return(mut cluster: Cluster, etcd: &Path, target: &str) {
         cluster.spawn(position);
         let log = cluster.server(position).expect_failure(&[]);
         let last_line = log.lines().last().unwrap();
-        let names_all = [&format!("entry {index} "), "export --stop-before", "After a crash"];
+        let command = format!("`etcdutl export --stop-before={index} {target}`");
+        let names_all = [&format!("entry {index} "), &command, "After a crash"];
         assert!(names_all.iter().all(|text| last_line.contains(text)), "{last_line}");
 
         cluster.export(position, &[target, &format!("--stop-before={index}")]);
